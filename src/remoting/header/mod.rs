@@ -6,6 +6,7 @@
 mod admin;
 mod client;
 mod ha;
+pub(crate) mod idempotence;
 mod namesrv;
 mod offset;
 mod pop;
