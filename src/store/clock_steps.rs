@@ -17,7 +17,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use serde::{Deserialize, Serialize};
 
 use super::checkpoint::CheckpointState;
-use super::entry::head_of;
+use super::entry::record::head_of;
 use super::{Error, Result};
 use crate::env::{Disk, from_binary, to_binary};
 use crate::message::Record;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::consume_queue::has_queue;
-use super::entry::head_of;
+use super::entry::record::head_of;
 use super::index::Keys;
 use super::segment::Ahead;
 use super::{QueueEntry, Result, Store, light};

@@ -22,7 +22,7 @@ use super::checkpoint::{Checkpoint, CheckpointState};
 use super::clock_steps::{ClockSteps, is_step};
 use super::consume_queue::{entries_of_files, has_queue, has_queues, list_found, queues_in};
 use super::dispatch::Announce;
-use super::entry_log::{EntryId, EntryLog};
+use super::entry::log::{EntryId, EntryLog};
 use super::error::is_full;
 use super::segment::{Ahead, PAGE, Segment, base_of};
 use super::{

@@ -3,7 +3,7 @@
 //! Appending does no I/O on the caller's thread: a place is assigned, the bytes go to the end of the log in memory,
 //! where they can be read at once, and to the thread `log-writer`, which writes them; `log-syncer` syncs what was written
 //! since its last sync and tells so. Places are a pure function of the log before, so every replica has the same bytes at
-//! the same positions. Nothing here is visible to clients; that is [`super::Committer`]'s business.
+//! the same positions. Nothing here is visible to clients; that is [`crate::store::Committer`]'s business.
 //!
 //! Entries up to the applied one are found through the ConsumeQueue of `RMQ_SYS_RAFT_LOG`, the later ones in memory.
 
@@ -13,19 +13,19 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 
-use super::clock_steps::next_timestamp;
-use super::commit_log::Appended;
-use super::consume_queue::has_queue;
-use super::entry::{
+use super::record::{
     EntryHead, EntryKind, EntryParts, decode_entry, decode_head, encode_entry, entry_record_len,
 };
-use super::entry_writer::{EntryWriter, Flushed, Job};
-use super::integrity::Place;
-use super::segment::Segment;
-use super::{Draft, EntryError, Error, QueueEntry, Result, Store, light};
+use super::writer::{EntryWriter, Flushed, Job};
 use crate::env::KnownBad;
 use crate::message::{BLANK_MIN, records};
 use crate::model::{LogIndex, PhysicalOffset, QueueId, QueueOffset, Term, Topic};
+use crate::store::clock_steps::next_timestamp;
+use crate::store::commit_log::Appended;
+use crate::store::consume_queue::has_queue;
+use crate::store::integrity::Place;
+use crate::store::segment::Segment;
+use crate::store::{Draft, EntryError, Error, QueueEntry, Result, Store, light};
 
 /// Bytes of written entries that stay in memory until they are applied.
 const KEPT_BYTES_MAX: usize = 64 << 20;
@@ -104,17 +104,17 @@ struct State {
 }
 
 #[derive(Debug, Clone)]
-pub(super) struct TailEntry {
-    pub(super) id: EntryId,
-    pub(super) kind: EntryKind,
-    pub(super) position: PhysicalOffset,
-    pub(super) len: usize,
+pub(in crate::store) struct TailEntry {
+    pub(in crate::store) id: EntryId,
+    pub(in crate::store) kind: EntryKind,
+    pub(in crate::store) position: PhysicalOffset,
+    pub(in crate::store) len: usize,
     /// `None` for entries that are read from the file.
-    pub(super) bytes: Option<Bytes>,
+    pub(in crate::store) bytes: Option<Bytes>,
 }
 
 impl EntryLog {
-    pub(super) fn start(
+    pub(in crate::store) fn start(
         store: &Arc<Store>,
         end: PhysicalOffset,
         last: Option<EntryId>,
@@ -284,7 +284,7 @@ impl EntryLog {
 
     /// Returns of how many topics the next queue offsets are kept.
     #[cfg(test)]
-    pub(super) fn topics_known(&self) -> usize {
+    pub(in crate::store) fn topics_known(&self) -> usize {
         self.lock().offsets.topics.len()
     }
 
@@ -489,7 +489,7 @@ impl EntryLog {
         segment.slice(position, len).ok_or_else(outside)
     }
 
-    fn queue(&self) -> Option<Arc<super::ConsumeQueue>> {
+    fn queue(&self) -> Option<Arc<crate::store::ConsumeQueue>> {
         self.store.raft_queue()
     }
 
@@ -521,7 +521,7 @@ impl EntryLog {
         if KnownBad::UncommittedReads.is_on()
             && let Ok(head) = decode_head(&bytes, position)
         {
-            super::uncommitted::note(&bytes.slice(head.record_len..));
+            crate::store::uncommitted::note(&bytes.slice(head.record_len..));
         }
         self.writer.put(Job::Write { filler, position, bytes: bytes.clone() });
         state.end = position.plus(len as u64);
@@ -677,7 +677,10 @@ pub fn position_of(bytes: &[u8]) -> Option<PhysicalOffset> {
 }
 
 /// Checks that an entry is the one behind `last`.
-pub(super) fn follows(head: &EntryHead<'_>, last: Option<&EntryId>) -> std::result::Result<(), EntryError> {
+pub(in crate::store) fn follows(
+    head: &EntryHead<'_>,
+    last: Option<&EntryId>,
+) -> std::result::Result<(), EntryError> {
     let Some(last) = last else { return Ok(()) };
     if head.index.0 != last.index.0 + 1 {
         return Err(EntryError::Order(format!("index {} follows {}", head.index, last.index)));
@@ -696,7 +699,7 @@ pub(super) fn follows(head: &EntryHead<'_>, last: Option<&EntryId>) -> std::resu
 
 impl Store {
     /// Returns the end of the segment that `position` is in.
-    pub(super) fn segment_end(&self, position: PhysicalOffset) -> PhysicalOffset {
+    pub(in crate::store) fn segment_end(&self, position: PhysicalOffset) -> PhysicalOffset {
         let size = self.config.segment_bytes;
         let origin = self.log.min().0 % size;
         PhysicalOffset((position.0 - origin) / size * size + size + origin)

@@ -7,14 +7,14 @@ use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::consume_queue::has_queue;
 use super::convert::copy_config;
-use super::index::file_bytes;
-use super::recovery::exists;
-use super::{Draft, Error, Listener, QueueSeed, Result, Retention, Store, StoreConfig, light};
 use crate::env::{Clock, Disk};
 use crate::message::{Message, Record, RecordError, Scanned, encode_record, patch_record, scan};
 use crate::model::{PhysicalOffset, QueueId, QueueOffset, Topic, system_topic};
+use crate::store::consume_queue::has_queue;
+use crate::store::index::file_bytes;
+use crate::store::recovery::exists;
+use crate::store::{Draft, Error, Listener, QueueSeed, Result, Retention, Store, StoreConfig, light};
 
 /// A store that is read out. Nobody else can open it meanwhile.
 #[derive(Debug)]
@@ -51,7 +51,7 @@ impl Export {
     /// `config` says what the files do not: sizes of the index, if it has one of its own, and where the log is.
     pub fn open(mut config: StoreConfig, disk: Disk) -> Result<Self> {
         let (root, log) = (config.root.clone(), config.commit_log.clone());
-        super::check_format(&root, &disk)?;
+        crate::store::check_format(&root, &disk)?;
         let Some(segment) = first_file(&disk, &log)? else {
             return Err(Error::Corrupt { path: log, reason: "no commit log found".into() });
         };
@@ -297,7 +297,7 @@ fn first_file(disk: &Disk, folder: &Path) -> Result<Option<(PathBuf, u64)>> {
 mod tests {
     use tempfile::TempDir;
 
-    use super::super::{Opened, ReadLimits};
+    use crate::store::{Opened, ReadLimits};
     use super::*;
     use crate::filter::Filter;
     use crate::message::records;
@@ -443,7 +443,7 @@ mod tests {
         // The index has its key.
         let old = open(&folder, "old", 4000);
         let (topic, key) = (Topic::new("Light"), "k");
-        let query = super::super::IndexQuery {
+        let query = crate::store::IndexQuery {
             topic: &topic,
             key,
             count_max: 10,

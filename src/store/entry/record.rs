@@ -114,35 +114,35 @@ pub enum EntryError {
 
 impl EntryError {
     /// Returns whether the entry record is intact, as its CRC shows, and has a format of a newer release.
-    pub(super) fn is_newer_format(&self) -> bool {
+    pub(in crate::store) fn is_newer_format(&self) -> bool {
         matches!(self, Self::Malformed(UNKNOWN_VERSION | UNKNOWN_KIND))
     }
 }
 
 /// What is needed to make an entry record.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct EntryParts<'a> {
-    pub(super) kind: EntryKind,
-    pub(super) index: LogIndex,
-    pub(super) term: Term,
-    pub(super) position: PhysicalOffset,
-    pub(super) previous_crc: u32,
-    pub(super) count: u32,
-    pub(super) messages_len: usize,
-    pub(super) messages_crc: u32,
-    pub(super) forgotten: &'a [Topic],
-    pub(super) command: &'a [u8],
-    pub(super) store_timestamp: i64,
+pub(in crate::store) struct EntryParts<'a> {
+    pub(in crate::store) kind: EntryKind,
+    pub(in crate::store) index: LogIndex,
+    pub(in crate::store) term: Term,
+    pub(in crate::store) position: PhysicalOffset,
+    pub(in crate::store) previous_crc: u32,
+    pub(in crate::store) count: u32,
+    pub(in crate::store) messages_len: usize,
+    pub(in crate::store) messages_crc: u32,
+    pub(in crate::store) forgotten: &'a [Topic],
+    pub(in crate::store) command: &'a [u8],
+    pub(in crate::store) store_timestamp: i64,
 }
 
 /// Returns how long the entry record will be.
-pub(super) fn entry_record_len(forgotten: &[Topic], command: &[u8]) -> usize {
+pub(in crate::store) fn entry_record_len(forgotten: &[Topic], command: &[u8]) -> usize {
     let names: usize = forgotten.iter().map(|topic| 1 + topic.as_str().len()).sum();
     crate::message::RECORD_MIN + system_topic::RAFT_LOG.len() + FIXED + names + command.len()
 }
 
 /// Appends the entry record to `out` and returns the entry's CRC.
-pub(super) fn encode_entry(parts: &EntryParts<'_>, out: &mut Vec<u8>) -> u32 {
+pub(in crate::store) fn encode_entry(parts: &EntryParts<'_>, out: &mut Vec<u8>) -> u32 {
     let mut body = Vec::with_capacity(FIXED + parts.command.len());
     body.push(VERSION);
     body.push(match parts.kind {
@@ -251,7 +251,7 @@ fn has_expected_fields(bytes: &[u8]) -> bool {
 }
 
 /// Returns what a record of the Raft log's topic says of its entry.
-pub(super) fn head_of<'a>(record: &Record<'a>) -> Option<EntryHead<'a>> {
+pub(in crate::store) fn head_of<'a>(record: &Record<'a>) -> Option<EntryHead<'a>> {
     decode_body(record)?.ok()
 }
 

@@ -7,10 +7,10 @@ use std::sync::atomic::Ordering;
 
 use tempfile::TempDir;
 
-use super::*;
 use crate::env::Faults;
 use crate::message::{BLANK_MAGIC, Message, Record, encode_record, patch_record};
 use crate::model::{QueueId, QueueOffset, Topic};
+use crate::store::*;
 
 const FILE: u64 = 4096;
 const QUEUE_FILE: u64 = 8;

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
 
-use super::{Error, Result, Store};
 use crate::env::{Bell, KnownBad, Thread, Turn};
 use crate::model::PhysicalOffset;
+use crate::store::{Error, Result, Store};
 
 /// Told once what became of a write, on a thread of the log. Must be quick.
 pub type Flushed = Box<dyn FnOnce(std::result::Result<(), String>) + Send>;
@@ -19,7 +19,7 @@ const TURN_JOBS: usize = 1024;
 const FULL_WAIT: Duration = Duration::from_millis(100);
 
 /// What the writer does, in order.
-pub(super) enum Job {
+pub(in crate::store) enum Job {
     Write { filler: Option<PhysicalOffset>, position: PhysicalOffset, bytes: Bytes },
     Written(Flushed),
     Flushed(Flushed),
@@ -27,7 +27,7 @@ pub(super) enum Job {
     Restart { base: PhysicalOffset, done: Flushed },
 }
 
-pub(super) struct EntryWriter {
+pub(in crate::store) struct EntryWriter {
     jobs: Arc<Queue<Job>>,
     syncs: Arc<Queue<Flushed>>,
     /// Nobody waits for room on the disk any more.
@@ -54,7 +54,7 @@ struct Waiting<T> {
 }
 
 impl EntryWriter {
-    pub(super) fn start(store: &Arc<Store>, sync: bool) -> Result<Self> {
+    pub(in crate::store) fn start(store: &Arc<Store>, sync: bool) -> Result<Self> {
         let (jobs, syncs) = (Arc::new(Queue::new()), Arc::new(Queue::new()));
         let hurries = Arc::new(AtomicBool::new(false));
         let syncer = if sync {
@@ -76,22 +76,22 @@ impl EntryWriter {
     }
 
     /// Puts a job behind those before. One that comes after [`EntryWriter::stop`] is told so.
-    pub(super) fn put(&self, job: Job) {
+    pub(in crate::store) fn put(&self, job: Job) {
         if let Err(job) = self.jobs.put(job) {
             job.fail("the log is closed");
         }
     }
 
     /// What finds no room on the disk fails from now on.
-    pub(super) fn hurry(&self) {
+    pub(in crate::store) fn hurry(&self) {
         self.hurries.store(true, Ordering::Release);
     }
 
-    pub(super) fn hurries(&self) -> bool {
+    pub(in crate::store) fn hurries(&self) -> bool {
         self.hurries.load(Ordering::Acquire)
     }
 
-    pub(super) fn stop(&self) {
+    pub(in crate::store) fn stop(&self) {
         self.hurry();
         let join = |thread: &Mutex<Option<Thread>>| {
             if let Some(thread) = thread.lock().unwrap_or_else(PoisonError::into_inner).take() {

@@ -7,11 +7,11 @@ use bytes::Bytes;
 use proptest::prelude::*;
 use tempfile::TempDir;
 
-use super::tests::{copy_of, restore};
-use super::*;
 use crate::env::Faults;
 use crate::message::{Message, RECORD_MIN, Record};
 use crate::model::{LogIndex, QueueId, QueueOffset, Term, Topic, system_topic};
+use crate::store::tests::{copy_of, restore};
+use crate::store::*;
 
 const SEGMENT: u64 = 4096;
 

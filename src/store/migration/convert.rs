@@ -7,14 +7,14 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use super::consume_queue::{ENTRY_LEN, Span, entries_of_deleted, has_queue, list_found, positions_in};
 use super::dledger::{DledgerStore, End, LedgerId, LeftOut};
-use super::recovery::refuse_batch_queues;
-use super::segment::{Segment, base_of};
-use super::{Error, LIGHT_QUEUE, QueueEntry, Result, Retention, light};
 use crate::env::{Disk, Lock, NewFolder};
 use crate::message::{BLANK_MIN, Record, patch_record};
 use crate::model::{PhysicalOffset, Topic};
+use crate::store::consume_queue::{ENTRY_LEN, Span, entries_of_deleted, has_queue, list_found, positions_in};
+use crate::store::recovery::refuse_batch_queues;
+use crate::store::segment::{Segment, base_of};
+use crate::store::{Error, LIGHT_QUEUE, QueueEntry, Result, Retention, light};
 
 /// Bytes that are written at a time.
 const WRITE_BYTES: usize = 4 << 20;
@@ -248,7 +248,7 @@ fn copy_folder(disk: &Disk, from: &Path, to: &Path) -> Result<()> {
 }
 
 /// Copies the tables of a store whose log gets other positions.
-pub(super) fn copy_config(disk: &Disk, from: &Path, to: &Path) -> Result<()> {
+pub(in crate::store) fn copy_config(disk: &Disk, from: &Path, to: &Path) -> Result<()> {
     let to = to.join("config");
     copy_folder(disk, &from.join("config"), &to)?;
     // It says which timer messages are in the wheel, whose files lead to positions and are left behind. A Java broker takes the lower

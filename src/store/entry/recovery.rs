@@ -3,34 +3,38 @@
 //!
 //! Entries are checked one by one from the checkpoint on: CRCs, position, and that each is the one behind the one
 //! before. The first that fails ends the log. If that is before what this replica knew to be committed, it may have
-//! acknowledged what is now gone, and must not vote until it has it again: [`super::OpenedEntries::damaged_below`]. In a
+//! acknowledged what is now gone, and must not vote until it has it again: [`crate::store::OpenedEntries::damaged_below`]. In a
 //! group that syncs, a majority has every committed entry, so there is always one that may vote.
 
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
 
-use super::checkpoint::CheckpointState;
-use super::dispatch::Announce;
-use super::entry::{EntryError, EntryHead, decode_entry, decode_head};
-use super::entry_log::{EntryId, TailEntry, follows};
-use super::recovery::{EntryOptions, Plan, WRITTEN_BACK};
-use super::segment::{Ahead, Segment};
-use super::{Error, Result, Store};
+use super::log::{EntryId, TailEntry, follows};
+use super::record::{EntryError, EntryHead, decode_entry, decode_head};
 use crate::message::records;
 use crate::model::{LogIndex, PhysicalOffset, QueueId, QueueOffset, Topic, system_topic};
+use crate::store::checkpoint::CheckpointState;
+use crate::store::dispatch::Announce;
+use crate::store::recovery::{EntryOptions, Plan, WRITTEN_BACK};
+use crate::store::segment::{Ahead, Segment};
+use crate::store::{Error, Result, Store};
 
 /// What was found in a log.
-pub(super) struct FoundEntries {
+pub(in crate::store) struct FoundEntries {
     /// End of the last entry.
-    pub(super) end: PhysicalOffset,
-    pub(super) last: Option<EntryId>,
+    pub(in crate::store) end: PhysicalOffset,
+    pub(in crate::store) last: Option<EntryId>,
     /// Entries that are not visible.
-    pub(super) tail: VecDeque<TailEntry>,
-    pub(super) damaged_below: Option<LogIndex>,
+    pub(in crate::store) tail: VecDeque<TailEntry>,
+    pub(in crate::store) damaged_below: Option<LogIndex>,
 }
 
 impl Store {
-    pub(super) fn recover_entries(&self, clean: bool, options: &EntryOptions) -> Result<FoundEntries> {
+    pub(in crate::store) fn recover_entries(
+        &self,
+        clean: bool,
+        options: &EntryOptions,
+    ) -> Result<FoundEntries> {
         let started = self.clock.instant();
         let state = self.checkpoint.state();
         let min = self.log.min();
