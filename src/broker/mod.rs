@@ -2,85 +2,38 @@
 //!
 //! `dispatch` is the table of request codes; one file per verb of a client.
 
-mod assignment;
-mod attributes;
-mod call_client;
-mod cleaning;
+mod api;
 mod clients;
-mod cold;
-mod commits;
-mod connections;
-mod consumed;
+mod cluster;
+mod consume;
 mod context;
-mod cursors;
-mod delay;
-mod deletions;
-mod delivery_clock;
-mod destination;
-mod dispatch;
-mod forward;
-mod groups;
-mod ha;
-mod health;
-mod heartbeat;
-mod hold;
-mod http;
-mod limits;
-mod lite;
-mod locks;
-mod members;
-mod metrics;
-mod name_servers;
-mod offsets;
-mod pending;
-mod place;
-mod pop;
-mod process;
-mod progress;
-mod pull;
-mod query;
-mod raft_admin;
-mod raft_settings;
-mod register;
-mod relay;
-mod reply;
-mod request_reply;
-mod reset;
-mod resets;
-mod response;
-mod roles;
-mod runtime;
-mod send;
-mod send_back;
-mod settings;
-mod slave;
-mod start;
+mod deferred;
+mod error;
+mod manage;
+mod outcome;
+mod produce;
+mod server;
 mod stats;
-mod suggest;
-mod system_topics;
-mod timer;
-mod topics;
-mod transaction;
 
 use std::sync::Arc;
 
-pub use http::Endpoints;
-pub use process::run_main;
-pub use start::{Running, StartError, start};
+pub use api::http::Endpoints;
+pub use server::process::run_main;
+pub use server::start::{Running, StartError, start};
 
-use assignment::Assignments;
-use clients::Clients;
-use cold::ColdThresholds;
-use commits::Commits;
+use clients::registry::Clients;
+use cluster::forward::Forward;
+use consume::assignment::Assignments;
+use consume::locks::Locks;
+use consume::offsets::commits::Commits;
+use consume::offsets::resets::Resets;
+use consume::pop::Pop;
+use consume::pull::Pulls;
 use context::Context;
-use forward::Forward;
-use locks::Locks;
-use pop::Pop;
-use pull::Pulls;
-use resets::Resets;
-use settings::Settings;
+use deferred::transaction::Transactions;
+use manage::cold_data::ColdThresholds;
+use manage::settings::Settings;
 use stats::Stats;
-use transaction::Transactions;
 
 use crate::remoting::{Answer, Client, Command, Connection, Service};
 
@@ -124,18 +77,18 @@ impl Service for BrokerService {
         use crate::remoting::RequestCode::{LitePullMessage, PullMessage};
         let is_pull = matches!(request.request_code(), Some(PullMessage | LitePullMessage));
         if self.port == Port::Fast && is_pull {
-            return Answer::Now(response::Error::UnknownRequest(request.code).into());
+            return Answer::Now(error::Error::UnknownRequest(request.code).into());
         }
-        if let Err(exceeded) = limits::check_request(&request) {
-            return Answer::Now(response::Error::from(exceeded).into());
+        if let Err(exceeded) = context::limits::check_request(&request) {
+            return Answer::Now(error::Error::from(exceeded).into());
         }
-        dispatch::dispatch(&self.broker, connection, request).await
+        api::remoting::dispatch::dispatch(&self.broker, connection, request).await
     }
 
     fn closed(&self, connection: &Connection) {
         self.broker.context.cursors.closed(connection);
         for changed in self.broker.clients.closed(connection) {
-            heartbeat::notify(&self.broker.context, &changed);
+            clients::heartbeat::notify(&self.broker.context, &changed);
         }
     }
 }

@@ -1,0 +1,4 @@
+//! Protocol adapters. Each decodes a request, calls one operation and encodes its result.
+
+pub(crate) mod http;
+pub(crate) mod remoting;

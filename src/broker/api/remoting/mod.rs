@@ -1,0 +1,3 @@
+//! The adapter for RocketMQ's remoting protocol.
+
+pub(crate) mod dispatch;

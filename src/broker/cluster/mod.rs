@@ -1,0 +1,7 @@
+//! Clients for other servers: name servers, the leader of the group, and the master of a slave.
+
+pub(crate) mod conflicts;
+pub(crate) mod forward;
+pub(crate) mod name_servers;
+pub(crate) mod registration;
+pub(crate) mod slave;

@@ -1,0 +1,55 @@
+//! Where the name servers are.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use crate::broker::context::Context;
+use crate::config::BrokerConfig;
+
+/// How often names are looked up again. Source: RocketMQ `BrokerConfig.fetchNamesrvAddrInterval`.
+const LOOK_UP_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Returns what `namesrvAddr` names.
+pub(crate) fn addresses(config: &BrokerConfig) -> BTreeSet<String> {
+    let list = config.namesrv_addr.as_deref().unwrap_or_default();
+    list.split(';').map(str::trim).filter(|address| !address.is_empty()).map(str::to_owned).collect()
+}
+
+/// Name servers by the names that they were found behind.
+pub(crate) type BehindNames = BTreeMap<String, BTreeSet<String>>;
+
+/// Looks up what is behind the names every now and then, if `fetchNameSrvAddrByDnsLookup` is set, until that is something else than `known`.
+///
+/// One name may stand for many servers, of which each has to know the broker. Source: RocketMQ `BrokerOuterAPI.dnsLookupAddressByDomain`.
+pub(crate) async fn look_up(context: &Context, known: BehindNames) -> BehindNames {
+    let mut is_first = known.is_empty();
+    loop {
+        if !std::mem::take(&mut is_first) {
+            tokio::time::sleep(LOOK_UP_INTERVAL).await;
+        }
+        let config = context.config();
+        let names =
+            if config.fetch_name_srv_addr_by_dns_lookup { addresses(&config) } else { BTreeSet::new() };
+        let mut found = BehindNames::new();
+        for name in names {
+            let behind = tokio::net::lookup_host(&name).await;
+            match behind.map(|behind| behind.map(|address| address.to_string()).collect()) {
+                Ok(behind) => {
+                    found.insert(name, behind);
+                }
+                Err(error) => {
+                    tracing::warn!(
+                        peer = name,
+                        %error,
+                        "cannot resolve the host name of a name server; will retry"
+                    );
+                    // What was known is better than nothing.
+                    found.extend(known.get(&name).map(|behind| (name, behind.clone())));
+                }
+            }
+        }
+        if found != known {
+            return found;
+        }
+    }
+}

@@ -1,0 +1,8 @@
+//! Consumption: pull, POP, offsets, queue locks, assignment and retries.
+
+pub(crate) mod assignment;
+pub(crate) mod locks;
+pub(crate) mod offsets;
+pub(crate) mod pop;
+pub(crate) mod pull;
+pub(crate) mod retry;

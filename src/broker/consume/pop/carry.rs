@@ -1,0 +1,146 @@
+//! Carries popped, unacknowledged messages and their check points forward before retention deletes them.
+//!
+//! The messages are copied to a system topic first. Then the check point is appended again with the offsets of the copies. Its
+//! identity does not change, so receipt handles stay valid. A failure between the two steps leaves only unused copies.
+
+use std::sync::Arc;
+
+use super::records::{CheckPoint, KEPT_TOPIC, Place, revive_topic};
+use super::revive_queues::{Lane, look};
+use super::{Pop, signed};
+use crate::broker::context::{Context, blocking};
+use crate::broker::deferred::pending;
+use crate::broker::deferred::pending::{Kind, position_from};
+use crate::broker::error::Error;
+use crate::message::{Message, Record};
+use crate::model::{PhysicalOffset, QueueId};
+use crate::replication::LeaderPermit;
+use crate::store::Draft;
+
+/// Check points of one batch.
+const BATCH: usize = 256;
+/// Bytes of copies at which a batch ends.
+const BATCH_BYTES: usize = 4 << 20;
+
+/// A check point to append again, and the copies of its messages by their offsets.
+type Carried = (CheckPoint, Vec<(i64, Draft)>);
+
+impl Pop {
+    /// Returns the oldest position that an open check point depends on. Blocks on the disk.
+    pub(crate) fn first_needed(&self) -> Result<Option<PhysicalOffset>, Error> {
+        let context = &self.context;
+        let topic = revive_topic(&context.config().broker_cluster_name);
+        let queues = context.metadata.topics().get(&topic).map_or(0, |config| config.read_queue_nums);
+        let mut positions = Vec::new();
+        for id in (0..queues).map(QueueId) {
+            let oldest = self.lanes.get(id).look(context, |book| {
+                let mut oldest = book.oldest_messages(context.store().queues());
+                oldest.push((topic.clone(), id, book.progress()));
+                oldest
+            })?;
+            for (topic, queue_id, offset) in oldest {
+                positions.extend(position_from(context, &topic, queue_id, offset)?);
+            }
+        }
+        Ok(positions.into_iter().min())
+    }
+}
+
+/// Carries one batch of a revive queue forward, and returns whether it found any. Must not run while that queue revives messages.
+pub(super) async fn carry_forward(
+    context: &Arc<Context>,
+    permit: LeaderPermit,
+    lane: &Arc<Lane>,
+) -> Result<bool, Error> {
+    if context.pending.carry_below().is_none() || endangered(context, lane).await?.is_empty() {
+        return Ok(false);
+    }
+    // No acknowledgement may be in flight, or the new check point would reopen its message.
+    let _gate = lane.gate.write().await;
+    let busy = lane.busy();
+    let mut points = endangered(context, lane).await?;
+    points.retain(|point| !busy.contains(&point.identity()));
+    let reader = Arc::clone(context);
+    let batch = blocking(move || copy_messages(&reader, points)).await?;
+
+    let mut copied = Vec::with_capacity(batch.len());
+    for (point, copies) in batch {
+        let mut appends = Vec::with_capacity(copies.len());
+        for (offset, draft) in copies {
+            appends
+                .push((offset, context.replication.append(permit, context.pending.carrying(draft)).await?));
+        }
+        copied.push((point, appends));
+    }
+    let config = context.config();
+    let place = Place {
+        topic: &revive_topic(&config.broker_cluster_name),
+        queue_id: lane.id,
+        broker_name: &config.broker_name,
+        host: context.address,
+        now_ms: context.clock.now_ms(),
+    };
+    let mut points = Vec::with_capacity(copied.len());
+    for (mut point, appends) in copied {
+        for (offset, append) in appends {
+            let copy = append.committed().await?.queue_offset;
+            point.kept.retain(|(kept, _)| *kept != offset);
+            point.kept.push((offset, signed(copy.0)));
+        }
+        let draft = context.pending.carrying(place.check_point(&point)?);
+        points.push(context.replication.append(permit, draft).await?);
+    }
+    let found_any = !points.is_empty();
+    for append in points {
+        append.committed().await?;
+    }
+    Ok(found_any)
+}
+
+/// Returns open check points that are about to be deleted, or whose messages are.
+async fn endangered(context: &Arc<Context>, lane: &Arc<Lane>) -> Result<Vec<CheckPoint>, Error> {
+    let (reader, revive_id) = (Arc::clone(context), lane.id);
+    look(context, lane, move |book| {
+        let revive = revive_topic(&reader.config().broker_cluster_name);
+        book.to_carry(BATCH, (&revive, revive_id), reader.store().queues(), |topic, queue_id, offset| {
+            // The hold reports a queue entry that cannot be read.
+            let position = position_from(&reader, topic, queue_id, offset).ok().flatten();
+            position.is_some_and(|position| reader.pending.must_carry(position))
+        })
+    })
+    .await
+}
+
+/// Copies the unacknowledged messages of check points that are about to be deleted. Blocks on the disk.
+fn copy_messages(context: &Context, points: Vec<CheckPoint>) -> Result<Vec<Carried>, Error> {
+    let (mut batch, mut batch_bytes) = (Vec::new(), 0);
+    for mut point in points {
+        if batch_bytes >= BATCH_BYTES {
+            break;
+        }
+        let mut copies = Vec::new();
+        let is_void = point.is_void(context);
+        for (offset, bit) in point.offsets().into_iter().zip(0u32..) {
+            if is_void || point.acked & 1 << bit != 0 {
+                point.acked |= 1 << bit;
+                continue;
+            }
+            let (topic, queue_id, at) = point.source_of(offset);
+            let Some(bytes) = context.own_record(&topic, queue_id, at)? else {
+                context.pending.report_dropped(Kind::Popped, 1, &pending::GONE);
+                point.acked |= 1 << bit;
+                continue;
+            };
+            let record = Record::decode(&bytes).map_err(|error| Error::System(error.to_string()))?;
+            if context.pending.must_carry(record.physical_offset) {
+                batch_bytes += bytes.len();
+                copies.push((
+                    offset,
+                    Draft::new(&Message { topic: KEPT_TOPIC, queue_id: 0, ..record.to_message() })?,
+                ));
+            }
+        }
+        batch.push((point, copies));
+    }
+    Ok(batch)
+}

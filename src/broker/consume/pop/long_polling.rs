@@ -1,0 +1,311 @@
+//! Held pops, and held requests for a notification. Source of the behaviour: RocketMQ `PopLongPollingService`.
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use tokio::sync::oneshot;
+
+use super::receipt::Retry;
+use crate::broker::context::tombstones;
+use crate::filter::Filter;
+use crate::model::{Group, QueueId, Topic};
+use crate::store::Arrival;
+
+/// Requests of one kind that wait for a message.
+#[derive(Debug)]
+pub(crate) struct PopHolds {
+    table: Mutex<Table>,
+    count: AtomicUsize,
+    /// Whether a message wakes all of a group; otherwise one, which takes it.
+    all: bool,
+}
+
+#[derive(Debug, Default)]
+struct Table {
+    next_id: u64,
+    by_topic: HashMap<Topic, HashMap<Group, VecDeque<Waiter>>>,
+    /// The broker stops: nobody is held any more.
+    closed: bool,
+    /// Topics whose messages wake those who wait at another one, with the number of them.
+    retries: HashMap<Topic, (Topic, Group, usize)>,
+}
+
+#[derive(Debug)]
+struct Waiter {
+    id: u64,
+    /// `None` waits for any queue.
+    queue_id: Option<QueueId>,
+    filter: Filter,
+    wake: oneshot::Sender<()>,
+}
+
+/// How many may be held.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Limits {
+    /// In all (`maxPopPollingSize`).
+    pub(super) all: usize,
+    /// For one topic, group and queue (`popPollingSize`).
+    pub(super) each: usize,
+}
+
+/// A place among those who are held; given up when dropped.
+#[derive(Debug)]
+pub(super) struct PopHold {
+    holds: Arc<PopHolds>,
+    topic: Topic,
+    group: Group,
+    id: u64,
+    woken: oneshot::Receiver<()>,
+}
+
+impl PopHolds {
+    pub(crate) fn one_for_a_message() -> Self {
+        Self { table: Mutex::default(), count: AtomicUsize::new(0), all: false }
+    }
+
+    pub(crate) fn all_for_a_message() -> Self {
+        Self { all: true, ..Self::one_for_a_message() }
+    }
+
+    /// Takes a place; if too many are held, says which limit that is. Look once more after this returns.
+    pub(super) fn hold(
+        self: &Arc<Self>,
+        topic: &Topic,
+        group: &Group,
+        queue_id: Option<QueueId>,
+        filter: Filter,
+        limits: Limits,
+    ) -> Result<PopHold, String> {
+        let (wake, woken) = oneshot::channel();
+        let mut table = self.lock();
+        if table.closed {
+            return Err("the broker is shutting down".into());
+        }
+        let held = self.count.load(Ordering::Relaxed);
+        if held >= limits.all {
+            return Err(format!(
+                "{held} POP requests are pending and maxPopPollingSize is {}; raise it",
+                limits.all
+            ));
+        }
+        let id = table.next_id;
+        let waiters = table.by_topic.entry(topic.clone()).or_default().entry(group.clone()).or_default();
+        let held = waiters.iter().filter(|waiter| waiter.queue_id == queue_id).count();
+        if held > limits.each {
+            return Err(format!(
+                "{held} POP requests of group {group} are pending on topic {topic} and popPollingSize is \
+                 {}; raise it or use fewer consumers",
+                limits.each
+            ));
+        }
+        waiters.push_back(Waiter { id, queue_id, filter, wake });
+        table.next_id += 1;
+        for retry in [Retry::V1, Retry::V2] {
+            let known = table.retries.entry(retry.topic(topic, group));
+            known.or_insert_with(|| (topic.clone(), group.clone(), 0)).2 += 1;
+        }
+        self.count.fetch_add(1, Ordering::SeqCst);
+        Ok(PopHold { holds: Arc::clone(self), topic: topic.clone(), group: group.clone(), id, woken })
+    }
+
+    /// Wakes those who wait for this message.
+    pub(crate) fn arrived(&self, arrival: Arrival<'_>) {
+        if self.count.load(Ordering::SeqCst) == 0 {
+            return;
+        }
+        if tombstones::announced_by(arrival).is_some() {
+            // Those of other topics look at their queues and wait again.
+            return self.wake_all();
+        }
+        let mut table = self.lock();
+        let table = &mut *table;
+        if let Some((topic, group, _)) = table.retries.get(arrival.topic)
+            && let Some(waiters) = table.by_topic.get_mut(topic).and_then(|groups| groups.get_mut(group))
+        {
+            self.wake(waiters, |_| true);
+        }
+        for waiters in table.by_topic.get_mut(arrival.topic).into_iter().flat_map(HashMap::values_mut) {
+            self.wake(waiters, |waiter| {
+                waiter.queue_id.is_none_or(|id| id == arrival.queue_id)
+                    && waiter.filter.wants(arrival.tags_code, arrival.properties)
+            });
+        }
+    }
+
+    /// Wakes one of a group who waits for this queue, or for any: there is, or may be, something in it. `None` wakes whoever
+    /// waits.
+    pub(super) fn wake_one(&self, topic: &Topic, group: &Group, queue_id: Option<QueueId>) {
+        if self.count.load(Ordering::SeqCst) == 0 {
+            return;
+        }
+        let mut table = self.lock();
+        if let Some(waiters) = table.by_topic.get_mut(topic).and_then(|groups| groups.get_mut(group)) {
+            self.wake(waiters, |waiter| {
+                queue_id.is_none() || waiter.queue_id.is_none() || waiter.queue_id == queue_id
+            });
+        }
+    }
+
+    /// Wakes all: after a change that they should not sleep through.
+    pub(crate) fn wake_all(&self) {
+        let mut table = self.lock();
+        for waiter in table.by_topic.values_mut().flat_map(HashMap::values_mut).flat_map(|all| all.drain(..))
+        {
+            let _ = waiter.wake.send(());
+        }
+    }
+
+    /// Wakes all, and holds nobody from now on.
+    pub(crate) fn close(&self) {
+        self.lock().closed = true;
+        self.wake_all();
+    }
+
+    /// Returns how many are held for a topic, a group and a queue, or any queue.
+    pub(super) fn held(&self, topic: &Topic, group: &Group, queue_id: Option<QueueId>) -> usize {
+        let table = self.lock();
+        let waiters = table.by_topic.get(topic).and_then(|groups| groups.get(group));
+        waiters.map_or(0, |all| all.iter().filter(|waiter| waiter.queue_id == queue_id).count())
+    }
+
+    fn wake(&self, waiters: &mut VecDeque<Waiter>, wanted: impl Fn(&Waiter) -> bool) {
+        let mut at = 0;
+        while let Some(waiter) = waiters.get(at) {
+            if !wanted(waiter) {
+                at += 1;
+                continue;
+            }
+            let woken = waiters.remove(at).is_some_and(|waiter| waiter.wake.send(()).is_ok());
+            if woken && !self.all {
+                return;
+            }
+        }
+    }
+
+    fn release(&self, hold: &PopHold) {
+        let mut table = self.lock();
+        if let Some(groups) = table.by_topic.get_mut(&hold.topic) {
+            if let Some(waiters) = groups.get_mut(&hold.group) {
+                waiters.retain(|waiter| waiter.id != hold.id);
+                if waiters.is_empty() {
+                    groups.remove(&hold.group);
+                }
+            }
+            if groups.is_empty() {
+                table.by_topic.remove(&hold.topic);
+            }
+        }
+        for retry in [Retry::V1, Retry::V2] {
+            let topic = retry.topic(&hold.topic, &hold.group);
+            if let Some((.., count)) = table.retries.get_mut(&topic) {
+                *count -= 1;
+                if *count == 0 {
+                    table.retries.remove(&topic);
+                }
+            }
+        }
+        self.count.fetch_sub(1, Ordering::SeqCst);
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Table> {
+        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl PopHold {
+    /// Waits until there may be something.
+    pub(super) async fn woken(&mut self) {
+        // A sender that is gone has woken us.
+        let _ = (&mut self.woken).await;
+    }
+}
+
+impl Drop for PopHold {
+    fn drop(&mut self) {
+        let holds = Arc::clone(&self.holds);
+        holds.release(self);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::message::{PropertiesRef, tags_code};
+
+    const LIMITS: Limits = Limits { all: 10, each: 10 };
+
+    fn arrive(holds: &PopHolds, topic: &str, queue_id: u32, tag: &str) {
+        holds.arrived(Arrival {
+            topic: &Topic::new(topic),
+            queue_id: QueueId(queue_id),
+            queue_offset: crate::model::QueueOffset(0),
+            tags_code: tags_code(Some(tag)),
+            properties: PropertiesRef(""),
+            size: 1,
+        });
+    }
+
+    #[tokio::test]
+    async fn a_message_wakes_one_of_each_group_that_wants_it() {
+        let holds = Arc::new(PopHolds::one_for_a_message());
+        let topic = Topic::new("T");
+        let hold = |group: &str, queue_id: Option<u32>, tag: &str| {
+            let filter = Filter::tags(tag).unwrap();
+            holds.hold(&topic, &Group::new(group), queue_id.map(QueueId), filter, LIMITS).unwrap()
+        };
+        let mut first = hold("G", None, "A");
+        let mut second = hold("G", Some(1), "A");
+        let mut other = hold("H", None, "*");
+        arrive(&holds, "T", 1, "B");
+        other.woken().await;
+        arrive(&holds, "T", 0, "A");
+        first.woken().await;
+        arrive(&holds, "T", 0, "A");
+        assert!(second.woken.try_recv().is_err());
+        assert_eq!(holds.held(&topic, &Group::new("G"), Some(QueueId(1))), 1);
+        // What comes back is for any queue, and was filtered before.
+        arrive(&holds, "%RETRY%G_T", 0, "B");
+        second.woken().await;
+        drop((first, second, other));
+        let table = holds.lock();
+        assert!(table.by_topic.is_empty() && table.retries.is_empty());
+        assert_eq!(holds.count.load(Ordering::SeqCst), 0);
+    }
+
+    #[tokio::test]
+    async fn a_free_queue_wakes_who_waits_for_it() {
+        let holds = Arc::new(PopHolds::one_for_a_message());
+        let (topic, group) = (Topic::new("T"), Group::new("G"));
+        let hold = |id: u32| holds.hold(&topic, &group, Some(QueueId(id)), Filter::All, LIMITS).unwrap();
+        let (mut first, mut second) = (hold(0), hold(1));
+        holds.wake_one(&topic, &group, Some(QueueId(1)));
+        second.woken().await;
+        assert!(first.woken.try_recv().is_err(), "it would find nothing");
+        // All look at the retry topic.
+        holds.wake_one(&topic, &group, None);
+        first.woken().await;
+    }
+
+    #[test]
+    fn places_are_bounded() {
+        let holds = Arc::new(PopHolds::one_for_a_message());
+        let (topic, group) = (Topic::new("T"), Group::new("G"));
+        let limits = Limits { all: 2, each: 0 };
+        let hold = |queue_id| holds.hold(&topic, &group, queue_id, Filter::All, limits);
+        let one = hold(None).unwrap();
+        assert!(
+            hold(None)
+                .unwrap_err()
+                .contains("1 POP requests of group G are pending on topic T and popPollingSize is 0")
+        );
+        let two = hold(Some(QueueId(0))).unwrap();
+        assert!(
+            hold(Some(QueueId(1)))
+                .unwrap_err()
+                .contains("2 POP requests are pending and maxPopPollingSize is 2")
+        );
+        drop((one, two));
+        assert!(hold(None).is_ok());
+    }
+}

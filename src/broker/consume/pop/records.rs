@@ -1,0 +1,354 @@
+//! Records of the revive topic: check points, and what is acknowledged.
+//!
+//! Source of the forms: RocketMQ `PopCheckPoint`, `AckMsg`, `BatchAckMsg`, `PopMessageProcessor.buildCkMsg`.
+
+use std::net::SocketAddr;
+
+use serde::{Deserialize, Serialize};
+
+use super::receipt::normal_topic;
+use crate::broker::context::Context;
+use crate::broker::context::tombstones;
+use crate::broker::context::tombstones::Tombstone;
+use crate::message::{Message, Properties, Record, SysFlag, key};
+use crate::model::{Group, QueueId, QueueOffset, Topic};
+use crate::remoting::json;
+use crate::store::{self, Draft};
+
+/// Most messages of one pop, and so of one check point: as many as its bit map has bits.
+pub(super) const MESSAGES_MAX: usize = 32;
+/// How much earlier than its messages come back Java has a check point delivered, in milliseconds.
+const DELIVERED_EARLIER_MS: i64 = 1000;
+
+/// Holds copies of popped messages whose segments were deleted while they were in flight.
+pub(super) const KEPT_TOPIC: &str = "rmq_sys_POP_KEPT";
+
+const CHECK_POINT: &str = "ck";
+const ACK: &str = "ack";
+const BATCH_ACK: &str = "bAck";
+
+/// Returns the name of the topic that check points are in.
+pub(super) fn revive_topic(cluster: &str) -> Topic {
+    Topic::from(format!("rmq_sys_REVIVE_LOG_{cluster}"))
+}
+
+/// Which pop of which messages. No two pops of a queue by a group have both in common.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(super) struct Identity {
+    pub(super) topic: Topic,
+    pub(super) group: Group,
+    pub(super) queue_id: QueueId,
+    /// Where the pop began in the queue.
+    pub(super) start: i64,
+    pub(super) pop_time: i64,
+}
+
+/// Messages that were handed out together. Members are named and sorted as Java writes them.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct CheckPoint {
+    /// Bit i: the i-th message is acknowledged.
+    #[serde(rename = "bm", default)]
+    pub(super) acked: i32,
+    #[serde(rename = "bn")]
+    pub(super) broker_name: Option<String>,
+    #[serde(rename = "c")]
+    pub(super) group: Group,
+    /// Distances of the messages from the start.
+    #[serde(rename = "d", default)]
+    pub(super) distances: Vec<i32>,
+    #[serde(rename = "it")]
+    pub(super) invisible_time: i64,
+    #[serde(rename = "n")]
+    pub(super) count: i8,
+    #[serde(rename = "pt")]
+    pub(super) pop_time: i64,
+    #[serde(rename = "q")]
+    pub(super) queue_id: u32,
+    /// The number of topic deletions before the pop (`deletions.rs`). Absent if Apache RocketMQ or release 0.1.0 wrote it.
+    #[serde(rename = "qd", default, skip_serializing_if = "Option::is_none")]
+    pub(super) deletions: Option<u64>,
+    /// Offsets of messages that were copied, each with the offset of its copy in [`KEPT_TOPIC`]. Apache RocketMQ ignores it.
+    #[serde(rename = "qk", default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) kept: Vec<(i64, i64)>,
+    /// Java's own offset in the revive topic; it sets it when it reads.
+    #[serde(rename = "ro", default)]
+    pub(super) revive_offset: i64,
+    /// How often it was put again because its messages could not be read.
+    #[serde(rename = "rp")]
+    pub(super) put_again: Option<String>,
+    #[serde(rename = "so")]
+    pub(super) start: i64,
+    /// The messages come back without counting as delivered in vain.
+    #[serde(rename = "sp", default)]
+    pub(super) suspend: bool,
+    #[serde(rename = "t")]
+    pub(super) topic: Topic,
+}
+
+impl CheckPoint {
+    pub(super) fn identity(&self) -> Identity {
+        Identity {
+            topic: self.topic.clone(),
+            group: self.group.clone(),
+            queue_id: QueueId(self.queue_id),
+            start: self.start,
+            pop_time: self.pop_time,
+        }
+    }
+
+    /// Returns where the message that was popped at `offset` is stored.
+    pub(super) fn source_of(&self, offset: i64) -> (Topic, QueueId, QueueOffset) {
+        let at = |offset| QueueOffset(super::unsigned(offset));
+        match self.kept.iter().find(|(kept, _)| *kept == offset) {
+            Some((_, copy)) => (Topic::new(KEPT_TOPIC), QueueId(0), at(*copy)),
+            None => (self.topic.clone(), QueueId(self.queue_id), at(offset)),
+        }
+    }
+
+    /// Returns whether the topic was deleted after the pop, so that the offsets would name other messages.
+    pub(super) fn is_void(&self, context: &Context) -> bool {
+        let is_later = |tombstone: &Tombstone| match self.deletions {
+            Some(seen) => tombstone.number >= seen,
+            None => tombstone.deleted_ms > self.pop_time,
+        };
+        tombstones::is_deleted(context, &self.topic, is_later)
+            || tombstones::is_deleted(context, &normal_topic(&self.topic, &self.group), is_later)
+    }
+
+    pub(super) fn revive_time(&self) -> i64 {
+        self.pop_time.saturating_add(self.invisible_time)
+    }
+
+    /// Returns the offsets of its messages. Old check points without distances have consecutive ones.
+    pub(super) fn offsets(&self) -> Vec<i64> {
+        if self.distances.is_empty() {
+            return (0..i64::from(self.count.max(0)))
+                .map(|number| self.start.saturating_add(number))
+                .collect();
+        }
+        self.distances.iter().map(|distance| self.start.saturating_add(i64::from(*distance))).collect()
+    }
+}
+
+/// Java's two forms of an acknowledgement in one.
+#[derive(Debug, Serialize, Deserialize)]
+struct AckMessage {
+    #[serde(rename = "ao", alias = "ackOffset", default)]
+    offset: i64,
+    #[serde(rename = "aol", alias = "ackOffsetList")]
+    offsets: Option<Vec<i64>>,
+    #[serde(rename = "bn", alias = "brokerName")]
+    broker_name: Option<String>,
+    #[serde(rename = "c", alias = "consumerGroup")]
+    group: Group,
+    #[serde(rename = "pt", alias = "popTime")]
+    pop_time: i64,
+    #[serde(rename = "q", alias = "queueId")]
+    queue_id: u32,
+    #[serde(rename = "so", alias = "startOffset")]
+    start: i64,
+    #[serde(rename = "t", alias = "topic")]
+    topic: Topic,
+}
+
+/// A record of the revive topic.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Entry {
+    /// Messages were handed out.
+    CheckPoint(CheckPoint),
+    /// They were by a Java broker, which puts check points into its timer. It came from there at that time, in milliseconds since 1970.
+    FromTimer(CheckPoint, i64),
+    /// Some of them will not come back from this check point.
+    Ack(Identity, Vec<i64>),
+}
+
+impl Entry {
+    /// Reads a record; `None` if it is not one of these.
+    pub(super) fn read(record: &Record<'_>) -> Option<Self> {
+        match record.properties().get(key::TAGS)? {
+            CHECK_POINT => {
+                let point: CheckPoint = json::from_slice(record.body).ok()?;
+                let is_whole = (1..=MESSAGES_MAX).contains(&point.offsets().len());
+                is_whole.then(|| match record.properties().get(key::TIMER_OUT_MS) {
+                    Some(_) => Self::FromTimer(point, record.store_timestamp),
+                    None => Self::CheckPoint(point),
+                })
+            }
+            ACK | BATCH_ACK => {
+                let AckMessage { offset, offsets, group, pop_time, queue_id, start, topic, .. } =
+                    json::from_slice(record.body).ok()?;
+                let identity = Identity { topic, group, queue_id: QueueId(queue_id), start, pop_time };
+                Some(Self::Ack(identity, offsets.unwrap_or_else(|| vec![offset])))
+            }
+            _ => None,
+        }
+    }
+}
+
+/// Where and by whom records are put into the revive topic.
+#[derive(Debug, Clone)]
+pub(super) struct Place<'a> {
+    pub(super) topic: &'a Topic,
+    pub(super) queue_id: QueueId,
+    pub(super) broker_name: &'a str,
+    pub(super) host: SocketAddr,
+    pub(super) now_ms: i64,
+}
+
+impl Place<'_> {
+    /// Makes the record of a check point.
+    pub(super) fn check_point(&self, point: &CheckPoint) -> Result<Draft, store::Error> {
+        let (id, due) = self.text_of(&point.identity(), CHECK_POINT, "", point.revive_time());
+        self.draft(CHECK_POINT, &id, due - DELIVERED_EARLIER_MS, &json::to_vec(point))
+    }
+
+    /// Makes the record of an acknowledgement of some messages of a check point.
+    pub(super) fn ack(
+        &self,
+        identity: &Identity,
+        offsets: &[i64],
+        invisible_time: i64,
+    ) -> Result<Draft, store::Error> {
+        let (properties, body) = self.ack_parts(identity, offsets, invisible_time);
+        Draft::new(&self.message(&properties, &body))
+    }
+
+    /// Adds such a record to a draft for the same queue.
+    pub(super) fn push_ack(
+        &self,
+        draft: &mut Draft,
+        identity: &Identity,
+        offsets: &[i64],
+        invisible_time: i64,
+    ) -> Result<(), store::Error> {
+        let (properties, body) = self.ack_parts(identity, offsets, invisible_time);
+        draft.push(&self.message(&properties, &body))
+    }
+
+    /// Returns properties and body of an acknowledgement.
+    pub(super) fn ack_parts(
+        &self,
+        identity: &Identity,
+        offsets: &[i64],
+        invisible_time: i64,
+    ) -> (String, Vec<u8>) {
+        let due = identity.pop_time.saturating_add(invisible_time);
+        let (tag, which, offset, list) = match offsets {
+            [one] => (ACK, format!("@{one}"), *one, None),
+            several => (BATCH_ACK, format!("@{several:?}"), -1, Some(several.to_vec())),
+        };
+        let (id, due) = self.text_of(identity, tag, &which, due);
+        let ack = AckMessage {
+            offset,
+            offsets: list,
+            broker_name: Some(self.broker_name.to_owned()),
+            group: identity.group.clone(),
+            pop_time: identity.pop_time,
+            queue_id: identity.queue_id.0,
+            start: identity.start,
+            topic: identity.topic.clone(),
+        };
+        (properties(tag, &id, due), json::to_vec(&ack))
+    }
+
+    /// Returns the record's id, as Java's `genCkUniqueId` and `genAckUniqueId` make it, and when it is due.
+    fn text_of(&self, identity: &Identity, tag: &str, which: &str, due: i64) -> (String, i64) {
+        let Identity { topic, group, queue_id, start, pop_time } = identity;
+        let which = if which.is_empty() { format!("@{start}") } else { which.to_owned() };
+        (format!("{topic}@{queue_id}{which}@{group}@{pop_time}@{}@{tag}", self.broker_name), due)
+    }
+
+    fn draft(&self, tag: &str, id: &str, due_ms: i64, body: &[u8]) -> Result<Draft, store::Error> {
+        Draft::new(&self.message(&properties(tag, id, due_ms), body))
+    }
+
+    pub(super) fn message<'a>(&'a self, properties: &'a str, body: &'a [u8]) -> Message<'a> {
+        Message {
+            topic: self.topic.as_str(),
+            queue_id: self.queue_id.0,
+            flag: 0,
+            sys_flag: SysFlag(0),
+            born_timestamp: self.now_ms,
+            born_host: self.host,
+            store_host: self.host,
+            reconsume_times: 0,
+            prepared_transaction_offset: 0,
+            body,
+            properties,
+        }
+    }
+}
+
+/// Java's `PopReviveService` compares the time of delivery of the newest record with those of the check points.
+fn properties(tag: &str, id: &str, due_ms: i64) -> String {
+    let mut properties = Properties::default();
+    properties.set(key::TAGS, tag);
+    properties.set(key::UNIQ_KEY, id);
+    properties.set(key::TIMER_DELIVER_MS, &due_ms.to_string());
+    properties.as_str().to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    pub(crate) fn point() -> CheckPoint {
+        CheckPoint {
+            acked: 0,
+            broker_name: Some("broker-a".into()),
+            group: Group::new("G"),
+            distances: vec![0, 2],
+            invisible_time: 60_000,
+            count: 2,
+            pop_time: 1_700_000_000_000,
+            queue_id: 1,
+            deletions: None,
+            kept: Vec::new(),
+            revive_offset: 0,
+            put_again: None,
+            start: 10,
+            suspend: false,
+            topic: Topic::new("T"),
+        }
+    }
+
+    fn place(topic: &Topic) -> Place<'_> {
+        let host = SocketAddr::from(([127, 0, 0, 1], 10911));
+        Place { topic, queue_id: QueueId(3), broker_name: "broker-a", host, now_ms: 5 }
+    }
+
+    #[test]
+    fn check_points_are_written_as_java_does() {
+        let text = r#"{"bm":0,"bn":"broker-a","c":"G","d":[0,2],"it":60000,"n":2,"pt":1700000000000,"q":1,"ro":0,"so":10,"sp":false,"t":"T"}"#;
+        assert_eq!(String::from_utf8(json::to_vec(&point())).unwrap(), text);
+        let again: CheckPoint = json::from_str(text).unwrap();
+        assert_eq!((again.offsets(), again), (vec![10, 12], point()));
+        let old = CheckPoint { distances: Vec::new(), count: 3, ..point() };
+        assert_eq!(old.offsets(), [10, 11, 12]);
+    }
+
+    #[test]
+    fn records_are_read_back() {
+        let topic = revive_topic("DefaultCluster");
+        let (place, identity) = (place(&topic), point().identity());
+        let read = |draft: &Draft| {
+            let record = Record::decode(draft.bytes()).unwrap();
+            assert_eq!((record.topic, record.queue_id), ("rmq_sys_REVIVE_LOG_DefaultCluster", 3));
+            Entry::read(&record).unwrap()
+        };
+        assert_eq!(read(&place.check_point(&point()).unwrap()), Entry::CheckPoint(point()));
+        for offsets in [vec![12], vec![10, 12]] {
+            let draft = place.ack(&identity, &offsets, 60_000).unwrap();
+            assert_eq!(read(&draft), Entry::Ack(identity.clone(), offsets));
+        }
+    }
+
+    #[test]
+    fn acknowledgements_of_java_are_read() {
+        let ack: AckMessage = json::from_str(
+            r#"{"ackOffset":-1,"ackOffsetList":[1,2],"consumerGroup":"G","popTime":7,"queueId":1,"startOffset":1,"topic":"T"}"#,
+        )
+        .unwrap();
+        assert_eq!((ack.offsets, ack.pop_time), (Some(vec![1, 2]), 7));
+    }
+}

@@ -1,0 +1,226 @@
+//! The queues of the revive topic on the leader: the book of each, and what is on its way into it.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use tokio::sync::RwLock;
+
+use super::checkpoints::Book;
+use super::records::{Entry, Identity, revive_topic};
+use crate::broker::context::{Context, blocking};
+use crate::broker::error::Error;
+use crate::message::Record;
+use crate::metadata::REVIVE_GROUP;
+use crate::model::{Group, QueueId, QueueOffset, Term, Topic};
+use crate::store::{ReadLimits, ReadStatus};
+
+/// Records of one read.
+const TURN: usize = 512;
+
+/// A queue of the revive topic.
+#[derive(Debug)]
+pub(super) struct Lane {
+    pub(super) id: QueueId,
+    book: Mutex<Option<Book>>,
+    underway: Mutex<Underway>,
+    /// Held for reading while something is on its way that closes messages; for writing while a check point is put
+    /// again, which has to carry along all that is acknowledged before it.
+    pub(super) gate: RwLock<()>,
+}
+
+/// What is done to the messages of open check points, until it is known how it ended.
+#[derive(Debug, Default)]
+struct Underway {
+    /// What began in an earlier term is done or void.
+    term: Term,
+    next: u64,
+    works: HashMap<Identity, Vec<Work>>,
+}
+
+#[derive(Debug)]
+struct Work {
+    id: u64,
+    /// Empty: all of the check point.
+    offsets: Vec<i64>,
+}
+
+/// What shall be done to messages of a check point.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Kind {
+    /// They are acknowledged; how often does not matter.
+    Ack,
+    /// Their invisible time changes: nothing else may be on its way for them.
+    Change,
+    /// They come back: nothing may be on its way for the check point.
+    Revive,
+}
+
+/// Something on its way, until this is dropped.
+#[derive(Debug)]
+pub(super) struct Running {
+    lane: Arc<Lane>,
+    identity: Identity,
+    id: u64,
+}
+
+impl Lane {
+    fn new(id: QueueId) -> Self {
+        Self { id, book: Mutex::default(), underway: Mutex::default(), gate: RwLock::default() }
+    }
+
+    /// Begins something; `None` if it has to wait for what is on its way.
+    pub(super) fn begin(
+        self: &Arc<Self>,
+        term: Term,
+        identity: &Identity,
+        offsets: &[i64],
+        kind: Kind,
+    ) -> Option<Running> {
+        let mut underway = lock(&self.underway);
+        if underway.term < term {
+            *underway = Underway { term, next: underway.next, works: HashMap::new() };
+        }
+        let id = underway.next;
+        underway.next += 1;
+        let works = underway.works.entry(identity.clone()).or_default();
+        let is_free = match kind {
+            Kind::Ack => true,
+            Kind::Change => !works.iter().any(|work| {
+                work.offsets.is_empty() || work.offsets.iter().any(|offset| offsets.contains(offset))
+            }),
+            Kind::Revive => works.is_empty(),
+        };
+        if is_free {
+            works.push(Work { id, offsets: offsets.to_vec() });
+        }
+        is_free.then(|| Running { lane: Arc::clone(self), identity: identity.clone(), id })
+    }
+
+    /// Returns the check points for which something is on its way.
+    pub(super) fn busy(&self) -> HashSet<Identity> {
+        lock(&self.underway).works.keys().cloned().collect()
+    }
+
+    /// Reads the queue to its end, and looks into its book. May block on the disk.
+    pub(super) fn look<T>(&self, context: &Context, look: impl FnOnce(&Book) -> T) -> Result<T, Error> {
+        let topic = revive_topic(&context.config().broker_cluster_name);
+        let mut book = lock(&self.book);
+        let book = book.get_or_insert_with(|| Book::new(progress(context, &topic, self.id)));
+        read_on(context, &topic, self.id, book)?;
+        Ok(look(book))
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        let mut underway = lock(&self.lane.underway);
+        // The table of a later term does not have it.
+        let Some(works) = underway.works.get_mut(&self.identity) else { return };
+        works.retain(|work| work.id != self.id);
+        if works.is_empty() {
+            underway.works.remove(&self.identity);
+        }
+    }
+}
+
+/// All queues of the revive topic.
+#[derive(Debug, Default)]
+pub(super) struct Lanes(Mutex<HashMap<QueueId, Arc<Lane>>>);
+
+impl Lanes {
+    pub(super) fn get(&self, id: QueueId) -> Arc<Lane> {
+        Arc::clone(lock(&self.0).entry(id).or_insert_with(|| Arc::new(Lane::new(id))))
+    }
+
+    /// Gives the memory back when another replica leads. Books can be made again at any time.
+    ///
+    /// Does not wait: who reads a long queue has its book for as long.
+    pub(super) fn forget_books(&self) {
+        let lanes: Vec<Arc<Lane>> = lock(&self.0).values().cloned().collect();
+        tokio::task::spawn_blocking(move || {
+            for lane in lanes {
+                *lock(&lane.book) = None;
+            }
+        });
+    }
+}
+
+/// Reads a queue to its end, then looks into its book.
+pub(super) async fn look<T: Send + 'static>(
+    context: &Arc<Context>,
+    lane: &Arc<Lane>,
+    look: impl FnOnce(&Book) -> T + Send + 'static,
+) -> Result<T, Error> {
+    let (context, lane) = (Arc::clone(context), Arc::clone(lane));
+    blocking(move || lane.look(&context, look)).await
+}
+
+/// Returns the first record that is not done. As in Java, what is committed is the last one that is.
+fn progress(context: &Context, topic: &Topic, queue_id: QueueId) -> QueueOffset {
+    let done = context.metadata.offsets().get(&Group::new(REVIVE_GROUP), topic, queue_id);
+    done.map_or(QueueOffset(0), |done| done.plus(1))
+}
+
+fn read_on(context: &Context, topic: &Topic, queue_id: QueueId, book: &mut Book) -> Result<(), Error> {
+    let limits = ReadLimits::same(TURN, 4 << 20);
+    loop {
+        let Some(queue) = context.store().queues().get(topic, queue_id) else { return Ok(()) };
+        if queue.max_offset() <= book.next() {
+            return Ok(());
+        }
+        let read = context.read_own(topic, queue_id, book.next(), limits)?;
+        for bytes in &read.records {
+            let record = Record::decode(bytes).map_err(|error| Error::System(error.to_string()))?;
+            let entry = Entry::read(&record);
+            if entry.is_none() {
+                tracing::warn!(
+                    %topic,
+                    %queue_id,
+                    queue_offset = %record.queue_offset,
+                    "skipping a record that is not a POP record"
+                );
+            }
+            book.take(record.queue_offset, entry, (context.delivery_now_ms(), context.clock.instant()));
+        }
+        match read.status {
+            ReadStatus::Found => {}
+            ReadStatus::OffsetTooSmall | ReadStatus::MessageWasRemoving => {
+                book.skip_to(read.next.max(read.min).max(book.next().plus(1)));
+            }
+            _ => return Ok(()),
+        }
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc::channel;
+    use std::time::Duration;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn books_are_forgotten_without_waiting_for_who_reads() {
+        let lanes = Lanes::default();
+        let lane = lanes.get(QueueId(0));
+        let ((begin, begun), (go_on, wait)) = (channel(), channel());
+        let read = Arc::clone(&lane);
+        let reading = tokio::task::spawn_blocking(move || {
+            let mut book = lock(&read.book);
+            *book = Some(Book::new(QueueOffset(0)));
+            begin.send(()).unwrap();
+            wait.recv_timeout(Duration::from_secs(10))
+        });
+        begun.recv().unwrap();
+        lanes.forget_books();
+        go_on.send(()).expect("it is still being read");
+        reading.await.unwrap().unwrap();
+        while lock(&lane.book).is_some() {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    }
+}

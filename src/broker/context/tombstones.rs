@@ -1,0 +1,236 @@
+//! Separates the incarnations of a topic by a *tombstone*: an ordinary record in a system topic that says "deleted here".
+//!
+//! Whatever refers to a topic from before its newest tombstone belongs to the deleted topic. Because the tombstone is a message, it
+//! needs no format of its own: replication, snapshots and `promoteToRaft` keep its order relative to all other records, and retention
+//! deletes it only after everything that it voids.
+//!
+//! The property `REAL_TOPIC` names the topic. The body lists its last consumer offsets, one `group queue offset` per line.
+
+use std::collections::HashMap;
+use std::fmt::Write;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use tokio::sync::{RwLock, RwLockReadGuard};
+
+use super::ha;
+use super::{Context, blocking};
+use crate::broker::error::Error;
+use crate::message::{Message, Properties, PropertiesRef, Record, SysFlag, key};
+use crate::metadata::MetadataCommand;
+use crate::model::{Group, PhysicalOffset, QueueId, QueueOffset, Topic, system_topic};
+use crate::store::{Arrival, Draft, ReadLimits};
+
+const QUEUE: QueueId = QueueId(0);
+/// Tombstones and bytes of one read.
+const READ_COUNT: usize = 256;
+const READ_BYTES: u64 = 1 << 20;
+/// The size of a tombstone's body from which on further consumer offsets are omitted.
+const BODY_BYTES_MAX: u64 = 256 << 10;
+/// How often a topic is deleted at most if writes that were in flight keep recreating its queues.
+const ROUNDS_MAX: usize = 3;
+
+/// The newest deletion of a topic.
+#[derive(Debug)]
+pub(crate) struct Tombstone {
+    /// Its queue offset: the number of deletions, of any topic, before it.
+    pub(crate) number: u64,
+    position: PhysicalOffset,
+    /// The leader's clock at the deletion, in milliseconds since 1970.
+    pub(crate) deleted_ms: i64,
+    offsets: HashMap<(Group, QueueId), QueueOffset>,
+}
+
+impl Tombstone {
+    fn read(record: &Record<'_>) -> Option<(Topic, Self)> {
+        let line = |line: &str| {
+            let mut words = line.split(' ');
+            let key = (Group::new(words.next()?), QueueId(words.next()?.parse().ok()?));
+            Some((key, QueueOffset(words.next()?.parse().ok()?)))
+        };
+        let tombstone = Self {
+            number: record.queue_offset.0,
+            position: record.physical_offset,
+            deleted_ms: record.born_timestamp,
+            offsets: String::from_utf8_lossy(record.body).lines().filter_map(line).collect(),
+        };
+        Some((Topic::new(record.properties().get(key::REAL_TOPIC)?), tombstone))
+    }
+
+    /// Returns what a group had committed in the deleted topic.
+    pub(crate) fn offset_of(&self, group: &Group, queue_id: QueueId) -> Option<QueueOffset> {
+        self.offsets.get(&(group.clone(), queue_id)).copied()
+    }
+}
+
+/// The tombstones of the retained log, and the deletion in progress.
+#[derive(Debug)]
+pub(crate) struct Deletions {
+    topic: Topic,
+    loaded: Mutex<Loaded>,
+    /// Held exclusively from a deletion until its tombstone, so that no message of a new topic precedes the tombstone.
+    gate: RwLock<()>,
+    in_progress: Mutex<Option<Topic>>,
+}
+
+#[derive(Debug, Default)]
+struct Loaded {
+    by_topic: HashMap<Topic, Arc<Tombstone>>,
+    /// The part of the queue that `by_topic` reflects.
+    min: QueueOffset,
+    next: QueueOffset,
+}
+
+impl Default for Deletions {
+    fn default() -> Self {
+        Self {
+            topic: Topic::new(system_topic::TOMBSTONES),
+            loaded: Mutex::default(),
+            gate: RwLock::default(),
+            in_progress: Mutex::default(),
+        }
+    }
+}
+
+impl Deletions {
+    /// Waits for the deletion in progress. The guard must be held while a topic is created.
+    pub(crate) async fn creating(&self) -> RwLockReadGuard<'_, ()> {
+        self.gate.read().await
+    }
+}
+
+/// Returns the number of deletions so far. A tombstone with at least this number was written later.
+pub(crate) fn count(context: &Context) -> u64 {
+    context.store().queues().get(&context.deletions.topic, QUEUE).map_or(0, |queue| queue.max_offset().0)
+}
+
+/// Returns the newest tombstone of a topic. After [`load`], it reads only records that were just written.
+pub(crate) fn newest(context: &Context, topic: &Topic) -> Option<Arc<Tombstone>> {
+    refreshed(context)?.by_topic.get(topic).cloned()
+}
+
+/// Reads the retained tombstones, so that no request has to wait for the disk.
+pub(crate) async fn load(context: &Arc<Context>) {
+    let context = Arc::clone(context);
+    // If this fails, the first lookup reads them.
+    let _ = tokio::task::spawn_blocking(move || drop(refreshed(&context))).await;
+}
+
+fn refreshed(context: &Context) -> Option<MutexGuard<'_, Loaded>> {
+    let deletions = &context.deletions;
+    let queue = context.store().queues().get(&deletions.topic, QUEUE)?;
+    let mut loaded = lock(&deletions.loaded);
+    let (min, max) = (queue.min_offset(), queue.max_offset());
+    if max < loaded.next {
+        // A slave has truncated its log.
+        *loaded = Loaded::default();
+    }
+    if loaded.min < min {
+        loaded.by_topic.retain(|_, tombstone| tombstone.number >= min.0);
+        loaded.min = min;
+    }
+    loaded.next = loaded.next.max(min);
+    while loaded.next < max {
+        let limits = ReadLimits::same(READ_COUNT, READ_BYTES);
+        // The store reports a corrupt record, and the next lookup retries. Until then that deletion voids nothing.
+        let Ok(read) = context.read_own(&deletions.topic, QUEUE, loaded.next, limits) else { break };
+        if read.next <= loaded.next {
+            break;
+        }
+        let found = read.records.iter().filter_map(|bytes| Tombstone::read(&Record::decode(bytes).ok()?));
+        loaded.by_topic.extend(found.map(|(topic, tombstone)| (topic, Arc::new(tombstone))));
+        loaded.next = read.next;
+    }
+    Some(loaded)
+}
+
+/// Returns whether a topic is gone but its tombstone is not written yet, or whether `is_later` holds for its tombstone.
+pub(crate) fn is_deleted(context: &Context, topic: &Topic, is_later: impl Fn(&Tombstone) -> bool) -> bool {
+    let is_in_progress = lock(&context.deletions.in_progress).as_ref() == Some(topic);
+    (is_in_progress && context.metadata.topics().get(topic).is_none())
+        || newest(context, topic).is_some_and(|tombstone| is_later(&tombstone))
+}
+
+/// Returns whether `topic` was deleted after `record` was stored.
+pub(crate) fn voids(context: &Context, topic: &Topic, record: &Record<'_>) -> bool {
+    is_deleted(context, topic, |tombstone| tombstone.position > record.physical_offset)
+}
+
+/// Returns the deleted topic if the message is a tombstone.
+pub(crate) fn announced_by(arrival: Arrival<'_>) -> Option<&str> {
+    let properties: PropertiesRef<'_> = arrival.properties;
+    (arrival.topic.as_str() == system_topic::TOMBSTONES).then(|| properties.get(key::REAL_TOPIC)).flatten()
+}
+
+/// Deletes a topic and writes its tombstone. Completes even if the caller is cancelled.
+pub(crate) async fn delete(context: &Arc<Context>, topic: &Topic) -> Result<(), Error> {
+    if topic.is_light() {
+        // Any send creates a light queue, so new messages could precede the tombstone.
+        return context.change(MetadataCommand::DeleteTopic(topic.clone())).await;
+    }
+    let (owner, topic) = (Arc::clone(context), topic.clone());
+    let task = tokio::spawn(async move {
+        let _no_creation = owner.deletions.gate.write().await;
+        *lock(&owner.deletions.in_progress) = Some(topic.clone());
+        let deleted = delete_and_mark(&owner, &topic).await;
+        *lock(&owner.deletions.in_progress) = None;
+        deleted
+    });
+    let end = task.await.map_err(|error| Error::System(format!("the deletion failed: {error}")))??;
+    // The topic is deleted whether or not the slaves confirm it in time.
+    ha::copied(context, &context.config(), end).await;
+    Ok(())
+}
+
+/// Returns the end of the tombstone. That comes last, so a deletion that fails voids nothing of a topic that still exists.
+async fn delete_and_mark(context: &Arc<Context>, topic: &Topic) -> Result<PhysicalOffset, Error> {
+    let (replication, draft) = (&context.replication, tombstone(context, topic)?);
+    let permit = replication.permit()?;
+    for _ in 0..ROUNDS_MAX {
+        replication.change(permit, MetadataCommand::DeleteTopic(topic.clone()))?.committed().await?;
+        if context.store().queues().ids(topic).is_empty() {
+            break;
+        }
+    }
+    let len = draft.len() as u64;
+    let end = replication.append(permit, draft).await?.committed().await?.position.plus(len);
+    if !context.is_in_group() {
+        // The deletion is durable under `ASYNC_FLUSH` too.
+        let store = Arc::clone(context.store());
+        blocking(move || Ok(store.flush_log()?)).await?;
+    }
+    Ok(end)
+}
+
+fn tombstone(context: &Context, topic: &Topic) -> Result<Draft, Error> {
+    let offsets = context.metadata.offsets();
+    let body_max = BODY_BYTES_MAX.min(context.store().config().segment_bytes / 4);
+    let mut body = String::new();
+    for group in offsets.groups_of(topic) {
+        for (queue_id, offset) in offsets.of_topic(&group, topic) {
+            if offset.0 > 0 && (body.len() as u64) < body_max {
+                writeln!(body, "{group} {queue_id} {offset}").expect("writing to a string cannot fail");
+            }
+        }
+    }
+    let mut properties = Properties::default();
+    properties.set(key::REAL_TOPIC, topic.as_str());
+    let draft = Draft::new(&Message {
+        topic: system_topic::TOMBSTONES,
+        queue_id: QUEUE.0,
+        flag: 0,
+        sys_flag: SysFlag(0),
+        born_timestamp: context.clock.now_ms(),
+        born_host: context.address,
+        store_host: context.address,
+        reconsume_times: 0,
+        prepared_transaction_offset: 0,
+        body: body.as_bytes(),
+        properties: properties.as_str(),
+    })?;
+    // Topics can be deleted while a full disk rejects sends.
+    Ok(draft.using_reserve())
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,117 @@
+//! Decides where a stored message is delivered.
+//!
+//! Topics and settings can change while a delayed, timer, half, retry or popped message is pending. Every delivery path calls
+//! [`of`] and [`draft`], so limits are checked once, when the broker accepts the message, and never cause a later drop.
+
+use crate::broker::context::Context;
+use crate::broker::context::tombstones;
+use crate::broker::error::Error;
+use crate::broker::produce::send::Target;
+use crate::message::{EncodeError, Message, PropertiesRef, Record, key};
+use crate::model::{QueueId, Topic, system_topic};
+use crate::store::{self, Draft};
+
+/// Returns the queue that receives a stored message, or `None` if the message must be discarded. Logs the reason for `None`.
+///
+/// `retry` is the retry topic of a popped message. All other records name their topic and queue in their properties.
+pub(crate) fn of(context: &Context, record: &Record<'_>, retry: Option<&Topic>) -> Option<Target> {
+    let named = match retry {
+        Some(topic) => Ok(Target { topic: topic.clone(), queue_id: QueueId(0) }),
+        None => Target::real(record.properties()),
+    };
+    let Target { topic, queue_id } = named
+        .inspect_err(|error| {
+            tracing::error!(
+                topic = record.topic,
+                queue_offset = %record.queue_offset,
+                %error,
+                "discarding a pending message that has no destination"
+            );
+        })
+        .ok()?;
+    // A popped message may be older than its retry topic. Its check point decides instead (`pop/revive.rs`).
+    if retry.is_none() && is_void(context, record, &topic) {
+        tracing::debug!(%topic, "discarding a pending message of a deleted topic");
+        return None;
+    }
+    let queue_id = match context.topic(&topic) {
+        Ok(config) => usable_queue(queue_id, config.read_queue_nums, config.write_queue_nums),
+        Err(_) => queue_id,
+    };
+    Some(Target { topic, queue_id })
+}
+
+/// Returns whether the destination was deleted after the record was stored or, for a retry, the topic that it was consumed from.
+fn is_void(context: &Context, record: &Record<'_>, destination: &Topic) -> bool {
+    let origin = record.properties().get(key::RETRY_TOPIC).filter(|_| destination.is_retry());
+    tombstones::voids(context, destination, record)
+        || origin.is_some_and(|origin| tombstones::voids(context, &Topic::new(origin), record))
+}
+
+/// Maps a queue to one that consumers can read.
+///
+/// Queues that are readable but not writable are avoided too: an operator is draining them before removing them.
+fn usable_queue(queue_id: QueueId, read_queues: u32, write_queues: u32) -> QueueId {
+    let usable = if write_queues == 0 { read_queues } else { read_queues.min(write_queues) };
+    queue_id.0.checked_rem(usable).map_or(queue_id, QueueId)
+}
+
+/// Encodes an accepted message for delivery. Unlike [`Context::draft`], this enforces no quota.
+pub(crate) fn draft(context: &Context, message: &Message<'_>) -> Result<Draft, Error> {
+    let config = context.config();
+    let has_light_queues = config.enable_lmq && config.enable_multi_dispatch;
+    Ok(if has_light_queues { Draft::in_light_queues(message) } else { Draft::new(message) }?)
+}
+
+/// Like [`draft`], but uses the `reduced` properties if those of `message` are too long. If even they leave no room for the
+/// offsets of its light queues, the message is delivered to its topic only.
+pub(crate) fn draft_or_reduced(
+    context: &Context,
+    message: &Message<'_>,
+    reduced: impl FnOnce() -> String,
+) -> Result<Draft, Error> {
+    let is_too_long = |drafted: &Result<Draft, Error>| {
+        matches!(drafted, Err(Error::Store(store::Error::Encode(EncodeError::Properties(_)))))
+    };
+    let drafted = draft(context, message);
+    if !is_too_long(&drafted) {
+        return drafted;
+    }
+    let properties = reduced();
+    let message = Message { properties: &properties, ..*message };
+    let drafted = draft(context, &message);
+    if !is_too_long(&drafted) {
+        return drafted;
+    }
+    tracing::warn!(
+        topic = message.topic,
+        "the properties of a message leave no room for light queue offsets; delivering it to its topic only"
+    );
+    Ok(Draft::new(&message)?)
+}
+
+/// Rejects a message that is stored for later delivery if delivering it now would exceed the light queue quota.
+pub(crate) fn check_quota(context: &Context, message: &Message<'_>) -> Result<(), Error> {
+    if !system_topic::is_system(message.topic) || !context.config().enable_lmq_quota {
+        return Ok(());
+    }
+    let Ok(real) = Target::real(PropertiesRef(message.properties)) else { return Ok(()) };
+    match context.draft(&Message { topic: real.topic.as_str(), body: &[], ..*message }) {
+        Err(error @ Error::TooManyLightQueues(_)) => Err(error),
+        _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_removed_or_draining_queue_is_replaced() {
+        for (queue_id, read, write, expected) in
+            [(3, 8, 8, 3), (6, 4, 4, 2), (6, 8, 4, 2), (6, 4, 8, 2), (6, 4, 0, 2), (6, 0, 8, 6)]
+        {
+            assert_eq!(usable_queue(QueueId(queue_id), read, write), QueueId(expected), "{read} {write}");
+        }
+    }
+}

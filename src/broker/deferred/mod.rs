@@ -1,0 +1,7 @@
+//! Messages that the broker stores again later: delay levels, timers and transactions.
+
+pub(crate) mod delay;
+pub(crate) mod destination;
+pub(crate) mod pending;
+pub(crate) mod timer;
+pub(crate) mod transaction;

@@ -1,0 +1,97 @@
+//! Taking a timer message back: RECALL_MESSAGE (370). Source: RocketMQ `RecallMessageProcessor`.
+
+use std::sync::Arc;
+
+use super::recall_handle::Handle;
+use super::schedule::park;
+use crate::broker::cluster::forward::client_of;
+use crate::broker::context::Context;
+use crate::broker::error::Error;
+use crate::broker::outcome::{Reply, later};
+use crate::broker::produce::send::Target;
+use crate::message::{Message, Properties, SysFlag, key};
+use crate::model::{QueueId, Topic};
+use crate::remoting::header::{RecallMessageRequestHeader, RecallMessageResponseHeader};
+use crate::remoting::{Command, Connection, ResponseCode};
+use crate::store::Draft;
+
+const TAG: &str = "_RECALL_TAG_";
+const BODY: &[u8] = b"0";
+
+/// Puts a record into the wheel that says that a message is not to be delivered. Answers when it is committed.
+///
+/// Like Java it does not look whether the message is there.
+pub(crate) async fn recall(
+    context: &Arc<Context>,
+    connection: &Connection,
+    request: &Command,
+) -> Result<Reply, Error> {
+    let header: RecallMessageRequestHeader = request.header()?;
+    let config = context.config();
+    if !config.recall_message_enable {
+        return Err(Error::NoPermission("recall failed, operation is forbidden".into()));
+    }
+    let now_ms = context.delivery_now_ms();
+    if now_ms < config.start_accept_send_request_time_stamp {
+        return Err(Error::Unavailable("recall failed, broker service not available".into()));
+    }
+    let topic = context.topic(&header.topic)?;
+    let illegal = |reason: &str| Error::IllegalOperation(reason.into());
+    let handle = Handle::parse(&header.recall_handle).ok_or_else(|| illegal("recall handle is invalid"))?;
+    if handle.topic != topic.topic_name.as_str() {
+        return Err(illegal("recall failed, topic not match"));
+    }
+    if handle.broker_name != config.broker_name {
+        return Err(illegal("recall failed, broker service not available"));
+    }
+    let max_ms = i64::try_from(config.timer_max_delay_sec).unwrap_or(i64::MAX).saturating_mul(1000);
+    let left_ms = handle.deliver_ms.saturating_sub(now_ms);
+    if left_ms <= 0 || left_ms >= max_ms {
+        return Err(illegal("recall failed, timestamp invalid"));
+    }
+
+    let mut properties = Properties::default();
+    for (name, value) in [
+        (key::TAGS, TAG),
+        (key::TIMER_DEL_UNIQKEY, &handle.unique_key),
+        (key::UNIQ_KEY, &handle.unique_key),
+        (key::TIMER_DELIVER_MS, &handle.deliver_ms.to_string()),
+        (key::BORN_TIMESTAMP, &now_ms.to_string()),
+        (key::PGROUP, header.producer_group.as_ref().map_or("", |group| group.as_str())),
+    ] {
+        if !value.is_empty() {
+            properties.set(name, value);
+        }
+    }
+    let mut target = Target { topic: Topic::new(&handle.topic), queue_id: QueueId(0) };
+    park(context, &mut target, &mut properties)
+        .map_err(|error| Error::System(format!("recall failed, execute error: {error}")))?;
+    // The message's own time, also if `timerPrecisionMs` was another one then.
+    properties.set(key::TIMER_OUT_MS, &(handle.deliver_ms - 1).to_string());
+    let draft = Draft::new(&Message {
+        topic: target.topic.as_str(),
+        queue_id: target.queue_id.0,
+        flag: 0,
+        sys_flag: SysFlag(0),
+        born_timestamp: now_ms,
+        born_host: client_of(connection, request),
+        store_host: context.address,
+        reconsume_times: 0,
+        prepared_transaction_offset: 0,
+        body: BODY,
+        properties: properties.as_str(),
+    })?;
+    let in_flight = Arc::clone(&context.timers.recalls).read_owned().await;
+    let pending = context.replication.append(context.replication.permit()?, draft).await?;
+    // In a task, so that the guard does not depend on how fast the client reads its responses.
+    let committed = tokio::spawn(async move {
+        let _in_flight = in_flight;
+        pending.committed().await
+    });
+    let region = config.region_id.clone();
+    Ok(later(async move {
+        committed.await.map_err(|error| Error::System(error.to_string()))??;
+        let answer = RecallMessageResponseHeader { msg_id: handle.unique_key };
+        Ok(Command::response(ResponseCode::Success).with_header(&answer).with_field(key::MSG_REGION, region))
+    }))
+}

@@ -1,0 +1,404 @@
+//! Open transactions whose producer has to be asked, on the leader.
+//!
+//! Source: RocketMQ `TransactionalMessageServiceImpl.check`, `TransactionalMessageCheckService`.
+
+use std::collections::HashSet;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use futures_util::{StreamExt, stream};
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::table::Half;
+use super::{PROGRESS_GROUP, Taken, Transactions, progress, records};
+use crate::broker::Broker;
+use crate::broker::clients::relay;
+use crate::broker::clients::relay::Recipient;
+use crate::broker::context::{Context, blocking};
+use crate::broker::deferred::destination;
+use crate::broker::deferred::pending;
+use crate::broker::deferred::pending::Kind;
+use crate::broker::error::Error;
+use crate::env::LogOnce;
+use crate::message::{OffsetMessageId, Record, key};
+use crate::metadata::MetadataCommand;
+use crate::model::{Group, Perm, QueueOffset, Topic, TopicConfig, system_topic};
+use crate::remoting::header::CheckTransactionStateRequestHeader;
+use crate::remoting::{Command, RequestCode};
+use crate::replication::LeaderPermit;
+use crate::store::Appended;
+
+/// Transactions that are being checked at a time.
+const AT_ONCE: usize = 32;
+/// How soon a new leader looks, if its process is older than an interval, so that producers are connected to it. If it always waited for an
+/// interval, nobody would be asked where leaders change more often.
+const FIRST_LOOK: Duration = Duration::from_secs(1);
+/// A record that must not be checked for so long holds the progress up, so it is copied.
+const HOLD_MS: i64 = 60_000;
+/// While no producer is connected, the interval between two copies doubles up to this limit.
+const HOLD_MS_MAX: i64 = 3_600_000;
+
+/// How often the leader checks whether retention is waiting for half records.
+const CARRY_INTERVAL: Duration = Duration::from_millis(200);
+
+/// What a transaction needs that nobody ends.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Need {
+    /// Its producer is asked.
+    Question,
+    /// Only that its record goes to the end of the queue.
+    Copy,
+    /// It is given up.
+    Discard,
+}
+
+/// Limits of a round.
+#[derive(Debug, Clone, Copy)]
+struct Limits {
+    time_out_ms: i64,
+    checks_max: u32,
+    reserved_ms: i64,
+    /// Whoever was asked less than this ago is not asked again.
+    rest_ms: i64,
+}
+
+/// Checks open transactions and carries their records forward while this replica leads, until told to stop.
+pub(crate) async fn run(broker: Arc<Broker>, permit: LeaderPermit, stop: watch::Receiver<bool>) {
+    tokio::join!(run_checks(Arc::clone(&broker), permit, stop.clone()), run_carrying(&broker, permit, stop));
+}
+
+async fn run_carrying(broker: &Arc<Broker>, permit: LeaderPermit, mut stop: watch::Receiver<bool>) {
+    let mut failures = LogOnce::default();
+    loop {
+        tokio::select! {
+            _ = stop.wait_for(|stop| *stop) => return,
+            () = tokio::time::sleep(CARRY_INTERVAL) => {}
+        }
+        match carry_forward(broker, permit).await {
+            Err(error) if error.is_not_leader() => {}
+            carried => {
+                failures.ok_or_log(carried, |error| {
+                    tracing::warn!(%error, "cannot re-append half messages before their segment is deleted; will retry");
+                });
+            }
+        }
+    }
+}
+
+/// Copies the half records that retention is waiting for, and commits the progress that releases them.
+async fn carry_forward(broker: &Arc<Broker>, permit: LeaderPermit) -> Result<(), Error> {
+    let (context, transactions) = (&broker.context, &broker.transactions);
+    let Some(below) = context.pending.carry_below() else { return Ok(()) };
+    let reader = Arc::clone(context);
+    if blocking(move || super::first_needed(&reader)).await?.is_none_or(|first| first >= below) {
+        return Ok(());
+    }
+    transactions.catch_up(context, permit).await?;
+    let endangered = transactions.with(permit, |table| {
+        let oldest = table.idle().take_while(|(_, half)| half.position < below);
+        oldest.map(|(offset, _)| (offset, Need::Copy)).collect()
+    });
+    serve(broker, permit, endangered.unwrap_or_default()).await
+}
+
+/// Looks at the open transactions soon, and then every `transactionCheckInterval`, while this replica leads, until told to
+/// stop.
+async fn run_checks(broker: Arc<Broker>, permit: LeaderPermit, mut stop: watch::Receiver<bool>) {
+    let mut first = true;
+    loop {
+        let interval = Duration::from_millis(broker.context.config().transaction_check_interval);
+        let up = broker.transactions.started.elapsed();
+        let (wait, rest) = match first {
+            true => (interval.saturating_sub(up).max(FIRST_LOOK).min(interval), interval),
+            false => (interval, Duration::ZERO),
+        };
+        tokio::select! {
+            _ = stop.wait_for(|stop| *stop) => return,
+            () = tokio::time::sleep(wait) => first = false,
+        }
+        if let Err(error) = round(&broker, permit, rest).await
+            && !error.is_not_leader()
+        {
+            tracing::warn!(%error, "cannot check open transactions; will retry");
+        }
+    }
+}
+
+/// Producer groups that nobody is connected of, over any replica, as this round found. To ask for each of their transactions again takes
+/// seconds while a replica is gone, and others would wait for that.
+type Absent = Mutex<HashSet<Group>>;
+
+fn lock(absent: &Absent) -> MutexGuard<'_, HashSet<Group>> {
+    absent.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+async fn round(broker: &Arc<Broker>, permit: LeaderPermit, rest: Duration) -> Result<(), Error> {
+    let (context, transactions) = (&broker.context, &broker.transactions);
+    let limits = limits(context, rest);
+    transactions.catch_up(context, permit).await?;
+    let now_ms = context.delivery_now_ms();
+    let needy: Vec<(QueueOffset, Need)> = transactions
+        .with(permit, |table| {
+            table.idle().filter_map(|(offset, half)| Some((offset, need(&half, now_ms, limits)?))).collect()
+        })
+        .unwrap_or_default();
+    serve(broker, permit, needy).await
+}
+
+/// Gives each transaction what it needs, and commits the progress.
+async fn serve(
+    broker: &Arc<Broker>,
+    permit: LeaderPermit,
+    needy: Vec<(QueueOffset, Need)>,
+) -> Result<(), Error> {
+    let (context, transactions) = (&broker.context, &broker.transactions);
+    let absent = Absent::default();
+    let outcomes: Vec<Result<(), Error>> = stream::iter(needy)
+        .map(|(offset, need)| one(broker, permit, offset, need, &absent))
+        .buffer_unordered(AT_ONCE)
+        .collect()
+        .await;
+    commit_progress(context, transactions, permit).await?;
+    outcomes.into_iter().collect()
+}
+
+fn limits(context: &Context, rest: Duration) -> Limits {
+    let config = context.config();
+    Limits {
+        time_out_ms: i64::try_from(config.transaction_time_out).unwrap_or(i64::MAX),
+        checks_max: config.transaction_check_max,
+        reserved_ms: i64::try_from(config.file_reserved_time.saturating_mul(3_600_000)).unwrap_or(i64::MAX),
+        rest_ms: i64::try_from(rest.as_millis()).unwrap_or(i64::MAX),
+    }
+}
+
+/// Says what an open transaction needs now, if anything.
+fn need(half: &Half, now_ms: i64, limits: Limits) -> Option<Need> {
+    let age_ms = now_ms - half.born_ms;
+    if half.checks >= limits.checks_max || age_ms > limits.reserved_ms {
+        return Some(Need::Discard);
+    }
+    // Java asks sooner if the message says so. What its producer answers while it still works would count here, and not its own end.
+    match half.immunity_ms.map(|immunity_ms| immunity_ms.max(limits.time_out_ms)) {
+        Some(immunity_ms) if age_ms <= immunity_ms => {
+            (now_ms - half.stored_ms > HOLD_MS).then_some(Need::Copy)
+        }
+        // One that was born in the future comes from a producer whose clock is wrong.
+        None if (0..=limits.time_out_ms).contains(&age_ms) => None,
+        // Its copy was stored when its producer was asked.
+        _ if half.checks > 0 && (0..limits.rest_ms).contains(&(now_ms - half.stored_ms)) => None,
+        // Java leaves out what is stored after the round began, too. A round has a list of its own here; and when the clock
+        // has gone back all that comes is stored later than now, for as long.
+        _ => Some(Need::Question),
+    }
+}
+
+async fn one(
+    broker: &Arc<Broker>,
+    permit: LeaderPermit,
+    offset: QueueOffset,
+    need: Need,
+    absent: &Absent,
+) -> Result<(), Error> {
+    let context = &broker.context;
+    let Some(taken) = take_if_idle(broker, permit, offset).await? else { return Ok(()) };
+    let half = taken.half;
+    let (reading, newest) = (Arc::clone(context), taken.offset);
+    // In a group a damaged one is an error: it is mended from another replica, and asked for in the next round.
+    let read = move || Ok(reading.own_record(&records::half_topic(), records::QUEUE, newest)?);
+    let bytes = blocking(read).await?;
+    let Some(record) = bytes.as_ref().and_then(|bytes| records::decode(bytes, half.position)) else {
+        let op = records::op(&taken.names, context.clock.now_ms(), context.address)?;
+        taken.settle(context, op.using_reserve()).await?;
+        context.pending.report_dropped(Kind::Half, 1, &pending::GONE);
+        return Ok(());
+    };
+    match need {
+        Need::Discard => {
+            let topic = Topic::new(system_topic::TRANS_CHECK_MAX);
+            context.ensure_topic(TopicConfig::new(topic, 1, Perm::READ_WRITE)).await?;
+            let op = records::op(&taken.names, context.clock.now_ms(), context.address)?;
+            let kept = records::discarded(&record)?;
+            taken.settle(context, kept.with(op)).await?;
+            tracing::warn!(
+                %offset,
+                checks = half.checks,
+                topic = system_topic::TRANS_CHECK_MAX,
+                "discarding an unresolved transaction; its half message is kept in the given topic"
+            );
+        }
+        Need::Copy => {
+            if destination::of(context, &record, None).is_none() {
+                let op = records::op(&taken.names, context.clock.now_ms(), context.address)?;
+                return taken.settle(context, op.using_reserve()).await.map(drop);
+            }
+            let copy = records::copy(&record, &half, half.checks)?;
+            let must_carry = context.pending.must_carry(half.position);
+            let copy = if must_carry { context.pending.carrying(copy) } else { copy };
+            taken.settle(context, copy).await?;
+        }
+        Need::Question => ask(broker, taken, &record, absent).await?,
+    }
+    Ok(())
+}
+
+/// Takes a transaction, unless it has ended or is about to.
+async fn take_if_idle(
+    broker: &Broker,
+    permit: LeaderPermit,
+    offset: QueueOffset,
+) -> Result<Option<Taken>, Error> {
+    match broker.transactions.take(&broker.context, permit, offset, Instant::now()).await {
+        Err(Error::Unavailable(_)) => Ok(None),
+        taken => taken,
+    }
+}
+
+/// Sends a check to a producer. The check counts towards `transactionCheckMax` only if a producer is connected.
+async fn ask(broker: &Arc<Broker>, taken: Taken, record: &Record<'_>, absent: &Absent) -> Result<(), Error> {
+    let context = &broker.context;
+    let (permit, offset, half) = (taken.permit, taken.offset, taken.half);
+    let checks = half.checks.saturating_add(1);
+    let properties = record.properties();
+    let group = Group::new(properties.get(key::PGROUP).unwrap_or_default());
+    let to = Recipient::ProducerOf(group.clone());
+    let request = |about: &Appended| -> Result<Command, Error> {
+        let unique_key = properties.get(key::UNIQ_KEY).map(str::to_owned);
+        Ok(question(context, unique_key, about).with_body(records::question(record, about, checks)?))
+    };
+    if to.find(broker).is_some() {
+        let copied = taken.settle(context, records::copy(record, &half, checks)?).await?;
+        relay::send(broker, &to, request(&copied)?).await;
+        return Ok(());
+    }
+    // Only sending shows whether another replica has a producer, so the count follows. An END_TRANSACTION must not wait for that.
+    drop(taken);
+    let stored = Appended {
+        queue_offset: offset,
+        position: half.position,
+        others: Vec::new(),
+        store_timestamp: half.stored_ms,
+    };
+    let is_absent = lock(absent).contains(&group);
+    let is_sent = !is_absent && relay::send(broker, &to, request(&stored)?).await;
+    if !is_sent && lock(absent).insert(group.clone()) {
+        tracing::warn!(%group, "no producer of the group is connected; its transactions remain open");
+    }
+    if (is_sent || holds_up_progress(&half, context.clock.now_ms()))
+        && let Some(taken) = take_if_idle(broker, permit, offset).await?
+    {
+        let checks = taken.half.checks.saturating_add(u32::from(is_sent));
+        let copy = records::copy(record, &taken.half, checks)?;
+        taken.settle(context, copy).await?;
+    }
+    Ok(())
+}
+
+/// Returns whether a record that cannot be checked should move to the end of the queue, so that a new leader reads less.
+fn holds_up_progress(half: &Half, now_ms: i64) -> bool {
+    let waited_ms = half.stored_ms.saturating_sub(half.born_ms);
+    now_ms.saturating_sub(half.stored_ms) > waited_ms.clamp(HOLD_MS, HOLD_MS_MAX)
+}
+
+/// Asks a producer for the end of the transaction whose newest record is `copy`.
+fn question(context: &Context, unique_key: Option<String>, copy: &Appended) -> Command {
+    let number = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
+    let id = OffsetMessageId { host: context.address, offset: copy.position };
+    Command::request(RequestCode::CheckTransactionState)
+        .with_header(&CheckTransactionStateRequestHeader {
+            topic: Some(records::half_topic()),
+            tran_state_table_offset: number(copy.queue_offset.0),
+            commit_log_offset: number(copy.position.0),
+            msg_id: unique_key.clone(),
+            transaction_id: unique_key,
+            offset_msg_id: Some(id.to_string()),
+        })
+        .with_field("bname", context.config().broker_name.clone())
+}
+
+async fn commit_progress(
+    context: &Arc<Context>,
+    transactions: &Transactions,
+    permit: LeaderPermit,
+) -> Result<(), Error> {
+    let _one_at_a_time = transactions.committing.lock().await;
+    let Some(next) = transactions.with(permit, super::Table::progress) else { return Ok(()) };
+    let now = progress(context);
+    let commit = |topic, before: QueueOffset, offset| {
+        (offset > before).then(|| MetadataCommand::CommitOffset {
+            group: Group::new(PROGRESS_GROUP),
+            topic,
+            queue_id: records::QUEUE,
+            offset,
+        })
+    };
+    // The ops last: what is read from an older place is only more.
+    let halves = commit(records::half_topic(), now.halves, next.halves);
+    let ops = commit(records::op_topic(), now.ops, next.ops);
+    for command in [halves, ops].into_iter().flatten() {
+        context.replication.change(permit, command)?.committed().await?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::PhysicalOffset;
+
+    const LIMITS: Limits = Limits { time_out_ms: 6_000, checks_max: 15, reserved_ms: 1_000_000, rest_ms: 0 };
+    const NOW_MS: i64 = 5_000_000;
+
+    fn half(age_ms: i64, stored_ms: i64) -> Half {
+        Half {
+            position: PhysicalOffset(0),
+            first: QueueOffset(0),
+            born_ms: NOW_MS - age_ms,
+            stored_ms,
+            immunity_ms: None,
+            checks: 0,
+            fingerprint: 0,
+            is_apache_copy: false,
+        }
+    }
+
+    /// Source: RocketMQ `TransactionalMessageServiceImpl.check`.
+    #[test]
+    fn what_is_open_for_too_long_is_asked_for_copied_or_given_up() {
+        let plain = |age_ms| half(age_ms, NOW_MS - age_ms);
+        let immune = |age_ms, immunity_ms| Half { immunity_ms: Some(immunity_ms), ..plain(age_ms) };
+        for (half, expected) in [
+            (plain(6_000), None),
+            (plain(6_001), Some(Need::Question)),
+            // The producer's clock goes before.
+            (plain(-1), Some(Need::Question)),
+            (immune(50_000, 100_000), None),
+            (immune(70_000, 100_000), Some(Need::Copy)),
+            (immune(100_001, 100_000), Some(Need::Question)),
+            // The producer may still be at work.
+            (immune(3_000, 0), None),
+            (immune(6_001, 0), Some(Need::Question)),
+            (Half { checks: 14, ..plain(7_000) }, Some(Need::Question)),
+            (Half { checks: 15, ..plain(7_000) }, Some(Need::Discard)),
+            (plain(1_000_001), Some(Need::Discard)),
+            // The clock went back by an hour: store times do not. Found by the chaos suite (partitions with clock jumps, seed 2).
+            (half(7_000, NOW_MS + 3_600_000), Some(Need::Question)),
+        ] {
+            assert_eq!(need(&half, NOW_MS, LIMITS), expected, "{half:?}");
+        }
+    }
+
+    #[test]
+    fn a_new_leader_asks_at_once_but_not_again() {
+        let limits = Limits { rest_ms: 30_000, ..LIMITS };
+        for (half, expected) in [
+            (half(7_000, NOW_MS - 7_000), Some(Need::Question)),
+            (Half { checks: 1, ..half(40_000, NOW_MS - 29_999) }, None),
+            (Half { checks: 1, ..half(40_000, NOW_MS - 30_000) }, Some(Need::Question)),
+            (Half { checks: 1, ..half(40_000, NOW_MS + 3_600_000) }, Some(Need::Question)),
+        ] {
+            assert_eq!(need(&half, NOW_MS, limits), expected, "{half:?}");
+        }
+    }
+}

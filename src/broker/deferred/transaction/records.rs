@@ -1,0 +1,203 @@
+//! The records of transactions: half messages, their copies, op records, and what becomes of them.
+//!
+//! Source: RocketMQ `TransactionalMessageBridge`, `EndTransactionProcessor.endMessageTransaction`,
+//! `DefaultTransactionalMessageCheckListener`.
+
+use std::fmt::Write as _;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::net::SocketAddr;
+
+use super::table::Half;
+use crate::broker::error::Error;
+use crate::broker::produce::send::Target;
+use crate::message::{
+    Message, PROPERTIES_MAX, Properties, PropertiesRef, Record, SysFlag, encode_record, key, patch_record,
+};
+use crate::model::{PhysicalOffset, QueueId, QueueOffset, Topic, system_topic};
+use crate::store::{Appended, Draft};
+
+/// The transaction's id, which is the message's unique key.
+const TRANSACTION_ID: &str = "__transactionId__";
+/// How often the producer was asked.
+const CHECK_TIMES: &str = "TRANSACTION_CHECK_TIMES";
+/// For how many seconds after its birth the producer must not be asked.
+const IMMUNITY: &str = "CHECK_IMMUNITY_TIME_IN_SECONDS";
+/// Ours: the queue offset of the half message that a record is a copy of. Never reaches a client.
+const FIRST_COPY: &str = "QUORATE_HALF_OFFSET";
+/// Set by Apache RocketMQ on the copies of a half message that must not be checked yet.
+const PREPARED_OFFSET: &str = "TRAN_PREPARED_QUEUE_OFFSET";
+/// The most bytes that a copy adds to the properties: both with their separators and the largest numbers.
+const COPY_ADDS: usize = FIRST_COPY.len() + CHECK_TIMES.len() + 2 * (2 + 20);
+/// Tag of op records.
+const OP_TAG: &str = "d";
+/// Half and op topic have one queue.
+pub(super) const QUEUE: QueueId = QueueId(0);
+
+pub(super) fn half_topic() -> Topic {
+    Topic::new(system_topic::TRANS_HALF)
+}
+
+pub(super) fn op_topic() -> Topic {
+    Topic::new(system_topic::TRANS_OP_HALF)
+}
+
+/// Makes a half message of one that is sent: it waits in the half topic. Refuses one whose copies would have too long properties, as its
+/// producer could never be asked.
+pub(crate) fn park(target: &mut Target, properties: &mut Properties<'_>) -> Result<(), Error> {
+    if let Some(unique_key) = properties.get(key::UNIQ_KEY).map(str::to_owned) {
+        properties.set(TRANSACTION_ID, &unique_key);
+    }
+    for name in [FIRST_COPY, CHECK_TIMES, PREPARED_OFFSET] {
+        properties.remove(name);
+    }
+    target.wait_in(Target { topic: half_topic(), queue_id: QUEUE }, properties);
+    let len = properties.as_str().len();
+    if len + COPY_ADDS > PROPERTIES_MAX {
+        return Err(Error::MessageIllegal(format!(
+            "message properties length {len} is greater than {}, the limit for a transaction",
+            PROPERTIES_MAX - COPY_ADDS
+        )));
+    }
+    Ok(())
+}
+
+/// Reads what is kept of a half record.
+pub(super) fn read_half(record: &Record<'_>) -> Half {
+    let properties = record.properties();
+    let number = |name| properties.get(name).and_then(|text| text.parse::<u64>().ok());
+    let has = |name| properties.get(name).is_some();
+    Half {
+        fingerprint: fingerprint(record),
+        is_apache_copy: !has(FIRST_COPY) && (has(CHECK_TIMES) || has(PREPARED_OFFSET)),
+        position: record.physical_offset,
+        first: number(FIRST_COPY).map_or(record.queue_offset, QueueOffset),
+        born_ms: record.born_timestamp,
+        stored_ms: record.store_timestamp,
+        immunity_ms: immunity_ms(properties),
+        checks: number(CHECK_TIMES).and_then(|checks| u32::try_from(checks).ok()).unwrap_or(0),
+    }
+}
+
+/// Hashes what all copies of a half message have in common. A message that is sent again has another birth time.
+fn fingerprint(record: &Record<'_>) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    let names = record.properties().get_all([key::UNIQ_KEY, key::PGROUP, key::REAL_TOPIC]);
+    (names, record.born_timestamp, record.body_crc).hash(&mut hasher);
+    hasher.finish()
+}
+
+/// Returns for how long after its birth the producer of a half message must not be asked, if that is said.
+fn immunity_ms(properties: PropertiesRef<'_>) -> Option<i64> {
+    properties.get(IMMUNITY)?.parse::<i64>().ok().filter(|s| *s != -1).map(|s| s.saturating_mul(1000))
+}
+
+/// Returns the offsets that an op record names.
+pub(super) fn read_op(record: &Record<'_>) -> Vec<QueueOffset> {
+    if record.properties().get(key::TAGS) != Some(OP_TAG) {
+        return Vec::new();
+    }
+    let text = String::from_utf8_lossy(record.body);
+    text.split(',').filter_map(|offset| offset.trim().parse().ok()).map(QueueOffset).collect()
+}
+
+/// Returns the record that says that a transaction has ended.
+pub(super) fn op(names: &[QueueOffset], now_ms: i64, host: SocketAddr) -> Result<Draft, Error> {
+    let mut body = String::new();
+    for name in names {
+        write!(body, "{name},").expect("a string takes all");
+    }
+    let mut properties = Properties::default();
+    properties.set(key::TAGS, OP_TAG);
+    Ok(Draft::new(&Message {
+        topic: system_topic::TRANS_OP_HALF,
+        queue_id: QUEUE.0,
+        flag: 0,
+        sys_flag: SysFlag(0),
+        born_timestamp: now_ms,
+        born_host: host,
+        store_host: host,
+        reconsume_times: 0,
+        prepared_transaction_offset: 0,
+        body: body.as_bytes(),
+        properties: properties.as_str(),
+    })?)
+}
+
+/// Returns the properties of the real message.
+pub(super) fn real_properties<'a>(record: &Record<'a>) -> Properties<'a> {
+    let mut properties = Properties::new(record.properties);
+    // `TRAN_MSG` stays, as with Apache's broker: only where it is does a Java consumer see the transaction's id.
+    for name in [key::REAL_TOPIC, key::REAL_QID, FIRST_COPY] {
+        properties.remove(name);
+    }
+    properties
+}
+
+/// Returns the real message, as consumers get it; `draft` encodes it.
+pub(super) fn real(
+    draft: impl FnOnce(&Message<'_>) -> Result<Draft, Error>,
+    record: &Record<'_>,
+    target: &Target,
+    properties: &Properties<'_>,
+) -> Result<Draft, Error> {
+    let position = i64::try_from(record.physical_offset.0).unwrap_or(i64::MAX);
+    draft(&Message {
+        sys_flag: committed(record.sys_flag),
+        prepared_transaction_offset: position,
+        ..message(record, target.topic.as_str(), target.queue_id, properties.as_str())
+    })
+}
+
+/// Returns the flag of a message whose transaction is committed.
+fn committed(sys_flag: SysFlag) -> SysFlag {
+    sys_flag.with(SysFlag::TRANSACTION_ROLLBACK, false).with(SysFlag::TRANSACTION_COMMIT, true)
+}
+
+/// Returns a copy of a half record, to be put at the end of the queue.
+pub(super) fn copy(record: &Record<'_>, half: &Half, checks: u32) -> Result<Draft, Error> {
+    let mut properties = Properties::new(record.properties);
+    properties.set(FIRST_COPY, &half.first.to_string());
+    properties.remove(CHECK_TIMES);
+    if checks > 0 {
+        properties.set(CHECK_TIMES, &checks.to_string());
+    }
+    Ok(Draft::new(&message(record, record.topic, QUEUE, properties.as_str()))?)
+}
+
+/// Returns what is kept of a half message that was checked too often.
+pub(super) fn discarded(record: &Record<'_>) -> Result<Draft, Error> {
+    let mut properties = Properties::new(record.properties);
+    properties.remove(FIRST_COPY);
+    Ok(Draft::new(&message(record, system_topic::TRANS_CHECK_MAX, QUEUE, properties.as_str()))?)
+}
+
+/// Returns the half message that was given up, as a new one.
+pub(super) fn resumed(record: &Record<'_>) -> Result<Draft, Error> {
+    let mut properties = Properties::new(record.properties);
+    properties.remove(CHECK_TIMES);
+    properties.remove(PREPARED_OFFSET);
+    Ok(Draft::new(&message(record, system_topic::TRANS_HALF, QUEUE, properties.as_str()))?)
+}
+
+/// Returns the half message as its producer is to see it, at the place of the copy, under its real topic.
+pub(super) fn question(record: &Record<'_>, copy: &Appended, checks: u32) -> Result<Vec<u8>, Error> {
+    let target = Target::real(record.properties())?;
+    let mut properties = Properties::new(record.properties);
+    properties.remove(FIRST_COPY);
+    properties.set(CHECK_TIMES, &checks.to_string());
+    let message = message(record, target.topic.as_str(), target.queue_id, properties.as_str());
+    let mut bytes = Vec::new();
+    encode_record(&message, &mut bytes).map_err(|error| Error::System(error.to_string()))?;
+    patch_record(&mut bytes, copy.queue_offset, copy.position, copy.store_timestamp);
+    Ok(bytes)
+}
+
+fn message<'a>(record: &Record<'a>, topic: &'a str, queue_id: QueueId, properties: &'a str) -> Message<'a> {
+    Message { topic, queue_id: queue_id.0, properties, ..record.to_message() }
+}
+
+/// Returns the half record at a position, if one stands there.
+pub(super) fn decode(bytes: &[u8], position: PhysicalOffset) -> Option<Record<'_>> {
+    let record = Record::decode(bytes).ok()?;
+    (record.physical_offset == position && record.topic == system_topic::TRANS_HALF).then_some(record)
+}

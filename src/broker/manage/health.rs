@@ -1,0 +1,162 @@
+//! Whether a broker lives, and whether it serves.
+//!
+//! A broker lives as long as its store does: what is not alive helps nobody until it is started again. It is ready when
+//! clients get from it what they may expect of its role: a leader takes writes, a follower has all that was committed
+//! when it was asked. A replica without a leader is alive and not ready.
+
+use std::time::Duration;
+
+use crate::broker::context::Context;
+use crate::broker::context::ha::Ha;
+use crate::replication::{CopyStatus, GroupStatus, ReplicaState};
+
+/// How long a follower may take to catch up with what is committed. Probes of Kubernetes wait 1 s by default.
+const CATCH_UP_MAX: Duration = Duration::from_millis(700);
+
+/// Says why the broker has to be started again; `Ok` says how it is.
+pub(crate) fn live(context: &Context) -> Result<String, String> {
+    match context.store().failure() {
+        Some(reason) => Err(format!("the store failed: {reason}")),
+        None => Ok("alive".into()),
+    }
+}
+
+/// Says what the broker serves as, or why it does not serve.
+pub(crate) async fn ready(context: &Context) -> Result<String, String> {
+    live(context)?;
+    if let Ha::Slave(slave) = &context.ha {
+        return of_slave(&slave.status());
+    }
+    let Some(status) = context.replication.status() else { return Ok("master".into()) };
+    let serves = of_replica(&status)?;
+    if serves == Serves::Reads {
+        // The leader alone knows what is committed: how far a follower says that it is behind is what it knew last.
+        match tokio::time::timeout(CATCH_UP_MAX, context.replication.read_barrier()).await {
+            Ok(Ok(())) => {}
+            Ok(Err(error)) => return Err(format!("follower in term {}: {error}", status.term)),
+            Err(_) => {
+                return Err(format!(
+                    "follower in term {}, applied index {} is still behind the commit index after {} ms",
+                    status.term,
+                    status.applied_index,
+                    CATCH_UP_MAX.as_millis()
+                ));
+            }
+        }
+    }
+    let role = if serves == Serves::Writes { "leader" } else { "follower" };
+    Ok(format!("{role} in term {}", status.term))
+}
+
+/// Consumers read from a slave above all while its master is away.
+fn of_slave(status: &CopyStatus) -> Result<String, String> {
+    match (&status.master, &status.trouble) {
+        (Some(master), _) => Ok(format!("slave of {master}")),
+        (None, trouble) if status.heard_ms > 0 => Ok(format!(
+            "slave, disconnected from its master: {}",
+            trouble.as_deref().unwrap_or("the connection closed")
+        )),
+        (None, trouble) => Err(match trouble {
+            Some(trouble) => format!("slave, not replicating: {trouble}"),
+            None => "slave, looking for its master".into(),
+        }),
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Serves {
+    Writes,
+    Reads,
+}
+
+fn of_replica(status: &GroupStatus) -> Result<Serves, String> {
+    let term = status.term;
+    match status.state {
+        ReplicaState::Leader => Ok(Serves::Writes),
+        ReplicaState::Follower if status.leader.is_some() => Ok(Serves::Reads),
+        ReplicaState::Follower => Err(format!("follower in term {term}, no known leader")),
+        ReplicaState::LeaderNotReady => Err(match status.quorum_age_ms {
+            Some(ms) if ms > 0 => {
+                format!("leader in term {term}, a majority last responded {ms} ms ago")
+            }
+            _ => format!("elected in term {term}, no entry of this term is applied yet"),
+        }),
+        ReplicaState::Candidate => Err(format!("candidate in term {term}, no leader")),
+        ReplicaState::Learner => Err(format!(
+            "learner in term {term}, catching up: applied index {}, not a voter yet",
+            status.applied_index
+        )),
+        ReplicaState::Outside => Err(match &status.outside_reason {
+            Some(reason) => format!("not participating in its Raft group: {reason}"),
+            None => "not participating in its Raft group".into(),
+        }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::{LogIndex, PhysicalOffset, Term};
+
+    fn status(state: ReplicaState) -> GroupStatus {
+        GroupStatus {
+            group: "broker-a".into(),
+            id: 2,
+            state,
+            outside_reason: None,
+            term: Term(3),
+            leader: Some(1),
+            leader_address: None,
+            first_index: LogIndex(1),
+            last_index: LogIndex(9),
+            committed_index: LogIndex(9),
+            applied_index: LogIndex(8),
+            snapshot_index: None,
+            log_min: PhysicalOffset(0),
+            log_end: PhysicalOffset(0),
+            quorum_age_ms: None,
+            leader_changes: 0,
+            members: Vec::new(),
+        }
+    }
+
+    #[test]
+    fn a_slave_serves_once_it_has_copied_something() {
+        let status = |master: Option<&str>, heard_ms, trouble: Option<&str>| CopyStatus {
+            master: master.map(str::to_owned),
+            heard_ms,
+            trouble: trouble.map(str::to_owned),
+            ..CopyStatus::default()
+        };
+        assert_eq!(of_slave(&status(Some("m"), 5, None)), Ok("slave of m".into()));
+        assert_eq!(
+            of_slave(&status(None, 5, Some("gone"))),
+            Ok("slave, disconnected from its master: gone".into())
+        );
+        assert_eq!(of_slave(&status(None, 0, Some("other"))), Err("slave, not replicating: other".into()));
+        assert!(of_slave(&status(None, 0, None)).is_err());
+    }
+
+    #[test]
+    fn only_leaders_and_followers_of_a_leader_serve() {
+        assert_eq!(of_replica(&status(ReplicaState::Leader)), Ok(Serves::Writes));
+        assert_eq!(of_replica(&status(ReplicaState::Follower)), Ok(Serves::Reads));
+        let refused = |status: GroupStatus| of_replica(&status).unwrap_err();
+        let alone = GroupStatus { leader: None, ..status(ReplicaState::Follower) };
+        assert_eq!(refused(alone), "follower in term 3, no known leader");
+        let silent = GroupStatus { quorum_age_ms: Some(900), ..status(ReplicaState::LeaderNotReady) };
+        assert_eq!(refused(silent), "leader in term 3, a majority last responded 900 ms ago");
+        assert_eq!(
+            refused(status(ReplicaState::LeaderNotReady)),
+            "elected in term 3, no entry of this term is applied yet"
+        );
+        assert_eq!(refused(status(ReplicaState::Candidate)), "candidate in term 3, no leader");
+        assert_eq!(
+            refused(status(ReplicaState::Learner)),
+            "learner in term 3, catching up: applied index 8, not a voter yet"
+        );
+        let outside =
+            GroupStatus { outside_reason: Some("its disk is new".into()), ..status(ReplicaState::Outside) };
+        assert_eq!(refused(outside), "not participating in its Raft group: its disk is new");
+    }
+}

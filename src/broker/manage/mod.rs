@@ -1,0 +1,16 @@
+//! Administration and monitoring: topics, groups, settings, membership, queries, lag, health and metrics.
+
+pub(crate) mod cleanup;
+pub(crate) mod cold_data;
+pub(crate) mod connections;
+pub(crate) mod groups;
+pub(crate) mod health;
+pub(crate) mod lag;
+pub(crate) mod metrics;
+pub(crate) mod offset_reset;
+pub(crate) mod query;
+pub(crate) mod raft;
+pub(crate) mod runtime_info;
+pub(crate) mod settings;
+pub(crate) mod system_topics;
+pub(crate) mod topics;

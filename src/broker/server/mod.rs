@@ -1,0 +1,6 @@
+//! The broker process: startup, wiring, background tasks and shutdown.
+
+pub(crate) mod leadership;
+pub(crate) mod process;
+pub(crate) mod raft_settings;
+pub(crate) mod start;

@@ -1,0 +1,239 @@
+//! `mqbroker`: options, start lines, signals. Source of options and texts: RocketMQ `BrokerStartup`.
+
+use std::ffi::OsString;
+use std::io::{Write as _, stderr, stdout};
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use clap::Parser;
+use futures_util::future::select_all;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::watch;
+
+use super::start::{Running, StartError, start};
+use crate::broker::api::http::Endpoints;
+use crate::config::{self, BrokerConfig, Environment, Loaded, Sources};
+use crate::env::{Clock, Disk, raise_file_limit};
+
+/// Runs one or several brokers in this process.
+#[derive(Debug, Parser)]
+#[command(name = "mqbroker", version, about = "Run RocketMQ-compatible brokers, one for each -c FILE")]
+struct Options {
+    /// Name server addresses, separated by `;`
+    #[arg(short = 'n', long = "namesrvAddr", value_name = "ADDRS")]
+    namesrv_addr: Option<String>,
+    /// Broker config file (.properties); repeat the option to run several brokers
+    #[arg(short = 'c', long = "configFile", value_name = "FILE")]
+    config_files: Vec<PathBuf>,
+    /// Print all settings and exit
+    #[arg(short = 'p', long = "printConfigItem")]
+    print: bool,
+    /// Print the important settings and exit
+    #[arg(short = 'm', long = "printImportantConfig")]
+    print_important: bool,
+    /// Settings that override the config files
+    #[arg(value_name = "KEY=VALUE")]
+    overrides: Vec<String>,
+}
+
+/// Runs the program with its arguments, the first of which is its name, until SIGTERM, which is patient with clients, or
+/// SIGINT, which is not; neither is a second signal.
+pub fn run_main(args: Vec<OsString>) -> ExitCode {
+    raise_file_limit();
+    let options = match Options::try_parse_from(args) {
+        Ok(options) => options,
+        Err(error) => {
+            // Help and version are no errors; clap tells by the exit code.
+            let _ = error.print();
+            return ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(2));
+        }
+    };
+    let configs = match load(&options) {
+        Ok(configs) => configs,
+        Err(error) => {
+            eprintln!("{error}");
+            return ExitCode::from(error.exit_code());
+        }
+    };
+    if options.print || options.print_important {
+        print_settings(&configs, options.print);
+        configs.iter().flat_map(Loaded::warnings).for_each(|warning| eprintln!("{warning}"));
+        let refused: Vec<_> = configs.iter().filter_map(Loaded::unsupported).collect();
+        refused.iter().for_each(|reason| eprintln!("mqbroker: {reason}"));
+        return if refused.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE };
+    }
+    crate::env::start_logging();
+    for warning in configs.iter().flat_map(Loaded::warnings) {
+        tracing::warn!("{warning}");
+    }
+    for config in configs.iter().filter(|config| config.namesrv_addr.is_none()) {
+        let broker_name = &config.broker_name;
+        tracing::warn!(
+            broker_name,
+            "namesrvAddr is not set, so clients cannot discover this broker; pass -n HOST:9876"
+        );
+    }
+    // Each broker may have one wait for its disk.
+    let threads = std::thread::available_parallelism().map_or(1, usize::from).max(configs.len() + 1);
+    let runtime =
+        match tokio::runtime::Builder::new_multi_thread().worker_threads(threads).enable_all().build() {
+            Ok(runtime) => runtime,
+            Err(error) => {
+                eprintln!("cannot start the async runtime: {error}");
+                return ExitCode::FAILURE;
+            }
+        };
+    let served = runtime.block_on(serve(configs));
+    // Dropping it would wait for the thread of a recovery that was given up; the next start recovers again.
+    runtime.shutdown_background();
+    match served {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(reason) => {
+            let _ = writeln!(stderr(), "mqbroker: {reason}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+/// Loads one configuration for each file, or the defaults.
+fn load(options: &Options) -> Result<Vec<Loaded<BrokerConfig>>, config::Error> {
+    let files: Vec<Option<PathBuf>> = match options.config_files.is_empty() {
+        true => vec![None],
+        false => options.config_files.iter().cloned().map(Some).collect(),
+    };
+    files
+        .into_iter()
+        .map(|file| {
+            let sources = Sources {
+                file,
+                namesrv_addr: options.namesrv_addr.clone(),
+                overrides: options.overrides.clone(),
+                environment: Environment::of_process(),
+            };
+            config::load(&sources, &Disk::real())
+        })
+        .collect()
+}
+
+#[expect(clippy::print_stdout, reason = "what -p and -m are for")]
+fn print_settings(configs: &[Loaded<BrokerConfig>], all: bool) {
+    for config in configs {
+        print!("{}", if all { config.to_properties() } else { config.important() });
+    }
+}
+
+async fn serve(configs: Vec<Loaded<BrokerConfig>>) -> Result<(), String> {
+    let (mut terminate, mut interrupt) =
+        (signals(SignalKind::terminate())?, signals(SignalKind::interrupt())?);
+    let settings: Vec<_> = configs.iter().map(|config| &**config).collect();
+    let endpoints = Endpoints::open(&settings).await.map_err(|error| error.to_string())?;
+    let mut running = Vec::new();
+    let serving = async {
+        start_all(configs, &endpoints, &mut running).await?;
+        Ok::<_, String>(any_failed(&running).await)
+    };
+    let (hurry, hurried) = watch::channel(false);
+    // A signal may also come while a store recovers: that broker is given up, and those that run are stopped.
+    tokio::select! {
+        _ = terminate.recv() => tracing::info!("SIGTERM: shutting down"),
+        _ = interrupt.recv() => {
+            tracing::info!("SIGINT: shutting down");
+            hurry.send_replace(true);
+        }
+        ended = serving => match ended {
+            Ok(reason) => {
+                // Nothing may be written any more, so there is nothing to close: the next start recovers. Waiting for
+                // threads would wait for the disk that failed.
+                let _ = writeln!(stderr(), "mqbroker: the store failed: {reason}");
+                std::process::exit(1);
+            }
+            Err(reason) => {
+                stop(running, watch::channel(true).1).await?;
+                return Err(reason);
+            }
+        }
+    }
+    endpoints.stopping();
+    let again = async {
+        tokio::select! {
+            _ = terminate.recv() => {}
+            _ = interrupt.recv() => {}
+        }
+    };
+    let mut stopping = Box::pin(stop(running, hurried));
+    let stopped = tokio::select! {
+        stopped = &mut stopping => stopped,
+        () = again => {
+            hurry.send_replace(true);
+            stopping.await
+        }
+    };
+    endpoints.close().await;
+    stopped
+}
+
+/// Starts one after the other; those that run are in `running`, also if this is dropped or fails. One whose name has another master by now does
+/// not keep the others from it.
+async fn start_all(
+    configs: Vec<Loaded<BrokerConfig>>,
+    endpoints: &Endpoints,
+    running: &mut Vec<Running>,
+) -> Result<(), String> {
+    let count = configs.len();
+    for (index, config) in configs.into_iter().enumerate() {
+        let name = config.broker_name.clone();
+        let broker = match start(config, Disk::real(), Clock::system()).await {
+            Ok(broker) => broker,
+            Err(error @ StartError::MasterThere { .. }) if index + 1 < count || !running.is_empty() => {
+                tracing::error!(broker_name = name, %error, "cannot start the broker");
+                endpoints.refused(index, error.to_string());
+                continue;
+            }
+            Err(error) => return Err(format!("broker {name}: {error}")),
+        };
+        let _ = writeln!(stdout(), "{}", boot_line(&broker));
+        endpoints.started(index, &broker);
+        running.push(broker);
+    }
+    Ok(())
+}
+
+fn signals(kind: SignalKind) -> Result<tokio::signal::unix::Signal, String> {
+    signal(kind).map_err(|error| format!("cannot install the signal handler: {error}"))
+}
+
+async fn any_failed(running: &[Running]) -> String {
+    select_all(running.iter().map(|broker| Box::pin(broker.failed()))).await.0
+}
+
+/// Stops all at the same time: each may wait for another replica to take over what it leads.
+async fn stop(running: Vec<Running>, hurry: watch::Receiver<bool>) -> Result<(), String> {
+    let stopping: Vec<_> = running
+        .into_iter()
+        .map(|broker| (broker.address(), tokio::spawn(broker.leave(hurry.clone()))))
+        .collect();
+    let mut result = Ok(());
+    for (address, stopped) in stopping {
+        let stopped = match stopped.await {
+            Ok(stopped) => stopped.map_err(|error| error.to_string()),
+            Err(error) => Err(error.to_string()),
+        };
+        result =
+            result.and(stopped.map_err(|error| format!("cannot shut down the broker at {address}: {error}")));
+    }
+    result
+}
+
+/// The line that RocketMQ's start scripts and tests wait for.
+fn boot_line(broker: &Running) -> String {
+    let config = broker.config();
+    let namesrv = match config.namesrv_addr.as_deref() {
+        Some(addresses) if !addresses.is_empty() => format!(" and name server is {addresses}"),
+        _ => String::new(),
+    };
+    format!(
+        "The broker[{}, {}] boot success. serializeType=JSON{namesrv}",
+        config.broker_name,
+        broker.address()
+    )
+}
