@@ -1,39 +1,48 @@
-//! What a handler says to a request, before it becomes an answer on the wire.
+//! The result of an operation that completes either at once or later.
 
 use std::pin::Pin;
 
-use crate::broker::error::Error;
-use crate::remoting::Command;
+use super::error::Error;
 
-/// A reply that is on its way.
-pub(crate) type LaterReply = Pin<Box<dyn Future<Output = Result<Command, Error>> + Send>>;
-
-/// What a handler says. Errors stay errors until `dispatch` has seen them: a request that found no leader here may
-/// find one elsewhere.
-pub(crate) enum Reply {
-    /// This.
-    Now(Command),
-    /// What the future yields. The connection takes its next request meanwhile.
-    Later(LaterReply),
+/// An adapter can take its client's next request as soon as it has an outcome, because the order of appends is fixed by then.
+pub(crate) enum Outcome<T> {
+    Ready(T),
+    Pending(Pin<Box<dyn Future<Output = Result<T, Error>> + Send>>),
 }
 
-impl Reply {
-    /// Waits for what is on its way.
-    pub(crate) async fn settled(self) -> Result<Command, Error> {
+impl<T: Send + 'static> Outcome<T> {
+    pub(crate) fn pending(result: impl Future<Output = Result<T, Error>> + Send + 'static) -> Self {
+        Self::Pending(Box::pin(result))
+    }
+
+    /// Converts the result. A pending outcome is boxed a second time.
+    pub(crate) fn map<U: Send + 'static>(self, convert: impl FnOnce(T) -> U + Send + 'static) -> Outcome<U> {
         match self {
-            Self::Now(command) => Ok(command),
-            Self::Later(reply) => reply.await,
+            Self::Ready(result) => Outcome::Ready(convert(result)),
+            Self::Pending(result) => Outcome::pending(async move { result.await.map(convert) }),
+        }
+    }
+
+    /// Waits for the result.
+    pub(crate) async fn settled(self) -> Result<T, Error> {
+        match self {
+            Self::Ready(result) => Ok(result),
+            Self::Pending(result) => result.await,
         }
     }
 }
 
-impl From<Command> for Reply {
-    fn from(command: Command) -> Self {
-        Self::Now(command)
+impl<T> From<T> for Outcome<T> {
+    fn from(result: T) -> Self {
+        Self::Ready(result)
     }
 }
 
-/// Turns a handler's future into a reply.
-pub(crate) fn later(result: impl Future<Output = Result<Command, Error>> + Send + 'static) -> Reply {
-    Reply::Later(Box::pin(result))
+/// The outcome of a handler that still encodes its own response.
+pub(crate) type Reply = Outcome<crate::remoting::Command>;
+
+pub(crate) fn later(
+    result: impl Future<Output = Result<crate::remoting::Command, Error>> + Send + 'static,
+) -> Reply {
+    Outcome::pending(result)
 }

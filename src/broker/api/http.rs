@@ -23,9 +23,9 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 
-use crate::broker::Broker;
 use crate::broker::manage::{health, metrics};
 use crate::broker::server::start::{Running, StartError};
+use crate::broker::state::Broker;
 use crate::config::BrokerConfig;
 use crate::env::LogOnce;
 use crate::metrics::{self as page, Page};

@@ -10,10 +10,10 @@ use std::time::Duration;
 use futures_util::future::join_all;
 
 use super::registry::Clients;
-use crate::broker::Broker;
 use crate::broker::context::Context;
 use crate::broker::error::Error;
 use crate::broker::outcome::{Reply, later};
+use crate::broker::state::Broker;
 use crate::model::{CLIENTS_COME, Group};
 use crate::remoting::body::GetConsumerListByGroupResponseBody;
 use crate::remoting::header::GetConsumerListByGroupRequestHeader;

@@ -13,9 +13,9 @@ use futures_util::stream::FuturesUnordered;
 
 use super::callbacks::CALL_TIMEOUT;
 use super::registry::{Client, Clients};
-use crate::broker::Broker;
 use crate::broker::error::Error;
 use crate::broker::outcome::{Reply, later};
+use crate::broker::state::Broker;
 use crate::model::Group;
 use crate::remoting::{Command, ResponseCode};
 

@@ -15,9 +15,10 @@ use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use crate::broker::consume::retry::{REFUSED_AFTER, refused_after};
+use super::late_refusal::{REFUSED_AFTER, refused_after};
+use crate::broker::caller::Caller;
+use crate::broker::context::role::{becomes, changed};
 use crate::broker::error::Error;
-use crate::broker::server::leadership::{becomes, changed};
 use crate::config::BrokerConfig;
 use crate::model::Term;
 use crate::remoting::{
@@ -142,7 +143,7 @@ impl Forward {
     pub(crate) fn take(
         &self,
         effect: Effect,
-        connection: &Connection,
+        caller: &Caller,
         request: Command,
         arrived: Instant,
         config: &BrokerConfig,
@@ -160,7 +161,7 @@ impl Forward {
             Some(RequestCode::QueryConsumerOffset) if is_late => own_wait.max(OFFSET_WAIT),
             _ => own_wait,
         };
-        let forwarded = forwarded_in(&request);
+        let forwarded = caller.forwarded_in;
         let wait = match request.ext_fields.get(WAIT_MS).and_then(|text| text.parse().ok()) {
             Some(ms) if forwarded.is_some() => own_wait.min(Duration::from_millis(ms)),
             _ => own_wait,
@@ -174,9 +175,9 @@ impl Forward {
         // Whoever sent it has given up by then: a leader that was cut off learns late that its entries are void.
         let answer_until = arrived + patience.max(wait);
         Ok(Errand {
-            client: client_of(connection, &request),
+            client: caller.address,
             request: Arc::new(request),
-            lane: usize::try_from(connection.id() % LANES as u64).unwrap_or(0),
+            lane: usize::try_from(caller.connection_id % LANES as u64).unwrap_or(0),
             forwarded,
             effect,
             leader_until: answer_until.min(Instant::now() + wait),
@@ -331,6 +332,18 @@ pub(crate) fn refusal(forwarded: bool, error: Error) -> Command {
 /// Returns the term in which another replica handed a request on to this one.
 pub(crate) fn forwarded_in(request: &Command) -> Option<Term> {
     request.ext_fields.get(FORWARDED)?.parse().ok().map(Term)
+}
+
+/// Returns the origin of a request that may have been forwarded.
+pub(crate) fn caller_of(connection: &Connection, request: &Command) -> Caller {
+    let forwarded_in = forwarded_in(request);
+    let client = forwarded_in.and_then(|_| request.ext_fields.get(CLIENT)?.parse().ok());
+    Caller {
+        address: client.unwrap_or_else(|| connection.peer()),
+        connection_id: connection.id(),
+        forwarded_in,
+        awaits_response: !request.is_unawaited(),
+    }
 }
 
 /// Returns the address of the client that a request came from, over whichever replica.

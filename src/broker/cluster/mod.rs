@@ -2,6 +2,7 @@
 
 pub(crate) mod conflicts;
 pub(crate) mod forward;
+pub(crate) mod late_refusal;
 pub(crate) mod name_servers;
 pub(crate) mod registration;
 pub(crate) mod slave;

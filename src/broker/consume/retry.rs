@@ -3,9 +3,6 @@
 //! Source: RocketMQ `AbstractSendMessageProcessor.consumerSendMsgBack`.
 
 use std::sync::Arc;
-use std::time::Duration;
-
-use tokio::time::{Instant, sleep_until};
 
 use crate::broker::context::limits::ensure_client_topic;
 use crate::broker::context::tombstones;
@@ -17,49 +14,12 @@ use crate::broker::stats::{MessageType, Put, Stats};
 use crate::message::{Message, OffsetMessageId, Properties, Record, key};
 use crate::model::{Perm, PhysicalOffset, QueueId, Topic, TopicConfig};
 use crate::remoting::header::ConsumerSendMsgBackRequestHeader;
-use crate::remoting::{Answer, Command, Language, RequestCode, ResponseCode, version};
+use crate::remoting::{Command, ResponseCode, version};
 use crate::replication;
 use crate::store::Draft;
 
 /// Retries wait at level 3 (10 s) first, then one level longer each time.
 const FIRST_RETRY_LEVEL: i32 = 3;
-/// When a client may hear that its message was not taken for now: after the 3 s that Go's clients wait, and before the 5 s of Java's.
-pub(crate) const REFUSED_AFTER: Duration = Duration::from_millis(3_500);
-/// When a consumer may hear that nobody can tell its offset for now: after the 5 s that Java's clients wait.
-const OFFSET_REFUSED_AFTER: Duration = Duration::from_millis(5_500);
-
-/// Returns how long a request must not be refused for now, if its client takes that for something else. Others get the refusal at once: it costs
-/// them less than no answer, after which Java's clients close the connection.
-pub(crate) fn refused_after(request: &Command) -> Option<Duration> {
-    match (request.request_code()?, request.language) {
-        // Go's clients take any answer for success, and the message would be lost; they send it back again if none comes in time.
-        (RequestCode::ConsumerSendMsgBack, Language::Go) => Some(REFUSED_AFTER),
-        (RequestCode::QueryConsumerOffset, Language::Go) => None,
-        (RequestCode::QueryConsumerOffset, Language::Java) if request.version >= version::V5_0_0 => None,
-        // Java's clients before 5.0, and those made after them, take any error for a group that is new, and read from the begin or the
-        // end; they ask again later if no answer comes in time.
-        (RequestCode::QueryConsumerOffset, _) => Some(OFFSET_REFUSED_AFTER),
-        _ => None,
-    }
-}
-
-/// Holds an answer back that says to try again, until `after` from now.
-pub(crate) fn refused_late(answer: Answer, after: Duration) -> Answer {
-    use ResponseCode::{ServiceNotAvailable, SystemBusy};
-    let until = Instant::now() + after;
-    Answer::later(async move {
-        let answer = match answer {
-            Answer::Now(answer) => answer,
-            Answer::Later(answer) => answer.await,
-            Answer::Never => std::future::pending().await,
-        };
-        if matches!(answer.response_code(), Some(ServiceNotAvailable | SystemBusy)) {
-            sleep_until(until).await;
-        }
-        answer
-    })
-}
-
 /// Stores a copy for the retry or dead letter topic of the group.
 pub(crate) async fn handle(
     context: &Arc<Context>,
@@ -175,63 +135,4 @@ fn copy(
         properties: properties.as_str(),
         ..record.to_message()
     })?)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test(start_paused = true)]
-    async fn who_takes_any_answer_for_success_gets_none_that_says_to_send_again() {
-        for (code, is_late) in [
-            (ResponseCode::ServiceNotAvailable, true),
-            (ResponseCode::SystemBusy, true),
-            (ResponseCode::Success, false),
-            // The message is gone: to send it back again would be for nothing, and for ever.
-            (ResponseCode::SystemError, false),
-        ] {
-            let started = Instant::now();
-            let answer = Answer::Now(Command::response(code));
-            let Answer::Later(answer) = refused_late(answer, REFUSED_AFTER) else {
-                panic!("{code:?} is answered at once")
-            };
-            assert_eq!(answer.await.code, code.number());
-            let waited = started.elapsed();
-            assert_eq!(waited > Duration::from_secs(3), is_late, "{code:?}");
-            assert!(waited < Duration::from_secs(5), "Java's clients get an answer");
-        }
-    }
-
-    #[test]
-    fn only_who_needs_it_waits_for_a_refusal() {
-        let waits = |code, language, version| {
-            refused_after(&Command { language, version, ..Command::request(code) }).is_some()
-        };
-        let (v4, v5) = (version::V5_0_0 - 1, version::V5_0_0);
-        let by_client = |code| {
-            [(Language::Java, v4), (Language::Java, v5), (Language::Cpp, v4), (Language::Go, v4)]
-                .map(|(language, version)| waits(code, language, version))
-        };
-        assert_eq!(by_client(RequestCode::ConsumerSendMsgBack), [false, false, false, true]);
-        assert_eq!(by_client(RequestCode::QueryConsumerOffset), [true, false, true, false]);
-        assert_eq!(by_client(RequestCode::SendMessageV2), [false; 4]);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn who_takes_any_error_for_a_new_group_gets_none_but_that_there_is_no_offset() {
-        let after = OFFSET_REFUSED_AFTER;
-        for (code, is_late) in [
-            (ResponseCode::ServiceNotAvailable, true),
-            (ResponseCode::SystemBusy, true),
-            (ResponseCode::Success, false),
-            (ResponseCode::QueryNotFound, false),
-        ] {
-            let started = Instant::now();
-            let Answer::Later(answer) = refused_late(Answer::Now(Command::response(code)), after) else {
-                panic!("{code:?} is answered at once")
-            };
-            assert_eq!(answer.await.code, code.number());
-            assert_eq!(started.elapsed() > Duration::from_secs(5), is_late, "{code:?}");
-        }
-    }
 }

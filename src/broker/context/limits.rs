@@ -1,4 +1,4 @@
-//! Applies the limits of `model/limits.rs` to requests and to the broker's tables.
+//! Applies the limits of `model/limits.rs` to the broker's tables.
 
 use std::sync::Arc;
 
@@ -8,41 +8,7 @@ use super::Context;
 use crate::broker::error::Error;
 use crate::model::limits::{self, Charge, Exceeded, Limit, Usage};
 use crate::model::{Group, QueueId, Topic, TopicConfig};
-use crate::remoting::{Command, RequestCode, json};
-
-/// Checks the limits that all requests share, before a request is handled or forwarded.
-pub(crate) fn check_request(request: &Command) -> Result<(), Exceeded> {
-    use RequestCode as Code;
-    limits::HEADER_FIELDS.check(request.ext_fields.len())?;
-    match request.request_code() {
-        // Sends have stricter limits on topic and properties, with Apache RocketMQ's response codes.
-        Some(
-            Code::SendMessage
-            | Code::SendMessageV2
-            | Code::SendBatchMessage
-            | Code::SendReplyMessage
-            | Code::SendReplyMessageV2,
-        ) => return Ok(()),
-        Some(Code::UpdateBrokerConfig | Code::UpdateColdDataFlowCtrConfig) => {
-            limits::CONFIG_UPDATE.check(request.body.len())?;
-        }
-        _ => {}
-    }
-    let mut bytes = 0;
-    for (key, value) in request.ext_fields.iter() {
-        bytes += key.len() + value.len();
-        // `groupName` is absent so that a group with any name can be deleted.
-        match key {
-            "topic" => limits::TOPIC_NAME.check_len(value)?,
-            "group" | "consumerGroup" | "producerGroup" | "destGroup" => {
-                limits::GROUP_NAME.check_len(value)?
-            }
-            "attemptId" => limits::ATTEMPT_ID.check_len(value)?,
-            _ => {}
-        }
-    }
-    limits::HEADER_BYTES.check(bytes)
-}
+use crate::remoting::json;
 
 /// Checks the size of a topic's or group's configuration. One that is above the limit already may not grow.
 pub(crate) fn check_config<T: Serialize>(

@@ -1,10 +1,13 @@
 //! What nearly every handler needs: settings, tables, the log, the clock.
 
+pub(crate) mod announcer;
 pub(crate) mod attributes;
 pub(crate) mod delivery_clock;
 pub(crate) mod ha;
 pub(crate) mod limits;
 pub(crate) mod lite_topics;
+pub(crate) mod role;
+pub(crate) mod store_config;
 pub(crate) mod tombstones;
 
 use std::net::{IpAddr, SocketAddr};
@@ -13,7 +16,6 @@ use std::sync::{Arc, PoisonError, RwLock};
 use bytes::Bytes;
 use tokio::sync::watch;
 
-use crate::broker::cluster::registration::Announcer;
 use crate::broker::cluster::slave::offsets::Consumed;
 use crate::broker::consume::offsets::cursors::Cursors;
 use crate::broker::context::delivery_clock::DeliveryClock;
@@ -33,6 +35,7 @@ use crate::model::{
 use crate::remoting::header::SendMessageHeader;
 use crate::replication::{Replication, Role};
 use crate::store::{self, Draft, IndexQuery, LIGHT_QUEUE, Read, ReadLimits, ReadStatus, Store};
+use announcer::Announcer;
 
 /// Shared by all handlers of one broker.
 #[derive(Debug)]

@@ -8,13 +8,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::broker::Broker;
 use crate::broker::clients::registry::Clients;
 use crate::broker::consume::offsets::queue_id;
 use crate::broker::consume::pop::{Retry, normal_topic};
 use crate::broker::context::{Context, blocking};
 use crate::broker::error::Error;
 use crate::broker::outcome::{Reply, later};
+use crate::broker::state::Broker;
 use crate::broker::stats::Stats;
 use crate::model::{Group, MessageQueue, QueueId, QueueOffset, Topic, TopicConfig};
 use crate::remoting::body::{

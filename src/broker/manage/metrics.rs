@@ -7,12 +7,12 @@
 use std::collections::BTreeMap;
 
 use super::lag::Progress;
-use crate::broker::Broker;
 use crate::broker::clients::registry::{Client, ConsumerGroup};
 use crate::broker::context::Context;
 use crate::broker::context::ha::Ha;
 use crate::broker::deferred::pending;
 use crate::broker::deferred::timer;
+use crate::broker::state::Broker;
 use crate::metrics::{Labels, Metric, Page};
 use crate::model::{Group, PhysicalOffset, Topic, system_topic};
 use crate::remoting::body::ConsumeType;

@@ -7,7 +7,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::broker::Broker;
 use crate::broker::clients::registry::Clients;
 use crate::broker::consume::offsets::queue_id;
 use crate::broker::consume::offsets::resets::Resets;
@@ -16,6 +15,7 @@ use crate::broker::context::limits::{admit_offsets, check_queue_id};
 use crate::broker::context::{Context, blocking};
 use crate::broker::error::Error;
 use crate::broker::outcome::{Reply, later};
+use crate::broker::state::Broker;
 use crate::metadata::MetadataCommand;
 use crate::model::{Group, MessageQueue, QueueId, QueueOffset, Topic};
 use crate::remoting::body::{

@@ -12,10 +12,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::{Notify, watch};
 
 use super::system_topics;
+use crate::broker::context::store_config::retention;
 use crate::broker::context::{Context, blocking};
 use crate::broker::error::Error;
 use crate::broker::outcome::{Reply, later};
-use crate::broker::server::start::retention;
 use crate::config::{self, BrokerConfig, Changed, Loaded, TakenOver};
 use crate::metadata::MetadataCommand;
 use crate::model::DataVersion;

@@ -10,7 +10,6 @@ use std::sync::Arc;
 
 use super::send;
 use super::send::Target;
-use crate::broker::Broker;
 use crate::broker::clients::callbacks::CALL_TIMEOUT;
 use crate::broker::clients::relay;
 use crate::broker::clients::relay::Recipient;
@@ -18,6 +17,7 @@ use crate::broker::cluster::forward::client_of;
 use crate::broker::context::Context;
 use crate::broker::error::Error;
 use crate::broker::outcome::{Reply, later};
+use crate::broker::state::Broker;
 use crate::message::{Properties, SysFlag, key};
 use crate::remoting::header::{ReplyMessageRequestHeader, SendMessageHeader, SendMessageResponseHeader};
 use crate::remoting::{Command, Connection, RequestCode, ResponseCode};

@@ -1,28 +1,13 @@
 //! What a change of the role sets in motion, and services that run on the leader only.
 
-use std::future::pending;
 use std::sync::Arc;
 
 use tokio::sync::watch;
 
-use crate::broker::Broker;
 use crate::broker::context::Context;
+use crate::broker::context::role::{becomes, changed};
+use crate::broker::state::Broker;
 use crate::replication::{LeaderPermit, Role};
-
-/// Waits until the role changes. A role whose source is gone never does: that of a broker without replicas, or of one
-/// that stops.
-pub(crate) async fn changed(role: &mut watch::Receiver<Role>) {
-    if role.changed().await.is_err() {
-        pending().await
-    }
-}
-
-/// Waits until the role is as wanted, in the same way.
-pub(crate) async fn becomes(role: &mut watch::Receiver<Role>, wanted: impl FnMut(&Role) -> bool) {
-    if role.wait_for(wanted).await.is_err() {
-        pending().await
-    }
-}
 
 /// Follows the role until told to stop. What only the leader gives away is gone when another one may lead: it would
 /// contradict what that one gives.

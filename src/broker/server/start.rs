@@ -1,6 +1,5 @@
 //! Starting and stopping a broker.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -16,6 +15,7 @@ use tokio::time::Instant;
 
 use super::leadership;
 use super::raft_settings::{dledger_log, flush_mode, group_settings};
+use crate::broker::api::remoting::service::{BrokerService, Port};
 use crate::broker::clients::heartbeat;
 use crate::broker::clients::registry::Clients;
 use crate::broker::cluster::conflicts;
@@ -31,24 +31,26 @@ use crate::broker::consume::pop::{Pop, PopHolds};
 use crate::broker::consume::pull::long_polling::Holds;
 use crate::broker::consume::pull::replica_selection::Followers;
 use crate::broker::consume::pull::{Leaving, Pulls};
+use crate::broker::context::announcer;
 use crate::broker::context::ha;
 use crate::broker::context::ha::Ha;
+use crate::broker::context::store_config::{store_config, store_config_in_group};
 use crate::broker::context::{Context, advertised};
 use crate::broker::deferred::pending;
 use crate::broker::deferred::{delay, timer, transaction};
 use crate::broker::manage::cold_data::ColdThresholds;
 use crate::broker::manage::settings::Settings;
 use crate::broker::manage::{settings, system_topics, topics};
+use crate::broker::state::Broker;
 use crate::broker::stats;
 use crate::broker::stats::Stats;
-use crate::broker::{Broker, BrokerService, Port};
 use crate::config::{BrokerConfig, BrokerRole, Loaded};
 use crate::env::{Clock, Disk};
 use crate::metadata::{self, Metadata};
 use crate::model::PhysicalOffset;
 use crate::remoting::{Client, ClientConfig, Server, ServerConfig};
 use crate::replication::{self, GroupSettings, QueueLimits, Replication, Role, Slaves};
-use crate::store::{self, Event, Listener, Opened, Retention, Store, StoreConfig};
+use crate::store::{self, Event, Listener, Opened, Store};
 
 /// How often clients that were not heard of are looked for, as Java's `ClientHousekeepingService`.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(10);
@@ -190,7 +192,7 @@ pub async fn start(config: Loaded<BrokerConfig>, disk: Disk, clock: Clock) -> Re
         }
     }
 
-    let (announcer, rounds) = registration::announcer();
+    let (announcer, rounds) = announcer::announcer();
     let outside = (clock.clone(), disk);
     let context = Arc::new(Context::new(config, metadata, log, address, announcer, outside));
     if context.leads() {
@@ -552,43 +554,6 @@ async fn open_tables(config: &BrokerConfig, disk: &Disk) -> Result<Arc<Metadata>
     opened.await.unwrap_or_else(|error| Err(log_failed(error)))
 }
 
-fn store_config(config: &BrokerConfig) -> StoreConfig {
-    StoreConfig {
-        root: config.store_path_root_dir.clone(),
-        commit_log: config.store_path_commit_log.clone(),
-        segment_bytes: u64::from(config.mapped_file_size_commit_log),
-        queue_file_entries: u64::from(config.mapped_file_size_consume_queue) / 20,
-        index: config.message_index_enable,
-        index_slots: config.max_hash_slot_num,
-        index_entries: config.max_index_num,
-        check_crc: config.check_crc_on_recover,
-        // Queues, checkpoints and the next segment wait for it, too.
-        flush_interval_ms: config.flush_interval_commit_log.min(1000),
-        delay_levels_ms: config.delay_levels_ms(),
-        retention: retention(config),
-        ..StoreConfig::new(config.store_path_root_dir.clone())
-    }
-}
-
-/// Like [`store_config`], with the settings of the group: the store looks for old segments while it opens, and the group may keep them for
-/// longer than the file of this replica says.
-fn store_config_in_group(config: &Loaded<BrokerConfig>, shared: &BTreeMap<String, String>) -> StoreConfig {
-    StoreConfig { retention: retention(&config.with_shared(shared).config), ..store_config(config) }
-}
-
-/// Returns when the store shall delete segments.
-pub(crate) fn retention(config: &BrokerConfig) -> Retention {
-    Retention {
-        reserved_hours: config.file_reserved_time,
-        delete_hours: config.delete_when.split(';').filter_map(|hour| hour.trim().parse().ok()).collect(),
-        used_max_percent: u64::from(config.disk_max_used_space_ratio),
-        forced_percent: u64::from(config.disk_space_clean_forcibly_ratio),
-        forced: config.clean_file_forcibly_enable,
-        warning_percent: u64::from(config.disk_space_warning_level_ratio),
-        interval_ms: config.clean_resource_interval,
-    }
-}
-
 fn serve(
     server: Server,
     broker: &Arc<Broker>,
@@ -641,24 +606,5 @@ async fn save_offsets(context: Arc<Context>, mut stop: watch::Receiver<bool>) {
             Ok(Err(error)) => tracing::error!(%error, "cannot save metadata; will retry"),
             Err(error) => tracing::error!(%error, "cannot save metadata; will retry"),
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::config::{Sources, load};
-
-    #[test]
-    fn a_store_is_opened_with_the_retention_of_the_group() {
-        let overrides = ["fileReservedTime=72", "deleteWhen=05", "diskMaxUsedSpaceRatio=60"];
-        let overrides = overrides.map(str::to_owned).to_vec();
-        let config: Loaded<BrokerConfig> =
-            load(&Sources { overrides, ..Sources::default() }, &Disk::real()).unwrap();
-        let shared = [("fileReservedTime", "720"), ("diskMaxUsedSpaceRatio", "70")];
-        let shared = BTreeMap::from(shared.map(|(key, value)| (key.to_owned(), value.to_owned())));
-        let retention = store_config_in_group(&config, &shared).retention;
-        assert_eq!((retention.reserved_hours, retention.delete_hours), (720, vec![5]));
-        assert_eq!(retention.used_max_percent, 60, "the replica's own");
     }
 }

@@ -297,10 +297,10 @@ fn first_file(disk: &Disk, folder: &Path) -> Result<Option<(PathBuf, u64)>> {
 mod tests {
     use tempfile::TempDir;
 
-    use crate::store::{Opened, ReadLimits};
     use super::*;
     use crate::filter::Filter;
     use crate::message::records;
+    use crate::store::{Opened, ReadLimits};
 
     const SEGMENT: u64 = 4096;
 

@@ -1,3 +1,13 @@
-//! The adapter for RocketMQ's remoting protocol.
+//! The adapter for RocketMQ's remoting protocol. Start at `table.rs` to look up a request code.
 
-pub(crate) mod dispatch;
+mod clients;
+mod consume;
+mod deferred;
+mod dispatch;
+mod manage;
+mod pop;
+mod produce;
+mod request;
+mod response;
+pub(crate) mod service;
+mod table;

@@ -125,7 +125,13 @@ impl Follower {
             RequestCode::UpdateAndCreateTopic => Effect::Change,
             _ => Effect::Repeatable,
         };
-        let errand = self.forward.take(effect, &connection, request, Instant::now(), &self.config)?;
+        let errand = self.forward.take(
+            effect,
+            &caller_of(&connection, &request),
+            request,
+            Instant::now(),
+            &self.config,
+        )?;
         let here = async |_| {
             self.here.fetch_add(1, Ordering::Relaxed);
             match self.forward.role.borrow().is_leader() {
@@ -210,8 +216,13 @@ async fn one_way_requests_wait_for_a_leader_that_is_behind() {
     let replica = Replica::start(Behaviour::Silence).await;
     let connection = follower.client.connect(&replica.address, Duration::from_secs(5)).await.unwrap();
     let run = |request| {
-        let errand =
-            follower.forward.take(Effect::Store, &connection, request, Instant::now(), &follower.config);
+        let errand = follower.forward.take(
+            Effect::Store,
+            &caller_of(&connection, &request),
+            request,
+            Instant::now(),
+            &follower.config,
+        );
         follower.forward.run(errand.unwrap(), async |_| Err(replication::Error::NotLeader.into()))
     };
     let flood = async {
@@ -390,7 +401,13 @@ async fn what_waits_is_bounded() {
     let connection = follower.client.connect(&replica.address, Duration::from_secs(5)).await.unwrap();
     let take = |bytes: usize| {
         let request = send().with_body(vec![0; bytes]);
-        follower.forward.take(Effect::Store, &connection, request, Instant::now(), &follower.config)
+        follower.forward.take(
+            Effect::Store,
+            &caller_of(&connection, &request),
+            request,
+            Instant::now(),
+            &follower.config,
+        )
     };
     let taken: Vec<Errand> = (0..15).map(|_| take(4 << 20).unwrap()).collect();
     assert_eq!(take(4 << 20).unwrap_err().code(), ResponseCode::ServiceNotAvailable);
@@ -411,8 +428,9 @@ async fn what_one_connection_sends_arrives_in_order() {
         // Tokio's budget ends somewhere in between.
         tokio::task::consume_budget().await;
         let request = send().with_field("number", number.to_string());
-        let errand =
-            forward.take(Effect::Store, &connection, request, Instant::now(), &follower.config).unwrap();
+        let errand = forward
+            .take(Effect::Store, &caller_of(&connection, &request), request, Instant::now(), &follower.config)
+            .unwrap();
         let forward = Arc::clone(&forward);
         let answer = begun(async move {
             let here = async |_| Err(replication::Error::NotLeader.into());

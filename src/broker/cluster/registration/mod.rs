@@ -28,7 +28,8 @@ use super::name_servers;
 use super::name_servers::BehindNames;
 use super::slave::Master;
 use crate::broker::context::Context;
-use crate::broker::server::leadership::changed;
+use crate::broker::context::announcer::Rounds;
+use crate::broker::context::role::changed;
 use crate::config::{BrokerConfig, Environment};
 use crate::metadata::MetadataCommand;
 use crate::model::{DataVersion, Perm, Term, Topic, TopicConfig};
@@ -63,58 +64,6 @@ const HANDED_OVER: Duration = Duration::from_millis(500);
 const REST: u32 = 4;
 /// But no longer than this.
 const REST_MAX: Duration = Duration::from_millis(500);
-/// How long a change of topics waits for the name servers before it is answered anyway.
-const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// Asks for registration rounds.
-#[derive(Debug)]
-pub(crate) struct Announcer {
-    /// Number of the newest round that was asked for.
-    wanted: watch::Sender<u64>,
-    /// Number of the newest round that is done.
-    done: watch::Receiver<u64>,
-}
-
-/// The other side of an [`Announcer`].
-#[derive(Debug)]
-pub(crate) struct Rounds {
-    wanted: watch::Receiver<u64>,
-    done: watch::Sender<u64>,
-}
-
-pub(crate) fn announcer() -> (Announcer, Rounds) {
-    let (wanted, wanted_seen) = watch::channel(0);
-    let (done, done_seen) = watch::channel(0);
-    (Announcer { wanted, done: done_seen }, Rounds { wanted: wanted_seen, done })
-}
-
-impl Announcer {
-    /// Asks for a round soon.
-    pub(crate) fn topics_changed(&self) {
-        self.wanted.send_modify(|number| *number += 1);
-    }
-
-    /// Asks for a round and waits until the name servers have heard, or for a while.
-    pub(crate) async fn topics_changed_and_known(&self) {
-        let mut number = 0;
-        self.wanted.send_modify(|wanted| {
-            *wanted += 1;
-            number = *wanted;
-        });
-        self.known(number, ANNOUNCE_TIMEOUT).await;
-    }
-
-    /// Returns the number of the newest round that was asked for.
-    pub(crate) fn newest(&self) -> u64 {
-        *self.wanted.borrow()
-    }
-
-    /// Waits until the name servers have heard what a round tells, or for as long as `within`.
-    pub(crate) async fn known(&self, number: u64, within: Duration) {
-        let mut done = self.done.clone();
-        let _ = tokio::time::timeout(within, done.wait_for(|done| *done >= number)).await;
-    }
-}
 
 /// What name servers shall know this broker as.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

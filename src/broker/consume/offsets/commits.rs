@@ -14,9 +14,9 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use crate::broker::Broker;
 use crate::broker::cluster::forward::forwarded_in;
-use crate::broker::server::leadership::changed;
+use crate::broker::context::role::changed;
+use crate::broker::state::Broker;
 use crate::metadata::{MetadataCommand, Offsets};
 use crate::model::{Group, QueueId, QueueOffset, Topic};
 use crate::remoting::header::{QueryConsumerOffsetRequestHeader, UpdateConsumerOffsetRequestHeader};

@@ -17,7 +17,6 @@ use super::records::{CheckPoint, Identity, Place, revive_topic};
 use super::revive::Reviving;
 use super::revive_queues::{Kind, Lanes};
 use super::{Pop, PopHolds};
-use crate::broker::cluster::registration;
 use crate::broker::consume::offsets;
 use crate::broker::consume::offsets::resets::Resets;
 use crate::broker::context::Context;
@@ -77,7 +76,7 @@ impl World {
             clock_step_hold_ms: 0,
             ..BrokerConfig::default()
         };
-        let (announcer, _) = registration::announcer();
+        let (announcer, _) = crate::broker::context::announcer::announcer();
         let address = ([127, 0, 0, 1], 10911).into();
         let outside = (clock.clone(), Disk::real());
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -23,9 +23,9 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use super::{delay, timer, transaction};
-use crate::broker::Broker;
 use crate::broker::context::{Context, blocking};
 use crate::broker::error::Error;
+use crate::broker::state::Broker;
 use crate::env::LogOnce;
 use crate::model::{PhysicalOffset, QueueId, QueueOffset, Topic};
 use crate::store::Draft;

@@ -39,11 +39,7 @@ const ROLL_LOOK_MS: u64 = 60_000;
 const LOAD: ReadLimits = ReadLimits::same(800, u64::MAX);
 
 /// Runs until told to stop.
-pub(crate) async fn run(
-    context: Arc<Context>,
-    stats: Arc<Stats>,
-    mut stop: watch::Receiver<bool>,
-) {
+pub(crate) async fn run(context: Arc<Context>, stats: Arc<Stats>, mut stop: watch::Receiver<bool>) {
     let mut task = Task::new(context, stats);
     let mut failures = LogOnce::default();
     loop {

@@ -39,11 +39,7 @@ pub(crate) fn park(
 }
 
 /// Like [`park`], for a message that the broker has already accepted. Enforces no limit.
-pub(crate) fn park_accepted(
-    context: &Context,
-    target: &mut Target,
-    properties: &mut Properties<'_>,
-) {
+pub(crate) fn park_accepted(context: &Context, target: &mut Target, properties: &mut Properties<'_>) {
     let now_ms = context.delivery_now_ms();
     if wants_timer(target, properties)
         && let Ok(deliver_ms) = deliver_ms(properties, now_ms)

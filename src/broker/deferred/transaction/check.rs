@@ -12,7 +12,6 @@ use tokio::time::Instant;
 
 use super::table::Half;
 use super::{PROGRESS_GROUP, Taken, Transactions, progress, records};
-use crate::broker::Broker;
 use crate::broker::clients::relay;
 use crate::broker::clients::relay::Recipient;
 use crate::broker::context::{Context, blocking};
@@ -20,6 +19,7 @@ use crate::broker::deferred::destination;
 use crate::broker::deferred::pending;
 use crate::broker::deferred::pending::Kind;
 use crate::broker::error::Error;
+use crate::broker::state::Broker;
 use crate::env::LogOnce;
 use crate::message::{OffsetMessageId, Record, key};
 use crate::metadata::MetadataCommand;

@@ -1,0 +1,65 @@
+//! Decoding and encoding steps that all requests share.
+
+use std::sync::Arc;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::broker::caller::Caller;
+use crate::broker::cluster::forward;
+use crate::broker::context::Context;
+use crate::broker::error::Error;
+use crate::broker::outcome::Outcome;
+use crate::broker::state::Broker;
+use crate::remoting::{Command, Connection, ResponseCode};
+
+/// An error stays an error until `dispatch` has seen it, because a request that fails with `NotLeader` is forwarded.
+pub(super) type Response = Result<Outcome<Command>, Error>;
+
+/// A request and the broker that received it.
+#[derive(Clone, Copy)]
+pub(super) struct Request<'a> {
+    pub(super) broker: &'a Arc<Broker>,
+    pub(super) connection: &'a Connection,
+    pub(super) command: &'a Command,
+}
+
+impl<'a> Request<'a> {
+    pub(super) fn context(self) -> &'a Arc<Context> {
+        &self.broker.context
+    }
+
+    pub(super) fn caller(self) -> Caller {
+        forward::caller_of(self.connection, self.command)
+    }
+
+    pub(super) fn header<H: DeserializeOwned>(self) -> Result<H, Error> {
+        Ok(self.command.header()?)
+    }
+}
+
+/// Encodes a result that has no content.
+pub(super) fn success((): ()) -> Command {
+    Command::response(ResponseCode::Success)
+}
+
+pub(super) fn header(header: impl Serialize) -> Command {
+    success(()).with_header(&header)
+}
+
+pub(super) fn json(body: impl Serialize) -> Command {
+    success(()).with_json(&body)
+}
+
+/// Responds at once.
+pub(super) fn now(response: Command) -> Response {
+    Ok(Outcome::Ready(response))
+}
+
+/// Responds when `operation` completes. The connection reads its next frame meanwhile.
+pub(super) fn later<T>(
+    operation: impl Future<Output = Result<T, Error>> + Send + 'static,
+    encode: impl FnOnce(T) -> Command + Send + 'static,
+) -> Response {
+    Ok(Outcome::pending(async move { operation.await.map(encode) }))
+}

@@ -1,0 +1,132 @@
+//! Maps errors to response codes and remarks.
+
+use crate::broker::error::Error;
+use crate::remoting::{Command, ResponseCode};
+use crate::{config, replication, store};
+
+impl Error {
+    /// Returns the code for the wire. Source: RocketMQ's processors, as named beside each handler.
+    pub(crate) fn code(&self) -> ResponseCode {
+        match self {
+            Self::UnknownRequest(_) | Self::NotBuilt(_) | Self::NotNameServer(_) => {
+                ResponseCode::RequestCodeNotSupported
+            }
+            Self::Header(_) | Self::Body(_) | Self::System(_) => ResponseCode::SystemError,
+            Self::Replication(error) => match error {
+                replication::Error::NotLeader
+                | replication::Error::Stopped
+                | replication::Error::Full(_)
+                | replication::Error::Failed(_) => ResponseCode::ServiceNotAvailable,
+                replication::Error::Busy { .. } => ResponseCode::SystemBusy,
+                replication::Error::Refused(_) => ResponseCode::MessageIllegal,
+                replication::Error::NoGroup => ResponseCode::RequestCodeNotSupported,
+                replication::Error::Unconfirmed | replication::Error::Group(_) => ResponseCode::SystemError,
+            },
+            Self::NotLeading(_) => ResponseCode::ServiceNotAvailable,
+            Self::Store(error) => match error {
+                store::Error::Full { .. } | store::Error::Poisoned(_) => ResponseCode::ServiceNotAvailable,
+                store::Error::TooLarge { .. } | store::Error::Encode(_) => ResponseCode::MessageIllegal,
+                store::Error::Io { .. }
+                | store::Error::Locked(_)
+                | store::Error::Corrupt { .. }
+                | store::Error::Damaged { .. } => ResponseCode::SystemError,
+            },
+            Self::Config(error) => match error {
+                config::Error::BlackListed(_) => ResponseCode::NoPermission,
+                config::Error::Read { .. } | config::Error::Write { .. } => ResponseCode::SystemError,
+                config::Error::Syntax { .. }
+                | config::Error::Value { .. }
+                | config::Error::NamesrvAddr(_)
+                | config::Error::SlaveId
+                | config::Error::TwoModes
+                | config::Error::UnknownKey { .. } => ResponseCode::InvalidParameter,
+            },
+            Self::Name(_) | Self::InvalidParameter(_) => ResponseCode::InvalidParameter,
+            Self::MessageIllegal(_) => ResponseCode::MessageIllegal,
+            Self::TooManyLightQueues(_) => ResponseCode::LmqQuotaExceeded,
+            Self::NoPermission(_) | Self::PullForbidden { .. } => ResponseCode::NoPermission,
+            Self::TopicNotExist(_) => ResponseCode::TopicNotExist,
+            Self::GroupNotExist(_) => ResponseCode::SubscriptionGroupNotExist,
+            Self::SubscriptionNotExist(_) => ResponseCode::SubscriptionNotExist,
+            Self::SubscriptionNotLatest => ResponseCode::SubscriptionNotLatest,
+            Self::SubscriptionParse(_) => ResponseCode::SubscriptionParseFailed,
+            Self::FilterNotExist(_) => ResponseCode::FilterDataNotExist,
+            Self::QueryNotFound(_) => ResponseCode::QueryNotFound,
+            Self::IllegalOperation(_) => ResponseCode::IllegalOperation,
+            Self::NoMessage(_) => ResponseCode::NoMessage,
+            Self::ConsumerNotOnline(_) => ResponseCode::ConsumerNotOnline,
+            Self::ClientTimeout(_) => ResponseCode::ConsumeMsgTimeout,
+            Self::Busy(_) => ResponseCode::SystemBusy,
+            Self::Unavailable(_) => ResponseCode::ServiceNotAvailable,
+        }
+    }
+}
+
+impl From<Error> for Command {
+    fn from(error: Error) -> Self {
+        let response = Self::response(error.code()).with_remark(error.to_string());
+        match error {
+            Error::PullForbidden { forbidden_type, .. } => {
+                response.with_field("forbiddenType", forbidden_type.to_string())
+            }
+            _ => response,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::filter;
+    use crate::model::{Group, Topic};
+
+    /// Numbers from RocketMQ's `ResponseCode` and `RemotingSysResponseCode`.
+    #[test]
+    fn errors_have_the_codes_of_java() {
+        let text = || String::from("x");
+        for (error, number) in [
+            (Error::UnknownRequest(9), 3),
+            (Error::NotBuilt(text()), 3),
+            (Error::System(text()), 1),
+            (Error::Replication(replication::Error::NotLeader), 14),
+            (Error::Replication(replication::Error::Stopped), 14),
+            (Error::Replication(replication::Error::Full(text())), 14),
+            (Error::Replication(replication::Error::Failed(text())), 14),
+            (Error::Replication(replication::Error::Refused(text())), 13),
+            (Error::Replication(replication::Error::Unconfirmed), 1),
+            (Error::Replication(replication::Error::NoGroup), 3),
+            (Error::Replication(replication::Error::Group(text())), 1),
+            (
+                Error::Replication(replication::Error::Busy {
+                    queued_bytes: 1,
+                    limit_bytes: 1,
+                    waited: std::time::Duration::ZERO,
+                }),
+                2,
+            ),
+            (Error::NotLeading(text()), 14),
+            (Error::Config(config::Error::BlackListed(text())), 16),
+            (Error::Config(config::Error::SlaveId), 29),
+            (Error::InvalidParameter(text()), 29),
+            (Error::MessageIllegal(text()), 13),
+            (Error::TooManyLightQueues(1), 2017),
+            (Error::NoPermission(text()), 16),
+            (Error::PullForbidden { remark: text(), forbidden_type: 2 }, 16),
+            (Error::TopicNotExist(Topic::new("T")), 17),
+            (Error::GroupNotExist(Group::new("G")), 26),
+            (Error::SubscriptionNotExist(text()), 24),
+            (Error::SubscriptionNotLatest, 25),
+            (Error::SubscriptionParse(filter::Error::NoTag(text())), 23),
+            (Error::FilterNotExist(filter::Error::NoTag(text())), 27),
+            (Error::QueryNotFound(text()), 22),
+            (Error::IllegalOperation(text()), 604),
+            (Error::NoMessage(text()), 208),
+            (Error::ConsumerNotOnline(text()), 206),
+            (Error::ClientTimeout(text()), 207),
+            (Error::Busy(text()), 2),
+            (Error::Unavailable(text()), 14),
+        ] {
+            assert_eq!(error.code().number(), number, "{error:?}");
+        }
+    }
+}

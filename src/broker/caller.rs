@@ -1,0 +1,18 @@
+//! The origin of a request, independent of its protocol.
+
+use std::net::SocketAddr;
+
+use crate::model::Term;
+
+/// The client on whose behalf an operation runs.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Caller {
+    /// The client's address, also if another replica forwarded the request.
+    pub(crate) address: SocketAddr,
+    /// Identifies the connection that delivered the request. Unique within the process.
+    pub(crate) connection_id: u64,
+    /// The term in which another replica forwarded the request.
+    pub(crate) forwarded_in: Option<Term>,
+    /// False if the client does not wait for the result.
+    pub(crate) awaits_response: bool,
+}

@@ -1,0 +1,38 @@
+//! The state of all features of a broker.
+
+use std::sync::Arc;
+
+use super::clients::registry::Clients;
+use super::cluster::forward::Forward;
+use super::consume::assignment::Assignments;
+use super::consume::locks::Locks;
+use super::consume::offsets::commits::Commits;
+use super::consume::offsets::resets::Resets;
+use super::consume::pop::Pop;
+use super::consume::pull::Pulls;
+use super::context::Context;
+use super::deferred::transaction::Transactions;
+use super::manage::cold_data::ColdThresholds;
+use super::manage::settings::Settings;
+use super::stats::Stats;
+use crate::remoting::Client;
+
+/// The features of one broker. Adapters pass them to operations.
+#[derive(Debug)]
+pub(crate) struct Broker {
+    pub(crate) context: Arc<Context>,
+    pub(crate) clients: Arc<Clients>,
+    pub(crate) locks: Arc<Locks>,
+    pub(crate) resets: Arc<Resets>,
+    pub(crate) settings: Arc<Settings>,
+    pub(crate) stats: Arc<Stats>,
+    pub(crate) pulls: Arc<Pulls>,
+    pub(crate) commits: Arc<Commits>,
+    pub(crate) pop: Arc<Pop>,
+    pub(crate) assignments: Arc<Assignments>,
+    pub(crate) forward: Forward,
+    pub(crate) transactions: Arc<Transactions>,
+    pub(crate) cold: ColdThresholds,
+    /// Calls the other replicas, for clients that are connected to them.
+    pub(crate) relay: Client,
+}
