@@ -1,8 +1,8 @@
-//! Whether a broker lives, and whether it serves.
+//! Liveness and readiness.
 //!
-//! A broker lives as long as its store does: what is not alive helps nobody until it is started again. It is ready when
-//! clients get from it what they may expect of its role: a leader takes writes, a follower has all that was committed
-//! when it was asked. A replica without a leader is alive and not ready.
+//! A broker is live until its store fails, which only a restart resolves. A leader is ready when it accepts writes. A
+//! follower is ready when it has applied everything that was committed at the time of the probe. A replica without a
+//! leader is live but not ready.
 
 use std::time::Duration;
 
@@ -10,10 +10,10 @@ use crate::broker::context::Context;
 use crate::broker::context::ha::Ha;
 use crate::replication::{CopyStatus, GroupStatus, ReplicaState};
 
-/// How long a follower may take to catch up with what is committed. Probes of Kubernetes wait 1 s by default.
+/// The time a follower may take to reach the commit index. Kubernetes probes time out after 1 s by default.
 const CATCH_UP_MAX: Duration = Duration::from_millis(700);
 
-/// Says why the broker has to be started again; `Ok` says how it is.
+/// Returns a status text, or the reason why the broker must be restarted.
 pub(crate) fn live(context: &Context) -> Result<String, String> {
     match context.store().failure() {
         Some(reason) => Err(format!("the store failed: {reason}")),
@@ -21,7 +21,7 @@ pub(crate) fn live(context: &Context) -> Result<String, String> {
     }
 }
 
-/// Says what the broker serves as, or why it does not serve.
+/// Returns the broker's role, or the reason why it is not ready.
 pub(crate) async fn ready(context: &Context) -> Result<String, String> {
     live(context)?;
     if let Ha::Slave(slave) = &context.ha {
@@ -30,7 +30,7 @@ pub(crate) async fn ready(context: &Context) -> Result<String, String> {
     let Some(status) = context.replication.status() else { return Ok("master".into()) };
     let serves = of_replica(&status)?;
     if serves == Serves::Reads {
-        // The leader alone knows what is committed: how far a follower says that it is behind is what it knew last.
+        // Only the leader knows the current commit index; a follower's own view may be stale.
         match tokio::time::timeout(CATCH_UP_MAX, context.replication.read_barrier()).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => return Err(format!("follower in term {}: {error}", status.term)),
@@ -48,7 +48,7 @@ pub(crate) async fn ready(context: &Context) -> Result<String, String> {
     Ok(format!("{role} in term {}", status.term))
 }
 
-/// Consumers read from a slave above all while its master is away.
+/// A slave stays ready without its master, because that is when consumers read from it.
 fn of_slave(status: &CopyStatus) -> Result<String, String> {
     match (&status.master, &status.trouble) {
         (Some(master), _) => Ok(format!("slave of {master}")),

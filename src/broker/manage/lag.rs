@@ -1,54 +1,38 @@
-//! How far groups are: GET_TOPIC_STATS_INFO (202), GET_CONSUME_STATS (208), QUERY_TOPIC_CONSUME_BY_WHO (300),
-//! QUERY_CONSUME_TIME_SPAN (303), GET_BROKER_CONSUME_STATS (317), QUERY_CONSUME_QUEUE (321),
-//! QUERY_SUBSCRIPTION_BY_CONSUMER (345), and the tables behind them: GET_ALL_CONSUMER_OFFSET (43),
-//! GET_ALL_DELAY_OFFSET (45).
+//! Reports on queue offsets and consumer lag.
 //!
-//! Source: RocketMQ `AdminBrokerProcessor`. Times of messages are read from the log, on threads that may block.
+//! Message timestamps are read from the CommitLog, so most reports run on a blocking thread.
+//! Source: RocketMQ `AdminBrokerProcessor`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::broker::clients::registry::Clients;
 use crate::broker::consume::offsets::queue_id;
 use crate::broker::consume::pop::{Retry, normal_topic};
 use crate::broker::context::{Context, blocking};
 use crate::broker::error::Error;
-use crate::broker::outcome::{Reply, later};
 use crate::broker::state::Broker;
-use crate::broker::stats::Stats;
 use crate::model::{Group, MessageQueue, QueueId, QueueOffset, Topic, TopicConfig};
 use crate::remoting::body::{
     ConsumeQueueData, ConsumeStats, ConsumeStatsList, GroupList, OffsetWrapper,
     QueryConsumeQueueResponseBody, QueryConsumeTimeSpanBody, QuerySubscriptionResponseBody, QueueTimeSpan,
     SubscriptionData, TopicOffset, TopicStatsTable,
 };
-use crate::remoting::header::{
-    GetConsumeStatsInBrokerHeader, GetConsumeStatsRequestHeader, GetTopicStatsInfoRequestHeader,
-    QueryConsumeQueueRequestHeader, QueryConsumeTimeSpanRequestHeader,
-    QuerySubscriptionByConsumerRequestHeader, QueryTopicConsumeByWhoRequestHeader,
-};
-use crate::remoting::{Command, ResponseCode};
+use crate::remoting::header::{GetConsumeStatsRequestHeader, QueryConsumeQueueRequestHeader};
 
-/// Entries of a queue in one answer. Java has no limit; tools ask for 10.
+/// The maximum number of ConsumeQueue entries per response. Apache RocketMQ has no limit; tools request 10.
 const ENTRIES_MAX: usize = 4096;
 
-/// What the answers are made of.
-#[derive(Debug, Clone)]
-pub(crate) struct Progress {
-    context: Arc<Context>,
-    clients: Arc<Clients>,
-    stats: Arc<Stats>,
-}
-
-/// GET_TOPIC_STATS_INFO.
-pub(crate) fn of_topic(progress: Progress, request: &Command) -> Result<Reply, Error> {
-    let GetTopicStatsInfoRequestHeader { topic } = request.header()?;
-    let config = progress.context.topic(&topic)?;
-    Ok(later(blocking(move || {
+/// Returns the offset range of each queue of a topic.
+pub(crate) fn of_topic(
+    broker: Arc<Broker>,
+    topic: Topic,
+) -> Result<impl Future<Output = Result<TopicStatsTable, Error>>, Error> {
+    let config = broker.context.topic(&topic)?;
+    Ok(blocking(move || {
         let queues = config.write_queue_nums.max(config.read_queue_nums);
         let offset_table = (0..queues)
             .map(|id| {
-                let queue = progress.queue(&topic, QueueId(id));
+                let queue = Queue::new(&broker.context, &topic, QueueId(id));
                 let last = queue.max.0.checked_sub(1).map(QueueOffset);
                 let offset = TopicOffset {
                     last_update_timestamp: last.map_or(0, |last| queue.timestamp(last)),
@@ -58,46 +42,50 @@ pub(crate) fn of_topic(progress: Progress, request: &Command) -> Result<Reply, E
                 (queue.name(), offset)
             })
             .collect();
-        let topic_put_tps = progress.stats.topic_put_tps(&topic);
-        Ok(Command::response(ResponseCode::Success)
-            .with_json(&TopicStatsTable { offset_table, topic_put_tps }))
-    })))
+        let topic_put_tps = broker.stats.topic_put_tps(&topic);
+        Ok(TopicStatsTable { offset_table, topic_put_tps })
+    }))
 }
 
-/// GET_CONSUME_STATS: progress of a group in the topics that are asked for, or in all.
-pub(crate) fn of_group(progress: Progress, request: &Command) -> Result<Reply, Error> {
-    let header: GetConsumeStatsRequestHeader = request.header()?;
-    Ok(later(blocking(move || {
+/// Returns the progress of a group in the requested topics, or in all its topics.
+pub(crate) async fn of_group(
+    broker: Arc<Broker>,
+    header: GetConsumeStatsRequestHeader,
+) -> Result<ConsumeStats, Error> {
+    blocking(move || {
         let group = &header.consumer_group;
         let mut all = ConsumeStats::default();
-        for topic in progress.topics_asked_for(&header) {
-            // A light queue only if it is asked for: tools look up a route for each topic in the answer.
+        for topic in requested_topics(&broker, &header) {
+            // Include a light queue only on request, because tools look up a route for each topic in the response.
             let is_wanted = !topic.is_light() || header.topic.as_ref() == Some(&topic);
-            let Some(config) = progress.context.topic(&topic).ok().filter(|_| is_wanted) else { continue };
-            let stats = progress.consume_stats(group, &config, config.read_queue_nums);
+            let Some(config) = broker.context.topic(&topic).ok().filter(|_| is_wanted) else { continue };
+            let stats = consume_stats(&broker, group, &config, config.read_queue_nums);
             all.consume_tps += stats.consume_tps;
             all.offset_table.extend(stats.offset_table);
         }
-        Ok(Command::response(ResponseCode::Success).with_json(&all))
-    })))
+        Ok(all)
+    })
+    .await
 }
 
-/// GET_BROKER_CONSUME_STATS: progress of all groups.
-pub(crate) fn of_all_groups(progress: Progress, request: &Command) -> Result<Reply, Error> {
-    let header: GetConsumeStatsInBrokerHeader = request.header()?;
-    Ok(later(blocking(move || {
+/// Returns the progress of all groups, optionally only in ordered topics.
+pub(crate) async fn of_all_groups(
+    broker: Arc<Broker>,
+    ordered_only: bool,
+) -> Result<ConsumeStatsList, Error> {
+    blocking(move || {
         let mut body = ConsumeStatsList {
-            broker_addr: Some(progress.context.advertised.clone()),
+            broker_addr: Some(broker.context.advertised.clone()),
             ..ConsumeStatsList::default()
         };
-        for group in progress.context.metadata.groups().all() {
+        for group in broker.context.metadata.groups().all() {
             let group = &group.group_name;
-            let topics = progress.context.metadata.offsets().topics_of(group).into_iter();
+            let topics = broker.context.metadata.offsets().topics_of(group).into_iter();
             let stats: Vec<_> = topics
-                .filter_map(|topic| progress.context.topic(&topic).ok())
-                .filter(|config| config.order || !header.is_order)
-                .filter(|config| progress.may_subscribe(group, &config.topic_name))
-                .map(|config| progress.consume_stats(group, &config, config.write_queue_nums))
+                .filter_map(|topic| broker.context.topic(&topic).ok())
+                .filter(|config| config.order || !ordered_only)
+                .filter(|config| may_subscribe(&broker, group, &config.topic_name))
+                .map(|config| consume_stats(&broker, group, &config, config.write_queue_nums))
                 .collect();
             for offsets in stats.iter().flat_map(|stats| stats.offset_table.values()) {
                 body.total_diff += offsets.broker_offset - offsets.consumer_offset;
@@ -105,30 +93,32 @@ pub(crate) fn of_all_groups(progress: Progress, request: &Command) -> Result<Rep
             }
             body.consume_stats_list.push(BTreeMap::from([(group.clone(), stats)]));
         }
-        Ok(Command::response(ResponseCode::Success).with_json(&body))
-    })))
+        Ok(body)
+    })
+    .await
 }
 
-/// QUERY_TOPIC_CONSUME_BY_WHO: groups that subscribe to a topic or have offsets in it.
-pub(crate) fn groups_of_topic(progress: &Progress, request: &Command) -> Result<Command, Error> {
-    let QueryTopicConsumeByWhoRequestHeader { topic } = request.header()?;
-    let online = progress.clients.groups_of(&topic);
+/// Returns the groups that subscribe to a topic or have offsets in it.
+pub(crate) fn groups_of_topic(broker: &Broker, topic: &Topic) -> GroupList {
+    let online = broker.clients.groups_of(topic);
     let groups: BTreeSet<_> =
-        online.into_iter().chain(progress.context.metadata.offsets().groups_of(&topic)).collect();
-    let body = GroupList { group_list: groups.into_iter().collect() };
-    Ok(Command::response(ResponseCode::Success).with_json(&body))
+        online.into_iter().chain(broker.context.metadata.offsets().groups_of(topic)).collect();
+    GroupList { group_list: groups.into_iter().collect() }
 }
 
-/// QUERY_CONSUME_TIME_SPAN: how far behind a group is, in time. Where a group never committed an offset, Java counts
-/// from 1970; here its delay is the age of the queue's first message.
-pub(crate) fn time_span(progress: Progress, request: &Command) -> Result<Reply, Error> {
-    let QueryConsumeTimeSpanRequestHeader { topic, group } = request.header()?;
-    let config = progress.context.topic(&topic)?;
-    Ok(later(blocking(move || {
-        let offsets = progress.context.metadata.offsets().of_topic(&group, &topic);
-        let now_ms = progress.context.clock.now_ms();
+/// Returns the lag of a group in time. Without a committed offset, the delay is the age of the queue's first message;
+/// Apache RocketMQ counts from 1970.
+pub(crate) fn time_span(
+    broker: Arc<Broker>,
+    topic: Topic,
+    group: Group,
+) -> Result<impl Future<Output = Result<QueryConsumeTimeSpanBody, Error>>, Error> {
+    let config = broker.context.topic(&topic)?;
+    Ok(blocking(move || {
+        let offsets = broker.context.metadata.offsets().of_topic(&group, &topic);
+        let now_ms = broker.context.clock.now_ms();
         let span = |id: u32| {
-            let queue = progress.queue(&topic, QueueId(id));
+            let queue = Queue::new(&broker.context, &topic, QueueId(id));
             let next = offsets.get(&QueueId(id)).copied().unwrap_or(queue.min);
             let min_time_stamp = queue.timestamp(queue.min);
             let before =
@@ -143,29 +133,25 @@ pub(crate) fn time_span(progress: Progress, request: &Command) -> Result<Reply, 
                 min_time_stamp,
             }
         };
-        let body = QueryConsumeTimeSpanBody {
+        Ok(QueryConsumeTimeSpanBody {
             consume_time_span_set: (0..config.write_queue_nums).map(span).collect(),
-        };
-        Ok(Command::response(ResponseCode::Success).with_json(&body))
-    })))
+        })
+    }))
 }
 
-/// QUERY_CONSUME_QUEUE: entries of a queue as they are. An index outside of the queue is no error, but a remark.
-pub(crate) fn consume_queue(progress: Progress, request: &Command) -> Result<Reply, Error> {
-    let header: QueryConsumeQueueRequestHeader = request.header()?;
+/// Returns raw ConsumeQueue entries, or `None` if the index is outside the queue.
+pub(crate) fn consume_queue(
+    broker: Arc<Broker>,
+    header: QueryConsumeQueueRequestHeader,
+) -> Result<impl Future<Output = Result<Option<QueryConsumeQueueResponseBody>, Error>>, Error> {
     let id = queue_id(header.queue_id)?;
-    let place = format!("{id}@{}", header.topic);
-    let queue = progress
-        .context
-        .store()
-        .queues()
-        .get(&header.topic, id)
-        .ok_or_else(|| Error::System(format!("{place} is not exist!")))?;
-    Ok(later(blocking(move || {
+    let queue = broker.context.store().queues().get(&header.topic, id);
+    let queue = queue.ok_or_else(|| Error::System(format!("{id}@{} is not exist!", header.topic)))?;
+    Ok(blocking(move || {
         let (subscription_data, filter_data) = match &header.consumer_group {
             None => (None, None),
-            Some(group) => match progress.subscription(group, &header.topic) {
-                // There is no filter beside the subscription: tags need none.
+            Some(group) => match subscription(&broker, group, &header.topic) {
+                // Tag subscriptions have no separate filter data.
                 Some(subscription) => (Some(subscription), Some("null".to_owned())),
                 None => (None, Some(format!("{group}@{} is not online!", header.topic))),
             },
@@ -173,8 +159,7 @@ pub(crate) fn consume_queue(progress: Progress, request: &Command) -> Result<Rep
         let (min, max) = (queue.min_offset(), queue.max_offset());
         let first = u64::try_from(header.index).ok().map(QueueOffset);
         let Some(first) = first.filter(|first| (min..max).contains(first)) else {
-            let remark = format!("Index {} of {place} is not exist!", header.index);
-            return Ok(Command::response(ResponseCode::Success).with_remark(remark));
+            return Ok(None);
         };
         let wanted = usize::try_from(header.count).unwrap_or(0).min(ENTRIES_MAX);
         let mut queue_data = Vec::new();
@@ -190,55 +175,45 @@ pub(crate) fn consume_queue(progress: Progress, request: &Command) -> Result<Rep
                 ..ConsumeQueueData::default()
             }));
         }
-        let body = QueryConsumeQueueResponseBody {
+        Ok(Some(QueryConsumeQueueResponseBody {
             filter_data,
             max_queue_index: number(max),
             min_queue_index: number(min),
             queue_data,
             subscription_data,
-        };
-        Ok(Command::response(ResponseCode::Success).with_json(&body))
-    })))
+        }))
+    }))
 }
 
-/// QUERY_SUBSCRIPTION_BY_CONSUMER.
-pub(crate) fn subscription(progress: &Progress, request: &Command) -> Result<Command, Error> {
-    let QuerySubscriptionByConsumerRequestHeader { group, topic } = request.header()?;
-    let subscription_data = topic.as_ref().and_then(|topic| progress.subscription(&group, topic));
-    let body = QuerySubscriptionResponseBody { group, subscription_data, topic };
-    Ok(Command::response(ResponseCode::Success).with_json(&body))
+pub(crate) fn subscription_of(
+    broker: &Broker,
+    group: Group,
+    topic: Option<Topic>,
+) -> QuerySubscriptionResponseBody {
+    let subscription_data = topic.as_ref().and_then(|topic| subscription(broker, &group, topic));
+    QuerySubscriptionResponseBody { group, subscription_data, topic }
 }
 
-/// GET_ALL_CONSUMER_OFFSET: as consumerOffset.json.
-pub(crate) fn all_offsets(context: &Context) -> Command {
-    Command::response(ResponseCode::Success).with_json(&context.metadata.offsets().snapshot())
-}
-
-/// GET_ALL_DELAY_OFFSET: as delayOffset.json.
-pub(crate) fn all_delay_offsets(context: &Context) -> Command {
-    Command::response(ResponseCode::Success).with_json(&context.metadata.delay().snapshot())
-}
-
-/// How far a group that is online is in a topic that it subscribes to. Source: RocketMQ `ConsumerLagCalculator`.
+/// The lag of an online group in a subscribed topic. Source: RocketMQ `ConsumerLagCalculator`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Lag {
     pub(crate) group: Group,
     pub(crate) topic: Topic,
-    /// Of the messages that come again to a group that pops.
+    /// Whether the figures describe the POP retry topic.
     pub(crate) is_retry: bool,
-    /// Messages that the group did not commit yet. All count, also those that its filter leaves out.
+    /// Uncommitted messages, including those that the group's filter excludes.
     pub(crate) messages: u64,
-    /// Age of the oldest of them.
+    /// The age of the oldest uncommitted message.
     pub(crate) latency_ms: i64,
-    /// Messages that it got and did not commit.
+    /// Delivered but uncommitted messages.
     pub(crate) inflight: u64,
-    /// Messages that it did not get yet.
+    /// Undelivered messages.
     pub(crate) ready: u64,
-    /// Age of the oldest of them.
+    /// The age of the oldest undelivered message.
     pub(crate) queueing_ms: i64,
 }
 
-/// The bounds of a queue, which may not have a message yet.
+/// The offset range of a queue, which may not exist in the store yet.
 struct Queue<'a> {
     context: &'a Context,
     topic: &'a Topic,
@@ -247,7 +222,14 @@ struct Queue<'a> {
     max: QueueOffset,
 }
 
-impl Queue<'_> {
+impl<'a> Queue<'a> {
+    fn new(context: &'a Context, topic: &'a Topic, id: QueueId) -> Self {
+        let queue = context.store().queues().get(topic, id);
+        let (min, max) =
+            queue.map_or_else(Default::default, |queue| (queue.min_offset(), queue.max_offset()));
+        Self { context, topic, id, min, max }
+    }
+
     fn name(&self) -> MessageQueue {
         MessageQueue {
             broker_name: self.context.config().broker_name.clone(),
@@ -256,140 +238,124 @@ impl Queue<'_> {
         }
     }
 
-    /// Returns when a message was stored; -1 if it is not there. Blocks on the disk.
+    /// Returns the store timestamp of a message, or -1 if it does not exist. Blocks on the disk.
     fn timestamp(&self, offset: QueueOffset) -> i64 {
         self.context.store().queue_timestamp(self.topic, self.id, offset).unwrap_or(-1)
     }
 }
 
-impl Progress {
-    pub(crate) fn of(broker: &Broker) -> Self {
-        Self {
-            context: Arc::clone(&broker.context),
-            clients: Arc::clone(&broker.clients),
-            stats: Arc::clone(&broker.stats),
-        }
-    }
-
-    /// Returns how far the groups are that are online. Blocks on the disk.
-    pub(crate) fn lags(&self) -> Vec<Lag> {
-        let mut lags = Vec::new();
-        for (group, consumers) in self.clients.all_consumers() {
-            for topic in consumers.subscriptions.keys().filter(|topic| !topic.is_retry()) {
-                let Some(config) = self.context.metadata.topics().get(topic) else { continue };
-                lags.push(self.lag(&group, &config));
-                if let Some(retry) = self.pop_retry_topic(&group, topic) {
-                    lags.push(Lag { topic: topic.clone(), is_retry: true, ..self.lag(&group, &retry) });
-                }
+/// Returns the lag of all online groups. Blocks on the disk.
+pub(crate) fn lags(broker: &Broker) -> Vec<Lag> {
+    let mut lags = Vec::new();
+    for (group, consumers) in broker.clients.all_consumers() {
+        for topic in consumers.subscriptions.keys().filter(|topic| !topic.is_retry()) {
+            let Some(config) = broker.context.metadata.topics().get(topic) else { continue };
+            lags.push(lag(broker, &group, &config));
+            if let Some(retry) = pop_retry_topic(broker, &group, topic) {
+                lags.push(Lag { topic: topic.clone(), is_retry: true, ..lag(broker, &group, &retry) });
             }
         }
-        lags
     }
+    lags
+}
 
-    /// Returns where messages of a topic come again to a group that pops. As in Java one that is only read from counts where there is
-    /// no other.
-    fn pop_retry_topic(&self, group: &Group, topic: &Topic) -> Option<Arc<TopicConfig>> {
-        let config = self.context.config();
-        let written = Retry::written(config.enable_retry_topic_v2);
-        let read = config.retrieve_message_from_pop_retry_topic_v1.then_some(Retry::V1);
-        let mut retries = std::iter::once(written).chain(read);
-        retries.find_map(|retry| self.context.metadata.topics().get(&retry.topic(topic, group)))
-    }
+/// Returns the POP retry topic of a group. As in Apache RocketMQ, a read-only V1 topic is used only if no other
+/// exists.
+fn pop_retry_topic(broker: &Broker, group: &Group, topic: &Topic) -> Option<Arc<TopicConfig>> {
+    let config = broker.context.config();
+    let written = Retry::written(config.enable_retry_topic_v2);
+    let read = config.retrieve_message_from_pop_retry_topic_v1.then_some(Retry::V1);
+    let mut retries = std::iter::once(written).chain(read);
+    retries.find_map(|retry| broker.context.metadata.topics().get(&retry.topic(topic, group)))
+}
 
-    fn lag(&self, group: &Group, config: &TopicConfig) -> Lag {
-        let topic = &config.topic_name;
-        let offsets = self.context.metadata.offsets().of_topic(group, topic);
-        let now_ms = self.context.clock.now_ms();
-        let mut lag = Lag {
-            group: group.clone(),
-            topic: topic.clone(),
-            is_retry: false,
-            messages: 0,
-            latency_ms: 0,
-            inflight: 0,
-            ready: 0,
-            queueing_ms: 0,
+fn lag(broker: &Broker, group: &Group, config: &TopicConfig) -> Lag {
+    let topic = &config.topic_name;
+    let offsets = broker.context.metadata.offsets().of_topic(group, topic);
+    let now_ms = broker.context.clock.now_ms();
+    let mut lag = Lag {
+        group: group.clone(),
+        topic: topic.clone(),
+        is_retry: false,
+        messages: 0,
+        latency_ms: 0,
+        inflight: 0,
+        ready: 0,
+        queueing_ms: 0,
+    };
+    for id in 0..config.write_queue_nums {
+        let queue = Queue::new(&broker.context, topic, QueueId(id));
+        // A group without an offset starts at the end, unless its first pull specifies otherwise. It reads a retry
+        // topic from the start.
+        let first = if topic.is_retry() { queue.min } else { queue.max };
+        let committed = offsets.get(&queue.id).copied().unwrap_or(first);
+        let pulled = broker.stats.pulled(group, topic, queue.id).unwrap_or_default().max(committed);
+        let age_ms = |from: QueueOffset| match queue.timestamp(from.max(queue.min)) {
+            stored_ms if from < queue.max && stored_ms > 0 => (now_ms - stored_ms).max(0),
+            _ => 0,
         };
-        for id in 0..config.write_queue_nums {
-            let queue = self.queue(topic, QueueId(id));
-            // A group without an offset starts at the end, unless it says otherwise with its first pull. Of what comes again it gets all.
-            let first = if topic.is_retry() { queue.min } else { queue.max };
-            let committed = offsets.get(&queue.id).copied().unwrap_or(first);
-            let pulled = self.stats.pulled(group, topic, queue.id).unwrap_or_default().max(committed);
-            let age_ms = |from: QueueOffset| match queue.timestamp(from.max(queue.min)) {
-                stored_ms if from < queue.max && stored_ms > 0 => (now_ms - stored_ms).max(0),
-                _ => 0,
-            };
-            lag.messages += queue.max.0.saturating_sub(committed.0);
-            lag.inflight += pulled.0 - committed.0;
-            lag.ready += queue.max.0.saturating_sub(pulled.0);
-            lag.latency_ms = lag.latency_ms.max(age_ms(committed));
-            lag.queueing_ms = lag.queueing_ms.max(age_ms(pulled));
-        }
-        lag
+        lag.messages += queue.max.0.saturating_sub(committed.0);
+        lag.inflight += pulled.0 - committed.0;
+        lag.ready += queue.max.0.saturating_sub(pulled.0);
+        lag.latency_ms = lag.latency_ms.max(age_ms(committed));
+        lag.queueing_ms = lag.queueing_ms.max(age_ms(pulled));
     }
+    lag
+}
 
-    fn queue<'a>(&'a self, topic: &'a Topic, id: QueueId) -> Queue<'a> {
-        let queue = self.context.store().queues().get(topic, id);
-        let (min, max) =
-            queue.map_or_else(Default::default, |queue| (queue.min_offset(), queue.max_offset()));
-        Queue { context: &self.context, topic, id, min, max }
-    }
-
-    /// Returns the progress of a group in the first `queues` queues of a topic.
-    fn consume_stats(&self, group: &Group, config: &TopicConfig, queues: u32) -> ConsumeStats {
-        let topic = &config.topic_name;
-        let offsets = self.context.metadata.offsets().of_topic(group, topic);
-        let offset_table = (0..queues).map(|id| {
-            let queue = self.queue(topic, QueueId(id));
-            let committed = offsets.get(&queue.id).copied().unwrap_or_default();
-            let pulled = self.stats.pulled(group, topic, queue.id).unwrap_or_default();
-            let last = committed.0.checked_sub(1).map(|last| queue.timestamp(QueueOffset(last)));
-            let wrapper = OffsetWrapper {
-                broker_offset: number(queue.max),
-                consumer_offset: number(committed),
-                last_timestamp: last.unwrap_or(0).max(0),
-                pull_offset: number(pulled.max(committed)),
-            };
-            (queue.name(), wrapper)
-        });
-        ConsumeStats {
-            offset_table: offset_table.collect(),
-            consume_tps: self.stats.group_get_tps(group, topic),
-        }
-    }
-
-    /// Returns the topics of a request for a group's progress. A list counts as it is; otherwise topics to which a
-    /// group that is online does not subscribe are left out.
-    fn topics_asked_for(&self, header: &GetConsumeStatsRequestHeader) -> BTreeSet<Topic> {
-        let group = &header.consumer_group;
-        let list = header.topic_list.as_deref().unwrap_or_default();
-        let listed: BTreeSet<_> =
-            list.split(';').filter(|name| !name.trim().is_empty()).map(Topic::new).collect();
-        if !listed.is_empty() {
-            return listed;
-        }
-        let topics = match &header.topic {
-            Some(topic) if !topic.as_str().trim().is_empty() => vec![topic.clone()],
-            _ => self.context.metadata.offsets().topics_of(group),
+/// Returns the progress of a group in the first `queues` queues of a topic.
+fn consume_stats(broker: &Broker, group: &Group, config: &TopicConfig, queues: u32) -> ConsumeStats {
+    let topic = &config.topic_name;
+    let offsets = broker.context.metadata.offsets().of_topic(group, topic);
+    let offset_table = (0..queues).map(|id| {
+        let queue = Queue::new(&broker.context, topic, QueueId(id));
+        let committed = offsets.get(&queue.id).copied().unwrap_or_default();
+        let pulled = broker.stats.pulled(group, topic, queue.id).unwrap_or_default();
+        let last = committed.0.checked_sub(1).map(|last| queue.timestamp(QueueOffset(last)));
+        let wrapper = OffsetWrapper {
+            broker_offset: number(queue.max),
+            consumer_offset: number(committed),
+            last_timestamp: last.unwrap_or(0).max(0),
+            pull_offset: number(pulled.max(committed)),
         };
-        topics.into_iter().filter(|topic| self.may_subscribe(group, topic)).collect()
+        (queue.name(), wrapper)
+    });
+    ConsumeStats {
+        offset_table: offset_table.collect(),
+        consume_tps: broker.stats.group_get_tps(group, topic),
     }
+}
 
-    /// Returns whether a group is offline, subscribes to nothing, or subscribes to this topic. Clients that pop do not name the retry
-    /// topics of those that they subscribe to.
-    fn may_subscribe(&self, group: &Group, topic: &Topic) -> bool {
-        self.clients.consumers(group).is_none_or(|consumers| {
-            let subscriptions = &consumers.subscriptions;
-            subscriptions.is_empty()
-                || subscriptions.contains_key(topic)
-                || subscriptions.contains_key(&normal_topic(topic, group))
-        })
+/// Returns the topics to report. An explicit list is used as is; otherwise topics that an online group does not
+/// subscribe to are omitted.
+fn requested_topics(broker: &Broker, header: &GetConsumeStatsRequestHeader) -> BTreeSet<Topic> {
+    let group = &header.consumer_group;
+    let list = header.topic_list.as_deref().unwrap_or_default();
+    let listed: BTreeSet<_> =
+        list.split(';').filter(|name| !name.trim().is_empty()).map(Topic::new).collect();
+    if !listed.is_empty() {
+        return listed;
     }
+    let topics = match &header.topic {
+        Some(topic) if !topic.as_str().trim().is_empty() => vec![topic.clone()],
+        _ => broker.context.metadata.offsets().topics_of(group),
+    };
+    topics.into_iter().filter(|topic| may_subscribe(broker, group, topic)).collect()
+}
 
-    fn subscription(&self, group: &Group, topic: &Topic) -> Option<SubscriptionData> {
-        self.clients.consumers(group)?.subscriptions.get(topic).map(|subscription| subscription.data.clone())
-    }
+/// Returns whether a group is offline, has no subscriptions, or subscribes to this topic. A POP subscription
+/// implies its retry topics.
+fn may_subscribe(broker: &Broker, group: &Group, topic: &Topic) -> bool {
+    broker.clients.consumers(group).is_none_or(|consumers| {
+        let subscriptions = &consumers.subscriptions;
+        subscriptions.is_empty()
+            || subscriptions.contains_key(topic)
+            || subscriptions.contains_key(&normal_topic(topic, group))
+    })
+}
+
+fn subscription(broker: &Broker, group: &Group, topic: &Topic) -> Option<SubscriptionData> {
+    broker.clients.consumers(group)?.subscriptions.get(topic).map(|subscription| subscription.data.clone())
 }
 
 fn number(offset: QueueOffset) -> i64 {

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use super::lag::Progress;
+use super::lag;
 use crate::broker::clients::registry::{Client, ConsumerGroup};
 use crate::broker::context::Context;
 use crate::broker::context::ha::Ha;
@@ -302,7 +302,7 @@ fn consume_mode(group: &ConsumerGroup) -> &'static str {
 }
 
 fn add_lags(broker: &Broker, labels: &Labels, page: &mut Page) {
-    for lag in Progress::of(broker).lags() {
+    for lag in lag::lags(broker) {
         let is_system = system_topic::is_system(lag.topic.as_str()) || is_system_group(&lag.group);
         let labels = labels
             .and(CONSUMER_GROUP, &lag.group)

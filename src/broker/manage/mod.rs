@@ -8,6 +8,7 @@ pub(crate) mod health;
 pub(crate) mod lag;
 pub(crate) mod metrics;
 pub(crate) mod offset_reset;
+pub(crate) mod paging;
 pub(crate) mod query;
 pub(crate) mod raft;
 pub(crate) mod runtime_info;

@@ -1,39 +1,37 @@
-//! Finding messages: QUERY_MESSAGE (12), VIEW_MESSAGE_BY_ID (33). Source: RocketMQ `QueryMessageProcessor`.
+//! Finds messages by key or by physical offset. Source: RocketMQ `QueryMessageProcessor`.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::broker::context::{Context, blocking};
+use crate::broker::context::blocking;
 use crate::broker::error::Error;
-use crate::broker::outcome::{Reply, later};
+use crate::broker::state::Broker;
 use crate::message::{Record, key};
 use crate::model::PhysicalOffset;
-use crate::remoting::header::{
-    QueryMessageRequestHeader, QueryMessageResponseHeader, ViewMessageRequestHeader,
-};
-use crate::remoting::{Command, ResponseCode};
+use crate::remoting::header::{QueryMessageRequestHeader, QueryMessageResponseHeader};
 use crate::store::IndexQuery;
 
-/// Ext field: the key is a unique key.
-const UNIQUE_KEY_QUERY: &str = "_UNIQUE_KEY_QUERY";
-/// Bytes of messages in one answer.
-const ANSWER_BYTES_MAX: usize = 8 << 20;
+/// The maximum total size of the records in one response.
+const RESPONSE_BYTES_MAX: usize = 8 << 20;
 
-/// QUERY_MESSAGE: the newest messages by key or unique key, oldest first: clients take the first one for a unique key.
-pub(crate) fn by_key(context: &Arc<Context>, request: &Command) -> Result<Reply, Error> {
-    let header: QueryMessageRequestHeader = request.header()?;
-    let unique = request.ext_fields.get(UNIQUE_KEY_QUERY) == Some("true");
-    let config = context.config();
-    // A unique key is asked for alone, whatever number the client names.
+/// Returns the position of the index and the newest records with a key, which may be none. The records are ordered oldest
+/// first, because clients take the first one for a unique key.
+pub(crate) async fn by_key(
+    broker: Arc<Broker>,
+    header: QueryMessageRequestHeader,
+    unique: bool,
+) -> Result<(QueryMessageResponseHeader, Vec<Bytes>), Error> {
+    let config = broker.context.config();
+    // A query by unique key ignores the client's limit.
     let wanted =
         if unique { config.default_query_max_num } else { u32::try_from(header.max_num).unwrap_or(0) };
     let count_max = wanted.min(config.default_query_max_num.max(64)) as usize;
-    let context = Arc::clone(context);
-    Ok(later(blocking(move || {
+    blocking(move || {
+        let store = broker.context.store();
         let by_tag = header.index_type.as_deref() == Some("T");
         let index_key = if by_tag { format!("T#{}", header.key) } else { header.key.clone() };
-        let positions = context.store().index().query(&IndexQuery {
+        let positions = store.index().query(&IndexQuery {
             topic: &header.topic,
             key: &index_key,
             count_max,
@@ -43,29 +41,26 @@ pub(crate) fn by_key(context: &Arc<Context>, request: &Command) -> Result<Reply,
         let mut records: Vec<Bytes> = Vec::new();
         let mut bytes = 0;
         for position in positions {
-            let Some(found) = context.store().record_at(position)? else { continue };
+            let Some(found) = store.record_at(position)? else { continue };
             let matches = Record::decode(&found).is_ok_and(|record| has_key(&record, &header, by_tag));
-            if matches && (records.is_empty() || bytes + found.len() <= ANSWER_BYTES_MAX) {
+            if matches && (records.is_empty() || bytes + found.len() <= RESPONSE_BYTES_MAX) {
                 bytes += found.len();
                 records.push(found);
             }
         }
-        // The newest came first, so that they are there if not all are.
+        // The index returns the newest first, so the size limit drops the oldest.
         records.reverse();
-        let (timestamp, position) = context.store().index().newest();
+        let (timestamp, position) = store.index().newest();
         let indexed = QueryMessageResponseHeader {
             index_last_update_timestamp: timestamp,
             index_last_update_phyoffset: i64::try_from(position.0).unwrap_or(i64::MAX),
         };
-        if records.is_empty() {
-            let error = Error::QueryNotFound("can not find message, maybe time range not correct".into());
-            return Ok(Command::from(error).with_header(&indexed));
-        }
-        Ok(Command::response(ResponseCode::Success).with_header(&indexed).with_body(records))
-    })))
+        Ok((indexed, records))
+    })
+    .await
 }
 
-/// Keys with the same hash are next to each other in the index; only the message tells them apart.
+/// The index stores only hashes, so a match must be confirmed against the record.
 fn has_key(record: &Record<'_>, header: &QueryMessageRequestHeader, by_tag: bool) -> bool {
     let properties = record.properties();
     let key = header.key.as_str();
@@ -78,18 +73,14 @@ fn has_key(record: &Record<'_>, header: &QueryMessageRequestHeader, by_tag: bool
         }
 }
 
-/// VIEW_MESSAGE_BY_ID: the record at a position.
-pub(crate) fn by_offset(context: &Arc<Context>, request: &Command) -> Result<Reply, Error> {
-    let header: ViewMessageRequestHeader = request.header()?;
-    let context = Arc::clone(context);
-    Ok(later(blocking(move || {
-        let offset = u64::try_from(header.offset).ok();
-        let record = offset.map(|offset| context.store().record_at(PhysicalOffset(offset))).transpose()?;
-        match record.flatten() {
-            Some(record) => Ok(Command::response(ResponseCode::Success).with_body(record)),
-            None => Err(Error::System(format!("can not find message by the offset, {}", header.offset))),
-        }
-    })))
+/// Returns the record at a physical offset.
+pub(crate) async fn by_offset(broker: Arc<Broker>, offset: i64) -> Result<Bytes, Error> {
+    blocking(move || {
+        let position = u64::try_from(offset).ok().map(PhysicalOffset);
+        let record = position.map(|position| broker.context.store().record_at(position)).transpose()?;
+        record.flatten().ok_or_else(|| Error::System(format!("can not find message by the offset, {offset}")))
+    })
+    .await
 }
 
 #[cfg(test)]

@@ -10,10 +10,10 @@ use crate::metadata::MetadataCommand;
 use crate::model::{Group, Perm, SubscriptionGroupConfig, Topic, TopicConfig, system_topic};
 use crate::replication::{self, LeaderPermit};
 
-/// How soon the leader tries again to make what it could not make.
+/// The interval between attempts to create them on a new leader.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Makes what is not there yet. Source: RocketMQ `TopicConfigManager.init`, `SubscriptionGroupManager.init`.
+/// Creates those that are missing. Source: RocketMQ `TopicConfigManager.init`, `SubscriptionGroupManager.init`.
 pub(crate) async fn make(context: &Context) -> Result<(), replication::Error> {
     let config = context.config();
     let levels = u32::try_from(config.delay_levels_ms().len()).unwrap_or(u32::MAX);
@@ -57,7 +57,7 @@ pub(crate) async fn make(context: &Context) -> Result<(), replication::Error> {
     Ok(())
 }
 
-/// Makes them in a Raft group when this replica begins to lead.
+/// Creates them when this replica becomes the leader of a Raft group, retrying on failure.
 pub(crate) async fn keep(context: Arc<Context>, _: LeaderPermit, mut stop: watch::Receiver<bool>) {
     while let Err(error) = make(&context).await {
         if !matches!(error, replication::Error::NotLeader) {

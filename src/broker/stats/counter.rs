@@ -1,4 +1,4 @@
-//! One counted thing, with its samples of the last minute, hour and day. Source: RocketMQ `StatsItem`.
+//! A counter with samples of the last minute, hour and day. Source: RocketMQ `StatsItem`.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,7 +11,7 @@ const MINUTE_SAMPLES: usize = 6;
 const HOUR_SAMPLES: usize = 6;
 /// Samples kept of a day, 1 h apart.
 const DAY_SAMPLES: usize = 24;
-/// Rates are not computed over less, so that the first message of a topic does not look like thousands a second.
+/// The minimum period of a rate, so that a topic's first message does not appear as thousands per second.
 const RATE_MS_MIN: i64 = 10_000;
 
 /// Events, the messages in them, and their bytes.
@@ -38,7 +38,7 @@ pub(super) enum Period {
     Day,
 }
 
-/// Samples, oldest first; none is empty.
+/// Samples, oldest first. No list is empty.
 #[derive(Debug)]
 struct Past {
     minute: VecDeque<Sample>,
@@ -100,7 +100,7 @@ impl Counter {
             && past.day.front().is_some_and(|first| first.times == self.times.load(Ordering::Relaxed))
     }
 
-    /// Returns messages a second in the last minute.
+    /// Returns the messages per second over the last minute.
     pub(super) fn rate(&self, now_ms: i64) -> f64 {
         item(&self.past().minute, self.at(now_ms), Measure::Nums).tps
     }
@@ -136,8 +136,8 @@ fn push(samples: &mut VecDeque<Sample>, sample: Sample, max: usize) {
     samples.push_back(sample);
 }
 
-/// Computes what was counted from the oldest sample to now. Java ends at the newest sample, so that its numbers of an
-/// hour and a day stand still for 10 min and 1 h.
+/// Covers the time from the oldest sample until now. Apache RocketMQ stops at the newest sample, so its hourly and
+/// daily figures change only every 10 min and 1 h.
 fn item(samples: &VecDeque<Sample>, now: Sample, measure: Measure) -> BrokerStatsItem {
     let Some(first) = samples.front() else { return BrokerStatsItem::default() };
     let sum = match measure {

@@ -1,5 +1,12 @@
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use super::manager::SIZE_BOUNDS;
 use super::*;
-use crate::env::Zone;
+use crate::env::{Clock, Zone};
+use crate::message::Properties;
+use crate::metrics::Histogram;
+use crate::model::{Group, QueueId, QueueOffset, Topic};
 
 fn stats(clock: &Clock) -> Stats {
     Stats::new(clock.clone(), "C")
@@ -95,12 +102,12 @@ fn what_was_idle_for_a_day_is_forgotten() {
     let stats = stats(&clock);
     stats.put(&Topic::new("T"), put(1, 1));
     stats.got(&Group::new("G"), &Topic::new("T"), got(1, 1));
-    assert_eq!(stats.room.taken.load(Ordering::Relaxed), 4);
+    assert_eq!(stats.quota.taken.load(Ordering::Relaxed), 4);
     pass(&stats, &clock, 23 * 3600);
     assert!(stats.view("GROUP_GET_NUMS", "T@G").is_some());
     pass(&stats, &clock, 3 * 3600);
     assert!(stats.view("TOPIC_PUT_NUMS", "T").is_none());
-    assert_eq!(stats.room.taken.load(Ordering::Relaxed), 0);
+    assert_eq!(stats.quota.taken.load(Ordering::Relaxed), 0);
 }
 
 #[test]

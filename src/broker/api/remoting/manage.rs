@@ -1,128 +1,168 @@
 //! Administration and monitoring.
 
-use super::request::{Request, Response};
+use std::sync::Arc;
+
+use super::request::{self, Request, Response, json, later, now, success};
 use crate::broker::context::ha;
-use crate::broker::manage::cleanup;
-use crate::broker::manage::cold_data;
-use crate::broker::manage::connections;
-use crate::broker::manage::groups;
-use crate::broker::manage::lag;
-use crate::broker::manage::lag::Progress;
-use crate::broker::manage::offset_reset;
+use crate::broker::error::Error;
 use crate::broker::manage::offset_reset::Resetting;
-use crate::broker::manage::query;
-use crate::broker::manage::raft;
-use crate::broker::manage::runtime_info;
-use crate::broker::manage::settings;
-use crate::broker::manage::topics;
-use crate::broker::stats;
+use crate::broker::manage::paging::Page;
+use crate::broker::manage::{
+    cleanup, cold_data, connections, groups, lag, offset_reset, query, raft, runtime_info, settings, topics,
+};
+use crate::remoting::Command;
+use crate::remoting::body::{CreateTopicListRequestBody, SubscriptionGroupList};
+use crate::remoting::header::{
+    DeleteTopicRequestHeader, GetAllSubscriptionGroupRequestHeader, GetAllSubscriptionGroupResponseHeader,
+    GetAllTopicConfigRequestHeader, GetAllTopicConfigResponseHeader, GetConsumeStatsInBrokerHeader,
+    GetSubscriptionGroupConfigRequestHeader, GetTopicConfigRequestHeader, GetTopicStatsInfoRequestHeader,
+    QueryConsumeQueueRequestHeader, QueryConsumeTimeSpanRequestHeader,
+    QuerySubscriptionByConsumerRequestHeader, QueryTopicConsumeByWhoRequestHeader,
+    QueryTopicsByConsumerRequestHeader, RaftAddPeerRequestHeader, RaftFinalizeUpgradeRequestHeader,
+    RaftPeerRequestHeader, RaftTransferLeaderRequestHeader, ViewBrokerStatsDataRequestHeader,
+    ViewMessageRequestHeader,
+};
 
 pub(super) fn query_message(request: Request<'_>) -> Response {
-    query::by_key(request.context(), request.command)
+    let header = request.header()?;
+    let unique = request.command.ext_fields.get("_UNIQUE_KEY_QUERY") == Some("true");
+    later(query::by_key(Arc::clone(request.broker), header, unique), |(index, records)| {
+        if records.is_empty() {
+            let error = Error::QueryNotFound("can not find message, maybe time range not correct".into());
+            return Command::from(error).with_header(&index);
+        }
+        request::header(index).with_body(records)
+    })
 }
 
 pub(super) fn view_message_by_id(request: Request<'_>) -> Response {
-    query::by_offset(request.context(), request.command)
+    let ViewMessageRequestHeader { offset, .. } = request.header()?;
+    later(query::by_offset(Arc::clone(request.broker), offset), |record| success(()).with_body(record))
 }
 
 pub(super) fn update_topic(request: Request<'_>) -> Response {
-    topics::update(request.context(), request.command)
+    let config = topics::config_of(request.header()?)?;
+    later(topics::update(Arc::clone(request.broker), request.caller(), vec![config]), success)
 }
 
 pub(super) fn update_topic_list(request: Request<'_>) -> Response {
-    topics::update_list(request.context(), request.command)
+    let body: CreateTopicListRequestBody = request.command.json()?;
+    later(topics::update(Arc::clone(request.broker), request.caller(), body.topic_config_list), success)
 }
 
 pub(super) fn delete_topic(request: Request<'_>) -> Response {
-    topics::delete(request.context(), &request.broker.resets, &request.broker.stats, request.command)
+    let DeleteTopicRequestHeader { topic } = request.header()?;
+    Ok(topics::delete(Arc::clone(request.broker), request.caller(), topic)?.map(success))
 }
 
 pub(super) fn get_topic_config(request: Request<'_>) -> Response {
-    Ok(topics::get(request.context(), request.command)?.into())
+    let GetTopicConfigRequestHeader { topic, .. } = request.header()?;
+    now(json(&*request.context().topic(&topic)?))
 }
 
 pub(super) fn get_all_topic_config(request: Request<'_>) -> Response {
-    Ok(topics::all(request.context(), request.command)?.into())
+    let header: GetAllTopicConfigRequestHeader = request.header()?;
+    let page = Page { first: header.topic_seq, max: header.max_topic_num, version: header.data_version };
+    let (body, total) = topics::list(request.context(), &page);
+    now(json(body).with_header(&GetAllTopicConfigResponseHeader { total_topic_num: total.try_into().ok() }))
 }
 
 pub(super) fn get_system_topics(request: Request<'_>) -> Response {
-    Ok(topics::system(request.context()).into())
+    now(json(topics::list_system(request.context())))
 }
 
 pub(super) fn query_topics_by_consumer(request: Request<'_>) -> Response {
-    Ok(topics::of_group(request.context(), request.command)?.into())
+    let QueryTopicsByConsumerRequestHeader { group } = request.header()?;
+    now(json(topics::of_group(request.context(), &group)))
 }
 
 pub(super) fn clean_expired_consume_queue(request: Request<'_>) -> Response {
-    Ok(cleanup::expired_queues(request.context()))
+    later(cleanup::expired_queues(Arc::clone(request.broker)), success)
 }
 
 pub(super) fn clean_unused_topic(request: Request<'_>) -> Response {
-    Ok(cleanup::unused_topics(request.context()))
+    later(cleanup::unused_topics(Arc::clone(request.broker)), success)
 }
 
 pub(super) fn delete_expired_commitlog(request: Request<'_>) -> Response {
-    Ok(cleanup::expired_segments(request.context()))
+    later(cleanup::expired_segments(Arc::clone(request.broker)), success)
 }
 
 pub(super) fn update_group(request: Request<'_>) -> Response {
-    groups::update(request.context(), request.command)
+    let config = request.command.json()?;
+    later(groups::update(Arc::clone(request.broker), request.caller(), vec![config])?, success)
 }
 
 pub(super) fn update_group_list(request: Request<'_>) -> Response {
-    groups::update_list(request.context(), request.command)
+    let body: SubscriptionGroupList = request.command.json()?;
+    later(groups::update(Arc::clone(request.broker), request.caller(), body.group_config_list)?, success)
 }
 
 pub(super) fn delete_group(request: Request<'_>) -> Response {
-    groups::delete(request.context(), &request.broker.resets, &request.broker.stats, request.command)
+    later(groups::delete(Arc::clone(request.broker), request.caller(), request.header()?), success)
 }
 
 pub(super) fn get_group_config(request: Request<'_>) -> Response {
-    groups::get(request.context(), request.command)
+    let GetSubscriptionGroupConfigRequestHeader { group } = request.header()?;
+    later(groups::get(Arc::clone(request.broker), group), json)
 }
 
 pub(super) fn get_all_group_config(request: Request<'_>) -> Response {
-    Ok(groups::all(request.context(), request.command)?.into())
+    let header: GetAllSubscriptionGroupRequestHeader = request.header()?;
+    let page = Page { first: header.group_seq, max: header.max_group_num, version: header.data_version };
+    let (body, total) = groups::list(request.context(), &page);
+    let total_group_num = total.try_into().unwrap_or(i32::MAX);
+    now(json(body).with_header(&GetAllSubscriptionGroupResponseHeader { total_group_num }))
 }
 
 pub(super) fn update_and_get_group_forbidden(request: Request<'_>) -> Response {
-    groups::forbidden(request.context(), request.command)
+    later(groups::read_permission(Arc::clone(request.broker), request.caller(), request.header()?), json)
 }
 
 pub(super) fn get_topic_stats_info(request: Request<'_>) -> Response {
-    lag::of_topic(Progress::of(request.broker), request.command)
+    let GetTopicStatsInfoRequestHeader { topic } = request.header()?;
+    later(lag::of_topic(Arc::clone(request.broker), topic)?, json)
 }
 
 pub(super) fn get_consume_stats(request: Request<'_>) -> Response {
-    lag::of_group(Progress::of(request.broker), request.command)
+    later(lag::of_group(Arc::clone(request.broker), request.header()?), json)
 }
 
 pub(super) fn get_broker_consume_stats(request: Request<'_>) -> Response {
-    lag::of_all_groups(Progress::of(request.broker), request.command)
+    let GetConsumeStatsInBrokerHeader { is_order } = request.header()?;
+    later(lag::of_all_groups(Arc::clone(request.broker), is_order), json)
 }
 
 pub(super) fn query_topic_consume_by_who(request: Request<'_>) -> Response {
-    Ok(lag::groups_of_topic(&Progress::of(request.broker), request.command)?.into())
+    let QueryTopicConsumeByWhoRequestHeader { topic } = request.header()?;
+    now(json(lag::groups_of_topic(request.broker, &topic)))
 }
 
 pub(super) fn query_consume_time_span(request: Request<'_>) -> Response {
-    lag::time_span(Progress::of(request.broker), request.command)
+    let QueryConsumeTimeSpanRequestHeader { topic, group } = request.header()?;
+    later(lag::time_span(Arc::clone(request.broker), topic, group)?, json)
 }
 
 pub(super) fn query_consume_queue(request: Request<'_>) -> Response {
-    lag::consume_queue(Progress::of(request.broker), request.command)
+    let header: QueryConsumeQueueRequestHeader = request.header()?;
+    // An index outside the queue succeeds with a remark.
+    let remark = format!("Index {} of {}@{} is not exist!", header.index, header.queue_id, header.topic);
+    later(lag::consume_queue(Arc::clone(request.broker), header)?, |body| {
+        body.map_or_else(|| success(()).with_remark(remark), json)
+    })
 }
 
 pub(super) fn query_subscription_by_consumer(request: Request<'_>) -> Response {
-    Ok(lag::subscription(&Progress::of(request.broker), request.command)?.into())
+    let QuerySubscriptionByConsumerRequestHeader { group, topic } = request.header()?;
+    now(json(lag::subscription_of(request.broker, group, topic)))
 }
 
 pub(super) fn get_all_consumer_offset(request: Request<'_>) -> Response {
-    Ok(lag::all_offsets(request.context()).into())
+    now(json(request.context().metadata.offsets().snapshot()))
 }
 
 pub(super) fn get_all_delay_offset(request: Request<'_>) -> Response {
-    Ok(lag::all_delay_offsets(request.context()).into())
+    now(json(request.context().metadata.delay().snapshot()))
 }
 
 pub(super) fn get_consumer_connection_list(request: Request<'_>) -> Response {
@@ -162,7 +202,9 @@ pub(super) fn get_broker_runtime_info(request: Request<'_>) -> Response {
 }
 
 pub(super) fn view_broker_stats_data(request: Request<'_>) -> Response {
-    Ok(stats::view(&request.broker.stats, request.command)?.into())
+    let ViewBrokerStatsDataRequestHeader { stats_name: name, stats_key: key } = request.header()?;
+    let data = request.broker.stats.view(&name, &key);
+    now(json(data.ok_or_else(|| Error::System(format!("The stats <{name}> <{key}> not exist")))?))
 }
 
 pub(super) fn get_broker_ha_status(request: Request<'_>) -> Response {
@@ -182,25 +224,30 @@ pub(super) fn get_cold_data_flow_ctr_info(request: Request<'_>) -> Response {
 }
 
 pub(super) fn get_raft_status(request: Request<'_>) -> Response {
-    Ok(raft::status(request.context())?.into())
+    now(json(raft::status(request.context())?))
 }
 
 pub(super) fn raft_add_peer(request: Request<'_>) -> Response {
-    raft::add_peer(request.context(), request.command)
+    let RaftAddPeerRequestHeader { peer_id, peer_address } = request.header()?;
+    later(raft::add_peer(request.context(), peer_id, peer_address)?, success)
 }
 
 pub(super) fn raft_remove_peer(request: Request<'_>) -> Response {
-    raft::remove_peer(request.context(), request.command)
+    let RaftPeerRequestHeader { peer_id } = request.header()?;
+    later(raft::remove_peer(request.context(), peer_id), success)
 }
 
 pub(super) fn raft_transfer_leader(request: Request<'_>) -> Response {
-    raft::transfer_leader(request.context(), request.command)
+    let RaftTransferLeaderRequestHeader { peer_id } = request.header()?;
+    later(raft::transfer_leader(request.context(), peer_id), success)
 }
 
 pub(super) fn raft_rejoin(request: Request<'_>) -> Response {
-    raft::rejoin(request.context(), request.command)
+    let RaftPeerRequestHeader { peer_id } = request.header()?;
+    later(raft::rejoin(request.context(), peer_id), success)
 }
 
 pub(super) fn raft_finalize_upgrade(request: Request<'_>) -> Response {
-    raft::finalize_upgrade(request.context(), request.command)
+    let RaftFinalizeUpgradeRequestHeader { dry_run } = request.header()?;
+    later(raft::finalize_upgrade(request.context(), dry_run), success)
 }

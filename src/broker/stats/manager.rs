@@ -1,0 +1,319 @@
+//! Records and samples the traffic of a broker.
+
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use super::counter::{Counter, Period};
+use super::entries::{GroupEntry, QueueEntry, Quota, Table, TopicEntry};
+use super::latency::Latencies;
+use super::message_type::MessageType;
+use crate::env::Clock;
+use crate::metrics::Histogram;
+use crate::model::{Group, QueueId, QueueOffset, Topic, system_topic};
+use crate::store::Draft;
+
+/// The sampling interval, as in RocketMQ's `samplingInSeconds`.
+pub(crate) const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
+/// Ticks between two samples of the hourly statistics: 10 min.
+const TICKS_PER_HOUR_SAMPLE: u64 = 60;
+/// Ticks between two samples of the daily statistics: 1 h.
+const TICKS_PER_DAY_SAMPLE: u64 = 360;
+/// Retained samples of the totals. The longest rate in the runtime information covers 600 s.
+const TOTALS_MAX: usize = 61;
+/// The number of locks that topics are distributed over.
+const SHARDS: usize = 16;
+const DAY_MS: i64 = 86_400_000;
+/// Bucket bounds of message sizes in bytes. Source: RocketMQ `BrokerMetricsManager`.
+pub(super) const SIZE_BOUNDS: [u64; 6] = [1 << 10, 4 << 10, 512 << 10, 1 << 20, 2 << 20, 4 << 20];
+
+/// The traffic counters of a broker.
+#[derive(Debug)]
+pub(crate) struct Stats {
+    pub(super) clock: Clock,
+    /// The statistics key of the broker-wide counters.
+    pub(super) cluster: String,
+    pub(super) started_ms: i64,
+    pub(super) shards: [Table<Topic, TopicEntry>; SHARDS],
+    pub(super) quota: Quota,
+    pub(super) all: BrokerCounters,
+    /// Excludes system topics.
+    pub(super) user: BrokerCounters,
+    pub(super) reads: Reads,
+    pub(super) latencies: Latencies,
+    /// From the request to its commit.
+    pub(super) put_latency: Histogram,
+    /// Sizes of stored messages by message type.
+    pub(super) sizes: [Histogram; MessageType::ALL.len()],
+    pub(super) failed_puts: AtomicU64,
+    pub(super) history: Mutex<History>,
+}
+
+/// The messages delivered to a group from one queue in one response.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Got {
+    pub(crate) queue_id: QueueId,
+    pub(crate) count: usize,
+    pub(crate) bytes: u64,
+    /// The offset of the group's next pull.
+    pub(crate) next: QueueOffset,
+}
+
+/// The messages stored in a queue by one request.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Put {
+    pub(crate) queue_id: QueueId,
+    pub(crate) message_type: MessageType,
+    pub(crate) count: usize,
+    pub(crate) bytes: usize,
+    /// The time from the request to its commit; `None` for messages that the broker itself stores.
+    pub(crate) elapsed: Option<Duration>,
+}
+
+impl Put {
+    /// Returns the topic and the counts of a draft that the broker itself stores.
+    pub(crate) fn of_broker(draft: &Draft, message_type: MessageType) -> (Topic, Self) {
+        let (queue_id, count, bytes) = (draft.queue_id(), draft.count(), draft.len());
+        (draft.topic().clone(), Self { queue_id, message_type, count, bytes, elapsed: None })
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct BrokerCounters {
+    pub(super) put: Counter,
+    pub(super) get: Counter,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Reads {
+    pub(super) found: AtomicU64,
+    pub(super) missed: AtomicU64,
+    pub(super) max_ms: AtomicU64,
+}
+
+/// Samples of the broker-wide totals.
+#[derive(Debug)]
+pub(super) struct History {
+    pub(super) ticks: u64,
+    /// Oldest first; never empty.
+    pub(super) totals: VecDeque<Totals>,
+    pub(super) day: i64,
+    pub(super) put_mornings: (u64, u64),
+    pub(super) got_mornings: (u64, u64),
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Totals {
+    pub(super) at_ms: i64,
+    pub(super) put: u64,
+    pub(super) found: u64,
+    pub(super) missed: u64,
+    pub(super) transferred: u64,
+}
+
+impl Stats {
+    pub(crate) fn new(clock: Clock, cluster: &str) -> Self {
+        let now_ms = clock.now_ms();
+        let counters = || BrokerCounters { put: Counter::new(now_ms), get: Counter::new(now_ms) };
+        let history = History {
+            ticks: 0,
+            totals: VecDeque::from([Totals { at_ms: now_ms, put: 0, found: 0, missed: 0, transferred: 0 }]),
+            day: clock.local_ms().div_euclid(DAY_MS),
+            put_mornings: (0, 0),
+            got_mornings: (0, 0),
+        };
+        Self {
+            clock,
+            cluster: cluster.to_owned(),
+            started_ms: now_ms,
+            shards: std::array::from_fn(|_| Table::default()),
+            quota: Quota::default(),
+            all: counters(),
+            user: counters(),
+            reads: Reads::default(),
+            latencies: Latencies::new(),
+            put_latency: Histogram::of_latencies(),
+            sizes: std::array::from_fn(|_| Histogram::new(&SIZE_BOUNDS)),
+            failed_puts: AtomicU64::new(0),
+            history: Mutex::new(history),
+        }
+    }
+
+    /// Counts stored messages.
+    pub(crate) fn put(&self, topic: &Topic, put: Put) {
+        let (count, bytes) = (put.count as u64, put.bytes as u64);
+        self.all.put.add(count, bytes);
+        if !system_topic::is_system(topic.as_str()) {
+            self.user.put.add(count, bytes);
+        }
+        if let Some(elapsed) = put.elapsed {
+            self.latencies.add(elapsed);
+            self.put_latency.observe(elapsed);
+        }
+        if !topic.is_retry() && !topic.is_dlq() {
+            self.sizes[put.message_type as usize].record(bytes / count.max(1), count);
+        }
+        self.topic(topic, |entry| {
+            entry.put.add(count, bytes);
+            let (of_type, bytes_of_type) = &entry.types[put.message_type as usize];
+            of_type.fetch_add(count, Ordering::Relaxed);
+            bytes_of_type.fetch_add(bytes, Ordering::Relaxed);
+            entry.queues.with(&put.queue_id, &self.quota, || self.counter(), |queue| queue.add(count, bytes));
+        });
+    }
+
+    /// Counts a message that could not be stored.
+    pub(crate) fn put_failed(&self) {
+        self.failed_puts.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Counts messages delivered to a group.
+    pub(crate) fn got(&self, group: &Group, topic: &Topic, got: Got) {
+        let count = got.count as u64;
+        self.all.get.add(count, got.bytes);
+        if !system_topic::is_system(topic.as_str()) {
+            self.user.get.add(count, got.bytes);
+        }
+        self.group(topic, group, |entry| {
+            entry.get.add(count, got.bytes);
+            let make = || QueueEntry { get: self.counter(), next: AtomicU64::new(0) };
+            entry.queues.with(&got.queue_id, &self.quota, make, |queue| {
+                queue.get.add(count, got.bytes);
+                queue.next.store(got.next.0, Ordering::Relaxed);
+            });
+        });
+    }
+
+    /// Counts a read from the store.
+    pub(crate) fn read(&self, found: bool, elapsed: Duration) {
+        let counter = if found { &self.reads.found } else { &self.reads.missed };
+        counter.fetch_add(1, Ordering::Relaxed);
+        // A new maximum is rare, and a plain load keeps the cache line shared between cores.
+        let ms = u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX);
+        if ms > self.reads.max_ms.load(Ordering::Relaxed) {
+            self.reads.max_ms.fetch_max(ms, Ordering::Relaxed);
+        }
+    }
+
+    /// Counts a message that a group sent back.
+    pub(crate) fn sent_back(&self, group: &Group, topic: &Topic) {
+        self.group(topic, group, |entry| entry.sent_back.add(1, 0));
+    }
+
+    /// Counts a message moved to the dead-letter queue of a group.
+    pub(crate) fn dead(&self, group: &Group, topic: &Topic) {
+        self.group(topic, group, |entry| {
+            entry.dead.fetch_add(1, Ordering::Relaxed);
+        });
+    }
+
+    /// Removes the statistics of a deleted topic.
+    pub(crate) fn forget_topic(&self, topic: &Topic) {
+        self.shard(topic).write().remove(topic);
+    }
+
+    /// Removes the statistics of a deleted group.
+    pub(crate) fn forget_group(&self, group: &Group) {
+        for shard in &self.shards {
+            for entry in shard.read().values() {
+                entry.groups.write().remove(group);
+            }
+        }
+    }
+
+    /// Takes a sample. Must be called every [`SAMPLE_INTERVAL`].
+    pub(crate) fn sample(&self) {
+        let now_ms = self.clock.now_ms();
+        let tick = {
+            let mut history = self.history();
+            history.ticks += 1;
+            if history.totals.len() == TOTALS_MAX {
+                history.totals.pop_front();
+            }
+            history.totals.push_back(self.totals(now_ms));
+            let day = self.clock.local_ms().div_euclid(DAY_MS);
+            if day != history.day {
+                history.day = day;
+                history.put_mornings = (history.put_mornings.1, self.user.put.nums());
+                history.got_mornings = (history.got_mornings.1, self.user.get.nums());
+            }
+            history.ticks
+        };
+        self.latencies.sample();
+        let period = match tick {
+            tick if tick % TICKS_PER_DAY_SAMPLE == 0 => Period::Day,
+            tick if tick % TICKS_PER_HOUR_SAMPLE == 0 => Period::Hour,
+            _ => Period::Minute,
+        };
+        for counters in [&self.all, &self.user] {
+            counters.put.sample(now_ms, period);
+            counters.get.sample(now_ms, period);
+        }
+        let mut entries = 0;
+        for shard in &self.shards {
+            for topic in shard.read().values() {
+                entries += topic.sample(now_ms, period);
+            }
+            if period == Period::Day {
+                shard.write().retain(|_, topic| !topic.is_idle());
+            }
+        }
+        self.quota.taken.store(entries, Ordering::Relaxed);
+    }
+
+    fn topic(&self, topic: &Topic, count: impl FnOnce(&TopicEntry)) {
+        let make = || TopicEntry {
+            put: self.counter(),
+            types: Default::default(),
+            queues: Table::default(),
+            groups: Table::default(),
+        };
+        self.shard(topic).with(topic, &self.quota, make, count);
+    }
+
+    fn group(&self, topic: &Topic, group: &Group, count: impl FnOnce(&GroupEntry)) {
+        let make = || GroupEntry {
+            get: self.counter(),
+            sent_back: self.counter(),
+            dead: AtomicU64::new(0),
+            queues: Table::default(),
+        };
+        self.topic(topic, |entry| entry.groups.with(group, &self.quota, make, count));
+    }
+
+    fn counter(&self) -> Counter {
+        Counter::new(self.clock.now_ms())
+    }
+
+    pub(super) fn totals(&self, now_ms: i64) -> Totals {
+        Totals {
+            at_ms: now_ms,
+            put: self.all.put.nums(),
+            found: self.reads.found.load(Ordering::Relaxed),
+            missed: self.reads.missed.load(Ordering::Relaxed),
+            transferred: self.all.get.nums(),
+        }
+    }
+
+    /// Hashes the last byte, because numerous topics usually differ only in a numeric suffix.
+    pub(super) fn shard(&self, topic: &Topic) -> &Table<Topic, TopicEntry> {
+        let name = topic.as_str().as_bytes();
+        let last = name.last().copied().unwrap_or_default();
+        &self.shards[(name.len() + usize::from(last)) % SHARDS]
+    }
+
+    pub(super) fn history(&self) -> MutexGuard<'_, History> {
+        self.history.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl History {
+    /// Returns a rate over at least `seconds`, or over the whole history if that is shorter.
+    pub(super) fn rate(&self, now: Totals, seconds: i64, of: fn(&Totals) -> u64) -> f64 {
+        let old_enough = self.totals.iter().rev().find(|totals| now.at_ms - totals.at_ms >= seconds * 1000);
+        let Some(from) = old_enough.or(self.totals.front()) else { return 0.0 };
+        let ms = (now.at_ms - from.at_ms).max(1000);
+        of(&now).saturating_sub(of(from)) as f64 * 1000.0 / ms as f64
+    }
+}
