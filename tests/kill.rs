@@ -1,8 +1,12 @@
 //! `kill -9` at random moments while a stock Java client sends: every acknowledged message is there afterwards.
 
+use std::io::{ErrorKind, Read, Write};
+use std::net::TcpStream;
 use std::time::Duration;
 
-use crate::harness::{ChildProcess, Java, broker_port, rounds, start_broker, start_namesrv};
+use quorate::remoting::{Command, RequestCode};
+
+use crate::harness::{ChildProcess, Java, Processes, broker_port, rounds, start_broker, start_namesrv};
 
 #[test]
 fn acknowledged_messages_survive_kills_under_async_flush() {
@@ -12,6 +16,29 @@ fn acknowledged_messages_survive_kills_under_async_flush() {
 #[test]
 fn acknowledged_messages_survive_kills_under_sync_flush() {
     survive_kills("SYNC_FLUSH");
+}
+
+/// Java 4.9 clients fail their pending requests only after a reset.
+#[test]
+fn a_killed_broker_resets_its_connections_and_a_stopped_one_closes_them() {
+    let mut processes = Processes::start(&[]);
+    let served = |address: String| {
+        let mut socket = TcpStream::connect(address).unwrap();
+        socket.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
+        socket.write_all(&Command::request(RequestCode::GetBrokerConfig).to_bytes()).unwrap();
+        socket.peek(&mut [0]).unwrap();
+        socket
+    };
+    let mut socket = served(processes.broker_addr());
+    processes.broker.kill();
+    assert_eq!(socket.read_to_end(&mut Vec::new()).unwrap_err().kind(), ErrorKind::ConnectionReset);
+
+    processes.start_broker();
+    let mut socket = served(processes.broker_addr());
+    processes.stop();
+    let mut response = Vec::new();
+    socket.read_to_end(&mut response).unwrap();
+    assert_eq!(response.len() - 4, u32::from_be_bytes(response[..4].try_into().unwrap()) as usize);
 }
 
 fn survive_kills(flush: &str) {

@@ -167,6 +167,7 @@ impl Inner {
             inflight_max: 1,
             outbound_bytes_max: self.config.outbound_bytes_max,
             drain: Duration::ZERO,
+            resets_on_crash: false,
         };
         let span = debug_span!("client connection", peer = %connection.peer());
         let running = drive(socket, connection.clone(), Arc::new(Refuse), limits, future::pending());

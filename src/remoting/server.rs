@@ -165,6 +165,7 @@ impl ServerConfig {
             inflight_max: self.inflight_max,
             outbound_bytes_max: self.outbound_bytes_max,
             drain: self.drain,
+            resets_on_crash: true,
         }
     }
 }

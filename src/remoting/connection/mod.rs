@@ -110,6 +110,8 @@ pub(super) struct Limits {
     pub(super) inflight_max: usize,
     pub(super) outbound_bytes_max: usize,
     pub(super) drain: Duration,
+    /// Whether the peer gets a reset instead of an orderly close if this process dies.
+    pub(super) resets_on_crash: bool,
 }
 
 /// A handle to a connection. Clones are the same connection; equality and hash go by its id.

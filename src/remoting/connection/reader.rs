@@ -57,17 +57,43 @@ enum End {
     Frame(#[from] FrameError),
 }
 
+/// A socket that the kernel resets if the process dies, and that closes normally otherwise.
+///
+/// Java 4.9 clients fail their pending requests after a reset, but wait for their timeout after an orderly close.
+struct ResetOnCrash(TcpStream);
+
+impl ResetOnCrash {
+    fn new(socket: TcpStream, is_enabled: bool) -> Self {
+        let socket = Self(socket);
+        socket.enable(is_enabled);
+        socket
+    }
+
+    #[allow(deprecated, reason = "only a linger time above zero can block")]
+    fn enable(&self, is_enabled: bool) {
+        let _ = self.0.set_linger(is_enabled.then_some(Duration::ZERO));
+    }
+}
+
+impl Drop for ResetOnCrash {
+    fn drop(&mut self) {
+        // A reset would discard the responses that the kernel has yet to send.
+        self.enable(false);
+    }
+}
+
 /// Runs a connection to its end. When `drain` resolves no more requests are read, those under way are answered, within
 /// limits, and the connection is closed.
 pub(in crate::remoting) async fn drive<S: Service>(
-    mut socket: TcpStream,
+    socket: TcpStream,
     connection: Connection,
     service: Arc<S>,
     limits: Limits,
     drain: impl Future<Output = ()>,
 ) {
     debug!("connection opened");
-    let (read_half, write_half) = socket.split();
+    let mut socket = ResetOnCrash::new(socket, limits.resets_on_crash);
+    let (read_half, write_half) = socket.0.split();
     let _told = Told { service: Arc::clone(&service), connection: connection.clone() };
     let coming = Coming::default();
     let has_more = AtomicBool::new(false);
