@@ -162,7 +162,10 @@ impl RaftGroup {
                 status: status.clone(),
             })
             .collect();
+        // A leader also answers at `advertisedLeaderAddress`, which is listed first. Its own address is kept.
+        replicas.reverse();
         replicas.sort_by_key(|replica| replica.status.id);
+        replicas.dedup_by_key(|replica| replica.status.id);
         Self { group: group.to_owned(), replicas, unreachable }
     }
 
@@ -346,7 +349,8 @@ impl Target {
                 }
             }
             self.check_name(&answers)?;
-            // One that was replaced and does not know it yet has an older term.
+            // One that was replaced and does not know it yet has an older term. Among equals the last one is chosen: the
+            // leader's own address instead of a balancer's, which may close the connection during a transfer.
             let leading = answers.iter().filter(|(_, status)| status.state == LEADER);
             if let Some(leader) = leading.max_by_key(|(_, status)| status.term) {
                 return Ok(leader.clone());

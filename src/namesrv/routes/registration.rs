@@ -73,7 +73,11 @@ impl RouteTable {
             }
             return Ok(Registered::ignored(reason));
         }
-        if self.has_left(member, registration.connection) {
+        // Successive leaders can share one address (`advertisedLeaderAddress`), and the new one's connection may be the older.
+        let term = registration.table.data_version.state_version;
+        let is_successor = broker_id == MASTER_ID
+            && self.data_version(member).is_some_and(|known| known.state_version < term);
+        if !is_successor && self.has_left(member, registration.connection) {
             // What was on its way while the network was cut comes when the broker has long been back over another connection, and the
             // end of the old one would take it out.
             warn!(
@@ -97,7 +101,6 @@ impl RouteTable {
         let previous_min = group.broker_addrs.keys().next().copied().unwrap_or(MASTER_ID);
         // A slave that becomes master keeps one entry. A master of the past that knows of a newer leader keeps its place until
         // that one has registered: there is no moment without a master, in which clients would find no route.
-        let term = registration.table.data_version.state_version;
         let awaits_master = broker_id != MASTER_ID
             && self.master_terms.get(broker_name).is_some_and(|newest| newest.term < term);
         group.broker_addrs.retain(|id, address| {

@@ -273,6 +273,22 @@ fn leader_of_the_past_keeps_its_place_until_the_new_one_registers() {
     assert_eq!(group(&table), "1=a 2=b");
 }
 
+#[test]
+fn successive_leaders_share_one_address() {
+    let mut table = RouteTable::default();
+    let over = |connection, term| Registration {
+        connection,
+        ..with_version(registration(0, "balancer", &["T", "U"]), term, 1)
+    };
+    table.register(over(2, 6)).unwrap();
+    table.register(over(1, 7)).unwrap();
+    assert_eq!(table.register(over(2, 6)).unwrap(), stale(6, 7));
+    table.disconnected(2);
+    assert_eq!(group(&table), "0=balancer", "the address belongs to the new leader's connection");
+    table.disconnected(1);
+    assert_eq!(group(&table), "");
+}
+
 /// After a cut what a broker had sent before comes late, and the end of that connection right behind it.
 #[test]
 fn registration_over_a_connection_that_its_broker_has_left_does_not_count() {
