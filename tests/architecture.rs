@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 /// Each module with all others that it uses.
-const EDGES: [(&str, &[&str]); 14] = [
+const EDGES: [(&str, &[&str]); 15] = [
     ("model", &[]),
     ("env", &[]),
     ("fields", &[]),
@@ -12,6 +12,7 @@ const EDGES: [(&str, &[&str]); 14] = [
     ("config", &["env", "fields"]),
     ("message", &["env", "model"]),
     ("filter", &["message"]),
+    ("http", &["env"]),
     ("remoting", &["fields", "model"]),
     ("metadata", &["env", "model", "remoting"]),
     ("store", &["env", "filter", "message", "metrics", "model"]),
@@ -22,6 +23,7 @@ const EDGES: [(&str, &[&str]); 14] = [
             "config",
             "env",
             "filter",
+            "http",
             "message",
             "metadata",
             "metrics",

@@ -17,6 +17,6 @@ mod server;
 mod state;
 mod stats;
 
-pub use api::http::Endpoints;
+pub use server::endpoints::Endpoints;
 pub use server::process::run_main;
 pub use server::start::{Running, StartError, start};

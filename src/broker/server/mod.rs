@@ -1,5 +1,6 @@
 //! The broker process: startup, wiring, background tasks and shutdown.
 
+pub(crate) mod endpoints;
 pub(crate) mod leadership;
 pub(crate) mod process;
 pub(crate) mod raft_settings;

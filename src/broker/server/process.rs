@@ -10,8 +10,8 @@ use futures_util::future::select_all;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 
+use super::endpoints::Endpoints;
 use super::start::{Running, StartError, start};
-use crate::broker::api::http::Endpoints;
 use crate::config::{self, BrokerConfig, Environment, Loaded, Sources};
 use crate::env::{Clock, Disk, raise_file_limit};
 

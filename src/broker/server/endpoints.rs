@@ -1,0 +1,200 @@
+//! Opens the HTTP ports of a broker process.
+//!
+//! `metricsExporterType=PROM` opens `metricsPromExporterPort`, as in Apache RocketMQ, and `healthPort` opens another port with the same
+//! paths. Brokers of one process share a port if they name the same one. The ports open before the stores do, so that liveness
+//! probes pass during a long recovery.
+
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex};
+
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+
+use super::start::{Running, StartError};
+use crate::broker::api::http::{Member, Site, State};
+use crate::config::BrokerConfig;
+use crate::http;
+
+/// The HTTP ports of a process.
+#[derive(Debug)]
+pub struct Endpoints {
+    members: Vec<Arc<Member>>,
+    addresses: Vec<SocketAddr>,
+    servers: Vec<JoinHandle<()>>,
+    stop: watch::Sender<bool>,
+}
+
+/// A configured port and the brokers that share it.
+#[derive(Debug, PartialEq, Eq)]
+struct Wanted {
+    host: String,
+    port: u16,
+    members: Vec<usize>,
+}
+
+impl Endpoints {
+    /// Opens the configured ports. By default there are none.
+    pub async fn open(configs: &[&BrokerConfig]) -> Result<Self, StartError> {
+        let members: Vec<_> = configs
+            .iter()
+            .map(|config| {
+                Arc::new(Member {
+                    name: config.broker_name.clone(),
+                    exports: exports(config),
+                    samples_max: config.metrics_otel_cardinality_limit,
+                    state: Mutex::new(State::Starting),
+                })
+            })
+            .collect();
+        for config in
+            configs.iter().filter(|config| !["DISABLE", "PROM"].contains(&&*config.metrics_exporter_type))
+        {
+            tracing::warn!(
+                broker_name = config.broker_name,
+                "metricsExporterType={} is not supported, so no metrics are exported; use PROM",
+                config.metrics_exporter_type
+            );
+        }
+        let (stop, stopping) = watch::channel(false);
+        let mut endpoints = Self { members, addresses: Vec::new(), servers: Vec::new(), stop };
+        for wanted in wanted(configs) {
+            let address = format!("{}:{}", wanted.host, wanted.port);
+            let failed = |source| StartError::Listen { address: address.clone(), source };
+            let listener = TcpListener::bind(&address).await.map_err(failed)?;
+            let local = listener.local_addr().map_err(failed)?;
+            let members = wanted.members.iter().map(|member| Arc::clone(&endpoints.members[*member]));
+            let site = Arc::new(Site { members: members.collect(), scraping: Arc::default() });
+            tracing::info!(address = %local, "HTTP: /metrics /livez /readyz");
+            endpoints.addresses.push(local);
+            let page = move |path| Arc::clone(&site).page(path);
+            endpoints.servers.push(tokio::spawn(http::serve(listener, page, stopping.clone())));
+        }
+        Ok(endpoints)
+    }
+
+    /// Returns the bound addresses.
+    pub fn addresses(&self) -> &[SocketAddr] {
+        &self.addresses
+    }
+
+    /// Records that the broker at `index` has started.
+    pub fn started(&self, index: usize, broker: &Running) {
+        self.members[index].set(State::Running(Arc::clone(broker.broker())));
+    }
+
+    /// Records why the broker at `index` did not start.
+    pub fn refused(&self, index: usize, reason: String) {
+        self.members[index].set(State::Refused(reason));
+    }
+
+    /// Records that the brokers are stopping, so that readiness probes fail.
+    pub fn stopping(&self) {
+        for member in &self.members {
+            member.set(State::Stopping);
+        }
+    }
+
+    /// Closes the ports.
+    pub async fn close(self) {
+        self.stop.send_replace(true);
+        for server in self.servers {
+            let _ = server.await;
+        }
+    }
+}
+
+fn exports(config: &BrokerConfig) -> bool {
+    config.metrics_exporter_type == "PROM"
+}
+
+/// Returns each port once. A wildcard host replaces the other hosts of its port, because both cannot be bound.
+fn wanted(configs: &[&BrokerConfig]) -> Vec<Wanted> {
+    let asked: Vec<(&str, u16, usize)> = configs
+        .iter()
+        .enumerate()
+        .flat_map(|(member, config)| ports_of(config).map(move |(host, port)| (host, port, member)))
+        .collect();
+    let mut all: Vec<Wanted> = Vec::new();
+    for (host, port, member) in &asked {
+        let any = asked.iter().find(|(host, other, _)| other == port && is_any(host));
+        let host = any.map_or(*host, |(any, ..)| *any);
+        match all.iter_mut().find(|known| known.port == *port && known.host == host) {
+            Some(known) if known.members.contains(member) => {}
+            Some(known) => known.members.push(*member),
+            None => all.push(Wanted { host: host.to_owned(), port: *port, members: vec![*member] }),
+        }
+    }
+    all
+}
+
+/// Returns a broker's configured hosts and ports.
+fn ports_of(config: &BrokerConfig) -> impl Iterator<Item = (&str, u16)> {
+    let exporter = exports(config).then(|| {
+        let host = config.metrics_prom_exporter_host.trim();
+        // Apache RocketMQ also uses brokerIP1 if the host is blank.
+        (if host.is_empty() { config.broker_ip1.as_str() } else { host }, config.metrics_prom_exporter_port)
+    });
+    let health = (config.health_port != 0).then_some((config.bind_address.as_str(), config.health_port));
+    exporter.into_iter().chain(health)
+}
+
+fn is_any(host: &str) -> bool {
+    matches!(host, "0.0.0.0" | "::" | "[::]")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn config(port: u16, host: &str, health_port: u16) -> BrokerConfig {
+        BrokerConfig {
+            metrics_exporter_type: if port == 0 { "DISABLE" } else { "PROM" }.into(),
+            metrics_prom_exporter_port: port,
+            metrics_prom_exporter_host: host.into(),
+            broker_ip1: "10.0.0.1".into(),
+            health_port,
+            ..BrokerConfig::default()
+        }
+    }
+
+    fn ports(configs: &[BrokerConfig]) -> Vec<(String, Vec<usize>)> {
+        let configs: Vec<_> = configs.iter().collect();
+        let ports = wanted(&configs).into_iter();
+        ports.map(|port| (format!("{}:{}", port.host, port.port), port.members)).collect()
+    }
+
+    #[test]
+    fn nothing_is_opened_by_default() {
+        assert_eq!(ports(&[BrokerConfig::default()]), []);
+        assert!(!exports(&BrokerConfig { metrics_exporter_type: "LOG".into(), ..BrokerConfig::default() }));
+    }
+
+    #[test]
+    fn the_address_of_the_metrics_is_javas() {
+        assert_eq!(ports(&[config(5557, "", 0)]), [("10.0.0.1:5557".into(), vec![0])]);
+        assert_eq!(ports(&[config(5557, "127.0.0.1", 0)]), [("127.0.0.1:5557".into(), vec![0])]);
+    }
+
+    #[test]
+    fn brokers_of_a_process_share_a_port() {
+        assert_eq!(
+            ports(&[config(5557, "", 0), config(5557, "", 8080), config(5558, "", 8080)]),
+            [
+                ("10.0.0.1:5557".into(), vec![0, 1]),
+                ("0.0.0.0:8080".into(), vec![1, 2]),
+                ("10.0.0.1:5558".into(), vec![2])
+            ]
+        );
+    }
+
+    #[test]
+    fn one_port_can_serve_both() {
+        assert_eq!(ports(&[config(5557, "", 5557)]), [("0.0.0.0:5557".into(), vec![0])]);
+        assert_eq!(ports(&[config(0, "", 5557), config(5557, "", 0)]), [("0.0.0.0:5557".into(), vec![0, 1])]);
+        assert_eq!(
+            ports(&[config(5557, "", 0), config(5557, "127.0.0.1", 0), config(0, "", 5557)]),
+            [("0.0.0.0:5557".into(), vec![0, 1, 2])]
+        );
+    }
+}

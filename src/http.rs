@@ -1,0 +1,96 @@
+//! The HTTP server for metrics and health probes.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http_body_util::Full;
+use hyper::body::Incoming;
+use hyper::header::{ALLOW, CONTENT_TYPE, HeaderValue};
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper::{Method, Request, Response, StatusCode};
+use hyper_util::rt::{TokioIo, TokioTimer};
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+
+use crate::env::LogOnce;
+
+/// Connections per port; further ones are closed at once. Probes and scrapers need only a few.
+const CONNECTIONS_MAX: usize = 64;
+/// Timeout for receiving a request, which also limits idle time.
+const HEADER_WAIT: Duration = Duration::from_secs(75);
+/// Pause after a failed accept, as when file descriptors run out.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+pub(crate) const PLAIN: &str = "text/plain; charset=utf-8";
+
+pub(crate) type HttpResponse = Response<Full<Bytes>>;
+
+/// Responds to GET and HEAD requests with `page(path)` until `stop` is true.
+pub(crate) async fn serve<F>(
+    listener: TcpListener,
+    page: impl Fn(String) -> F + Clone + Send + Sync + 'static,
+    mut stop: watch::Receiver<bool>,
+) where
+    F: Future<Output = HttpResponse> + Send + 'static,
+{
+    let mut connections = JoinSet::new();
+    let mut failures = LogOnce::default();
+    loop {
+        let accepted = tokio::select! {
+            _ = stop.wait_for(|stop| *stop) => break,
+            Some(_) = connections.join_next() => continue,
+            accepted = listener.accept() => accepted,
+        };
+        let accepted = failures.ok_or_log(accepted, |error| {
+            tracing::warn!(
+                %error,
+                "cannot accept an HTTP connection; if too many files are open, raise the limit (LimitNOFILE)"
+            );
+        });
+        let Some((socket, _)) = accepted else {
+            tokio::time::sleep(ACCEPT_PAUSE).await;
+            continue;
+        };
+        if connections.len() < CONNECTIONS_MAX {
+            let page = page.clone();
+            connections.spawn(async move {
+                let service = service_fn(|request: Request<Incoming>| {
+                    let is_read = [Method::GET, Method::HEAD].contains(request.method());
+                    let page = is_read.then(|| page(request.uri().path().to_owned()));
+                    async move {
+                        Ok::<_, Infallible>(match page {
+                            Some(page) => page.await,
+                            None => method_not_allowed(),
+                        })
+                    }
+                });
+                let served = http1::Builder::new()
+                    .timer(TokioTimer::new())
+                    .header_read_timeout(HEADER_WAIT)
+                    .serve_connection(TokioIo::new(socket), service)
+                    .await;
+                if let Err(error) = served {
+                    tracing::debug!(%error, "HTTP connection closed");
+                }
+            });
+        }
+    }
+    connections.shutdown().await;
+}
+
+pub(crate) fn respond(status: StatusCode, content_type: &'static str, text: String) -> HttpResponse {
+    let mut response = Response::new(Full::new(Bytes::from(text)));
+    *response.status_mut() = status;
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
+    response
+}
+
+fn method_not_allowed() -> HttpResponse {
+    let mut response =
+        respond(StatusCode::METHOD_NOT_ALLOWED, PLAIN, "method not allowed; use GET or HEAD\n".into());
+    response.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
+    response
+}
