@@ -1,27 +1,23 @@
-//! Thresholds of groups that read cold data: UPDATE_COLD_DATA_FLOW_CTR_CONFIG (2001), REMOVE_COLD_DATA_FLOW_CTR_CONFIG (2002),
-//! GET_COLD_DATA_FLOW_CTR_INFO (2003).
+//! Per-group thresholds for reads of cold data.
 //!
-//! They are kept in the memory of the broker that is asked, and shown. Nothing is held back by them, as in Java while
-//! `coldDataFlowControlEnable` is false, its default: here what left the memory is read ahead for who reads on, up to
-//! 4 MiB at a time, and each other read of it is bounded by itself (`maxTransferBytesOnMessageInDisk`).
-//! Source: RocketMQ `ColdDataCgCtrService`.
+//! The receiving broker keeps and reports the thresholds but does not enforce them, like Apache RocketMQ with its default
+//! `coldDataFlowControlEnable=false`. Quorate instead reads up to 4 MiB ahead for sequential readers and limits every other
+//! cold read to `maxTransferBytesOnMessageInDisk`. Source: RocketMQ `ColdDataCgCtrService`.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use serde::Serialize;
 
-use super::settings::text_of;
 use crate::broker::error::Error;
 use crate::config;
 use crate::model::limits;
-use crate::remoting::{Command, ResponseCode};
 
-/// Java's `cgColdReadThreshold` and `globalColdReadThreshold`: bytes a second of a group, and of all.
+/// RocketMQ's defaults for `cgColdReadThreshold` and `globalColdReadThreshold`, in bytes per second.
 const GROUP_BYTES: i64 = 3 << 20;
 const ALL_BYTES: i64 = 100 << 20;
 
-/// What operators set, by group: bytes a second.
+/// Bytes per second by group.
 #[derive(Debug, Default)]
 pub(crate) struct ColdThresholds(Mutex<BTreeMap<String, i64>>);
 
@@ -33,18 +29,18 @@ impl ColdThresholds {
 
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Info<'a> {
+pub(crate) struct Info {
     runtime_table: BTreeMap<String, i64>,
-    config_table: &'a BTreeMap<String, i64>,
+    config_table: BTreeMap<String, i64>,
     cg_cold_read_threshold: i64,
     global_cold_read_threshold: i64,
     global_acc: i64,
 }
 
-/// UPDATE_COLD_DATA_FLOW_CTR_CONFIG: lines `group=bytes`. All of them count, or none.
-pub(crate) fn update(thresholds: &ColdThresholds, request: &Command) -> Result<Command, Error> {
+/// Applies `group=bytes` lines, either all or none.
+pub(crate) fn update(thresholds: &ColdThresholds, text: &str) -> Result<(), Error> {
     let mut wanted = BTreeMap::new();
-    for (group, value) in config::update_items(&text_of(request))? {
+    for (group, value) in config::update_items(text)? {
         limits::GROUP_NAME.check_len(&group)?;
         let bytes = value.parse().map_err(|_| {
             Error::InvalidParameter(format!(
@@ -55,25 +51,21 @@ pub(crate) fn update(thresholds: &ColdThresholds, request: &Command) -> Result<C
     }
     let mut table = thresholds.lock();
     let added = wanted.keys().filter(|group| !table.contains_key(*group)).count();
-    let fits = limits::COLD_THRESHOLDS.check_added(table.len(), added);
-    fits.map_err(Error::full)?;
+    limits::COLD_THRESHOLDS.check_added(table.len(), added).map_err(Error::full)?;
     table.extend(wanted);
-    Ok(Command::response(ResponseCode::Success))
+    Ok(())
 }
 
-/// REMOVE_COLD_DATA_FLOW_CTR_CONFIG: the body is a group's name. Succeeds though it has no threshold.
-pub(crate) fn remove(thresholds: &ColdThresholds, request: &Command) -> Command {
-    thresholds.lock().remove(&text_of(request));
-    Command::response(ResponseCode::Success)
+pub(crate) fn remove(thresholds: &ColdThresholds, group: &str) {
+    thresholds.lock().remove(group);
 }
 
-/// GET_COLD_DATA_FLOW_CTR_INFO.
-pub(crate) fn info(thresholds: &ColdThresholds) -> Command {
-    Command::response(ResponseCode::Success).with_json(&Info {
+pub(crate) fn info(thresholds: &ColdThresholds) -> Info {
+    Info {
         runtime_table: BTreeMap::new(),
-        config_table: &thresholds.lock(),
+        config_table: thresholds.lock().clone(),
         cg_cold_read_threshold: GROUP_BYTES,
         global_cold_read_threshold: ALL_BYTES,
         global_acc: 0,
-    })
+    }
 }

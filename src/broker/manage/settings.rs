@@ -1,10 +1,11 @@
-//! Settings at run time: UPDATE_BROKER_CONFIG (25), GET_BROKER_CONFIG (26).
+//! Reads and updates the broker configuration at run time.
 //!
-//! Source: RocketMQ `AdminBrokerProcessor`, `Configuration`. An update counts as a whole or not at all; it goes to the
-//! file of `-c`, whose comments and order stay.
+//! An update applies completely or not at all. It is saved to the `-c` file, preserving comments and order.
 //!
-//! In a Raft group keys that take effect at once are settings of the group: the leader commits them, and every replica
-//! takes them over when it applies them, and at its start. The others stay with the replica that was asked.
+//! In a Raft group, keys that take effect immediately are group-wide: the leader commits them, and every replica adopts them
+//! when it applies the entry and at startup. Other keys change only the replica that receives the request.
+//!
+//! Source: RocketMQ `AdminBrokerProcessor`, `Configuration`.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -15,50 +16,49 @@ use super::system_topics;
 use crate::broker::context::store_config::retention;
 use crate::broker::context::{Context, blocking};
 use crate::broker::error::Error;
-use crate::broker::outcome::{Reply, later};
 use crate::config::{self, BrokerConfig, Changed, Loaded, TakenOver};
 use crate::metadata::MetadataCommand;
 use crate::model::DataVersion;
-use crate::remoting::header::GetBrokerConfigResponseHeader;
-use crate::remoting::{Command, ResponseCode, json};
 
-/// Keys that name servers have to hear of.
+/// Keys whose change requires a new registration with the name servers.
 const ANNOUNCED: [&str; 2] = ["brokerPermission", "namesrvAddr"];
-/// Most bytes of an update of the group: it is one entry of the log and stands in every image.
+/// The maximum size of a group-wide update, which is one log entry and part of every snapshot.
 const SHARED_BYTES_MAX: usize = 64 << 10;
 
-/// The version of the settings, in memory only, as in Java.
+/// The version of the configuration, and the synchronization of its updates. Not persisted, as in Apache RocketMQ.
 #[derive(Debug)]
 pub(crate) struct Settings {
     version: Mutex<DataVersion>,
-    /// Held while an update is made and saved: one at a time.
+    /// Held while an update is applied and saved.
     updating: tokio::sync::Mutex<()>,
-    /// Told when settings of the group are applied.
+    /// Notified when a log entry with group-wide settings is applied.
     applied: Arc<Notify>,
 }
 
-/// UPDATE_BROKER_CONFIG.
-pub(crate) fn update(
-    context: &Arc<Context>,
-    settings: &Arc<Settings>,
-    request: &Command,
-) -> Result<Reply, Error> {
-    let (context, settings, text) = (Arc::clone(context), Arc::clone(settings), text_of(request));
-    Ok(later(async move {
-        let _one_at_a_time = settings.updating.lock().await;
-        // The whole update is checked before anything is done.
-        let changed = context.config().with_changes(&text)?;
-        for warning in &changed.warnings {
-            tracing::warn!("{warning}");
-        }
-        let (shared, own) = split(config::update_items(&text)?);
-        if context.is_in_group() && !shared.is_empty() {
-            update_group(&context, &settings, shared, &own).await?;
-        } else {
-            update_own(&context, &settings, changed).await?;
-        }
-        Ok(Command::response(ResponseCode::Success))
-    }))
+/// Applies `key=value` lines.
+pub(crate) async fn update(
+    context: Arc<Context>,
+    settings: Arc<Settings>,
+    text: String,
+) -> Result<(), Error> {
+    let _one_at_a_time = settings.updating.lock().await;
+    // Validate the whole update before changing anything.
+    let changed = context.config().with_changes(&text)?;
+    for warning in &changed.warnings {
+        tracing::warn!("{warning}");
+    }
+    let (shared, own) = split(config::update_items(&text)?);
+    if context.is_in_group() && !shared.is_empty() {
+        update_group(&context, &settings, shared, &own).await
+    } else {
+        update_own(&context, &settings, changed).await
+    }
+}
+
+/// Returns the version of the configuration and all its keys in properties format.
+pub(crate) fn get(context: &Context, settings: &Settings) -> (DataVersion, String) {
+    let version = *settings.version();
+    (version, context.config().to_properties())
 }
 
 async fn update_own(
@@ -69,12 +69,12 @@ async fn update_own(
     let Changed { config, live, after_restart, .. } = changed;
     tracing::info!(live = live.join(","), after_restart = after_restart.join(","), "settings updated");
     save(context, &config, [live.clone(), after_restart].concat()).await?;
-    put_in_force(context, settings, config, &live).await;
+    apply(context, settings, config, &live).await;
     Ok(())
 }
 
-/// Commits settings of the group, and takes them over here. Those of one replica would be saved by another one, or
-/// not at all if the commit fails: they may not come along.
+/// Commits group-wide settings and adopts them. Rejects per-replica keys in the same update, because a different
+/// replica would save them, or none if the commit fails.
 async fn update_group(
     context: &Arc<Context>,
     settings: &Settings,
@@ -97,18 +97,17 @@ async fn update_group(
         )));
     }
     context.change(MetadataCommand::PutSettings(shared)).await?;
-    take_over(context, settings).await;
+    adopt(context, settings).await;
     Ok(())
 }
 
-/// Returns whether an update names settings of the group, which the leader carries out.
-pub(crate) fn is_for_group(request: &Command) -> bool {
-    // What cannot be read is refused by the replica that was asked.
-    config::update_items(&text_of(request)).is_ok_and(|items| !split(items).0.is_empty())
+/// Returns whether an update contains group-wide settings, which require the leader.
+pub(crate) fn is_group_wide(text: &str) -> bool {
+    // The receiving replica rejects a malformed update itself.
+    config::update_items(text).is_ok_and(|items| !split(items).0.is_empty())
 }
 
-/// Waits for a moment until this replica has taken over what the leader has committed, so that whoever asks it next
-/// finds what it set.
+/// Waits briefly until this replica has adopted the committed settings, so that the client reads its own update.
 pub(crate) async fn catch_up(context: &Arc<Context>, settings: &Settings) {
     if context.leads() {
         return;
@@ -117,17 +116,16 @@ pub(crate) async fn catch_up(context: &Arc<Context>, settings: &Settings) {
         tracing::debug!(%error, "group-wide settings will be applied later");
     }
     let _one_at_a_time = settings.updating.lock().await;
-    take_over(context, settings).await;
+    adopt(context, settings).await;
 }
 
-/// Takes the settings of the group over at the start of a replica. They count for more than its file: says so where the
-/// file has another value.
+/// Adopts the group-wide settings at startup. They take precedence over the config file; each conflict is logged.
 pub(crate) async fn start_with_group(context: &Arc<Context>, settings: &Settings) {
     let applied = Arc::clone(&settings.applied);
     context.metadata.settings().on_change(move || applied.notify_one());
     let _one_at_a_time = settings.updating.lock().await;
     let before = context.config();
-    for (key, origin) in take_over(context, settings).await {
+    for (key, origin) in adopt(context, settings).await {
         let value = context.metadata.settings().all().remove(&key).unwrap_or_default();
         tracing::warn!(
             key,
@@ -138,11 +136,11 @@ pub(crate) async fn start_with_group(context: &Arc<Context>, settings: &Settings
              updateBrokerConfig"
         );
     }
-    // The tables that the store was opened with may have been older than the log's.
+    // The store may have been opened with metadata older than the log.
     context.store().change_retention(retention(&context.config()));
 }
 
-/// Takes the settings of the group over whenever some were applied, until told to stop.
+/// Adopts the group-wide settings after each change, until shutdown.
 pub(crate) async fn run(context: Arc<Context>, settings: Arc<Settings>, mut stop: watch::Receiver<bool>) {
     loop {
         tokio::select! {
@@ -150,13 +148,13 @@ pub(crate) async fn run(context: Arc<Context>, settings: Arc<Settings>, mut stop
             () = settings.applied.notified() => {}
         }
         let _one_at_a_time = settings.updating.lock().await;
-        take_over(&context, &settings).await;
+        adopt(&context, &settings).await;
     }
 }
 
-/// Puts the settings of the group in force and into the file, and returns the keys that had another value, with where it
-/// was set. To be called by one at a time.
-async fn take_over(context: &Arc<Context>, settings: &Settings) -> Vec<(String, config::Origin)> {
+/// Applies and saves the group-wide settings. Returns the overridden keys with the origins of their old values. The
+/// caller must hold `updating`.
+async fn adopt(context: &Arc<Context>, settings: &Settings) -> Vec<(String, config::Origin)> {
     let TakenOver { config, set, live, overruled, refused } =
         context.config().with_shared(&context.metadata.settings().all());
     for error in refused {
@@ -166,24 +164,24 @@ async fn take_over(context: &Arc<Context>, settings: &Settings) -> Vec<(String, 
         return Vec::new();
     }
     tracing::info!(keys = set.join(","), "group-wide settings applied");
-    // The group keeps them: the file is for those who read it.
+    // The Raft log is authoritative; the file is updated only for operators.
     if config.file().is_some()
         && let Err(error) = save(context, &config, set).await
     {
         tracing::error!(%error, "cannot save group-wide settings to the config file; they still apply");
     }
-    put_in_force(context, settings, config, &live).await;
+    apply(context, settings, config, &live).await;
     overruled
 }
 
-async fn put_in_force(context: &Context, settings: &Settings, config: Loaded<BrokerConfig>, live: &[String]) {
+async fn apply(context: &Context, settings: &Settings, config: Loaded<BrokerConfig>, live: &[String]) {
     context.store().change_retention(retention(&config));
     context.set_config(config);
     settings.version().advance(context.clock.now_ms(), 0);
     if live.iter().any(|key| ANNOUNCED.contains(&key.as_str())) {
         context.announcer.topics_changed();
     }
-    // autoCreateTopicEnable and traceTopicEnable come with a topic each.
+    // `autoCreateTopicEnable` and `traceTopicEnable` each require a system topic.
     if context.leads()
         && let Err(error) = system_topics::make(context).await
     {
@@ -194,7 +192,7 @@ async fn put_in_force(context: &Context, settings: &Settings, config: Loaded<Bro
     }
 }
 
-/// Writes keys into the file of `-c`.
+/// Saves keys to the `-c` file.
 async fn save(context: &Context, config: &Loaded<BrokerConfig>, keys: Vec<String>) -> Result<(), Error> {
     let (config, disk) = (config.clone(), context.disk.clone());
     blocking(move || match config.file() {
@@ -207,24 +205,11 @@ async fn save(context: &Context, config: &Loaded<BrokerConfig>, keys: Vec<String
     .await
 }
 
-/// Returns what is the group's, and the keys of what is one replica's.
+/// Returns the group-wide items and the per-replica keys.
 fn split(items: BTreeMap<String, String>) -> (BTreeMap<String, String>, Vec<String>) {
     let (shared, own): (BTreeMap<_, _>, BTreeMap<_, _>) =
         items.into_iter().partition(|(key, _)| config::is_shared::<BrokerConfig>(key));
     (shared, own.into_keys().collect())
-}
-
-/// Returns a body that is text.
-pub(crate) fn text_of(request: &Command) -> String {
-    String::from_utf8_lossy(&request.body.to_bytes()).into_owned()
-}
-
-/// GET_BROKER_CONFIG.
-pub(crate) fn get(context: &Context, settings: &Settings) -> Command {
-    let version = String::from_utf8_lossy(&json::to_vec(&*settings.version())).into_owned();
-    Command::response(ResponseCode::Success)
-        .with_header(&GetBrokerConfigResponseHeader { version })
-        .with_body(context.config().to_properties())
 }
 
 impl Settings {

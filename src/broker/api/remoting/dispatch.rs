@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout_at};
 
-use super::request::Request;
+use super::request::{Request, body_text};
 use super::table::{self, ServedBy};
 use crate::broker::cluster::forward::{self, Effect};
 use crate::broker::cluster::late_refusal;
@@ -41,7 +41,9 @@ pub(crate) async fn dispatch(broker: &Arc<Broker>, connection: &Connection, requ
         Some(ServedBy::Leader(effect)) if broker.context.is_in_group() => {
             at_leader(broker, connection, (code, effect), request).await
         }
-        Some(ServedBy::BySettings) if broker.context.is_in_group() && settings::is_for_group(&request) => {
+        Some(ServedBy::BySettings)
+            if broker.context.is_in_group() && settings::is_group_wide(&body_text(&request)) =>
+        {
             settings_at_leader(broker, connection, code, request).await
         }
         Some(_) => match table::execute(code, Request { broker, connection, command: &request }).await {

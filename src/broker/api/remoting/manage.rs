@@ -2,26 +2,26 @@
 
 use std::sync::Arc;
 
-use super::request::{self, Request, Response, json, later, now, success};
-use crate::broker::context::ha;
+use super::request::{self, Request, Response, body_text, json, later, now, success};
 use crate::broker::error::Error;
 use crate::broker::manage::offset_reset::Resetting;
 use crate::broker::manage::paging::Page;
 use crate::broker::manage::{
-    cleanup, cold_data, connections, groups, lag, offset_reset, query, raft, runtime_info, settings, topics,
+    cleanup, cold_data, connections, groups, ha_status, lag, offset_reset, query, raft, runtime_info,
+    settings, topics,
 };
-use crate::remoting::Command;
 use crate::remoting::body::{CreateTopicListRequestBody, SubscriptionGroupList};
 use crate::remoting::header::{
     DeleteTopicRequestHeader, GetAllSubscriptionGroupRequestHeader, GetAllSubscriptionGroupResponseHeader,
-    GetAllTopicConfigRequestHeader, GetAllTopicConfigResponseHeader, GetConsumeStatsInBrokerHeader,
-    GetSubscriptionGroupConfigRequestHeader, GetTopicConfigRequestHeader, GetTopicStatsInfoRequestHeader,
-    QueryConsumeQueueRequestHeader, QueryConsumeTimeSpanRequestHeader,
+    GetAllTopicConfigRequestHeader, GetAllTopicConfigResponseHeader, GetBrokerConfigResponseHeader,
+    GetConsumeStatsInBrokerHeader, GetSubscriptionGroupConfigRequestHeader, GetTopicConfigRequestHeader,
+    GetTopicStatsInfoRequestHeader, QueryConsumeQueueRequestHeader, QueryConsumeTimeSpanRequestHeader,
     QuerySubscriptionByConsumerRequestHeader, QueryTopicConsumeByWhoRequestHeader,
     QueryTopicsByConsumerRequestHeader, RaftAddPeerRequestHeader, RaftFinalizeUpgradeRequestHeader,
     RaftPeerRequestHeader, RaftTransferLeaderRequestHeader, ViewBrokerStatsDataRequestHeader,
     ViewMessageRequestHeader,
 };
+use crate::remoting::{self, Command};
 
 pub(super) fn query_message(request: Request<'_>) -> Response {
     let header = request.header()?;
@@ -190,11 +190,14 @@ pub(super) fn query_correction_offset(request: Request<'_>) -> Response {
 }
 
 pub(super) fn update_broker_config(request: Request<'_>) -> Response {
-    settings::update(request.context(), &request.broker.settings, request.command)
+    let (context, settings) = (Arc::clone(request.context()), Arc::clone(&request.broker.settings));
+    later(settings::update(context, settings, body_text(request.command)), success)
 }
 
 pub(super) fn get_broker_config(request: Request<'_>) -> Response {
-    Ok(settings::get(request.context(), &request.broker.settings).into())
+    let (version, properties) = settings::get(request.context(), &request.broker.settings);
+    let version = String::from_utf8_lossy(&remoting::json::to_vec(&version)).into_owned();
+    now(request::header(GetBrokerConfigResponseHeader { version }).with_body(properties))
 }
 
 pub(super) fn get_broker_runtime_info(request: Request<'_>) -> Response {
@@ -208,19 +211,20 @@ pub(super) fn view_broker_stats_data(request: Request<'_>) -> Response {
 }
 
 pub(super) fn get_broker_ha_status(request: Request<'_>) -> Response {
-    Ok(ha::status(request.context()).into())
+    now(json(ha_status::get(request.context())))
 }
 
 pub(super) fn update_cold_data_flow_ctr_config(request: Request<'_>) -> Response {
-    Ok(cold_data::update(&request.broker.cold, request.command)?.into())
+    now(success(cold_data::update(&request.broker.cold, &body_text(request.command))?))
 }
 
 pub(super) fn remove_cold_data_flow_ctr_config(request: Request<'_>) -> Response {
-    Ok(cold_data::remove(&request.broker.cold, request.command).into())
+    cold_data::remove(&request.broker.cold, &body_text(request.command));
+    now(success(()))
 }
 
 pub(super) fn get_cold_data_flow_ctr_info(request: Request<'_>) -> Response {
-    Ok(cold_data::info(&request.broker.cold).into())
+    now(json(cold_data::info(&request.broker.cold)))
 }
 
 pub(super) fn get_raft_status(request: Request<'_>) -> Response {

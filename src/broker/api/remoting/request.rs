@@ -38,6 +38,10 @@ impl<'a> Request<'a> {
     }
 }
 
+pub(super) fn body_text(command: &Command) -> String {
+    String::from_utf8_lossy(&command.body.to_bytes()).into_owned()
+}
+
 /// Encodes a result that has no content.
 pub(super) fn success((): ()) -> Command {
     Command::response(ResponseCode::Success)
