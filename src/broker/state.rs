@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::clients::registry::Clients;
+use super::clients::relay::Relay;
 use super::cluster::forward::Forward;
 use super::consume::assignment::Assignments;
 use super::consume::locks::Locks;
@@ -15,7 +16,6 @@ use super::deferred::transaction::Transactions;
 use super::manage::cold_data::ColdThresholds;
 use super::manage::settings::Settings;
 use super::stats::Stats;
-use crate::remoting::Client;
 
 /// The features of one broker. Adapters pass them to operations.
 #[derive(Debug)]
@@ -33,6 +33,5 @@ pub(crate) struct Broker {
     pub(crate) forward: Forward,
     pub(crate) transactions: Arc<Transactions>,
     pub(crate) cold: ColdThresholds,
-    /// Calls the other replicas, for clients that are connected to them.
-    pub(crate) relay: Client,
+    pub(crate) relay: Arc<Relay>,
 }

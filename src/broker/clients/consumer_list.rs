@@ -1,78 +1,58 @@
-//! Who consumes in a group: GET_CONSUMER_LIST_BY_GROUP (38), from which its members compute their shares of the queues.
+//! The members of a consumer group, from which each member computes its share of the queues.
 //!
-//! Consumers send heartbeats to all replicas that their route names, every 30 s. So a replica that has just been started, or was cut off
-//! for long, knows only some, and asks the others: who is left out would let go of its queues, and the others would take them.
+//! Consumers send heartbeats to all replicas in their route every 30 s. A replica that has just started or was
+//! partitioned knows only some of them, so it asks the other replicas. A consumer that is missing from the list would
+//! release its queues.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
-
 use super::registry::Clients;
+use super::relay;
 use crate::broker::context::Context;
 use crate::broker::error::Error;
-use crate::broker::outcome::{Reply, later};
-use crate::broker::state::Broker;
 use crate::model::{CLIENTS_COME, Group};
 use crate::remoting::body::GetConsumerListByGroupResponseBody;
-use crate::remoting::header::GetConsumerListByGroupRequestHeader;
-use crate::remoting::{Client, Command, Language, RequestCode, ResponseCode};
+use crate::remoting::{Client, Language};
 
-/// In a request between replicas: only those are wanted who are connected there.
-const CONNECTED: &str = "quorateConnectedOnly";
-/// How long another replica may take. Clients wait for 3 s.
-const REPLICA_TIMEOUT: Duration = Duration::from_secs(1);
-/// After so long no Go client waits for the list any more.
-const GO_HAS_GIVEN_UP: Duration = Duration::from_millis(3_500);
+/// Exceeds the time for which Go clients wait for the list.
+const GO_TIMEOUT: Duration = Duration::from_millis(3_500);
 
-/// GET_CONSUMER_LIST_BY_GROUP.
-pub(crate) fn list(broker: &Arc<Broker>, request: &Command) -> Result<Reply, Error> {
-    let header: GetConsumerListByGroupRequestHeader = request.header()?;
-    let group = header.consumer_group;
-    let (of_replica, language) = (request.ext_fields.is_true(CONNECTED), request.language);
-    let broker = Arc::clone(broker);
-    Ok(later(async move {
-        let members = match of_replica {
-            true => connected(&broker.clients, &group),
-            false => members(&broker.context, &broker.clients, &broker.relay, &group).await,
-        };
-        if members.is_empty() {
-            // The Go client (2.1.2) takes any answer for a list, and an empty one makes it let go of the topic's queues at all brokers. It
-            // keeps them if none comes. So it must not hear of an error from a broker that was just started and knows nobody yet.
-            if language == Language::Go && broker.transactions.served_for() < CLIENTS_COME {
-                tokio::time::sleep(GO_HAS_GIVEN_UP).await;
-            }
-            return Err(Error::System(format!("no consumer for this group, {group}")));
+/// Lists the members of `group`. Without `replicas`, lists only those that are connected to this broker.
+pub(crate) async fn list(
+    context: Arc<Context>,
+    clients: Arc<Clients>,
+    replicas: Option<Client>,
+    group: Group,
+    language: Language,
+) -> Result<GetConsumerListByGroupResponseBody, Error> {
+    let members = match replicas {
+        Some(replicas) => members(&context, &clients, &replicas, &group).await,
+        None => connected(&clients, &group),
+    };
+    if members.is_empty() {
+        // The Go client (2.1.2) reads an error as an empty list and releases the topic's queues at all brokers. It keeps
+        // them after a timeout, so a broker that has just started lets the request time out.
+        if language == Language::Go && clients.uptime() < CLIENTS_COME {
+            tokio::time::sleep(GO_TIMEOUT).await;
         }
-        let body = GetConsumerListByGroupResponseBody { consumer_id_list: members.into_iter().collect() };
-        Ok(Command::response(ResponseCode::Success).with_json(&body))
-    }))
+        return Err(Error::System(format!("no consumer for this group, {group}")));
+    }
+    Ok(GetConsumerListByGroupResponseBody { consumer_id_list: members.into_iter().collect() })
 }
 
-/// Returns the ids of a group's members. `others` leads to the other replicas.
+/// Returns the client IDs of a group's members.
 pub(crate) async fn members(
     context: &Context,
     clients: &Clients,
-    others: &Client,
+    replicas: &Client,
     group: &Group,
 ) -> BTreeSet<String> {
     let mut members = connected(clients, group);
-    if context.replication.in_touch_for().is_none_or(|time| time >= CLIENTS_COME) {
-        return members;
+    if context.replication.in_touch_for().is_some_and(|time| time < CLIENTS_COME) {
+        members.extend(relay::consumers_at_replicas(context, replicas, group).await);
     }
-    let header = GetConsumerListByGroupRequestHeader { consumer_group: group.clone() };
-    let request = Command::request(RequestCode::GetConsumerListByGroup)
-        .with_header(&header)
-        .with_field(CONNECTED, "true");
-    let asked = context.other_replicas().into_iter().map(|address| {
-        let request = request.clone();
-        async move { others.call(&address, request, REPLICA_TIMEOUT).await }
-    });
-    // Who knows none answers with an error.
-    let answers = join_all(asked).await.into_iter().flatten();
-    let known = answers.filter_map(|answer| answer.json::<GetConsumerListByGroupResponseBody>().ok());
-    members.extend(known.flat_map(|known| known.consumer_id_list));
     members
 }
 

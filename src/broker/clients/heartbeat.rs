@@ -1,5 +1,4 @@
-//! Clients come, stay and go: HEART_BEAT (34), UNREGISTER_CLIENT (35), CHECK_CLIENT_CONFIG (46), and NOTIFY_CONSUMER_IDS_CHANGED (40)
-//! towards them.
+//! Heartbeats, unregistration, and the rebalance notices that they cause.
 //!
 //! Source: RocketMQ `ClientManageProcessor`, `ConsumerManageProcessor`, `DefaultConsumerIdsChangeListener`.
 
@@ -7,45 +6,36 @@ use std::sync::Arc;
 
 use tokio::time::Instant;
 
-use super::registry::{Changed, Client, Clients, filter_of};
-use crate::broker::consume::pull::check_expression_type;
+use super::channel::Channel;
+use super::registry::{Changed, Client, Clients, check_expression_type, filter_of};
+use crate::broker::caller::Caller;
+use crate::broker::context::announcer::KNOWN_WITHIN;
 use crate::broker::context::limits::ensure_client_topic;
 use crate::broker::context::{Context, unit_flag};
 use crate::broker::error::Error;
-use crate::broker::outcome::{Reply, later};
-use crate::broker::produce::send::KNOWN_WITHIN;
+use crate::broker::outcome::Outcome;
 use crate::model::limits::{self, Exceeded};
 use crate::model::{Perm, Topic, TopicConfig};
+use crate::remoting::Language;
 use crate::remoting::body::{CheckClientRequestBody, ConsumeType, ConsumerData, HeartbeatData};
-use crate::remoting::header::{NotifyConsumerIdsChangedRequestHeader, UnregisterClientRequestHeader};
-use crate::remoting::{Command, Connection, RequestCode, ResponseCode};
+use crate::remoting::header::UnregisterClientRequestHeader;
 
-/// HEART_BEAT: notes the client's groups, makes what they need, and tells members of changes.
+/// Registers a client's groups, creates their retry topics, and notifies their members of changes.
 ///
-/// The answer does not announce heartbeats of version 2, so that clients always send their subscriptions.
-///
-/// In a Raft group clients with consumers send heartbeats to all replicas that their route names, so each knows all of
-/// them, and a new leader need not wait for the next round. What their groups need is made by the leader alone, which
-/// hears of them too. Producers send theirs to the master of their route only: a new leader hears of one when it has
-/// found the new route.
+/// Clients with consumers send heartbeats to all replicas in their route, so a new leader already knows them. Producers
+/// send heartbeats only to the leader in their route, so a new leader learns of them after their next route update.
 pub(crate) async fn heartbeat(
     context: &Arc<Context>,
     clients: &Clients,
-    connection: &Connection,
-    request: &Command,
-) -> Result<Reply, Error> {
+    channel: Channel,
+    (language, version): (Language, i32),
+    data: &HeartbeatData,
+) -> Result<Outcome<()>, Error> {
     let started = Instant::now();
-    let data: HeartbeatData = request.json()?;
-    check_lengths(&data)?;
-    let client = Client {
-        client_id: data.client_id.clone(),
-        connection: connection.clone(),
-        language: request.language,
-        version: request.version,
-        seen_ms: clients.clock().now_ms(),
-        seen: clients.clock().instant(),
-        _charge: None,
-    };
+    check_lengths(data)?;
+    let (client_id, seen_ms, seen) =
+        (data.client_id.clone(), context.clock.now_ms(), context.clock.instant());
+    let client = Client { client_id, channel, language, version, seen_ms, seen, _charge: None };
     let rejects_pulls = context.config().reject_pull_consumer_enable;
     let state_max = limits::CLIENT_STATE.at(context.config().client_state_bytes_max);
     let mut announced = None;
@@ -59,12 +49,12 @@ pub(crate) async fn heartbeat(
             rejected = Some(Error::full(exceeded));
             continue;
         }
-        match prepare(context, consumer).await {
+        match create_group_and_retry_topic(context, consumer).await {
             Err(error @ Error::Unavailable(_)) => {
                 rejected = Some(error);
                 continue;
             }
-            // The others of this client go on; pulls of this one say what is wrong.
+            // The client's other groups continue. This group's pulls report the error.
             Err(Error::GroupNotExist(_)) => continue,
             Err(error) if error.is_not_leader() => {}
             prepared => announced = prepared?.or(announced),
@@ -82,14 +72,13 @@ pub(crate) async fn heartbeat(
     if let Some(error) = rejected {
         return Err(error);
     }
-    let done = Command::response(ResponseCode::Success);
-    let Some(number) = announced else { return Ok(done.into()) };
-    // Once for all groups, as the client does not wait for longer if it has many.
+    let Some(number) = announced else { return Ok(().into()) };
+    // One wait covers all groups, because the client's timeout does not grow with their number.
     let (context, within) = (Arc::clone(context), KNOWN_WITHIN.saturating_sub(started.elapsed()));
-    Ok(later(async move {
-        // Tools ask for the route of the retry topic as soon as the client has its answer.
+    Ok(Outcome::pending(async move {
+        // Tools request the route of the retry topic as soon as the heartbeat returns.
         context.announcer.known(number, within).await;
-        Ok(done)
+        Ok(())
     }))
 }
 
@@ -108,9 +97,11 @@ fn check_lengths(data: &HeartbeatData) -> Result<(), Exceeded> {
     Ok(())
 }
 
-/// Makes what a consumer group needs, if this replica leads. Returns the number of the registration that tells the name servers of it, if
-/// anything was made.
-async fn prepare(context: &Context, consumer: &ConsumerData) -> Result<Option<u64>, Error> {
+/// Does nothing on a follower. If the topic was created, returns the registration round that announces it.
+async fn create_group_and_retry_topic(
+    context: &Context,
+    consumer: &ConsumerData,
+) -> Result<Option<u64>, Error> {
     if !context.leads() {
         return Ok(None);
     }
@@ -126,33 +117,28 @@ async fn prepare(context: &Context, consumer: &ConsumerData) -> Result<Option<u6
     Ok(Some(context.announcer.newest()))
 }
 
-/// UNREGISTER_CLIENT.
 pub(crate) fn unregister(
     context: &Context,
     clients: &Clients,
-    connection: &Connection,
-    request: &Command,
-) -> Result<Command, Error> {
-    let header: UnregisterClientRequestHeader = request.header()?;
-    let changed =
-        clients.unregister(connection, header.producer_group.as_ref(), header.consumer_group.as_ref());
-    if let Some(changed) = changed {
+    caller: &Caller,
+    header: &UnregisterClientRequestHeader,
+) {
+    let (producer, consumer) = (header.producer_group.as_ref(), header.consumer_group.as_ref());
+    if let Some(changed) = clients.unregister(caller.connection_id, producer, consumer) {
         notify(context, &changed);
     }
-    Ok(Command::response(ResponseCode::Success))
 }
 
-/// CHECK_CLIENT_CONFIG: whether the broker can filter as the client wants.
-pub(crate) fn check_client_config(context: &Context, request: &Command) -> Result<Command, Error> {
-    let body: CheckClientRequestBody = request.json()?;
-    let subscription = body.subscription_data;
+/// Checks that the broker supports a consumer's filter.
+pub(crate) fn check_client_config(context: &Context, body: &CheckClientRequestBody) -> Result<(), Error> {
+    let subscription = &body.subscription_data;
     check_expression_type(&context.config(), subscription.expression_type.as_deref())?;
     limits::EXPRESSION.check_len(subscription.sub_string.as_deref().unwrap_or_default())?;
-    filter_of(&subscription)?;
-    Ok(Command::response(ResponseCode::Success))
+    filter_of(subscription)?;
+    Ok(())
 }
 
-/// Tells the members of a group that somebody joined or left, so that they share the queues anew.
+/// Makes the members of a group rebalance.
 pub(crate) fn notify(context: &Context, changed: &Changed) {
     let wanted = context.config().notify_consumer_ids_changed_enable
         && context
@@ -160,14 +146,7 @@ pub(crate) fn notify(context: &Context, changed: &Changed) {
             .groups()
             .get(&changed.group)
             .is_none_or(|group| group.notify_consumer_ids_changed_enable);
-    if !wanted {
-        return;
-    }
-    for member in &changed.members {
-        member.send(
-            Command::request(RequestCode::NotifyConsumerIdsChanged).with_header(
-                &NotifyConsumerIdsChangedRequestHeader { consumer_group: changed.group.clone() },
-            ),
-        );
+    if wanted {
+        changed.members.iter().for_each(|member| member.notify_consumer_ids_changed(&changed.group));
     }
 }

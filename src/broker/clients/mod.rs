@@ -1,6 +1,7 @@
 //! Connected producers and consumers: heartbeats, and requests from the broker to a client.
 
 pub(crate) mod callbacks;
+pub(crate) mod channel;
 pub(crate) mod consumer_list;
 pub(crate) mod heartbeat;
 pub(crate) mod registry;

@@ -1,17 +1,20 @@
-//! Who is connected: producer and consumer groups, as heartbeats tell.
+//! The connected producers and consumers, as their heartbeats describe them.
 //!
-//! Source of the behaviour: RocketMQ `ConsumerManager`, `ConsumerGroupInfo`, `ProducerManager`.
+//! Source: RocketMQ `ConsumerManager`, `ConsumerGroupInfo`, `ProducerManager`.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use super::channel::Channel;
+use crate::broker::error::Error;
+use crate::config::BrokerConfig;
 use crate::env::Clock;
 use crate::filter::{self, Filter};
 use crate::model::limits::{Charge, Exceeded, Limit, Usage};
 use crate::model::{Group, Topic};
+use crate::remoting::Language;
 use crate::remoting::body::{ConsumeFromWhere, ConsumeType, ConsumerData, MessageModel, SubscriptionData};
-use crate::remoting::{Connection, Language};
 
 /// The estimated memory of a membership or subscription without its texts.
 const ENTRY_BYTES: usize = 256;
@@ -24,12 +27,12 @@ const SQL_BYTES_PER_BYTE: usize = 16;
 #[derive(Debug, Clone)]
 pub(crate) struct Client {
     pub(crate) client_id: String,
-    pub(crate) connection: Connection,
+    pub(crate) channel: Channel,
     pub(crate) language: Language,
     pub(crate) version: i32,
-    /// When its last heartbeat came, milliseconds since 1970.
+    /// The time of the last heartbeat, in milliseconds since 1970.
     pub(crate) seen_ms: i64,
-    /// The same, by a clock that does not jump.
+    /// The same time on the monotonic clock.
     pub(crate) seen: Instant,
     /// Its share of `clientStateBytesMax`, set when it is registered.
     pub(crate) _charge: Option<Arc<Charge>>,
@@ -42,50 +45,53 @@ pub(crate) struct ConsumerGroup {
     pub(crate) message_model: MessageModel,
     pub(crate) consume_from_where: ConsumeFromWhere,
     pub(crate) subscriptions: BTreeMap<Topic, Subscription>,
-    /// By connection: one client has one connection.
+    /// By connection ID. A client has one connection.
     pub(crate) members: HashMap<u64, Client>,
 }
 
-/// What a group wants of a topic.
 #[derive(Debug, Clone)]
 pub(crate) struct Subscription {
     pub(crate) data: SubscriptionData,
-    /// What it selects, or what is wrong with it.
     pub(crate) filter: Result<Filter, filter::Error>,
     /// Its share of `clientStateBytesMax`.
     _charge: Arc<Charge>,
 }
 
-/// What a heartbeat or a departure changed, for the members that have to hear of it.
+/// A group whose members must rebalance.
 #[derive(Debug)]
 pub(crate) struct Changed {
     pub(crate) group: Group,
-    pub(crate) members: Vec<Connection>,
+    pub(crate) members: Vec<Channel>,
 }
 
-/// All connected clients.
 #[derive(Debug)]
 pub(crate) struct Clients {
     table: Mutex<Table>,
     /// The estimated memory of the table, in bytes.
     usage: Usage,
     clock: Clock,
+    started: Instant,
 }
 
 #[derive(Debug, Default)]
 struct Table {
     producers: HashMap<Group, HashMap<u64, Client>>,
-    /// Producers by their id, for replies.
+    /// For request-reply.
     producers_by_id: HashMap<String, Client>,
-    /// The ids of producers that each connection told of: one, if the client is RocketMQ's.
+    /// The client IDs that each connection has registered. A stock client registers one.
     producer_ids: HashMap<u64, HashMap<String, Arc<Charge>>>,
-    /// Shared, so that a pull can look at it without holding the lock.
+    /// Shared, so that a pull can read a group without holding the lock.
     consumers: HashMap<Group, Arc<ConsumerGroup>>,
 }
 
 impl Clients {
     pub(crate) fn new(clock: Clock) -> Self {
-        Self { table: Mutex::default(), usage: Usage::default(), clock }
+        Self { table: Mutex::default(), usage: Usage::default(), started: clock.instant(), clock }
+    }
+
+    /// Returns for how long this broker has accepted heartbeats.
+    pub(crate) fn uptime(&self) -> Duration {
+        self.clock.elapsed(self.started)
     }
 
     /// Checks that registering a producer fits `limit`. A renewal always does.
@@ -95,7 +101,7 @@ impl Clients {
         client: &Client,
         limit: Limit,
     ) -> Result<(), Exceeded> {
-        let (table, id) = (self.lock(), client.connection.id());
+        let (table, id) = (self.lock(), client.channel.id());
         let is_known = table.producers.get(group).is_some_and(|clients| clients.contains_key(&id))
             && table.producer_ids.get(&id).is_some_and(|ids| ids.contains_key(&client.client_id));
         limit.check_added(self.usage.total(), if is_known { 0 } else { member_bytes(group, client) })
@@ -109,7 +115,7 @@ impl Clients {
         limit: Limit,
     ) -> Result<(), Exceeded> {
         let (name, group) = (&data.group_name, self.consumers(&data.group_name));
-        let member = group.as_ref().and_then(|group| group.members.get(&client.connection.id()));
+        let member = group.as_ref().and_then(|group| group.members.get(&client.channel.id()));
         let mut added =
             member_bytes(name, client).saturating_sub(member.map_or(0, |known| member_bytes(name, known)));
         for subscription in &data.subscription_data_set {
@@ -122,24 +128,19 @@ impl Clients {
         limit.check_added(self.usage.total(), added)
     }
 
-    /// Notes a producer.
     pub(crate) fn register_producer(&self, group: &Group, mut client: Client) {
         let charge = Arc::new(self.usage.charge(member_bytes(group, &client)));
         client._charge = Some(Arc::clone(&charge));
         let mut table = self.lock();
-        table
-            .producer_ids
-            .entry(client.connection.id())
-            .or_default()
-            .insert(client.client_id.clone(), charge);
+        table.producer_ids.entry(client.channel.id()).or_default().insert(client.client_id.clone(), charge);
         table.producers_by_id.insert(client.client_id.clone(), client.clone());
-        table.producers.entry(group.clone()).or_default().insert(client.connection.id(), client);
+        table.producers.entry(group.clone()).or_default().insert(client.channel.id(), client);
     }
 
-    /// Notes a member of a consumer group and what the group wants.
+    /// Registers a member of a consumer group and the group's subscriptions.
     ///
-    /// The newest subscription of a topic counts; topics that the heartbeat does not name are dropped. Returns the
-    /// group if a member joined or a topic came or went.
+    /// The newest subscription of a topic takes precedence, and topics that the heartbeat omits are removed. Returns
+    /// the group if a member joined or its set of topics changed.
     pub(crate) fn register_consumer(&self, data: &ConsumerData, mut client: Client) -> Option<Changed> {
         client._charge = Some(Arc::new(self.usage.charge(member_bytes(&data.group_name, &client))));
         let wanted: HashSet<&Topic> = data.subscription_data_set.iter().map(|s| &s.topic).collect();
@@ -157,7 +158,7 @@ impl Clients {
         group.consume_type = data.consume_type;
         group.message_model = data.message_model;
         group.consume_from_where = data.consume_from_where;
-        let joined = group.members.insert(client.connection.id(), client).is_none();
+        let joined = group.members.insert(client.channel.id(), client).is_none();
         let mut topics_changed = false;
         for subscription in &data.subscription_data_set {
             let topic = &subscription.topic;
@@ -180,25 +181,22 @@ impl Clients {
         (joined || topics_changed).then(|| changed(&data.group_name, group))
     }
 
-    /// Forgets a client that says goodbye.
     pub(crate) fn unregister(
         &self,
-        connection: &Connection,
+        connection_id: u64,
         producer_group: Option<&Group>,
         consumer_group: Option<&Group>,
     ) -> Option<Changed> {
         let mut table = self.lock();
         if let Some(group) = producer_group {
-            remove_producer(&mut table, group, connection.id());
+            remove_producer(&mut table, group, connection_id);
         }
-        consumer_group.and_then(|group| remove_consumer(&mut table, group, connection.id()))
+        consumer_group.and_then(|group| remove_consumer(&mut table, group, connection_id))
     }
 
-    /// Forgets everybody on a connection that closed.
-    ///
-    /// Many may close at once, so this looks at each group and not at each client.
-    pub(crate) fn closed(&self, connection: &Connection) -> Vec<Changed> {
-        let id = connection.id();
+    /// Removes the clients of a closed connection. Iterates over groups instead of clients, because many connections
+    /// can close at once.
+    pub(crate) fn closed(&self, id: u64) -> Vec<Changed> {
         let mut table = self.lock();
         table.producers.retain(|_, clients| {
             clients.remove(&id);
@@ -210,7 +208,7 @@ impl Clients {
         joined.iter().filter_map(|group| remove_consumer(&mut table, group, id)).collect()
     }
 
-    /// Forgets everybody who was not heard of for so long, and closes their connections.
+    /// Removes the clients whose last heartbeat is older than `limit`, and closes their connections.
     pub(crate) fn expire(&self, limit: Duration) -> Vec<Changed> {
         self.remove_where(|client| {
             let expired = self.clock.elapsed(client.seen) > limit;
@@ -219,7 +217,7 @@ impl Clients {
                     client_id = client.client_id,
                     "client heartbeat timed out; closing the connection"
                 );
-                client.connection.close();
+                client.channel.close();
             }
             expired
         })
@@ -236,12 +234,11 @@ impl Clients {
         table.consumers.iter().map(|(name, group)| (name.clone(), Arc::clone(group))).collect()
     }
 
-    /// Returns a producer by its id, whatever its group.
+    /// Returns a producer of any group.
     pub(crate) fn producer(&self, client_id: &str) -> Option<Client> {
         self.lock().producers_by_id.get(client_id).cloned()
     }
 
-    /// Returns the clients of a producer group.
     pub(crate) fn producers(&self, group: &Group) -> Vec<Client> {
         self.lock()
             .producers
@@ -250,13 +247,12 @@ impl Clients {
             .unwrap_or_default()
     }
 
-    /// Returns all producer groups with their clients.
     pub(crate) fn all_producers(&self) -> BTreeMap<Group, Vec<Client>> {
         let table = self.lock();
         table.producers.iter().map(|(g, clients)| (g.clone(), clients.values().cloned().collect())).collect()
     }
 
-    /// Returns the groups with members that subscribe to a topic, by name.
+    /// Returns the sorted names of the online groups that subscribe to a topic.
     pub(crate) fn groups_of(&self, topic: &Topic) -> Vec<Group> {
         let table = self.lock();
         let subscribes = |group: &ConsumerGroup| group.subscriptions.contains_key(topic);
@@ -266,13 +262,8 @@ impl Clients {
         groups
     }
 
-    /// Returns a member of a group by its id.
     pub(crate) fn member(&self, group: &Group, client_id: &str) -> Option<Client> {
         self.consumers(group)?.members.values().find(|member| member.client_id == client_id).cloned()
-    }
-
-    pub(crate) fn clock(&self) -> &Clock {
-        &self.clock
     }
 
     fn remove_where(&self, mut gone: impl FnMut(&Client) -> bool) -> Vec<Changed> {
@@ -298,9 +289,20 @@ impl Clients {
     }
 }
 
-/// Returns what a subscription selects.
 pub(crate) fn filter_of(subscription: &SubscriptionData) -> Result<Filter, filter::Error> {
     Filter::compile(subscription.expression_type.as_deref(), subscription.sub_string.as_deref())
+}
+
+/// Rejects SQL92 expressions unless `enablePropertyFilter` is set.
+pub(crate) fn check_expression_type(config: &BrokerConfig, kind: Option<&str>) -> Result<(), Error> {
+    match kind {
+        Some(other) if !filter::is_by_tags(kind) && !config.enable_property_filter => {
+            Err(Error::System(format!(
+                "The broker does not support consumer to filter message by {other}; set enablePropertyFilter=true"
+            )))
+        }
+        _ => Ok(()),
+    }
 }
 
 fn member_bytes(group: &Group, client: &Client) -> usize {
@@ -329,7 +331,7 @@ fn remove_producer(table: &mut Table, group: &Group, connection_id: u64) {
     if clients.is_empty() {
         table.producers.remove(group);
     }
-    // It may be in other groups.
+    // The connection may have producers in other groups.
     if !table.producers.values().any(|clients| clients.contains_key(&connection_id)) {
         remove_producer_ids(table, connection_id);
     }
@@ -338,7 +340,7 @@ fn remove_producer(table: &mut Table, group: &Group, connection_id: u64) {
 fn remove_producer_ids(table: &mut Table, connection_id: u64) {
     for id in table.producer_ids.remove(&connection_id).unwrap_or_default().into_keys() {
         // The client may have another connection already.
-        if table.producers_by_id.get(&id).is_some_and(|client| client.connection.id() == connection_id) {
+        if table.producers_by_id.get(&id).is_some_and(|client| client.channel.id() == connection_id) {
             table.producers_by_id.remove(&id);
         }
     }
@@ -355,10 +357,10 @@ fn remove_consumer(table: &mut Table, name: &Group, connection_id: u64) -> Optio
 }
 
 fn changed(name: &Group, group: &ConsumerGroup) -> Changed {
-    // Broadcast consumers share nothing, so there is nothing to rebalance.
+    // Broadcast consumers do not rebalance.
     let members = match group.message_model {
         MessageModel::Broadcasting => Vec::new(),
-        _ => group.members.values().map(|member| member.connection.clone()).collect(),
+        _ => group.members.values().map(|member| member.channel.clone()).collect(),
     };
     Changed { group: name.clone(), members }
 }
@@ -374,7 +376,7 @@ mod tests {
         let address = listener.local_addr().unwrap().to_string();
         Client {
             client_id: "C".into(),
-            connection: remote.connect(&address, Duration::from_secs(5)).await.unwrap(),
+            channel: Channel(remote.connect(&address, Duration::from_secs(5)).await.unwrap()),
             language: Language::Java,
             version: 0,
             seen_ms: clock.now_ms(),
@@ -417,23 +419,23 @@ mod tests {
         }
         assert!(clients.producer("C").is_some() && clients.producer("D").is_some());
         clients.register_consumer(&consumer(1), old.clone());
-        // The client comes back before its old connection is known to be closed.
+        // The client reconnects before the broker notices that its old connection has closed.
         clients.register_producer(&Group::new("G"), new.clone());
         clients.register_consumer(&consumer(1), new.clone());
-        let changed = clients.closed(&old.connection);
+        let changed = clients.closed(old.channel.id());
         assert_eq!(changed.len(), 1);
-        assert_eq!(changed[0].members, std::slice::from_ref(&new.connection));
-        assert_eq!(clients.producer("C").map(|client| client.connection), Some(new.connection.clone()));
+        assert_eq!(changed[0].members, std::slice::from_ref(&new.channel));
+        assert_eq!(clients.producer("C").map(|client| client.channel), Some(new.channel.clone()));
         assert!(clients.producer("D").is_none());
         assert_eq!(clients.all_producers().into_keys().collect::<Vec<_>>(), [Group::new("G")]);
-        assert!(clients.closed(&old.connection).is_empty());
-        clients.closed(&new.connection);
+        assert!(clients.closed(old.channel.id()).is_empty());
+        clients.closed(new.channel.id());
         assert!(clients.producer("C").is_none());
         assert!(clients.all_producers().is_empty() && clients.all_consumers().is_empty());
         assert_eq!(clients.usage.total(), 0);
     }
 
-    /// Everybody else waits meanwhile. With a look at each of its topics for each of the group's it takes minutes.
+    /// Registration holds the lock. A quadratic comparison of the topics would take minutes.
     #[tokio::test]
     async fn a_heartbeat_with_many_topics_takes_a_moment() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -462,9 +464,9 @@ mod tests {
         for by in [130_000, -260_000] {
             clock.jump_ms(by);
             clients.expire(Duration::from_secs(120));
-            assert!(clients.producer("C").is_some() && !client.connection.is_closed());
+            assert!(clients.producer("C").is_some() && !client.channel.is_closed());
         }
         clients.expire(Duration::ZERO);
-        assert!(clients.producer("C").is_none() && client.connection.is_closed());
+        assert!(clients.producer("C").is_none() && client.channel.is_closed());
     }
 }

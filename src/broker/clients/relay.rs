@@ -1,133 +1,136 @@
-//! What is for a client that is connected to another replica of the group: CHECK_TRANSACTION_STATE (39) and
-//! PUSH_REPLY_MESSAGE_TO_CLIENT (326).
+//! Reaches clients that are connected to another replica of the Raft group.
 //!
-//! Producers keep a connection to the leader that their route names, and for up to 30 s after a change of the leader that is
-//! another replica. So who has no connection to the client asks the others, with a field that says whom the request is for. A
-//! replica passes such a request on over the client's own connection, and never to a further replica.
+//! Producers connect to the leader in their route, which is out of date for up to 30 s after a leader change. A replica
+//! that lacks the client's connection sends the request to the other replicas, with a field that names the recipient.
+//! They pass it to the client, and never to a further replica.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
+use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 
-use super::callbacks::CALL_TIMEOUT;
-use super::registry::{Client, Clients};
+use super::channel::{CALL_TIMEOUT, Channel, ReplyPush, TransactionCheck};
+use super::registry::Clients;
+use crate::broker::context::Context;
 use crate::broker::error::Error;
-use crate::broker::outcome::{Reply, later};
-use crate::broker::state::Broker;
+use crate::broker::outcome::Outcome;
 use crate::model::Group;
-use crate::remoting::{Command, ResponseCode};
+use crate::remoting::body::GetConsumerListByGroupResponseBody;
+use crate::remoting::header::GetConsumerListByGroupRequestHeader;
+use crate::remoting::{Client, ClientConfig, Command, RequestCode, ResponseCode};
 
-/// In a request between replicas: the id of the client that it is for.
+/// Ext field with the ID of the client that a relayed request is for.
 const CLIENT: &str = "quorateRelayClient";
-/// In a request between replicas: the producer group that it is for.
+/// Ext field with the producer group that a relayed request is for.
 const PRODUCER_OF: &str = "quorateRelayProducerOf";
-/// How long another replica may take to say whether it has the client, beyond what the client takes.
-const REPLICA_TIMEOUT: Duration = Duration::from_secs(3);
+/// Ext field by which a replica requests only the consumers that are connected to the receiver.
+pub(crate) const CONNECTED_ONLY: &str = "quorateConnectedOnly";
+/// The time that another replica may add to the client's own response time.
+const RELAY_TIMEOUT: Duration = Duration::from_secs(3);
+/// Timeout for another replica's consumer list. Clients wait for 3 s.
+const LIST_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Whom a request is for.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Recipient {
-    /// The client of this id.
-    Client(String),
-    /// Any producer of this group.
-    ProducerOf(Group),
+/// Sends requests to producers through whichever replica they are connected to.
+#[derive(Debug)]
+pub(crate) struct Relay {
+    context: Arc<Context>,
+    clients: Arc<Clients>,
+    pub(crate) replicas: Client,
 }
 
-impl std::fmt::Display for Recipient {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Client(id) => write!(f, "client {id}"),
-            Self::ProducerOf(group) => write!(f, "a producer of group {group}"),
+impl Relay {
+    pub(crate) fn new(context: Arc<Context>, clients: Arc<Clients>) -> Self {
+        Self { context, clients, replicas: Client::new(ClientConfig::default()) }
+    }
+
+    pub(crate) async fn close(&self) {
+        self.replicas.close().await;
+    }
+
+    /// Returns a random producer of `group` that is connected to this replica.
+    pub(crate) fn local_producer(&self, group: &Group) -> Option<Channel> {
+        let mut producers = self.clients.producers(group);
+        producers.retain(|client| !client.channel.is_closed());
+        let count = u32::try_from(producers.len()).unwrap_or(u32::MAX);
+        (count > 0).then(|| producers.swap_remove(self.context.random.below(count) as usize).channel)
+    }
+
+    /// Sends a check to any producer of `group`. Returns false if no replica has one.
+    pub(crate) async fn check_transaction(&self, group: &Group, check: TransactionCheck) -> bool {
+        let Some(channel) = self.local_producer(group) else {
+            return self.via_replicas(check.0.with_field(PRODUCER_OF, group.as_str())).await;
+        };
+        channel.check_transaction(check);
+        true
+    }
+
+    /// Delivers a reply to the producer with the client ID `id`.
+    pub(crate) async fn push_reply(&self, id: &str, push: ReplyPush) -> Result<(), String> {
+        if let Some(client) = self.clients.producer(id) {
+            let pushed = client.channel.push_reply(push).await;
+            return pushed.map_err(|error| format!("push reply message to {id} fail: {error}"));
         }
-    }
-}
-
-impl Recipient {
-    fn of(request: &Command) -> Option<Self> {
-        let client = request.ext_fields.get(CLIENT).map(|id| Self::Client(id.to_owned()));
-        client
-            .or_else(|| request.ext_fields.get(PRODUCER_OF).map(|group| Self::ProducerOf(Group::new(group))))
-    }
-
-    fn mark(&self, request: Command) -> Command {
-        match self {
-            Self::Client(id) => request.with_field(CLIENT, id.clone()),
-            Self::ProducerOf(group) => request.with_field(PRODUCER_OF, group.to_string()),
+        if self.via_replicas(push.0.with_field(CLIENT, id)).await {
+            return Ok(());
         }
+        Err(format!(
+            "push reply message fail, channel of <{id}> not found; no broker with this brokerName \
+             receives the client's heartbeats"
+        ))
     }
 
-    /// Returns a connected client.
-    pub(crate) fn find(&self, broker: &Broker) -> Option<Client> {
-        match self {
-            Self::Client(id) => broker.clients.producer(id),
-            Self::ProducerOf(group) => {
-                let mut producers = any_open(&broker.clients, group);
-                let count = u32::try_from(producers.len()).unwrap_or(u32::MAX);
-                (count > 0).then(|| producers.swap_remove(broker.context.random.below(count) as usize))
+    /// Passes another replica's request to its recipient.
+    pub(crate) fn pass_on(&self, request: &Command) -> Result<Outcome<Command>, Error> {
+        let field = |name| request.ext_fields.get(name).filter(|_| self.context.is_in_group());
+        let absent = |who| Error::ConsumerNotOnline(format!("{who} is not connected to this broker"));
+        let mut passed = request.clone();
+        passed.ext_fields.remove(CLIENT);
+        passed.ext_fields.remove(PRODUCER_OF);
+        if let Some(id) = field(CLIENT).map(str::to_owned) {
+            let client = self.clients.producer(&id).ok_or_else(|| absent(format!("client {id}")))?;
+            return Ok(Outcome::pending(async move {
+                let response = client.channel.0.request(passed, CALL_TIMEOUT).await;
+                response
+                    .map_err(|error| Error::ClientTimeout(format!("client {id} did not respond: {error}")))
+            }));
+        }
+        let group = Group::new(field(PRODUCER_OF).ok_or(Error::UnknownRequest(request.code))?);
+        let producer = self.local_producer(&group);
+        producer.ok_or_else(|| absent(format!("a producer of group {group}")))?.0.send(passed);
+        Ok(Command::response(ResponseCode::Success).into())
+    }
+
+    /// Returns true as soon as one replica has delivered the request.
+    async fn via_replicas(&self, request: Command) -> bool {
+        let addresses = self.context.other_replicas();
+        let call = |address| self.replicas.call(address, request.clone(), CALL_TIMEOUT + RELAY_TIMEOUT);
+        let mut responses: FuturesUnordered<_> = addresses.iter().map(String::as_str).map(call).collect();
+        while let Some(response) = responses.next().await {
+            if response.is_ok_and(|response| response.code == ResponseCode::Success.number()) {
+                return true;
             }
         }
+        false
     }
 }
 
-fn any_open(clients: &Clients, group: &Group) -> Vec<Client> {
-    let mut producers = clients.producers(group);
-    producers.retain(|client| !client.connection.is_closed());
-    producers
-}
-
-/// Sends a one-way request to a client, over whichever replica; false if nobody is connected to it.
-pub(crate) async fn send(broker: &Arc<Broker>, to: &Recipient, request: Command) -> bool {
-    match to.find(broker) {
-        Some(client) => {
-            client.connection.send(request);
-            true
-        }
-        None => ask_others(broker, to, &request).await.is_some(),
-    }
-}
-
-/// Asks the other replicas to pass a request on, and returns the first answer of one that could.
-pub(crate) async fn ask_others(broker: &Arc<Broker>, to: &Recipient, request: &Command) -> Option<Command> {
-    let mut answers: FuturesUnordered<_> = broker
-        .context
-        .other_replicas()
-        .into_iter()
-        .map(|address| {
-            let request = to.mark(request.clone());
-            async move { broker.relay.call(&address, request, CALL_TIMEOUT + REPLICA_TIMEOUT).await }
-        })
-        .collect();
-    while let Some(answer) = answers.next().await {
-        if let Ok(answer) = answer
-            && answer.code == ResponseCode::Success.number()
-        {
-            return Some(answer);
-        }
-    }
-    None
-}
-
-/// Passes a request of another replica on to the client that it is for.
-pub(crate) fn pass_on(broker: &Arc<Broker>, request: &Command) -> Result<Reply, Error> {
-    let to = Recipient::of(request).filter(|_| broker.context.is_in_group());
-    let to = to.ok_or(Error::UnknownRequest(request.code))?;
-    let client = to.find(broker);
-    let client =
-        client.ok_or_else(|| Error::ConsumerNotOnline(format!("{to} is not connected to this broker")))?;
-    let mut passed = Command { body: request.body.clone(), ..request.clone() };
-    passed.ext_fields.remove(CLIENT);
-    passed.ext_fields.remove(PRODUCER_OF);
-    match to {
-        // Answered by an END_TRANSACTION of its own.
-        Recipient::ProducerOf(_) => {
-            client.connection.send(passed);
-            Ok(Command::response(ResponseCode::Success).into())
-        }
-        Recipient::Client(id) => Ok(later(async move {
-            let answer = client.connection.request(passed, CALL_TIMEOUT).await;
-            answer.map_err(|error| Error::ClientTimeout(format!("client {id} did not respond: {error}")))
-        })),
-    }
+/// Returns the IDs of the consumers of `group` that are connected to the other replicas.
+pub(super) async fn consumers_at_replicas(
+    context: &Context,
+    replicas: &Client,
+    group: &Group,
+) -> Vec<String> {
+    let header = GetConsumerListByGroupRequestHeader { consumer_group: group.clone() };
+    let request = Command::request(RequestCode::GetConsumerListByGroup)
+        .with_header(&header)
+        .with_field(CONNECTED_ONLY, "true");
+    let addresses = context.other_replicas();
+    let calls: Vec<_> =
+        addresses.iter().map(|address| replicas.call(address, request.clone(), LIST_TIMEOUT)).collect();
+    // A replica without such consumers responds with an error.
+    let responses = join_all(calls).await.into_iter().flatten();
+    let lists = responses.filter_map(|response| response.json::<GetConsumerListByGroupResponseBody>().ok());
+    lists.flat_map(|list| list.consumer_id_list).collect()
 }

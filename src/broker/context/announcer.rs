@@ -5,6 +5,9 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a client's request waits for the name servers to learn of a topic that it created. Together with a wait for a
+/// leader, this stays below the 3 s timeout of clients and forwarding replicas.
+pub(crate) const KNOWN_WITHIN: Duration = Duration::from_secs(1);
 
 /// Requests registration rounds.
 #[derive(Debug)]

@@ -47,7 +47,7 @@ pub(crate) fn of_producer(clients: &Clients, request: &Command) -> Result<Comman
 /// GET_ALL_PRODUCER_INFO. Addresses have a slash in front, as Java prints them here.
 pub(crate) fn of_all_producers(clients: &Clients) -> Command {
     let info = |client: Client| ProducerInfo {
-        remote_ip: format!("/{}", client.connection.peer()),
+        remote_ip: format!("/{}", client.channel.peer()),
         client_id: client.client_id,
         language: client.language,
         last_update_timestamp: client.seen_ms,
@@ -62,7 +62,7 @@ fn connections<'a>(clients: impl IntoIterator<Item = &'a Client>) -> Vec<ClientC
     let mut connections: Vec<_> = clients
         .into_iter()
         .map(|client| ClientConnection {
-            client_addr: client.connection.peer().to_string(),
+            client_addr: client.channel.peer().to_string(),
             client_id: client.client_id.clone(),
             language: client.language,
             version: client.version,

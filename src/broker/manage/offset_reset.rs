@@ -18,13 +18,11 @@ use crate::broker::outcome::{Reply, later};
 use crate::broker::state::Broker;
 use crate::metadata::MetadataCommand;
 use crate::model::{Group, MessageQueue, QueueId, QueueOffset, Topic};
-use crate::remoting::body::{
-    MessageQueueForC, QueryCorrectionOffsetBody, ResetOffsetBody, ResetOffsetBodyForC,
-};
+use crate::remoting::body::{QueryCorrectionOffsetBody, ResetOffsetBody};
 use crate::remoting::header::{
     CloneGroupOffsetRequestHeader, QueryCorrectionOffsetHeader, ResetOffsetRequestHeader,
 };
-use crate::remoting::{Command, Language, RequestCode, ResponseCode, version};
+use crate::remoting::{Command, Language, ResponseCode, version};
 use crate::replication::LeaderPermit;
 use crate::store::Boundary;
 
@@ -208,7 +206,7 @@ impl Resetting {
         );
         let body = ResetOffsetBody { offset_table: self.table(topic, unheard) };
         for member in consumers.members.values().filter(|m| m.version >= version::V3_0_7_SNAPSHOT) {
-            member.connection.send(notice(header, &body, member.language));
+            member.channel.reset_offset(header, &body, member.language);
         }
     }
 
@@ -240,9 +238,8 @@ impl Resetting {
             return Err(Error::System(text));
         }
         let body = ResetOffsetBody { offset_table: self.table(topic, targets) };
-        let notice = notice(&header, &body, language);
         for member in consumers.members.values() {
-            member.connection.send(notice.clone());
+            member.channel.reset_offset(&header, &body, language);
         }
         Ok(Command::response(ResponseCode::Success).with_json(&body))
     }
@@ -296,27 +293,6 @@ impl Resetting {
 fn put(group: &Group, topic: &Topic, queue_id: QueueId, offset: QueueOffset) -> MetadataCommand {
     let (group, topic) = (group.clone(), topic.clone());
     MetadataCommand::PutOrder { group, topic, queue_id, info: None, offset: Some(offset) }
-}
-
-/// Makes RESET_CONSUMER_CLIENT_OFFSET for a client.
-fn notice(header: &ResetOffsetRequestHeader, body: &ResetOffsetBody, language: Language) -> Command {
-    let header = ResetOffsetRequestHeader { queue_id: None, offset: None, is_force: false, ..header.clone() };
-    let notice = Command::request(RequestCode::ResetConsumerClientOffset).with_header(&header);
-    match language {
-        Language::Cpp => notice.with_json(&for_c(body)),
-        _ => notice.with_json(body),
-    }
-}
-
-/// C++ clients do not read objects as keys.
-fn for_c(body: &ResetOffsetBody) -> ResetOffsetBodyForC {
-    let entry = |(queue, offset): (&MessageQueue, &i64)| MessageQueueForC {
-        broker_name: queue.broker_name.clone(),
-        offset: *offset,
-        queue_id: queue.queue_id,
-        topic: queue.topic.clone(),
-    };
-    ResetOffsetBodyForC { offset_table: body.offset_table.iter().map(entry).collect() }
 }
 
 fn number(id: QueueId) -> i32 {

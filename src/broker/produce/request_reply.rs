@@ -10,9 +10,7 @@ use std::sync::Arc;
 
 use super::send;
 use super::send::Target;
-use crate::broker::clients::callbacks::CALL_TIMEOUT;
-use crate::broker::clients::relay;
-use crate::broker::clients::relay::Recipient;
+use crate::broker::clients::channel::ReplyPush;
 use crate::broker::cluster::forward::client_of;
 use crate::broker::context::Context;
 use crate::broker::error::Error;
@@ -20,7 +18,7 @@ use crate::broker::outcome::{Reply, later};
 use crate::broker::state::Broker;
 use crate::message::{Properties, SysFlag, key};
 use crate::remoting::header::{ReplyMessageRequestHeader, SendMessageHeader, SendMessageResponseHeader};
-use crate::remoting::{Command, Connection, RequestCode, ResponseCode};
+use crate::remoting::{Command, Connection, ResponseCode};
 use crate::store::Appended;
 
 pub(crate) async fn handle(
@@ -48,8 +46,8 @@ pub(crate) async fn handle(
 
     let now_ms = context.clock.now_ms();
     properties.set(key::PUSH_REPLY_TIME, &now_ms.to_string());
-    let push = Command::request(RequestCode::PushReplyMessageToClient)
-        .with_header(&ReplyMessageRequestHeader {
+    let push = ReplyPush::new(
+        &ReplyMessageRequestHeader {
             producer_group: header.producer_group.clone(),
             topic: header.topic.clone(),
             default_topic: header.default_topic.clone(),
@@ -64,8 +62,9 @@ pub(crate) async fn handle(
             born_host: born_host.to_string(),
             store_host: context.address.to_string(),
             store_timestamp: now_ms,
-        })
-        .with_body(body);
+        },
+        body,
+    );
     let (broker, context) = (Arc::clone(broker), Arc::clone(context));
     Ok(later(async move {
         let pushed = pushed(&broker, requester, push).await;
@@ -82,28 +81,10 @@ pub(crate) async fn handle(
 }
 
 /// Hands a reply to who asked. An error says why that was not done.
-async fn pushed(broker: &Arc<Broker>, requester: Option<String>, push: Command) -> Result<(), String> {
+async fn pushed(broker: &Arc<Broker>, requester: Option<String>, push: ReplyPush) -> Result<(), String> {
     let id =
         requester.ok_or_else(|| format!("reply message properties[{}] is null", key::REPLY_TO_CLIENT))?;
-    let to = Recipient::Client(id.clone());
-    let Some(client) = to.find(broker) else {
-        return match relay::ask_others(broker, &to, &push).await {
-            Some(_) => Ok(()),
-            None => Err(format!(
-                "push reply message fail, channel of <{id}> not found; no broker with this brokerName \
-                 receives the client's heartbeats"
-            )),
-        };
-    };
-    match client.connection.request(push, CALL_TIMEOUT).await {
-        Ok(answer) if answer.code == ResponseCode::Success.number() => Ok(()),
-        Ok(answer) => Err(format!(
-            "push reply message to {id} fail: code {}: {}",
-            answer.code,
-            answer.remark.unwrap_or_default()
-        )),
-        Err(error) => Err(format!("push reply message to {id} fail: {error}")),
-    }
+    broker.relay.push_reply(&id, push).await
 }
 
 fn answer(context: &Context, target: &Target, stored: Option<&Appended>) -> Command {

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use crate::broker::cluster::forward::client_of;
 use crate::broker::consume::locks::Locks;
+use crate::broker::context::announcer::KNOWN_WITHIN;
 use crate::broker::context::ha;
 use crate::broker::context::limits::ensure_client_topic;
 use crate::broker::context::lite_topics;
@@ -33,9 +34,6 @@ use crate::store::{Appended, Draft};
 
 /// Longest name of a topic.
 const TOPIC_BYTES_MAX: usize = 127;
-/// How long name servers may take to hear of a topic that a client's request has made. With what the request waited for before, a leader above
-/// all, less than the 3 s that clients wait, and replicas that handed it on.
-pub(crate) const KNOWN_WITHIN: Duration = Duration::from_secs(1);
 
 /// Takes a message or a batch. Resolves when its place in the log is fixed; the answer follows the commit.
 pub(crate) async fn handle(

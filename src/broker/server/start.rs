@@ -18,6 +18,7 @@ use super::raft_settings::{dledger_log, flush_mode, group_settings};
 use crate::broker::api::remoting::service::{BrokerService, Port};
 use crate::broker::clients::heartbeat;
 use crate::broker::clients::registry::Clients;
+use crate::broker::clients::relay::Relay;
 use crate::broker::cluster::conflicts;
 use crate::broker::cluster::forward::Forward;
 use crate::broker::cluster::{registration, slave};
@@ -226,6 +227,7 @@ pub async fn start(config: Loaded<BrokerConfig>, disk: Disk, clock: Clock) -> Re
         pop: Arc::new(pop),
         assignments: Arc::new(assignments),
         context: Arc::clone(&context),
+        relay: Arc::new(Relay::new(Arc::clone(&context), Arc::clone(&clients))),
         clients,
         locks: Arc::new(Locks::new(clock)),
         resets,
@@ -236,7 +238,6 @@ pub async fn start(config: Loaded<BrokerConfig>, disk: Disk, clock: Clock) -> Re
         forward: Forward::new(context.role(), context.advertised.clone()),
         transactions: Arc::default(),
         cold: ColdThresholds::default(),
-        relay: Client::new(ClientConfig::default()),
     });
 
     if !context.is_in_group() && context.leads() {

@@ -39,7 +39,7 @@ impl Service for BrokerService {
 
     fn closed(&self, connection: &Connection) {
         self.broker.context.cursors.closed(connection);
-        for changed in self.broker.clients.closed(connection) {
+        for changed in self.broker.clients.closed(connection.id()) {
             heartbeat::notify(&self.broker.context, &changed);
         }
     }

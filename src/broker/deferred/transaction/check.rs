@@ -12,8 +12,7 @@ use tokio::time::Instant;
 
 use super::table::Half;
 use super::{PROGRESS_GROUP, Taken, Transactions, progress, records};
-use crate::broker::clients::relay;
-use crate::broker::clients::relay::Recipient;
+use crate::broker::clients::channel::TransactionCheck;
 use crate::broker::context::{Context, blocking};
 use crate::broker::deferred::destination;
 use crate::broker::deferred::pending;
@@ -25,7 +24,6 @@ use crate::message::{OffsetMessageId, Record, key};
 use crate::metadata::MetadataCommand;
 use crate::model::{Group, Perm, QueueOffset, Topic, TopicConfig, system_topic};
 use crate::remoting::header::CheckTransactionStateRequestHeader;
-use crate::remoting::{Command, RequestCode};
 use crate::replication::LeaderPermit;
 use crate::store::Appended;
 
@@ -262,14 +260,17 @@ async fn ask(broker: &Arc<Broker>, taken: Taken, record: &Record<'_>, absent: &A
     let checks = half.checks.saturating_add(1);
     let properties = record.properties();
     let group = Group::new(properties.get(key::PGROUP).unwrap_or_default());
-    let to = Recipient::ProducerOf(group.clone());
-    let request = |about: &Appended| -> Result<Command, Error> {
+    let request = |about: &Appended| -> Result<TransactionCheck, Error> {
         let unique_key = properties.get(key::UNIQ_KEY).map(str::to_owned);
-        Ok(question(context, unique_key, about).with_body(records::question(record, about, checks)?))
+        Ok(TransactionCheck::new(
+            &question(context, unique_key, about),
+            &context.config().broker_name,
+            records::question(record, about, checks)?,
+        ))
     };
-    if to.find(broker).is_some() {
+    if broker.relay.local_producer(&group).is_some() {
         let copied = taken.settle(context, records::copy(record, &half, checks)?).await?;
-        relay::send(broker, &to, request(&copied)?).await;
+        broker.relay.check_transaction(&group, request(&copied)?).await;
         return Ok(());
     }
     // Only sending shows whether another replica has a producer, so the count follows. An END_TRANSACTION must not wait for that.
@@ -281,7 +282,7 @@ async fn ask(broker: &Arc<Broker>, taken: Taken, record: &Record<'_>, absent: &A
         store_timestamp: half.stored_ms,
     };
     let is_absent = lock(absent).contains(&group);
-    let is_sent = !is_absent && relay::send(broker, &to, request(&stored)?).await;
+    let is_sent = !is_absent && broker.relay.check_transaction(&group, request(&stored)?).await;
     if !is_sent && lock(absent).insert(group.clone()) {
         tracing::warn!(%group, "no producer of the group is connected; its transactions remain open");
     }
@@ -302,19 +303,21 @@ fn holds_up_progress(half: &Half, now_ms: i64) -> bool {
 }
 
 /// Asks a producer for the end of the transaction whose newest record is `copy`.
-fn question(context: &Context, unique_key: Option<String>, copy: &Appended) -> Command {
+fn question(
+    context: &Context,
+    unique_key: Option<String>,
+    copy: &Appended,
+) -> CheckTransactionStateRequestHeader {
     let number = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
     let id = OffsetMessageId { host: context.address, offset: copy.position };
-    Command::request(RequestCode::CheckTransactionState)
-        .with_header(&CheckTransactionStateRequestHeader {
-            topic: Some(records::half_topic()),
-            tran_state_table_offset: number(copy.queue_offset.0),
-            commit_log_offset: number(copy.position.0),
-            msg_id: unique_key.clone(),
-            transaction_id: unique_key,
-            offset_msg_id: Some(id.to_string()),
-        })
-        .with_field("bname", context.config().broker_name.clone())
+    CheckTransactionStateRequestHeader {
+        topic: Some(records::half_topic()),
+        tran_state_table_offset: number(copy.queue_offset.0),
+        commit_log_offset: number(copy.position.0),
+        msg_id: unique_key.clone(),
+        transaction_id: unique_key,
+        offset_msg_id: Some(id.to_string()),
+    }
 }
 
 async fn commit_progress(

@@ -57,8 +57,6 @@ const TURN: Duration = Duration::from_secs(3);
 /// The open transactions, while this replica leads.
 #[derive(Debug)]
 pub(crate) struct Transactions {
-    /// When this process began to serve.
-    started: Instant,
     led: Mutex<Option<Led>>,
     /// Held by who reads the queues.
     reading: tokio::sync::Mutex<()>,
@@ -102,7 +100,6 @@ impl Drop for Taken {
 impl Default for Transactions {
     fn default() -> Self {
         Self {
-            started: Instant::now(),
             led: Mutex::default(),
             reading: tokio::sync::Mutex::default(),
             committing: tokio::sync::Mutex::default(),
@@ -115,11 +112,6 @@ impl Default for Transactions {
 }
 
 impl Transactions {
-    /// Returns for how long this process has served.
-    pub(crate) fn served_for(&self) -> Duration {
-        self.started.elapsed()
-    }
-
     /// Returns how many are open, if this replica leads and has looked.
     pub(crate) fn open(&self) -> Option<usize> {
         self.lock().as_ref().map(|led| led.table.len())

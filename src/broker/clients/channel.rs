@@ -1,0 +1,155 @@
+//! Requests from the broker to a client, over the connection that the client opened.
+//!
+//! Source: RocketMQ `Broker2Client`.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use crate::model::{Group, MessageQueue};
+use crate::remoting::body::{GetConsumerStatusBody, MessageQueueForC, ResetOffsetBody, ResetOffsetBodyForC};
+use crate::remoting::header::{
+    CheckTransactionStateRequestHeader, GetConsumerStatusRequestHeader,
+    NotifyConsumerIdsChangedRequestHeader, ReplyMessageRequestHeader, ResetOffsetRequestHeader,
+};
+use crate::remoting::{Body, CallError, Command, Connection, ExtFields, Language, RequestCode, ResponseCode};
+
+/// Timeout for a client's response. Source: RocketMQ `Broker2Client.callClient`.
+pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The broker's way to reach one client.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Channel(pub(super) Connection);
+
+/// A client's response that goes to the caller uninterpreted, whatever its code.
+pub(crate) struct ClientResponse(pub(crate) Command);
+
+/// Asks a producer for the outcome of a transaction. The producer responds with an END_TRANSACTION request.
+pub(crate) struct TransactionCheck(pub(super) Command);
+
+impl TransactionCheck {
+    pub(crate) fn new(
+        header: &CheckTransactionStateRequestHeader,
+        broker_name: &str,
+        record: Vec<u8>,
+    ) -> Self {
+        let request = Command::request(RequestCode::CheckTransactionState).with_header(header);
+        Self(request.with_field("bname", broker_name).with_body(record))
+    }
+}
+
+/// Delivers the reply of a request-reply exchange to the requester.
+pub(crate) struct ReplyPush(pub(super) Command);
+
+impl ReplyPush {
+    pub(crate) fn new(header: &ReplyMessageRequestHeader, body: Bytes) -> Self {
+        Self(Command::request(RequestCode::PushReplyMessageToClient).with_header(header).with_body(body))
+    }
+}
+
+impl Channel {
+    pub(crate) fn new(connection: &Connection) -> Self {
+        Self(connection.clone())
+    }
+
+    /// Equals `Caller::connection_id` of the client's requests.
+    pub(crate) fn id(&self) -> u64 {
+        self.0.id()
+    }
+
+    pub(crate) fn peer(&self) -> SocketAddr {
+        self.0.peer()
+    }
+
+    pub(super) fn is_closed(&self) -> bool {
+        self.0.is_closed()
+    }
+
+    pub(super) fn close(&self) {
+        self.0.close();
+    }
+
+    /// Makes a consumer rebalance.
+    pub(super) fn notify_consumer_ids_changed(&self, group: &Group) {
+        let header = NotifyConsumerIdsChangedRequestHeader { consumer_group: group.clone() };
+        self.0.send(Command::request(RequestCode::NotifyConsumerIdsChanged).with_header(&header));
+    }
+
+    pub(super) fn check_transaction(&self, check: TransactionCheck) {
+        self.0.send(check.0);
+    }
+
+    pub(super) async fn push_reply(&self, push: ReplyPush) -> Result<(), String> {
+        self.call(push.0, CALL_TIMEOUT).await.map(drop)
+    }
+
+    pub(super) async fn running_info(
+        &self,
+        fields: ExtFields,
+        body: Body,
+    ) -> Result<ClientResponse, CallError> {
+        self.pass(RequestCode::GetConsumerRunningInfo, fields, body).await
+    }
+
+    pub(super) async fn consume_directly(
+        &self,
+        fields: ExtFields,
+        record: Bytes,
+    ) -> Result<ClientResponse, CallError> {
+        self.pass(RequestCode::ConsumeMessageDirectly, fields, record.into()).await
+    }
+
+    /// Returns the offsets that a consumer holds in memory.
+    pub(super) async fn consumer_status(
+        &self,
+        header: &GetConsumerStatusRequestHeader,
+    ) -> Result<GetConsumerStatusBody, String> {
+        let request = Command::request(RequestCode::GetConsumerStatusFromClient).with_header(header);
+        self.call(request, STATUS_TIMEOUT).await?.json().map_err(|error| error.to_string())
+    }
+
+    /// Makes a consumer continue from the offsets in `body`, which is encoded for clients in `language`.
+    pub(crate) fn reset_offset(
+        &self,
+        header: &ResetOffsetRequestHeader,
+        body: &ResetOffsetBody,
+        language: Language,
+    ) {
+        let header =
+            ResetOffsetRequestHeader { queue_id: None, offset: None, is_force: false, ..header.clone() };
+        let request = Command::request(RequestCode::ResetConsumerClientOffset).with_header(&header);
+        // C++ clients cannot read objects as map keys.
+        let entry = |(queue, offset): (&MessageQueue, &i64)| MessageQueueForC {
+            broker_name: queue.broker_name.clone(),
+            offset: *offset,
+            queue_id: queue.queue_id,
+            topic: queue.topic.clone(),
+        };
+        self.0.send(match language {
+            Language::Cpp => request.with_json(&ResetOffsetBodyForC {
+                offset_table: body.offset_table.iter().map(entry).collect(),
+            }),
+            _ => request.with_json(body),
+        });
+    }
+
+    async fn pass(
+        &self,
+        code: RequestCode,
+        ext_fields: ExtFields,
+        body: Body,
+    ) -> Result<ClientResponse, CallError> {
+        let request = Command { ext_fields, body, ..Command::request(code) };
+        self.0.request(request, CALL_TIMEOUT).await.map(ClientResponse)
+    }
+
+    async fn call(&self, request: Command, timeout: Duration) -> Result<Command, String> {
+        let response = self.0.request(request, timeout).await.map_err(|error| error.to_string())?;
+        if response.code != ResponseCode::Success.number() {
+            return Err(format!("code {}: {}", response.code, response.remark.unwrap_or_default()));
+        }
+        Ok(response)
+    }
+}
