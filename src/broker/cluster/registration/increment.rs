@@ -8,11 +8,11 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::{Called, Identity, Taken, broker_perm, registered_perm};
+use super::identity::Identity;
+use super::request::{broker_perm, registered_perm};
 use crate::config::{BrokerConfig, Loaded};
 use crate::metadata::Topics;
 use crate::model::{Topic, TopicConfig};
@@ -38,7 +38,7 @@ pub(super) struct Origin {
 #[derive(Debug)]
 pub(super) struct Baseline {
     origin: Origin,
-    connection: Connection,
+    pub(super) connection: Connection,
     /// The topics in the name server's order configuration.
     ordered: BTreeSet<Topic>,
     /// When the next full registration is due.
@@ -89,11 +89,8 @@ impl Increment {
         self.baseline.full_due
     }
 
-    pub(super) async fn run(self, address: String, number: u64, timeout: Duration) -> Called {
-        Called { address, number, taken: self.send(Instant::now() + timeout).await }
-    }
-
-    async fn send(self, deadline: Instant) -> Result<Taken, String> {
+    /// Returns the new baseline, and the changed topics that are in the order configuration.
+    pub(super) async fn send(self, deadline: Instant) -> Result<(Baseline, Vec<Topic>), String> {
         let Self { baseline, changed } = self;
         for topic in &changed {
             let left = deadline.saturating_duration_since(Instant::now());
@@ -109,7 +106,7 @@ impl Increment {
         }
         let names = changed.iter().map(|topic| &topic.topic_name);
         let ordered = names.filter(|name| baseline.ordered.contains(*name)).cloned().collect();
-        Ok(Taken { connection: baseline.connection.clone(), master: None, ordered, baseline: Some(baseline) })
+        Ok((baseline, ordered))
     }
 }
 

@@ -1,0 +1,57 @@
+//! One call to a name server, and its response.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::increment::{Baseline, Increment, Origin};
+use crate::broker::cluster::slave::Master;
+use crate::model::Topic;
+use crate::remoting::body::KvTable;
+use crate::remoting::header::{REGISTRATION_IGNORED, RegisterBrokerResponseHeader};
+use crate::remoting::{Client, Command, Connection, ResponseCode};
+
+/// A registration that a name server accepted.
+pub(super) struct Accepted {
+    pub(super) connection: Connection,
+    pub(super) master: Option<Master>,
+    /// The topics in the name server's order configuration.
+    pub(super) ordered: Vec<Topic>,
+    /// What the name server has now, if it accepts single topics.
+    pub(super) baseline: Option<Baseline>,
+}
+
+/// Registers all topics. The next full registration is due at `next_due`.
+pub(super) async fn full(
+    client: Client,
+    address: String,
+    request: Command,
+    origin: Origin,
+    next_due: Instant,
+    timeout: Duration,
+) -> Result<Accepted, String> {
+    let (connection, response) =
+        client.call_over(&address, request, timeout).await.map_err(|error| error.to_string())?;
+    if let Some(reason) = response.ext_fields.get(REGISTRATION_IGNORED) {
+        return Err(format!("ignored: {reason}"));
+    }
+    if response.code != ResponseCode::Success.number() {
+        return Err(format!("code {}: {}", response.code, response.remark.unwrap_or_default()));
+    }
+    let KvTable { table } = response.json().unwrap_or_default();
+    let ordered: Vec<_> = table.into_keys().map(Topic::from).collect();
+    let baseline = Baseline::new(origin, &connection, response.version, &ordered, next_due);
+    Ok(Accepted { connection, master: master_in(&response), ordered, baseline })
+}
+
+pub(super) async fn incremental(increment: Increment, timeout: Duration) -> Result<Accepted, String> {
+    let (baseline, ordered) = increment.send(Instant::now() + timeout).await?;
+    Ok(Accepted { connection: baseline.connection.clone(), master: None, ordered, baseline: Some(baseline) })
+}
+
+/// Returns the master that a name server reports to a slave.
+fn master_in(response: &Command) -> Option<Master> {
+    let header: RegisterBrokerResponseHeader = response.header().ok()?;
+    let known = |address: Option<String>| address.filter(|address| !address.is_empty());
+    Some(Master { address: known(header.master_addr)?, ha_address: known(header.ha_server_addr)? })
+}

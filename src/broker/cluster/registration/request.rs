@@ -1,0 +1,128 @@
+//! Encodes REGISTER_BROKER (103) and sends UNREGISTER_BROKER (104). Source: RocketMQ `BrokerOuterAPI`.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+
+use super::identity::Identity;
+use crate::broker::context::Context;
+use crate::config::{BrokerConfig, Environment};
+use crate::model::{DataVersion, Perm, TopicConfig};
+use crate::remoting::body::{RegisterBrokerBody, TopicConfigAndMappingSerializeWrapper};
+use crate::remoting::header::{
+    GROUP_INCARNATION, RegisterBrokerRequestHeader, UnregisterBrokerRequestHeader,
+};
+use crate::remoting::{Client, Command, RequestCode, json};
+
+/// A larger registration is compressed. Name servers accept frames of 16 MiB, which is about 75,000 topics.
+const PLAIN_BYTES_MAX: usize = 8 << 20;
+const UNREGISTER_TIMEOUT: Duration = Duration::from_secs(3);
+
+pub(super) fn broker_perm(config: &BrokerConfig) -> i32 {
+    i32::try_from(config.broker_permission).unwrap_or(Perm::READ_WRITE.0)
+}
+
+/// The broker's permission restricts that of its topics.
+pub(super) fn registered_perm(topic: Perm, broker_perm: i32) -> Perm {
+    if broker_perm & Perm::READ_WRITE.0 == Perm::READ_WRITE.0 { topic } else { Perm(topic.0 & broker_perm) }
+}
+
+pub(super) fn register(context: &Context, config: &BrokerConfig, identity: Identity) -> Command {
+    let Identity { broker_id, term } = identity;
+    let topics = context.metadata.topics().snapshot();
+    let broker_perm = broker_perm(config);
+    let topic_config_table = topics
+        .topic_config_table
+        .into_iter()
+        .map(|(name, topic)| (name, TopicConfig { perm: registered_perm(topic.perm, broker_perm), ..topic }))
+        .collect();
+    // Name servers apply topics only if the version differs, so it must also change with the broker's permission.
+    let forbidden = Perm::READ_WRITE.without(Perm(broker_perm));
+    let data_version = DataVersion {
+        state_version: i64::try_from(term.0).unwrap_or(i64::MAX),
+        timestamp: topics.data_version.timestamp + i64::from(forbidden.0),
+        ..topics.data_version
+    };
+    let body = RegisterBrokerBody {
+        filter_server_list: Vec::new(),
+        topic_config_serialize_wrapper: TopicConfigAndMappingSerializeWrapper {
+            data_version,
+            topic_config_table,
+            ..TopicConfigAndMappingSerializeWrapper::default()
+        },
+    };
+    let (body, compressed) = encode(&body);
+    let crc = crate::message::crc32(&body);
+    let request = Command::request(RequestCode::RegisterBroker).with_body(body).with_header(
+        &RegisterBrokerRequestHeader {
+            broker_name: config.broker_name.clone(),
+            broker_addr: context.advertised.clone(),
+            cluster_name: config.broker_cluster_name.clone(),
+            ha_server_addr: Some(format!("{}:{}", config.broker_ip2, config.ha_listen_port)),
+            broker_id,
+            heartbeat_timeout_millis: None,
+            enable_acting_master: Some(false),
+            compressed,
+            body_crc32: Some(i32::try_from(crc).unwrap_or(0)),
+            zone_name: Environment::of_process().zone,
+        },
+    );
+    match context.metadata.group_incarnation() {
+        Some(incarnation) => request.with_field(GROUP_INCARNATION, incarnation),
+        None => request,
+    }
+}
+
+/// Returns the body and whether it is compressed. Older name servers do not understand all of a compressed body, so
+/// only one that is too large otherwise is compressed.
+fn encode(body: &RegisterBrokerBody) -> (Vec<u8>, bool) {
+    let plain = json::to_vec(body);
+    if plain.len() > PLAIN_BYTES_MAX { (body.compress(), true) } else { (plain, false) }
+}
+
+pub(super) async fn unregister(context: &Context, client: &Client, broker_id: i64, name_servers: &[String]) {
+    let config = context.config();
+    let header = UnregisterBrokerRequestHeader {
+        broker_name: config.broker_name.clone(),
+        broker_addr: context.advertised.clone(),
+        cluster_name: config.broker_cluster_name.clone(),
+        broker_id,
+    };
+    let request = Command::request(RequestCode::UnregisterBroker).with_header(&header);
+    let calls: Vec<_> = name_servers
+        .iter()
+        .map(|address| client.call(address, request.clone(), UNREGISTER_TIMEOUT))
+        .collect();
+    for response in join_all(calls).await {
+        if let Err(error) = response {
+            tracing::warn!(%error, "cannot unregister from a name server; the registration will expire");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::Topic;
+    use crate::remoting::version;
+
+    #[test]
+    fn very_many_topics_fit_into_a_registration() {
+        for (count, is_compressed) in [(10, false), (100_000, true)] {
+            let names = (0..count)
+                .map(|number| Topic::new(&format!("a-topic-with-a-name-of-common-length-{number:06}")));
+            let topics = names.map(|name| (name.clone(), TopicConfig::new(name, 8, Perm::READ_WRITE)));
+            let topic_config_serialize_wrapper = TopicConfigAndMappingSerializeWrapper {
+                topic_config_table: topics.collect(),
+                ..TopicConfigAndMappingSerializeWrapper::default()
+            };
+            let body = RegisterBrokerBody { filter_server_list: Vec::new(), topic_config_serialize_wrapper };
+            let (bytes, compressed) = encode(&body);
+            assert_eq!(compressed, is_compressed);
+            assert!(bytes.len() < PLAIN_BYTES_MAX, "{} bytes", bytes.len());
+            if compressed {
+                assert_eq!(RegisterBrokerBody::decompress(&bytes, version::CURRENT).unwrap(), body);
+            }
+        }
+    }
+}
