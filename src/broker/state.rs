@@ -12,6 +12,7 @@ use super::consume::offsets::resets::Resets;
 use super::consume::pop::Pop;
 use super::consume::pull::Pulls;
 use super::context::Context;
+use super::deferred::state::Deferred;
 use super::deferred::transaction::Transactions;
 use super::manage::cold_data::ColdThresholds;
 use super::manage::settings::Settings;
@@ -31,6 +32,7 @@ pub(crate) struct Broker {
     pub(crate) pop: Arc<Pop>,
     pub(crate) assignments: Arc<Assignments>,
     pub(crate) forward: Forward,
+    pub(crate) deferred: Arc<Deferred>,
     pub(crate) transactions: Arc<Transactions>,
     pub(crate) cold: ColdThresholds,
     pub(crate) relay: Arc<Relay>,

@@ -22,8 +22,6 @@ use crate::broker::context::delivery_clock::DeliveryClock;
 use crate::broker::context::ha::Ha;
 use crate::broker::context::limits::{admit_groups, ensure_client_topic};
 use crate::broker::context::tombstones::Deletions;
-use crate::broker::deferred::pending::Pending;
-use crate::broker::deferred::timer::Timers;
 use crate::broker::error::Error;
 use crate::config::{BrokerConfig, Loaded};
 use crate::env::{Clock, Disk, Random, memory_bytes};
@@ -50,15 +48,11 @@ pub(crate) struct Context {
     follower_id: Option<i64>,
     pub(crate) clock: Clock,
     delivery_clock: DeliveryClock,
-    /// Protects pending messages from retention.
-    pub(crate) pending: Pending,
     pub(crate) disk: Disk,
     pub(crate) random: Random,
     pub(crate) unique_ids: UniqueIds,
     /// Bytes of the machine's memory.
     pub(crate) memory_bytes: u64,
-    /// The timer messages that wait.
-    pub(crate) timers: Timers,
     /// What a slave knows of consumers.
     pub(crate) consumed: Consumed,
     /// Where topics were deleted.
@@ -92,9 +86,7 @@ impl Context {
             advertised: advertised(&config, address),
             unique_ids: UniqueIds::new(address.ip(), std::process::id(), clock.clone()),
             memory_bytes: memory_bytes(),
-            timers: Timers::default(),
             delivery_clock: DeliveryClock::new(&clock),
-            pending: Pending::default(),
             consumed: Consumed::default(),
             deletions: Deletions::default(),
             cursors: Cursors::default(),

@@ -14,8 +14,9 @@ use super::pending;
 use super::pending::Kind;
 use super::timer;
 use crate::broker::context::{Context, blocking};
+use crate::broker::deferred::state::Deferred;
+use crate::broker::deferred::target::Target;
 use crate::broker::error::Error;
-use crate::broker::produce::send::Target;
 use crate::broker::stats::{MessageType, Put, Stats};
 use crate::config::BrokerConfig;
 use crate::env::LogOnce;
@@ -37,7 +38,7 @@ const TURN_BYTES: u64 = 1 << 20;
 
 /// Sends a message with a delay level, or for a time to come, to where it waits. A positive level counts for more.
 pub(crate) fn park(
-    context: &Context,
+    context: &Deferred,
     sys_flag: SysFlag,
     target: &mut Target,
     properties: &mut Properties<'_>,
@@ -49,7 +50,7 @@ pub(crate) fn park(
 }
 
 /// Rejects a half message whose delay [`park`] would reject. The delay starts at the commit, which must not fail.
-pub(crate) fn check(context: &Context, target: &Target, properties: &Properties<'_>) -> Result<(), Error> {
+pub(crate) fn check(context: &Deferred, target: &Target, properties: &Properties<'_>) -> Result<(), Error> {
     let mut target = Target { topic: target.topic.clone(), queue_id: target.queue_id };
     park(context, SysFlag(0), &mut target, &mut Properties::new(properties.as_str()))
 }
@@ -121,12 +122,7 @@ pub(crate) fn unpark(
 }
 
 /// Delivers due messages of all levels while this replica leads, until told to stop.
-pub(crate) async fn run(
-    context: Arc<Context>,
-    stats: Arc<Stats>,
-    permit: LeaderPermit,
-    mut stop: watch::Receiver<bool>,
-) {
+pub(crate) async fn run(context: Arc<Deferred>, permit: LeaderPermit, mut stop: watch::Receiver<bool>) {
     if !context.is_in_group() {
         tokio::select! {
             _ = stop.wait_for(|stop| *stop) => return,
@@ -151,13 +147,19 @@ pub(crate) async fn run(
             settled: false,
             count_max: TURN,
         };
-        levels.spawn(run_level(Arc::clone(&context), Arc::clone(&stats), permit, level, stop.clone()));
+        levels.spawn(run_level(
+            Arc::clone(&context),
+            Arc::clone(&context.stats),
+            permit,
+            level,
+            stop.clone(),
+        ));
     }
     while levels.join_next().await.is_some() {}
 }
 
 /// Advances the levels past the messages that the timer wheel has taken over.
-async fn skip_adopted(context: &Context) {
+async fn skip_adopted(context: &Deferred) {
     for (level, offset) in timer::adopted_until(context).await {
         let (done, end) = progress(context, level.max(1));
         if (done.plus(1)..=end).contains(&offset)
@@ -192,7 +194,7 @@ struct Level {
 }
 
 async fn run_level(
-    context: Arc<Context>,
+    context: Arc<Deferred>,
     stats: Arc<Stats>,
     permit: LeaderPermit,
     mut level: Level,
@@ -222,7 +224,7 @@ async fn run_level(
 
 /// Delivers one turn of due messages, and returns how long nothing will be due.
 async fn deliver_due(
-    context: &Arc<Context>,
+    context: &Arc<Deferred>,
     stats: &Stats,
     permit: LeaderPermit,
     level: &mut Level,
@@ -299,7 +301,7 @@ struct Turn {
 
 impl Turn {
     /// Delivers the records that are due, and moves those to the timer wheel that cannot stay in the level.
-    fn of(context: &Context, level: Level, from: QueueOffset, records: &[Bytes]) -> Result<Self, Error> {
+    fn of(context: &Deferred, level: Level, from: QueueOffset, records: &[Bytes]) -> Result<Self, Error> {
         // While the clock is briefly behind, older messages must not appear to have an impossible delivery time.
         let (steady_ms, now_ms) = (context.steady_now_ms(), context.delivery_now_ms());
         let mut turn = Self { next: from, ..Self::default() };

@@ -5,8 +5,8 @@
 
 use crate::broker::context::Context;
 use crate::broker::context::tombstones;
+use crate::broker::deferred::target::Target;
 use crate::broker::error::Error;
-use crate::broker::produce::send::Target;
 use crate::message::{EncodeError, Message, PropertiesRef, Record, key};
 use crate::model::{QueueId, Topic, system_topic};
 use crate::store::{self, Draft};

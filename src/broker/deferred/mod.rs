@@ -3,5 +3,7 @@
 pub(crate) mod delay;
 pub(crate) mod destination;
 pub(crate) mod pending;
+pub(crate) mod state;
+pub(crate) mod target;
 pub(crate) mod timer;
 pub(crate) mod transaction;

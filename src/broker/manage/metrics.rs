@@ -11,6 +11,7 @@ use crate::broker::clients::registry::{Client, ConsumerGroup};
 use crate::broker::context::Context;
 use crate::broker::context::ha::Ha;
 use crate::broker::deferred::pending;
+use crate::broker::deferred::state::Deferred;
 use crate::broker::deferred::timer;
 use crate::broker::state::Broker;
 use crate::metrics::{Labels, Metric, Page};
@@ -161,7 +162,7 @@ pub(crate) fn collect(broker: &Broker, page: &mut Page) {
     add_broker(context, &labels, page);
     add_traffic(broker, &labels, page);
     add_transactions(broker, &labels, page);
-    add_timers(context, &labels, page);
+    add_timers(&broker.deferred, &labels, page);
     add_connections(broker, &labels, page);
     add_lags(broker, &labels, page);
     add_store(context, &labels, page);
@@ -250,15 +251,15 @@ fn add_transactions(broker: &Broker, labels: &Labels, page: &mut Page) {
     page.sample(&ROLLED_BACK, labels, rolled_back);
 }
 
-fn add_timers(context: &Context, labels: &Labels, page: &mut Page) {
-    let timers = timer::figures(context);
+fn add_timers(deferred: &Deferred, labels: &Labels, page: &mut Page) {
+    let timers = timer::figures(deferred);
     page.sample(&TIMER_ENQUEUE_LAG, labels, timers.offset_behind);
     page.sample(&TIMER_DEQUEUE_LATENCY, labels, timers.behind_ms);
     page.sample(&TIMING_MESSAGES, labels, timers.waiting);
     page.sample(&TIMER_ENQUEUED, labels, timers.enqueued);
     page.sample(&TIMER_DEQUEUED, labels, timers.dequeued);
     for kind in pending::Kind::ALL {
-        page.sample(&PENDING_DROPPED, &labels.and("kind", kind.name()), context.pending.dropped(kind));
+        page.sample(&PENDING_DROPPED, &labels.and("kind", kind.name()), deferred.pending.dropped(kind));
     }
 }
 

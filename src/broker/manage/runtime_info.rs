@@ -8,6 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use crate::broker::context::{Context, blocking};
+use crate::broker::deferred::state::Deferred;
 use crate::broker::deferred::{delay, timer};
 use crate::broker::error::Error;
 use crate::broker::outcome::{Reply, later};
@@ -18,17 +19,20 @@ use crate::remoting::body::KvTable;
 use crate::remoting::{Command, ResponseCode, version};
 
 /// GET_BROKER_RUNTIME_INFO.
-pub(crate) fn info(context: &Arc<Context>, stats: &Arc<Stats>) -> Reply {
-    let (context, stats) = (Arc::clone(context), Arc::clone(stats));
-    later(blocking(move || Ok(Command::response(ResponseCode::Success).with_json(&table(&context, &stats)?))))
+pub(crate) fn info(deferred: &Arc<Deferred>, stats: &Arc<Stats>) -> Reply {
+    let (deferred, stats) = (Arc::clone(deferred), Arc::clone(stats));
+    later(blocking(
+        move || Ok(Command::response(ResponseCode::Success).with_json(&table(&deferred, &stats)?)),
+    ))
 }
 
 /// Collects all keys. Blocks on the disk.
-fn table(context: &Context, stats: &Stats) -> Result<KvTable, Error> {
+fn table(deferred: &Deferred, stats: &Stats) -> Result<KvTable, Error> {
+    let context = &deferred.context;
     let mut table = Table::default();
     put_traffic(&mut table, &stats.summary(), context.clock.now_ms());
     put_store(&mut table, context)?;
-    put_delay(&mut table, context);
+    put_delay(&mut table, deferred);
     put_queues(&mut table, context);
     let active = context.replication.role().borrow().is_leader();
     table.put("brokerActive", active);
@@ -111,13 +115,14 @@ fn put_store(table: &mut Table, context: &Context) -> Result<(), Error> {
     Ok(())
 }
 
-fn put_delay(table: &mut Table, context: &Context) {
+fn put_delay(table: &mut Table, deferred: &Deferred) {
+    let context = &deferred.context;
     let levels = context.config().delay_levels_ms().len();
     for level in 1..=u32::try_from(levels).unwrap_or(u32::MAX) {
         let (delivered, end) = delay::progress(context, level);
         table.put(format!("scheduleMessageOffset_{level}"), format!("{delivered},{end}"));
     }
-    let timers = timer::figures(context);
+    let timers = timer::figures(deferred);
     table.put("timerReadBehind", timers.behind_ms / 1000);
     table.put("timerOffsetBehind", timers.offset_behind);
     table.put("timerCongestNum", timers.waiting);

@@ -9,10 +9,10 @@
 use std::sync::Arc;
 
 use super::send;
-use super::send::Target;
 use crate::broker::clients::channel::ReplyPush;
 use crate::broker::cluster::forward::client_of;
 use crate::broker::context::Context;
+use crate::broker::deferred::target::Target;
 use crate::broker::error::Error;
 use crate::broker::outcome::{Reply, later};
 use crate::broker::state::Broker;

@@ -16,6 +16,8 @@ use crate::broker::context::lite_topics;
 use crate::broker::context::{Context, unit_flag};
 use crate::broker::deferred::delay;
 use crate::broker::deferred::destination;
+use crate::broker::deferred::state::Deferred;
+use crate::broker::deferred::target::Target;
 use crate::broker::deferred::transaction;
 use crate::broker::error::Error;
 use crate::broker::outcome::{Reply, later};
@@ -37,12 +39,13 @@ const TOPIC_BYTES_MAX: usize = 127;
 
 /// Takes a message or a batch. Resolves when its place in the log is fixed; the answer follows the commit.
 pub(crate) async fn handle(
-    context: &Arc<Context>,
+    deferred: &Deferred,
     locks: &Locks,
     stats: &Arc<Stats>,
     connection: &Connection,
     request: &Command,
 ) -> Result<Reply, Error> {
+    let context = &deferred.context;
     let header = SendMessageHeader::of(request)?;
     if request.body.is_empty() {
         // Java's store refuses it, too. Where a store with such a message moves back, its delay level would stand still for good.
@@ -112,11 +115,11 @@ pub(crate) async fn handle(
         let half = transaction::is_half(&properties, sys_flag, header.reconsume_times.unwrap_or(0))?;
         let sys_flag = if half {
             transaction::check_allowed(context)?;
-            delay::check(context, &target, &properties)?;
+            delay::check(deferred, &target, &properties)?;
             transaction::park(&mut target, &mut properties)?;
             sys_flag.with(SysFlag::TRANSACTION_ROLLBACK, false)
         } else {
-            delay::park(context, sys_flag, &mut target, &mut properties)?;
+            delay::park(deferred, sys_flag, &mut target, &mut properties)?;
             recall_handle = crate::broker::deferred::timer::recall_handle(
                 &config.broker_name,
                 PropertiesRef(properties.as_str()),
@@ -149,31 +152,6 @@ pub(crate) async fn handle(
         announced,
     };
     Ok(later(answer.finish(pending)))
-}
-
-/// Where a message is stored.
-#[derive(Debug)]
-pub(crate) struct Target {
-    pub(crate) topic: Topic,
-    pub(crate) queue_id: QueueId,
-}
-
-impl Target {
-    /// Puts another place in its place, and notes in the properties where the message really goes.
-    pub(crate) fn wait_in(&mut self, waiting: Self, properties: &mut Properties<'_>) {
-        properties.set(key::REAL_TOPIC, self.topic.as_str());
-        properties.set(key::REAL_QID, &self.queue_id.to_string());
-        *self = waiting;
-    }
-
-    /// Returns where a message goes that waits somewhere else.
-    pub(crate) fn real(properties: PropertiesRef<'_>) -> Result<Self, Error> {
-        let missing = |name| Error::System(format!("the property {name} is missing"));
-        let topic = properties.get(key::REAL_TOPIC).ok_or_else(|| missing(key::REAL_TOPIC))?;
-        let queue_id = properties.get(key::REAL_QID).and_then(|id| id.parse().ok());
-        let queue_id = queue_id.ok_or_else(|| missing(key::REAL_QID))?;
-        Ok(Self { topic: Topic::new(topic), queue_id: QueueId(queue_id) })
-    }
 }
 
 /// Refuses before the time from which sends are taken.

@@ -38,6 +38,7 @@ use crate::broker::context::ha::Ha;
 use crate::broker::context::store_config::{store_config, store_config_in_group};
 use crate::broker::context::{Context, advertised};
 use crate::broker::deferred::pending;
+use crate::broker::deferred::state::Deferred;
 use crate::broker::deferred::{delay, timer, transaction};
 use crate::broker::manage::cold_data::ColdThresholds;
 use crate::broker::manage::settings::Settings;
@@ -221,7 +222,8 @@ pub async fn start(config: Loaded<BrokerConfig>, disk: Disk, clock: Clock) -> Re
         leaving: Leaving::default(),
         stopping: AtomicBool::new(false),
     };
-    let pop = Pop::new(Arc::clone(&context), Arc::clone(&stats), Arc::clone(&pulls.resets), pop_holds);
+    let deferred = Arc::new(Deferred::new(Arc::clone(&context), Arc::clone(&stats)));
+    let pop = Pop::new(Arc::clone(&deferred), Arc::clone(&pulls.resets), pop_holds);
     let assignments = Assignments::new(Arc::clone(&context), Arc::clone(&clients));
     let broker = Arc::new(Broker {
         pop: Arc::new(pop),
@@ -236,12 +238,13 @@ pub async fn start(config: Loaded<BrokerConfig>, disk: Disk, clock: Clock) -> Re
         pulls: Arc::new(pulls),
         commits,
         forward: Forward::new(context.role(), context.advertised.clone()),
+        deferred,
         transactions: Arc::default(),
         cold: ColdThresholds::default(),
     });
 
     if !context.is_in_group() && context.leads() {
-        pending::start(&broker).await;
+        pending::start(Arc::clone(&broker.deferred), popped(&broker)).await;
     }
 
     let (stop, stopping) = watch::channel(false);
@@ -263,6 +266,12 @@ pub async fn start(config: Loaded<BrokerConfig>, disk: Disk, clock: Clock) -> Re
     Ok(Running { broker, address, stop, tasks, registration, failed })
 }
 
+/// Returns the function that finds the oldest position that popped messages depend on.
+fn popped(broker: &Broker) -> impl Fn() -> pending::Needed + Clone + use<> {
+    let pop = Arc::clone(&broker.pop);
+    move || pop.first_needed()
+}
+
 /// Starts what a broker does by itself.
 fn spawn_tasks(broker: &Arc<Broker>, stopping: &watch::Receiver<bool>) -> Vec<JoinHandle<()>> {
     let context = &broker.context;
@@ -270,21 +279,21 @@ fn spawn_tasks(broker: &Arc<Broker>, stopping: &watch::Receiver<bool>) -> Vec<Jo
         tokio::spawn(expire_clients(Arc::clone(broker), stopping.clone())),
         tokio::spawn(save_offsets(Arc::clone(context), stopping.clone())),
         tokio::spawn(leadership::while_leading(Arc::clone(context), stopping.clone(), {
-            let stats = Arc::clone(&broker.stats);
-            move |context, permit, stop| delay::run(context, Arc::clone(&stats), permit, stop)
+            let deferred = Arc::clone(&broker.deferred);
+            move |_, permit, stop| delay::run(Arc::clone(&deferred), permit, stop)
         })),
         tokio::spawn(leadership::while_leading(Arc::clone(context), stopping.clone(), {
             let broker = Arc::clone(broker);
             move |_, permit, stop| transaction::run(Arc::clone(&broker), permit, stop)
         })),
-        tokio::spawn(timer::run(Arc::clone(context), Arc::clone(&broker.stats), stopping.clone())),
+        tokio::spawn(timer::run(Arc::clone(&broker.deferred), stopping.clone())),
         tokio::spawn(leadership::while_leading(Arc::clone(context), stopping.clone(), {
             let pop = Arc::clone(&broker.pop);
             move |_, permit, stop| pop::run(Arc::clone(&pop), permit, stop)
         })),
         tokio::spawn(leadership::while_leading(Arc::clone(context), stopping.clone(), {
             let broker = Arc::clone(broker);
-            move |_, _, stop| pending::run(Arc::clone(&broker), stop)
+            move |_, _, stop| pending::run(Arc::clone(&broker.deferred), popped(&broker), stop)
         })),
         tokio::spawn(sample_stats(Arc::clone(broker), stopping.clone())),
     ];

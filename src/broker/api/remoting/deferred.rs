@@ -23,7 +23,7 @@ pub(super) fn send_back(request: Request<'_>) -> Response {
 }
 
 pub(super) async fn recall_message(request: Request<'_>) -> Response {
-    timer::recall(request.context(), request.connection, request.command).await
+    timer::recall(&request.broker.deferred, request.connection, request.command).await
 }
 
 pub(super) fn get_timer_check_point(request: Request<'_>) -> Response {

@@ -201,7 +201,7 @@ pub(super) fn get_broker_config(request: Request<'_>) -> Response {
 }
 
 pub(super) fn get_broker_runtime_info(request: Request<'_>) -> Response {
-    Ok(runtime_info::info(request.context(), &request.broker.stats))
+    Ok(runtime_info::info(&request.broker.deferred, &request.broker.stats))
 }
 
 pub(super) fn view_broker_stats_data(request: Request<'_>) -> Response {

@@ -6,7 +6,7 @@ use crate::broker::produce::send;
 
 pub(super) async fn send(request: Request<'_>) -> Response {
     send::handle(
-        request.context(),
+        &request.broker.deferred,
         &request.broker.locks,
         &request.broker.stats,
         request.connection,

@@ -11,10 +11,10 @@ use super::records::{Identity, Place};
 use super::revive_queues::{Kind, Lane, look};
 use super::{Most, Pop, signed};
 use crate::broker::context::lite_topics;
+use crate::broker::deferred::target::Target;
 use crate::broker::deferred::timer;
 use crate::broker::error::Error;
 use crate::broker::outcome::{Reply, later};
-use crate::broker::produce::send::Target;
 use crate::message::{Message, Properties, key};
 use crate::metadata::{MetadataCommand, OrderInfo};
 use crate::model::{QueueId, QueueOffset, TopicConfig, limits};
@@ -164,7 +164,7 @@ impl Pop {
         let due_ms = identity.pop_time.saturating_add(invisible_time).max(now_ms + LATE_AHEAD_MS);
         properties.set(key::TIMER_DELIVER_MS, &due_ms.to_string());
         let mut target = Target { topic: place.topic.clone(), queue_id: place.queue_id };
-        timer::park(&self.context, &mut target, &mut properties)?;
+        timer::park(&self.deferred, &mut target, &mut properties)?;
         Ok(Draft::new(&Message {
             topic: target.topic.as_str(),
             queue_id: target.queue_id.0,

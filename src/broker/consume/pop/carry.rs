@@ -8,9 +8,10 @@ use std::sync::Arc;
 use super::records::{CheckPoint, KEPT_TOPIC, Place, revive_topic};
 use super::revive_queues::{Lane, look};
 use super::{Pop, signed};
-use crate::broker::context::{Context, blocking};
+use crate::broker::context::blocking;
 use crate::broker::deferred::pending;
 use crate::broker::deferred::pending::{Kind, position_from};
+use crate::broker::deferred::state::Deferred;
 use crate::broker::error::Error;
 use crate::message::{Message, Record};
 use crate::model::{PhysicalOffset, QueueId};
@@ -48,7 +49,7 @@ impl Pop {
 
 /// Carries one batch of a revive queue forward, and returns whether it found any. Must not run while that queue revives messages.
 pub(super) async fn carry_forward(
-    context: &Arc<Context>,
+    context: &Arc<Deferred>,
     permit: LeaderPermit,
     lane: &Arc<Lane>,
 ) -> Result<bool, Error> {
@@ -98,9 +99,9 @@ pub(super) async fn carry_forward(
 }
 
 /// Returns open check points that are about to be deleted, or whose messages are.
-async fn endangered(context: &Arc<Context>, lane: &Arc<Lane>) -> Result<Vec<CheckPoint>, Error> {
+async fn endangered(context: &Arc<Deferred>, lane: &Arc<Lane>) -> Result<Vec<CheckPoint>, Error> {
     let (reader, revive_id) = (Arc::clone(context), lane.id);
-    look(context, lane, move |book| {
+    look(&context.context, lane, move |book| {
         let revive = revive_topic(&reader.config().broker_cluster_name);
         book.to_carry(BATCH, (&revive, revive_id), reader.store().queues(), |topic, queue_id, offset| {
             // The hold reports a queue entry that cannot be read.
@@ -112,7 +113,7 @@ async fn endangered(context: &Arc<Context>, lane: &Arc<Lane>) -> Result<Vec<Chec
 }
 
 /// Copies the unacknowledged messages of check points that are about to be deleted. Blocks on the disk.
-fn copy_messages(context: &Context, points: Vec<CheckPoint>) -> Result<Vec<Carried>, Error> {
+fn copy_messages(context: &Deferred, points: Vec<CheckPoint>) -> Result<Vec<Carried>, Error> {
     let (mut batch, mut batch_bytes) = (Vec::new(), 0);
     for mut point in points {
         if batch_bytes >= BATCH_BYTES {

@@ -61,6 +61,7 @@ pub(crate) use take::handle as pop;
 use super::offsets::resets::Resets;
 use crate::broker::cluster::forward::forwarded_in;
 use crate::broker::context::Context;
+use crate::broker::deferred::state::Deferred;
 use crate::broker::error::Error;
 use crate::broker::stats::Stats;
 use crate::model::{Group, Perm, QueueId, SubscriptionGroupConfig, Topic, TopicConfig};
@@ -73,6 +74,7 @@ use revive_queues::Lanes;
 pub(crate) struct Pop {
     context: Arc<Context>,
     stats: Arc<Stats>,
+    deferred: Arc<Deferred>,
     resets: Arc<Resets>,
     /// Held pops.
     holds: Arc<PopHolds>,
@@ -89,16 +91,16 @@ pub(crate) struct Pop {
 
 impl Pop {
     pub(crate) fn new(
-        context: Arc<Context>,
-        stats: Arc<Stats>,
+        deferred: Arc<Deferred>,
         resets: Arc<Resets>,
         (holds, notifications): (Arc<PopHolds>, Arc<PopHolds>),
     ) -> Self {
         Self {
             locks: QueueLocks::new(Arc::clone(&holds)),
-            since_ms: context.clock.now_ms(),
-            context,
-            stats,
+            since_ms: deferred.context.clock.now_ms(),
+            context: Arc::clone(&deferred.context),
+            stats: Arc::clone(&deferred.stats),
+            deferred,
             resets,
             holds,
             notifications,

@@ -22,8 +22,9 @@ use crate::broker::consume::offsets::resets::Resets;
 use crate::broker::context::Context;
 use crate::broker::context::ha;
 use crate::broker::context::ha::Ha;
+use crate::broker::deferred::state::Deferred;
+use crate::broker::deferred::target::Target;
 use crate::broker::deferred::timer;
-use crate::broker::produce::send::Target;
 use crate::broker::stats::Stats;
 use crate::config::{BrokerConfig, Loaded};
 use crate::env::{Clock, Disk, Faults};
@@ -217,7 +218,7 @@ impl World {
 fn leader(context: &Arc<Context>) -> Arc<Pop> {
     let stats = Arc::new(Stats::new(context.clock.clone(), "c"));
     let holds = (Arc::new(PopHolds::one_for_a_message()), Arc::new(PopHolds::all_for_a_message()));
-    Arc::new(Pop::new(Arc::clone(context), stats, Arc::<Resets>::default(), holds))
+    Arc::new(Pop::new(Arc::new(Deferred::new(Arc::clone(context), stats)), Arc::<Resets>::default(), holds))
 }
 
 /// Pops; an error is the code of a refusal.
@@ -656,7 +657,7 @@ async fn what_a_java_broker_handed_out_can_be_acknowledged() {
     let record = Record::decode(draft.bytes()).unwrap();
     let mut properties = Properties::new(record.properties);
     let mut target = Target { topic: revive_topic.clone(), queue_id };
-    timer::park(&world.context, &mut target, &mut properties).unwrap();
+    timer::park(&world.pop.deferred, &mut target, &mut properties).unwrap();
     let (topic, queue_id) = (target.topic.as_str(), target.queue_id.0);
     let parked = Message { topic, queue_id, properties: properties.as_str(), ..record.to_message() };
     world.put(&parked).await;
@@ -666,10 +667,9 @@ async fn what_a_java_broker_handed_out_can_be_acknowledged() {
     let popped = Popped { body: "acknowledged".into(), handle, reconsume_times: 0 };
     assert_eq!(world.ack(&popped).await, Ok(()));
     let (stop, stopping) = tokio::sync::watch::channel(false);
-    let stats = Arc::new(Stats::new(world.clock.clone(), "c"));
-    let running = tokio::spawn(timer::run(Arc::clone(&world.context), stats, stopping));
+    let running = tokio::spawn(timer::run(Arc::clone(&world.pop.deferred), stopping));
     let both_came = async {
-        while timer::figures(&world.context).waiting == 0 {
+        while timer::figures(&world.pop.deferred).waiting == 0 {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         world.clock.jump_ms(invisible_time);

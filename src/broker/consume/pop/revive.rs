@@ -19,6 +19,7 @@ use super::{Pop, unsigned};
 use crate::broker::context::{Context, blocking};
 use crate::broker::deferred::destination;
 use crate::broker::deferred::pending;
+use crate::broker::deferred::state::Deferred;
 use crate::broker::error::Error;
 use crate::broker::stats::{MessageType, Put};
 use crate::env::LogOnce;
@@ -139,7 +140,7 @@ impl Reviving {
         let context = &self.pop.context;
         let lane = self.pop.lanes.get(self.queue_id);
         // First, because a full disk rejects redeliveries until this has freed a segment.
-        let carried = carry_forward(context, self.permit, &lane).await;
+        let carried = carry_forward(&self.pop.deferred, self.permit, &lane).await;
         let (now_ms, now) = (context.delivery_now_ms(), context.clock.instant());
         let due = look(context, &lane, move |book| {
             book.due(now_ms, now).take(LOOKED_AT).cloned().collect::<Vec<_>>()
@@ -197,7 +198,7 @@ impl Reviving {
         for Returning { entry, copies } in returning {
             let committed = entry.committed().await;
             if let (Some((topic, put)), Ok(_)) = (copies, &committed) {
-                self.pop.stats.put(&topic, put);
+                self.pop.deferred.stats.put(&topic, put);
             }
             outcome = outcome.and(committed.map(drop).map_err(Error::from));
         }
@@ -255,7 +256,7 @@ impl Reviving {
         };
         context.ensure_topic(TopicConfig::new(retry.clone(), 1, Perm::READ_WRITE)).await?;
         self.begin_offset(&retry, group).await?;
-        let found = messages(context, point, unacked).await?;
+        let found = messages(&self.pop.deferred, point, unacked).await?;
         let mut parts = Vec::new();
         let (mut draft, mut closed): (Option<Draft>, Vec<i64>) = (None, Vec::new());
         for (offset, bytes) in found {
@@ -356,7 +357,7 @@ impl Reviving {
 
 /// Reads messages; those that were deleted are `None`. What cannot be read is an error: it is tried again.
 async fn messages(
-    context: &Arc<Context>,
+    context: &Arc<Deferred>,
     point: &CheckPoint,
     offsets: Vec<i64>,
 ) -> Result<Vec<(i64, Option<Bytes>)>, Error> {

@@ -24,12 +24,15 @@ use tokio::sync::watch;
 
 use super::{delay, timer, transaction};
 use crate::broker::context::{Context, blocking};
+use crate::broker::deferred::state::Deferred;
 use crate::broker::error::Error;
-use crate::broker::state::Broker;
 use crate::env::LogOnce;
 use crate::model::{PhysicalOffset, QueueId, QueueOffset, Topic};
 use crate::store::Draft;
 use policy::{Observed, Policy};
+
+/// The oldest position that the pending messages of one service depend on.
+pub(crate) type Needed = Result<Option<PhysicalOffset>, Error>;
 
 /// How often the hold is updated.
 const INTERVAL: Duration = Duration::from_millis(200);
@@ -118,11 +121,10 @@ pub(crate) fn position_from(
 }
 
 /// Sets the first hold of a broker outside a Raft group, and repeats the retention check that the store made without it.
-pub(crate) async fn start(broker: &Arc<Broker>) {
-    let broker = Arc::clone(broker);
+pub(crate) async fn start(deferred: Arc<Deferred>, popped: impl Fn() -> Needed + Clone + Send + 'static) {
     let started = blocking(move || {
-        let store = broker.context.store();
-        store.hold_from(Some(first_needed(&broker)?));
+        let store = deferred.context.store();
+        store.hold_from(Some(first_needed(&deferred, &popped)?));
         Ok(store.clean()?)
     });
     if let Err(error) = started.await {
@@ -131,16 +133,22 @@ pub(crate) async fn start(broker: &Arc<Broker>) {
 }
 
 /// Updates the hold while this broker leads, until told to stop.
-pub(crate) async fn run(broker: Arc<Broker>, mut stop: watch::Receiver<bool>) {
-    let context = &broker.context;
+pub(crate) async fn run(
+    deferred: Arc<Deferred>,
+    popped: impl Fn() -> Needed + Clone + Send + 'static,
+    mut stop: watch::Receiver<bool>,
+) {
+    let context = &deferred;
     let (mut policy, mut failures) = (Policy::default(), LogOnce::default());
     let mut held = PhysicalOffset(0);
     loop {
-        let (reader, held_before) = (Arc::clone(&broker), held);
-        let first =
-            failures.ok_or_log(blocking(move || durably_needed(&reader, held_before)).await, |error| {
+        let (reader, popped, held_before) = (Arc::clone(&deferred), popped.clone(), held);
+        let first = failures.ok_or_log(
+            blocking(move || durably_needed(&reader, &popped, held_before)).await,
+            |error| {
                 tracing::warn!(%error, "cannot find the oldest pending message; retention is paused");
-            });
+            },
+        );
         held = first.unwrap_or_default();
         let reader = Arc::clone(context);
         if let Ok(observed) = blocking(move || Ok(observe(&reader, held))).await {
@@ -156,9 +164,13 @@ pub(crate) async fn run(broker: Arc<Broker>, mut stop: watch::Receiver<bool>) {
 }
 
 /// Like [`first_needed`]. Before it releases a segment that was `held`, it syncs the copies that replace its records.
-fn durably_needed(broker: &Broker, held: PhysicalOffset) -> Result<PhysicalOffset, Error> {
-    let first = first_needed(broker)?;
-    let (context, store) = (&broker.context, broker.context.store());
+fn durably_needed(
+    deferred: &Deferred,
+    popped: &impl Fn() -> Needed,
+    held: PhysicalOffset,
+) -> Result<PhysicalOffset, Error> {
+    let first = first_needed(deferred, popped)?;
+    let (context, store) = (deferred, deferred.context.store());
     let segment = |position: PhysicalOffset| position.0 / store.config().segment_bytes;
     if !context.is_in_group() && context.pending.must_carry(held) && segment(first) > segment(held) {
         store.flush_log()?;
@@ -167,20 +179,20 @@ fn durably_needed(broker: &Broker, held: PhysicalOffset) -> Result<PhysicalOffse
 }
 
 /// Returns the oldest position that a pending message depends on. Blocks on the disk.
-fn first_needed(broker: &Broker) -> Result<PhysicalOffset, Error> {
-    let context = &broker.context;
+fn first_needed(deferred: &Deferred, popped: &impl Fn() -> Needed) -> Result<PhysicalOffset, Error> {
+    let context = &deferred;
     // Read first: a message that moves from one service to another during the search ends up after this position.
     let end = context.store().dispatched();
     let needed = [
         delay::first_needed(context)?,
         timer::first_needed(context)?,
         transaction::first_needed(context)?,
-        broker.pop.first_needed()?,
+        popped()?,
     ];
     Ok(needed.into_iter().flatten().fold(end, PhysicalOffset::min))
 }
 
-fn observe(context: &Context, first_needed: PhysicalOffset) -> Observed {
+fn observe(context: &Deferred, first_needed: PhysicalOffset) -> Observed {
     let (store, config) = (context.store(), context.config());
     let (start, end, segment_bytes) = (store.log().min(), store.dispatched(), store.config().segment_bytes);
     let is_filling = || {

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use super::{queue_end, schedule};
 use crate::broker::context::Context;
+use crate::broker::deferred::state::Deferred;
 use crate::broker::error::Error;
 use crate::message::{Message, Properties, Record, key};
 use crate::model::{QueueOffset, system_topic};
@@ -46,7 +47,7 @@ pub(super) fn origin(record: &Record<'_>) -> Option<(u32, QueueOffset)> {
 /// Waits until the wheel is loaded, and returns by level how far delayed messages have moved into it.
 ///
 /// Outside a Raft group the progress of a level is saved later than the log, so after a crash only the wheel knows this.
-pub(crate) async fn adopted_until(context: &Context) -> BTreeMap<u32, QueueOffset> {
+pub(crate) async fn adopted_until(context: &Deferred) -> BTreeMap<u32, QueueOffset> {
     let end = queue_end(context);
     while context.timers.wheel().loaded() < end {
         tokio::time::sleep(LOADED_INTERVAL).await;

@@ -2,16 +2,16 @@
 
 use super::deliver::was_delivered;
 use super::wheel::{Entry, Timer};
-use crate::broker::context::Context;
 use crate::broker::deferred::destination;
 use crate::broker::deferred::pending::position_from;
+use crate::broker::deferred::state::Deferred;
 use crate::broker::error::Error;
 use crate::message::{Message, Properties, Record, key};
 use crate::model::{PhysicalOffset, QueueId, QueueOffset, Topic, system_topic};
 use crate::store::{Draft, Read};
 
 /// Returns the position of the oldest timer record that may be pending. Blocks on the disk.
-pub(crate) fn first_needed(context: &Context) -> Result<Option<PhysicalOffset>, Error> {
+pub(crate) fn first_needed(context: &Deferred) -> Result<Option<PhysicalOffset>, Error> {
     let exact = context.pending.carry_below().is_some();
     let waiting = context.timers.wheel().first_waiting(super::queue_start(context), exact);
     // The wheel is empty until the task has started.
@@ -42,7 +42,7 @@ impl Copies {
     /// Copies at most `count_max` of the records that were read, and removes those from the wheel that will never be delivered.
     /// Messages that were due by `doubt_until_ms` may have been delivered before a crash. Blocks on the disk.
     pub(super) fn of(
-        context: &Context,
+        context: &Deferred,
         read: &Read,
         select: Select,
         (count_max, doubt_until_ms): (usize, i64),

@@ -10,10 +10,11 @@ use tokio::sync::watch;
 use super::carry::{Copies, Select};
 use super::wheel::{Entry, Timer, Wheel};
 use super::{adopt, checkpoint, export, queue_end, queue_start, schedule};
-use crate::broker::context::{Context, blocking};
+use crate::broker::context::blocking;
 use crate::broker::deferred::delay;
 use crate::broker::deferred::pending;
 use crate::broker::deferred::pending::Kind;
+use crate::broker::deferred::state::Deferred;
 use crate::broker::error::Error;
 use crate::broker::stats::{MessageType, Put, Stats};
 use crate::env::LogOnce;
@@ -39,8 +40,8 @@ const ROLL_LOOK_MS: u64 = 60_000;
 const LOAD: ReadLimits = ReadLimits::same(800, u64::MAX);
 
 /// Runs until told to stop.
-pub(crate) async fn run(context: Arc<Context>, stats: Arc<Stats>, mut stop: watch::Receiver<bool>) {
-    let mut task = Task::new(context, stats);
+pub(crate) async fn run(context: Arc<Deferred>, mut stop: watch::Receiver<bool>) {
+    let mut task = Task::new(Arc::clone(&context), Arc::clone(&context.stats));
     let mut failures = LogOnce::default();
     loop {
         let mut turn = std::pin::pin!(task.turn());
@@ -78,7 +79,7 @@ pub(crate) async fn run(context: Arc<Context>, stats: Arc<Stats>, mut stop: watc
 }
 
 struct Task {
-    context: Arc<Context>,
+    context: Arc<Deferred>,
     stats: Arc<Stats>,
     /// The wheel has begun where the progress says.
     begun: bool,
@@ -115,7 +116,7 @@ struct Item {
 }
 
 impl Task {
-    fn new(context: Arc<Context>, stats: Arc<Stats>) -> Self {
+    fn new(context: Arc<Deferred>, stats: Arc<Stats>) -> Self {
         Self {
             context,
             stats,
@@ -430,7 +431,7 @@ impl Task {
 }
 
 /// Makes the wheel anew, to be loaded from where the progress says.
-fn begin_wheel(context: &Context) {
+fn begin_wheel(context: &Deferred) {
     let mut progress = context.metadata.timers().progress();
     // A log whose end was lost with the power is shorter than its progress.
     progress.first_pending = progress.first_pending.min(queue_end(context));
@@ -457,13 +458,13 @@ fn load_one(wheel: &mut Wheel, bytes: &[u8]) {
     }
 }
 
-async fn read(context: &Arc<Context>, from: QueueOffset, limits: ReadLimits) -> Result<Read, Error> {
+async fn read(context: &Arc<Deferred>, from: QueueOffset, limits: ReadLimits) -> Result<Read, Error> {
     let context = Arc::clone(context);
     blocking(move || Ok(context.read_own(&Topic::new(system_topic::TIMER), QueueId(0), from, limits)?)).await
 }
 
 /// Reads the messages of a turn, and makes of each what consumers get. Blocks on the disk.
-fn items(context: &Context, due: Vec<Timer>, doubt_until_ms: i64) -> Result<Vec<Item>, Error> {
+fn items(context: &Deferred, due: Vec<Timer>, doubt_until_ms: i64) -> Result<Vec<Item>, Error> {
     let mut items = Vec::with_capacity(due.len());
     let mut bytes = 0;
     for timer in due {
@@ -486,7 +487,7 @@ fn items(context: &Context, due: Vec<Timer>, doubt_until_ms: i64) -> Result<Vec<
 
 /// `None`: the message is recalled, is delivered already, or cannot be.
 fn draft(
-    context: &Context,
+    context: &Deferred,
     timer: Timer,
     stored: Option<Bytes>,
     doubt_until_ms: i64,
@@ -518,7 +519,7 @@ fn draft(
 }
 
 /// Makes the message that the consumer gets. Source: RocketMQ `TimerMessageStore.convert`, `convertMessage`.
-fn delivered(context: &Context, record: &Record<'_>) -> Result<Option<Draft>, Error> {
+fn delivered(context: &Deferred, record: &Record<'_>) -> Result<Option<Draft>, Error> {
     let needless = [key::REAL_TOPIC, key::REAL_QID, key::TIMER_COPY_OF, adopt::ORIGIN];
     let mut properties = Properties::new(record.properties);
     for name in needless {
@@ -531,7 +532,7 @@ fn delivered(context: &Context, record: &Record<'_>) -> Result<Option<Draft>, Er
 }
 
 /// Returns whether the index leads to the message as consumers get it.
-pub(super) fn was_delivered(context: &Context, record: &Record<'_>) -> Result<bool, Error> {
+pub(super) fn was_delivered(context: &Deferred, record: &Record<'_>) -> Result<bool, Error> {
     let wanted = record.properties();
     let (Some(unique_key), Some(topic)) = (wanted.get(key::UNIQ_KEY), wanted.get(key::REAL_TOPIC)) else {
         return Ok(false);

@@ -28,7 +28,8 @@ use super::checkpoint;
 use super::checkpoint::CheckPoint;
 use super::schedule;
 use super::wheel::Timer;
-use crate::broker::context::{Context, blocking};
+use crate::broker::context::blocking;
+use crate::broker::deferred::state::Deferred;
 use crate::broker::error::Error;
 use crate::config::BrokerConfig;
 use crate::env::{Disk, File};
@@ -57,7 +58,7 @@ const LOOK_MAX: Duration = Duration::from_secs(5);
 const WRITE_BYTES: usize = 1 << 20;
 
 /// Writes the files for all that waits.
-pub(super) async fn save(context: &Arc<Context>) -> Result<(), Error> {
+pub(super) async fn save(context: &Arc<Deferred>) -> Result<(), Error> {
     let context = Arc::clone(context);
     blocking(move || {
         let (scanned, waiting) = {
@@ -143,13 +144,13 @@ impl Slots {
     }
 }
 
-fn entry(context: &Context, offset: QueueOffset) -> Result<Option<QueueEntry>, Error> {
+fn entry(context: &Deferred, offset: QueueOffset) -> Result<Option<QueueEntry>, Error> {
     let queue = context.store().queues().get(&Topic::new(system_topic::TIMER), QueueId(0));
     Ok(queue.map(|queue| queue.entry(offset)).transpose()?.flatten())
 }
 
 /// Returns whether a message that waits is recalled, or was put in again behind this one.
-fn is_left_out(context: &Context, timer: Timer) -> Result<bool, Error> {
+fn is_left_out(context: &Deferred, timer: Timer) -> Result<bool, Error> {
     if !context.timers.wheel().has_exceptions(timer.due_ms) {
         return Ok(false);
     }

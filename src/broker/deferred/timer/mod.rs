@@ -59,6 +59,7 @@ pub(crate) use schedule::{park, park_accepted, remove_wishes};
 use wheel::Wheel;
 
 use crate::broker::context::Context;
+use crate::broker::deferred::state::Deferred;
 use crate::env::Clock;
 use crate::model::{QueueId, QueueOffset, Topic, system_topic};
 
@@ -104,7 +105,7 @@ pub(crate) struct Figures {
 }
 
 /// Returns what tools are told.
-pub(crate) fn figures(context: &Context) -> Figures {
+pub(crate) fn figures(context: &Deferred) -> Figures {
     let end = queue_end(context);
     let precision_ms = schedule::precision_ms(&context.config());
     let (next_due, loaded, waiting) = {

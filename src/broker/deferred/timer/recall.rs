@@ -5,10 +5,10 @@ use std::sync::Arc;
 use super::recall_handle::Handle;
 use super::schedule::park;
 use crate::broker::cluster::forward::client_of;
-use crate::broker::context::Context;
+use crate::broker::deferred::state::Deferred;
+use crate::broker::deferred::target::Target;
 use crate::broker::error::Error;
 use crate::broker::outcome::{Reply, later};
-use crate::broker::produce::send::Target;
 use crate::message::{Message, Properties, SysFlag, key};
 use crate::model::{QueueId, Topic};
 use crate::remoting::header::{RecallMessageRequestHeader, RecallMessageResponseHeader};
@@ -22,7 +22,7 @@ const BODY: &[u8] = b"0";
 ///
 /// Like Java it does not look whether the message is there.
 pub(crate) async fn recall(
-    context: &Arc<Context>,
+    context: &Arc<Deferred>,
     connection: &Connection,
     request: &Command,
 ) -> Result<Reply, Error> {

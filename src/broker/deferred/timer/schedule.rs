@@ -2,8 +2,9 @@
 //! `TimerMessageStore.isReject`.
 
 use crate::broker::context::Context;
+use crate::broker::deferred::state::Deferred;
+use crate::broker::deferred::target::Target;
 use crate::broker::error::Error;
-use crate::broker::produce::send::Target;
 use crate::config::BrokerConfig;
 use crate::message::{Properties, Record, key};
 use crate::model::{QueueId, Topic, system_topic};
@@ -20,7 +21,7 @@ pub(crate) fn remove_wishes(properties: &mut Properties<'_>) {
 
 /// Sends a message that is for a time to come into the wheel. One for a time that is gone stays where it is.
 pub(crate) fn park(
-    context: &Context,
+    context: &Deferred,
     target: &mut Target,
     properties: &mut Properties<'_>,
 ) -> Result<(), Error> {
@@ -124,7 +125,7 @@ pub(super) fn precision_ms(config: &BrokerConfig) -> i64 {
 
 /// Refuses a message for a time for which too many wait: all above twice `timerCongestNumEachSlot`, and the more often
 /// the fewer there are between that and the limit itself, which is how Java draws.
-fn check_congestion(context: &Context, due_ms: i64) -> Result<(), Error> {
+fn check_congestion(context: &Deferred, due_ms: i64) -> Result<(), Error> {
     let limit = u64::from(context.config().timer_congest_num_each_slot);
     let waiting = context.timers.count_at(due_ms) as u64;
     if waiting <= limit {

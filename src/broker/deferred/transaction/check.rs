@@ -87,7 +87,7 @@ async fn run_carrying(broker: &Arc<Broker>, permit: LeaderPermit, mut stop: watc
 /// Copies the half records that retention is waiting for, and commits the progress that releases them.
 async fn carry_forward(broker: &Arc<Broker>, permit: LeaderPermit) -> Result<(), Error> {
     let (context, transactions) = (&broker.context, &broker.transactions);
-    let Some(below) = context.pending.carry_below() else { return Ok(()) };
+    let Some(below) = broker.deferred.pending.carry_below() else { return Ok(()) };
     let reader = Arc::clone(context);
     if blocking(move || super::first_needed(&reader)).await?.is_none_or(|first| first >= below) {
         return Ok(());
@@ -209,7 +209,7 @@ async fn one(
     let Some(record) = bytes.as_ref().and_then(|bytes| records::decode(bytes, half.position)) else {
         let op = records::op(&taken.names, context.clock.now_ms(), context.address)?;
         taken.settle(context, op.using_reserve()).await?;
-        context.pending.report_dropped(Kind::Half, 1, &pending::GONE);
+        broker.deferred.pending.report_dropped(Kind::Half, 1, &pending::GONE);
         return Ok(());
     };
     match need {
@@ -232,8 +232,8 @@ async fn one(
                 return taken.settle(context, op.using_reserve()).await.map(drop);
             }
             let copy = records::copy(&record, &half, half.checks)?;
-            let must_carry = context.pending.must_carry(half.position);
-            let copy = if must_carry { context.pending.carrying(copy) } else { copy };
+            let must_carry = broker.deferred.pending.must_carry(half.position);
+            let copy = if must_carry { broker.deferred.pending.carrying(copy) } else { copy };
             taken.settle(context, copy).await?;
         }
         Need::Question => ask(broker, taken, &record, absent).await?,

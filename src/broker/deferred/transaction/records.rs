@@ -8,8 +8,8 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::SocketAddr;
 
 use super::table::Half;
+use crate::broker::deferred::target::Target;
 use crate::broker::error::Error;
-use crate::broker::produce::send::Target;
 use crate::message::{
     Message, PROPERTIES_MAX, Properties, PropertiesRef, Record, SysFlag, encode_record, key, patch_record,
 };

@@ -225,7 +225,7 @@ fn apache_copies_are_recognized_by_their_properties() {
 
 fn sent(properties: &str) -> Vec<u8> {
     let mut target =
-        crate::broker::produce::send::Target { topic: Topic::new("Orders"), queue_id: QueueId(3) };
+        crate::broker::deferred::target::Target { topic: Topic::new("Orders"), queue_id: QueueId(3) };
     let mut properties = Properties::new(properties);
     park(&mut target, &mut properties).unwrap();
     assert_eq!((target.topic.as_str(), target.queue_id), (system_topic::TRANS_HALF, QueueId(0)));
@@ -260,7 +260,7 @@ fn records_say_what_java_reads() {
     let read = records::read_half(&half);
     assert_eq!((read.first, read.checks, read.immunity_ms), (QueueOffset(5), 0, None));
 
-    let target = crate::broker::produce::send::Target::real(half.properties()).unwrap();
+    let target = crate::broker::deferred::target::Target::real(half.properties()).unwrap();
     let properties = records::real_properties(&half);
     let real = records::real(|message| Ok(Draft::new(message)?), &half, &target, &properties).unwrap();
     let real = Record::decode(real.bytes()).unwrap();
@@ -320,7 +320,7 @@ fn a_half_message_leaves_room_for_what_its_copies_add() {
     let park = |len: usize| {
         let long = format!("a\u{1}{}\u{2}", "v".repeat(len));
         let mut target =
-            crate::broker::produce::send::Target { topic: Topic::new("Orders"), queue_id: QueueId(3) };
+            crate::broker::deferred::target::Target { topic: Topic::new("Orders"), queue_id: QueueId(3) };
         let mut properties = Properties::new(&long);
         super::park(&mut target, &mut properties).map(|()| properties.as_str().to_owned())
     };

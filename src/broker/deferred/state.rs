@@ -1,0 +1,30 @@
+//! The state that all delivery services share.
+
+use std::sync::Arc;
+
+use super::pending::Pending;
+use super::timer::Timers;
+use crate::broker::context::Context;
+use crate::broker::stats::Stats;
+
+#[derive(Debug)]
+pub(crate) struct Deferred {
+    pub(crate) context: Arc<Context>,
+    pub(crate) stats: Arc<Stats>,
+    pub(super) timers: Timers,
+    pub(crate) pending: Pending,
+}
+
+impl Deferred {
+    pub(crate) fn new(context: Arc<Context>, stats: Arc<Stats>) -> Self {
+        Self { context, stats, timers: Timers::default(), pending: Pending::default() }
+    }
+}
+
+impl std::ops::Deref for Deferred {
+    type Target = Context;
+
+    fn deref(&self) -> &Context {
+        &self.context
+    }
+}
