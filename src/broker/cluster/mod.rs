@@ -6,3 +6,4 @@ pub(crate) mod late_refusal;
 pub(crate) mod name_servers;
 pub(crate) mod registration;
 pub(crate) mod slave;
+pub(crate) mod timer_checkpoint;

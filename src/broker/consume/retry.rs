@@ -1,33 +1,34 @@
-//! CONSUMER_SEND_MSG_BACK (36): a message that could not be consumed comes again later, or goes to the dead letters.
+//! Consumer retries. A message that was not consumed is delivered again later, or goes to the dead-letter topic.
 //!
 //! Source: RocketMQ `AbstractSendMessageProcessor.consumerSendMsgBack`.
 
 use std::sync::Arc;
 
+use crate::broker::caller::Caller;
 use crate::broker::context::limits::ensure_client_topic;
-use crate::broker::context::tombstones;
-use crate::broker::context::{Context, blocking};
+use crate::broker::context::{Context, tombstones};
 use crate::broker::deferred::delay;
+use crate::broker::deferred::redelivery::{Batch, Redelivery, record_at};
+use crate::broker::deferred::state::Deferred;
 use crate::broker::deferred::target::Target;
 use crate::broker::error::Error;
-use crate::broker::stats::{MessageType, Put, Stats};
-use crate::message::{Message, OffsetMessageId, Properties, Record, key};
+use crate::broker::stats::MessageType;
+use crate::message::{OffsetMessageId, Record, key};
 use crate::model::{Perm, PhysicalOffset, QueueId, Topic, TopicConfig};
 use crate::remoting::header::ConsumerSendMsgBackRequestHeader;
-use crate::remoting::{Command, ResponseCode, version};
 use crate::replication;
 use crate::store::Draft;
 
 /// Retries wait at level 3 (10 s) first, then one level longer each time.
 const FIRST_RETRY_LEVEL: i32 = 3;
 /// Stores a copy for the retry or dead letter topic of the group.
-pub(crate) async fn handle(
-    context: &Arc<Context>,
-    stats: &Stats,
-    request: &Command,
-) -> Result<Command, Error> {
-    match store(context, stats, request).await {
-        // Its code is that of errors for good.
+pub(crate) async fn send_back(
+    deferred: &Arc<Deferred>,
+    _caller: &Caller,
+    header: ConsumerSendMsgBackRequestHeader,
+) -> Result<(), Error> {
+    match store(deferred, header).await {
+        // Clients would take the code of `Unconfirmed` for a permanent error.
         Err(Error::Replication(error @ replication::Error::Unconfirmed)) => {
             Err(Error::Unavailable(error.to_string()))
         }
@@ -35,9 +36,9 @@ pub(crate) async fn handle(
     }
 }
 
-async fn store(context: &Arc<Context>, stats: &Stats, request: &Command) -> Result<Command, Error> {
-    let header: ConsumerSendMsgBackRequestHeader = request.header()?;
-    // It may have been deleted while its consumers work.
+async fn store(deferred: &Arc<Deferred>, header: ConsumerSendMsgBackRequestHeader) -> Result<(), Error> {
+    let Deferred { context, stats, .. } = &**deferred;
+    // Recreates a group that was deleted while its consumers run.
     let group = context.group(&header.group).await?;
     if context.config().broker_permission & Perm::WRITE.0.unsigned_abs() == 0 {
         return Err(Error::NoPermission(format!(
@@ -46,7 +47,7 @@ async fn store(context: &Arc<Context>, stats: &Stats, request: &Command) -> Resu
         )));
     }
     let Ok(retry_queues @ 1..) = u32::try_from(group.retry_queue_nums) else {
-        return Ok(Command::response(ResponseCode::Success));
+        return Ok(());
     };
     let retry = Topic::retry_of(&header.group);
     let retry = ensure_client_topic(context, TopicConfig::new(retry, retry_queues, Perm::READ_WRITE)).await?;
@@ -56,12 +57,11 @@ async fn store(context: &Arc<Context>, stats: &Stats, request: &Command) -> Resu
             retry.topic_name
         )));
     }
-    let bytes = original(context, &header).await?;
+    let missing = || Error::System(format!("look message by offset failed, {}", header.offset));
+    let position = PhysicalOffset(u64::try_from(header.offset).map_err(|_| missing())?);
+    let bytes = record_at(context, position).await?.ok_or_else(missing)?;
     let record = Record::decode(&bytes).map_err(|error| Error::System(error.to_string()))?;
-    let retries_max = match header.max_reconsume_times {
-        Some(times) if request.version >= version::V3_4_9 => times,
-        _ => group.retry_max_times,
-    };
+    let retries_max = header.max_reconsume_times.unwrap_or(group.retry_max_times);
     let origin = Topic::new(record.properties().get(key::RETRY_TOPIC).unwrap_or(record.topic));
     let draft = if record.reconsume_times >= retries_max || header.delay_level < 0 {
         stats.dead(&header.group, &origin);
@@ -70,50 +70,25 @@ async fn store(context: &Arc<Context>, stats: &Stats, request: &Command) -> Resu
         copy(context, &record, Target { topic: dlq, queue_id: QueueId(0) }, None)?
     } else if tombstones::voids(context, &origin, &record) {
         // After an error the client would send the message to the retry topic itself.
-        return Ok(Command::response(ResponseCode::Success));
+        return Ok(());
     } else {
         let level = match header.delay_level {
             0 => FIRST_RETRY_LEVEL + record.reconsume_times,
             level => level,
         };
-        // The topic keeps the queues that it was made with, whatever the group's settings say since.
+        // The topic keeps its original queue count, even if the group's settings have changed.
         let queue_id = QueueId(context.random.below(retry_queues.min(retry.read_queue_nums).max(1)));
         copy(context, &record, Target { topic: retry.topic_name.clone(), queue_id }, Some(level))?
     };
     stats.sent_back(&header.group, &origin);
-    let (stored_in, put) = Put::of_broker(&draft, MessageType::Delay);
-    let pending = context.replication.append(context.replication.permit()?, draft).await?;
-    pending.committed().await?;
-    stats.put(&stored_in, put);
-    Ok(Command::response(ResponseCode::Success))
+    Batch::of([draft], MessageType::Delay).append(deferred, context.replication.permit()?).await?.await?;
+    Ok(())
 }
 
-/// Reads the message that is sent back.
-async fn original(
-    context: &Arc<Context>,
-    header: &ConsumerSendMsgBackRequestHeader,
-) -> Result<bytes::Bytes, Error> {
-    let offset = header.offset;
-    let store = Arc::clone(context.store());
-    blocking(move || {
-        u64::try_from(offset)
-            .ok()
-            .map(|offset| store.record_at(PhysicalOffset(offset)))
-            .transpose()?
-            .flatten()
-            .ok_or_else(|| Error::System(format!("look message by offset failed, {offset}")))
-    })
-    .await
-}
-
-/// Makes the copy of a message that a group gets again at `level`, or that goes to its dead letters.
-fn copy(
-    context: &Context,
-    record: &Record<'_>,
-    mut target: Target,
-    level: Option<i32>,
-) -> Result<Draft, Error> {
-    let mut properties = Properties::new(record.properties);
+/// Returns the copy for a retry at `level`, or for the dead-letter topic.
+fn copy(context: &Context, record: &Record<'_>, target: Target, level: Option<i32>) -> Result<Draft, Error> {
+    let mut copy = Redelivery::new(record, target);
+    let properties = &mut copy.properties;
     if properties.get(key::RETRY_TOPIC).is_none() {
         properties.set(key::RETRY_TOPIC, record.topic);
     }
@@ -125,14 +100,9 @@ fn copy(
     properties.remove(key::DELAY);
     if let Some(level) = level {
         properties.set(key::DELAY, &level.to_string());
-        delay::park_at_level(context, level, &mut target, &mut properties);
+        delay::park_at_level(context, level, &mut copy.target, properties);
     }
-    Ok(Draft::new(&Message {
-        topic: target.topic.as_str(),
-        queue_id: target.queue_id.0,
-        store_host: context.address,
-        reconsume_times: record.reconsume_times.saturating_add(1),
-        properties: properties.as_str(),
-        ..record.to_message()
-    })?)
+    copy.message.store_host = context.address;
+    copy.message.reconsume_times = record.reconsume_times.saturating_add(1);
+    copy.draft()
 }

@@ -1,4 +1,4 @@
-//! Delay levels: messages wait in SCHEDULE_TOPIC_XXXX, one queue a level, and are stored again when they are due.
+//! Delay levels. Messages wait in SCHEDULE_TOPIC_XXXX, one queue per level, and are stored again when they are due.
 //!
 //! Source: RocketMQ `ScheduleMessageService`, `HookUtils.handleScheduleMessage`.
 
@@ -9,50 +9,45 @@ use bytes::Bytes;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use super::destination;
-use super::pending;
 use super::pending::Kind;
-use super::timer;
+use super::redelivery::{Batch, Redelivery};
+use super::state::Deferred;
+use super::target::Target;
+use super::task::{IDLE, Retries, pause};
+use super::{destination, pending, timer};
 use crate::broker::context::{Context, blocking};
-use crate::broker::deferred::state::Deferred;
-use crate::broker::deferred::target::Target;
 use crate::broker::error::Error;
-use crate::broker::stats::{MessageType, Put, Stats};
+use crate::broker::stats::MessageType;
 use crate::config::BrokerConfig;
-use crate::env::LogOnce;
-use crate::message::{Message, Properties, Record, SysFlag, key};
+use crate::message::{Properties, Record, SysFlag, key};
 use crate::metadata::MetadataCommand;
 use crate::model::{PhysicalOffset, QueueId, QueueOffset, Topic, system_topic};
 use crate::replication::{self, LeaderPermit};
 use crate::store::{Draft, ReadLimits, ReadStatus};
 
-/// How often a level without due messages is looked at, as Java's `DELAY_FOR_A_WHILE`.
-const IDLE: Duration = Duration::from_millis(100);
-/// How long a level waits after a failure. Java waits 10 s (`DELAY_FOR_A_PERIOD`); a group has a new leader long before.
-const AFTER_FAILURE: Duration = Duration::from_secs(1);
-/// The clock is behind the log if a message seems to have waited for its place for so long.
+/// The clock counts as behind the log if a store time is this much later than the time of acceptance.
 const CLOCK_BEHIND_MS: i64 = 1000;
-/// Messages of one turn, which is one entry of the log.
-const TURN: usize = 64;
-const TURN_BYTES: u64 = 1 << 20;
+/// The most messages in one batch, which is one log entry.
+const BATCH_COUNT: usize = 64;
+const BATCH_BYTES: u64 = 1 << 20;
 
-/// Sends a message with a delay level, or for a time to come, to where it waits. A positive level counts for more.
+/// Redirects a delayed or timer message to its system queue. A positive delay level takes precedence.
 pub(crate) fn park(
-    context: &Deferred,
+    deferred: &Deferred,
     sys_flag: SysFlag,
     target: &mut Target,
     properties: &mut Properties<'_>,
 ) -> Result<(), Error> {
-    if !sys_flag.is_queued() || park_by_level(context, target, properties) {
+    if !sys_flag.is_queued() || park_by_level(&deferred.context, target, properties) {
         return Ok(());
     }
-    timer::park(context, target, properties)
+    timer::park(deferred, target, properties)
 }
 
 /// Rejects a half message whose delay [`park`] would reject. The delay starts at the commit, which must not fail.
-pub(crate) fn check(context: &Deferred, target: &Target, properties: &Properties<'_>) -> Result<(), Error> {
+pub(crate) fn check(deferred: &Deferred, target: &Target, properties: &Properties<'_>) -> Result<(), Error> {
     let mut target = Target { topic: target.topic.clone(), queue_id: target.queue_id };
-    park(context, SysFlag(0), &mut target, &mut Properties::new(properties.as_str()))
+    park(deferred, SysFlag(0), &mut target, &mut Properties::new(properties.as_str()))
 }
 
 /// Like [`park`], for a message that passed [`check`] earlier. Ignores limits and settings that have changed since.
@@ -67,19 +62,18 @@ fn park_by_level(context: &Context, target: &mut Target, properties: &mut Proper
     let level = level(properties);
     let has_level = level > 0 && !target.topic.is_dlq();
     if has_level {
-        timer::remove_wishes(properties);
+        timer::remove_timer_properties(properties);
         park_at_level(context, level, target, properties);
     }
     has_level
 }
 
-/// Returns the delay level that a message asks for; 0 is none.
+/// Returns the requested delay level, or 0 for none.
 pub(crate) fn level(properties: &Properties<'_>) -> i32 {
     properties.get(key::DELAY).and_then(|level| level.parse().ok()).unwrap_or(0)
 }
 
-/// Puts the real topic and queue into the properties, and the delay topic in their place. A level above the highest
-/// counts as the highest.
+/// Redirects a message to the queue of `level`, or of the highest level if `level` exceeds it.
 pub(crate) fn park_at_level(
     context: &Context,
     level: i32,
@@ -92,50 +86,28 @@ pub(crate) fn park_at_level(
     properties.set(key::DELAY, &level.to_string());
     let delay_ms = delays_ms.get(level as usize - 1).map_or(0, |delay_ms| *delay_ms);
     let due_ms = context.delivery_now_ms().saturating_add_unsigned(delay_ms);
-    // Java removes it, too, when it delivers the message.
+    // Apache RocketMQ also removes this property on delivery.
     properties.set(key::TIMER_DELIVER_MS, &due_ms.to_string());
     let waiting = Target { topic: Topic::new(system_topic::SCHEDULE), queue_id: QueueId(level - 1) };
     target.wait_in(waiting, properties);
 }
 
-/// Makes the message that consumers get of a record that waited. If what the broker adds makes `properties` too long, it gets those of the
-/// record without the `needless` ones: the message matters more. Returns `None` if the message has no destination.
-pub(crate) fn unpark(
-    context: &Context,
-    record: &Record<'_>,
-    properties: &Properties<'_>,
-    needless: &[&str],
-) -> Result<Option<Draft>, Error> {
-    let Some(target) = destination::of(context, record, None) else { return Ok(None) };
-    let message = Message {
-        topic: target.topic.as_str(),
-        queue_id: target.queue_id.0,
-        properties: properties.as_str(),
-        ..record.to_message()
-    };
-    let reduced = || {
-        let mut properties = Properties::new(record.properties);
-        needless.iter().for_each(|name| properties.remove(name));
-        properties.as_str().to_owned()
-    };
-    destination::draft_or_reduced(context, &message, reduced).map(Some)
-}
-
 /// Delivers due messages of all levels while this replica leads, until told to stop.
-pub(crate) async fn run(context: Arc<Deferred>, permit: LeaderPermit, mut stop: watch::Receiver<bool>) {
-    if !context.is_in_group() {
+pub(crate) async fn run(deferred: Arc<Deferred>, permit: LeaderPermit, mut stop: watch::Receiver<bool>) {
+    if !deferred.context.is_in_group() {
         tokio::select! {
             _ = stop.wait_for(|stop| *stop) => return,
-            () = skip_adopted(&context) => {}
+            () = skip_adopted(&deferred) => {}
         }
     }
-    // Dropped, it ends its tasks: what they have handed in by then may still be committed, and is delivered again.
+    // Dropping the set aborts its tasks. Their batches in flight may still be committed, and are then delivered again.
     let mut levels = JoinSet::new();
-    let delays_ms = context.config().delay_levels_ms();
-    // There may have been more levels, whose messages are due, too. Most say when; of others RocketMQ's own delays are the best guess.
+    let delays_ms = deferred.context.config().delay_levels_ms();
+    // Levels that are no longer configured may still have messages. Most carry their due time; the others use RocketMQ's default
+    // delays.
     let usual_ms = BrokerConfig::default().delay_levels_ms();
     let last_ms = usual_ms.last().copied().unwrap_or(0);
-    let queues = context.store().queues().all().into_iter();
+    let queues = deferred.context.store().queues().all().into_iter();
     let queues = queues.filter(|(topic, ..)| topic.as_str() == system_topic::SCHEDULE);
     let dropped = queues.map(|(_, QueueId(id), _)| id as usize).filter(|id| *id >= delays_ms.len());
     for id in (0..delays_ms.len()).chain(dropped) {
@@ -145,25 +117,19 @@ pub(crate) async fn run(context: Arc<Deferred>, permit: LeaderPermit, mut stop: 
             delay_ms: configured.or(usual_ms.get(id).copied()).unwrap_or(last_ms),
             is_configured: configured.is_some(),
             settled: false,
-            count_max: TURN,
+            count_max: BATCH_COUNT,
         };
-        levels.spawn(run_level(
-            Arc::clone(&context),
-            Arc::clone(&context.stats),
-            permit,
-            level,
-            stop.clone(),
-        ));
+        levels.spawn(run_level(Arc::clone(&deferred), permit, level, stop.clone()));
     }
     while levels.join_next().await.is_some() {}
 }
 
 /// Advances the levels past the messages that the timer wheel has taken over.
-async fn skip_adopted(context: &Deferred) {
-    for (level, offset) in timer::adopted_until(context).await {
-        let (done, end) = progress(context, level.max(1));
+async fn skip_adopted(deferred: &Deferred) {
+    for (level, offset) in timer::adopted_until(deferred).await {
+        let (done, end) = progress(&deferred.context, level.max(1));
         if (done.plus(1)..=end).contains(&offset)
-            && let Err(error) = context.change(MetadataCommand::CommitDelay { level, offset }).await
+            && let Err(error) = deferred.context.change(MetadataCommand::CommitDelay { level, offset }).await
         {
             tracing::warn!(level, %error, "cannot restore the progress of a delay level");
         }
@@ -185,47 +151,34 @@ pub(crate) fn first_needed(context: &Context) -> Result<Option<PhysicalOffset>, 
 struct Level {
     number: u32,
     delay_ms: u64,
-    /// `messageDelayLevel` has it. It had, if there are messages.
+    /// False for a level that was removed from `messageDelayLevel` but still has messages.
     is_configured: bool,
-    /// The progress is known to be all that will ever come of earlier turns.
+    /// No earlier batch is in flight, so the committed progress is final.
     settled: bool,
-    /// Messages of the next turn.
+    /// The size limit of the next batch.
     count_max: usize,
 }
 
 async fn run_level(
-    context: Arc<Deferred>,
-    stats: Arc<Stats>,
+    deferred: Arc<Deferred>,
     permit: LeaderPermit,
     mut level: Level,
     mut stop: watch::Receiver<bool>,
 ) {
-    let mut failures = LogOnce::default();
+    let mut retries = Retries::default();
     loop {
-        let wait = match deliver_due(&context, &stats, permit, &mut level).await {
-            // The permit has ended, or is about to; if not, the level goes on.
-            Err(error) if error.is_not_leader() => IDLE,
-            turn => failures
-                .ok_or_log(turn, |error| {
-                    tracing::warn!(
-                        level = level.number,
-                        %error,
-                        "cannot deliver delayed messages; retrying every second"
-                    );
-                })
-                .unwrap_or(AFTER_FAILURE),
-        };
-        tokio::select! {
-            _ = stop.wait_for(|stop| *stop) => return,
-            () = tokio::time::sleep(wait) => {}
+        let wait = retries.wait(deliver_due(&deferred, permit, &mut level).await, |error| {
+            tracing::warn!(level = level.number, %error, "cannot deliver delayed messages; retrying every second");
+        });
+        if !pause(&mut stop, wait).await {
+            return;
         }
     }
 }
 
-/// Delivers one turn of due messages, and returns how long nothing will be due.
+/// Delivers one batch of due messages, and returns the wait before the next one.
 async fn deliver_due(
-    context: &Arc<Deferred>,
-    stats: &Stats,
+    deferred: &Arc<Deferred>,
     permit: LeaderPermit,
     level: &mut Level,
 ) -> Result<Duration, Error> {
@@ -233,46 +186,44 @@ async fn deliver_due(
     let queue_id = QueueId(level.number - 1);
     let number = level.number;
     let done_to = |offset| MetadataCommand::CommitDelay { level: number, offset };
-    let Some(queue) = context.store().queues().get(&topic, queue_id) else { return Ok(IDLE) };
-    if queue.max_offset() <= context.metadata.delay().get(level.number) {
+    let Some(queue) = deferred.context.store().queues().get(&topic, queue_id) else { return Ok(IDLE) };
+    if queue.max_offset() <= deferred.context.metadata.delay().get(level.number) {
         return Ok(IDLE);
     }
     if !level.settled {
-        // Says nothing new, and behind it nothing more comes of what was handed in before.
-        let known = context.metadata.delay().get(number);
-        context.replication.commit(permit, None, done_to(known)).await?;
+        // A barrier: once this no-op is committed, no earlier batch can be.
+        let known = deferred.context.metadata.delay().get(number);
+        deferred.context.replication.commit(permit, None, done_to(known)).await?;
         level.settled = true;
     }
-    let from = context.metadata.delay().get(level.number);
-    let limits = ReadLimits::same(level.count_max, TURN_BYTES);
-    let reader = Arc::clone(context);
-    let read = blocking(move || Ok(reader.read_own(&topic, queue_id, from, limits)?)).await?;
-    let turn = match read.status {
-        ReadStatus::Found => Turn::of(context, *level, from, &read.records)?,
+    let from = deferred.context.metadata.delay().get(level.number);
+    let limits = ReadLimits::same(level.count_max, BATCH_BYTES);
+    let reader = Arc::clone(deferred);
+    let read = blocking(move || Ok(reader.context.read_own(&topic, queue_id, from, limits)?)).await?;
+    let round = match read.status {
+        ReadStatus::Found => Round::of(deferred, *level, from, &read.records)?,
         ReadStatus::OffsetTooSmall | ReadStatus::MessageWasRemoving => {
-            Turn { next: read.next.max(read.min), ..Turn::default() }
+            Round { next: read.next.max(read.min), ..Round::default() }
         }
         _ => return Ok(IDLE),
     };
-    let Turn { next, drafts, counted, handled, frees_segment, wait } = turn;
+    let Round { next, batch, handled, frees_segment, wait } = round;
     if next > from {
-        // All or nothing: if one of them were refused, the progress of those behind it would pass it over.
-        let draft = drafts.into_iter().reduce(Draft::with);
-        let draft = draft.map(|draft| if frees_segment { context.pending.carrying(draft) } else { draft });
-        match context.replication.commit(permit, draft, done_to(next)).await {
+        // One entry: if a single message were rejected, the progress of later ones would skip it.
+        let batch = if frees_segment { batch.carrying(deferred) } else { batch };
+        match batch.commit(deferred, permit, done_to(next)).await {
             Ok(()) => {
-                counted.into_iter().for_each(|(topic, put)| stats.put(&topic, put));
-                context.pending.report_dropped(Kind::Delayed, next.0 - from.0 - handled, &pending::GONE);
-                level.count_max = TURN;
+                deferred.pending.report_dropped(Kind::Delayed, next.0 - from.0 - handled, &pending::GONE);
+                level.count_max = BATCH_COUNT;
             }
-            // Too long for one entry together.
+            // The batch exceeds the size limit of an entry.
             Err(replication::Error::Refused(_)) if level.count_max > 1 => {
                 level.count_max = 1;
                 return Ok(Duration::ZERO);
             }
             Err(replication::Error::Refused(reason)) => {
-                context.replication.commit(permit, None, done_to(next)).await?;
-                context.pending.report_dropped(Kind::Delayed, next.0 - from.0, &reason);
+                deferred.context.replication.commit(permit, None, done_to(next)).await?;
+                deferred.pending.report_dropped(Kind::Delayed, next.0 - from.0, &reason);
             }
             Err(error) => {
                 level.settled = error.is_refusal();
@@ -285,40 +236,36 @@ async fn deliver_due(
 
 /// The messages that leave a level together.
 #[derive(Default)]
-struct Turn {
-    /// The progress of the level after the turn.
+struct Round {
+    /// The progress of the level after this round.
     next: QueueOffset,
-    drafts: Vec<Draft>,
-    /// The delivered messages, for the statistics.
-    counted: Vec<(Topic, Put)>,
+    batch: Batch,
     /// How many records before `next` are accounted for. The others could not be read.
     handled: u64,
     /// Retention is waiting for one of the records.
     frees_segment: bool,
-    /// How long the next message is not due.
+    /// The time until the next message is due.
     wait: Option<Duration>,
 }
 
-impl Turn {
+impl Round {
     /// Delivers the records that are due, and moves those to the timer wheel that cannot stay in the level.
-    fn of(context: &Deferred, level: Level, from: QueueOffset, records: &[Bytes]) -> Result<Self, Error> {
+    fn of(deferred: &Deferred, level: Level, from: QueueOffset, records: &[Bytes]) -> Result<Self, Error> {
         // While the clock is briefly behind, older messages must not appear to have an impossible delivery time.
-        let (steady_ms, now_ms) = (context.steady_now_ms(), context.delivery_now_ms());
-        let mut turn = Self { next: from, ..Self::default() };
+        let (steady_ms, now_ms) = (deferred.context.steady_now_ms(), deferred.context.delivery_now_ms());
+        let mut round = Self { next: from, ..Self::default() };
         for bytes in records {
             let record = Record::decode(bytes).map_err(|error| Error::System(error.to_string()))?;
-            // What could not be read in front of it is done.
-            turn.next = record.queue_offset;
+            // Unreadable records before this one are skipped.
+            round.next = record.queue_offset;
             let due_ms = due_ms(&record, level, steady_ms);
-            let must_carry = context.pending.must_carry(record.physical_offset);
+            let must_carry = deferred.pending.must_carry(record.physical_offset);
             if due_ms <= now_ms {
-                match delivered(context, &record) {
+                match delivered(&deferred.context, &record) {
                     Ok(draft) => {
-                        turn.counted
-                            .extend(draft.iter().map(|draft| Put::of_broker(draft, MessageType::Delay)));
-                        turn.drafts.extend(draft);
+                        draft.into_iter().for_each(|draft| round.batch.deliver(draft, MessageType::Delay))
                     }
-                    Err(error) => context.pending.report_dropped(Kind::Delayed, 1, &error),
+                    Err(error) => deferred.pending.report_dropped(Kind::Delayed, 1, &error),
                 }
             } else {
                 let left_ms = due_ms.abs_diff(now_ms);
@@ -326,29 +273,29 @@ impl Turn {
                 let outlasts_level = level.is_configured
                     && due_ms
                         > steady_ms.saturating_add_unsigned(level.delay_ms).saturating_add(CLOCK_BEHIND_MS);
-                let moved =
-                    (must_carry || outlasts_level).then(|| match destination::of(context, &record, None) {
-                        Some(_) => timer::adopt(context, &record, due_ms).map(Some),
+                let moved = (must_carry || outlasts_level).then(|| {
+                    match destination::of(&deferred.context, &record, None) {
+                        Some(_) => timer::adopt(&deferred.context, &record, due_ms).map(Some),
                         None => Ok(None),
-                    });
+                    }
+                });
                 let Some(Ok(draft)) = moved else {
-                    turn.wait = Some(Duration::from_millis(left_ms).min(IDLE));
+                    round.wait = Some(Duration::from_millis(left_ms).min(IDLE));
                     break;
                 };
-                turn.drafts.extend(draft);
+                draft.into_iter().for_each(|draft| round.batch.push(draft));
             }
-            turn.next = record.queue_offset.plus(1);
-            turn.handled += 1;
-            turn.frees_segment |= must_carry;
+            round.next = record.queue_offset.plus(1);
+            round.handled += 1;
+            round.frees_segment |= must_carry;
         }
-        Ok(turn)
+        Ok(round)
     }
 }
 
 /// Returns when a message is due.
 ///
-/// After a change of the clock that may be further away than its level allows: then it comes late by as much as the clock went back, but
-/// not by more than the delay itself; one further away is due now.
+/// If the clock went back, the message is late by that step, but at most by its delay. After a larger step it is due now.
 fn due_ms(record: &Record<'_>, level: Level, now_ms: i64) -> i64 {
     let by_clock: Option<i64> =
         record.properties().get(key::TIMER_DELIVER_MS).and_then(|due_ms| due_ms.parse().ok());
@@ -359,18 +306,16 @@ fn due_ms(record: &Record<'_>, level: Level, now_ms: i64) -> i64 {
     if !level.is_configured {
         return by_clock.unwrap_or(by_log);
     }
-    // Times in the log do not go back. When the clock did, they stand still until it is there again, which may take hours.
+    // Store times are monotonic. After a backward step they stand still until the clock catches up, which may take hours.
     let due_ms = by_clock.filter(|by_clock| by_log > by_clock + CLOCK_BEHIND_MS).unwrap_or(by_log);
     if due_ms > now_ms.saturating_add(delay_ms.saturating_mul(2)) { now_ms } else { due_ms }
 }
 
-/// Makes the message that the consumer gets. As in Java it still says what it waited for, which nothing looks at any more.
+/// Returns the message for consumers. As in Apache RocketMQ it keeps its delay level, which has no further effect.
 fn delivered(context: &Context, record: &Record<'_>) -> Result<Option<Draft>, Error> {
-    let mut properties = Properties::new(record.properties);
-    properties.remove(key::TIMER_DELIVER_MS);
-    properties.remove(key::TIMER_DELAY_SEC);
     let needless = [key::TIMER_DELIVER_MS, key::TIMER_DELAY_SEC, key::DELAY, key::REAL_TOPIC, key::REAL_QID];
-    unpark(context, record, &properties, &needless)
+    let Some(copy) = Redelivery::to_destination(context, record, None) else { return Ok(None) };
+    copy.without(&[key::TIMER_DELIVER_MS, key::TIMER_DELAY_SEC]).draft_or_original(&needless).map(Some)
 }
 
 /// Returns the offset up to which a level is delivered and the end of its queue, for the runtime table.
@@ -382,7 +327,7 @@ pub(crate) fn progress(context: &Context, level: u32) -> (QueueOffset, QueueOffs
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::message::{encode_record, patch_record};
+    use crate::message::{Message, encode_record, patch_record};
 
     const HOUR: i64 = 3_600_000;
 

@@ -1,15 +1,13 @@
 //! Decides where a stored message is delivered.
 //!
 //! Topics and settings can change while a delayed, timer, half, retry or popped message is pending. Every delivery path calls
-//! [`of`] and [`draft`], so limits are checked once, when the broker accepts the message, and never cause a later drop.
+//! [`of`], so limits are checked once, when the broker accepts the message, and never cause a later drop.
 
-use crate::broker::context::Context;
-use crate::broker::context::tombstones;
-use crate::broker::deferred::target::Target;
+use super::target::Target;
+use crate::broker::context::{Context, tombstones};
 use crate::broker::error::Error;
-use crate::message::{EncodeError, Message, PropertiesRef, Record, key};
+use crate::message::{Message, PropertiesRef, Record, key};
 use crate::model::{QueueId, Topic, system_topic};
-use crate::store::{self, Draft};
 
 /// Returns the queue that receives a stored message, or `None` if the message must be discarded. Logs the reason for `None`.
 ///
@@ -54,40 +52,6 @@ fn is_void(context: &Context, record: &Record<'_>, destination: &Topic) -> bool 
 fn usable_queue(queue_id: QueueId, read_queues: u32, write_queues: u32) -> QueueId {
     let usable = if write_queues == 0 { read_queues } else { read_queues.min(write_queues) };
     queue_id.0.checked_rem(usable).map_or(queue_id, QueueId)
-}
-
-/// Encodes an accepted message for delivery. Unlike [`Context::draft`], this enforces no quota.
-pub(crate) fn draft(context: &Context, message: &Message<'_>) -> Result<Draft, Error> {
-    let config = context.config();
-    let has_light_queues = config.enable_lmq && config.enable_multi_dispatch;
-    Ok(if has_light_queues { Draft::in_light_queues(message) } else { Draft::new(message) }?)
-}
-
-/// Like [`draft`], but uses the `reduced` properties if those of `message` are too long. If even they leave no room for the
-/// offsets of its light queues, the message is delivered to its topic only.
-pub(crate) fn draft_or_reduced(
-    context: &Context,
-    message: &Message<'_>,
-    reduced: impl FnOnce() -> String,
-) -> Result<Draft, Error> {
-    let is_too_long = |drafted: &Result<Draft, Error>| {
-        matches!(drafted, Err(Error::Store(store::Error::Encode(EncodeError::Properties(_)))))
-    };
-    let drafted = draft(context, message);
-    if !is_too_long(&drafted) {
-        return drafted;
-    }
-    let properties = reduced();
-    let message = Message { properties: &properties, ..*message };
-    let drafted = draft(context, &message);
-    if !is_too_long(&drafted) {
-        return drafted;
-    }
-    tracing::warn!(
-        topic = message.topic,
-        "the properties of a message leave no room for light queue offsets; delivering it to its topic only"
-    );
-    Ok(Draft::new(&message)?)
 }
 
 /// Rejects a message that is stored for later delivery if delivering it now would exceed the light queue quota.

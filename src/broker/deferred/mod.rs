@@ -3,7 +3,9 @@
 pub(crate) mod delay;
 pub(crate) mod destination;
 pub(crate) mod pending;
+pub(crate) mod redelivery;
 pub(crate) mod state;
 pub(crate) mod target;
+pub(crate) mod task;
 pub(crate) mod timer;
 pub(crate) mod transaction;

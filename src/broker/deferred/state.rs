@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::pending::Pending;
-use super::timer::Timers;
+use super::timer::state::Timers;
 use crate::broker::context::Context;
 use crate::broker::stats::Stats;
 
@@ -18,13 +18,5 @@ pub(crate) struct Deferred {
 impl Deferred {
     pub(crate) fn new(context: Arc<Context>, stats: Arc<Stats>) -> Self {
         Self { context, stats, timers: Timers::default(), pending: Pending::default() }
-    }
-}
-
-impl std::ops::Deref for Deferred {
-    type Target = Context;
-
-    fn deref(&self) -> &Context {
-        &self.context
     }
 }

@@ -39,6 +39,7 @@ use crate::broker::context::store_config::{store_config, store_config_in_group};
 use crate::broker::context::{Context, advertised};
 use crate::broker::deferred::pending;
 use crate::broker::deferred::state::Deferred;
+use crate::broker::deferred::transaction::Transactions;
 use crate::broker::deferred::{delay, timer, transaction};
 use crate::broker::manage::cold_data::ColdThresholds;
 use crate::broker::manage::settings::Settings;
@@ -223,13 +224,15 @@ pub async fn start(config: Loaded<BrokerConfig>, disk: Disk, clock: Clock) -> Re
         stopping: AtomicBool::new(false),
     };
     let deferred = Arc::new(Deferred::new(Arc::clone(&context), Arc::clone(&stats)));
+    let relay = Arc::new(Relay::new(Arc::clone(&context), Arc::clone(&clients)));
     let pop = Pop::new(Arc::clone(&deferred), Arc::clone(&pulls.resets), pop_holds);
     let assignments = Assignments::new(Arc::clone(&context), Arc::clone(&clients));
     let broker = Arc::new(Broker {
         pop: Arc::new(pop),
         assignments: Arc::new(assignments),
         context: Arc::clone(&context),
-        relay: Arc::new(Relay::new(Arc::clone(&context), Arc::clone(&clients))),
+        transactions: Arc::new(Transactions::new(Arc::clone(&deferred), Arc::clone(&relay))),
+        relay,
         clients,
         locks: Arc::new(Locks::new(clock)),
         resets,
@@ -239,12 +242,11 @@ pub async fn start(config: Loaded<BrokerConfig>, disk: Disk, clock: Clock) -> Re
         commits,
         forward: Forward::new(context.role(), context.advertised.clone()),
         deferred,
-        transactions: Arc::default(),
         cold: ColdThresholds::default(),
     });
 
     if !context.is_in_group() && context.leads() {
-        pending::start(Arc::clone(&broker.deferred), popped(&broker)).await;
+        pending::hold::start(Arc::clone(&broker.deferred), popped(&broker)).await;
     }
 
     let (stop, stopping) = watch::channel(false);
@@ -267,7 +269,7 @@ pub async fn start(config: Loaded<BrokerConfig>, disk: Disk, clock: Clock) -> Re
 }
 
 /// Returns the function that finds the oldest position that popped messages depend on.
-fn popped(broker: &Broker) -> impl Fn() -> pending::Needed + Clone + use<> {
+fn popped(broker: &Broker) -> impl Fn() -> pending::hold::Needed + Clone + use<> {
     let pop = Arc::clone(&broker.pop);
     move || pop.first_needed()
 }
@@ -283,8 +285,8 @@ fn spawn_tasks(broker: &Arc<Broker>, stopping: &watch::Receiver<bool>) -> Vec<Jo
             move |_, permit, stop| delay::run(Arc::clone(&deferred), permit, stop)
         })),
         tokio::spawn(leadership::while_leading(Arc::clone(context), stopping.clone(), {
-            let broker = Arc::clone(broker);
-            move |_, permit, stop| transaction::run(Arc::clone(&broker), permit, stop)
+            let transactions = Arc::clone(&broker.transactions);
+            move |_, permit, stop| transaction::run(Arc::clone(&transactions), permit, stop)
         })),
         tokio::spawn(timer::run(Arc::clone(&broker.deferred), stopping.clone())),
         tokio::spawn(leadership::while_leading(Arc::clone(context), stopping.clone(), {
@@ -293,7 +295,7 @@ fn spawn_tasks(broker: &Arc<Broker>, stopping: &watch::Receiver<bool>) -> Vec<Jo
         })),
         tokio::spawn(leadership::while_leading(Arc::clone(context), stopping.clone(), {
             let broker = Arc::clone(broker);
-            move |_, _, stop| pending::run(Arc::clone(&broker.deferred), popped(&broker), stop)
+            move |_, _, stop| pending::hold::run(Arc::clone(&broker.deferred), popped(&broker), stop)
         })),
         tokio::spawn(sample_stats(Arc::clone(broker), stopping.clone())),
     ];

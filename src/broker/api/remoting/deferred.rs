@@ -2,34 +2,39 @@
 
 use std::sync::Arc;
 
-use super::request::{Request, Response};
+use super::request::{Request, Response, header, json, later, now, success};
 use crate::broker::consume::retry;
-use crate::broker::deferred::timer;
-use crate::broker::deferred::transaction;
-use crate::broker::outcome::later;
+use crate::broker::deferred::{timer, transaction};
+use crate::message::key;
+use crate::remoting::header::ConsumerSendMsgBackRequestHeader;
+use crate::remoting::version;
 
 pub(super) fn end_transaction(request: Request<'_>) -> Response {
-    transaction::end(request.context(), &request.broker.transactions, &request.broker.stats, request.command)
+    Ok(transaction::end(&request.broker.transactions, &request.caller(), request.header()?)?.map(success))
 }
 
 pub(super) fn resume_check_half_message(request: Request<'_>) -> Response {
-    transaction::resume(request.context(), &request.broker.transactions, request.command)
+    later(transaction::resume(&request.broker.transactions, request.header()?)?, success)
 }
 
 pub(super) fn send_back(request: Request<'_>) -> Response {
-    let (context, stats) = (Arc::clone(request.context()), Arc::clone(&request.broker.stats));
-    let command = request.command.clone();
-    Ok(later(async move { retry::handle(&context, &stats, &command).await }))
+    let mut header: ConsumerSendMsgBackRequestHeader = request.header()?;
+    header.max_reconsume_times.take_if(|_| request.command.version < version::V3_4_9);
+    let (deferred, caller) = (Arc::clone(&request.broker.deferred), request.caller());
+    later(async move { retry::send_back(&deferred, &caller, header).await }, success)
 }
 
 pub(super) async fn recall_message(request: Request<'_>) -> Response {
-    timer::recall(&request.broker.deferred, request.connection, request.command).await
+    let recalled = timer::recall(&request.broker.deferred, &request.caller(), request.header()?).await?;
+    let region = request.context().config().region_id.clone();
+    later(recalled, |recalled| header(recalled).with_field(key::MSG_REGION, region))
 }
 
 pub(super) fn get_timer_check_point(request: Request<'_>) -> Response {
-    Ok(timer::check_point(request.context())?.into())
+    let (check_point, first_pending) = timer::check_point(request.context())?;
+    now(success(()).with_body(check_point.to_response(first_pending)))
 }
 
 pub(super) fn get_timer_metrics(request: Request<'_>) -> Response {
-    Ok(timer::metrics(request.context()).into())
+    now(json(timer::metrics(request.context())))
 }

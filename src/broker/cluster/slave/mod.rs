@@ -25,9 +25,9 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use crate::broker::cluster::timer_checkpoint;
 use crate::broker::context::Context;
 use crate::broker::context::ha::Ha;
-use crate::broker::deferred::timer;
 use crate::metadata::{MetadataCommand, TimerClaim, is_readable, offset_table};
 use crate::model::{DataVersion, Group, PhysicalOffset, QueueOffset, Topic};
 use crate::remoting::body::{
@@ -449,7 +449,7 @@ async fn progress(client: &Client, address: &str) -> Result<Progress, String> {
     let delay: DelayOffsetSerializeWrapper = ask(client, address, RequestCode::GetAllDelayOffset).await?;
     // A master without a wheel says so with an error.
     let timers = answer(client, address, RequestCode::GetTimerCheckPoint).await.ok();
-    let timers = timers.and_then(|answer| timer::claim_of_master(&answer.body.to_bytes()));
+    let timers = timers.and_then(|answer| timer_checkpoint::claim_of_master(&answer.body.to_bytes()));
     // Last, so that it is behind all that was done until then.
     let (_, end) = ends_of_log(client, address).await?;
     Ok(Progress { end, offsets, delay, timers })

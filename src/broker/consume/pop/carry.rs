@@ -11,9 +11,10 @@ use super::{Pop, signed};
 use crate::broker::context::blocking;
 use crate::broker::deferred::pending;
 use crate::broker::deferred::pending::{Kind, position_from};
+use crate::broker::deferred::redelivery::Redelivery;
 use crate::broker::deferred::state::Deferred;
 use crate::broker::error::Error;
-use crate::message::{Message, Record};
+use crate::message::Record;
 use crate::model::{PhysicalOffset, QueueId};
 use crate::replication::LeaderPermit;
 use crate::store::Draft;
@@ -49,37 +50,37 @@ impl Pop {
 
 /// Carries one batch of a revive queue forward, and returns whether it found any. Must not run while that queue revives messages.
 pub(super) async fn carry_forward(
-    context: &Arc<Deferred>,
+    deferred: &Arc<Deferred>,
     permit: LeaderPermit,
     lane: &Arc<Lane>,
 ) -> Result<bool, Error> {
-    if context.pending.carry_below().is_none() || endangered(context, lane).await?.is_empty() {
+    if deferred.pending.carry_below().is_none() || endangered(deferred, lane).await?.is_empty() {
         return Ok(false);
     }
     // No acknowledgement may be in flight, or the new check point would reopen its message.
     let _gate = lane.gate.write().await;
     let busy = lane.busy();
-    let mut points = endangered(context, lane).await?;
+    let mut points = endangered(deferred, lane).await?;
     points.retain(|point| !busy.contains(&point.identity()));
-    let reader = Arc::clone(context);
+    let reader = Arc::clone(deferred);
     let batch = blocking(move || copy_messages(&reader, points)).await?;
 
     let mut copied = Vec::with_capacity(batch.len());
     for (point, copies) in batch {
         let mut appends = Vec::with_capacity(copies.len());
         for (offset, draft) in copies {
-            appends
-                .push((offset, context.replication.append(permit, context.pending.carrying(draft)).await?));
+            let draft = deferred.pending.carrying(draft);
+            appends.push((offset, deferred.context.replication.append(permit, draft).await?));
         }
         copied.push((point, appends));
     }
-    let config = context.config();
+    let config = deferred.context.config();
     let place = Place {
         topic: &revive_topic(&config.broker_cluster_name),
         queue_id: lane.id,
         broker_name: &config.broker_name,
-        host: context.address,
-        now_ms: context.clock.now_ms(),
+        host: deferred.context.address,
+        now_ms: deferred.context.clock.now_ms(),
     };
     let mut points = Vec::with_capacity(copied.len());
     for (mut point, appends) in copied {
@@ -88,8 +89,8 @@ pub(super) async fn carry_forward(
             point.kept.retain(|(kept, _)| *kept != offset);
             point.kept.push((offset, signed(copy.0)));
         }
-        let draft = context.pending.carrying(place.check_point(&point)?);
-        points.push(context.replication.append(permit, draft).await?);
+        let draft = deferred.pending.carrying(place.check_point(&point)?);
+        points.push(deferred.context.replication.append(permit, draft).await?);
     }
     let found_any = !points.is_empty();
     for append in points {
@@ -99,13 +100,14 @@ pub(super) async fn carry_forward(
 }
 
 /// Returns open check points that are about to be deleted, or whose messages are.
-async fn endangered(context: &Arc<Deferred>, lane: &Arc<Lane>) -> Result<Vec<CheckPoint>, Error> {
-    let (reader, revive_id) = (Arc::clone(context), lane.id);
-    look(&context.context, lane, move |book| {
-        let revive = revive_topic(&reader.config().broker_cluster_name);
-        book.to_carry(BATCH, (&revive, revive_id), reader.store().queues(), |topic, queue_id, offset| {
+async fn endangered(deferred: &Arc<Deferred>, lane: &Arc<Lane>) -> Result<Vec<CheckPoint>, Error> {
+    let (reader, revive_id) = (Arc::clone(deferred), lane.id);
+    look(&deferred.context, lane, move |book| {
+        let revive = revive_topic(&reader.context.config().broker_cluster_name);
+        let queues = reader.context.store().queues();
+        book.to_carry(BATCH, (&revive, revive_id), queues, |topic, queue_id, offset| {
             // The hold reports a queue entry that cannot be read.
-            let position = position_from(&reader, topic, queue_id, offset).ok().flatten();
+            let position = position_from(&reader.context, topic, queue_id, offset).ok().flatten();
             position.is_some_and(|position| reader.pending.must_carry(position))
         })
     })
@@ -113,32 +115,29 @@ async fn endangered(context: &Arc<Deferred>, lane: &Arc<Lane>) -> Result<Vec<Che
 }
 
 /// Copies the unacknowledged messages of check points that are about to be deleted. Blocks on the disk.
-fn copy_messages(context: &Deferred, points: Vec<CheckPoint>) -> Result<Vec<Carried>, Error> {
+fn copy_messages(deferred: &Deferred, points: Vec<CheckPoint>) -> Result<Vec<Carried>, Error> {
     let (mut batch, mut batch_bytes) = (Vec::new(), 0);
     for mut point in points {
         if batch_bytes >= BATCH_BYTES {
             break;
         }
         let mut copies = Vec::new();
-        let is_void = point.is_void(context);
+        let is_void = point.is_void(&deferred.context);
         for (offset, bit) in point.offsets().into_iter().zip(0u32..) {
             if is_void || point.acked & 1 << bit != 0 {
                 point.acked |= 1 << bit;
                 continue;
             }
             let (topic, queue_id, at) = point.source_of(offset);
-            let Some(bytes) = context.own_record(&topic, queue_id, at)? else {
-                context.pending.report_dropped(Kind::Popped, 1, &pending::GONE);
+            let Some(bytes) = deferred.context.own_record(&topic, queue_id, at)? else {
+                deferred.pending.report_dropped(Kind::Popped, 1, &pending::GONE);
                 point.acked |= 1 << bit;
                 continue;
             };
             let record = Record::decode(&bytes).map_err(|error| Error::System(error.to_string()))?;
-            if context.pending.must_carry(record.physical_offset) {
+            if deferred.pending.must_carry(record.physical_offset) {
                 batch_bytes += bytes.len();
-                copies.push((
-                    offset,
-                    Draft::new(&Message { topic: KEPT_TOPIC, queue_id: 0, ..record.to_message() })?,
-                ));
+                copies.push((offset, Redelivery::to_topic(&record, KEPT_TOPIC).draft()?));
             }
         }
         batch.push((point, copies));

@@ -1,4 +1,4 @@
-//! What is not acknowledged in time comes back: a service of the leader, one task a queue of the revive topic.
+//! Revives POP messages that are not acknowledged in time. The leader runs one task per queue of the revive topic.
 //!
 //! Source: RocketMQ `PopReviveService`.
 
@@ -10,39 +10,38 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::carry::carry_forward;
-use super::in_flight::{Guarded, committed};
+use super::in_flight::Guarded;
 use super::queue_locks::Key;
 use super::receipt::{Retry, normal_topic};
 use super::records::{CheckPoint, Identity, Place};
 use super::revive_queues::{Kind, Lane, Running, look};
 use super::{Pop, unsigned};
 use crate::broker::context::{Context, blocking};
-use crate::broker::deferred::destination;
 use crate::broker::deferred::pending;
+use crate::broker::deferred::redelivery::{Batch, Redelivery};
 use crate::broker::deferred::state::Deferred;
+use crate::broker::deferred::task::{AFTER_FAILURE, Retries, pause};
 use crate::broker::error::Error;
-use crate::broker::stats::{MessageType, Put};
-use crate::env::LogOnce;
-use crate::message::{EncodeError, Message, Properties, Record, key};
+use crate::broker::stats::MessageType;
+use crate::config::BrokerConfig;
+use crate::message::{Record, key};
 use crate::metadata::{MetadataCommand, REVIVE_GROUP};
 use crate::model::{Group, Perm, QueueId, QueueOffset, Topic, TopicConfig};
 use crate::replication::LeaderPermit;
-use crate::store::{self, Draft};
+use crate::store::Draft;
 
-/// How long a queue waits after a failure.
-const AFTER_FAILURE: Duration = Duration::from_secs(1);
-/// Check points of one queue that are on their way back at a time.
-const TURN: usize = 64;
-/// How many that are due are looked at: some may have to wait for what is on its way.
-const LOOKED_AT: usize = 1024;
-/// Bytes of an entry from which on what follows goes into the next one.
+/// The most checkpoints of one queue in a round.
+const BATCH_COUNT: usize = 64;
+/// How many due checkpoints a round examines. Some may have to wait for requests in flight.
+const SCAN_MAX: usize = 1024;
+/// The size at which the copies of a checkpoint continue in another entry.
 const ENTRY_BYTES: usize = 1 << 20;
-/// Bytes on their way from which on no further check point is begun.
-const TURN_BYTES: usize = 8 << 20;
-/// Check points put again at a time.
+/// The bytes in flight at which a round starts no further checkpoint.
+const BATCH_BYTES: usize = 8 << 20;
+/// The most checkpoints that a round appends again.
 const PUT_AGAIN_MAX: usize = 256;
 
-/// Brings messages back while this replica leads, until told to stop.
+/// Revives messages while this replica leads, until told to stop.
 pub(crate) async fn run(pop: Arc<Pop>, permit: LeaderPermit, mut stop: watch::Receiver<bool>) {
     let mut failing = false;
     let topic = loop {
@@ -52,14 +51,13 @@ pub(crate) async fn run(pop: Arc<Pop>, permit: LeaderPermit, mut stop: watch::Re
                 if !error.is_not_leader() && !std::mem::replace(&mut failing, true) {
                     tracing::warn!(%error, "cannot create the revive topic; retrying every second");
                 }
-                tokio::select! {
-                    _ = stop.wait_for(|stop| *stop) => return,
-                    () = tokio::time::sleep(AFTER_FAILURE) => {}
+                if !pause(&mut stop, AFTER_FAILURE).await {
+                    return;
                 }
             }
         }
     };
-    // Dropped, it ends its tasks: what they have handed in by then may still be committed, and is waited for.
+    // Dropping the set aborts its tasks. Their entries in flight stay guarded until the outcome is known.
     let mut queues = JoinSet::new();
     for reviving in Reviving::all(&pop, permit, &topic) {
         queues.spawn(reviving.run(stop.clone()));
@@ -83,20 +81,6 @@ struct Due {
     running: Running,
 }
 
-/// An entry that brings messages of a check point back, and closes them.
-#[derive(Debug)]
-struct Part {
-    draft: Draft,
-    /// The copies in it, for the statistics.
-    copies: Option<(Topic, Put)>,
-}
-
-/// An entry on its way that brings messages of a check point back.
-struct Returning {
-    entry: Guarded<Arc<Running>>,
-    copies: Option<(Topic, Put)>,
-}
-
 impl Reviving {
     pub(super) fn all(
         pop: &Arc<Pop>,
@@ -113,29 +97,22 @@ impl Reviving {
     }
 
     async fn run(self, mut stop: watch::Receiver<bool>) {
-        let mut failures = LogOnce::default();
+        let mut retries = Retries::default();
         loop {
-            let wait = match self.round().await {
-                // The permit has ended, or is about to.
-                Err(error) if error.is_not_leader() => Duration::from_millis(100),
-                round => failures
-                    .ok_or_log(round, |error| {
-                        tracing::warn!(
-                            queue_id = %self.queue_id,
-                            %error,
-                            "cannot redeliver unacknowledged POP messages; retrying every second"
-                        );
-                    })
-                    .unwrap_or(AFTER_FAILURE),
-            };
-            tokio::select! {
-                _ = stop.wait_for(|stop| *stop) => return,
-                () = tokio::time::sleep(wait) => {}
+            let wait = retries.wait(self.round().await, |error| {
+                tracing::warn!(
+                    queue_id = %self.queue_id,
+                    %error,
+                    "cannot redeliver unacknowledged POP messages; retrying every second"
+                );
+            });
+            if !pause(&mut stop, wait).await {
+                return;
             }
         }
     }
 
-    /// Brings back what is due, and returns how long nothing will be.
+    /// Revives due messages, and returns the wait before the next round.
     pub(super) async fn round(&self) -> Result<Duration, Error> {
         let context = &self.pop.context;
         let lane = self.pop.lanes.get(self.queue_id);
@@ -143,19 +120,19 @@ impl Reviving {
         let carried = carry_forward(&self.pop.deferred, self.permit, &lane).await;
         let (now_ms, now) = (context.delivery_now_ms(), context.clock.instant());
         let due = look(context, &lane, move |book| {
-            book.due(now_ms, now).take(LOOKED_AT).cloned().collect::<Vec<_>>()
+            book.due(now_ms, now).take(SCAN_MAX).cloned().collect::<Vec<_>>()
         });
         let due = due.await?;
-        // First of all, so that what was acknowledged until now is read below, and nothing after is overlooked.
+        // Marked first, so that the read below sees all earlier acknowledgements and no later one is missed.
         let begun = due.into_iter().filter_map(|identity| {
             let running = lane.begin(self.permit.term(), &identity, &[], Kind::Revive)?;
             Some(Due { identity, running })
         });
-        let begun: Vec<Due> = begun.take(TURN).collect();
-        let is_more = begun.len() == TURN;
+        let begun: Vec<Due> = begun.take(BATCH_COUNT).collect();
+        let is_more = begun.len() == BATCH_COUNT;
         let mut outcome = Ok(());
         if !begun.is_empty() {
-            outcome = self.bring_back(&lane, begun).await;
+            outcome = self.revive(&lane, begun).await;
         }
         self.put_again(&lane).await?;
         self.commit_progress(&lane).await?;
@@ -163,84 +140,80 @@ impl Reviving {
         let is_more = carried? || is_more;
         let next = look(context, &lane, |book| book.next_due()).await?;
         let interval = i64::try_from(context.config().revive_interval.max(10)).unwrap_or(i64::MAX);
-        // What is due and was left out has to wait for what is on its way.
+        // Due checkpoints that were skipped wait for requests in flight.
         let wait = next.map_or(interval, |due_ms| (due_ms - context.delivery_now_ms()).max(50).min(interval));
         Ok(if is_more { Duration::ZERO } else { Duration::from_millis(unsigned(wait)) })
     }
 
-    async fn bring_back(&self, lane: &Arc<Lane>, due: Vec<Due>) -> Result<(), Error> {
+    fn place<'a>(&'a self, config: &'a BrokerConfig) -> Place<'a> {
+        let (host, now_ms) = (self.pop.context.address, self.pop.context.clock.now_ms());
+        Place { topic: &self.topic, queue_id: self.queue_id, broker_name: &config.broker_name, host, now_ms }
+    }
+
+    async fn revive(&self, lane: &Arc<Lane>, due: Vec<Due>) -> Result<(), Error> {
         let identities: Vec<Identity> = due.iter().map(|due| due.identity.clone()).collect();
         let points = look(&self.pop.context, lane, move |book| {
             identities.iter().map(|identity| book.open(identity)).collect::<Vec<_>>()
         });
-        let mut returning = Vec::new();
+        let mut in_flight = Vec::new();
         let mut bytes = 0;
         let mut outcome = Ok(());
         for (Due { identity, running }, point) in due.into_iter().zip(points.await?) {
             let Some((point, unacked)) = point else { continue };
-            if bytes >= TURN_BYTES {
+            if bytes >= BATCH_BYTES {
                 break;
             }
             let parts = match self.parts(&identity, &point, unacked).await {
                 Ok(parts) => parts,
                 Err(error) => {
-                    // The others need not wait for one that cannot be read.
+                    // An unreadable checkpoint does not block the others.
                     outcome = outcome.and(Err(error));
                     continue;
                 }
             };
-            bytes += parts.iter().map(|part| part.draft.len()).sum::<usize>();
-            if let Err(error) = self.append(parts, running, &mut returning).await {
+            bytes += parts.iter().map(Batch::bytes).sum::<usize>();
+            if let Err(error) = self.append(parts, running, &mut in_flight).await {
                 outcome = outcome.and(Err(error));
                 break;
             }
         }
-        for Returning { entry, copies } in returning {
-            let committed = entry.committed().await;
-            if let (Some((topic, put)), Ok(_)) = (copies, &committed) {
-                self.pop.deferred.stats.put(&topic, put);
-            }
-            outcome = outcome.and(committed.map(drop).map_err(Error::from));
+        for entry in in_flight {
+            outcome = outcome.and(entry.committed().await.map(drop).map_err(Error::from));
         }
         outcome
     }
 
-    /// Hands in the entries of a check point. It is left alone until it is known how all of them ended.
+    /// Appends the entries of a checkpoint, which stays busy until all their outcomes are known.
     async fn append(
         &self,
-        parts: Vec<Part>,
+        parts: Vec<Batch>,
         running: Running,
-        returning: &mut Vec<Returning>,
+        in_flight: &mut Vec<Guarded<Arc<Running>>>,
     ) -> Result<(), Error> {
         let (context, running) = (&self.pop.context, Arc::new(running));
-        for Part { draft, copies } in parts {
-            let pending = context.replication.append(self.permit, draft).await?;
-            let entry = Guarded::new(context, self.permit, Arc::clone(&running), committed(pending));
-            returning.push(Returning { entry, copies });
+        for batch in parts {
+            let committed = batch.append(&self.pop.deferred, self.permit).await?;
+            in_flight.push(Guarded::new(context, self.permit, Arc::clone(&running), async move {
+                committed.await.map(drop)
+            }));
         }
         Ok(())
     }
 
-    /// Makes the entries that bring the messages of a check point back.
+    /// Returns the entries that revive the messages of a checkpoint and close them.
     async fn parts(
         &self,
         identity: &Identity,
         point: &CheckPoint,
         unacked: Vec<i64>,
-    ) -> Result<Vec<Part>, Error> {
+    ) -> Result<Vec<Batch>, Error> {
         let Identity { topic, group, .. } = identity;
         let context = &self.pop.context;
         let config = context.config();
         let is_wanted = context.metadata.topics().get(&normal_topic(topic, group)).is_some()
             && !point.is_void(context)
             && (context.known_group(group).is_some() || !config.pop_revive_skip_if_group_absent);
-        let place = Place {
-            topic: &self.topic,
-            queue_id: self.queue_id,
-            broker_name: &config.broker_name,
-            host: context.address,
-            now_ms: context.clock.now_ms(),
-        };
+        let place = self.place(&config);
         if !is_wanted {
             tracing::info!(
                 %topic,
@@ -248,7 +221,7 @@ impl Reviving {
                 "POP messages are not redelivered: their topic or group was deleted"
             );
             let draft = place.ack(identity, &unacked, point.invisible_time)?;
-            return Ok(vec![Part { draft, copies: None }]);
+            return Ok(vec![draft.into()]);
         }
         let retry = match topic.is_retry() {
             true => topic.clone(),
@@ -257,34 +230,28 @@ impl Reviving {
         context.ensure_topic(TopicConfig::new(retry.clone(), 1, Perm::READ_WRITE)).await?;
         self.begin_offset(&retry, group).await?;
         let found = messages(&self.pop.deferred, point, unacked).await?;
-        let mut parts = Vec::new();
-        let (mut draft, mut closed): (Option<Draft>, Vec<i64>) = (None, Vec::new());
+        let close = |copies: Option<Draft>, closed: &[i64]| -> Result<Batch, Error> {
+            let mut batch = Batch::of(copies, MessageType::Normal);
+            batch.push(place.ack(identity, closed, point.invisible_time)?);
+            Ok(batch)
+        };
+        let (mut parts, mut copies, mut closed) = (Vec::new(), None::<Draft>, Vec::new());
         for (offset, bytes) in found {
-            let full = draft
-                .as_ref()
-                .is_some_and(|draft| draft.len() + bytes.as_ref().map_or(0, Bytes::len) > ENTRY_BYTES);
-            if full && let Some(draft) = draft.take() {
-                let copies = Some(Put::of_broker(&draft, MessageType::Normal));
-                let draft = draft.with(place.ack(identity, &closed, point.invisible_time)?);
-                parts.push(Part { draft, copies });
+            let added = bytes.as_ref().map_or(0, Bytes::len);
+            if let Some(full) = copies.take_if(|copies| copies.len() + added > ENTRY_BYTES) {
+                parts.push(close(Some(full), &closed)?);
                 closed.clear();
             }
             if let Some(bytes) = bytes {
-                add(context, &retry, point, &bytes, &mut draft)?;
+                copies = copies.into_iter().chain(copy(context, &retry, point, &bytes)?).reduce(Draft::with);
             }
             closed.push(offset);
         }
-        let close = place.ack(identity, &closed, point.invisible_time)?;
-        let copies = draft.as_ref().map(|draft| Put::of_broker(draft, MessageType::Normal));
-        let draft = match draft {
-            Some(draft) => draft.with(close),
-            None => close,
-        };
-        parts.push(Part { draft, copies });
+        parts.push(close(copies, &closed)?);
         Ok(parts)
     }
 
-    /// Gives a group its first offset in its retry topic: tools look only where it has one.
+    /// Commits the first offset of a group in its retry topic, because tools show only queues with an offset.
     ///
     /// Source: RocketMQ `PopReviveService.initPopRetryOffset`.
     async fn begin_offset(&self, retry: &Topic, group: &Group) -> Result<(), Error> {
@@ -293,7 +260,7 @@ impl Reviving {
         if pop.offset(&key).is_some() {
             return Ok(());
         }
-        // So that no pop commits one meanwhile. Who holds the lock for long is about to.
+        // The lock keeps a pop from committing an offset meanwhile. A pop that holds it for long is about to commit one.
         let Some(locked) = pop.locks.lock(&key, &normal_topic(retry, group)).await else { return Ok(()) };
         if pop.offset(&key).is_none() {
             let Key { topic, group, queue_id } = key;
@@ -305,25 +272,19 @@ impl Reviving {
         Ok(())
     }
 
-    /// Puts check points again that keep a new leader reading for long.
+    /// Appends old checkpoints again, so that a new leader has less to read.
     async fn put_again(&self, lane: &Arc<Lane>) -> Result<(), Error> {
         let context = &self.pop.context;
         if look(context, lane, |book| book.to_put_again(1)).await?.is_empty() {
             return Ok(());
         }
-        // Nothing is on its way that would be missing in what is put again, but for what nobody waits for any more.
+        // The gate excludes acknowledgements that the copy would miss, except abandoned ones, which `busy` covers.
         let _gate = lane.gate.write().await;
-        // Before the look, which shows all that has ended since.
+        // Before the read, which then includes everything that has completed since.
         let busy = lane.busy();
         let points = look(context, lane, |book| book.to_put_again(PUT_AGAIN_MAX)).await?;
         let config = context.config();
-        let place = Place {
-            topic: &self.topic,
-            queue_id: self.queue_id,
-            broker_name: &config.broker_name,
-            host: context.address,
-            now_ms: context.clock.now_ms(),
-        };
+        let place = self.place(&config);
         let mut pending = Vec::new();
         for point in points {
             if !busy.contains(&point.identity()) {
@@ -341,7 +302,7 @@ impl Reviving {
         Ok(())
     }
 
-    /// Notes how far the queue is done. As in Java, what is committed is the last record that is.
+    /// Records the progress of the queue. As in Apache RocketMQ, the offset is that of the last finished record.
     async fn commit_progress(&self, lane: &Arc<Lane>) -> Result<(), Error> {
         let context = &self.pop.context;
         let first = look(context, lane, |book| book.progress()).await?;
@@ -355,21 +316,21 @@ impl Reviving {
     }
 }
 
-/// Reads messages; those that were deleted are `None`. What cannot be read is an error: it is tried again.
+/// Reads messages. Deleted ones are `None`; an unreadable one is an error, so that it is retried.
 async fn messages(
-    context: &Arc<Deferred>,
+    deferred: &Arc<Deferred>,
     point: &CheckPoint,
     offsets: Vec<i64>,
 ) -> Result<Vec<(i64, Option<Bytes>)>, Error> {
-    let (context, point) = (Arc::clone(context), point.clone());
+    let (deferred, point) = (Arc::clone(deferred), point.clone());
     blocking(move || {
         let mut found = Vec::with_capacity(offsets.len());
         for offset in offsets {
             let (topic, queue_id, at) = point.source_of(offset);
-            let bytes = context.own_record(&topic, queue_id, at)?;
+            let bytes = deferred.context.own_record(&topic, queue_id, at)?;
             if bytes.is_none() {
                 let reason = format_args!("{} ({topic}, queue {queue_id}, offset {at})", pending::GONE);
-                context.pending.report_dropped(pending::Kind::Popped, 1, &reason);
+                deferred.pending.report_dropped(pending::Kind::Popped, 1, &reason);
             }
             found.push((offset, bytes));
         }
@@ -378,39 +339,15 @@ async fn messages(
     .await
 }
 
-/// Adds the copy of a message that its group gets again.
-fn add(
-    context: &Context,
-    retry: &Topic,
-    point: &CheckPoint,
-    bytes: &[u8],
-    draft: &mut Option<Draft>,
-) -> Result<(), Error> {
+/// Returns the copy of a message for the retry topic of its group.
+fn copy(context: &Context, retry: &Topic, point: &CheckPoint, bytes: &[u8]) -> Result<Option<Draft>, Error> {
     let record = Record::decode(bytes).map_err(|error| Error::System(error.to_string()))?;
-    let Some(target) = destination::of(context, &record, Some(retry)) else { return Ok(()) };
-    let mut properties = Properties::new(record.properties);
-    if record.reconsume_times == 0 || properties.get(key::FIRST_POP_TIME).is_none() {
-        properties.set(key::FIRST_POP_TIME, &point.pop_time.to_string());
+    let Some(mut copy) = Redelivery::to_destination(context, &record, Some(retry)) else { return Ok(None) };
+    if record.reconsume_times == 0 || copy.properties.get(key::FIRST_POP_TIME).is_none() {
+        copy.properties.set(key::FIRST_POP_TIME, &point.pop_time.to_string());
     }
-    properties.set(key::ORIGIN_GROUP, point.group.as_str());
-    let message = Message {
-        topic: target.topic.as_str(),
-        queue_id: target.queue_id.0,
-        born_host: context.address,
-        store_host: context.address,
-        reconsume_times: record.reconsume_times.saturating_add(i32::from(!point.suspend)),
-        properties: properties.as_str(),
-        ..record.to_message()
-    };
-    let mut put = |message: &Message<'_>| match draft {
-        Some(draft) => draft.push(message),
-        None => Draft::new(message).map(|new| *draft = Some(new)),
-    };
-    match put(&message) {
-        // No room for the two: the message matters more.
-        Err(store::Error::Encode(EncodeError::Properties(_))) => {
-            Ok(put(&Message { properties: record.properties, ..message })?)
-        }
-        done => Ok(done?),
-    }
+    copy.properties.set(key::ORIGIN_GROUP, point.group.as_str());
+    (copy.message.born_host, copy.message.store_host) = (context.address, context.address);
+    copy.message.reconsume_times = record.reconsume_times.saturating_add(i32::from(!point.suspend));
+    copy.draft_or_original(&[]).map(Some)
 }

@@ -12,32 +12,17 @@
 //! | Half (`transaction/check.rs`) | A half record that names the first record. Op records follow their half records in the log. |
 //! | Popped (`pop/carry.rs`) | The message in a system topic, then a check point that names it and repeats the acknowledgements. |
 //!
-//! `policy.rs` decides how far to carry, and when a full disk leaves no choice but to give up a segment.
+//! `hold.rs` is the task. `policy.rs` decides how far to carry, and when a full disk leaves no choice but to give up a segment.
 
-mod policy;
-
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
-use tokio::sync::watch;
-
-use super::{delay, timer, transaction};
-use crate::broker::context::{Context, blocking};
-use crate::broker::deferred::state::Deferred;
+use crate::broker::context::Context;
 use crate::broker::error::Error;
-use crate::env::LogOnce;
 use crate::model::{PhysicalOffset, QueueId, QueueOffset, Topic};
 use crate::store::Draft;
-use policy::{Observed, Policy};
 
-/// The oldest position that the pending messages of one service depend on.
-pub(crate) type Needed = Result<Option<PhysicalOffset>, Error>;
-
-/// How often the hold is updated.
-const INTERVAL: Duration = Duration::from_millis(200);
-/// The lower bound of the time for which a full disk waits for pending messages to be carried forward.
-const GRACE_MIN: Duration = Duration::from_secs(3);
+pub(crate) mod hold;
+mod policy;
 
 /// The type of a pending message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -118,98 +103,4 @@ pub(crate) fn position_from(
     // If this message has just expired, the following ones can be anywhere in the log.
     let position = context.store().record_start(&queue, queue_id, from)?;
     Ok(Some(position.unwrap_or_else(|| context.store().log().min())))
-}
-
-/// Sets the first hold of a broker outside a Raft group, and repeats the retention check that the store made without it.
-pub(crate) async fn start(deferred: Arc<Deferred>, popped: impl Fn() -> Needed + Clone + Send + 'static) {
-    let started = blocking(move || {
-        let store = deferred.context.store();
-        store.hold_from(Some(first_needed(&deferred, &popped)?));
-        Ok(store.clean()?)
-    });
-    if let Err(error) = started.await {
-        tracing::warn!(%error, "cannot apply retention at startup; will retry");
-    }
-}
-
-/// Updates the hold while this broker leads, until told to stop.
-pub(crate) async fn run(
-    deferred: Arc<Deferred>,
-    popped: impl Fn() -> Needed + Clone + Send + 'static,
-    mut stop: watch::Receiver<bool>,
-) {
-    let context = &deferred;
-    let (mut policy, mut failures) = (Policy::default(), LogOnce::default());
-    let mut held = PhysicalOffset(0);
-    loop {
-        let (reader, popped, held_before) = (Arc::clone(&deferred), popped.clone(), held);
-        let first = failures.ok_or_log(
-            blocking(move || durably_needed(&reader, &popped, held_before)).await,
-            |error| {
-                tracing::warn!(%error, "cannot find the oldest pending message; retention is paused");
-            },
-        );
-        held = first.unwrap_or_default();
-        let reader = Arc::clone(context);
-        if let Ok(observed) = blocking(move || Ok(observe(&reader, held))).await {
-            let plan = policy.plan(&observed, context.clock.instant());
-            context.pending.carry_below.store(plan.carry_below.map_or(0, |below| below.0), Ordering::Relaxed);
-            context.store().hold_from(Some(plan.hold));
-        }
-        tokio::select! {
-            _ = stop.wait_for(|stop| *stop) => return,
-            () = tokio::time::sleep(INTERVAL) => {}
-        }
-    }
-}
-
-/// Like [`first_needed`]. Before it releases a segment that was `held`, it syncs the copies that replace its records.
-fn durably_needed(
-    deferred: &Deferred,
-    popped: &impl Fn() -> Needed,
-    held: PhysicalOffset,
-) -> Result<PhysicalOffset, Error> {
-    let first = first_needed(deferred, popped)?;
-    let (context, store) = (deferred, deferred.context.store());
-    let segment = |position: PhysicalOffset| position.0 / store.config().segment_bytes;
-    if !context.is_in_group() && context.pending.must_carry(held) && segment(first) > segment(held) {
-        store.flush_log()?;
-    }
-    Ok(first)
-}
-
-/// Returns the oldest position that a pending message depends on. Blocks on the disk.
-fn first_needed(deferred: &Deferred, popped: &impl Fn() -> Needed) -> Result<PhysicalOffset, Error> {
-    let context = &deferred;
-    // Read first: a message that moves from one service to another during the search ends up after this position.
-    let end = context.store().dispatched();
-    let needed = [
-        delay::first_needed(context)?,
-        timer::first_needed(context)?,
-        transaction::first_needed(context)?,
-        popped()?,
-    ];
-    Ok(needed.into_iter().flatten().fold(end, PhysicalOffset::min))
-}
-
-fn observe(context: &Deferred, first_needed: PhysicalOffset) -> Observed {
-    let (store, config) = (context.store(), context.config());
-    let (start, end, segment_bytes) = (store.log().min(), store.dispatched(), store.config().segment_bytes);
-    let is_filling = || {
-        let limit = config.disk_max_used_space_ratio.min(config.disk_space_clean_forcibly_ratio);
-        config.clean_file_forcibly_enable && store.used_ratio().is_ok_and(|used| used * 100.0 > limit.into())
-    };
-    Observed {
-        start,
-        end,
-        segment_bytes,
-        first_needed,
-        wanted: store.wanted_start().position,
-        is_filling: first_needed < start.plus(segment_bytes)
-            && end >= start.plus(segment_bytes)
-            && is_filling(),
-        is_full: store.refuses_messages(),
-        carried_bytes: context.pending.carried_bytes.load(Ordering::Relaxed),
-        grace: Duration::from_millis(config.clean_resource_interval.saturating_mul(3)).max(GRACE_MIN),
-    }
 }

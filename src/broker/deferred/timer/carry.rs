@@ -1,27 +1,142 @@
-//! Selects the timer records that must be appended again before retention deletes them, and makes their copies.
+//! Appends pending timer records again before retention deletes them.
+
+use std::sync::Arc;
+use std::time::Duration;
 
 use super::deliver::was_delivered;
+use super::load::{load, read_timers};
+use super::state::queue_start;
+use super::task::{BATCH_BYTES, BATCH_COUNT, Rolled, Task};
 use super::wheel::{Entry, Timer};
+use crate::broker::context::blocking;
 use crate::broker::deferred::destination;
 use crate::broker::deferred::pending::position_from;
+use crate::broker::deferred::redelivery::{Batch, Redelivery};
 use crate::broker::deferred::state::Deferred;
+use crate::broker::deferred::task::IDLE;
 use crate::broker::error::Error;
-use crate::message::{Message, Properties, Record, key};
+use crate::message::{Record, key};
+use crate::metadata::MetadataCommand;
 use crate::model::{PhysicalOffset, QueueId, QueueOffset, Topic, system_topic};
-use crate::store::{Draft, Read};
+use crate::replication::{self, LeaderPermit};
+use crate::store::{Draft, Read, ReadLimits, ReadStatus};
+
+/// How often the leader searches for messages to roll.
+const ROLL_INTERVAL_MS: u64 = 60_000;
 
 /// Returns the position of the oldest timer record that may be pending. Blocks on the disk.
-pub(crate) fn first_needed(context: &Deferred) -> Result<Option<PhysicalOffset>, Error> {
-    let exact = context.pending.carry_below().is_some();
-    let waiting = context.timers.wheel().first_waiting(super::queue_start(context), exact);
+pub(crate) fn first_needed(deferred: &Deferred) -> Result<Option<PhysicalOffset>, Error> {
+    let exact = deferred.pending.carry_below().is_some();
+    let waiting = deferred.timers.wheel().first_waiting(queue_start(&deferred.context), exact);
     // The wheel is empty until the task has started.
-    let from = waiting.max(context.metadata.timers().progress().first_pending);
-    position_from(context, &Topic::new(system_topic::TIMER), QueueId(0), from)
+    let from = waiting.max(deferred.context.metadata.timers().progress().first_pending);
+    position_from(&deferred.context, &Topic::new(system_topic::TIMER), QueueId(0), from)
+}
+
+impl Task {
+    /// Rolls one batch of the messages that outlast `fileReservedTime`, once half of that time has passed. Source: RocketMQ
+    /// `TimerMessageStore.doEnqueue`, which rolls all messages every two days.
+    pub(super) async fn roll(&mut self, permit: LeaderPermit) -> Result<Duration, Error> {
+        let now_ms = self.deferred.context.clock.now_ms();
+        let begin = Rolled { term: permit.term(), to: QueueOffset(0), checked_ms: None };
+        let mut rolled = self.rolled.filter(|rolled| rolled.term == permit.term()).unwrap_or(begin);
+        if rolled.checked_ms.is_some_and(|checked_ms| now_ms.abs_diff(checked_ms) < ROLL_INTERVAL_MS) {
+            return Ok(IDLE);
+        }
+        rolled.checked_ms = Some(now_ms);
+        let next = self.deferred.timers.wheel().next_waiting(rolled.to);
+        if let Some(from) = next {
+            let Some((to, is_last)) = self.copy(permit, from, Select::Aged(now_ms)).await? else {
+                return Ok(Duration::ZERO);
+            };
+            rolled.to = to;
+            rolled.checked_ms = rolled.checked_ms.filter(|_| is_last);
+        }
+        self.rolled = Some(rolled);
+        Ok(if rolled.checked_ms.is_some() { IDLE } else { Duration::ZERO })
+    }
+
+    /// Copies one batch of the records that retention is waiting for. Returns whether there may be more.
+    pub(super) async fn carry_forward(&mut self, permit: LeaderPermit) -> Result<bool, Error> {
+        let Some(below) = self.deferred.pending.carry_below() else { return Ok(false) };
+        let done = self.carried.filter(|(term, _)| *term == permit.term()).map(|(_, to)| to);
+        let next = self.deferred.timers.wheel().next_waiting(done.unwrap_or_default());
+        let Some(from) = next else { return Ok(false) };
+        let (deferred, topic) = (Arc::clone(&self.deferred), Topic::new(system_topic::TIMER));
+        let position = blocking(move || position_from(&deferred.context, &topic, QueueId(0), from)).await?;
+        if position.is_none_or(|position| position >= below) {
+            return Ok(false);
+        }
+        let Some((to, is_last)) = self.copy(permit, from, Select::Below(below)).await? else {
+            return Ok(true);
+        };
+        self.carried = Some((permit.term(), to));
+        // The copies replace their originals before anything is delivered.
+        load(&self.deferred).await?;
+        Ok(!is_last)
+    }
+
+    /// Copies one batch of the selected records from `from` on. Returns where to continue and whether that was the last batch, or
+    /// `None` if the batch must be repeated.
+    async fn copy(
+        &mut self,
+        permit: LeaderPermit,
+        from: QueueOffset,
+        select: Select,
+    ) -> Result<Option<(QueueOffset, bool)>, Error> {
+        let _no_recalls = Arc::clone(&self.deferred.timers.recalls).write_owned().await;
+        load(&self.deferred).await?;
+        let read =
+            read_timers(&self.deferred.context, from, ReadLimits::same(BATCH_COUNT, BATCH_BYTES as u64))
+                .await?;
+        match read.status {
+            ReadStatus::Found => {}
+            ReadStatus::OffsetTooSmall | ReadStatus::MessageWasRemoving => {
+                return Ok(Some((read.next.max(read.min), false)));
+            }
+            _ => return Ok(Some((from, true))),
+        }
+        let (deferred, limits) = (Arc::clone(&self.deferred), (self.count_max, self.uncertain_until_ms));
+        let Copies { drafts, to, is_last } =
+            blocking(move || Copies::of(&deferred, &read, select, limits)).await?;
+        let is_done = drafts.is_empty() || self.append_copies(permit, drafts).await?;
+        Ok(is_done.then_some((to, is_last)))
+    }
+
+    /// Returns false if the batch must be repeated.
+    async fn append_copies(&mut self, permit: LeaderPermit, drafts: Vec<Draft>) -> Result<bool, Error> {
+        if self.settled != Some(permit.term()) {
+            self.settle(permit).await?;
+            return Ok(false);
+        }
+        let count = drafts.len();
+        let (claim, first_pending) = self.deferred.timers.wheel().nothing_new();
+        let command = MetadataCommand::CommitTimers { claim, first_pending };
+        let batch = drafts.into_iter().reduce(Draft::with).map(Batch::from).unwrap_or_default();
+        match batch.carrying(&self.deferred).commit(&self.deferred, permit, command).await {
+            Ok(()) => {
+                tracing::debug!(count, "timer messages re-appended before their segments expire");
+                self.count_max = BATCH_COUNT;
+            }
+            Err(replication::Error::Refused(_)) if count > 1 => {
+                self.count_max = 1;
+                return Ok(false);
+            }
+            Err(replication::Error::Refused(reason)) => {
+                tracing::error!(reason, "cannot re-append a timer message");
+            }
+            Err(error) => {
+                self.settled = None;
+                return Err(error.into());
+            }
+        }
+        Ok(true)
+    }
 }
 
 /// Which waiting records are copied.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Select {
+enum Select {
     /// Those that have used half of `fileReservedTime` at this time, and are not due for another quarter of it. This protects them
     /// on slaves too, which apply retention on their own.
     Aged(i64),
@@ -30,24 +145,25 @@ pub(super) enum Select {
 }
 
 /// The copies for a part of the wheel's queue.
-pub(super) struct Copies {
-    pub(super) drafts: Vec<Draft>,
+struct Copies {
+    drafts: Vec<Draft>,
     /// Where to continue.
-    pub(super) to: QueueOffset,
+    to: QueueOffset,
     /// No record from there on is selected.
-    pub(super) is_last: bool,
+    is_last: bool,
 }
 
 impl Copies {
     /// Copies at most `count_max` of the records that were read, and removes those from the wheel that will never be delivered.
-    /// Messages that were due by `doubt_until_ms` may have been delivered before a crash. Blocks on the disk.
-    pub(super) fn of(
-        context: &Deferred,
+    /// Messages that were due by `uncertain_until_ms` may have been delivered before a crash. Blocks on the disk.
+    fn of(
+        deferred: &Deferred,
         read: &Read,
         select: Select,
-        (count_max, doubt_until_ms): (usize, i64),
+        (count_max, uncertain_until_ms): (usize, i64),
     ) -> Result<Self, Error> {
-        let reserved_ms = i64::try_from(context.config().file_reserved_time.max(1).saturating_mul(3_600_000));
+        let reserved_ms =
+            i64::try_from(deferred.context.config().file_reserved_time.max(1).saturating_mul(3_600_000));
         let quarter_ms = reserved_ms.unwrap_or(i64::MAX) / 4;
         let mut copies = Self { drafts: Vec::new(), to: read.next, is_last: false };
         for bytes in &read.records {
@@ -64,18 +180,20 @@ impl Copies {
             let Some(Entry::Message { due_ms, .. }) = Entry::of(record.properties()) else { continue };
             let is_due_in_time = matches!(select, Select::Aged(_))
                 && due_ms.saturating_sub(record.store_timestamp) < 3 * quarter_ms;
-            if is_due_in_time || !context.timers.wheel().waits(due_ms, record.queue_offset) {
+            if is_due_in_time || !deferred.timers.wheel().waits(due_ms, record.queue_offset) {
                 continue;
             }
-            let is_left_out = context.timers.wheel().is_left_out(due_ms, record.properties());
+            let is_left_out = deferred.timers.wheel().is_left_out(due_ms, record.properties());
             if is_left_out
-                || (due_ms <= doubt_until_ms && was_delivered(context, &record)?)
-                || destination::of(context, &record, None).is_none()
+                || (due_ms <= uncertain_until_ms && was_delivered(&deferred.context, &record)?)
+                || destination::of(&deferred.context, &record, None).is_none()
             {
-                context.timers.wheel().remove(Timer { due_ms, offset: record.queue_offset });
+                deferred.timers.wheel().remove(Timer { due_ms, offset: record.queue_offset });
                 continue;
             }
-            match copy(&record) {
+            let mut copy = Redelivery::to_topic(&record, system_topic::TIMER);
+            copy.properties.set(key::TIMER_COPY_OF, &record.queue_offset.to_string());
+            match copy.draft() {
                 Ok(draft) => copies.drafts.push(draft),
                 Err(error) => {
                     tracing::error!(
@@ -88,11 +206,4 @@ impl Copies {
         }
         Ok(copies)
     }
-}
-
-/// Creates the record that replaces an older one.
-fn copy(record: &Record<'_>) -> Result<Draft, Error> {
-    let mut properties = Properties::new(record.properties);
-    properties.set(key::TIMER_COPY_OF, &record.queue_offset.to_string());
-    Ok(Draft::new(&Message { properties: properties.as_str(), ..record.to_message() })?)
 }

@@ -24,11 +24,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::checkpoint;
-use super::checkpoint::CheckPoint;
 use super::schedule;
 use super::wheel::Timer;
-use crate::broker::context::blocking;
+use crate::broker::cluster::timer_checkpoint::{self, CheckPoint};
+use crate::broker::context::{Context, blocking};
 use crate::broker::deferred::state::Deferred;
 use crate::broker::error::Error;
 use crate::config::BrokerConfig;
@@ -58,43 +57,44 @@ const LOOK_MAX: Duration = Duration::from_secs(5);
 const WRITE_BYTES: usize = 1 << 20;
 
 /// Writes the files for all that waits.
-pub(super) async fn save(context: &Arc<Deferred>) -> Result<(), Error> {
-    let context = Arc::clone(context);
+pub(super) async fn save(deferred: &Arc<Deferred>) -> Result<(), Error> {
+    let deferred = Arc::clone(deferred);
     blocking(move || {
         let (scanned, waiting) = {
-            let wheel = context.timers.wheel();
+            let wheel = deferred.timers.wheel();
             (wheel.loaded(), wheel.due(i64::MAX, usize::MAX))
         };
         if scanned.0 == 0 {
             return Ok(());
         }
         let mut found = Vec::with_capacity(waiting.len());
-        let began = context.clock.instant();
+        let began = deferred.context.clock.instant();
         for timer in waiting {
-            if context.clock.elapsed(began) > LOOK_MAX {
+            if deferred.context.clock.elapsed(began) > LOOK_MAX {
                 return Err(Error::System(format!(
                     "too many pending timer messages to locate within {} s",
                     LOOK_MAX.as_secs()
                 )));
             }
-            if let Some(entry) = entry(&context, timer.offset)?
-                && !is_left_out(&context, timer)?
+            if let Some(entry) = entry(&deferred.context, timer.offset)?
+                && !is_left_out(&deferred, timer)?
             {
                 found.push((timer.due_ms, entry));
             }
         }
-        let last = entry(&context, QueueOffset(scanned.0 - 1))?;
-        let config = context.config();
+        let last = entry(&deferred.context, QueueOffset(scanned.0 - 1))?;
+        let config = deferred.context.config();
         let files = Files {
             root: &config.store_path_root_dir,
             config: &config.config_folder(),
-            disk: &context.disk,
+            disk: &deferred.context.disk,
             file_bytes: config.mapped_file_size_timer_log.into(),
         };
-        let slots = Slots::new(found.first().map(|(due_ms, _)| *due_ms), context.clock.now_ms(), &config);
+        let slots =
+            Slots::new(found.first().map(|(due_ms, _)| *due_ms), deferred.context.clock.now_ms(), &config);
         // Java removes a file when the message of its last unit is gone.
         found.sort_unstable_by_key(|(_, entry)| entry.position);
-        let version = context.metadata.topics().version();
+        let version = deferred.context.metadata.topics().version();
         let check_point = CheckPoint { next_slot_ms: slots.next_ms, scanned, version };
         let written = files.write(&found, last, &slots, &check_point);
         written.map_err(|error| Error::System(format!("cannot write timerlog for Apache RocketMQ: {error}")))
@@ -104,7 +104,7 @@ pub(super) async fn save(context: &Arc<Deferred>) -> Result<(), Error> {
 
 /// Removes the files, Java's own, too: without any of them a Java broker reads all that is retained.
 pub(super) fn remove(root: &Path, config: &Path, disk: &Disk) -> io::Result<()> {
-    disk.remove(&config.join(checkpoint::FILE))?;
+    disk.remove(&config.join(timer_checkpoint::FILE))?;
     disk.remove_folder(&root.join(FOLDER))?;
     disk.remove_folder(&root.join(NEW_FOLDER))?;
     for path in disk.list(root)? {
@@ -144,19 +144,19 @@ impl Slots {
     }
 }
 
-fn entry(context: &Deferred, offset: QueueOffset) -> Result<Option<QueueEntry>, Error> {
+fn entry(context: &Context, offset: QueueOffset) -> Result<Option<QueueEntry>, Error> {
     let queue = context.store().queues().get(&Topic::new(system_topic::TIMER), QueueId(0));
     Ok(queue.map(|queue| queue.entry(offset)).transpose()?.flatten())
 }
 
 /// Returns whether a message that waits is recalled, or was put in again behind this one.
-fn is_left_out(context: &Deferred, timer: Timer) -> Result<bool, Error> {
-    if !context.timers.wheel().has_exceptions(timer.due_ms) {
+fn is_left_out(deferred: &Deferred, timer: Timer) -> Result<bool, Error> {
+    if !deferred.timers.wheel().has_exceptions(timer.due_ms) {
         return Ok(false);
     }
-    let bytes = context.own_record(&Topic::new(system_topic::TIMER), QueueId(0), timer.offset)?;
+    let bytes = deferred.context.own_record(&Topic::new(system_topic::TIMER), QueueId(0), timer.offset)?;
     let record = bytes.as_deref().and_then(|bytes| Record::decode(bytes).ok());
-    Ok(record.is_none_or(|record| context.timers.wheel().is_left_out(timer.due_ms, record.properties())))
+    Ok(record.is_none_or(|record| deferred.timers.wheel().is_left_out(timer.due_ms, record.properties())))
 }
 
 /// Where the files are.
@@ -189,7 +189,7 @@ impl Files<'_> {
             self.disk.rename(&new, &self.root.join(FOLDER))?;
             self.disk.sync_folder(self.root)?;
         }
-        self.disk.replace(&self.config.join(checkpoint::FILE), &check_point.to_bytes())
+        self.disk.replace(&self.config.join(timer_checkpoint::FILE), &check_point.to_bytes())
     }
 
     fn write_units(
@@ -381,12 +381,12 @@ mod tests {
         assert_eq!((found, last), (expected, Some(80)));
         let names = disk.list(root).unwrap();
         assert_eq!(names, [config.clone(), root.join(FOLDER)], "the old wheel is gone");
-        let written = disk.read(&config.join(checkpoint::FILE)).unwrap();
+        let written = disk.read(&config.join(timer_checkpoint::FILE)).unwrap();
         assert_eq!([0, 8, 16, 24].map(|at| number(&written, at)), [NOW_MS, 0, 8, 8]);
 
         files.write(&[], Some(entry(80)), &slots, &check_point).unwrap();
         assert_eq!(disk.list(root).unwrap(), std::slice::from_ref(&config), "nothing waits");
         remove(root, &config, &disk).unwrap();
-        assert!(!disk.exists(&config.join(checkpoint::FILE)).unwrap());
+        assert!(!disk.exists(&config.join(timer_checkpoint::FILE)).unwrap());
     }
 }

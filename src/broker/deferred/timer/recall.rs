@@ -1,41 +1,38 @@
-//! Taking a timer message back: RECALL_MESSAGE (370). Source: RocketMQ `RecallMessageProcessor`.
+//! Recalls a timer message. Source: RocketMQ `RecallMessageProcessor`.
 
 use std::sync::Arc;
 
 use super::recall_handle::Handle;
-use super::schedule::park;
-use crate::broker::cluster::forward::client_of;
+use super::schedule;
+use crate::broker::caller::Caller;
 use crate::broker::deferred::state::Deferred;
 use crate::broker::deferred::target::Target;
 use crate::broker::error::Error;
-use crate::broker::outcome::{Reply, later};
 use crate::message::{Message, Properties, SysFlag, key};
 use crate::model::{QueueId, Topic};
 use crate::remoting::header::{RecallMessageRequestHeader, RecallMessageResponseHeader};
-use crate::remoting::{Command, Connection, ResponseCode};
 use crate::store::Draft;
 
 const TAG: &str = "_RECALL_TAG_";
 const BODY: &[u8] = b"0";
 
-/// Puts a record into the wheel that says that a message is not to be delivered. Answers when it is committed.
+/// Appends the record that cancels a timer message. The returned future waits for its commit.
 ///
-/// Like Java it does not look whether the message is there.
+/// Like Apache RocketMQ, this does not check that the message exists.
 pub(crate) async fn recall(
-    context: &Arc<Deferred>,
-    connection: &Connection,
-    request: &Command,
-) -> Result<Reply, Error> {
-    let header: RecallMessageRequestHeader = request.header()?;
-    let config = context.config();
+    deferred: &Arc<Deferred>,
+    caller: &Caller,
+    header: RecallMessageRequestHeader,
+) -> Result<impl Future<Output = Result<RecallMessageResponseHeader, Error>> + use<>, Error> {
+    let config = deferred.context.config();
     if !config.recall_message_enable {
         return Err(Error::NoPermission("recall failed, operation is forbidden".into()));
     }
-    let now_ms = context.delivery_now_ms();
+    let now_ms = deferred.context.delivery_now_ms();
     if now_ms < config.start_accept_send_request_time_stamp {
         return Err(Error::Unavailable("recall failed, broker service not available".into()));
     }
-    let topic = context.topic(&header.topic)?;
+    let topic = deferred.context.topic(&header.topic)?;
     let illegal = |reason: &str| Error::IllegalOperation(reason.into());
     let handle = Handle::parse(&header.recall_handle).ok_or_else(|| illegal("recall handle is invalid"))?;
     if handle.topic != topic.topic_name.as_str() {
@@ -64,9 +61,9 @@ pub(crate) async fn recall(
         }
     }
     let mut target = Target { topic: Topic::new(&handle.topic), queue_id: QueueId(0) };
-    park(context, &mut target, &mut properties)
+    schedule::park(deferred, &mut target, &mut properties)
         .map_err(|error| Error::System(format!("recall failed, execute error: {error}")))?;
-    // The message's own time, also if `timerPrecisionMs` was another one then.
+    // The slot of the message, even if `timerPrecisionMs` has changed since.
     properties.set(key::TIMER_OUT_MS, &(handle.deliver_ms - 1).to_string());
     let draft = Draft::new(&Message {
         topic: target.topic.as_str(),
@@ -74,24 +71,22 @@ pub(crate) async fn recall(
         flag: 0,
         sys_flag: SysFlag(0),
         born_timestamp: now_ms,
-        born_host: client_of(connection, request),
-        store_host: context.address,
+        born_host: caller.address,
+        store_host: deferred.context.address,
         reconsume_times: 0,
         prepared_transaction_offset: 0,
         body: BODY,
         properties: properties.as_str(),
     })?;
-    let in_flight = Arc::clone(&context.timers.recalls).read_owned().await;
-    let pending = context.replication.append(context.replication.permit()?, draft).await?;
+    let in_flight = Arc::clone(&deferred.timers.recalls).read_owned().await;
+    let pending = deferred.context.replication.append(deferred.context.replication.permit()?, draft).await?;
     // In a task, so that the guard does not depend on how fast the client reads its responses.
     let committed = tokio::spawn(async move {
         let _in_flight = in_flight;
         pending.committed().await
     });
-    let region = config.region_id.clone();
-    Ok(later(async move {
+    Ok(async move {
         committed.await.map_err(|error| Error::System(error.to_string()))??;
-        let answer = RecallMessageResponseHeader { msg_id: handle.unique_key };
-        Ok(Command::response(ResponseCode::Success).with_header(&answer).with_field(key::MSG_REGION, region))
-    }))
+        Ok(RecallMessageResponseHeader { msg_id: handle.unique_key })
+    })
 }

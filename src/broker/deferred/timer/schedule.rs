@@ -1,6 +1,7 @@
 //! Where a timer message waits. Source: RocketMQ `HookUtils.handleScheduleMessage`, `transformTimerMessage`,
 //! `TimerMessageStore.isReject`.
 
+use super::state::ORIGIN;
 use crate::broker::context::Context;
 use crate::broker::deferred::state::Deferred;
 use crate::broker::deferred::target::Target;
@@ -15,26 +16,28 @@ const WANTED: [&str; 3] = [key::TIMER_DELAY_SEC, key::TIMER_DELAY_MS, key::TIMER
 const SLOT_MS_MAX: i64 = 1000;
 
 /// Removes what asks for a time, from a message that goes by a delay level.
-pub(crate) fn remove_wishes(properties: &mut Properties<'_>) {
+pub(crate) fn remove_timer_properties(properties: &mut Properties<'_>) {
     WANTED.into_iter().for_each(|name| properties.remove(name));
 }
 
 /// Sends a message that is for a time to come into the wheel. One for a time that is gone stays where it is.
 pub(crate) fn park(
-    context: &Deferred,
+    deferred: &Deferred,
     target: &mut Target,
     properties: &mut Properties<'_>,
 ) -> Result<(), Error> {
-    properties.remove(super::adopt::ORIGIN);
+    properties.remove(ORIGIN);
     if !wants_timer(target, properties) {
         return Ok(());
     }
-    let config = context.config();
+    let config = deferred.context.config();
     if !config.timer_wheel_enable {
         return Err(Error::System("accurate timer message is not enabled, timerWheelEnable is false".into()));
     }
-    let Some(due_ms) = due_ms(&config, properties, context.delivery_now_ms())? else { return Ok(()) };
-    check_congestion(context, due_ms)?;
+    let Some(due_ms) = due_ms(&config, properties, deferred.context.delivery_now_ms())? else {
+        return Ok(());
+    };
+    check_congestion(deferred, due_ms)?;
     enter(due_ms, target, properties);
     Ok(())
 }
@@ -125,13 +128,13 @@ pub(super) fn precision_ms(config: &BrokerConfig) -> i64 {
 
 /// Refuses a message for a time for which too many wait: all above twice `timerCongestNumEachSlot`, and the more often
 /// the fewer there are between that and the limit itself, which is how Java draws.
-fn check_congestion(context: &Deferred, due_ms: i64) -> Result<(), Error> {
-    let limit = u64::from(context.config().timer_congest_num_each_slot);
-    let waiting = context.timers.count_at(due_ms) as u64;
+fn check_congestion(deferred: &Deferred, due_ms: i64) -> Result<(), Error> {
+    let limit = u64::from(deferred.context.config().timer_congest_num_each_slot);
+    let waiting = deferred.timers.count_at(due_ms) as u64;
     if waiting <= limit {
         return Ok(());
     }
-    let draw = || u64::from(context.random.below(1000));
+    let draw = || u64::from(deferred.context.random.below(1000));
     if waiting < limit * 2 && draw() <= 1000 * (waiting - limit) / limit.max(1) {
         return Ok(());
     }

@@ -1,4 +1,4 @@
-//! Open transactions whose producer has to be asked, on the leader.
+//! Checks open transactions with their producers, on the leader.
 //!
 //! Source: RocketMQ `TransactionalMessageServiceImpl.check`, `TransactionalMessageCheckService`.
 
@@ -10,15 +10,15 @@ use futures_util::{StreamExt, stream};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::table::Half;
-use super::{PROGRESS_GROUP, Taken, Transactions, progress, records};
+use super::records;
+use super::table::{Half, Table};
+use super::tracker::{PROGRESS_GROUP, Taken, Transactions, committed_progress, first_needed};
 use crate::broker::clients::channel::TransactionCheck;
 use crate::broker::context::{Context, blocking};
-use crate::broker::deferred::destination;
-use crate::broker::deferred::pending;
 use crate::broker::deferred::pending::Kind;
+use crate::broker::deferred::task::pause;
+use crate::broker::deferred::{destination, pending};
 use crate::broker::error::Error;
-use crate::broker::state::Broker;
 use crate::env::LogOnce;
 use crate::message::{OffsetMessageId, Record, key};
 use crate::metadata::MetadataCommand;
@@ -27,11 +27,11 @@ use crate::remoting::header::CheckTransactionStateRequestHeader;
 use crate::replication::LeaderPermit;
 use crate::store::Appended;
 
-/// Transactions that are being checked at a time.
+/// The most concurrent checks.
 const AT_ONCE: usize = 32;
-/// How soon a new leader looks, if its process is older than an interval, so that producers are connected to it. If it always waited for an
-/// interval, nobody would be asked where leaders change more often.
-const FIRST_LOOK: Duration = Duration::from_secs(1);
+/// The delay of a new leader's first round, if its process is older than an interval, so that producers are connected. Waiting a
+/// whole interval would starve checks under frequent elections.
+const FIRST_CHECK: Duration = Duration::from_secs(1);
 /// A record that must not be checked for so long holds the progress up, so it is copied.
 const HOLD_MS: i64 = 60_000;
 /// While no producer is connected, the interval between two copies doubles up to this limit.
@@ -40,14 +40,14 @@ const HOLD_MS_MAX: i64 = 3_600_000;
 /// How often the leader checks whether retention is waiting for half records.
 const CARRY_INTERVAL: Duration = Duration::from_millis(200);
 
-/// What a transaction needs that nobody ends.
+/// What an open transaction needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Need {
-    /// Its producer is asked.
-    Question,
-    /// Only that its record goes to the end of the queue.
+    /// A check request to its producer.
+    Check,
+    /// A copy at the end of the queue.
     Copy,
-    /// It is given up.
+    /// A move to the topic of discarded transactions.
     Discard,
 }
 
@@ -57,23 +57,23 @@ struct Limits {
     time_out_ms: i64,
     checks_max: u32,
     reserved_ms: i64,
-    /// Whoever was asked less than this ago is not asked again.
+    /// The minimum time between two checks of a transaction.
     rest_ms: i64,
 }
 
 /// Checks open transactions and carries their records forward while this replica leads, until told to stop.
-pub(crate) async fn run(broker: Arc<Broker>, permit: LeaderPermit, stop: watch::Receiver<bool>) {
-    tokio::join!(run_checks(Arc::clone(&broker), permit, stop.clone()), run_carrying(&broker, permit, stop));
+pub(crate) async fn run(transactions: Arc<Transactions>, permit: LeaderPermit, stop: watch::Receiver<bool>) {
+    tokio::join!(run_checks(&transactions, permit, stop.clone()), run_carrying(&transactions, permit, stop));
 }
 
-async fn run_carrying(broker: &Arc<Broker>, permit: LeaderPermit, mut stop: watch::Receiver<bool>) {
+async fn run_carrying(
+    transactions: &Arc<Transactions>,
+    permit: LeaderPermit,
+    mut stop: watch::Receiver<bool>,
+) {
     let mut failures = LogOnce::default();
-    loop {
-        tokio::select! {
-            _ = stop.wait_for(|stop| *stop) => return,
-            () = tokio::time::sleep(CARRY_INTERVAL) => {}
-        }
-        match carry_forward(broker, permit).await {
+    while pause(&mut stop, CARRY_INTERVAL).await {
+        match carry_forward(transactions, permit).await {
             Err(error) if error.is_not_leader() => {}
             carried => {
                 failures.ok_or_log(carried, |error| {
@@ -85,37 +85,36 @@ async fn run_carrying(broker: &Arc<Broker>, permit: LeaderPermit, mut stop: watc
 }
 
 /// Copies the half records that retention is waiting for, and commits the progress that releases them.
-async fn carry_forward(broker: &Arc<Broker>, permit: LeaderPermit) -> Result<(), Error> {
-    let (context, transactions) = (&broker.context, &broker.transactions);
-    let Some(below) = broker.deferred.pending.carry_below() else { return Ok(()) };
+async fn carry_forward(transactions: &Arc<Transactions>, permit: LeaderPermit) -> Result<(), Error> {
+    let context = transactions.context();
+    let Some(below) = transactions.deferred.pending.carry_below() else { return Ok(()) };
     let reader = Arc::clone(context);
-    if blocking(move || super::first_needed(&reader)).await?.is_none_or(|first| first >= below) {
+    if blocking(move || first_needed(&reader)).await?.is_none_or(|first| first >= below) {
         return Ok(());
     }
-    transactions.catch_up(context, permit).await?;
+    transactions.catch_up(permit).await?;
     let endangered = transactions.with(permit, |table| {
         let oldest = table.idle().take_while(|(_, half)| half.position < below);
         oldest.map(|(offset, _)| (offset, Need::Copy)).collect()
     });
-    serve(broker, permit, endangered.unwrap_or_default()).await
+    serve(transactions, permit, endangered.unwrap_or_default()).await
 }
 
-/// Looks at the open transactions soon, and then every `transactionCheckInterval`, while this replica leads, until told to
-/// stop.
-async fn run_checks(broker: Arc<Broker>, permit: LeaderPermit, mut stop: watch::Receiver<bool>) {
+/// Runs a round soon, and then every `transactionCheckInterval`, until told to stop.
+async fn run_checks(transactions: &Arc<Transactions>, permit: LeaderPermit, mut stop: watch::Receiver<bool>) {
     let mut first = true;
     loop {
-        let interval = Duration::from_millis(broker.context.config().transaction_check_interval);
-        let up = broker.transactions.started.elapsed();
+        let interval = Duration::from_millis(transactions.context().config().transaction_check_interval);
+        let up = transactions.started.elapsed();
         let (wait, rest) = match first {
-            true => (interval.saturating_sub(up).max(FIRST_LOOK).min(interval), interval),
+            true => (interval.saturating_sub(up).max(FIRST_CHECK).min(interval), interval),
             false => (interval, Duration::ZERO),
         };
-        tokio::select! {
-            _ = stop.wait_for(|stop| *stop) => return,
-            () = tokio::time::sleep(wait) => first = false,
+        if !pause(&mut stop, wait).await {
+            return;
         }
-        if let Err(error) = round(&broker, permit, rest).await
+        first = false;
+        if let Err(error) = round(transactions, permit, rest).await
             && !error.is_not_leader()
         {
             tracing::warn!(%error, "cannot check open transactions; will retry");
@@ -123,41 +122,40 @@ async fn run_checks(broker: Arc<Broker>, permit: LeaderPermit, mut stop: watch::
     }
 }
 
-/// Producer groups that nobody is connected of, over any replica, as this round found. To ask for each of their transactions again takes
-/// seconds while a replica is gone, and others would wait for that.
+/// Producer groups for which this round found no connection on any replica. While a replica is down, each search takes seconds and
+/// would delay other checks.
 type Absent = Mutex<HashSet<Group>>;
 
 fn lock(absent: &Absent) -> MutexGuard<'_, HashSet<Group>> {
     absent.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-async fn round(broker: &Arc<Broker>, permit: LeaderPermit, rest: Duration) -> Result<(), Error> {
-    let (context, transactions) = (&broker.context, &broker.transactions);
+async fn round(transactions: &Arc<Transactions>, permit: LeaderPermit, rest: Duration) -> Result<(), Error> {
+    let context = transactions.context();
     let limits = limits(context, rest);
-    transactions.catch_up(context, permit).await?;
+    transactions.catch_up(permit).await?;
     let now_ms = context.delivery_now_ms();
     let needy: Vec<(QueueOffset, Need)> = transactions
         .with(permit, |table| {
             table.idle().filter_map(|(offset, half)| Some((offset, need(&half, now_ms, limits)?))).collect()
         })
         .unwrap_or_default();
-    serve(broker, permit, needy).await
+    serve(transactions, permit, needy).await
 }
 
 /// Gives each transaction what it needs, and commits the progress.
 async fn serve(
-    broker: &Arc<Broker>,
+    transactions: &Arc<Transactions>,
     permit: LeaderPermit,
     needy: Vec<(QueueOffset, Need)>,
 ) -> Result<(), Error> {
-    let (context, transactions) = (&broker.context, &broker.transactions);
     let absent = Absent::default();
     let outcomes: Vec<Result<(), Error>> = stream::iter(needy)
-        .map(|(offset, need)| one(broker, permit, offset, need, &absent))
+        .map(|(offset, need)| serve_one(transactions, permit, offset, need, &absent))
         .buffer_unordered(AT_ONCE)
         .collect()
         .await;
-    commit_progress(context, transactions, permit).await?;
+    commit_progress(transactions, permit).await?;
     outcomes.into_iter().collect()
 }
 
@@ -171,54 +169,54 @@ fn limits(context: &Context, rest: Duration) -> Limits {
     }
 }
 
-/// Says what an open transaction needs now, if anything.
+/// Returns what an open transaction needs now, if anything.
 fn need(half: &Half, now_ms: i64, limits: Limits) -> Option<Need> {
     let age_ms = now_ms - half.born_ms;
     if half.checks >= limits.checks_max || age_ms > limits.reserved_ms {
         return Some(Need::Discard);
     }
-    // Java asks sooner if the message says so. What its producer answers while it still works would count here, and not its own end.
+    // Apache RocketMQ checks sooner if the message asks for it. Here the premature response would win over the producer's own end.
     match half.immunity_ms.map(|immunity_ms| immunity_ms.max(limits.time_out_ms)) {
         Some(immunity_ms) if age_ms <= immunity_ms => {
             (now_ms - half.stored_ms > HOLD_MS).then_some(Need::Copy)
         }
-        // One that was born in the future comes from a producer whose clock is wrong.
+        // A birth time in the future means that the producer's clock is wrong.
         None if (0..=limits.time_out_ms).contains(&age_ms) => None,
         // Its copy was stored when its producer was asked.
         _ if half.checks > 0 && (0..limits.rest_ms).contains(&(now_ms - half.stored_ms)) => None,
-        // Java leaves out what is stored after the round began, too. A round has a list of its own here; and when the clock
-        // has gone back all that comes is stored later than now, for as long.
-        _ => Some(Need::Question),
+        // Apache RocketMQ also skips records stored after the round began. Here a round has its own list, and after a backward
+        // clock step all new records would be skipped for as long.
+        _ => Some(Need::Check),
     }
 }
 
-async fn one(
-    broker: &Arc<Broker>,
+async fn serve_one(
+    transactions: &Arc<Transactions>,
     permit: LeaderPermit,
     offset: QueueOffset,
     need: Need,
     absent: &Absent,
 ) -> Result<(), Error> {
-    let context = &broker.context;
-    let Some(taken) = take_if_idle(broker, permit, offset).await? else { return Ok(()) };
+    let context = transactions.context();
+    let Some(taken) = take_if_idle(transactions, permit, offset).await? else { return Ok(()) };
     let half = taken.half;
     let (reading, newest) = (Arc::clone(context), taken.offset);
-    // In a group a damaged one is an error: it is mended from another replica, and asked for in the next round.
+    // In a Raft group a corrupt record is an error. It is repaired from another replica and checked in the next round.
     let read = move || Ok(reading.own_record(&records::half_topic(), records::QUEUE, newest)?);
     let bytes = blocking(read).await?;
     let Some(record) = bytes.as_ref().and_then(|bytes| records::decode(bytes, half.position)) else {
-        let op = records::op(&taken.names, context.clock.now_ms(), context.address)?;
-        taken.settle(context, op.using_reserve()).await?;
-        broker.deferred.pending.report_dropped(Kind::Half, 1, &pending::GONE);
+        let op = taken.op()?;
+        taken.settle(op.using_reserve()).await?;
+        transactions.deferred.pending.report_dropped(Kind::Half, 1, &pending::GONE);
         return Ok(());
     };
     match need {
         Need::Discard => {
             let topic = Topic::new(system_topic::TRANS_CHECK_MAX);
             context.ensure_topic(TopicConfig::new(topic, 1, Perm::READ_WRITE)).await?;
-            let op = records::op(&taken.names, context.clock.now_ms(), context.address)?;
+            let op = taken.op()?;
             let kept = records::discarded(&record)?;
-            taken.settle(context, kept.with(op)).await?;
+            taken.settle(kept.with(op)).await?;
             tracing::warn!(
                 %offset,
                 checks = half.checks,
@@ -228,34 +226,39 @@ async fn one(
         }
         Need::Copy => {
             if destination::of(context, &record, None).is_none() {
-                let op = records::op(&taken.names, context.clock.now_ms(), context.address)?;
-                return taken.settle(context, op.using_reserve()).await.map(drop);
+                let op = taken.op()?;
+                return taken.settle(op.using_reserve()).await.map(drop);
             }
             let copy = records::copy(&record, &half, half.checks)?;
-            let must_carry = broker.deferred.pending.must_carry(half.position);
-            let copy = if must_carry { broker.deferred.pending.carrying(copy) } else { copy };
-            taken.settle(context, copy).await?;
+            let must_carry = transactions.deferred.pending.must_carry(half.position);
+            let copy = if must_carry { transactions.deferred.pending.carrying(copy) } else { copy };
+            taken.settle(copy).await?;
         }
-        Need::Question => ask(broker, taken, &record, absent).await?,
+        Need::Check => ask(transactions, taken, &record, absent).await?,
     }
     Ok(())
 }
 
 /// Takes a transaction, unless it has ended or is about to.
 async fn take_if_idle(
-    broker: &Broker,
+    transactions: &Arc<Transactions>,
     permit: LeaderPermit,
     offset: QueueOffset,
 ) -> Result<Option<Taken>, Error> {
-    match broker.transactions.take(&broker.context, permit, offset, Instant::now()).await {
+    match transactions.take(permit, offset, Instant::now()).await {
         Err(Error::Unavailable(_)) => Ok(None),
         taken => taken,
     }
 }
 
 /// Sends a check to a producer. The check counts towards `transactionCheckMax` only if a producer is connected.
-async fn ask(broker: &Arc<Broker>, taken: Taken, record: &Record<'_>, absent: &Absent) -> Result<(), Error> {
-    let context = &broker.context;
+async fn ask(
+    transactions: &Arc<Transactions>,
+    taken: Taken,
+    record: &Record<'_>,
+    absent: &Absent,
+) -> Result<(), Error> {
+    let context = transactions.context();
     let (permit, offset, half) = (taken.permit, taken.offset, taken.half);
     let checks = half.checks.saturating_add(1);
     let properties = record.properties();
@@ -268,9 +271,9 @@ async fn ask(broker: &Arc<Broker>, taken: Taken, record: &Record<'_>, absent: &A
             records::question(record, about, checks)?,
         ))
     };
-    if broker.relay.local_producer(&group).is_some() {
-        let copied = taken.settle(context, records::copy(record, &half, checks)?).await?;
-        broker.relay.check_transaction(&group, request(&copied)?).await;
+    if transactions.relay.local_producer(&group).is_some() {
+        let copied = taken.settle(records::copy(record, &half, checks)?).await?;
+        transactions.relay.check_transaction(&group, request(&copied)?).await;
         return Ok(());
     }
     // Only sending shows whether another replica has a producer, so the count follows. An END_TRANSACTION must not wait for that.
@@ -282,16 +285,16 @@ async fn ask(broker: &Arc<Broker>, taken: Taken, record: &Record<'_>, absent: &A
         store_timestamp: half.stored_ms,
     };
     let is_absent = lock(absent).contains(&group);
-    let is_sent = !is_absent && broker.relay.check_transaction(&group, request(&stored)?).await;
+    let is_sent = !is_absent && transactions.relay.check_transaction(&group, request(&stored)?).await;
     if !is_sent && lock(absent).insert(group.clone()) {
         tracing::warn!(%group, "no producer of the group is connected; its transactions remain open");
     }
     if (is_sent || holds_up_progress(&half, context.clock.now_ms()))
-        && let Some(taken) = take_if_idle(broker, permit, offset).await?
+        && let Some(taken) = take_if_idle(transactions, permit, offset).await?
     {
         let checks = taken.half.checks.saturating_add(u32::from(is_sent));
         let copy = records::copy(record, &taken.half, checks)?;
-        taken.settle(context, copy).await?;
+        taken.settle(copy).await?;
     }
     Ok(())
 }
@@ -302,7 +305,7 @@ fn holds_up_progress(half: &Half, now_ms: i64) -> bool {
     now_ms.saturating_sub(half.stored_ms) > waited_ms.clamp(HOLD_MS, HOLD_MS_MAX)
 }
 
-/// Asks a producer for the end of the transaction whose newest record is `copy`.
+/// Returns the header of a check for the transaction whose newest record is `copy`.
 fn question(
     context: &Context,
     unique_key: Option<String>,
@@ -320,14 +323,11 @@ fn question(
     }
 }
 
-async fn commit_progress(
-    context: &Arc<Context>,
-    transactions: &Transactions,
-    permit: LeaderPermit,
-) -> Result<(), Error> {
+async fn commit_progress(transactions: &Transactions, permit: LeaderPermit) -> Result<(), Error> {
+    let context = transactions.context();
     let _one_at_a_time = transactions.committing.lock().await;
-    let Some(next) = transactions.with(permit, super::Table::progress) else { return Ok(()) };
-    let now = progress(context);
+    let Some(next) = transactions.with(permit, Table::progress) else { return Ok(()) };
+    let now = committed_progress(context);
     let commit = |topic, before: QueueOffset, offset| {
         (offset > before).then(|| MetadataCommand::CommitOffset {
             group: Group::new(PROGRESS_GROUP),
@@ -336,7 +336,7 @@ async fn commit_progress(
             offset,
         })
     };
-    // The ops last: what is read from an older place is only more.
+    // The op offset comes last, because reading ops from an older offset is harmless.
     let halves = commit(records::half_topic(), now.halves, next.halves);
     let ops = commit(records::op_topic(), now.ops, next.ops);
     for command in [halves, ops].into_iter().flatten() {
@@ -373,20 +373,20 @@ mod tests {
         let immune = |age_ms, immunity_ms| Half { immunity_ms: Some(immunity_ms), ..plain(age_ms) };
         for (half, expected) in [
             (plain(6_000), None),
-            (plain(6_001), Some(Need::Question)),
+            (plain(6_001), Some(Need::Check)),
             // The producer's clock goes before.
-            (plain(-1), Some(Need::Question)),
+            (plain(-1), Some(Need::Check)),
             (immune(50_000, 100_000), None),
             (immune(70_000, 100_000), Some(Need::Copy)),
-            (immune(100_001, 100_000), Some(Need::Question)),
+            (immune(100_001, 100_000), Some(Need::Check)),
             // The producer may still be at work.
             (immune(3_000, 0), None),
-            (immune(6_001, 0), Some(Need::Question)),
-            (Half { checks: 14, ..plain(7_000) }, Some(Need::Question)),
+            (immune(6_001, 0), Some(Need::Check)),
+            (Half { checks: 14, ..plain(7_000) }, Some(Need::Check)),
             (Half { checks: 15, ..plain(7_000) }, Some(Need::Discard)),
             (plain(1_000_001), Some(Need::Discard)),
             // The clock went back by an hour: store times do not. Found by the chaos suite (partitions with clock jumps, seed 2).
-            (half(7_000, NOW_MS + 3_600_000), Some(Need::Question)),
+            (half(7_000, NOW_MS + 3_600_000), Some(Need::Check)),
         ] {
             assert_eq!(need(&half, NOW_MS, LIMITS), expected, "{half:?}");
         }
@@ -396,10 +396,10 @@ mod tests {
     fn a_new_leader_asks_at_once_but_not_again() {
         let limits = Limits { rest_ms: 30_000, ..LIMITS };
         for (half, expected) in [
-            (half(7_000, NOW_MS - 7_000), Some(Need::Question)),
+            (half(7_000, NOW_MS - 7_000), Some(Need::Check)),
             (Half { checks: 1, ..half(40_000, NOW_MS - 29_999) }, None),
-            (Half { checks: 1, ..half(40_000, NOW_MS - 30_000) }, Some(Need::Question)),
-            (Half { checks: 1, ..half(40_000, NOW_MS + 3_600_000) }, Some(Need::Question)),
+            (Half { checks: 1, ..half(40_000, NOW_MS - 30_000) }, Some(Need::Check)),
+            (Half { checks: 1, ..half(40_000, NOW_MS + 3_600_000) }, Some(Need::Check)),
         ] {
             assert_eq!(need(&half, NOW_MS, limits), expected, "{half:?}");
         }

@@ -8,6 +8,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::SocketAddr;
 
 use super::table::Half;
+use crate::broker::deferred::redelivery::Redelivery;
 use crate::broker::deferred::target::Target;
 use crate::broker::error::Error;
 use crate::message::{
@@ -123,77 +124,44 @@ pub(super) fn op(names: &[QueueOffset], now_ms: i64, host: SocketAddr) -> Result
     })?)
 }
 
-/// Returns the properties of the real message.
-pub(super) fn real_properties<'a>(record: &Record<'a>) -> Properties<'a> {
-    let mut properties = Properties::new(record.properties);
-    // `TRAN_MSG` stays, as with Apache's broker: only where it is does a Java consumer see the transaction's id.
-    for name in [key::REAL_TOPIC, key::REAL_QID, FIRST_COPY] {
-        properties.remove(name);
-    }
-    properties
-}
-
-/// Returns the real message, as consumers get it; `draft` encodes it.
-pub(super) fn real(
-    draft: impl FnOnce(&Message<'_>) -> Result<Draft, Error>,
-    record: &Record<'_>,
-    target: &Target,
-    properties: &Properties<'_>,
-) -> Result<Draft, Error> {
-    let position = i64::try_from(record.physical_offset.0).unwrap_or(i64::MAX);
-    draft(&Message {
-        sys_flag: committed(record.sys_flag),
-        prepared_transaction_offset: position,
-        ..message(record, target.topic.as_str(), target.queue_id, properties.as_str())
-    })
-}
-
-/// Returns the flag of a message whose transaction is committed.
-fn committed(sys_flag: SysFlag) -> SysFlag {
-    sys_flag.with(SysFlag::TRANSACTION_ROLLBACK, false).with(SysFlag::TRANSACTION_COMMIT, true)
+/// Turns a copy of the half message `record` into the committed message that consumers get.
+pub(super) fn real<'a>(copy: Redelivery<'a>, record: &Record<'_>) -> Redelivery<'a> {
+    // `TRAN_MSG` stays, as in Apache RocketMQ: Java consumers see the transaction ID only if it is present.
+    let mut real = copy.without(&[key::REAL_TOPIC, key::REAL_QID, FIRST_COPY]);
+    real.message.sys_flag =
+        record.sys_flag.with(SysFlag::TRANSACTION_ROLLBACK, false).with(SysFlag::TRANSACTION_COMMIT, true);
+    real.message.prepared_transaction_offset = i64::try_from(record.physical_offset.0).unwrap_or(i64::MAX);
+    real
 }
 
 /// Returns a copy of a half record, to be put at the end of the queue.
 pub(super) fn copy(record: &Record<'_>, half: &Half, checks: u32) -> Result<Draft, Error> {
-    let mut properties = Properties::new(record.properties);
-    properties.set(FIRST_COPY, &half.first.to_string());
-    properties.remove(CHECK_TIMES);
+    let mut copy = Redelivery::to_topic(record, record.topic).without(&[CHECK_TIMES]);
+    copy.properties.set(FIRST_COPY, &half.first.to_string());
     if checks > 0 {
-        properties.set(CHECK_TIMES, &checks.to_string());
+        copy.properties.set(CHECK_TIMES, &checks.to_string());
     }
-    Ok(Draft::new(&message(record, record.topic, QUEUE, properties.as_str()))?)
+    copy.draft()
 }
 
 /// Returns what is kept of a half message that was checked too often.
 pub(super) fn discarded(record: &Record<'_>) -> Result<Draft, Error> {
-    let mut properties = Properties::new(record.properties);
-    properties.remove(FIRST_COPY);
-    Ok(Draft::new(&message(record, system_topic::TRANS_CHECK_MAX, QUEUE, properties.as_str()))?)
+    Redelivery::to_topic(record, system_topic::TRANS_CHECK_MAX).without(&[FIRST_COPY]).draft()
 }
 
 /// Returns the half message that was given up, as a new one.
 pub(super) fn resumed(record: &Record<'_>) -> Result<Draft, Error> {
-    let mut properties = Properties::new(record.properties);
-    properties.remove(CHECK_TIMES);
-    properties.remove(PREPARED_OFFSET);
-    Ok(Draft::new(&message(record, system_topic::TRANS_HALF, QUEUE, properties.as_str()))?)
+    Redelivery::to_topic(record, system_topic::TRANS_HALF).without(&[CHECK_TIMES, PREPARED_OFFSET]).draft()
 }
 
 /// Returns the half message as its producer is to see it, at the place of the copy, under its real topic.
 pub(super) fn question(record: &Record<'_>, copy: &Appended, checks: u32) -> Result<Vec<u8>, Error> {
-    let target = Target::real(record.properties())?;
-    let mut properties = Properties::new(record.properties);
-    properties.remove(FIRST_COPY);
-    properties.set(CHECK_TIMES, &checks.to_string());
-    let message = message(record, target.topic.as_str(), target.queue_id, properties.as_str());
+    let mut real = Redelivery::new(record, Target::real(record.properties())?).without(&[FIRST_COPY]);
+    real.properties.set(CHECK_TIMES, &checks.to_string());
     let mut bytes = Vec::new();
-    encode_record(&message, &mut bytes).map_err(|error| Error::System(error.to_string()))?;
+    encode_record(&real.to_message(), &mut bytes).map_err(|error| Error::System(error.to_string()))?;
     patch_record(&mut bytes, copy.queue_offset, copy.position, copy.store_timestamp);
     Ok(bytes)
-}
-
-fn message<'a>(record: &Record<'a>, topic: &'a str, queue_id: QueueId, properties: &'a str) -> Message<'a> {
-    Message { topic, queue_id: queue_id.0, properties, ..record.to_message() }
 }
 
 /// Returns the half record at a position, if one stands there.

@@ -2,11 +2,13 @@
 
 use std::net::SocketAddr;
 
+use super::park;
 use super::records;
 use super::table::{Half, Progress, Table, Take};
-use super::*;
-use crate::message::{Message, Properties, PropertiesRef, encode_record, patch_record};
-use crate::model::QueueId;
+use crate::broker::deferred::redelivery::Redelivery;
+use crate::broker::deferred::target::Target;
+use crate::message::{Message, Properties, PropertiesRef, Record, encode_record, patch_record};
+use crate::model::{PhysicalOffset, QueueId, QueueOffset, Topic, system_topic};
 
 /// The two queues, and what every client may rely on.
 #[derive(Default)]
@@ -224,8 +226,7 @@ fn apache_copies_are_recognized_by_their_properties() {
 }
 
 fn sent(properties: &str) -> Vec<u8> {
-    let mut target =
-        crate::broker::deferred::target::Target { topic: Topic::new("Orders"), queue_id: QueueId(3) };
+    let mut target = Target { topic: Topic::new("Orders"), queue_id: QueueId(3) };
     let mut properties = Properties::new(properties);
     park(&mut target, &mut properties).unwrap();
     assert_eq!((target.topic.as_str(), target.queue_id), (system_topic::TRANS_HALF, QueueId(0)));
@@ -260,9 +261,8 @@ fn records_say_what_java_reads() {
     let read = records::read_half(&half);
     assert_eq!((read.first, read.checks, read.immunity_ms), (QueueOffset(5), 0, None));
 
-    let target = crate::broker::deferred::target::Target::real(half.properties()).unwrap();
-    let properties = records::real_properties(&half);
-    let real = records::real(|message| Ok(Draft::new(message)?), &half, &target, &properties).unwrap();
+    let target = Target::real(half.properties()).unwrap();
+    let real = records::real(Redelivery::new(&half, target), &half).draft().unwrap();
     let real = Record::decode(real.bytes()).unwrap();
     assert_eq!((real.topic, real.queue_id, real.flag, real.body), ("Orders", 3, 7, &b"body"[..]));
     assert_eq!((real.sys_flag.transaction(), real.prepared_transaction_offset), (8, 900));
@@ -319,8 +319,7 @@ fn a_copy_counts_the_questions_and_hides_where_it_comes_from() {
 fn a_half_message_leaves_room_for_what_its_copies_add() {
     let park = |len: usize| {
         let long = format!("a\u{1}{}\u{2}", "v".repeat(len));
-        let mut target =
-            crate::broker::deferred::target::Target { topic: Topic::new("Orders"), queue_id: QueueId(3) };
+        let mut target = Target { topic: Topic::new("Orders"), queue_id: QueueId(3) };
         let mut properties = Properties::new(&long);
         super::park(&mut target, &mut properties).map(|()| properties.as_str().to_owned())
     };

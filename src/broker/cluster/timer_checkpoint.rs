@@ -12,20 +12,17 @@
 //! | 32 | 24 | a version |
 //!
 //! Numbers are big-endian. The wheel itself (`timerwheel`, `timerlog/`) is not needed: it leads to records of the queue,
-//! which are read here. For the other way round see `hand_back`; a file that was written there has these fields once more behind a
+//! which are read here. For the other way round see `deferred/timer/export.rs`; a file that was written there has these fields once more behind a
 //! mark, so that one that a Java broker changed since is told from one that says nothing new.
 
 use std::io::ErrorKind;
 use std::path::Path;
 
-use crate::broker::context::Context;
-use crate::broker::error::Error;
 use crate::env::Disk;
 use crate::metadata::TimerClaim;
 use crate::model::{DataVersion, QueueOffset};
-use crate::remoting::{Command, ResponseCode, json};
 
-pub(super) const FILE: &str = "timercheck";
+pub(crate) const FILE: &str = "timercheck";
 /// Java maps a page of the file.
 const FILE_BYTES: usize = 4096;
 const FIELDS_BYTES: usize = 56;
@@ -36,16 +33,21 @@ const MARK_AT: usize = 64;
 const COPY_AT: usize = MARK_AT + MARK.len();
 
 /// What a check point says.
-pub(super) struct CheckPoint {
+pub(crate) struct CheckPoint {
     /// Start of the next slot, milliseconds since 1970: what is for earlier ones is delivered.
-    pub(super) next_slot_ms: i64,
+    pub(crate) next_slot_ms: i64,
     /// The first message that is not in the wheel.
-    pub(super) scanned: QueueOffset,
+    pub(crate) scanned: QueueOffset,
     /// Of the broker's tables.
-    pub(super) version: DataVersion,
+    pub(crate) version: DataVersion,
 }
 
 impl CheckPoint {
+    /// Returns the body of the response to GET_TIMER_CHECK_POINT (60). Apache RocketMQ slaves ignore `first_pending`.
+    pub(crate) fn to_response(&self, first_pending: QueueOffset) -> Vec<u8> {
+        [&self.fields()[..], &first_pending.0.to_be_bytes()].concat()
+    }
+
     fn fields(&self) -> Vec<u8> {
         let scanned = i64::try_from(self.scanned.0).unwrap_or(i64::MAX);
         let DataVersion { state_version, timestamp, counter } = self.version;
@@ -54,7 +56,7 @@ impl CheckPoint {
     }
 
     /// Returns the file that a broker of ours leaves.
-    pub(super) fn to_bytes(&self) -> Vec<u8> {
+    pub(crate) fn to_bytes(&self) -> Vec<u8> {
         let fields = self.fields();
         let mut bytes = fields.clone();
         bytes.resize(MARK_AT, 0);
@@ -66,7 +68,7 @@ impl CheckPoint {
 
 /// What the file of a store says.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(super) enum Found {
+pub(crate) enum Found {
     /// There is none, or Java's wheel never turned.
     Nothing,
     /// A broker of ours left it; its tables know better.
@@ -76,7 +78,7 @@ pub(super) enum Found {
 }
 
 /// Reads the file of a store. Blocks on the disk.
-pub(super) fn find(config_folder: &Path, disk: &Disk) -> std::io::Result<Found> {
+pub(crate) fn find(config_folder: &Path, disk: &Disk) -> std::io::Result<Found> {
     match disk.read(&config_folder.join(FILE)) {
         Ok(bytes) if is_ours(&bytes) => Ok(Found::Ours),
         Ok(bytes) => Ok(claim_of(&bytes).map_or(Found::Nothing, Found::Java)),
@@ -100,30 +102,6 @@ pub(crate) fn claim_of_master(bytes: &[u8]) -> Option<(TimerClaim, Option<QueueO
     let first_pending = bytes.get(FIELDS_BYTES..).and_then(|rest| rest.first_chunk());
     let first_pending = first_pending.map(|bytes| QueueOffset(u64::from_be_bytes(*bytes)));
     Some((claim_at(bytes, MASTER_OFFSET_AT)?, first_pending))
-}
-
-/// GET_TIMER_CHECK_POINT: what a slave must not deliver again if it becomes the master. A slave of Apache's puts into its wheel what
-/// stands before the master's offset, and delivers of it what is due from the next slot on.
-pub(crate) fn check_point(context: &Context) -> Result<Command, Error> {
-    if !context.config().timer_wheel_enable {
-        return Err(Error::System("timer messages are disabled (timerWheelEnable=false)".into()));
-    }
-    let progress = context.metadata.timers().progress();
-    // Any claim is true; the latest one says most.
-    let claim = progress.claims.last().copied();
-    let (next_slot_ms, scanned) = claim.map_or((0, QueueOffset(0)), |claim| (claim.due_ms, claim.scanned));
-    let check_point = CheckPoint { next_slot_ms, scanned, version: context.metadata.topics().version() };
-    // Apache's slaves read no further than the fields.
-    let body = [&check_point.fields()[..], &progress.first_pending.0.to_be_bytes()].concat();
-    Ok(Command::response(ResponseCode::Success).with_body(body))
-}
-
-/// GET_TIMER_METRICS (61): messages that wait, by topic. The wheel here does not know their topics, so none is named.
-pub(crate) fn metrics(context: &Context) -> Command {
-    let version = json::to_vec(&context.metadata.topics().version());
-    let version = String::from_utf8_lossy(&version);
-    let body = format!(r#"{{"dataVersion":{version},"timingCount":{{}}}}"#);
-    Command::response(ResponseCode::Success).with_body(body.into_bytes())
 }
 
 fn claim_of(bytes: &[u8]) -> Option<TimerClaim> {

@@ -1,0 +1,114 @@
+//! The leader task that holds the log from the oldest record that any delivery service depends on.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tokio::sync::watch;
+
+use super::policy::{Observed, Policy};
+use crate::broker::context::blocking;
+use crate::broker::deferred::state::Deferred;
+use crate::broker::deferred::task::pause;
+use crate::broker::deferred::{delay, timer, transaction};
+use crate::broker::error::Error;
+use crate::env::LogOnce;
+use crate::model::PhysicalOffset;
+
+/// The oldest position that the pending messages of one service depend on.
+pub(crate) type Needed = Result<Option<PhysicalOffset>, Error>;
+/// How often the hold is updated.
+const INTERVAL: Duration = Duration::from_millis(200);
+/// The lower bound of the time for which a full disk waits for pending messages to be carried forward.
+const GRACE_MIN: Duration = Duration::from_secs(3);
+
+/// Sets the first hold of a broker outside a Raft group, and repeats the retention check that the store made without it.
+pub(crate) async fn start(deferred: Arc<Deferred>, popped: impl Fn() -> Needed + Send + 'static) {
+    let started = blocking(move || {
+        let store = deferred.context.store();
+        store.hold_from(Some(first_needed(&deferred, &popped)?));
+        Ok(store.clean()?)
+    });
+    if let Err(error) = started.await {
+        tracing::warn!(%error, "cannot apply retention at startup; will retry");
+    }
+}
+
+/// Updates the hold while this broker leads, until told to stop.
+pub(crate) async fn run(
+    deferred: Arc<Deferred>,
+    popped: impl Fn() -> Needed + Clone + Send + 'static,
+    mut stop: watch::Receiver<bool>,
+) {
+    let (mut policy, mut failures) = (Policy::default(), LogOnce::default());
+    let mut held = PhysicalOffset(0);
+    loop {
+        let (reader, popped, held_before) = (Arc::clone(&deferred), popped.clone(), held);
+        let first = blocking(move || durably_needed(&reader, &popped, held_before)).await;
+        let first = failures.ok_or_log(first, |error| {
+            tracing::warn!(%error, "cannot find the oldest pending message; retention is paused");
+        });
+        held = first.unwrap_or_default();
+        let reader = Arc::clone(&deferred);
+        if let Ok(observed) = blocking(move || Ok(observe(&reader, held))).await {
+            let plan = policy.plan(&observed, deferred.context.clock.instant());
+            let below = plan.carry_below.map_or(0, |below| below.0);
+            deferred.pending.carry_below.store(below, Ordering::Relaxed);
+            deferred.context.store().hold_from(Some(plan.hold));
+        }
+        if !pause(&mut stop, INTERVAL).await {
+            return;
+        }
+    }
+}
+
+/// Like [`first_needed`]. Before it releases a segment that was `held`, it syncs the copies that replace its records.
+fn durably_needed(
+    deferred: &Deferred,
+    popped: &impl Fn() -> Needed,
+    held: PhysicalOffset,
+) -> Result<PhysicalOffset, Error> {
+    let first = first_needed(deferred, popped)?;
+    let store = deferred.context.store();
+    let segment = |position: PhysicalOffset| position.0 / store.config().segment_bytes;
+    if !deferred.context.is_in_group() && deferred.pending.must_carry(held) && segment(first) > segment(held)
+    {
+        store.flush_log()?;
+    }
+    Ok(first)
+}
+
+/// Returns the oldest position that a pending message depends on. Blocks on the disk.
+fn first_needed(deferred: &Deferred, popped: &impl Fn() -> Needed) -> Result<PhysicalOffset, Error> {
+    // Read first: a message that moves from one service to another during the search ends up after this position.
+    let end = deferred.context.store().dispatched();
+    let needed = [
+        delay::first_needed(&deferred.context)?,
+        timer::first_needed(deferred)?,
+        transaction::first_needed(&deferred.context)?,
+        popped()?,
+    ];
+    Ok(needed.into_iter().flatten().fold(end, PhysicalOffset::min))
+}
+
+fn observe(deferred: &Deferred, first_needed: PhysicalOffset) -> Observed {
+    let (store, config) = (deferred.context.store(), deferred.context.config());
+    let (start, end, segment_bytes) = (store.log().min(), store.dispatched(), store.config().segment_bytes);
+    let is_filling = || {
+        let limit = config.disk_max_used_space_ratio.min(config.disk_space_clean_forcibly_ratio);
+        config.clean_file_forcibly_enable && store.used_ratio().is_ok_and(|used| used * 100.0 > limit.into())
+    };
+    Observed {
+        start,
+        end,
+        segment_bytes,
+        first_needed,
+        wanted: store.wanted_start().position,
+        is_filling: first_needed < start.plus(segment_bytes)
+            && end >= start.plus(segment_bytes)
+            && is_filling(),
+        is_full: store.refuses_messages(),
+        carried_bytes: deferred.pending.carried_bytes.load(Ordering::Relaxed),
+        grace: Duration::from_millis(config.clean_resource_interval.saturating_mul(3)).max(GRACE_MIN),
+    }
+}

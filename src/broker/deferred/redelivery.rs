@@ -1,0 +1,189 @@
+//! Stores a message again. Delay levels, timers, transactions, consumer retries and POP revival all use this path.
+//!
+//! A [`Redelivery`] copies a record with changed properties and encodes it. A [`Batch`] collects the copies and the records that
+//! must be committed with them in one log entry, and counts the copies in the statistics once they are committed.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::destination;
+use super::state::Deferred;
+use super::target::Target;
+use crate::broker::context::{Context, blocking};
+use crate::broker::error::Error;
+use crate::broker::stats::{MessageType, Put};
+use crate::message::{EncodeError, Message, Properties, Record};
+use crate::metadata::MetadataCommand;
+use crate::model::{PhysicalOffset, QueueId, Topic};
+use crate::replication::LeaderPermit;
+use crate::store::{Appended, Draft};
+use crate::{replication, store};
+
+/// Reads the record that a client names by its position.
+pub(crate) async fn record_at(context: &Context, position: PhysicalOffset) -> Result<Option<Bytes>, Error> {
+    let store = Arc::clone(context.store());
+    blocking(move || Ok(store.record_at(position)?)).await
+}
+
+/// The next copy of a stored record.
+pub(crate) struct Redelivery<'a> {
+    pub(crate) target: Target,
+    pub(crate) properties: Properties<'a>,
+    /// The remaining fields. Its topic, queue and properties stay those of the record.
+    pub(crate) message: Message<'a>,
+    has_light_queues: bool,
+}
+
+impl<'a> Redelivery<'a> {
+    /// Starts a copy for the given queue only.
+    pub(crate) fn new(record: &Record<'a>, target: Target) -> Self {
+        let properties = Properties::new(record.properties);
+        Self { target, properties, message: record.to_message(), has_light_queues: false }
+    }
+
+    /// Starts a copy for a system topic that has one queue.
+    pub(crate) fn to_topic(record: &Record<'a>, topic: &str) -> Self {
+        Self::new(record, Target { topic: Topic::new(topic), queue_id: QueueId(0) })
+    }
+
+    /// Starts a copy for consumers, or returns `None` if the message has no destination. See [`destination::of`].
+    ///
+    /// A first delivery also goes to the message's light queues. No quota applies, because the message was already accepted.
+    pub(crate) fn to_destination(
+        context: &Context,
+        record: &Record<'a>,
+        retry: Option<&Topic>,
+    ) -> Option<Self> {
+        let config = context.config();
+        let has_light_queues = retry.is_none() && config.enable_lmq && config.enable_multi_dispatch;
+        Some(Self { has_light_queues, ..Self::new(record, destination::of(context, record, retry)?) })
+    }
+
+    /// Removes properties.
+    pub(crate) fn without(mut self, names: &[&str]) -> Self {
+        names.iter().for_each(|name| self.properties.remove(name));
+        self
+    }
+
+    /// Returns the copy with all changes applied.
+    pub(crate) fn to_message(&self) -> Message<'_> {
+        let Target { topic, queue_id } = &self.target;
+        Message {
+            topic: topic.as_str(),
+            queue_id: queue_id.0,
+            properties: self.properties.as_str(),
+            ..self.message
+        }
+    }
+
+    /// Encodes the copy. Fails if its properties are too long.
+    pub(crate) fn draft(&self) -> Result<Draft, Error> {
+        Ok(self.encode(&self.to_message())?)
+    }
+
+    /// Encodes the copy. If the added properties do not fit, it gets those of the record, without the `needless` ones.
+    pub(crate) fn draft_or_original(&self, needless: &[&str]) -> Result<Draft, Error> {
+        let mut original = Properties::new(self.message.properties);
+        needless.iter().for_each(|name| original.remove(name));
+        self.draft_or(&original)
+    }
+
+    /// Encodes the copy, with the `reduced` properties if its own are too long. If even they leave no room for the offsets of
+    /// its light queues, the message is delivered to its topic only.
+    pub(crate) fn draft_or(&self, reduced: &Properties<'_>) -> Result<Draft, Error> {
+        let mut message = self.to_message();
+        for properties in [message.properties, reduced.as_str()] {
+            message.properties = properties;
+            match self.encode(&message) {
+                Err(store::Error::Encode(EncodeError::Properties(_))) => {}
+                drafted => return Ok(drafted?),
+            }
+        }
+        if self.has_light_queues {
+            tracing::warn!(
+                topic = message.topic,
+                "the properties of a message leave no room for light queue offsets; delivering it to its topic only"
+            );
+        }
+        Ok(Draft::new(&message)?)
+    }
+
+    fn encode(&self, message: &Message<'_>) -> store::Result<Draft> {
+        if self.has_light_queues { Draft::in_light_queues(message) } else { Draft::new(message) }
+    }
+}
+
+/// Records that are committed together or not at all.
+#[derive(Debug, Default)]
+pub(crate) struct Batch {
+    draft: Option<Draft>,
+    puts: Vec<(Topic, Put)>,
+    /// If set, the statistics record the put latency from this moment.
+    pub(crate) started: Option<std::time::Instant>,
+}
+
+impl From<Draft> for Batch {
+    fn from(draft: Draft) -> Self {
+        Self { draft: Some(draft), ..Self::default() }
+    }
+}
+
+impl Batch {
+    /// Starts a batch with messages that count in the statistics.
+    pub(crate) fn of(messages: impl IntoIterator<Item = Draft>, message_type: MessageType) -> Self {
+        let mut batch = Self::default();
+        messages.into_iter().for_each(|draft| batch.deliver(draft, message_type));
+        batch
+    }
+
+    /// Adds messages that count in the statistics.
+    pub(crate) fn deliver(&mut self, draft: Draft, message_type: MessageType) {
+        self.puts.push(Put::of_broker(&draft, message_type));
+        self.push(draft);
+    }
+
+    /// Adds records that do not count in the statistics.
+    pub(crate) fn push(&mut self, draft: Draft) {
+        self.draft = self.draft.take().into_iter().chain([draft]).reduce(Draft::with);
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.draft.as_ref().map_or(0, Draft::len)
+    }
+
+    /// Marks a batch that carries records forward, so that it may use the disk reserve.
+    pub(crate) fn carrying(self, deferred: &Deferred) -> Self {
+        Self { draft: self.draft.map(|draft| deferred.pending.carrying(draft)), ..self }
+    }
+
+    /// Commits the batch, which may be empty, together with the `progress` of its service.
+    pub(crate) async fn commit(
+        self,
+        deferred: &Deferred,
+        permit: LeaderPermit,
+        progress: MetadataCommand,
+    ) -> Result<(), replication::Error> {
+        deferred.context.replication.commit(permit, self.draft, progress).await?;
+        count(deferred, self.puts, self.started);
+        Ok(())
+    }
+
+    /// Fixes the position of the batch, which must not be empty. Returns a future that waits for the commit.
+    pub(crate) async fn append(
+        self,
+        deferred: &Arc<Deferred>,
+        permit: LeaderPermit,
+    ) -> Result<impl Future<Output = Result<Appended, replication::Error>> + use<>, Error> {
+        let Self { draft, puts, started } = self;
+        let pending =
+            deferred.context.replication.append(permit, draft.expect("the batch is not empty")).await?;
+        let deferred = Arc::clone(deferred);
+        Ok(async move { pending.committed().await.inspect(|_| count(&deferred, puts, started)) })
+    }
+}
+
+fn count(deferred: &Deferred, puts: Vec<(Topic, Put)>, started: Option<std::time::Instant>) {
+    let elapsed = started.map(|started| deferred.context.clock.elapsed(started));
+    puts.into_iter().for_each(|(topic, put)| deferred.stats.put(&topic, Put { elapsed, ..put }));
+}

@@ -1,0 +1,37 @@
+//! Pacing of the background tasks that deliver pending messages.
+
+use std::time::Duration;
+
+use tokio::sync::watch;
+
+use crate::broker::error::Error;
+use crate::env::LogOnce;
+
+/// How often a task without work polls. Source: RocketMQ `ScheduleMessageService.DELAY_FOR_A_WHILE`.
+pub(crate) const IDLE: Duration = Duration::from_millis(100);
+/// The wait after a failure. Apache RocketMQ waits 10 s (`DELAY_FOR_A_PERIOD`), but a Raft group recovers much sooner.
+pub(crate) const AFTER_FAILURE: Duration = Duration::from_secs(1);
+
+/// Sleeps for `wait`. Returns false if the task is told to stop.
+pub(crate) async fn pause(stop: &mut watch::Receiver<bool>, wait: Duration) -> bool {
+    tokio::select! {
+        biased;
+        _ = stop.wait_for(|stop| *stop) => false,
+        () = tokio::time::sleep(wait) => true,
+    }
+}
+
+/// Logs the first of consecutive failures, and chooses when a task tries again.
+#[derive(Default)]
+pub(crate) struct Retries(LogOnce);
+
+impl Retries {
+    /// Returns the wait that a successful round asks for, or the wait before a retry.
+    pub(crate) fn wait(&mut self, round: Result<Duration, Error>, log: impl FnOnce(&Error)) -> Duration {
+        match round {
+            // The task ends with its permit, which is about to expire.
+            Err(error) if error.is_not_leader() => IDLE,
+            round => self.0.ok_or_log(round, log).unwrap_or(AFTER_FAILURE),
+        }
+    }
+}

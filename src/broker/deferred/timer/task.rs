@@ -1,0 +1,75 @@
+//! The state of the timer service between rounds, and its progress in the log.
+
+use std::sync::Arc;
+
+use super::export;
+use crate::broker::deferred::state::Deferred;
+use crate::broker::error::Error;
+use crate::metadata::{MetadataCommand, TimerClaim};
+use crate::model::{QueueOffset, Term};
+use crate::replication::LeaderPermit;
+
+/// The most messages in one batch, which is one log entry.
+pub(super) const BATCH_COUNT: usize = 256;
+/// The size at which a batch ends.
+pub(super) const BATCH_BYTES: usize = 1 << 20;
+
+pub(super) struct Task {
+    pub(super) deferred: Arc<Deferred>,
+    /// The wheel was reset to the committed progress.
+    pub(super) is_started: bool,
+    /// The progress of an Apache RocketMQ broker, until it is committed.
+    pub(super) imported: Option<TimerClaim>,
+    /// Messages due by this time may have been delivered before the broker started.
+    pub(super) uncertain_until_ms: i64,
+    /// The term in which no earlier batch is in flight, so that the committed progress is final.
+    pub(super) settled: Option<Term>,
+    /// The size limit of the next batch.
+    pub(super) count_max: usize,
+    pub(super) rolled: Option<Rolled>,
+    /// In this term, all waiting records before this offset were carried forward.
+    pub(super) carried: Option<(Term, QueueOffset)>,
+    /// The wheel has no messages below this offset, because their records are deleted.
+    pub(super) retained_from: QueueOffset,
+}
+
+/// The progress of the search for messages to roll.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Rolled {
+    pub(super) term: Term,
+    /// Earlier messages are delivered, or are due before retention deletes them.
+    pub(super) to: QueueOffset,
+    /// When the search reached records that are too young; `None` while it continues.
+    pub(super) checked_ms: Option<i64>,
+}
+
+impl Task {
+    /// Commits a barrier. Afterwards every earlier batch is committed or lost for good.
+    pub(super) async fn settle(&mut self, permit: LeaderPermit) -> Result<(), Error> {
+        let deferred = &self.deferred;
+        let (mut claim, first_pending) = deferred.timers.wheel().nothing_new();
+        if let Some(imported) = self.imported {
+            tracing::info!(
+                due_ms = imported.due_ms,
+                queue_offset = %imported.scanned,
+                "resuming timer messages from Apache RocketMQ's timercheck file"
+            );
+            claim = imported;
+        }
+        let command = MetadataCommand::CommitTimers { claim, first_pending };
+        deferred.context.replication.change(permit, command)?.committed().await?;
+        deferred.timers.wheel().set_progress(deferred.context.metadata.timers().progress());
+        self.settled = Some(permit.term());
+        if self.imported.take().is_some() {
+            // After a crash before the metadata is saved, the index still shows these deliveries (`was_delivered`).
+            let (deferred, config) = (Arc::clone(deferred), deferred.context.config());
+            let remove = move || {
+                export::remove(&config.store_path_root_dir, &config.config_folder(), &deferred.context.disk)
+            };
+            if let Ok(Err(error)) = tokio::task::spawn_blocking(remove).await {
+                tracing::warn!(%error, "cannot remove Apache RocketMQ's timer files");
+            }
+        }
+        Ok(())
+    }
+}

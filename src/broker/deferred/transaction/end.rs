@@ -1,0 +1,152 @@
+//! Ends and resumes transactions.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use tokio::time::Instant;
+
+use super::history::behind;
+use super::records;
+use super::tracker::{BUSY_TIMEOUT, Transactions};
+use crate::broker::caller::Caller;
+use crate::broker::context::Context;
+use crate::broker::deferred::delay;
+use crate::broker::deferred::redelivery::{Batch, Redelivery, record_at};
+use crate::broker::error::Error;
+use crate::broker::outcome::Outcome;
+use crate::broker::stats::MessageType;
+use crate::message::{OffsetMessageId, Record, SysFlag, key};
+use crate::model::{PhysicalOffset, system_topic};
+use crate::remoting::header::{EndTransactionRequestHeader, ResumeCheckHalfMessageRequestHeader};
+
+/// Commits or rolls back a transaction.
+///
+/// The first end wins, and later ones succeed without effect. A discarded transaction can still be committed.
+pub(crate) fn end(
+    transactions: &Arc<Transactions>,
+    _caller: &Caller,
+    header: EndTransactionRequestHeader,
+) -> Result<Outcome<()>, Error> {
+    let commit = match header.commit_or_rollback {
+        SysFlag::TRANSACTION_COMMIT => true,
+        SysFlag::TRANSACTION_ROLLBACK => false,
+        // The outcome is unknown, so the transaction stays open for a check.
+        _ => return Ok(Outcome::Ready(())),
+    };
+    let permit = transactions.context().replication.permit()?;
+    let transactions = Arc::clone(transactions);
+    Ok(Outcome::pending(async move {
+        let context = transactions.context();
+        let until = Instant::now() + BUSY_TIMEOUT;
+        let position = PhysicalOffset(u64::try_from(header.commit_log_offset).unwrap_or(u64::MAX));
+        let original = record_at(context, position).await?;
+        let is_deleted = original.is_none() && position < context.store().log().min();
+        let copy = match is_deleted {
+            true => transactions.copy_of(permit, header.tran_state_table_offset).await?,
+            false => None,
+        };
+        let found = original.as_ref().and_then(|bytes| records::decode(bytes, position));
+        let found = found.or_else(|| Record::decode(copy.as_ref()?).ok());
+        let record = found.ok_or_else(|| Error::System("Find prepared transaction message failed".into()))?;
+        check(context, &header, &record)?;
+        if !is_deleted && i64::try_from(record.queue_offset.0) != Ok(header.tran_state_table_offset) {
+            return Err(Error::System("The transaction state table offset wrong".into()));
+        }
+        let taken = transactions.take_of(permit, &record, until).await?;
+        let real = commit.then(|| Redelivery::to_destination(context, &record, None)).flatten();
+        // A message without a destination is rolled back.
+        let Some(real) = real else {
+            if let Some(taken) = taken {
+                let op = taken.op()?;
+                taken.settle(op).await?;
+                transactions.rolled_back.fetch_add(1, Ordering::Relaxed);
+            }
+            return Ok(());
+        };
+        // Concurrent commits of a discarded transaction deliver the message once.
+        let late = match taken {
+            Some(_) => None,
+            None => Some(Arc::clone(&transactions.late).lock_owned().await),
+        };
+        let started = context.clock.instant();
+        let mut real = records::real(real, &record);
+        delay::park_accepted(context, &mut real.target, &mut real.properties);
+        // Apache RocketMQ also delivers a discarded transaction that its producer commits.
+        if taken.is_none() && !behind(context, &record).await?.is_given_up {
+            return Ok(());
+        }
+        let mut batch = Batch::of([real.draft_or(&real.properties)?], MessageType::Transaction);
+        batch.started = Some(started);
+        match taken {
+            // The op record comes last, because a power loss outside a Raft group can truncate the log.
+            Some(taken) => {
+                batch.push(taken.op()?);
+                taken.settle(batch).await?;
+            }
+            None => {
+                let pending = batch.append(&transactions.deferred, permit).await?;
+                // In a task, because the client may disconnect before the commit and then retry.
+                let committed = tokio::spawn(async move {
+                    let _late = late;
+                    pending.await
+                });
+                committed.await.map_err(|error| Error::System(error.to_string()))??;
+            }
+        }
+        transactions.committed.fetch_add(1, Ordering::Relaxed);
+        Ok(())
+    }))
+}
+
+/// Reopens a discarded transaction, or resets the check count of an open one, which Apache RocketMQ duplicates instead.
+///
+/// Source: RocketMQ `AdminBrokerProcessor.resumeCheckHalfMessage`.
+pub(crate) fn resume(
+    transactions: &Arc<Transactions>,
+    header: ResumeCheckHalfMessageRequestHeader,
+) -> Result<impl Future<Output = Result<(), Error>> + use<>, Error> {
+    let permit = transactions.context().replication.permit()?;
+    let transactions = Arc::clone(transactions);
+    Ok(async move {
+        let context = transactions.context();
+        let text = header.msg_id.unwrap_or_default();
+        let no_half =
+            || Error::System(format!("msgId[{text}] is not the offset message ID of a half message"));
+        let position = OffsetMessageId::parse(&text).ok_or_else(no_half)?.offset;
+        let bytes = record_at(context, position).await?.ok_or_else(no_half)?;
+        let record = Record::decode(&bytes).map_err(|error| Error::System(error.to_string()))?;
+        match record.topic {
+            system_topic::TRANS_HALF => {
+                let until = Instant::now() + BUSY_TIMEOUT;
+                let taken = transactions.take_of(permit, &record, until).await?;
+                let ended = || Error::System(format!("the transaction of msgId[{text}] is already resolved"));
+                let taken = taken.ok_or_else(ended)?;
+                let copy = records::copy(&record, &taken.half, 0)?;
+                taken.settle(copy).await?;
+            }
+            system_topic::TRANS_CHECK_MAX => {
+                context.replication.append(permit, records::resumed(&record)?).await?.committed().await?;
+            }
+            _ => return Err(no_half()),
+        }
+        Ok(())
+    })
+}
+
+/// Validates an end against its half message. Source: RocketMQ `EndTransactionProcessor`.
+fn check(context: &Context, header: &EndTransactionRequestHeader, record: &Record<'_>) -> Result<(), Error> {
+    let half = records::read_half(record);
+    let age_ms = context.delivery_now_ms() - record.born_timestamp;
+    let time_out_ms = i64::try_from(context.config().transaction_time_out).unwrap_or(i64::MAX);
+    let is_late = |immunity_ms: i64| age_ms > immunity_ms.max(time_out_ms);
+    if !header.from_transaction_check && half.immunity_ms.is_some_and(is_late) {
+        return Err(Error::IllegalOperation(format!(
+            "the message is {age_ms} ms old, which exceeds its CHECK_IMMUNITY_TIME_IN_SECONDS and \
+             transactionTimeOut; respond to the broker's transaction check instead"
+        )));
+    }
+    if record.properties().get(key::PGROUP) != Some(header.producer_group.as_str()) {
+        return Err(Error::System("The producer group wrong".into()));
+    }
+    Ok(())
+}

@@ -1,0 +1,315 @@
+//! Tracks the open transactions on the leader, and gives one request at a time access to each.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::Notify;
+use tokio::time::{Instant, timeout_at};
+
+use super::history::{READ, behind};
+use super::records;
+use super::table::{Half, Progress, Table, Take};
+use crate::broker::clients::relay::Relay;
+use crate::broker::context::{Context, blocking};
+use crate::broker::deferred::pending;
+use crate::broker::deferred::redelivery::Batch;
+use crate::broker::deferred::state::Deferred;
+use crate::broker::error::Error;
+use crate::message::Record;
+use crate::model::{Group, PhysicalOffset, QueueOffset, Term, Topic};
+use crate::replication::{self, LeaderPermit};
+use crate::store::{Appended, Draft, ReadStatus};
+
+/// The consumer group whose offsets are the progress of both queues, as in RocketMQ.
+pub(super) const PROGRESS_GROUP: &str = "CID_RMQ_SYS_TRANS";
+/// How long an end waits for an earlier request for the same transaction.
+pub(super) const BUSY_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The open transactions, while this replica leads.
+#[derive(Debug)]
+pub(crate) struct Transactions {
+    pub(super) deferred: Arc<Deferred>,
+    pub(super) relay: Arc<Relay>,
+    /// When this process began to serve.
+    pub(super) started: Instant,
+    leadership: Mutex<Option<Leadership>>,
+    /// Held while the queues are read.
+    reading: tokio::sync::Mutex<()>,
+    /// Held while the progress of both queues is committed, so that the two offsets match.
+    pub(super) committing: tokio::sync::Mutex<()>,
+    /// Held while a discarded transaction is committed.
+    pub(super) late: Arc<tokio::sync::Mutex<()>>,
+    changed: Notify,
+    pub(super) committed: AtomicU64,
+    pub(super) rolled_back: AtomicU64,
+}
+
+/// The table of one term.
+#[derive(Debug)]
+struct Leadership {
+    term: Term,
+    table: Table,
+}
+
+/// Exclusive access to a transaction: nobody else ends or copies it.
+#[derive(Debug)]
+pub(super) struct Taken {
+    transactions: Arc<Transactions>,
+    pub(super) permit: LeaderPermit,
+    pub(super) offset: QueueOffset,
+    pub(super) half: Half,
+    pub(super) names: Vec<QueueOffset>,
+    /// Nothing was appended, so dropping this releases the transaction.
+    untouched: bool,
+}
+
+impl Drop for Taken {
+    fn drop(&mut self) {
+        if self.untouched {
+            self.transactions.with(self.permit, |table| table.give_back(self.offset));
+            self.transactions.changed.notify_waiters();
+        }
+    }
+}
+
+impl Transactions {
+    pub(crate) fn new(deferred: Arc<Deferred>, relay: Arc<Relay>) -> Self {
+        Self {
+            deferred,
+            relay,
+            started: Instant::now(),
+            leadership: Mutex::default(),
+            reading: tokio::sync::Mutex::default(),
+            committing: tokio::sync::Mutex::default(),
+            late: Arc::default(),
+            changed: Notify::default(),
+            committed: AtomicU64::default(),
+            rolled_back: AtomicU64::default(),
+        }
+    }
+
+    pub(super) fn context(&self) -> &Arc<Context> {
+        &self.deferred.context
+    }
+
+    /// Returns the number of open transactions, once this leader has read its queues.
+    pub(crate) fn open(&self) -> Option<usize> {
+        self.lock().as_ref().map(|leadership| leadership.table.len())
+    }
+
+    /// Returns how many transactions this process committed and rolled back.
+    pub(crate) fn ended(&self) -> (u64, u64) {
+        (self.committed.load(Ordering::Relaxed), self.rolled_back.load(Ordering::Relaxed))
+    }
+
+    /// Drops the table of an earlier term. That of the current term stays: transactions whose end is in flight would appear open.
+    pub(crate) fn forget_before(&self, term: Term) {
+        self.lock().take_if(|leadership| leadership.term < term);
+    }
+
+    /// Applies `work` to the table, if it belongs to the term of `permit`.
+    pub(super) fn with<T>(&self, permit: LeaderPermit, work: impl FnOnce(&mut Table) -> T) -> Option<T> {
+        self.lock().as_mut().filter(|known| known.term == permit.term()).map(|known| work(&mut known.table))
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Option<Leadership>> {
+        self.leadership.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Reads the new records of both queues into the table.
+    pub(super) async fn catch_up(&self, permit: LeaderPermit) -> Result<(), Error> {
+        let _one_at_a_time = self.reading.lock().await;
+        self.begin(permit)?;
+        let mut news = false;
+        while self.read_halves(permit).await? {
+            news = true;
+        }
+        while self.read_ops(permit).await? {
+            news = true;
+        }
+        if news {
+            self.changed.notify_waiters();
+        }
+        Ok(())
+    }
+
+    /// Creates the table of a term, unless it or a later one exists.
+    fn begin(&self, permit: LeaderPermit) -> Result<(), Error> {
+        let mut leadership = self.lock();
+        match &*leadership {
+            Some(known) if known.term == permit.term() => return Ok(()),
+            Some(known) if known.term > permit.term() => return Err(replication::Error::NotLeader.into()),
+            _ => {}
+        }
+        if self.context().replication.permit()? != permit {
+            return Err(replication::Error::NotLeader.into());
+        }
+        *leadership =
+            Some(Leadership { term: permit.term(), table: Table::new(committed_progress(self.context())) });
+        Ok(())
+    }
+
+    async fn read_halves(&self, permit: LeaderPermit) -> Result<bool, Error> {
+        let Some(from) = self.with(permit, |table| table.read().halves) else { return Ok(false) };
+        let read = read(self.context(), records::half_topic(), from, records::read_half).await?;
+        let Some((records, next)) = read else { return Ok(false) };
+        self.with(permit, |table| {
+            for (offset, half) in records {
+                table.half(offset, half);
+            }
+            table.skip_halves(next);
+        });
+        Ok(true)
+    }
+
+    async fn read_ops(&self, permit: LeaderPermit) -> Result<bool, Error> {
+        let Some(from) = self.with(permit, |table| table.read().ops) else { return Ok(false) };
+        let read = read(self.context(), records::op_topic(), from, records::read_op).await?;
+        let Some((records, next)) = read else { return Ok(false) };
+        self.with(permit, |table| {
+            for (offset, names) in records {
+                table.op(offset, names.unwrap_or_default());
+            }
+            table.skip_ops(next);
+        });
+        Ok(true)
+    }
+
+    /// Takes a transaction, and waits while it is busy. Returns `None` if it has ended.
+    pub(super) async fn take(
+        self: &Arc<Self>,
+        permit: LeaderPermit,
+        name: QueueOffset,
+        until: Instant,
+    ) -> Result<Option<Taken>, Error> {
+        loop {
+            let changed = self.changed.notified();
+            self.catch_up(permit).await?;
+            match self.with(permit, |table| table.take(name)) {
+                None => return Err(replication::Error::NotLeader.into()),
+                Some(Take::Ended) => return Ok(None),
+                Some(Take::Taken { offset, half, names }) => {
+                    let transactions = Arc::clone(self);
+                    return Ok(Some(Taken { transactions, permit, offset, half, names, untouched: true }));
+                }
+                Some(Take::Busy) => {}
+            }
+            if timeout_at(until, changed).await.is_err() {
+                return Err(Error::Unavailable(format!(
+                    "another request for transaction {name} is still in flight after {} s; retry",
+                    BUSY_TIMEOUT.as_secs()
+                )));
+            }
+        }
+    }
+
+    /// Returns the newest copy of the half record that had the queue offset `name`, if its transaction is open.
+    pub(super) async fn copy_of(&self, permit: LeaderPermit, name: i64) -> Result<Option<Bytes>, Error> {
+        let Ok(name) = u64::try_from(name).map(QueueOffset) else { return Ok(None) };
+        self.catch_up(permit).await?;
+        let newest = self.with(permit, |table| table.newest_of(name)).flatten();
+        let Some(newest) = newest.filter(|newest| *newest != name) else { return Ok(None) };
+        let context = Arc::clone(self.context());
+        blocking(move || Ok(context.own_record(&records::half_topic(), records::QUEUE, newest)?)).await
+    }
+
+    /// Takes the transaction of a half record or, if that has ended, of a later copy that does not name its origin. Apache
+    /// RocketMQ's checks create such copies, and so does resuming a discarded transaction.
+    pub(super) async fn take_of(
+        self: &Arc<Self>,
+        permit: LeaderPermit,
+        half: &Record<'_>,
+        until: Instant,
+    ) -> Result<Option<Taken>, Error> {
+        // By the offset of the first record: a leader elected since the check may not have read this copy.
+        let read = records::read_half(half);
+        let taken = self.take(permit, read.first, until).await?;
+        if taken.is_some() {
+            return Ok(taken);
+        }
+        let copy = self.with(permit, |table| table.later_copy(half.queue_offset, &read)).flatten();
+        let copy = if copy.is_some() { copy } else { behind(self.context(), half).await?.copy };
+        match copy {
+            Some(name) => self.take(permit, name, until).await,
+            None => Ok(None),
+        }
+    }
+}
+
+impl Taken {
+    /// Returns the op record that ends the transaction.
+    pub(super) fn op(&self) -> Result<Draft, Error> {
+        let context = self.transactions.context();
+        records::op(&self.names, context.clock.now_ms(), context.address)
+    }
+
+    /// Appends the end or the copy of the transaction, and reads it into the table.
+    pub(super) async fn settle(mut self, batch: impl Into<Batch>) -> Result<Appended, Error> {
+        let pending = batch.into().append(&self.transactions.deferred, self.permit).await?;
+        // From here on, only the log decides the outcome.
+        self.untouched = false;
+        // In a task, because the client may disconnect before the commit.
+        let settled = tokio::spawn(async move {
+            let mut taken = self;
+            let appended = match pending.await {
+                Ok(appended) => appended,
+                Err(error) => {
+                    // After other errors the entry may be in the log. Then a read finds it, or another replica leads.
+                    taken.untouched = error.is_refusal();
+                    return Err(error.into());
+                }
+            };
+            taken.transactions.catch_up(taken.permit).await?;
+            Ok(appended)
+        });
+        settled.await.unwrap_or_else(|error| Err(Error::System(error.to_string())))
+    }
+}
+
+/// Returns the position of the oldest half record that a new leader would read. Blocks on the disk.
+pub(crate) fn first_needed(context: &Context) -> Result<Option<PhysicalOffset>, Error> {
+    let from = committed_progress(context).halves;
+    pending::position_from(context, &records::half_topic(), records::QUEUE, from)
+}
+
+pub(super) fn committed_progress(context: &Context) -> Progress {
+    let group = Group::new(PROGRESS_GROUP);
+    let of = |topic| context.metadata.offsets().get(&group, &topic, records::QUEUE).unwrap_or_default();
+    Progress { halves: of(records::half_topic()), ops: of(records::op_topic()) }
+}
+
+/// Returns the new records of a queue with their offsets, and the next offset, or `None` at the end. Unreadable records are `None`.
+async fn read<T: Send + 'static>(
+    context: &Arc<Context>,
+    topic: Topic,
+    from: QueueOffset,
+    decode: impl Fn(&Record<'_>) -> T + Send + 'static,
+) -> Result<Option<(Vec<(QueueOffset, Option<T>)>, QueueOffset)>, Error> {
+    let Some(queue) = context.store().queues().get(&topic, records::QUEUE) else { return Ok(None) };
+    if queue.max_offset() <= from {
+        return Ok(None);
+    }
+    let context = Arc::clone(context);
+    blocking(move || {
+        let read = context.read_own(&topic, records::QUEUE, from, READ)?;
+        match read.status {
+            ReadStatus::Found => {}
+            ReadStatus::OffsetTooSmall | ReadStatus::MessageWasRemoving => {
+                let next = read.next.max(read.min);
+                return Ok((next > from).then_some((Vec::new(), next)));
+            }
+            _ => return Ok(None),
+        }
+        let records = (from.0..).zip(&read.records).map(|(offset, bytes)| match Record::decode(bytes) {
+            Ok(record) => (record.queue_offset, Some(decode(&record))),
+            Err(error) => {
+                tracing::error!(%topic, offset, %error, "cannot read a transaction record");
+                (QueueOffset(offset), None)
+            }
+        });
+        Ok(Some((records.collect(), read.next)))
+    })
+    .await
+}
