@@ -7,10 +7,10 @@ use super::clients::relay::Relay;
 use super::cluster::forward::Forward;
 use super::consume::assignment::Assignments;
 use super::consume::locks::Locks;
-use super::consume::offsets::commits::Commits;
+use super::consume::offsets::consumer::ConsumerOffsets;
 use super::consume::offsets::resets::Resets;
 use super::consume::pop::Pop;
-use super::consume::pull::Pulls;
+use super::consume::pull::state::Pulls;
 use super::context::Context;
 use super::deferred::state::Deferred;
 use super::deferred::transaction::Transactions;
@@ -28,7 +28,7 @@ pub(crate) struct Broker {
     pub(crate) settings: Arc<Settings>,
     pub(crate) stats: Arc<Stats>,
     pub(crate) pulls: Arc<Pulls>,
-    pub(crate) commits: Arc<Commits>,
+    pub(crate) offsets: Arc<ConsumerOffsets>,
     pub(crate) pop: Arc<Pop>,
     pub(crate) assignments: Arc<Assignments>,
     pub(crate) forward: Forward,

@@ -5,5 +5,6 @@ pub(crate) mod forward;
 pub(crate) mod late_refusal;
 pub(crate) mod name_servers;
 pub(crate) mod registration;
+pub(crate) mod routes;
 pub(crate) mod slave;
 pub(crate) mod timer_checkpoint;

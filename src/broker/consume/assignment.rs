@@ -1,22 +1,19 @@
-//! Who of a group gets which queues, decided by the broker: QUERY_ASSIGNMENT (400), SET_MESSAGE_REQUEST_MODE (401),
-//! GET_ALL_MESSAGE_REQUEST_MODE (402).
+//! Server-side assignment of queues to the members of a consumer group.
 //!
-//! Source: RocketMQ `QueryAssignmentProcessor`, `AllocateMessageQueueAveragely`, `AllocateMessageQueueAveragelyByCircle`.
+//! Source: RocketMQ `QueryAssignmentProcessor`, `AllocateMessageQueueAveragely`,
+//! `AllocateMessageQueueAveragelyByCircle`.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use futures_util::StreamExt;
-use futures_util::stream::FuturesOrdered;
 use tokio::time::Instant;
 
 use crate::broker::clients::consumer_list::members;
 use crate::broker::clients::registry::Clients;
-use crate::broker::cluster::name_servers::addresses;
+use crate::broker::cluster::routes::{self, Lookup};
 use crate::broker::context::Context;
 use crate::broker::error::Error;
-use crate::broker::outcome::{Reply, later};
 use crate::config;
 use crate::metadata::MetadataCommand;
 use crate::model::{Group, MessageQueue, Topic, TopicConfig, limits};
@@ -24,48 +21,47 @@ use crate::remoting::body::{
     MessageModel, MessageQueueAssignment, MessageRequestMode, QueryAssignmentRequestBody,
     QueryAssignmentResponseBody, SetMessageRequestModeRequestBody, TopicRouteData,
 };
-use crate::remoting::header::GetRouteInfoRequestHeader;
-use crate::remoting::{Client, ClientConfig, Command, RequestCode, ResponseCode, json};
+use crate::remoting::{Client, ClientConfig};
 
-/// How long a route counts. Consumers ask every 20 s.
+/// How long a route is cached. Consumers query their assignment every 20 s.
 const ROUTE_LIFE: Duration = Duration::from_secs(5);
-/// How long name servers may take. Clients wait for 3 s, and the other replicas may have to be asked, too.
-const ASK_TIMEOUT: Duration = Duration::from_secs(1);
-/// Topics whose routes are kept.
+/// The limit of cached routes.
 const ROUTES_MAX: usize = 10_000;
 
-/// What assignments need beside the context.
 #[derive(Debug)]
 pub(crate) struct Assignments {
     context: Arc<Context>,
     clients: Arc<Clients>,
-    /// Towards the name servers and the other replicas.
+    /// Calls the name servers and the other replicas.
     client: Client,
     routes: Mutex<HashMap<Topic, (Instant, Vec<MessageQueue>)>>,
 }
 
-/// QUERY_ASSIGNMENT. An answer without assignments means that consumers shall leave things as they are.
-pub(crate) fn query(assignments: &Arc<Assignments>, request: &Command) -> Result<Reply, Error> {
-    let body: QueryAssignmentRequestBody = request.json()?;
+/// Returns a consumer's queues. A result without assignments tells the consumer to keep its current ones.
+pub(crate) fn query(
+    assignments: &Arc<Assignments>,
+    body: QueryAssignmentRequestBody,
+) -> Result<impl Future<Output = Result<QueryAssignmentResponseBody, Error>> + use<>, Error> {
     limits::TOPIC_NAME.check_len(body.topic.as_str())?;
     limits::GROUP_NAME.check_len(body.consumer_group.as_str())?;
     limits::CLIENT_ID.check_len(&body.client_id)?;
     let assignments = Arc::clone(assignments);
-    Ok(later(async move {
+    Ok(async move {
         let mode = assignments.mode(&body.topic, &body.consumer_group);
         let share = assignments.share(&body, &mode).await;
         let with_mode =
             |message_queue| MessageQueueAssignment { attachments: None, message_queue, mode: mode.mode };
-        let answer = QueryAssignmentResponseBody {
+        Ok(QueryAssignmentResponseBody {
             message_queue_assignments: share.map(|share| share.into_iter().map(with_mode).collect()),
-        };
-        Ok(Command::response(ResponseCode::Success).with_json(&answer))
-    }))
+        })
+    })
 }
 
-/// SET_MESSAGE_REQUEST_MODE.
-pub(crate) fn set_mode(context: &Arc<Context>, request: &Command) -> Result<Reply, Error> {
-    let mode: SetMessageRequestModeRequestBody = request.json()?;
+/// Sets whether a group consumes a topic by pull or by POP.
+pub(crate) fn set_mode(
+    context: &Arc<Context>,
+    mode: SetMessageRequestModeRequestBody,
+) -> Result<impl Future<Output = Result<(), Error>> + use<>, Error> {
     if mode.topic.is_retry() {
         return Err(Error::NoPermission("retry topic is not allowed to set mode".into()));
     }
@@ -79,7 +75,7 @@ pub(crate) fn set_mode(context: &Arc<Context>, request: &Command) -> Result<Repl
     let added = usize::from(modes.get(&mode.topic, &mode.consumer_group).is_none());
     limits::REQUEST_MODES.check_added(modes.count(), added).map_err(Error::full)?;
     let context = Arc::clone(context);
-    Ok(later(async move {
+    Ok(async move {
         context.group(&mode.consumer_group).await?;
         let name = if mode.mode == MessageRequestMode::Pop { "POP" } else { "PULL" };
         tracing::info!(
@@ -88,14 +84,8 @@ pub(crate) fn set_mode(context: &Arc<Context>, request: &Command) -> Result<Repl
             mode = %name,
             "message request mode updated"
         );
-        context.change(MetadataCommand::PutRequestMode(mode)).await?;
-        Ok(Command::response(ResponseCode::Success))
-    }))
-}
-
-/// GET_ALL_MESSAGE_REQUEST_MODE: as messageRequestMode.json.
-pub(crate) fn all_modes(context: &Context) -> Command {
-    Command::response(ResponseCode::Success).with_body(context.metadata.request_modes().encoded())
+        context.change(MetadataCommand::PutRequestMode(mode)).await
+    })
 }
 
 impl Assignments {
@@ -157,7 +147,7 @@ impl Assignments {
         Some(share.into_iter().collect())
     }
 
-    /// Returns the queues of a topic that consumers see, of all brokers, sorted.
+    /// Returns the readable queues of a topic on all brokers, sorted.
     async fn queues(&self, topic: &Topic) -> Option<Vec<MessageQueue>> {
         let known = self.lock().get(topic).cloned();
         if let Some((since, queues)) = &known
@@ -165,50 +155,28 @@ impl Assignments {
         {
             return Some(queues.clone());
         }
-        let header = GetRouteInfoRequestHeader { topic: topic.clone(), accept_standard_json_only: true };
-        let request = Command::request(RequestCode::GetRouteinfoByTopic).with_header(&header);
-        // All at once, as the answer must not wait long for one that is silent; but the first one's counts, if it answers, as for other
-        // brokers: members that got other lists would have other shares.
-        let asked = addresses(&self.context.config()).into_iter().map(|address| {
-            let request = request.clone();
-            async move {
-                let answer = self.client.call(&address, request, ASK_TIMEOUT).await;
-                (address, answer)
+        let route = match routes::query(&self.client, &self.context.config(), topic).await {
+            Lookup::Found(route) => route,
+            Lookup::Invalid => return None,
+            Lookup::TopicNotExist => {
+                self.lock().remove(topic);
+                return None;
             }
-        });
-        let mut asked: FuturesOrdered<_> = asked.collect();
-        let mut is_gone = false;
-        while let Some((address, answer)) = asked.next().await {
-            match answer {
-                Ok(answer) if answer.code == ResponseCode::Success.number() => {
-                    let route: TopicRouteData = json::from_slice(&answer.body.to_bytes()).ok()?;
-                    let queues = queues_of(topic, &route);
-                    let mut routes = self.lock();
-                    if routes.len() >= ROUTES_MAX {
-                        routes.clear();
-                    }
-                    routes.insert(topic.clone(), (Instant::now(), queues.clone()));
-                    return Some(queues);
-                }
-                Ok(answer) if answer.code == ResponseCode::TopicNotExist.number() => {
-                    // One that was just started does not know all topics yet.
-                    is_gone = true;
-                }
-                Ok(answer) => {
-                    tracing::debug!(peer = address, code = answer.code, "name server returned no route")
-                }
-                Err(error) => tracing::debug!(peer = address, %error, "name server is unreachable"),
+            // Fall back to the cached route, and then to this broker's own queues.
+            Lookup::Unavailable => {
+                return known.map(|(_, queues)| queues).or_else(|| {
+                    let config = self.context.metadata.topics().get(topic)?;
+                    Some(own_queues(&config, &self.context.config().broker_name))
+                });
             }
+        };
+        let queues = queues_of(topic, &route);
+        let mut routes = self.lock();
+        if routes.len() >= ROUTES_MAX {
+            routes.clear();
         }
-        if is_gone {
-            self.lock().remove(topic);
-            return None;
-        }
-        // No name server answers: what was known, or what this broker has itself.
-        known.map(|(_, queues)| queues).or_else(|| {
-            let config = self.context.metadata.topics().get(topic)?;
-            Some(own_queues(&config, &self.context.config().broker_name))
-        })
+        routes.insert(topic.clone(), (Instant::now(), queues.clone()));
+        Some(queues)
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, HashMap<Topic, (Instant, Vec<MessageQueue>)>> {
@@ -233,12 +201,11 @@ fn queue(topic: &Topic, broker_name: &str, id: u32) -> MessageQueue {
     MessageQueue { broker_name: broker_name.to_owned(), queue_id, topic: topic.clone() }
 }
 
-/// How queues are shared out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Strategy {
-    /// Each member gets queues in a row.
+    /// Each member gets consecutive queues.
     Averagely,
-    /// Members take turns.
+    /// Round robin.
     ByCircle,
 }
 
@@ -251,7 +218,7 @@ impl Strategy {
         }
     }
 
-    /// Returns the share of a member; nothing for who is none.
+    /// Returns the queues of a client, or none if it is not a member.
     fn share(self, client_id: &str, queues: &[MessageQueue], members: &[String]) -> Vec<MessageQueue> {
         let Some(index) = members.iter().position(|member| member == client_id) else { return Vec::new() };
         match self {
@@ -266,7 +233,7 @@ impl Strategy {
     }
 }
 
-/// Returns the share of a member that pops. Queue -1 stands for all of a broker.
+/// Returns the queues of a POP consumer. Queue -1 stands for all queues of a broker.
 fn share_of_pop(
     strategy: Strategy,
     client_id: &str,
@@ -280,10 +247,10 @@ fn share_of_pop(
     }
     let Some(index) = members.iter().position(|member| member == client_id) else { return Vec::new() };
     if members.len() > queues.len() {
-        // So that nobody goes without.
+        // With more members than queues, every member still gets one.
         return queues.get(index % queues.len().max(1)).cloned().into_iter().collect();
     }
-    // A member also gets what belongs to those who follow it.
+    // A member also gets the queues of the members that follow it.
     let followers = (0..=shared).map(|next| &members[(index + next) % members.len()]);
     followers.flat_map(|member| strategy.share(member, queues, members)).collect()
 }

@@ -1,11 +1,11 @@
-//! Queue locks of orderly consumers: LOCK_BATCH_MQ (41), UNLOCK_BATCH_MQ (42). Source: RocketMQ `RebalanceLockManager`.
+//! Queue locks of orderly consumers. Source: RocketMQ `RebalanceLockManager`.
 //!
-//! A member renews its locks every 20 s, and one that was not renewed for 60 s is free. The leader notes renewals in its
-//! memory; only who holds a queue is committed, before the holder hears of it. A new leader does not know when a lock was
-//! renewed last, so it counts from when it began to lead: renewals were answered under the lease of the leader before,
-//! that is, earlier. So after a failover nobody gets a queue too early, and one whose holder is gone is free 60 s later.
+//! A consumer renews its locks every 20 s, and a lock expires after 60 s. The leader keeps renewals in memory. It
+//! commits only a change of holder, before it responds. A new leader counts each lock from the start of its own
+//! leadership, which is later than any renewal granted under the previous lease. A failover therefore never frees a
+//! queue early, and frees the queue of a dead holder after 60 s.
 //!
-//! A broker without replicas commits nothing: its locks end with it, as in RocketMQ.
+//! Outside a Raft group nothing is committed, and locks are lost on restart, as in RocketMQ.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -13,30 +13,29 @@ use std::time::Instant;
 
 use crate::broker::context::Context;
 use crate::broker::error::Error;
-use crate::broker::outcome::{Reply, later};
+use crate::broker::outcome::Outcome;
 use crate::env::Clock;
 use crate::metadata::{MetadataCommand, QueueLocks};
 use crate::model::limits::{self, Exceeded, Limit};
 use crate::model::{Group, MessageQueue, Term};
-use crate::remoting::body::{LockBatchRequestBody, LockBatchResponseBody};
-use crate::remoting::{Command, ResponseCode};
+use crate::remoting::body::LockBatchRequestBody;
 use crate::replication::{LeaderPermit, PendingChange};
 
-/// A lock that was not renewed for so long is free (`rocketmq.broker.rebalance.lockMaxLiveTime`).
+/// A lock expires this long after its last renewal (`rocketmq.broker.rebalance.lockMaxLiveTime`).
 const LOCK_MS: i64 = 60_000;
 
-/// The locks of all groups, as this replica knows them while it leads.
+/// The leader's view of all locks.
 #[derive(Debug)]
 pub(crate) struct Locks {
     table: Mutex<Table>,
     clock: Clock,
-    /// Times of the table count from here: a wall clock that was ahead for a moment would hold queues for as long.
+    /// The origin of lock times. With the wall clock, a brief forward step would extend locks by the size of the step.
     started: Instant,
 }
 
 #[derive(Debug, Default)]
 struct Table {
-    /// The term in which these count.
+    /// The term in which the table is valid.
     term: Option<Term>,
     groups: HashMap<Group, HashMap<MessageQueue, Lock>>,
     /// The number of locks of all groups.
@@ -47,7 +46,7 @@ struct Table {
 struct Lock {
     client_id: String,
     renewed_ms: i64,
-    /// Every replica knows the holder, or did until the topic or the group was deleted.
+    /// The holder is replicated, or was until the topic or the group was deleted.
     committed: bool,
 }
 
@@ -57,16 +56,20 @@ impl Lock {
     }
 }
 
-/// LOCK_BATCH_MQ.
-pub(crate) fn lock(context: &Arc<Context>, locks: &Arc<Locks>, request: &Command) -> Result<Reply, Error> {
-    let LockBatchRequestBody { consumer_group: group, client_id, mut mq_set, .. } = request.json()?;
+/// Acquires or renews locks. Returns the requested queues that the client now holds.
+pub(crate) fn lock(
+    context: &Arc<Context>,
+    locks: &Arc<Locks>,
+    body: LockBatchRequestBody,
+) -> Result<Outcome<Vec<MessageQueue>>, Error> {
+    let LockBatchRequestBody { consumer_group: group, client_id, mut mq_set, .. } = body;
     check_lengths(&group, &client_id, &mq_set)?;
     let limit = limits::QUEUE_LOCKS.at(context.config().queue_locks_max);
     let permit = context.replication.permit()?;
     let mut table = locks.of_term(context, permit);
     if let Err(exceeded) = table.admit(&group, &mut mq_set, limit) {
         let error = Error::full(exceeded);
-        // Renewals go on, or their holders would lose their queues.
+        // Renewals still succeed, or their holders would lose their queues.
         if mq_set.is_empty() {
             return Err(error);
         }
@@ -76,15 +79,12 @@ pub(crate) fn lock(context: &Arc<Context>, locks: &Arc<Locks>, request: &Command
     let (locked, new) = table.lock(&group, &client_id, mq_set, locks.now_ms(), is_known);
     let change = propose(context, permit, &group, &client_id, &new, true)?;
     drop(table);
-    let answer = |locked| {
-        Command::response(ResponseCode::Success).with_json(&LockBatchResponseBody { lock_ok_mq_set: locked })
-    };
-    let Some(change) = change else { return Ok(answer(locked).into()) };
+    let Some(change) = change else { return Ok(locked.into()) };
     let (context, locks) = (Arc::clone(context), Arc::clone(locks));
-    Ok(later(async move {
+    Ok(Outcome::pending(async move {
         change.committed().await?;
         locks.of_term(&context, permit).committed(&group, &client_id, &new);
-        Ok(answer(locked))
+        Ok(locked)
     }))
 }
 
@@ -99,24 +99,27 @@ fn check_lengths(group: &Group, client_id: &str, queues: &[MessageQueue]) -> Res
     })
 }
 
-/// UNLOCK_BATCH_MQ.
-pub(crate) fn unlock(context: &Arc<Context>, locks: &Arc<Locks>, request: &Command) -> Result<Reply, Error> {
-    let LockBatchRequestBody { consumer_group: group, client_id, mq_set, .. } = request.json()?;
+/// Releases the client's locks.
+pub(crate) fn unlock(
+    context: &Context,
+    locks: &Locks,
+    body: LockBatchRequestBody,
+) -> Result<impl Future<Output = Result<(), Error>> + use<>, Error> {
+    let LockBatchRequestBody { consumer_group: group, client_id, mq_set, .. } = body;
     let permit = context.replication.permit()?;
     let mut table = locks.of_term(context, permit);
     let unlocked = table.unlock(&group, &client_id, mq_set);
     let change = propose(context, permit, &group, &client_id, &unlocked, false)?;
     drop(table);
-    Ok(later(async move {
+    Ok(async move {
         if let Some(change) = change {
             change.committed().await?;
         }
-        Ok(Command::response(ResponseCode::Success))
-    }))
+        Ok(())
+    })
 }
 
-/// Hands in who holds queues from now on. To be called under the lock of the table, so that the log has the order of the
-/// table.
+/// Proposes a change of holder. Call it with the table locked, so that the log has the same order as the table.
 fn propose(
     context: &Context,
     permit: LeaderPermit,
@@ -138,12 +141,11 @@ impl Locks {
         Self { table: Mutex::default(), started: clock.instant(), clock }
     }
 
-    /// Returns milliseconds since this was made.
     fn now_ms(&self) -> i64 {
         i64::try_from(self.clock.elapsed(self.started).as_millis()).unwrap_or(i64::MAX)
     }
 
-    /// Returns whether a member of the group holds a lock: the group consumes in order.
+    /// Returns whether the group holds a lock, which means that it consumes in order.
     pub(crate) fn is_locked(&self, context: &Context, group: &Group) -> bool {
         let Ok(permit) = context.replication.permit() else { return false };
         let now_ms = self.now_ms();
@@ -151,15 +153,14 @@ impl Locks {
         table.groups.get(group).is_some_and(|locks| locks.values().any(|lock| !lock.is_expired(now_ms)))
     }
 
-    /// Takes over the locks of the leader before, if this replica has begun to lead.
+    /// Loads the previous leader's locks if this replica has become the leader.
     pub(crate) fn take_over(&self, context: &Context) {
         if let Ok(permit) = context.replication.permit() {
             drop(self.of_term(context, permit));
         }
     }
 
-    /// Forgets locks that have expired, here and in the other replicas: they would hold for another while when the leader
-    /// changes.
+    /// Removes expired locks on all replicas. Otherwise a leader change would renew them.
     pub(crate) fn expire(&self, context: &Context) {
         let Ok(permit) = context.replication.permit() else { return };
         let mut table = self.of_term(context, permit);
@@ -170,7 +171,7 @@ impl Locks {
         }
     }
 
-    /// Returns the locks of a term of this replica; when it is new, those that the leaders before have committed.
+    /// Returns the table. In a new term, first rebuilds it from the committed locks.
     fn of_term(&self, context: &Context, permit: LeaderPermit) -> MutexGuard<'_, Table> {
         let mut table = self.table.lock().unwrap_or_else(PoisonError::into_inner);
         if table.term.is_none_or(|term| term < permit.term()) {
@@ -198,8 +199,8 @@ impl Table {
         limit.check_added(self.count, new).inspect_err(|_| queues.retain(exists))
     }
 
-    /// Locks or renews what is free or the client's own. Returns that, and what of it has to be committed; `is_known` tells what the
-    /// replicas know to be the client's.
+    /// Locks the queues that are free or the client's own. Returns them, and those whose holder must be committed.
+    /// `is_known` tells whether the metadata names the client as the holder.
     fn lock(
         &mut self,
         group: &Group,
@@ -219,7 +220,7 @@ impl Table {
             if own.is_none() && held.is_some_and(|lock| !lock.is_expired(now_ms)) {
                 continue;
             }
-            // Either alone does not do: a deletion takes locks from the replicas, and an unlock may still be on its way to them.
+            // Both are needed: a deletion removes locks from the metadata, and an unlock may still be in flight.
             let committed = own.is_some_and(|lock| lock.committed) && is_known(&queue);
             if !committed {
                 new.push(queue.clone());
@@ -231,7 +232,7 @@ impl Table {
         (locked, new)
     }
 
-    /// Notes that the holder of queues is committed.
+    /// Records that the holder of `queues` is committed.
     fn committed(&mut self, group: &Group, client_id: &str, queues: &[MessageQueue]) {
         let Some(of_group) = self.groups.get_mut(group) else { return };
         for queue in queues {
@@ -241,7 +242,7 @@ impl Table {
         }
     }
 
-    /// Frees what is the client's; returns that.
+    /// Releases and returns the queues that the client holds.
     fn unlock(&mut self, group: &Group, client_id: &str, queues: Vec<MessageQueue>) -> Vec<MessageQueue> {
         let Some(of_group) = self.groups.get_mut(group) else { return Vec::new() };
         let is_own = |queue: &MessageQueue| {
@@ -256,7 +257,7 @@ impl Table {
         unlocked
     }
 
-    /// Frees what has expired; returns that by its group and client.
+    /// Releases the expired locks, and returns them by group and client.
     fn expire(&mut self, now_ms: i64) -> HashMap<(Group, String), Vec<MessageQueue>> {
         let mut expired: HashMap<_, Vec<_>> = HashMap::new();
         for (group, locks) in &mut self.groups {
@@ -311,7 +312,7 @@ mod tests {
         let mut table = Table::default();
         let new = |table: &mut Table, now_ms| table.lock(&group, "c", queues(&[0, 1]), now_ms, |_| true).1;
         assert_eq!(new(&mut table, 0), queues(&[0, 1]));
-        // The first commit is on its way, or failed.
+        // The first commit is in flight or has failed.
         assert_eq!(new(&mut table, 1), queues(&[0, 1]));
         table.committed(&group, "c", &queues(&[0, 1]));
         assert_eq!(new(&mut table, 20_000), []);

@@ -2,6 +2,7 @@
 
 pub(crate) mod assignment;
 pub(crate) mod locks;
+pub(crate) mod numbers;
 pub(crate) mod offsets;
 pub(crate) mod pop;
 pub(crate) mod pull;

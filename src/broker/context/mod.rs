@@ -16,8 +16,6 @@ use std::sync::{Arc, PoisonError, RwLock};
 use bytes::Bytes;
 use tokio::sync::watch;
 
-use crate::broker::cluster::slave::offsets::Consumed;
-use crate::broker::consume::offsets::cursors::Cursors;
 use crate::broker::context::delivery_clock::DeliveryClock;
 use crate::broker::context::ha::Ha;
 use crate::broker::context::limits::{admit_groups, ensure_client_topic};
@@ -53,12 +51,8 @@ pub(crate) struct Context {
     pub(crate) unique_ids: UniqueIds,
     /// Bytes of the machine's memory.
     pub(crate) memory_bytes: u64,
-    /// What a slave knows of consumers.
-    pub(crate) consumed: Consumed,
     /// Where topics were deleted.
     pub(crate) deletions: Deletions,
-    /// Which incarnation of a topic the offsets of each connection belong to.
-    pub(crate) cursors: Cursors,
     /// The address that records carry: `brokerIP1`, looked up here if it is a name, and the port.
     pub(crate) address: SocketAddr,
     /// The same as clients and other brokers get it, who may find something else behind a name.
@@ -87,9 +81,7 @@ impl Context {
             unique_ids: UniqueIds::new(address.ip(), std::process::id(), clock.clone()),
             memory_bytes: memory_bytes(),
             delivery_clock: DeliveryClock::new(&clock),
-            consumed: Consumed::default(),
             deletions: Deletions::default(),
-            cursors: Cursors::default(),
             clock,
             disk,
             address,

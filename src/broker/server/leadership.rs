@@ -30,7 +30,7 @@ pub(crate) async fn watch(broker: Arc<Broker>, mut stop: watch::Receiver<bool>) 
         if led != leads {
             broker.locks.take_over(&broker.context);
             broker.resets.clear();
-            broker.context.cursors.clear();
+            broker.offsets.cursors.clear();
             broker.pop.role_changed();
         }
         led = leads;

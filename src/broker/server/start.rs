@@ -5,7 +5,6 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio::net::TcpListener;
@@ -15,6 +14,7 @@ use tokio::time::Instant;
 
 use super::leadership;
 use super::raft_settings::{dledger_log, flush_mode, group_settings};
+use crate::broker::api::remoting::commits;
 use crate::broker::api::remoting::service::{BrokerService, Port};
 use crate::broker::clients::heartbeat;
 use crate::broker::clients::registry::Clients;
@@ -24,14 +24,12 @@ use crate::broker::cluster::forward::Forward;
 use crate::broker::cluster::{registration, slave};
 use crate::broker::consume::assignment::Assignments;
 use crate::broker::consume::locks::Locks;
-use crate::broker::consume::offsets::commits;
-use crate::broker::consume::offsets::commits::Commits;
+use crate::broker::consume::offsets::consumer::ConsumerOffsets;
 use crate::broker::consume::offsets::resets::Resets;
 use crate::broker::consume::pop;
 use crate::broker::consume::pop::{Pop, PopHolds};
 use crate::broker::consume::pull::long_polling::Holds;
-use crate::broker::consume::pull::replica_selection::Followers;
-use crate::broker::consume::pull::{Leaving, Pulls};
+use crate::broker::consume::pull::state::Pulls;
 use crate::broker::context::announcer;
 use crate::broker::context::ha;
 use crate::broker::context::ha::Ha;
@@ -205,27 +203,23 @@ pub async fn start(config: Loaded<BrokerConfig>, disk: Disk, clock: Clock) -> Re
     topics::warn_of_not_built(&context);
     crate::broker::context::tombstones::load(&context).await;
     let clients = Arc::new(Clients::new(clock.clone()));
-    let resets = Arc::default();
+    let resets = Arc::<Resets>::default();
     let settings = Arc::new(Settings::new(clock.now_ms()));
     if context.is_in_group() {
         settings::start_with_group(&context, &settings).await;
     }
     let stats = Arc::new(Stats::new(clock.clone(), &context.config().broker_cluster_name));
-    let commits = Arc::<Commits>::default();
-    let pulls = Pulls {
-        commits: Arc::clone(&commits),
-        followers: Followers::default(),
-        context: Arc::clone(&context),
-        clients: Arc::clone(&clients),
+    let offsets = Arc::new(ConsumerOffsets::new(Arc::clone(&context), Arc::clone(&resets)));
+    let pulls = Pulls::new(
+        Arc::clone(&context),
+        Arc::clone(&clients),
+        Arc::clone(&offsets),
+        Arc::clone(&stats),
         holds,
-        resets: Arc::<Resets>::clone(&resets),
-        stats: Arc::clone(&stats),
-        leaving: Leaving::default(),
-        stopping: AtomicBool::new(false),
-    };
+    );
     let deferred = Arc::new(Deferred::new(Arc::clone(&context), Arc::clone(&stats)));
     let relay = Arc::new(Relay::new(Arc::clone(&context), Arc::clone(&clients)));
-    let pop = Pop::new(Arc::clone(&deferred), Arc::clone(&pulls.resets), pop_holds);
+    let pop = Pop::new(Arc::clone(&deferred), Arc::clone(&resets), pop_holds);
     let assignments = Assignments::new(Arc::clone(&context), Arc::clone(&clients));
     let broker = Arc::new(Broker {
         pop: Arc::new(pop),
@@ -239,7 +233,7 @@ pub async fn start(config: Loaded<BrokerConfig>, disk: Disk, clock: Clock) -> Re
         settings,
         stats,
         pulls: Arc::new(pulls),
-        commits,
+        offsets,
         forward: Forward::new(context.role(), context.advertised.clone()),
         deferred,
         cold: ColdThresholds::default(),
@@ -261,7 +255,9 @@ pub async fn start(config: Loaded<BrokerConfig>, disk: Disk, clock: Clock) -> Re
         let config = context.config();
         let find = slave::find(Arc::clone(&context), known_master.clone(), client.clone());
         slave.follow(flush_mode(&config), ha::settings(&config), Box::new(find)).map_err(log_failed)?;
-        let follow = slave::run(Arc::clone(&context), client.clone(), known_master, stopping.clone());
+        let consumed = Arc::clone(&broker.offsets.on_slave);
+        let follow =
+            slave::run(Arc::clone(&context), consumed, client.clone(), known_master, stopping.clone());
         tasks.push(tokio::spawn(follow));
     }
     let registration = tokio::spawn(registration::run(context, client, rounds, master, stopping));
@@ -353,7 +349,7 @@ impl Running {
         pulls.holds.wake_all();
         let _ = tokio::time::timeout(PULLS_AGAIN, hurry.wait_for(|hurry| *hurry)).await;
         self.serve_old_routes(has_led, hurry.clone()).await;
-        self.broker.pulls.stopping.store(true, Ordering::Relaxed);
+        pulls.leaving.close();
         let _ = tokio::time::timeout(PULLS_AGAIN, hurry.wait_for(|hurry| *hurry)).await;
         self.stop.send_replace(true);
         self.broker.pulls.holds.wake_all();

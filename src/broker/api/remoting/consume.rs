@@ -1,55 +1,92 @@
 //! Pulls, offsets, queue locks and assignment.
 
-use super::request::{Request, Response};
-use crate::broker::consume::assignment;
-use crate::broker::consume::locks;
-use crate::broker::consume::offsets;
-use crate::broker::consume::pull;
+use super::commits;
+use super::request::{Request, Response, header, json, later, now, success};
+use crate::broker::consume::numbers::signed;
+use crate::broker::consume::offsets::consumer::Commit;
+use crate::broker::consume::offsets::queue;
+use crate::broker::consume::pull::response::PullResult;
+use crate::broker::consume::pull::verdict::PullStatus;
+use crate::broker::consume::{assignment, locks};
+use crate::model::QueueOffset;
+use crate::remoting::body::LockBatchResponseBody;
+use crate::remoting::header::{GetEarliestMsgStoretimeResponseHeader, OffsetResponseHeader};
+use crate::remoting::{Command, Language, ResponseCode};
 
 pub(super) async fn pull(request: Request<'_>) -> Response {
-    pull::handle(&request.broker.pulls, request.connection, request.command).await
+    let misses_close = request.command.language == Language::Go;
+    request.broker.pulls.pull(&request.caller(), request.header()?, misses_close).await
+}
+
+impl From<PullStatus> for ResponseCode {
+    fn from(status: PullStatus) -> Self {
+        match status {
+            PullStatus::Found => Self::Success,
+            PullStatus::NoNewMessage => Self::PullNotFound,
+            PullStatus::RetryImmediately => Self::PullRetryImmediately,
+            PullStatus::OffsetMoved => Self::PullOffsetMoved,
+        }
+    }
+}
+
+impl From<PullResult> for Command {
+    fn from(PullResult { status, header, remark, records }: PullResult) -> Self {
+        let response = Self::response(status.into()).with_header(&header).with_remark(remark);
+        if records.is_empty() { response } else { response.with_body(records) }
+    }
 }
 
 pub(super) fn query_assignment(request: Request<'_>) -> Response {
-    assignment::query(&request.broker.assignments, request.command)
+    later(assignment::query(&request.broker.assignments, request.command.json()?)?, json)
 }
 
 pub(super) fn set_message_request_mode(request: Request<'_>) -> Response {
-    assignment::set_mode(request.context(), request.command)
+    later(assignment::set_mode(request.context(), request.command.json()?)?, success)
 }
 
 pub(super) fn get_all_message_request_mode(request: Request<'_>) -> Response {
-    Ok(assignment::all_modes(request.context()).into())
+    now(success(()).with_body(request.context().metadata.request_modes().encoded()))
 }
 
 pub(super) fn query_consumer_offset(request: Request<'_>) -> Response {
-    offsets::query(request.context(), &request.broker.resets, request.command)
+    Ok(request.broker.offsets.query(request.header()?)?.map(offset))
 }
 
 pub(super) async fn update_consumer_offset(request: Request<'_>) -> Response {
-    offsets::update(request.context(), &request.broker.resets, &request.broker.commits, request.command).await
+    let (caller, found) = (request.caller(), commits::found(request.command));
+    Ok(request.broker.offsets.commit(&caller, request.header()?, found).await?.map(|commit| match commit {
+        Commit::Accepted => success(()),
+        Commit::IgnoredAfterReset => success(()).with_remark("Offset has been previously reset"),
+    }))
 }
 
 pub(super) fn search_offset_by_timestamp(request: Request<'_>) -> Response {
-    offsets::search(request.context(), request.command)
+    later(queue::search(request.context(), request.header()?)?, offset)
 }
 
 pub(super) fn get_max_offset(request: Request<'_>) -> Response {
-    Ok(offsets::max(request.context(), request.command)?.into())
+    now(offset(queue::max(request.context(), &request.header()?)?))
 }
 
 pub(super) fn get_min_offset(request: Request<'_>) -> Response {
-    Ok(offsets::min(request.context(), request.command)?.into())
+    now(offset(queue::min(request.context(), &request.header()?)?))
 }
 
 pub(super) fn get_earliest_msg_storetime(request: Request<'_>) -> Response {
-    offsets::earliest(request.context(), request.command)
+    later(queue::earliest_store_time(request.context(), request.header()?)?, |time| {
+        header(GetEarliestMsgStoretimeResponseHeader { timestamp: time.unwrap_or(-1) })
+    })
 }
 
 pub(super) fn lock_batch_mq(request: Request<'_>) -> Response {
-    locks::lock(request.context(), &request.broker.locks, request.command)
+    let locked = locks::lock(request.context(), &request.broker.locks, request.command.json()?)?;
+    Ok(locked.map(|lock_ok_mq_set| json(LockBatchResponseBody { lock_ok_mq_set })))
 }
 
 pub(super) fn unlock_batch_mq(request: Request<'_>) -> Response {
-    locks::unlock(request.context(), &request.broker.locks, request.command)
+    later(locks::unlock(request.context(), &request.broker.locks, request.command.json()?)?, success)
+}
+
+fn offset(offset: QueueOffset) -> Command {
+    header(OffsetResponseHeader { offset: signed(offset.0) })
 }

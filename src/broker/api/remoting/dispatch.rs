@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout_at};
 
+use super::commits;
 use super::request::{Request, body_text};
 use super::table::{self, ServedBy};
 use crate::broker::cluster::forward::{self, Effect};
 use crate::broker::cluster::late_refusal;
-use crate::broker::consume::offsets::{commits, cursors};
 use crate::broker::error::Error;
 use crate::broker::manage::settings;
 use crate::broker::outcome::Outcome;
@@ -26,9 +26,7 @@ pub(crate) async fn dispatch(broker: &Arc<Broker>, connection: &Connection, requ
     let Some(code) = request.request_code() else {
         return Answer::Now(Error::UnknownRequest(request.code).into());
     };
-    if matches!(code, RequestCode::QueryConsumerOffset | RequestCode::UpdateConsumerOffset)
-        && let Some(response) = cursors::intercept(&broker.context, connection, &request)
-    {
+    if let Some(response) = commits::intercept(Request { broker, connection, command: &request }) {
         return Answer::Now(response);
     }
     // For a forwarded request, the forwarding replica delays the refusal.
@@ -92,16 +90,9 @@ async fn at_leader(
     request: Command,
 ) -> Answer {
     let arrived = Instant::now();
-    let request = match code {
-        RequestCode::UpdateConsumerOffset => {
-            commits::marked(&broker.commits, broker.context.metadata.offsets(), request)
-        }
-        _ => request,
-    };
+    let request = commits::marked(broker, request);
     // Clients commit one-way and query at once. Requests that wait for a leader resume in no particular order.
-    if code == RequestCode::QueryConsumerOffset
-        && let Some(commit) = broker.commits.ahead_of(&request)
-    {
+    if let Some(commit) = commits::ahead_of(broker, &request) {
         let (broker, connection) = (Arc::clone(broker), connection.clone());
         return Answer::later(async move {
             commit.await;
@@ -160,8 +151,7 @@ async fn find_leader(
     arrived: Instant,
 ) -> Command {
     let caller = forward::caller_of(&connection, &request);
-    let _waiting =
-        (code == RequestCode::UpdateConsumerOffset).then(|| broker.commits.wait_for_leader(&request));
+    let _waiting = commits::wait_for_leader(&broker, &request);
     let here = async |request: Arc<Command>| {
         if !broker.context.replication.holds_lease() {
             broker.context.replication.confirm_leader().await?;

@@ -1,32 +1,45 @@
 //! POP consumption.
 
-use super::request::{Request, Response};
-use crate::broker::consume::pop;
+use super::request::{Request, Response, header, later, now, success};
+use crate::broker::consume::pop::{PopResult, PopStatus};
+use crate::remoting::{Command, ResponseCode};
 
 pub(super) async fn pop(request: Request<'_>) -> Response {
-    pop::pop(&request.broker.pop, request.command).await
+    Ok(request.broker.pop.pop(&request.caller(), request.header()?).await?.map(messages))
 }
 
 pub(super) fn ack(request: Request<'_>) -> Response {
-    pop::ack(&request.broker.pop, request.command)
+    later(request.broker.pop.ack(&request.caller(), request.header()?)?, success)
 }
 
 pub(super) fn batch_ack(request: Request<'_>) -> Response {
-    pop::batch_ack(&request.broker.pop, request.command)
+    let body = if request.command.body.is_empty() { Default::default() } else { request.command.json()? };
+    later(request.broker.pop.batch_ack(&request.caller(), body)?, success)
 }
 
 pub(super) fn change_invisible_time(request: Request<'_>) -> Response {
-    pop::change_invisible_time(&request.broker.pop, request.command)
+    later(request.broker.pop.change_invisible_time(&request.caller(), request.header()?)?, header)
 }
 
 pub(super) async fn peek(request: Request<'_>) -> Response {
-    pop::peek(&request.broker.pop, request.command).await
+    later(request.broker.pop.peek(&request.caller(), request.header()?).await?, messages)
 }
 
 pub(super) async fn notification(request: Request<'_>) -> Response {
-    pop::notification(&request.broker.pop, request.command).await
+    later(request.broker.pop.notification(&request.caller(), request.header()?).await?, header)
 }
 
 pub(super) async fn polling_info(request: Request<'_>) -> Response {
-    Ok(pop::polling_info(&request.broker.pop, request.command).await?.into())
+    now(header(request.broker.pop.polling_info(request.header()?).await?))
+}
+
+fn messages(PopResult { status, header, remark, records }: PopResult) -> Command {
+    let code = match status {
+        PopStatus::Found => ResponseCode::Success,
+        PopStatus::NoNewMessage => ResponseCode::PullNotFound,
+        PopStatus::PollingTimeout => ResponseCode::PollingTimeout,
+        PopStatus::PollingFull => ResponseCode::PollingFull,
+    };
+    let response = Command::response(code).with_header(&header).with_remark(remark);
+    if records.is_empty() { response } else { response.with_body(records) }
 }

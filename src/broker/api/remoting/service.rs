@@ -38,7 +38,7 @@ impl Service for BrokerService {
     }
 
     fn closed(&self, connection: &Connection) {
-        self.broker.context.cursors.closed(connection);
+        self.broker.offsets.cursors.closed(connection.id());
         for changed in self.broker.clients.closed(connection.id()) {
             heartbeat::notify(&self.broker.context, &changed);
         }

@@ -25,6 +25,7 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use self::offsets::Consumed;
 use crate::broker::cluster::timer_checkpoint;
 use crate::broker::context::Context;
 use crate::broker::context::ha::Ha;
@@ -169,6 +170,7 @@ async fn ends_of_log(client: &Client, address: &str) -> Result<(PhysicalOffset, 
 /// Follows the master's tables until told to stop.
 pub(crate) async fn run(
     context: Arc<Context>,
+    consumed: Arc<Consumed>,
     client: Client,
     mut master: watch::Receiver<Option<Master>>,
     mut stop: watch::Receiver<bool>,
@@ -180,7 +182,7 @@ pub(crate) async fn run(
         let known = master.borrow_and_update().clone();
         let topics = topics_seen(&context);
         let followed = match &known {
-            Some(known) => follow(&context, &client, known, &mut ahead, &mut lost).await,
+            Some(known) => follow(&context, &consumed, &client, known, &mut ahead, &mut lost).await,
             None => Err(no_master(&context)),
         };
         let pause = match followed {
@@ -216,7 +218,7 @@ pub(crate) async fn run(
                 () = new_topics(&context, topics), if pause == SYNC_INTERVAL => break,
                 progress = reached(&context, &mut ahead) => progress,
             };
-            if let Err(reason) = take_over(&context, progress).await {
+            if let Err(reason) = take_over(&context, &consumed, progress).await {
                 tracing::warn!(
                     reason,
                     "cannot apply the master's consumption and delivery progress; will retry"
@@ -369,6 +371,7 @@ struct RequestModes {
 /// `reported_lost` holds the topics that the master lacked last time without having deleted them.
 async fn follow(
     context: &Context,
+    consumed: &Consumed,
     client: &Client,
     master: &Master,
     ahead: &mut Option<Progress>,
@@ -412,11 +415,11 @@ async fn follow(
     change_all(context, &changes)?;
     let known =
         |group: &Group, topic: &Topic, queue_id| context.metadata.offsets().get(group, topic, queue_id);
-    context.consumed.give_back(client, address, known).await?;
+    consumed.give_back(client, address, known).await?;
     if ahead.is_none() {
         *ahead = Some(progress(client, address).await?);
     }
-    context.consumed.heard();
+    consumed.heard();
     save(context).await
 }
 
@@ -455,15 +458,15 @@ async fn progress(client: &Client, address: &str) -> Result<Progress, String> {
     Ok(Progress { end, offsets, delay, timers })
 }
 
-async fn take_over(context: &Context, progress: Progress) -> Result<(), String> {
+async fn take_over(context: &Context, consumed: &Consumed, progress: Progress) -> Result<(), String> {
     let Progress { offsets, delay, timers, .. } = progress;
     let levels = delay.offset_table.into_iter().filter_map(|(level, offset)| {
         Some((u32::try_from(level).ok()?, QueueOffset(u64::try_from(offset).ok()?)))
     });
     let mut offsets = offset_table(offsets);
-    context.consumed.leave_out(&mut offsets);
+    consumed.leave_out(&mut offsets);
     context.replication.follow_progress(offsets, levels.collect());
-    context.consumed.taken_over();
+    consumed.taken_over();
     if let Some((claim, first_pending)) = timers {
         let first_pending = first_pending.unwrap_or(context.metadata.timers().progress().first_pending);
         change_all(context, &[MetadataCommand::CommitTimers { claim, first_pending }])?;

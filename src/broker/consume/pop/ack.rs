@@ -1,83 +1,32 @@
-//! ACK_MESSAGE (200051), BATCH_ACK_MESSAGE (200151). Source: RocketMQ `AckMessageProcessor`.
+//! Acknowledgements of popped messages. Source: RocketMQ `AckMessageProcessor`.
 
 use std::sync::Arc;
 
 use super::in_flight::{Guarded, committed};
-use super::order;
-use super::order::Acked;
+use super::order::{self, Acked};
 use super::queue_locks::{Key, Locked};
 use super::receipt::{Handle, ORDER_REVIVE_QID, Retry, bits_of};
 use super::records::{Identity, Place};
 use super::revive_queues::{Kind, Lane, look};
-use super::{Most, Pop, signed};
+use super::state::Pop;
+use super::validation::Most;
+use crate::broker::caller::Caller;
+use crate::broker::consume::numbers::signed;
 use crate::broker::context::lite_topics;
 use crate::broker::deferred::target::Target;
 use crate::broker::deferred::timer;
 use crate::broker::error::Error;
-use crate::broker::outcome::{Reply, later};
 use crate::message::{Message, Properties, key};
-use crate::metadata::{MetadataCommand, OrderInfo};
+use crate::metadata::OrderInfo;
 use crate::model::{QueueId, QueueOffset, TopicConfig, limits};
 use crate::remoting::body::{BatchAck, BatchAckMessageRequestBody};
 use crate::remoting::header::AckMessageRequestHeader;
-use crate::remoting::{Command, ResponseCode};
 use crate::store::Draft;
 
-/// How far ahead the time of a late acknowledgement is that goes by way of the timer, which takes none that is over.
+/// The delay of a late acknowledgement that goes through the timer, which accepts no time in the past.
 const LATE_AHEAD_MS: i64 = 100;
 
-/// ACK_MESSAGE. Late ones, whose messages came back or are done, are answered with success, too.
-pub(crate) fn handle(pop: &Arc<Pop>, request: &Command) -> Result<Reply, Error> {
-    let header: AckMessageRequestHeader = request.header()?;
-    lite_topics::refuse(header.lite_topic.as_deref())?;
-    let queue_id = pop.check_message(&header.topic, header.queue_id, header.offset, Most::End)?;
-    let handle = Handle::parse(&header.extra_info)?;
-    let acked = Acknowledged {
-        identity: Identity {
-            topic: header.topic,
-            group: header.consumer_group,
-            queue_id,
-            start: handle.start,
-            pop_time: handle.pop_time,
-        },
-        offsets: vec![header.offset],
-        invisible_time: handle.invisible_time,
-        revive_qid: handle.revive_qid,
-    };
-    let pop = Arc::clone(pop);
-    Ok(later(async move {
-        pop.acknowledge(acked).await?;
-        Ok(Command::response(ResponseCode::Success))
-    }))
-}
-
-/// BATCH_ACK_MESSAGE. As in Java, messages that are not there are left out.
-pub(crate) fn handle_batch(pop: &Arc<Pop>, request: &Command) -> Result<Reply, Error> {
-    let body: BatchAckMessageRequestBody = match request.body.is_empty() {
-        true => BatchAckMessageRequestBody::default(),
-        false => request.json()?,
-    };
-    if body.acks.is_empty() {
-        return Err(Error::NoMessage("the batch contains no acknowledgements".into()));
-    }
-    limits::ACKS_PER_REQUEST.check(body.acks.len())?;
-    limits::ACK_BITSETS.check(body.acks.iter().map(|ack| ack.bit_set.len()).sum())?;
-    for ack in &body.acks {
-        limits::TOPIC_NAME.check_len(ack.topic.as_str())?;
-        limits::GROUP_NAME.check_len(ack.consumer_group.as_str())?;
-    }
-    let acks = body.acks.into_iter().map(|ack| pop.read_batch(ack)).collect::<Result<Vec<_>, _>>()?;
-    let pop = Arc::clone(pop);
-    Ok(later(async move {
-        // All at a time: in a group they are committed together. One that fails leaves the others alone.
-        let acks = acks.into_iter().filter(|acked| !acked.offsets.is_empty());
-        let all = futures_util::future::join_all(acks.map(|acked| pop.acknowledge(acked))).await;
-        all.into_iter().collect::<Result<(), _>>()?;
-        Ok(Command::response(ResponseCode::Success))
-    }))
-}
-
-/// Messages of one pop that are acknowledged.
+/// The acknowledged messages of one pop.
 #[derive(Debug)]
 pub(super) struct Acknowledged {
     identity: Identity,
@@ -87,6 +36,51 @@ pub(super) struct Acknowledged {
 }
 
 impl Pop {
+    /// Acknowledges a message. Also succeeds if the message was already acknowledged or revived.
+    pub(crate) fn ack(
+        self: &Arc<Self>,
+        _caller: &Caller,
+        header: AckMessageRequestHeader,
+    ) -> Result<impl Future<Output = Result<(), Error>> + use<>, Error> {
+        lite_topics::refuse(header.lite_topic.as_deref())?;
+        let queue_id = self.check_message(&header.topic, header.queue_id, header.offset, Most::End)?;
+        let handle = Handle::parse(&header.extra_info)?;
+        let key = Key { topic: header.topic, group: header.consumer_group, queue_id };
+        let acked = Acknowledged {
+            identity: key.identity(handle.start, handle.pop_time),
+            offsets: vec![header.offset],
+            invisible_time: handle.invisible_time,
+            revive_qid: handle.revive_qid,
+        };
+        let pop = Arc::clone(self);
+        Ok(async move { pop.acknowledge(acked).await })
+    }
+
+    /// Acknowledges several messages. Like RocketMQ, skips those that do not exist.
+    pub(crate) fn batch_ack(
+        self: &Arc<Self>,
+        _caller: &Caller,
+        body: BatchAckMessageRequestBody,
+    ) -> Result<impl Future<Output = Result<(), Error>> + use<>, Error> {
+        if body.acks.is_empty() {
+            return Err(Error::NoMessage("the batch contains no acknowledgements".into()));
+        }
+        limits::ACKS_PER_REQUEST.check(body.acks.len())?;
+        limits::ACK_BITSETS.check(body.acks.iter().map(|ack| ack.bit_set.len()).sum())?;
+        for ack in &body.acks {
+            limits::TOPIC_NAME.check_len(ack.topic.as_str())?;
+            limits::GROUP_NAME.check_len(ack.consumer_group.as_str())?;
+        }
+        let acks = body.acks.into_iter().map(|ack| self.read_batch(ack)).collect::<Result<Vec<_>, _>>()?;
+        let pop = Arc::clone(self);
+        Ok(async move {
+            // Concurrently, so that a Raft group commits them together. One failure does not affect the others.
+            let acks = acks.into_iter().filter(|acked| !acked.offsets.is_empty());
+            let all = futures_util::future::join_all(acks.map(|acked| pop.acknowledge(acked))).await;
+            all.into_iter().collect()
+        })
+    }
+
     fn read_batch(&self, ack: BatchAck) -> Result<Acknowledged, Error> {
         let unreadable = |what| Error::System(format!("invalid acknowledgement in the batch: {what}"));
         let retry = Retry::from_flag(ack.retry.as_deref().unwrap_or("0"));
@@ -95,15 +89,10 @@ impl Pop {
         let bits = bits_of(&ack.bit_set).ok_or_else(|| unreadable("bitSet"))?;
         let (_, max) = self.bounds(&topic, queue_id);
         let offsets = bits.into_iter().map(|bit| ack.start_offset.saturating_add(signed(bit)));
+        let key = Key { topic, group: ack.consumer_group, queue_id };
         Ok(Acknowledged {
             offsets: offsets.filter(|offset| (0..=max).contains(offset)).collect(),
-            identity: Identity {
-                topic,
-                group: ack.consumer_group,
-                queue_id,
-                start: ack.start_offset,
-                pop_time: ack.pop_time,
-            },
+            identity: key.identity(ack.start_offset, ack.pop_time),
             invisible_time: ack.invisible_time,
             revive_qid: ack.revive_queue_id,
         })
@@ -123,14 +112,9 @@ impl Pop {
         let permit = self.context.replication.permit()?;
         let begun = lane.begin(permit.term(), &identity, &offsets, Kind::Ack);
         let running = begun.expect("acknowledgements wait for nothing");
+        let (host, now_ms) = (self.context.address, self.context.clock.now_ms());
         let broker_name = &self.context.config().broker_name;
-        let place = Place {
-            topic: &topic.topic_name,
-            queue_id,
-            broker_name,
-            host: self.context.address,
-            now_ms: self.context.clock.now_ms(),
-        };
+        let place = Place { topic: &topic.topic_name, queue_id, broker_name, host, now_ms };
         let draft = match self.may_be_in_timer(&lane, &identity).await? {
             true => self.ack_by_timer(&place, &identity, &offsets, invisible_time)?,
             false => place.ack(&identity, &offsets, invisible_time)?,
@@ -140,7 +124,7 @@ impl Pop {
         Ok(())
     }
 
-    /// Returns whether a check point may still be in the timer, where a Java broker has put it.
+    /// Returns whether a checkpoint that Apache RocketMQ wrote may still be in the timer.
     async fn may_be_in_timer(&self, lane: &Arc<Lane>, identity: &Identity) -> Result<bool, Error> {
         if identity.pop_time >= self.since_ms || !self.context.config().timer_wheel_enable {
             return Ok(false);
@@ -149,7 +133,8 @@ impl Pop {
         look(&self.context, lane, move |book| book.open(&identity).is_none()).await
     }
 
-    /// Makes an acknowledgement that comes to its queue behind the check point, as Java does with all.
+    /// Builds an acknowledgement that goes through the timer, as all do in RocketMQ, and so arrives after its
+    /// checkpoint.
     fn ack_by_timer(
         &self,
         place: &Place<'_>,
@@ -159,7 +144,7 @@ impl Pop {
     ) -> Result<Draft, Error> {
         let (properties, body) = place.ack_parts(identity, offsets, invisible_time);
         let mut properties = Properties::new(&properties);
-        // Not the time of the request: the look into the book may have taken long.
+        // Not the time of the request, because loading the checkpoints may have taken long.
         let now_ms = self.context.delivery_now_ms();
         let due_ms = identity.pop_time.saturating_add(invisible_time).max(now_ms + LATE_AHEAD_MS);
         properties.set(key::TIMER_DELIVER_MS, &due_ms.to_string());
@@ -172,7 +157,7 @@ impl Pop {
         })?)
     }
 
-    /// Returns the queue of the revive topic that a handle names.
+    /// Returns the revive queue that a receipt handle names.
     pub(super) async fn revive_queue(&self, qid: i32) -> Result<(Arc<TopicConfig>, QueueId), Error> {
         let topic = self.revive_topic().await?;
         let id = u32::try_from(qid).ok().filter(|id| *id < topic.read_queue_nums);
@@ -200,21 +185,19 @@ impl Pop {
                 )));
             }
         };
-        // An offset that an operator set counts, and not this one.
+        // An operator's reset takes precedence.
         let is_reset = self.resets.is_pending(&key.topic, &key.group, key.queue_id);
         let next = u64::try_from(next).ok().filter(|_| !is_reset).map(QueueOffset);
         let by = (None, invisible_time);
         let is_open = self.popped_ahead.closed_until(&key, &info, by, &self.context.clock).is_none();
         self.put_order(locked, info, next).await?;
         if is_open {
-            let topic = super::receipt::normal_topic(&key.topic, &key.group);
-            self.holds.wake_one(&topic, &key.group, key.waited_for());
-            self.notifications.wake_one(&topic, &key.group, key.waited_for());
+            self.wake_for(&key);
         }
         Ok(())
     }
 
-    /// Locks a queue that is consumed in order, and returns what its group holds; `None` if the message is done.
+    /// Locks an ordered queue and returns the messages that its group holds. `None` if the message is already consumed.
     pub(super) async fn lock_in_order(
         &self,
         identity: &Identity,
@@ -236,18 +219,15 @@ impl Pop {
         Ok(Some((locked, held)))
     }
 
-    /// Changes what a group holds in order, and frees the queue.
+    /// Commits the order state of a queue, and unlocks it.
     pub(super) async fn put_order(
         &self,
         locked: Locked,
         info: OrderInfo,
         offset: Option<QueueOffset>,
     ) -> Result<(), Error> {
-        let Key { topic, group, queue_id } = locked.key().clone();
         let permit = self.context.replication.permit()?;
-        let command =
-            MetadataCommand::PutOrder { group, topic, queue_id, info: Some(Box::new(info)), offset };
-        let pending = self.context.replication.change(permit, command)?;
+        let pending = self.context.replication.change(permit, locked.key().put_order(Some(info), offset))?;
         Guarded::new(&self.context, permit, locked, pending.committed()).committed().await?;
         Ok(())
     }

@@ -7,7 +7,8 @@ use std::sync::Arc;
 
 use super::records::{CheckPoint, KEPT_TOPIC, Place, revive_topic};
 use super::revive_queues::{Lane, look};
-use super::{Pop, signed};
+use super::state::Pop;
+use crate::broker::consume::numbers::signed;
 use crate::broker::context::blocking;
 use crate::broker::deferred::pending;
 use crate::broker::deferred::pending::{Kind, position_from};

@@ -1,54 +1,24 @@
-//! CHANGE_MESSAGE_INVISIBLETIME (200053). Source of the forms: RocketMQ `ChangeInvisibleTimeProcessor`.
+//! Changes of the invisible time. Source of the formats: RocketMQ `ChangeInvisibleTimeProcessor`.
 //!
-//! Java makes a new check point for a message that was acknowledged, or came back, before: it would be handed out once
-//! more. Here the answer is NO_MESSAGE then: the consumer has lost it.
+//! For a message that is already acknowledged or revived, RocketMQ writes a new checkpoint and so delivers it again.
+//! Quorate returns NO_MESSAGE, because the consumer no longer holds the message.
 
 use std::sync::Arc;
 
 use super::in_flight::{Guarded, committed};
 use super::order;
 use super::queue_locks::Key;
-use super::receipt::{Handle, normal_topic};
+use super::receipt::Handle;
 use super::records::{CheckPoint, Identity, Place};
 use super::revive_queues::{Kind, look};
-use super::{Most, Pop};
+use super::state::Pop;
+use super::validation::Most;
+use crate::broker::caller::Caller;
 use crate::broker::context::lite_topics;
 use crate::broker::context::tombstones;
 use crate::broker::error::Error;
-use crate::broker::outcome::{Reply, later};
 use crate::remoting::header::{ChangeInvisibleTimeRequestHeader, ChangeInvisibleTimeResponseHeader};
-use crate::remoting::{Command, ResponseCode};
 
-/// Sets for how long from now on a message stays invisible.
-pub(crate) fn handle(pop: &Arc<Pop>, request: &Command) -> Result<Reply, Error> {
-    let header: ChangeInvisibleTimeRequestHeader = request.header()?;
-    lite_topics::refuse(header.lite_topic.as_deref())?;
-    let queue_id = pop.check_message(&header.topic, header.queue_id, header.offset, Most::Last)?;
-    let handle = Handle::parse(&header.extra_info)?;
-    let change = Change {
-        identity: Identity {
-            topic: header.topic,
-            group: header.consumer_group,
-            queue_id,
-            start: handle.start,
-            pop_time: handle.pop_time,
-        },
-        offset: header.offset,
-        invisible_time: header.invisible_time.max(0),
-        suspend: header.suspend,
-        handle,
-    };
-    let pop = Arc::clone(pop);
-    Ok(later(async move {
-        let header = match change.handle.is_order() {
-            true => pop.change_in_order(change).await?,
-            false => pop.change(change).await?,
-        };
-        Ok(Command::response(ResponseCode::Success).with_header(&header))
-    }))
-}
-
-/// A message whose invisible time is to change.
 #[derive(Debug)]
 struct Change {
     identity: Identity,
@@ -59,6 +29,33 @@ struct Change {
 }
 
 impl Pop {
+    /// Sets how long a message stays invisible, counted from now.
+    pub(crate) fn change_invisible_time(
+        self: &Arc<Self>,
+        _caller: &Caller,
+        header: ChangeInvisibleTimeRequestHeader,
+    ) -> Result<impl Future<Output = Result<ChangeInvisibleTimeResponseHeader, Error>> + use<>, Error> {
+        lite_topics::refuse(header.lite_topic.as_deref())?;
+        let queue_id = self.check_message(&header.topic, header.queue_id, header.offset, Most::Last)?;
+        let handle = Handle::parse(&header.extra_info)?;
+        let key = Key { topic: header.topic, group: header.consumer_group, queue_id };
+        let change = Change {
+            identity: key.identity(handle.start, handle.pop_time),
+            offset: header.offset,
+            invisible_time: header.invisible_time.max(0),
+            suspend: header.suspend,
+            handle,
+        };
+        let pop = Arc::clone(self);
+        Ok(async move {
+            if change.handle.is_order() {
+                pop.change_in_order(change).await
+            } else {
+                pop.change(change).await
+            }
+        })
+    }
+
     async fn change(&self, change: Change) -> Result<ChangeInvisibleTimeResponseHeader, Error> {
         let Change { identity, offset, invisible_time, suspend, handle } = change;
         let lost = || {
@@ -78,27 +75,13 @@ impl Pop {
         let open = open.await?.filter(|(point, _)| !point.is_void(&self.context));
         let (CheckPoint { mut kept, .. }, _) = open.ok_or_else(lost)?;
         kept.retain(|(kept, _)| *kept == offset);
-        // Later than the old one whatever the clock says: together with the start it tells check points apart.
+        // Always later than the old pop time, because the pop time and the start offset identify a checkpoint.
         let now_ms = self.context.delivery_now_ms();
         let pop_time = now_ms.max(identity.pop_time.saturating_add(1));
         let broker_name = &self.context.config().broker_name;
-        let point = CheckPoint {
-            acked: 0,
-            broker_name: Some(broker_name.clone()),
-            group: identity.group.clone(),
-            distances: vec![0],
-            invisible_time,
-            count: 1,
-            pop_time,
-            queue_id: identity.queue_id.0,
-            deletions: Some(seen),
-            kept,
-            revive_offset: 0,
-            put_again: None,
-            start: offset,
-            suspend,
-            topic: identity.topic.clone(),
-        };
+        let new = Identity { start: offset, pop_time, ..identity.clone() };
+        let point =
+            CheckPoint { kept, suspend, ..CheckPoint::new(new, broker_name, vec![0], invisible_time, seen) };
         let host = self.context.address;
         let place = Place { topic: &topic.topic_name, queue_id, broker_name, host, now_ms };
         let mut draft = place.check_point(&point)?;
@@ -117,7 +100,8 @@ impl Pop {
             invisible_time: visible_ms.saturating_sub(identity.pop_time),
             revive_qid: handle.revive_qid,
         };
-        // What is done, or was handed out again since, stays as it is; as in Java, the answer does not tell.
+        // A message that is consumed or was delivered again is unchanged. As in RocketMQ, the response does not show
+        // this.
         if let Some((locked, held)) = self.lock_in_order(&identity, offset).await?
             && let Some(held) = held
         {
@@ -127,12 +111,9 @@ impl Pop {
                 self.put_order(locked, info, None).await?;
             }
         }
-        // Who waits for the queue shall look at the new time.
+        // Held requests must see the new time.
         let Identity { topic, group, queue_id, .. } = identity;
-        let key = Key { topic, group, queue_id };
-        let topic = normal_topic(&key.topic, &key.group);
-        self.holds.wake_one(&topic, &key.group, key.waited_for());
-        self.notifications.wake_one(&topic, &key.group, key.waited_for());
+        self.wake_for(&Key { topic, group, queue_id });
         Ok(header)
     }
 }

@@ -8,6 +8,7 @@ use tokio::sync::oneshot;
 
 use super::receipt::Retry;
 use crate::broker::context::tombstones;
+use crate::config::BrokerConfig;
 use crate::filter::Filter;
 use crate::model::{Group, QueueId, Topic};
 use crate::store::Arrival;
@@ -57,6 +58,13 @@ pub(super) struct PopHold {
     group: Group,
     id: u64,
     woken: oneshot::Receiver<()>,
+}
+
+impl Limits {
+    pub(super) fn of(config: &BrokerConfig) -> Self {
+        let all = usize::try_from(config.max_pop_polling_size).unwrap_or(usize::MAX);
+        Self { all, each: config.pop_polling_size }
+    }
 }
 
 impl PopHolds {

@@ -4,6 +4,7 @@
 //! A change of the leader is a new [`Pop`] on the same log: it knows the records, and whatever progress was committed.
 
 use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -16,8 +17,9 @@ use super::receipt::Handle;
 use super::records::{CheckPoint, Identity, Place, revive_topic};
 use super::revive::Reviving;
 use super::revive_queues::{Kind, Lanes};
-use super::{Pop, PopHolds};
-use crate::broker::consume::offsets;
+use super::{Pop, PopHolds, PopResult, PopStatus};
+use crate::broker::caller::Caller;
+use crate::broker::consume::offsets::consumer::ConsumerOffsets;
 use crate::broker::consume::offsets::resets::Resets;
 use crate::broker::context::Context;
 use crate::broker::context::ha;
@@ -25,25 +27,32 @@ use crate::broker::context::ha::Ha;
 use crate::broker::deferred::state::Deferred;
 use crate::broker::deferred::target::Target;
 use crate::broker::deferred::timer;
+use crate::broker::error::Error as BrokerError;
+use crate::broker::outcome::Outcome;
 use crate::broker::stats::Stats;
 use crate::config::{BrokerConfig, Loaded};
 use crate::env::{Clock, Disk, Faults};
 use crate::message::{Message, Properties, Record, key, records};
 use crate::metadata::{Metadata, MetadataCommand, REVIVE_GROUP};
 use crate::model::{Group, Perm, PhysicalOffset, QueueId, QueueOffset, Term, Topic, TopicConfig};
+use crate::remoting::ResponseCode;
 use crate::remoting::body::{BatchAck, BatchAckMessageRequestBody};
 use crate::remoting::header::{
-    AckMessageRequestHeader, ChangeInvisibleTimeRequestHeader, ChangeInvisibleTimeResponseHeader,
-    NotificationRequestHeader, NotificationResponseHeader, OffsetResponseHeader, PopMessageRequestHeader,
-    PopMessageResponseHeader,
+    AckMessageRequestHeader, ChangeInvisibleTimeRequestHeader, NotificationRequestHeader,
+    PopMessageRequestHeader, PopMessageResponseHeader, QueryConsumerOffsetRequestHeader,
 };
-use crate::remoting::{Command, RequestCode, ResponseCode};
 use crate::replication::{Error, FlushMode, QueueLimits, Replication, Slaves};
 use crate::store::{Draft, Listener, Store, StoreConfig};
 
 const QUEUES: u32 = 2;
 const REVIVE_QUEUES: u32 = 2;
 const SEGMENT_BYTES: u64 = 16 << 20;
+const CALLER: &Caller = &Caller {
+    address: SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 1),
+    connection_id: 1,
+    forwarded_in: None,
+    awaits_response: true,
+};
 
 /// A broker without replicas, without its ports.
 struct World {
@@ -160,8 +169,7 @@ impl World {
             offset: popped.handle.offset,
             lite_topic: None,
         };
-        let request = Command::request(RequestCode::AckMessage).with_header(&header);
-        settled(super::ack(&self.pop, &request)).await.map(drop)
+        settled(self.pop.ack(CALLER, header)).await
     }
 
     async fn ack_batch(&self, all: &[&Popped]) {
@@ -177,8 +185,7 @@ impl World {
             topic: Topic::new("T"),
         });
         let body = BatchAckMessageRequestBody { acks: acks.collect(), broker_name: Some("broker-a".into()) };
-        let request = Command::request(RequestCode::BatchAckMessage).with_json(&body);
-        settled(super::batch_ack(&self.pop, &request)).await.unwrap();
+        settled(self.pop.batch_ack(CALLER, body)).await.unwrap();
     }
 
     /// Returns the new handle.
@@ -193,9 +200,7 @@ impl World {
             lite_topic: None,
             suspend: false,
         };
-        let request = Command::request(RequestCode::ChangeMessageInvisibletime).with_header(&header);
-        let answer = settled(super::change_invisible_time(&self.pop, &request)).await?;
-        let header: ChangeInvisibleTimeResponseHeader = answer.header().unwrap();
+        let header = settled(self.pop.change_invisible_time(CALLER, header)).await?;
         Ok(Handle {
             start: popped.handle.offset,
             pop_time: header.pop_time,
@@ -223,23 +228,18 @@ fn leader(context: &Arc<Context>) -> Arc<Pop> {
 
 /// Pops; an error is the code of a refusal.
 async fn ask(pop: &Arc<Pop>, wanted: PopMessageRequestHeader) -> Result<Vec<Popped>, i32> {
-    let request = Command::request(RequestCode::PopMessage).with_header(&wanted);
-    let answer = settled(super::pop(pop, &request).await).await?;
-    if answer.code == ResponseCode::PollingTimeout.number() {
+    let answer = settled(pop.pop(CALLER, wanted).await.map(Outcome::settled)).await?;
+    if answer.status == PopStatus::PollingTimeout {
         return Ok(Vec::new());
     }
-    assert_eq!(answer.code, 0, "{answer:?}");
+    assert_eq!(answer.status, PopStatus::Found, "{answer:?}");
     Ok(popped(&answer))
 }
 
-async fn settled(
-    reply: Result<crate::broker::outcome::Reply, crate::broker::error::Error>,
-) -> Result<Command, i32> {
-    let answer = match reply {
-        Ok(reply) => reply.settled().await,
-        Err(error) => Err(error),
-    };
-    answer.map_err(|error| error.code().number())
+async fn settled<T>(
+    started: Result<impl Future<Output = Result<T, BrokerError>>, BrokerError>,
+) -> Result<T, i32> {
+    async { started?.await }.await.map_err(|error| error.code().number())
 }
 
 /// A message as a consumer has it.
@@ -257,10 +257,10 @@ impl Popped {
 }
 
 /// Makes handles as clients do.
-fn popped(answer: &Command) -> Vec<Popped> {
-    let header: PopMessageResponseHeader = answer.header().unwrap();
+fn popped(answer: &PopResult) -> Vec<Popped> {
+    let header = answer.header.clone();
     let starts = header.start_offset_info.clone().unwrap();
-    let bytes = answer.body.to_bytes();
+    let bytes = answer.records.concat();
     let read = |record: Record<'_>| {
         let own = record.properties().get(key::POP_CK).map(|text| Handle::parse(text).unwrap());
         let handle = own.unwrap_or_else(|| {
@@ -541,7 +541,7 @@ async fn a_notification_in_order_comes_when_the_invisible_time_is_over() {
     world.put(&Message::plain("T", 0, "m", "")).await;
     assert_eq!(world.pop(1, 200, true, "*").await.len(), 1);
     let (topic, group) = (Topic::new("T"), Group::new("G"));
-    let request = Command::request(RequestCode::Notification).with_header(&NotificationRequestHeader {
+    let request = NotificationRequestHeader {
         consumer_group: group.clone(),
         topic: topic.clone(),
         queue_id: -1,
@@ -551,15 +551,15 @@ async fn a_notification_in_order_comes_when_the_invisible_time_is_over() {
         attempt_id: None,
         exp_type: None,
         exp: None,
-    });
+    };
     let pop = Arc::clone(&world.pop);
-    let waiting = tokio::spawn(async move { settled(super::notification(&pop, &request).await).await });
+    let waiting = tokio::spawn(async move { settled(pop.notification(CALLER, request).await).await });
     while world.pop.notifications.held(&topic, &group, None) == 0 {
         tokio::task::yield_now().await;
     }
     world.clock.jump_ms(200);
     let answer = tokio::time::timeout(Duration::from_secs(10), waiting).await.expect("the queue is open");
-    assert!(answer.unwrap().unwrap().header::<NotificationResponseHeader>().unwrap().has_msg);
+    assert!(answer.unwrap().unwrap().has_msg);
     world.context.replication.stop().await.unwrap();
 }
 
@@ -584,7 +584,7 @@ fn what_left_memory_is_read_on_a_thread_that_may_block() {
         let (go_on, wait) = std::sync::mpsc::channel::<()>();
         let busy = tokio::task::spawn_blocking(move || wait.recv());
 
-        let request = Command::request(RequestCode::Notification).with_header(&NotificationRequestHeader {
+        let request = NotificationRequestHeader {
             consumer_group: Group::new("G"),
             topic: Topic::new("T"),
             queue_id: 0,
@@ -594,17 +594,20 @@ fn what_left_memory_is_read_on_a_thread_that_may_block() {
             attempt_id: None,
             exp_type: Some("TAG".into()),
             exp: Some("a".into()),
-        });
-        let mut notified = Box::pin(settled(super::notification(&world.pop, &request).await));
-        assert!(notified.as_mut().now_or_never().is_none());
-        let resets = Resets::default();
-        let first_offset = |group: &str| {
-            let request =
-                Command::request(RequestCode::QueryConsumerOffset).with_field("consumerGroup", group);
-            let request = request.with_field("topic", "T").with_field("queueId", "0");
-            Box::pin(settled(offsets::query(&world.context, &resets, &request)))
         };
-        let offset_in = |answer: Command| answer.header::<OffsetResponseHeader>().unwrap().offset;
+        let mut notified = Box::pin(settled(world.pop.notification(CALLER, request).await));
+        assert!(notified.as_mut().now_or_never().is_none());
+        let offsets = ConsumerOffsets::new(Arc::clone(&world.context), Arc::default());
+        let first_offset = |group: &str| {
+            let header = QueryConsumerOffsetRequestHeader {
+                consumer_group: Group::new(group),
+                topic: Topic::new("T"),
+                queue_id: 0,
+                set_zero_if_not_found: None,
+            };
+            Box::pin(settled(offsets.query(header).map(Outcome::settled)))
+        };
+        let offset_in = |offset: QueueOffset| offset.0;
         let known = first_offset("Known").now_or_never().expect("a committed offset is in memory");
         assert_eq!(known.map(offset_in), Ok(1));
         let mut new = first_offset("New");
@@ -612,7 +615,7 @@ fn what_left_memory_is_read_on_a_thread_that_may_block() {
 
         drop(go_on);
         assert!(busy.await.unwrap().is_err());
-        assert!(notified.await.unwrap().header::<NotificationResponseHeader>().unwrap().has_msg);
+        assert!(notified.await.unwrap().has_msg);
         assert_eq!(new.await.map(offset_in), Ok(0));
         world.context.replication.stop().await.unwrap();
     });

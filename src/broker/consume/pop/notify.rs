@@ -1,4 +1,4 @@
-//! NOTIFICATION (200054), POLLING_INFO (200055). Source: RocketMQ `NotificationProcessor`, `PollingInfoProcessor`.
+//! Notifications of available messages. Source: RocketMQ `NotificationProcessor`, `PollingInfoProcessor`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,68 +6,36 @@ use std::time::Duration;
 use super::long_polling::Limits;
 use super::queue_locks::Key;
 use super::receipt::Retry;
-use super::{Pop, poll_ms, signed, unsigned};
+use super::state::Pop;
+use super::validation::poll_deadline;
+use crate::broker::caller::Caller;
+use crate::broker::consume::numbers::{signed, unsigned};
 use crate::broker::context::blocking;
 use crate::broker::error::Error;
-use crate::broker::outcome::{Reply, later};
 use crate::filter::Filter;
 use crate::model::{Group, QueueId, QueueOffset, Topic, TopicConfig};
 use crate::remoting::header::{
     NotificationRequestHeader, NotificationResponseHeader, PollingInfoRequestHeader,
     PollingInfoResponseHeader,
 };
-use crate::remoting::{Command, ResponseCode};
 
-/// Queues with fewer messages left are looked through for one that is wanted. Source: `maxMessageFilterNumForNotification`.
-const LOOKED_THROUGH_MAX: i64 = 64;
-/// How many of them.
-const LOOKED_AT: usize = 32;
+/// The filter is applied to queues with fewer remaining messages. Source: `maxMessageFilterNumForNotification`.
+const FILTERED_MAX: i64 = 64;
+/// ConsumeQueue entries per read.
+const FILTER_BATCH: usize = 32;
 
-/// Tells when there is something to pop.
-pub(crate) async fn handle(pop: &Arc<Pop>, request: &Command) -> Result<Reply, Error> {
-    let header: NotificationRequestHeader = request.header()?;
-    let (pop, now_ms) = (Arc::clone(pop), pop.context.clock.now_ms());
-    let (topic, group) = pop.check("peeking", &header.topic, &header.consumer_group, header.queue_id).await?;
-    let filter = match (header.exp_type.as_deref(), header.exp.as_deref()) {
-        (None | Some(""), _) | (_, None | Some("")) => Filter::All,
-        (kind, expression) => Filter::compile(kind, expression)?,
-    };
-    let born_ms = if header.born_time == 0 { now_ms } else { header.born_time };
-    let wanted = Wanted {
-        topic,
-        group: group.group_name.clone(),
-        queue_id: u32::try_from(header.queue_id).ok().map(QueueId),
-        order: header.order,
-        attempt_id: header.attempt_id,
-        filter,
-        until_ms: born_ms.min(now_ms).saturating_add(poll_ms(request, header.poll_time)),
-    };
-    Ok(later(async move { pop.notify(&wanted).await }))
-}
-
-/// POLLING_INFO: how many pops are held.
-pub(crate) async fn polling_info(pop: &Arc<Pop>, request: &Command) -> Result<Command, Error> {
-    let header: PollingInfoRequestHeader = request.header()?;
-    let (topic, group) = pop.check("peeking", &header.topic, &header.consumer_group, header.queue_id).await?;
-    let queue_id = u32::try_from(header.queue_id).ok().map(QueueId);
-    let held = pop.holds.held(&topic.topic_name, &group.group_name, queue_id);
-    let header = PollingInfoResponseHeader { polling_num: i32::try_from(held).unwrap_or(i32::MAX) };
-    Ok(Command::response(ResponseCode::Success).with_header(&header))
-}
-
-/// What a look at queues finds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Seen {
+enum Scanned {
     Message,
     Nothing,
-    /// It is closed until then; of several queues the first that opens.
-    Closed {
+    /// Blocked by an ordered POP. For several queues, the earliest time.
+    Blocked {
         until_ms: i64,
     },
 }
 
 #[derive(Debug)]
-struct Wanted {
+struct Request {
     topic: Arc<TopicConfig>,
     group: Group,
     /// `None` for any.
@@ -79,56 +47,92 @@ struct Wanted {
 }
 
 impl Pop {
-    async fn notify(&self, wanted: &Wanted) -> Result<Command, Error> {
+    /// Completes when there is a message to pop, or when the poll time expires.
+    pub(crate) async fn notification(
+        self: &Arc<Self>,
+        caller: &Caller,
+        header: NotificationRequestHeader,
+    ) -> Result<impl Future<Output = Result<NotificationResponseHeader, Error>> + use<>, Error> {
+        let (pop, now_ms) = (Arc::clone(self), self.context.clock.now_ms());
+        let (topic, group) =
+            pop.check("peeking", &header.topic, &header.consumer_group, header.queue_id).await?;
+        let filter = match (header.exp_type.as_deref(), header.exp.as_deref()) {
+            (None | Some(""), _) | (_, None | Some("")) => Filter::All,
+            (kind, expression) => Filter::compile(kind, expression)?,
+        };
+        let request = Request {
+            topic,
+            group: group.group_name.clone(),
+            queue_id: u32::try_from(header.queue_id).ok().map(QueueId),
+            order: header.order,
+            attempt_id: header.attempt_id,
+            filter,
+            until_ms: poll_deadline(caller, header.born_time, header.poll_time, now_ms),
+        };
+        Ok(async move { pop.notify(&request).await })
+    }
+
+    /// Returns the number of held pops.
+    pub(crate) async fn polling_info(
+        &self,
+        header: PollingInfoRequestHeader,
+    ) -> Result<PollingInfoResponseHeader, Error> {
+        let (topic, group) =
+            self.check("peeking", &header.topic, &header.consumer_group, header.queue_id).await?;
+        let queue_id = u32::try_from(header.queue_id).ok().map(QueueId);
+        let held = self.holds.held(&topic.topic_name, &group.group_name, queue_id);
+        Ok(PollingInfoResponseHeader { polling_num: i32::try_from(held).unwrap_or(i32::MAX) })
+    }
+
+    async fn notify(&self, request: &Request) -> Result<NotificationResponseHeader, Error> {
+        let response = |has_msg, polling_full| NotificationResponseHeader { has_msg, polling_full };
         let mut hold = None;
         let mut waited = false;
         loop {
-            // Only the leader knows. One that was held is too late to be handed on.
+            // Only the leader knows. It is too late to forward a request that was held.
             match self.context.replication.permit() {
-                Err(_) if waited => return Ok(answer(false, false)),
+                Err(_) if waited => return Ok(response(false, false)),
                 permit => permit?,
             };
-            let open_ms = match self.look_for_message(wanted).await? {
-                Seen::Message => return Ok(answer(true, false)),
-                Seen::Nothing => i64::MAX,
-                Seen::Closed { until_ms } => until_ms,
+            let open_ms = match self.scan_topics(request).await? {
+                Scanned::Message => return Ok(response(true, false)),
+                Scanned::Nothing => i64::MAX,
+                Scanned::Blocked { until_ms } => until_ms,
             };
             let now_ms = self.context.clock.now_ms();
-            let left = wanted.until_ms - now_ms;
+            let left = request.until_ms - now_ms;
             if left <= 0 {
-                return Ok(answer(false, false));
+                return Ok(response(false, false));
             }
             let Some(mut held) = hold.take() else {
-                let config = self.context.config();
-                let all = usize::try_from(config.max_pop_polling_size).unwrap_or(usize::MAX);
-                let limits = Limits { all, each: config.pop_polling_size };
-                let (topic, filter) = (&wanted.topic.topic_name, wanted.filter.clone());
-                hold = self.notifications.hold(topic, &wanted.group, wanted.queue_id, filter, limits).ok();
+                let limits = Limits::of(&self.context.config());
+                let (topic, filter) = (&request.topic.topic_name, request.filter.clone());
+                hold = self.notifications.hold(topic, &request.group, request.queue_id, filter, limits).ok();
                 if hold.is_none() {
-                    return Ok(answer(false, true));
+                    return Ok(response(false, true));
                 }
-                // A message may have come between the look and the hold.
+                // A message may have arrived between the scan and the hold.
                 continue;
             };
-            // Nothing else tells that a queue is open again because the invisible time is over.
+            // No event signals that an invisible time has expired.
             let wait = Duration::from_millis(unsigned(left.min(open_ms.saturating_sub(now_ms)).max(1)));
             let _ = tokio::time::timeout(wait, held.woken()).await;
             waited = true;
         }
     }
 
-    async fn look_for_message(&self, wanted: &Wanted) -> Result<Seen, Error> {
-        let Wanted { topic, group, filter, .. } = wanted;
-        let ids = match wanted.queue_id {
+    async fn scan_topics(&self, request: &Request) -> Result<Scanned, Error> {
+        let Request { topic, group, filter, .. } = request;
+        let ids = match request.queue_id {
             Some(id) => vec![id],
             None => (0..topic.read_queue_nums).map(QueueId).collect(),
         };
         let mut open_ms: Option<i64> = None;
         for id in ids {
-            match self.look_into_queue(wanted, &topic.topic_name, id, filter).await? {
-                Seen::Message => return Ok(Seen::Message),
-                Seen::Nothing => {}
-                Seen::Closed { until_ms } => {
+            match self.scan_queue(request, &topic.topic_name, id, filter).await? {
+                Scanned::Message => return Ok(Scanned::Message),
+                Scanned::Nothing => {}
+                Scanned::Blocked { until_ms } => {
                     open_ms = Some(open_ms.map_or(until_ms, |open_ms| open_ms.min(until_ms)));
                 }
             }
@@ -140,53 +144,53 @@ impl Pop {
             let retry = retry.topic(&topic.topic_name, group);
             let queues = self.context.metadata.topics().get(&retry).map_or(0, |retry| retry.read_queue_nums);
             for id in 0..queues {
-                let seen = self.look_into_queue(wanted, &retry, QueueId(id), &Filter::All).await?;
-                if seen == Seen::Message {
-                    return Ok(Seen::Message);
+                let scanned = self.scan_queue(request, &retry, QueueId(id), &Filter::All).await?;
+                if scanned == Scanned::Message {
+                    return Ok(Scanned::Message);
                 }
             }
         }
-        Ok(open_ms.map_or(Seen::Nothing, |until_ms| Seen::Closed { until_ms }))
+        Ok(open_ms.map_or(Scanned::Nothing, |until_ms| Scanned::Blocked { until_ms }))
     }
 
-    async fn look_into_queue(
+    async fn scan_queue(
         &self,
-        wanted: &Wanted,
+        request: &Request,
         topic: &Topic,
         queue_id: QueueId,
         filter: &Filter,
-    ) -> Result<Seen, Error> {
-        let key = Key { topic: topic.clone(), group: wanted.group.clone(), queue_id };
-        if wanted.order {
-            let held = self.context.metadata.orders().get(&key.group, &wanted.topic.topic_name, queue_id);
-            let by = (wanted.attempt_id.as_deref(), 0);
+    ) -> Result<Scanned, Error> {
+        let key = Key { topic: topic.clone(), group: request.group.clone(), queue_id };
+        if request.order {
+            let held = self.context.metadata.orders().get(&key.group, &request.topic.topic_name, queue_id);
+            let by = (request.attempt_id.as_deref(), 0);
             let closed_until = |held| self.popped_ahead.closed_until(&key, &held, by, &self.context.clock);
             if let Some(until_ms) = held.and_then(closed_until) {
-                return Ok(Seen::Closed { until_ms });
+                return Ok(Scanned::Blocked { until_ms });
             }
         }
         let has_message = self.has_message(&key, filter).await?;
-        Ok(if has_message { Seen::Message } else { Seen::Nothing })
+        Ok(if has_message { Scanned::Message } else { Scanned::Nothing })
     }
 
     async fn has_message(&self, key: &Key, filter: &Filter) -> Result<bool, Error> {
         let (topic, queue_id) = (&key.topic, key.queue_id);
         let (min, max) = self.bounds(topic, queue_id);
-        // What was deleted since the offset was committed cannot be had.
+        // Messages may have expired since the offset was committed.
         let offset = self.offset(key).unwrap_or_default().max(QueueOffset(unsigned(min)));
         let rest = max - signed(offset.0);
         let Filter::Tags(_) = filter else { return Ok(rest > 0) };
-        if rest >= LOOKED_THROUGH_MAX {
+        if rest >= FILTERED_MAX {
             return Ok(true);
         }
         let Some(queue) = self.context.store().queues().get(topic, queue_id) else { return Ok(false) };
         let mut next = offset;
         loop {
             let entries = if queue.is_in_memory(next) {
-                queue.entries(next, LOOKED_AT)?
+                queue.entries(next, FILTER_BATCH)?
             } else {
                 let queue = Arc::clone(&queue);
-                blocking(move || Ok(queue.entries(next, LOOKED_AT)?)).await?
+                blocking(move || Ok(queue.entries(next, FILTER_BATCH)?)).await?
             };
             if entries.is_empty() || entries.iter().any(|entry| filter.wants_code(entry.tags_code)) {
                 return Ok(!entries.is_empty());
@@ -194,9 +198,4 @@ impl Pop {
             next = next.plus(entries.len() as u64);
         }
     }
-}
-
-fn answer(has_msg: bool, polling_full: bool) -> Command {
-    Command::response(ResponseCode::Success)
-        .with_header(&NotificationResponseHeader { has_msg, polling_full })
 }

@@ -1,66 +1,66 @@
-//! PEEK_MESSAGE (200052): shows what could be popped, and leaves it. Source: RocketMQ `PeekMessageProcessor`.
+//! Peeking. Source: RocketMQ `PeekMessageProcessor`.
 
 use std::sync::Arc;
 
 use super::queue_locks::Key;
 use super::receipt::Retry;
-use super::{Pop, signed, unsigned};
+use super::response::{PopResult, PopStatus};
+use super::state::Pop;
+use crate::broker::caller::Caller;
+use crate::broker::consume::numbers::{signed, unsigned};
 use crate::broker::error::Error;
-use crate::broker::outcome::{Reply, later};
 use crate::filter::Filter;
 use crate::model::{QueueId, QueueOffset};
 use crate::remoting::header::{PeekMessageRequestHeader, PopMessageResponseHeader};
-use crate::remoting::{Command, ResponseCode};
-use crate::store::ReadStatus;
 
-/// Shows messages.
-pub(crate) async fn handle(pop: &Arc<Pop>, request: &Command) -> Result<Reply, Error> {
-    let header: PeekMessageRequestHeader = request.header()?;
-    let pop = Arc::clone(pop);
-    let (topic, group) = pop.check("peeking", &header.topic, &header.consumer_group, header.queue_id).await?;
-    let count_max = usize::try_from(header.max_msg_nums).unwrap_or(0);
-    let own = u32::try_from(header.queue_id).ok().map(QueueId);
-    Ok(later(async move {
-        let config = pop.context.config();
-        let random = pop.context.random.below(100);
-        let retry = Retry::written(config.enable_retry_topic_v2).topic(&topic.topic_name, &group.group_name);
-        let retry = pop.context.metadata.topics().get(&retry);
-        let of_retry = retry.iter().flat_map(|retry| {
-            let queues = retry.read_queue_nums;
-            (0..queues).map(move |id| (retry.topic_name.clone(), QueueId((id + random) % queues)))
-        });
-        let of_topic = (0..topic.read_queue_nums).filter(|id| own.is_none_or(|own| own.0 == *id));
-        let of_topic = of_topic.map(|id| (topic.topic_name.clone(), QueueId(id)));
-        // As in Java, the retry topic comes first one time in five.
-        let queues: Vec<_> = match random.is_multiple_of(5) {
-            true => of_retry.chain(of_topic).collect(),
-            false => of_topic.chain(of_retry).collect(),
-        };
-        let (mut bodies, mut rest) = (Vec::new(), 0);
-        for (topic, queue_id) in queues {
-            let key = Key { topic, group: group.group_name.clone(), queue_id };
-            let (min, max) = pop.bounds(&key.topic, queue_id);
-            let offset = pop.offset(&key).unwrap_or(QueueOffset(unsigned(min)));
-            rest += (max - signed(offset.0)).max(0);
-            if bodies.len() >= count_max {
-                continue;
+impl Pop {
+    /// Returns the messages that could be popped, without delivering them.
+    pub(crate) async fn peek(
+        self: &Arc<Self>,
+        _caller: &Caller,
+        header: PeekMessageRequestHeader,
+    ) -> Result<impl Future<Output = Result<PopResult, Error>> + use<>, Error> {
+        let pop = Arc::clone(self);
+        let (topic, group) =
+            pop.check("peeking", &header.topic, &header.consumer_group, header.queue_id).await?;
+        let count_max = usize::try_from(header.max_msg_nums).unwrap_or(0);
+        let own = u32::try_from(header.queue_id).ok().map(QueueId);
+        Ok(async move {
+            let config = pop.context.config();
+            let random = pop.context.random.below(100);
+            let retry =
+                Retry::written(config.enable_retry_topic_v2).topic(&topic.topic_name, &group.group_name);
+            let retry = pop.context.metadata.topics().get(&retry);
+            let of_retry = retry.iter().flat_map(|retry| {
+                let queues = retry.read_queue_nums;
+                (0..queues).map(move |id| (retry.topic_name.clone(), QueueId((id + random) % queues)))
+            });
+            let of_topic = (0..topic.read_queue_nums).filter(|id| own.is_none_or(|own| own.0 == *id));
+            let of_topic = of_topic.map(|id| (topic.topic_name.clone(), QueueId(id)));
+            // As in RocketMQ, the retry topic comes first one time in five.
+            let queues: Vec<_> = match random.is_multiple_of(5) {
+                true => of_retry.chain(of_topic).collect(),
+                false => of_topic.chain(of_retry).collect(),
+            };
+            let (mut bodies, mut rest) = (Vec::new(), 0);
+            for (topic, queue_id) in queues {
+                let key = Key { topic, group: group.group_name.clone(), queue_id };
+                let (min, max) = pop.bounds(&key.topic, queue_id);
+                let offset = pop.offset(&key).unwrap_or(QueueOffset(unsigned(min)));
+                rest += (max - signed(offset.0)).max(0);
+                if bodies.len() >= count_max {
+                    continue;
+                }
+                let offset = QueueOffset(offset.0.clamp(unsigned(min), unsigned(max)));
+                let read = pop.read_at(&key, offset, count_max - bodies.len(), &Filter::All).await?;
+                bodies.extend(read.records);
             }
-            let offset = QueueOffset(offset.0.clamp(unsigned(min), unsigned(max)));
-            let read = pop.read_at(&key, offset, count_max - bodies.len(), &Filter::All).await?;
-            bodies.extend(read.records);
-        }
-        let status = if bodies.is_empty() { ReadStatus::NoMessageInQueue } else { ReadStatus::Found };
-        let header = PopMessageResponseHeader {
-            pop_time: 0,
-            invisible_time: 0,
-            revive_qid: 0,
-            rest_num: rest,
-            start_offset_info: None,
-            msg_offset_info: None,
-            order_count_info: None,
-        };
-        let code = if bodies.is_empty() { ResponseCode::PullNotFound } else { ResponseCode::Success };
-        let response = Command::response(code).with_header(&header).with_remark(status.name());
-        Ok(if bodies.is_empty() { response } else { response.with_body(bodies) })
-    }))
+            let status = if bodies.is_empty() { PopStatus::NoNewMessage } else { PopStatus::Found };
+            Ok(PopResult::new(
+                status,
+                PopMessageResponseHeader { rest_num: rest, ..Default::default() },
+                bodies,
+            ))
+        })
+    }
 }

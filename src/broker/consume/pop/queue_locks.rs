@@ -1,7 +1,7 @@
-//! One pop of a queue by a group at a time, from the reading of its offset until that is committed.
+//! Locks a queue for one pop of a group, from reading the offset until the new one is committed.
 //!
-//! Source: RocketMQ `PopMessageProcessor.QueueLockManager`. Java's locks end after a while; these end with what they
-//! protect, and not before its outcome is known (`guarded.rs`).
+//! Source: RocketMQ `PopMessageProcessor.QueueLockManager`. Those locks expire. These last until the outcome of the
+//! proposal is known (`in_flight.rs`).
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,14 +11,16 @@ use std::time::Duration;
 use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
 
 use super::long_polling::PopHolds;
-use crate::model::{Group, QueueId, Topic};
+use super::records::Identity;
+use crate::metadata::{MetadataCommand, OrderInfo};
+use crate::model::{Group, QueueId, QueueOffset, Topic};
 
-/// Locks that nobody holds are given up beyond so many.
+/// Beyond this number, unused locks are removed.
 const UNUSED_MAX: usize = 10_000;
-/// How long somebody waits for a queue: about as long as clients wait for an answer.
+/// The lock timeout, close to the request timeout of clients.
 const WAIT_MAX: Duration = Duration::from_secs(3);
 
-/// A queue as a group pops from it.
+/// A queue and a group that pops from it.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) struct Key {
     pub(super) topic: Topic,
@@ -27,7 +29,22 @@ pub(super) struct Key {
 }
 
 impl Key {
-    /// Returns the queue as those name it who wait for it; `None` for one of a retry topic, which they all look at.
+    pub(super) fn identity(&self, start: i64, pop_time: i64) -> Identity {
+        let Self { topic, group, queue_id } = self.clone();
+        Identity { topic, group, queue_id, start, pop_time }
+    }
+
+    pub(super) fn commit(&self, offset: QueueOffset) -> MetadataCommand {
+        let Self { topic, group, queue_id } = self.clone();
+        MetadataCommand::CommitOffset { group, topic, queue_id, offset }
+    }
+
+    pub(super) fn put_order(&self, info: Option<OrderInfo>, offset: Option<QueueOffset>) -> MetadataCommand {
+        let Self { topic, group, queue_id } = self.clone();
+        MetadataCommand::PutOrder { group, topic, queue_id, info: info.map(Box::new), offset }
+    }
+
+    /// Returns the queue ID that held requests name. `None` for a retry topic, which all of them scan.
     pub(super) fn waited_for(&self) -> Option<QueueId> {
         (!self.topic.is_retry()).then_some(self.queue_id)
     }
@@ -36,25 +53,23 @@ impl Key {
 #[derive(Debug, Default)]
 struct Lock {
     mutex: Arc<AsyncMutex<()>>,
-    /// Somebody found it taken, and something in the queue.
+    /// A pop found the queue locked and not empty.
     wanted: Arc<AtomicBool>,
 }
 
-/// All locks.
 #[derive(Debug)]
 pub(super) struct QueueLocks {
     table: Mutex<HashMap<Key, Lock>>,
     holds: Arc<PopHolds>,
 }
 
-/// A queue that is locked.
 #[derive(Debug)]
 pub(super) struct Locked {
     key: Key,
     guard: Option<OwnedMutexGuard<()>>,
     wanted: Arc<AtomicBool>,
     holds: Arc<PopHolds>,
-    /// Whom to wake when it is free.
+    /// The topic whose held pops are woken on unlock.
     waiting_topic: Topic,
 }
 
@@ -63,9 +78,10 @@ impl QueueLocks {
         Self { table: Mutex::default(), holds }
     }
 
-    /// Locks a queue if it is free. If it is taken and `has_rest`, one who waits at `waiting_topic` is woken when it is free again.
+    /// Locks a queue if it is free. If it is locked and `has_rest`, the unlock wakes a pop held at `waiting_topic`.
     ///
-    /// Not for an empty queue: who is woken looks at all queues, finds others taken, and held pops would wake each other without end.
+    /// An empty queue wakes none: a woken pop scans all queues and finds others locked, so held pops would wake each
+    /// other forever.
     pub(super) fn try_lock(
         &self,
         key: &Key,
@@ -80,14 +96,14 @@ impl QueueLocks {
                     return None;
                 }
                 wanted.store(true, Ordering::SeqCst);
-                // It may have become free before its holder could see that.
+                // The holder may have unlocked it before seeing the flag.
                 mutex.try_lock_owned().ok()?
             }
         };
         Some(self.locked(key, guard, wanted, waiting_topic))
     }
 
-    /// Waits for a queue; `None` if it stays taken, as when no majority confirms what its holder has handed to the log.
+    /// Waits for the lock. Returns `None` on a timeout, as when no majority confirms the holder's proposal.
     pub(super) async fn lock(&self, key: &Key, waiting_topic: &Topic) -> Option<Locked> {
         let (mutex, wanted) = self.of(key);
         let guard = tokio::time::timeout(WAIT_MAX, mutex.lock_owned()).await.ok()?;

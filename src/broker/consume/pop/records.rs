@@ -7,6 +7,7 @@ use std::net::SocketAddr;
 use serde::{Deserialize, Serialize};
 
 use super::receipt::normal_topic;
+use crate::broker::consume::numbers::unsigned;
 use crate::broker::context::Context;
 use crate::broker::context::tombstones;
 use crate::broker::context::tombstones::Tombstone;
@@ -86,6 +87,33 @@ pub(super) struct CheckPoint {
 }
 
 impl CheckPoint {
+    /// Describes a new delivery. `deletions` is the number of topic deletions before it.
+    pub(super) fn new(
+        identity: Identity,
+        broker_name: &str,
+        distances: Vec<i32>,
+        invisible_time: i64,
+        deletions: u64,
+    ) -> Self {
+        Self {
+            acked: 0,
+            broker_name: Some(broker_name.to_owned()),
+            group: identity.group,
+            count: i8::try_from(distances.len()).unwrap_or(i8::MAX),
+            distances,
+            invisible_time,
+            pop_time: identity.pop_time,
+            queue_id: identity.queue_id.0,
+            deletions: Some(deletions),
+            kept: Vec::new(),
+            revive_offset: 0,
+            put_again: None,
+            start: identity.start,
+            suspend: false,
+            topic: identity.topic,
+        }
+    }
+
     pub(super) fn identity(&self) -> Identity {
         Identity {
             topic: self.topic.clone(),
@@ -98,7 +126,7 @@ impl CheckPoint {
 
     /// Returns where the message that was popped at `offset` is stored.
     pub(super) fn source_of(&self, offset: i64) -> (Topic, QueueId, QueueOffset) {
-        let at = |offset| QueueOffset(super::unsigned(offset));
+        let at = |offset| QueueOffset(unsigned(offset));
         match self.kept.iter().find(|(kept, _)| *kept == offset) {
             Some((_, copy)) => (Topic::new(KEPT_TOPIC), QueueId(0), at(*copy)),
             None => (self.topic.clone(), QueueId(self.queue_id), at(offset)),

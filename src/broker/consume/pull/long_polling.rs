@@ -1,4 +1,4 @@
-//! Held pulls: requests that wait for a message. Source of the behaviour: RocketMQ `PullRequestHoldService`.
+//! Pulls that are held until a message arrives. Source: RocketMQ `PullRequestHoldService`.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -11,11 +11,10 @@ use crate::filter::Filter;
 use crate::model::{QueueId, QueueOffset, Topic};
 use crate::store::Arrival;
 
-/// All held pulls of a broker.
 #[derive(Debug)]
 pub(crate) struct Holds {
     table: Mutex<Table>,
-    /// How many are held, so that an arrival need not take the lock when there are none.
+    /// Lets an arrival skip the lock when no pull is held.
     count: AtomicUsize,
     max: usize,
 }
@@ -29,13 +28,12 @@ struct Table {
 #[derive(Debug)]
 struct Held {
     id: u64,
-    /// Where the pull wants to begin.
     offset: QueueOffset,
     filter: Filter,
     wake: oneshot::Sender<()>,
 }
 
-/// A place among the held pulls; given up when dropped.
+/// Registers a held pull until it is dropped.
 #[derive(Debug)]
 pub(crate) struct Hold {
     holds: Arc<Holds>,
@@ -49,9 +47,8 @@ impl Holds {
         Self { table: Mutex::default(), count: AtomicUsize::new(0), max }
     }
 
-    /// Takes a place for a pull that wants messages from `offset`; `None` if too many are held.
-    ///
-    /// A message that arrived just before is not noticed: look once more after this returns.
+    /// Holds a pull for messages from `offset`, or returns `None` at the limit. The caller must check the queue again
+    /// afterwards, because an earlier arrival wakes nothing.
     pub(crate) fn hold(
         self: &Arc<Self>,
         topic: &Topic,
@@ -80,44 +77,31 @@ impl Holds {
         let mut table = self.lock();
         if let Some(deleted) = tombstones::announced_by(arrival) {
             let ended = table.by_queue.extract_if(|(topic, _), _| topic.as_str() == deleted);
-            for held in ended.flat_map(|(_, held)| held) {
-                self.count.fetch_sub(1, Ordering::SeqCst);
-                let _ = held.wake.send(());
-            }
+            self.notify(ended.flat_map(|(_, held)| held));
         }
         let key = (arrival.topic.clone(), arrival.queue_id);
         let Some(held) = table.by_queue.get_mut(&key) else { return };
-        let mut kept = Vec::new();
-        for one in held.drain(..) {
-            if one.offset <= arrival.queue_offset && one.filter.wants(arrival.tags_code, arrival.properties) {
-                self.count.fetch_sub(1, Ordering::SeqCst);
-                // The pull may have timed out at this moment; it reads once more anyway.
-                let _ = one.wake.send(());
-            } else {
-                kept.push(one);
-            }
+        self.notify(held.extract_if(.., |one| {
+            one.offset <= arrival.queue_offset && one.filter.wants(arrival.tags_code, arrival.properties)
+        }));
+        if held.is_empty() {
+            table.by_queue.remove(&key);
         }
-        if kept.is_empty() {
-            table.by_queue.remove(&key)
-        } else {
-            table.by_queue.insert(key, kept)
-        };
     }
 
-    /// Wakes all that wait at a queue: after a change that they should not sleep through.
+    /// Wakes the pulls of one queue.
     pub(crate) fn wake(&self, topic: &Topic, queue_id: QueueId) {
-        let mut table = self.lock();
-        for held in table.by_queue.remove(&(topic.clone(), queue_id)).into_iter().flatten() {
-            self.count.fetch_sub(1, Ordering::SeqCst);
-            let _ = held.wake.send(());
-        }
+        self.notify(self.lock().by_queue.remove(&(topic.clone(), queue_id)).into_iter().flatten());
     }
 
-    /// Wakes all: after a change that they should not sleep through.
     pub(crate) fn wake_all(&self) {
-        let mut table = self.lock();
-        for held in table.by_queue.drain().flat_map(|(_, held)| held) {
+        self.notify(self.lock().by_queue.drain().flat_map(|(_, held)| held));
+    }
+
+    fn notify(&self, removed: impl Iterator<Item = Held>) {
+        for held in removed {
             self.count.fetch_sub(1, Ordering::SeqCst);
+            // The pull may just have timed out. It reads again anyway.
             let _ = held.wake.send(());
         }
     }
@@ -139,9 +123,9 @@ impl Holds {
 }
 
 impl Hold {
-    /// Waits until a message arrives that the pull wants.
+    /// Waits for a matching message.
     pub(crate) async fn woken(&mut self) {
-        // A sender that is gone has woken us.
+        // A dropped sender also counts as a wake-up.
         let _ = (&mut self.woken).await;
     }
 }

@@ -1,0 +1,96 @@
+//! The steps of offset commits and queries that precede forwarding to the leader.
+
+use std::sync::Arc;
+
+use tokio::sync::watch;
+
+use super::request::{Request, success};
+use crate::broker::cluster::forward::forwarded_in;
+use crate::broker::consume::numbers::{queue_id, signed};
+use crate::broker::consume::offsets::commits::{Found, Key, Waiting};
+use crate::broker::state::Broker;
+use crate::model::QueueOffset;
+use crate::remoting::header::{QueryConsumerOffsetRequestHeader, UpdateConsumerOffsetRequestHeader};
+use crate::remoting::{Command, RequestCode};
+
+/// The ext field of a commit that holds its [`Found`] offset, or -1.
+const FOUND: &str = "quorateFoundOffset";
+
+pub(super) fn found(commit: &Command) -> Option<Found> {
+    let found: i64 = commit.ext_fields.get(FOUND)?.parse().ok()?;
+    Some(Found(u64::try_from(found).ok().map(QueueOffset)))
+}
+
+fn with_found(commit: Command, found: Found) -> Command {
+    let found = found.0.and_then(|offset| i64::try_from(offset.0).ok()).unwrap_or(-1);
+    commit.with_field(FOUND, found.to_string())
+}
+
+/// Returns `None` for another request, and for an invalid commit, which the operation rejects.
+fn as_commit(command: &Command) -> Option<(Key, i64)> {
+    command.request_code().filter(|code| *code == RequestCode::UpdateConsumerOffset)?;
+    let header: UpdateConsumerOffsetRequestHeader = command.header().ok()?;
+    Some(((header.consumer_group, header.topic, queue_id(header.queue_id).ok()?), header.commit_offset))
+}
+
+fn as_query(command: &Command) -> Option<Key> {
+    command.request_code().filter(|code| *code == RequestCode::QueryConsumerOffset)?;
+    let header: QueryConsumerOffsetRequestHeader = command.header().ok()?;
+    Some((header.consumer_group, header.topic, queue_id(header.queue_id).ok()?))
+}
+
+/// Updates the connection's cursor. Returns the response to a commit that must be ignored.
+pub(super) fn intercept(request: Request<'_>) -> Option<Command> {
+    let cursors = &request.broker.offsets.cursors;
+    if let Some(key) = as_query(request.command) {
+        cursors.queried(&request.caller(), key);
+    }
+    let (key, offset) = as_commit(request.command)?;
+    let is_admitted = cursors.admits_commit(&request.caller(), key, QueueOffset(u64::try_from(offset).ok()?));
+    let remark = "the offset belongs to a deleted topic of the same name and is ignored";
+    (!is_admitted).then(|| success(()).with_remark(remark))
+}
+
+/// Adds the found offset to a commit, unless the forwarding replica has added it.
+pub(super) fn marked(broker: &Broker, command: Command) -> Command {
+    match as_commit(&command) {
+        Some((key, _)) if forwarded_in(&command).is_none() || found(&command).is_none() => {
+            with_found(command, broker.offsets.commits.found(broker.context.metadata.offsets(), &key))
+        }
+        _ => command,
+    }
+}
+
+pub(super) fn wait_for_leader(broker: &Broker, command: &Command) -> Option<Waiting> {
+    Some(broker.offsets.commits.wait_for_leader(as_commit(command)?.0))
+}
+
+pub(super) fn ahead_of(broker: &Broker, command: &Command) -> Option<impl Future<Output = ()> + use<>> {
+    broker.offsets.commits.ahead_of(&as_query(command)?)
+}
+
+/// Forwards the commits that pulls carried to this follower, until stopped.
+pub(crate) async fn run(broker: Arc<Broker>, stop: watch::Receiver<bool>) {
+    let forward = &broker.forward;
+    let send = |(consumer_group, topic, queue_id): Key, offset: QueueOffset, found| async move {
+        let (queue_id, commit_offset) = (i32::try_from(queue_id.0).unwrap_or(i32::MAX), signed(offset.0));
+        let header = UpdateConsumerOffsetRequestHeader { consumer_group, topic, queue_id, commit_offset };
+        let commit = Command::request(RequestCode::UpdateConsumerOffset).with_header(&header);
+        forward.send(&with_found(commit, found)).await
+    };
+    broker.offsets.flush_buffered(stop, send).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_a_commit_found_goes_with_it() {
+        let request = Command::request(RequestCode::UpdateConsumerOffset);
+        assert_eq!(found(&request), None);
+        for found in [Found(None), Found(Some(QueueOffset(0))), Found(Some(QueueOffset(9)))] {
+            assert_eq!(super::found(&with_found(request.clone(), found)), Some(found));
+        }
+    }
+}

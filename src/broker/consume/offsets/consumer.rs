@@ -1,0 +1,211 @@
+//! Queries and commits of consumer offsets.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+
+use super::commits::{Commits, Found, Key, NotProposed};
+use super::cursors::Cursors;
+use super::queue::{bounds, first_is_in_memory};
+use super::resets::Resets;
+use crate::broker::caller::Caller;
+use crate::broker::cluster::slave::offsets::Consumed;
+use crate::broker::consume::numbers::queue_id;
+use crate::broker::context::limits::{check_offset, check_queue_id};
+use crate::broker::context::role::changed;
+use crate::broker::context::{Context, blocking};
+use crate::broker::error::Error;
+use crate::broker::outcome::Outcome;
+use crate::metadata::MetadataCommand;
+use crate::model::{Group, QueueId, QueueOffset, Topic};
+use crate::remoting::header::{QueryConsumerOffsetRequestHeader, UpdateConsumerOffsetRequestHeader};
+
+/// How often buffered commits are flushed. Consumers commit every 5 s anyway.
+const FLUSH_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The in-memory state around the committed offsets, which are in the metadata.
+#[derive(Debug)]
+pub(crate) struct ConsumerOffsets {
+    context: Arc<Context>,
+    pub(crate) resets: Arc<Resets>,
+    pub(crate) commits: Arc<Commits>,
+    pub(crate) cursors: Cursors,
+    pub(crate) on_slave: Arc<Consumed>,
+}
+
+/// The effect of a successful commit request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Commit {
+    Accepted,
+    /// An operator reset the offset, and the consumer has not received the new one yet.
+    IgnoredAfterReset,
+}
+
+impl ConsumerOffsets {
+    pub(crate) fn new(context: Arc<Context>, resets: Arc<Resets>) -> Self {
+        let cursors = Cursors::new(Arc::clone(&context));
+        Self { context, resets, commits: Arc::default(), cursors, on_slave: Arc::default() }
+    }
+
+    /// Returns the committed offset. Without one, returns 0 for a recent queue, so that a new group misses nothing, and
+    /// otherwise `QueryNotFound`, on which clients start at their configured position.
+    pub(crate) fn query(
+        &self,
+        header: QueryConsumerOffsetRequestHeader,
+    ) -> Result<Outcome<QueueOffset>, Error> {
+        let (context, queue_id) = (&self.context, queue_id(header.queue_id)?);
+        if context.is_in_group() {
+            // A consumer that pulls from followers learns of a reset through this query.
+            self.resets.take(&header.topic, &header.consumer_group, queue_id);
+        }
+        if let Some(offset) = context.metadata.offsets().get(&header.consumer_group, &header.topic, queue_id)
+        {
+            return Ok(offset.into());
+        }
+        if self.on_slave.is_old() {
+            return Err(Error::Unavailable(
+                "this slave has not yet replicated the consumer offsets of its master; query the master or \
+                 retry later"
+                    .into(),
+            ));
+        }
+        let not_found =
+            || Error::QueryNotFound("Not found, V3_0_6_SNAPSHOT maybe this group consumer boot first".into());
+        if header.set_zero_if_not_found == Some(false)
+            || bounds(context, &header.topic, queue_id).0 > QueueOffset(0)
+        {
+            return Err(not_found());
+        }
+        let context = Arc::clone(context);
+        Ok(Outcome::pending(blocking(move || {
+            first_is_in_memory(&context, &header.topic, queue_id)?
+                .then_some(QueueOffset(0))
+                .ok_or_else(not_found)
+        })))
+    }
+
+    /// Completes when the offset is committed. If the caller does not wait, the commit follows shortly afterwards.
+    pub(crate) async fn commit(
+        &self,
+        caller: &Caller,
+        header: UpdateConsumerOffsetRequestHeader,
+        found: Option<Found>,
+    ) -> Result<Outcome<Commit>, Error> {
+        let context = &self.context;
+        let group = context.group_to_read(&header.consumer_group).await?;
+        let topic = context.topic(&header.topic)?;
+        let queue_id = queue_id(header.queue_id)?;
+        check_queue_id(context, &group.group_name, &topic, queue_id)?;
+        check_offset(context, &group.group_name, &header.topic, queue_id)?;
+        let offset = u64::try_from(header.commit_offset).map_err(|_| {
+            Error::InvalidParameter(format!("commitOffset[{}] is negative", header.commit_offset))
+        })?;
+        if self.resets.is_pending(&header.topic, &group.group_name, queue_id) {
+            return Ok(Commit::IgnoredAfterReset.into());
+        }
+        let offset = QueueOffset(offset);
+        let key = (group.group_name.clone(), header.topic, queue_id);
+        if context.is_slave() {
+            // The slave keeps the offset until its master is back.
+            let (group, topic, queue_id) = key;
+            self.on_slave.committed(group.clone(), topic.clone(), queue_id, offset);
+            context.replication.follow(&MetadataCommand::CommitOffset { group, topic, queue_id, offset })?;
+            return Ok(Commit::Accepted.into());
+        }
+        let permit = context.replication.permit()?;
+        if !caller.awaits_response && self.commits.is_known(context.metadata.offsets(), &key, offset) {
+            return Ok(Commit::Accepted.into());
+        }
+        let propose = |command| match caller.awaits_response {
+            true => context.replication.change(permit, command).map(Some),
+            false => context.replication.note(permit, command).map(|()| None),
+        };
+        let proposed = self.commits.propose(context.metadata.offsets(), key, offset, found, propose);
+        let (change, in_flight) = proposed.map_err(|error| match error {
+            NotProposed::Refused(error) => error.into(),
+            NotProposed::Overtaken => Error::Unavailable(format!(
+                "commitOffset[{offset}] is stale: the group has since committed a newer offset; commit again \
+                 to rewind"
+            )),
+        })?;
+        let Some(change) = change else { return Ok(Commit::Accepted.into()) };
+        Ok(Outcome::pending(async move {
+            let _in_flight = in_flight;
+            change.committed().await?;
+            Ok(Commit::Accepted)
+        }))
+    }
+
+    /// Commits the offset that a pull carries, without waiting, as RocketMQ does.
+    pub(crate) fn commit_with_pull(
+        &self,
+        group: &Group,
+        topic: &Topic,
+        queue_id: QueueId,
+        offset: QueueOffset,
+    ) {
+        if check_offset(&self.context, group, topic, queue_id).is_err() {
+            // The pull is still served. The consumer gets the error when it commits explicitly.
+            return;
+        }
+        let (replication, offsets) = (&self.context.replication, self.context.metadata.offsets());
+        let command =
+            |(group, topic, queue_id)| MetadataCommand::CommitOffset { group, topic, queue_id, offset };
+        let key = (group.clone(), topic.clone(), queue_id);
+        if self.context.is_slave() {
+            let _ = replication.follow(&command(key));
+            return;
+        }
+        let Ok(permit) = replication.permit() else {
+            let found = Found::now(offsets, &key);
+            return self.commits.buffer(key, offset, found);
+        };
+        if !self.resets.is_pending(topic, group, queue_id)
+            && !self.commits.is_known(offsets, &key, offset)
+            && let Err(error) = replication.note(permit, command(key))
+        {
+            tracing::debug!(%error, %topic, "cannot commit the consumer offset of a pull request");
+        }
+    }
+
+    /// Flushes buffered commits periodically and at each role change, until stopped. `forward` sends one to the leader
+    /// and returns false if that is unreachable.
+    pub(crate) async fn flush_buffered<F: Future<Output = bool>>(
+        &self,
+        mut stop: watch::Receiver<bool>,
+        forward: impl Fn(Key, QueueOffset, Found) -> F,
+    ) {
+        let (mut role, mut stopped) = (self.context.role(), false);
+        while !stopped {
+            stopped = tokio::select! {
+                _ = stop.wait_for(|stop| *stop) => true,
+                () = changed(&mut role) => false,
+                () = tokio::time::sleep(FLUSH_INTERVAL) => false,
+            };
+            let mut buffered = self.commits.take().into_iter();
+            while let Some((key, (offset, found))) = buffered.next() {
+                let flushed = match self.flush_as_leader(&key, offset, found) {
+                    Some(flushed) => flushed,
+                    None => forward(key.clone(), offset, found).await,
+                };
+                if !flushed {
+                    self.commits.put_back(buffered.chain([(key, (offset, found))]));
+                    break;
+                }
+            }
+        }
+    }
+
+    /// Returns whether the commit is done with, or `None` if this replica is not the leader.
+    fn flush_as_leader(&self, key: &Key, offset: QueueOffset, found: Found) -> Option<bool> {
+        let (replication, offsets) = (&self.context.replication, self.context.metadata.offsets());
+        let permit = replication.permit().ok()?;
+        if self.commits.is_known(offsets, key, offset) {
+            return Some(true);
+        }
+        let note = |command| replication.note(permit, command);
+        let noted = self.commits.propose(offsets, key.clone(), offset, Some(found), note);
+        Some(!matches!(noted, Err(NotProposed::Refused(_))))
+    }
+}

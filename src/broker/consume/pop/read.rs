@@ -1,0 +1,83 @@
+//! Reads messages and offsets for POP requests.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::queue_locks::Key;
+use super::state::Pop;
+use crate::broker::consume::numbers::signed;
+use crate::broker::consume::pull::read::limits;
+use crate::broker::context::blocking;
+use crate::broker::error::Error;
+use crate::filter::Filter;
+use crate::message::Record;
+use crate::model::{QueueId, QueueOffset, Topic};
+use crate::store::{Read, ReadStatus};
+
+impl Pop {
+    pub(super) fn bounds(&self, topic: &Topic, queue_id: QueueId) -> (i64, i64) {
+        let queue = self.context.store().queues().get(topic, queue_id);
+        queue.map_or((0, 0), |queue| (signed(queue.min_offset().0), signed(queue.max_offset().0)))
+    }
+
+    /// Returns the number of messages that remain for a group.
+    pub(super) fn rest(&self, key: &Key) -> i64 {
+        let offset = signed(self.offset(key).unwrap_or_default().0);
+        let (min, max) = self.bounds(&key.topic, key.queue_id);
+        (max - offset.max(min)).max(0)
+    }
+
+    pub(super) fn offset(&self, key: &Key) -> Option<QueueOffset> {
+        self.context.metadata.offsets().get(&key.group, &key.topic, key.queue_id)
+    }
+
+    /// Reads from `offset`, corrected to the queue's range. Also returns the offset that was used.
+    pub(super) async fn read(
+        &self,
+        key: &Key,
+        offset: QueueOffset,
+        count_max: usize,
+        filter: &Filter,
+    ) -> Result<(QueueOffset, Read), Error> {
+        let read = self.read_at(key, offset, count_max, filter).await?;
+        if !matches!(read.status, ReadStatus::OffsetTooSmall | ReadStatus::OffsetOverflowBadly) {
+            return Ok((offset, read));
+        }
+        let Key { topic, group, queue_id } = key;
+        tracing::info!(
+            %topic,
+            %group,
+            %queue_id,
+            from = %offset,
+            to = %read.next,
+            "consumer offset was outside the queue's range and was corrected"
+        );
+        let offset = read.next;
+        Ok((offset, self.read_at(key, offset, count_max, filter).await?))
+    }
+
+    pub(super) async fn read_at(
+        &self,
+        key: &Key,
+        offset: QueueOffset,
+        count_max: usize,
+        filter: &Filter,
+    ) -> Result<Read, Error> {
+        let limits = limits(&self.context, count_max);
+        let store = Arc::clone(self.context.store());
+        if let Some(read) = store.read_at_once(&key.topic, key.queue_id, offset, limits, filter)? {
+            return Ok(read);
+        }
+        let (key, filter) = (key.clone(), filter.clone());
+        blocking(move || Ok(store.read_into_memory(&key.topic, key.queue_id, offset, limits, &filter)?)).await
+    }
+}
+
+pub(super) fn offsets_of(read: &Read) -> Result<Vec<u64>, Error> {
+    let offset = |bytes: &Bytes| match Record::decode(bytes) {
+        Ok(record) => Ok(record.queue_offset.0),
+        Err(error) => Err(Error::System(error.to_string())),
+    };
+    read.records.iter().map(offset).collect()
+}

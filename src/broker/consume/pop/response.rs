@@ -1,0 +1,36 @@
+//! The result of a pop or a peek.
+
+use bytes::Bytes;
+
+use crate::remoting::header::PopMessageResponseHeader;
+use crate::store::ReadStatus;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum PopStatus {
+    Found,
+    /// A peek found nothing.
+    NoNewMessage,
+    PollingTimeout,
+    /// Too many requests are held.
+    PollingFull,
+}
+
+#[derive(Debug)]
+pub(crate) struct PopResult {
+    pub(crate) status: PopStatus,
+    pub(crate) header: PopMessageResponseHeader,
+    pub(crate) remark: String,
+    pub(crate) records: Vec<Bytes>,
+}
+
+impl PopResult {
+    pub(super) fn new(status: PopStatus, header: PopMessageResponseHeader, records: Vec<Bytes>) -> Self {
+        let read = if records.is_empty() { ReadStatus::NoMessageInQueue } else { ReadStatus::Found };
+        Self { status, header, remark: read.name().into(), records }
+    }
+
+    pub(super) fn timeout(remark: impl Into<String>) -> Self {
+        let (header, remark) = (PopMessageResponseHeader::default(), remark.into());
+        Self { status: PopStatus::PollingTimeout, header, remark, records: Vec::new() }
+    }
+}

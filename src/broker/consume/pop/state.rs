@@ -1,0 +1,88 @@
+//! The state of POP consumption.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicU32;
+
+use super::long_polling::PopHolds;
+use super::queue_locks::{Key, QueueLocks};
+use super::receipt::normal_topic;
+use super::revive_queues::Lanes;
+use super::{order, records};
+use crate::broker::consume::offsets::resets::Resets;
+use crate::broker::context::Context;
+use crate::broker::deferred::state::Deferred;
+use crate::broker::error::Error;
+use crate::broker::stats::Stats;
+use crate::model::{Perm, TopicConfig};
+
+/// The state that POP requests share.
+#[derive(Debug)]
+pub(crate) struct Pop {
+    pub(super) context: Arc<Context>,
+    pub(super) stats: Arc<Stats>,
+    pub(super) deferred: Arc<Deferred>,
+    pub(super) resets: Arc<Resets>,
+    /// Held pops.
+    pub(super) holds: Arc<PopHolds>,
+    /// Held notification requests.
+    pub(super) notifications: Arc<PopHolds>,
+    pub(super) locks: QueueLocks,
+    pub(super) lanes: Lanes,
+    pub(super) popped_ahead: order::PoppedAhead,
+    /// Counts pops, to assign revive queues round robin.
+    pub(super) pops: AtomicU32,
+    /// The start time, in milliseconds since 1970. Deliveries of an Apache RocketMQ broker are older.
+    pub(super) since_ms: i64,
+}
+
+impl Pop {
+    pub(crate) fn new(
+        deferred: Arc<Deferred>,
+        resets: Arc<Resets>,
+        (holds, notifications): (Arc<PopHolds>, Arc<PopHolds>),
+    ) -> Self {
+        Self {
+            locks: QueueLocks::new(Arc::clone(&holds)),
+            since_ms: deferred.context.clock.now_ms(),
+            context: Arc::clone(&deferred.context),
+            stats: Arc::clone(&deferred.stats),
+            deferred,
+            resets,
+            holds,
+            notifications,
+            lanes: Lanes::default(),
+            popped_ahead: order::PoppedAhead::default(),
+            pops: AtomicU32::new(0),
+        }
+    }
+
+    /// Wakes all held requests, because the leader may have changed. A follower frees the checkpoint tables.
+    pub(crate) fn role_changed(&self) {
+        self.holds.wake_all();
+        self.notifications.wake_all();
+        if !self.context.leads() {
+            self.lanes.forget_books();
+        }
+    }
+
+    /// Stops holding requests.
+    pub(crate) fn close(&self) {
+        self.holds.close();
+        self.notifications.close();
+    }
+
+    /// Returns the revive topic, and creates it if necessary.
+    pub(super) async fn revive_topic(&self) -> Result<Arc<TopicConfig>, Error> {
+        let config = self.context.config();
+        let topic = records::revive_topic(&config.broker_cluster_name);
+        let queues = config.revive_queue_num.max(1);
+        self.context.ensure_topic(TopicConfig::new(topic, queues, Perm::READ_WRITE)).await
+    }
+
+    /// Wakes a pop and a notification request that wait for an ordered queue.
+    pub(super) fn wake_for(&self, key: &Key) {
+        let topic = normal_topic(&key.topic, &key.group);
+        self.holds.wake_one(&topic, &key.group, key.waited_for());
+        self.notifications.wake_one(&topic, &key.group, key.waited_for());
+    }
+}

@@ -1,0 +1,182 @@
+//! Validation of POP requests. Source: RocketMQ `PopMessageProcessor`.
+
+use std::sync::Arc;
+
+use super::records::MESSAGES_MAX;
+use super::state::Pop;
+use crate::broker::caller::Caller;
+use crate::broker::context::attributes;
+use crate::broker::context::limits::check_offset;
+use crate::broker::error::Error;
+use crate::filter::Filter;
+use crate::model::{Group, Perm, QueueId, SubscriptionGroupConfig, Topic, TopicConfig};
+use crate::remoting::header::PopMessageRequestHeader;
+
+/// `initMode`: a group without an offset starts at the end.
+const INIT_MAX: i32 = 1;
+/// The longest hold of a forwarded request. The forwarding replica waits no longer, so a later delivery would reach
+/// nobody.
+const FORWARDED_POLL_MS: i64 = 2_000;
+
+/// A validated pop.
+#[derive(Debug)]
+pub(super) struct PopRequest {
+    pub(super) group: Group,
+    pub(super) topic: Arc<TopicConfig>,
+    /// `None` for any.
+    pub(super) queue_id: Option<QueueId>,
+    pub(super) count_max: usize,
+    pub(super) invisible_time: i64,
+    pub(super) from_end: bool,
+    pub(super) order: bool,
+    /// The percentage of pops that follow queue priorities.
+    pub(super) by_priority: u32,
+    pub(super) attempt_id: Option<String>,
+    pub(super) filter: Filter,
+    /// The end of long polling.
+    pub(super) until_ms: i64,
+}
+
+/// The highest offset that a request may name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Most {
+    /// The end of the queue, which RocketMQ accepts in acknowledgements.
+    End,
+    /// The last message.
+    Last,
+}
+
+impl Pop {
+    pub(super) async fn check_pop(
+        &self,
+        header: PopMessageRequestHeader,
+        until_ms: i64,
+    ) -> Result<PopRequest, Error> {
+        let ip = self.context.address.ip();
+        if header.max_msg_nums > 32 {
+            return Err(Error::InvalidParameter(format!(
+                "the broker[{ip}] pop message's num is greater than 32"
+            )));
+        }
+        if !self.context.config().timer_wheel_enable {
+            // For compatibility with RocketMQ. POP does not need the timer here.
+            let remark =
+                format!("the broker[{ip}] pop message is forbidden because timerWheelEnable is false");
+            return Err(Error::System(remark));
+        }
+        let (topic, group) =
+            self.check("pop", &header.topic, &header.consumer_group, header.queue_id).await?;
+        // A group without any offset in the topic gets the error. One with offsets keeps those queues (see `take`).
+        if let Err(error) = check_offset(&self.context, &group.group_name, &topic.topic_name, QueueId(0))
+            && self.context.metadata.offsets().of_topic(&group.group_name, &topic.topic_name).is_empty()
+        {
+            return Err(error);
+        }
+        let filter = match header.exp.as_deref() {
+            None | Some("") => Filter::All,
+            expression => Filter::compile(header.exp_type.as_deref(), expression)?,
+        };
+        Ok(PopRequest {
+            group: group.group_name.clone(),
+            queue_id: u32::try_from(header.queue_id).ok().map(QueueId),
+            count_max: usize::try_from(header.max_msg_nums).unwrap_or(0).min(MESSAGES_MAX),
+            invisible_time: header.invisible_time.max(0),
+            from_end: header.init_mode == INIT_MAX,
+            order: header.order,
+            by_priority: if header.order { 0 } else { by_priority(&topic, &group) },
+            attempt_id: header.attempt_id,
+            topic,
+            filter,
+            until_ms,
+        })
+    }
+
+    /// Validates the topic, the queue and the group of a request.
+    pub(super) async fn check(
+        &self,
+        verb: &str,
+        topic: &Topic,
+        group: &Group,
+        queue_id: i32,
+    ) -> Result<(Arc<TopicConfig>, Arc<SubscriptionGroupConfig>), Error> {
+        let context = &self.context;
+        if context.config().broker_permission & Perm::READ.0.unsigned_abs() == 0 {
+            let ip = context.address.ip();
+            return Err(Error::NoPermission(format!("the broker[{ip}] {verb} message is forbidden")));
+        }
+        let config = context.topic(topic)?;
+        if topic.is_light() {
+            // Light queues are not in the topic table, so their unacknowledged messages would count as deleted.
+            return Err(Error::NotBuilt(format!("POP on the light queue {topic} (use pull instead)")));
+        }
+        if !config.perm.readable() {
+            return Err(Error::NoPermission(format!("the topic[{topic}] {verb} message is forbidden")));
+        }
+        if u32::try_from(queue_id).is_ok_and(|id| id >= config.read_queue_nums) {
+            return Err(Error::InvalidParameter(format!(
+                "queueId[{queue_id}] is illegal, topic:[{topic}] topicConfig.readQueueNums:[{}]",
+                config.read_queue_nums
+            )));
+        }
+        let group = context.group(group).await?;
+        if !group.consume_enable {
+            return Err(Error::NoPermission(format!(
+                "subscription group no permission, {}",
+                group.group_name
+            )));
+        }
+        Ok((config, group))
+    }
+
+    /// Validates the message that an acknowledgement or a change of the invisible time names.
+    pub(super) fn check_message(
+        &self,
+        topic: &Topic,
+        queue_id: i32,
+        offset: i64,
+        most: Most,
+    ) -> Result<QueueId, Error> {
+        let config = self.context.topic(topic)?;
+        // The topic may have lost the queue since the message was popped.
+        let exists = |id: &u32| {
+            *id < config.read_queue_nums || self.context.store().queues().get(topic, QueueId(*id)).is_some()
+        };
+        let id = u32::try_from(queue_id).ok().filter(exists).ok_or_else(|| {
+            Error::MessageIllegal(format!(
+                "queueId[{queue_id}] is illegal, topic:[{topic}] topicConfig.readQueueNums:[{}]",
+                config.read_queue_nums
+            ))
+        })?;
+        let (min, max) = self.bounds(topic, QueueId(id));
+        // A message below `min` may still be in flight as a copy (`carry.rs`).
+        let is_there = match most {
+            Most::End => (0..=max).contains(&offset),
+            Most::Last => (0..max).contains(&offset),
+        };
+        if !is_there {
+            return Err(Error::NoMessage(format!(
+                "offset is illegal, key:{topic}@{queue_id}, commit:{offset}, store:{min}~{max}"
+            )));
+        }
+        Ok(QueueId(id))
+    }
+}
+
+/// Returns when long polling ends. A client whose clock is ahead is held no longer than its poll time.
+pub(super) fn poll_deadline(caller: &Caller, born_ms: i64, poll_ms: i64, now_ms: i64) -> i64 {
+    let start_ms = if born_ms == 0 { now_ms } else { born_ms.min(now_ms) };
+    start_ms.saturating_add(if caller.forwarded_in.is_some() {
+        poll_ms.min(FORWARDED_POLL_MS)
+    } else {
+        poll_ms
+    })
+}
+
+/// Returns the percentage of pops that follow queue priorities: 100 for a priority topic, unless the group overrides
+/// it.
+fn by_priority(topic: &TopicConfig, group: &SubscriptionGroupConfig) -> u32 {
+    if topic.attributes.get(attributes::MESSAGE_TYPE).is_none_or(|message_type| message_type != "PRIORITY") {
+        return 0;
+    }
+    group.attributes.get(attributes::PRIORITY_FACTOR).and_then(|factor| factor.parse().ok()).unwrap_or(100)
+}

@@ -1,0 +1,88 @@
+//! Reads from the store for a pull.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::state::Pulls;
+use super::validation::Pull;
+use crate::broker::context::ha::Ha;
+use crate::broker::context::{Context, blocking};
+use crate::broker::error::Error;
+use crate::store::{self, Read, ReadLimits, ReadStatus, Store};
+
+/// The result of a read, and the state of this replica at that time.
+#[derive(Debug)]
+pub(super) struct Observed {
+    pub(super) read: Read,
+    /// Whether this replica was the leader before the read.
+    pub(super) led: bool,
+    /// Whether it had passed a read barrier. A leader may have been deposed without knowing it, and a follower may
+    /// apply a message before the leader does.
+    pub(super) confirmed: bool,
+    /// Whether a slave replicates from its master, which is then up. `None` if this broker is not a slave.
+    pub(super) replicates: Option<bool>,
+}
+
+impl Pulls {
+    /// Waits until this replica has applied all acknowledged writes. Returns false on a timeout or an error.
+    pub(super) async fn catches_up(&self) -> bool {
+        let within = Duration::from_millis(self.context.config().raft_leader_wait_ms);
+        let caught_up = tokio::time::timeout(within, self.context.replication.read_barrier()).await;
+        matches!(caught_up, Ok(Ok(())))
+    }
+}
+
+impl Pull {
+    /// Reads unless that would block on the disk.
+    pub(super) fn read_at_once(&self, pulls: &Pulls) -> Result<Option<Observed>, Error> {
+        self.observe(pulls, |store, limits| {
+            store.read_at_once(&self.topic, self.queue_id, self.offset, limits, &self.filter)
+        })
+    }
+
+    /// Reads, on a blocking thread if necessary.
+    pub(super) async fn read(self, pulls: &Arc<Pulls>) -> Result<(Self, Observed), Error> {
+        if let Some(observed) = self.read_at_once(pulls)? {
+            return Ok((self, observed));
+        }
+        let pulls = Arc::clone(pulls);
+        blocking(move || {
+            let observed = self.observe(&pulls, |store, limits| {
+                let read =
+                    store.read_into_memory(&self.topic, self.queue_id, self.offset, limits, &self.filter);
+                read.map(Some)
+            })?;
+            Ok((self, observed.expect("a read that may block finds something out")))
+        })
+        .await
+    }
+
+    fn observe(
+        &self,
+        pulls: &Pulls,
+        read: impl FnOnce(&Store, ReadLimits) -> store::Result<Option<Read>>,
+    ) -> Result<Option<Observed>, Error> {
+        let context = &pulls.context;
+        let led = context.leads();
+        let started = context.clock.instant();
+        let limits = ReadLimits { joined: true, ..limits(context, self.count_max) };
+        let Some(read) = read(context.store(), limits)? else { return Ok(None) };
+        pulls.stats.read(read.status == ReadStatus::Found, context.clock.elapsed(started));
+        let replicates = if let Ha::Slave(slave) = &context.ha { Some(slave.copies()) } else { None };
+        Ok(Some(Observed { read, led, confirmed: context.follower_id().is_none(), replicates }))
+    }
+}
+
+/// Returns the limits of a read for `count_wanted` messages.
+pub(crate) fn limits(context: &Context, count_wanted: usize) -> ReadLimits {
+    let config = context.config();
+    let ratio = u64::from(config.access_message_in_memory_max_ratio);
+    ReadLimits {
+        count_max: count_wanted.min(config.max_transfer_count_on_message_in_memory as usize),
+        bytes_max: u64::from(config.max_transfer_bytes_on_message_in_memory),
+        cold_count_max: config.max_transfer_count_on_message_in_disk as usize,
+        cold_bytes_max: u64::from(config.max_transfer_bytes_on_message_in_disk),
+        cold_distance: context.memory_bytes / 100 * ratio,
+        joined: false,
+    }
+}

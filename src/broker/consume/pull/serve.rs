@@ -1,0 +1,52 @@
+//! The pull operation.
+
+use std::sync::Arc;
+
+use super::response::{PullResult, redirect};
+use super::state::Pulls;
+use super::validation::{FLAG_COMMIT_OFFSET, PullRequest};
+use crate::broker::caller::Caller;
+use crate::broker::error::Error;
+use crate::broker::outcome::Outcome;
+use crate::model::QueueOffset;
+use crate::remoting::header::PullMessageRequestHeader;
+
+impl Pulls {
+    /// Returns messages, or holds the request until there are some. The adapter chooses `T`, so that a held pull is boxed
+    /// only once. `misses_close` marks a client that does not notice that its connection closes.
+    pub(crate) async fn pull<T: From<PullResult> + Send + 'static>(
+        self: &Arc<Self>,
+        caller: &Caller,
+        header: PullMessageRequestHeader,
+        misses_close: bool,
+    ) -> Result<Outcome<T>, Error> {
+        let offset = header.queue_offset;
+        let request = PullRequest { header, connection_id: caller.connection_id, misses_close };
+        self.leaving.pulled();
+        let Some(pull) = self.validate(&request).await? else { return Ok(redirect(offset)) };
+        if let Some(outcome) = self.if_recreated(request.connection_id, &pull, false) {
+            return Ok(outcome);
+        }
+        if request.header.sys_flag & FLAG_COMMIT_OFFSET != 0
+            && let Ok(commit) = u64::try_from(request.header.commit_offset).map(QueueOffset)
+        {
+            self.offsets.commit_with_pull(&pull.group.group_name, &pull.topic, pull.queue_id, commit);
+        }
+        if offset < 0 {
+            return Ok(if self.context.leads() { self.below_min(&pull).ready() } else { redirect(offset) });
+        }
+        let pulls = Arc::clone(self);
+        let barrier = self.context.config().raft_linearizable_follower_read && !self.context.leads();
+        if !barrier && let Some(observed) = pull.read_at_once(self)? {
+            return Ok(pulls.respond_or_hold(request, pull, observed));
+        }
+        Ok(Outcome::pending(async move {
+            if barrier && !pulls.catches_up().await {
+                // After an error, the consumer would retry at the same replica.
+                return redirect(offset).settled().await;
+            }
+            let (pull, observed) = pull.read(&pulls).await?;
+            pulls.respond_or_hold(request, pull, observed).settled().await
+        }))
+    }
+}

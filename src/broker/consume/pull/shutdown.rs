@@ -1,0 +1,61 @@
+//! Redirection of consumers during shutdown.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::model::CLIENTS_COME;
+
+/// Tracks the consumers that still pull from a broker that is shutting down.
+#[derive(Debug, Default)]
+pub(crate) struct Leaving {
+    begun: AtomicBool,
+    closing: AtomicBool,
+    last_pull: Mutex<Option<Instant>>,
+    /// When this replica last lost leadership.
+    led_until: Mutex<Option<Instant>>,
+}
+
+impl Leaving {
+    /// Redirects consumers to the leader from now on. Those that keep pulling may have an outdated route.
+    pub(crate) fn begin(&self) {
+        self.begun.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn leads_no_more(&self) {
+        *self.led_until.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+    }
+
+    /// Returns whether routes may still name this broker as the leader. Clients refresh them every 30 s.
+    pub(crate) fn is_known_as_leader(&self) -> bool {
+        let led_until = *self.led_until.lock().unwrap_or_else(PoisonError::into_inner);
+        led_until.is_some_and(|at| at.elapsed() < CLIENTS_COME)
+    }
+
+    /// Announces that the broker is about to close its connections.
+    pub(crate) fn close(&self) {
+        self.closing.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_closing(&self) -> bool {
+        self.closing.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn has_begun(&self) -> bool {
+        self.begun.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn pulled(&self) {
+        if self.has_begun() {
+            *self.last_pull.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+        }
+    }
+
+    /// Returns whether a pull arrived within `time`.
+    pub(crate) fn is_used_within(&self, time: Duration) -> bool {
+        let last_pull = *self.last_pull.lock().unwrap_or_else(PoisonError::into_inner);
+        last_pull.is_some_and(|last_pull| last_pull.elapsed() < time)
+    }
+}

@@ -1,0 +1,42 @@
+//! The state that pulls share.
+
+use std::sync::Arc;
+
+use super::long_polling::Holds;
+use super::replica_selection::Followers;
+use super::shutdown::Leaving;
+use crate::broker::clients::registry::Clients;
+use crate::broker::consume::offsets::consumer::ConsumerOffsets;
+use crate::broker::context::Context;
+use crate::broker::stats::Stats;
+
+#[derive(Debug)]
+pub(crate) struct Pulls {
+    pub(super) context: Arc<Context>,
+    pub(super) clients: Arc<Clients>,
+    pub(super) offsets: Arc<ConsumerOffsets>,
+    pub(super) stats: Arc<Stats>,
+    pub(super) followers: Followers,
+    pub(crate) holds: Arc<Holds>,
+    pub(crate) leaving: Leaving,
+}
+
+impl Pulls {
+    pub(crate) fn new(
+        context: Arc<Context>,
+        clients: Arc<Clients>,
+        offsets: Arc<ConsumerOffsets>,
+        stats: Arc<Stats>,
+        holds: Arc<Holds>,
+    ) -> Self {
+        Self {
+            context,
+            clients,
+            offsets,
+            stats,
+            holds,
+            followers: Followers::default(),
+            leaving: Leaving::default(),
+        }
+    }
+}

@@ -1,0 +1,168 @@
+//! Validation of pull requests.
+
+use std::sync::Arc;
+
+use super::state::Pulls;
+use crate::broker::clients::registry::check_expression_type;
+use crate::broker::consume::numbers::unsigned;
+use crate::broker::context::{is_system_group, lite_topics};
+use crate::broker::error::Error;
+use crate::config::BrokerConfig;
+use crate::filter::{self, Filter};
+use crate::model::{Perm, QueueId, QueueOffset, SubscriptionGroupConfig, Topic};
+use crate::remoting::body::MessageModel;
+use crate::remoting::header::PullMessageRequestHeader;
+
+/// `sysFlag`: `commitOffset` is valid. Source of the flags: RocketMQ `PullSysFlag`.
+pub(super) const FLAG_COMMIT_OFFSET: i32 = 0x1;
+/// `sysFlag`: the broker may hold the request.
+pub(super) const FLAG_SUSPEND: i32 = 0x2;
+/// `sysFlag`: the header's subscription takes precedence over that of the last heartbeat.
+const FLAG_SUBSCRIPTION: i32 = 0x4;
+/// `sysFlag`: filter by a class, which is unsupported since RocketMQ 4.3.
+const FLAG_CLASS_FILTER: i32 = 0x8;
+
+/// A pull as it arrived. A held pull is validated again.
+#[derive(Debug)]
+pub(super) struct PullRequest {
+    pub(super) header: PullMessageRequestHeader,
+    pub(super) connection_id: u64,
+    /// The client does not notice that its connection closes.
+    pub(super) misses_close: bool,
+}
+
+/// A validated pull.
+#[derive(Debug, Clone)]
+pub(super) struct Pull {
+    pub(super) group: Arc<SubscriptionGroupConfig>,
+    pub(super) topic: Topic,
+    pub(super) queue_id: QueueId,
+    pub(super) offset: QueueOffset,
+    pub(super) count_max: usize,
+    pub(super) filter: Filter,
+    pub(super) topic_sys_flag: i32,
+}
+
+impl Pulls {
+    /// Validates a pull. Returns `None` if the consumer must pull from the leader.
+    pub(super) async fn validate(&self, request: &PullRequest) -> Result<Option<Pull>, Error> {
+        // The Go client (2.1.2) does not notice a closed connection, so its next pull would wait 30 s. After an error
+        // it pauses for 3 s and reconnects. Other clients notice, and can continue at another replica at once.
+        if request.misses_close && self.leaving.is_closing() {
+            return Err(Error::Unavailable("the broker is shutting down; retry the pull".into()));
+        }
+        match self.check(&request.header).await {
+            // The leader may know what a follower does not, if the topic, the group or this process is new.
+            Err(
+                Error::TopicNotExist(_)
+                | Error::GroupNotExist(_)
+                | Error::InvalidParameter(_)
+                | Error::SubscriptionNotExist(_)
+                | Error::SubscriptionNotLatest,
+            ) if !self.context.leads() => Ok(None),
+            checked => checked.map(Some),
+        }
+    }
+
+    async fn check(&self, header: &PullMessageRequestHeader) -> Result<Pull, Error> {
+        lite_topics::refuse(header.lite_topic.as_deref())?;
+        let config = self.context.config();
+        if config.broker_permission & Perm::READ.0.unsigned_abs() == 0 {
+            return Err(forbidden(
+                1,
+                format!("the broker[{}] pulling message is forbidden", self.context.address.ip()),
+            ));
+        }
+        let group = self.context.group_to_read(&header.consumer_group).await?;
+        if !group.consume_enable {
+            return Err(forbidden(2, format!("subscription group no permission, {}", header.consumer_group)));
+        }
+        let topic = self.context.topic(&header.topic)?;
+        if !topic.perm.readable() {
+            return Err(forbidden(3, format!("the topic[{}] pulling message is forbidden", header.topic)));
+        }
+        let queue_id = u32::try_from(header.queue_id)
+            .ok()
+            .filter(|id| *id < topic.read_queue_nums)
+            .ok_or_else(|| {
+                Error::InvalidParameter(format!(
+                    "queueId[{}] is illegal, topic:[{}] topicConfig.readQueueNums:[{}]",
+                    header.queue_id, header.topic, topic.read_queue_nums
+                ))
+            })?;
+        if header.sys_flag & FLAG_CLASS_FILTER != 0 {
+            return Err(Error::NotBuilt("a class filter".into()));
+        }
+        let filter = if header.sys_flag & FLAG_SUBSCRIPTION != 0 {
+            let kind = header.expression_type.as_deref();
+            check_expression_type(&config, kind)?;
+            Filter::compile(kind, header.subscription.as_deref())?
+        } else {
+            self.filter_of_heartbeat(header, &group, &config)?
+        };
+        // With this setting, heartbeats do not register pull consumers.
+        let is_rejected = || config.reject_pull_consumer_enable && !is_system_group(&header.consumer_group);
+        if is_rejected() && self.clients.consumers(&header.consumer_group).is_none() {
+            return Err(Error::SubscriptionNotExist(
+                "the consumer's group info not exist, or the pull consumer is rejected by server (rejectPullConsumerEnable)"
+                    .into(),
+            ));
+        }
+        Ok(Pull {
+            group,
+            topic: header.topic.clone(),
+            queue_id: QueueId(queue_id),
+            // RocketMQ accepts any number. `below_min` handles a negative one.
+            offset: QueueOffset(unsigned(header.queue_offset)),
+            count_max: usize::try_from(header.max_msg_nums).unwrap_or(0),
+            filter,
+            topic_sys_flag: topic.topic_sys_flag,
+        })
+    }
+
+    fn filter_of_heartbeat(
+        &self,
+        header: &PullMessageRequestHeader,
+        group: &SubscriptionGroupConfig,
+        config: &BrokerConfig,
+    ) -> Result<Filter, Error> {
+        let unknown = || {
+            Error::SubscriptionNotExist("the consumer's group info not exist; send a heartbeat first".into())
+        };
+        let consumers = self.clients.consumers(&header.consumer_group).ok_or_else(unknown)?;
+        if !group.consume_broadcast_enable && consumers.message_model == MessageModel::Broadcasting {
+            return Err(forbidden(
+                4,
+                format!("the consumer group[{}] can not consume by broadcast way", header.consumer_group),
+            ));
+        }
+        if !self.context.metadata.groups().is_readable(&header.consumer_group, &header.topic) {
+            return Err(forbidden(
+                5,
+                format!(
+                    "the consumer group[{}] is forbidden for topic[{}]",
+                    header.consumer_group, header.topic
+                ),
+            ));
+        }
+        let subscription = consumers.subscriptions.get(&header.topic).ok_or_else(|| {
+            Error::SubscriptionNotExist(format!(
+                "the consumer's subscription not exist for topic {}",
+                header.topic
+            ))
+        })?;
+        if subscription.data.sub_version < header.sub_version {
+            return Err(Error::SubscriptionNotLatest);
+        }
+        let kind = subscription.data.expression_type.as_deref();
+        check_expression_type(config, kind)?;
+        subscription.filter.clone().map_err(|error| match kind {
+            kind if filter::is_by_tags(kind) => Error::SubscriptionParse(error),
+            _ => Error::FilterNotExist(error),
+        })
+    }
+}
+
+fn forbidden(forbidden_type: i32, remark: String) -> Error {
+    Error::PullForbidden { remark, forbidden_type }
+}
