@@ -1,6 +1,6 @@
-//! Offsets that an operator set for a running group: told to the consumer with its next pull.
+//! Offsets that an operator has reset for a running group. The consumer receives them with its next pull.
 //!
-//! In memory only, as in RocketMQ's `ConsumerOffsetManager` (`useServerSideResetOffset`).
+//! They are kept in memory only, as in RocketMQ's `ConsumerOffsetManager` (`useServerSideResetOffset`).
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -8,11 +8,11 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use crate::model::{Group, QueueId, QueueOffset, Topic};
 
-/// All offsets that no consumer has heard of yet.
+/// The resets that no consumer has received yet.
 #[derive(Debug, Default)]
 pub(crate) struct Resets {
     table: Mutex<HashMap<(Topic, Group, QueueId), QueueOffset>>,
-    /// So that an ordinary pull need not take the lock.
+    /// Lets a pull skip the lock when there are no resets.
     count: AtomicUsize,
 }
 
@@ -24,24 +24,23 @@ impl Resets {
         self.count.store(table.len(), Ordering::Release);
     }
 
-    /// Returns whether a consumer still has to hear of a new offset; until then its commits do not count.
+    /// Returns whether a reset is pending. Commits are ignored meanwhile.
     pub(crate) fn is_pending(&self, topic: &Topic, group: &Group, queue_id: QueueId) -> bool {
         self.get(topic, group, queue_id).is_some()
     }
 
-    /// Returns the offset that nobody has heard of yet.
     pub(crate) fn get(&self, topic: &Topic, group: &Group, queue_id: QueueId) -> Option<QueueOffset> {
         let is_empty = self.count.load(Ordering::Acquire) == 0;
         let key = || (topic.clone(), group.clone(), queue_id);
         if is_empty { None } else { self.lock().get(&key()).copied() }
     }
 
-    /// Forgets an offset that has come into force, unless another one was set since.
+    /// Removes a reset that was applied, unless a different one has replaced it.
     pub(crate) fn done(&self, topic: &Topic, group: &Group, queue_id: QueueId, offset: QueueOffset) {
         self.forget(|(of, by, id), set| (of, by, *id, set) == (topic, group, queue_id, offset));
     }
 
-    /// Takes the offset that a consumer is about to hear of.
+    /// Removes a reset in order to send it to a consumer.
     pub(crate) fn take(&self, topic: &Topic, group: &Group, queue_id: QueueId) -> Option<QueueOffset> {
         if self.count.load(Ordering::Acquire) == 0 {
             return None;
@@ -52,17 +51,15 @@ impl Resets {
         offset
     }
 
-    /// Forgets the new offsets in a topic that was deleted.
     pub(crate) fn forget_topic(&self, topic: &Topic) {
         self.forget(|(of, ..), _| of == topic);
     }
 
-    /// Forgets the new offsets of a group that was deleted.
     pub(crate) fn forget_group(&self, group: &Group) {
         self.forget(|(_, of, _), _| of == group);
     }
 
-    /// Forgets all: another replica leads, and tells consumers.
+    /// Removes all resets after a leader change.
     pub(crate) fn clear(&self) {
         self.forget(|_, _| true);
     }

@@ -1,4 +1,4 @@
-//! Held pops, and held requests for a notification. Source of the behaviour: RocketMQ `PopLongPollingService`.
+//! Pops and notification requests that are held until a message arrives. Source: RocketMQ `PopLongPollingService`.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -18,7 +18,7 @@ use crate::store::Arrival;
 pub(crate) struct PopHolds {
     table: Mutex<Table>,
     count: AtomicUsize,
-    /// Whether a message wakes all of a group; otherwise one, which takes it.
+    /// Whether a message wakes all requests of a group, or only one.
     all: bool,
 }
 
@@ -26,9 +26,9 @@ pub(crate) struct PopHolds {
 struct Table {
     next_id: u64,
     by_topic: HashMap<Topic, HashMap<Group, VecDeque<Waiter>>>,
-    /// The broker stops: nobody is held any more.
+    /// The broker is shutting down and holds no more requests.
     closed: bool,
-    /// Topics whose messages wake those who wait at another one, with the number of them.
+    /// For each retry topic: the origin topic, the group and the number of its held requests.
     retries: HashMap<Topic, (Topic, Group, usize)>,
 }
 
@@ -41,16 +41,15 @@ struct Waiter {
     wake: oneshot::Sender<()>,
 }
 
-/// How many may be held.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Limits {
-    /// In all (`maxPopPollingSize`).
+    /// The total (`maxPopPollingSize`).
     pub(super) all: usize,
     /// For one topic, group and queue (`popPollingSize`).
     pub(super) each: usize,
 }
 
-/// A place among those who are held; given up when dropped.
+/// Registers a held request until it is dropped.
 #[derive(Debug)]
 pub(super) struct PopHold {
     holds: Arc<PopHolds>,
@@ -76,7 +75,7 @@ impl PopHolds {
         Self { all: true, ..Self::one_for_a_message() }
     }
 
-    /// Takes a place; if too many are held, says which limit that is. Look once more after this returns.
+    /// Holds a request, or describes the limit that prevents it. The caller must scan the queues again afterwards.
     pub(super) fn hold(
         self: &Arc<Self>,
         topic: &Topic,
@@ -117,13 +116,13 @@ impl PopHolds {
         Ok(PopHold { holds: Arc::clone(self), topic: topic.clone(), group: group.clone(), id, woken })
     }
 
-    /// Wakes those who wait for this message.
+    /// Wakes the requests that wait for this message.
     pub(crate) fn arrived(&self, arrival: Arrival<'_>) {
         if self.count.load(Ordering::SeqCst) == 0 {
             return;
         }
         if tombstones::announced_by(arrival).is_some() {
-            // Those of other topics look at their queues and wait again.
+            // Requests for other topics scan their queues and wait again.
             return self.wake_all();
         }
         let mut table = self.lock();
@@ -141,8 +140,7 @@ impl PopHolds {
         }
     }
 
-    /// Wakes one of a group who waits for this queue, or for any: there is, or may be, something in it. `None` wakes whoever
-    /// waits.
+    /// Wakes a request of a group that waits for this queue or for any queue. `None` matches every request.
     pub(super) fn wake_one(&self, topic: &Topic, group: &Group, queue_id: Option<QueueId>) {
         if self.count.load(Ordering::SeqCst) == 0 {
             return;
@@ -155,7 +153,6 @@ impl PopHolds {
         }
     }
 
-    /// Wakes all: after a change that they should not sleep through.
     pub(crate) fn wake_all(&self) {
         let mut table = self.lock();
         for waiter in table.by_topic.values_mut().flat_map(HashMap::values_mut).flat_map(|all| all.drain(..))
@@ -164,13 +161,13 @@ impl PopHolds {
         }
     }
 
-    /// Wakes all, and holds nobody from now on.
+    /// Wakes all requests and holds no new ones.
     pub(crate) fn close(&self) {
         self.lock().closed = true;
         self.wake_all();
     }
 
-    /// Returns how many are held for a topic, a group and a queue, or any queue.
+    /// Counts the requests that are held for exactly this topic, group and `queue_id`.
     pub(super) fn held(&self, topic: &Topic, group: &Group, queue_id: Option<QueueId>) -> usize {
         let table = self.lock();
         let waiters = table.by_topic.get(topic).and_then(|groups| groups.get(group));
@@ -222,9 +219,9 @@ impl PopHolds {
 }
 
 impl PopHold {
-    /// Waits until there may be something.
+    /// Waits until a message may be available.
     pub(super) async fn woken(&mut self) {
-        // A sender that is gone has woken us.
+        // A dropped sender also counts as a wake-up.
         let _ = (&mut self.woken).await;
     }
 }
@@ -272,7 +269,7 @@ mod tests {
         arrive(&holds, "T", 0, "A");
         assert!(second.woken.try_recv().is_err());
         assert_eq!(holds.held(&topic, &Group::new("G"), Some(QueueId(1))), 1);
-        // What comes back is for any queue, and was filtered before.
+        // A revived message matches any queue and has already passed the filter.
         arrive(&holds, "%RETRY%G_T", 0, "B");
         second.woken().await;
         drop((first, second, other));
@@ -290,7 +287,7 @@ mod tests {
         holds.wake_one(&topic, &group, Some(QueueId(1)));
         second.woken().await;
         assert!(first.woken.try_recv().is_err(), "it would find nothing");
-        // All look at the retry topic.
+        // Every request scans the retry topic.
         holds.wake_one(&topic, &group, None);
         first.woken().await;
     }

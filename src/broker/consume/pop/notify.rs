@@ -24,14 +24,13 @@ const FILTERED_MAX: i64 = 64;
 /// ConsumeQueue entries per read.
 const FILTER_BATCH: usize = 32;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// Ordered by how soon a message is available.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Scanned {
     Message,
+    /// Blocked by an ordered POP until this time.
+    Blocked(i64),
     Nothing,
-    /// Blocked by an ordered POP. For several queues, the earliest time.
-    Blocked {
-        until_ms: i64,
-    },
 }
 
 #[derive(Debug)]
@@ -97,7 +96,7 @@ impl Pop {
             let open_ms = match self.scan_topics(request).await? {
                 Scanned::Message => return Ok(response(true, false)),
                 Scanned::Nothing => i64::MAX,
-                Scanned::Blocked { until_ms } => until_ms,
+                Scanned::Blocked(until_ms) => until_ms,
             };
             let now_ms = self.context.clock.now_ms();
             let left = request.until_ms - now_ms;
@@ -123,18 +122,12 @@ impl Pop {
 
     async fn scan_topics(&self, request: &Request) -> Result<Scanned, Error> {
         let Request { topic, group, filter, .. } = request;
-        let ids = match request.queue_id {
-            Some(id) => vec![id],
-            None => (0..topic.read_queue_nums).map(QueueId).collect(),
-        };
-        let mut open_ms: Option<i64> = None;
+        let ids = request.queue_id.map_or(0..topic.read_queue_nums, |id| id.0..id.0 + 1);
+        let mut soonest = Scanned::Nothing;
         for id in ids {
-            match self.scan_queue(request, &topic.topic_name, id, filter).await? {
-                Scanned::Message => return Ok(Scanned::Message),
-                Scanned::Nothing => {}
-                Scanned::Blocked { until_ms } => {
-                    open_ms = Some(open_ms.map_or(until_ms, |open_ms| open_ms.min(until_ms)));
-                }
+            soonest = soonest.min(self.scan_queue(request, &topic.topic_name, QueueId(id), filter).await?);
+            if soonest == Scanned::Message {
+                return Ok(soonest);
             }
         }
         let config = self.context.config();
@@ -150,7 +143,7 @@ impl Pop {
                 }
             }
         }
-        Ok(open_ms.map_or(Scanned::Nothing, |until_ms| Scanned::Blocked { until_ms }))
+        Ok(soonest)
     }
 
     async fn scan_queue(
@@ -166,7 +159,7 @@ impl Pop {
             let by = (request.attempt_id.as_deref(), 0);
             let closed_until = |held| self.popped_ahead.closed_until(&key, &held, by, &self.context.clock);
             if let Some(until_ms) = held.and_then(closed_until) {
-                return Ok(Scanned::Blocked { until_ms });
+                return Ok(Scanned::Blocked(until_ms));
             }
         }
         let has_message = self.has_message(&key, filter).await?;

@@ -50,7 +50,7 @@ impl Key {
     }
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Clone)]
 struct Lock {
     mutex: Arc<AsyncMutex<()>>,
     /// A pop found the queue locked and not empty.
@@ -88,51 +88,37 @@ impl QueueLocks {
         waiting_topic: &Topic,
         has_rest: impl FnOnce() -> bool,
     ) -> Option<Locked> {
-        let (mutex, wanted) = self.of(key);
-        let guard = match Arc::clone(&mutex).try_lock_owned() {
+        let lock = self.of(key);
+        let guard = match Arc::clone(&lock.mutex).try_lock_owned() {
             Ok(guard) => guard,
+            Err(_) if !has_rest() => return None,
             Err(_) => {
-                if !has_rest() {
-                    return None;
-                }
-                wanted.store(true, Ordering::SeqCst);
+                lock.wanted.store(true, Ordering::SeqCst);
                 // The holder may have unlocked it before seeing the flag.
-                mutex.try_lock_owned().ok()?
+                Arc::clone(&lock.mutex).try_lock_owned().ok()?
             }
         };
-        Some(self.locked(key, guard, wanted, waiting_topic))
+        Some(self.locked(key, guard, lock, waiting_topic))
     }
 
     /// Waits for the lock. Returns `None` on a timeout, as when no majority confirms the holder's proposal.
     pub(super) async fn lock(&self, key: &Key, waiting_topic: &Topic) -> Option<Locked> {
-        let (mutex, wanted) = self.of(key);
-        let guard = tokio::time::timeout(WAIT_MAX, mutex.lock_owned()).await.ok()?;
-        Some(self.locked(key, guard, wanted, waiting_topic))
+        let lock = self.of(key);
+        let guard = tokio::time::timeout(WAIT_MAX, Arc::clone(&lock.mutex).lock_owned()).await.ok()?;
+        Some(self.locked(key, guard, lock, waiting_topic))
     }
 
-    fn of(&self, key: &Key) -> (Arc<AsyncMutex<()>>, Arc<AtomicBool>) {
+    fn of(&self, key: &Key) -> Lock {
         let mut table = self.table.lock().unwrap_or_else(PoisonError::into_inner);
         if table.len() > UNUSED_MAX && !table.contains_key(key) {
             table.retain(|_, lock| Arc::strong_count(&lock.mutex) > 1);
         }
-        let lock = table.entry(key.clone()).or_default();
-        (Arc::clone(&lock.mutex), Arc::clone(&lock.wanted))
+        table.entry(key.clone()).or_default().clone()
     }
 
-    fn locked(
-        &self,
-        key: &Key,
-        guard: OwnedMutexGuard<()>,
-        wanted: Arc<AtomicBool>,
-        waiting_topic: &Topic,
-    ) -> Locked {
-        Locked {
-            key: key.clone(),
-            guard: Some(guard),
-            wanted,
-            holds: Arc::clone(&self.holds),
-            waiting_topic: waiting_topic.clone(),
-        }
+    fn locked(&self, key: &Key, guard: OwnedMutexGuard<()>, lock: Lock, waiting_topic: &Topic) -> Locked {
+        let (holds, waiting_topic) = (Arc::clone(&self.holds), waiting_topic.clone());
+        Locked { key: key.clone(), guard: Some(guard), wanted: lock.wanted, holds, waiting_topic }
     }
 }
 

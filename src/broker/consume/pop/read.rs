@@ -7,6 +7,7 @@ use bytes::Bytes;
 use super::queue_locks::Key;
 use super::state::Pop;
 use crate::broker::consume::numbers::signed;
+use crate::broker::consume::offsets::queue::bounds;
 use crate::broker::consume::pull::read::limits;
 use crate::broker::context::blocking;
 use crate::broker::error::Error;
@@ -17,8 +18,8 @@ use crate::store::{Read, ReadStatus};
 
 impl Pop {
     pub(super) fn bounds(&self, topic: &Topic, queue_id: QueueId) -> (i64, i64) {
-        let queue = self.context.store().queues().get(topic, queue_id);
-        queue.map_or((0, 0), |queue| (signed(queue.min_offset().0), signed(queue.max_offset().0)))
+        let (min, max) = bounds(&self.context, topic, queue_id);
+        (signed(min.0), signed(max.0))
     }
 
     /// Returns the number of messages that remain for a group.

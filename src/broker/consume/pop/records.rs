@@ -1,6 +1,6 @@
-//! Records of the revive topic: check points, and what is acknowledged.
+//! Records of the revive topic: checkpoints and acknowledgements.
 //!
-//! Source of the forms: RocketMQ `PopCheckPoint`, `AckMsg`, `BatchAckMsg`, `PopMessageProcessor.buildCkMsg`.
+//! Source of the formats: RocketMQ `PopCheckPoint`, `AckMsg`, `BatchAckMsg`, `PopMessageProcessor.buildCkMsg`.
 
 use std::net::SocketAddr;
 
@@ -9,16 +9,15 @@ use serde::{Deserialize, Serialize};
 use super::receipt::normal_topic;
 use crate::broker::consume::numbers::unsigned;
 use crate::broker::context::Context;
-use crate::broker::context::tombstones;
-use crate::broker::context::tombstones::Tombstone;
+use crate::broker::context::tombstones::{self, Tombstone};
 use crate::message::{Message, Properties, Record, SysFlag, key};
 use crate::model::{Group, QueueId, QueueOffset, Topic};
 use crate::remoting::json;
 use crate::store::{self, Draft};
 
-/// Most messages of one pop, and so of one check point: as many as its bit map has bits.
+/// The limit of messages per pop, which is the size of a checkpoint's bitmap.
 pub(super) const MESSAGES_MAX: usize = 32;
-/// How much earlier than its messages come back Java has a check point delivered, in milliseconds.
+/// RocketMQ's timer delivers a checkpoint this long before its revive time.
 const DELIVERED_EARLIER_MS: i64 = 1000;
 
 /// Holds copies of popped messages whose segments were deleted while they were in flight.
@@ -28,23 +27,22 @@ const CHECK_POINT: &str = "ck";
 const ACK: &str = "ack";
 const BATCH_ACK: &str = "bAck";
 
-/// Returns the name of the topic that check points are in.
 pub(super) fn revive_topic(cluster: &str) -> Topic {
     Topic::from(format!("rmq_sys_REVIVE_LOG_{cluster}"))
 }
 
-/// Which pop of which messages. No two pops of a queue by a group have both in common.
+/// Identifies a pop. Two pops of a queue by a group differ in `start` or `pop_time`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct Identity {
     pub(super) topic: Topic,
     pub(super) group: Group,
     pub(super) queue_id: QueueId,
-    /// Where the pop began in the queue.
+    /// The queue offset at which the pop started.
     pub(super) start: i64,
     pub(super) pop_time: i64,
 }
 
-/// Messages that were handed out together. Members are named and sorted as Java writes them.
+/// The messages of one delivery. Fields are named and ordered as RocketMQ writes them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct CheckPoint {
     /// Bit i: the i-th message is acknowledged.
@@ -65,21 +63,21 @@ pub(super) struct CheckPoint {
     pub(super) pop_time: i64,
     #[serde(rename = "q")]
     pub(super) queue_id: u32,
-    /// The number of topic deletions before the pop (`deletions.rs`). Absent if Apache RocketMQ or release 0.1.0 wrote it.
+    /// The number of topic deletions before the pop (`tombstones.rs`). Absent if Apache RocketMQ or release 0.1.0 wrote it.
     #[serde(rename = "qd", default, skip_serializing_if = "Option::is_none")]
     pub(super) deletions: Option<u64>,
     /// Offsets of messages that were copied, each with the offset of its copy in [`KEPT_TOPIC`]. Apache RocketMQ ignores it.
     #[serde(rename = "qk", default, skip_serializing_if = "Vec::is_empty")]
     pub(super) kept: Vec<(i64, i64)>,
-    /// Java's own offset in the revive topic; it sets it when it reads.
+    /// The offset in the revive topic. RocketMQ sets it on reading.
     #[serde(rename = "ro", default)]
     pub(super) revive_offset: i64,
-    /// How often it was put again because its messages could not be read.
+    /// How often the checkpoint was appended again because its messages were unreadable.
     #[serde(rename = "rp")]
     pub(super) put_again: Option<String>,
     #[serde(rename = "so")]
     pub(super) start: i64,
-    /// The messages come back without counting as delivered in vain.
+    /// Revival does not count as a failed delivery.
     #[serde(rename = "sp", default)]
     pub(super) suspend: bool,
     #[serde(rename = "t")]
@@ -147,7 +145,7 @@ impl CheckPoint {
         self.pop_time.saturating_add(self.invisible_time)
     }
 
-    /// Returns the offsets of its messages. Old check points without distances have consecutive ones.
+    /// Returns the offsets of the messages. They are consecutive in old checkpoints, which have no distances.
     pub(super) fn offsets(&self) -> Vec<i64> {
         if self.distances.is_empty() {
             return (0..i64::from(self.count.max(0)))
@@ -158,7 +156,7 @@ impl CheckPoint {
     }
 }
 
-/// Java's two forms of an acknowledgement in one.
+/// RocketMQ's `AckMsg` and `BatchAckMsg`.
 #[derive(Debug, Serialize, Deserialize)]
 struct AckMessage {
     #[serde(rename = "ao", alias = "ackOffset", default)]
@@ -182,16 +180,15 @@ struct AckMessage {
 /// A record of the revive topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Entry {
-    /// Messages were handed out.
     CheckPoint(CheckPoint),
-    /// They were by a Java broker, which puts check points into its timer. It came from there at that time, in milliseconds since 1970.
+    /// A checkpoint of Apache RocketMQ, and when the timer delivered it, in milliseconds since 1970.
     FromTimer(CheckPoint, i64),
-    /// Some of them will not come back from this check point.
+    /// Offsets that this checkpoint no longer revives.
     Ack(Identity, Vec<i64>),
 }
 
 impl Entry {
-    /// Reads a record; `None` if it is not one of these.
+    /// Returns `None` for a record that is not a valid entry.
     pub(super) fn read(record: &Record<'_>) -> Option<Self> {
         match record.properties().get(key::TAGS)? {
             CHECK_POINT => {
@@ -213,7 +210,7 @@ impl Entry {
     }
 }
 
-/// Where and by whom records are put into the revive topic.
+/// The revive queue of new records, and the broker that writes them.
 #[derive(Debug, Clone)]
 pub(super) struct Place<'a> {
     pub(super) topic: &'a Topic,
@@ -224,13 +221,12 @@ pub(super) struct Place<'a> {
 }
 
 impl Place<'_> {
-    /// Makes the record of a check point.
     pub(super) fn check_point(&self, point: &CheckPoint) -> Result<Draft, store::Error> {
-        let (id, due) = self.text_of(&point.identity(), CHECK_POINT, "", point.revive_time());
-        self.draft(CHECK_POINT, &id, due - DELIVERED_EARLIER_MS, &json::to_vec(point))
+        let id = self.unique_id(&point.identity(), CHECK_POINT, &point.start.to_string());
+        let properties = properties(CHECK_POINT, &id, point.revive_time() - DELIVERED_EARLIER_MS);
+        Draft::new(&self.message(&properties, &json::to_vec(point)))
     }
 
-    /// Makes the record of an acknowledgement of some messages of a check point.
     pub(super) fn ack(
         &self,
         identity: &Identity,
@@ -241,7 +237,7 @@ impl Place<'_> {
         Draft::new(&self.message(&properties, &body))
     }
 
-    /// Adds such a record to a draft for the same queue.
+    /// Adds an acknowledgement to a draft for the same queue.
     pub(super) fn push_ack(
         &self,
         draft: &mut Draft,
@@ -262,10 +258,10 @@ impl Place<'_> {
     ) -> (String, Vec<u8>) {
         let due = identity.pop_time.saturating_add(invisible_time);
         let (tag, which, offset, list) = match offsets {
-            [one] => (ACK, format!("@{one}"), *one, None),
-            several => (BATCH_ACK, format!("@{several:?}"), -1, Some(several.to_vec())),
+            [one] => (ACK, one.to_string(), *one, None),
+            several => (BATCH_ACK, format!("{several:?}"), -1, Some(several.to_vec())),
         };
-        let (id, due) = self.text_of(identity, tag, &which, due);
+        let id = self.unique_id(identity, tag, &which);
         let ack = AckMessage {
             offset,
             offsets: list,
@@ -279,15 +275,10 @@ impl Place<'_> {
         (properties(tag, &id, due), json::to_vec(&ack))
     }
 
-    /// Returns the record's id, as Java's `genCkUniqueId` and `genAckUniqueId` make it, and when it is due.
-    fn text_of(&self, identity: &Identity, tag: &str, which: &str, due: i64) -> (String, i64) {
-        let Identity { topic, group, queue_id, start, pop_time } = identity;
-        let which = if which.is_empty() { format!("@{start}") } else { which.to_owned() };
-        (format!("{topic}@{queue_id}{which}@{group}@{pop_time}@{}@{tag}", self.broker_name), due)
-    }
-
-    fn draft(&self, tag: &str, id: &str, due_ms: i64, body: &[u8]) -> Result<Draft, store::Error> {
-        Draft::new(&self.message(&properties(tag, id, due_ms), body))
+    /// Source: RocketMQ `genCkUniqueId`, `genAckUniqueId`.
+    fn unique_id(&self, identity: &Identity, tag: &str, offsets: &str) -> String {
+        let Identity { topic, group, queue_id, pop_time, .. } = identity;
+        format!("{topic}@{queue_id}@{offsets}@{group}@{pop_time}@{}@{tag}", self.broker_name)
     }
 
     pub(super) fn message<'a>(&'a self, properties: &'a str, body: &'a [u8]) -> Message<'a> {
@@ -307,7 +298,7 @@ impl Place<'_> {
     }
 }
 
-/// Java's `PopReviveService` compares the time of delivery of the newest record with those of the check points.
+/// RocketMQ's `PopReviveService` compares the delivery time of the newest record with those of the checkpoints.
 fn properties(tag: &str, id: &str, due_ms: i64) -> String {
     let mut properties = Properties::default();
     properties.set(key::TAGS, tag);
