@@ -286,8 +286,12 @@ impl Command {
         self.flag |= Self::RESPONSE;
     }
 
-    pub(super) fn mark_oneway(&mut self) {
+    pub(crate) fn mark_oneway(&mut self) {
         self.flag |= Self::ONEWAY;
+    }
+
+    pub(crate) fn clear_oneway(&mut self) {
+        self.flag &= !Self::ONEWAY;
     }
 
     /// Appends the length, the header length and the header to `out`; the body's bytes have to follow.

@@ -18,6 +18,7 @@ pub use body::Body;
 pub use client::{Client, ClientConfig};
 pub use code::{RequestCode, ResponseCode};
 pub use command::{Command, HeaderError, Language, RpcFields, SerializeType, version};
+pub(crate) use connection::proxy;
 pub use connection::{Answer, CallError, Connection, Service};
 pub use ext_fields::ExtFields;
 pub use server::{Server, ServerConfig};

@@ -6,7 +6,7 @@
 //! into the outbox, which never blocks.
 
 mod outbox;
-mod proxy;
+pub(crate) mod proxy;
 mod reader;
 mod writer;
 

@@ -13,14 +13,27 @@ const SIGNATURE: &[u8] = b"\r\n\r\n\0\r\nQUIT\n";
 /// Bytes of a binary header before its addresses: signature, version and command, kind of addresses, length of what follows.
 const BINARY_HEAD: usize = 16;
 
+/// Returns the version 1 header for a connection to `server` on behalf of `client`.
+pub(crate) fn header(client: SocketAddr, server: SocketAddr) -> String {
+    let v6 = |ip| match ip {
+        IpAddr::V4(ip) => ip.to_ipv6_mapped(),
+        IpAddr::V6(ip) => ip,
+    };
+    let addresses = match (client.ip(), server.ip()) {
+        (IpAddr::V4(client), IpAddr::V4(server)) => format!("TCP4 {client} {server}"),
+        (client, server) => format!("TCP6 {} {}", v6(client), v6(server)),
+    };
+    format!("PROXY {addresses} {} {}\r\n", client.port(), server.port())
+}
+
 /// Takes the header off the front of `buf`; an empty one if there is none, `None` if more has to arrive first.
-pub(super) fn take(buf: &mut BytesMut) -> Option<BytesMut> {
+pub(crate) fn take(buf: &mut BytesMut) -> Option<BytesMut> {
     let length = length(buf)?;
     (length <= buf.len()).then(|| buf.split_to(length))
 }
 
 /// Returns the client that a header names. It names none if the proxy connects for itself.
-pub(super) fn client(header: &[u8]) -> Option<SocketAddr> {
+pub(crate) fn client(header: &[u8]) -> Option<SocketAddr> {
     let (address, port): (IpAddr, u16) = if header.starts_with(TEXT) {
         let mut words = str::from_utf8(header).ok()?.split_ascii_whitespace().skip(1);
         words.next().filter(|kind| kind.starts_with("TCP"))?;

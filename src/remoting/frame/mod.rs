@@ -14,7 +14,7 @@
 mod binary;
 mod json_header;
 
-use bytes::{Buf, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 
 use super::command::{Command, SerializeType};
 use super::ext_fields::ExtFields;
@@ -66,7 +66,11 @@ pub fn decode(buf: &mut BytesMut, frame_bytes_max: usize) -> Result<Option<Comma
     if buf.len() < total {
         return Ok(None);
     }
-    let mut frame = buf.split_to(total);
+    decode_complete(buf.split_to(total).freeze()).map(Some)
+}
+
+/// Decodes exactly one frame, whose length [`total_length`] has returned. The body shares the memory of `frame`.
+pub(crate) fn decode_complete(mut frame: Bytes) -> Result<Command, FrameError> {
     let length = frame.get_u32();
     let word = frame.try_get_u32().map_err(|_| FrameError::HeaderLength { header: 0, frame: length })?;
     let [kind, high, middle, low] = word.to_be_bytes();
@@ -82,12 +86,12 @@ pub fn decode(buf: &mut BytesMut, frame_bytes_max: usize) -> Result<Option<Comma
         1 => binary::decode(&header)?,
         other => return Err(FrameError::HeaderType(other)),
     };
-    command.body = frame.freeze().into();
-    Ok(Some(command))
+    command.body = frame.into();
+    Ok(command)
 }
 
 /// Returns the length of the frame at the front of `buf`, its own length field included.
-pub(super) fn total_length(buf: &[u8], frame_bytes_max: usize) -> Result<Option<usize>, FrameError> {
+pub(crate) fn total_length(buf: &[u8], frame_bytes_max: usize) -> Result<Option<usize>, FrameError> {
     let Some(prefix) = buf.first_chunk::<PREFIX>() else { return Ok(None) };
     let length = u32::from_be_bytes(*prefix);
     // Java counts the length field itself when it compares with its limit.
