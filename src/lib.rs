@@ -29,4 +29,5 @@ pub mod replication;
 // Layer 4: what clients and operators ask for.
 pub mod admin;
 pub mod broker;
+pub mod gateway;
 pub mod namesrv;

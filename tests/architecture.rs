@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 /// Each module with all others that it uses.
-const EDGES: [(&str, &[&str]); 15] = [
+const EDGES: [(&str, &[&str]); 16] = [
     ("model", &[]),
     ("env", &[]),
     ("fields", &[]),
@@ -33,6 +33,7 @@ const EDGES: [(&str, &[&str]); 15] = [
             "store",
         ],
     ),
+    ("gateway", &["config", "env", "message", "model", "remoting"]),
     ("namesrv", &["config", "env", "model", "remoting"]),
     ("admin", &["config", "env", "message", "model", "remoting", "replication", "store"]),
 ];

@@ -11,6 +11,7 @@ mod demo;
 mod dledger;
 mod filter;
 mod fuzz;
+mod gateway;
 mod group_admin;
 mod harness;
 mod http;

@@ -15,6 +15,7 @@ Commands:
   bench     Measure the throughput and latency of a cluster
   namesrv   Run a name server (same as mqnamesrv)
   broker    Run one or more brokers (same as mqbroker)
+  gateway   Run a gateway that gives clients fast failover
   mqadmin   Inspect and administer a cluster (same as mqadmin)
   help      Print this help
 
@@ -35,6 +36,7 @@ fn main() -> ExitCode {
         Some("bench") => quorate::admin::bench::main(args),
         Some("namesrv") => quorate::namesrv::run_main(args),
         Some("broker") => quorate::broker::run_main(args),
+        Some("gateway") => quorate::gateway::run_main(args),
         Some("mqadmin") => quorate::admin::main(args),
         Some("help" | "-h" | "--help") => print(HELP, ExitCode::SUCCESS),
         Some("-V" | "--version") => {

@@ -1,0 +1,107 @@
+//! A session's connection to one broker, with the requests in flight on it.
+
+use std::collections::BTreeMap;
+use std::future::poll_fn;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::net::TcpStream;
+use tokio::time::{Instant, timeout};
+
+use super::budget::Account;
+use super::replicas::Target;
+use super::request::Request;
+use super::socket::{Frame, Socket};
+use crate::remoting::header::idempotence::IDEMPOTENT_SENDS;
+use crate::remoting::{Command, RequestCode, proxy};
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a broker may take for each request of the handshake.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Notifications that are kept during the handshake; clients also rebalance periodically.
+const EARLY_FRAMES_MAX: usize = 256;
+
+#[derive(Debug)]
+pub(super) struct Link {
+    /// Identifies the link within its session.
+    pub(super) id: u64,
+    pub(super) target: Target,
+    pub(super) socket: Socket,
+    /// Whether the broker deduplicates sends.
+    pub(super) is_idempotent: bool,
+    /// By opaque and sequence, because a client may reuse an opaque.
+    pub(super) in_flight: BTreeMap<(i32, u64), Request>,
+    /// Set when the session has moved on: the link gets no new requests, and closes at this time.
+    pub(super) retired_until: Option<Instant>,
+    /// Requests of the broker that arrived during the handshake.
+    pub(super) early: Vec<Frame>,
+}
+
+impl Link {
+    /// Connects on behalf of `client`, and replays its `heartbeats` one by one, so that the broker knows it before any pull.
+    pub(super) async fn open(
+        id: u64,
+        target: Target,
+        client: SocketAddr,
+        heartbeats: Vec<Command>,
+        account: Arc<Account>,
+    ) -> io::Result<Self> {
+        let stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(&target.address)).await??;
+        let (local, broker) = (stream.local_addr()?, stream.peer_addr()?);
+        let mut link = Self {
+            id,
+            target,
+            socket: Socket::new(stream, account),
+            is_idempotent: false,
+            in_flight: BTreeMap::new(),
+            retired_until: None,
+            early: Vec::new(),
+        };
+        // Apache RocketMQ 4 closes a connection that starts with a PROXY header.
+        if link.target.is_quorate {
+            // A broker would have seen an application on the gateway's host under that host's address.
+            let ip = if client.ip().is_loopback() { local.ip() } else { client.ip() };
+            link.socket.push(proxy::header(SocketAddr::new(ip, client.port()), broker).into());
+            let status = link.call(Command::request(RequestCode::GetRaftStatus)).await?;
+            link.is_idempotent = status.ext_fields.is_true(IDEMPOTENT_SENDS);
+        }
+        for heartbeat in heartbeats {
+            link.call(heartbeat).await?;
+        }
+        Ok(link)
+    }
+
+    /// Only one such request is in flight, so any response is its response.
+    async fn call(&mut self, mut request: Command) -> io::Result<Command> {
+        request.clear_oneway();
+        self.socket.push_command(&request);
+        let response = async {
+            loop {
+                let frame = poll_fn(|context| {
+                    self.socket.flush(context)?;
+                    self.socket.poll_frame(context)
+                });
+                let frame = frame.await?;
+                if frame.command.is_response() {
+                    return Ok(frame.command);
+                }
+                if self.early.len() < EARLY_FRAMES_MAX {
+                    self.early.push(frame);
+                }
+            }
+        };
+        timeout(HANDSHAKE_TIMEOUT, response).await?
+    }
+
+    pub(super) fn add(&mut self, request: Request) {
+        self.in_flight.insert((request.frame.command.opaque, request.sequence), request);
+    }
+
+    /// Removes the oldest request with this opaque.
+    pub(super) fn take(&mut self, opaque: i32) -> Option<Request> {
+        let (&key, _) = self.in_flight.range((opaque, 0)..=(opaque, u64::MAX)).next()?;
+        self.in_flight.remove(&key)
+    }
+}

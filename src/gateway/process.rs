@@ -1,0 +1,203 @@
+//! `quorate gateway`: options, startup and signals.
+
+use std::ffi::OsString;
+use std::io::{Write as _, stderr, stdout};
+use std::net::SocketAddr;
+use std::ops::RangeInclusive;
+use std::process::ExitCode;
+use std::sync::Arc;
+use std::time::Duration;
+
+use clap::Parser;
+use tokio::net::lookup_host;
+use tokio::runtime::Builder;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::{Semaphore, watch};
+use tokio::time::timeout;
+use tracing::info;
+
+use super::Context;
+use super::budget::Pool;
+use super::directory::Directory;
+use super::metrics::Counters;
+use super::name_servers::NameServers;
+use super::ports::Ports;
+use super::request::SendIds;
+use super::routes::{Advertised, Routes};
+use super::session::DRAIN_TIMEOUT;
+use crate::config::{is_host_and_port, is_own_address};
+use crate::env::{Clock, Random, raise_file_limit, start_logging};
+use crate::remoting::{Server, ServerConfig};
+
+/// The size of the default port range, which has room for 32 groups.
+const DEFAULT_PORTS: u16 = 512;
+
+/// Run a gateway beside an application, so that its clients follow a new leader within about a second
+///
+/// Set the application's name server address to the gateway's --listen address.
+#[derive(Debug, Parser)]
+#[command(name = "quorate gateway", bin_name = "quorate gateway")]
+struct Options {
+    /// Name servers of the cluster, separated by semicolons
+    #[arg(
+        short = 'n',
+        long = "namesrvAddr",
+        value_name = "HOST:PORT",
+        required = true,
+        value_delimiter = ';'
+    )]
+    name_servers: Vec<String>,
+    /// Address that clients use as their name server; port 0 selects a free port
+    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:9876")]
+    listen: String,
+    /// Ports for broker connections; each group uses 8 of them [default: 512 ports from the --listen port + 2]
+    #[arg(long, value_name = "FIRST-LAST", value_parser = parse_range)]
+    ports: Option<RangeInclusive<u16>>,
+    /// Give a group the 8 ports from PORT, outside --ports; may be repeated
+    #[arg(long, value_name = "GROUP=PORT", value_parser = parse_pin)]
+    pin: Vec<(String, u16)>,
+    /// Address at which clients reach --listen behind Docker or NAT; a different PORT shifts all ports by the
+    /// same amount [default: the address to which each client connected]
+    #[arg(long, value_name = "HOST[:PORT]")]
+    advertise: Option<String>,
+    /// How long a request waits for a leader; keep it below the clients' send timeout
+    #[arg(long, value_name = "MS", default_value_t = 2700, value_parser = clap::value_parser!(u64).range(100..=30_000))]
+    leader_wait_ms: u64,
+    /// Memory for buffered frames, beyond 512 KiB per connection; when it is full, the gateway stops reading
+    #[arg(long, value_name = "MIB", default_value_t = 32, value_parser = clap::value_parser!(u16).range(1..))]
+    buffer_mib: u16,
+    /// Maximum number of client connections to brokers
+    #[arg(long, value_name = "N", default_value_t = 10_000, value_parser = clap::value_parser!(u16).range(1..))]
+    connections_max: u16,
+    /// Worker threads
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..))]
+    threads: u8,
+}
+
+/// Runs `quorate gateway` with its arguments, the program's name first.
+pub fn run_main(args: Vec<OsString>) -> ExitCode {
+    let options = match Options::try_parse_from(args) {
+        Ok(options) => options,
+        Err(error) => {
+            let _ = error.print();
+            return ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(2));
+        }
+    };
+    raise_file_limit();
+    start_logging();
+    let runtime = match options.threads {
+        1 => Builder::new_current_thread().enable_all().build(),
+        threads => Builder::new_multi_thread().worker_threads(threads.into()).enable_all().build(),
+    };
+    let runtime = runtime.map_err(|error| format!("cannot start the runtime: {error}"));
+    match runtime.and_then(|runtime| runtime.block_on(run(options))) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            let _ = writeln!(stderr(), "quorate gateway: {error}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+async fn run(options: Options) -> Result<(), String> {
+    let listen = |kind| signal(kind).map_err(|error| format!("cannot install a signal handler: {error}"));
+    let (mut terminate, mut interrupt) = (listen(SignalKind::terminate())?, listen(SignalKind::interrupt())?);
+    let buffer_bytes = usize::from(options.buffer_mib) << 20;
+    let config = ServerConfig {
+        connections_max: options.connections_max.into(),
+        input_bytes_max: buffer_bytes,
+        inflight_max: 64,
+        ..ServerConfig::default()
+    };
+    let server = Server::bind(&options.listen, config).await;
+    let server = server.map_err(|error| format!("cannot listen on {}: {error}", options.listen))?;
+    let address = server.local_addr();
+    let first = address.port().saturating_add(2);
+    let range = options.ports.clone().unwrap_or(first..=first.saturating_add(DEFAULT_PORTS - 1));
+    let advertised = Arc::new(advertised(&options, address.port(), &range)?);
+    let ports = Ports::new(range, options.pin.iter().cloned().collect())?;
+    let context = Arc::new(Context {
+        leader_wait: Duration::from_millis(options.leader_wait_ms),
+        name_servers: NameServers::new(name_servers(&options, address).await?),
+        request_pool: Pool::new(buffer_bytes / 2),
+        response_pool: Pool::new(buffer_bytes / 2),
+        sessions: Arc::new(Semaphore::new(options.connections_max.into())),
+        send_ids: SendIds::new(&Random::from_machine(), &Clock::system()),
+        counters: Counters::default(),
+        stopping: watch::Sender::new(false),
+    });
+    let directory = Arc::new(Directory::new(Arc::clone(&context), address.ip(), ports));
+    // Clients may hold routes from before a restart, so the ports open first. A failure is retried and logged below.
+    let _ = directory.refresh().await;
+    let routes = Routes { context: Arc::clone(&context), directory: Arc::clone(&directory), advertised };
+    // Scripts wait for this line.
+    let _ = writeln!(stdout(), "The gateway boot success. address {address}");
+    let shutdown = async {
+        tokio::select! {
+            _ = terminate.recv() => info!("received SIGTERM; shutting down"),
+            _ = interrupt.recv() => info!("received SIGINT; shutting down"),
+            () = directory.keep_refreshing() => {}
+        }
+        context.stopping.send_replace(true);
+    };
+    server.serve(Arc::new(routes), shutdown).await;
+    let _ = timeout(DRAIN_TIMEOUT, context.sessions.acquire_many(options.connections_max.into())).await;
+    Ok(())
+}
+
+/// Returns the addresses in `-n`, none of which may be the gateway itself.
+async fn name_servers(options: &Options, own: SocketAddr) -> Result<Vec<String>, String> {
+    let addresses = options.name_servers.iter().map(|address| address.trim().to_owned());
+    let addresses: Vec<_> = addresses.filter(|address| !address.is_empty()).collect();
+    if addresses.is_empty() {
+        return Err("-n: expected at least one name server".into());
+    }
+    let is_own = |found: SocketAddr| {
+        let is_any_own =
+            own.ip().is_unspecified() && (found.ip().is_loopback() || is_own_address(found.ip()));
+        found.port() == own.port() && (found.ip() == own.ip() || is_any_own)
+    };
+    for address in &addresses {
+        if !is_host_and_port(address) {
+            return Err(format!("-n {address:?}: expected HOST:PORT"));
+        }
+        if lookup_host(address).await.is_ok_and(|mut found| found.any(is_own)) {
+            return Err(format!(
+                "-n {address} is this gateway's --listen address; give the cluster's name servers"
+            ));
+        }
+    }
+    Ok(addresses)
+}
+
+fn advertised(options: &Options, own_port: u16, range: &RangeInclusive<u16>) -> Result<Advertised, String> {
+    let Some(text) = &options.advertise else { return Ok(Advertised::default()) };
+    let invalid =
+        || format!("--advertise {text:?}: expected HOST or HOST:PORT, with brackets around an IPv6 address");
+    let (host, port) = match text.rsplit_once(':').filter(|_| !text.ends_with(']')) {
+        Some((host, port)) => (host, port.parse::<u16>().map_err(|_| invalid())?),
+        None => (text.as_str(), own_port),
+    };
+    let is_name = |c: char| c.is_ascii_alphanumeric() || ".-_".contains(c);
+    let is_ip = format!("{host}:1").parse::<SocketAddr>().is_ok();
+    if host.is_empty() || !(is_ip || host.chars().all(is_name)) {
+        return Err(invalid());
+    }
+    let port_shift = i32::from(port) - i32::from(own_port);
+    let mut ports =
+        [*range.start(), *range.end()].into_iter().chain(options.pin.iter().map(|(_, port)| *port));
+    if ports.any(|port| !(1..=i32::from(u16::MAX)).contains(&(i32::from(port) + port_shift))) {
+        return Err(format!("--advertise {text}: the shifted broker ports are not between 1 and 65535"));
+    }
+    Ok(Advertised { host: Some(host.to_owned()), port_shift })
+}
+
+fn parse_range(text: &str) -> Result<RangeInclusive<u16>, &'static str> {
+    let range = text.split_once('-').and_then(|(first, last)| Some(first.parse().ok()?..=last.parse().ok()?));
+    range.ok_or("expected two ports, such as 10000-10511")
+}
+
+fn parse_pin(text: &str) -> Result<(String, u16), &'static str> {
+    let pin = text.rsplit_once('=').and_then(|(group, port)| Some((group.to_owned(), port.parse().ok()?)));
+    pin.ok_or("expected a group and a port, such as broker-a=11000")
+}

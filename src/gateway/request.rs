@@ -1,0 +1,266 @@
+//! A client's request while it is pending: whether and how it may be replayed, and how it fails.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::socket::{Frame, Socket};
+use crate::env::{Clock, Random};
+use crate::remoting::header::idempotence::{REPLAY_MS, REPLAY_WINDOW, SEND_ID, SEND_ID_BYTES_MAX};
+use crate::remoting::header::{PullMessageRequestHeader, PullMessageResponseHeader};
+use crate::remoting::{Command, Language, RequestCode, ResponseCode, version};
+
+/// Java clients wait 1 s for a lock, and then close the connection that carries their pulls.
+const LOCK_TIMEOUT: Duration = Duration::from_millis(900);
+const LONG_POLL_MAX: Duration = Duration::from_secs(3600);
+/// A broker closes the connection on some requests, such as an oversized one. Replaying them must end.
+const ATTEMPTS_MAX: u8 = 4;
+/// The bit of a pull's `sysFlag` that commits an offset.
+const COMMITS_OFFSET: i32 = 1;
+
+/// What a second execution of a request would do.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    /// Stores a duplicate, unless the broker deduplicates.
+    Send,
+    /// Nothing, if the order among such requests is kept.
+    Update,
+    Lock,
+    Pull,
+    /// Nothing that a lost response has not already done. Its wait ends at an absolute time, so a replay needs no change.
+    Pop,
+    /// Nothing.
+    Repeatable,
+    /// It may undo another client's change, or its effect is unknown.
+    Unrepeatable,
+}
+
+#[rustfmt::skip]
+fn kind(code: RequestCode) -> Kind {
+    use RequestCode as Code;
+    match code {
+        Code::SendMessage | Code::SendMessageV2 | Code::SendBatchMessage | Code::ConsumerSendMsgBack => Kind::Send,
+        Code::UpdateConsumerOffset | Code::EndTransaction => Kind::Update,
+        Code::LockBatchMq | Code::UnlockBatchMq => Kind::Lock,
+        Code::PullMessage | Code::LitePullMessage => Kind::Pull,
+        Code::PopMessage | Code::Notification => Kind::Pop,
+        Code::HeartBeat | Code::UnregisterClient | Code::CheckClientConfig | Code::GetConsumerListByGroup
+        | Code::QueryAssignment | Code::QueryConsumerOffset
+        | Code::GetMaxOffset | Code::GetMinOffset | Code::GetEarliestMsgStoretime | Code::SearchOffsetByTimestamp
+        | Code::QueryMessage | Code::ViewMessageById
+        | Code::AckMessage | Code::BatchAckMessage | Code::PeekMessage | Code::PollingInfo
+        | Code::GetTopicConfig | Code::GetSubscriptiongroupConfig
+        | Code::GetTopicStatsInfo | Code::GetConsumeStats => Kind::Repeatable,
+        _ => Kind::Unrepeatable,
+    }
+}
+
+/// Generates the ids of sends: a random number, counted up.
+#[derive(Debug)]
+pub(super) struct SendIds {
+    first: u128,
+    count: AtomicU64,
+}
+
+impl SendIds {
+    pub(super) fn new(random: &Random, clock: &Clock) -> Self {
+        let first = random.next_u128() ^ u128::from(clock.now_ms().unsigned_abs()) << 64;
+        Self { first, count: AtomicU64::new(0) }
+    }
+
+    fn next(&self) -> String {
+        let id = self.first.wrapping_add(self.count.fetch_add(1, Ordering::Relaxed).into());
+        format!("{id:0SEND_ID_BYTES_MAX$X}")
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Request {
+    pub(super) frame: Frame,
+    /// The position among the requests of its connection.
+    pub(super) sequence: u64,
+    /// When it stops waiting for a broker.
+    pub(super) deadline: Instant,
+    /// The Raft term in which it was last sent.
+    pub(super) term: u64,
+    kind: Kind,
+    arrived: Instant,
+    attempts: u8,
+    /// Whether its first attempt went to a broker that deduplicates, with an id.
+    has_send_id: bool,
+}
+
+/// The result of [`Request::write`].
+#[derive(Debug)]
+pub(super) enum Written {
+    /// A response will follow.
+    Pending,
+    /// Nothing will follow.
+    Oneway,
+    /// It was not written, because a second execution is unsafe.
+    Unsafe,
+    /// It was not written, and this is its response.
+    Answered(Command),
+}
+
+impl Request {
+    pub(super) fn new(frame: Frame, sequence: u64, leader_wait: Duration) -> Self {
+        let command = &frame.command;
+        let kind = command.request_code().map_or(Kind::Unrepeatable, kind);
+        let poll_time = |field| {
+            let ms = command.ext_fields.get(field).and_then(|ms| ms.parse().ok());
+            Duration::from_millis(ms.unwrap_or(0)).clamp(leader_wait, LONG_POLL_MAX)
+        };
+        let wait = match kind {
+            Kind::Pull if pull_flags(command) & PullMessageRequestHeader::MAY_BE_HELD != 0 => {
+                poll_time("suspendTimeoutMillis")
+            }
+            Kind::Pop => poll_time("pollTime"),
+            Kind::Lock if !command.is_oneway() => LOCK_TIMEOUT,
+            _ => leader_wait,
+        };
+        let arrived = Instant::now();
+        Self {
+            frame,
+            sequence,
+            deadline: arrived + wait,
+            term: 0,
+            kind,
+            arrived,
+            attempts: 0,
+            has_send_id: false,
+        }
+    }
+
+    pub(super) fn code(&self) -> Option<RequestCode> {
+        self.frame.command.request_code()
+    }
+
+    pub(super) fn was_sent(&self) -> bool {
+        self.attempts > 0
+    }
+
+    pub(super) fn is_long_poll(&self) -> bool {
+        matches!(self.kind, Kind::Pull | Kind::Pop)
+    }
+
+    /// True if later requests must not overtake it on another link.
+    pub(super) fn is_ordered(&self) -> bool {
+        matches!(self.kind, Kind::Send | Kind::Update | Kind::Lock)
+    }
+
+    /// True if the deadline also applies while a broker has the request.
+    pub(super) fn has_hard_deadline(&self) -> bool {
+        self.kind == Kind::Lock && !self.frame.command.is_oneway()
+    }
+
+    /// True if it concerns the group, so that the leader may serve it in place of a follower.
+    pub(super) fn is_for_any_replica(&self) -> bool {
+        self.kind != Kind::Unrepeatable
+    }
+
+    pub(super) fn is_replayable(&self) -> bool {
+        self.attempts < ATTEMPTS_MAX
+            && match self.kind {
+                Kind::Send => self.has_send_id && self.arrived.elapsed() < REPLAY_WINDOW,
+                Kind::Unrepeatable => false,
+                Kind::Update | Kind::Lock | Kind::Pull | Kind::Pop | Kind::Repeatable => true,
+            }
+    }
+
+    /// Queues the first attempt or a replay for a broker. `ids` is present if that broker deduplicates sends.
+    pub(super) fn write(&mut self, socket: &mut Socket, ids: Option<&SendIds>) -> Written {
+        let is_replay = self.was_sent();
+        if is_replay && (!self.is_replayable() || (self.kind == Kind::Send && ids.is_none())) {
+            return Written::Unsafe;
+        }
+        let is_oneway = self.frame.command.is_oneway();
+        let mut is_edited = false;
+        match (self.kind, ids) {
+            (Kind::Send, Some(ids)) => {
+                let fields = &mut self.frame.command.ext_fields;
+                if is_replay {
+                    fields.set(REPLAY_MS, &self.arrived.elapsed().as_millis().to_string());
+                } else if fields.get(SEND_ID).is_none() {
+                    fields.set(SEND_ID, &ids.next());
+                }
+                (self.has_send_id, is_edited) = (true, true);
+            }
+            // A changed field would break the signature, so the client has to pull again itself.
+            (Kind::Pull, _) if is_replay && self.frame.command.ext_fields.get("Signature").is_some() => {
+                return self.nothing_found().map_or(Written::Unsafe, Written::Answered);
+            }
+            (Kind::Pull, _) if is_replay => {
+                self.shorten_pull();
+                is_edited = true;
+            }
+            _ => {}
+        }
+        // Only a response shows that a request has arrived, so a replayable one-way request asks for one. The flag is not signed.
+        let is_pending = !is_oneway || self.is_replayable();
+        let command = &mut self.frame.command;
+        if is_edited || (is_oneway && is_pending) {
+            let flag = command.flag;
+            command.clear_oneway();
+            socket.push_command(command);
+            command.flag = flag;
+        } else {
+            socket.push(self.frame.bytes.clone());
+        }
+        self.attempts += 1;
+        if is_pending { Written::Pending } else { Written::Oneway }
+    }
+
+    /// Makes a replayed pull end when the first attempt would have ended, and keeps its old offset from undoing later commits.
+    fn shorten_pull(&mut self) {
+        let command = &mut self.frame.command;
+        let flags = pull_flags(command) & !COMMITS_OFFSET;
+        let fields = &mut command.ext_fields;
+        fields.set("sysFlag", &flags.to_string());
+        if let Some(asked) = fields.get("suspendTimeoutMillis").and_then(|ms| ms.parse::<u128>().ok()) {
+            let left = self.deadline.saturating_duration_since(Instant::now()).as_millis();
+            fields.set("suspendTimeoutMillis", &asked.min(left).to_string());
+        }
+    }
+
+    fn nothing_found(&self) -> Option<Command> {
+        let offset = self.frame.command.ext_fields.get("queueOffset")?.parse().ok()?;
+        Some(self.response(ResponseCode::PullNotFound).with_header(&PullMessageResponseHeader {
+            suggest_which_broker_id: 0,
+            next_begin_offset: offset,
+            min_offset: 0,
+            max_offset: offset,
+            offset_delta: None,
+            topic_sys_flag: None,
+            group_sys_flag: None,
+            forbidden_type: None,
+        }))
+    }
+
+    /// Returns the retryable error for this request, or `None` if its client must time out instead.
+    pub(super) fn error(&self, remark: String) -> Option<Command> {
+        let command = &self.frame.command;
+        let is_misread = match (self.code(), command.language) {
+            // The Go client takes any response for success, or for an empty consumer list.
+            (Some(RequestCode::ConsumerSendMsgBack | RequestCode::GetConsumerListByGroup), Language::Go) => {
+                true
+            }
+            (Some(RequestCode::QueryConsumerOffset), Language::Go) => false,
+            (Some(RequestCode::QueryConsumerOffset), Language::Java) => command.version < version::V5_0_0,
+            // These clients take any error for a new consumer group, and may skip messages.
+            (Some(RequestCode::QueryConsumerOffset), _) => true,
+            _ => false,
+        };
+        (!is_misread).then(|| self.response(ResponseCode::ServiceNotAvailable).with_remark(remark))
+    }
+
+    pub(super) fn response(&self, code: ResponseCode) -> Command {
+        let Command { opaque, serialize_type, .. } = self.frame.command;
+        Command { opaque, serialize_type, ..Command::response(code) }
+    }
+}
+
+fn pull_flags(pull: &Command) -> i32 {
+    pull.ext_fields.get("sysFlag").and_then(|flags| flags.parse().ok()).unwrap_or(0)
+}

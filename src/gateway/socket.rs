@@ -1,0 +1,208 @@
+//! A TCP connection that reads and writes whole frames without re-encoding them.
+
+use std::collections::VecDeque;
+use std::io::{self, IoSlice};
+use std::net::SocketAddr;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use tokio::io::{AsyncReadExt, AsyncWrite};
+use tokio::net::TcpStream;
+use tokio::time::Instant;
+
+use super::budget::{Account, Charge};
+use crate::remoting::{Command, frame, proxy};
+
+/// The largest frame that a broker sends or can be configured to accept.
+const FRAME_BYTES_MAX: usize = 64 << 20;
+const READ_BYTES: usize = 32 << 10;
+/// The length and the header length of a frame.
+const PREFIX_BYTES: usize = 8;
+/// Estimated memory of a frame's entries in tables and queues.
+const OVERHEAD_BYTES: usize = 512;
+/// Pieces per vectored write.
+const PIECES_MAX: usize = 128;
+/// How long a peer may hold memory with an incomplete frame or by not reading.
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A frame as it arrived, and its decoded form. Both share one allocation, which is charged until its last use.
+#[derive(Debug, Clone)]
+pub(super) struct Frame {
+    pub(super) bytes: Bytes,
+    pub(super) command: Command,
+}
+
+/// The memory of one frame. A pending long poll must not keep a whole read buffer alive.
+#[derive(Debug)]
+struct Buffer {
+    bytes: Vec<u8>,
+    length: usize,
+    _charge: Charge,
+}
+
+impl AsRef<[u8]> for Buffer {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Socket {
+    stream: TcpStream,
+    account: Arc<Account>,
+    input: BytesMut,
+    /// The frame that is arriving, and when it began.
+    partial: Option<(Buffer, Instant)>,
+    is_throttled: bool,
+    expects_proxy_header: bool,
+    /// The client that a PROXY header named.
+    proxied: Option<SocketAddr>,
+    output: VecDeque<Bytes>,
+    output_bytes: usize,
+    /// Since when the peer has accepted no output.
+    blocked_since: Option<Instant>,
+}
+
+impl Socket {
+    pub(super) fn new(stream: TcpStream, account: Arc<Account>) -> Self {
+        let _ = stream.set_nodelay(true);
+        // Closing resets the connection, also when the process is killed. Java 4.9.8 fails its pending requests only after a reset,
+        // and the kernel must not go on sending requests to an abandoned broker.
+        let _ = stream.set_zero_linger();
+        Self {
+            stream,
+            account,
+            input: BytesMut::new(),
+            partial: None,
+            is_throttled: false,
+            expects_proxy_header: false,
+            proxied: None,
+            output: VecDeque::new(),
+            output_bytes: 0,
+            blocked_since: None,
+        }
+    }
+
+    /// Like [`Socket::new`], for a peer that may be a load balancer with a PROXY header.
+    pub(super) fn accepted(stream: TcpStream, account: Arc<Account>) -> Self {
+        Self { expects_proxy_header: true, ..Self::new(stream, account) }
+    }
+
+    pub(super) fn proxied(&self) -> Option<SocketAddr> {
+        self.proxied
+    }
+
+    /// True if the last read waits for memory. Nothing wakes the task for that, so the caller must poll again.
+    pub(super) fn is_throttled(&self) -> bool {
+        self.is_throttled
+    }
+
+    pub(super) fn is_stalled(&self, now: Instant) -> bool {
+        let began = self.partial.as_ref().map(|(_, began)| *began);
+        [began, self.blocked_since].into_iter().flatten().any(|since| now >= since + STALL_TIMEOUT)
+    }
+
+    /// Reads the next frame. The end of the stream is an error.
+    pub(super) fn poll_frame(&mut self, context: &mut Context<'_>) -> Poll<io::Result<Frame>> {
+        loop {
+            let read = match self.partial.take() {
+                Some((buffer, _)) if buffer.bytes.len() == buffer.length => {
+                    let bytes = Bytes::from_owner(buffer);
+                    let command = frame::decode_complete(bytes.clone()).map_err(io::Error::other)?;
+                    return Poll::Ready(Ok(Frame { bytes, command }));
+                }
+                Some(partial) => {
+                    let (buffer, _) = self.partial.insert(partial);
+                    let missing = buffer.length - buffer.bytes.len();
+                    let mut rest = (&mut buffer.bytes).limit(missing);
+                    ready!(pin!(self.stream.read_buf(&mut rest)).poll(context))?
+                }
+                None if self.begin_frame()? => continue,
+                None if self.is_throttled => return Poll::Pending,
+                None => {
+                    self.input.reserve(READ_BYTES.saturating_sub(self.input.len()).max(PREFIX_BYTES));
+                    ready!(pin!(self.stream.read_buf(&mut self.input)).poll(context))?
+                }
+            };
+            if read == 0 {
+                return Poll::Ready(Err(io::Error::new(io::ErrorKind::UnexpectedEof, "closed by the peer")));
+            }
+        }
+    }
+
+    /// Moves the start of the next frame into its own buffer. Returns false if that needs more input or memory.
+    fn begin_frame(&mut self) -> io::Result<bool> {
+        self.is_throttled = false;
+        if self.expects_proxy_header {
+            let Some(header) = proxy::take(&mut self.input) else { return Ok(false) };
+            (self.proxied, self.expects_proxy_header) = (proxy::client(&header), false);
+        }
+        let length = frame::total_length(&self.input, FRAME_BYTES_MAX).map_err(io::Error::other)?;
+        let Some(length) = length.filter(|length| self.input.len() >= PREFIX_BYTES.min(*length)) else {
+            return Ok(false);
+        };
+        let header_bytes = self.input.iter().take(PREFIX_BYTES).skip(5);
+        let header_bytes = header_bytes.fold(0, |sum, byte| sum << 8 | usize::from(*byte)).min(length);
+        // The header also exists in decoded form.
+        let Some(charge) = self.account.charge(length + 2 * header_bytes + OVERHEAD_BYTES) else {
+            self.is_throttled = true;
+            return Ok(false);
+        };
+        let mut bytes = Vec::with_capacity(length);
+        bytes.put((&mut self.input).take(length));
+        self.partial = Some((Buffer { bytes, length, _charge: charge }, Instant::now()));
+        Ok(true)
+    }
+
+    /// Queues bytes as they are.
+    pub(super) fn push(&mut self, bytes: Bytes) {
+        self.output_bytes += bytes.len();
+        self.output.push_back(bytes);
+    }
+
+    /// Queues a command with a newly encoded header. The body is not copied.
+    pub(super) fn push_command(&mut self, command: &Command) {
+        let mut head = Vec::new();
+        command.encode_head(&mut head);
+        self.push(head.into());
+        for slice in command.body.slices() {
+            self.push(slice.clone());
+        }
+    }
+
+    pub(super) fn output_bytes(&self) -> usize {
+        self.output_bytes
+    }
+
+    /// Writes as much as the peer accepts. Returns whether anything was written.
+    pub(super) fn flush(&mut self, context: &mut Context<'_>) -> io::Result<bool> {
+        let before = self.output_bytes;
+        while self.output_bytes > 0 {
+            let pieces: Vec<_> =
+                self.output.iter().take(PIECES_MAX).map(|piece| IoSlice::new(piece)).collect();
+            let Poll::Ready(mut written) =
+                Pin::new(&mut self.stream).poll_write_vectored(context, &pieces)?
+            else {
+                self.blocked_since.get_or_insert_with(Instant::now);
+                break;
+            };
+            if written == 0 {
+                return Err(io::ErrorKind::WriteZero.into());
+            }
+            self.blocked_since = None;
+            self.output_bytes -= written;
+            while let Some(piece) = self.output.front_mut() {
+                if piece.len() > written {
+                    piece.advance(written);
+                    break;
+                }
+                written -= piece.len();
+                self.output.pop_front();
+            }
+        }
+        Ok(self.output_bytes < before)
+    }
+}

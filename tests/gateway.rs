@@ -1,0 +1,53 @@
+//! `quorate gateway` as a process, in front of scripted brokers and real ones. `raft/gateway.rs` has the tests with a Raft group.
+
+mod mock;
+mod replay;
+mod routes;
+
+use std::collections::BTreeMap;
+use std::process::Command as Process;
+
+use quorate::remoting::RequestCode;
+use quorate::remoting::body::TopicRouteData;
+
+use crate::harness::{ChildProcess, PATIENCE, Peer, port_with_room, request};
+
+/// The ports of a test gateway: four home blocks and four others.
+const PORTS: u16 = 64;
+
+pub(crate) struct Gateway {
+    pub(crate) process: ChildProcess,
+    pub(crate) address: String,
+    arguments: Vec<String>,
+}
+
+impl Gateway {
+    pub(crate) fn start(name_servers: &str, options: &[&str]) -> Self {
+        let port = port_with_room(1 + PORTS);
+        let (address, ports) = (format!("127.0.0.1:{port}"), format!("{}-{}", port + 1, port + PORTS));
+        let arguments = [&["gateway", "-n", name_servers, "--listen", &address, "--ports", &ports], options];
+        let arguments: Vec<_> = arguments.concat().into_iter().map(str::to_owned).collect();
+        Self { process: boot(&arguments), address, arguments }
+    }
+
+    /// Kills it and starts it again with the same options.
+    pub(crate) fn restart(&mut self) {
+        self.process.kill();
+        self.process = boot(&self.arguments);
+    }
+
+    /// Returns the addresses of a group in the route of a topic.
+    pub(crate) async fn route(&self, topic: &str, group: &str) -> BTreeMap<i64, String> {
+        let response =
+            Peer::new(&self.address).ok(request(RequestCode::GetRouteinfoByTopic, &[("topic", topic)])).await;
+        let mut groups = response.json::<TopicRouteData>().unwrap().broker_datas.into_iter();
+        groups.find(|data| data.broker_name == group).unwrap().broker_addrs
+    }
+}
+
+fn boot(arguments: &[String]) -> ChildProcess {
+    let mut process =
+        ChildProcess::start("gateway", Process::new(env!("CARGO_BIN_EXE_quorate")).args(arguments));
+    process.wait_for_line("boot success", PATIENCE);
+    process
+}
