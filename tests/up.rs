@@ -182,6 +182,21 @@ fn a_cluster_comes_up_and_sigterm_stops_it() {
 }
 
 #[test]
+fn the_printed_gateway_serves_and_is_restarted() {
+    let mut up = Up::start();
+    let line = up.printed.lines().find(|line| line.starts_with("  gateway ")).unwrap();
+    up.namesrv = line.split_whitespace().nth(1).unwrap().to_owned();
+    up.send("before");
+    kill_process(up.pid_of("gateway"), Signal::KILL).unwrap();
+    up.read_until("gateway restarted, pid ");
+    up.send("after");
+    up.expect(&["before", "after"]);
+    let pid = up.pid_of("gateway restarted");
+    up.stop();
+    assert!(test_kill_process(pid).is_err(), "the gateway outlives quorate up");
+}
+
+#[test]
 fn a_broker_that_dies_ends_it_with_exit_code_1() {
     let up = Up::start();
     let (namesrv, broker) = (up.pid_of("name server"), up.pid_of("broker"));

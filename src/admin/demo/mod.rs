@@ -115,6 +115,7 @@ fn plan(options: &Options, data: PathBuf) -> Result<Plan> {
             host: "127.0.0.1".into(),
             namesrv_port: free_port()?,
             broker_port: Some(u16::try_from(first)?),
+            gateway_port: None,
             config_file: None,
             overrides: options.overrides.clone(),
         })?;

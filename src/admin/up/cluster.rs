@@ -297,8 +297,8 @@ impl Cluster {
         result
     }
 
-    /// Returns what a user should know when all is up.
-    pub(super) fn report(&self) -> String {
+    /// Returns what a user should know when all is up, including the `gateway`'s line.
+    pub(super) fn report(&self, gateway: &str) -> String {
         let namesrv = &self.plan.namesrv;
         let namesrv_pid = self.namesrv.as_ref().map_or(0, Child::pid);
         let (executable, data) = (self.plan.executable().display(), self.plan.data.display());
@@ -309,6 +309,7 @@ impl Cluster {
              \n\
              \x20 name server  {namesrv:<22} pid {namesrv_pid}\n\
              {brokers}\
+             {gateway}\
              \x20 data         {data}\n\
              \x20 logs         {data}/logs\n\
              \n\

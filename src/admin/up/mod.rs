@@ -5,6 +5,7 @@
 
 mod child;
 mod cluster;
+mod gateway;
 mod layout;
 mod log;
 mod plan;
@@ -19,11 +20,15 @@ use anyhow::{Context, Result};
 use clap::Parser;
 use tokio::signal::unix::{SignalKind, signal};
 
+use gateway::Gateway;
+
 pub use child::follow_parent;
 pub(super) use cluster::Cluster;
 pub(super) use plan::Plan;
 
-/// Start a local cluster (a name server and a replicated broker group) and run it until Ctrl-C
+const DEFAULT_NAMESRV_PORT: u16 = 9876;
+
+/// Start a local cluster (a name server, a replicated broker group and a gateway) and run it until Ctrl-C
 #[derive(Debug, Clone, Parser)]
 #[command(name = "quorate up", bin_name = "quorate up")]
 pub(super) struct Options {
@@ -41,12 +46,16 @@ pub(super) struct Options {
     #[arg(long, default_value = "127.0.0.1")]
     pub(super) host: String,
     /// Port of the name server
-    #[arg(long, value_name = "PORT", default_value_t = 9876)]
+    #[arg(long, value_name = "PORT", default_value_t = DEFAULT_NAMESRV_PORT)]
     pub(super) namesrv_port: u16,
     /// Port of the first broker. Each broker also uses PORT-2, PORT+1 and, with Raft, PORT+2. Add 10 per
     /// replica and 100 per group [default: 10911]
     #[arg(long, value_name = "PORT")]
     pub(super) broker_port: Option<u16>,
+    /// Port of the gateway, which also uses some of the 513 ports above it [default: 6876 with the default
+    /// name server port, otherwise a free port]
+    #[arg(long, value_name = "PORT")]
+    pub(super) gateway_port: Option<u16>,
     /// Broker config file, in the same format as for mqbroker
     #[arg(short = 'c', long = "configFile", value_name = "FILE")]
     pub(super) config_file: Option<PathBuf>,
@@ -55,8 +64,15 @@ pub(super) struct Options {
     pub(super) overrides: Vec<String>,
 }
 
+impl Options {
+    /// Returns the host at which this machine reaches the servers.
+    fn local_host(&self) -> &str {
+        if self.host == "0.0.0.0" { "127.0.0.1" } else { &self.host }
+    }
+}
+
 /// Runs `quorate up` with its arguments, the program's name first. The executable that runs must know the
-/// commands `namesrv` and `broker`, which the children are.
+/// commands `namesrv`, `broker` and `gateway`, which the children are.
 pub fn main(args: Vec<OsString>) -> ExitCode {
     super::run_program(args, async |options| run(&options).await.map(|()| true))
 }
@@ -67,28 +83,41 @@ async fn run(options: &Options) -> Result<()> {
     plan.write_files()?;
     let mut signals = Signals::listen()?;
     let mut cluster = Cluster::new(plan);
+    let mut gateway = None;
     let ended = tokio::select! {
-        ended = serve(&mut cluster) => ended,
+        ended = serve(options, &mut cluster, &mut gateway) => ended,
         () = signals.next() => {
             say("\nstopping")?;
             Ok(())
         }
     };
+    let stop = async {
+        let stopped = match gateway {
+            Some(gateway) => gateway.stop().await,
+            None => Ok(()),
+        };
+        cluster.stop().await.and(stopped)
+    };
     let stopped = tokio::select! {
-        stopped = cluster.stop() => stopped,
+        stopped = stop => stopped,
         () = signals.next() => Err(anyhow::anyhow!("interrupted again; skipped the graceful shutdown")),
     };
     ended.and(stopped)
 }
 
 /// Runs until a child ends that should not, which is an error.
-async fn serve(cluster: &mut Cluster) -> Result<()> {
+async fn serve(options: &Options, cluster: &mut Cluster, gateway: &mut Option<Gateway>) -> Result<()> {
     if let Some(note) = &cluster.plan().note {
         say(note)?;
     }
     cluster.start().await?;
-    say(&cluster.report())?;
-    cluster.keep().await
+    let plan = cluster.plan().clone();
+    let gateway = gateway.insert(Gateway::start(options, &plan).await?);
+    say(&cluster.report(&gateway.report()))?;
+    tokio::select! {
+        ended = cluster.keep() => ended,
+        ended = gateway.keep(options, &plan) => ended,
+    }
 }
 
 /// SIGINT and SIGTERM.

@@ -29,6 +29,7 @@ const OF_ONE_REPLICA: [&str; 12] = [
 ];
 
 /// All that is decided before anything starts.
+#[derive(Clone)]
 pub(in crate::admin) struct Plan {
     executable: PathBuf,
     pub(super) data: PathBuf,
@@ -36,6 +37,7 @@ pub(in crate::admin) struct Plan {
     /// Where the name server is reached from here.
     pub(in crate::admin) namesrv: String,
     namesrv_port: u16,
+    gateway_port: Option<u16>,
     namesrv_args: Vec<OsString>,
     pub(super) nodes: Vec<Node>,
     /// Files that the nodes need.
@@ -45,6 +47,7 @@ pub(in crate::admin) struct Plan {
 }
 
 /// A process with one broker or with a replica of each group.
+#[derive(Clone)]
 pub(in crate::admin) struct Node {
     /// `broker`, or `n0`.
     pub(in crate::admin) name: String,
@@ -53,6 +56,7 @@ pub(in crate::admin) struct Node {
 }
 
 /// One broker of a process.
+#[derive(Clone)]
 pub(super) struct Broker {
     pub(super) group: String,
     pub(super) cluster: String,
@@ -93,8 +97,7 @@ impl Plan {
         let data = options.data.canonicalize().with_context(|| format!("open {}", options.data.display()))?;
         let layout = Layout::of(options, &data, &disk)?;
         let is_any = options.host == "0.0.0.0";
-        let reached = if is_any { "127.0.0.1" } else { &options.host };
-        let namesrv = format!("{reached}:{}", options.namesrv_port);
+        let namesrv = format!("{}:{}", options.local_host(), options.namesrv_port);
         let mut plan = Self {
             executable: std::env::current_exe().context("locate the current executable")?,
             namesrv_args: namesrv_args(options, &data),
@@ -102,6 +105,7 @@ impl Plan {
             bind_host: options.host.clone(),
             namesrv,
             namesrv_port: options.namesrv_port,
+            gateway_port: options.gateway_port,
             nodes: Vec::new(),
             files: Vec::new(),
             note: None,
@@ -200,6 +204,7 @@ impl Plan {
     fn ports(&self) -> Vec<Port> {
         let port = |number, what: &str| Port { host: self.bind_host.clone(), number, what: what.to_owned() };
         let mut ports = vec![port(self.namesrv_port, "name server")];
+        ports.extend(self.gateway_port.map(|number| port(number, "gateway")));
         for node in &self.nodes {
             for broker in &node.brokers {
                 let what = if self.is_single() {

@@ -1,0 +1,97 @@
+//! The gateway of `quorate up`. It starts last and on a free port, so it takes no port from the cluster.
+
+use std::ffi::OsString;
+use std::io::{self, Write};
+use std::net::TcpListener;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail};
+use tokio::time::sleep;
+
+use super::child::Child;
+use super::plan::Plan;
+use super::{DEFAULT_NAMESRV_PORT, Options, say};
+use crate::admin::session::Session;
+
+/// The gateway's port beside a name server on the default port. It is far from the ports of any further cluster.
+const DEFAULT_PORT: u16 = 6876;
+const POLL: Duration = Duration::from_millis(50);
+const RESTART_AFTER: Duration = Duration::from_secs(2);
+const STOP_WITHIN: Duration = Duration::from_secs(10);
+/// Another process may take a free port before the gateway binds it.
+const START_ATTEMPTS: u32 = 3;
+
+pub(super) struct Gateway {
+    child: Child,
+    port: u16,
+    address: String,
+}
+
+impl Gateway {
+    /// Starts a gateway for a running cluster, and waits until it responds.
+    pub(super) async fn start(options: &Options, plan: &Plan) -> Result<Self> {
+        let mut attempt = 1;
+        loop {
+            let port =
+                options.gateway_port.filter(|port| *port != 0).map_or_else(|| free_port(options), Ok)?;
+            match Self::start_on(port, options, plan).await {
+                Err(_) if attempt < START_ATTEMPTS => attempt += 1,
+                started => return started,
+            }
+        }
+    }
+
+    async fn start_on(port: u16, options: &Options, plan: &Plan) -> Result<Self> {
+        let listen = format!("{}:{port}", options.host);
+        let args = ["gateway", "-n", &plan.namesrv, "--listen", &listen].map(OsString::from);
+        let mut child = Child::start(plan.program("gateway", &args))?;
+        let address = format!("{}:{port}", options.local_host());
+        let session = Session::new(&address);
+        let responds = async {
+            while session.cluster_info().await.is_err() {
+                sleep(POLL).await;
+            }
+        };
+        tokio::select! {
+            () = responds => Ok(Self { child, port, address }),
+            end = child.ended() => bail!("the {}", end.report()),
+        }
+    }
+
+    /// Returns its line of the startup report.
+    pub(super) fn report(&self) -> String {
+        let (address, pid) = (&self.address, self.child.pid());
+        format!("  gateway      {address:<22} pid {pid}  (set NAMESRV_ADDR to this for fast failover)\n")
+    }
+
+    /// Restarts it whenever it exits. Returns only an error of the terminal.
+    pub(super) async fn keep(&mut self, options: &Options, plan: &Plan) -> Result<()> {
+        let complain =
+            |text: &str| writeln!(io::stderr(), "quorate up: {text}").context("write to the terminal");
+        loop {
+            let end = self.child.ended().await;
+            complain(&format!("the {}; restarting in {} s", end.how, RESTART_AFTER.as_secs()))?;
+            sleep(RESTART_AFTER).await;
+            match Self::start_on(self.port, options, plan).await {
+                Ok(gateway) => *self = gateway,
+                Err(error) => {
+                    complain(&format!("continuing without a gateway: {error:#}"))?;
+                    return std::future::pending().await;
+                }
+            }
+            say(&format!("gateway restarted, pid {}", self.child.pid()))?;
+        }
+    }
+
+    pub(super) async fn stop(self) -> Result<()> {
+        self.child.stop(STOP_WITHIN).await
+    }
+}
+
+/// Only the cluster with the default name server port gets a fixed port. Any other fixed port could belong to the next `quorate up`.
+fn free_port(options: &Options) -> Result<u16> {
+    let bind = |port| TcpListener::bind((options.host.as_str(), port))?.local_addr();
+    let is_default = options.namesrv_port == DEFAULT_NAMESRV_PORT && options.gateway_port.is_none();
+    let address = bind(if is_default { DEFAULT_PORT } else { 0 }).or_else(|_| bind(0));
+    Ok(address.context("find a free port for the gateway")?.port())
+}
