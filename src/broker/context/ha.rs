@@ -17,7 +17,6 @@ use std::time::Duration;
 use super::Context;
 use crate::config::{BrokerConfig, BrokerRole};
 use crate::model::PhysicalOffset;
-use crate::remoting::ResponseCode;
 use crate::replication::{Copied, HaSettings, Slave, Slaves};
 
 /// How the broker stands to others of its name.
@@ -40,24 +39,21 @@ pub(crate) fn settings(config: &BrokerConfig) -> HaSettings {
     }
 }
 
-/// Waits until as many slaves as the settings ask for have the log up to `end`; returns what the client is told.
-pub(crate) async fn copied(context: &Context, config: &BrokerConfig, end: PhysicalOffset) -> ResponseCode {
+/// Waits until the configured number of slaves have the log up to `end`.
+pub(crate) async fn copied(context: &Context, config: &BrokerConfig, end: PhysicalOffset) -> Copied {
     let slaves = match config.broker_role {
         BrokerRole::SyncMaster if !context.is_in_group() => {
             config.in_sync_replicas.saturating_sub(1) as usize
         }
         _ => 0,
     };
-    let Ha::Master(known) = &context.ha else { return ResponseCode::Success };
+    let Ha::Master(known) = &context.ha else { return Copied::Yes };
     if slaves == 0 {
-        return ResponseCode::Success;
+        return Copied::Yes;
     }
-    match known.copied(end, slaves, Duration::from_millis(config.slave_timeout)).await {
-        Copied::Yes => {
-            known.record_acknowledged(end, slaves);
-            ResponseCode::Success
-        }
-        Copied::NoSlave => ResponseCode::SlaveNotAvailable,
-        Copied::Late => ResponseCode::FlushSlaveTimeout,
+    let copied = known.copied(end, slaves, Duration::from_millis(config.slave_timeout)).await;
+    if matches!(copied, Copied::Yes) {
+        known.record_acknowledged(end, slaves);
     }
+    copied
 }

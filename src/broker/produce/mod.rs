@@ -1,4 +1,8 @@
 //! Sends and request-reply.
 
+mod records;
+pub(crate) mod request;
 pub(crate) mod request_reply;
+pub(crate) mod result;
+mod routing;
 pub(crate) mod send;

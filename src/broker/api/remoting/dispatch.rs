@@ -13,7 +13,6 @@ use crate::broker::cluster::late_refusal;
 use crate::broker::error::Error;
 use crate::broker::manage::settings;
 use crate::broker::outcome::Outcome;
-use crate::broker::produce::send;
 use crate::broker::state::Broker;
 use crate::remoting::header::{ChangeInvisibleTimeResponseHeader, PopMessageResponseHeader};
 use crate::remoting::{Answer, Command, Connection, RequestCode};
@@ -194,7 +193,7 @@ fn with_fields(broker: &Broker, code: RequestCode, answer: Command) -> Command {
     if !is_send {
         return answer;
     }
-    send::with_fields(&broker.context.config(), answer)
+    super::produce::with_fields(&broker.context.config(), answer)
 }
 
 #[cfg(test)]

@@ -1,20 +1,47 @@
 //! Sends and request-reply.
 
-use super::request::{Request, Response};
-use crate::broker::produce::request_reply;
-use crate::broker::produce::send;
+use super::request::{Request, Response, later};
+use crate::broker::error::Error;
+use crate::broker::produce::request::SendRequest;
+use crate::broker::produce::result::{SendResult, SendStatus};
+use crate::broker::produce::{request_reply, send};
+use crate::config::BrokerConfig;
+use crate::message::key;
+use crate::remoting::header::SendMessageHeader;
+use crate::remoting::{Command, ResponseCode};
 
 pub(super) async fn send(request: Request<'_>) -> Response {
-    send::handle(
-        &request.broker.deferred,
-        &request.broker.locks,
-        &request.broker.stats,
-        request.connection,
-        request.command,
-    )
-    .await
+    let (broker, message) = (request.broker, decode(request.command)?);
+    let commit = send::send(&broker.deferred, &broker.locks, &request.caller(), &message).await?;
+    later(commit, encode)
 }
 
 pub(super) async fn send_reply(request: Request<'_>) -> Response {
-    request_reply::handle(request.broker, request.connection, request.command).await
+    let (relay, reply) = (&request.broker.relay, decode(request.command)?);
+    later(request_reply::send_reply(request.context(), relay, &request.caller(), reply).await?, encode)
+}
+
+fn decode(command: &Command) -> Result<SendRequest, Error> {
+    Ok(SendRequest {
+        header: SendMessageHeader::of(command)?,
+        body: command.body.to_bytes(),
+        client_version: command.version,
+    })
+}
+
+fn encode(result: SendResult) -> Command {
+    let code = match result.status {
+        SendStatus::Ok => ResponseCode::Success,
+        SendStatus::FlushDiskTimeout => ResponseCode::FlushDiskTimeout,
+        SendStatus::FlushSlaveTimeout => ResponseCode::FlushSlaveTimeout,
+        SendStatus::SlaveNotAvailable => ResponseCode::SlaveNotAvailable,
+    };
+    with_fields(&result.config, Command::response(code).with_header(&result.header))
+}
+
+/// Adds the fields that clients read from every response to a send.
+pub(super) fn with_fields(config: &BrokerConfig, response: Command) -> Command {
+    response
+        .with_field(key::MSG_REGION, &config.region_id)
+        .with_field(key::TRACE_ON, if config.trace_on { "true" } else { "false" })
 }

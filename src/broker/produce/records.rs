@@ -1,0 +1,104 @@
+//! Encodes the records of a send, and rejects messages that cannot be stored.
+
+use std::net::SocketAddr;
+
+use crate::broker::context::{Context, lite_topics};
+use crate::broker::deferred::target::Target;
+use crate::broker::deferred::{delay, destination};
+use crate::broker::error::Error;
+use crate::message::{
+    Message, PROPERTIES_MAX, Properties, PropertiesRef, RECORD_MIN, SysFlag, decode_batch, key,
+};
+use crate::model::Topic;
+use crate::remoting::header::SendMessageHeader;
+use crate::store::{Draft, ZERO_RUN_MAX};
+
+const TOPIC_BYTES_MAX: usize = 127;
+
+pub(super) struct Encoder<'a> {
+    pub(super) context: &'a Context,
+    pub(super) header: &'a SendMessageHeader,
+    pub(super) born_host: SocketAddr,
+}
+
+impl Encoder<'_> {
+    pub(super) fn single(
+        &self,
+        target: &Target,
+        sys_flag: SysFlag,
+        body: &[u8],
+        properties: &Properties<'_>,
+    ) -> Result<Draft, Error> {
+        check_message(&target.topic, properties.as_str())?;
+        let message = self.message(target, self.header.flag, body, properties.as_str());
+        destination::check_quota(self.context, &message)?;
+        self.context.draft(&Message { sys_flag, ..message })
+    }
+
+    pub(super) fn batch(&self, target: &Target, body: &[u8]) -> Result<Draft, Error> {
+        let messages = decode_batch(body).map_err(|error| Error::MessageIllegal(error.to_string()))?;
+        if target.topic.is_retry() {
+            return Err(Error::MessageIllegal("batch request does not support retry group".into()));
+        }
+        // Like Apache RocketMQ, this ignores delay levels on the individual messages. Go producers send such batches,
+        // and their messages are delivered at once.
+        if delay::level(&Properties::new(self.header.properties.as_deref().unwrap_or_default())) > 0 {
+            return Err(Error::MessageIllegal("batch request does not support delayed messages".into()));
+        }
+        let mut draft: Option<Draft> = None;
+        for one in &messages {
+            let properties = Properties::new(one.properties).terminated();
+            check_message(&target.topic, properties.as_str())?;
+            let message = self.message(target, one.flag, one.body, properties.as_str());
+            match &mut draft {
+                Some(draft) => draft.push(&message)?,
+                None => {
+                    let first = draft.insert(Draft::new(&message)?);
+                    let others = messages.iter().skip(1);
+                    first.reserve(others.map(|one| RECORD_MIN + one.body.len() + one.properties.len()).sum());
+                }
+            }
+        }
+        draft.ok_or_else(|| Error::MessageIllegal("the batch contains no messages".into()))
+    }
+
+    fn message<'b>(&self, target: &'b Target, flag: i32, body: &'b [u8], properties: &'b str) -> Message<'b> {
+        Message {
+            topic: target.topic.as_str(),
+            queue_id: target.queue_id.0,
+            flag,
+            sys_flag: SysFlag(self.header.sys_flag),
+            born_timestamp: self.header.born_timestamp,
+            born_host: self.born_host,
+            store_host: self.context.address,
+            reconsume_times: self.header.reconsume_times.unwrap_or(0),
+            prepared_transaction_offset: 0,
+            body,
+            properties,
+        }
+    }
+}
+
+fn check_message(topic: &Topic, properties: &str) -> Result<(), Error> {
+    if topic.as_str().len() > TOPIC_BYTES_MAX && !topic.is_retry() && !topic.is_dlq() {
+        return Err(Error::MessageIllegal(format!(
+            "message topic length {} is greater than {TOPIC_BYTES_MAX}",
+            topic.as_str().len()
+        )));
+    }
+    if properties.len() > PROPERTIES_MAX {
+        return Err(Error::MessageIllegal(format!(
+            "message properties length {} is greater than {PROPERTIES_MAX}",
+            properties.len()
+        )));
+    }
+    // Recovery would mistake such a run for a sector that a power failure lost.
+    if properties.len() > ZERO_RUN_MAX
+        && properties.as_bytes().split(|byte| *byte != 0).any(|zeros| zeros.len() > ZERO_RUN_MAX)
+    {
+        return Err(Error::MessageIllegal(format!(
+            "message properties contain more than {ZERO_RUN_MAX} consecutive zero bytes"
+        )));
+    }
+    lite_topics::refuse(PropertiesRef(properties).get(key::LITE_TOPIC))
+}

@@ -1,0 +1,32 @@
+//! The request of a send.
+
+use bytes::Bytes;
+
+use crate::broker::context::Context;
+use crate::message::{PropertiesRef, key};
+use crate::remoting::header::SendMessageHeader;
+
+/// A message, a batch or a reply.
+#[derive(Debug)]
+pub(crate) struct SendRequest {
+    pub(crate) header: SendMessageHeader,
+    pub(crate) body: Bytes,
+    /// The client's `MQVersion` ordinal.
+    pub(crate) client_version: i32,
+}
+
+impl SendRequest {
+    pub(super) fn properties(&self) -> PropertiesRef<'_> {
+        PropertiesRef(self.header.properties.as_deref().unwrap_or_default())
+    }
+
+    pub(super) fn is_batch(&self) -> bool {
+        self.header.batch.unwrap_or(false)
+    }
+
+    /// Returns whether the producer waits for the flush and for slaves. In a Raft group it always waits for the commit,
+    /// because a message that only one replica has can be lost.
+    pub(super) fn waits(&self, context: &Context) -> bool {
+        context.is_in_group() || self.is_batch() || self.properties().get(key::WAIT) != Some("false")
+    }
+}

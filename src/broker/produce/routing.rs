@@ -1,0 +1,87 @@
+//! Checks the topic and queue of a send, and creates the topic if that is allowed.
+//!
+//! Source: RocketMQ `AbstractSendMessageProcessor.msgCheck`.
+
+use std::sync::Arc;
+
+use crate::broker::context::limits::ensure_client_topic;
+use crate::broker::context::{Context, unit_flag};
+use crate::broker::error::Error;
+use crate::broker::stats::MessageType;
+use crate::config::BrokerConfig;
+use crate::message::{Properties, key};
+use crate::model::{Perm, QueueId, TopicConfig, system_topic};
+use crate::remoting::header::SendMessageHeader;
+
+pub(super) fn check_started(context: &Context, config: &BrokerConfig) -> Result<(), Error> {
+    let from = config.start_accept_send_request_time_stamp;
+    if from > 0 && context.clock.now_ms() < from {
+        return Err(Error::System(format!(
+            "broker unable to service, until {from} (startAcceptSendRequestTimeStamp)"
+        )));
+    }
+    Ok(())
+}
+
+/// Returns the topic and, if this call created it, the registration round that announces it.
+pub(super) async fn find_or_create_topic(
+    context: &Context,
+    header: &SendMessageHeader,
+) -> Result<(Arc<TopicConfig>, Option<u64>), Error> {
+    let topic = &header.topic;
+    let known = context.topic(topic).ok();
+    let is_ordered = known.as_ref().is_some_and(|config| config.order);
+    if is_ordered && context.config().broker_permission & Perm::WRITE.0.unsigned_abs() == 0 {
+        return Err(Error::NoPermission(format!(
+            "the broker[{}] sending message is forbidden",
+            context.address.ip()
+        )));
+    }
+    topic.check()?;
+    if system_topic::NOT_ALLOWED_TO_SEND.contains(&topic.as_str()) {
+        return Err(Error::NoPermission(format!("Sending message to topic[{topic}] is forbidden.")));
+    }
+    if let Some(config) = known {
+        return Ok((config, None));
+    }
+    let topic_sys_flag = if header.unit_mode == Some(true) { unit_flag(topic) } else { 0 };
+    let created = if topic.is_retry() {
+        let retry = TopicConfig::new(topic.clone(), 1, Perm::READ_WRITE);
+        ensure_client_topic(context, TopicConfig { topic_sys_flag, ..retry }).await?
+    } else {
+        context.auto_create_topic(header, topic_sys_flag).await?
+    };
+    Ok((created, Some(context.announcer.newest())))
+}
+
+pub(super) fn choose_queue(
+    context: &Context,
+    header: &SendMessageHeader,
+    topic: &TopicConfig,
+) -> Result<QueueId, Error> {
+    let queues = topic.read_queue_nums.max(topic.write_queue_nums);
+    match u32::try_from(header.queue_id) {
+        Ok(id) if id < queues => Ok(QueueId(id)),
+        Ok(id) => Err(Error::InvalidParameter(format!(
+            "request queueId[{id}] is illegal, topic[{}] has {} read queues and {} write queues",
+            topic.topic_name, topic.read_queue_nums, topic.write_queue_nums
+        ))),
+        Err(_) => Ok(QueueId(context.random.below(topic.write_queue_nums))),
+    }
+}
+
+/// Returns the queue for a normal message with a priority, whatever the topic's type. Removes the priority from other
+/// messages. Source: RocketMQ `SendMessageProcessor.sendMessage`.
+pub(super) fn queue_of_priority(
+    topic: &TopicConfig,
+    message_type: MessageType,
+    properties: &mut Properties<'_>,
+) -> Option<QueueId> {
+    let priority: i32 = properties.get(key::PRIORITY)?.parse().ok()?;
+    let priority = u32::try_from(priority).ok()?;
+    if message_type == MessageType::Normal {
+        return Some(QueueId(priority.min(topic.write_queue_nums.saturating_sub(1))));
+    }
+    properties.remove(key::PRIORITY);
+    None
+}
