@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{ANSWER_WITHIN, ends_of_log, successful};
+use super::requests::{call, ends_of_log, successful};
 use crate::broker::context::Context;
 use crate::metadata::MetadataCommand;
 use crate::model::{QueueId, Topic, system_topic};
@@ -70,7 +70,7 @@ async fn has_any_queue(
         let request = Command::request(code)
             .with_field("topic", topic.to_string())
             .with_field("queueId", queue_id.to_string());
-        let answer = client.call(address, request, ANSWER_WITHIN).await.map_err(|error| error.to_string())?;
+        let answer = call(client, address, request).await?;
         let header = successful(address, code, answer)?.header::<OffsetResponseHeader>();
         if header.map_err(|error| format!("invalid {} response from {address}: {error}", code.name()))?.offset
             > 0

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::{ANSWER_WITHIN, ask, successful};
+use super::requests::{ask, call, successful};
 use crate::metadata::{OffsetTable, offset_table};
 use crate::model::{Group, QueueId, QueueOffset, Topic};
 use crate::remoting::body::ConsumerOffsetSerializeWrapper;
@@ -99,9 +99,7 @@ impl Consumed {
                     queue_id: i32::try_from(queue_id.0).unwrap_or(i32::MAX),
                     commit_offset: i64::try_from(offset.0).unwrap_or(i64::MAX),
                 });
-                let answer =
-                    client.call(master, update, ANSWER_WITHIN).await.map_err(|error| error.to_string())?;
-                if let Err(reason) = successful(master, code, answer) {
+                if let Err(reason) = successful(master, code, call(client, master, update).await?) {
                     // The topic or the group may be gone.
                     tracing::warn!(
                         %group,

@@ -1,0 +1,137 @@
+//! Finds a slave's master, which name servers report in their responses to registrations, and checks that its log can be copied.
+//!
+//! Source: RocketMQ `BrokerController.handleRegisterBrokerResult`.
+
+use std::sync::Arc;
+
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+
+use super::requests::{call, ends_of_log, read, successful};
+use crate::broker::context::Context;
+use crate::remoting::body::HaRuntimeInfo;
+use crate::remoting::{Client, Command, RequestCode, ResponseCode};
+use crate::replication::MasterLog;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Master {
+    /// For clients, `host:port`.
+    pub(crate) address: String,
+    /// For slaves, `host:port`.
+    pub(crate) ha_address: String,
+}
+
+/// Returns a blocking function that locates the master's log. `haMasterAddress` takes precedence over the registered
+/// address.
+pub(crate) fn find(
+    context: Arc<Context>,
+    master: watch::Receiver<Option<Master>>,
+    client: Client,
+) -> impl Fn() -> Result<MasterLog, String> + Send + 'static {
+    let runtime = Handle::current();
+    move || {
+        let Some(Master { address, ha_address }) = master.borrow().clone() else {
+            return Err(no_master(&context));
+        };
+        runtime.block_on(async {
+            let knows_who_compares = check_leads(&client, &address).await?;
+            let (min, end) = ends_of_log(&client, &address).await?;
+            let settings = call(&client, &address, Command::request(RequestCode::GetBrokerConfig)).await?;
+            let promised = check_settings(&address, settings, context.store().config().segment_bytes)?;
+            Ok(MasterLog {
+                address: copied_from(&context, ha_address),
+                min,
+                end,
+                knows_who_compares,
+                promised,
+            })
+        })
+    }
+}
+
+pub(super) fn no_master(context: &Context) -> String {
+    let config = context.config();
+    format!(
+        "no master with this slave's brokerName={} and brokerClusterName={} is registered with a name server",
+        config.broker_name, config.broker_cluster_name
+    )
+}
+
+/// Rejects a master that does not lead. A Raft replica that has just started shows less than was committed, and its
+/// slaves would truncate the rest. Returns `HaRuntimeInfo::knows_who_compares`.
+async fn check_leads(client: &Client, address: &str) -> Result<bool, String> {
+    let answer = call(client, address, Command::request(RequestCode::GetBrokerHaStatus)).await?;
+    if answer.code != ResponseCode::Success.number() {
+        // RocketMQ 4 does not support the request.
+        return Ok(false);
+    }
+    let status: HaRuntimeInfo = read(address, RequestCode::GetBrokerHaStatus, &answer)?;
+    if status.master {
+        Ok(status.knows_who_compares)
+    } else {
+        Err(format!("{address} is not a master or Raft leader"))
+    }
+}
+
+/// Rejects a master with another segment size, which would otherwise fail only at the end of the first segment. Returns
+/// whether the master acknowledges only what slaves have. If such a master has less than its slave, its disk has lost data.
+fn check_settings(address: &str, answer: Command, segment_bytes: u64) -> Result<bool, String> {
+    if answer.code == ResponseCode::RequestCodeNotSupported.number() {
+        return Ok(false);
+    }
+    // An error proves nothing about the settings. It is not a missing permission, because `ends_of_log` needs the same
+    // one.
+    let settings = successful(address, RequestCode::GetBrokerConfig, answer)?.body.to_bytes();
+    let settings = String::from_utf8_lossy(&settings);
+    let value = |key: &str| value_of(&settings, key);
+    let theirs =
+        value("mappedFileSizeCommitLog").and_then(|value| value.parse().ok()).unwrap_or(segment_bytes);
+    if theirs != segment_bytes {
+        return Err(format!(
+            "{address} has mappedFileSizeCommitLog={theirs}, but this slave has {segment_bytes}; restart \
+             the slave with the master's value and an empty store"
+        ));
+    }
+    // Under SYNC_FLUSH, Apache RocketMQ replicates before it syncs, and can lose what it never acknowledged. Only
+    // Quorate has this key.
+    let is_ours = value("proposalQueueBytes").is_some();
+    Ok(value("brokerRole") == Some("SYNC_MASTER")
+        && (is_ours || value("flushDiskType") == Some("ASYNC_FLUSH")))
+}
+
+/// Finds a value in a response to GET_BROKER_CONFIG.
+pub(crate) fn value_of<'a>(settings: &'a str, key: &str) -> Option<&'a str> {
+    settings.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix('='))
+}
+
+pub(super) fn copied_from(context: &Context, ha_address: String) -> String {
+    context.config().ha_master_address.clone().unwrap_or(ha_address)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_master_that_is_busy_has_not_said_that_it_promised_nothing() {
+        let says = |settings: &'static str| Command::response(ResponseCode::Success).with_body(settings);
+        for (answer, promised) in [
+            (says("brokerRole=SYNC_MASTER\nflushDiskType=ASYNC_FLUSH\n"), Some(true)),
+            (says("brokerRole=SYNC_MASTER\nflushDiskType=SYNC_FLUSH\n"), Some(false)),
+            (says("brokerRole=SYNC_MASTER\nflushDiskType=SYNC_FLUSH\nproposalQueueBytes=1\n"), Some(true)),
+            (says("brokerRole=ASYNC_MASTER\nflushDiskType=SYNC_FLUSH\nproposalQueueBytes=1\n"), Some(false)),
+            (says("brokerRole=ASYNC_MASTER\nflushDiskType=ASYNC_FLUSH\n"), Some(false)),
+            (
+                says("brokerRole=SYNC_MASTER\nflushDiskType=ASYNC_FLUSH\nmappedFileSizeCommitLog=4096\n"),
+                Some(true),
+            ),
+            (says("mappedFileSizeCommitLog=8192\n"), None),
+            (Command::not_supported(26), Some(false)),
+            (Command::response(ResponseCode::SystemBusy).with_remark("[TIMEOUT_CLEAN_QUEUE]"), None),
+            (Command::response(ResponseCode::SystemError), None),
+        ] {
+            let code = answer.code;
+            assert_eq!(check_settings("master", answer, 4096).ok(), promised, "{code}");
+        }
+    }
+}

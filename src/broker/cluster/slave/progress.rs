@@ -1,0 +1,52 @@
+//! Copies the master's consumer offsets (43), delay offsets (45) and timer checkpoint (60).
+//!
+//! A slave applies them only when its log has caught up with them. Otherwise, if the master failed, messages that the slave
+//! lacks would count as consumed or delivered. As in Apache RocketMQ, offsets that the master lacks are kept, because it
+//! may have lost that file.
+
+use super::offsets::Consumed;
+use super::requests::{answer, ask, ends_of_log};
+use super::tables::{change_all, save};
+use crate::broker::cluster::timer_checkpoint;
+use crate::broker::context::Context;
+use crate::metadata::{MetadataCommand, TimerClaim, offset_table};
+use crate::model::{PhysicalOffset, QueueOffset};
+use crate::remoting::body::{ConsumerOffsetSerializeWrapper, DelayOffsetSerializeWrapper};
+use crate::remoting::{Client, RequestCode};
+
+/// The master's progress when its log ended at `end`.
+pub(super) struct Progress {
+    pub(super) end: PhysicalOffset,
+    offsets: ConsumerOffsetSerializeWrapper,
+    delay: DelayOffsetSerializeWrapper,
+    /// The delivered timer messages, and the first pending one if the master reports it.
+    timers: Option<(TimerClaim, Option<QueueOffset>)>,
+}
+
+pub(super) async fn fetch(client: &Client, address: &str) -> Result<Progress, String> {
+    let offsets: ConsumerOffsetSerializeWrapper =
+        ask(client, address, RequestCode::GetAllConsumerOffset).await?;
+    let delay: DelayOffsetSerializeWrapper = ask(client, address, RequestCode::GetAllDelayOffset).await?;
+    // A master without a timer wheel returns an error.
+    let timers = answer(client, address, RequestCode::GetTimerCheckPoint).await.ok();
+    let timers = timers.and_then(|answer| timer_checkpoint::claim_of_master(&answer.body.to_bytes()));
+    // Requested last, so that it covers all of the progress above.
+    let (_, end) = ends_of_log(client, address).await?;
+    Ok(Progress { end, offsets, delay, timers })
+}
+
+pub(super) async fn apply(context: &Context, consumed: &Consumed, progress: Progress) -> Result<(), String> {
+    let Progress { offsets, delay, timers, .. } = progress;
+    let levels = delay.offset_table.into_iter().filter_map(|(level, offset)| {
+        Some((u32::try_from(level).ok()?, QueueOffset(u64::try_from(offset).ok()?)))
+    });
+    let mut offsets = offset_table(offsets);
+    consumed.leave_out(&mut offsets);
+    context.replication.follow_progress(offsets, levels.collect());
+    consumed.taken_over();
+    if let Some((claim, first_pending)) = timers {
+        let first_pending = first_pending.unwrap_or(context.metadata.timers().progress().first_pending);
+        change_all(context, &[MetadataCommand::CommitTimers { claim, first_pending }])?;
+    }
+    save(context).await
+}

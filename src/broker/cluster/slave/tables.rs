@@ -1,0 +1,118 @@
+//! Copies the master's topics (21), groups (201) and request modes (402).
+
+use std::collections::BTreeMap;
+
+use serde::Deserialize;
+
+use super::absent;
+use super::requests::{answer, ask_in_parts};
+use crate::broker::context::Context;
+use crate::metadata::{MetadataCommand, is_readable};
+use crate::model::{Group, Topic};
+use crate::remoting::body::{
+    SetMessageRequestModeRequestBody, SubscriptionGroupWrapper, TopicConfigSerializeWrapper,
+};
+use crate::remoting::{Client, RequestCode};
+use crate::replication::Slave;
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct RequestModes {
+    message_request_mode_map: BTreeMap<Topic, BTreeMap<Group, SetMessageRequestModeRequestBody>>,
+}
+
+/// `reported_lost` holds the topics that the master lacked last time without having deleted them.
+pub(super) async fn copy(
+    context: &Context,
+    slave: &Slave,
+    client: &Client,
+    address: &str,
+    reported_lost: &mut Vec<Topic>,
+) -> Result<(), String> {
+    let topics: TopicConfigSerializeWrapper = ask_in_parts(client, address).await?;
+    let groups: SubscriptionGroupWrapper = ask_in_parts(client, address).await?;
+    // Masters before 5.0 do not support the request.
+    let modes = answer(client, address, RequestCode::GetAllMessageRequestMode).await;
+    let modes: RequestModes = modes.ok().and_then(|answer| answer.json().ok()).unwrap_or_default();
+    let mut changes = Vec::new();
+    let lost = absent::follow((context, slave), (client, address), &topics, &mut changes).await?;
+    if let Some(example) = lost.first().filter(|_| lost != *reported_lost) {
+        tracing::warn!(
+            count = lost.len(), %example,
+            "the master has messages of topics that it does not list; keeping these topics. If it has lost \
+             config/topics.json, recreate them or restore the file from this slave"
+        );
+    }
+    follow_topics(context, topics, &mut changes);
+    // A master that has lost its topics may have lost its groups too.
+    follow_groups(context, groups, lost.is_empty(), &mut changes);
+    *reported_lost = lost;
+    for mode in modes.message_request_mode_map.into_values().flat_map(BTreeMap::into_values) {
+        if context.metadata.request_modes().get(&mode.topic, &mode.consumer_group).as_ref() != Some(&mode) {
+            changes.push(MetadataCommand::PutRequestMode(mode));
+        }
+    }
+    change_all(context, &changes)
+}
+
+pub(super) async fn save(context: &Context) -> Result<(), String> {
+    // Saves at once, like Apache RocketMQ. A killed slave may restart as the master, and other slaves then copy its
+    // metadata.
+    let replication = context.replication.clone();
+    let saved = tokio::task::spawn_blocking(move || replication.save_tables()).await;
+    saved.map_err(|error| error.to_string())?.map_err(|error| format!("cannot save metadata: {error}"))
+}
+
+pub(super) fn change_all(context: &Context, changes: &[MetadataCommand]) -> Result<(), String> {
+    changes
+        .iter()
+        .try_for_each(|change| context.replication.follow(change))
+        .map_err(|error| error.to_string())
+}
+
+fn follow_topics(context: &Context, theirs: TopicConfigSerializeWrapper, changes: &mut Vec<MetadataCommand>) {
+    let ours = context.metadata.topics();
+    for (name, config) in theirs.topic_config_table {
+        let config = config.with_simple_queues();
+        if ours.get(&name).is_none_or(|known| *known != config) {
+            changes.push(MetadataCommand::PutTopic(config));
+        }
+    }
+}
+
+fn follow_groups(
+    context: &Context,
+    theirs: SubscriptionGroupWrapper,
+    is_complete: bool,
+    changes: &mut Vec<MetadataCommand>,
+) {
+    let ours = context.metadata.groups();
+    if is_complete && !theirs.subscription_group_table.is_empty() {
+        let gone = ours
+            .all()
+            .into_iter()
+            .filter(|known| !theirs.subscription_group_table.contains_key(&known.group_name));
+        changes.extend(gone.map(|known| MetadataCommand::DeleteGroup {
+            group: known.group_name.clone(),
+            // Offsets that the master has kept return with its progress.
+            clean_offsets: true,
+        }));
+    }
+    for (name, config) in theirs.subscription_group_table {
+        if ours.get(&name).is_none_or(|known| *known != config) {
+            changes.push(MetadataCommand::PutGroup(Box::new(config)));
+        }
+    }
+    let known = ours.snapshot().forbidden_table;
+    let named = known.iter().chain(&theirs.forbidden_table);
+    for (group, topic) in named.flat_map(|(group, topics)| topics.keys().map(move |topic| (group, topic))) {
+        let readable = is_readable(&theirs.forbidden_table, group, topic);
+        if ours.is_readable(group, topic) != readable {
+            changes.push(MetadataCommand::SetReadable {
+                group: group.clone(),
+                topic: topic.clone(),
+                readable,
+            });
+        }
+    }
+}
