@@ -18,5 +18,6 @@ mod state;
 mod stats;
 
 pub use server::endpoints::Endpoints;
+pub use server::error::StartError;
 pub use server::process::run_main;
-pub use server::start::{Running, StartError, start};
+pub use server::start::{Running, start};

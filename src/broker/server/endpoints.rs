@@ -11,7 +11,8 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use super::start::{Running, StartError};
+use super::error::StartError;
+use super::start::Running;
 use crate::broker::api::http::{Member, Site, State};
 use crate::config::BrokerConfig;
 use crate::http;

@@ -11,7 +11,8 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 
 use super::endpoints::Endpoints;
-use super::start::{Running, StartError, start};
+use super::error::StartError;
+use super::start::{Running, start};
 use crate::config::{self, BrokerConfig, Environment, Loaded, Sources};
 use crate::env::{Clock, Disk, raise_file_limit};
 

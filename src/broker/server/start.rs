@@ -2,7 +2,6 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,6 +11,8 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
+use super::conflicts;
+use super::error::StartError;
 use super::leadership;
 use super::raft_settings::{dledger_log, flush_mode, group_settings};
 use crate::broker::api::remoting::commits;
@@ -19,7 +20,6 @@ use crate::broker::api::remoting::service::{BrokerService, Port};
 use crate::broker::clients::heartbeat;
 use crate::broker::clients::registry::Clients;
 use crate::broker::clients::relay::Relay;
-use crate::broker::cluster::conflicts;
 use crate::broker::cluster::forward::Forward;
 use crate::broker::cluster::{registration, slave};
 use crate::broker::consume::assignment::Assignments;
@@ -47,11 +47,11 @@ use crate::broker::stats;
 use crate::broker::stats::Stats;
 use crate::config::{BrokerConfig, BrokerRole, Loaded};
 use crate::env::{Clock, Disk};
-use crate::metadata::{self, Metadata};
+use crate::metadata::Metadata;
 use crate::model::PhysicalOffset;
 use crate::remoting::{Client, ClientConfig, Server, ServerConfig};
 use crate::replication::{self, GroupSettings, QueueLimits, Replication, Role, Slaves};
-use crate::store::{self, Event, Listener, Opened, Store};
+use crate::store::{Event, Listener, Opened, Store};
 
 /// How often clients that were not heard of are looked for, as Java's `ClientHousekeepingService`.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(10);
@@ -73,66 +73,6 @@ const OLD_ROUTES_LOOK: Duration = Duration::from_millis(50);
 const PULLS_AGAIN: Duration = Duration::from_millis(100);
 /// How long another replica may take to become leader before this one stops all the same.
 const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// Why a broker did not start.
-#[derive(Debug, thiserror::Error)]
-pub enum StartError {
-    /// The settings ask for something that this version cannot do.
-    #[error("{0}")]
-    Unsupported(String),
-    /// There is a log that Apache's DLedger wrote.
-    #[error(
-        "{} is an Apache RocketMQ DLedger log, which Quorate cannot open directly. Run `mqadmin \
-         convertDledger` to convert it to a single-broker store, then `mqadmin promoteToRaft` to make \
-         that store the first member of a Raft group. Alternatively, drain the old group and start this \
-         broker with another storePathRootDir",
-        .0.display()
-    )]
-    DledgerLog(PathBuf),
-    /// `brokerIP1` is no address.
-    #[error("brokerIP1={name} is not an IP address or a resolvable host name: {reason}")]
-    Address {
-        /// As it is set.
-        name: String,
-        /// Why not.
-        reason: String,
-    },
-    /// Another broker is reached at the address that this one is to have.
-    #[error(
-        "another broker is already running at {0}, the address that this broker would advertise; set \
-         brokerIP1 to an address of this machine, or stop the other broker"
-    )]
-    AddressTaken(SocketAddr),
-    /// There is another master of this name.
-    #[error(
-        "{address} is already the master of brokerName={name}, and two masters would both accept \
-         messages. Keep the most recent master, because only it has the latest messages; start the other \
-         broker with brokerRole=SLAVE"
-    )]
-    MasterThere {
-        /// The name of both.
-        name: String,
-        /// Where it is.
-        address: String,
-    },
-    /// A port cannot be listened on.
-    #[error("cannot listen on {address}: {source}")]
-    Listen {
-        /// Which.
-        address: String,
-        /// Why not.
-        source: std::io::Error,
-    },
-    /// The store cannot be opened.
-    #[error("cannot open the store: {0}")]
-    Store(#[from] store::Error),
-    /// The tables cannot be read.
-    #[error("cannot load metadata: {0}")]
-    Metadata(#[from] metadata::Error),
-    /// The threads of the log cannot be started, or the first topics not be made.
-    #[error("cannot start the log: {0}")]
-    Log(String),
-}
 
 /// A broker that serves.
 #[derive(Debug)]

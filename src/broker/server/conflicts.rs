@@ -1,28 +1,28 @@
-//! Refuses a start that would take another broker's place. Name servers know one broker by an address, and one master by a `brokerName`: two
-//! that claim the same push each other out of the routes, and two masters both take messages that the other one lacks.
+//! Rejects a start that conflicts with a running broker.
 //!
-//! That comes from a copied configuration, or from an old master that is started again after its slave was promoted. RocketMQ's brokers do
-//! not look.
+//! Name servers know one broker per address and one master per `brokerName`. Two brokers that claim the same one
+//! displace each other from the routes, and two masters accept different messages. The usual causes are a copied
+//! configuration, or an old master that restarts after its slave was promoted. Apache RocketMQ has no such check.
 
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use super::name_servers;
-use super::slave::value_of;
-use crate::broker::server::start::StartError;
+use super::error::StartError;
+use crate::broker::cluster::name_servers;
+use crate::broker::cluster::slave::value_of;
 use crate::config::{BrokerConfig, BrokerRole, is_own_address};
 use crate::remoting::body::ClusterInfo;
 use crate::remoting::{Client, ClientConfig, Command, RequestCode};
 
-/// Who does not answer by then is not there.
+/// A broker that does not respond in this time counts as absent.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 /// The `brokerId` of masters.
 const MASTER_ID: i64 = 0;
 
-/// Looks whether somebody else has the place of a broker that is to be reached at `address`. To be called before it listens there.
+/// Must be called before this broker listens on `address`.
 pub(crate) async fn check(config: &BrokerConfig, address: SocketAddr) -> Result<(), StartError> {
     let client = Client::new(ClientConfig::default());
-    // Whoever listens at this machine's own shows when this one tries to.
+    // A conflict on a local address shows when this broker binds it.
     if !is_own_address(address.ip())
         && ask(&client, &address.to_string(), RequestCode::GetBrokerRuntimeInfo).await.is_some()
     {
@@ -31,9 +31,8 @@ pub(crate) async fn check(config: &BrokerConfig, address: SocketAddr) -> Result<
     check_master(config, address).await
 }
 
-/// Looks whether there is another master of this one's name.
 pub(crate) async fn check_master(config: &BrokerConfig, address: SocketAddr) -> Result<(), StartError> {
-    // Terms tell who leads a Raft group.
+    // In a Raft group, the term decides which replica leads.
     if config.enable_dleger_commit_log || config.broker_role == BrokerRole::Slave {
         return Ok(());
     }
@@ -57,14 +56,14 @@ async fn ask(client: &Client, address: &str, code: RequestCode) -> Option<Comman
     client.call(address, Command::request(code), ANSWER_WITHIN).await.ok()
 }
 
-/// Returns whom a name server knows as the master.
+/// Returns the master's address according to a name server.
 async fn master_of(client: &Client, server: &str, broker_name: &str) -> Option<String> {
     let answer = ask(client, server, RequestCode::GetBrokerClusterInfo).await?;
     let mut known: ClusterInfo = answer.json().ok()?;
     known.broker_addr_table.remove(broker_name)?.broker_addrs.remove(&MASTER_ID)
 }
 
-/// Returns whether a broker is there that says it is the master: name servers remember those that died for a while.
+/// Asks the broker itself, because name servers list a failed broker for a while.
 async fn is_master(client: &Client, address: &str, broker_name: &str) -> bool {
     let Some(answer) = ask(client, address, RequestCode::GetBrokerConfig).await else { return false };
     let settings = answer.body.to_bytes();
@@ -85,7 +84,7 @@ mod tests {
 
     impl Service for Other {
         async fn call(&self, _: &Connection, _: Command) -> Answer {
-            // Whatever it says: it may ask for a password.
+            // Any response counts, because the other broker may require authentication.
             Answer::Now(Command::response(ResponseCode::NoPermission))
         }
 
@@ -94,7 +93,7 @@ mod tests {
 
     #[tokio::test]
     async fn an_address_that_somebody_else_answers_at_is_not_taken() {
-        // No interface has it, but packets come here.
+        // This loopback address is reachable, but no interface has it.
         let server = Server::bind("127.0.0.2:0", ServerConfig::default()).await.unwrap();
         let address = server.local_addr();
         let serving = tokio::spawn(server.serve(Arc::new(Other), pending::<()>()));
