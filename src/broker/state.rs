@@ -14,6 +14,7 @@ use super::consume::pull::state::Pulls;
 use super::context::Context;
 use super::deferred::state::Deferred;
 use super::deferred::transaction::Transactions;
+use super::manage::admin::Admin;
 use super::manage::cold_data::ColdThresholds;
 use super::manage::settings::Settings;
 use super::stats::Stats;
@@ -36,4 +37,18 @@ pub(crate) struct Broker {
     pub(crate) transactions: Arc<Transactions>,
     pub(crate) cold: ColdThresholds,
     pub(crate) relay: Arc<Relay>,
+}
+
+impl Broker {
+    pub(crate) fn admin(&self) -> Arc<Admin> {
+        Arc::new(Admin {
+            context: Arc::clone(&self.context),
+            clients: Arc::clone(&self.clients),
+            resets: Arc::clone(&self.resets),
+            holds: Arc::clone(&self.pulls.holds),
+            deferred: Arc::clone(&self.deferred),
+            transactions: Arc::clone(&self.transactions),
+            stats: Arc::clone(&self.stats),
+        })
+    }
 }

@@ -112,7 +112,7 @@ impl Site {
             let mut page = Page::new(samples_max);
             for member in exporting {
                 if let State::Running(broker) = member.state() {
-                    metrics::collect(&broker, &mut page);
+                    metrics::collect(&broker.admin(), &mut page);
                 }
             }
             page.text()

@@ -2,22 +2,22 @@
 
 use std::sync::Arc;
 
+use super::admin::Admin;
 use super::topics;
 use crate::broker::context::{Context, blocking};
 use crate::broker::error::Error;
-use crate::broker::state::Broker;
 use crate::metadata::MetadataCommand;
 use crate::model::{Topic, system_topic};
 
 /// Removes ConsumeQueue entries whose records are no longer in the CommitLog.
-pub(crate) async fn expired_queues(broker: Arc<Broker>) -> Result<(), Error> {
-    blocking(move || Ok(broker.context.store().delete_expired_entries()?)).await
+pub(crate) async fn expired_queues(admin: Arc<Admin>) -> Result<(), Error> {
+    blocking(move || Ok(admin.context.store().delete_expired_entries()?)).await
 }
 
 /// Deletes segments older than `fileReservedTime` without waiting for `deleteWhen`.
-pub(crate) async fn expired_segments(broker: Arc<Broker>) -> Result<(), Error> {
+pub(crate) async fn expired_segments(admin: Arc<Admin>) -> Result<(), Error> {
     blocking(move || {
-        let segments = broker.context.store().delete_old_segments()?;
+        let segments = admin.context.store().delete_old_segments()?;
         tracing::info!(segments, "expired segments deleted on demand");
         Ok(())
     })
@@ -25,8 +25,8 @@ pub(crate) async fn expired_segments(broker: Arc<Broker>) -> Result<(), Error> {
 }
 
 /// Deletes the queues of topics that no longer exist.
-pub(crate) async fn unused_topics(broker: Arc<Broker>) -> Result<(), Error> {
-    let context = &broker.context;
+pub(crate) async fn unused_topics(admin: Arc<Admin>) -> Result<(), Error> {
+    let context = &admin.context;
     if context.is_slave() {
         // The master deletes topics. A slave may also receive messages before their topic's configuration.
         return Ok(());

@@ -1,25 +1,16 @@
-//! Who is connected: GET_CONSUMER_CONNECTION_LIST (203), GET_PRODUCER_CONNECTION_LIST (204),
-//! GET_ALL_PRODUCER_INFO (328).
-//!
-//! Source: RocketMQ `AdminBrokerProcessor`, `ProducerManager.getProducerTable`.
+//! Lists connected clients. Source: RocketMQ `AdminBrokerProcessor`, `ProducerManager.getProducerTable`.
 
 use crate::broker::clients::registry::{Client, Clients};
 use crate::broker::error::Error;
+use crate::model::Group;
 use crate::remoting::body::{
     ClientConnection, ConsumerConnection, ProducerConnection, ProducerInfo, ProducerTableInfo,
 };
-use crate::remoting::header::{
-    GetConsumerConnectionListRequestHeader, GetProducerConnectionListRequestHeader,
-};
-use crate::remoting::{Command, ResponseCode};
 
-/// GET_CONSUMER_CONNECTION_LIST.
-pub(crate) fn of_consumer(clients: &Clients, request: &Command) -> Result<Command, Error> {
-    let header: GetConsumerConnectionListRequestHeader = request.header()?;
-    let group = clients.consumers(&header.consumer_group).ok_or_else(|| {
-        Error::ConsumerNotOnline(format!("the consumer group[{}] not online", header.consumer_group))
-    })?;
-    let body = ConsumerConnection {
+pub(crate) fn of_consumer(clients: &Clients, name: &Group) -> Result<ConsumerConnection, Error> {
+    let offline = || Error::ConsumerNotOnline(format!("the consumer group[{name}] not online"));
+    let group = clients.consumers(name).ok_or_else(offline)?;
+    Ok(ConsumerConnection {
         connection_set: connections(group.members.values()),
         consume_from_where: group.consume_from_where,
         consume_type: group.consume_type,
@@ -29,23 +20,19 @@ pub(crate) fn of_consumer(clients: &Clients, request: &Command) -> Result<Comman
             .iter()
             .map(|(topic, subscription)| (topic.clone(), subscription.data.clone()))
             .collect(),
-    };
-    Ok(Command::response(ResponseCode::Success).with_json(&body))
+    })
 }
 
-/// GET_PRODUCER_CONNECTION_LIST.
-pub(crate) fn of_producer(clients: &Clients, request: &Command) -> Result<Command, Error> {
-    let header: GetProducerConnectionListRequestHeader = request.header()?;
-    let members = clients.producers(&header.producer_group);
+pub(crate) fn of_producer(clients: &Clients, name: &Group) -> Result<ProducerConnection, Error> {
+    let members = clients.producers(name);
     if members.is_empty() {
-        return Err(Error::System(format!("the producer group[{}] not exist", header.producer_group)));
+        return Err(Error::System(format!("the producer group[{name}] not exist")));
     }
-    let body = ProducerConnection { connection_set: connections(&members) };
-    Ok(Command::response(ResponseCode::Success).with_json(&body))
+    Ok(ProducerConnection { connection_set: connections(&members) })
 }
 
-/// GET_ALL_PRODUCER_INFO. Addresses have a slash in front, as Java prints them here.
-pub(crate) fn of_all_producers(clients: &Clients) -> Command {
+/// Lists all producers. Addresses have a leading slash, as in Apache RocketMQ's response.
+pub(crate) fn of_all_producers(clients: &Clients) -> ProducerTableInfo {
     let info = |client: Client| ProducerInfo {
         remote_ip: format!("/{}", client.channel.peer()),
         client_id: client.client_id,
@@ -55,7 +42,7 @@ pub(crate) fn of_all_producers(clients: &Clients) -> Command {
     };
     let producers = clients.all_producers().into_iter();
     let data = producers.map(|(group, clients)| (group, clients.into_iter().map(info).collect())).collect();
-    Command::response(ResponseCode::Success).with_json(&ProducerTableInfo { data })
+    ProducerTableInfo { data }
 }
 
 fn connections<'a>(clients: impl IntoIterator<Item = &'a Client>) -> Vec<ClientConnection> {

@@ -4,13 +4,13 @@
 
 use std::sync::Arc;
 
+use super::admin::Admin;
 use super::paging::Page;
 use crate::broker::caller::Caller;
 use crate::broker::context::Context;
 use crate::broker::context::attributes;
 use crate::broker::context::limits::{admit_groups, check_config};
 use crate::broker::error::Error;
-use crate::broker::state::Broker;
 use crate::metadata::MetadataCommand;
 use crate::model::{Group, SubscriptionGroupConfig, limits};
 use crate::remoting::body::{GroupForbidden, SubscriptionGroupWrapper};
@@ -18,11 +18,11 @@ use crate::remoting::header::{DeleteSubscriptionGroupRequestHeader, UpdateGroupF
 
 /// Creates or updates groups. All are validated first, and their changes are proposed together to share a commit.
 pub(crate) fn update(
-    broker: Arc<Broker>,
+    admin: Arc<Admin>,
     caller: Caller,
     wanted: Vec<SubscriptionGroupConfig>,
 ) -> Result<impl Future<Output = Result<(), Error>>, Error> {
-    let context = &broker.context;
+    let context = &admin.context;
     let new = wanted.iter().filter(|config| context.metadata.groups().get(&config.group_name).is_none());
     let admitted = admit_groups(context, new.count())?;
     let wanted = wanted.into_iter().map(|config| check(context, config)).collect::<Result<Vec<_>, _>>()?;
@@ -39,30 +39,30 @@ pub(crate) fn update(
     }
     Ok(async move {
         let _admitted = admitted;
-        Ok(broker.context.replication.change_all(permit, changes).await?)
+        Ok(admin.context.replication.change_all(permit, changes).await?)
     })
 }
 
 /// Deletes a group. Its retry and dead-letter topics remain; tools delete them separately.
 pub(crate) async fn delete(
-    broker: Arc<Broker>,
+    admin: Arc<Admin>,
     caller: Caller,
     request: DeleteSubscriptionGroupRequestHeader,
 ) -> Result<(), Error> {
     let DeleteSubscriptionGroupRequestHeader { group_name: group, clean_offset } = request;
     let command = MetadataCommand::DeleteGroup { group: group.clone(), clean_offsets: clean_offset };
-    broker.context.change(command).await?;
+    admin.context.change(command).await?;
     tracing::info!(%group, clean_offset, caller = %caller.address, "group deleted");
     if clean_offset {
-        broker.resets.forget_group(&group);
+        admin.resets.forget_group(&group);
     }
-    broker.stats.forget_group(&group);
+    admin.stats.forget_group(&group);
     Ok(())
 }
 
 /// Returns a group. Creates it if automatic creation is allowed, as Apache RocketMQ does.
-pub(crate) async fn get(broker: Arc<Broker>, group: Group) -> Result<SubscriptionGroupConfig, Error> {
-    broker.context.group(&group).await.map(Arc::unwrap_or_clone)
+pub(crate) async fn get(admin: Arc<Admin>, group: Group) -> Result<SubscriptionGroupConfig, Error> {
+    admin.context.group(&group).await.map(Arc::unwrap_or_clone)
 }
 
 /// Returns a page of the group table and the total number of groups.
@@ -76,18 +76,18 @@ pub(crate) fn list(context: &Context, page: &Page) -> (SubscriptionGroupWrapper,
 
 /// Returns whether a group may read a topic, after setting the permission if the request includes one.
 pub(crate) async fn read_permission(
-    broker: Arc<Broker>,
+    admin: Arc<Admin>,
     caller: Caller,
     request: UpdateGroupForbiddenRequestHeader,
 ) -> Result<GroupForbidden, Error> {
     let UpdateGroupForbiddenRequestHeader { group, topic, readable } = request;
-    let groups = broker.context.metadata.groups();
+    let groups = admin.context.metadata.groups();
     if let Some(readable) = readable {
         let added = usize::from(!groups.has_permission_entry(&group, &topic));
         limits::READ_PERMISSIONS.check_added(groups.permission_count(), added).map_err(Error::full)?;
         let (group, topic) = (group.clone(), topic.clone());
         tracing::info!(%group, %topic, readable, caller = %caller.address, "updating the read permission");
-        broker.context.change(MetadataCommand::SetReadable { group, topic, readable }).await?;
+        admin.context.change(MetadataCommand::SetReadable { group, topic, readable }).await?;
     }
     Ok(GroupForbidden { readable: Some(groups.is_readable(&group, &topic)), group, topic })
 }

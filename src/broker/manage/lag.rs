@@ -6,11 +6,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::admin::Admin;
 use crate::broker::consume::offsets::queue_id;
 use crate::broker::consume::pop::{Retry, normal_topic};
 use crate::broker::context::{Context, blocking};
 use crate::broker::error::Error;
-use crate::broker::state::Broker;
 use crate::model::{Group, MessageQueue, QueueId, QueueOffset, Topic, TopicConfig};
 use crate::remoting::body::{
     ConsumeQueueData, ConsumeStats, ConsumeStatsList, GroupList, OffsetWrapper,
@@ -24,15 +24,15 @@ const ENTRIES_MAX: usize = 4096;
 
 /// Returns the offset range of each queue of a topic.
 pub(crate) fn of_topic(
-    broker: Arc<Broker>,
+    admin: Arc<Admin>,
     topic: Topic,
 ) -> Result<impl Future<Output = Result<TopicStatsTable, Error>>, Error> {
-    let config = broker.context.topic(&topic)?;
+    let config = admin.context.topic(&topic)?;
     Ok(blocking(move || {
         let queues = config.write_queue_nums.max(config.read_queue_nums);
         let offset_table = (0..queues)
             .map(|id| {
-                let queue = Queue::new(&broker.context, &topic, QueueId(id));
+                let queue = Queue::new(&admin.context, &topic, QueueId(id));
                 let last = queue.max.0.checked_sub(1).map(QueueOffset);
                 let offset = TopicOffset {
                     last_update_timestamp: last.map_or(0, |last| queue.timestamp(last)),
@@ -42,24 +42,24 @@ pub(crate) fn of_topic(
                 (queue.name(), offset)
             })
             .collect();
-        let topic_put_tps = broker.stats.topic_put_tps(&topic);
+        let topic_put_tps = admin.stats.topic_put_tps(&topic);
         Ok(TopicStatsTable { offset_table, topic_put_tps })
     }))
 }
 
 /// Returns the progress of a group in the requested topics, or in all its topics.
 pub(crate) async fn of_group(
-    broker: Arc<Broker>,
+    admin: Arc<Admin>,
     header: GetConsumeStatsRequestHeader,
 ) -> Result<ConsumeStats, Error> {
     blocking(move || {
         let group = &header.consumer_group;
         let mut all = ConsumeStats::default();
-        for topic in requested_topics(&broker, &header) {
+        for topic in requested_topics(&admin, &header) {
             // Include a light queue only on request, because tools look up a route for each topic in the response.
             let is_wanted = !topic.is_light() || header.topic.as_ref() == Some(&topic);
-            let Some(config) = broker.context.topic(&topic).ok().filter(|_| is_wanted) else { continue };
-            let stats = consume_stats(&broker, group, &config, config.read_queue_nums);
+            let Some(config) = admin.context.topic(&topic).ok().filter(|_| is_wanted) else { continue };
+            let stats = consume_stats(&admin, group, &config, config.read_queue_nums);
             all.consume_tps += stats.consume_tps;
             all.offset_table.extend(stats.offset_table);
         }
@@ -69,23 +69,20 @@ pub(crate) async fn of_group(
 }
 
 /// Returns the progress of all groups, optionally only in ordered topics.
-pub(crate) async fn of_all_groups(
-    broker: Arc<Broker>,
-    ordered_only: bool,
-) -> Result<ConsumeStatsList, Error> {
+pub(crate) async fn of_all_groups(admin: Arc<Admin>, ordered_only: bool) -> Result<ConsumeStatsList, Error> {
     blocking(move || {
         let mut body = ConsumeStatsList {
-            broker_addr: Some(broker.context.advertised.clone()),
+            broker_addr: Some(admin.context.advertised.clone()),
             ..ConsumeStatsList::default()
         };
-        for group in broker.context.metadata.groups().all() {
+        for group in admin.context.metadata.groups().all() {
             let group = &group.group_name;
-            let topics = broker.context.metadata.offsets().topics_of(group).into_iter();
+            let topics = admin.context.metadata.offsets().topics_of(group).into_iter();
             let stats: Vec<_> = topics
-                .filter_map(|topic| broker.context.topic(&topic).ok())
+                .filter_map(|topic| admin.context.topic(&topic).ok())
                 .filter(|config| config.order || !ordered_only)
-                .filter(|config| may_subscribe(&broker, group, &config.topic_name))
-                .map(|config| consume_stats(&broker, group, &config, config.write_queue_nums))
+                .filter(|config| may_subscribe(&admin, group, &config.topic_name))
+                .map(|config| consume_stats(&admin, group, &config, config.write_queue_nums))
                 .collect();
             for offsets in stats.iter().flat_map(|stats| stats.offset_table.values()) {
                 body.total_diff += offsets.broker_offset - offsets.consumer_offset;
@@ -99,26 +96,26 @@ pub(crate) async fn of_all_groups(
 }
 
 /// Returns the groups that subscribe to a topic or have offsets in it.
-pub(crate) fn groups_of_topic(broker: &Broker, topic: &Topic) -> GroupList {
-    let online = broker.clients.groups_of(topic);
+pub(crate) fn groups_of_topic(admin: &Admin, topic: &Topic) -> GroupList {
+    let online = admin.clients.groups_of(topic);
     let groups: BTreeSet<_> =
-        online.into_iter().chain(broker.context.metadata.offsets().groups_of(topic)).collect();
+        online.into_iter().chain(admin.context.metadata.offsets().groups_of(topic)).collect();
     GroupList { group_list: groups.into_iter().collect() }
 }
 
 /// Returns the lag of a group in time. Without a committed offset, the delay is the age of the queue's first message;
 /// Apache RocketMQ counts from 1970.
 pub(crate) fn time_span(
-    broker: Arc<Broker>,
+    admin: Arc<Admin>,
     topic: Topic,
     group: Group,
 ) -> Result<impl Future<Output = Result<QueryConsumeTimeSpanBody, Error>>, Error> {
-    let config = broker.context.topic(&topic)?;
+    let config = admin.context.topic(&topic)?;
     Ok(blocking(move || {
-        let offsets = broker.context.metadata.offsets().of_topic(&group, &topic);
-        let now_ms = broker.context.clock.now_ms();
+        let offsets = admin.context.metadata.offsets().of_topic(&group, &topic);
+        let now_ms = admin.context.clock.now_ms();
         let span = |id: u32| {
-            let queue = Queue::new(&broker.context, &topic, QueueId(id));
+            let queue = Queue::new(&admin.context, &topic, QueueId(id));
             let next = offsets.get(&QueueId(id)).copied().unwrap_or(queue.min);
             let min_time_stamp = queue.timestamp(queue.min);
             let before =
@@ -141,16 +138,16 @@ pub(crate) fn time_span(
 
 /// Returns raw ConsumeQueue entries, or `None` if the index is outside the queue.
 pub(crate) fn consume_queue(
-    broker: Arc<Broker>,
+    admin: Arc<Admin>,
     header: QueryConsumeQueueRequestHeader,
 ) -> Result<impl Future<Output = Result<Option<QueryConsumeQueueResponseBody>, Error>>, Error> {
     let id = queue_id(header.queue_id)?;
-    let queue = broker.context.store().queues().get(&header.topic, id);
+    let queue = admin.context.store().queues().get(&header.topic, id);
     let queue = queue.ok_or_else(|| Error::System(format!("{id}@{} is not exist!", header.topic)))?;
     Ok(blocking(move || {
         let (subscription_data, filter_data) = match &header.consumer_group {
             None => (None, None),
-            Some(group) => match subscription(&broker, group, &header.topic) {
+            Some(group) => match subscription(&admin, group, &header.topic) {
                 // Tag subscriptions have no separate filter data.
                 Some(subscription) => (Some(subscription), Some("null".to_owned())),
                 None => (None, Some(format!("{group}@{} is not online!", header.topic))),
@@ -186,11 +183,11 @@ pub(crate) fn consume_queue(
 }
 
 pub(crate) fn subscription_of(
-    broker: &Broker,
+    admin: &Admin,
     group: Group,
     topic: Option<Topic>,
 ) -> QuerySubscriptionResponseBody {
-    let subscription_data = topic.as_ref().and_then(|topic| subscription(broker, &group, topic));
+    let subscription_data = topic.as_ref().and_then(|topic| subscription(admin, &group, topic));
     QuerySubscriptionResponseBody { group, subscription_data, topic }
 }
 
@@ -245,14 +242,14 @@ impl<'a> Queue<'a> {
 }
 
 /// Returns the lag of all online groups. Blocks on the disk.
-pub(crate) fn lags(broker: &Broker) -> Vec<Lag> {
+pub(crate) fn lags(admin: &Admin) -> Vec<Lag> {
     let mut lags = Vec::new();
-    for (group, consumers) in broker.clients.all_consumers() {
+    for (group, consumers) in admin.clients.all_consumers() {
         for topic in consumers.subscriptions.keys().filter(|topic| !topic.is_retry()) {
-            let Some(config) = broker.context.metadata.topics().get(topic) else { continue };
-            lags.push(lag(broker, &group, &config));
-            if let Some(retry) = pop_retry_topic(broker, &group, topic) {
-                lags.push(Lag { topic: topic.clone(), is_retry: true, ..lag(broker, &group, &retry) });
+            let Some(config) = admin.context.metadata.topics().get(topic) else { continue };
+            lags.push(lag(admin, &group, &config));
+            if let Some(retry) = pop_retry_topic(admin, &group, topic) {
+                lags.push(Lag { topic: topic.clone(), is_retry: true, ..lag(admin, &group, &retry) });
             }
         }
     }
@@ -261,18 +258,18 @@ pub(crate) fn lags(broker: &Broker) -> Vec<Lag> {
 
 /// Returns the POP retry topic of a group. As in Apache RocketMQ, a read-only V1 topic is used only if no other
 /// exists.
-fn pop_retry_topic(broker: &Broker, group: &Group, topic: &Topic) -> Option<Arc<TopicConfig>> {
-    let config = broker.context.config();
+fn pop_retry_topic(admin: &Admin, group: &Group, topic: &Topic) -> Option<Arc<TopicConfig>> {
+    let config = admin.context.config();
     let written = Retry::written(config.enable_retry_topic_v2);
     let read = config.retrieve_message_from_pop_retry_topic_v1.then_some(Retry::V1);
     let mut retries = std::iter::once(written).chain(read);
-    retries.find_map(|retry| broker.context.metadata.topics().get(&retry.topic(topic, group)))
+    retries.find_map(|retry| admin.context.metadata.topics().get(&retry.topic(topic, group)))
 }
 
-fn lag(broker: &Broker, group: &Group, config: &TopicConfig) -> Lag {
+fn lag(admin: &Admin, group: &Group, config: &TopicConfig) -> Lag {
     let topic = &config.topic_name;
-    let offsets = broker.context.metadata.offsets().of_topic(group, topic);
-    let now_ms = broker.context.clock.now_ms();
+    let offsets = admin.context.metadata.offsets().of_topic(group, topic);
+    let now_ms = admin.context.clock.now_ms();
     let mut lag = Lag {
         group: group.clone(),
         topic: topic.clone(),
@@ -284,12 +281,12 @@ fn lag(broker: &Broker, group: &Group, config: &TopicConfig) -> Lag {
         queueing_ms: 0,
     };
     for id in 0..config.write_queue_nums {
-        let queue = Queue::new(&broker.context, topic, QueueId(id));
+        let queue = Queue::new(&admin.context, topic, QueueId(id));
         // A group without an offset starts at the end, unless its first pull specifies otherwise. It reads a retry
         // topic from the start.
         let first = if topic.is_retry() { queue.min } else { queue.max };
         let committed = offsets.get(&queue.id).copied().unwrap_or(first);
-        let pulled = broker.stats.pulled(group, topic, queue.id).unwrap_or_default().max(committed);
+        let pulled = admin.stats.pulled(group, topic, queue.id).unwrap_or_default().max(committed);
         let age_ms = |from: QueueOffset| match queue.timestamp(from.max(queue.min)) {
             stored_ms if from < queue.max && stored_ms > 0 => (now_ms - stored_ms).max(0),
             _ => 0,
@@ -304,13 +301,13 @@ fn lag(broker: &Broker, group: &Group, config: &TopicConfig) -> Lag {
 }
 
 /// Returns the progress of a group in the first `queues` queues of a topic.
-fn consume_stats(broker: &Broker, group: &Group, config: &TopicConfig, queues: u32) -> ConsumeStats {
+fn consume_stats(admin: &Admin, group: &Group, config: &TopicConfig, queues: u32) -> ConsumeStats {
     let topic = &config.topic_name;
-    let offsets = broker.context.metadata.offsets().of_topic(group, topic);
+    let offsets = admin.context.metadata.offsets().of_topic(group, topic);
     let offset_table = (0..queues).map(|id| {
-        let queue = Queue::new(&broker.context, topic, QueueId(id));
+        let queue = Queue::new(&admin.context, topic, QueueId(id));
         let committed = offsets.get(&queue.id).copied().unwrap_or_default();
-        let pulled = broker.stats.pulled(group, topic, queue.id).unwrap_or_default();
+        let pulled = admin.stats.pulled(group, topic, queue.id).unwrap_or_default();
         let last = committed.0.checked_sub(1).map(|last| queue.timestamp(QueueOffset(last)));
         let wrapper = OffsetWrapper {
             broker_offset: number(queue.max),
@@ -322,13 +319,13 @@ fn consume_stats(broker: &Broker, group: &Group, config: &TopicConfig, queues: u
     });
     ConsumeStats {
         offset_table: offset_table.collect(),
-        consume_tps: broker.stats.group_get_tps(group, topic),
+        consume_tps: admin.stats.group_get_tps(group, topic),
     }
 }
 
 /// Returns the topics to report. An explicit list is used as is; otherwise topics that an online group does not
 /// subscribe to are omitted.
-fn requested_topics(broker: &Broker, header: &GetConsumeStatsRequestHeader) -> BTreeSet<Topic> {
+fn requested_topics(admin: &Admin, header: &GetConsumeStatsRequestHeader) -> BTreeSet<Topic> {
     let group = &header.consumer_group;
     let list = header.topic_list.as_deref().unwrap_or_default();
     let listed: BTreeSet<_> =
@@ -338,15 +335,15 @@ fn requested_topics(broker: &Broker, header: &GetConsumeStatsRequestHeader) -> B
     }
     let topics = match &header.topic {
         Some(topic) if !topic.as_str().trim().is_empty() => vec![topic.clone()],
-        _ => broker.context.metadata.offsets().topics_of(group),
+        _ => admin.context.metadata.offsets().topics_of(group),
     };
-    topics.into_iter().filter(|topic| may_subscribe(broker, group, topic)).collect()
+    topics.into_iter().filter(|topic| may_subscribe(admin, group, topic)).collect()
 }
 
 /// Returns whether a group is offline, has no subscriptions, or subscribes to this topic. A POP subscription
 /// implies its retry topics.
-fn may_subscribe(broker: &Broker, group: &Group, topic: &Topic) -> bool {
-    broker.clients.consumers(group).is_none_or(|consumers| {
+fn may_subscribe(admin: &Admin, group: &Group, topic: &Topic) -> bool {
+    admin.clients.consumers(group).is_none_or(|consumers| {
         let subscriptions = &consumers.subscriptions;
         subscriptions.is_empty()
             || subscriptions.contains_key(topic)
@@ -354,8 +351,8 @@ fn may_subscribe(broker: &Broker, group: &Group, topic: &Topic) -> bool {
     })
 }
 
-fn subscription(broker: &Broker, group: &Group, topic: &Topic) -> Option<SubscriptionData> {
-    broker.clients.consumers(group)?.subscriptions.get(topic).map(|subscription| subscription.data.clone())
+fn subscription(admin: &Admin, group: &Group, topic: &Topic) -> Option<SubscriptionData> {
+    admin.clients.consumers(group)?.subscriptions.get(topic).map(|subscription| subscription.data.clone())
 }
 
 fn number(offset: QueueOffset) -> i64 {

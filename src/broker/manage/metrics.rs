@@ -1,11 +1,12 @@
-//! The broker's numbers for Prometheus, collected when they are asked for.
+//! Prometheus metrics, collected on each scrape.
 //!
-//! Names and labels are RocketMQ 5's where it has the metric (sources: `BrokerMetricsManager`,
-//! `DefaultStoreMetricsManager`; the unit stands behind the name, as its exporter writes it), so that dashboards made
-//! for it go on working. Those of the Raft group, of the disk and of latencies are ours.
+//! Metrics that RocketMQ 5 also has use its names, labels and unit suffixes, so existing dashboards keep working. The
+//! Raft, disk and latency metrics are specific to Quorate. Source: RocketMQ `BrokerMetricsManager`,
+//! `DefaultStoreMetricsManager`.
 
 use std::collections::BTreeMap;
 
+use super::admin::Admin;
 use super::lag;
 use crate::broker::clients::registry::{Client, ConsumerGroup};
 use crate::broker::context::Context;
@@ -13,7 +14,6 @@ use crate::broker::context::ha::Ha;
 use crate::broker::deferred::pending;
 use crate::broker::deferred::state::Deferred;
 use crate::broker::deferred::timer;
-use crate::broker::state::Broker;
 use crate::metrics::{Labels, Metric, Page};
 use crate::model::{Group, PhysicalOffset, Topic, system_topic};
 use crate::remoting::body::ConsumeType;
@@ -142,7 +142,7 @@ const RAFT_LAG: Metric = Metric::gauge(
     "Entries by which a peer lags, as seen by the leader",
 );
 
-/// All roles, as samples of which one is 1.
+/// Each role has a sample, and exactly one of them is 1.
 const ROLES: [ReplicaState; 6] = [
     ReplicaState::Leader,
     ReplicaState::LeaderNotReady,
@@ -156,20 +156,20 @@ const IS_SYSTEM: &str = "is_system";
 const TOPIC: &str = "topic";
 
 /// Adds the broker's metrics to a page. Blocks on the disk.
-pub(crate) fn collect(broker: &Broker, page: &mut Page) {
-    let context = &broker.context;
+pub(crate) fn collect(admin: &Admin, page: &mut Page) {
+    let context = &admin.context;
     let labels = labels(context);
     add_broker(context, &labels, page);
-    add_traffic(broker, &labels, page);
-    add_transactions(broker, &labels, page);
-    add_timers(&broker.deferred, &labels, page);
-    add_connections(broker, &labels, page);
-    add_lags(broker, &labels, page);
+    add_traffic(admin, &labels, page);
+    add_transactions(admin, &labels, page);
+    add_timers(&admin.deferred, &labels, page);
+    add_connections(admin, &labels, page);
+    add_lags(admin, &labels, page);
     add_store(context, &labels, page);
     match &context.ha {
         Ha::Master(slaves) => {
             let end = context.store().log().committed().0;
-            // Several may have one address, and a connection may be left of one that has a new one.
+            // Slaves may share an IP address, and a reconnected slave may still have its old connection.
             let mut lags = BTreeMap::new();
             for slave in slaves.status() {
                 let lag = end.saturating_sub(slave.acked.map_or(0, |acked| acked.0));
@@ -187,7 +187,7 @@ pub(crate) fn collect(broker: &Broker, page: &mut Page) {
     }
 }
 
-/// Returns the labels of all samples of a broker: those of `metricsLabel`, and what tells brokers apart.
+/// Returns the labels common to all samples: `metricsLabel` and the broker's identity.
 fn labels(context: &Context) -> Labels {
     let config = context.config();
     let mut labels = Labels::default();
@@ -209,10 +209,10 @@ fn add_broker(context: &Context, labels: &Labels, page: &mut Page) {
     page.sample(&GROUP_NUMBER, labels, context.metadata.groups().all().len());
 }
 
-/// What clients send and get. As in Java, retries and dead letters are neither messages in nor messages out.
-fn add_traffic(broker: &Broker, labels: &Labels, page: &mut Page) {
+/// As in Apache RocketMQ, retry and dead-letter topics count as neither incoming nor outgoing messages.
+fn add_traffic(admin: &Admin, labels: &Labels, page: &mut Page) {
     let is_new = |topic: &Topic| !topic.is_retry() && !topic.is_dlq();
-    for totals in broker.stats.by_topic() {
+    for totals in admin.stats.by_topic() {
         let of_topic = labels.and(TOPIC, &totals.topic);
         let is_system = system_topic::is_system(totals.topic.as_str());
         for (group, messages) in totals.dead {
@@ -234,19 +234,19 @@ fn add_traffic(broker: &Broker, labels: &Labels, page: &mut Page) {
             page.sample(&THROUGHPUT_OUT, &labels, bytes);
         }
     }
-    for (message_type, sizes) in broker.stats.sizes() {
+    for (message_type, sizes) in admin.stats.sizes() {
         page.histogram(&MESSAGE_SIZE, &labels.and("message_type", message_type.name()), &sizes);
     }
-    page.histogram(&PUT_LATENCY, labels, &broker.stats.put_latency());
-    page.sample(&PUT_FAILED, labels, broker.stats.summary().put_failed);
-    page.sample(&QUEUED_BYTES, labels, broker.context.replication.queued_bytes());
+    page.histogram(&PUT_LATENCY, labels, &admin.stats.put_latency());
+    page.sample(&PUT_FAILED, labels, admin.stats.summary().put_failed);
+    page.sample(&QUEUED_BYTES, labels, admin.context.replication.queued_bytes());
 }
 
-fn add_transactions(broker: &Broker, labels: &Labels, page: &mut Page) {
-    if let Some(open) = broker.transactions.open() {
+fn add_transactions(admin: &Admin, labels: &Labels, page: &mut Page) {
+    if let Some(open) = admin.transactions.open() {
         page.sample(&HALF_MESSAGES, labels, open);
     }
-    let (committed, rolled_back) = broker.transactions.ended();
+    let (committed, rolled_back) = admin.transactions.ended();
     page.sample(&COMMITTED, labels, committed);
     page.sample(&ROLLED_BACK, labels, rolled_back);
 }
@@ -263,17 +263,17 @@ fn add_timers(deferred: &Deferred, labels: &Labels, page: &mut Page) {
     }
 }
 
-fn add_connections(broker: &Broker, labels: &Labels, page: &mut Page) {
+fn add_connections(admin: &Admin, labels: &Labels, page: &mut Page) {
     let labels = labels.and("protocol_type", "remoting");
     let mut producers = BTreeMap::new();
-    for client in broker.clients.all_producers().values().flatten() {
+    for client in admin.clients.all_producers().values().flatten() {
         *producers.entry(language_and_version(client)).or_insert(0) += 1;
     }
     for ((language, version), count) in producers {
         let labels = labels.and("language", language).and("version", version);
         page.sample(&PRODUCER_CONNECTIONS, &labels, count);
     }
-    for (name, group) in broker.clients.all_consumers() {
+    for (name, group) in admin.clients.all_consumers() {
         let mut members = BTreeMap::new();
         for client in group.members.values() {
             *members.entry(language_and_version(client)).or_insert(0) += 1;
@@ -302,8 +302,8 @@ fn consume_mode(group: &ConsumerGroup) -> &'static str {
     }
 }
 
-fn add_lags(broker: &Broker, labels: &Labels, page: &mut Page) {
-    for lag in lag::lags(broker) {
+fn add_lags(admin: &Admin, labels: &Labels, page: &mut Page) {
+    for lag in lag::lags(admin) {
         let is_system = system_topic::is_system(lag.topic.as_str()) || is_system_group(&lag.group);
         let labels = labels
             .and(CONSUMER_GROUP, &lag.group)
@@ -322,7 +322,7 @@ fn add_store(context: &Context, labels: &Labels, page: &mut Page) {
     let store = context.store();
     let log = store.log();
     let behind = |from: PhysicalOffset, to: PhysicalOffset| to.0.saturating_sub(from.0);
-    // As Java's: all that is used of the file system, whoever uses it.
+    // As in Apache RocketMQ, this is the usage of the whole file system.
     if let Ok(usage) = context.disk.usage(&store.config().root) {
         page.sample(&STORAGE_SIZE, labels, usage.used_bytes);
     }

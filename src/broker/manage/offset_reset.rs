@@ -1,5 +1,4 @@
-//! Offsets that operators set: INVOKE_BROKER_TO_RESET_OFFSET (222), QUERY_CORRECTION_OFFSET (308),
-//! CLONE_GROUP_OFFSET (314), and RESET_CONSUMER_CLIENT_OFFSET (220) towards clients.
+//! Resets, clones and compares consumer offsets.
 //!
 //! Source: RocketMQ `AdminBrokerProcessor.resetOffset`, `Broker2Client.resetOffset`, `ConsumerOffsetManager`.
 
@@ -7,94 +6,79 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::broker::clients::registry::Clients;
+use super::admin::Admin;
 use crate::broker::consume::offsets::queue_id;
-use crate::broker::consume::offsets::resets::Resets;
-use crate::broker::consume::pull::long_polling::Holds;
 use crate::broker::context::limits::{admit_offsets, check_queue_id};
 use crate::broker::context::{Context, blocking};
 use crate::broker::error::Error;
-use crate::broker::outcome::{Reply, later};
-use crate::broker::state::Broker;
 use crate::metadata::MetadataCommand;
 use crate::model::{Group, MessageQueue, QueueId, QueueOffset, Topic};
 use crate::remoting::body::{QueryCorrectionOffsetBody, ResetOffsetBody};
 use crate::remoting::header::{
     CloneGroupOffsetRequestHeader, QueryCorrectionOffsetHeader, ResetOffsetRequestHeader,
 };
-use crate::remoting::{Command, Language, ResponseCode, version};
+use crate::remoting::{Language, version};
 use crate::replication::LeaderPermit;
 use crate::store::Boundary;
 
-/// How long consumers that pull from this replica may take to hear of their new offsets; held pulls hear at once.
-const HEAR_WAIT: Duration = Duration::from_secs(2);
+/// How long to wait for this replica's consumers to receive their new offsets by pulling. Held pulls receive them
+/// immediately.
+const PULL_WAIT: Duration = Duration::from_secs(2);
 
-/// What setting offsets needs.
-#[derive(Debug, Clone)]
-pub(crate) struct Resetting {
-    context: Arc<Context>,
-    clients: Arc<Clients>,
-    resets: Arc<Resets>,
-    holds: Arc<Holds>,
+/// Resets the offsets of a group. With `useServerSideResetOffset` they apply immediately, and each consumer learns its offset
+/// from its next pull. Otherwise the consumers are notified, in the encoding for `language`, and commit the offsets themselves.
+pub(crate) async fn reset(
+    admin: Arc<Admin>,
+    header: ResetOffsetRequestHeader,
+    language: Language,
+) -> Result<ResetOffsetBody, Error> {
+    if admin.context.config().use_server_side_reset_offset {
+        on_server(&admin, header).await
+    } else {
+        on_clients(&admin, header, language).await
+    }
 }
 
-/// INVOKE_BROKER_TO_RESET_OFFSET. With `useServerSideResetOffset` the new offsets count at once, and each consumer hears
-/// of its own with its next pull; otherwise consumers are told, and commit them.
-pub(crate) fn reset(resetting: Resetting, request: &Command) -> Result<Reply, Error> {
-    let header: ResetOffsetRequestHeader = request.header()?;
-    let language = request.language;
-    Ok(later(async move {
-        if resetting.context.config().use_server_side_reset_offset {
-            resetting.at_server(header).await
-        } else {
-            resetting.at_clients(header, language).await
+/// Copies the offsets of one group to another, for all topics if none is given. Apache RocketMQ requires a topic.
+pub(crate) async fn clone(admin: Arc<Admin>, header: CloneGroupOffsetRequestHeader) -> Result<(), Error> {
+    let Admin { context, clients, .. } = &*admin;
+    let source = &header.src_group;
+    let topics = match header.topic {
+        Some(topic) if !topic.as_str().trim().is_empty() => vec![topic],
+        _ => context.metadata.offsets().topics_of(source),
+    };
+    let online = clients.consumers(source).filter(|group| !group.subscriptions.is_empty());
+    let (mut changes, mut cloned) = (Vec::new(), Vec::new());
+    let mut admitted = Vec::new();
+    for topic in topics {
+        let subscribed = online.as_ref().is_none_or(|group| group.subscriptions.contains_key(&topic));
+        if context.metadata.topics().get(&topic).is_none() || !(header.offline || subscribed) {
+            tracing::warn!(
+                %topic,
+                group = %source,
+                "offsets not cloned: the topic does not exist or the group does not subscribe to it"
+            );
+            continue;
         }
-    }))
+        let offsets = context.metadata.offsets().of_topic(source, &topic);
+        let dest = &header.dest_group;
+        let new = offsets.keys().filter(|id| context.metadata.offsets().get(dest, &topic, **id).is_none());
+        admitted.push(admit_offsets(context, new.count())?);
+        changes.extend(offsets.into_iter().map(|(id, offset)| put(dest, &topic, id, offset)));
+        cloned.push(topic);
+    }
+    context.replication.change_all(context.replication.permit()?, changes).await?;
+    let topics = cloned.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
+    tracing::info!(topics, from = %source, group = %header.dest_group, "offsets cloned");
+    Ok(())
 }
 
-/// CLONE_GROUP_OFFSET: gives a group the offsets of another one. Unlike Java, which needs one, no topic means all.
-pub(crate) fn clone(resetting: Resetting, request: &Command) -> Result<Reply, Error> {
-    let header: CloneGroupOffsetRequestHeader = request.header()?;
-    Ok(later(async move {
-        let Resetting { context, clients, .. } = resetting;
-        let source = &header.src_group;
-        let topics = match header.topic {
-            Some(topic) if !topic.as_str().trim().is_empty() => vec![topic],
-            _ => context.metadata.offsets().topics_of(source),
-        };
-        let online = clients.consumers(source).filter(|group| !group.subscriptions.is_empty());
-        let (mut changes, mut cloned) = (Vec::new(), Vec::new());
-        let mut admitted = Vec::new();
-        for topic in topics {
-            let subscribed = online.as_ref().is_none_or(|group| group.subscriptions.contains_key(&topic));
-            if context.metadata.topics().get(&topic).is_none() || !(header.offline || subscribed) {
-                tracing::warn!(
-                    %topic,
-                    group = %source,
-                    "offsets not cloned: the topic does not exist or the group does not subscribe to it"
-                );
-                continue;
-            }
-            let offsets = context.metadata.offsets().of_topic(source, &topic);
-            let dest = &header.dest_group;
-            let new =
-                offsets.keys().filter(|id| context.metadata.offsets().get(dest, &topic, **id).is_none());
-            admitted.push(admit_offsets(&context, new.count())?);
-            changes.extend(offsets.into_iter().map(|(id, offset)| put(dest, &topic, id, offset)));
-            cloned.push(topic);
-        }
-        context.replication.change_all(context.replication.permit()?, changes).await?;
-        let topics = cloned.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
-        tracing::info!(topics, from = %source, group = %header.dest_group, "offsets cloned");
-        Ok(Command::response(ResponseCode::Success))
-    }))
-}
-
-/// QUERY_CORRECTION_OFFSET: for each queue the smallest offset of all groups, or the largest number where that is beyond
-/// the offset of the group compared with. Java forgets the offsets of the groups that are filtered out; here they are
-/// only left out.
-pub(crate) fn correction(context: &Context, request: &Command) -> Result<Command, Error> {
-    let header: QueryCorrectionOffsetHeader = request.header()?;
+/// Returns the smallest offset of all groups for each queue, or `i64::MAX` if it exceeds the offset of the compared group.
+/// Filtered groups are only skipped; Apache RocketMQ also deletes their offsets.
+pub(crate) fn correction(
+    context: &Context,
+    header: &QueryCorrectionOffsetHeader,
+) -> QueryCorrectionOffsetBody {
     let topic = &header.topic;
     let filtered: BTreeSet<&str> = header.filter_groups.as_deref().unwrap_or_default().split(',').collect();
     let offsets = context.metadata.offsets();
@@ -113,183 +97,169 @@ pub(crate) fn correction(context: &Context, request: &Command) -> Result<Command
             *known = i64::MAX;
         }
     }
-    let body = QueryCorrectionOffsetBody { correction_offsets: smallest };
-    Ok(Command::response(ResponseCode::Success).with_json(&body))
+    QueryCorrectionOffsetBody { correction_offsets: smallest }
 }
 
-impl Resetting {
-    pub(crate) fn of(broker: &Broker) -> Self {
-        Self {
-            context: Arc::clone(&broker.context),
-            clients: Arc::clone(&broker.clients),
-            resets: Arc::clone(&broker.resets),
-            holds: Arc::clone(&broker.pulls.holds),
-        }
+async fn on_server(admin: &Admin, header: ResetOffsetRequestHeader) -> Result<ResetOffsetBody, Error> {
+    let ResetOffsetRequestHeader { topic, group, .. } = &header;
+    let config = admin.context.topic(topic)?;
+    if admin.context.known_group(group).is_none() {
+        return Err(Error::GroupNotExist(group.clone()));
     }
-
-    async fn at_server(self, header: ResetOffsetRequestHeader) -> Result<Command, Error> {
-        let ResetOffsetRequestHeader { topic, group, .. } = &header;
-        let config = self.context.topic(topic)?;
-        if self.context.known_group(group).is_none() {
-            return Err(Error::GroupNotExist(group.clone()));
-        }
-        let permit = self.context.replication.permit()?;
-        let one = header.queue_id.filter(|id| *id >= 0).map(queue_id).transpose()?;
-        if let Some(id) = one {
-            check_queue_id(&self.context, group, &config, id)?;
-        }
-        let targets = match (one, header.offset.filter(|offset| *offset != -1)) {
-            (Some(id), Some(offset)) => vec![(id, self.checked_offset(topic, id, offset)?)],
-            (Some(id), None) => self.offsets_of_time(topic, vec![id], header.timestamp).await?,
-            (None, _) => {
-                let ids = (0..config.read_queue_nums).map(QueueId).collect();
-                self.offsets_of_time(topic, ids, header.timestamp).await?
-            }
-        };
-        let offsets = self.context.metadata.offsets();
-        let new = targets.iter().filter(|(id, _)| offsets.get(group, topic, *id).is_none());
-        let admitted = admit_offsets(&self.context, new.count())?;
-        // First of all, so that a commit of a consumer that does not know yet cannot undo it.
-        targets.iter().for_each(|(id, offset)| self.resets.put(topic, group, *id, *offset));
-        let changes = targets.iter().map(|(id, offset)| put(group, topic, *id, *offset)).collect();
-        self.context.replication.change_all(permit, changes).await?;
-        drop(admitted);
-        targets.iter().for_each(|(id, _)| self.holds.wake(topic, *id));
-        let pairs: Vec<_> = targets.iter().map(|(id, offset)| format!("{id}:{offset}")).collect();
-        tracing::info!(
-            %topic,
-            %group,
-            timestamp = header.timestamp,
-            targets = pairs.join(","),
-            "offsets reset"
-        );
-        if self.context.is_in_group() {
-            self.tell_who_cannot_hear(permit, &header, &targets).await;
-        }
-        let offset_table = self.table(topic, targets);
-        Ok(Command::response(ResponseCode::Success).with_json(&ResetOffsetBody { offset_table }))
+    let permit = admin.context.replication.permit()?;
+    let one = header.queue_id.filter(|id| *id >= 0).map(queue_id).transpose()?;
+    if let Some(id) = one {
+        check_queue_id(&admin.context, group, &config, id)?;
     }
-
-    /// Tells those consumers of their new offsets that do not hear of them by their next pull: in a Raft group they may read from followers,
-    /// or from the next leader, where nobody knows. They stop for ten seconds, and then ask for their offsets.
-    async fn tell_who_cannot_hear(
-        &self,
-        permit: LeaderPermit,
-        header: &ResetOffsetRequestHeader,
-        targets: &[(QueueId, QueueOffset)],
-    ) {
-        let ResetOffsetRequestHeader { topic, group, .. } = header;
-        let Some(consumers) = self.clients.consumers(group) else { return };
-        if !consumers.subscriptions.contains_key(topic) {
-            return;
+    let targets = match (one, header.offset.filter(|offset| *offset != -1)) {
+        (Some(id), Some(offset)) => vec![(id, checked_offset(admin, topic, id, offset)?)],
+        (Some(id), None) => offsets_of_time(admin, topic, vec![id], header.timestamp).await?,
+        (None, _) => {
+            let ids = (0..config.read_queue_nums).map(QueueId).collect();
+            offsets_of_time(admin, topic, ids, header.timestamp).await?
         }
-        let unheard = || {
-            if self.context.replication.permit().ok() != Some(permit) {
-                return targets.to_vec();
-            }
-            let pending = targets.iter().filter(|(id, _)| self.resets.is_pending(topic, group, *id));
-            pending.copied().collect::<Vec<_>>()
-        };
-        let until = tokio::time::Instant::now() + HEAR_WAIT;
-        while tokio::time::Instant::now() < until && !unheard().is_empty() && self.context.leads() {
-            tokio::time::sleep(HEAR_WAIT / 20).await;
-        }
-        let unheard = unheard();
-        if unheard.is_empty() {
-            return;
-        }
-        tracing::info!(
-            %topic,
-            %group,
-            queues = unheard.len(),
-            "sending the reset offsets to consumers that read from other replicas"
-        );
-        let body = ResetOffsetBody { offset_table: self.table(topic, unheard) };
-        for member in consumers.members.values().filter(|m| m.version >= version::V3_0_7_SNAPSHOT) {
-            member.channel.reset_offset(header, &body, member.language);
-        }
+    };
+    let offsets = admin.context.metadata.offsets();
+    let new = targets.iter().filter(|(id, _)| offsets.get(group, topic, *id).is_none());
+    let admitted = admit_offsets(&admin.context, new.count())?;
+    // Record the reset before committing it, so that a commit from an unaware consumer cannot undo it.
+    targets.iter().for_each(|(id, offset)| admin.resets.put(topic, group, *id, *offset));
+    let changes = targets.iter().map(|(id, offset)| put(group, topic, *id, *offset)).collect();
+    admin.context.replication.change_all(permit, changes).await?;
+    drop(admitted);
+    targets.iter().for_each(|(id, _)| admin.holds.wake(topic, *id));
+    let pairs: Vec<_> = targets.iter().map(|(id, offset)| format!("{id}:{offset}")).collect();
+    tracing::info!(
+        %topic,
+        %group,
+        timestamp = header.timestamp,
+        targets = pairs.join(","),
+        "offsets reset"
+    );
+    if admin.context.is_in_group() {
+        notify_remaining(admin, permit, &header, &targets).await;
     }
+    Ok(reset_body(admin, topic, targets))
+}
 
-    async fn at_clients(
-        self,
-        header: ResetOffsetRequestHeader,
-        language: Language,
-    ) -> Result<Command, Error> {
-        let ResetOffsetRequestHeader { topic, group, timestamp, .. } = &header;
-        let config = self.context.topic(topic)?;
-        let ids = (0..config.write_queue_nums).map(QueueId).collect();
-        let committed = self.context.metadata.offsets().of_topic(group, topic);
-        let mut targets = self.offsets_of_time(topic, ids, *timestamp).await?;
-        for (id, offset) in &mut targets {
-            let Some(known) = committed.get(id) else {
-                return Err(Error::System(format!("THe consumer group <{group}> not exist")));
-            };
-            if !header.is_force {
-                *offset = (*offset).min(*known);
-            }
-        }
-        let consumers = self.clients.consumers(group).ok_or_else(|| {
-            Error::ConsumerNotOnline(format!(
-                "Consumer not online, so can not reset offset, Group: {group} Topic: {topic} Timestamp: {timestamp}"
-            ))
-        })?;
-        if let Some(old) = consumers.members.values().find(|m| m.version < version::V3_0_7_SNAPSHOT) {
-            let text = format!("the client does not support this feature. version={}", old.version);
-            return Err(Error::System(text));
-        }
-        let body = ResetOffsetBody { offset_table: self.table(topic, targets) };
-        for member in consumers.members.values() {
-            member.channel.reset_offset(&header, &body, language);
-        }
-        Ok(Command::response(ResponseCode::Success).with_json(&body))
+/// Notifies the consumers that do not receive their new offsets by pulling. In a Raft group they may read from a
+/// follower or the next leader, which do not know about the reset. Notified consumers pause for ten seconds and
+/// then query their offsets.
+async fn notify_remaining(
+    admin: &Admin,
+    permit: LeaderPermit,
+    header: &ResetOffsetRequestHeader,
+    targets: &[(QueueId, QueueOffset)],
+) {
+    let ResetOffsetRequestHeader { topic, group, .. } = header;
+    let Some(consumers) = admin.clients.consumers(group) else { return };
+    if !consumers.subscriptions.contains_key(topic) {
+        return;
     }
-
-    /// Checks an offset that an operator names.
-    fn checked_offset(&self, topic: &Topic, id: QueueId, offset: i64) -> Result<QueueOffset, Error> {
-        let queue = self.context.store().queues().get(topic, id);
-        let (min, max) =
-            queue.map_or_else(Default::default, |queue| (queue.min_offset(), queue.max_offset()));
-        let wanted = u64::try_from(offset).ok().map(QueueOffset);
-        wanted.filter(|wanted| (min..=max.plus(1)).contains(wanted)).ok_or_else(|| {
-            Error::System(format!("Target offset {offset} not in consume queue range [{min}-{max}]"))
-        })
+    let remaining = || {
+        if admin.context.replication.permit().ok() != Some(permit) {
+            return targets.to_vec();
+        }
+        let pending = targets.iter().filter(|(id, _)| admin.resets.is_pending(topic, group, *id));
+        pending.copied().collect::<Vec<_>>()
+    };
+    let until = tokio::time::Instant::now() + PULL_WAIT;
+    while tokio::time::Instant::now() < until && !remaining().is_empty() && admin.context.leads() {
+        tokio::time::sleep(PULL_WAIT / 20).await;
     }
-
-    /// Finds the offsets of a time; of the end of the queues if it is negative.
-    async fn offsets_of_time(
-        &self,
-        topic: &Topic,
-        ids: Vec<QueueId>,
-        timestamp: i64,
-    ) -> Result<Vec<(QueueId, QueueOffset)>, Error> {
-        let (context, topic) = (Arc::clone(&self.context), topic.clone());
-        blocking(move || {
-            let store = context.store();
-            ids.into_iter()
-                .map(|id| match timestamp {
-                    ..0 => {
-                        let queue = store.queues().get(&topic, id);
-                        Ok((id, queue.map_or(QueueOffset(0), |queue| queue.max_offset())))
-                    }
-                    _ => Ok((id, store.offset_by_time(&topic, id, timestamp, Boundary::Lower)?)),
-                })
-                .collect()
-        })
-        .await
+    let remaining = remaining();
+    if remaining.is_empty() {
+        return;
     }
-
-    fn table(&self, topic: &Topic, offsets: Vec<(QueueId, QueueOffset)>) -> BTreeMap<MessageQueue, i64> {
-        let broker_name = &self.context.config().broker_name;
-        let queue = |id| MessageQueue {
-            broker_name: broker_name.clone(),
-            queue_id: number(id),
-            topic: topic.clone(),
-        };
-        offsets.into_iter().map(|(id, offset)| (queue(id), signed(offset))).collect()
+    tracing::info!(
+        %topic,
+        %group,
+        queues = remaining.len(),
+        "sending the reset offsets to consumers that read from other replicas"
+    );
+    let body = reset_body(admin, topic, remaining);
+    for member in consumers.members.values().filter(|m| m.version >= version::V3_0_7_SNAPSHOT) {
+        member.channel.reset_offset(header, &body, member.language);
     }
 }
 
-/// Sets an offset, and forgets what the group holds in order: an acknowledgement of that would move the offset again.
+async fn on_clients(
+    admin: &Admin,
+    header: ResetOffsetRequestHeader,
+    language: Language,
+) -> Result<ResetOffsetBody, Error> {
+    let ResetOffsetRequestHeader { topic, group, timestamp, .. } = &header;
+    let config = admin.context.topic(topic)?;
+    let ids = (0..config.write_queue_nums).map(QueueId).collect();
+    let committed = admin.context.metadata.offsets().of_topic(group, topic);
+    let mut targets = offsets_of_time(admin, topic, ids, *timestamp).await?;
+    for (id, offset) in &mut targets {
+        let Some(known) = committed.get(id) else {
+            return Err(Error::System(format!("THe consumer group <{group}> not exist")));
+        };
+        if !header.is_force {
+            *offset = (*offset).min(*known);
+        }
+    }
+    let consumers = admin.clients.consumers(group).ok_or_else(|| {
+        Error::ConsumerNotOnline(format!(
+            "Consumer not online, so can not reset offset, Group: {group} Topic: {topic} \
+             Timestamp: {timestamp}"
+        ))
+    })?;
+    if let Some(old) = consumers.members.values().find(|m| m.version < version::V3_0_7_SNAPSHOT) {
+        let text = format!("the client does not support this feature. version={}", old.version);
+        return Err(Error::System(text));
+    }
+    let body = reset_body(admin, topic, targets);
+    for member in consumers.members.values() {
+        member.channel.reset_offset(&header, &body, language);
+    }
+    Ok(body)
+}
+
+/// Validates an explicit target offset.
+fn checked_offset(admin: &Admin, topic: &Topic, id: QueueId, offset: i64) -> Result<QueueOffset, Error> {
+    let queue = admin.context.store().queues().get(topic, id);
+    let (min, max) = queue.map_or_else(Default::default, |queue| (queue.min_offset(), queue.max_offset()));
+    let wanted = u64::try_from(offset).ok().map(QueueOffset);
+    wanted.filter(|wanted| (min..=max.plus(1)).contains(wanted)).ok_or_else(|| {
+        Error::System(format!("Target offset {offset} not in consume queue range [{min}-{max}]"))
+    })
+}
+
+/// Returns the offsets at a timestamp, or the ends of the queues if it is negative.
+async fn offsets_of_time(
+    admin: &Admin,
+    topic: &Topic,
+    ids: Vec<QueueId>,
+    timestamp: i64,
+) -> Result<Vec<(QueueId, QueueOffset)>, Error> {
+    let (context, topic) = (Arc::clone(&admin.context), topic.clone());
+    blocking(move || {
+        let store = context.store();
+        ids.into_iter()
+            .map(|id| match timestamp {
+                ..0 => {
+                    let queue = store.queues().get(&topic, id);
+                    Ok((id, queue.map_or(QueueOffset(0), |queue| queue.max_offset())))
+                }
+                _ => Ok((id, store.offset_by_time(&topic, id, timestamp, Boundary::Lower)?)),
+            })
+            .collect()
+    })
+    .await
+}
+
+fn reset_body(admin: &Admin, topic: &Topic, offsets: Vec<(QueueId, QueueOffset)>) -> ResetOffsetBody {
+    let broker_name = &admin.context.config().broker_name;
+    let queue =
+        |id| MessageQueue { broker_name: broker_name.clone(), queue_id: number(id), topic: topic.clone() };
+    let offset_table = offsets.into_iter().map(|(id, offset)| (queue(id), signed(offset))).collect();
+    ResetOffsetBody { offset_table }
+}
+
+/// Sets an offset and clears the group's ordered POP state, whose acknowledgement would move the offset again.
 fn put(group: &Group, topic: &Topic, queue_id: QueueId, offset: QueueOffset) -> MetadataCommand {
     let (group, topic) = (group.clone(), topic.clone());
     MetadataCommand::PutOrder { group, topic, queue_id, info: None, offset: Some(offset) }

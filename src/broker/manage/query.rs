@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::admin::Admin;
 use crate::broker::context::blocking;
 use crate::broker::error::Error;
-use crate::broker::state::Broker;
 use crate::message::{Record, key};
 use crate::model::PhysicalOffset;
 use crate::remoting::header::{QueryMessageRequestHeader, QueryMessageResponseHeader};
@@ -18,17 +18,17 @@ const RESPONSE_BYTES_MAX: usize = 8 << 20;
 /// Returns the position of the index and the newest records with a key, which may be none. The records are ordered oldest
 /// first, because clients take the first one for a unique key.
 pub(crate) async fn by_key(
-    broker: Arc<Broker>,
+    admin: Arc<Admin>,
     header: QueryMessageRequestHeader,
     unique: bool,
 ) -> Result<(QueryMessageResponseHeader, Vec<Bytes>), Error> {
-    let config = broker.context.config();
+    let config = admin.context.config();
     // A query by unique key ignores the client's limit.
     let wanted =
         if unique { config.default_query_max_num } else { u32::try_from(header.max_num).unwrap_or(0) };
     let count_max = wanted.min(config.default_query_max_num.max(64)) as usize;
     blocking(move || {
-        let store = broker.context.store();
+        let store = admin.context.store();
         let by_tag = header.index_type.as_deref() == Some("T");
         let index_key = if by_tag { format!("T#{}", header.key) } else { header.key.clone() };
         let positions = store.index().query(&IndexQuery {
@@ -74,10 +74,10 @@ fn has_key(record: &Record<'_>, header: &QueryMessageRequestHeader, by_tag: bool
 }
 
 /// Returns the record at a physical offset.
-pub(crate) async fn by_offset(broker: Arc<Broker>, offset: i64) -> Result<Bytes, Error> {
+pub(crate) async fn by_offset(admin: Arc<Admin>, offset: i64) -> Result<Bytes, Error> {
     blocking(move || {
         let position = u64::try_from(offset).ok().map(PhysicalOffset);
-        let record = position.map(|position| broker.context.store().record_at(position)).transpose()?;
+        let record = position.map(|position| admin.context.store().record_at(position)).transpose()?;
         record.flatten().ok_or_else(|| Error::System(format!("can not find message by the offset, {offset}")))
     })
     .await

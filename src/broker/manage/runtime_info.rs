@@ -1,29 +1,25 @@
-//! The broker's state in numbers: GET_BROKER_RUNTIME_INFO (28).
+//! The broker's runtime information. Tools read its keys by name and fail if one is missing.
 //!
 //! Source of the keys: RocketMQ `AdminBrokerProcessor.prepareRuntimeInfo`, `StoreStatsService`, `DefaultMessageStore`,
-//! `ScheduleMessageService.buildRunningStats`. Tools read them by name and fail on one that is missing.
+//! `ScheduleMessageService.buildRunningStats`.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
+use super::admin::Admin;
 use crate::broker::context::{Context, blocking};
 use crate::broker::deferred::state::Deferred;
 use crate::broker::deferred::{delay, timer};
 use crate::broker::error::Error;
-use crate::broker::outcome::{Reply, later};
 use crate::broker::stats::{Days, Stats, Summary};
 use crate::env::DiskUsage;
 use crate::model::PhysicalOffset;
 use crate::remoting::body::KvTable;
-use crate::remoting::{Command, ResponseCode, version};
+use crate::remoting::version;
 
-/// GET_BROKER_RUNTIME_INFO.
-pub(crate) fn info(deferred: &Arc<Deferred>, stats: &Arc<Stats>) -> Reply {
-    let (deferred, stats) = (Arc::clone(deferred), Arc::clone(stats));
-    later(blocking(
-        move || Ok(Command::response(ResponseCode::Success).with_json(&table(&deferred, &stats)?)),
-    ))
+pub(crate) async fn get(admin: Arc<Admin>) -> Result<KvTable, Error> {
+    blocking(move || table(&admin.deferred, &admin.stats)).await
 }
 
 /// Collects all keys. Blocks on the disk.
@@ -37,7 +33,7 @@ fn table(deferred: &Deferred, stats: &Stats) -> Result<KvTable, Error> {
     let active = context.replication.role().borrow().is_leader();
     table.put("brokerActive", active);
     table.put("brokerVersionDesc", version::name(version::CURRENT));
-    // Apache's brokers no longer say it, but its exporter fails without.
+    // Apache RocketMQ no longer reports this key, but its exporter fails without it.
     table.put("brokerVersion", version::CURRENT);
     table.put("startAcceptSendRequestTimeStamp", context.config().start_accept_send_request_time_stamp);
     Ok(KvTable { table: table.0 })
@@ -51,7 +47,7 @@ impl Table {
         self.0.insert(key.into(), value.to_string());
     }
 
-    /// Rates over 10, 60 and 600 s, separated by blanks.
+    /// Adds rates over 10, 60 and 600 s, separated by spaces.
     fn put_rates(&mut self, key: &str, rates: [f64; 3]) {
         self.put(key, rates.map(|rate| format!("{rate:?}")).join(" "));
     }
@@ -66,7 +62,7 @@ impl Table {
 fn put_traffic(table: &mut Table, summary: &Summary, now_ms: i64) {
     table.put("bootTimestamp", summary.started_ms);
     table.put("runtime", run_time(now_ms - summary.started_ms));
-    // Java never says 0, as tools divide by it.
+    // Apache RocketMQ never reports 0, because tools divide by this value.
     let put_count = summary.put_count.max(1);
     table.put("putMessageTimesTotal", put_count);
     table.put("putMessageFailedTimes", summary.put_failed);
@@ -82,7 +78,7 @@ fn put_traffic(table: &mut Table, summary: &Summary, now_ms: i64) {
     table.put_rates("getMissTps", summary.missed_tps);
     table.put_rates("getTotalTps", summary.total_tps);
     table.put_rates("getTransferredTps", summary.transferred_tps);
-    // As it was spelt up to 4.x: Apache's exporter reads this one, and fails without.
+    // The spelling of RocketMQ 4.x, which Apache's exporter requires.
     table.put_rates("getTransferedTps", summary.transferred_tps);
     table.put_days("msgPut", summary.put_days);
     table.put_days("msgGet", summary.got_days);
@@ -106,11 +102,11 @@ fn put_store(table: &mut Table, context: &Context) -> Result<(), Error> {
     table.put("dispatchBehindBytes", behind(store.dispatched(), log.committed()));
     table.put("remainHowManyDataToFlush", readable(behind(log.flushed(), log.written())));
     table.put("earliestMessageTimeStamp", store.store_timestamp(log.min()).unwrap_or(-1));
-    // Buffers that Java may have between the log and its dispatcher, and between messages and the log: there are none.
-    // The second number is what Java says without its pool.
+    // Quorate has no dispatch buffer and no transient store pool. The second value is what Apache RocketMQ reports
+    // without its pool.
     table.put("dispatchMaxBuffer", 0);
     table.put("remainTransientStoreBufferNumbs", i32::MAX);
-    // How long the current append has held the lock of Java's log; one thread appends here, without a lock.
+    // Quorate appends from a single thread, so there is no CommitLog lock to hold.
     table.put("pageCacheLockTimeMills", 0);
     Ok(())
 }
@@ -130,8 +126,8 @@ fn put_delay(table: &mut Table, deferred: &Deferred) {
     table.put("timerDequeueTps", format!("{:?}", timers.dequeue_tps));
 }
 
-/// Java queues requests in front of a pool of threads for each kind. Here every connection's own task carries its
-/// requests out, so none waits; what bounds them is the number of one connection's requests that are not answered yet.
+/// Apache RocketMQ queues each kind of request for a thread pool. Quorate runs requests on their connection's task, so
+/// the queues are always empty. Their capacity is the limit of requests in flight per connection.
 fn put_queues(table: &mut Table, context: &Context) {
     let capacity = context.config().requests_in_flight_max;
     for kind in ["send", "pull", "litePull", "query", "ack"] {
@@ -149,12 +145,12 @@ fn run_time(ms: i64) -> String {
     format!("[ {days} days, {} hours, {} minutes, {} seconds ]", hours % 24, minutes % 60, seconds % 60)
 }
 
-/// Tools read the numbers between the words.
+/// Tools parse this exact format.
 fn capacity(usage: DiskUsage) -> String {
     format!("Total : {}, Free : {}.", readable(usage.total_bytes), readable(usage.free_bytes))
 }
 
-/// As Java's `MixAll.humanReadableByteCount`.
+/// Source: RocketMQ `MixAll.humanReadableByteCount`.
 fn readable(bytes: u64) -> String {
     const UNITS: [&str; 6] = ["KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
     if bytes < 1024 {

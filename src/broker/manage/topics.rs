@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use super::admin::Admin;
 use super::paging::Page;
 use crate::broker::caller::Caller;
 use crate::broker::context::Context;
@@ -13,7 +14,6 @@ use crate::broker::context::limits::{admit_topics, check_config};
 use crate::broker::context::tombstones;
 use crate::broker::error::Error;
 use crate::broker::outcome::Outcome;
-use crate::broker::state::Broker;
 use crate::config::BrokerConfig;
 use crate::metadata::MetadataCommand;
 use crate::model::{Group, Perm, Topic, TopicConfig, limits, system_topic};
@@ -44,12 +44,8 @@ pub(crate) fn config_of(header: CreateTopicRequestHeader) -> Result<TopicConfig,
 
 /// Creates or updates topics. All are validated before the first is changed. Unlike in Apache RocketMQ, an unchanged topic
 /// in the list does not prevent changes to the others.
-pub(crate) async fn update(
-    broker: Arc<Broker>,
-    caller: Caller,
-    wanted: Vec<TopicConfig>,
-) -> Result<(), Error> {
-    let context = &broker.context;
+pub(crate) async fn update(admin: Arc<Admin>, caller: Caller, wanted: Vec<TopicConfig>) -> Result<(), Error> {
+    let context = &admin.context;
     let wanted = wanted.into_iter().map(|config| check(context, config)).collect::<Result<Vec<_>, _>>()?;
     let new = wanted.iter().filter(|config| context.metadata.topics().get(&config.topic_name).is_none());
     let admitted = admit_topics(context, new.count())?;
@@ -74,8 +70,8 @@ pub(crate) async fn update(
 }
 
 /// Deletes a topic with its messages, offsets, statistics and POP retry topics.
-pub(crate) fn delete(broker: Arc<Broker>, caller: Caller, topic: Topic) -> Result<Outcome<()>, Error> {
-    let context = &broker.context;
+pub(crate) fn delete(admin: Arc<Admin>, caller: Caller, topic: Topic) -> Result<Outcome<()>, Error> {
+    let context = &admin.context;
     if topic.as_str().trim().is_empty() {
         return Err(Error::InvalidParameter("The specified topic is blank.".into()));
     }
@@ -91,7 +87,7 @@ pub(crate) fn delete(broker: Arc<Broker>, caller: Caller, topic: Topic) -> Resul
         return Ok(Outcome::Ready(()));
     }
     Ok(Outcome::pending(async move {
-        let context = &broker.context;
+        let context = &admin.context;
         let mut deleted = vec![topic.clone()];
         if context.config().clear_retry_topic_when_delete_topic {
             deleted.extend(pop_retry_topics(context, &topic));
@@ -99,8 +95,8 @@ pub(crate) fn delete(broker: Arc<Broker>, caller: Caller, topic: Topic) -> Resul
         for topic in deleted {
             tracing::info!(%topic, caller = %caller.address, "topic deleted");
             tombstones::delete(context, &topic).await?;
-            broker.resets.forget_topic(&topic);
-            broker.stats.forget_topic(&topic);
+            admin.resets.forget_topic(&topic);
+            admin.stats.forget_topic(&topic);
         }
         context.announcer.topics_changed_and_known().await;
         Ok(())

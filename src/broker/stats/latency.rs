@@ -1,4 +1,4 @@
-//! How long puts take: a histogram of the last minute. Source of the ranges: RocketMQ `StoreStatsService`.
+//! A histogram of put latencies over the last minute. Source of the ranges: RocketMQ `StoreStatsService`.
 
 use std::array;
 use std::collections::VecDeque;
@@ -15,7 +15,7 @@ const TOP_MS: u64 = 10_000;
 /// Samples of a minute, 10 s apart.
 const SAMPLES: usize = 6;
 
-/// Ranges by which tools know the distribution: each name with the end of its range in milliseconds.
+/// The range names that tools expect, each with its upper bound in milliseconds.
 const NAMES: [(&str, u64); 13] = [
     ("[<=0ms]", 1),
     ("[0~10ms]", 10),
@@ -62,7 +62,7 @@ impl Latencies {
         }
     }
 
-    /// Returns the longest since the start.
+    /// Returns the maximum since startup.
     pub(super) fn max_ms(&self) -> u64 {
         self.max_ms.load(Ordering::Relaxed)
     }
@@ -89,7 +89,7 @@ impl Latencies {
 }
 
 impl Histogram {
-    /// Returns `name:count` for each named range, a blank after each.
+    /// Returns `name:count` for each named range, each followed by a space.
     pub(super) fn distribution(&self) -> String {
         let mut from_ms = 0;
         NAMES
@@ -105,7 +105,7 @@ impl Histogram {
             .collect()
     }
 
-    /// Returns the end of the range, in milliseconds, below which this share of the latencies is.
+    /// Returns the upper bound, in milliseconds, of the range that contains this quantile.
     pub(super) fn percentile(&self, share: f64) -> u64 {
         let all: u64 = self.0.iter().sum();
         let mut left = (all as f64 * share).ceil() as u64;

@@ -6,6 +6,7 @@ mod consume;
 mod deferred;
 mod dispatch;
 mod manage;
+mod monitor;
 mod pop;
 mod produce;
 mod request;

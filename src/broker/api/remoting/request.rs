@@ -9,6 +9,7 @@ use crate::broker::caller::Caller;
 use crate::broker::cluster::forward;
 use crate::broker::context::Context;
 use crate::broker::error::Error;
+use crate::broker::manage::admin::Admin;
 use crate::broker::outcome::Outcome;
 use crate::broker::state::Broker;
 use crate::remoting::{Command, Connection, ResponseCode};
@@ -27,6 +28,10 @@ pub(super) struct Request<'a> {
 impl<'a> Request<'a> {
     pub(super) fn context(self) -> &'a Arc<Context> {
         &self.broker.context
+    }
+
+    pub(super) fn admin(self) -> Arc<Admin> {
+        self.broker.admin()
     }
 
     pub(super) fn caller(self) -> Caller {

@@ -5,7 +5,7 @@
 //! operators send them to the leader directly. A code without a row is not supported.
 
 use super::request::{Request, Response};
-use super::{clients, consume, deferred, manage, pop, produce};
+use super::{clients, consume, deferred, manage, monitor, pop, produce};
 use crate::broker::cluster::forward::Effect::{self, Change, Repeatable, Store};
 use crate::broker::error::Error;
 use crate::remoting::RequestCode;
@@ -85,8 +85,8 @@ requests! {
     Notification => Leader(Repeatable), pop::notification(request).await;
     PollingInfo => Leader(Repeatable), pop::polling_info(request).await;
 
-    QueryMessage => AnyReplica, manage::query_message(request);
-    ViewMessageById => AnyReplica, manage::view_message_by_id(request);
+    QueryMessage => AnyReplica, monitor::query_message(request);
+    ViewMessageById => AnyReplica, monitor::view_message_by_id(request);
     UpdateAndCreateTopic => Leader(Change), manage::update_topic(request);
     UpdateAndCreateTopicList => Leader(Change), manage::update_topic_list(request);
     DeleteTopicInBroker => Leader(Change), manage::delete_topic(request);
@@ -103,26 +103,26 @@ requests! {
     GetSubscriptiongroupConfig => Leader(Repeatable), manage::get_group_config(request);
     GetAllSubscriptiongroupConfig => AnyReplica, manage::get_all_group_config(request);
     UpdateAndGetGroupForbidden => Leader(Change), manage::update_and_get_group_forbidden(request);
-    GetTopicStatsInfo => Leader(Repeatable), manage::get_topic_stats_info(request);
-    GetConsumeStats => Leader(Repeatable), manage::get_consume_stats(request);
-    GetBrokerConsumeStats => Leader(Repeatable), manage::get_broker_consume_stats(request);
-    QueryTopicConsumeByWho => Leader(Repeatable), manage::query_topic_consume_by_who(request);
-    QueryConsumeTimeSpan => Leader(Repeatable), manage::query_consume_time_span(request);
-    QueryConsumeQueue => AnyReplica, manage::query_consume_queue(request);
-    QuerySubscriptionByConsumer => AnyReplica, manage::query_subscription_by_consumer(request);
-    GetAllConsumerOffset => AnyReplica, manage::get_all_consumer_offset(request);
-    GetAllDelayOffset => AnyReplica, manage::get_all_delay_offset(request);
-    GetConsumerConnectionList => AnyReplica, manage::get_consumer_connection_list(request);
-    GetProducerConnectionList => AnyReplica, manage::get_producer_connection_list(request);
-    GetAllProducerInfo => AnyReplica, manage::get_all_producer_info(request);
+    GetTopicStatsInfo => Leader(Repeatable), monitor::get_topic_stats_info(request);
+    GetConsumeStats => Leader(Repeatable), monitor::get_consume_stats(request);
+    GetBrokerConsumeStats => Leader(Repeatable), monitor::get_broker_consume_stats(request);
+    QueryTopicConsumeByWho => Leader(Repeatable), monitor::query_topic_consume_by_who(request);
+    QueryConsumeTimeSpan => Leader(Repeatable), monitor::query_consume_time_span(request);
+    QueryConsumeQueue => AnyReplica, monitor::query_consume_queue(request);
+    QuerySubscriptionByConsumer => AnyReplica, monitor::query_subscription_by_consumer(request);
+    GetAllConsumerOffset => AnyReplica, monitor::get_all_consumer_offset(request);
+    GetAllDelayOffset => AnyReplica, monitor::get_all_delay_offset(request);
+    GetConsumerConnectionList => AnyReplica, monitor::get_consumer_connection_list(request);
+    GetProducerConnectionList => AnyReplica, monitor::get_producer_connection_list(request);
+    GetAllProducerInfo => AnyReplica, monitor::get_all_producer_info(request);
     InvokeBrokerToResetOffset => Leader(Change), manage::reset_offset(request);
     CloneGroupOffset => Leader(Change), manage::clone_group_offset(request);
     QueryCorrectionOffset => Leader(Repeatable), manage::query_correction_offset(request);
     UpdateBrokerConfig => BySettings, manage::update_broker_config(request);
     GetBrokerConfig => AnyReplica, manage::get_broker_config(request);
-    GetBrokerRuntimeInfo => AnyReplica, manage::get_broker_runtime_info(request);
-    ViewBrokerStatsData => AnyReplica, manage::view_broker_stats_data(request);
-    GetBrokerHaStatus => AnyReplica, manage::get_broker_ha_status(request);
+    GetBrokerRuntimeInfo => AnyReplica, monitor::get_broker_runtime_info(request);
+    ViewBrokerStatsData => AnyReplica, monitor::view_broker_stats_data(request);
+    GetBrokerHaStatus => AnyReplica, monitor::get_broker_ha_status(request);
     UpdateColdDataFlowCtrConfig => AnyReplica, manage::update_cold_data_flow_ctr_config(request);
     RemoveColdDataFlowCtrConfig => AnyReplica, manage::remove_cold_data_flow_ctr_config(request);
     GetColdDataFlowCtrInfo => AnyReplica, manage::get_cold_data_flow_ctr_info(request);

@@ -1,0 +1,103 @@
+//! Message queries, and reports on lag, connections and the state of the broker.
+
+use super::request::{self, Request, Response, json, later, now, success};
+use crate::broker::error::Error;
+use crate::broker::manage::{connections, ha_status, lag, query, runtime_info};
+use crate::remoting::Command;
+use crate::remoting::header::{
+    GetConsumeStatsInBrokerHeader, GetConsumerConnectionListRequestHeader,
+    GetProducerConnectionListRequestHeader, GetTopicStatsInfoRequestHeader, QueryConsumeQueueRequestHeader,
+    QueryConsumeTimeSpanRequestHeader, QuerySubscriptionByConsumerRequestHeader,
+    QueryTopicConsumeByWhoRequestHeader, ViewBrokerStatsDataRequestHeader, ViewMessageRequestHeader,
+};
+
+pub(super) fn query_message(request: Request<'_>) -> Response {
+    let header = request.header()?;
+    let unique = request.command.ext_fields.get("_UNIQUE_KEY_QUERY") == Some("true");
+    later(query::by_key(request.admin(), header, unique), |(index, records)| {
+        if records.is_empty() {
+            let error = Error::QueryNotFound("can not find message, maybe time range not correct".into());
+            return Command::from(error).with_header(&index);
+        }
+        request::header(index).with_body(records)
+    })
+}
+
+pub(super) fn view_message_by_id(request: Request<'_>) -> Response {
+    let ViewMessageRequestHeader { offset, .. } = request.header()?;
+    later(query::by_offset(request.admin(), offset), |record| success(()).with_body(record))
+}
+
+pub(super) fn get_topic_stats_info(request: Request<'_>) -> Response {
+    let GetTopicStatsInfoRequestHeader { topic } = request.header()?;
+    later(lag::of_topic(request.admin(), topic)?, json)
+}
+
+pub(super) fn get_consume_stats(request: Request<'_>) -> Response {
+    later(lag::of_group(request.admin(), request.header()?), json)
+}
+
+pub(super) fn get_broker_consume_stats(request: Request<'_>) -> Response {
+    let GetConsumeStatsInBrokerHeader { is_order } = request.header()?;
+    later(lag::of_all_groups(request.admin(), is_order), json)
+}
+
+pub(super) fn query_topic_consume_by_who(request: Request<'_>) -> Response {
+    let QueryTopicConsumeByWhoRequestHeader { topic } = request.header()?;
+    now(json(lag::groups_of_topic(&request.admin(), &topic)))
+}
+
+pub(super) fn query_consume_time_span(request: Request<'_>) -> Response {
+    let QueryConsumeTimeSpanRequestHeader { topic, group } = request.header()?;
+    later(lag::time_span(request.admin(), topic, group)?, json)
+}
+
+pub(super) fn query_consume_queue(request: Request<'_>) -> Response {
+    let header: QueryConsumeQueueRequestHeader = request.header()?;
+    // An index outside the queue succeeds with a remark.
+    let remark = format!("Index {} of {}@{} is not exist!", header.index, header.queue_id, header.topic);
+    later(lag::consume_queue(request.admin(), header)?, |body| {
+        body.map_or_else(|| success(()).with_remark(remark), json)
+    })
+}
+
+pub(super) fn query_subscription_by_consumer(request: Request<'_>) -> Response {
+    let QuerySubscriptionByConsumerRequestHeader { group, topic } = request.header()?;
+    now(json(lag::subscription_of(&request.admin(), group, topic)))
+}
+
+pub(super) fn get_all_consumer_offset(request: Request<'_>) -> Response {
+    now(json(request.context().metadata.offsets().snapshot()))
+}
+
+pub(super) fn get_all_delay_offset(request: Request<'_>) -> Response {
+    now(json(request.context().metadata.delay().snapshot()))
+}
+
+pub(super) fn get_consumer_connection_list(request: Request<'_>) -> Response {
+    let GetConsumerConnectionListRequestHeader { consumer_group } = request.header()?;
+    now(json(connections::of_consumer(&request.broker.clients, &consumer_group)?))
+}
+
+pub(super) fn get_producer_connection_list(request: Request<'_>) -> Response {
+    let GetProducerConnectionListRequestHeader { producer_group } = request.header()?;
+    now(json(connections::of_producer(&request.broker.clients, &producer_group)?))
+}
+
+pub(super) fn get_all_producer_info(request: Request<'_>) -> Response {
+    now(json(connections::of_all_producers(&request.broker.clients)))
+}
+
+pub(super) fn get_broker_runtime_info(request: Request<'_>) -> Response {
+    later(runtime_info::get(request.admin()), json)
+}
+
+pub(super) fn view_broker_stats_data(request: Request<'_>) -> Response {
+    let ViewBrokerStatsDataRequestHeader { stats_name: name, stats_key: key } = request.header()?;
+    let data = request.broker.stats.view(&name, &key);
+    now(json(data.ok_or_else(|| Error::System(format!("The stats <{name}> <{key}> not exist")))?))
+}
+
+pub(super) fn get_broker_ha_status(request: Request<'_>) -> Response {
+    now(json(ha_status::get(request.context())))
+}
