@@ -8,6 +8,7 @@ use serde::de::{self, DeserializeOwned};
 use serde::{Serialize, forward_to_deserialize_any};
 
 use super::known_keys::KNOWN_KEYS;
+use super::raft;
 use super::{Error, Origin, properties};
 use crate::env::Disk;
 use crate::fields::{self, Booleans};
@@ -163,6 +164,7 @@ impl<T> Deref for Loaded<T> {
 pub fn load<T: Settings>(sources: &Sources, disk: &Disk) -> Result<Loaded<T>, Error> {
     let mut items = BTreeMap::new();
     let mut warnings = Vec::new();
+    let mut other_peers = None;
     let environment = sources.environment.clone();
     let mut set = |key: &str, value: &str, origin| {
         items.insert(key.to_owned(), Item { value: value.to_owned(), origin })
@@ -177,7 +179,10 @@ pub fn load<T: Settings>(sources: &Sources, disk: &Disk) -> Result<Loaded<T>, Er
         let at = |line| Origin::File(path.clone(), line);
         for item in parse(&read(disk, path)?, at)? {
             let before = set(&item.key, &item.value, at(item.line()));
-            if let Some(Item { origin: Origin::File(_, line), .. }) = before {
+            if let Some(Item { origin: Origin::File(_, line), value }) = before {
+                if item.key == PEERS && raft::drops_members(&value, &item.value) {
+                    other_peers = Some(Origin::File(path.clone(), line));
+                }
                 warnings.push(format!(
                     "{}: duplicate key {} overrides line {line}",
                     at(item.line()),
@@ -195,6 +200,9 @@ pub fn load<T: Settings>(sources: &Sources, disk: &Disk) -> Result<Loaded<T>, Er
             return Err(Error::Syntax { origin: Origin::CommandLine, reason });
         };
         set(key.trim(), value.trim(), Origin::CommandLine);
+    }
+    if is_field::<T>(PEERS) {
+        check_peers_are_one_list(&items, other_peers)?;
     }
     warnings.extend(unknown_keys::<T>(&items));
     let values: T = build(&items, &environment)?;
@@ -358,6 +366,21 @@ impl<T: Settings> Loaded<T> {
         let listed = self.values.config_black_list().split(';').any(|listed| listed.trim() == key);
         listed || T::BLACK_LIST.contains(&key)
     }
+}
+
+const PEERS: &str = "dLegerPeers";
+
+/// Rejects members that are written outside the effective `dLegerPeers`, because the group would form without them.
+/// `overridden` is an earlier line with other members.
+fn check_peers_are_one_list(items: &BTreeMap<String, Item>, overridden: Option<Origin>) -> Result<(), Error> {
+    let is_raft =
+        items.get("enableDLegerCommitLog").is_some_and(|item| item.value.trim().eq_ignore_ascii_case("true"));
+    let stray = items.iter().find(|(key, _)| raft::is_stray_member(key)).map(|(_, item)| item.origin.clone());
+    let Some(origin) = overridden.or(stray).filter(|_| is_raft) else { return Ok(()) };
+    let reason = format!(
+        "the members at {origin} are not part of this list; write all members on one line, separated by semicolons"
+    );
+    Err(refused(items, PEERS, None, reason))
 }
 
 fn read(disk: &Disk, path: &Path) -> Result<String, Error> {

@@ -58,6 +58,11 @@ fn check_members(config: &BrokerConfig) -> Result<(), Refused> {
     }
     let refused = |reason: String| Err(Refused::Value("dLegerPeers", reason));
     let peers = config.raft_peers();
+    if let Some(part) = parts(config.dleger_peers.as_deref()).find(|part| has_several_ports(part)) {
+        return refused(format!(
+            "{part:?} is not a single member; separate members with a semicolon: n0-host:port;n1-host:port;..."
+        ));
+    }
     if peers.is_empty() || peers.len() != parts(config.dleger_peers.as_deref()).count() {
         return refused("expected n0-host:port;n1-host:port;...".into());
     }
@@ -205,7 +210,32 @@ fn peer(text: &str) -> Option<RaftPeer> {
     let (name, address) = text.split_once('-')?;
     let address = address.trim();
     let id = member(name)?;
-    is_host_and_port(address).then(|| RaftPeer { id, address: address.to_owned() })
+    let is_valid =
+        is_host_and_port(address) && !has_several_ports(address) && !address.contains(is_separator);
+    is_valid.then(|| RaftPeer { id, address: address.to_owned() })
+}
+
+/// Returns whether `text` has more than one colon outside the brackets of an IPv6 address.
+fn has_several_ports(text: &str) -> bool {
+    let outside_brackets = text.split(['[', ']']).step_by(2);
+    outside_brackets.flat_map(|part| part.matches(':')).count() > 1
+}
+
+/// Returns whether a character cannot be part of `host:port`.
+fn is_separator(character: char) -> bool {
+    !character.is_ascii_alphanumeric() && !".-_:[]%".contains(character)
+}
+
+/// Returns whether a key is the start of a member, such as `n1-host`: a line break in `dLegerPeers` makes it a key.
+pub(super) fn is_stray_member(key: &str) -> bool {
+    key.trim_start_matches([';', ',']).split_once('-').is_some_and(|(name, _)| member(name).is_some())
+}
+
+/// Returns whether two values of `dLegerPeers` were meant to add up: the later one has none of the earlier one's members.
+pub(super) fn drops_members(earlier: &str, later: &str) -> bool {
+    let ids = |list| parts(Some(list)).filter_map(peer).map(|peer| peer.id).collect::<Vec<_>>();
+    let (earlier, later) = (ids(earlier), ids(later));
+    !earlier.is_empty() && earlier.iter().all(|id| !later.contains(id))
 }
 
 fn names(peers: &[RaftPeer]) -> String {

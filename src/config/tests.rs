@@ -226,6 +226,27 @@ fn a_raft_group_takes_what_its_file_says() {
 }
 
 #[test]
+fn members_that_the_group_would_lack_stop_the_start() {
+    for separator in [",", ", ", " ", "|", ":", "/", "\u{ff1b}", ""] {
+        let refusal = refusal(&APACHE_N0.replace(";n", &format!("{separator}n")));
+        assert!(refusal.contains("dLegerPeers=n0-127.0.0.1:40911"), "{refusal}");
+        assert!(refusal.contains("separate members with a semicolon"), "{refusal}");
+    }
+    let without_port = refusal(&APACHE_N0.replace(":40911;", ","));
+    assert!(without_port.ends_with("expected n0-host:port;n1-host:port;..."), "{without_port}");
+    for separator in [";\n", "\n", "\n  ;", "\ndLegerPeers="] {
+        let refusal = refusal(&APACHE_N0.replace(";n", &format!("{separator}n")));
+        assert!(
+            refusal.contains("dLegerPeers=n") && refusal.contains("all members on one line"),
+            "{refusal}"
+        );
+    }
+    for (old, new) in [(";n", "; \\\n  n"), ("127.0.0.1", "[::1]"), ("127.0.0.1", "n1-broker_0.svc")] {
+        assert_eq!(broker(&APACHE_N0.replace(old, new)).unwrap().raft_peers().len(), 3, "{new}");
+    }
+}
+
+#[test]
 fn wrong_raft_groups_stop_the_start() {
     let refused = |old: &str, new: &str| {
         assert!(old.is_empty() || APACHE_N0.contains(old), "{old}");
