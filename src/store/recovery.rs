@@ -24,6 +24,7 @@ use super::consume_queue::{entries_of_files, has_queue, has_queues, list_found, 
 use super::dispatch::Announce;
 use super::entry::log::{EntryId, EntryLog};
 use super::error::is_full;
+use super::integrity::SnapshotBefore;
 use super::segment::{Ahead, PAGE, Segment, base_of};
 use super::{
     CommitLog, Committer, ConsumeQueues, Error, Index, Listener, Result, Store, StoreConfig, Writer,
@@ -127,6 +128,18 @@ impl Store {
         clock: Clock,
         listener: Listener,
     ) -> Result<OpenedEntries> {
+        Self::open_entries_with(config, options, &|_| None, disk, clock, listener)
+    }
+
+    /// Like [`Store::open_entries`], with snapshots that shorten the check of the queues.
+    pub(crate) fn open_entries_with(
+        config: StoreConfig,
+        options: EntryOptions,
+        snapshot_before: SnapshotBefore<'_>,
+        disk: Disk,
+        clock: Clock,
+        listener: Listener,
+    ) -> Result<OpenedEntries> {
         let store = Self::assemble(config, disk, clock, listener, true)?;
         if let Some(base) = options.restart_at {
             store.restart_at(base)?;
@@ -134,7 +147,7 @@ impl Store {
         let abort = store.config.root.join("abort");
         let clean = !exists(&store.disk, &abort)?;
         store.drop_unwritten(clean);
-        let found = store.recover_entries(clean, &options)?;
+        let found = store.recover_entries(clean, &options, snapshot_before)?;
         write_abort(&store.disk, &abort)?;
         store.clean()?;
         if options.sync {
@@ -347,7 +360,7 @@ impl Store {
     }
 
     /// Returns whether anything stands from `end` on in the segments that begin before `to`.
-    fn is_used(&self, end: PhysicalOffset, to: PhysicalOffset) -> bool {
+    pub(super) fn is_used(&self, end: PhysicalOffset, to: PhysicalOffset) -> bool {
         self.log.segments().iter().any(|segment| {
             let from = segment.base().max(end).0 - segment.base().0;
             segment.end() > end && segment.base() < to && !matches!(segment.file().last_used(from), Ok(None))

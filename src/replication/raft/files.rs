@@ -13,6 +13,7 @@
 //! | `tables/<crc>-<length>` | large tables of the image and snapshots, from feature level 2 | rewriting unchanged tables |
 //! | `deleted` | topic deletions that the image may lack, from feature level 2 | a recreated topic that continues at old offsets |
 //! | `install` | a snapshot that is being installed | a crash in between: begun again at the start |
+//! | `start` | the position below which no leader needs the log; overwritten in place | a restarted leader that takes its log for incomplete |
 //! | `barrier` | entries that this replica had once and lost | voting for a leader that lacks them |
 
 mod table_files;
@@ -42,6 +43,7 @@ const IMAGE: &[u8; 8] = b"QUORIMG2";
 /// The same layout above feature level 1, so that release 0.1.0 rejects a snapshot with tables that it would drop.
 const IMAGE_3: &[u8; 8] = b"QUORIMG3";
 const DELETED: &[u8; 8] = b"QUORDEL1";
+const START: &[u8; 8] = b"QUORSTA1";
 const BARRIER: &[u8; 8] = b"QUORBAR2";
 /// Without a term.
 const BARRIER_1: &[u8; 8] = b"QUORBAR1";
@@ -207,6 +209,19 @@ impl Files {
             Err(error) if lacks_room(&error) => Ok(()),
             other => other,
         }
+    }
+
+    /// Returns the position below which no leader needs the log. A corrupt file counts as 0, which only delays.
+    pub(super) fn required_start(&self) -> u64 {
+        self.read("start", START).ok().flatten().unwrap_or(0)
+    }
+
+    /// Saves that position. It overwrites the file in place, so that it works on a full disk.
+    pub(super) fn save_required_start(&self, position: u64) -> io::Result<()> {
+        let file = self.disk.open(&self.folder.join("start"), true)?;
+        file.write_all_at(&to_file(START, &position), 0)?;
+        file.sync_data()?;
+        self.disk.sync_folder(&self.folder)
     }
 
     /// Returns the image, with all topic deletions that were recorded after it.

@@ -27,7 +27,7 @@ use super::server::{Local, serve};
 use super::sockets::Sockets;
 use super::transfer::Room;
 use super::types::{LogId, Membership, Raft, Types};
-use super::{propose, purge, roles, wire};
+use super::{propose, purge, roles, tail_cut, wire};
 use crate::env::{Clock, Disk};
 use crate::metadata::Metadata;
 use crate::metrics::Histogram;
@@ -97,6 +97,8 @@ pub(crate) struct Group {
     stranger: Mutex<Option<(u64, Instant)>>,
     /// An entry that this replica lost and must have again before it votes.
     pub(super) barrier: Mutex<Option<LogId>>,
+    /// Set while this replica cannot rule out that its truncated tail held committed entries. See `tail_cut`.
+    pub(super) tail_bound: Mutex<Option<LogId>>,
     pub(super) retention: Agreement,
     /// Held while openraft starts: the log must not shrink under it.
     pub(super) raft_starting: tokio::sync::Mutex<()>,
@@ -138,6 +140,9 @@ impl Group {
             );
             files.save_barrier(id).map_err(failed)?;
         }
+        let tail_bound =
+            Some(tail_cut::first_bound(files.vote().map_err(failed)?)).filter(|_| store.is_tail_cut());
+        let retention = Agreement::new(files.required_start());
         // Nobody counts on a replica that never took part. One whose configuration names nobody else may have got others since.
         let took_part = files
             .vote()
@@ -190,7 +195,8 @@ impl Group {
             relieved_at: Mutex::default(),
             stranger: Mutex::default(),
             barrier: Mutex::new(barrier),
-            retention: Agreement::default(),
+            tail_bound: Mutex::new(tail_bound),
+            retention,
             raft_starting: tokio::sync::Mutex::default(),
             machine: Mutex::new(Some(machine)),
             stop,
@@ -199,6 +205,7 @@ impl Group {
             stopped: Mutex::new(false),
             settings,
         });
+        group.connections.allow_snapshots(group.is_complete());
         let server = serve(raft_listener, who, Arc::<Self>::clone(&group), stopping);
         let joining = tokio::spawn(super::join::run(Arc::clone(&group)));
         let surveying = tokio::spawn(retention::run(Arc::clone(&group)));
@@ -240,6 +247,7 @@ impl Group {
             tokio::spawn(roles::learn_addresses(Arc::clone(self))),
             tokio::spawn(roles::learn_leader(Arc::clone(self), raft.clone())),
             tokio::spawn(roles::tend(Arc::clone(self), raft.clone())),
+            tokio::spawn(tail_cut::run(Arc::clone(self), raft.clone())),
             tokio::spawn(roles::give_up(Arc::clone(self))),
             tokio::spawn(propose::run(Arc::clone(self), raft.clone())),
             tokio::spawn(propose::commit_notes(Arc::clone(self))),
@@ -305,7 +313,7 @@ impl Group {
 
     /// Lets Raft begin elections, or not, as this replica may vote.
     pub(super) fn allow_elections(&self, raft: &Raft) {
-        let may_vote = self.barrier().is_none() && self.vote_rest().is_none();
+        let may_vote = self.barrier().is_none() && self.tail_bound().is_none() && self.vote_rest().is_none();
         raft.runtime_config().elect(may_vote && !self.retention.leaves_elections_to_others());
     }
 
@@ -505,6 +513,7 @@ impl Local for Group {
             segment_bytes: self.shared.store.config().segment_bytes,
             relieved: self.is_relieved(),
             retention: Some(self.retention_report()),
+            log: Some(self.log_report()),
             supported_feature_level: self.supported_level().0,
         }
     }
@@ -521,6 +530,12 @@ impl Local for Group {
                 rest.as_millis()
             ));
         }
+        if last < self.tail_bound() {
+            return Some(format!(
+                "n{} truncated the tail of its log at startup, and the candidate may lack committed entries of it",
+                self.settings.id
+            ));
+        }
         // They were committed. Who has an entry of the same term behind them, or of a later term, has them; that they are
         // committed nobody may know any more, when all have restarted.
         let lost = (*self.barrier.lock().unwrap_or_else(PoisonError::into_inner))?;
@@ -531,6 +546,17 @@ impl Local for Group {
                 self.settings.id,
                 lost.index()
             )
+        })
+    }
+
+    fn legacy_vote_refusal(&self, candidate: u64) -> BoxFuture<'_, Option<String>> {
+        Box::pin(async move {
+            self.lacks_required_start(candidate).await.then(|| {
+                format!(
+                    "n{candidate} lacks the oldest part of the log that the group retains, so consumers would \
+                     skip messages; upgrade n{candidate}"
+                )
+            })
         })
     }
 

@@ -99,7 +99,8 @@ impl Log {
         *self.0.purged.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn last(&self) -> Option<LogId> {
+    /// Returns the id of the last entry, which may be in a snapshot.
+    pub(super) fn last(&self) -> Option<LogId> {
         let last = self.0.entries.last().map(|last| log_id(last.term.0, last.index.0));
         last.max(self.purged())
     }

@@ -31,6 +31,7 @@ mod sockets;
 mod status;
 #[cfg(test)]
 mod suite;
+mod tail_cut;
 #[cfg(test)]
 mod tests;
 mod transfer;

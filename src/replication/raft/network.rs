@@ -9,6 +9,7 @@ use std::collections::HashMap;
 use std::error::Error as _;
 use std::future::Future;
 use std::ops::RangeInclusive;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -31,7 +32,7 @@ use tonic::{Response, Status, Streaming};
 
 use super::lease::Heard;
 use super::sockets::Sockets;
-use super::types::{Image, Member, Snapshot, Types, Vote};
+use super::types::{Image, LogId, Member, Snapshot, Types, Vote, log_id};
 use super::window::{self, Requests, Window};
 use super::wire::{self, raft_client::RaftClient};
 
@@ -122,6 +123,8 @@ pub(super) struct Connections {
     /// Where members were found whose address may differ from the membership's.
     relocated: Arc<Mutex<HashMap<u64, (Member, String)>>>,
     heard: Answered,
+    /// Set while this replica lacks a part of the log that the group retains.
+    withholds_snapshots: Arc<AtomicBool>,
     sockets: Sockets,
 }
 
@@ -130,8 +133,13 @@ type Answered = watch::Sender<HashMap<u64, Heard>>;
 
 impl Connections {
     pub(super) fn new(replica: Replica, timing: Timing, sockets: Sockets) -> Self {
-        let (peers, relocated) = Default::default();
-        Self { replica, timing, peers, relocated, heard: Answered::default(), sockets }
+        let (peers, relocated, withholds_snapshots) = Default::default();
+        Self { replica, timing, peers, relocated, heard: Answered::default(), withholds_snapshots, sockets }
+    }
+
+    /// Sets whether this replica may send snapshots.
+    pub(super) fn allow_snapshots(&self, allow: bool) {
+        self.withholds_snapshots.store(!allow, Ordering::Relaxed);
     }
 
     pub(super) fn replica(&self) -> &Replica {
@@ -174,6 +182,22 @@ impl Connections {
         let request = wire::ReadIndexRequest { target: Some(peer.target.clone()) };
         let response = within(limit, carried(&peer.target, client.read_index(request))).await?;
         Ok(response.index)
+    }
+
+    /// Returns the last log id of a replica that runs release 0.1.0, whose Hello lacks it. The response to a pre-vote
+    /// contains it, and a pre-vote changes nothing.
+    pub(super) async fn last_log_id(
+        &self,
+        to: u64,
+        address: &str,
+        limit: Duration,
+    ) -> Result<Option<LogId>, String> {
+        let peer = self.peer(to, address);
+        let mut client = peer.client(Lane::Beat)?;
+        // A replica that lost entries responds only to a candidate that has them.
+        let request = VoteRequest::new(Vote::new(0, self.replica.id), Some(log_id(u64::MAX, u64::MAX)));
+        let request = wire::vote_request(peer.target.clone(), &request);
+        Ok(within(limit, carried(&peer.target, client.pre_vote(request))).await?.last_log_id.map(Into::into))
     }
 
     /// Fetches committed entries: the first of those asked for, as many as go into an answer.
@@ -602,6 +626,10 @@ impl NetSnapshot<Types> for Network {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         option: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
+        if self.connections.withholds_snapshots.load(Ordering::Relaxed) {
+            let reason = "it needs log segments that this replica lacks and that the group may still retain";
+            return Err(self.peer.unreachable(reason).into());
+        }
         let mut client = self.client(Lane::Bulk)?;
         let size = snapshot.snapshot.len() as u64;
         let head = wire::snapshot_head(self.peer.target.clone(), vote, &snapshot.meta, size);

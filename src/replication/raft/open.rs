@@ -95,7 +95,12 @@ pub(super) fn open(
         before: floor.as_ref().and_then(StateImage::last_entry),
         restart_at,
     };
-    let opened = Store::open_entries(config, options, disk, clock, listener).map_err(io::Error::other)?;
+    let snapshot_before = |position| {
+        let base = files.last_snapshot(min, position).ok()??;
+        Some((base, files.snapshot(base).ok()??.seeds()))
+    };
+    let opened = Store::open_entries_with(config, options, &snapshot_before, disk, clock, listener);
+    let opened = opened.map_err(io::Error::other)?;
     let last_in_image = image.as_ref().and_then(StateImage::last_log_id);
     // The log may be damaged and end before the image: what follows is applied again.
     let (mut opened, mut image) = (opened, image);

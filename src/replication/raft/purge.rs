@@ -11,6 +11,7 @@ use openraft::storage::{RaftLogStorage as _, RaftStateMachine as _};
 use super::group::Group;
 use super::machine::{Machine, Shared, blocking};
 use super::types::Raft;
+use crate::env::LogOnce;
 use crate::model::{LogIndex, PhysicalOffset};
 
 /// Time between two attempts to delete.
@@ -21,10 +22,19 @@ const REPLAY_BATCH: u64 = 64;
 /// Deletes segments until the replica stops. It is a task of its own because deletion can take long.
 pub(super) async fn run(group: Arc<Group>) {
     let mut stop = group.stop.subscribe();
+    let (mut saved, mut failures) = (None, LogOnce::default());
     loop {
         tokio::select! {
             _ = stop.wait_for(|stop| *stop) => return,
             _ = tokio::time::timeout(INTERVAL, group.retention.advanced.notified()) => {}
+        }
+        let required = group.retention.required();
+        if saved != Some(required) {
+            let files = Arc::clone(&group.shared.files);
+            let saving = blocking(group.shared.threads(), move || files.save_required_start(required));
+            saved = failures.ok_or_log(saving.await.map(|()| required), |error| {
+                tracing::warn!(%error, "cannot save the start of the group's log; will retry");
+            });
         }
         if group.retention.start() <= group.shared.store.log().min() {
             continue;

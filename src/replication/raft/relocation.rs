@@ -31,6 +31,7 @@ impl Group {
     }
 }
 
-fn is_from(member: &Member, answer: &wire::HelloResponse) -> bool {
+/// Returns whether a response comes from the member's store.
+pub(super) fn is_from(member: &Member, answer: &wire::HelloResponse) -> bool {
     wire::identity_from_bytes(&answer.identity).is_ok_and(|identity| identity == member.identity)
 }

@@ -6,6 +6,7 @@
 //!
 //! A replica can still lack a part of the log that a majority has, for example because release 0.1.0 deleted it. Such a replica
 //! is *incomplete*. It replicates and votes, but it never serves as the leader, where it would make consumers skip messages.
+//! Nor does it send a snapshot: its receiver would lack that part too, and two such replicas could be a majority.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -16,9 +17,10 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::group::{Group, HELLO_LIMIT};
+use super::relocation::is_from;
 use super::roles::HAND_OVER_LIMIT;
 use super::types::{Member, Raft};
-use super::wire::{self, RetentionReport};
+use super::wire::RetentionReport;
 use crate::model::PhysicalOffset;
 use crate::store::WantedStart;
 
@@ -29,7 +31,8 @@ const LEADER_WAIT: Duration = Duration::from_secs(5);
 /// How release 0.1.0 ends its error for a fetch of a deleted entry.
 const LEGACY_DELETED: &str = "is no longer in the log";
 
-/// What one replica knows about the group's retention. It is rebuilt from the other replicas after a restart.
+/// What one replica knows about the group's retention. Except for the required start, it is rebuilt from the other
+/// replicas after a restart.
 #[derive(Debug, Default)]
 pub(super) struct Agreement {
     known: Mutex<Known>,
@@ -60,6 +63,16 @@ impl Known {
 }
 
 impl Agreement {
+    /// Starts from the value that [`Agreement::required`] had before the restart.
+    pub(super) fn new(required: u64) -> Self {
+        Self { known: Mutex::new(Known { gone: required, ..Known::default() }), ..Self::default() }
+    }
+
+    /// Returns the position from which a leader must have the log.
+    pub(super) fn required(&self) -> u64 {
+        self.lock().required()
+    }
+
     /// Returns the position below which all replicas delete the log.
     pub(super) fn start(&self) -> PhysicalOffset {
         PhysicalOffset(self.lock().agreed)
@@ -88,6 +101,8 @@ struct Survey {
     reports: BTreeMap<u64, RetentionReport>,
     /// Estimated log starts of replicas that run release 0.1.0, which report nothing and delete on their own.
     legacy: BTreeMap<u64, u64>,
+    /// The other voters whose disks are not short of space.
+    with_space: BTreeSet<u64>,
 }
 
 impl Survey {
@@ -126,6 +141,11 @@ impl Survey {
         };
         let position = wanted(true);
         WantedStart { position: PhysicalOffset(position), forced: position > wanted(false) }
+    }
+
+    /// Returns whether a majority without this replica has disk space.
+    fn others_have_space(&self) -> bool {
+        self.majority(|id| self.with_space.get(&id).map(|_| 1)) == 1
     }
 
     /// Returns whether the group has no leader and may be unable to elect one for lack of disk space.
@@ -174,7 +194,12 @@ impl Group {
         let requests = others.filter_map(|id| Some(self.survey_one(id, membership.get_node(&id)?)));
         for (id, response) in futures_util::future::join_all(requests).await.into_iter().flatten() {
             match response {
-                Response::Report(report) => drop(survey.reports.insert(id, report)),
+                Response::Report { report, is_full } => {
+                    if !is_full && !report.forced {
+                        survey.with_space.insert(id);
+                    }
+                    survey.reports.insert(id, report);
+                }
                 Response::Legacy { start } => drop(survey.legacy.insert(id, start)),
             }
         }
@@ -186,11 +211,11 @@ impl Group {
         let address = self.raft_address(id)?;
         let hello = self.ask(id, &address).await.ok()?;
         // Another store at the member's address says nothing about this group's log.
-        if wire::identity_from_bytes(&hello.identity).ok()? != member.identity {
+        if !is_from(member, &hello) {
             return None;
         }
         let response = match hello.retention {
-            Some(report) => Response::Report(report),
+            Some(report) => Response::Report { report, is_full: hello.full },
             None => Response::Legacy { start: self.estimate_start(id, &address).await? },
         };
         Some((id, response))
@@ -208,6 +233,18 @@ impl Group {
         } else {
             0
         })
+    }
+
+    /// Returns whether a legacy replica lacks the first entry that a leader must have. It would serve regardless.
+    ///
+    /// The last survey is not enough, because such a replica can delete segments and then stand for election within a second.
+    pub(super) async fn lacks_required_start(&self, id: u64) -> bool {
+        let start = self.shared.store.log().min().max(PhysicalOffset(self.retention.required()));
+        let (Ok(Some(first)), Some(address)) = (self.shared.entries.index_at(start), self.raft_address(id))
+        else {
+            return false;
+        };
+        self.is_incomplete(id) || self.has_deleted(id, &address, first.0).await
     }
 
     async fn has_deleted(&self, id: u64, address: &str, index: u64) -> bool {
@@ -237,7 +274,7 @@ impl Group {
 }
 
 enum Response {
-    Report(RetentionReport),
+    Report { report: RetentionReport, is_full: bool },
     Legacy { start: u64 },
 }
 
@@ -278,6 +315,7 @@ impl Surveyor {
             known.gone = known.gone.max(survey.gone());
             known.starts = survey.starts();
         }
+        self.group.connections.allow_snapshots(self.group.is_complete());
         let wanted = survey.wanted();
         self.group.shared.store.set_group_wish(wanted);
         if let Some(limit) = self.deletion_limit(&survey, wanted) {
@@ -292,6 +330,10 @@ impl Surveyor {
         let group = &self.group;
         let (store, stuck) = (&group.shared.store, self.stuck.take());
         if group.role.borrow().is_leader() {
+            if store.refuses_messages() && survey.others_have_space() {
+                // The broker may give up its hold because of this one disk. The next leader decides instead.
+                return None;
+            }
             // The hold says nothing about entries that are not applied yet.
             return Some(store.released_below()?.min(group.shared.applied_segment()).0);
         }
@@ -343,7 +385,7 @@ impl Surveyor {
                 start = own,
                 others = ?longer,
                 "this replica's log starts later than that of other replicas, so it cannot be the leader \
-                 until retention reaches its start; to restore the missing part sooner, restart it with \
+                 or send snapshots until retention reaches its start; to restore the missing part sooner, restart it with \
                  an empty store and run mqadmin rejoin"
             );
         }
@@ -384,6 +426,7 @@ mod tests {
             voters: vec![BTreeSet::from([0, 1, 2])],
             reports: (0..).zip(reports.iter().map(report)).collect(),
             legacy: (reports.len() as u64..).zip(legacy.iter().copied()).collect(),
+            with_space: BTreeSet::new(),
         }
     }
 

@@ -312,7 +312,7 @@ async fn lift_barrier(group: &Arc<Group>, raft: &Raft) -> std::io::Result<()> {
 
 /// Hands over to a replica whose disk has room when the one of this leader has none: it would only refuse messages.
 async fn hand_over_if_full(group: &Group, raft: &Raft) {
-    if !group.shared.store.is_full() || !group.role.borrow().is_leader() {
+    if !group.shared.store.refuses_messages() || !group.role.borrow().is_leader() {
         return;
     }
     // Where all are full, leading elsewhere is no better.

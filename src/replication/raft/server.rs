@@ -59,6 +59,11 @@ pub(super) trait Local: Send + Sync + 'static {
         None
     }
 
+    /// Returns why this replica may not vote for a candidate that runs release 0.1.0, if it may not.
+    fn legacy_vote_refusal(&self, _candidate: u64) -> BoxFuture<'_, Option<String>> {
+        Box::pin(std::future::ready(None))
+    }
+
     /// Refuses entries that contradict what is applied here: openraft takes all that has such an index for known.
     fn check(&self, _request: &AppendEntriesRequest<Types>) -> Result<(), String> {
         Ok(())
@@ -166,8 +171,16 @@ impl Rejections {
 
 impl Service {
     /// Like [`Service::raft`], for a request that wants a vote.
-    fn voter(&self, request: wire::VoteRequest) -> Result<(Raft, VoteRequest<Types>), Status> {
+    async fn voter(&self, request: wire::VoteRequest) -> Result<(Raft, VoteRequest<Types>), Status> {
         let raft = self.raft(request.target.as_ref())?;
+        // Only release 0.1.0 does not name the voter's store.
+        if let Some(target) = request.target.as_ref().filter(|target| target.to_identity.is_empty())
+            && let Some(reason) = self.local.legacy_vote_refusal(target.from).await
+        {
+            let status = Status::unavailable(reason);
+            self.rejections.log(&status);
+            return Err(status);
+        }
         let request: VoteRequest<Types> = request.try_into()?;
         match self.local.vote_refusal(request.last_log_id) {
             Some(reason) => Err(Status::unavailable(reason)),
@@ -214,7 +227,7 @@ impl wire::raft_server::Raft for Service {
         &self,
         request: Request<wire::VoteRequest>,
     ) -> Result<Response<wire::VoteResponse>, Status> {
-        let (raft, request) = self.voter(request.into_inner())?;
+        let (raft, request) = self.voter(request.into_inner()).await?;
         let response = raft.pre_vote(request).await.map_err(over)?;
         Ok(Response::new(response.into()))
     }
@@ -223,7 +236,7 @@ impl wire::raft_server::Raft for Service {
         &self,
         request: Request<wire::VoteRequest>,
     ) -> Result<Response<wire::VoteResponse>, Status> {
-        let (raft, request) = self.voter(request.into_inner())?;
+        let (raft, request) = self.voter(request.into_inner()).await?;
         let response = raft.vote(request).await.map_err(over)?;
         Ok(Response::new(response.into()))
     }

@@ -15,6 +15,7 @@ use crate::message::records;
 use crate::model::{LogIndex, PhysicalOffset, QueueId, QueueOffset, Topic, system_topic};
 use crate::store::checkpoint::CheckpointState;
 use crate::store::dispatch::Announce;
+use crate::store::integrity::SnapshotBefore;
 use crate::store::recovery::{EntryOptions, Plan, WRITTEN_BACK};
 use crate::store::segment::{Ahead, Segment};
 use crate::store::{Error, Result, Store};
@@ -34,6 +35,7 @@ impl Store {
         &self,
         clean: bool,
         options: &EntryOptions,
+        snapshot_before: SnapshotBefore<'_>,
     ) -> Result<FoundEntries> {
         let started = self.clock.instant();
         let state = self.checkpoint.state();
@@ -55,7 +57,7 @@ impl Store {
             self.index.load(plan.dispatch_from)?;
         }
         self.queues.load(plan.dispatch_from, min)?;
-        self.restore_queue_ends(&plan, clean)?;
+        self.restore_entry_queue_ends(&plan, &options.queues, snapshot_before)?;
         if !clean {
             self.queues.distrust();
         }
@@ -103,12 +105,16 @@ impl Store {
         })?;
         let end = found.end;
         let closed_here = clean && state.ours.is_some_and(|ours| ours.flushed == end);
+        self.load_tail_cut()?;
         if !closed_here {
             // A power failure can leave any part of what was not synced, and none of that was acknowledged. So only what
             // was known to be committed counts, and what is corrupt rather than torn.
             let missing = |index: &LogIndex| found.last.is_none_or(|last| *index > last.index);
             let corrupt = if options.sync { self.find_corrupt_tail(end) } else { None };
             found.damaged_below = options.committed_index.max(corrupt).filter(missing);
+            if options.sync {
+                self.mark_tail_cut(end, state.ours.unwrap_or_default().flushed)?;
+            }
             self.cut(end, &reason)?;
         }
         let visible = if end < visible {

@@ -14,10 +14,11 @@ mod tail;
 #[cfg(test)]
 mod tests;
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, OnceLock};
 
 pub(super) use checksums::{ChecksumReader, Checksums};
+pub(crate) use queue_ends::SnapshotBefore;
 pub(super) use queue_repair::Place;
 pub(crate) use records::VerifiedEnd;
 pub(crate) use tail::ZERO_RUN_MAX;
@@ -39,6 +40,8 @@ pub(super) struct Integrity {
     rebuilt: AtomicU64,
     /// The last entry that recovery truncated because of corruption.
     truncated: OnceLock<(LogIndex, Term)>,
+    /// Recovery truncated data that may have been acknowledged.
+    tail_cut: AtomicBool,
 }
 
 impl Integrity {
@@ -49,6 +52,7 @@ impl Integrity {
             index_check: Mutex::default(),
             rebuilt: AtomicU64::new(0),
             truncated: OnceLock::new(),
+            tail_cut: AtomicBool::new(false),
         }
     }
 }

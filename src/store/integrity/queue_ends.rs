@@ -2,7 +2,8 @@
 //!
 //! A queue's end is found by searching its files, so corruption there would shorten the queue, and its offsets would be
 //! assigned again. This list reveals that at startup. It is only a hint: the missing entries come from the log. It is
-//! not synced, and is ignored if its CRC or its checkpoint position does not match.
+//! not synced, and is ignored if its CRC or its checkpoint position does not match. A Raft log then
+//! derives the list from its last snapshot and the entries behind it.
 //!
 //! The content is a CRC-32, big-endian, and the bincode of [`Ends`].
 
@@ -11,13 +12,17 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::Place;
+use super::records::{copy_entry, records_of};
 use crate::env::{from_binary, to_binary};
 use crate::model::{PhysicalOffset, QueueId, QueueOffset, Topic};
 use crate::store::consume_queue::has_queue;
 use crate::store::recovery::{Plan, WRITTEN_BACK};
-use crate::store::{Result, Store, light};
+use crate::store::{EntryError, QueueSeed, Result, Store, decode_head, light};
 
 const FILE: &str = "queueends";
+
+/// Returns the last segment start at or below a position for which the offsets of all queues are known, and these offsets.
+pub(crate) type SnapshotBefore<'a> = &'a dyn Fn(PhysicalOffset) -> Option<(PhysicalOffset, Vec<QueueSeed>)>;
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(in crate::store) struct Ends {
@@ -74,7 +79,91 @@ impl Store {
 
     /// Compares the loaded queues with the list, and restores their missing entries with one scan of the log.
     pub(in crate::store) fn restore_queue_ends(&self, plan: &Plan, clean: bool) -> Result<()> {
-        let Some(ends) = self.read_queue_ends(plan) else { return Ok(()) };
+        self.read_queue_ends(plan).map_or(Ok(()), |ends| self.restore_ends(&ends, plan, clean))
+    }
+
+    /// Like [`Store::restore_queue_ends`] for a Raft log, which does not depend on the file. `first` holds the offsets at
+    /// the start of the log.
+    pub(in crate::store) fn restore_entry_queue_ends(
+        &self,
+        plan: &Plan,
+        first: &[QueueSeed],
+        snapshot_before: SnapshotBefore<'_>,
+    ) -> Result<()> {
+        if !plan.strict {
+            // All queues are rebuilt.
+            return Ok(());
+        }
+        let ends = self.read_queue_ends(plan);
+        let ends = ends.unwrap_or_else(|| self.derive_queue_ends(plan.dispatch_from, first, snapshot_before));
+        self.restore_ends(&ends, plan, false)
+    }
+
+    /// Computes the list for the position `dispatched` from the last snapshot and the verified entries behind it.
+    fn derive_queue_ends(
+        &self,
+        dispatched: PhysicalOffset,
+        first: &[QueueSeed],
+        snapshot_before: SnapshotBefore<'_>,
+    ) -> Ends {
+        let floor = self.log.min();
+        let (mut at, seeds) = snapshot_before(dispatched).unwrap_or((floor, Vec::new()));
+        let first: BTreeMap<_, _> =
+            first.iter().map(|seed| ((&seed.topic, seed.queue_id), seed.offset.0)).collect();
+        // By topic and queue id: the first retained offset and the end.
+        let mut topics: BTreeMap<String, BTreeMap<u32, (u64, u64)>> = BTreeMap::new();
+        for seed in &seeds {
+            let min = first.get(&(&seed.topic, seed.queue_id)).copied().unwrap_or(0);
+            topics
+                .entry(seed.topic.as_str().to_owned())
+                .or_default()
+                .insert(seed.queue_id.0, (min, seed.offset.0));
+        }
+        tracing::info!(from = %at, to = %dispatched, "deriving the queue ends from the log");
+        while let Some(segment) = self.log.segment(at).filter(|_| at < dispatched) {
+            if decode_head(segment.readable_record(at), at) == Err(EntryError::Blank) {
+                segment.release_memory();
+                at = segment.end();
+                continue;
+            }
+            let Ok(entry) = copy_entry(&segment, at) else {
+                // The entry may have extended any queue or deleted any topic. The scrub repairs it later.
+                tracing::error!(phy_offset = %at, "found a corrupt entry; only queues with later messages are checked");
+                topics.clear();
+                let mut later = (at.0 + 1..segment.end().0.min(dispatched.0)).map(PhysicalOffset);
+                let next = later.find(|at| decode_head(segment.readable_record(*at), *at).is_ok());
+                at = next.unwrap_or(segment.end());
+                continue;
+            };
+            for (record, _) in records_of(&entry).filter(|(record, _)| record.sys_flag.is_queued()) {
+                let mut note = |topic: &str, queue_id: u32, QueueOffset(offset)| {
+                    let queues = topics.entry(topic.to_owned()).or_default();
+                    queues.entry(queue_id).or_insert((offset, offset)).1 = offset + 1;
+                };
+                note(record.topic, record.queue_id, record.queue_offset);
+                for (topic, offset) in light::places(&record) {
+                    note(topic.as_str(), light::QUEUE.0, offset);
+                }
+            }
+            for topic in decode_head(&entry, at).map(|head| head.forgotten).unwrap_or_default() {
+                topics.remove(topic);
+            }
+            at = at.plus(entry.len() as u64);
+        }
+        let queues = topics.iter().flat_map(|(topic, queues)| {
+            let retained = queues.iter().filter(|(_, (min, max))| min < max);
+            retained.map(|(&queue_id, &(min, max))| End {
+                topic: topic.clone(),
+                queue_id,
+                min,
+                max,
+                floor: floor.0,
+            })
+        });
+        Ends { dispatched: dispatched.0, queues: queues.collect() }
+    }
+
+    fn restore_ends(&self, ends: &Ends, plan: &Plan, clean: bool) -> Result<()> {
         // For each short queue: the position of its last valid entry, if it has one.
         let mut short: BTreeMap<(&str, u32), Option<PhysicalOffset>> = BTreeMap::new();
         let mut from = plan.dispatch_from;

@@ -3,13 +3,20 @@
 //! A segment is zero beyond the end of the log, so a write that a crash interrupted leaves zeros: in whole sectors after
 //! a power failure, and up to its end after a kill. Invalid data without such zeros was written completely, and may have
 //! been acknowledged.
+//!
+//! The converse does not hold: corruption can look like a torn write. So every truncation of a Raft log's tail leaves the
+//! empty file `tailcut`, which stays until the other replicas have shown that no committed entry is missing.
+
+use std::path::PathBuf;
+use std::sync::atomic::Ordering;
 
 use super::records::copy_entry;
 use crate::message::{MAGIC_V1, RECORD_MIN};
 use crate::model::{LogIndex, PhysicalOffset, Term};
 use crate::store::segment::{Ahead, Segment};
-use crate::store::{Store, decode_head};
+use crate::store::{Error, Result, Store, decode_head};
 
+const TAIL_CUT: &str = "tailcut";
 const SECTOR: usize = 512;
 /// The longest run of zero bytes that message properties may contain. A longer one looks like a lost sector.
 pub(crate) const ZERO_RUN_MAX: usize = SECTOR - 1;
@@ -26,6 +33,52 @@ impl Store {
     /// Returns the last entry that recovery truncated because of corruption. This replica may have acknowledged it.
     pub(crate) fn truncated_entry(&self) -> Option<(LogIndex, Term)> {
         self.integrity.truncated.get().copied()
+    }
+
+    /// Returns whether recovery has truncated data that this replica may have acknowledged, at this start or an earlier one.
+    pub(crate) fn is_tail_cut(&self) -> bool {
+        self.integrity.tail_cut.load(Ordering::Relaxed)
+    }
+
+    /// Returns the file that records the truncation.
+    pub(crate) fn tail_cut_path(&self) -> PathBuf {
+        self.config.root.join(TAIL_CUT)
+    }
+
+    /// Records durably that the log is about to be truncated to `end`, if anything was written behind it.
+    /// `flushed` is the end of the log at the checkpoint.
+    pub(in crate::store) fn mark_tail_cut(&self, end: PhysicalOffset, flushed: PhysicalOffset) -> Result<()> {
+        let path = self.tail_cut_path();
+        if flushed <= end && !self.is_used(end, PhysicalOffset(u64::MAX)) {
+            return Ok(());
+        }
+        self.integrity.tail_cut.store(true, Ordering::Relaxed);
+        let marked = self.disk.open(&path, true).and_then(|_| self.disk.sync_folder(&self.config.root));
+        match marked.map_err(|error| Error::io("create", &path, error)) {
+            // Only a running replica can free space.
+            Err(error @ Error::Full { .. }) => {
+                tracing::warn!(%error, "cannot record the truncation; do not restart this replica before it has caught up");
+                Ok(())
+            }
+            marked => marked,
+        }
+    }
+
+    /// Loads the record of a truncation at an earlier start.
+    pub(in crate::store) fn load_tail_cut(&self) -> Result<()> {
+        let path = self.tail_cut_path();
+        let is_marked = self.disk.exists(&path).map_err(|error| Error::io("stat", &path, error))?;
+        self.integrity.tail_cut.store(is_marked, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Removes the record of the truncation. Blocks on the disk.
+    pub(crate) fn clear_tail_cut(&self) -> Result<()> {
+        let path = self.tail_cut_path();
+        let removed = self.disk.remove(&path).and_then(|()| self.disk.sync_folder(&self.config.root));
+        removed.map_err(|error| Error::io("remove", &path, error))?;
+        self.integrity.tail_cut.store(false, Ordering::Relaxed);
+        Ok(())
     }
 
     /// Examines the invalid entry behind `end`, the end of the last valid one. If it is corrupt rather than torn, returns

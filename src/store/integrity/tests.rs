@@ -363,10 +363,13 @@ fn corruption_of_a_stopped_store_does_not_shorten_a_queue() {
         |fixture| Disk::real().remove(&fixture.queue_file("T", 8)).unwrap(),
         |fixture| Disk::real().remove_folder(&fixture.path("consumequeue/T/0")).unwrap(),
     ];
-    for mode in MODES {
+    for (mode, has_list) in [(Mode::Single, true), (Mode::Raft, true), (Mode::Raft, false)] {
         for (number, fault) in faults.iter().enumerate() {
             let mut fixture = Fixture::filled(mode);
             fixture.close();
+            if !has_list {
+                Disk::real().remove(&fixture.path("queueends")).unwrap();
+            }
             fault(&fixture);
             fixture.start();
             fixture.assert_complete(&format!("fault {number}"));
@@ -491,6 +494,41 @@ fn a_corrupt_tail_counts_as_lost_although_its_commit_is_unknown() {
         assert_eq!(fixture.raft().damaged_below, Some(LogIndex(3)), "{index} {at}");
         assert_eq!(fixture.store().truncated_entry(), Some((LogIndex(3), Term(3))));
     }
+}
+
+#[test]
+fn a_truncated_tail_is_recorded_until_it_is_cleared() {
+    let mut fixture = Fixture::new(Mode::Raft);
+    fixture.append_entry(vec![draft("T", 0)]);
+    let last = fixture.append_entry(vec![draft("T", 1)]);
+    fixture.start();
+    assert!(!fixture.store().is_tail_cut(), "a crash alone truncates nothing");
+    fixture.flip_log(last.position.plus(30));
+    for _ in 0..2 {
+        fixture.start();
+        assert_eq!(fixture.raft().log.end(), last.position);
+        assert!(fixture.store().is_tail_cut());
+    }
+    fixture.store().clear_tail_cut().unwrap();
+    fixture.start();
+    assert!(!fixture.store().is_tail_cut());
+}
+
+#[test]
+fn derived_queue_ends_do_not_shorten_a_queue_whose_last_record_is_corrupt() {
+    let mut fixture = Fixture::filled(Mode::Raft);
+    let last = fixture.place(MESSAGES - 1);
+    fixture.send(vec![draft("U", MESSAGES)]);
+    fixture.close();
+    Disk::real().remove(&fixture.path("queueends")).unwrap();
+    fixture.flip_log(last.position.plus(27));
+    fixture.flip_queue("U", MESSAGES, 3, 1);
+    fixture.start();
+    assert_eq!(fixture.place(MESSAGES - 1), last);
+    assert_eq!(
+        fixture.store().queues().get(&Topic::new("U"), QueueId(0)).unwrap().max_offset().0,
+        MESSAGES + 1
+    );
 }
 
 #[test]

@@ -1,6 +1,9 @@
 //! Committed records that rot on one replica: found, never served, and put back from another.
 
-use super::cluster::{Cluster, Node, READ, eventually};
+use std::time::Duration;
+
+use super::cluster::{Cluster, Node, READ, Shape, eventually};
+use super::retention::send_many;
 use crate::env::Disk;
 use crate::filter::Filter;
 use crate::message::{RECORD_MIN, Record};
@@ -200,5 +203,110 @@ async fn a_leader_with_a_damaged_entry_goes_on_and_a_follower_that_needs_it_wait
     cluster.send_surely("T", &text(MESSAGES)).await;
     drop((node, other));
     cluster.assert_equal().await;
+    cluster.stop().await;
+}
+
+/// Sets bytes of a replica's log to zero, as a power failure or a failing disk does.
+fn zero(cluster: &Cluster, id: usize, at: PhysicalOffset, len: usize) {
+    let size = cluster.shape.segment_bytes;
+    let name = format!("{:020}", at.0 / size * size);
+    let file = Disk::real().open(&cluster.root(id).join("commitlog").join(name), false).unwrap();
+    file.write_all_at(&vec![0; len], at.0 % size).unwrap();
+}
+
+/// Long enough for several elections.
+const TIME_TO_ELECT: Duration = Duration::from_secs(3);
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_acknowledged_entry_that_looks_torn_is_not_lost_while_its_other_copy_is_away() {
+    let cluster = cluster_with_messages().await;
+    let (leader, _) = cluster.leader().await;
+    let (damaged, behind) = ((leader + 1) % 3, (leader + 2) % 3);
+    // The follower acknowledges the entry, but its record of the commit does not survive.
+    let committed = cluster.root(damaged).join("raft/committed");
+    let before = Disk::real().read(&committed).unwrap();
+    cluster.crash(behind).await;
+    let body = "x".repeat(2000);
+    cluster.send_surely("T", &body).await;
+    let (start, _) = place(&cluster.node(leader), MESSAGES);
+    cluster.crash(damaged).await;
+    cluster.crash(leader).await;
+    Disk::real().replace(&committed, &before).unwrap();
+    zero(&cluster, damaged, PhysicalOffset(start.0.next_multiple_of(512)), 512);
+
+    // The second start finds nothing to truncate.
+    cluster.start_node(damaged).await;
+    cluster.crash(damaged).await;
+    cluster.start_node(damaged).await;
+    cluster.start_node(behind).await;
+    assert_eq!(cluster.node(damaged).group().barrier(), None, "it looks like a torn write");
+    tokio::time::sleep(TIME_TO_ELECT).await;
+    assert!(cluster.leader_now().is_none(), "a replica without the entry was elected");
+
+    cluster.start_node(leader).await;
+    cluster.leader().await;
+    assert!(cluster.assert_equal().await.messages.values().any(|message| message.body == body));
+    let marker = cluster.node(damaged).store().tail_cut_path();
+    eventually("it votes normally", || (!marker.exists()).then_some(())).await;
+    cluster.stop().await;
+}
+
+/// Kills a replica and leaves the start of an entry behind its log.
+async fn crash_with_torn_tail(cluster: &Cluster, id: usize) {
+    let end = cluster.node(id).group().shared.entries.end();
+    cluster.crash(id).await;
+    rot(cluster, id, end.plus(3));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_group_recovers_from_torn_tails_on_all_replicas() {
+    for nodes in [1, 3] {
+        let cluster = Cluster::start_with(Shape { nodes, ..Shape::default() }).await;
+        cluster.send_surely("T", "first").await;
+        cluster.settled().await;
+        cluster.cut((0..nodes).flat_map(|from| (0..nodes).map(move |to| (from, to))));
+        for id in 0..nodes {
+            crash_with_torn_tail(&cluster, id).await;
+        }
+        cluster.heal();
+        for id in 0..nodes {
+            cluster.start_node(id).await;
+        }
+        cluster.send_surely("T", "second").await;
+        assert_eq!(cluster.assert_equal().await.messages.values().next().unwrap().body, "first");
+        cluster.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_leader_alone_confirms_a_torn_tail() {
+    let cluster = cluster_with_messages().await;
+    let (leader, _) = cluster.leader().await;
+    let (torn, away) = ((leader + 1) % 3, (leader + 2) % 3);
+    crash_with_torn_tail(&cluster, torn).await;
+    cluster.isolate(torn);
+    cluster.start_node(torn).await;
+    assert!(cluster.node(torn).group().tail_bound().is_some());
+    cluster.crash(away).await;
+    cluster.heal();
+    eventually("it votes normally", || cluster.node(torn).group().tail_bound().is_none().then_some(())).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_corrupt_queue_end_is_restored_from_a_snapshot_without_the_list_of_ends() {
+    let cluster = Cluster::start_with(Shape { nodes: 1, segment_bytes: 16 << 10, ..Shape::default() }).await;
+    for number in 0..3 {
+        cluster.send_surely("T", &text(number)).await;
+    }
+    send_many(&cluster, "U", 40).await;
+    cluster.stop_node(0).await;
+    let root = cluster.root(0);
+    Disk::real().remove(&root.join("queueends")).unwrap();
+    let queue = Disk::real().open(&root.join(format!("consumequeue/T/0/{:020}", 0)), false).unwrap();
+    queue.write_all_at(&[0; 20], 40).unwrap();
+    cluster.start_node(0).await;
+    cluster.send_surely("T", &text(3)).await;
+    assert_eq!(cluster.assert_equal().await.queues[&("T".to_owned(), 0)].1.len(), 4);
     cluster.stop().await;
 }

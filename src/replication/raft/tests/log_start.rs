@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::cluster::{Cluster, Node, eventually, within};
+use super::cluster::{Cluster, LIMIT, Node, eventually, within};
 use super::retention::{empty_disk, fill_disk, fill_disks, send_many, shape, take_all_room};
 use crate::env::{Clock, Faults};
 use crate::metadata::MetadataCommand;
@@ -212,5 +212,107 @@ async fn a_replica_with_a_shorter_log_passes_leadership_on_without_serving() {
     assert!(!led.is_finished(), "the replica with the shorter log served as the leader");
     assert!(cluster.assert_equal().await.messages.len() > 80);
     assert_eq!(cluster.node(whole).store().log().min().0, 0);
+    cluster.stop().await;
+}
+
+/// Deletes the first two segments of one replica, as release 0.1.0 did when it started on a full disk.
+async fn shorten(cluster: &Cluster, id: usize) {
+    cluster.node(id).store().delete_below(PhysicalOffset(2 * SEGMENT)).unwrap();
+    cluster.stop_node(id).await;
+    cluster.start_node(id).await;
+}
+
+/// Starts a group in which one replica stops within the first segment. Returns it and the two others.
+async fn start_with_one_behind(cluster: &Cluster) -> [usize; 3] {
+    for id in 0..3 {
+        cluster.start_node(id).await;
+    }
+    cluster.send_surely("T", "first").await;
+    cluster.settled().await;
+    let (leader, _) = cluster.leader().await;
+    let behind = (leader + 1) % 3;
+    cluster.stop_node(behind).await;
+    send_many(cluster, "T", 80).await;
+    cluster.settled().await;
+    for node in cluster.running() {
+        node.store().checkpoint_now().unwrap();
+    }
+    [behind, leader, (leader + 2) % 3]
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replica_with_a_shorter_log_does_not_replace_the_segments_of_another() {
+    let cluster = Cluster::new(shape());
+    let [behind, whole, short] = start_with_one_behind(&cluster).await;
+    cluster.crash(whole).await;
+    shorten(&cluster, short).await;
+    cluster.start_node(behind).await;
+    let state = || cluster.node(short).replication.status().unwrap().state;
+    eventually("only it can win", || (state() == ReplicaState::LeaderNotReady).then_some(())).await;
+    tokio::time::sleep(TIME_TO_DELETE).await;
+    assert_eq!(cluster.node(behind).store().log().min().0, 0, "it installed a snapshot");
+
+    cluster.start_node(whole).await;
+    cluster.send_surely("T", "last").await;
+    assert_eq!(cluster.assert_equal().await.messages.values().next().unwrap().body, "first");
+    assert_eq!([behind, whole].map(|id| cluster.node(id).store().log().min().0), [0, 0]);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restarted_replica_sends_its_snapshot_if_the_group_had_agreed_on_its_start() {
+    let cluster = Cluster::new(shape());
+    let [behind, away, restarted] = start_with_one_behind(&cluster).await;
+    fill_disks(&cluster);
+    let start = last_segment(&cluster.node(away));
+    all_start_at(&cluster, start).await;
+    cluster.crash(away).await;
+    cluster.crash(restarted).await;
+    cluster.start_node(restarted).await;
+    cluster.start_node(behind).await;
+    cluster.send_surely("T", "last").await;
+    all_start_at(&cluster, start).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_legacy_candidate_with_a_shorter_log_gets_no_vote() {
+    let cluster = Cluster::new(shape());
+    let [voter, short, whole] = start(&cluster).await;
+    shorten(&cluster, short).await;
+    cluster.send_surely("T", "last").await;
+    cluster.settled().await;
+    // This pre-vote names no store, like all requests of release 0.1.0.
+    let ask = async |id: usize| {
+        let (node, address) = (cluster.node(id), &cluster.peers[voter].address);
+        node.group().connections.last_log_id(voter as u64, address, LIMIT).await
+    };
+    let refusal = ask(short).await.unwrap_err();
+    assert!(refusal.contains("lacks the oldest part of the log"), "{refusal}");
+    assert_eq!(ask(whole).await.unwrap(), cluster.node(voter).group().log.last());
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_that_is_full_alone_cannot_release_the_hold() {
+    let mut cluster = Cluster::new(shape());
+    cluster.holds_log = true;
+    cluster.clocks = (0..3).map(|_| Clock::wrong()).collect();
+    let [leader, one, other] = start(&cluster).await;
+    for id in [one, other] {
+        cluster.clocks[id].jump_ms(365 * 86_400_000);
+        cluster.node(id).store().delete_old_segments().unwrap();
+        // A replica that is about to stop does not take the leadership, so the full leader keeps it.
+        cluster.node(id).group().leave();
+    }
+    let full = cluster.node(leader);
+    full.faults.used_percent.store(95, Ordering::Relaxed);
+    eventually("it is full", || full.store().is_full().then_some(())).await;
+    eventually("a majority wants to delete", || (full.store().wanted_start().position.0 > 0).then_some(()))
+        .await;
+    // As the broker does when it cannot copy its pending messages.
+    full.store().hold_from(None);
+    assert_start_stays(&cluster, 0).await;
+    drop(full);
     cluster.stop().await;
 }
