@@ -20,4 +20,5 @@ mod stats;
 pub use server::endpoints::Endpoints;
 pub use server::error::StartError;
 pub use server::process::run_main;
-pub use server::start::{Running, start};
+pub use server::running::Running;
+pub use server::start::start;

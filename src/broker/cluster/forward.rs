@@ -1,10 +1,8 @@
-//! What only the leader may do, asked of a replica that does not lead: it hands the request on, and while there is no
-//! leader it holds it for a moment.
+//! Forwards leader-only requests to the leader, and holds them briefly while there is none.
 //!
-//! So a client whose route is old is served all the same, and an election costs it a late answer instead of an error.
-//! A request that was handed on says so in a field. Who gets it and does not lead waits if it may be about to, and else
-//! says that nothing was done; it does not hand it on again. The sender may have given up and asked another replica, so
-//! that what is carried out late would undo what was acknowledged since.
+//! A client with an old route is thus still served, and an election costs it latency instead of an error. A forwarded request is
+//! marked. If its recipient is not the leader, it waits if it may be about to lead, and otherwise reports that nothing was done. It
+//! never forwards again: the sender may have retried at another replica, and a late execution could undo newer acknowledged changes.
 
 use std::future::{pending, poll_fn};
 use std::net::SocketAddr;
@@ -26,95 +24,89 @@ use crate::remoting::{
 };
 use crate::replication::{self, Role};
 
-/// In a request that was handed on: the term of the leader that it was meant for.
+/// In a forwarded request: the term of the leader that it is meant for.
 const FORWARDED: &str = "quorateForwarded";
-/// In a request that was handed on: for how many milliseconds it may be held.
+/// In a forwarded request: for how many milliseconds it may be held.
 const WAIT_MS: &str = "quorateWaitMs";
-/// In a request that was handed on: the address of the client.
+/// In a forwarded request: the address of the client.
 const CLIENT: &str = "quorateClient";
-/// In the answer to a request that was handed on: nothing was done, as the replica does not lead.
+/// In the response to a forwarded request: it had no effect, because the replica is not the leader.
 const NOT_LEADER: &str = "quorateNotLeader";
 
-/// Connections to the leader. What one client sends keeps to one of them, so that it arrives in order; several, so
-/// that a request which holds up its connection does not hold up everybody.
+/// Connections to the leader. Each client uses one, which keeps its order, so a blocked connection delays only some clients.
 const LANES: usize = 4;
-/// How soon a leader that did not take a request is asked again, if nothing is heard of another one.
+/// The interval between attempts at the same leader.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
-/// How long an answer of a leader is waited for after another one was elected. A leader that was asked to step down
-/// hears of the new one with the same heartbeat as this replica, and answers after a round trip and a sync of the disk;
-/// one that is paused or cut off does not answer, and each moment here is added to the election that it costs.
+/// How long to wait for a replaced leader's response. After a transfer it arrives within a round trip and a sync. A paused or
+/// partitioned leader never responds, so this time adds to every such failover.
 const DEPOSED_WAIT: Duration = Duration::from_millis(100);
-/// Requests that wait here for a leader or for its answer, by their size in KiB, each counted as one more.
+/// The limit on waiting requests. Each counts as its size in KiB plus one.
 const ROOM_KIB: usize = 64 << 10;
-/// How much earlier than `forwardTimeout` a send is given up, so that the client, which has the same patience, still
-/// hears of it and may try elsewhere.
+/// A send fails this much before `forwardTimeout`, so that a client with the same timeout can still retry elsewhere.
 const GIVE_UP_EARLIER: Duration = Duration::from_millis(500);
-/// How long the answer to an operator's request may take, if that is longer than `forwardTimeout`.
+/// The minimum timeout of requests that store no message.
 const OPERATOR_PATIENCE: Duration = Duration::from_secs(10);
-/// How long a message that is sent back waits for a leader at least: clients wait for half a second longer, and for nothing if it is
-/// refused before (see `send_back.rs`).
+/// The minimum wait for a leader of a send-back whose refusal is delayed anyway. Its client waits 0.5 s longer.
 const SEND_BACK_WAIT: Duration = Duration::from_millis(2_500);
-/// How long a consumer's question for its offset waits for a leader at least: as long as Java's clients do, which must not hear that there
-/// is none (see `send_back.rs`).
+/// The same for an offset query: the Java client's timeout.
 const OFFSET_WAIT: Duration = Duration::from_secs(5);
 
-/// Hands requests on.
+/// The connections to the leader, and the requests that wait for it.
 #[derive(Debug)]
 pub(crate) struct Forward {
     role: watch::Receiver<Role>,
-    /// The address that clients know this replica by.
+    /// This replica's remoting address.
     own: String,
     lanes: [Client; LANES],
     room: Arc<Semaphore>,
-    /// When a request of a client was last handed on.
+    /// When a client's request was last forwarded.
     used: Mutex<Option<Instant>>,
 }
 
-/// What it does to carry a request out.
+/// What a second execution of a request would do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Effect {
-    /// It stores messages, which would be there twice if it was done twice.
+    /// Store its messages twice.
     Store,
-    /// It changes something: a second time would undo what others have changed since the first.
+    /// Undo changes that were made since the first execution.
     Change,
-    /// A second time does no harm, whatever came in between.
+    /// No harm.
     Repeatable,
 }
 
-/// A request that looks for its leader.
+/// A request that waits for the leader.
 #[derive(Debug)]
-pub(crate) struct Errand {
+pub(crate) struct Waiting {
     request: Arc<Command>,
-    /// Where it came from.
     client: SocketAddr,
     lane: usize,
-    /// The term in which it was handed on to this replica, if it was.
+    /// The term in which it was forwarded to this replica.
     forwarded: Option<Term>,
     effect: Effect,
-    /// Until when it is held.
+    /// The deadline for finding a leader.
     leader_until: Instant,
-    /// Until when the leader's answer is waited for.
+    /// The deadline for the leader's response.
     answer_until: Instant,
-    /// For words.
+    /// For error messages.
     wait: Duration,
     _room: OwnedSemaphorePermit,
 }
 
-/// What to do with an errand.
+/// The next step for a waiting request.
 #[derive(Debug, PartialEq, Eq)]
 enum Step {
     /// This replica leads.
     Here,
-    /// Another one does.
-    HandOn { leader: String, term: Term },
-    /// None does, or none is known.
+    /// Another replica leads.
+    Forward { leader: String, term: Term },
+    /// No leader is known.
     Wait,
-    /// Another one does, and the replica that handed it on will hear of that.
-    GiveBack,
+    /// Another replica leads, which the forwarding replica will learn.
+    Reject,
 }
 
-/// How handing on went.
-enum Handed {
+/// The result of forwarding.
+enum Forwarded {
     Answered(Command),
     /// The leader did nothing.
     NotDone,
@@ -123,7 +115,7 @@ enum Handed {
 }
 
 impl Forward {
-    /// Makes the forwarder of the replica that clients know by the address `own`.
+    /// `own` is this replica's remoting address.
     pub(crate) fn new(role: watch::Receiver<Role>, own: String) -> Self {
         Self {
             role,
@@ -134,12 +126,12 @@ impl Forward {
         }
     }
 
-    /// Whether clients sent here, in this time, what the leader should have.
+    /// Returns whether a client's request was forwarded within `time`.
     pub(crate) fn is_used_within(&self, time: Duration) -> bool {
         self.used.lock().unwrap_or_else(PoisonError::into_inner).is_some_and(|used| used.elapsed() < time)
     }
 
-    /// Takes a request in that arrived at `arrived`; an error if too many are here already.
+    /// Admits a request, unless too many are waiting. An adapter for another protocol passes the equivalent remoting request.
     pub(crate) fn take(
         &self,
         effect: Effect,
@@ -147,7 +139,7 @@ impl Forward {
         request: Command,
         arrived: Instant,
         config: &BrokerConfig,
-    ) -> Result<Errand, Error> {
+    ) -> Result<Waiting, Error> {
         let kib = u32::try_from(request.body.len() >> 10).unwrap_or(u32::MAX).saturating_add(1);
         let room = Arc::clone(&self.room).try_acquire_many_owned(kib).map_err(|_| {
             Error::Unavailable(
@@ -172,9 +164,9 @@ impl Forward {
             Effect::Store => patience.saturating_sub(GIVE_UP_EARLIER),
             Effect::Change | Effect::Repeatable => patience.max(OPERATOR_PATIENCE),
         };
-        // Whoever sent it has given up by then: a leader that was cut off learns late that its entries are void.
+        // The client has given up by then. A partitioned leader can take longer to learn that its entries are void.
         let answer_until = arrived + patience.max(wait);
-        Ok(Errand {
+        Ok(Waiting {
             client: caller.address,
             request: Arc::new(request),
             lane: usize::try_from(caller.connection_id % LANES as u64).unwrap_or(0),
@@ -187,35 +179,35 @@ impl Forward {
         })
     }
 
-    /// Carries an errand out: with `here` while this replica leads, at the leader while there is one, and not at all
-    /// if none is found in time.
-    pub(crate) async fn run<F>(
+    /// Executes a request with `here` if this replica leads, and otherwise converts the leader's response. Fails if no leader is
+    /// found in time.
+    pub(crate) async fn run<T: From<Command>, F>(
         &self,
-        errand: Errand,
+        waiting: Waiting,
         here: impl Fn(Arc<Command>) -> F,
-    ) -> Result<Command, Error>
+    ) -> Result<T, Error>
     where
-        F: Future<Output = Result<Command, Error>>,
+        F: Future<Output = Result<T, Error>>,
     {
         let mut role = self.role.clone();
         loop {
-            if Instant::now() >= errand.answer_until {
-                return Err(self.no_leader(&errand));
+            if Instant::now() >= waiting.answer_until {
+                return Err(self.no_leader(&waiting));
             }
-            let step = step(&role.borrow_and_update(), &self.own, errand.forwarded);
+            let step = step(&role.borrow_and_update(), &self.own, waiting.forwarded);
             let again = match step {
-                Step::Here => match here(Arc::clone(&errand.request)).await {
+                Step::Here => match here(Arc::clone(&waiting.request)).await {
                     Err(error) if error.is_not_leader() => Some(RETRY_INTERVAL),
                     done => return done,
                 },
-                Step::HandOn { leader, term } => {
-                    match self.hand_on(&errand, &leader, term, &mut role).await {
-                        Handed::Answered(answer) => return Ok(answer),
-                        Handed::NotDone => {}
-                        Handed::Unknown(error) if errand.effect == Effect::Repeatable => {
+                Step::Forward { leader, term } => {
+                    match self.forward(&waiting, &leader, term, &mut role).await {
+                        Forwarded::Answered(answer) => return Ok(answer.into()),
+                        Forwarded::NotDone => {}
+                        Forwarded::Unknown(error) if waiting.effect == Effect::Repeatable => {
                             tracing::debug!(peer = leader, %error, "the leader did not respond");
                         }
-                        Handed::Unknown(error) => {
+                        Forwarded::Unknown(error) => {
                             return Err(Error::Unavailable(format!(
                                 "the leader did not respond and may or may not have executed the request: \
                                  {error}; retry"
@@ -225,10 +217,10 @@ impl Forward {
                     Some(RETRY_INTERVAL)
                 }
                 Step::Wait => None,
-                Step::GiveBack => return Err(replication::Error::NotLeader.into()),
+                Step::Reject => return Err(replication::Error::NotLeader.into()),
             };
-            if Instant::now() >= errand.leader_until {
-                return Err(self.no_leader(&errand));
+            if Instant::now() >= waiting.leader_until {
+                return Err(self.no_leader(&waiting));
             }
             let retry = async {
                 match again {
@@ -239,14 +231,14 @@ impl Forward {
             tokio::select! {
                 () = changed(&mut role) => {}
                 () = retry => {}
-                () = sleep_until(errand.leader_until) => {}
+                () = sleep_until(waiting.leader_until) => {}
             }
         }
     }
 
-    /// Sends a one-way request of this replica itself to the leader; false if there is none or it cannot be reached.
+    /// Sends this replica's own one-way request to the leader. Returns false if no leader is reachable.
     pub(crate) async fn send(&self, request: &Command) -> bool {
-        let Step::HandOn { leader, term } = step(&self.role.borrow(), &self.own, None) else { return false };
+        let Step::Forward { leader, term } = step(&self.role.borrow(), &self.own, None) else { return false };
         let connected = self.lanes[0].connect(&leader, RETRY_INTERVAL * 4).await;
         let Ok(connection) = connected else { return false };
         connection.send(request.clone().with_field(FORWARDED, term.0.to_string()));
@@ -260,58 +252,58 @@ impl Forward {
         }
     }
 
-    async fn hand_on(
+    async fn forward(
         &self,
-        errand: &Errand,
+        waiting: &Waiting,
         leader: &str,
         term: Term,
         role: &mut watch::Receiver<Role>,
-    ) -> Handed {
-        if errand.forwarded.is_none() {
+    ) -> Forwarded {
+        if waiting.forwarded.is_none() {
             *self.used.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
         }
-        let left = errand.leader_until.saturating_duration_since(Instant::now()).max(RETRY_INTERVAL);
+        let left = waiting.leader_until.saturating_duration_since(Instant::now()).max(RETRY_INTERVAL);
         let connection = tokio::select! {
-            connected = self.lanes[errand.lane].connect(leader, left) => match connected {
+            connected = self.lanes[waiting.lane].connect(leader, left) => match connected {
                 Ok(connection) => connection,
                 Err(error) => {
                     tracing::debug!(peer = leader, %error, "the leader is unreachable");
-                    return Handed::NotDone;
+                    return Forwarded::NotDone;
                 }
             },
-            // A host that is gone lets callers wait for seconds; meanwhile there is a new leader.
+            // Connecting to a dead host takes seconds, and a new leader is elected sooner.
             () = changed(role) => {
                 role.mark_changed();
-                return Handed::NotDone;
+                return Forwarded::NotDone;
             }
         };
         if connection.is_closed() {
-            return Handed::NotDone;
+            return Forwarded::NotDone;
         }
-        let left = errand.leader_until.saturating_duration_since(Instant::now());
-        let request = Command::clone(&errand.request)
+        let left = waiting.leader_until.saturating_duration_since(Instant::now());
+        let request = Command::clone(&waiting.request)
             .with_field(FORWARDED, term.0.to_string())
             .with_field(WAIT_MS, left.as_millis().to_string())
-            .with_field(CLIENT, errand.client.to_string());
-        if errand.request.is_oneway() {
-            // Not at any price: the connection would be closed, and with it the sends of others that wait for their answers.
-            let _ = tokio::time::timeout_at(errand.answer_until, connection.send_in_turn(request)).await;
-            // Nobody gets this.
-            return Handed::Answered(Command::response(ResponseCode::Success));
+            .with_field(CLIENT, waiting.client.to_string());
+        if waiting.request.is_oneway() {
+            // Waits for space, because overflowing the outbox would close the connection under other clients' requests.
+            let _ = tokio::time::timeout_at(waiting.answer_until, connection.send_in_turn(request)).await;
+            // This response is discarded.
+            return Forwarded::Answered(Command::response(ResponseCode::Success));
         }
-        let patience = errand.answer_until.saturating_duration_since(Instant::now());
+        let patience = waiting.answer_until.saturating_duration_since(Instant::now());
         let answer = connection.request_or_close(request, patience);
         match until_deposed(answer, leader, role, patience).await {
-            Ok(answer) if answer.ext_fields.get(NOT_LEADER).is_some() => Handed::NotDone,
-            Ok(answer) => Handed::Answered(answer),
-            Err(CallError::Connect { .. } | CallError::Busy { .. }) => Handed::NotDone,
-            Err(error @ (CallError::Timeout { .. } | CallError::Closed { .. })) => Handed::Unknown(error),
+            Ok(answer) if answer.ext_fields.get(NOT_LEADER).is_some() => Forwarded::NotDone,
+            Ok(answer) => Forwarded::Answered(answer),
+            Err(CallError::Connect { .. } | CallError::Busy { .. }) => Forwarded::NotDone,
+            Err(error @ (CallError::Timeout { .. } | CallError::Closed { .. })) => Forwarded::Unknown(error),
         }
     }
 
-    fn no_leader(&self, errand: &Errand) -> Error {
-        let wait_ms = errand.wait.as_millis();
-        match errand.forwarded {
+    fn no_leader(&self, waiting: &Waiting) -> Error {
+        let wait_ms = waiting.wait.as_millis();
+        match waiting.forwarded {
             Some(_) => replication::Error::NotLeader.into(),
             None => Error::Unavailable(format!(
                 "no leader was reachable for {wait_ms} ms (raftLeaderWaitMs); retry, and run mqadmin \
@@ -321,15 +313,14 @@ impl Forward {
     }
 }
 
-/// Makes the answer to what went wrong. If another replica handed the request on, it learns whether nothing was done,
-/// so that it may try elsewhere.
+/// Encodes an error. A forwarding replica also learns whether the request had no effect, so that it can retry elsewhere.
 pub(crate) fn refusal(forwarded: bool, error: Error) -> Command {
     let not_done = error.is_not_leader();
     let answer = Command::from(error);
     if forwarded && not_done { answer.with_field(NOT_LEADER, "true") } else { answer }
 }
 
-/// Returns the term in which another replica handed a request on to this one.
+/// Returns the term in which another replica forwarded a request.
 pub(crate) fn forwarded_in(request: &Command) -> Option<Term> {
     request.ext_fields.get(FORWARDED)?.parse().ok().map(Term)
 }
@@ -346,17 +337,11 @@ pub(crate) fn caller_of(connection: &Connection, request: &Command) -> Caller {
     }
 }
 
-/// Returns the address of the client that a request came from, over whichever replica.
-pub(crate) fn client_of(connection: &Connection, request: &Command) -> SocketAddr {
-    let forwarded = forwarded_in(request).and_then(|_| request.ext_fields.get(CLIENT)?.parse().ok());
-    forwarded.unwrap_or_else(|| connection.peer())
-}
-
-/// Takes the first step of an answer at once, so that what a connection sends is handed on in its order.
+/// Polls a response once right away, so that a connection's requests are forwarded in order.
 pub(crate) async fn begun(answer: impl Future<Output = Command> + Send + 'static) -> Answer {
     let mut answer = Box::pin(answer);
     let first = poll_fn(|context| Poll::Ready(answer.as_mut().poll(context)));
-    // With what tokio's budget has left it might not come as far as to be sent, and the next request would overtake it.
+    // If tokio's task budget ran out before the request is sent, the next request would overtake it.
     match tokio::task::unconstrained(first).await {
         Poll::Ready(answer) => Answer::Now(answer),
         Poll::Pending => Answer::Later(answer),
@@ -366,19 +351,19 @@ pub(crate) async fn begun(answer: impl Future<Output = Command> + Send + 'static
 fn step(role: &Role, own: &str, forwarded: Option<Term>) -> Step {
     match role {
         Role::Leader(_) => Step::Here,
-        // It leads itself, and is not ready yet.
+        // This replica is elected but not ready yet.
         Role::Follower { leader: Some(leader), .. } if leader == own => Step::Wait,
         Role::Follower { term, leader: Some(leader) } => match forwarded {
-            None => Step::HandOn { leader: leader.clone(), term: *term },
-            Some(seen) if seen <= *term => Step::GiveBack,
-            // The sender knows more.
+            None => Step::Forward { leader: leader.clone(), term: *term },
+            Some(seen) if seen <= *term => Step::Reject,
+            // The sender knows a newer term.
             Some(_) => Step::Wait,
         },
         Role::Follower { leader: None, .. } => Step::Wait,
     }
 }
 
-/// Waits for the leader's answer; not for long after another replica was elected.
+/// Waits for the leader's response, but only briefly once another replica is elected.
 async fn until_deposed(
     answer: impl Future<Output = Result<Command, CallError>>,
     leader: &str,

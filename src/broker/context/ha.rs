@@ -11,22 +11,13 @@
 //! | `SYNC_MASTER` | not set, or 2 | one slave, as RocketMQ 4 | `SLAVE_NOT_AVAILABLE` at once if none is near, else `FLUSH_SLAVE_TIMEOUT` |
 //! | `SYNC_MASTER` | n | n - 1 slaves | the same |
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use super::Context;
+use super::handles::Context;
+pub(crate) use super::handles::Ha;
 use crate::config::{BrokerConfig, BrokerRole};
 use crate::model::PhysicalOffset;
-use crate::replication::{Copied, HaSettings, Slave, Slaves};
-
-/// How the broker stands to others of its name.
-#[derive(Debug, Clone)]
-pub(crate) enum Ha {
-    /// Slaves may copy its log.
-    Master(Arc<Slaves>),
-    /// It copies another one's.
-    Slave(Arc<Slave>),
-}
+use crate::replication::{Copied, HaSettings};
 
 /// Returns how both sides talk.
 pub(crate) fn settings(config: &BrokerConfig) -> HaSettings {

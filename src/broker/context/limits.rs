@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use serde::Serialize;
 
-use super::Context;
+use super::handles::Context;
 use crate::broker::error::Error;
 use crate::model::limits::{self, Charge, Exceeded, Limit, Usage};
 use crate::model::{Group, QueueId, Topic, TopicConfig};

@@ -6,19 +6,20 @@
 //!
 //! The property `REAL_TOPIC` names the topic. The body lists its last consumer offsets, one `group queue offset` per line.
 
-use std::collections::HashMap;
 use std::fmt::Write;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use tokio::sync::{RwLock, RwLockReadGuard};
-
 use super::ha;
-use super::{Context, blocking};
+use super::handles::Context;
+use super::records::blocking;
+use super::tombstone_table::Loaded;
 use crate::broker::error::Error;
 use crate::message::{Message, Properties, PropertiesRef, Record, SysFlag, key};
 use crate::metadata::MetadataCommand;
-use crate::model::{Group, PhysicalOffset, QueueId, QueueOffset, Topic, system_topic};
+use crate::model::{PhysicalOffset, QueueId, Topic, system_topic};
 use crate::store::{Arrival, Draft, ReadLimits};
+
+pub(crate) use super::tombstone_table::Tombstone;
 
 const QUEUE: QueueId = QueueId(0);
 /// Tombstones and bytes of one read.
@@ -28,75 +29,6 @@ const READ_BYTES: u64 = 1 << 20;
 const BODY_BYTES_MAX: u64 = 256 << 10;
 /// How often a topic is deleted at most if writes that were in flight keep recreating its queues.
 const ROUNDS_MAX: usize = 3;
-
-/// The newest deletion of a topic.
-#[derive(Debug)]
-pub(crate) struct Tombstone {
-    /// Its queue offset: the number of deletions, of any topic, before it.
-    pub(crate) number: u64,
-    position: PhysicalOffset,
-    /// The leader's clock at the deletion, in milliseconds since 1970.
-    pub(crate) deleted_ms: i64,
-    offsets: HashMap<(Group, QueueId), QueueOffset>,
-}
-
-impl Tombstone {
-    fn read(record: &Record<'_>) -> Option<(Topic, Self)> {
-        let line = |line: &str| {
-            let mut words = line.split(' ');
-            let key = (Group::new(words.next()?), QueueId(words.next()?.parse().ok()?));
-            Some((key, QueueOffset(words.next()?.parse().ok()?)))
-        };
-        let tombstone = Self {
-            number: record.queue_offset.0,
-            position: record.physical_offset,
-            deleted_ms: record.born_timestamp,
-            offsets: String::from_utf8_lossy(record.body).lines().filter_map(line).collect(),
-        };
-        Some((Topic::new(record.properties().get(key::REAL_TOPIC)?), tombstone))
-    }
-
-    /// Returns what a group had committed in the deleted topic.
-    pub(crate) fn offset_of(&self, group: &Group, queue_id: QueueId) -> Option<QueueOffset> {
-        self.offsets.get(&(group.clone(), queue_id)).copied()
-    }
-}
-
-/// The tombstones of the retained log, and the deletion in progress.
-#[derive(Debug)]
-pub(crate) struct Deletions {
-    topic: Topic,
-    loaded: Mutex<Loaded>,
-    /// Held exclusively from a deletion until its tombstone, so that no message of a new topic precedes the tombstone.
-    gate: RwLock<()>,
-    in_progress: Mutex<Option<Topic>>,
-}
-
-#[derive(Debug, Default)]
-struct Loaded {
-    by_topic: HashMap<Topic, Arc<Tombstone>>,
-    /// The part of the queue that `by_topic` reflects.
-    min: QueueOffset,
-    next: QueueOffset,
-}
-
-impl Default for Deletions {
-    fn default() -> Self {
-        Self {
-            topic: Topic::new(system_topic::TOMBSTONES),
-            loaded: Mutex::default(),
-            gate: RwLock::default(),
-            in_progress: Mutex::default(),
-        }
-    }
-}
-
-impl Deletions {
-    /// Waits for the deletion in progress. The guard must be held while a topic is created.
-    pub(crate) async fn creating(&self) -> RwLockReadGuard<'_, ()> {
-        self.gate.read().await
-    }
-}
 
 /// Returns the number of deletions so far. A tombstone with at least this number was written later.
 pub(crate) fn count(context: &Context) -> u64 {

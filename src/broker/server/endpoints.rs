@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use super::error::StartError;
-use super::start::Running;
+use super::running::Running;
 use crate::broker::api::http::{Member, Site, State};
 use crate::config::BrokerConfig;
 use crate::http;
@@ -81,7 +81,7 @@ impl Endpoints {
 
     /// Records that the broker at `index` has started.
     pub fn started(&self, index: usize, broker: &Running) {
-        self.members[index].set(State::Running(Arc::clone(broker.broker())));
+        self.members[index].set(State::Running(Arc::clone(&broker.broker)));
     }
 
     /// Records why the broker at `index` did not start.

@@ -1,4 +1,4 @@
-//! Startup errors.
+//! Errors that prevent a broker from starting.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -8,10 +8,10 @@ use crate::{metadata, store};
 /// Why a broker did not start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// The settings ask for something that this version cannot do.
+    /// The configuration enables an unsupported feature.
     #[error("{0}")]
     Unsupported(String),
-    /// There is a log that Apache's DLedger wrote.
+    /// The store contains an Apache RocketMQ DLedger log.
     #[error(
         "{} is an Apache RocketMQ DLedger log, which Quorate cannot open directly. Run `mqadmin \
          convertDledger` to convert it to a single-broker store, then `mqadmin promoteToRaft` to make \
@@ -20,47 +20,51 @@ pub enum StartError {
         .0.display()
     )]
     DledgerLog(PathBuf),
-    /// `brokerIP1` is no address.
+    /// `brokerIP1` cannot be resolved.
     #[error("brokerIP1={name} is not an IP address or a resolvable host name: {reason}")]
     Address {
-        /// As it is set.
+        /// The configured value.
         name: String,
-        /// Why not.
+        /// The cause.
         reason: String,
     },
-    /// Another broker is reached at the address that this one is to have.
+    /// Another broker responds at this broker's address.
     #[error(
         "another broker is already running at {0}, the address that this broker would advertise; set \
          brokerIP1 to an address of this machine, or stop the other broker"
     )]
     AddressTaken(SocketAddr),
-    /// There is another master of this name.
+    /// Another master has the same `brokerName`.
     #[error(
         "{address} is already the master of brokerName={name}, and two masters would both accept \
          messages. Keep the most recent master, because only it has the latest messages; start the other \
          broker with brokerRole=SLAVE"
     )]
     MasterThere {
-        /// The name of both.
+        /// The `brokerName`.
         name: String,
-        /// Where it is.
+        /// The address of the other master.
         address: String,
     },
-    /// A port cannot be listened on.
+    /// A port cannot be bound.
     #[error("cannot listen on {address}: {source}")]
     Listen {
-        /// Which.
+        /// The host and port.
         address: String,
-        /// Why not.
+        /// The cause.
         source: std::io::Error,
     },
     /// The store cannot be opened.
     #[error("cannot open the store: {0}")]
     Store(#[from] store::Error),
-    /// The tables cannot be read.
+    /// The metadata cannot be read.
     #[error("cannot load metadata: {0}")]
     Metadata(#[from] metadata::Error),
-    /// The threads of the log cannot be started, or the first topics not be made.
+    /// The log cannot be started, or the system topics cannot be created.
     #[error("cannot start the log: {0}")]
     Log(String),
+}
+
+pub(super) fn log_failed(error: impl ToString) -> StartError {
+    StartError::Log(error.to_string())
 }

@@ -1,4 +1,4 @@
-//! What a change of the role sets in motion, and services that run on the leader only.
+//! Reacts to role changes, and runs the services that only the leader runs.
 
 use std::sync::Arc;
 
@@ -9,8 +9,7 @@ use crate::broker::context::role::{becomes, changed};
 use crate::broker::state::Broker;
 use crate::replication::{LeaderPermit, Role};
 
-/// Follows the role until told to stop. What only the leader gives away is gone when another one may lead: it would
-/// contradict what that one gives.
+/// Discards leader-only state at each role change, because it could contradict the next leader's.
 pub(crate) async fn watch(broker: Arc<Broker>, mut stop: watch::Receiver<bool>) {
     let mut role = broker.context.role();
     let mut led = role.borrow_and_update().is_leader();
@@ -37,8 +36,8 @@ pub(crate) async fn watch(broker: Arc<Broker>, mut stop: watch::Receiver<bool>) 
     }
 }
 
-/// Runs a service whenever this replica leads, from the first moment on; drops it when the permit ends. A service that
-/// is done is not run again in the same term. Told to stop, the service ends by itself.
+/// Runs a service while this replica leads, and drops it when the term ends. A service that returns is not restarted in the same
+/// term. At shutdown the service must return by itself.
 pub(crate) async fn while_leading<F>(
     context: Arc<Context>,
     mut stop: watch::Receiver<bool>,

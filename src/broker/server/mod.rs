@@ -1,9 +1,13 @@
 //! The broker process: startup, wiring, background tasks and shutdown.
 
 mod conflicts;
-pub(crate) mod endpoints;
-pub(crate) mod error;
-pub(crate) mod leadership;
-pub(crate) mod process;
-pub(crate) mod raft_settings;
-pub(crate) mod start;
+pub(super) mod endpoints;
+pub(super) mod error;
+mod leadership;
+mod listen;
+mod open;
+pub(super) mod process;
+mod raft_settings;
+pub(super) mod running;
+pub(super) mod start;
+mod tasks;

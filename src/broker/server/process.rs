@@ -12,7 +12,8 @@ use tokio::sync::watch;
 
 use super::endpoints::Endpoints;
 use super::error::StartError;
-use super::start::{Running, start};
+use super::running::Running;
+use super::start::start;
 use crate::config::{self, BrokerConfig, Environment, Loaded, Sources};
 use crate::env::{Clock, Disk, raise_file_limit};
 

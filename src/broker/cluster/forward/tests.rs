@@ -125,7 +125,7 @@ impl Follower {
             RequestCode::UpdateAndCreateTopic => Effect::Change,
             _ => Effect::Repeatable,
         };
-        let errand = self.forward.take(
+        let waiting = self.forward.take(
             effect,
             &caller_of(&connection, &request),
             request,
@@ -139,7 +139,7 @@ impl Follower {
                 false => Err(replication::Error::NotLeader.into()),
             }
         };
-        self.forward.run(errand, here).await
+        self.forward.run(waiting, here).await
     }
 
     async fn answered_by(&self, request: Command) -> String {
@@ -169,14 +169,14 @@ fn nobody_leads(term: u64) -> Role {
 fn a_request_is_handed_on_once() {
     let follower =
         |term, leader: Option<&str>| Role::Follower { term: Term(term), leader: leader.map(str::to_owned) };
-    let on = |term| Step::HandOn { leader: "leader".into(), term: Term(term) };
+    let on = |term| Step::Forward { leader: "leader".into(), term: Term(term) };
     for (role, forwarded, expected) in [
         (Role::Leader(Term(3)), None, Step::Here),
         (Role::Leader(Term(3)), Some(9), Step::Here),
         (follower(3, None), None, Step::Wait),
         (follower(3, Some("leader")), None, on(3)),
-        (follower(3, Some("leader")), Some(2), Step::GiveBack),
-        (follower(3, Some("leader")), Some(3), Step::GiveBack),
+        (follower(3, Some("leader")), Some(2), Step::Reject),
+        (follower(3, Some("leader")), Some(3), Step::Reject),
         (follower(3, Some("leader")), Some(4), Step::Wait),
         (follower(3, Some(OWN)), None, Step::Wait),
     ] {
@@ -216,14 +216,16 @@ async fn one_way_requests_wait_for_a_leader_that_is_behind() {
     let replica = Replica::start(Behaviour::Silence).await;
     let connection = follower.client.connect(&replica.address, Duration::from_secs(5)).await.unwrap();
     let run = |request| {
-        let errand = follower.forward.take(
+        let waiting = follower.forward.take(
             Effect::Store,
             &caller_of(&connection, &request),
             request,
             Instant::now(),
             &follower.config,
         );
-        follower.forward.run(errand.unwrap(), async |_| Err(replication::Error::NotLeader.into()))
+        follower
+            .forward
+            .run(waiting.unwrap(), async |_| Err::<Command, _>(replication::Error::NotLeader.into()))
     };
     let flood = async {
         leader.is_asked().await;
@@ -409,7 +411,7 @@ async fn what_waits_is_bounded() {
             &follower.config,
         )
     };
-    let taken: Vec<Errand> = (0..15).map(|_| take(4 << 20).unwrap()).collect();
+    let taken: Vec<Waiting> = (0..15).map(|_| take(4 << 20).unwrap()).collect();
     assert_eq!(take(4 << 20).unwrap_err().code(), ResponseCode::ServiceNotAvailable);
     assert!(take(0).is_ok());
     drop(taken);
@@ -428,13 +430,13 @@ async fn what_one_connection_sends_arrives_in_order() {
         // Tokio's budget ends somewhere in between.
         tokio::task::consume_budget().await;
         let request = send().with_field("number", number.to_string());
-        let errand = forward
+        let waiting = forward
             .take(Effect::Store, &caller_of(&connection, &request), request, Instant::now(), &follower.config)
             .unwrap();
         let forward = Arc::clone(&forward);
         let answer = begun(async move {
             let here = async |_| Err(replication::Error::NotLeader.into());
-            forward.run(errand, here).await.unwrap()
+            forward.run(waiting, here).await.unwrap()
         });
         match answer.await {
             // The connection is not open yet: wait for it.

@@ -1,0 +1,162 @@
+//! Handles to the configuration, the metadata, the log and the clock.
+
+use std::net::{IpAddr, SocketAddr};
+use std::sync::{Arc, PoisonError, RwLock};
+
+use tokio::sync::watch;
+
+use super::announcer::Announcer;
+use super::delivery_clock::DeliveryClock;
+use super::tombstone_table::Deletions;
+use crate::broker::error::Error;
+use crate::config::{BrokerConfig, Loaded};
+use crate::env::{Clock, Disk, Random, memory_bytes};
+use crate::message::UniqueIds;
+use crate::metadata::{Metadata, MetadataCommand};
+use crate::replication::{Replication, Role, Slave, Slaves};
+use crate::store::Store;
+
+/// Shared by all operations of one broker.
+#[derive(Debug)]
+pub(crate) struct Context {
+    config: RwLock<Arc<Loaded<BrokerConfig>>>,
+    pub(crate) metadata: Arc<Metadata>,
+    pub(crate) replication: Replication,
+    /// Slaves, or the master of a slave.
+    pub(crate) ha: Ha,
+    role: watch::Receiver<Role>,
+    /// The broker id that this replica registers as a follower; `None` without Raft.
+    follower_id: Option<i64>,
+    pub(crate) clock: Clock,
+    delivery_clock: DeliveryClock,
+    pub(crate) disk: Disk,
+    pub(crate) random: Random,
+    pub(crate) unique_ids: UniqueIds,
+    /// The memory available to the process.
+    pub(crate) memory_bytes: u64,
+    /// The tombstones of deleted topics.
+    pub(crate) deletions: Deletions,
+    /// The address in stored records: `brokerIP1`, resolved locally, and the port.
+    pub(crate) address: SocketAddr,
+    /// The same address unresolved, because a host name can resolve differently elsewhere.
+    pub(crate) advertised: String,
+    /// Signals that the topics have changed.
+    pub(crate) announcer: Announcer,
+}
+
+impl Context {
+    pub(crate) fn new(
+        config: Loaded<BrokerConfig>,
+        metadata: Arc<Metadata>,
+        (replication, ha): (Replication, Ha),
+        address: SocketAddr,
+        announcer: Announcer,
+        (clock, disk): (Clock, Disk),
+    ) -> Self {
+        Self {
+            follower_id: follower_id(&config),
+            metadata,
+            role: replication.role(),
+            replication,
+            ha,
+            random: Random::from_machine(),
+            advertised: advertised(&config, address),
+            unique_ids: UniqueIds::new(address.ip(), std::process::id(), clock.clone()),
+            memory_bytes: memory_bytes(),
+            delivery_clock: DeliveryClock::new(&clock),
+            deletions: Deletions::default(),
+            clock,
+            disk,
+            address,
+            announcer,
+            config: RwLock::new(Arc::new(config)),
+        }
+    }
+
+    /// Returns the current configuration.
+    pub(crate) fn config(&self) -> Arc<Loaded<BrokerConfig>> {
+        Arc::clone(&self.config.read().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    pub(crate) fn set_config(&self, config: Loaded<BrokerConfig>) {
+        *self.config.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(config);
+    }
+
+    /// Returns the time that delivery times are computed from and compared with. It ignores brief forward steps of the system clock.
+    ///
+    /// A backward step applies at once: if it is a correction, the old time would postpone new messages by the whole error.
+    pub(crate) fn delivery_now_ms(&self) -> i64 {
+        self.steady_now_ms().min(self.clock.now_ms())
+    }
+
+    /// Returns the time without brief steps of the system clock in either direction.
+    pub(crate) fn steady_now_ms(&self) -> i64 {
+        let hold = std::time::Duration::from_millis(self.config().clock_step_hold_ms);
+        self.delivery_clock.now_ms(&self.clock, hold)
+    }
+
+    pub(crate) fn store(&self) -> &Arc<Store> {
+        self.replication.store()
+    }
+
+    /// Returns whether this broker currently accepts writes.
+    pub(crate) fn leads(&self) -> bool {
+        self.role.borrow().is_leader()
+    }
+
+    /// Subscribes to the role.
+    pub(crate) fn role(&self) -> watch::Receiver<Role> {
+        self.role.clone()
+    }
+
+    /// Returns whether this broker is a replica of a Raft group.
+    pub(crate) fn is_in_group(&self) -> bool {
+        self.follower_id.is_some()
+    }
+
+    /// Returns whether this broker is the slave of a master.
+    pub(crate) fn is_slave(&self) -> bool {
+        matches!(self.ha, Ha::Slave(_))
+    }
+
+    /// Returns the broker id that this replica registers as a follower; `None` without Raft.
+    pub(crate) fn follower_id(&self) -> Option<i64> {
+        self.follower_id
+    }
+
+    /// Returns the known remoting addresses of the other replicas.
+    pub(crate) fn other_replicas(&self) -> Vec<String> {
+        let Some(status) = self.replication.status() else { return Vec::new() };
+        let others = status.members.into_iter().filter(|member| member.id != status.id);
+        others.filter_map(|member| member.client_address).collect()
+    }
+
+    /// Commits a metadata change.
+    pub(crate) async fn change(&self, command: MetadataCommand) -> Result<(), Error> {
+        let permit = self.replication.permit()?;
+        Ok(self.replication.change(permit, command)?.committed().await?)
+    }
+}
+
+/// Numbers replicas as DLedger does: `n0` is 1, because 0 is the leader.
+fn follower_id(config: &BrokerConfig) -> Option<i64> {
+    let id = config.raft_self_id().filter(|_| config.enable_dleger_commit_log)?;
+    i64::try_from(id).ok()?.checked_add(1)
+}
+
+/// Returns the address that a broker gives to others.
+pub(crate) fn advertised(config: &BrokerConfig, address: SocketAddr) -> String {
+    match config.broker_ip1.parse::<IpAddr>() {
+        Ok(_) => address.to_string(),
+        Err(_) => format!("{}:{}", config.broker_ip1, address.port()),
+    }
+}
+
+/// How the broker stands to others of its name.
+#[derive(Debug, Clone)]
+pub(crate) enum Ha {
+    /// Slaves may copy its log.
+    Master(Arc<Slaves>),
+    /// It copies another one's.
+    Slave(Arc<Slave>),
+}

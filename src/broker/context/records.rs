@@ -1,0 +1,105 @@
+//! Reads and encodes records on the broker's own behalf.
+
+use bytes::Bytes;
+
+use super::handles::Context;
+use crate::broker::error::Error;
+use crate::message::{Message, Record, key};
+use crate::model::{QueueId, QueueOffset, Topic};
+use crate::store::{self, Draft, IndexQuery, LIGHT_QUEUE, Read, ReadLimits, ReadStatus};
+
+impl Context {
+    /// Reads a system queue, or messages that the broker stores again. Blocks on the disk.
+    ///
+    /// Returns verified copies. In a Raft group a corrupt record is an error until it is repaired. Elsewhere it is logged
+    /// and counts as deleted, because it would block all later messages.
+    pub(crate) fn read_own(
+        &self,
+        topic: &Topic,
+        queue_id: QueueId,
+        from: QueueOffset,
+        limits: ReadLimits,
+    ) -> store::Result<Read> {
+        match self.store().read_copies(topic, queue_id, from, limits) {
+            Err(store::Error::Damaged { position, .. }) if !self.is_in_group() => {
+                tracing::error!(%topic, %queue_id, queue_offset = %from, phy_offset = %position, "skipping a corrupt record");
+                let queue = self.store().queues().get(topic, queue_id);
+                let (min, max) =
+                    queue.map(|queue| (queue.min_offset(), queue.max_offset())).unwrap_or_default();
+                Ok(Read::nothing(ReadStatus::MessageWasRemoving, from.plus(1), min, max))
+            }
+            read => read,
+        }
+    }
+
+    /// Returns the record at exactly this offset, if it is retained. Blocks on the disk.
+    pub(crate) fn own_record(
+        &self,
+        topic: &Topic,
+        queue_id: QueueId,
+        at: QueueOffset,
+    ) -> store::Result<Option<Bytes>> {
+        let read = self.read_own(topic, queue_id, at, ReadLimits::same(1, 1))?;
+        // A read of a deleted record returns the next one.
+        let is_it = |bytes: &Bytes| Record::decode(bytes).map_or(true, |record| record.queue_offset == at);
+        Ok(read.records.into_iter().next().filter(is_it))
+    }
+
+    /// Returns the indexed messages with a unique key that were stored at or after `since_ms`. Blocks on the disk.
+    pub(crate) fn with_unique_key(
+        &self,
+        topic: &Topic,
+        unique_key: &str,
+        since_ms: i64,
+    ) -> store::Result<Vec<Bytes>> {
+        let positions = self.store().index().query(&IndexQuery {
+            topic,
+            key: unique_key,
+            count_max: 64,
+            begin_timestamp: since_ms,
+            end_timestamp: i64::MAX,
+        })?;
+        // Index slots are shared between keys.
+        let is_it = |bytes: &Bytes| {
+            Record::decode(bytes).is_ok_and(|found| {
+                found.topic == topic.as_str() && found.properties().get(key::UNIQ_KEY) == Some(unique_key)
+            })
+        };
+        let mut records = Vec::new();
+        for position in positions {
+            match self.store().record_at(position) {
+                Err(store::Error::Damaged { .. }) if !self.is_in_group() => {}
+                record => records.extend(record?.filter(is_it)),
+            }
+        }
+        Ok(records)
+    }
+
+    /// Encodes a message for its topic, and for the light queues that it names if those are enabled.
+    pub(crate) fn draft(&self, message: &Message<'_>) -> Result<Draft, Error> {
+        let config = self.config();
+        if !(config.enable_lmq && config.enable_multi_dispatch) {
+            return Ok(Draft::new(message)?);
+        }
+        let draft = Draft::in_light_queues(message)?;
+        if config.enable_lmq_quota {
+            let queues = self.store().queues();
+            let new = draft.light_queues().filter(|topic| queues.get(topic, LIGHT_QUEUE).is_none()).count();
+            let max = config.max_lmq_consume_queue_num as usize;
+            if new > 0 && new + queues.topics().iter().filter(|topic| topic.is_light()).count() > max {
+                return Err(Error::TooManyLightQueues(max));
+            }
+        }
+        Ok(draft)
+    }
+}
+
+/// Runs disk I/O on a blocking thread.
+pub(crate) async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, Error> + Send + 'static,
+) -> Result<T, Error> {
+    match tokio::task::spawn_blocking(work).await {
+        Ok(result) => result,
+        Err(error) => Err(Error::System(format!("a read thread failed: {error}"))),
+    }
+}

@@ -1,0 +1,89 @@
+//! Binds the broker's ports.
+
+use std::io;
+use std::net::SocketAddr;
+use std::pin::pin;
+use std::time::Duration;
+
+use tokio::net::TcpListener;
+use tokio::time::Instant;
+
+use super::error::StartError;
+use crate::config::BrokerConfig;
+use crate::remoting::{Server, ServerConfig};
+
+/// How long clients may wait for the store to open. After that they should try another master, and the requests that they have
+/// abandoned must not be executed later.
+pub(super) const OPENS_SOON: Duration = Duration::from_secs(1);
+/// How long to wait for a port that another process took while it was closed.
+const PORT_WAIT: Duration = Duration::from_secs(5);
+const PORT_POLL: Duration = Duration::from_millis(50);
+
+/// Resolves a host name, preferring IPv4 as Java does.
+pub(super) async fn look_up(name: &str, port: u16) -> Result<SocketAddr, StartError> {
+    let failed = |reason: String| StartError::Address { name: name.to_owned(), reason };
+    // Java puts IPv6 addresses in brackets.
+    let name = name.trim_start_matches('[').trim_end_matches(']');
+    let found = tokio::net::lookup_host((name, port)).await.map_err(|error| failed(error.to_string()))?;
+    let first = found.min_by_key(|address| !address.is_ipv4());
+    first.ok_or_else(|| failed("the lookup returned no addresses".into()))
+}
+
+pub(super) async fn listen(config: &BrokerConfig, port: u16) -> Result<Server, StartError> {
+    let address = format!("{}:{port}", config.bind_address);
+    // JSON escapes can make the header of a message six times as long.
+    let message_frame = config.max_message_size as usize + (1 << 20);
+    let limits = ServerConfig {
+        frame_bytes_max: ServerConfig::default().frame_bytes_max.max(message_frame),
+        input_bytes_max: config.input_bytes_max.max(message_frame),
+        connections_max: config.connections_max,
+        inflight_max: config.requests_in_flight_max,
+        idle: Duration::from_secs(config.server_channel_max_idle_time_seconds),
+        ..ServerConfig::default()
+    };
+    Server::bind(address.as_str(), limits).await.map_err(|source| StartError::Listen { address, source })
+}
+
+/// Binds `haListenPort`.
+pub(super) async fn listen_for_slaves(config: &BrokerConfig) -> Result<TcpListener, StartError> {
+    let address = format!("{}:{}", config.bind_address, config.ha_listen_port);
+    let listener = TcpListener::bind(&address).await;
+    listener.map_err(|source| StartError::Listen { address: format!("{address} (haListenPort)"), source })
+}
+
+/// Waits for the store to open, and closes the ports meanwhile if that takes long. They are bound first so that a conflict is
+/// reported at once. A Raft replica keeps them open.
+pub(super) async fn open_behind<T>(
+    servers: [Server; 2],
+    config: &BrokerConfig,
+    opening: impl Future<Output = Result<T, StartError>>,
+) -> Result<(T, [Server; 2]), StartError> {
+    let mut opening = pin!(opening);
+    if config.enable_dleger_commit_log {
+        return Ok((opening.await?, servers));
+    }
+    if let Ok(opened) = tokio::time::timeout(OPENS_SOON, &mut opening).await {
+        return Ok((opened?, servers));
+    }
+    // Dropping the servers closes their pending connections.
+    let ports = servers.map(|server| server.local_addr().port());
+    let opened = opening.await?;
+    Ok((opened, listen_again(config, ports).await?))
+}
+
+/// Like [`listen`], but waits for ports that are in use, so that a brief conflict does not waste a long recovery. Binds both or
+/// neither, because connections to the first would not be served meanwhile.
+async fn listen_again(config: &BrokerConfig, [port, fast_port]: [u16; 2]) -> Result<[Server; 2], StartError> {
+    let until = Instant::now() + PORT_WAIT;
+    loop {
+        let both = async { Ok([listen(config, port).await?, listen(config, fast_port).await?]) };
+        match both.await {
+            Err(StartError::Listen { source, .. })
+                if source.kind() == io::ErrorKind::AddrInUse && Instant::now() < until =>
+            {
+                tokio::time::sleep(PORT_POLL).await;
+            }
+            listening => return listening,
+        }
+    }
+}

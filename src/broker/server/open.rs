@@ -1,0 +1,82 @@
+//! Opens the store and the metadata, and starts replication.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::error::{StartError, log_failed};
+use super::listen::listen_for_slaves;
+use super::raft_settings::{flush_mode, group_settings};
+use crate::broker::context::advertised;
+use crate::broker::context::ha::{self, Ha};
+use crate::broker::context::store_config::{store_config, store_config_in_group};
+use crate::config::{BrokerConfig, BrokerRole, Loaded};
+use crate::env::{Clock, Disk};
+use crate::metadata::Metadata;
+use crate::model::PhysicalOffset;
+use crate::replication::{GroupSettings, QueueLimits, Replication, Slaves};
+use crate::store::{Listener, Opened, Store};
+
+/// Also binds the port for slaves, unless this broker is one.
+pub(super) async fn open(
+    config: &Loaded<BrokerConfig>,
+    disk: &Disk,
+    clock: &Clock,
+    listener: Listener,
+    address: SocketAddr,
+) -> Result<((Replication, Ha), Arc<Metadata>), StartError> {
+    let limits = QueueLimits {
+        bytes_max: config.proposal_queue_bytes,
+        wait_max: Duration::from_millis(config.wait_time_mills_in_send_queue),
+    };
+    let group = group_settings(config);
+    let metadata = open_metadata(config, disk).await?;
+    if group.is_none() && config.broker_role == BrokerRole::Slave {
+        // A slave serves no slaves; they replicate from the master.
+        let opened = open_store(config, disk, clock, listener).await?;
+        let (replication, slave) =
+            Replication::start_slave(opened, Arc::clone(&metadata)).map_err(log_failed)?;
+        return Ok(((replication, Ha::Slave(slave)), metadata));
+    }
+    let port = listen_for_slaves(config).await?;
+    let in_group = group.is_some();
+    let replication = match group {
+        None => {
+            let opened = open_store(config, disk, clock, listener).await?;
+            Replication::start_none(opened, Arc::clone(&metadata), flush_mode(config), limits)
+                .map_err(log_failed)?
+        }
+        Some(settings) => {
+            // The port may have been chosen by the system.
+            let settings = GroupSettings { client_address: advertised(config, address), ..settings };
+            let store = store_config_in_group(config, &metadata.settings().all());
+            let outside = (disk.clone(), clock.clone());
+            Replication::start_group(store, listener, Arc::clone(&metadata), settings, limits, outside)
+                .await
+                .map_err(log_failed)?
+        }
+    };
+    let store = Arc::clone(replication.store());
+    let given = if in_group { PhysicalOffset(u64::MAX) } else { store.log().committed() };
+    let slaves = Slaves::serve(store, port, ha::settings(config), given).map_err(log_failed)?;
+    Ok(((replication, Ha::Master(slaves)), metadata))
+}
+
+async fn open_store(
+    config: &BrokerConfig,
+    disk: &Disk,
+    clock: &Clock,
+    listener: Listener,
+) -> Result<Opened, StartError> {
+    let (store, disk, clock) = (store_config(config), disk.clone(), clock.clone());
+    let opened = tokio::task::spawn_blocking(move || Store::open(store, disk, clock, listener)).await;
+    Ok(opened.map_err(log_failed)??)
+}
+
+async fn open_metadata(config: &BrokerConfig, disk: &Disk) -> Result<Arc<Metadata>, StartError> {
+    let (folder, disk, has_lmq) = (config.config_folder(), disk.clone(), config.enable_lmq);
+    let opened = tokio::task::spawn_blocking(move || {
+        Ok(Arc::new(Metadata::open(&folder, disk)?.with_lmq_file(has_lmq)))
+    });
+    opened.await.unwrap_or_else(|error| Err(log_failed(error)))
+}

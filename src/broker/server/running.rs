@@ -1,0 +1,145 @@
+//! A running broker and its graceful shutdown.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+use tokio::time::Instant;
+
+use crate::broker::context::ha::Ha;
+use crate::broker::state::Broker;
+use crate::config::{BrokerConfig, Loaded};
+use crate::replication::{self, Role};
+
+/// Time for the new leader to register before the old one unregisters.
+const TRANSFER_SETTLES: Duration = Duration::from_millis(300);
+/// Timeout of the leadership transfer at shutdown.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long no client may have used an old route before a replica stops.
+const OLD_ROUTES_QUIET: Duration = Duration::from_secs(2);
+const OLD_ROUTES_POLL: Duration = Duration::from_millis(50);
+/// Time for consumers to send their next pull, whose response redirects them.
+const PULLS_AGAIN: Duration = Duration::from_millis(100);
+
+/// A running broker.
+#[derive(Debug)]
+pub struct Running {
+    pub(super) broker: Arc<Broker>,
+    pub(super) address: SocketAddr,
+    pub(super) stop: watch::Sender<bool>,
+    /// Servers and background tasks.
+    pub(super) tasks: Vec<JoinHandle<()>>,
+    pub(super) registration: JoinHandle<()>,
+    pub(super) failed: watch::Receiver<Option<String>>,
+}
+
+impl Running {
+    /// Returns the address that clients connect to.
+    pub fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    /// Returns the current configuration.
+    pub fn config(&self) -> Arc<Loaded<BrokerConfig>> {
+        self.broker.context.config()
+    }
+
+    /// Waits until the store fails, and returns the cause. The broker must then exit at once.
+    pub async fn failed(&self) -> String {
+        let mut failed = self.failed.clone();
+        match failed.wait_for(Option::is_some).await {
+            Ok(reason) => reason.clone().unwrap_or_default(),
+            Err(_) => std::future::pending().await,
+        }
+    }
+
+    /// Stops without waiting for clients to refresh their routes.
+    pub async fn stop(self) -> Result<(), replication::Error> {
+        self.leave(watch::channel(true).1).await
+    }
+
+    /// Transfers leadership, serves old routes until `hurry` is true, unregisters, completes the requests in flight, writes queued
+    /// appends and closes the store.
+    pub async fn leave(self, mut hurry: watch::Receiver<bool>) -> Result<(), replication::Error> {
+        self.broker.context.replication.leave();
+        let has_led = self.transfer_leadership().await || self.broker.pulls.leaving.is_known_as_leader();
+        let pulls = &self.broker.pulls;
+        pulls.leaving.begin();
+        pulls.holds.wake_all();
+        let _ = tokio::time::timeout(PULLS_AGAIN, hurry.wait_for(|hurry| *hurry)).await;
+        self.serve_old_routes(has_led, hurry.clone()).await;
+        pulls.leaving.close();
+        let _ = tokio::time::timeout(PULLS_AGAIN, hurry.wait_for(|hurry| *hurry)).await;
+        self.stop.send_replace(true);
+        self.broker.pulls.holds.wake_all();
+        self.broker.pop.close();
+        let _ = self.registration.await;
+        for task in self.tasks {
+            let _ = task.await;
+        }
+        self.broker.forward.close().await;
+        self.broker.relay.close().await;
+        self.broker.assignments.close().await;
+        if let Ha::Master(slaves) = &self.broker.context.ha {
+            slaves.stop().await;
+        }
+        self.broker.context.replication.stop().await
+    }
+
+    /// Transfers leadership, which is faster than an election. Sends are forwarded meanwhile. Returns whether this replica led.
+    async fn transfer_leadership(&self) -> bool {
+        let context = &self.broker.context;
+        if !context.is_in_group() || !context.leads() {
+            return false;
+        }
+        match tokio::time::timeout(TRANSFER_TIMEOUT, context.replication.transfer_leader(None)).await {
+            Ok(Ok(())) => {
+                tracing::info!("leadership transferred");
+                // The name servers must learn the new leader before they forget this one.
+                tokio::time::sleep(TRANSFER_SETTLES).await;
+            }
+            Ok(Err(error)) => {
+                tracing::warn!(
+                    %error,
+                    "leadership transfer skipped or failed; the remaining replicas must elect a leader"
+                );
+            }
+            Err(_) => {
+                tracing::warn!("leadership transfer timed out; the remaining replicas must elect a leader");
+            }
+        }
+        true
+    }
+
+    /// Keeps serving clients that do not know the new leader yet. They refresh their routes every 30 s.
+    ///
+    /// Consumers count only if this replica `has_led`: otherwise they know the leader, which may have redirected them here.
+    async fn serve_old_routes(&self, has_led: bool, mut hurry: watch::Receiver<bool>) {
+        let context = &self.broker.context;
+        let begun = Instant::now();
+        let until = begun + Duration::from_millis(context.config().raft_leave_wait_ms);
+        let is_needed = || {
+            let role = context.role();
+            let has_leader = matches!(&*role.borrow(), Role::Follower { leader: Some(_), .. });
+            let (forward, pulls) = (&self.broker.forward, &self.broker.pulls.leaving);
+            let is_pulled = has_led && pulls.is_used_within(OLD_ROUTES_QUIET);
+            // An infrequent producer may not have sent since the transfer.
+            let is_early = has_led && begun.elapsed() < OLD_ROUTES_QUIET;
+            has_leader && (is_early || is_pulled || forward.is_used_within(OLD_ROUTES_QUIET))
+        };
+        if is_needed() {
+            tracing::info!(
+                "clients still send requests for the leader to this replica; delaying shutdown until they \
+                 refresh their routes"
+            );
+        }
+        while Instant::now() < until && is_needed() {
+            tokio::select! {
+                _ = hurry.wait_for(|hurry| *hurry) => return,
+                () = tokio::time::sleep(OLD_ROUTES_POLL) => {}
+            }
+        }
+    }
+}

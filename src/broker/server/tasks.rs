@@ -1,0 +1,104 @@
+//! The broker's background tasks.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+
+use super::leadership;
+use crate::broker::api::remoting::commits;
+use crate::broker::clients::heartbeat;
+use crate::broker::consume::pop;
+use crate::broker::context::Context;
+use crate::broker::deferred::{delay, pending, timer, transaction};
+use crate::broker::manage::{settings, system_topics};
+use crate::broker::state::Broker;
+use crate::broker::stats;
+
+/// How often silent clients are expired. Source: RocketMQ `ClientHousekeepingService`.
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Returns the function that finds the oldest position that popped messages depend on.
+pub(super) fn popped(broker: &Broker) -> impl Fn() -> pending::hold::Needed + Clone + use<> {
+    let pop = Arc::clone(&broker.pop);
+    move || pop.first_needed()
+}
+
+pub(super) fn spawn_tasks(broker: &Arc<Broker>, stopping: &watch::Receiver<bool>) -> Vec<JoinHandle<()>> {
+    let context = &broker.context;
+    let mut tasks = vec![
+        tokio::spawn(expire_clients(Arc::clone(broker), stopping.clone())),
+        tokio::spawn(save_offsets(Arc::clone(context), stopping.clone())),
+        tokio::spawn(leadership::while_leading(Arc::clone(context), stopping.clone(), {
+            let deferred = Arc::clone(&broker.deferred);
+            move |_, permit, stop| delay::run(Arc::clone(&deferred), permit, stop)
+        })),
+        tokio::spawn(leadership::while_leading(Arc::clone(context), stopping.clone(), {
+            let transactions = Arc::clone(&broker.transactions);
+            move |_, permit, stop| transaction::run(Arc::clone(&transactions), permit, stop)
+        })),
+        tokio::spawn(timer::run(Arc::clone(&broker.deferred), stopping.clone())),
+        tokio::spawn(leadership::while_leading(Arc::clone(context), stopping.clone(), {
+            let pop = Arc::clone(&broker.pop);
+            move |_, permit, stop| pop::run(Arc::clone(&pop), permit, stop)
+        })),
+        tokio::spawn(leadership::while_leading(Arc::clone(context), stopping.clone(), {
+            let broker = Arc::clone(broker);
+            move |_, _, stop| pending::hold::run(Arc::clone(&broker.deferred), popped(&broker), stop)
+        })),
+        tokio::spawn(sample_stats(Arc::clone(broker), stopping.clone())),
+    ];
+    if context.is_in_group() {
+        tasks.extend([
+            tokio::spawn(leadership::watch(Arc::clone(broker), stopping.clone())),
+            tokio::spawn(commits::run(Arc::clone(broker), stopping.clone())),
+            tokio::spawn(settings::run(Arc::clone(context), Arc::clone(&broker.settings), stopping.clone())),
+            tokio::spawn(leadership::while_leading(
+                Arc::clone(context),
+                stopping.clone(),
+                system_topics::keep,
+            )),
+        ]);
+    }
+    tasks
+}
+
+async fn expire_clients(broker: Arc<Broker>, mut stop: watch::Receiver<bool>) {
+    loop {
+        tokio::select! {
+            _ = stop.wait_for(|stop| *stop) => return,
+            () = tokio::time::sleep(EXPIRY_INTERVAL) => {}
+        }
+        let limit = Duration::from_millis(broker.context.config().channel_expired_timeout);
+        for changed in broker.clients.expire(limit) {
+            heartbeat::notify(&broker.context, &changed);
+        }
+        broker.locks.expire(&broker.context);
+    }
+}
+
+async fn sample_stats(broker: Arc<Broker>, mut stop: watch::Receiver<bool>) {
+    loop {
+        tokio::select! {
+            _ = stop.wait_for(|stop| *stop) => return,
+            () = tokio::time::sleep(stats::SAMPLE_INTERVAL) => broker.stats.sample(),
+        }
+    }
+}
+
+async fn save_offsets(context: Arc<Context>, mut stop: watch::Receiver<bool>) {
+    loop {
+        let interval = Duration::from_millis(context.config().flush_consumer_offset_interval.max(100));
+        tokio::select! {
+            _ = stop.wait_for(|stop| *stop) => return,
+            () = tokio::time::sleep(interval) => {}
+        }
+        let replication = context.replication.clone();
+        match tokio::task::spawn_blocking(move || replication.save_tables()).await {
+            Ok(Ok(())) => {}
+            Ok(Err(error)) => tracing::error!(%error, "cannot save metadata; will retry"),
+            Err(error) => tracing::error!(%error, "cannot save metadata; will retry"),
+        }
+    }
+}
