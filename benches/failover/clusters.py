@@ -1,0 +1,253 @@
+"""One group of three replicas on the loopback interface, in each of the setups that the benchmark compares."""
+
+import os
+import random
+import re
+import shutil
+import signal
+import socket
+import subprocess
+import threading
+import time
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack, suppress
+from pathlib import Path
+
+import remoting
+
+ROOT = Path(__file__).resolve().parents[2]
+PEER = ROOT / "benches/peers/rocketmq/peer"
+SETUPS = {"gateway": "Gateway", "haproxy": "HAProxy", "direct": "Direct", "dledger": "Apache DLedger", "controller": "Apache controller"}
+FAULTS = {"kill": signal.SIGKILL, "stop": signal.SIGSTOP}
+REPLICAS = range(3)
+SMALL_JVM = ["-XX:TieredStopAtLevel=1", "-XX:-UseG1GC", "-XX:+UseSerialGC"]
+# A commit that a failover interrupts is resolved by the next check. This setting shortens the final wait for it.
+TRANSACTION_CHECKS = "transactionCheckInterval=3000"
+# By default, each Apache RocketMQ broker scans its whole timer wheel every second, which takes a quarter of a core.
+TIMER_FLUSHES = "timerFlushIntervalMs=60000"
+PORTS_PER_CLUSTER = 200
+
+interrupted = threading.Event()
+port_blocks = random.sample(range(20000, 32000, PORTS_PER_CLUSTER), 60)
+
+
+def pause(seconds: float) -> None:
+    if interrupted.wait(seconds):
+        raise KeyboardInterrupt
+
+
+def becomes_true(condition: Callable[[], object], seconds: float, interval: float = 0.1) -> bool:
+    deadline = time.monotonic() + seconds
+    while not condition():
+        if time.monotonic() > deadline:
+            return False
+        pause(interval)
+    return True
+
+
+def wait_for(what: str, condition: Callable[[], object], seconds: float = 120) -> None:
+    """Polls a condition that sends requests. A request that fails counts as false."""
+    last_error = ""
+
+    def holds() -> object:
+        nonlocal last_error
+        try:
+            return condition()
+        except OSError as error:
+            last_error = f"; last error: {error}"
+            return False
+
+    if not becomes_true(holds, seconds, 0.2):
+        raise TimeoutError(f"timed out after {seconds} s waiting for {what}{last_error}")
+
+
+def free_ports() -> int:
+    """Returns the first of PORTS_PER_CLUSTER free ports."""
+    while True:
+        base = port_blocks.pop()
+        with suppress(OSError):
+            for port in range(base, base + PORTS_PER_CLUSTER):
+                with socket.socket() as probe:
+                    probe.bind(("127.0.0.1", port))
+            return base
+
+
+def kill(process: subprocess.Popen[bytes]) -> None:
+    process.kill()
+    process.wait()
+
+
+class Cluster(ABC):
+    """Its processes are killed when `cleanup` closes."""
+
+    namesrv: int
+    """The port that clients use as their name server."""
+    brokers: list[int]
+
+    @abstractmethod
+    def leader(self) -> int:
+        """Returns the index of the replica that leads, waiting until the group is complete."""
+
+    @abstractmethod
+    def pid(self, replica: int) -> int: ...
+
+    @abstractmethod
+    def restart(self, replica: int) -> None:
+        """Kills a replica, unless it is dead, and starts it on its store."""
+
+    def create(self, topics: Sequence[str], groups: Sequence[str]) -> None:
+        """Creates topics with one queue each, and consumer groups."""
+        leader = self.brokers[self.leader()]
+        for group in groups:
+            remoting.call(leader, remoting.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP, {"groupName": group})
+        for topic in [*topics, *(f"%RETRY%{group}" for group in groups)]:
+            remoting.call(leader, remoting.UPDATE_AND_CREATE_TOPIC, topic=topic, defaultTopic="TBW102", readQueueNums=1, writeQueueNums=1,
+                          perm=6, topicFilterType="SINGLE_TAG", topicSysFlag=0, order="false")
+        wait_for("the routes", lambda: all(remoting.call(self.namesrv, remoting.GET_ROUTEINFO_BY_TOPIC, topic=topic) for topic in topics))
+        # Apache RocketMQ's followers copy topics periodically.
+        wait_for("every replica to have the topics", lambda: all(
+            remoting.call(port, remoting.GET_TOPIC_CONFIG, topic=topic) for port in self.brokers for topic in topics))
+
+    def enable_pop(self, topic: str, group: str) -> None:
+        mode = {"topic": topic, "consumerGroup": group, "mode": "POP", "popShareQueueNum": 0}
+        for port in self.brokers:
+            remoting.call(port, remoting.SET_MESSAGE_REQUEST_MODE, mode)
+
+
+class Quorate(Cluster):
+    # The ports are those of conf/raft and conf/haproxy, shifted into a free block.
+    FIRST_PORT = 10890
+
+    def __init__(self, setup: str, programs: Path, directory: Path, cleanup: ExitStack) -> None:
+        self.programs, self.directory, self.cleanup = programs, directory, cleanup
+        self.shift = free_ports() - self.FIRST_PORT
+        self.brokers = [10911 + 10 * replica + self.shift for replica in REPLICAS]
+        self.namesrv = self.real_namesrv = 10890 + self.shift
+        self.haproxy = 10901 + self.shift
+        self.settings = [f"advertisedLeaderAddress=127.0.0.1:{self.haproxy}"] if setup == "haproxy" else []
+        self.boot("namesrv", programs / "mqnamesrv", "bindAddress=127.0.0.1", f"listenPort={self.namesrv}")
+        self.replicas = [self.start(replica) for replica in REPLICAS]
+        self.leader()
+        if setup == "haproxy":
+            config = (ROOT / "conf/haproxy/haproxy.cfg").read_text()
+            (directory / "haproxy.cfg").write_text(re.sub(r"\b10[89]\d\d\b", lambda port: str(int(port[0]) + self.shift), config))
+            self.spawn("haproxy", "haproxy", "-db", "-f", directory / "haproxy.cfg")
+            wait_for("HAProxy to route to the leader", lambda: all(
+                remoting.call(self.haproxy, remoting.GET_RAFT_STATUS).json()["state"] == "LEADER" for _ in REPLICAS))
+        if setup == "gateway":
+            self.namesrv = 10950 + self.shift
+            self.gateway = self.boot("gateway", programs / "quorate", "gateway", "-n", f"127.0.0.1:{self.real_namesrv}",
+                                     "--listen", f"127.0.0.1:{self.namesrv}", "--ports", f"{self.namesrv + 2}-{self.namesrv + 65}")
+
+    def spawn(self, name: str, *command: str | Path) -> subprocess.Popen[bytes]:
+        with (self.directory / f"{name}.log").open("ab") as log:
+            process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log,
+                                       env={**os.environ, "HOME": str(self.directory)})
+        self.cleanup.callback(kill, process)
+        return process
+
+    def boot(self, name: str, *command: str | Path) -> subprocess.Popen[bytes]:
+        log = self.directory / f"{name}.log"
+        start = log.stat().st_size if log.exists() else 0
+        process = self.spawn(name, *command)
+        wait_for(f"{name} to start", lambda: b"boot success" in log.read_bytes()[start:] or process.poll() is not None)
+        if process.poll() is not None:
+            raise RuntimeError(f"{name} exited during startup; see {log}")
+        return process
+
+    def start(self, replica: int) -> subprocess.Popen[bytes]:
+        port = self.brokers[replica]
+        peers = ";".join(f"n{peer}-127.0.0.1:{self.brokers[peer] + 2}" for peer in REPLICAS)
+        return self.boot(f"n{replica}", self.programs / "mqbroker", "-n", f"127.0.0.1:{self.real_namesrv}", "brokerName=broker-a",
+                         "bindAddress=127.0.0.1", "brokerIP1=127.0.0.1", f"listenPort={port}", f"healthPort={port + 3}",
+                         f"storePathRootDir={self.directory}/n{replica}", "enableDLegerCommitLog=true", "dLegerGroup=broker-a",
+                         f"dLegerPeers={peers}", f"dLegerSelfId=n{replica}", TRANSACTION_CHECKS, *self.settings)
+
+    def leader(self) -> int:
+        leaders: list[int] = []
+
+        def is_complete() -> bool:
+            statuses = [remoting.call(port, remoting.GET_RAFT_STATUS).json() for port in self.brokers]
+            leaders[:] = [replica for replica in REPLICAS if statuses[replica]["state"] == "LEADER"]
+            if len(leaders) != 1:
+                return False
+            leader = statuses[leaders[0]]
+            return all(status.get("leaderId") == leader["id"] and leader["committedIndex"] - status["appliedIndex"] < 50
+                       for status in statuses)
+
+        wait_for("all replicas to follow one leader", is_complete)
+        return leaders[0]
+
+    def pid(self, replica: int) -> int:
+        return self.replicas[replica].pid
+
+    def restart(self, replica: int) -> None:
+        kill(self.replicas[replica])
+        self.replicas[replica] = self.start(replica)
+
+
+class Apache(Cluster):
+    def __init__(self, setup: str, logs: Path, cleanup: ExitStack) -> None:
+        self.logs = logs
+        self.namesrv = free_ports()
+        self.brokers = [self.namesrv + 100 + 20 * replica for replica in REPLICAS]
+        self.has_controller = setup == "controller"
+        self.directory = Path(os.environ.get("ROCKETMQ_PEER_DIR", ROOT / "target/peer")) / "run" / str(self.namesrv)
+        self.topics: Sequence[str] = []
+        cleanup.callback(self.stop)
+        self.peer("up", f"{setup}3")
+
+    def peer(self, *arguments: str, check: bool = True) -> None:
+        environment = {**os.environ, "PEER_BASE_PORT": str(self.namesrv), "PEER_JAVA_OPTS": " ".join(SMALL_JVM),
+                       "PEER_LOAD_HEAP": "-Xmx256m -XX:TieredStopAtLevel=1", "PEER_BROKER_CONF": f"{TRANSACTION_CHECKS}\n{TIMER_FLUSHES}"}
+        result = subprocess.run([PEER, *arguments], env=environment, stdin=subprocess.DEVNULL, capture_output=True, text=True)
+        if check and result.returncode != 0:
+            raise RuntimeError(f"peer {' '.join(arguments)} failed: {result.stderr}")
+
+    def stop(self) -> None:
+        for file in self.directory.glob("*.pid"):
+            self.peer("kill-one", file.stem, check=False)
+        self.peer("down")
+        # The logs move to the setup's directory, which is kept only on request or after an error.
+        if self.directory.exists():
+            shutil.move(self.directory, self.logs)
+
+    def create(self, topics: Sequence[str], groups: Sequence[str]) -> None:
+        super().create(topics, groups)
+        self.topics = topics
+
+    def leader(self) -> int:
+        members: dict[int, int] = {}
+
+        def end(port: int) -> int:
+            return sum(int(remoting.call(port, remoting.GET_MAX_OFFSET, topic=topic, queueId=0).fields["offset"]) for topic in self.topics)
+
+        def is_complete() -> bool:
+            members.clear()
+            members.update(remoting.members(self.namesrv))
+            if 0 not in members or sorted(members.values()) != self.brokers:
+                return False
+            if self.has_controller:
+                state = remoting.call(self.namesrv + 1, remoting.CONTROLLER_GET_SYNC_STATE_DATA, ["broker-a"]).json()
+                if len(state["replicasInfoTable"]["broker-a"]["inSyncReplicas"]) < len(REPLICAS):
+                    return False
+            return end(members[0]) - min(map(end, self.brokers)) < 50
+
+        wait_for("all replicas to follow one master", is_complete, 180)
+        return self.brokers.index(members[0])
+
+    def pid(self, replica: int) -> int:
+        return int((self.directory / f"broker-n{replica}.pid").read_text())
+
+    def restart(self, replica: int) -> None:
+        self.peer("kill-one", f"broker-n{replica}", check=False)
+        # The command fails until the process has exited.
+        command_line = Path(f"/proc/{self.pid(replica)}/cmdline")
+        wait_for("the broker to exit", lambda: not command_line.exists() or not command_line.read_bytes())
+        self.peer("restart", f"broker-n{replica}")
+        wait_for("the broker to start", lambda: "boot success" in (self.directory / f"broker-n{replica}.out").read_text(), 180)
+
+
+def start(setup: str, programs: Path, directory: Path, cleanup: ExitStack) -> Cluster:
+    return Apache(setup, directory, cleanup) if setup in ("dledger", "controller") else Quorate(setup, programs, directory, cleanup)

@@ -1,0 +1,200 @@
+"""Fails the leader of one cluster repeatedly under the workers, and evaluates their histories against the log."""
+
+import os
+import random
+import sys
+import time
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack
+from dataclasses import dataclass
+from itertools import pairwise
+from pathlib import Path
+from typing import Any
+
+import clusters
+import remoting
+from clients import History, Worker, histories_of
+from clusters import FAULTS, Cluster, becomes_true, pause
+
+Row = dict[str, Any]
+
+ROUTE_POLL_S = 30
+RECOVERY_LIMIT_S = 120
+# A popped message whose response was lost returns after 60 s.
+DRAIN_LIMIT_S = 100
+# Responses that were in flight at the fault arrive within this time.
+IN_FLIGHT_S = 0.1
+
+
+@dataclass
+class Options:
+    programs: Path
+    workers: dict[str, list[str]]
+    faults: Sequence[str]
+    interval_ms: int
+    hold_s: float
+    deadline: float
+    """The time.time() after which no fault begins."""
+
+
+@dataclass
+class Trial:
+    fault: str
+    time: float
+    roles: list[History]
+    """The roles that were in service at the fault."""
+    unrecovered: list[History]
+    cpu_busy: float
+
+
+def schedule(faults: Sequence[str], trials: int) -> list[tuple[str, float]]:
+    """Returns faults and their points in the route poll: evenly spaced from a random offset, so that few trials give a fair median."""
+    offsets = {fault: random.random() for fault in faults}
+    return [(fault, (trial + offsets[fault]) * ROUTE_POLL_S / trials) for fault in faults for trial in range(trials)]
+
+
+def longest_gap(times: Sequence[float], start: float, end: float) -> float:
+    """Returns the longest interval between successes that ends in (start, end]."""
+    return max((later - earlier for earlier, later in pairwise(times) if start < later <= end), default=0)
+
+
+def inversions(values: Sequence[int]) -> int:
+    return sum(later < earlier for earlier, later in pairwise(values))
+
+
+def integrity(history: History, log: Sequence[int]) -> Row:
+    """Compares a history with the sequence numbers in its topic."""
+    copies = Counter(log)
+    if history.is_producer:
+        # A send that failed may be stored late, and a transaction is stored when it commits: neither has a place in the order.
+        acknowledged = [sequence for sequence in copies if sequence in history.seen]
+        return {"messages": len(history.ok), "lost": len(history.seen - copies.keys()), "stored_twice": len(log) - len(copies),
+                "reordered": inversions(acknowledged) if history.role == "ordered" else 0, "redelivered": 0}
+    position = {sequence: index for index, sequence in enumerate(copies)}
+    delivered = [position[sequence] for _, sequence in history.ok if sequence in position]
+    # By default, a new consumer group may start at the end of the queue.
+    expected = len(position) - min(delivered, default=0)
+    return {"messages": len(history.ok), "lost": expected - len(delivered), "stored_twice": 0,
+            "reordered": inversions(delivered) if history.role == "orderly" else 0, "redelivered": history.redelivered}
+
+
+def cpu_ticks() -> tuple[int, int]:
+    """Returns the machine's busy and total time."""
+    ticks = [int(value) for value in Path("/proc/stat").read_text().split()[1:9]]
+    return sum(ticks) - ticks[3] - ticks[4], sum(ticks)
+
+
+class Measurement:
+    def __init__(self, setup: str, options: Options, directory: Path, cleanup: ExitStack) -> None:
+        self.setup, self.options = setup, options
+        self.cluster: Cluster = clusters.start(setup, options.programs, directory, cleanup)
+        by_client = {client: histories_of(client) for client in options.workers}
+        self.histories = [history for histories in by_client.values() for history in histories]
+        self.producers = {history.topic: history for history in self.histories if history.is_producer}
+        self.cluster.create(list(self.producers), ["driver", *(history.group for history in self.histories if not history.is_producer)])
+        for history in self.histories:
+            if history.role == "pop":
+                self.cluster.enable_pop(history.topic, history.group)
+        self.workers = [Worker(options.workers[client], self.cluster.namesrv, options.interval_ms, histories, directory, cleanup)
+                        for client, histories in by_client.items()]
+
+    def note(self, text: str) -> None:
+        print(f"{time.strftime('%T')} {self.setup}: {text}", file=sys.stderr, flush=True)
+
+    def in_service(self, history: History, since: float) -> bool:
+        """Whether the role has sent or received a message that was acknowledged after `since`."""
+        first = None
+        for acknowledged, sequence in reversed(self.producers[history.topic].ok):
+            if acknowledged <= since:
+                break
+            first = sequence
+        return first is not None and any(sequence >= first for _, sequence in history.ok[-50:])
+
+    def await_service(self, roles: Sequence[History], since: float) -> list[History]:
+        """Returns the roles that are still out of service after the recovery limit."""
+        waiting = list(roles)
+
+        def all_serve() -> bool:
+            for worker in self.workers:
+                worker.check_running()
+            waiting[:] = [history for history in waiting if not self.in_service(history, since)]
+            return not waiting
+
+        if not becomes_true(all_serve, RECOVERY_LIMIT_S):
+            self.note(f"no service within {RECOVERY_LIMIT_S} s: {', '.join(history.group for history in waiting)}")
+        return waiting
+
+    def inject(self, trials: int) -> list[Trial]:
+        if self.await_service(self.histories, time.time()):
+            raise RuntimeError("the clients did not start")
+        self.note("all roles are in service")
+        pending = schedule(self.options.faults, trials)
+        done: list[Trial] = []
+        while pending:
+            # The next point in the poll, of a fault that has the most trials left. The order does not change the set of points.
+            left = Counter(fault for fault, _ in pending)
+            now = time.time()
+            delay, fault, point = min(((point - now) % ROUTE_POLL_S, fault, point) for fault, point in pending
+                                      if left[fault] == max(left.values()))
+            if now + delay > self.options.deadline:
+                self.note(f"out of time; skipping {len(pending)} faults")
+                break
+            pending.remove((fault, point))
+            pause(delay)
+            leader = self.cluster.leader()
+            # A role that never recovered from an earlier fault is not measured again.
+            stuck = [history for trial in done for history in trial.unrecovered if not self.in_service(history, time.time() - 2)]
+            roles = [history for history in self.histories if history not in stuck]
+            pid, (busy, total), start = self.cluster.pid(leader), cpu_ticks(), time.time()
+            os.kill(pid, FAULTS[fault])
+            unrecovered = self.await_service(roles, start + IN_FLIGHT_S)
+            self.note(f"{fault} n{leader}: waited {time.time() - start:.1f} s for all roles")
+            busy_after, total_after = cpu_ticks()
+            done.append(Trial(fault, start, roles, unrecovered, (busy_after - busy) / max(total_after - total, 1)))
+            pause(self.options.hold_s)
+            serving = [history for history in roles if history not in unrecovered]
+            self.await_service(serving, time.time())
+            self.cluster.restart(leader)
+            self.cluster.leader()
+            done[-1].unrecovered += self.await_service(serving, time.time())
+        return done
+
+    def drain(self) -> dict[str, list[int]]:
+        """Stops the producers, waits for pending commits and deliveries, and returns the sequence numbers in each topic."""
+        for worker in self.workers:
+            worker.stop_producers()
+        if not becomes_true(lambda: all(history.stopped for history in self.producers.values()), 60):
+            raise RuntimeError("a producer did not stop")
+        logs: dict[str, list[int]] = {topic: [] for topic in self.producers}
+
+        def is_drained() -> bool:
+            leader = self.cluster.brokers[self.cluster.leader()]
+            for topic, log in logs.items():
+                log += [int(record.body) for record in remoting.read_queue(leader, topic, len(log))]
+            return not any(integrity(history, logs[history.topic])["lost"] for history in self.histories)
+
+        # The check of an abandoned half message can still commit a second copy: after transactionTimeOut and one interval.
+        pause(9)
+        becomes_true(is_drained, DRAIN_LIMIT_S, interval=1)
+        return logs
+
+    def run(self, trials: int) -> Iterator[Row]:
+        done = self.inject(trials)
+        ends = [trial.time for trial in done[1:]] + [time.time()]
+        for number, (trial, end) in enumerate(zip(done, ends)):
+            for history in trial.roles:
+                recovered = history not in trial.unrecovered
+                gap = longest_gap([at for at, _ in history.ok], trial.time, end) if recovered else RECOVERY_LIMIT_S
+                yield {"kind": "gap", "client": history.client, "role": history.role, "fault": trial.fault, "trial": number,
+                       "time": round(trial.time, 3), "gap_s": round(gap, 3), "recovered": recovered, "cpu_busy": round(trial.cpu_busy, 2),
+                       "failed_sends": sum(trial.time < at <= end for at, _ in history.failed)}
+        logs = self.drain()
+        # Deliveries during the start of the consumers do not count.
+        start = done[0].time - 1 if done else time.time()
+        for history in self.histories:
+            acknowledged = {sequence: at for at, sequence in self.producers[history.topic].ok}
+            delay = max((at - acknowledged[sequence] for at, sequence in history.ok if acknowledged.get(sequence, 0) > start), default=0)
+            yield {"kind": "integrity", "client": history.client, "role": history.role, "longest_delivery_s": round(delay, 3),
+                   **integrity(history, logs[history.topic])}
+        self.note("finished")

@@ -1,0 +1,56 @@
+"""Tests of the evaluation. Run them with: python3 -m unittest discover -s benches/failover"""
+
+import tempfile
+import unittest
+from collections.abc import Sequence
+from pathlib import Path
+
+import tables
+from clients import History
+from gaps import ROUTE_POLL_S, Row, integrity, longest_gap, schedule
+
+
+def anomalies(role: str, successes: Sequence[int], log: Sequence[int]) -> Row:
+    history = History("java", role)
+    for time, sequence in enumerate(successes):
+        history.record(time, "ok", sequence)
+    return {key: count for key, count in integrity(history, log).items() if count and key != "messages"}
+
+
+class Evaluation(unittest.TestCase):
+    def test_a_gap_belongs_to_the_trial_in_which_it_ends(self) -> None:
+        times = [0, 1, 2, 9, 10, 30]
+        self.assertEqual(longest_gap(times, 2.5, 10.5), 7)
+        self.assertEqual(longest_gap(times, 10.5, 31), 20)
+
+    def test_producers_are_compared_with_the_log(self) -> None:
+        self.assertEqual(anomalies("ordered", [0, 2], [0, 2, 1]), {})
+        self.assertEqual(anomalies("ordered", [0, 1, 2], [0, 2]), {"lost": 1})
+        self.assertEqual(anomalies("ordered", [0, 1], [0, 1, 0]), {"stored_twice": 1})
+        self.assertEqual(anomalies("ordered", [0, 1], [1, 0]), {"reordered": 1})
+        self.assertEqual(anomalies("transactional", [0, 1], [1, 0]), {})
+
+    def test_consumers_are_compared_with_the_log(self) -> None:
+        self.assertEqual(anomalies("push", [2, 1], [0, 1, 2]), {})
+        self.assertEqual(anomalies("push", [0, 2], [0, 1, 2, 3]), {"lost": 2})
+        self.assertEqual(anomalies("push", [], [0]), {"lost": 1})
+        self.assertEqual(anomalies("orderly", [0, 1, 0, 1, 2], [0, 1, 2]), {"redelivered": 2})
+        self.assertEqual(anomalies("orderly", [0, 2, 1], [0, 1, 2]), {"reordered": 1})
+
+    def test_faults_cover_the_route_poll_evenly(self) -> None:
+        self.assertEqual([point * 3 // ROUTE_POLL_S for _, point in schedule(["kill", "stop"], 3)], [0, 1, 2, 0, 1, 2])
+
+    def test_a_role_that_did_not_recover_is_shown_as_a_lower_bound(self) -> None:
+        rows: list[Row] = [{"gap_s": gap, "recovered": gap < 120} for gap in (1, 2, 120)]
+        self.assertEqual(tables.gap_cell(rows), "2.00 (over 120)")
+
+    def test_only_measured_sections_of_a_page_are_replaced(self) -> None:
+        rows: list[Row] = [{"part": "election", "run": run, "first_ack_ms": run * 100, "command": "c", "commit": "abc", "cores": 2}
+                           for run in (1, 2)]
+        with tempfile.TemporaryDirectory() as directory:
+            page = Path(directory) / "page.md"
+            page.write_text("".join(f"<!-- {name} -->\nold {name}\n<!-- end of {name} -->\n" for name in ("gaps", "election", "commands")))
+            tables.write(page, tables.latest(rows))
+            self.assertIn("| 1 | 200 | 200 |\n<!-- end of election -->", page.read_text())
+            self.assertIn("old gaps", page.read_text())
+            self.assertNotIn("old election", page.read_text())
