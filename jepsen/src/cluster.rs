@@ -22,6 +22,8 @@ pub(crate) const GROUP: &str = "broker-a";
 const BROKER_PORT: u16 = 10911;
 const RAFT_PORT: u16 = 40911;
 const NAMESRV_PORT: u16 = 9876;
+/// Where the clients of a host reach the gateway on that host.
+pub(crate) const GATEWAY_ADDRESS: &str = "127.0.0.1:9876";
 /// Name servers of a run.
 pub(crate) const NAMESRVS: usize = 2;
 /// The size of a CommitLog segment.
@@ -64,6 +66,8 @@ pub(crate) struct Options {
     pub(crate) fiu: bool,
     /// Each replica has a disk of its own.
     pub(crate) disks: bool,
+    /// Each client host runs a gateway.
+    pub(crate) gateways: bool,
     /// What is wrong on purpose with the servers: the value of `QUORATE_KNOWN_BAD`.
     pub(crate) known_bad: Option<String>,
 }
@@ -74,6 +78,7 @@ pub(crate) struct Cluster {
     pub(crate) folder: PathBuf,
     brokers: Vec<Server>,
     namesrvs: Vec<Server>,
+    gateways: Vec<Server>,
     /// One for each broker, if there are any.
     pub(crate) volumes: Vec<Volume>,
     pub(crate) net: Net,
@@ -226,7 +231,9 @@ impl Cluster {
                 volumes.push(Volume::make(image, store)?);
             }
         }
+        let client_hosts = [hosts.rust(), hosts.java()].into_iter().filter(|_| options.gateways);
         Ok(Self {
+            gateways: client_hosts.enumerate().map(|(id, host)| server(format!("g{id}"), host)).collect(),
             brokers: hosts.brokers().map(|host| server(format!("n{host}"), host)).collect(),
             namesrvs: hosts.namesrvs().enumerate().map(|(id, host)| server(format!("s{id}"), host)).collect(),
             options,
@@ -271,7 +278,8 @@ impl Cluster {
     }
 
     pub(crate) fn logs(&self) -> impl Iterator<Item = (&str, &Path)> {
-        self.brokers.iter().chain(&self.namesrvs).map(|server| (server.name.as_str(), server.log.as_path()))
+        let servers = self.brokers.iter().chain(&self.namesrvs).chain(&self.gateways);
+        servers.map(|server| (server.name.as_str(), server.log.as_path()))
     }
 
     pub(crate) async fn start_namesrv(&self, namesrv: usize) -> Result<()> {
@@ -283,6 +291,30 @@ impl Cluster {
         command.env("HOME", home).args([format!("bindAddress={host}"), format!("listenPort={NAMESRV_PORT}")]);
         self.sabotage(&mut command);
         server.start(&mut command).await
+    }
+
+    /// Starts the gateways, if the run has any, and waits until they serve.
+    pub(crate) async fn start_gateways(&self) -> Result<()> {
+        for server in &self.gateways {
+            let mut command = self.net.command(server.host, self.options.programs.join("quorate"));
+            command.env("HOME", self.folder.join(&server.name));
+            command.args(["gateway", "-n", &self.namesrv_addresses(), "--listen", GATEWAY_ADDRESS]);
+            server.start(&mut command).await?;
+        }
+        Ok(())
+    }
+
+    pub(crate) fn gateways_are_running(&self) -> bool {
+        !self.gateways.is_empty() && self.gateways.iter().all(|server| server.pid().is_some())
+    }
+
+    pub(crate) fn kill_gateways(&self) {
+        self.gateways.iter().for_each(Server::kill);
+    }
+
+    /// Returns the name and exit status of a gateway that exited by itself, once.
+    pub(crate) fn gateway_ended(&self) -> Option<(&str, ExitStatus)> {
+        self.gateways.iter().find_map(|server| Some((server.name.as_str(), server.ended()?)))
     }
 
     /// Starts a replica, and waits until it serves.

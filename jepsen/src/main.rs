@@ -40,7 +40,7 @@ use crate::run::{Outcome, Spec, Tools, Verdict};
 struct Cli {
     #[command(subcommand)]
     command: Mode,
-    /// Directory that contains mqbroker and mqnamesrv
+    /// Directory that contains mqbroker, mqnamesrv and, for gateway-kill, quorate
     #[arg(long, global = true, default_value = "target/release")]
     programs: PathBuf,
     /// Directory for results, one subdirectory per run
@@ -50,7 +50,7 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Mode {
-    /// Run six short scenarios (about 9 minutes)
+    /// Run seven short scenarios (about 11 minutes)
     Quick(Choice),
     /// Run every fault group with 3 and 5 replicas and in master-slave mode (about 4.5 hours)
     Nightly(Choice),
@@ -167,7 +167,7 @@ fn choice_of(choice: &Choice) -> Result<scenarios::Choice> {
         ensure!(
             choice.fits(*kind),
             "--nemesis: fault {} does not apply to this cluster; ring needs --nodes 5, promote needs \
-             --classic, and --classic excludes Raft-specific faults and file corruption",
+             --classic, and --classic excludes Raft-specific faults, gateway-kill and file corruption",
             kind.name()
         );
     }

@@ -14,6 +14,8 @@ pub(crate) enum Kind {
     Stop,
     Pause,
     NamesrvKill,
+    /// The gateways are killed. In a run with this fault, the producers and the Java consumers use gateways.
+    GatewayKill,
     // Ways that are cut.
     Halves,
     LeaderMinority,
@@ -76,7 +78,7 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
-    pub(crate) const ALL: [Self; 48] = [
+    pub(crate) const ALL: [Self; 49] = [
         Self::Kill,
         Self::Stop,
         Self::Pause,
@@ -123,7 +125,8 @@ impl Kind {
         Self::Membership,
         Self::RollingRestart,
         Self::Segments,
-        // A run of its own.
+        // Runs of their own.
+        Self::GatewayKill,
         Self::LightLoss,
         // Of pairs only.
         Self::Promote,
@@ -147,6 +150,7 @@ impl Kind {
                 | RollingRestart
                 | DeleteIndex
                 | Segments
+                | GatewayKill
         ) && !self.needs_log()
     }
 
@@ -187,6 +191,7 @@ impl Kind {
         matches!(
             self,
             NamesrvKill
+                | GatewayKill
                 | LeaderMajority
                 | Ring
                 | Bridge
@@ -227,6 +232,7 @@ impl Kind {
                 | SlowLink
                 | LightLoss
                 | NamesrvKill
+                | GatewayKill
                 | Segments
                 | Transfer
         )
@@ -256,6 +262,7 @@ impl Kind {
         use Kind::*;
         match self {
             DropResponse => (100, 600),
+            GatewayKill => (100, 1_500),
             LightLoss => (LIGHT_LOSS_MS, LIGHT_LOSS_MS),
             Transfer | Segments | RollingRestart | Membership => (500, 1_000),
             Loss | Delay | Duplicate | Reorder | SlowLink | SlowDisk | Cpu | Memory | ClockSkew => {

@@ -146,6 +146,7 @@ pub(crate) fn run(spec: &Spec, plan: Option<Vec<Fault>>, folder: &Path, tools: &
                 expiry: plan.iter().any(|fault| fault.kind == Kind::RetentionClock),
                 fiu: plan.iter().any(|fault| fault.kind == Kind::SyncError),
                 disks: plan.iter().any(|fault| fault.kind.needs_disks()),
+                gateways: plan.iter().any(|fault| fault.kind == Kind::GatewayKill),
                 known_bad: spec.known_bad.clone(),
             };
             let cluster = Cluster::prepare(folder, options, spec.seed)?;
@@ -169,7 +170,7 @@ pub(crate) fn run(spec: &Spec, plan: Option<Vec<Fault>>, folder: &Path, tools: &
 fn remove_data(folder: &Path) {
     for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
         let name = entry.file_name().to_string_lossy().into_owned();
-        let is_server = name.starts_with(['n', 's']) && name[1..].parse::<u32>().is_ok();
+        let is_server = name.starts_with(['n', 's', 'g']) && name[1..].parse::<u32>().is_ok();
         if is_server {
             let _ = fs::remove_dir_all(entry.path());
         } else if name.ends_with(".clock") || name.ends_with(".img") || name.starts_with("fiu") {
@@ -262,6 +263,8 @@ async fn carry_out(
     make_topics(&cluster).await?;
     // A slave asks for its master's topics now and then.
     cluster.healthy(HEALTH_LIMIT).await?;
+    cluster.start_gateways().await?;
+    let gateway = cluster.options.gateways.then(|| cluster::GATEWAY_ADDRESS.to_owned());
 
     let histories = Arc::new(Histories::new());
     let servers = Arc::new(Servers {
@@ -269,6 +272,7 @@ async fn carry_out(
         brokers: (0..spec.nodes).map(|node| cluster.broker_address(node)).collect(),
         spares: (spec.nodes..cluster.brokers()).map(|node| cluster.broker_address(node)).collect(),
         namesrvs: (0..NAMESRVS).map(|namesrv| cluster.namesrv_address(namesrv)).collect(),
+        gateway: gateway.clone(),
     });
     let namespace = cluster.net.namespace(cluster.hosts().rust());
     let clients = Clients::start(spec, namespace, &histories, &servers);
@@ -281,7 +285,7 @@ async fn carry_out(
         let java = queue::Java {
             class_path: class_path.clone(),
             prefix: cluster.net.prefix(cluster.hosts().java()),
-            namesrvs: cluster.namesrv_addresses(),
+            namesrvs: gateway.unwrap_or_else(|| cluster.namesrv_addresses()),
             log: folder.join("logs/java.log"),
         };
         let pace = Duration::from_millis(spec.pace_ms * 2);

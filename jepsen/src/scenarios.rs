@@ -58,9 +58,21 @@ const INTEGRITY: &[Kind] = &[Kind::CorruptRecord, Kind::CorruptQueue, Kind::Stal
 const RETENTION: &[Kind] = &[Kind::RetentionDisk, Kind::RetentionClock, Kind::Kill, Kind::LeaderMinority];
 const LIMITS: &[Kind] = &[Kind::Memory, Kind::Files, Kind::Cpu];
 const OPERATIONS: &[Kind] = &[Kind::Transfer, Kind::Membership, Kind::RollingRestart, Kind::Segments];
+/// Faults that make a gateway replay requests, and its own crash, which is twice as frequent.
+const GATEWAY: &[Kind] = &[
+    Kind::GatewayKill,
+    Kind::GatewayKill,
+    Kind::Kill,
+    Kind::Pause,
+    Kind::Stop,
+    Kind::LeaderMinority,
+    Kind::OneWayIn,
+    Kind::Transfer,
+    Kind::NamesrvKill,
+];
 
 /// All but what is a run of its own, and what only pairs have.
-const EVERYTHING: &[Kind] = Kind::ALL.split_at(Kind::ALL.len() - 2).0;
+const EVERYTHING: &[Kind] = Kind::ALL.split_at(Kind::ALL.len() - 3).0;
 const FLAPPING: &[Kind] = &[Kind::LightLoss];
 
 /// The groups of a night, and how many seconds of it each gets.
@@ -77,6 +89,7 @@ const GROUPS: &[(&str, &[Kind], u64)] = &[
     ("operations", OPERATIONS, 300),
     ("flapping", FLAPPING, 600),
     ("everything", EVERYTHING, 1200),
+    ("gateway", GATEWAY, 300),
 ];
 
 /// Likewise for a master and its slave. Those with disks, which can lose their power, have `SYNC_FLUSH`.
@@ -190,7 +203,8 @@ pub(crate) fn quick(choice: &Choice) -> Vec<Spec> {
     let pair = Choice { setup: Setup::Pair, ..choice.clone() };
     let classic = has_pairs(choice).then(|| spec(&pair, "quick-classic", PAIR_QUICK, 45, 4));
     let kinds: Vec<_> = Kind::ALL.into_iter().filter(|kind| kind.needs_log()).collect();
-    groups.chain(classic).chain([spec(choice, "quick-backlog", &kinds, 50, 5)]).collect()
+    let backlog = spec(choice, "quick-backlog", &kinds, 50, 5);
+    groups.chain(classic).chain([backlog, spec(choice, "quick-gateway", GATEWAY, 60, 6)]).collect()
 }
 
 pub(crate) fn nightly(choice: &Choice) -> Vec<Spec> {
@@ -362,6 +376,19 @@ mod tests {
                 assert!(runs.peek().is_some(), "{kind:?}");
                 assert!(runs.all(|spec| spec.workloads.contains(&Workload::Log)), "{kind:?}");
             }
+        }
+    }
+
+    #[test]
+    fn every_command_has_one_scenario_with_gateways() {
+        let soaks = (0..GROUPS.len() as u64).map(|number| soak(&choice(), number)).collect();
+        for (specs, expected) in [
+            (quick(&choice()), &["quick-gateway"][..]),
+            (nightly(&choice()), &["nightly-gateway", "nightly-gateway-5"]),
+            (soaks, &["soak-gateway"]),
+        ] {
+            let runs = specs.iter().filter(|spec| spec.kinds.contains(&Kind::GatewayKill));
+            assert_eq!(runs.map(|spec| spec.name.as_str()).collect::<Vec<_>>(), expected);
         }
     }
 

@@ -199,6 +199,9 @@ impl Nemesis {
                     self.wrong(format!("name server s{namesrv} exited unexpectedly ({status})"));
                 }
             }
+            if let Some((name, status)) = self.cluster.gateway_ended() {
+                self.wrong(format!("gateway {name} exited unexpectedly ({status})"));
+            }
         }
     }
 
@@ -273,6 +276,7 @@ impl Nemesis {
         let lasts = Duration::from_millis(fault.for_ms);
         match fault.kind {
             Kind::NamesrvKill => self.kill_namesrv(lasts, random, active).await,
+            Kind::GatewayKill => self.kill_gateways(lasts, active).await,
             Kind::Transfer => self.transfer(leader, random, active).await,
             Kind::Membership => self.membership(lasts, active).await,
             Kind::RollingRestart => self.rolling_restart(active).await,
@@ -422,6 +426,16 @@ impl Nemesis {
             self.wrong(format!("name server s{namesrv} failed to start: {error:#}"));
         }
         started
+    }
+
+    async fn kill_gateways(&self, lasts: Duration, active: &mut Active) -> Result<()> {
+        active.text = "all gateways".to_owned();
+        ensure!(self.cluster.gateways_are_running(), "a gateway is already down");
+        self.note(Kind::GatewayKill, active);
+        self.cluster.kill_gateways();
+        sleep(lasts).await;
+        let started = self.cluster.start_gateways().await;
+        started.inspect_err(|error| self.wrong(format!("a gateway failed to start: {error:#}")))
     }
 
     async fn cut(

@@ -1,6 +1,7 @@
 //! Ordered keys with offsets. Each sender has a queue of its own and sends one message after the other, each once and
 //! to one replica: what is there twice was doubled by the servers. Readers read every queue from every replica, all the
-//! time. Of a pair they send to the master, which they know from the name servers.
+//! time. Of a pair they send to the master, which they know from the name servers. In a run with gateways, the senders
+//! use the gateway, so a duplicate can also be a replay that the broker failed to recognize.
 
 use std::time::Duration;
 
@@ -65,24 +66,34 @@ pub(crate) async fn send(mut context: Context, queue: u32, pace: Duration) {
     let caller = Caller::new();
     let (setup, nodes) = (context.servers.setup, context.servers.brokers.len());
     let mut next = (setup == Setup::Group).then_some(queue as usize % nodes);
+    let servers = context.servers.clone();
+    // Looked up once: the address must survive leader changes and restarts of the gateway.
+    let mut stable_address = None;
     for number in 0.. {
         if context.is_over() {
             return;
         }
-        let known = match next {
-            Some(at) => Some(at),
-            None => routes::master(&caller, &context.servers, queue as usize).await,
+        let target = if let Some(gateway) = &servers.gateway {
+            if stable_address.is_none() {
+                stable_address = routes::master_address(&caller, gateway).await;
+            }
+            stable_address.as_ref().map(|address| (None, address))
+        } else {
+            let known = match next {
+                Some(at) => Some(at),
+                None => routes::master(&caller, &servers, queue as usize).await,
+            };
+            known.map(|at| (Some(at), &servers.brokers[at]))
         };
-        let Some(at) = known else {
+        let Some((at, address)) = target else {
             context.pause(READ_PACE).await;
             continue;
         };
         // No id is used twice in a run, whatever the queue.
         let id = number * u64::from(QUEUES) + u64::from(queue);
-        let node = u32::try_from(at).ok();
+        let node = at.and_then(|at| u32::try_from(at).ok());
         process.invoke("send", Value::Send { queue, id, stored: None }, node);
         let text = body(id);
-        let address = &context.servers.brokers[at];
         let sent =
             caller.send_with(address, (TOPIC, queue), &properties(id), text.as_bytes(), PATIENCE).await;
         let (kind, stored) = match sent {
@@ -92,9 +103,11 @@ pub(crate) async fn send(mut context: Context, queue: u32, pace: Duration) {
         };
         process.end(kind, "send", Value::Send { queue, id, stored }, node);
         next = match setup {
-            Setup::Group if kind != Kind::Ok || number % AT_ONE == AT_ONE - 1 => Some((at + 1) % nodes),
+            Setup::Group if kind != Kind::Ok || number % AT_ONE == AT_ONE - 1 => {
+                at.map(|at| (at + 1) % nodes)
+            }
             Setup::Pair if kind != Kind::Ok => None,
-            _ => Some(at),
+            _ => at,
         };
         context.pause(if kind == Kind::Ok { pace } else { pace.max(Duration::from_millis(20)) }).await;
     }

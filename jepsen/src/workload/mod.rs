@@ -23,6 +23,8 @@ pub(crate) struct Servers {
     /// And the others, which may become voters, and lead: the numbers of their nodes follow.
     pub(crate) spares: Vec<String>,
     pub(crate) namesrvs: Vec<String>,
+    /// The gateway on the client's host, if the run has gateways.
+    pub(crate) gateway: Option<String>,
 }
 
 /// What each task of a workload has.
