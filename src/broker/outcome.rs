@@ -37,12 +37,3 @@ impl<T> From<T> for Outcome<T> {
         Self::Ready(result)
     }
 }
-
-/// The outcome of a handler that still encodes its own response.
-pub(crate) type Reply = Outcome<crate::remoting::Command>;
-
-pub(crate) fn later(
-    result: impl Future<Output = Result<crate::remoting::Command, Error>> + Send + 'static,
-) -> Reply {
-    Outcome::pending(result)
-}
