@@ -57,6 +57,64 @@ const ABSENT: [(&str, &[&str]); 9] = [
 const CRATES: [(&str, &str); 3] =
     [("use openraft", "replication"), ("use tonic", "replication"), ("bincode::", "env")];
 
+/// The parts of `src/broker`, lowest first. Each may use only those before it.
+const BROKER_LAYERS: [&str; 14] = [
+    "error", "outcome", "caller", "context", "stats", "cluster", "clients", "deferred", "consume", "produce",
+    "manage", "state", "api", "server",
+];
+
+/// The modules of `src/broker` that may see frames and connections: the adapter, and the clients for other processes.
+const FRAME_USERS: [&str; 4] = ["api::remoting", "cluster", "clients::channel", "clients::relay"];
+
+#[test]
+fn broker_folders_depend_in_one_direction() {
+    let layer = |module: &str| {
+        BROKER_LAYERS
+            .iter()
+            .position(|name| *name == head(module))
+            .unwrap_or_else(|| panic!("add {module} to BROKER_LAYERS"))
+    };
+    for (module, imports) in broker_imports() {
+        for import in imports {
+            assert!(layer(&import) <= layer(&module), "broker::{module} must not use broker::{import}");
+        }
+    }
+}
+
+#[test]
+fn broker_files_have_no_import_cycle() {
+    let mut remaining = broker_imports();
+    assert!(
+        remaining["api::remoting::table"].contains("api::remoting::produce"),
+        "imports are not recognized"
+    );
+    loop {
+        let before = remaining.clone();
+        remaining.retain(|module, imports| {
+            imports.iter().any(|import| before.contains_key(import))
+                && before.values().any(|others| others.contains(module))
+        });
+        if remaining.len() == before.len() {
+            break;
+        }
+    }
+    assert!(remaining.is_empty(), "these modules form a cycle: {:?}", remaining.keys());
+}
+
+#[test]
+fn broker_operations_see_no_frames_or_connections() {
+    for (module, code) in broker_modules() {
+        if FRAME_USERS.iter().any(|user| module.starts_with(user)) {
+            continue;
+        }
+        for path in used_paths(&code).iter().filter_map(|path| path.strip_prefix("crate::remoting::")) {
+            let is_frame =
+                ["Command", "Connection", "Answer", "RequestCode", "ResponseCode"].contains(&&*head(path));
+            assert!(!is_frame, "broker::{module} must not use remoting::{path}");
+        }
+    }
+}
+
 #[test]
 fn crates_stay_where_they_belong() {
     for (used, owner) in CRATES {
@@ -126,6 +184,68 @@ fn each_setting_is_read_by_somebody() {
     };
     let unread: Vec<_> = names.filter(|name| !is_read(name)).collect();
     assert_eq!(unread, [""; 0], "remove them from BrokerConfig, or use them");
+}
+
+/// Returns the code of each module below `src/broker` by its path, such as `consume::pull`. Omits comments and tests.
+#[expect(clippy::disallowed_methods, reason = "a test reads the sources")]
+fn broker_modules() -> BTreeMap<String, String> {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/broker");
+    let mut files = Vec::new();
+    walk(&root, &mut files);
+    let module_of = |path: &PathBuf| {
+        let name = path.strip_prefix(&root).ok()?.to_str()?.strip_suffix(".rs")?.trim_end_matches("/mod");
+        let text = std::fs::read_to_string(path).expect("a source file");
+        let lines = text.lines().take_while(|line| *line != "mod tests {");
+        let code: Vec<_> = lines.filter(|line| !line.trim_start().starts_with("//")).collect();
+        (name != "mod" && !name.ends_with("tests")).then(|| (name.replace('/', "::"), code.join("\n")))
+    };
+    files.iter().filter_map(module_of).collect()
+}
+
+/// Returns the other broker modules that each one uses.
+fn broker_imports() -> BTreeMap<String, BTreeSet<String>> {
+    let modules = broker_modules();
+    let resolve = |from: &str, path: &str| {
+        let mut parts: Vec<&str> =
+            if path.starts_with("crate::") { Vec::new() } else { from.split("::").collect() };
+        for part in path.trim_start_matches("crate::broker::").split("::") {
+            match part {
+                "super" => drop(parts.pop()),
+                _ => parts.push(part),
+            }
+        }
+        (1..=parts.len()).rev().map(|len| parts[..len].join("::")).find(|name| modules.contains_key(name))
+    };
+    let imports_of = |module: &str, code: &str| {
+        used_paths(code)
+            .iter()
+            .filter_map(|path| resolve(module, path))
+            .filter(|used| used != module)
+            .collect()
+    };
+    modules.iter().map(|(module, code)| (module.clone(), imports_of(module, code))).collect()
+}
+
+/// Returns all paths in the code, with the lists of `use` declarations expanded.
+fn used_paths(code: &str) -> Vec<String> {
+    let (mut paths, mut prefixes, mut path) = (Vec::new(), vec![String::new()], String::new());
+    for character in code.chars() {
+        if character.is_alphanumeric() || "_:".contains(character) {
+            path.push(character);
+            continue;
+        }
+        let whole = format!("{}{path}", prefixes.last().expect("the outermost prefix is never removed"));
+        if character == '{' && path.ends_with("::") {
+            prefixes.push(whole);
+        } else if !path.is_empty() && whole.contains("::") {
+            paths.push(whole);
+        }
+        if character == '}' && prefixes.len() > 1 {
+            prefixes.pop();
+        }
+        path.clear();
+    }
+    paths
 }
 
 fn head(path: &str) -> String {
