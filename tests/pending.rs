@@ -14,7 +14,7 @@ use crate::harness::{
     update_topic, wait,
 };
 use crate::http::{get, sample};
-use crate::transactions::{COMMIT, Half, ROLLBACK};
+use crate::transactions::{COMMIT, Half, ROLLBACK, producer, question};
 
 const HOUR_MS: i64 = 3_600_000;
 const SCHEDULE: &str = "SCHEDULE_TOPIC_XXXX";
@@ -371,6 +371,32 @@ async fn a_brief_clock_step_makes_nothing_early() {
     clock.jump_ms(24 * HOUR_MS);
     assert_eq!(delivered_by_now(&peer, "back again").await, ["during the step"]);
     assert_eq!(POP.from(&peer).await, []);
+    assert_eq!(peer.max_offset("TRANS_CHECK_MAX_TIME_TOPIC", 0).await, 0);
+    running.stop().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_whose_clock_stays_ahead_does_not_discard_open_transactions() {
+    let folder = tempfile::tempdir().unwrap();
+    let ((_, disk), clock) = (disk_at(10), Clock::wrong());
+    let config = BrokerConfig {
+        enable_dleger_commit_log: true,
+        dleger_group: Some("broker-a".into()),
+        dleger_peers: Some(format!("n0-127.0.0.1:{}", free_port())),
+        dleger_self_id: Some("n0".into()),
+        raft_bind_address: "127.0.0.1".into(),
+        raft_leader_wait_ms: 10_000,
+        transaction_check_interval: 100,
+        transaction_time_out: 1000,
+        ..single(folder.path())
+    };
+    let (running, peer) = start(&config, &disk, &clock).await;
+    peer.ok(update_topic("T", 1, "")).await;
+    Half::send(&peer, "T", "half", &[]).await;
+    clock.jump_ms(365 * 24 * HOUR_MS);
+    let asked = question(&mut producer(&running.address().to_string()).await).await;
+    peer.ok(Half::of_question(&asked).end(COMMIT)).await;
+    assert_eq!(delivered(&peer).await, ["half"]);
     assert_eq!(peer.max_offset("TRANS_CHECK_MAX_TIME_TOPIC", 0).await, 0);
     running.stop().await.unwrap();
 }
