@@ -1,6 +1,6 @@
 //! Which members of groups that consume in order hold which queues.
 //!
-//! Data only: when a lock expires only the leader knows; `broker/locks.rs` has the rules.
+//! Data only: when a lock expires only the leader knows; `broker/consume/locks.rs` has the rules.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

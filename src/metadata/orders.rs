@@ -1,6 +1,6 @@
 //! What groups that pop in order hold of each queue. Source: RocketMQ `QueueLevelConsumerManager`.
 //!
-//! Data only; `broker/pop/order.rs` knows what it means.
+//! Data only; `broker/consume/pop/order.rs` knows what it means.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};

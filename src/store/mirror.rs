@@ -475,7 +475,7 @@ fn decode_own_from(bytes: &[u8]) -> Option<PhysicalOffset> {
     (encode_own_from(position) == bytes).then_some(position)
 }
 
-/// Returns the deleted topic if the record is a tombstone (`broker/deletions.rs`).
+/// Returns the deleted topic if the record is a tombstone (`broker/context/tombstones.rs`).
 fn deleted_by(record: &Record<'_>) -> Option<Topic> {
     if record.topic != system_topic::TOMBSTONES {
         return None;
