@@ -364,6 +364,24 @@ impl Replication {
         self.group().ok().map(|group| group.in_touch_for())
     }
 
+    /// Returns whether clients may be missing here that other replicas know: this one was started, cut off or paused more
+    /// recently than every client sends a heartbeat.
+    pub(crate) fn may_lack_clients(&self) -> bool {
+        self.group().is_ok_and(raft::Group::may_lack_clients)
+    }
+
+    /// Tells the group where clients reach this replica, if not at its `client_address`.
+    pub(crate) fn advertise(&self, address: &str) {
+        if let Ok(group) = self.group() {
+            group.advertise(address);
+        }
+    }
+
+    /// Returns whether an append is proposed at once. This outlasts the lease, which appends do not need.
+    pub(crate) fn accepts_appends(&self) -> bool {
+        self.group().is_ok_and(raft::Group::accepts_appends)
+    }
+
     /// Returns how long entries take from their proposal by this replica until they are visible, in a group.
     pub fn commit_latency(&self) -> Option<&Histogram> {
         self.group().ok().map(raft::Group::commit_latency)

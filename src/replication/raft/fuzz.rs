@@ -42,11 +42,14 @@ pub fn message(data: &[u8]) {
         }),
         2 => converted(data, |request: wire::AppendRequest| {
             let known = wire::append_entries(request.clone(), stored_entry).ok()?;
-            Some((wire::AppendRequest { target: None, ..request }, wire::append_request(known).ok()?))
+            Some((
+                wire::AppendRequest { target: None, lease_ms: 0, ..request },
+                wire::append_request(known).ok()?,
+            ))
         }),
         3 => converted(data, |response: wire::AppendResponse| {
             let known = wire::append_result(response).ok()?;
-            Some((response, known.into()))
+            Some((wire::AppendResponse { lease_ms: 0, ..response }, known.into()))
         }),
         4 => converted(data, |head: wire::SnapshotHead| {
             let target = head.target.clone().unwrap_or_default();

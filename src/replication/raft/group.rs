@@ -18,20 +18,22 @@ use tokio::time::Instant;
 use super::codec::{StateImage, term_of};
 use super::features::Support;
 use super::files::ReplicaFile;
+use super::lease::lease_of;
 use super::log::Log;
 use super::machine::{Machine, Shared, blocking};
 use super::network::{Connections, Replica, Timing, hello};
 use super::open::{Opened, furthest, open};
+use super::promise::Promise;
 use super::retention::{self, Agreement};
 use super::server::{Local, serve};
 use super::sockets::Sockets;
 use super::transfer::Room;
 use super::types::{LogId, Membership, Raft, Types};
-use super::{propose, purge, roles, tail_cut, wire};
+use super::{early_election, propose, purge, roles, tail_cut, wire};
 use crate::env::{Clock, Disk};
 use crate::metadata::Metadata;
 use crate::metrics::Histogram;
-use crate::model::{LogIndex, Term};
+use crate::model::{CLIENTS_COME, LogIndex, Term};
 use crate::replication::queue::AppendQueue;
 use crate::replication::{Error, FlushMode, GroupSettings, QueueLimits, Role, save};
 use crate::store::{Listener, OpenedEntries, Store, StoreConfig, Threads};
@@ -44,6 +46,9 @@ const STOP_TRANSFER_LIMIT: Duration = Duration::from_secs(1);
 const RELIEVED: Duration = Duration::from_secs(600);
 /// A replica that wants to take part in a group calls its members more often than that.
 const STRANGER_GONE: Duration = Duration::from_secs(5);
+
+/// Clients close a connection when a request times out. Their shortest timeout is that of queue locks.
+const CLIENT_PATIENCE: Duration = Duration::from_secs(1);
 
 /// What a replica is started with.
 pub(crate) struct Start {
@@ -72,6 +77,10 @@ pub(crate) struct Group {
     pub(super) outside: Mutex<Option<String>>,
     /// Where clients reach the others.
     pub(super) addresses: watch::Sender<HashMap<u64, String>>,
+    /// The `advertisedAddress` of each replica that has one, including this one.
+    advertised: Mutex<HashMap<u64, String>>,
+    /// When this replica last noticed that it had been cut off or paused.
+    interrupted_at: Mutex<Option<Instant>>,
     pub(super) role: watch::Sender<Role>,
     pub(super) queue: Arc<AppendQueue>,
     /// Held while noted offsets are queued, or forgotten for one that is queued: a noted one must not come behind it.
@@ -85,6 +94,7 @@ pub(crate) struct Group {
     pub(super) given_up: AtomicU64,
     /// Until when this replica may not vote: before it restarted it may have told a leader that it follows.
     pub(super) quiet_until: Option<Instant>,
+    pub(super) promise: Promise,
     /// Since when this replica has been running, and in touch with another one.
     in_touch: Mutex<Instant>,
     /// When this replica last got entries or a beat of a leader.
@@ -170,7 +180,7 @@ impl Group {
         let log = log.map_err(failed)?;
         let machine = Machine::new(Arc::clone(&shared), committer, log.clone());
         let who = Replica { group: settings.group.clone(), id: settings.id, identity: replica.identity };
-        let timing = Timing::new(Duration::from_millis(settings.heartbeat_ms));
+        let timing = Timing::new(Duration::from_millis(settings.heartbeat_ms), lease_of(&settings));
         let (stop, stopping) = watch::channel(false);
         let group = Arc::new(Self {
             connections: Connections::new(who.clone(), timing, sockets),
@@ -181,6 +191,8 @@ impl Group {
             raft: OnceLock::new(),
             outside: Mutex::new(Some("the replica is starting".into())),
             addresses: watch::channel(HashMap::new()).0,
+            advertised: Mutex::default(),
+            interrupted_at: Mutex::default(),
             role: watch::channel(Role::Follower { term: Term(0), leader: None }).0,
             queue: Arc::new(AppendQueue::new(limits)),
             offsets_order: Mutex::default(),
@@ -189,6 +201,7 @@ impl Group {
             changing: AtomicUsize::new(0),
             given_up: AtomicU64::new(0),
             quiet_until,
+            promise: Promise::new(Duration::from_millis(settings.election_max_ms)),
             in_touch: Mutex::new(Instant::now()),
             led_at: Mutex::new(Instant::now()),
             leaving: AtomicBool::new(false),
@@ -249,6 +262,7 @@ impl Group {
             tokio::spawn(roles::tend(Arc::clone(self), raft.clone())),
             tokio::spawn(tail_cut::run(Arc::clone(self), raft.clone())),
             tokio::spawn(roles::give_up(Arc::clone(self))),
+            tokio::spawn(early_election::run(Arc::clone(self), raft.clone())),
             tokio::spawn(propose::run(Arc::clone(self), raft.clone())),
             tokio::spawn(propose::commit_notes(Arc::clone(self))),
         ]);
@@ -313,8 +327,12 @@ impl Group {
 
     /// Lets Raft begin elections, or not, as this replica may vote.
     pub(super) fn allow_elections(&self, raft: &Raft) {
-        let may_vote = self.barrier().is_none() && self.tail_bound().is_none() && self.vote_rest().is_none();
-        raft.runtime_config().elect(may_vote && !self.retention.leaves_elections_to_others());
+        raft.runtime_config().elect(self.may_vote() && !self.retention.leaves_elections_to_others());
+    }
+
+    /// Returns whether this replica votes without restrictions.
+    pub(super) fn may_vote(&self) -> bool {
+        self.barrier().is_none() && self.tail_bound().is_none() && self.vote_rest().is_none()
     }
 
     /// Returns the Raft handle, or why this replica does not take part.
@@ -350,10 +368,40 @@ impl Group {
         *self.in_touch.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
     }
 
+    /// Records an interruption if `previous`, the last result of this call, is long ago. Returns the latest contact with a
+    /// leader or, on the leader, with a majority.
+    pub(super) fn track_contact(&self, raft: &Raft, previous: Instant) -> Instant {
+        if previous.elapsed() > CLIENT_PATIENCE {
+            *self.interrupted_at.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+        }
+        let term = self.role.borrow().term();
+        let followed_at = self.followed_at(raft, term).unwrap_or(previous);
+        previous.max(followed_at).max(*self.led_at.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    pub(crate) fn may_lack_clients(&self) -> bool {
+        let interrupted_at = *self.interrupted_at.lock().unwrap_or_else(PoisonError::into_inner);
+        self.in_touch_for() < CLIENTS_COME || interrupted_at.is_some_and(|at| at.elapsed() < CLIENTS_COME)
+    }
+
+    /// Records a replica's `advertisedAddress`; empty if it has none.
+    pub(super) fn set_advertised(&self, id: u64, address: &str) {
+        self.advertised.lock().unwrap_or_else(PoisonError::into_inner).insert(id, address.to_owned());
+    }
+
+    pub(crate) fn advertise(&self, address: &str) {
+        self.set_advertised(self.settings.id, address);
+    }
+
+    pub(super) fn advertised(&self, id: u64) -> Option<String> {
+        let advertised = self.advertised.lock().unwrap_or_else(PoisonError::into_inner);
+        advertised.get(&id).filter(|address| !address.is_empty()).cloned()
+    }
+
     /// Returns whether a leader has sent something lately. openraft names the last one until there is another.
     pub(super) fn hears_leader(&self) -> bool {
         let led_at = *self.led_at.lock().unwrap_or_else(PoisonError::into_inner);
-        led_at.elapsed() < roles::QUORUM_LOST.max(self.lease())
+        led_at.elapsed() < roles::QUORUM_LOST.max(self.election_max())
     }
 
     /// Returns the numbers of the other members, and of those that `dLegerPeers` names.
@@ -515,11 +563,17 @@ impl Local for Group {
             retention: Some(self.retention_report()),
             log: Some(self.log_report()),
             supported_feature_level: self.supported_level().0,
+            vacancy: self.vacancy(),
+            advertised_address: self.advertised(self.settings.id).unwrap_or_default(),
         }
     }
 
     fn raft(&self) -> Option<Raft> {
         self.raft.get().cloned()
+    }
+
+    fn promise(&self) -> &Promise {
+        &self.promise
     }
 
     fn vote_refusal(&self, last: Option<LogId>) -> Option<String> {

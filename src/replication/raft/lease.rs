@@ -1,11 +1,12 @@
 //! Since when a majority is known to follow this replica: what reads of a leader rest on.
 //!
-//! A voter does not vote for another replica within `election_max_ms` after it heard from its leader. So nobody else
-//! leads as long as a majority answered requests that were sent less than that ago. The times are measured here, at
+//! With each response, a voter grants a lease during which it does not vote for another replica (`promise.rs`). No other
+//! replica leads while the leases of a majority last, counted from when the requests were sent. The times are measured here, at
 //! the connections: openraft's own lease counts an answer as one to all requests that end at the same entry, also to
 //! one that was sent after a pause (`InflightAppendQueue::drain_acked` of 0.10.0-alpha.37), and its voters forget the
 //! lease when they restart.
 
+use std::collections::HashMap;
 use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver as _;
@@ -15,7 +16,7 @@ use tokio::time::Instant;
 use super::group::{Group, HELLO_LIMIT};
 use super::types::Raft;
 use crate::model::{LogIndex, Term};
-use crate::replication::{Error, Role};
+use crate::replication::{Error, GroupSettings, Role};
 
 /// How long a leader waits for a majority to answer.
 const CONFIRM_LIMIT: Duration = Duration::from_secs(1);
@@ -26,21 +27,35 @@ pub(super) struct Heard {
     pub(super) term: u64,
     /// When it was sent.
     pub(super) at: Instant,
+    /// For how long after `at` the replica does not vote.
+    pub(super) lease: Duration,
+}
+
+/// Returns the lease that a leader asks for. It bounds the earliest election, and spans more than two heartbeats.
+pub(super) fn lease_of(settings: &GroupSettings) -> Duration {
+    Duration::from_millis(settings.election_max_ms / 2)
 }
 
 impl Group {
-    /// How long a voter keeps to the leader that it heard from.
     pub(super) fn lease(&self) -> Duration {
+        lease_of(&self.settings)
+    }
+
+    /// How long openraft keeps to a leader that it heard from, and how long a leader proposes without a majority's response.
+    pub(super) fn election_max(&self) -> Duration {
         Duration::from_millis(self.settings.election_max_ms)
     }
 
     /// Returns the last time at which a majority surely followed this replica in a term.
     pub(super) fn followed_at(&self, raft: &Raft, term: Term) -> Option<Instant> {
-        let heard = self.connections.heard(term.0);
+        self.of_majority(raft, &self.connections.heard(term.0), Instant::now())
+    }
+
+    /// Returns the latest time that a majority of the voters has reached. `own` is this replica's.
+    fn of_majority(&self, raft: &Raft, times: &HashMap<u64, Instant>, own: Instant) -> Option<Instant> {
         let metrics = raft.server_metrics();
         let metrics = metrics.borrow_watched();
-        let since =
-            |id: &u64| if *id == self.settings.id { Some(Instant::now()) } else { heard.get(id).copied() };
+        let since = |id: &u64| if *id == self.settings.id { Some(own) } else { times.get(id).copied() };
         // Of a joint membership each half needs its majority.
         let config = metrics.membership_config.membership().get_joint_config();
         let majorities = config.iter().map(|voters| {
@@ -51,14 +66,27 @@ impl Group {
         majorities.min().flatten()
     }
 
-    /// Whether a majority followed this replica in a term so recently that it follows nobody else yet.
+    /// Whether a majority followed this replica in a term recently enough for a proposal to be worthwhile.
     pub(super) fn is_followed(&self, raft: &Raft, term: Term) -> bool {
-        self.followed_at(raft, term).is_some_and(|at| at.elapsed() < self.lease())
+        self.followed_at(raft, term).is_some_and(|at| at.elapsed() < self.election_max())
     }
 
     pub(crate) fn holds_lease(&self) -> bool {
-        let Role::Leader(term) = *self.role.borrow() else { return false };
-        !self.has_given_up(term) && self.raft.get().is_some_and(|raft| self.is_followed(raft, term))
+        self.undisputed().is_some_and(|(raft, term)| {
+            let own = Instant::now() + self.lease();
+            self.of_majority(raft, &self.connections.leases(term.0), own)
+                .is_some_and(|end| Instant::now() < end)
+        })
+    }
+
+    pub(crate) fn accepts_appends(&self) -> bool {
+        self.undisputed().is_some_and(|(raft, term)| self.is_followed(raft, term))
+    }
+
+    /// Returns the term in which this replica leads and has not begun a leadership transfer.
+    fn undisputed(&self) -> Option<(&Raft, Term)> {
+        let Role::Leader(term) = *self.role.borrow() else { return None };
+        Some((self.raft.get()?, term)).filter(|_| !self.has_given_up(term))
     }
 
     /// Waits until a majority has answered this replica, as the leader, something that was sent after this was called.

@@ -5,6 +5,7 @@
 //! and `transfer` are what operators ask for.
 
 mod codec;
+mod early_election;
 mod features;
 mod files;
 pub(super) mod fuzz;
@@ -19,6 +20,7 @@ mod members;
 mod mend;
 mod network;
 mod open;
+mod promise;
 mod promote;
 mod proposal;
 mod propose;

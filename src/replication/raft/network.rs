@@ -102,14 +102,17 @@ pub(super) struct Timing {
     /// For an answer to entries, counted from the last one. Long: a replica answers when it has synced, and what it
     /// did not answer would only be sent to it once more.
     pub(super) patience: Duration,
+    /// The lease that this replica asks for as the leader.
+    pub(super) lease: Duration,
 }
 
 impl Timing {
     /// Returns what fits a group with that time between two heartbeats.
-    pub(super) fn new(heartbeat: Duration) -> Self {
+    pub(super) fn new(heartbeat: Duration, lease: Duration) -> Self {
         Self {
             connect: (heartbeat * 4).clamp(Duration::from_millis(200), Duration::from_secs(2)),
             patience: (heartbeat * 40).max(Duration::from_secs(10)),
+            lease,
         }
     }
 }
@@ -168,6 +171,13 @@ impl Connections {
         let heard = self.heard.borrow();
         let of_term = heard.iter().filter(|(_, heard)| heard.term == term);
         of_term.map(|(id, heard)| (*id, heard.at)).collect()
+    }
+
+    /// Returns when the lease that each replica granted in a term expires.
+    pub(super) fn leases(&self, term: u64) -> HashMap<u64, Instant> {
+        let heard = self.heard.borrow();
+        let of_term = heard.iter().filter(|(_, heard)| heard.term == term);
+        of_term.map(|(id, heard)| (*id, heard.at + heard.lease)).collect()
     }
 
     /// Tells whenever a replica has answered.
@@ -338,6 +348,7 @@ struct Peer {
     address: String,
     target: wire::Target,
     channels: Result<Channels, String>,
+    lease: Duration,
     heard: Answered,
 }
 
@@ -355,7 +366,7 @@ impl Peer {
             beat: sockets.channel(&endpoint),
             bulk: sockets.channel(&endpoint),
         });
-        Self { address: address.to_owned(), target, channels, heard }
+        Self { address: address.to_owned(), target, channels, lease: timing.lease, heard }
     }
 
     fn hear(&self, heard: Heard) {
@@ -562,7 +573,8 @@ where
     ) -> Result<Box<Self>, RPCError<Types>> {
         let mut client = peer.client(lane).map_err(|reason| peer.unreachable(reason))?;
         let (requests, window): (Requests<S>, Window<S>) =
-            window::open(first, input, peer.target.clone()).map_err(|reason| peer.unreachable(reason))?;
+            window::open(first, input, peer.target.clone(), peer.lease)
+                .map_err(|reason| peer.unreachable(reason))?;
         let answers = tokio::select! {
             biased;
             response = carried(&peer.target, client.append(requests)) => {
@@ -597,8 +609,12 @@ where
     }
 
     fn read(&self, answer: wire::AppendResponse) -> Result<StreamAppendResult<Types>, String> {
+        let granted = Duration::from_millis(answer.lease_ms);
         let result = wire::append_result(answer).map_err(|reason| reason.to_string())?;
-        let heard = self.window.answered(&result)?;
+        let mut heard = self.window.answered(&result)?;
+        if !granted.is_zero() {
+            heard.lease = heard.lease.min(granted);
+        }
         if !matches!(result, Err(StreamAppendError::HigherVote(_))) {
             self.peer.hear(heard);
         }

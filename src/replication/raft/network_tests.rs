@@ -14,6 +14,7 @@ use tonic::Request;
 
 use super::*;
 use crate::model::PhysicalOffset;
+use crate::replication::raft::promise::Promise;
 use crate::replication::raft::server::{Local, accepted, serve, serve_service};
 use crate::replication::raft::sockets::Listener;
 use crate::replication::raft::types::{
@@ -193,7 +194,7 @@ fn replica(id: u64) -> Replica {
 }
 
 fn connections() -> Connections {
-    let timing = Timing { connect: Duration::from_millis(200), patience: PATIENCE };
+    let timing = Timing { connect: Duration::from_millis(200), patience: PATIENCE, lease: SOON };
     Connections::new(replica(1), timing, Sockets::Tcp)
 }
 
@@ -399,7 +400,7 @@ async fn a_connection_that_has_died_is_noticed_by_its_silence() {
     // The kernel accepts, and nobody ever reads.
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
-    let timing = Timing { connect: Duration::from_millis(200), patience: SOON * 2 };
+    let timing = Timing { connect: Duration::from_millis(200), patience: SOON * 2, lease: SOON };
     let member = Member { raft_address: address, identity: 0 };
     let mut network = Connections::new(replica(1), timing, Sockets::Tcp).new_client(2, &member).await;
     let begin = Instant::now();
@@ -522,7 +523,7 @@ async fn the_group_asks_for_a_read_index_and_for_entries() {
 }
 
 /// A replica that does not take part.
-struct Outside;
+struct Outside(Promise);
 
 impl Local for Outside {
     fn hello(&self, _: u64) -> wire::HelloResponse {
@@ -531,6 +532,10 @@ impl Local for Outside {
 
     fn raft(&self) -> Option<Raft> {
         None
+    }
+
+    fn promise(&self) -> &Promise {
+        &self.0
     }
 
     fn read_index(&self) -> BoxFuture<'_, Result<u64, String>> {
@@ -547,7 +552,7 @@ async fn a_replica_outside_the_group_answers_hello_and_nothing_else() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let (stop, stopped) = watch::channel(false);
-    let task = serve(Listener::Tcp(listener), replica(2), Arc::new(Outside), stopped);
+    let task = serve(Listener::Tcp(listener), replica(2), Arc::new(Outside(Promise::new(SOON))), stopped);
 
     let hello_of = |group: &str, to| {
         hello(&Sockets::Tcp, &address, Replica { group: group.to_owned(), ..replica(1) }.target(to), SOON)
@@ -590,13 +595,13 @@ async fn an_answer_says_nothing_about_later_requests_that_end_at_the_same_entry(
     let second =
         AppendEntriesRequest { prev_log_id: Some(log_id(1, 1)), entries: Vec::new(), ..request(1, 10) };
     let input = stream::once(std::future::ready(second));
-    let (mut requests, window) = window::open(first, input, replica(1).target(2)).unwrap();
+    let (mut requests, window) = window::open(first, input, replica(1).target(2), SOON).unwrap();
     requests.next().await.unwrap();
     let sent = Instant::now();
     // The process is stopped, with the answer on its way.
     tokio::time::advance(Duration::from_secs(3)).await;
     requests.next().await.unwrap();
     let heard = window.answered(&Ok(Some(log_id(1, 1)))).unwrap();
-    assert_eq!(heard, Heard { term: 1, at: sent });
+    assert_eq!(heard, Heard { term: 1, at: sent, lease: SOON });
     assert_eq!(window.answered(&Ok(Some(log_id(1, 1)))).unwrap().at, sent + Duration::from_secs(3));
 }

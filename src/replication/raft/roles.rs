@@ -85,7 +85,9 @@ pub(super) async fn run(group: Arc<Group>, raft: Raft) {
     let mut addresses = group.addresses.subscribe();
     let failed = raft.metrics();
     let mut leaders = Leaders::new(Instant::now());
+    let mut contact = Instant::now();
     loop {
+        contact = group.track_contact(&raft, contact);
         publish(&group, &raft);
         look_at_leader(&group, &mut leaders);
         let (mut is_stopping, mut is_over) = (false, false);
@@ -207,6 +209,7 @@ pub(super) async fn learn_addresses(group: Arc<Group>) {
 /// Returns whether the replica answered.
 async fn learn_address(group: &Group, id: u64) -> bool {
     let Some(answer) = group.locate(id).await else { return false };
+    group.set_advertised(id, &answer.advertised_address);
     if !answer.client_address.is_empty() {
         let is_new = group.addresses.send_if_modified(|known| {
             let before = known.insert(id, answer.client_address.clone());

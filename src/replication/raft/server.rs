@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures_util::future::BoxFuture;
-use futures_util::{Stream, StreamExt, stream};
+use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 use openraft::errors::Fatal;
 use openraft::raft::{AppendEntriesRequest, StreamAppendResult, VoteRequest};
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -28,6 +28,7 @@ use super::network::{
     CONNECTION_WINDOW, FRAME_MAX, KEEP_ALIVE_INTERVAL, KEEP_ALIVE_TIMEOUT, MESSAGE_MAX, Replica,
     STREAM_WINDOW,
 };
+use super::promise::Promise;
 use super::sockets::Listener;
 use super::types::{LogId, Raft, Snapshot, Types};
 use super::wire::{self, raft_server::RaftServer};
@@ -53,6 +54,9 @@ pub(super) trait Local: Send + Sync + 'static {
 
     /// Returns its Raft, or `None` as long as it does not take part in the group.
     fn raft(&self) -> Option<Raft>;
+
+    /// Returns the lease that this replica has granted to leaders.
+    fn promise(&self) -> &Promise;
 
     /// Returns why this replica may not vote for one whose log ends with that entry, if it may not.
     fn vote_refusal(&self, _last: Option<LogId>) -> Option<String> {
@@ -236,7 +240,12 @@ impl wire::raft_server::Raft for Service {
         &self,
         request: Request<wire::VoteRequest>,
     ) -> Result<Response<wire::VoteResponse>, Status> {
-        let (raft, request) = self.voter(request.into_inner()).await?;
+        let (raft, mut request) = self.voter(request.into_inner()).await?;
+        // Only for the term right after the vacant one: this replica cannot lead in an earlier term than that.
+        let vacant = request.vote.leader_id.term.checked_sub(1);
+        let release = vacant.and_then(|term| self.local.promise().release(term));
+        // The flag makes openraft disregard its own, longer lease.
+        request.leadership_transfer |= release.is_some();
         let response = raft.vote(request).await.map_err(over)?;
         Ok(Response::new(response.into()))
     }
@@ -250,15 +259,18 @@ impl wire::raft_server::Raft for Service {
             return Ok(Response::new(Box::pin(stream::empty())));
         };
         let raft = self.raft(first.target.as_ref())?;
+        let lease = self.local.promise().grant(Duration::from_millis(first.lease_ms));
         let (local, rejections) = (Arc::clone(&self.local), self.rejections.clone());
         let requests = stream::once(async { Ok(first) }).chain(requests).map(move |request| {
             let request = wire::append_entries(request?, stored_entry).map_err(Status::from);
             let request = request.inspect_err(|status| rejections.log(status))?;
             local.check(&request).map_err(Status::failed_precondition)?;
+            local.promise().renew(lease).map_err(Status::unavailable)?;
             Ok(request)
         });
         let submit = move |entries: Entries| -> Results { Box::pin(raft.stream_append(entries)) };
-        Ok(Response::new(Box::pin(answers(requests, submit, self.stop.clone()))))
+        let grant = move |response| wire::AppendResponse { lease_ms: wire::millis(lease), ..response };
+        Ok(Response::new(Box::pin(answers(requests, submit, self.stop.clone()).map_ok(grant))))
     }
 
     async fn install_snapshot(

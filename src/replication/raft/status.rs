@@ -65,7 +65,8 @@ impl Group {
         };
         status.term = Term(metrics.current_term);
         status.leader = metrics.current_leader.filter(|_| metrics.state.is_leader() || self.hears_leader());
-        status.leader_address = status.leader.and_then(|id| self.client_address(id));
+        status.leader_address =
+            status.leader.and_then(|id| self.advertised(id).or_else(|| self.client_address(id)));
         let committed = metrics.local_committed.map(|id| LogIndex(id.index()));
         status.committed_index = committed.unwrap_or_default().max(status.applied_index);
         status.snapshot_index = metrics.snapshot.map(|id| LogIndex(id.index()));

@@ -150,7 +150,7 @@ impl Group {
         let members = metrics.replication.iter().flatten();
         let matched = members
             .filter(|(id, _)| **id != self.settings.id)
-            .filter(|(id, _)| heard.get(id).is_some_and(|at| at.elapsed() < self.lease()))
+            .filter(|(id, _)| heard.get(id).is_some_and(|at| at.elapsed() < self.election_max()))
             .filter_map(|(id, matched)| Some((*id, matched.as_ref()?.index())));
         (metrics.last_log_index.unwrap_or(0), matched.collect())
     }

@@ -42,6 +42,8 @@ struct Shared<S> {
 }
 
 struct State {
+    /// The lease that the stream asks for.
+    lease: Duration,
     unanswered: VecDeque<Sent>,
     bytes: usize,
     /// Since when the other side owes something: an answer, or the end.
@@ -64,8 +66,10 @@ pub(super) fn open<S>(
     first: AppendEntriesRequest<Types>,
     input: S,
     target: wire::Target,
+    lease: Duration,
 ) -> Result<(Requests<S>, Window<S>), wire::Malformed> {
     let mut state = State {
+        lease,
         unanswered: VecDeque::new(),
         bytes: 0,
         owed_since: None,
@@ -73,7 +77,8 @@ pub(super) fn open<S>(
         failure: None,
         waker: None,
     };
-    let first = wire::AppendRequest { target: Some(target), ..state.send(first)? };
+    let first =
+        wire::AppendRequest { target: Some(target), lease_ms: wire::millis(lease), ..state.send(first)? };
     let shared = Arc::new(Shared { input: Mutex::new(Some(input)), state: Mutex::new(state) });
     Ok((Requests { shared: shared.clone(), first: Some(first) }, Window { shared }))
 }
@@ -86,7 +91,7 @@ impl State {
     fn send(&mut self, request: AppendEntriesRequest<Types>) -> Result<wire::AppendRequest, wire::Malformed> {
         let previous = request.prev_log_id;
         let last = request.entries.last().map(|entry| entry.log_id).or(previous);
-        let heard = Heard { term: request.vote.leader_id.term, at: Instant::now() };
+        let heard = Heard { term: request.vote.leader_id.term, at: Instant::now(), lease: self.lease };
         let request = wire::append_request(request)?;
         let bytes = request.entries.iter().map(bytes::Bytes::len).sum();
         self.unanswered.push_back(Sent { heard, bytes, previous, last });

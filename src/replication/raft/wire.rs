@@ -4,6 +4,7 @@
 //! [`Malformed`] and never reaches openraft, which takes such things for bugs.
 
 use std::io;
+use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::raft::{
@@ -133,7 +134,13 @@ pub(super) fn append_request(request: AppendEntriesRequest<Types>) -> Result<App
         prev_log_id: request.prev_log_id.map(Into::into),
         leader_commit: request.leader_commit.map(Into::into),
         entries: request.entries.into_iter().map(entry_bytes).collect::<Result<_, _>>()?,
+        lease_ms: 0,
     })
+}
+
+/// Returns a duration as messages carry it.
+pub(super) fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
 fn entry_bytes(entry: Entry) -> Result<Bytes, Malformed> {
@@ -197,7 +204,7 @@ impl From<StreamAppendResult<Types>> for AppendResponse {
             Err(StreamAppendError::Conflict(at)) => append_response::Result::Conflict(at.into()),
             Err(StreamAppendError::HigherVote(vote)) => append_response::Result::HigherVote(vote.into()),
         };
-        Self { result: Some(result) }
+        Self { result: Some(result), lease_ms: 0 }
     }
 }
 
@@ -330,6 +337,7 @@ mod tests {
             prev_log_id: prev.map(Into::into),
             leader_commit: Some(log_id(5, 2).into()),
             entries: entries.iter().map(|entry| Bytes::copy_from_slice(entry)).collect(),
+            lease_ms: 0,
         }
     }
 
@@ -387,7 +395,7 @@ mod tests {
         ] {
             assert_eq!(append_result(result.clone().into()).unwrap(), result);
         }
-        assert!(append_result(AppendResponse { result: None }).is_err());
+        assert!(append_result(AppendResponse::default()).is_err());
     }
 
     #[test]

@@ -150,7 +150,16 @@ impl Faults {
     fn cut(&mut self, id: usize) {
         let (nodes, net) = (self.world.shape.nodes, Arc::clone(&self.world.net));
         let others = || (0..nodes).filter(|other| *other != id);
-        match self.random.u8(..6) {
+        match self.random.u8(..8) {
+            6 => {
+                self.note(&format!("a firewall rejects all connections of n{id}"));
+                others().for_each(|other| net.reject(id, other));
+            }
+            7 => {
+                let other = self.one_but(id);
+                self.note(&format!("a firewall rejects connections between n{id} and n{other}"));
+                net.reject(id, other);
+            }
             0 | 1 => {
                 self.note(&format!("n{id} is alone"));
                 self.world.isolate(id);

@@ -10,6 +10,7 @@
 
 mod clients;
 mod disk;
+mod failover;
 mod faults;
 mod invariants;
 mod ledger;
@@ -105,13 +106,18 @@ fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| text.parse().unwrap())
 }
 
-/// Runs one seed in a process of its own.
-fn run_one(seed: u64, verbose: bool) -> Output {
+/// Returns the command that runs one seed in a process of its own.
+fn command(seed: u64) -> Command {
     let mut command = Command::new(std::env::current_exe().unwrap());
     command
         .args(["--exact", "replication::raft::tests::sim::one_simulation", "--nocapture", "--quiet"])
         .env(CHILD, seed.to_string())
         .stdin(Stdio::null());
+    command
+}
+
+fn run_one(seed: u64, verbose: bool) -> Output {
+    let mut command = command(seed);
     if verbose {
         command.env(VERBOSE, "1");
     }
@@ -224,7 +230,7 @@ impl Simulation {
         let mut random = fastrand::Rng::with_seed(seed);
         // Without syncs only processes end, never hosts.
         let flush = if random.u8(..8) == 0 { FlushMode::Async } else { FlushMode::Sync };
-        let shape = Shape {
+        let mut shape = Shape {
             nodes: if random.u8(..5) == 0 { 5 } else { 3 },
             segment_bytes: *random.choice([16 << 10, 32 << 10, 64 << 10].iter()).unwrap(),
             flush,
@@ -233,6 +239,9 @@ impl Simulation {
             clean_ms: *random.choice([50, 300].iter()).unwrap(),
             election_ms: *random.choice([(80, 160), (80, 160), (200, 400)].iter()).unwrap(),
         };
+        if std::env::var_os(failover::SCRIPT).is_some() {
+            (shape.nodes, shape.election_ms) = (if seed % 4 == 3 { 5 } else { 3 }, failover::ELECTION_MS);
+        }
         let retains_little = random.bool();
         trace.plan(&format!("{shape:?}, retains little {retains_little}"));
         let world = Arc::new(World::new(shape, retains_little, trace, random.fork()));
@@ -251,6 +260,9 @@ impl Simulation {
             self.world.start(id, None).await;
         }
         self.until("a leader", || self.world.leader_now().is_some()).await;
+        if let Ok(script) = std::env::var(failover::SCRIPT) {
+            return self.follow(&script).await;
+        }
         let (clients, mut tasks) = Clients::start(&self.world, &mut self.random);
         let mut faults = Faults::new(Arc::clone(&self.world), self.random.fork());
         let strikes = tokio::spawn(faults::strike_cutters(Arc::clone(&self.world), self.random.fork()));

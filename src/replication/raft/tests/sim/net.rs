@@ -51,6 +51,8 @@ struct State {
     random: fastrand::Rng,
     hosts: Vec<HostState>,
     cut: Vec<(usize, usize)>,
+    /// Ways on which a firewall refuses connections.
+    rejected: Vec<(usize, usize)>,
     weather: Weather,
     listeners: BTreeMap<String, (usize, mpsc::UnboundedSender<Pipe>)>,
     /// Both directions of each connection.
@@ -90,6 +92,7 @@ impl Net {
             random,
             hosts: vec![HostState::Down; hosts],
             cut: Vec::new(),
+            rejected: Vec::new(),
             weather: FINE,
             listeners: BTreeMap::new(),
             connections: Vec::new(),
@@ -147,6 +150,7 @@ impl Net {
     pub(super) fn heal(&self) {
         let mut net = self.lock();
         net.cut.clear();
+        net.rejected.clear();
         net.weather = FINE;
         drop(net);
         self.wake_all();
@@ -160,6 +164,12 @@ impl Net {
     pub(super) fn break_connections(&self, one: usize, two: usize) {
         let between = self.connections_of(|from, to| (from, to) == (one, two) || (from, to) == (two, one));
         between.iter().for_each(|direction| lock(direction).reset());
+    }
+
+    /// Resets and refuses all connections between two hosts, as if each had died.
+    pub(super) fn reject(&self, one: usize, two: usize) {
+        self.lock().rejected.extend([(one, two), (two, one)]);
+        self.break_connections(one, two);
     }
 
     fn connections_of(&self, wanted: impl Fn(usize, usize) -> bool) -> Vec<Arc<Mutex<Direction>>> {
@@ -215,7 +225,7 @@ impl Net {
         let (pipe, other) = self.pipe(from, to);
         {
             let net = self.lock();
-            let listener = net.listeners.get(&address);
+            let listener = net.listeners.get(&address).filter(|_| !net.rejected.contains(&(from, to)));
             let taken = listener.is_some_and(|(_, listener)| listener.send(other).is_ok());
             if !taken {
                 return Err(ErrorKind::ConnectionRefused.into());

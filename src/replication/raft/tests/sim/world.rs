@@ -1,5 +1,6 @@
 //! A group in a simulation: its replicas, their disks and clocks, the network between them.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -26,6 +27,8 @@ pub(super) struct World {
     pub(super) retains_little: bool,
     pub(super) net: Arc<Net>,
     pub(super) trace: Trace,
+    /// Replicas whose setting differs from the shape's at their next start.
+    pub(super) election_max_ms: Mutex<BTreeMap<usize, u64>>,
     random: Mutex<fastrand::Rng>,
     clocks: Vec<Clock>,
     replicas: Mutex<Vec<Replica>>,
@@ -54,6 +57,7 @@ impl World {
             retains_little,
             net: Net::new(nodes, random.fork(), trace.clone()),
             trace,
+            election_max_ms: Mutex::default(),
             random: Mutex::new(random),
             clocks: (0..nodes).map(|_| Clock::wrong()).collect(),
             replicas: Mutex::new((0..nodes).map(|_| Replica::default()).collect()),
@@ -90,7 +94,12 @@ impl World {
             flush: self.shape.flush,
             heartbeat_ms: self.shape.election_ms.0 / 4,
             election_min_ms: self.shape.election_ms.0,
-            election_max_ms: self.shape.election_ms.1,
+            election_max_ms: *self
+                .election_max_ms
+                .lock()
+                .unwrap()
+                .get(&id)
+                .unwrap_or(&self.shape.election_ms.1),
             entry_bytes_max: 8 << 10,
             in_flight_max: 8,
             offset_commit_interval_ms: 20,

@@ -5,6 +5,7 @@ mod consumer_offsets;
 mod cut_stays;
 mod election_safety;
 mod leader_completeness;
+mod lease;
 mod log_matching;
 mod monotonic;
 mod no_failure;
@@ -35,6 +36,7 @@ pub(super) fn all() -> Vec<Box<dyn Invariant>> {
     vec![
         Box::new(no_failure::NoFailure),
         Box::new(election_safety::ElectionSafety::default()),
+        Box::new(lease::Lease),
         Box::new(monotonic::Monotonic::default()),
         Box::new(order::Order),
         Box::new(log_matching::LogMatching::default()),
