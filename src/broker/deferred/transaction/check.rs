@@ -57,6 +57,8 @@ struct Limits {
     time_out_ms: i64,
     checks_max: u32,
     reserved_ms: i64,
+    /// Only a transaction whose first record is below this offset is discarded for its age.
+    expired_below: QueueOffset,
     /// The minimum time between two checks of a transaction.
     rest_ms: i64,
 }
@@ -168,7 +170,15 @@ async fn serve(
 
 fn limits(context: &Context, rest: Duration) -> Limits {
     let config = context.config();
+    // The leader's clock alone must not discard anything: a majority has to have deleted the first record.
+    let expired_below = if context.is_in_group() {
+        let queue = context.store().queues().get(&records::half_topic(), records::QUEUE);
+        queue.map_or(QueueOffset(0), |queue| queue.min_offset())
+    } else {
+        QueueOffset(u64::MAX)
+    };
     Limits {
+        expired_below,
         time_out_ms: i64::try_from(config.transaction_time_out).unwrap_or(i64::MAX),
         checks_max: config.transaction_check_max,
         reserved_ms: i64::try_from(config.file_reserved_time.saturating_mul(3_600_000)).unwrap_or(i64::MAX),
@@ -179,7 +189,8 @@ fn limits(context: &Context, rest: Duration) -> Limits {
 /// Returns what an open transaction needs now, if anything.
 fn need(half: &Half, now_ms: i64, limits: Limits) -> Option<Need> {
     let age_ms = now_ms - half.born_ms;
-    if half.checks >= limits.checks_max || age_ms > limits.reserved_ms {
+    let is_expired = age_ms > limits.reserved_ms && half.first < limits.expired_below;
+    if half.checks >= limits.checks_max || is_expired {
         return Some(Need::Discard);
     }
     // Apache RocketMQ checks sooner if the message asks for it. Here the premature response would win over the producer's own end.
@@ -357,7 +368,13 @@ mod tests {
     use super::*;
     use crate::model::PhysicalOffset;
 
-    const LIMITS: Limits = Limits { time_out_ms: 6_000, checks_max: 15, reserved_ms: 1_000_000, rest_ms: 0 };
+    const LIMITS: Limits = Limits {
+        time_out_ms: 6_000,
+        checks_max: 15,
+        reserved_ms: 1_000_000,
+        expired_below: QueueOffset(1),
+        rest_ms: 0,
+    };
     const NOW_MS: i64 = 5_000_000;
 
     fn half(age_ms: i64, stored_ms: i64) -> Half {
@@ -392,6 +409,8 @@ mod tests {
             (Half { checks: 14, ..plain(7_000) }, Some(Need::Check)),
             (Half { checks: 15, ..plain(7_000) }, Some(Need::Discard)),
             (plain(1_000_001), Some(Need::Discard)),
+            // The group still retains its first record, so the leader's clock may be ahead.
+            (Half { first: QueueOffset(1), ..plain(1_000_001) }, Some(Need::Check)),
             // The clock went back by an hour: store times do not. Found by the chaos suite (partitions with clock jumps, seed 2).
             (half(7_000, NOW_MS + 3_600_000), Some(Need::Check)),
         ] {
