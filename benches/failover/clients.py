@@ -78,17 +78,16 @@ def build(client: str, directory: Path) -> list[str]:
 
 class Worker:
     def __init__(self, command: Sequence[str], namesrv: int, interval_ms: int, histories: Sequence[History], directory: Path,
-                 cleanup: ExitStack) -> None:
+                 cleanup: ExitStack, own_session: bool) -> None:
         self.client = histories[0].client
         self.histories = {history.role: history for history in histories}
         self.log = directory / f"{self.client}.log"
         home = directory / self.client
         environment = {**os.environ, "HOME": str(home), "JDK_JAVA_OPTIONS": f'-Duser.home="{home}"'}
-        # Linux shares CPU time among sessions, and each Apache RocketMQ server has its own.
         with self.log.open("wb") as log:
             self.process = subprocess.Popen([*command, f"127.0.0.1:{namesrv}", self.client, str(interval_ms), ",".join(self.histories)],
                                             stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log, env=environment,
-                                            start_new_session=True)
+                                            start_new_session=own_session)
         cleanup.callback(kill, self.process)
         threading.Thread(target=self.read, daemon=True).start()
 

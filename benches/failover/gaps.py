@@ -96,7 +96,9 @@ class Measurement:
         for history in self.histories:
             if history.role == "pop":
                 self.cluster.enable_pop(history.topic, history.group)
-        self.workers = [Worker(options.workers[client], self.cluster.namesrv, options.interval_ms, histories, directory, cleanup)
+        # Linux shares CPU time among sessions. Each Apache RocketMQ server has its own, and would starve workers that share one.
+        own_session = isinstance(self.cluster, clusters.Apache)
+        self.workers = [Worker(options.workers[client], self.cluster.namesrv, options.interval_ms, histories, directory, cleanup, own_session)
                         for client, histories in by_client.items()]
 
     def note(self, text: str) -> None:
