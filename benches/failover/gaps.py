@@ -128,7 +128,11 @@ class Measurement:
         return waiting
 
     def inject(self, trials: int) -> list[Trial]:
-        if self.await_service(self.histories, time.time()):
+        def sends_succeed() -> bool:
+            return not any(at > time.time() - 2 for history in self.histories for at, _ in history.failed[-1:])
+
+        # A producer whose first route lookup timed out uses the queues of the default topic until its next poll.
+        if self.await_service(self.histories, time.time()) or not becomes_true(sends_succeed, RECOVERY_LIMIT_S):
             raise RuntimeError("the clients did not start")
         self.note("all roles are in service")
         pending = schedule(self.options.faults, trials)
