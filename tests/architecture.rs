@@ -33,7 +33,7 @@ const EDGES: [(&str, &[&str]); 16] = [
             "store",
         ],
     ),
-    ("gateway", &["config", "env", "message", "model", "remoting"]),
+    ("gateway", &["config", "env", "http", "message", "metrics", "model", "remoting"]),
     ("namesrv", &["config", "env", "model", "remoting"]),
     ("admin", &["config", "env", "message", "model", "remoting", "replication", "store"]),
 ];

@@ -40,6 +40,10 @@ impl Pool {
         Arc::new(Account { pool: Arc::clone(self), used: AtomicUsize::new(0), bytes_max })
     }
 
+    pub(super) fn used(&self) -> usize {
+        self.used.load(Ordering::Relaxed)
+    }
+
     /// An empty pool admits a frame of any size.
     fn take(&self, bytes: usize) -> bool {
         let add = |used: usize| (used == 0 || used + bytes <= self.bytes_max).then_some(used + bytes);

@@ -11,9 +11,11 @@ use tokio::net::{TcpListener, TcpSocket};
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
+use super::context::{Context, lock};
 use super::group::Group;
 use super::ports::{self, Ports};
-use super::{Context, lock, session};
+use super::replicas::LEADER_ID;
+use super::session::{self, Endpoint};
 use crate::env::LogOnce;
 use crate::remoting::body::{BrokerData, ClusterInfo};
 use crate::remoting::{Command, RequestCode, ResponseCode, ServerConfig};
@@ -54,6 +56,10 @@ impl Directory {
 
     pub(super) fn group(&self, name: &str) -> Option<Arc<Group>> {
         lock(&self.groups).get(name).map(|entry| Arc::clone(&entry.group))
+    }
+
+    pub(super) fn groups(&self) -> Vec<Arc<Group>> {
+        lock(&self.groups).values().map(|entry| Arc::clone(&entry.group)).collect()
     }
 
     /// Returns the gateway's port for a broker id; `None` if no port was free.
@@ -150,7 +156,9 @@ impl Directory {
     fn open_block(&self, group: &Arc<Group>, block: i64, first: u16) -> io::Result<()> {
         let listeners = ports::listeners(first, block).map(|(port, id)| Ok((self.listen(port)?, id)));
         for (listener, id) in listeners.collect::<io::Result<Vec<_>>>()? {
-            tokio::spawn(accept(Arc::clone(&self.context), Arc::clone(group), id, listener));
+            let endpoint =
+                Endpoint { group: Arc::clone(group), id, lookup_port: ports::port_of(first, LEADER_ID) };
+            tokio::spawn(accept(Arc::clone(&self.context), endpoint, listener));
         }
         Ok(())
     }
@@ -163,7 +171,7 @@ impl Directory {
     }
 }
 
-async fn accept(context: Arc<Context>, group: Arc<Group>, id: i64, listener: TcpListener) {
+async fn accept(context: Arc<Context>, endpoint: Endpoint, listener: TcpListener) {
     let mut failures = LogOnce::default();
     loop {
         let accepted = tokio::select! {
@@ -179,7 +187,7 @@ async fn accept(context: Arc<Context>, group: Arc<Group>, id: i64, listener: Tcp
             sleep(ACCEPT_PAUSE).await;
             continue;
         };
-        let session = session::run(Arc::clone(&context), Arc::clone(&group), id, stream, peer);
+        let session = session::run(Arc::clone(&context), endpoint.clone(), stream, peer);
         tokio::spawn(async move {
             session.await;
             drop(permit);

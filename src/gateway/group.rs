@@ -8,11 +8,11 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tokio::sync::{Notify, watch};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout_at};
 use tracing::info;
 
-use super::replicas::{Outcome, RaftReport, Replicas, Report, View};
-use super::{Context, lock};
+use super::context::{Context, lock};
+use super::replicas::{Contact, Outcome, RaftReport, Replicas, Report, View};
 use crate::remoting::body::RaftStatus;
 use crate::remoting::header::idempotence::IDEMPOTENT_SENDS;
 use crate::remoting::{CallError, Client, ClientConfig, Command, RequestCode, ResponseCode};
@@ -70,6 +70,20 @@ impl Group {
 
     pub(super) fn view(&self) -> View {
         self.view.borrow().clone()
+    }
+
+    pub(super) fn has_leader(&self) -> bool {
+        self.view.borrow().leader.is_some() && !lock(&self.replicas).is_leader_suspect()
+    }
+
+    /// Returns false if the gateway cannot connect to any broker of the group and never could. Probes until `deadline` at most.
+    pub(super) async fn can_relay(&self, deadline: Instant) -> bool {
+        if self.view.borrow().contact != Contact::Possible {
+            let mut view = self.view.subscribe();
+            self.doubt();
+            let _ = timeout_at(deadline, view.wait_for(|view| view.contact == Contact::Possible)).await;
+        }
+        self.view.borrow().contact != Contact::Refused
     }
 
     pub(super) fn ids(&self) -> Vec<i64> {

@@ -1,21 +1,56 @@
-//! The gateway's metrics.
+//! The gateway's metrics and health probes.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use hyper::StatusCode;
 
-/// The counters of all sessions.
-#[derive(Debug, Default)]
-pub(super) struct Counters {
-    pub(super) requests: Counter,
-    pub(super) replays: Counter,
-    pub(super) failures: Counter,
-    pub(super) leader_changes: Counter,
+use super::context::Context;
+use super::counters::Counters;
+use super::directory::Directory;
+use crate::http::{HttpResponse, PLAIN, respond};
+use crate::metrics::{CONTENT_TYPE, Labels, Metric, Page};
+
+const CONNECTIONS: Metric =
+    Metric::gauge("rocketmq_gateway_connections", "Open client connections to a group.");
+const LEADER_AVAILABLE: Metric = Metric::gauge(
+    "rocketmq_gateway_leader_available",
+    "1 if the last probe found a working leader or master.",
+);
+const BUFFER_BYTES: Metric =
+    Metric::gauge("rocketmq_gateway_buffer_bytes", "Used bytes of the buffer that connections share.");
+const REQUESTS: Metric = Metric::counter("rocketmq_gateway_requests_total", "Client requests for brokers.");
+const REPLAYS: Metric = Metric::counter("rocketmq_gateway_replays_total", "Requests that were sent again.");
+const FAILURES: Metric =
+    Metric::counter("rocketmq_gateway_failures_total", "Requests that the gateway failed itself.");
+const LEADER_CHANGES: Metric =
+    Metric::counter("rocketmq_gateway_leader_changes_total", "Leader changes that the gateway followed.");
+
+const GROUPS_MAX: usize = 10_000;
+
+/// Responds to an HTTP request. Readiness ignores the groups, because the gateway must keep serving the others when one fails.
+pub(super) fn page(context: &Context, directory: &Directory, path: &str) -> HttpResponse {
+    let (status, text) = match path {
+        "/metrics" => return respond(StatusCode::OK, CONTENT_TYPE, metrics(context, directory)),
+        "/readyz" if !directory.is_loaded() => {
+            (StatusCode::SERVICE_UNAVAILABLE, "no name server has responded\n")
+        }
+        "/readyz" | "/livez" => (StatusCode::OK, "ok\n"),
+        _ => (StatusCode::NOT_FOUND, "not found; available paths: /metrics, /livez, /readyz\n"),
+    };
+    respond(status, PLAIN, text.into())
 }
 
-#[derive(Debug, Default)]
-pub(super) struct Counter(AtomicU64);
-
-impl Counter {
-    pub(super) fn increment(&self) {
-        self.0.fetch_add(1, Ordering::Relaxed);
+fn metrics(context: &Context, directory: &Directory) -> String {
+    let (mut page, none) = (Page::new(GROUPS_MAX), Labels::default());
+    let Counters { requests, replays, failures, leader_changes } = &context.counters;
+    for (metric, counter) in
+        [(REQUESTS, requests), (REPLAYS, replays), (FAILURES, failures), (LEADER_CHANGES, leader_changes)]
+    {
+        page.sample(&metric, &none, counter.get());
     }
+    page.sample(&BUFFER_BYTES, &none, context.request_pool.used() + context.response_pool.used());
+    for group in directory.groups() {
+        let labels = none.and("broker_name", &group.name);
+        page.sample(&CONNECTIONS, &labels, group.sessions());
+        page.sample(&LEADER_AVAILABLE, &labels, u8::from(group.has_leader()));
+    }
+    page.text()
 }

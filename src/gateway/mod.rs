@@ -5,7 +5,10 @@
 //! to a broker. A monitor per group (`group`, `replicas`) finds the leader, and the session then replays `heartbeats` and pending
 //! requests (`request`) on a new link. The gateway stores nothing.
 
+mod advertised;
 mod budget;
+mod context;
+mod counters;
 mod directory;
 mod group;
 mod heartbeats;
@@ -20,36 +23,4 @@ mod routes;
 mod session;
 mod socket;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
-
-use tokio::sync::{Semaphore, watch};
-
 pub use process::run_main;
-
-/// What all tasks of a gateway share.
-#[derive(Debug)]
-struct Context {
-    /// How long a request waits for a broker.
-    leader_wait: Duration,
-    name_servers: name_servers::NameServers,
-    /// Separate pools, so that requests cannot take the memory that their responses need.
-    request_pool: Arc<budget::Pool>,
-    response_pool: Arc<budget::Pool>,
-    /// One permit for each session.
-    sessions: Arc<Semaphore>,
-    send_ids: request::SendIds,
-    counters: metrics::Counters,
-    /// Becomes true at shutdown.
-    stopping: watch::Sender<bool>,
-}
-
-impl Context {
-    async fn stopped(&self) {
-        let _ = self.stopping.subscribe().wait_for(|stopping| *stopping).await;
-    }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}

@@ -58,8 +58,11 @@ impl NameServers {
     }
 
     /// Sends an update to all name servers, because the client sees only one. Returns the first failure, if there is one.
-    pub(super) async fn write(&self, request: &Command) -> Result<Command, CallError> {
-        let calls = self.addresses.iter().map(|address| self.client.call(address, request.clone(), TIMEOUT));
+    ///
+    /// `own` replaces the shared connections.
+    pub(super) async fn write(&self, request: &Command, own: Option<&Client>) -> Result<Command, CallError> {
+        let client = own.unwrap_or(&self.client);
+        let calls = self.addresses.iter().map(|address| client.call(address, request.clone(), TIMEOUT));
         let results = join_all(calls).await.into_iter();
         let is_success = |result: &Result<Command, CallError>| {
             result.as_ref().is_ok_and(|response| response.response_code() == Some(ResponseCode::Success))

@@ -9,24 +9,27 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Parser;
-use tokio::net::lookup_host;
+use tokio::net::{TcpListener, lookup_host};
 use tokio::runtime::Builder;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
 use tracing::info;
 
-use super::Context;
+use super::advertised::Advertised;
 use super::budget::Pool;
+use super::context::Context;
+use super::counters::Counters;
 use super::directory::Directory;
-use super::metrics::Counters;
+use super::metrics;
 use super::name_servers::NameServers;
 use super::ports::Ports;
 use super::request::SendIds;
-use super::routes::{Advertised, Routes};
+use super::routes::Routes;
 use super::session::DRAIN_TIMEOUT;
 use crate::config::{is_host_and_port, is_own_address};
 use crate::env::{Clock, Random, raise_file_limit, start_logging};
+use crate::http;
 use crate::remoting::{Server, ServerConfig};
 
 /// The size of the default port range, which has room for 32 groups.
@@ -69,6 +72,9 @@ struct Options {
     /// Maximum number of client connections to brokers
     #[arg(long, value_name = "N", default_value_t = 10_000, value_parser = clap::value_parser!(u16).range(1..))]
     connections_max: u16,
+    /// Serve /metrics, /livez and /readyz on this address
+    #[arg(long, value_name = "HOST:PORT")]
+    http: Option<String>,
     /// Worker threads
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..))]
     threads: u8,
@@ -114,10 +120,11 @@ async fn run(options: Options) -> Result<(), String> {
     let address = server.local_addr();
     let first = address.port().saturating_add(2);
     let range = options.ports.clone().unwrap_or(first..=first.saturating_add(DEFAULT_PORTS - 1));
-    let advertised = Arc::new(advertised(&options, address.port(), &range)?);
+    let advertised = advertised(&options, address.port(), &range).await?;
     let ports = Ports::new(range, options.pin.iter().cloned().collect())?;
     let context = Arc::new(Context {
         leader_wait: Duration::from_millis(options.leader_wait_ms),
+        advertised,
         name_servers: NameServers::new(name_servers(&options, address).await?),
         request_pool: Pool::new(buffer_bytes / 2),
         response_pool: Pool::new(buffer_bytes / 2),
@@ -127,9 +134,17 @@ async fn run(options: Options) -> Result<(), String> {
         stopping: watch::Sender::new(false),
     });
     let directory = Arc::new(Directory::new(Arc::clone(&context), address.ip(), ports));
+    if let Some(address) = &options.http {
+        let listener = TcpListener::bind(address).await;
+        let listener = listener.map_err(|error| format!("cannot listen on {address}: {error}"))?;
+        let (context, directory, stop) =
+            (Arc::clone(&context), Arc::clone(&directory), context.stopping.subscribe());
+        let page = move |path: String| std::future::ready(metrics::page(&context, &directory, &path));
+        tokio::spawn(http::serve(listener, page, stop));
+    }
     // Clients may hold routes from before a restart, so the ports open first. A failure is retried and logged below.
     let _ = directory.refresh().await;
-    let routes = Routes { context: Arc::clone(&context), directory: Arc::clone(&directory), advertised };
+    let routes = Routes::new(Arc::clone(&context), Arc::clone(&directory));
     // Scripts wait for this line.
     let _ = writeln!(stdout(), "The gateway boot success. address {address}");
     let shutdown = async {
@@ -170,7 +185,11 @@ async fn name_servers(options: &Options, own: SocketAddr) -> Result<Vec<String>,
     Ok(addresses)
 }
 
-fn advertised(options: &Options, own_port: u16, range: &RangeInclusive<u16>) -> Result<Advertised, String> {
+async fn advertised(
+    options: &Options,
+    own_port: u16,
+    range: &RangeInclusive<u16>,
+) -> Result<Advertised, String> {
     let Some(text) = &options.advertise else { return Ok(Advertised::default()) };
     let invalid =
         || format!("--advertise {text:?}: expected HOST or HOST:PORT, with brackets around an IPv6 address");
@@ -189,7 +208,9 @@ fn advertised(options: &Options, own_port: u16, range: &RangeInclusive<u16>) -> 
     if ports.any(|port| !(1..=i32::from(u16::MAX)).contains(&(i32::from(port) + port_shift))) {
         return Err(format!("--advertise {text}: the shifted broker ports are not between 1 and 65535"));
     }
-    Ok(Advertised { host: Some(host.to_owned()), port_shift })
+    let found = lookup_host(format!("{host}:{port}")).await.into_iter().flatten();
+    let ip = found.map(|address| address.ip()).min_by_key(|ip| !ip.is_ipv4());
+    Ok(Advertised { host: Some(host.to_owned()), ip, port_shift: port.wrapping_sub(own_port) })
 }
 
 fn parse_range(text: &str) -> Result<RangeInclusive<u16>, &'static str> {

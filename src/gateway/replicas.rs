@@ -75,9 +75,21 @@ pub(super) enum Role {
     Substitute,
 }
 
+/// Whether the gateway has ever reached a group.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Contact {
+    #[default]
+    Pending,
+    /// A broker has responded, or is silent.
+    Possible,
+    /// Every broker refuses connections, and none has ever responded.
+    Refused,
+}
+
 /// What sessions need to know of a group.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct View {
+    pub(super) contact: Contact,
     pub(super) leader: Option<Target>,
     pub(super) term: u64,
     /// Whether requests should wait for a leader instead of failing at once.
@@ -329,7 +341,17 @@ impl Replicas {
             .iter()
             .filter(|(address, replica)| self.leader.as_ref() != Some(*address) && self.is_down(replica));
         let down: BTreeSet<_> = down.map(|(address, _)| address.clone()).collect();
+        let all = || self.replicas.values();
+        let contact =
+            if all().any(|replica| replica.report.is_some() || (replica.has_failed && !replica.is_gone)) {
+                Contact::Possible
+            } else if all().all(|replica| replica.is_gone) && !self.replicas.is_empty() {
+                Contact::Refused
+            } else {
+                Contact::Pending
+            };
         View {
+            contact,
             leader: self.leader.as_ref().and_then(target),
             term: self.term,
             expects_leader: (is_starting || self.is_raft())

@@ -1,63 +1,72 @@
 //! The gateway as a name server: forwards requests and replaces the broker addresses in the responses.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::net::IpAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
-use super::Context;
+use tokio::time::Instant;
+
+use super::context::{Context, lock};
 use super::directory::Directory;
 use super::replicas::LEADER_ID;
-use crate::remoting::body::{
-    BrokerData, ClusterInfo, GetBrokerMemberGroupResponseBody, TopicList, TopicRouteData,
-};
+use crate::remoting::body::{BrokerData, ClusterInfo, TopicList, TopicRouteData};
 use crate::remoting::json::{self, Style};
-use crate::remoting::{Answer, Command, Connection, RequestCode, ResponseCode, Service, version};
+use crate::remoting::{
+    Answer, Client, ClientConfig, Command, Connection, RequestCode, ResponseCode, Service, version,
+};
 
-/// How clients reach the gateway.
-#[derive(Debug, Clone, Default)]
-pub(super) struct Advertised {
-    /// `None`: the address to which the client connected.
-    pub(super) host: Option<String>,
-    /// What NAT adds to each port.
-    pub(super) port_shift: i32,
-}
+/// How long a lookup waits for the first contact with its groups.
+const CONTACT_WAIT: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Clone)]
 pub(super) struct Routes {
-    pub(super) context: Arc<Context>,
-    pub(super) directory: Arc<Directory>,
-    pub(super) advertised: Arc<Advertised>,
+    context: Arc<Context>,
+    directory: Arc<Directory>,
+    /// By connection id. Name servers tie a broker's registration to its connection, so each broker gets its own.
+    registrants: Arc<Mutex<HashMap<u64, Client>>>,
 }
 
 impl Service for Routes {
     async fn call(&self, connection: &Connection, request: Command) -> Answer {
+        use RequestCode::{BrokerHeartbeat, QueryDataVersion, RegisterBroker, UnregisterBroker};
+        let is_registration = matches!(
+            request.request_code(),
+            Some(RegisterBroker | UnregisterBroker | QueryDataVersion | BrokerHeartbeat)
+        );
+        let registrant = is_registration.then(|| {
+            let mut registrants = lock(&self.registrants);
+            registrants.entry(connection.id()).or_insert_with(|| Client::new(ClientConfig::default())).clone()
+        });
         let (routes, local) = (self.clone(), connection.local().ip());
         Answer::later(async move {
-            routes.respond(request, local).await.unwrap_or_else(|error| {
+            routes.respond(request, registrant, local).await.unwrap_or_else(|error| {
                 Command::response(ResponseCode::SystemError).with_remark(format!("gateway: {error}"))
             })
         })
     }
 
-    fn closed(&self, _: &Connection) {}
+    fn closed(&self, connection: &Connection) {
+        lock(&self.registrants).remove(&connection.id());
+    }
 }
 
 impl Routes {
-    async fn respond(&self, mut request: Command, local: IpAddr) -> Result<Command, String> {
+    pub(super) fn new(context: Arc<Context>, directory: Arc<Directory>) -> Self {
+        Self { context, directory, registrants: Arc::default() }
+    }
+
+    async fn respond(
+        &self,
+        mut request: Command,
+        registrant: Option<Client>,
+        local: IpAddr,
+    ) -> Result<Command, String> {
         use RequestCode as Code;
         request.clear_oneway();
         let (code, name_servers) = (request.request_code(), &self.context.name_servers);
         let response = match code {
-            Some(
-                Code::RegisterBroker
-                | Code::UnregisterBroker
-                | Code::QueryDataVersion
-                | Code::BrokerHeartbeat,
-            ) => {
-                return Err(
-                    "brokers cannot register through a gateway; set namesrvAddr to the name servers".into()
-                );
-            }
+            _ if registrant.is_some() => name_servers.write(&request, registrant.as_ref()).await,
             Some(
                 Code::PutKvConfig
                 | Code::DeleteKvConfig
@@ -66,7 +75,7 @@ impl Routes {
                 | Code::DeleteTopicInNamesrv
                 | Code::RegisterTopicInNamesrv
                 | Code::UpdateNamesrvConfig,
-            ) => name_servers.write(&request).await,
+            ) => name_servers.write(&request, None).await,
             _ => name_servers.read(&request).await,
         };
         let response = response.map_err(|error| format!("a name server did not respond: {error}"))?;
@@ -83,18 +92,8 @@ impl Routes {
             Some(Code::GetBrokerClusterInfo) => {
                 let mut info: ClusterInfo = decode(&response)?;
                 self.directory.record(info.broker_addr_table.values());
-                for data in info.broker_addr_table.values_mut() {
-                    self.replace(&data.broker_name, &mut data.broker_addrs, local)?;
-                }
+                self.replace(info.broker_addr_table.values_mut(), local).await?;
                 json::to_vec(&info)
-            }
-            Some(Code::GetBrokerMemberGroup) => {
-                let mut body: GetBrokerMemberGroupResponseBody = decode(&response)?;
-                if let Some(group) = &mut body.broker_member_group {
-                    self.directory.refresh().await?;
-                    self.replace(&group.broker_name, &mut group.broker_addrs, local)?;
-                }
-                json::to_vec(&body)
             }
             Some(Code::GetSystemTopicListFromNs) => {
                 let mut list: TopicList = decode(&response)?;
@@ -115,25 +114,32 @@ impl Routes {
             self.directory.refresh().await?;
         }
         self.directory.record(route.broker_datas.iter());
-        for BrokerData { broker_name, broker_addrs, .. } in &mut route.broker_datas {
+        for data in &mut route.broker_datas {
             // A route from during an election has no leader, and a Go producer would keep it for 30 s.
-            let view = self.directory.group(broker_name).map(|group| group.view());
+            let view = self.directory.group(&data.broker_name).map(|group| group.view());
             if view.is_some_and(|view| view.is_raft() && view.expects_leader) {
-                broker_addrs.entry(LEADER_ID).or_default();
+                data.broker_addrs.entry(LEADER_ID).or_default();
             }
-            self.replace(broker_name, broker_addrs, local)?;
         }
+        self.replace(route.broker_datas.iter_mut(), local).await?;
         Ok(route)
     }
 
-    fn replace(
+    /// A group that the gateway has never been able to connect to keeps its addresses. Clients may still reach it, and otherwise
+    /// their errors name the broker.
+    async fn replace(
         &self,
-        name: &str,
-        addresses: &mut BTreeMap<i64, String>,
+        groups: impl Iterator<Item = &mut BrokerData>,
         local: IpAddr,
     ) -> Result<(), String> {
-        for (id, address) in addresses {
-            *address = self.address(name, *id, local)?;
+        let deadline = Instant::now() + CONTACT_WAIT;
+        for BrokerData { broker_name, broker_addrs, .. } in groups {
+            let Some(group) = self.directory.group(broker_name) else { continue };
+            if group.can_relay(deadline).await {
+                for (id, address) in broker_addrs {
+                    *address = self.address(broker_name, *id, local)?;
+                }
+            }
         }
         Ok(())
     }
@@ -142,12 +148,7 @@ impl Routes {
         let port = self.directory.port(name, id);
         let port =
             port.ok_or_else(|| format!("no free ports for group {name}; widen --ports or set --pin"))?;
-        let port = i32::from(port) + self.advertised.port_shift;
-        Ok(match (&self.advertised.host, local) {
-            (Some(host), _) => format!("{host}:{port}"),
-            (None, IpAddr::V4(ip)) => format!("{ip}:{port}"),
-            (None, IpAddr::V6(ip)) => format!("[{ip}]:{port}"),
-        })
+        Ok(self.context.advertised.address(local, port))
     }
 }
 

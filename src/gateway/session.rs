@@ -19,8 +19,9 @@ use tokio::sync::watch;
 use tokio::time::{Instant, Sleep, sleep};
 use tracing::debug;
 
-use super::Context;
+use super::advertised::replace_store_host;
 use super::budget::Account;
+use super::context::Context;
 use super::group::Group;
 use super::heartbeats::{Heartbeats, SUPPORTS_V2};
 use super::link::Link;
@@ -51,19 +52,25 @@ const LINKS_MAX: usize = 4;
 /// Requests of brokers that may await the client's response.
 const CALLBACKS_MAX: usize = 4096;
 
-/// Serves a client of broker id `id` until it disconnects.
-pub(super) async fn run(
-    context: Arc<Context>,
-    group: Arc<Group>,
-    id: i64,
-    stream: TcpStream,
-    peer: SocketAddr,
-) {
+/// What a listener stands for.
+#[derive(Debug, Clone)]
+pub(super) struct Endpoint {
+    pub(super) group: Arc<Group>,
+    pub(super) id: i64,
+    /// The port of the group that offset message ids name.
+    pub(super) lookup_port: u16,
+}
+
+/// Serves a client until it disconnects.
+pub(super) async fn run(context: Arc<Context>, endpoint: Endpoint, stream: TcpStream, peer: SocketAddr) {
+    let Endpoint { group, id, lookup_port } = endpoint;
+    let local = stream.local_addr().ok();
     let mut changes = group.subscribe();
     let mut session = Session {
         client: Some(Socket::accepted(stream, context.request_pool.account(REQUEST_BYTES_MAX))),
         peer: SocketAddr::new(peer.ip().to_canonical(), peer.port()),
         responses: context.response_pool.account(RESPONSE_BYTES_MAX),
+        store_host: local.and_then(|local| context.advertised.socket_address(local.ip(), lookup_port)),
         context: Arc::clone(&context),
         group,
         id,
@@ -103,6 +110,7 @@ struct Session {
     /// `None` once the client has gone.
     client: Option<Socket>,
     peer: SocketAddr,
+    store_host: Option<SocketAddr>,
     responses: Arc<Account>,
     view: View,
     target: Option<Target>,
@@ -424,9 +432,14 @@ impl Session {
     }
 
     fn deliver(&mut self, request: &Request, mut response: Frame) {
+        let is_edited = match (request.code(), self.store_host) {
+            (Some(RequestCode::HeartBeat), _) => response.command.ext_fields.remove(SUPPORTS_V2),
+            (Some(code), Some(host)) => replace_store_host(code, &mut response.command, host),
+            _ => false,
+        };
         let Some(client) = self.complete(request) else { return };
-        if request.code() == Some(RequestCode::HeartBeat) && response.command.ext_fields.remove(SUPPORTS_V2) {
-            client.push_command(&response.command);
+        if is_edited {
+            client.push_edited(response);
         } else {
             client.push(response.bytes);
         }
@@ -449,7 +462,7 @@ impl Session {
     }
 
     /// Passes a broker's request to the client.
-    fn relay_callback(&mut self, link: u64, frame: Frame) {
+    fn relay_callback(&mut self, link: u64, mut frame: Frame) {
         let sequence = self.next_sequence();
         let Some(client) = &mut self.client else { return };
         if frame.command.is_oneway() {
@@ -459,7 +472,8 @@ impl Session {
             self.callbacks.pop_first();
         }
         self.callbacks.insert(sequence, (link, frame.command.opaque));
-        client.push_command(&Command { opaque: opaque_of(sequence), ..frame.command });
+        frame.command.opaque = opaque_of(sequence);
+        client.push_edited(frame);
     }
 
     fn answer_callback(&mut self, response: Command) {

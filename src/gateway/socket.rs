@@ -49,6 +49,17 @@ impl AsRef<[u8]> for Buffer {
     }
 }
 
+/// An empty piece of output that keeps a frame alive.
+struct Retained {
+    _frame: Bytes,
+}
+
+impl AsRef<[u8]> for Retained {
+    fn as_ref(&self) -> &[u8] {
+        &[]
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct Socket {
     stream: TcpStream,
@@ -171,6 +182,12 @@ impl Socket {
         for slice in command.body.slices() {
             self.push(slice.clone());
         }
+    }
+
+    /// Queues a frame whose command was changed. Its memory stays charged until it is written.
+    pub(super) fn push_edited(&mut self, frame: Frame) {
+        self.push_command(&frame.command);
+        self.push(Bytes::from_owner(Retained { _frame: frame.bytes }));
     }
 
     pub(super) fn output_bytes(&self) -> usize {

@@ -12,6 +12,7 @@ mod tag;
 pub use batch::{BatchError, BatchMessage, decode_batch, encode_batch};
 pub use id::{OffsetMessageId, UniqueIds};
 pub use properties::{Properties, PropertiesRef, key};
+pub(crate) use record::set_store_host;
 pub use record::{
     BLANK_MAGIC, BLANK_MIN, EncodeError, MAGIC_V1, MAGIC_V2, Message, PROPERTIES_MAX, RECORD_MIN, Record,
     RecordError, Scanned, crc32, encode_record, move_record, patch_record, records, scan,

@@ -185,6 +185,17 @@ pub fn move_record(record: &mut [u8], physical_offset: PhysicalOffset) {
     record[PHYSICAL_OFFSET_AT..PHYSICAL_OFFSET_AT + 8].copy_from_slice(&physical_offset.0.to_be_bytes());
 }
 
+/// Replaces the store host of the valid record at the start of `record`, if both addresses have the same IP version.
+pub(crate) fn set_store_host(record: &mut [u8], host: SocketAddr) {
+    let sys_flag = i32::from_be_bytes(fixed(record, SYS_FLAG_AT));
+    if (sys_flag & SysFlag::STORE_HOST_V6 != 0) == host.is_ipv6() {
+        let at = BORN_HOST_AT + host_len(sys_flag & SysFlag::BORN_HOST_V6 != 0) + size_of::<i64>();
+        let mut encoded = Vec::new();
+        put_host(host, &mut encoded);
+        record[at..at + encoded.len()].copy_from_slice(&encoded);
+    }
+}
+
 fn fixed<const N: usize>(record: &[u8], at: usize) -> [u8; N] {
     record[at..at + N].try_into().expect("the slice has N bytes")
 }

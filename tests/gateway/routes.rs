@@ -3,14 +3,21 @@
 use std::net::SocketAddr;
 use std::process::Command as Process;
 
+use quorate::message::{OffsetMessageId, Record};
 use quorate::remoting::RequestCode::{
-    GetBrokerClusterInfo, GetMaxOffset, GetRouteinfoByTopic, PutKvConfig, RegisterBroker,
+    GetBrokerClusterInfo, GetMaxOffset, GetRaftStatus, GetRouteinfoByTopic, PutKvConfig, RegisterBroker,
 };
 use quorate::remoting::body::ClusterInfo;
+use quorate::remoting::{Command, ResponseCode};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
 
 use super::Gateway;
 use super::mock::{GROUP, Mock, MockGroup};
-use crate::harness::{Outgoing, Peer, Socket, TestCluster, free_port, port_with_room, request, texts};
+use crate::harness::{
+    Outgoing, PATIENCE, Peer, Socket, TestCluster, free_port, port_with_room, request, texts, wait,
+};
 
 fn port(address: &str) -> u16 {
     address.rsplit_once(':').unwrap().1.parse().unwrap()
@@ -42,6 +49,13 @@ async fn a_single_broker_is_served_on_both_ports_also_after_restarts() {
     assert_eq!(client.ask(3, send(b"same connection")).await.0.code, 0);
     let stored = texts(&Peer::new(&address).queue("T", 0).await);
     assert_eq!(stored, ["direct", "vip", "old route", "same connection"]);
+
+    let id = Peer::new(vip).send(&Outgoing::default()).await.msg_id;
+    let id = OffsetMessageId::parse(&id).unwrap();
+    assert_eq!(id.host.to_string(), address, "a lookup by offset message id uses the gateway");
+    let found = Peer::new(id.host).by_position(id.offset.0).await.body.to_bytes();
+    let record = Record::decode(&found).unwrap();
+    assert_eq!((record.store_host, record.body), (id.host, &b"body"[..]));
     cluster.stop().await;
 }
 
@@ -70,8 +84,15 @@ async fn lookups_skip_a_silent_name_server_and_updates_reach_all() {
     silent.expect(PutKvConfig).await.succeed();
     working.expect(PutKvConfig).await.succeed();
     assert_eq!(client.receive().await.unwrap().code, 0);
-    let (refused, _) = client.ask(2, request(RegisterBroker, &[])).await;
-    assert!(refused.remark.unwrap().contains("cannot register through a gateway"));
+
+    let mut registrant = Socket::open(&gateway.address).await;
+    registrant.send(1, request(RegisterBroker, &[])).await;
+    let connections =
+        [silent.expect(RegisterBroker).await.connection, working.expect(RegisterBroker).await.connection];
+    drop(registrant);
+    for connection in connections {
+        timeout(PATIENCE, connection.closed()).await.expect("the name server sees the broker leave");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -93,9 +114,53 @@ async fn routes_have_the_advertised_host_and_shifted_or_pinned_ports() {
     let (namesrv, broker, pinned) = (Mock::start().await, Mock::start().await, port_with_room(8));
     namesrv.list(&[(GROUP, &[(0, &broker)])]);
     let pin = format!("{GROUP}={pinned}");
-    let gateway = Gateway::start(&namesrv.address, &["--advertise", "outside.example:30000", "--pin", &pin]);
+    let gateway = Gateway::start(&namesrv.address, &["--advertise", "192.0.2.10:30000", "--pin", &pin]);
     let expected = 30_000 + i32::from(pinned) + 2 - i32::from(port(&gateway.address));
-    assert_eq!(gateway.route("T", GROUP).await[&0], format!("outside.example:{expected}"));
+    assert_eq!(gateway.route("T", GROUP).await[&0], format!("192.0.2.10:{expected}"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_group_that_the_gateway_has_never_reached_keeps_its_addresses() {
+    let (namesrv, broker) = (Mock::start().await, Mock::start().await);
+    broker.kill();
+    namesrv.list(&[(GROUP, &[(0, &broker)])]);
+    let gateway = Gateway::start(&namesrv.address, &[]);
+    wait("the broker's own address", async || {
+        (gateway.route("T", GROUP).await[&0] == broker.address).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn probes_and_metrics_follow_the_name_server_and_the_leader() {
+    let (namesrv, mut broker) = (Mock::start().await, Mock::start().await);
+    broker.always(GetRaftStatus, Some(Command::not_supported(GetRaftStatus.number())));
+    namesrv.always(GetBrokerClusterInfo, Some(Command::response(ResponseCode::SystemError)));
+    let http = format!("127.0.0.1:{}", free_port());
+    let gateway = Gateway::start(&namesrv.address, &["--http", &http]);
+    let shows = async |path: &str, expected: &[&str]| {
+        wait(&format!("{expected:?} at {path}"), async || {
+            let (mut stream, mut page) = (TcpStream::connect(&http).await.unwrap(), String::new());
+            stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes()).await.unwrap();
+            stream.read_to_string(&mut page).await.unwrap();
+            expected.iter().all(|text| page.contains(text)).then_some(())
+        })
+        .await;
+    };
+    shows("/livez", &[" 200 OK"]).await;
+    shows("/readyz", &[" 503 "]).await;
+    namesrv.list(&[(GROUP, &[(0, &broker)])]);
+    shows("/readyz", &[" 200 OK"]).await;
+
+    let mut client = Socket::open(&gateway.route("T", GROUP).await[&0]).await;
+    client.send(1, request(GetMaxOffset, &[])).await;
+    broker.expect(GetMaxOffset).await;
+    let (connections, leader) =
+        (r#"_connections{broker_name="broker-a"}"#, r#"_leader_available{broker_name="broker-a"}"#);
+    shows("/metrics", &[&format!("{connections} 1\n"), &format!("{leader} 1\n"), "_requests_total 1\n"])
+        .await;
+    broker.kill();
+    shows("/metrics", &[&format!("{leader} 0\n"), "_failures_total 1\n"]).await;
 }
 
 #[test]

@@ -1,0 +1,39 @@
+//! What all tasks of a gateway share.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::sync::{Semaphore, watch};
+
+use super::advertised::Advertised;
+use super::budget::Pool;
+use super::counters::Counters;
+use super::name_servers::NameServers;
+use super::request::SendIds;
+
+#[derive(Debug)]
+pub(super) struct Context {
+    /// How long a request waits for a broker.
+    pub(super) leader_wait: Duration,
+    pub(super) advertised: Advertised,
+    pub(super) name_servers: NameServers,
+    /// Separate pools, so that requests cannot take the memory that their responses need.
+    pub(super) request_pool: Arc<Pool>,
+    pub(super) response_pool: Arc<Pool>,
+    /// One permit for each session.
+    pub(super) sessions: Arc<Semaphore>,
+    pub(super) send_ids: SendIds,
+    pub(super) counters: Counters,
+    /// Becomes true at shutdown.
+    pub(super) stopping: watch::Sender<bool>,
+}
+
+impl Context {
+    pub(super) async fn stopped(&self) {
+        let _ = self.stopping.subscribe().wait_for(|stopping| *stopping).await;
+    }
+}
+
+pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
