@@ -134,16 +134,9 @@ fn lock(absent: &Absent) -> MutexGuard<'_, HashSet<Group>> {
 
 async fn round(transactions: &Arc<Transactions>, permit: LeaderPermit, rest: Duration) -> Result<(), Error> {
     let context = transactions.context();
-    let mut limits = limits(context, rest);
+    let limits = limits(context, rest);
     transactions.catch_up(permit).await?;
     let now_ms = context.delivery_now_ms();
-    if context.is_in_group() {
-        // The leader's clock alone must not expire a transaction. The log start shows what a majority considers expired.
-        let store = Arc::clone(context.store());
-        let oldest_ms = blocking(move || Ok(store.store_timestamp(store.log().min()))).await?;
-        limits.reserved_ms =
-            limits.reserved_ms.max(oldest_ms.map_or(i64::MAX, |oldest_ms| now_ms.saturating_sub(oldest_ms)));
-    }
     let needy: Vec<(QueueOffset, Need)> = transactions
         .with(permit, |table| {
             table.idle().filter_map(|(offset, half)| Some((offset, need(&half, now_ms, limits)?))).collect()
