@@ -15,6 +15,7 @@ mod gateway;
 mod group_admin;
 mod harness;
 mod http;
+mod idempotence;
 mod kill;
 mod light_queues;
 mod limits;

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::clients::idempotence::Idempotence;
 use super::clients::registry::Clients;
 use super::clients::relay::Relay;
 use super::cluster::forward::Forward;
@@ -36,6 +37,7 @@ pub(crate) struct Broker {
     pub(crate) deferred: Arc<Deferred>,
     pub(crate) transactions: Arc<Transactions>,
     pub(crate) cold: ColdThresholds,
+    pub(crate) idempotence: Arc<Idempotence>,
     pub(crate) relay: Arc<Relay>,
 }
 

@@ -228,6 +228,10 @@ settings! {
         recall_message_enable: bool = false,
         /// Store the reply of a request-reply exchange in addition to pushing it to the requester.
         store_reply_message_enable: bool = true,
+        /// Store a producer's own retry only once. A send is a retry if this broker group has stored a message with the same producer
+        /// group, topic, message ID, properties and body in the last 60 s, in any queue. Leave it off if applications send one
+        /// message object repeatedly on purpose. Replays by a gateway are always deduplicated.
+        enable_idempotent_send: bool = false,
 
         // Storage.
 

@@ -84,6 +84,23 @@ impl PendingAppend {
         .await
     }
 
+    /// Returns a second handle, for [`PendingAppend::outcome`]. Only one handle may be awaited.
+    pub(crate) fn share(&self) -> Self {
+        Self { slot: Arc::clone(&self.slot), writing: self.writing.clone() }
+    }
+
+    /// Returns `None` while the append is pending.
+    pub(crate) fn outcome(&self) -> Option<Result<(), Error>> {
+        self.slot.lock().done.clone()
+    }
+
+    /// Makes sure that the draft is written even if nobody awaits it yet.
+    pub(crate) fn hurry(&self) {
+        if let Some(writing) = &self.writing {
+            writing.call();
+        }
+    }
+
     fn write(&self) {
         if let Some(writing) = &self.writing {
             writing.write_few();

@@ -99,6 +99,7 @@ impl Committer {
                 super::Error::Poisoned(format!("record at {at}: {error}"))
             })?;
             self.store.dispatch_record(&record, Announce::Yes)?;
+            self.store.send_window.observe(&record);
             at = at.plus(record.total_size as u64);
         }
         self.store.dispatched.fetch_max(end.0, Ordering::AcqRel);

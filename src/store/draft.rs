@@ -6,7 +6,7 @@ use crate::message::{Message, Record, encode_record, move_record, patch_record};
 use crate::model::{PhysicalOffset, QueueId, QueueOffset, Topic};
 
 use super::consume_queue::has_queue;
-use super::{Appended, Result, Store, light};
+use super::{Appended, Result, SendMark, Store, light};
 
 /// One or more encoded records, appended as one piece. Offsets are still blank.
 ///
@@ -133,6 +133,11 @@ impl Draft {
         encode_record(&Message { properties, ..*message }, &mut self.bytes)?;
         self.starts.push(start);
         Ok(())
+    }
+
+    /// Marks the first record as the result of an idempotent send.
+    pub(crate) fn mark(&mut self, mark: SendMark) {
+        mark.write(&mut self.bytes);
     }
 
     /// Makes room for so many further bytes of records.

@@ -99,6 +99,7 @@ impl Store {
 
     /// Flushes the log, writes out queue entries, and makes a checkpoint if one is due.
     pub(super) fn flush_once(&self) -> Result<()> {
+        self.send_window.expire();
         self.flush_log()?;
         if self.is_due(&self.queues_written_ms, QUEUES_INTERVAL_MS) {
             self.write_queues()?;

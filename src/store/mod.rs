@@ -22,6 +22,8 @@ mod read;
 mod recovery;
 mod retention;
 mod segment;
+mod send_mark;
+mod send_window;
 #[cfg(test)]
 mod tests;
 mod time_search;
@@ -54,6 +56,7 @@ pub use read::{Boundary, Read, ReadLimits, ReadStatus};
 pub use recovery::{EntryOptions, Opened, OpenedEntries, QueueSeed};
 pub use retention::Retention;
 pub(crate) use retention::WantedStart;
+pub(crate) use send_mark::{SendKey, SendMark};
 
 use crate::env::{self, Clock, Disk, Lock, UnderWay};
 use crate::metrics::Histogram;
@@ -175,6 +178,7 @@ pub struct Store {
     /// Positions of committed records that cannot be read back, until they are mended or deleted.
     damages: Mutex<BTreeSet<PhysicalOffset>>,
     integrity: integrity::Integrity,
+    send_window: send_window::SendWindow,
     listener: Listener,
     /// Held so that no other broker opens the same folders.
     _locks: Vec<Lock>,

@@ -203,6 +203,7 @@ impl Store {
             config.index_entries,
         );
         Ok(Self {
+            send_window: super::send_window::SendWindow::new(&clock),
             retention: RwLock::new(config.retention.clone()),
             integrity: super::integrity::Integrity::new(&config, &disk),
             config,

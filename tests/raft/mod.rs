@@ -11,6 +11,7 @@ mod failover;
 mod figures;
 mod files;
 mod group;
+mod idempotence;
 mod identity;
 mod java;
 mod light_queues;

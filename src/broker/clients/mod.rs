@@ -4,5 +4,6 @@ pub(crate) mod callbacks;
 pub(crate) mod channel;
 pub(crate) mod consumer_list;
 pub(crate) mod heartbeat;
+pub(crate) mod idempotence;
 pub(crate) mod registry;
 pub(crate) mod relay;

@@ -5,16 +5,17 @@
 use std::sync::Arc;
 
 use crate::broker::caller::Caller;
+use crate::broker::clients::idempotence::{Attempt, Claimed, Idempotence};
 use crate::broker::context::limits::ensure_client_topic;
 use crate::broker::context::{Context, tombstones};
 use crate::broker::deferred::delay;
-use crate::broker::deferred::redelivery::{Batch, Redelivery, record_at};
+use crate::broker::deferred::redelivery::{Redelivery, record_at};
 use crate::broker::deferred::state::Deferred;
 use crate::broker::deferred::target::Target;
 use crate::broker::error::Error;
-use crate::broker::stats::MessageType;
+use crate::broker::stats::{MessageType, Put};
 use crate::message::{OffsetMessageId, Record, key};
-use crate::model::{Perm, PhysicalOffset, QueueId, Topic, TopicConfig};
+use crate::model::{Group, Perm, PhysicalOffset, QueueId, Topic, TopicConfig};
 use crate::remoting::header::ConsumerSendMsgBackRequestHeader;
 use crate::replication;
 use crate::store::Draft;
@@ -24,10 +25,12 @@ const FIRST_RETRY_LEVEL: i32 = 3;
 /// Stores a copy for the retry or dead letter topic of the group.
 pub(crate) async fn send_back(
     deferred: &Arc<Deferred>,
+    idempotence: &Arc<Idempotence>,
     _caller: &Caller,
     header: ConsumerSendMsgBackRequestHeader,
+    attempt: Option<Attempt>,
 ) -> Result<(), Error> {
-    match store(deferred, header).await {
+    match store(deferred, idempotence, header, attempt).await {
         // Clients would take the code of `Unconfirmed` for a permanent error.
         Err(Error::Replication(error @ replication::Error::Unconfirmed)) => {
             Err(Error::Unavailable(error.to_string()))
@@ -36,7 +39,12 @@ pub(crate) async fn send_back(
     }
 }
 
-async fn store(deferred: &Arc<Deferred>, header: ConsumerSendMsgBackRequestHeader) -> Result<(), Error> {
+async fn store(
+    deferred: &Arc<Deferred>,
+    idempotence: &Arc<Idempotence>,
+    header: ConsumerSendMsgBackRequestHeader,
+    attempt: Option<Attempt>,
+) -> Result<(), Error> {
     let Deferred { context, stats, .. } = &**deferred;
     // Recreates a group that was deleted while its consumers run.
     let group = context.group(&header.group).await?;
@@ -61,6 +69,15 @@ async fn store(deferred: &Arc<Deferred>, header: ConsumerSendMsgBackRequestHeade
     let position = PhysicalOffset(u64::try_from(header.offset).map_err(|_| missing())?);
     let bytes = record_at(context, position).await?.ok_or_else(missing)?;
     let record = Record::decode(&bytes).map_err(|error| Error::System(error.to_string()))?;
+    let claim = match attempt {
+        Some(attempt) => {
+            match idempotence.claim(attempt, 1, |_, stored| is_copy(stored, &record, &header.group)).await? {
+                Claimed::Stored(_) => return Ok(()),
+                Claimed::New(claim) => Some(claim),
+            }
+        }
+        None => None,
+    };
     let retries_max = header.max_reconsume_times.unwrap_or(group.retry_max_times);
     let origin = Topic::new(record.properties().get(key::RETRY_TOPIC).unwrap_or(record.topic));
     let draft = if record.reconsume_times >= retries_max || header.delay_level < 0 {
@@ -81,8 +98,19 @@ async fn store(deferred: &Arc<Deferred>, header: ConsumerSendMsgBackRequestHeade
         copy(context, &record, Target { topic: retry.topic_name.clone(), queue_id }, Some(level))?
     };
     stats.sent_back(&header.group, &origin);
-    Batch::of([draft], MessageType::Delay).append(deferred, context.replication.permit()?).await?.await?;
+    let (stored_in, put) = Put::of_broker(&draft, MessageType::Delay);
+    idempotence.append(claim.as_ref(), draft).await?.committed().await?;
+    stats.put(&stored_in, put);
     Ok(())
+}
+
+/// Returns whether `stored` is a retry or dead-letter copy of `record` for `group`.
+fn is_copy(stored: &Record<'_>, record: &Record<'_>, group: &Group) -> bool {
+    let topics = [Topic::retry_of(group), Topic::dlq_of(group)];
+    let names = [Some(stored.topic), stored.properties().get(key::REAL_TOPIC)];
+    stored.body == record.body
+        && stored.properties().get(key::UNIQ_KEY) == record.properties().get(key::UNIQ_KEY)
+        && topics.iter().any(|topic| names.contains(&Some(topic.as_str())))
 }
 
 /// Returns the copy for a retry at `level`, or for the dead-letter topic.

@@ -1,5 +1,6 @@
 //! Sends and request-reply.
 
+mod duplicate;
 mod records;
 pub(crate) mod request;
 pub(crate) mod request_reply;

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use crate::broker::clients::idempotence::Attempt;
 use crate::broker::context::Context;
 use crate::message::{PropertiesRef, key};
 use crate::remoting::header::SendMessageHeader;
@@ -13,6 +14,8 @@ pub(crate) struct SendRequest {
     pub(crate) body: Bytes,
     /// The client's `MQVersion` ordinal.
     pub(crate) client_version: i32,
+    /// Set if a gateway may replay the send.
+    pub(crate) attempt: Option<Attempt>,
 }
 
 impl SendRequest {

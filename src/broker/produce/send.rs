@@ -5,11 +5,15 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures_util::future::Either;
+
+use super::duplicate;
 use super::records::Encoder;
 use super::request::SendRequest;
 use super::result::{Receipt, SendResult, SendStatus};
 use super::routing;
 use crate::broker::caller::Caller;
+use crate::broker::clients::idempotence::{Claim, Claimed, Idempotence};
 use crate::broker::consume::locks::Locks;
 use crate::broker::context::announcer::KNOWN_WITHIN;
 use crate::broker::context::{Context, ha};
@@ -29,6 +33,7 @@ use crate::store::Draft;
 pub(crate) async fn send(
     deferred: &Deferred,
     locks: &Locks,
+    idempotence: &Arc<Idempotence>,
     caller: &Caller,
     request: &SendRequest,
 ) -> Result<impl Future<Output = Result<SendResult, Error>> + use<>, Error> {
@@ -38,6 +43,17 @@ pub(crate) async fn send(
         return Err(Error::System("the message body is empty; send at least one byte".into()));
     }
     let config = context.config();
+    let mut claim = None;
+    // Precedes validation, whose result may have changed since the first attempt. Boxed because the future is large.
+    if request.attempt.is_some() || config.enable_idempotent_send {
+        match Box::pin(duplicate::claim(context, idempotence, &config, request)).await? {
+            Some(Claimed::Stored(records)) => {
+                return Ok(Either::Left(duplicate::result(context, request, &records)?));
+            }
+            Some(Claimed::New(new)) => claim = Some(new),
+            None => {}
+        }
+    }
     routing::check_started(context, &config)?;
     let (topic, announced) = routing::find_or_create_topic(context, header).await?;
     let mut target =
@@ -72,11 +88,12 @@ pub(crate) async fn send(
         bytes: draft.len(),
         elapsed: None,
     };
-    let pending = context.replication.append(context.replication.permit()?, draft).await;
+    let pending = idempotence.append(claim.as_ref(), draft).await;
     let pending = pending.map_err(|error| failed(stats, error))?;
     let (context, stats) = (Arc::clone(context), Arc::clone(stats));
-    Ok(Commit { context, config, stats, stored_in: target.topic, put, receipt, started, waits, announced }
-        .finish(pending))
+    let commit =
+        Commit { context, config, stats, stored_in: target.topic, put, receipt, started, waits, announced };
+    Ok(Either::Right(commit.finish(pending, claim)))
 }
 
 /// Redirects a retry to the dead-letter topic if it has exceeded its attempts or the group consumes in order. Returns
@@ -184,7 +201,7 @@ struct Commit {
 }
 
 impl Commit {
-    async fn finish(self, pending: PendingAppend) -> Result<SendResult, Error> {
+    async fn finish(self, pending: PendingAppend, _claim: Option<Claim>) -> Result<SendResult, Error> {
         let (context, config, stats) = (&self.context, &self.config, &self.stats);
         // As in Apache RocketMQ, the timeout applies only to a send that waits for a sync.
         let is_timed = context.is_in_group() || config.flush_disk_type == FlushDiskType::SyncFlush;

@@ -14,6 +14,7 @@ use super::raft_settings::{dledger_log, flush_mode};
 use super::running::Running;
 use super::tasks::{popped, spawn_tasks};
 use crate::broker::api::remoting::service::{BrokerService, Port};
+use crate::broker::clients::idempotence::Idempotence;
 use crate::broker::clients::registry::Clients;
 use crate::broker::clients::relay::Relay;
 use crate::broker::cluster::forward::Forward;
@@ -116,6 +117,7 @@ pub async fn start(config: Loaded<BrokerConfig>, disk: Disk, clock: Clock) -> Re
     let pop = Pop::new(Arc::clone(&deferred), Arc::clone(&resets), pop_holds);
     let assignments = Assignments::new(Arc::clone(&context), Arc::clone(&clients));
     let broker = Arc::new(Broker {
+        idempotence: Arc::new(Idempotence::new(Arc::clone(&context))),
         pop: Arc::new(pop),
         assignments: Arc::new(assignments),
         context: Arc::clone(&context),

@@ -20,8 +20,11 @@ pub(super) fn resume_check_half_message(request: Request<'_>) -> Response {
 pub(super) fn send_back(request: Request<'_>) -> Response {
     let mut header: ConsumerSendMsgBackRequestHeader = request.header()?;
     header.max_reconsume_times.take_if(|_| request.command.version < version::V3_4_9);
-    let (deferred, caller) = (Arc::clone(&request.broker.deferred), request.caller());
-    later(async move { retry::send_back(&deferred, &caller, header).await }, success)
+    let (broker, caller, attempt) = (Arc::clone(request.broker), request.caller(), request.attempt()?);
+    later(
+        async move { retry::send_back(&broker.deferred, &broker.idempotence, &caller, header, attempt).await },
+        success,
+    )
 }
 
 pub(super) async fn recall_message(request: Request<'_>) -> Response {

@@ -3,10 +3,12 @@
 use std::sync::Arc;
 
 use super::request::{self, Request, Response, body_text, json, later, now, success};
+use crate::broker::clients::idempotence;
 use crate::broker::manage::paging::Page;
 use crate::broker::manage::{cleanup, cold_data, groups, offset_reset, raft, settings, topics};
 use crate::remoting;
 use crate::remoting::body::{CreateTopicListRequestBody, SubscriptionGroupList};
+use crate::remoting::header::idempotence::IDEMPOTENT_SENDS;
 use crate::remoting::header::{
     DeleteTopicRequestHeader, GetAllSubscriptionGroupRequestHeader, GetAllSubscriptionGroupResponseHeader,
     GetAllTopicConfigRequestHeader, GetAllTopicConfigResponseHeader, GetBrokerConfigResponseHeader,
@@ -131,7 +133,9 @@ pub(super) fn get_cold_data_flow_ctr_info(request: Request<'_>) -> Response {
 }
 
 pub(super) fn get_raft_status(request: Request<'_>) -> Response {
-    now(json(raft::status(request.context())?))
+    let response = raft::status(request.context()).map_or_else(Into::into, json);
+    let deduplicates = idempotence::is_guaranteed(request.context());
+    now(if deduplicates { response.with_field(IDEMPOTENT_SENDS, "true") } else { response })
 }
 
 pub(super) fn raft_add_peer(request: Request<'_>) -> Response {

@@ -11,21 +11,24 @@ use crate::remoting::header::SendMessageHeader;
 use crate::remoting::{Command, ResponseCode};
 
 pub(super) async fn send(request: Request<'_>) -> Response {
-    let (broker, message) = (request.broker, decode(request.command)?);
-    let commit = send::send(&broker.deferred, &broker.locks, &request.caller(), &message).await?;
+    let (broker, message) = (request.broker, decode(request)?);
+    let commit =
+        send::send(&broker.deferred, &broker.locks, &broker.idempotence, &request.caller(), &message).await?;
     later(commit, encode)
 }
 
 pub(super) async fn send_reply(request: Request<'_>) -> Response {
-    let (relay, reply) = (&request.broker.relay, decode(request.command)?);
+    let (relay, reply) = (&request.broker.relay, decode(request)?);
     later(request_reply::send_reply(request.context(), relay, &request.caller(), reply).await?, encode)
 }
 
-fn decode(command: &Command) -> Result<SendRequest, Error> {
+fn decode(request: Request<'_>) -> Result<SendRequest, Error> {
+    let command = request.command;
     Ok(SendRequest {
         header: SendMessageHeader::of(command)?,
         body: command.body.to_bytes(),
         client_version: command.version,
+        attempt: request.attempt()?,
     })
 }
 

@@ -6,12 +6,14 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::broker::caller::Caller;
+use crate::broker::clients::idempotence::Attempt;
 use crate::broker::cluster::forward;
 use crate::broker::context::Context;
 use crate::broker::error::Error;
 use crate::broker::manage::admin::Admin;
 use crate::broker::outcome::Outcome;
 use crate::broker::state::Broker;
+use crate::remoting::header::idempotence::{REPLAY_MS, SEND_ID};
 use crate::remoting::{Command, Connection, ResponseCode};
 
 /// An error stays an error until `dispatch` has seen it, because a request that fails with `NotLeader` is forwarded.
@@ -36,6 +38,12 @@ impl<'a> Request<'a> {
 
     pub(super) fn caller(self) -> Caller {
         forward::caller_of(self.connection, self.command)
+    }
+
+    /// Decodes the fields by which a gateway identifies a send.
+    pub(super) fn attempt(self) -> Result<Option<Attempt>, Error> {
+        let fields = &self.command.ext_fields;
+        fields.get(SEND_ID).map(|id| Attempt::parse(id, fields.get(REPLAY_MS))).transpose()
     }
 
     pub(super) fn header<H: DeserializeOwned>(self) -> Result<H, Error> {

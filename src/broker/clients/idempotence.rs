@@ -1,0 +1,253 @@
+//! Stores a send once, however many attempts of it arrive.
+//!
+//! The store's window knows the committed sends, and a table here knows those that this leader has in flight. An attempt
+//! claims its key in the table, then looks in the window, and appends in the term of its claim. A leader has applied all
+//! entries of earlier terms, so an attempt that finds nothing is the only one that can be committed.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::OnceCell;
+use tokio::time::Instant;
+
+use crate::broker::context::{Context, blocking};
+use crate::broker::error::Error;
+use crate::message::Record;
+use crate::model::{FeatureLevel, PhysicalOffset, Term};
+use crate::remoting::header::idempotence::{REPLAY_MS, SEND_ID, SEND_ID_BYTES_MAX};
+use crate::replication::{self, LeaderPermit, PendingAppend};
+use crate::store::{Draft, SendKey, SendMark};
+
+/// How long an attempt waits for an earlier one that is in flight. Clients give up after 3 s.
+const IN_FLIGHT_WAIT: Duration = Duration::from_millis(2_500);
+/// The wait polls, because the task of the earlier attempt may be the one that waits.
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
+/// Added to a replay's age for the time that it may have waited for a leader.
+const TRANSIT: Duration = Duration::from_secs(5);
+
+/// One attempt of a send.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Attempt {
+    /// Marks the record if this attempt stores it.
+    pub(crate) key: SendKey,
+    /// Another key that an earlier attempt may have used.
+    pub(crate) alias: Option<SendKey>,
+    /// For a replay, the time since the first attempt.
+    pub(crate) replay_age: Option<Duration>,
+}
+
+impl Attempt {
+    /// Parses the values that a gateway adds to a send.
+    pub(crate) fn parse(id: &str, replay_ms: Option<&str>) -> Result<Self, Error> {
+        if !(1..=SEND_ID_BYTES_MAX).contains(&id.len())
+            || !id.bytes().all(|byte| byte.is_ascii_alphanumeric())
+        {
+            return Err(Error::InvalidParameter(format!(
+                "{SEND_ID} must be 1 to {SEND_ID_BYTES_MAX} ASCII letters and digits"
+            )));
+        }
+        let invalid = |_| Error::InvalidParameter(format!("{REPLAY_MS} must be a number of milliseconds"));
+        let replay_age = replay_ms.map(str::parse).transpose().map_err(invalid)?.map(Duration::from_millis);
+        Ok(Self { key: SendKey::of(&[id.as_bytes()]), alias: None, replay_age })
+    }
+
+    fn keys(self) -> impl Iterator<Item = SendKey> {
+        std::iter::once(self.key).chain(self.alias)
+    }
+}
+
+/// Returns whether every broker that can lead marks its sends. Release 0.1.0 does not.
+pub(crate) fn is_guaranteed(context: &Context) -> bool {
+    !context.is_in_group() || context.metadata.feature_level() >= FeatureLevel::V2
+}
+
+pub(crate) enum Claimed {
+    /// The records that an earlier attempt stored.
+    Stored(Vec<Bytes>),
+    New(Claim),
+}
+
+/// Deduplicates the sends of one broker.
+#[derive(Debug)]
+pub(crate) struct Idempotence {
+    context: Arc<Context>,
+    loaded: OnceCell<()>,
+    in_flight: Mutex<InFlight>,
+}
+
+#[derive(Debug, Default)]
+struct InFlight {
+    term: Term,
+    appends: HashMap<SendKey, Append>,
+    /// The size at which `appends` is next cleared of sends that completed after their request had ended.
+    sweep_at: usize,
+}
+
+/// Empty until the attempt has appended its draft.
+type Append = Arc<OnceLock<PendingAppend>>;
+
+/// Returns whether an append is committed or certain never to be. Other errors leave that open for the rest of the term.
+fn is_settled(append: &Append) -> bool {
+    append
+        .get()
+        .and_then(PendingAppend::outcome)
+        .is_some_and(|outcome| outcome.err().is_none_or(|error| error.is_refusal()))
+}
+
+impl Idempotence {
+    pub(crate) fn new(context: Arc<Context>) -> Self {
+        Self { context, loaded: OnceCell::new(), in_flight: Mutex::default() }
+    }
+
+    /// Returns what an earlier attempt stored, or the right to store the send.
+    ///
+    /// The send has `count` messages, and `is_message(n, record)` returns whether `record` stores the nth of them.
+    pub(crate) async fn claim(
+        self: &Arc<Self>,
+        attempt: Attempt,
+        count: usize,
+        is_message: impl Fn(usize, &Record<'_>) -> bool,
+    ) -> Result<Claimed, Error> {
+        let (store, is_replay) = (self.context.store(), attempt.replay_age.is_some());
+        let unknown = |reason: &str| {
+            Error::Unavailable(format!(
+                "cannot tell whether an earlier attempt stored the message: {reason}; retry the send"
+            ))
+        };
+        self.load_window().await?;
+        let deadline = Instant::now() + IN_FLIGHT_WAIT;
+        loop {
+            // Precedes the search, because a send leaves the table only after it has entered the window.
+            let claim = self.try_claim(self.context.replication.permit()?, attempt);
+            for key in attempt.keys() {
+                let Some(position) = store.send_window().find(key) else { continue };
+                let records = self.read(position, count).await?;
+                let matches = |(number, bytes): &(usize, &Bytes)| {
+                    Record::decode(bytes).is_ok_and(|record| is_message(*number, &record))
+                };
+                let matching = records.iter().enumerate().take_while(matches).count();
+                if matching == count {
+                    if is_replay {
+                        store.send_window().keep(key, position);
+                    }
+                    return Ok(Claimed::Stored(records));
+                }
+                // A crash can truncate a batch. If already the first record differs, it belongs to another send.
+                if is_replay && (records.is_empty() || matching > 0) {
+                    return Err(unknown("its records are incomplete or unreadable"));
+                }
+            }
+            let Some(claim) = claim else {
+                if Instant::now() >= deadline {
+                    return Err(unknown("it is not committed yet"));
+                }
+                tokio::time::sleep(POLL_INTERVAL).await;
+                continue;
+            };
+            return match attempt.replay_age {
+                Some(_) if !is_guaranteed(&self.context) => Err(unknown("the group is at feature level 1")),
+                Some(age) if !store.send_window().covers(age.saturating_add(TRANSIT)) => {
+                    Err(unknown("it is older than the deduplication window"))
+                }
+                _ => Ok(Claimed::New(claim)),
+            };
+        }
+    }
+
+    /// Appends the records of a send. With a claim, marks them and appends them in the claim's term.
+    pub(crate) async fn append(
+        &self,
+        claim: Option<&Claim>,
+        mut draft: Draft,
+    ) -> Result<PendingAppend, replication::Error> {
+        let replication = &self.context.replication;
+        let permit = claim.map_or_else(|| replication.permit(), |claim| Ok(claim.permit))?;
+        if let Some(claim) = claim {
+            draft.mark(claim.mark);
+        }
+        let pending = replication.append(permit, draft).await?;
+        if let Some(claim) = claim {
+            claim.append.get_or_init(|| pending.share());
+        }
+        Ok(pending)
+    }
+
+    async fn load_window(&self) -> Result<(), Error> {
+        let load = || {
+            let store = Arc::clone(self.context.store());
+            blocking(move || {
+                store.load_send_window();
+                Ok(())
+            })
+        };
+        self.loaded.get_or_try_init(load).await.copied()
+    }
+
+    /// Returns `None` while another attempt is in flight.
+    fn try_claim(self: &Arc<Self>, permit: LeaderPermit, attempt: Attempt) -> Option<Claim> {
+        let mut table = self.lock();
+        if permit.term() < table.term {
+            return None;
+        }
+        if permit.term() > table.term {
+            *table = InFlight { term: permit.term(), ..InFlight::default() };
+        }
+        if let Some(earlier) =
+            attempt.keys().filter_map(|key| table.appends.get(&key)).find(|append| !is_settled(append))
+        {
+            earlier.get().into_iter().for_each(PendingAppend::hurry);
+            return None;
+        }
+        if table.appends.len() >= table.sweep_at {
+            let window = self.context.store().send_window();
+            table.appends.retain(|key, append| {
+                let is_abandoned = Arc::strong_count(append) == 1;
+                !(is_abandoned && (is_settled(append) || window.find(*key).is_some()))
+            });
+            table.sweep_at = 2 * table.appends.len() + 1024;
+        }
+        let append = Append::default();
+        table.appends.insert(attempt.key, Arc::clone(&append));
+        let mark = SendMark { key: attempt.key, is_replay: attempt.replay_age.is_some() };
+        Some(Claim { owner: Arc::clone(self), permit, mark, append })
+    }
+
+    /// Reads up to `count` consecutive records.
+    async fn read(&self, mut position: PhysicalOffset, count: usize) -> Result<Vec<Bytes>, Error> {
+        let store = Arc::clone(self.context.store());
+        blocking(move || {
+            let next = || {
+                let record = store.record_at(position).ok()??;
+                position = position.plus(record.len() as u64);
+                Some(record)
+            };
+            Ok(std::iter::from_fn(next).take(count).collect())
+        })
+        .await
+    }
+
+    fn lock(&self) -> MutexGuard<'_, InFlight> {
+        self.in_flight.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The right to store a send. If it is dropped while the append is pending, the key stays claimed until that is settled.
+pub(crate) struct Claim {
+    owner: Arc<Idempotence>,
+    permit: LeaderPermit,
+    mark: SendMark,
+    append: Append,
+}
+
+impl Drop for Claim {
+    fn drop(&mut self) {
+        if self.append.get().is_none() || is_settled(&self.append) {
+            let mut table = self.owner.lock();
+            if table.appends.get(&self.mark.key).is_some_and(|append| Arc::ptr_eq(append, &self.append)) {
+                table.appends.remove(&self.mark.key);
+            }
+        }
+    }
+}

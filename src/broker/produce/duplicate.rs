@@ -1,0 +1,138 @@
+//! Recognizes a send that is already stored, and rebuilds its first result from the records.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::request::SendRequest;
+use super::result::{Receipt, SendResult, SendStatus};
+use crate::broker::clients::idempotence::{Attempt, Claimed, Idempotence};
+use crate::broker::context::{Context, ha, tombstones};
+use crate::broker::deferred::target::Target;
+use crate::broker::deferred::timer;
+use crate::broker::error::Error;
+use crate::config::BrokerConfig;
+use crate::message::{BatchMessage, PropertiesRef, Record, crc32, decode_batch, key};
+use crate::model::{QueueId, Topic, system_topic};
+use crate::remoting::header::SendMessageHeader;
+use crate::store::{Appended, SendKey};
+
+/// Returns `None` if the send cannot be deduplicated.
+pub(super) async fn claim(
+    context: &Context,
+    idempotence: &Arc<Idempotence>,
+    config: &BrokerConfig,
+    request: &SendRequest,
+) -> Result<Option<Claimed>, Error> {
+    let SendRequest { header, body, .. } = request;
+    let single = [BatchMessage { flag: header.flag, body, properties: request.properties().0 }];
+    // A malformed batch is rejected later.
+    let batch = request.is_batch().then(|| decode_batch(body).unwrap_or_default());
+    let messages = batch.as_deref().unwrap_or(&single);
+    let Some(attempt) = messages.first().and_then(|first| attempt(config, request, first)) else {
+        return Ok(None);
+    };
+    let is_message = |number: usize, record: &Record<'_>| {
+        // A retry may follow the recreation of its topic. It is then a new message.
+        let is_void = attempt.replay_age.is_none()
+            && config.enable_idempotent_send
+            && tombstones::voids(context, &header.topic, record);
+        !is_void && stores(record, &header.topic, &messages[number])
+    };
+    idempotence.claim(attempt, messages.len(), is_message).await.map(Some)
+}
+
+/// Chooses the keys. The content takes precedence, because a client's own retry gets a new ID from the gateway.
+fn attempt(config: &BrokerConfig, request: &SendRequest, first: &BatchMessage<'_>) -> Option<Attempt> {
+    match request.attempt {
+        by_id if config.enable_idempotent_send => {
+            let Some(key) = content_key(request, first) else { return by_id };
+            Some(Attempt {
+                key,
+                alias: by_id.map(|by_id| by_id.key),
+                replay_age: by_id.and_then(|by_id| by_id.replay_age),
+            })
+        }
+        // `enableIdempotentSend` may have been set during the first attempt.
+        Some(by_id) if by_id.replay_age.is_some() => {
+            Some(Attempt { alias: content_key(request, first), ..by_id })
+        }
+        by_id => by_id,
+    }
+}
+
+/// Hashes what is equal in all retries of a message. Clients change the queue, the born time and the order of properties.
+/// Without a unique key, a retry is indistinguishable from a new message.
+fn content_key(request: &SendRequest, first: &BatchMessage<'_>) -> Option<SendKey> {
+    let SendMessageHeader { producer_group, topic, flag, sys_flag, reconsume_times, .. } = &request.header;
+    request.properties().get(key::UNIQ_KEY).or_else(|| PropertiesRef(first.properties).get(key::UNIQ_KEY))?;
+    let fixed = SendKey::of(&[
+        producer_group.as_str().as_bytes(),
+        topic.as_str().as_bytes(),
+        &flag.to_be_bytes(),
+        &sys_flag.to_be_bytes(),
+        &reconsume_times.unwrap_or(0).to_be_bytes(),
+        &crc32(&request.body).to_be_bytes(),
+    ]);
+    let properties =
+        request.properties().iter().map(|(name, value)| SendKey::of(&[name.as_bytes(), value.as_bytes()]));
+    Some(properties.fold(fixed, SendKey::with))
+}
+
+/// Returns whether `record` stores `message`. This rules out a collision of keys.
+fn stores(record: &Record<'_>, topic: &Topic, message: &BatchMessage<'_>) -> bool {
+    let names = [key::UNIQ_KEY, key::TAGS, key::KEYS];
+    let (sent, stored) =
+        (PropertiesRef(message.properties).get_all(names), record.properties().get_all(names));
+    record.body == message.body
+        && record.flag == message.flag
+        // The broker adds a unique key to a message that has none.
+        && (sent[0].is_none() || sent[0] == stored[0])
+        && sent[1..] == stored[1..]
+        && queue_in(record, topic).is_some()
+}
+
+/// Returns the destination queue of a record that was sent to `topic`, or `None` if it was sent elsewhere.
+fn queue_in(record: &Record<'_>, topic: &Topic) -> Option<QueueId> {
+    let is_destination = |name: &str| {
+        name == topic.as_str()
+            || topic.retry_group().is_some_and(|group| Topic::dlq_of(&group).as_str() == name)
+    };
+    if is_destination(record.topic) {
+        return Some(QueueId(record.queue_id));
+    }
+    let real = Target::real(record.properties()).ok()?;
+    is_destination(real.topic.as_str()).then_some(real.queue_id)
+}
+
+/// Returns the first result. Only the status can differ: the send waits for slaves again, which may have caught up.
+pub(super) fn result(
+    context: &Arc<Context>,
+    request: &SendRequest,
+    records: &[Bytes],
+) -> Result<impl Future<Output = Result<SendResult, Error>> + use<>, Error> {
+    let (config, topic) = (context.config(), &request.header.topic);
+    let first = Record::decode(&records[0]).map_err(|error| Error::System(error.to_string()))?;
+    let properties = if request.is_batch() { request.properties() } else { first.properties() };
+    let has_handle = !request.is_batch() && first.topic != system_topic::TRANS_HALF;
+    let receipt = Receipt {
+        queue_id: queue_in(&first, topic).unwrap_or(QueueId(first.queue_id)),
+        unique_key: properties.get(key::UNIQ_KEY).map(str::to_owned),
+        recall_handle: timer::recall_handle(&config.broker_name, properties).filter(|_| has_handle),
+    };
+    let mut others = Vec::new();
+    let mut bytes = 0;
+    for record in records {
+        bytes += u32::try_from(record.len()).unwrap_or(u32::MAX);
+        others.push(bytes);
+    }
+    others.pop();
+    let Record { queue_offset, physical_offset: position, store_timestamp, store_host, .. } = first;
+    let appended = Appended { queue_offset, position, others, store_timestamp };
+    let (context, waits) = (Arc::clone(context), request.waits(context));
+    Ok(async move {
+        let end = position.plus(bytes.into());
+        let status = if waits { ha::copied(&context, &config, end).await.into() } else { SendStatus::Ok };
+        Ok(receipt.result(config, status, store_host, Some(&appended)))
+    })
+}

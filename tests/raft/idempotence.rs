@@ -1,0 +1,85 @@
+//! Idempotent sends across leader changes.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use quorate::remoting::Command;
+use quorate::remoting::header::SendMessageResponseHeader;
+
+use super::beside_others;
+use super::group::RaftGroup;
+use crate::harness::{Outgoing, Peer, Socket, texts, wait};
+use crate::idempotence::{Sent, is_advertised, original, replay};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_type_of_send_is_stored_once_after_a_leader_kill_and_a_restart_of_the_group() {
+    let _beside = beside_others().await;
+    let mut group = RaftGroup::start(&[]).await;
+    let peer = |group: &RaftGroup, replica: usize| Peer::new(&group.addresses()[replica]);
+    let old = group.healthy().await;
+    wait("a follower advertises it", async || {
+        is_advertised(&peer(&group, (old + 1) % 3)).await.then_some(())
+    })
+    .await;
+    let sent = Sent::all_types(&peer(&group, old), "a", Command::clone).await;
+    group.kill(old);
+    let new = group.leader().await;
+    sent.assert_deduplicated(&peer(&group, new)).await;
+    let replayed = Sent::all_types(&peer(&group, new), "b", replay).await;
+
+    (0..3).filter(|replica| *replica != old).for_each(|replica| group.kill(replica));
+    group.start_all().await;
+    let leader = group.healthy().await;
+    group.settled().await;
+    sent.assert_deduplicated(&peer(&group, leader)).await;
+    // A follower forwards the attempts.
+    replayed.assert_deduplicated(&peer(&group, (leader + 1) % 3)).await;
+}
+
+/// The paused leader has committed some originals, replicated others, and not yet read the rest.
+#[tokio::test(flavor = "multi_thread")]
+async fn originals_that_a_paused_leader_holds_are_not_stored_after_their_replays() {
+    let _beside = beside_others().await;
+    let mut group = RaftGroup::start(&[]).await;
+    let old = group.healthy().await;
+    let addresses = group.addresses();
+    wait("feature level 2", async || is_advertised(&Peer::new(&addresses[old])).await.then_some(())).await;
+    Peer::new(&addresses[old]).send_texts("T", &["first"]).await;
+    let bodies: Vec<_> = (0..60).map(|number| format!("m{number}")).collect();
+    let request =
+        |body: &String| original(&Outgoing { body: body.as_bytes(), ..Outgoing::default() }.v2(), body);
+    let mut socket = Socket::open(&addresses[old]).await;
+    for (opaque, body) in (0..).zip(&bodies) {
+        if opaque == 40 {
+            group.pause(old);
+        }
+        socket.send(opaque, request(body)).await;
+    }
+
+    let followers = [1, 2].map(|next| (old + next) % 3);
+    let leads = async |replica: usize| {
+        group.status(replica).await.filter(|status| status.leader_id == Some(status.id))
+    };
+    let new = wait("a new leader", async || {
+        let statuses = join_all(followers.map(|replica| leads(replica))).await;
+        statuses.iter().position(Option::is_some).map(|at| Peer::new(&addresses[followers[at]]))
+    })
+    .await;
+    let mut results = Vec::new();
+    for body in &bodies {
+        results.push(new.ok(replay(&request(body))).await.header::<SendMessageResponseHeader>().unwrap());
+    }
+
+    group.resume(old);
+    for _ in &bodies {
+        let response =
+            tokio::time::timeout(Duration::from_secs(20), socket.receive()).await.unwrap().unwrap();
+        if response.code == 0 {
+            let first = &results[usize::try_from(response.opaque).unwrap()];
+            assert_eq!(&response.header::<SendMessageResponseHeader>().unwrap(), first);
+        }
+    }
+    group.healthy().await;
+    group.settled().await;
+    assert_eq!(texts(&new.queue("T", 0).await)[1..], bodies);
+}
