@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use crate::broker::cluster::conflicts::Conflict;
 use crate::{metadata, store};
 
 /// Why a broker did not start.
@@ -67,4 +68,13 @@ pub enum StartError {
 
 pub(super) fn log_failed(error: impl ToString) -> StartError {
     StartError::Log(error.to_string())
+}
+
+impl From<Conflict> for StartError {
+    fn from(conflict: Conflict) -> Self {
+        match conflict {
+            Conflict::AddressTaken(address) => Self::AddressTaken(address),
+            Conflict::MasterThere { name, address } => Self::MasterThere { name, address },
+        }
+    }
 }

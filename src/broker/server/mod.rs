@@ -1,6 +1,5 @@
 //! The broker process: startup, wiring, background tasks and shutdown.
 
-mod conflicts;
 pub(super) mod endpoints;
 pub(super) mod error;
 mod leadership;

@@ -6,7 +6,6 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use super::conflicts;
 use super::error::{StartError, log_failed};
 use super::listen::{OPENS_SOON, listen, look_up, open_behind};
 use super::open::open;
@@ -17,6 +16,7 @@ use crate::broker::api::remoting::service::{BrokerService, Port};
 use crate::broker::clients::idempotence::Idempotence;
 use crate::broker::clients::registry::Clients;
 use crate::broker::clients::relay::Relay;
+use crate::broker::cluster::conflicts;
 use crate::broker::cluster::forward::Forward;
 use crate::broker::cluster::{registration, slave};
 use crate::broker::consume::assignment::Assignments;
@@ -84,7 +84,7 @@ pub async fn start(config: Loaded<BrokerConfig>, disk: Disk, clock: Clock) -> Re
                 slaves.stop().await;
             }
             log.0.stop().await.map_err(log_failed)?;
-            return Err(error);
+            return Err(error.into());
         }
     }
 

@@ -7,9 +7,8 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use super::error::StartError;
-use crate::broker::cluster::name_servers;
-use crate::broker::cluster::slave::value_of;
+use super::name_servers;
+use super::slave::value_of;
 use crate::config::{BrokerConfig, BrokerRole, is_own_address};
 use crate::remoting::body::ClusterInfo;
 use crate::remoting::{Client, ClientConfig, Command, RequestCode};
@@ -19,19 +18,25 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 /// The `brokerId` of masters.
 const MASTER_ID: i64 = 0;
 
+#[derive(Debug)]
+pub(crate) enum Conflict {
+    AddressTaken(SocketAddr),
+    MasterThere { name: String, address: String },
+}
+
 /// Must be called before this broker listens on `address`.
-pub(crate) async fn check(config: &BrokerConfig, address: SocketAddr) -> Result<(), StartError> {
+pub(crate) async fn check(config: &BrokerConfig, address: SocketAddr) -> Result<(), Conflict> {
     let client = Client::new(ClientConfig::default());
     // A conflict on a local address shows when this broker binds it.
     if !is_own_address(address.ip())
         && ask(&client, &address.to_string(), RequestCode::GetBrokerRuntimeInfo).await.is_some()
     {
-        return Err(StartError::AddressTaken(address));
+        return Err(Conflict::AddressTaken(address));
     }
     check_master(config, address).await
 }
 
-pub(crate) async fn check_master(config: &BrokerConfig, address: SocketAddr) -> Result<(), StartError> {
+pub(crate) async fn check_master(config: &BrokerConfig, address: SocketAddr) -> Result<(), Conflict> {
     // In a Raft group, the term decides which replica leads.
     if config.enable_dleger_commit_log || config.broker_role == BrokerRole::Slave {
         return Ok(());
@@ -46,7 +51,7 @@ pub(crate) async fn check_master(config: &BrokerConfig, address: SocketAddr) -> 
         if let Some(master) = found.ok().flatten().filter(|master| *master != address.to_string())
             && is_master(&client, &master, &config.broker_name).await
         {
-            return Err(StartError::MasterThere { name: config.broker_name.clone(), address: master });
+            return Err(Conflict::MasterThere { name: config.broker_name.clone(), address: master });
         }
     }
     Ok(())
@@ -78,6 +83,7 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
+    use crate::broker::StartError;
     use crate::remoting::{Answer, Connection, ResponseCode, Server, ServerConfig, Service};
 
     struct Other;
@@ -98,7 +104,7 @@ mod tests {
         let address = server.local_addr();
         let serving = tokio::spawn(server.serve(Arc::new(Other), pending::<()>()));
         let config = BrokerConfig::default();
-        let refused = check(&config, address).await.unwrap_err().to_string();
+        let refused = StartError::from(check(&config, address).await.unwrap_err()).to_string();
         assert!(refused.contains(&address.to_string()) && refused.contains("brokerIP1"), "{refused}");
         serving.abort();
         let _ = serving.await;
