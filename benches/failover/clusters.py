@@ -135,6 +135,7 @@ class Quorate(Cluster):
             self.spawn("haproxy", "haproxy", "-db", "-f", directory / "haproxy.cfg")
             wait_for("HAProxy to route to the leader", lambda: all(
                 remoting.call(self.haproxy, remoting.GET_RAFT_STATUS).json()["state"] == "LEADER" for _ in REPLICAS))
+            wait_for("the route to name HAProxy", lambda: remoting.members(self.namesrv).get(0) == self.haproxy, 30)
         if setup == "gateway":
             self.namesrv = 10950 + self.shift
             self.gateway = self.boot("gateway", programs / "quorate", "gateway", "-n", f"127.0.0.1:{self.real_namesrv}",
