@@ -157,6 +157,7 @@ async fn health_needs_no_metrics() {
     endpoints.started(0, cluster.broker.as_ref().unwrap());
     assert_eq!(get(address, "/livez").await, (200, "broker-a: ok: alive\n".into()));
     assert_eq!(get(address, "/readyz").await, (200, "broker-a: ok: master\n".into()));
+    assert_eq!(get(address, "/leaderz").await, (200, "broker-a: ok: master\n".into()));
     let (status, text) = get(address, "/metrics").await;
     assert_eq!(status, 404);
     assert!(text.contains("metricsExporterType=PROM"), "{text}");

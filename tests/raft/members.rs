@@ -1,11 +1,44 @@
 //! Members of a consumer group, as a replica tells them that has just been started.
 
 use quorate::remoting::body::GetConsumerListByGroupResponseBody;
-use quorate::remoting::{Command, RequestCode};
+use quorate::remoting::{Command, RequestCode, ResponseCode};
 
 use super::beside_others;
 use super::group::RaftGroup;
-use crate::harness::{Consumer, Peer};
+use crate::harness::{Consumer, Outgoing, Peer, Pull, Socket, records, texts, wait};
+
+/// Java clients before 5.2 reconnect without a heartbeat.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restarted_replica_serves_pulls_and_replies_before_any_heartbeat() {
+    let _others = beside_others().await;
+    let mut group = RaftGroup::start(&[]).await;
+    let restarted = group.healthy().await;
+    let peers: Vec<_> = group.replicas.iter().map(|replica| Peer::new(replica.address)).collect();
+    peers[restarted].send_texts("T", &["before"]).await;
+    for peer in &peers {
+        peer.ok(Consumer { client_id: "consumer", ..Consumer::default() }.heartbeat()).await;
+    }
+    group.kill(restarted);
+    group.healthy().await;
+    group.restart(restarted).await;
+    group.settled().await;
+    let address = group.replicas[restarted].address;
+    let (peer, pull) = (Peer::new(address), Pull { sys_flag: 0, subscription: None, ..Pull::default() });
+    let pulled =
+        wait("a pull succeeds", async || Some(peer.pull(&pull).await).filter(|pulled| pulled.code == 0))
+            .await;
+    assert_eq!(texts(&records(&pulled)), ["before"]);
+
+    let mut requester = Socket::open(&address.to_string()).await;
+    let properties = [("REPLY_TO_CLIENT", "requester"), ("CORRELATION_ID", "c-1")];
+    let message = Outgoing { properties: &properties, ..Outgoing::default() };
+    assert_eq!(requester.ask(1, message.v2()).await.0.code, 0);
+    let reply = Command { code: RequestCode::SendReplyMessageV2.number(), ..message.v2() };
+    let take =
+        requester.answer(RequestCode::PushReplyMessageToClient, |_| Command::response(ResponseCode::Success));
+    tokio::join!(take, peer.ok(reply));
+    group.terminate_all().await;
+}
 
 /// Who is left out lets go of its queues, and the others take them.
 #[tokio::test(flavor = "multi_thread")]

@@ -1,4 +1,4 @@
-//! The HTTP adapter: `/metrics`, `/livez` and `/readyz` for all brokers that share a port. The label `node_id` tells them apart.
+//! The HTTP adapter: `/metrics`, `/livez`, `/readyz` and `/leaderz` for all brokers that share a port. The label `node_id` tells them apart.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -10,7 +10,7 @@ use crate::broker::state::Broker;
 use crate::http::{HttpResponse, PLAIN, respond};
 use crate::metrics::{CONTENT_TYPE, Page};
 
-const PATHS: &str = "/metrics\n/livez\n/readyz\n";
+const PATHS: &str = "/metrics\n/livez\n/readyz\n/leaderz\n";
 
 /// A broker of the process.
 #[derive(Debug)]
@@ -58,6 +58,13 @@ impl Member {
         }
     }
 
+    async fn leader(&self) -> Result<String, String> {
+        match self.state() {
+            State::Running(broker) => health::leader(&broker.context).await,
+            _ => self.ready().await,
+        }
+    }
+
     async fn ready(&self) -> Result<String, String> {
         match self.state() {
             State::Starting => Err("starting".into()),
@@ -77,6 +84,7 @@ impl Site {
                 // Concurrently, so that the latency does not grow with the number of groups.
                 self.report(join_all(self.members.iter().map(|member| member.ready())).await)
             }
+            "/leaderz" => self.report(join_all(self.members.iter().map(|member| member.leader())).await),
             "/" => respond(StatusCode::OK, PLAIN, PATHS.into()),
             _ => respond(StatusCode::NOT_FOUND, PLAIN, format!("not found; available paths:\n{PATHS}")),
         }

@@ -1,7 +1,7 @@
 //! The members of a consumer group, from which each member computes its share of the queues.
 //!
 //! Consumers send heartbeats to all replicas in their route every 30 s. A replica that has just started or was
-//! partitioned knows only some of them, so it asks the other replicas. A consumer that is missing from the list would
+//! partitioned or paused knows only some of them, so it asks the other replicas. A consumer that is missing from the list would
 //! release its queues.
 
 use std::collections::BTreeSet;
@@ -50,7 +50,7 @@ pub(crate) async fn members(
     group: &Group,
 ) -> BTreeSet<String> {
     let mut members = connected(clients, group);
-    if context.replication.in_touch_for().is_some_and(|time| time < CLIENTS_COME) {
+    if context.replication.may_lack_clients() {
         members.extend(relay::consumers_at_replicas(context, replicas, group).await);
     }
     members

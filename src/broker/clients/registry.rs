@@ -14,7 +14,9 @@ use crate::filter::{self, Filter};
 use crate::model::limits::{Charge, Exceeded, Limit, Usage};
 use crate::model::{Group, Topic};
 use crate::remoting::Language;
-use crate::remoting::body::{ConsumeFromWhere, ConsumeType, ConsumerData, MessageModel, SubscriptionData};
+use crate::remoting::body::{
+    ConsumeFromWhere, ConsumeType, ConsumerConnection, ConsumerData, MessageModel, SubscriptionData,
+};
 
 /// The estimated memory of a membership or subscription without its texts.
 const ENTRY_BYTES: usize = 256;
@@ -80,6 +82,8 @@ struct Table {
     producers_by_id: HashMap<String, Client>,
     /// The client IDs that each connection has registered. A stock client registers one.
     producer_ids: HashMap<u64, HashMap<String, Arc<Charge>>>,
+    /// By connection: senders of requests whose heartbeat has not arrived on it.
+    requesters: HashMap<u64, Client>,
     /// Shared, so that a pull can read a group without holding the lock.
     consumers: HashMap<Group, Arc<ConsumerGroup>>,
 }
@@ -133,8 +137,40 @@ impl Clients {
         client._charge = Some(Arc::clone(&charge));
         let mut table = self.lock();
         table.producer_ids.entry(client.channel.id()).or_default().insert(client.client_id.clone(), charge);
+        table.requesters.remove(&client.channel.id());
         table.producers_by_id.insert(client.client_id.clone(), client.clone());
         table.producers.entry(group.clone()).or_default().insert(client.channel.id(), client);
+    }
+
+    /// Registers the sender of a request, so that the reply finds it before its first heartbeat. A connection has at most one.
+    pub(crate) fn register_requester(
+        &self,
+        client_id: &str,
+        channel: Channel,
+        (language, version): (Language, i32),
+    ) {
+        let (client_id, seen_ms, seen) = (client_id.to_owned(), self.clock.now_ms(), self.clock.instant());
+        let client = Client { client_id, channel, language, version, seen_ms, seen, _charge: None };
+        let (mut table, id) = (self.lock(), client.channel.id());
+        if !table.producer_ids.contains_key(&id) {
+            table.requesters.entry(id).or_insert(client);
+        }
+    }
+
+    /// Returns a group as another replica describes it.
+    pub(crate) fn without_members(&self, group: ConsumerConnection) -> ConsumerGroup {
+        let subscription = |data: SubscriptionData| {
+            let charge = Arc::new(self.usage.charge(subscription_bytes(&data)));
+            Subscription { filter: filter_of(&data), data, _charge: charge }
+        };
+        let subscriptions = group.subscription_table.into_iter();
+        ConsumerGroup {
+            consume_type: group.consume_type,
+            message_model: group.message_model,
+            consume_from_where: group.consume_from_where,
+            subscriptions: subscriptions.map(|(topic, data)| (topic, subscription(data))).collect(),
+            members: HashMap::new(),
+        }
     }
 
     /// Registers a member of a consumer group and the group's subscriptions.
@@ -203,6 +239,7 @@ impl Clients {
             !clients.is_empty()
         });
         remove_producer_ids(&mut table, id);
+        table.requesters.remove(&id);
         let joined = table.consumers.iter().filter(|(_, group)| group.members.contains_key(&id));
         let joined: Vec<_> = joined.map(|(name, _)| name.clone()).collect();
         joined.iter().filter_map(|group| remove_consumer(&mut table, group, id)).collect()
@@ -236,7 +273,10 @@ impl Clients {
 
     /// Returns a producer of any group.
     pub(crate) fn producer(&self, client_id: &str) -> Option<Client> {
-        self.lock().producers_by_id.get(client_id).cloned()
+        let table = self.lock();
+        // The first sender is the requester; a later one may have copied its message.
+        let requesters = table.requesters.values().filter(|client| client.client_id == client_id);
+        table.producers_by_id.get(client_id).or_else(|| requesters.min_by_key(|client| client.seen)).cloned()
     }
 
     pub(crate) fn producers(&self, group: &Group) -> Vec<Client> {

@@ -17,8 +17,8 @@ use crate::broker::context::Context;
 use crate::broker::error::Error;
 use crate::broker::outcome::Outcome;
 use crate::model::Group;
-use crate::remoting::body::GetConsumerListByGroupResponseBody;
-use crate::remoting::header::GetConsumerListByGroupRequestHeader;
+use crate::remoting::body::{ConsumerConnection, GetConsumerListByGroupResponseBody};
+use crate::remoting::header::{GetConsumerConnectionListRequestHeader, GetConsumerListByGroupRequestHeader};
 use crate::remoting::{Client, ClientConfig, Command, RequestCode, ResponseCode};
 
 /// Ext field with the ID of the client that a relayed request is for.
@@ -31,6 +31,8 @@ pub(crate) const CONNECTED_ONLY: &str = "quorateConnectedOnly";
 const RELAY_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout for another replica's consumer list. Clients wait for 3 s.
 const LIST_TIMEOUT: Duration = Duration::from_secs(1);
+/// Timeout for another replica's subscriptions. Short, because the requests behind a pull on its connection wait too.
+const SUBSCRIPTIONS_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// Sends requests to producers through whichever replica they are connected to.
 #[derive(Debug)]
@@ -114,6 +116,27 @@ impl Relay {
         }
         false
     }
+}
+
+/// Returns `group` as the first other replica that knows it describes it.
+pub(crate) async fn group_at_replicas(
+    context: &Context,
+    replicas: &Client,
+    group: &Group,
+) -> Option<ConsumerConnection> {
+    let header = GetConsumerConnectionListRequestHeader { consumer_group: group.clone() };
+    let request = Command::request(RequestCode::GetConsumerConnectionList).with_header(&header);
+    let addresses = context.other_replicas();
+    let call = |address| replicas.call(address, request.clone(), SUBSCRIPTIONS_TIMEOUT);
+    let mut responses: FuturesUnordered<_> = addresses.iter().map(String::as_str).map(call).collect();
+    while let Some(response) = responses.next().await {
+        if let Ok(response) = response
+            && response.code == ResponseCode::Success.number()
+        {
+            return response.json().ok();
+        }
+    }
+    None
 }
 
 /// Returns the IDs of the consumers of `group` that are connected to the other replicas.

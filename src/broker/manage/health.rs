@@ -48,6 +48,26 @@ pub(crate) async fn ready(context: &Context) -> Result<String, String> {
     Ok(format!("{role} in term {}", status.term))
 }
 
+/// Succeeds only on a master, or on a leader that a majority still follows.
+pub(crate) async fn leader(context: &Context) -> Result<String, String> {
+    live(context)?;
+    if context.is_slave() {
+        return Err("slave".into());
+    }
+    let Some(status) = context.replication.status() else { return Ok("master".into()) };
+    let term = status.term;
+    if of_replica(&status)? == Serves::Reads {
+        return Err(format!("follower in term {term}"));
+    }
+    let replication = &context.replication;
+    if replication.holds_lease()
+        || matches!(tokio::time::timeout(CATCH_UP_MAX, replication.confirm_leader()).await, Ok(Ok(())))
+    {
+        return Ok(format!("leader in term {term}"));
+    }
+    Err(format!("leader in term {term}, not confirmed by a majority"))
+}
+
 /// A slave stays ready without its master, because that is when consumers read from it.
 fn of_slave(status: &CopyStatus) -> Result<String, String> {
     match (&status.master, &status.trouble) {

@@ -66,7 +66,7 @@ impl Endpoints {
             let local = listener.local_addr().map_err(failed)?;
             let members = wanted.members.iter().map(|member| Arc::clone(&endpoints.members[*member]));
             let site = Arc::new(Site { members: members.collect(), scraping: Arc::default() });
-            tracing::info!(address = %local, "HTTP: /metrics /livez /readyz");
+            tracing::info!(address = %local, "HTTP: /metrics /livez /readyz /leaderz");
             endpoints.addresses.push(local);
             let page = move |path| Arc::clone(&site).page(path);
             endpoints.servers.push(tokio::spawn(http::serve(listener, page, stopping.clone())));

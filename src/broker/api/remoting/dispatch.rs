@@ -7,6 +7,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::commits;
 use super::request::{Request, body_text};
+use super::requesters;
 use super::table::{self, ServedBy};
 use crate::broker::cluster::forward::{self, Effect};
 use crate::broker::cluster::late_refusal;
@@ -27,6 +28,11 @@ pub(crate) async fn dispatch(broker: &Arc<Broker>, connection: &Connection, requ
     };
     if let Some(response) = commits::intercept(Request { broker, connection, command: &request }) {
         return Answer::Now(response);
+    }
+    if matches!(code, RequestCode::SendMessage | RequestCode::SendMessageV2)
+        && forward::forwarded_in(&request).is_none()
+    {
+        requesters::register(&broker.clients, connection, &request);
     }
     // For a forwarded request, the forwarding replica delays the refusal.
     let refused_after =
@@ -98,7 +104,11 @@ async fn at_leader(
             Box::pin(find_leader(broker, connection, (code, effect), request, arrived)).await
         });
     }
-    if broker.context.replication.holds_lease() {
+    // A send commits through the log and needs no lease. Waiting for one would reorder the sends of a connection.
+    let is_send =
+        matches!(code, RequestCode::SendMessage | RequestCode::SendMessageV2 | RequestCode::SendBatchMessage);
+    let has_lease = broker.context.replication.holds_lease();
+    if has_lease || (is_send && broker.context.replication.accepts_appends()) {
         match table::execute(code, Request { broker, connection, command: &request }).await {
             Ok(Outcome::Ready(answer)) => return Answer::Now(answer),
             Ok(Outcome::Pending(reply)) => {
@@ -113,7 +123,8 @@ async fn at_leader(
                     }
                 });
             }
-            Err(error) if error.is_not_leader() => {}
+            // Without the lease, a rejection may rest on stale metadata.
+            Err(error) if error.is_not_leader() || !has_lease => {}
             Err(error) => return Answer::Now(refused(broker, code, error)),
         }
     }

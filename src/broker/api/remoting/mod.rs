@@ -10,6 +10,7 @@ mod monitor;
 mod pop;
 mod produce;
 mod request;
+mod requesters;
 mod response;
 pub(crate) mod service;
 mod table;

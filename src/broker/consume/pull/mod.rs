@@ -4,6 +4,7 @@
 //! never reports that an offset has moved: consumers would jump.
 
 pub(crate) mod long_polling;
+mod peer_subscriptions;
 pub(crate) mod read;
 mod replica_selection;
 pub(crate) mod response;

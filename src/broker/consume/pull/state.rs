@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::long_polling::Holds;
+use super::peer_subscriptions::PeerSubscriptions;
 use super::replica_selection::Followers;
 use super::shutdown::Leaving;
 use crate::broker::clients::registry::Clients;
@@ -17,6 +18,7 @@ pub(crate) struct Pulls {
     pub(super) offsets: Arc<ConsumerOffsets>,
     pub(super) stats: Arc<Stats>,
     pub(super) followers: Followers,
+    pub(super) peer_subscriptions: PeerSubscriptions,
     pub(crate) holds: Arc<Holds>,
     pub(crate) leaving: Leaving,
 }
@@ -36,6 +38,7 @@ impl Pulls {
             stats,
             holds,
             followers: Followers::default(),
+            peer_subscriptions: PeerSubscriptions::new(),
             leaving: Leaving::default(),
         }
     }

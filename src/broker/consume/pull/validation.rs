@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::state::Pulls;
-use crate::broker::clients::registry::check_expression_type;
+use crate::broker::clients::registry::{ConsumerGroup, check_expression_type};
 use crate::broker::consume::numbers::unsigned;
 use crate::broker::context::{is_system_group, lite_topics};
 use crate::broker::error::Error;
@@ -98,7 +98,13 @@ impl Pulls {
             check_expression_type(&config, kind)?;
             Filter::compile(kind, header.subscription.as_deref())?
         } else {
-            self.filter_of_heartbeat(header, &group, &config)?
+            let name = &header.consumer_group;
+            let consumers = match self.clients.consumers(name) {
+                // Boxed because the future is large and rarely needed.
+                None => Box::pin(self.peer_subscriptions.get(&self.context, &self.clients, name)).await,
+                known => known,
+            };
+            self.filter_of_heartbeat(consumers, header, &group, &config)?
         };
         // With this setting, heartbeats do not register pull consumers.
         let is_rejected = || config.reject_pull_consumer_enable && !is_system_group(&header.consumer_group);
@@ -122,6 +128,7 @@ impl Pulls {
 
     fn filter_of_heartbeat(
         &self,
+        consumers: Option<Arc<ConsumerGroup>>,
         header: &PullMessageRequestHeader,
         group: &SubscriptionGroupConfig,
         config: &BrokerConfig,
@@ -129,7 +136,7 @@ impl Pulls {
         let unknown = || {
             Error::SubscriptionNotExist("the consumer's group info not exist; send a heartbeat first".into())
         };
-        let consumers = self.clients.consumers(&header.consumer_group).ok_or_else(unknown)?;
+        let consumers = consumers.ok_or_else(unknown)?;
         if !group.consume_broadcast_enable && consumers.message_model == MessageModel::Broadcasting {
             return Err(forbidden(
                 4,
