@@ -96,6 +96,13 @@ settings! {
         /// message. If empty: the machine's own IPv4 address.
         #[serde(rename = "brokerIP1")]
         broker_ip1: String = String::new(),
+        /// Address at which clients reach this broker, as HOST:PORT, for example behind NAT. Replicas keep
+        /// using `brokerIP1` and `listenPort` for each other. If empty: `brokerIP1` and `listenPort`.
+        advertised_address: String = String::new(),
+        /// Address that this broker registers under broker ID 0 while it is the leader or master, as
+        /// HOST:PORT. Set it on all replicas to a load balancer that follows `/leaderz`. If empty: the
+        /// broker's own address.
+        advertised_leader_address: String = String::new(),
         /// Address that the broker advertises to slaves for replication. If empty: `brokerIP1`.
         #[serde(rename = "brokerIP2")]
         broker_ip2: String = String::new(),
@@ -412,7 +419,7 @@ settings! {
 
         // Health checks and resource limits (Quorate only).
 
-        /// HTTP port for `/livez` and `/readyz`, in addition to the metrics port. 0 disables it.
+        /// HTTP port for `/livez`, `/readyz` and `/leaderz`, in addition to the metrics port. 0 disables it.
         health_port: u16 = 0,
         /// Maximum number of connections per client port. Further connections are closed immediately.
         connections_max: usize = 20_000,
@@ -450,13 +457,13 @@ settings! {
         /// Interval between the leader's heartbeats, in milliseconds.
         raft_heartbeat_interval_ms: u64 = 50,
         /// Lower bound of the random part of the election timeout, in milliseconds. It must be more than
-        /// twice `raftHeartbeatIntervalMs` and the same on all replicas.
+        /// twice `raftHeartbeatIntervalMs`.
         raft_election_timeout_min_ms: u64 = 150,
         /// Fixed part of the election timeout and upper bound of its random part, in milliseconds. With the
         /// defaults, an election starts 450 to 600 ms after the last heartbeat. A leader that has no contact
         /// with a majority for this long stops accepting writes, so set it above the longest disk stall to
-        /// tolerate. It must be at least twice `raftElectionTimeoutMinMs` and the same on all replicas; stop
-        /// all replicas to change either key.
+        /// tolerate. It must be at least twice `raftElectionTimeoutMinMs`. Half of it is the leader's lease, after
+        /// which a crashed leader is replaced. Lower it by at most half in one rolling restart.
         raft_election_timeout_max_ms: u64 = 300,
         /// Maximum size of the messages batched into one Raft log entry, in bytes (1024 to 33554432). A
         /// larger message gets its own entry. Capped at half of `mappedFileSizeCommitLog`.
@@ -567,12 +574,29 @@ impl BrokerConfig {
                 return Err(Refused::Value(key, "expected a single address".into()));
             }
         }
+        self.check_advertised()?;
         const EXPORTERS: [&str; 4] = ["DISABLE", "PROM", "OTLP_GRPC", "LOG"];
         if !EXPORTERS.contains(&self.metrics_exporter_type.as_str()) {
             return Err(Refused::Value(
                 "metricsExporterType",
                 format!("expected one of {}", EXPORTERS.join(", ")),
             ));
+        }
+        Ok(())
+    }
+
+    fn check_advertised(&self) -> Result<(), Refused> {
+        let (own, shared) = (&self.advertised_address, &self.advertised_leader_address);
+        for (key, address) in [("advertisedAddress", own), ("advertisedLeaderAddress", shared)] {
+            let is_single = !address.contains(|c: char| c.is_whitespace() || ";,/".contains(c));
+            if !(address.is_empty() || (is_single && is_host_and_port(address))) {
+                return Err(Refused::Value(key, "expected a single HOST:PORT".into()));
+            }
+        }
+        let own = if own.is_empty() { &format!("{}:{}", self.broker_ip1, self.listen_port) } else { own };
+        if self.enable_dleger_commit_log && shared == own {
+            let reason = "expected an address that follows the leader, not this replica's own";
+            return Err(Refused::Value("advertisedLeaderAddress", reason.into()));
         }
         Ok(())
     }
@@ -612,6 +636,7 @@ impl Settings for BrokerConfig {
     ];
     #[rustfmt::skip]
     const AT_START: &'static [&'static str] = &[
+        "advertisedAddress", "advertisedLeaderAddress",
         "bindAddress", "brokerClusterName", "brokerIP1", "brokerIP2", "brokerId", "brokerName", "brokerRole",
         "cleanResourceInterval", "configManagerVersion", "connectionsMax", "dLegerGroup", "dLegerPeers",
         "dLegerSelfId", "duplicationEnable", "enableControllerMode", "enableDLegerCommitLog", "enableLmq",

@@ -5,6 +5,7 @@
 //! the ledger with what every replica serves, and the files of the replicas with each other. The number of faults is
 //! small in `cargo test`; `QUORATE_KILLS`, `QUORATE_PAUSES` and `QUORATE_PARTITIONS` set others for runs on record.
 
+mod addresses;
 mod consumers;
 mod disk;
 mod failover;

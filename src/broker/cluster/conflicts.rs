@@ -26,14 +26,20 @@ pub(crate) enum Conflict {
 
 /// Must be called before this broker listens on `address`.
 pub(crate) async fn check(config: &BrokerConfig, address: SocketAddr) -> Result<(), Conflict> {
-    let client = Client::new(ClientConfig::default());
     // A conflict on a local address shows when this broker binds it.
-    if !is_own_address(address.ip())
-        && ask(&client, &address.to_string(), RequestCode::GetBrokerRuntimeInfo).await.is_some()
-    {
-        return Err(Conflict::AddressTaken(address));
+    if !is_own_address(address.ip()) {
+        check_address(address).await?;
     }
     check_master(config, address).await
+}
+
+/// Fails if a broker responds at an address that must lead to this one alone.
+pub(crate) async fn check_address(address: SocketAddr) -> Result<(), Conflict> {
+    let client = Client::new(ClientConfig::default());
+    match ask(&client, &address.to_string(), RequestCode::GetBrokerRuntimeInfo).await {
+        Some(_) => Err(Conflict::AddressTaken(address)),
+        None => Ok(()),
+    }
 }
 
 pub(crate) async fn check_master(config: &BrokerConfig, address: SocketAddr) -> Result<(), Conflict> {
@@ -48,7 +54,10 @@ pub(crate) async fn check_master(config: &BrokerConfig, address: SocketAddr) -> 
         asked.spawn(async move { master_of(&client, &server, &name).await });
     }
     while let Some(found) = asked.join_next().await {
-        if let Some(master) = found.ok().flatten().filter(|master| *master != address.to_string())
+        if let Some(master) = found
+            .ok()
+            .flatten()
+            .filter(|master| *master != address.to_string() && *master != config.advertised_address)
             && is_master(&client, &master, &config.broker_name).await
         {
             return Err(Conflict::MasterThere { name: config.broker_name.clone(), address: master });

@@ -36,7 +36,7 @@ pub(crate) struct Context {
     pub(crate) memory_bytes: u64,
     /// The tombstones of deleted topics.
     pub(crate) deletions: Deletions,
-    /// The address in stored records: `brokerIP1`, resolved locally, and the port.
+    /// The address in stored records: `advertisedAddress`, or `brokerIP1` and the port, resolved locally.
     pub(crate) address: SocketAddr,
     /// The same address unresolved, because a host name can resolve differently elsewhere.
     pub(crate) advertised: String,
@@ -60,7 +60,10 @@ impl Context {
             replication,
             ha,
             random: Random::from_machine(),
-            advertised: advertised(&config, address),
+            advertised: match config.advertised_address.as_str() {
+                "" => peer_address(&config, address),
+                advertised => advertised.to_owned(),
+            },
             unique_ids: UniqueIds::new(address.ip(), std::process::id(), clock.clone()),
             memory_bytes: memory_bytes(),
             delivery_clock: DeliveryClock::new(&clock),
@@ -144,8 +147,8 @@ fn follower_id(config: &BrokerConfig) -> Option<i64> {
     i64::try_from(id).ok()?.checked_add(1)
 }
 
-/// Returns the address that a broker gives to others.
-pub(crate) fn advertised(config: &BrokerConfig, address: SocketAddr) -> String {
+/// Returns where other replicas reach this broker's client port.
+pub(crate) fn peer_address(config: &BrokerConfig, address: SocketAddr) -> String {
     match config.broker_ip1.parse::<IpAddr>() {
         Ok(_) => address.to_string(),
         Err(_) => format!("{}:{}", config.broker_ip1, address.port()),

@@ -16,6 +16,6 @@ pub(crate) mod tombstones;
 mod topics;
 
 pub(crate) use groups::{PREDEFINED_GROUPS, is_system_group};
-pub(crate) use handles::{Context, advertised};
+pub(crate) use handles::{Context, peer_address};
 pub(crate) use records::blocking;
 pub(crate) use topics::unit_flag;

@@ -32,7 +32,7 @@ pub enum StartError {
     /// Another broker responds at this broker's address.
     #[error(
         "another broker is already running at {0}, the address that this broker would advertise; set \
-         brokerIP1 to an address of this machine, or stop the other broker"
+         brokerIP1 and advertisedAddress to addresses of this machine, or stop the other broker"
     )]
     AddressTaken(SocketAddr),
     /// Another master has the same `brokerName`.

@@ -29,6 +29,17 @@ pub(super) async fn look_up(name: &str, port: u16) -> Result<SocketAddr, StartEr
     first.ok_or_else(|| failed("the lookup returned no addresses".into()))
 }
 
+/// Resolves `advertisedAddress`. A name that only clients can resolve does not prevent the start.
+pub(super) async fn look_up_advertised(config: &BrokerConfig) -> Option<SocketAddr> {
+    let (host, port) = config.advertised_address.rsplit_once(':')?;
+    let found = look_up(host, port.parse().ok()?).await;
+    found
+        .inspect_err(|error| {
+            tracing::warn!(%error, "cannot resolve advertisedAddress; offset message IDs will contain brokerIP1");
+        })
+        .ok()
+}
+
 pub(super) async fn listen(config: &BrokerConfig, port: u16) -> Result<Server, StartError> {
     let address = format!("{}:{port}", config.bind_address);
     // JSON escapes can make the header of a message six times as long.

@@ -7,8 +7,8 @@ use std::time::Duration;
 use super::error::{StartError, log_failed};
 use super::listen::listen_for_slaves;
 use super::raft_settings::{flush_mode, group_settings};
-use crate::broker::context::advertised;
 use crate::broker::context::ha::{self, Ha};
+use crate::broker::context::peer_address;
 use crate::broker::context::store_config::{store_config, store_config_in_group};
 use crate::config::{BrokerConfig, BrokerRole, Loaded};
 use crate::env::{Clock, Disk};
@@ -48,7 +48,7 @@ pub(super) async fn open(
         }
         Some(settings) => {
             // The port may have been chosen by the system.
-            let settings = GroupSettings { client_address: advertised(config, address), ..settings };
+            let settings = GroupSettings { client_address: peer_address(config, address), ..settings };
             let store = store_config_in_group(config, &metadata.settings().all());
             let outside = (disk.clone(), clock.clone());
             Replication::start_group(store, listener, Arc::clone(&metadata), settings, limits, outside)

@@ -7,7 +7,7 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use super::error::{StartError, log_failed};
-use super::listen::{OPENS_SOON, listen, look_up, open_behind};
+use super::listen::{OPENS_SOON, listen, look_up, look_up_advertised, open_behind};
 use super::open::open;
 use super::raft_settings::{dledger_log, flush_mode};
 use super::running::Running;
@@ -27,7 +27,7 @@ use crate::broker::consume::pop::{Pop, PopHolds};
 use crate::broker::consume::pull::long_polling::Holds;
 use crate::broker::consume::pull::state::Pulls;
 use crate::broker::context::ha::{self, Ha};
-use crate::broker::context::{Context, announcer};
+use crate::broker::context::{Context, announcer, peer_address};
 use crate::broker::deferred::pending;
 use crate::broker::deferred::state::Deferred;
 use crate::broker::deferred::transaction::Transactions;
@@ -50,6 +50,10 @@ pub async fn start(config: Loaded<BrokerConfig>, disk: Disk, clock: Clock) -> Re
         return Err(StartError::DledgerLog(log));
     }
     conflicts::check(&config, look_up(&config.broker_ip1, config.listen_port).await?).await?;
+    let advertised = look_up_advertised(&config).await;
+    if let Some(advertised) = advertised {
+        conflicts::check_address(advertised).await?;
+    }
     let checked = Instant::now();
     let listener = listen(&config, config.listen_port).await?;
     let fast_listener = listen(&config, config.fast_listen_port()).await?;
@@ -90,7 +94,10 @@ pub async fn start(config: Loaded<BrokerConfig>, disk: Disk, clock: Clock) -> Re
 
     let (announcer, rounds) = announcer::announcer();
     let outside = (clock.clone(), disk);
-    let context = Arc::new(Context::new(config, metadata, log, address, announcer, outside));
+    let own_peer_address = peer_address(&config, address);
+    log.0.advertise(&config.advertised_address);
+    let store_host = advertised.unwrap_or(address);
+    let context = Arc::new(Context::new(config, metadata, log, store_host, announcer, outside));
     if context.leads() {
         // In a Raft group, the first leader creates them.
         system_topics::make(&context).await.map_err(log_failed)?;
@@ -130,7 +137,7 @@ pub async fn start(config: Loaded<BrokerConfig>, disk: Disk, clock: Clock) -> Re
         stats,
         pulls: Arc::new(pulls),
         offsets,
-        forward: Forward::new(context.role(), context.advertised.clone()),
+        forward: Forward::new(context.role(), own_peer_address),
         deferred,
         cold: ColdThresholds::default(),
     });

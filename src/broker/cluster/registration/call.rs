@@ -21,11 +21,11 @@ pub(super) struct Accepted {
     pub(super) baseline: Option<Baseline>,
 }
 
-/// Registers all topics. The next full registration is due at `next_due`.
+/// Registers all topics, then sends the second registration if there is one. The next full registration is due at `next_due`.
 pub(super) async fn full(
     client: Client,
     address: String,
-    request: Command,
+    (request, second): (Command, Option<Command>),
     origin: Origin,
     next_due: Instant,
     timeout: Duration,
@@ -37,6 +37,9 @@ pub(super) async fn full(
     }
     if response.code != ResponseCode::Success.number() {
         return Err(format!("code {}: {}", response.code, response.remark.unwrap_or_default()));
+    }
+    if let Some(second) = second {
+        connection.request(second, timeout).await.map_err(|error| error.to_string())?;
     }
     let KvTable { table } = response.json().unwrap_or_default();
     let ordered: Vec<_> = table.into_keys().map(Topic::from).collect();

@@ -27,7 +27,31 @@ pub(super) fn registered_perm(topic: Perm, broker_perm: i32) -> Perm {
     if broker_perm & Perm::READ_WRITE.0 == Perm::READ_WRITE.0 { topic } else { Perm(topic.0 & broker_perm) }
 }
 
-pub(super) fn register(context: &Context, config: &BrokerConfig, identity: Identity) -> Command {
+/// Returns the address that is registered under a broker ID.
+fn address_under(context: &Context, config: &BrokerConfig, broker_id: i64) -> String {
+    match &config.advertised_leader_address {
+        shared if broker_id == 0 && !shared.is_empty() => shared.clone(),
+        _ => context.advertised.clone(),
+    }
+}
+
+/// A Raft leader that registers `advertisedLeaderAddress` keeps its own address under its own ID, so that consumers keep sending
+/// heartbeats to it and tools reach it without the balancer.
+fn second_id(context: &Context, config: &BrokerConfig, broker_id: i64) -> Option<i64> {
+    context.follower_id().filter(|_| broker_id == 0 && !config.advertised_leader_address.is_empty())
+}
+
+/// Returns the registration, and the one under the second ID if there is one.
+pub(super) fn register(
+    context: &Context,
+    config: &BrokerConfig,
+    identity: Identity,
+) -> (Command, Option<Command>) {
+    let under = |broker_id| register_as(context, config, Identity { broker_id, ..identity });
+    (under(identity.broker_id), second_id(context, config, identity.broker_id).map(under))
+}
+
+fn register_as(context: &Context, config: &BrokerConfig, identity: Identity) -> Command {
     let Identity { broker_id, term } = identity;
     let topics = context.metadata.topics().snapshot();
     let broker_perm = broker_perm(config);
@@ -56,7 +80,7 @@ pub(super) fn register(context: &Context, config: &BrokerConfig, identity: Ident
     let request = Command::request(RequestCode::RegisterBroker).with_body(body).with_header(
         &RegisterBrokerRequestHeader {
             broker_name: config.broker_name.clone(),
-            broker_addr: context.advertised.clone(),
+            broker_addr: address_under(context, config, broker_id),
             cluster_name: config.broker_cluster_name.clone(),
             ha_server_addr: Some(format!("{}:{}", config.broker_ip2, config.ha_listen_port)),
             broker_id,
@@ -81,10 +105,17 @@ fn encode(body: &RegisterBrokerBody) -> (Vec<u8>, bool) {
 }
 
 pub(super) async fn unregister(context: &Context, client: &Client, broker_id: i64, name_servers: &[String]) {
+    let ids = [Some(broker_id), second_id(context, &context.config(), broker_id)];
+    let calls: Vec<_> =
+        ids.into_iter().flatten().map(|id| unregister_as(context, client, id, name_servers)).collect();
+    join_all(calls).await;
+}
+
+async fn unregister_as(context: &Context, client: &Client, broker_id: i64, name_servers: &[String]) {
     let config = context.config();
     let header = UnregisterBrokerRequestHeader {
         broker_name: config.broker_name.clone(),
-        broker_addr: context.advertised.clone(),
+        broker_addr: address_under(context, &config, broker_id),
         cluster_name: config.broker_cluster_name.clone(),
         broker_id,
     };
