@@ -1,4 +1,4 @@
-//! `quorate gateway` as a process, in front of scripted brokers and real ones. `raft/gateway.rs` has the tests with a Raft group.
+//! `quorate gateway` as a process, in front of scripted brokers and real ones. `raft/failover/gateway.rs` has the test with a Raft group.
 
 mod mock;
 mod replay;

@@ -1,6 +1,8 @@
 //! The leader is killed, paused, or cut off under load: another one takes over, nothing acknowledged is lost, and the old
 //! one gives no answer of the past when it comes back.
 
+mod gateway;
+
 use std::path::Path;
 use std::time::Duration;
 
