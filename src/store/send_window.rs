@@ -303,7 +303,7 @@ mod tests {
     fn the_window_holds_the_replay_period_at_50_000_sends_per_second_in_48_mib() {
         let slots = HashMap::<SendKey, PhysicalOffset>::with_capacity(RECENT.sends).capacity() * 8 / 7;
         assert!(RECENT.generations * slots * (size_of::<(SendKey, PhysicalOffset)>() + 1) < 48 << 20);
-        assert!((RECENT.generations - 1) * RECENT.sends > 40 * 50_000);
+        const { assert!((RECENT.generations - 1) * RECENT.sends > 40 * 50_000) };
     }
 
     #[test]

@@ -22,6 +22,7 @@ async fn routes_name_the_advertised_addresses_and_replicas_use_their_own() {
     for replica in 0..3 {
         let text =
             format!("advertisedAddress={}\nhealthPort={}\n", advertised[replica], health[replica].port());
+        #[expect(clippy::disallowed_methods, reason = "a test edits a configuration file")]
         std::fs::write(group.file(replica), text).unwrap();
     }
     group.start_all().await;

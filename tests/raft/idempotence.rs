@@ -61,7 +61,7 @@ async fn originals_that_a_paused_leader_holds_are_not_stored_after_their_replays
         group.status(replica).await.filter(|status| status.leader_id == Some(status.id))
     };
     let new = wait("a new leader", async || {
-        let statuses = join_all(followers.map(|replica| leads(replica))).await;
+        let statuses = join_all(followers.map(&leads)).await;
         statuses.iter().position(Option::is_some).map(|at| Peer::new(&addresses[followers[at]]))
     })
     .await;
