@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::io::{Read as _, Seek as _, SeekFrom, Write as _};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -37,6 +38,15 @@ impl Volume {
         run("mount", &["-o", "loop", &text(&self.image), &text(&self.mount_point)])
     }
 
+    /// Returns the mount point if the image is still mounted there. Otherwise a fault would hit the host's file system.
+    fn mounted(&self) -> Result<&Path> {
+        let parent = self.mount_point.parent().context("the mount point has no parent")?;
+        let device_of = |path: &Path| fs::metadata(path).map(|metadata| metadata.dev());
+        let is_mounted = device_of(&self.mount_point)? != device_of(parent)?;
+        ensure!(is_mounted, "{} is not mounted", self.mount_point.display());
+        Ok(&self.mount_point)
+    }
+
     /// Mounts it again after it was cut off. No process may use it.
     pub(crate) fn remount(&self) -> Result<()> {
         // A process that was just killed may still be on its way out.
@@ -52,7 +62,7 @@ impl Volume {
 
     /// Takes the power away: what was not synced is gone, and everything fails until [`Volume::remount`].
     pub(crate) fn cut_power(&self) -> Result<()> {
-        sys::shut_down_ext4(&self.mount_point).context("cannot shut down the ext4 file system")
+        sys::shut_down_ext4(self.mounted()?).context("cannot shut down the ext4 file system")
     }
 
     /// Says whether nothing can be read or written any more.
@@ -62,7 +72,7 @@ impl Volume {
 
     /// Takes all free room but a few pages: at 100 % brokers delete what they hold. Returns whether it did.
     pub(crate) fn fill(&self) -> Result<bool> {
-        let file = fs::File::create(self.filler())?;
+        let file = fs::File::create(self.filler()?)?;
         let (mut len, mut step) = (0u64, 64u64 << 20);
         while step >= 32 << 10 {
             let flags = rustix::fs::FallocateFlags::empty();
@@ -80,7 +90,7 @@ impl Volume {
 
     /// Takes free space until `percent` of the disk is used.
     pub(crate) fn fill_to(&self, percent: u64) -> Result<()> {
-        let file = fs::File::create(self.filler())?;
+        let file = fs::File::create(self.filler()?)?;
         let stat = rustix::fs::statvfs(&self.mount_point)?;
         let used = stat.f_blocks - stat.f_bfree;
         let missing = ((used + stat.f_bavail) * percent / 100).saturating_sub(used);
@@ -95,26 +105,25 @@ impl Volume {
 
     /// Gives the room back.
     pub(crate) fn make_room(&self) -> Result<()> {
-        Ok(fs::remove_file(self.filler())?)
+        Ok(fs::remove_file(self.filler()?)?)
     }
 
-    fn filler(&self) -> PathBuf {
-        self.mount_point.join("filler")
+    fn filler(&self) -> Result<PathBuf> {
+        Ok(self.mounted()?.join("filler"))
     }
 
     /// Holds up every write until [`Volume::thaw`].
     pub(crate) fn freeze(&self) -> Result<()> {
-        run("fsfreeze", &["-f", &text(&self.mount_point)])
+        run("fsfreeze", &["-f", &text(self.mounted()?)])
     }
 
     pub(crate) fn thaw(&self) -> Result<()> {
-        run("fsfreeze", &["-u", &text(&self.mount_point)])
+        run("fsfreeze", &["-u", &text(self.mounted()?)])
     }
 
     /// Returns the device, as cgroups name it.
     pub(crate) fn device(&self) -> Result<String> {
-        use std::os::unix::fs::MetadataExt as _;
-        let device = fs::metadata(&self.mount_point)?.dev();
+        let device = fs::metadata(self.mounted()?)?.dev();
         Ok(format!("{}:{}", rustix::fs::major(device), rustix::fs::minor(device)))
     }
 }
@@ -127,8 +136,17 @@ impl Drop for Volume {
     }
 }
 
-/// Unmounts what an earlier process that was killed has left below a folder.
-pub(crate) fn unmount_leftovers(below: &Path) {
+/// Locks a results directory until the returned file is dropped, and unmounts what a killed run left below it.
+pub(crate) fn claim_results(results: &Path) -> Result<fs::File> {
+    let lock = fs::File::open(results)?;
+    lock.try_lock().with_context(|| {
+        format!("another run is using {}; choose another directory with --results", results.display())
+    })?;
+    unmount_leftovers(&results.canonicalize()?);
+    Ok(lock)
+}
+
+fn unmount_leftovers(below: &Path) {
     let mounts = fs::read_to_string("/proc/mounts").unwrap_or_default();
     for mount_point in mounts.lines().filter_map(|line| line.split(' ').nth(1)) {
         if Path::new(mount_point).starts_with(below) {
@@ -249,4 +267,35 @@ fn run(program: &str, arguments: &[&str]) -> Result<()> {
 
 fn text(path: &Path) -> String {
     path.display().to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn directory(name: &str) -> PathBuf {
+        let path = std::env::temp_dir().join(format!("mq-jepsen-{name}-{}", std::process::id()));
+        fs::create_dir(&path).unwrap();
+        path
+    }
+
+    #[test]
+    fn a_volume_that_is_not_mounted_rejects_faults() {
+        let path = directory("unmounted");
+        let volume = Volume { image: PathBuf::new(), mount_point: path.clone() };
+        // Neither call would harm the host without the check.
+        for error in [volume.fill_to(0).unwrap_err(), volume.device().unwrap_err()] {
+            assert!(error.to_string().ends_with("is not mounted"), "{error}");
+        }
+        drop(volume);
+        fs::remove_dir(path).unwrap();
+    }
+
+    #[test]
+    fn two_runs_cannot_share_a_results_directory() {
+        let path = directory("results");
+        let _first = claim_results(&path).unwrap();
+        assert!(claim_results(&path).unwrap_err().to_string().starts_with("another run"));
+        fs::remove_dir(path).unwrap();
+    }
 }

@@ -124,7 +124,7 @@ fn main() -> Result<ExitCode> {
         return Ok(ExitCode::SUCCESS);
     }
     std::fs::create_dir_all(&cli.results)?;
-    disk::unmount_leftovers(&cli.results.canonicalize()?);
+    let _results = disk::claim_results(&cli.results)?;
     let tools = tools(&cli.programs, cli.command.is_classic())?;
     let good = match cli.command {
         Mode::Quick(choice) => run_all(scenarios::quick(&choice_of(&choice)?), &cli.results, &tools)?,
