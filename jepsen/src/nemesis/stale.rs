@@ -96,5 +96,10 @@ impl Nemesis {
 async fn move_store(from: &Path, to: &Path) -> Result<()> {
     let output = tokio::process::Command::new("mv").arg("-T").args([from, to]).output().await?;
     ensure!(output.status.success(), "mv: {}", String::from_utf8_lossy(&output.stderr).trim());
+    // `mv` copies without syncing, so a later power fault would take files that the broker had made durable.
+    if to.ends_with("store") {
+        let directory = std::fs::File::open(to)?;
+        tokio::task::spawn_blocking(move || rustix::fs::syncfs(directory)).await??;
+    }
     Ok(())
 }
