@@ -302,12 +302,9 @@ fn complain(text: &str) {
 /// Runs the command of `quorate` that has these options, with its arguments, the program's name first. `run` returns
 /// whether all was well.
 fn run_program<O: Parser>(args: Vec<OsString>, run: impl AsyncFnOnce(O) -> Result<bool>) -> ExitCode {
-    let options = match O::try_parse_from(args) {
+    let options: O = match crate::env::parse_options(args) {
         Ok(options) => options,
-        Err(error) => {
-            let _ = error.print();
-            return ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(USAGE));
-        }
+        Err(code) => return code,
     };
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
     match runtime.context("start the async runtime").and_then(|runtime| runtime.block_on(run(options))) {

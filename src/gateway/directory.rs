@@ -11,12 +11,13 @@ use tokio::net::{TcpListener, TcpSocket};
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
-use super::context::{Context, lock};
+use super::context::Context;
 use super::group::Group;
 use super::ports::{self, Ports};
 use super::replicas::LEADER_ID;
 use super::session::{self, Endpoint};
 use crate::env::LogOnce;
+use crate::env::lock;
 use crate::remoting::body::{BrokerData, ClusterInfo};
 use crate::remoting::{Command, RequestCode, ResponseCode, ServerConfig};
 

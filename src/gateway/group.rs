@@ -11,8 +11,9 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep_until, timeout_at};
 use tracing::info;
 
-use super::context::{Context, lock};
+use super::context::Context;
 use super::replicas::{Contact, Outcome, RaftReport, Replicas, Report, View};
+use crate::env::lock;
 use crate::remoting::body::RaftStatus;
 use crate::remoting::header::idempotence::IDEMPOTENT_SENDS;
 use crate::remoting::{CallError, Client, ClientConfig, Command, RequestCode, ResponseCode};

@@ -11,7 +11,7 @@ use std::time::Duration;
 use clap::Parser;
 use tokio::net::{TcpListener, lookup_host};
 use tokio::runtime::Builder;
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::SignalKind;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
 use tracing::info;
@@ -28,7 +28,7 @@ use super::request::SendIds;
 use super::routes::Routes;
 use super::session::DRAIN_TIMEOUT;
 use crate::config::{is_host_and_port, is_own_address};
-use crate::env::{Clock, Random, raise_file_limit, start_logging};
+use crate::env::{Clock, Random, raise_file_limit, signals, start_logging};
 use crate::http;
 use crate::remoting::{Server, ServerConfig};
 
@@ -82,12 +82,9 @@ struct Options {
 
 /// Runs `quorate gateway` with its arguments, the program's name first.
 pub fn run_main(args: Vec<OsString>) -> ExitCode {
-    let options = match Options::try_parse_from(args) {
+    let options: Options = match crate::env::parse_options(args) {
         Ok(options) => options,
-        Err(error) => {
-            let _ = error.print();
-            return ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(2));
-        }
+        Err(code) => return code,
     };
     raise_file_limit();
     start_logging();
@@ -106,8 +103,8 @@ pub fn run_main(args: Vec<OsString>) -> ExitCode {
 }
 
 async fn run(options: Options) -> Result<(), String> {
-    let listen = |kind| signal(kind).map_err(|error| format!("cannot install a signal handler: {error}"));
-    let (mut terminate, mut interrupt) = (listen(SignalKind::terminate())?, listen(SignalKind::interrupt())?);
+    let (mut terminate, mut interrupt) =
+        (signals(SignalKind::terminate())?, signals(SignalKind::interrupt())?);
     let buffer_bytes = usize::from(options.buffer_mib) << 20;
     let config = ServerConfig {
         connections_max: options.connections_max.into(),

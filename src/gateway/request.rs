@@ -16,8 +16,6 @@ const LOCK_TIMEOUT: Duration = Duration::from_millis(900);
 const LONG_POLL_MAX: Duration = Duration::from_secs(3600);
 /// A broker closes the connection on some requests, such as an oversized one. Replaying them must end.
 const ATTEMPTS_MAX: u8 = 4;
-/// The bit of a pull's `sysFlag` that commits an offset.
-const COMMITS_OFFSET: i32 = 1;
 
 /// What a second execution of a request would do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -215,7 +213,7 @@ impl Request {
     /// Makes a replayed pull end when the first attempt would have ended, and keeps its old offset from undoing later commits.
     fn shorten_pull(&mut self) {
         let command = &mut self.frame.command;
-        let flags = pull_flags(command) & !COMMITS_OFFSET;
+        let flags = pull_flags(command) & !PullMessageRequestHeader::COMMITS_OFFSET;
         let fields = &mut command.ext_fields;
         fields.set("sysFlag", &flags.to_string());
         if let Some(asked) = fields.get("suspendTimeoutMillis").and_then(|ms| ms.parse::<u128>().ok()) {

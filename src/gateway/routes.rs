@@ -7,9 +7,10 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::context::{Context, lock};
+use super::context::Context;
 use super::directory::Directory;
 use super::replicas::LEADER_ID;
+use crate::env::lock;
 use crate::remoting::body::{BrokerData, ClusterInfo, TopicList, TopicRouteData};
 use crate::remoting::json::{self, Style};
 use crate::remoting::{

@@ -8,12 +8,12 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Parser;
-use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::signal::unix::SignalKind;
 use tracing::{info, warn};
 
 use super::serve::start;
 use crate::config::{self, Environment, NamesrvConfig, Sources};
-use crate::env::{Clock, Disk, raise_file_limit};
+use crate::env::{Clock, Disk, raise_file_limit, signals};
 
 /// Run a name server, which tells clients which brokers serve each topic.
 #[derive(Debug, Parser)]
@@ -36,13 +36,9 @@ struct Options {
 /// Runs the program with its arguments, the first of which is its name.
 pub fn run_main(args: Vec<OsString>) -> ExitCode {
     raise_file_limit();
-    let options = match Options::try_parse_from(args) {
+    let options: Options = match crate::env::parse_options(args) {
         Ok(options) => options,
-        Err(error) => {
-            // Help and version are no errors; clap tells by the exit code.
-            let _ = error.print();
-            return ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(2));
-        }
+        Err(code) => return code,
     };
     crate::env::start_logging();
     let sources = Sources {
@@ -94,8 +90,4 @@ async fn run(config: config::Loaded<NamesrvConfig>, disk: Disk) -> Result<(), St
     }
     running.stop().await;
     Ok(())
-}
-
-fn signals(kind: SignalKind) -> Result<Signal, String> {
-    signal(kind).map_err(|error| format!("cannot install a signal handler: {error}"))
 }

@@ -7,13 +7,14 @@
 //! The property `REAL_TOPIC` names the topic. The body lists its last consumer offsets, one `group queue offset` per line.
 
 use std::fmt::Write;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 
 use super::ha;
 use super::handles::Context;
 use super::records::blocking;
 use super::tombstone_table::Loaded;
 use crate::broker::error::Error;
+use crate::env::lock;
 use crate::message::{Message, Properties, PropertiesRef, Record, SysFlag, key};
 use crate::metadata::MetadataCommand;
 use crate::model::{PhysicalOffset, QueueId, Topic, system_topic};
@@ -161,8 +162,4 @@ fn tombstone(context: &Context, topic: &Topic) -> Result<Draft, Error> {
     })?;
     // Topics can be deleted while a full disk rejects sends.
     Ok(draft.using_reserve())
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

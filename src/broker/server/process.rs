@@ -42,13 +42,9 @@ struct Options {
 /// SIGINT, which is not; neither is a second signal.
 pub fn run_main(args: Vec<OsString>) -> ExitCode {
     raise_file_limit();
-    let options = match Options::try_parse_from(args) {
+    let options: Options = match crate::env::parse_options(args) {
         Ok(options) => options,
-        Err(error) => {
-            // Help and version are no errors; clap tells by the exit code.
-            let _ = error.print();
-            return ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(2));
-        }
+        Err(code) => return code,
     };
     let configs = match load(&options) {
         Ok(configs) => configs,

@@ -8,10 +8,11 @@
 //! outdated route send them: the others know that they pull from a slave.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use tokio::sync::watch;
 
+use crate::env::lock;
 use crate::metadata::{MetadataCommand, Offsets};
 use crate::model::{Group, QueueId, QueueOffset, Topic};
 use crate::replication;
@@ -177,10 +178,6 @@ fn newest(in_flight: &InFlight, offsets: &Offsets, key: &Key) -> Found {
         Some((offset, _)) => Found(Some(*offset)),
         None => Found::now(offsets, key),
     }
-}
-
-fn lock<T>(table: &Mutex<T>) -> MutexGuard<'_, T> {
-    table.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

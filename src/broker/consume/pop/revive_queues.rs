@@ -1,7 +1,7 @@
 //! The queues of the revive topic on the leader: the book of each, and what is on its way into it.
 
 use std::collections::{HashMap, HashSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use tokio::sync::RwLock;
 
@@ -9,6 +9,7 @@ use super::checkpoints::Book;
 use super::records::{Entry, Identity, revive_topic};
 use crate::broker::context::{Context, blocking};
 use crate::broker::error::Error;
+use crate::env::lock;
 use crate::message::Record;
 use crate::metadata::REVIVE_GROUP;
 use crate::model::{Group, QueueId, QueueOffset, Term, Topic};
@@ -190,10 +191,6 @@ fn read_on(context: &Context, topic: &Topic, queue_id: QueueId, book: &mut Book)
             _ => return Ok(()),
         }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

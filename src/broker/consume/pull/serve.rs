@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::response::{PullResult, redirect};
 use super::state::Pulls;
-use super::validation::{FLAG_COMMIT_OFFSET, PullRequest};
+use super::validation::PullRequest;
 use crate::broker::caller::Caller;
 use crate::broker::error::Error;
 use crate::broker::outcome::Outcome;
@@ -27,7 +27,7 @@ impl Pulls {
         if let Some(outcome) = self.if_recreated(request.connection_id, &pull, false) {
             return Ok(outcome);
         }
-        if request.header.sys_flag & FLAG_COMMIT_OFFSET != 0
+        if request.header.sys_flag & PullMessageRequestHeader::COMMITS_OFFSET != 0
             && let Ok(commit) = u64::try_from(request.header.commit_offset).map(QueueOffset)
         {
             self.offsets.commit_with_pull(&pull.group.group_name, &pull.topic, pull.queue_id, commit);

@@ -13,9 +13,7 @@ use crate::model::{Perm, QueueId, QueueOffset, SubscriptionGroupConfig, Topic};
 use crate::remoting::body::MessageModel;
 use crate::remoting::header::PullMessageRequestHeader;
 
-/// `sysFlag`: `commitOffset` is valid. Source of the flags: RocketMQ `PullSysFlag`.
-pub(super) const FLAG_COMMIT_OFFSET: i32 = 0x1;
-/// `sysFlag`: the broker may hold the request.
+/// `sysFlag`: the broker may hold the request. Source of the flags: RocketMQ `PullSysFlag`.
 pub(super) const FLAG_SUSPEND: i32 = 0x2;
 /// `sysFlag`: the header's subscription takes precedence over that of the last heartbeat.
 const FLAG_SUBSCRIPTION: i32 = 0x4;
