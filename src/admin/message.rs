@@ -15,7 +15,7 @@ use crate::remoting::header::{QueryMessageRequestHeader, ViewMessageRequestHeade
 use crate::remoting::{Command, RequestCode, ResponseCode};
 
 /// Most messages that a query for a unique key returns, as in Java's tools.
-const UNIQUE_MAX: i32 = 32;
+pub(super) const UNIQUE_MAX: i32 = 32;
 const HOUR_MS: i64 = 3_600_000;
 
 /// Options of `queryMsgById`.
@@ -65,9 +65,9 @@ impl QueryMsgById {
 }
 
 /// A message, and who had it. The address in the message is no help: its broker may have another one, or no longer lead.
-struct Found {
-    message: Stored,
-    broker: String,
+pub(super) struct Found {
+    pub(super) message: Stored,
+    pub(super) broker: String,
 }
 
 /// Finds a message by the id that the broker gave it, or by the one that its producer gave it.
@@ -107,7 +107,12 @@ async fn find(
     }
 }
 
-async fn view(session: &Session, topic: &Topic, broker: String, id: OffsetMessageId) -> Result<Found> {
+pub(super) async fn view(
+    session: &Session,
+    topic: &Topic,
+    broker: String,
+    id: OffsetMessageId,
+) -> Result<Found> {
     let header = ViewMessageRequestHeader { topic: Some(topic.clone()), offset: i64::try_from(id.offset.0)? };
     let request = Command::request(RequestCode::ViewMessageById).with_header(&header);
     let answer = session.ask(&broker, request).await?;
@@ -117,21 +122,21 @@ async fn view(session: &Session, topic: &Topic, broker: String, id: OffsetMessag
     }
 }
 
-struct Query<'a> {
-    topic: &'a Topic,
-    route_of: &'a Topic,
-    key: &'a str,
-    unique: bool,
-    max: i32,
+pub(super) struct Query<'a> {
+    pub(super) topic: &'a Topic,
+    pub(super) route_of: &'a Topic,
+    pub(super) key: &'a str,
+    pub(super) unique: bool,
+    pub(super) max: i32,
     /// Milliseconds since 1970.
-    from: i64,
-    to: i64,
+    pub(super) from: i64,
+    pub(super) to: i64,
 }
 
 impl Query<'_> {
     /// Asks the indexes of all brokers of the topic, and drops what only has a key of the same hash. A broker that fails is a problem of the
     /// command.
-    async fn run(
+    pub(super) async fn run(
         &self,
         session: &Session,
         last_key: Option<&str>,

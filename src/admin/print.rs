@@ -151,7 +151,11 @@ fn parse_time(text: &str) -> Result<i64, String> {
 }
 
 /// Returns the queues that may be read, with the broker to ask.
-async fn readable(session: &Session, topic: &Topic, route_of: &Topic) -> Result<Vec<(MessageQueue, String)>> {
+pub(super) async fn readable(
+    session: &Session,
+    topic: &Topic,
+    route_of: &Topic,
+) -> Result<Vec<(MessageQueue, String)>> {
     let route = session.route(route_of).await?;
     let mut queues = Vec::new();
     for data in route.queue_datas.iter().filter(|data| data.perm.readable()) {
@@ -167,7 +171,7 @@ async fn readable(session: &Session, topic: &Topic, route_of: &Topic) -> Result<
 }
 
 /// Asks for the first queue offset and the one after the last; times narrow them.
-async fn bounds(
+pub(super) async fn bounds(
     session: &Session,
     queue: &MessageQueue,
     address: &str,
@@ -219,11 +223,11 @@ fn describe(queue: &MessageQueue) -> String {
     )
 }
 
-struct Reader<'a> {
-    session: &'a Session,
-    queue: &'a MessageQueue,
-    address: &'a str,
-    expression: &'a str,
+pub(super) struct Reader<'a> {
+    pub(super) session: &'a Session,
+    pub(super) queue: &'a MessageQueue,
+    pub(super) address: &'a str,
+    pub(super) expression: &'a str,
 }
 
 impl Reader<'_> {
@@ -279,7 +283,7 @@ impl Reader<'_> {
     }
 
     /// Returns the code of the answer, the offset to go on at, and the messages.
-    async fn pull(&self, at: i64, end: i64) -> Result<(Option<ResponseCode>, i64, Vec<Stored>)> {
+    pub(super) async fn pull(&self, at: i64, end: i64) -> Result<(Option<ResponseCode>, i64, Vec<Stored>)> {
         let count = BATCH.min(i32::try_from(end - at).unwrap_or(BATCH));
         let queue = self.queue;
         let header =

@@ -55,20 +55,20 @@ pub(super) struct RaftStatusOf {
 
 /// A replica, by what it says, and what its leader says of it.
 #[derive(Debug, Clone, Serialize)]
-struct Replica {
+pub(super) struct Replica {
     /// Where clients reach it.
-    address: String,
+    pub(super) address: String,
     /// Entries that it lacks, if its leader answered.
-    lag: Option<u64>,
-    status: RaftStatus,
+    pub(super) lag: Option<u64>,
+    pub(super) status: RaftStatus,
 }
 
 /// The replicas of a group that answered, and the members that did not.
 #[derive(Debug, Default, Clone, Serialize)]
-struct RaftGroup {
-    group: String,
-    replicas: Vec<Replica>,
-    unreachable: Vec<RaftMember>,
+pub(super) struct RaftGroup {
+    pub(super) group: String,
+    pub(super) replicas: Vec<Replica>,
+    pub(super) unreachable: Vec<RaftMember>,
 }
 
 impl RaftStatusOf {
@@ -140,7 +140,7 @@ impl RaftStatusOf {
 }
 
 impl RaftGroup {
-    fn of(group: &str, answers: Vec<(String, RaftStatus)>) -> Self {
+    pub(super) fn of(group: &str, answers: Vec<(String, RaftStatus)>) -> Self {
         let leader = leader_of(answers.iter().map(|(_, status)| status));
         let lags: BTreeMap<u64, Option<u64>> = leader
             .map_or_else(BTreeMap::new, |leader| leader.members.iter().map(|m| (m.id, m.lag)).collect());
@@ -169,7 +169,7 @@ impl RaftGroup {
         Self { group: group.to_owned(), replicas, unreachable }
     }
 
-    fn leader(&self) -> Option<&RaftStatus> {
+    pub(super) fn leader(&self) -> Option<&RaftStatus> {
         leader_of(self.replicas.iter().map(|replica| &replica.status))
     }
 }
@@ -312,10 +312,10 @@ fn progress(leader: &RaftStatus, member: &RaftMember) -> String {
 pub(super) struct Target {
     /// Raft group name (its brokerName); required unless -b is given
     #[arg(short = 'g', long = "groupName", required_unless_present = "broker")]
-    group: Option<String>,
+    pub(super) group: Option<String>,
     /// Contact this replica (HOST:PORT) directly instead of querying the name server
     #[arg(short = 'b', long = "brokerAddr")]
-    broker: Option<String>,
+    pub(super) broker: Option<String>,
 }
 
 impl Target {
@@ -508,13 +508,13 @@ impl RemovePeer {
 #[derive(Debug, clap::Args)]
 pub(super) struct TransferLeader {
     #[command(flatten)]
-    target: Target,
+    pub(super) target: Target,
     /// ID of the new leader, for example n1 [default: chosen by the current leader]
     #[arg(short = 'i', long = "peerId", value_parser = peer_id)]
-    id: Option<u64>,
+    pub(super) id: Option<u64>,
     /// Seconds to wait for the operation to complete
     #[arg(short = 'w', long = "timeout", default_value_t = 30)]
-    timeout: u64,
+    pub(super) timeout: u64,
 }
 
 impl TransferLeader {
@@ -589,7 +589,7 @@ async fn status_of(session: &Session, address: &str) -> Result<RaftStatus> {
 }
 
 /// Asks several replicas at the same time.
-async fn statuses_of(
+pub(super) async fn statuses_of(
     session: &Session,
     addresses: impl IntoIterator<Item = &String>,
     within: Duration,
@@ -625,7 +625,7 @@ fn leader_of<'a>(statuses: impl Iterator<Item = &'a RaftStatus>) -> Option<&'a R
     statuses.filter(|status| status.state == LEADER).max_by_key(|status| status.term)
 }
 
-fn is_no_group(error: &anyhow::Error) -> bool {
+pub(super) fn is_no_group(error: &anyhow::Error) -> bool {
     let refused = error.downcast_ref::<Refused>();
     refused.is_some_and(|refused| refused.is(ResponseCode::RequestCodeNotSupported))
 }

@@ -17,25 +17,25 @@ use crate::remoting::{Command, RequestCode, ResponseCode};
 pub(super) struct SendMessage {
     /// Topic name
     #[arg(short = 't', long = "topic")]
-    topic: String,
+    pub(super) topic: String,
     /// Message body (UTF-8)
     #[arg(short = 'p', long = "body", allow_hyphen_values = true)]
-    body: String,
+    pub(super) body: String,
     /// Message keys, separated by spaces
     #[arg(short = 'k', long = "key")]
-    keys: Option<String>,
+    pub(super) keys: Option<String>,
     /// Message tag
     #[arg(short = 'c', long = "tags")]
-    tags: Option<String>,
+    pub(super) tags: Option<String>,
     /// Send to this broker group (its brokerName) [default: a random one]
     #[arg(short = 'b', long = "broker")]
-    broker: Option<String>,
+    pub(super) broker: Option<String>,
     /// Send to this queue ID; requires -b [default: a random one]
     #[arg(short = 'i', long = "qid", requires = "broker")]
-    queue_id: Option<u32>,
+    pub(super) queue_id: Option<u32>,
     /// Message tracing is not supported; only false is accepted
     #[arg(short = 'm', long = "msgTraceEnable", value_parser = ["false"])]
-    trace: Option<String>,
+    pub(super) trace: Option<String>,
 }
 
 impl SendMessage {
