@@ -13,6 +13,7 @@ pub mod frame;
 pub mod header;
 pub mod json;
 pub mod server;
+pub mod signature;
 
 pub use body::Body;
 pub use client::{Client, ClientConfig};
