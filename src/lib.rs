@@ -20,6 +20,7 @@ pub mod message;
 pub mod remoting;
 
 // Layer 2: what is kept. Synchronous, with its own threads.
+mod auth;
 pub mod metadata;
 pub mod store;
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 /// Each module with all others that it uses.
-const EDGES: [(&str, &[&str]); 16] = [
+const EDGES: [(&str, &[&str]); 17] = [
     ("model", &[]),
     ("env", &[]),
     ("fields", &[]),
@@ -14,12 +14,14 @@ const EDGES: [(&str, &[&str]); 16] = [
     ("filter", &["message"]),
     ("http", &["env"]),
     ("remoting", &["fields", "model"]),
-    ("metadata", &["env", "model", "remoting"]),
+    ("auth", &["config", "env", "model", "remoting"]),
+    ("metadata", &["auth", "env", "model", "remoting"]),
     ("store", &["env", "filter", "message", "metrics", "model"]),
     ("replication", &["env", "filter", "message", "metadata", "metrics", "model", "store"]),
     (
         "broker",
         &[
+            "auth",
             "config",
             "env",
             "filter",

@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::load::{Environment, Refused, Settings};
-use super::{Error, machine, raft, settings};
+use super::{Error, machine, raft, security, settings};
 
 /// `brokerRole`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -394,7 +394,7 @@ settings! {
         #[serde(rename = "storePathDLedgerCommitLog", deserialize_with = "blank_is_none")]
         store_path_dledger_commit_log: Option<String> = None,
 
-        // Metrics and access control.
+        // Metrics and run-time updates.
 
         /// `PROM` serves Prometheus metrics over HTTP; `DISABLE` does not. `OTLP_GRPC` and `LOG` are accepted
         /// with a warning and export nothing.
@@ -407,15 +407,64 @@ settings! {
         metrics_label: String = String::new(),
         /// Maximum number of series per metric. Further topics and groups are omitted.
         metrics_otel_cardinality_limit: usize = 50_000,
-        /// Not supported: `true` prevents startup. Enables ACLs in Apache RocketMQ 4.
-        acl_enable: bool = false,
-        /// Not supported: `true` prevents startup. Enables authentication in Apache RocketMQ 5.
-        authentication_enabled: bool = false,
-        /// Not supported: `true` prevents startup. Enables authorization in Apache RocketMQ 5.
-        authorization_enabled: bool = false,
         /// Keys that cannot be updated at run time, separated by `;`. `brokerConfigPath`, `configBlackList`
         /// and `rocketmqHome` are always protected.
         config_black_list: String = "configBlackList;brokerConfigPath".into(),
+
+        // Authentication and authorization.
+
+        /// Require a valid signature on every request (ACL 2.0).
+        authentication_enabled: bool = false,
+        /// Check every request against the policies of its user (ACL 2.0). Requires `authenticationEnabled=true`.
+        authorization_enabled: bool = false,
+        /// First Super user, as `{"username":"NAME","password":"PASSWORD"}`. It is created once; a later change of
+        /// this value does not change its password.
+        init_authentication_user: String = String::new(),
+        /// Credentials that sign the broker's own requests to other servers, as
+        /// `{"accessKey":"NAME","secretKey":"PASSWORD"}`. They always authenticate as a Super user. Use the same
+        /// value on all brokers of a cluster. Required in a Raft group with access control.
+        inner_client_authentication_credentials: String = String::new(),
+        /// Request codes that need no signature, separated by commas.
+        authentication_whitelist: String = String::new(),
+        /// Request codes that need no permission, separated by commas.
+        authorization_whitelist: String = String::new(),
+        /// Java class name. Only empty or `DefaultAuthenticationProvider` is supported.
+        authentication_provider: String = String::new(),
+        /// Java class name. Only empty or `LocalAuthenticationMetadataProvider` is supported.
+        authentication_metadata_provider: String = String::new(),
+        /// Java class name: empty, `StatelessAuthenticationStrategy` or `StatefulAuthenticationStrategy`. Quorate
+        /// verifies every request with either.
+        authentication_strategy: String = String::new(),
+        /// Java class name. Only empty or `DefaultAuthorizationProvider` is supported.
+        authorization_provider: String = String::new(),
+        /// Java class name. Only empty or `LocalAuthorizationMetadataProvider` is supported.
+        authorization_metadata_provider: String = String::new(),
+        /// Java class name: empty, `StatelessAuthorizationStrategy` or `StatefulAuthorizationStrategy`. Quorate
+        /// checks every request with either.
+        authorization_strategy: String = String::new(),
+        /// Check every request against the accounts in `conf/acl/` and `conf/plain_acl.yml` below `ROCKETMQ_HOME`
+        /// (ACL 1.0). Ignored if `authenticationEnabled` is `true`.
+        acl_enable: bool = false,
+        /// Import the accounts of ACL 1.0 as users of ACL 2.0. Each name is imported once, and an existing user
+        /// is not changed.
+        migrate_auth_from_v1_enabled: bool = false,
+
+        // Auditing and trusted peers (Quorate only).
+
+        /// Log requests that fail authentication or authorization, but serve them. Use it to enable access
+        /// control on a running cluster.
+        auth_audit_only: bool = false,
+        /// File that denied requests and administrative changes are appended to. If empty: the broker's log.
+        audit_log_path: PathBuf = PathBuf::new(),
+        /// Addresses whose PROXY protocol headers are trusted while access control is enabled, as IP addresses
+        /// and CIDR blocks separated by commas.
+        trusted_proxies: String = String::new(),
+        /// Addresses of slaves that may replicate without credentials while access control is enabled, as IP
+        /// addresses and CIDR blocks separated by commas. List Apache RocketMQ slaves here.
+        ha_allowed_slaves: String = String::new(),
+        /// Secret that replicas and slaves prove to each other on the Raft and replication ports. If empty: the
+        /// `secretKey` of `innerClientAuthenticationCredentials`.
+        cluster_secret: String = String::new(),
 
         // Health checks and resource limits (Quorate only).
 
@@ -710,20 +759,17 @@ impl Settings for BrokerConfig {
     fn check(&self) -> Result<(), Refused> {
         self.check_numbers()?;
         self.check_texts()?;
-        self.check_role()
+        self.check_role()?;
+        security::check(self)
     }
 
     fn unsupported(&self) -> Option<(&'static str, &'static str)> {
-        let no_access_control = "access control is not supported";
         let use_raft = "not supported; use a Raft group for automatic failover";
         let multiple_paths = self.store_path_commit_log.to_string_lossy().contains(',');
         let wanted = [
             (self.enable_controller_mode, "enableControllerMode", use_raft),
             (self.enable_slave_acting_master, "enableSlaveActingMaster", use_raft),
             (self.duplication_enable, "duplicationEnable", "not supported"),
-            (self.acl_enable, "aclEnable", no_access_control),
-            (self.authentication_enabled, "authenticationEnabled", no_access_control),
-            (self.authorization_enabled, "authorizationEnabled", no_access_control),
             (self.store_type != "default", "storeType", "only storeType=default is supported"),
             (
                 self.config_manager_version.eq_ignore_ascii_case("v2"),
@@ -747,12 +793,12 @@ impl Settings for BrokerConfig {
 
     fn risks(&self) -> Vec<String> {
         if self.enable_dleger_commit_log {
-            return raft::risks(self);
+            return [raft::risks(self), security::risks(self)].concat();
         }
         let waits_for_nobody = self.broker_role == BrokerRole::SyncMaster && self.in_sync_replicas == 1;
         let risk = "brokerRole=SYNC_MASTER with inSyncReplicas=1 does not wait for a slave: acknowledged messages may exist \
                     only on this broker; set inSyncReplicas=2 to wait for one slave";
-        waits_for_nobody.then(|| risk.to_owned()).into_iter().collect()
+        waits_for_nobody.then(|| risk.to_owned()).into_iter().chain(security::risks(self)).collect()
     }
 
     fn config_black_list(&self) -> &str {

@@ -149,7 +149,7 @@ pub fn update_items(text: &str) -> Result<BTreeMap<String, String>, Error> {
 /// Returns whether all replicas of a group have the same value of a key: it takes effect at once, and does not describe
 /// one replica.
 pub fn is_shared<T: Settings>(key: &str) -> bool {
-    !T::AT_START.contains(&key) && !T::OF_REPLICA.contains(&key)
+    !T::AT_START.contains(&key) && !T::OF_REPLICA.contains(&key) && !super::is_security_key(key)
 }
 
 impl<T> Deref for Loaded<T> {
@@ -364,7 +364,7 @@ impl<T: Settings> Loaded<T> {
 
     fn is_black_listed(&self, key: &str) -> bool {
         let listed = self.values.config_black_list().split(';').any(|listed| listed.trim() == key);
-        listed || T::BLACK_LIST.contains(&key)
+        listed || T::BLACK_LIST.contains(&key) || super::is_security_key(key)
     }
 }
 

@@ -11,6 +11,7 @@ mod machine;
 mod namesrv;
 pub mod properties;
 mod raft;
+mod security;
 #[cfg(test)]
 mod tests;
 
@@ -19,6 +20,7 @@ pub use error::{Error, Origin};
 pub use load::{Changed, Environment, Loaded, Settings, Sources, TakenOver, is_shared, load, update_items};
 pub use namesrv::NamesrvConfig;
 pub use raft::RaftPeer;
+pub(crate) use security::{Networks, is_security_key, list_items, parse_network};
 
 /// Declares a settings struct whose fields carry their defaults, so that key, meaning, unit and default
 /// stand in one place.

@@ -421,10 +421,9 @@ fn updates_do_not_stop_the_next_start() {
     let config = broker("enableLmq=true\nenableMultiDispatch=true").unwrap();
     for (text, expected) in [
         (
-            "fileReservedTime=24\nauthenticationEnabled=true",
-            "update, line 2: authenticationEnabled=true: access control is not supported",
+            "fileReservedTime=24\nduplicationEnable=true",
+            "update, line 2: duplicationEnable=true: not supported",
         ),
-        ("aclEnable=true", "update, line 1: aclEnable=true: access control is not supported"),
         (
             "enableControllerMode=true",
             "update, line 1: enableControllerMode=true: not supported; use a Raft group for automatic failover",
@@ -516,7 +515,7 @@ fn settings_of_a_group_count_for_more_than_those_of_a_replica() {
     assert_eq!((taken.set.as_slice(), taken.refused.len()), (&["fileReservedTime".to_owned()][..], 1));
     assert!(taken.refused[0].to_string().starts_with("group configuration: brokerPermission=9"));
     // Older versions took what stops a start.
-    let taken = config.with_shared(&shared("authenticationEnabled=true\nfileReservedTime=12"));
+    let taken = config.with_shared(&shared("fetchNamesrvAddrByAddressServer=true\nfileReservedTime=12"));
     assert_eq!((taken.set.as_slice(), taken.refused.len()), (&["fileReservedTime".to_owned()][..], 1));
 }
 

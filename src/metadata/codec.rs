@@ -4,7 +4,7 @@
 //! it writes its next image. So a new command, table or field needs a new feature level (`model/feature_level.rs`).
 
 use std::collections::BTreeMap;
-use std::sync::PoisonError;
+use std::sync::{Arc, PoisonError};
 
 use serde::{Deserialize, Serialize};
 
@@ -16,6 +16,7 @@ use super::settings::SavedSettings;
 use super::{
     Metadata, MetadataCommand, TimerClaim, TimerProgress, groups, locks, modes, offsets, orders, topics,
 };
+use crate::auth::{SavedUsers, UserChange, Users};
 use crate::env::{from_binary, to_binary};
 use crate::model::{DataVersion, FeatureLevel, Group, QueueId, QueueOffset, Topic};
 use crate::remoting::body::DelayOffsetSerializeWrapper;
@@ -43,6 +44,7 @@ enum Wire {
     MakeGroup(Vec<u8>),
     // Feature level 2.
     SetFeatureLevel { level: u32, incarnation: String },
+    ChangeUser(Vec<u8>),
 }
 
 /// Encodes changes in their order.
@@ -121,6 +123,7 @@ fn to_wire(command: &MetadataCommand) -> Wire {
         MetadataCommand::SetFeatureLevel { level, incarnation } => {
             Wire::SetFeatureLevel { level: *level, incarnation: incarnation.clone() }
         }
+        MetadataCommand::ChangeUser(change) => Wire::ChangeUser(change.encode()),
     }
 }
 
@@ -182,6 +185,7 @@ fn from_wire(wire: Wire) -> Result<MetadataCommand, String> {
             FeatureLevel(level).check_supported()?;
             MetadataCommand::SetFeatureLevel { level, incarnation }
         }
+        Wire::ChangeUser(text) => MetadataCommand::ChangeUser(Box::new(UserChange::decode(&text)?)),
     })
 }
 
@@ -196,6 +200,9 @@ struct SettingsAndMore {
     queue_locks: SavedLocks,
     #[serde(skip_serializing_if = "Option::is_none")]
     features: Option<SavedFeatures>,
+    /// Feature level 2.
+    #[serde(skip_serializing_if = "SavedUsers::is_empty")]
+    users: SavedUsers,
 }
 
 /// All tables as bytes.
@@ -253,8 +260,9 @@ pub(crate) struct MetadataView {
     orders: orders::Table,
     modes: modes::Table,
     locks: locks::Table,
+    users: Arc<Users>,
     delay: Vec<u8>,
-    /// Without orders, modes and locks.
+    /// Without orders, modes, locks and users.
     small: SettingsAndMore,
 }
 
@@ -292,6 +300,7 @@ impl MetadataView {
             consumer_order_info: self.orders.saved(),
             message_request_mode: self.modes.saved(),
             queue_locks: self.locks.saved(),
+            users: self.users.saved(),
             ..self.small.clone()
         });
         (image, EncodedTables(encoded))
@@ -315,6 +324,7 @@ impl Metadata {
             orders: self.orders.view(),
             modes: self.request_modes.view(),
             locks: self.queue_locks.view(),
+            users: self.users().view(),
             delay: json::to_vec(&self.delays()),
             small: SettingsAndMore {
                 config_table: self.settings.all(),
@@ -339,6 +349,7 @@ impl Metadata {
         self.orders.replace(more.consumer_order_info);
         self.request_modes.replace(more.message_request_mode);
         self.queue_locks.replace(more.queue_locks);
+        self.users.replace(more.users);
         self.features.replace(more.features);
         Ok(())
     }
@@ -361,7 +372,6 @@ fn parse<T: serde::de::DeserializeOwned + Default>(bytes: &[u8]) -> Result<T, St
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     use super::*;
@@ -425,6 +435,7 @@ mod tests {
                 held: true,
             },
             MetadataCommand::SetFeatureLevel { level: 2, incarnation: "0a".into() },
+            crate::metadata::users::tests::create("alice"),
         ]
     }
 

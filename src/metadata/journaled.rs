@@ -14,10 +14,11 @@ enum Table {
     Topics,
     Groups,
     Modes,
+    Users,
 }
 
 impl Table {
-    const ALL: [Self; 3] = [Self::Topics, Self::Groups, Self::Modes];
+    const ALL: [Self; 4] = [Self::Topics, Self::Groups, Self::Modes, Self::Users];
 
     /// Returns the table in whose journal a command can be recorded.
     fn of(command: &MetadataCommand) -> Option<Self> {
@@ -26,6 +27,7 @@ impl Table {
             Command::PutTopic(_) | Command::MakeTopic(_) => Some(Self::Topics),
             Command::PutGroup(_) | Command::MakeGroup(_) | Command::SetReadable { .. } => Some(Self::Groups),
             Command::PutRequestMode(_) => Some(Self::Modes),
+            Command::ChangeUser(change) if !change.is_deletion() => Some(Self::Users),
             _ => None,
         }
     }
@@ -36,6 +38,7 @@ pub(super) struct Journals {
     pub(super) topics: Journal,
     pub(super) groups: Journal,
     pub(super) modes: Journal,
+    pub(super) users: Journal,
 }
 
 impl Files {
@@ -79,6 +82,7 @@ impl Metadata {
             Table::Topics => &self.journals.topics,
             Table::Groups => &self.journals.groups,
             Table::Modes => &self.journals.modes,
+            Table::Users => &self.journals.users,
         }
     }
 
@@ -87,11 +91,13 @@ impl Metadata {
             Table::Topics => self.topics.dirty(),
             Table::Groups => self.groups.dirty(),
             Table::Modes => self.request_modes.dirty(),
+            Table::Users => self.users.dirty(),
         };
         self.journal(table).rewrite(dirty, || match table {
             Table::Topics => to_vec_styled(&self.topics.snapshot(), Style::Pretty),
             Table::Groups => to_vec_styled(&self.groups.snapshot(), Style::Pretty),
             Table::Modes => to_vec_styled(&self.request_modes.snapshot(), Style::Pretty),
+            Table::Users => to_vec_styled(&self.users().view().saved(), Style::Pretty),
         })
     }
 }

@@ -16,6 +16,7 @@ mod settings;
 mod shared_map;
 mod timers;
 mod topics;
+mod users;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
@@ -37,8 +38,11 @@ pub use settings::Settings;
 pub use timers::{TimerClaim, TimerProgress, Timers};
 pub use topics::Topics;
 
+pub use crate::auth::UserChange;
+
 use self::journal::Fingerprint;
 use self::journaled::Journals;
+use crate::auth::UserTable;
 use crate::env::Disk;
 use crate::model::{
     FeatureLevel, Group, MessageQueue, QueueId, QueueOffset, SubscriptionGroupConfig, Topic, TopicConfig,
@@ -170,6 +174,8 @@ pub enum MetadataCommand {
         /// Distinguishes the group from others of the same name, unless it has an incarnation already.
         incarnation: String,
     },
+    /// Changes a user or its ACL.
+    ChangeUser(Box<UserChange>),
 }
 
 impl MetadataCommand {
@@ -191,6 +197,7 @@ impl MetadataCommand {
             | Self::PutRequestMode(_)
             | Self::PutLocks { .. } => FeatureLevel::V1,
             Self::SetFeatureLevel { level, .. } => FeatureLevel(*level).max(FeatureLevel::V2),
+            Self::ChangeUser(_) => FeatureLevel::V2,
         }
     }
 
@@ -221,6 +228,7 @@ pub struct Metadata {
     orders: Orders,
     request_modes: RequestModes,
     queue_locks: QueueLocks,
+    users: users::StoredUsers,
     features: features::Features,
     files: Files,
     journals: Journals,
@@ -260,6 +268,7 @@ impl Metadata {
         let (topics, topics_journal) = files.read_journaled(TOPICS, &mut replay)?;
         let (groups, groups_journal) = files.read_journaled(GROUPS, &mut replay)?;
         let (modes, modes_journal) = files.read_journaled(MODES, &mut replay)?;
+        let (users, users_journal) = files.read_journaled(USERS, &mut replay)?;
         let (topics, offsets) = (Topics::new(topics), Offsets::new(files.read_offsets()?));
         let spared = offsets.topics().into_iter().filter(|topic| topics.get(topic).is_none()).collect();
         let tables = Self {
@@ -273,9 +282,15 @@ impl Metadata {
             orders: Orders::new(files.read(ORDERS)?),
             request_modes: RequestModes::new(modes),
             queue_locks: QueueLocks::default(),
+            users: users::StoredUsers::new(users),
             features: features::Features::standalone(),
             files,
-            journals: Journals { topics: topics_journal, groups: groups_journal, modes: modes_journal },
+            journals: Journals {
+                topics: topics_journal,
+                groups: groups_journal,
+                modes: modes_journal,
+                users: users_journal,
+            },
             has_lmq_file: false,
             saving: Mutex::new(()),
         };
@@ -344,6 +359,11 @@ impl Metadata {
     /// Returns which members of groups hold which queues.
     pub fn queue_locks(&self) -> &QueueLocks {
         &self.queue_locks
+    }
+
+    /// Returns the users of ACL 2.0.
+    pub(crate) fn users(&self) -> &UserTable {
+        self.users.table()
     }
 
     /// Returns the committed feature level of the Raft group. Outside a group it is the highest one.
@@ -435,6 +455,7 @@ impl Metadata {
             MetadataCommand::SetFeatureLevel { level, incarnation } => {
                 self.features.raise(*level, incarnation)
             }
+            MetadataCommand::ChangeUser(change) => self.users.apply(change),
         }
     }
 
@@ -536,6 +557,8 @@ const TIMERS: &str = "timerProgress.json";
 const SETTINGS: &str = "brokerConfig.json";
 const ORDERS: &str = "consumerOrderInfo.json";
 const MODES: &str = "messageRequestMode.json";
+/// Apache RocketMQ keeps its users in RocksDB and ignores this file.
+const USERS: &str = "users.json";
 
 #[derive(Debug)]
 struct Files {

@@ -43,6 +43,18 @@ pub(crate) const COLD_THRESHOLDS: Limit = Limit::fixed("the number of cold read 
 pub(crate) const UNKNOWN_QUEUE_ID: Limit =
     Limit::fixed("the ID of a queue that the topic does not have", 1_023);
 
+// Users and their policies.
+pub(crate) const USER_NAME: Limit = Limit::fixed("the length of the user name in bytes", NAME_BYTES);
+pub(crate) const PASSWORD: Limit = Limit::fixed("the length of the password in bytes", 1_024);
+pub(crate) const RESOURCE_NAME: Limit = Limit::fixed("the length of the resource name in bytes", NAME_BYTES);
+pub(crate) const SOURCE_ADDRESSES: Limit =
+    Limit::fixed("the number of source addresses in the policy entry", 256);
+pub(crate) const USER_BYTES: Limit = Limit::fixed("the size of the user and its ACL in bytes", 256 << 10);
+pub(crate) const USERS: Limit = Limit::fixed("the number of users", 10_000);
+/// A list of all users or ACLs must fit in one response.
+pub(crate) const USER_TABLE: Limit = Limit::fixed("the size of all users and ACLs in bytes", 8 << 20);
+pub(crate) const ACL_FILE: Limit = Limit::fixed("the size of the ACL file in bytes", 8 << 20);
+
 // A name server's tables.
 pub(crate) const REGISTRATION_ITEM: Limit =
     Limit::fixed("the size of a topic or of the filter server list in the registration in bytes", 1 << 20);

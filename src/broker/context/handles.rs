@@ -8,6 +8,7 @@ use tokio::sync::watch;
 use super::announcer::Announcer;
 use super::delivery_clock::DeliveryClock;
 use super::tombstone_table::Deletions;
+use crate::auth::AccessControl;
 use crate::broker::error::Error;
 use crate::config::{BrokerConfig, Loaded};
 use crate::env::{Clock, Disk, Random, memory_bytes};
@@ -21,6 +22,8 @@ use crate::store::Store;
 pub(crate) struct Context {
     config: RwLock<Arc<Loaded<BrokerConfig>>>,
     pub(crate) metadata: Arc<Metadata>,
+    /// Decides who may do what.
+    pub(crate) access: AccessControl,
     pub(crate) replication: Replication,
     /// Slaves, or the master of a slave.
     pub(crate) ha: Ha,
@@ -47,7 +50,7 @@ pub(crate) struct Context {
 impl Context {
     pub(crate) fn new(
         config: Loaded<BrokerConfig>,
-        metadata: Arc<Metadata>,
+        (metadata, access): (Arc<Metadata>, AccessControl),
         (replication, ha): (Replication, Ha),
         address: SocketAddr,
         announcer: Announcer,
@@ -55,6 +58,7 @@ impl Context {
     ) -> Self {
         Self {
             follower_id: follower_id(&config),
+            access: access.with_users(metadata.users().clone()),
             metadata,
             role: replication.role(),
             replication,

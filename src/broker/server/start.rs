@@ -12,6 +12,7 @@ use super::open::open;
 use super::raft_settings::{dledger_log, flush_mode};
 use super::running::Running;
 use super::tasks::{popped, spawn_tasks};
+use crate::auth::AccessControl;
 use crate::broker::api::remoting::service::{BrokerService, Port};
 use crate::broker::clients::idempotence::Idempotence;
 use crate::broker::clients::registry::Clients;
@@ -49,6 +50,7 @@ pub async fn start(config: Loaded<BrokerConfig>, disk: Disk, clock: Clock) -> Re
     if let Some(log) = dledger_log(&config, &disk) {
         return Err(StartError::DledgerLog(log));
     }
+    let access = AccessControl::open(&config, &disk).map_err(StartError::Unsupported)?;
     conflicts::check(&config, look_up(&config.broker_ip1, config.listen_port).await?).await?;
     let advertised = look_up_advertised(&config).await;
     if let Some(advertised) = advertised {
@@ -97,7 +99,7 @@ pub async fn start(config: Loaded<BrokerConfig>, disk: Disk, clock: Clock) -> Re
     let own_peer_address = peer_address(&config, address);
     log.0.advertise(&config.advertised_address);
     let store_host = advertised.unwrap_or(address);
-    let context = Arc::new(Context::new(config, metadata, log, store_host, announcer, outside));
+    let context = Arc::new(Context::new(config, (metadata, access), log, store_host, announcer, outside));
     if context.leads() {
         // In a Raft group, the first leader creates them.
         system_topics::make(&context).await.map_err(log_failed)?;

@@ -1,6 +1,7 @@
 //! What follows the header of a frame: raw bytes, and the JSON documents that some requests carry.
 
 mod admin;
+mod auth;
 mod client;
 mod ha;
 mod lock;
@@ -17,6 +18,7 @@ use std::slice;
 use bytes::Bytes;
 
 pub use admin::*;
+pub(crate) use auth::*;
 pub use client::*;
 pub use ha::*;
 pub use lock::*;

@@ -4,6 +4,7 @@
 //! `@CFNotNull`; fields of `RpcRequestHeader` are left out (`RpcFields` reads them). No behaviour lives here.
 
 mod admin;
+mod auth;
 mod client;
 mod ha;
 pub(crate) mod idempotence;
@@ -17,6 +18,7 @@ mod send;
 mod transaction;
 
 pub use admin::*;
+pub(crate) use auth::*;
 pub use client::*;
 pub use ha::*;
 pub use namesrv::*;

@@ -98,8 +98,10 @@ impl World {
         )
         .unwrap();
         let replication = (replication, Ha::Master(slaves));
+        let config = Loaded::of(config);
+        let access = crate::auth::AccessControl::open(&config, &outside.1).unwrap();
         let context =
-            Arc::new(Context::new(Loaded::of(config), metadata, replication, address, announcer, outside));
+            Arc::new(Context::new(config, (metadata, access), replication, address, announcer, outside));
         context.ensure_topic(TopicConfig::new(Topic::new("T"), QUEUES, Perm::READ_WRITE)).await.unwrap();
         let pop = leader(&context);
         Self { context, clock, pop, folder }

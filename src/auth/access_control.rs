@@ -1,0 +1,268 @@
+//! Authenticates callers and authorizes their actions, under ACL 2.0 or ACL 1.0.
+//!
+//! A request that passes allocates nothing here, and takes one read lock for one lookup.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use super::configured::{initial_credentials, inner_credentials};
+use super::denied::Denied;
+use super::plain::{Account, AclFiles};
+use super::policy::Decision;
+use super::resource::{Action, Resource};
+use super::user::{User, UserStatus};
+use super::user_table::UserTable;
+use crate::config::{BrokerConfig, Loaded, list_items};
+use crate::env::Disk;
+use crate::remoting::signature::{Credentials, Secret};
+
+/// Who sent a request. It reflects the rules at the time of authentication, so do not keep it for later requests.
+#[derive(Debug, Clone)]
+pub(crate) enum Principal {
+    /// No credentials were verified.
+    Anonymous,
+    /// Another server, which signed with `innerClientAuthenticationCredentials`.
+    Internal(Arc<User>),
+    /// A user of ACL 2.0.
+    User(Arc<User>),
+    /// An account of ACL 1.0.
+    Account(Arc<Account>),
+    /// An address in a white list of ACL 1.0, which bypasses all checks.
+    Whitelisted,
+}
+
+impl Principal {
+    /// Returns the name that the signature proves.
+    pub(crate) fn name(&self) -> Option<&str> {
+        match self {
+            Self::Internal(user) | Self::User(user) => Some(&user.name),
+            Self::Account(account) => Some(&account.access_key),
+            Self::Anonymous | Self::Whitelisted => None,
+        }
+    }
+
+    pub(crate) fn is_internal(&self) -> bool {
+        matches!(self, Self::Internal(_))
+    }
+
+    /// Returns whether a Super user or an ACL 1.0 administrator signed the request.
+    pub(crate) fn is_super(&self) -> bool {
+        match self {
+            Self::Internal(user) | Self::User(user) => user.is_super(),
+            Self::Account(account) => account.is_admin,
+            Self::Anonymous | Self::Whitelisted => false,
+        }
+    }
+}
+
+#[derive(Debug)]
+enum Mode {
+    Off,
+    V1(AclFiles),
+    V2 { authorizes: bool },
+}
+
+/// The access rules of one broker. Its settings do not change at run time.
+#[derive(Debug)]
+pub(crate) struct AccessControl {
+    mode: Mode,
+    is_audit_only: bool,
+    unauthenticated_codes: Vec<i32>,
+    unauthorized_codes: Vec<i32>,
+    /// Takes precedence over a stored user of the same name.
+    internal: Option<Arc<User>>,
+    /// `initAuthenticationUser` and migrated accounts. Each applies until it has been imported into `stored`.
+    initial: BTreeMap<String, Arc<User>>,
+    stored: UserTable,
+}
+
+impl AccessControl {
+    /// Reads the credentials in the configuration and any ACL 1.0 files. The user table is empty until [`Self::with_users`].
+    pub(crate) fn open(config: &Loaded<BrokerConfig>, disk: &Disk) -> Result<Self, String> {
+        let internal = inner_credentials(&config.inner_client_authentication_credentials)?;
+        let administrator = initial_credentials(&config.init_authentication_user)?;
+        if let (Some(internal), Some(administrator)) = (&internal, &administrator)
+            && internal.access_key == administrator.access_key
+            && internal.secret_key != administrator.secret_key
+        {
+            return Err(format!(
+                "initAuthenticationUser and innerClientAuthenticationCredentials give the user {:?} different passwords; \
+                 use two names or one password",
+                internal.access_key
+            ));
+        }
+        let mut initial = Vec::new();
+        if config.migrate_auth_from_v1_enabled {
+            initial = AclFiles::migrate(config, disk)?;
+        }
+        initial.extend(administrator.map(User::new_super));
+        initial.retain(|user| internal.as_ref().is_none_or(|internal| internal.access_key != user.name));
+        let mode = if config.authentication_enabled {
+            Mode::V2 { authorizes: config.authorization_enabled }
+        } else if config.acl_enable {
+            Mode::V1(AclFiles::open(config, disk)?)
+        } else {
+            Mode::Off
+        };
+        let codes = |list: &str| list_items(list).filter_map(|item| item.parse().ok()).collect();
+        Ok(Self {
+            mode,
+            is_audit_only: config.auth_audit_only,
+            unauthenticated_codes: codes(&config.authentication_whitelist),
+            unauthorized_codes: codes(&config.authorization_whitelist),
+            internal: internal.map(User::new_super).map(Arc::new),
+            initial: initial.into_iter().map(|user| (user.name.clone(), Arc::new(user))).collect(),
+            stored: UserTable::default(),
+        })
+    }
+
+    #[must_use]
+    pub(crate) fn with_users(self, stored: UserTable) -> Self {
+        Self { stored, ..self }
+    }
+
+    /// Returns whether requests need credentials.
+    pub(crate) fn is_enabled(&self) -> bool {
+        !matches!(self.mode, Mode::Off)
+    }
+
+    /// Returns whether a denied request is logged and served instead of rejected.
+    pub(crate) fn is_audit_only(&self) -> bool {
+        self.is_audit_only
+    }
+
+    /// Returns whether a request code is in `authenticationWhitelist`.
+    pub(crate) fn skips_authentication(&self, code: i32) -> bool {
+        self.unauthenticated_codes.contains(&code)
+    }
+
+    /// Returns whether a request code is in `authorizationWhitelist`.
+    pub(crate) fn skips_authorization(&self, code: i32) -> bool {
+        self.unauthorized_codes.contains(&code)
+    }
+
+    /// Returns `innerClientAuthenticationCredentials`.
+    pub(crate) fn internal_credentials(&self) -> Option<Credentials> {
+        let user = self.internal.as_ref()?;
+        Some(Credentials { access_key: user.name.clone(), secret_key: user.password.clone() })
+    }
+
+    /// Identifies a caller that claims to be `name`. `verify` checks the request's signature against a secret.
+    ///
+    /// With access control off, it still identifies the users of ACL 2.0.
+    pub(crate) fn authenticate(
+        &self,
+        name: Option<&str>,
+        source: IpAddr,
+        verify: impl Fn(&Secret) -> bool,
+    ) -> Result<Principal, Denied> {
+        let name = name.filter(|name| !name.is_empty());
+        let internal = self.internal.as_ref().filter(|user| Some(user.name.as_str()) == name);
+        if let Some(user) = internal.filter(|user| verify(&user.password)) {
+            return Ok(Principal::Internal(Arc::clone(user)));
+        }
+        if let Mode::V1(files) = &self.mode {
+            return files.authenticate(name, source.to_canonical(), verify);
+        }
+        let name = name.ok_or_else(no_user_name)?;
+        let user = self.user(name).ok_or_else(|| Denied::v2(format_args!("User:{name} is not found.")))?;
+        if user.status == UserStatus::Disable {
+            return Err(Denied::v2(format_args!("User:{name} is disabled.")));
+        }
+        if internal.is_some() || !verify(&user.password) {
+            return Err(Denied::v2(format_args!("check signature failed.")));
+        }
+        Ok(Principal::User(user))
+    }
+
+    /// Checks that a caller may perform at least one of `actions` on a resource.
+    pub(crate) fn authorize(
+        &self,
+        principal: &Principal,
+        source: IpAddr,
+        resource: Resource<'_>,
+        actions: &[Action],
+    ) -> Result<(), Denied> {
+        let user = match principal {
+            _ if !self.authorizes() => return Ok(()),
+            Principal::Anonymous => return Err(self.anonymous()),
+            Principal::Internal(_) | Principal::Whitelisted => return Ok(()),
+            Principal::Account(account) => return account.authorize(resource, actions),
+            Principal::User(user) if user.is_super() => return Ok(()),
+            Principal::User(user) => user,
+        };
+        let source = source.to_canonical();
+        let reason = match user.acl.decide(resource, actions, source) {
+            Some(Decision::Allow) => return Ok(()),
+            Some(Decision::Deny) => "the decision is deny.",
+            None => "no matched policies.",
+        };
+        let name = &user.name;
+        Err(Denied::v2(format_args!(
+            "User:{name} has no permission to access {resource} from {source}, {reason}"
+        )))
+    }
+
+    /// Checks that a caller may perform an operation that no policy can grant.
+    pub(crate) fn authorize_super(&self, principal: &Principal) -> Result<(), Denied> {
+        match principal {
+            _ if !self.authorizes() || principal.is_super() => Ok(()),
+            Principal::Anonymous => Err(self.anonymous()),
+            Principal::Internal(_) | Principal::Whitelisted => Ok(()),
+            Principal::Account(account) => Err(account.needs_admin()),
+            Principal::User(user) => Err(Denied::v2(format_args!(
+                "User:{} has no permission for this request, which requires a Super user.",
+                user.name
+            ))),
+        }
+    }
+
+    /// Returns the ACL 2.0 user that authenticates under a name.
+    pub(crate) fn user(&self, name: &str) -> Option<Arc<User>> {
+        if let Some(internal) = self.internal.as_ref().filter(|user| user.name == name) {
+            return Some(Arc::clone(internal));
+        }
+        let stored = self.stored.read();
+        stored.get(name).or_else(|| self.initial.get(name).filter(|_| !stored.is_imported(name))).cloned()
+    }
+
+    /// Returns all ACL 2.0 users, sorted by name.
+    pub(crate) fn users(&self) -> Vec<Arc<User>> {
+        let (pending, stored) = (self.pending_imports(), self.stored.view());
+        let in_rising_precedence = pending.iter().chain(stored.iter()).chain(&self.internal);
+        let by_name: BTreeMap<_, _> = in_rising_precedence.map(|user| (&user.name, user)).collect();
+        by_name.into_values().cloned().collect()
+    }
+
+    /// Returns whether a name is that of `innerClientAuthenticationCredentials`.
+    pub(crate) fn is_internal_user(&self, name: &str) -> bool {
+        self.internal.as_ref().is_some_and(|user| user.name == name)
+    }
+
+    /// Returns the users from the configuration that have not been imported into the user table.
+    pub(crate) fn pending_imports(&self) -> Vec<Arc<User>> {
+        let stored = self.stored.view();
+        self.initial.values().filter(|user| !stored.is_imported(&user.name)).cloned().collect()
+    }
+
+    /// Returns the ACL 1.0 files, if they apply.
+    pub(crate) fn acl_files(&self) -> Option<&AclFiles> {
+        match &self.mode {
+            Mode::V1(files) => Some(files),
+            Mode::Off | Mode::V2 { .. } => None,
+        }
+    }
+
+    fn authorizes(&self) -> bool {
+        matches!(self.mode, Mode::V1(_) | Mode::V2 { authorizes: true })
+    }
+
+    fn anonymous(&self) -> Denied {
+        if self.acl_files().is_some() { super::plain::no_access_key() } else { no_user_name() }
+    }
+}
+
+fn no_user_name() -> Denied {
+    Denied::v2(format_args!("username cannot be null."))
+}

@@ -1,0 +1,48 @@
+//! The credentials in the configuration. Errors never quote the value.
+
+use serde::Deserialize;
+
+use crate::model::limits;
+use crate::remoting::json;
+use crate::remoting::signature::Credentials;
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct Fields {
+    access_key: String,
+    secret_key: String,
+    username: String,
+    password: String,
+}
+
+/// Parses the value of `innerClientAuthenticationCredentials`, which may be blank.
+pub(crate) fn inner_credentials(value: &str) -> Result<Option<Credentials>, String> {
+    parse(value, |fields| (fields.access_key, fields.secret_key)).map_err(|reason| {
+        format!(
+            r#"innerClientAuthenticationCredentials: {reason}; expected {{"accessKey":"NAME","secretKey":"PASSWORD"}}"#
+        )
+    })
+}
+
+/// Parses the value of `initAuthenticationUser`, which may be blank.
+pub(crate) fn initial_credentials(value: &str) -> Result<Option<Credentials>, String> {
+    parse(value, |fields| (fields.username, fields.password)).map_err(|reason| {
+        format!(r#"initAuthenticationUser: {reason}; expected {{"username":"NAME","password":"PASSWORD"}}"#)
+    })
+}
+
+fn parse(value: &str, select: fn(Fields) -> (String, String)) -> Result<Option<Credentials>, String> {
+    if value.trim().is_empty() {
+        return Ok(None);
+    }
+    let (name, password) = select(json::from_str(value).map_err(|_| "the value is not a JSON object")?);
+    if name.trim().is_empty() || password.trim().is_empty() {
+        return Err("the name or the password is missing".into());
+    }
+    if name.contains(char::is_control) {
+        return Err("the name contains a control character".into());
+    }
+    let within_limits = limits::USER_NAME.check_len(&name).and(limits::PASSWORD.check_len(&password));
+    within_limits.map_err(|exceeded| exceeded.to_string())?;
+    Ok(Some(Credentials::new(name, password)))
+}

@@ -1,0 +1,36 @@
+//! Why a request is rejected. The remarks are Apache RocketMQ's, because applications and runbooks match on them.
+
+use std::fmt;
+
+/// The longest remark, in characters. An unauthenticated client chooses the names in it.
+const REMARK_MAX: usize = 1024;
+
+/// A failed authentication or authorization.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{remark}")]
+pub(crate) struct Denied {
+    remark: String,
+    is_v1: bool,
+}
+
+impl Denied {
+    pub(super) fn v2(remark: fmt::Arguments<'_>) -> Self {
+        Self { remark: printable(&remark.to_string()), is_v1: false }
+    }
+
+    pub(super) fn v1(remark: fmt::Arguments<'_>) -> Self {
+        Self { is_v1: true, ..Self::v2(remark) }
+    }
+
+    /// Returns whether ACL 1.0 rejected the request. Its clients expect `SYSTEM_ERROR` instead of `NO_PERMISSION`.
+    pub(crate) fn is_v1(&self) -> bool {
+        self.is_v1
+    }
+}
+
+fn printable(text: &str) -> String {
+    text.chars()
+        .take(REMARK_MAX)
+        .map(|c| if c.is_control() { char::REPLACEMENT_CHARACTER } else { c })
+        .collect()
+}
