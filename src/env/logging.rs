@@ -1,6 +1,22 @@
-//! Where log lines go, and how a lasting failure makes only one.
+//! The format and destination of log lines, and how a lasting failure logs only one.
 
+use std::fmt::{self, Display};
+use std::io::{IsTerminal, Write as _, stderr};
+use std::sync::OnceLock;
+
+use clap::ValueEnum;
+use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::EnvFilter;
+use tracing_subscriber::fmt::format::{self, FormatEvent, FormatFields, Writer};
+use tracing_subscriber::fmt::{FmtContext, MakeWriter};
+use tracing_subscriber::registry::LookupSpan;
+
+use super::escape::Escaped;
+
+const FORMAT_VARIABLE: &str = "QUORATE_LOG_FORMAT";
+
+/// The format of this process's log, once logging has started.
+static FORMAT: OnceLock<LogFormat> = OnceLock::new();
 
 /// What is logged unless `RUST_LOG` says otherwise: `info` and above, of openraft its errors, without the places that
 /// call it an error when a request of another replica, or its answer to a heartbeat, comes in while this one stops. A
@@ -8,18 +24,101 @@ use tracing_subscriber::EnvFilter;
 const FILTER: &str = "info,openraft=error,openraft::raft::raft_inner=off,openraft::raft::stream_append=off,\
      openraft::core::heartbeat::worker=off";
 
-/// Sends log lines to standard error, `info` and above unless `RUST_LOG` says otherwise. Only the first call counts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum LogFormat {
+    Text,
+    Json,
+}
+
+// The logging options of a server. A doc comment would replace the server's own help text.
+#[derive(Debug, Default, clap::Args)]
+pub(crate) struct LogOptions {
+    /// Format of the log on standard error [default: $QUORATE_LOG_FORMAT, or text]
+    #[arg(long, value_name = "FORMAT", ignore_case = true)]
+    log_format: Option<LogFormat>,
+}
+
+impl LogOptions {
+    /// Like [`start_logging`], but `--log-format` takes precedence over the environment.
+    pub(crate) fn start(&self) {
+        let variable = std::env::var(FORMAT_VARIABLE).unwrap_or_default();
+        let of_variable = LogFormat::from_str(variable.trim(), true).ok();
+        let format = *FORMAT.get_or_init(|| self.log_format.or(of_variable).unwrap_or(LogFormat::Text));
+        let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(FILTER));
+        let has_color =
+            stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|set| set.is_empty());
+        let _ = tracing::subscriber::set_global_default(subscriber(format, filter, has_color, stderr));
+        if of_variable.is_none() && !variable.trim().is_empty() {
+            tracing::warn!("{FORMAT_VARIABLE}={variable} is ignored; use text or json");
+        }
+    }
+}
+
+/// Sends log lines to standard error: `info` and above unless `RUST_LOG` is set, in the format that `QUORATE_LOG_FORMAT` names.
+/// Later calls have no effect.
 pub fn start_logging() {
-    let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(FILTER));
-    let ansi = std::io::IsTerminal::is_terminal(&std::io::stderr());
-    // A second start in one process keeps the first.
-    let _ = tracing_subscriber::fmt()
+    LogOptions::default().start();
+}
+
+/// Writes why a program fails to standard error, on one line. If the log is JSON, so is this line.
+pub(crate) fn report_error(error: impl Display) {
+    if FORMAT.get() == Some(&LogFormat::Json) && tracing::enabled!(Level::ERROR) {
+        tracing::error!("{error}");
+    } else {
+        let _ = writeln!(stderr(), "{}", Escaped(error));
+    }
+}
+
+fn subscriber(
+    format: LogFormat,
+    filter: EnvFilter,
+    has_color: bool,
+    writer: impl for<'a> MakeWriter<'a> + Send + Sync + 'static,
+) -> Box<dyn Subscriber + Send + Sync> {
+    let builder = tracing_subscriber::fmt()
         .with_env_filter(filter)
-        .with_writer(std::io::stderr)
-        .with_ansi(ansi)
-        // It would say so on standard error, too, and panic when that fails.
-        .log_internal_errors(false)
-        .try_init();
+        .with_writer(writer)
+        .with_ansi(false)
+        // Internal errors would also go to standard error, with a panic if that fails.
+        .log_internal_errors(false);
+    match format {
+        LogFormat::Text => {
+            Box::new(builder.event_format(OneLine { inner: format::format(), has_color }).finish())
+        }
+        LogFormat::Json => {
+            let inner = format::json().flatten_event(true).with_span_list(false);
+            Box::new(builder.json().event_format(OneLine { inner, has_color: false }).finish())
+        }
+    }
+}
+
+/// Escapes the control characters of each event, so that no text from a client can forge a line or control a terminal.
+struct OneLine<F> {
+    inner: F,
+    has_color: bool,
+}
+
+impl<S, N, F> FormatEvent<S, N> for OneLine<F>
+where
+    S: Subscriber + for<'a> LookupSpan<'a>,
+    N: for<'a> FormatFields<'a> + 'static,
+    F: FormatEvent<S, N>,
+{
+    fn format_event(
+        &self,
+        context: &FmtContext<'_, S, N>,
+        mut writer: Writer<'_>,
+        event: &Event<'_>,
+    ) -> fmt::Result {
+        let mut line = String::new();
+        self.inner.format_event(context, Writer::new(&mut line), event)?;
+        let line = Escaped(line.strip_suffix('\n').unwrap_or(&line));
+        match *event.metadata().level() {
+            Level::ERROR if self.has_color => writeln!(writer, "\x1b[31m{line}\x1b[0m"),
+            Level::WARN if self.has_color => writeln!(writer, "\x1b[33m{line}\x1b[0m"),
+            _ => writeln!(writer, "{line}"),
+        }
+    }
 }
 
 /// Logs a lasting failure once, when it begins.
@@ -38,5 +137,46 @@ impl LogOnce {
             log(error);
         }
         result.ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{BufRead as _, BufReader, pipe};
+    use std::sync::Mutex;
+
+    use super::*;
+
+    const HOSTILE: &str = "a\r\nERROR forged \u{1b}[2J\u{9b}\u{202e}";
+
+    /// Returns the log of one event that has [`HOSTILE`] in its message, its fields and its span.
+    fn logged(format: LogFormat) -> String {
+        let (reader, writer) = pipe().unwrap();
+        let subscriber = subscriber(format, EnvFilter::new("info"), false, Mutex::new(writer));
+        tracing::subscriber::with_default(subscriber, || {
+            let _span = tracing::info_span!("connection", client = %HOSTILE).entered();
+            tracing::warn!(group = %HOSTILE, count = 3, "deleted {HOSTILE}");
+        });
+        let mut line = String::new();
+        BufReader::new(reader).read_line(&mut line).unwrap();
+        let line = line.strip_suffix('\n').unwrap();
+        assert!(!line.contains(crate::env::is_control), "{line:?}");
+        line.to_owned()
+    }
+
+    #[test]
+    fn a_text_event_is_one_line_without_control_characters() {
+        let line = logged(LogFormat::Text);
+        assert!(line.ends_with(r"group=a\r\nERROR forged \u001b[2J\u009b\u202e count=3"), "{line}");
+    }
+
+    #[test]
+    fn a_json_event_is_one_line_that_keeps_its_values() {
+        let event: serde_json::Value = serde_json::from_str(&logged(LogFormat::Json)).unwrap();
+        assert_eq!(event["level"], "WARN");
+        assert_eq!(event["message"], format!("deleted {HOSTILE}"));
+        assert_eq!(event["group"], HOSTILE);
+        assert_eq!(event["count"], 3);
+        assert_eq!(event["span"]["client"], HOSTILE);
     }
 }

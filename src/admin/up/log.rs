@@ -106,7 +106,10 @@ impl Log {
 
 /// Tells lines that a human must see: `tracing`'s errors and panics.
 fn is_error(line: &str) -> bool {
-    line.split_whitespace().take(3).any(|word| word == "ERROR") || line.contains("panicked at")
+    let is_json_error = line.starts_with('{') && line.contains(r#","level":"ERROR","#);
+    is_json_error
+        || line.split_whitespace().take(3).any(|word| word == "ERROR")
+        || line.contains("panicked at")
 }
 
 #[cfg(test)]
