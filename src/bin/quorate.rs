@@ -2,6 +2,7 @@
 
 use std::ffi::OsString;
 use std::io::Write;
+use std::path::Path;
 use std::process::ExitCode;
 
 const HELP: &str = "\
@@ -25,6 +26,13 @@ Run 'quorate <COMMAND> --help' for the options of a command.
 fn main() -> ExitCode {
     quorate::admin::up::follow_parent();
     let mut args: Vec<OsString> = std::env::args_os().collect();
+    // Packages ship this executable alone, with links under the names of the others.
+    match args.first().and_then(|program| Path::new(program).file_name()?.to_str()) {
+        Some("mqnamesrv") => return quorate::namesrv::run_main(args),
+        Some("mqbroker") => return quorate::broker::run_main(args),
+        Some("mqadmin") => return quorate::admin::main(args),
+        _ => {}
+    }
     if args.len() < 2 {
         return print(HELP, ExitCode::from(2));
     }
