@@ -181,6 +181,22 @@ pub struct Counts {
     sum: f64,
 }
 
+impl Counts {
+    pub(crate) fn total(&self) -> u64 {
+        self.below.iter().map(|(_, count)| count).sum::<u64>() + self.above
+    }
+
+    /// Returns the lower bound of the range that contains the quantile.
+    pub(crate) fn quantile_floor(&self, quantile: f64) -> f64 {
+        let (rank, mut seen) = (self.total() as f64 * quantile, 0);
+        let passed = self.below.iter().take_while(|(_, count)| {
+            seen += count;
+            (seen as f64) < rank
+        });
+        passed.last().map_or(0.0, |(bound, _)| *bound)
+    }
+}
+
 impl Histogram {
     /// Makes one of plain numbers. `bounds` grow and are part of the range below them.
     pub fn new(bounds: &'static [u64]) -> Self {

@@ -10,8 +10,10 @@ mod cluster;
 mod connection;
 mod convert;
 pub mod demo;
+mod doctor;
 mod group;
 mod ha;
+mod health;
 mod message;
 mod namesrv;
 mod output;
@@ -104,6 +106,10 @@ enum Command {
     SendMessage(send::SendMessage),
     /// Read messages from a topic, broker group or queue without committing offsets
     ConsumeMessage(print::ConsumeMessage),
+    /// Check that all broker groups are available and fully replicated; can wait until they are
+    Health(health::Health),
+    /// Find problems with quorum, versions, clocks, disks, limits, settings and subscriptions
+    Doctor(doctor::Doctor),
     /// Show the role, term and replication progress of Raft replicas
     RaftStatus(raft::RaftStatusOf),
     /// Add a replica to a Raft group
@@ -157,6 +163,8 @@ impl Command {
             Self::GetBrokerConfig(command) => command.run(session, out).await,
             Self::SendMessage(command) => command.run(session, out).await,
             Self::ConsumeMessage(command) => command.run(session, out).await,
+            Self::Health(command) => command.run(session, out).await,
+            Self::Doctor(command) => command.run(session, out).await,
             Self::RaftStatus(command) => command.run(session, out).await,
             Self::AddPeer(command) => command.run(session, out).await,
             Self::RemovePeer(command) => command.run(session, out).await,

@@ -2,7 +2,8 @@
 //!
 //! Source: RocketMQ `ConsumerManager`, `ConsumerGroupInfo`, `ProducerManager`.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -36,6 +37,8 @@ pub(crate) struct Client {
     pub(crate) seen_ms: i64,
     /// The same time on the monotonic clock.
     pub(crate) seen: Instant,
+    /// Equal for consumers with equivalent subscriptions. `None` if they need not match.
+    pub(crate) subscription_hash: Option<u64>,
     /// Its share of `clientStateBytesMax`, set when it is registered.
     pub(crate) _charge: Option<Arc<Charge>>,
 }
@@ -98,6 +101,11 @@ impl Clients {
         self.clock.elapsed(self.started)
     }
 
+    /// Returns the memory that counts towards `clientStateBytesMax`.
+    pub(crate) fn state_bytes(&self) -> usize {
+        self.usage.total()
+    }
+
     /// Checks that registering a producer fits `limit`. A renewal always does.
     pub(crate) fn check_producer(
         &self,
@@ -150,7 +158,16 @@ impl Clients {
         (language, version): (Language, i32),
     ) {
         let (client_id, seen_ms, seen) = (client_id.to_owned(), self.clock.now_ms(), self.clock.instant());
-        let client = Client { client_id, channel, language, version, seen_ms, seen, _charge: None };
+        let client = Client {
+            client_id,
+            channel,
+            language,
+            version,
+            seen_ms,
+            seen,
+            subscription_hash: None,
+            _charge: None,
+        };
         let (mut table, id) = (self.lock(), client.channel.id());
         if !table.producer_ids.contains_key(&id) {
             table.requesters.entry(id).or_insert(client);
@@ -179,6 +196,7 @@ impl Clients {
     /// the group if a member joined or its set of topics changed.
     pub(crate) fn register_consumer(&self, data: &ConsumerData, mut client: Client) -> Option<Changed> {
         client._charge = Some(Arc::new(self.usage.charge(member_bytes(&data.group_name, &client))));
+        client.subscription_hash = subscription_hash(data);
         let wanted: HashSet<&Topic> = data.subscription_data_set.iter().map(|s| &s.topic).collect();
         let mut table = self.lock();
         let entry = table.consumers.entry(data.group_name.clone()).or_insert_with(|| {
@@ -345,6 +363,28 @@ pub(crate) fn check_expression_type(config: &BrokerConfig, kind: Option<&str>) -
     }
 }
 
+/// Ignores versions, retry topics, and the order of topics and tags. Pull consumers choose their own queues, so their
+/// subscriptions may differ.
+fn subscription_hash(data: &ConsumerData) -> Option<u64> {
+    if data.consume_type == ConsumeType::Actively {
+        return None;
+    }
+    let subscriptions =
+        data.subscription_data_set.iter().filter(|subscription| !subscription.topic.is_retry());
+    let filters = subscriptions.map(|subscription| {
+        let expression = subscription.sub_string.as_deref().unwrap_or_default().trim();
+        let terms: BTreeSet<_> = match filter::is_by_tags(subscription.expression_type.as_deref()) {
+            true if expression == "*" => BTreeSet::new(),
+            true => expression.split("||").map(str::trim).filter(|tag| !tag.is_empty()).collect(),
+            false => BTreeSet::from([expression]),
+        };
+        (&subscription.topic, terms)
+    });
+    let mut hasher = DefaultHasher::new();
+    (data.message_model, filters.collect::<BTreeMap<_, _>>()).hash(&mut hasher);
+    Some(hasher.finish())
+}
+
 fn member_bytes(group: &Group, client: &Client) -> usize {
     // A producer's ID is in several tables.
     ENTRY_BYTES + group.as_str().len() + 4 * client.client_id.len()
@@ -421,6 +461,7 @@ mod tests {
             version: 0,
             seen_ms: clock.now_ms(),
             seen: clock.instant(),
+            subscription_hash: None,
             _charge: None,
         }
     }

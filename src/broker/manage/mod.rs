@@ -4,6 +4,7 @@ pub(crate) mod admin;
 pub(crate) mod cleanup;
 pub(crate) mod cold_data;
 pub(crate) mod connections;
+pub(crate) mod diagnostics;
 pub(crate) mod groups;
 pub(crate) mod ha_status;
 pub(crate) mod health;

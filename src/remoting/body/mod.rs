@@ -3,6 +3,7 @@
 mod admin;
 mod auth;
 mod client;
+mod diagnostics;
 mod ha;
 mod lock;
 mod offset;
@@ -20,6 +21,7 @@ use bytes::Bytes;
 pub use admin::*;
 pub(crate) use auth::*;
 pub use client::*;
+pub(crate) use diagnostics::*;
 pub use ha::*;
 pub use lock::*;
 pub use offset::*;

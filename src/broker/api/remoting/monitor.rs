@@ -2,8 +2,9 @@
 
 use super::request::{self, Request, Response, json, later, now, success};
 use crate::broker::error::Error;
-use crate::broker::manage::{connections, ha_status, lag, query, runtime_info};
+use crate::broker::manage::{connections, diagnostics, ha_status, lag, query, runtime_info};
 use crate::remoting::Command;
+use crate::remoting::body::DIAGNOSTICS;
 use crate::remoting::header::{
     GetConsumeStatsInBrokerHeader, GetConsumerConnectionListRequestHeader,
     GetProducerConnectionListRequestHeader, GetTopicStatsInfoRequestHeader, QueryConsumeQueueRequestHeader,
@@ -89,6 +90,9 @@ pub(super) fn get_all_producer_info(request: Request<'_>) -> Response {
 }
 
 pub(super) fn get_broker_runtime_info(request: Request<'_>) -> Response {
+    if request.command.ext_fields.is_true(DIAGNOSTICS) {
+        return later(diagnostics::get(request.admin()), json);
+    }
     later(runtime_info::get(request.admin()), json)
 }
 

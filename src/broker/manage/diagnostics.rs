@@ -1,0 +1,85 @@
+//! The runtime information, extended for `mqadmin doctor`.
+//!
+//! The extension visits every open file, memory mapping and consumer, so a request must select it.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use rustix::process::{Resource, getrlimit};
+
+use super::admin::Admin;
+use super::runtime_info;
+use crate::broker::clients::registry::Clients;
+use crate::broker::context::blocking;
+use crate::broker::error::Error;
+use crate::env::Disk;
+use crate::remoting::body::{DIAGNOSTICS, Diagnostics, KvTable, LimitUsage, SubscriptionConflict};
+use crate::remoting::json;
+
+/// Bounds the size of the response.
+const CONFLICTS_MAX: usize = 1_000;
+
+pub(crate) async fn get(admin: Arc<Admin>) -> Result<KvTable, Error> {
+    let mut info = runtime_info::get(Arc::clone(&admin)).await?;
+    let diagnostics = blocking(move || Ok(collect(&admin))).await?;
+    info.table.insert(DIAGNOSTICS.into(), String::from_utf8_lossy(&json::to_vec(&diagnostics)).into_owned());
+    Ok(info)
+}
+
+fn collect(admin: &Admin) -> Diagnostics {
+    let store = admin.context.store();
+    let syncs = store.latencies().sync.counts();
+    Diagnostics {
+        version: env!("CARGO_PKG_VERSION").into(),
+        now_ms: admin.context.clock.now_ms(),
+        syncs: syncs.total(),
+        sync_p99_ms: (syncs.quantile_floor(0.99) * 1000.0).round() as u64,
+        corrupt_records: store.damages().len() as u64,
+        limits: limits(admin),
+        subscription_conflicts: subscription_conflicts(&admin.clients),
+    }
+}
+
+fn limits(admin: &Admin) -> Vec<LimitUsage> {
+    let (config, metadata) = (admin.context.config(), &admin.context.metadata);
+    let configured = |used: usize, max: usize| Some((used as u64, max as u64));
+    [
+        (LimitUsage::OPEN_FILES, open_files(&admin.context.disk)),
+        (LimitUsage::MEMORY_MAPS, memory_maps(&admin.context.disk)),
+        ("topicsMax", configured(metadata.topics().count(), config.topics_max)),
+        ("consumerGroupsMax", configured(metadata.groups().count(), config.consumer_groups_max)),
+        ("consumerOffsetsMax", configured(metadata.offsets().count(), config.consumer_offsets_max)),
+        ("clientStateBytesMax", configured(admin.clients.state_bytes(), config.client_state_bytes_max)),
+    ]
+    .into_iter()
+    .filter_map(|(name, usage)| usage.map(|(used, max)| LimitUsage { name: name.into(), used, max }))
+    .collect()
+}
+
+/// Returns the number of open files and its limit, if there is a limit and `/proc` is readable.
+fn open_files(disk: &Disk) -> Option<(u64, u64)> {
+    let open = disk.list(Path::new("/proc/self/fd")).ok()?.len();
+    Some((open as u64, getrlimit(Resource::Nofile).current?))
+}
+
+/// Returns the number of memory mappings and its limit, if `/proc` is readable.
+fn memory_maps(disk: &Disk) -> Option<(u64, u64)> {
+    let read = |path: &str| disk.read(Path::new(path)).ok();
+    let maps = read("/proc/self/maps")?.iter().filter(|byte| **byte == b'\n').count();
+    let max = String::from_utf8(read("/proc/sys/vm/max_map_count")?).ok()?.trim().parse().ok()?;
+    Some((maps as u64, max))
+}
+
+fn subscription_conflicts(clients: &Clients) -> Vec<SubscriptionConflict> {
+    let conflicts = clients.all_consumers().into_iter().filter_map(|(name, group)| {
+        let members = || group.members.values().filter(|member| member.subscription_hash.is_some());
+        let first = members().min_by_key(|member| &member.client_id)?;
+        let others = members().filter(|member| member.subscription_hash != first.subscription_hash);
+        Some(SubscriptionConflict {
+            group: name.to_string(),
+            client_id: first.client_id.clone(),
+            other_client_id: others.map(|member| &member.client_id).min()?.clone(),
+        })
+    });
+    conflicts.take(CONFLICTS_MAX).collect()
+}

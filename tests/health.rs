@@ -1,0 +1,206 @@
+//! `mqadmin health` and `mqadmin doctor` against servers with faults.
+
+use std::net::SocketAddr;
+use std::process::Command as Process;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use quorate::broker;
+use quorate::config::{BrokerConfig, FlushDiskType, Loaded};
+use quorate::env::{Clock, Disk, Faults};
+use serde_json::Value;
+
+use crate::harness::*;
+
+fn command(namesrv: &str, line: &str) -> Process {
+    let mut process = Process::new(env!("CARGO_BIN_EXE_mqadmin"));
+    process.args(line.split(' ')).args(["-n", namesrv]);
+    process
+}
+
+/// Returns the exit code and the JSON output. Servers in this process keep running meanwhile.
+async fn mqadmin(namesrv: impl ToString, line: &str) -> (i32, Value) {
+    let mut process = command(&namesrv.to_string(), &format!("{line} -o json"));
+    let output = tokio::task::spawn_blocking(move || process.output().unwrap()).await.unwrap();
+    let report = serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"));
+    (output.status.code().unwrap(), report)
+}
+
+async fn wait_healthy(namesrv: impl ToString, options: &str) -> Value {
+    let (code, report) = mqadmin(namesrv, &format!("health --wait 90 {options}")).await;
+    assert_eq!((code, report["state"].as_str()), (0, Some("healthy")), "{report}");
+    report
+}
+
+/// Waits for a state that is not healthy. No report before it may be healthy either.
+async fn wait_unhealthy(namesrv: SocketAddr, options: &str, state: &str, problem: &str) {
+    wait(problem, async || {
+        let (code, report) = mqadmin(namesrv, &format!("health {options}")).await;
+        assert_eq!(code, 1, "{report}");
+        (report["state"] == state && report["findings"].to_string().contains(problem)).then_some(())
+    })
+    .await;
+}
+
+/// Returns the findings of one check as text.
+fn findings(report: &Value, check: &str) -> String {
+    let all = report["findings"].as_array().unwrap().iter();
+    all.filter(|finding| finding["check"] == check).map(Value::to_string).collect()
+}
+
+#[tokio::test]
+async fn health_gates_the_restart_of_raft_replicas() {
+    let folder = tempfile::tempdir().unwrap();
+    let (_namesrv, namesrv) = start_namesrv(folder.path());
+    let ports = [(); 3].map(|()| broker_port());
+    let peers: Vec<_> = (0..3).map(|id| format!("n{id}-127.0.0.1:{}", free_port())).collect();
+    let start = |id: usize| {
+        let settings = format!(
+            "enableDLegerCommitLog=true dLegerGroup=broker-a dLegerPeers={} dLegerSelfId=n{id} \
+             mappedFileSizeCommitLog=4194304 maxHashSlotNum=1000 maxIndexNum=4000 raftHeartbeatIntervalMs=100 \
+             raftElectionTimeoutMinMs=500 raftElectionTimeoutMaxMs=1000",
+            peers.join(";")
+        );
+        let settings: Vec<_> = settings.split(' ').collect();
+        let store = folder.path().join(format!("n{id}"));
+        ChildProcess::start("mqbroker", &mut broker_process(namesrv, ports[id], &store, &settings))
+    };
+    wait_unhealthy(namesrv, "-g broker-a", "unavailable", "no broker is registered").await;
+    let mut replicas = [0, 1, 2].map(start);
+    let report = wait_healthy(namesrv, "-g broker-a").await;
+    assert_eq!(
+        (report["groups"][0]["mode"].as_str(), report["groups"][0]["brokers"].as_u64()),
+        (Some("raft"), Some(3))
+    );
+
+    replicas[1].kill();
+    wait_unhealthy(namesrv, "-g broker-a", "degraded", "broker-a n1").await;
+    let (code, report) = mqadmin(namesrv, "health --wait 1").await;
+    assert_eq!(code, 1, "{report}");
+    let mut gate = ChildProcess::start("mqadmin", &mut command(&namesrv.to_string(), "health --wait 90"));
+    gate.wait_for_line("waiting: broker-a", PATIENCE);
+    replicas[1] = start(1);
+    assert!(gate.wait().success(), "{}", gate.output());
+
+    replicas[0].kill();
+    replicas[2].kill();
+    wait_unhealthy(namesrv, "-g broker-a", "unavailable", "the group has no leader").await;
+}
+
+#[tokio::test]
+async fn health_follows_a_master_its_slave_and_the_name_servers() {
+    let folder = tempfile::tempdir().unwrap();
+    let (_namesrv, namesrv) = start_namesrv(folder.path());
+    let start = |store: &str, role: &[&str]| {
+        let settings = [role, &["mappedFileSizeCommitLog=65536"]].concat();
+        start_broker(namesrv, broker_port(), &folder.path().join(store), &settings)
+    };
+    let mut master = start("master", &["brokerRole=ASYNC_MASTER"]);
+    wait_unhealthy(namesrv, "--slaves 1", "degraded", "0 of 1 slaves").await;
+    let _slave = start("slave", &["brokerRole=SLAVE", "brokerId=1"]);
+    assert_eq!(wait_healthy(namesrv, "--slaves 1").await["groups"][0]["mode"], "master-slave");
+
+    let (mut other, unused) = start_namesrv(folder.path());
+    let (code, report) = mqadmin(format!("{namesrv};{unused}"), "health").await;
+    assert!(
+        code == 1 && findings(&report, "routes").contains(&format!("{unused} does not list")),
+        "{report}"
+    );
+    other.kill();
+    let (code, report) = mqadmin(format!("{namesrv};{unused}"), "health").await;
+    assert!(code == 1 && findings(&report, "reachability").contains(&unused.to_string()), "{report}");
+
+    master.kill();
+    wait_unhealthy(namesrv, "-c DefaultCluster", "unavailable", "the group has no master").await;
+}
+
+#[tokio::test]
+async fn doctor_finds_disk_clock_limit_and_setting_problems() {
+    let faults = Arc::new(Faults::default());
+    faults.used_percent.store(10, Ordering::Relaxed);
+    let sync_flush = |config: &mut BrokerConfig| {
+        (config.flush_disk_type, config.sync_flush_timeout) = (FlushDiskType::SyncFlush, 60_000);
+    };
+    let cluster = TestCluster::start_with(sync_flush, Disk::faulty(Arc::clone(&faults))).await;
+    let namesrv = cluster.namesrv_addr();
+    wait_healthy(&namesrv, "-g broker-a").await;
+    let (code, report) = mqadmin(&namesrv, "doctor").await;
+    assert_eq!((code, report["brokers"].as_u64()), (0, Some(1)), "{report}");
+    for check in ["versions", "clocks", "disks", "settings"] {
+        assert_eq!(findings(&report, check), "");
+    }
+
+    cluster.peer().send_texts("T", &["fast"; 10]).await;
+    faults.sync_ms.store(120, Ordering::Relaxed);
+    cluster.peer().send_texts("T", &["slow"; 2]).await;
+    faults.sync_ms.store(0, Ordering::Relaxed);
+    faults.used_percent.store(80, Ordering::Relaxed);
+    let (code, report) = mqadmin(&namesrv, "doctor").await;
+    assert!(findings(&report, "fsync").contains("p99 fsync latency"), "{report}");
+    assert!(findings(&report, "disks").contains("80 % full"), "{report}");
+    assert_eq!((code, mqadmin(&namesrv, "doctor --strict").await.0), (0, 1), "{report}");
+
+    let config = BrokerConfig {
+        broker_name: "broker-b".into(),
+        namesrv_addr: Some(namesrv.clone()),
+        max_message_size: 1024,
+        topics_max: 1,
+        ..broker_config(&cluster.folder.path().join("b"), broker_port())
+    };
+    let clock = Clock::wrong();
+    clock.jump_ms(3_600_000);
+    let other = broker::start(Loaded::of(config), Disk::real(), clock).await.unwrap();
+    wait_healthy(&namesrv, "-g broker-a,broker-b").await;
+    let (code, report) = mqadmin(&namesrv, "doctor").await;
+    assert_eq!(code, 1);
+    assert!(findings(&report, "clocks").contains(r#""subject":"broker-b "#), "{report}");
+    assert!(findings(&report, "settings").contains("maxMessageSize differs"), "{report}");
+    assert!(findings(&report, "limits").contains("topicsMax=1 "), "{report}");
+    other.stop().await.unwrap();
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn doctor_finds_consumers_whose_subscriptions_differ() {
+    let cluster = TestCluster::start().await;
+    wait_healthy(cluster.namesrv_addr(), "-g broker-a").await;
+    let (first, second) = (cluster.peer(), cluster.peer());
+    let subscriptions = &[("T", "A || B", 1), ("U", "*", 1)];
+    first.ok(Consumer { client_id: "first", subscriptions, ..Consumer::default() }.heartbeat()).await;
+    for (subscriptions, conflicts) in [
+        (&[("U", "*", 2), ("T", "B||A", 2), ("%RETRY%G", "*", 2)][..], false),
+        (&[("T", "A", 3), ("U", "*", 3)], true),
+        (&[("T", "A || B", 4)], true),
+        (subscriptions, false),
+    ] {
+        second.ok(Consumer { client_id: "second", subscriptions, ..Consumer::default() }.heartbeat()).await;
+        let found = findings(&mqadmin(cluster.namesrv_addr(), "doctor").await.1, "subscriptions");
+        assert_eq!(
+            found.contains("clients first and second differ"),
+            conflicts,
+            "{subscriptions:?}: {found}"
+        );
+    }
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn doctor_reports_the_open_file_limit_of_the_broker_process() {
+    let folder = tempfile::tempdir().unwrap();
+    let (_namesrv, namesrv) = start_namesrv(folder.path());
+    let broker = broker_process(
+        namesrv,
+        broker_port(),
+        &folder.path().join("store"),
+        &["mappedFileSizeCommitLog=65536"],
+    );
+    let mut limited = Process::new("sh");
+    limited
+        .args(["-c", r#"ulimit -n 500 && exec "$0" "$@""#])
+        .arg(broker.get_program())
+        .args(broker.get_args());
+    let _broker = ChildProcess::start("mqbroker", &mut limited);
+    wait_healthy(namesrv, "-g broker-a").await;
+    let (_, report) = mqadmin(namesrv, "doctor").await;
+    assert!(findings(&report, "limits").contains("RLIMIT_NOFILE=500 is below connectionsMax"), "{report}");
+}
