@@ -14,8 +14,10 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
+use tokio::time::timeout;
 
 use crate::env::LogOnce;
+use crate::tls::Acceptor;
 
 /// Connections per port; further ones are closed at once. Probes and scrapers need only a few.
 const CONNECTIONS_MAX: usize = 64;
@@ -31,6 +33,7 @@ pub(crate) type HttpResponse = Response<Full<Bytes>>;
 /// Responds to GET and HEAD requests with `page(path)` until `stop` is true.
 pub(crate) async fn serve<F>(
     listener: TcpListener,
+    tls: Acceptor,
     page: impl Fn(String) -> F + Clone + Send + Sync + 'static,
     mut stop: watch::Receiver<bool>,
 ) where
@@ -55,8 +58,9 @@ pub(crate) async fn serve<F>(
             continue;
         };
         if connections.len() < CONNECTIONS_MAX {
-            let page = page.clone();
+            let (page, tls) = (page.clone(), tls.clone());
             connections.spawn(async move {
+                let Ok(Ok(socket)) = timeout(HEADER_WAIT, tls.accept(socket)).await else { return };
                 let service = service_fn(|request: Request<Incoming>| {
                     let is_read = [Method::GET, Method::HEAD].contains(request.method());
                     let page = is_read.then(|| page(request.uri().path().to_owned()));

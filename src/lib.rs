@@ -18,6 +18,7 @@ pub mod filter;
 mod http;
 pub mod message;
 pub mod remoting;
+mod tls;
 
 // Layer 2: what is kept. Synchronous, with its own threads.
 mod auth;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 /// Each module with all others that it uses.
-const EDGES: [(&str, &[&str]); 17] = [
+const EDGES: [(&str, &[&str]); 18] = [
     ("model", &[]),
     ("env", &[]),
     ("fields", &[]),
@@ -12,8 +12,9 @@ const EDGES: [(&str, &[&str]); 17] = [
     ("config", &["env", "fields"]),
     ("message", &["env", "model"]),
     ("filter", &["message"]),
-    ("http", &["env"]),
-    ("remoting", &["fields", "model"]),
+    ("http", &["env", "tls"]),
+    ("tls", &["config", "env"]),
+    ("remoting", &["fields", "model", "tls"]),
     ("auth", &["config", "env", "model", "remoting"]),
     ("metadata", &["auth", "env", "model", "remoting"]),
     ("store", &["env", "filter", "message", "metrics", "model"]),
@@ -33,10 +34,11 @@ const EDGES: [(&str, &[&str]); 17] = [
             "remoting",
             "replication",
             "store",
+            "tls",
         ],
     ),
-    ("gateway", &["config", "env", "http", "message", "metrics", "model", "remoting"]),
-    ("namesrv", &["config", "env", "model", "remoting"]),
+    ("gateway", &["config", "env", "http", "message", "metrics", "model", "remoting", "tls"]),
+    ("namesrv", &["config", "env", "model", "remoting", "tls"]),
     ("admin", &["config", "env", "message", "model", "remoting", "replication", "store"]),
 ];
 

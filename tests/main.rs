@@ -34,6 +34,7 @@ mod replies;
 mod send;
 mod slaves;
 mod timers;
+mod tls;
 mod transactions;
 mod up;
 mod wire;

@@ -9,7 +9,7 @@ use serde::{Serialize, forward_to_deserialize_any};
 
 use super::known_keys::KNOWN_KEYS;
 use super::raft;
-use super::{Error, Origin, properties};
+use super::{Error, JvmOptions, Origin, TlsConfig, properties};
 use crate::env::Disk;
 use crate::fields::{self, Booleans};
 
@@ -37,6 +37,8 @@ pub struct Environment {
     pub home: Option<PathBuf>,
     /// `ROCKETMQ_ZONE`, where the broker is.
     pub zone: Option<String>,
+    /// The `-D` options in `JAVA_OPT` and `JAVA_OPT_EXT`.
+    pub jvm_options: JvmOptions,
 }
 
 impl Environment {
@@ -48,6 +50,7 @@ impl Environment {
             rocketmq_home: text("ROCKETMQ_HOME"),
             home: text("HOME").map(PathBuf::from),
             zone: text("ROCKETMQ_ZONE"),
+            jvm_options: JvmOptions::of_process(),
         }
     }
 }
@@ -104,6 +107,7 @@ pub struct Loaded<T> {
     pending: BTreeMap<String, Item>,
     file: Option<PathBuf>,
     environment: Environment,
+    tls: TlsConfig,
     warnings: Vec<String>,
 }
 
@@ -204,11 +208,15 @@ pub fn load<T: Settings>(sources: &Sources, disk: &Disk) -> Result<Loaded<T>, Er
     if is_field::<T>(PEERS) {
         check_peers_are_one_list(&items, other_peers)?;
     }
+    let tls_items = items.extract_if(.., |key, _| TlsConfig::has_key(key));
+    let tls_items = tls_items.map(|(key, item)| (key, item.value, item.origin));
+    let tls = TlsConfig::load(&environment.jvm_options, tls_items, disk)?;
+    warnings.extend(tls.warnings.iter().cloned());
     warnings.extend(unknown_keys::<T>(&items));
     let values: T = build(&items, &environment)?;
     warnings.extend(values.risks());
     let file = sources.file.clone();
-    Ok(Loaded { values, items, pending: BTreeMap::new(), file, environment, warnings })
+    Ok(Loaded { values, items, pending: BTreeMap::new(), file, environment, tls, warnings })
 }
 
 impl<T: Settings> Loaded<T> {
@@ -220,6 +228,7 @@ impl<T: Settings> Loaded<T> {
             pending: BTreeMap::new(),
             file: None,
             environment: Environment::default(),
+            tls: TlsConfig::default(),
             warnings: Vec::new(),
         }
     }
@@ -240,6 +249,11 @@ impl<T: Settings> Loaded<T> {
     /// Returns the value that a key was given, if it was.
     pub fn set_value(&self, key: &str) -> Option<&str> {
         self.items.get(key).map(|item| item.value.as_str())
+    }
+
+    /// Returns the `tls.*` settings, which only a restart changes.
+    pub(crate) fn tls(&self) -> &TlsConfig {
+        &self.tls
     }
 
     /// Returns the file of `-c`.
@@ -352,6 +366,7 @@ impl<T: Settings> Loaded<T> {
     fn text(&self, wanted: impl Fn(&str) -> bool) -> String {
         let mut items = self.effective();
         items.extend(texts(&self.pending));
+        items.extend(self.tls.shown.clone());
         items.iter().filter(|(key, _)| wanted(key)).map(|(key, value)| format!("{key}={value}\n")).collect()
     }
 
@@ -364,7 +379,7 @@ impl<T: Settings> Loaded<T> {
 
     fn is_black_listed(&self, key: &str) -> bool {
         let listed = self.values.config_black_list().split(';').any(|listed| listed.trim() == key);
-        listed || T::BLACK_LIST.contains(&key) || super::is_security_key(key)
+        listed || TlsConfig::has_key(key) || T::BLACK_LIST.contains(&key) || super::is_security_key(key)
     }
 }
 
@@ -489,7 +504,7 @@ fn nearest<T: Settings>(key: &str) -> Option<String> {
 }
 
 /// Returns how many characters must be inserted, deleted or replaced to make `b` of `a`.
-fn edit_distance(a: &str, b: &str) -> usize {
+pub(super) fn edit_distance(a: &str, b: &str) -> usize {
     let b: Vec<char> = b.chars().collect();
     let mut row: Vec<usize> = (0..=b.len()).collect();
     for (i, x) in a.chars().enumerate() {

@@ -5,6 +5,7 @@
 
 mod broker;
 mod error;
+mod jvm_options;
 mod known_keys;
 mod load;
 mod machine;
@@ -14,13 +15,16 @@ mod raft;
 mod security;
 #[cfg(test)]
 mod tests;
+mod tls;
 
 pub use broker::{BrokerConfig, BrokerRole, FlushDiskType, MessageRequestMode, is_host_and_port};
 pub use error::{Error, Origin};
+pub use jvm_options::JvmOptions;
 pub use load::{Changed, Environment, Loaded, Settings, Sources, TakenOver, is_shared, load, update_items};
 pub use namesrv::NamesrvConfig;
 pub use raft::RaftPeer;
 pub(crate) use security::{Networks, is_security_key, list_items, parse_network};
+pub(crate) use tls::{ClientAuth, KeyFiles, TlsConfig, TlsMode};
 
 /// Declares a settings struct whose fields carry their defaults, so that key, meaning, unit and default
 /// stand in one place.

@@ -10,6 +10,7 @@ use super::budget::Pool;
 use super::counters::Counters;
 use super::name_servers::NameServers;
 use super::request::SendIds;
+use super::security::Security;
 
 #[derive(Debug)]
 pub(super) struct Context {
@@ -17,6 +18,7 @@ pub(super) struct Context {
     pub(super) leader_wait: Duration,
     pub(super) advertised: Advertised,
     pub(super) name_servers: NameServers,
+    pub(super) security: Security,
     /// Separate pools, so that requests cannot take the memory that their responses need.
     pub(super) request_pool: Arc<Pool>,
     pub(super) response_pool: Arc<Pool>,

@@ -19,7 +19,7 @@ use super::session::{self, Endpoint};
 use crate::env::LogOnce;
 use crate::env::lock;
 use crate::remoting::body::{BrokerData, ClusterInfo};
-use crate::remoting::{Command, RequestCode, ResponseCode, ServerConfig};
+use crate::remoting::{RequestCode, ResponseCode, ServerConfig};
 
 /// How often the name servers are asked for all brokers. Route lookups of clients also update the addresses.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(3);
@@ -71,8 +71,10 @@ impl Directory {
 
     /// Loads all brokers from a name server.
     pub(super) async fn refresh(&self) -> Result<(), String> {
-        let request = Command::request(RequestCode::GetBrokerClusterInfo);
-        let response = self.context.name_servers.read(&request).await.map_err(|error| error.to_string())?;
+        let Context { name_servers, security, .. } = &*self.context;
+        let request = security.own_request(RequestCode::GetBrokerClusterInfo);
+        let response = name_servers.read(&request, name_servers.client(false)).await;
+        let response = response.map_err(|error| error.to_string())?;
         if response.response_code() != Some(ResponseCode::Success) {
             return Err(format!("code {}: {:?}", response.code, response.remark.unwrap_or_default()));
         }
@@ -86,7 +88,7 @@ impl Directory {
     pub(super) async fn keep_refreshing(&self) {
         let mut failures = LogOnce::default();
         loop {
-            let log = |error: &String| warn!(%error, "cannot list the brokers; check the name servers in -n");
+            let log = |error: &String| warn!(%error, "cannot list the brokers; check the name servers in -n, and set tls.enable=true if they enforce TLS");
             failures.ok_or_log(self.refresh().await, log);
             sleep(URGENT_INTERVAL).await;
             if self.is_loaded() {

@@ -9,14 +9,15 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep_until, timeout_at};
-use tracing::info;
+use tracing::{info, warn};
 
 use super::context::Context;
 use super::replicas::{Contact, Outcome, RaftReport, Replicas, Report, View};
+use super::security::Security;
 use crate::env::lock;
 use crate::remoting::body::RaftStatus;
 use crate::remoting::header::idempotence::IDEMPOTENT_SENDS;
-use crate::remoting::{CallError, Client, ClientConfig, Command, RequestCode, ResponseCode};
+use crate::remoting::{CallError, Client, Command, RequestCode, ResponseCode};
 
 /// After this a probe's connection is replaced, because its host may have vanished.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -28,6 +29,8 @@ pub(super) struct Group {
     /// Each session holds one receiver.
     view: watch::Sender<View>,
     wake: Notify,
+    /// Why brokers reject the gateway's credentials or TLS settings, by address.
+    rejections: Mutex<BTreeMap<String, String>>,
 }
 
 impl Group {
@@ -38,6 +41,7 @@ impl Group {
             replicas: Mutex::default(),
             view: watch::Sender::new(View { expects_leader: true, ..View::default() }),
             wake: Notify::new(),
+            rejections: Mutex::default(),
         });
         tokio::spawn(Arc::clone(&group).monitor(Arc::clone(context)));
         group
@@ -87,6 +91,11 @@ impl Group {
         self.view.borrow().contact != Contact::Refused
     }
 
+    /// Returns why a broker rejected its latest probe, if one did.
+    pub(super) fn rejection(&self) -> Option<String> {
+        lock(&self.rejections).values().next().cloned()
+    }
+
     pub(super) fn ids(&self) -> Vec<i64> {
         lock(&self.replicas).ids().collect()
     }
@@ -97,7 +106,7 @@ impl Group {
     }
 
     async fn monitor(self: Arc<Self>, context: Arc<Context>) {
-        let client = Client::new(ClientConfig::default());
+        let client = context.security.relay_client(false);
         let mut probes = FuturesUnordered::new();
         let mut finished: Option<(String, Outcome)> = None;
         loop {
@@ -114,7 +123,7 @@ impl Group {
                 }
                 replicas.start_probes(is_used, now)
             };
-            probes.extend(due.into_iter().map(|address| self.probe(&client, address)));
+            probes.extend(due.into_iter().map(|address| self.probe(&context.security, &client, address)));
             tokio::select! {
                 Some(probe) = probes.next() => finished = Some(probe),
                 () = self.wake.notified() => {}
@@ -140,9 +149,18 @@ impl Group {
         });
     }
 
-    async fn probe(&self, client: &Client, address: String) -> (String, Outcome) {
-        let request = Command::request(RequestCode::GetRaftStatus);
-        let outcome = match client.call(&address, request, PROBE_TIMEOUT).await {
+    async fn probe(&self, security: &Security, client: &Client, address: String) -> (String, Outcome) {
+        let request = security.own_request(RequestCode::GetRaftStatus);
+        let result = client.call(&address, request, PROBE_TIMEOUT).await;
+        match security.rejection(&address, &result) {
+            Some(reason) => {
+                if lock(&self.rejections).insert(address.clone(), reason.clone()).is_none() {
+                    warn!(group = ?self.name, "{reason}");
+                }
+            }
+            None => drop(lock(&self.rejections).remove(&address)),
+        }
+        let outcome = match result {
             Ok(response) => self.read(&response),
             Err(CallError::Connect { source, .. }) if source.kind() == io::ErrorKind::TimedOut => {
                 Outcome::Timeout

@@ -7,15 +7,18 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
 
 use super::budget::Account;
+use super::context::Context;
 use super::replicas::Target;
 use super::request::Request;
 use super::socket::{Frame, Socket};
 use crate::remoting::header::idempotence::IDEMPOTENT_SENDS;
 use crate::remoting::{Command, RequestCode, proxy};
+use crate::tls::Stream;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a broker may take for each request of the handshake.
@@ -42,14 +45,26 @@ pub(super) struct Link {
 impl Link {
     /// Connects on behalf of `client`, and replays its `heartbeats` one by one, so that the broker knows it before any pull.
     pub(super) async fn open(
+        context: Arc<Context>,
         id: u64,
         target: Target,
-        client: SocketAddr,
+        (client, is_tls): (SocketAddr, bool),
         heartbeats: Vec<Command>,
         account: Arc<Account>,
     ) -> io::Result<Self> {
-        let stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(&target.address)).await??;
+        let mut stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(&target.address)).await??;
         let (local, broker) = (stream.local_addr()?, stream.peer_addr()?);
+        stream.set_nodelay(true)?;
+        // Apache RocketMQ 4 closes a connection that starts with a PROXY header.
+        if target.is_quorate {
+            // A broker would have seen an application on the gateway's host under that host's address.
+            let ip = if client.ip().is_loopback() { local.ip() } else { client.ip() };
+            stream.write_all(proxy::header(SocketAddr::new(ip, client.port()), broker).as_bytes()).await?;
+        }
+        let stream = match context.security.connector(is_tls) {
+            Some(tls) => timeout(HANDSHAKE_TIMEOUT, tls.connect(&target.address, stream)).await??,
+            None => Stream::Plain(stream),
+        };
         let mut link = Self {
             id,
             target,
@@ -59,12 +74,8 @@ impl Link {
             retired_until: None,
             early: Vec::new(),
         };
-        // Apache RocketMQ 4 closes a connection that starts with a PROXY header.
         if link.target.is_quorate {
-            // A broker would have seen an application on the gateway's host under that host's address.
-            let ip = if client.ip().is_loopback() { local.ip() } else { client.ip() };
-            link.socket.push(proxy::header(SocketAddr::new(ip, client.port()), broker).into());
-            let status = link.call(Command::request(RequestCode::GetRaftStatus)).await?;
+            let status = link.call(context.security.own_request(RequestCode::GetRaftStatus)).await?;
             link.is_idempotent = status.ext_fields.is_true(IDEMPOTENT_SENDS);
         }
         for heartbeat in heartbeats {

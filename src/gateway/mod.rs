@@ -20,6 +20,7 @@ mod process;
 mod replicas;
 mod request;
 mod routes;
+mod security;
 mod session;
 mod socket;
 

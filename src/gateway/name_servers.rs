@@ -9,7 +9,8 @@ use futures_util::stream::FuturesUnordered;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
-use crate::remoting::{CallError, Client, ClientConfig, Command, ResponseCode};
+use super::security::Security;
+use crate::remoting::{CallError, Client, Command, ResponseCode};
 
 /// Less than the 3 s that clients wait for a route.
 const TIMEOUT: Duration = Duration::from_millis(2500);
@@ -21,27 +22,33 @@ pub(super) struct NameServers {
     addresses: Vec<String>,
     /// The one that responded last.
     preferred: AtomicUsize,
-    client: Client,
+    /// For plaintext clients and for TLS clients.
+    clients: [Client; 2],
     refresh: Notify,
 }
 
 impl NameServers {
     /// `addresses` must not be empty.
-    pub(super) fn new(addresses: Vec<String>) -> Self {
-        let client = Client::new(ClientConfig::default());
-        Self { addresses, preferred: AtomicUsize::new(0), client, refresh: Notify::new() }
+    pub(super) fn new(addresses: Vec<String>, security: &Security) -> Self {
+        let clients = [false, true].map(|is_tls| security.relay_client(is_tls));
+        Self { addresses, preferred: AtomicUsize::new(0), clients, refresh: Notify::new() }
+    }
+
+    /// Returns the shared connections for the requests of a plaintext or TLS client.
+    pub(super) fn client(&self, is_tls: bool) -> &Client {
+        &self.clients[usize::from(is_tls)]
     }
 
     /// Returns the first response of any name server.
-    pub(super) async fn read(&self, request: &Command) -> Result<Command, CallError> {
+    pub(super) async fn read(&self, request: &Command, client: &Client) -> Result<Command, CallError> {
         let (first, count) = (self.preferred.load(Ordering::Relaxed), self.addresses.len());
         let mut untried = (first..first + count).map(|at| at % count);
         let mut calls = FuturesUnordered::new();
         loop {
             if let Some(at) = untried.next() {
-                calls.push(async move {
-                    (at, self.client.call(&self.addresses[at], request.clone(), TIMEOUT).await)
-                });
+                calls.push(
+                    async move { (at, client.call(&self.addresses[at], request.clone(), TIMEOUT).await) },
+                );
             }
             tokio::select! {
                 Some((at, result)) = calls.next() => {
@@ -58,10 +65,7 @@ impl NameServers {
     }
 
     /// Sends an update to all name servers, because the client sees only one. Returns the first failure, if there is one.
-    ///
-    /// `own` replaces the shared connections.
-    pub(super) async fn write(&self, request: &Command, own: Option<&Client>) -> Result<Command, CallError> {
-        let client = own.unwrap_or(&self.client);
+    pub(super) async fn write(&self, request: &Command, client: &Client) -> Result<Command, CallError> {
         let calls = self.addresses.iter().map(|address| client.call(address, request.clone(), TIMEOUT));
         let results = join_all(calls).await.into_iter();
         let is_success = |result: &Result<Command, CallError>| {

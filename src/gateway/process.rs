@@ -26,6 +26,7 @@ use super::name_servers::NameServers;
 use super::ports::Ports;
 use super::request::SendIds;
 use super::routes::Routes;
+use super::security::{self, Security};
 use super::session::DRAIN_TIMEOUT;
 use crate::config::{is_host_and_port, is_own_address};
 use crate::env::{Clock, Random, raise_file_limit, signals, start_logging};
@@ -78,6 +79,8 @@ struct Options {
     /// Worker threads
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..))]
     threads: u8,
+    #[command(flatten)]
+    security: security::Options,
 }
 
 /// Runs `quorate gateway` with its arguments, the program's name first.
@@ -105,6 +108,7 @@ pub fn run_main(args: Vec<OsString>) -> ExitCode {
 async fn run(options: Options) -> Result<(), String> {
     let (mut terminate, mut interrupt) =
         (signals(SignalKind::terminate())?, signals(SignalKind::interrupt())?);
+    let security = Security::load(&options.security)?;
     let buffer_bytes = usize::from(options.buffer_mib) << 20;
     let config = ServerConfig {
         connections_max: options.connections_max.into(),
@@ -114,6 +118,7 @@ async fn run(options: Options) -> Result<(), String> {
     };
     let server = Server::bind(&options.listen, config).await;
     let server = server.map_err(|error| format!("cannot listen on {}: {error}", options.listen))?;
+    let server = server.with_tls(security.acceptor.clone());
     let address = server.local_addr();
     let first = address.port().saturating_add(2);
     let range = options.ports.clone().unwrap_or(first..=first.saturating_add(DEFAULT_PORTS - 1));
@@ -122,7 +127,8 @@ async fn run(options: Options) -> Result<(), String> {
     let context = Arc::new(Context {
         leader_wait: Duration::from_millis(options.leader_wait_ms),
         advertised,
-        name_servers: NameServers::new(name_servers(&options, address).await?),
+        name_servers: NameServers::new(name_servers(&options, address).await?, &security),
+        security,
         request_pool: Pool::new(buffer_bytes / 2),
         response_pool: Pool::new(buffer_bytes / 2),
         sessions: Arc::new(Semaphore::new(options.connections_max.into())),
@@ -134,10 +140,11 @@ async fn run(options: Options) -> Result<(), String> {
     if let Some(address) = &options.http {
         let listener = TcpListener::bind(address).await;
         let listener = listener.map_err(|error| format!("cannot listen on {address}: {error}"))?;
+        let tls = context.security.http_acceptor.clone();
         let (context, directory, stop) =
             (Arc::clone(&context), Arc::clone(&directory), context.stopping.subscribe());
         let page = move |path: String| std::future::ready(metrics::page(&context, &directory, &path));
-        tokio::spawn(http::serve(listener, page, stop));
+        tokio::spawn(http::serve(listener, tls, page, stop));
     }
     // Clients may hold routes from before a restart, so the ports open first. A failure is retried and logged below.
     let _ = directory.refresh().await;

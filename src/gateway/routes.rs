@@ -13,9 +13,7 @@ use super::replicas::LEADER_ID;
 use crate::env::lock;
 use crate::remoting::body::{BrokerData, ClusterInfo, TopicList, TopicRouteData};
 use crate::remoting::json::{self, Style};
-use crate::remoting::{
-    Answer, Client, ClientConfig, Command, Connection, RequestCode, ResponseCode, Service, version,
-};
+use crate::remoting::{Answer, Client, Command, Connection, RequestCode, ResponseCode, Service, version};
 
 /// How long a lookup waits for the first contact with its groups.
 const CONTACT_WAIT: Duration = Duration::from_millis(200);
@@ -35,13 +33,17 @@ impl Service for Routes {
             request.request_code(),
             Some(RegisterBroker | UnregisterBroker | QueryDataVersion | BrokerHeartbeat)
         );
+        let is_tls = connection.is_tls();
         let registrant = is_registration.then(|| {
             let mut registrants = lock(&self.registrants);
-            registrants.entry(connection.id()).or_insert_with(|| Client::new(ClientConfig::default())).clone()
+            registrants
+                .entry(connection.id())
+                .or_insert_with(|| self.context.security.relay_client(is_tls))
+                .clone()
         });
         let (routes, local) = (self.clone(), connection.local().ip());
         Answer::later(async move {
-            routes.respond(request, registrant, local).await.unwrap_or_else(|error| {
+            routes.respond(request, registrant, is_tls, local).await.unwrap_or_else(|error| {
                 Command::response(ResponseCode::SystemError).with_remark(format!("gateway: {error}"))
             })
         })
@@ -61,13 +63,15 @@ impl Routes {
         &self,
         mut request: Command,
         registrant: Option<Client>,
+        is_tls: bool,
         local: IpAddr,
     ) -> Result<Command, String> {
         use RequestCode as Code;
         request.clear_oneway();
         let (code, name_servers) = (request.request_code(), &self.context.name_servers);
+        let client = registrant.as_ref().unwrap_or(name_servers.client(is_tls));
         let response = match code {
-            _ if registrant.is_some() => name_servers.write(&request, registrant.as_ref()).await,
+            _ if registrant.is_some() => name_servers.write(&request, client).await,
             Some(
                 Code::PutKvConfig
                 | Code::DeleteKvConfig
@@ -76,8 +80,8 @@ impl Routes {
                 | Code::DeleteTopicInNamesrv
                 | Code::RegisterTopicInNamesrv
                 | Code::UpdateNamesrvConfig,
-            ) => name_servers.write(&request, None).await,
-            _ => name_servers.read(&request).await,
+            ) => name_servers.write(&request, client).await,
+            _ => name_servers.read(&request, client).await,
         };
         let response = response.map_err(|error| format!("a name server did not respond: {error}"))?;
         if response.response_code() != Some(ResponseCode::Success) {

@@ -16,7 +16,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
-use tokio::time::{Instant, Sleep, sleep};
+use tokio::time::{Instant, Sleep, sleep, timeout};
 use tracing::debug;
 
 use super::advertised::replace_store_host;
@@ -28,7 +28,7 @@ use super::link::Link;
 use super::replicas::{FAST_INTERVAL, LEADER_ID, Role, Target, View};
 use super::request::{Request, Written};
 use super::socket::{Frame, Socket};
-use crate::remoting::{Command, RequestCode, ResponseCode};
+use crate::remoting::{Command, RequestCode, ResponseCode, proxy};
 
 /// The client is not read while its pending requests take more memory.
 const REQUEST_BYTES_MAX: usize = 8 << 20;
@@ -65,10 +65,20 @@ pub(super) struct Endpoint {
 pub(super) async fn run(context: Arc<Context>, endpoint: Endpoint, stream: TcpStream, peer: SocketAddr) {
     let Endpoint { group, id, lookup_port } = endpoint;
     let local = stream.local_addr().ok();
+    let _ = stream.set_nodelay(true);
+    let accepted = tokio::select! {
+        biased;
+        accepted = timeout(IDLE_TIMEOUT, proxy::accept(stream, &context.security.acceptor)) => accepted,
+        () = context.stopped() => return,
+    };
+    let Ok(Ok((stream, mut input))) = accepted else { return };
+    let peer = SocketAddr::new(peer.ip().to_canonical(), peer.port());
+    let header = proxy::take(&mut input).filter(|_| context.security.trusts_proxy(peer.ip()));
     let mut changes = group.subscribe();
     let mut session = Session {
-        client: Some(Socket::accepted(stream, context.request_pool.account(REQUEST_BYTES_MAX))),
-        peer: SocketAddr::new(peer.ip().to_canonical(), peer.port()),
+        is_tls: stream.is_tls(),
+        client: Some(Socket::with_input(stream, input, context.request_pool.account(REQUEST_BYTES_MAX))),
+        peer: header.and_then(|header| proxy::client(&header)).unwrap_or(peer),
         responses: context.response_pool.account(RESPONSE_BYTES_MAX),
         store_host: local.and_then(|local| context.advertised.socket_address(local.ip(), lookup_port)),
         context: Arc::clone(&context),
@@ -110,6 +120,8 @@ struct Session {
     /// `None` once the client has gone.
     client: Option<Socket>,
     peer: SocketAddr,
+    /// Whether the client uses TLS.
+    is_tls: bool,
     store_host: Option<SocketAddr>,
     responses: Arc<Account>,
     view: View,
@@ -264,7 +276,8 @@ impl Session {
             let Some(target) = self.target.clone() else { return self.fail_unless_leader_expected() };
             let heartbeats = if self.registers() { self.heartbeats.requests() } else { Vec::new() };
             let (id, account) = (self.next_sequence(), Arc::clone(&self.responses));
-            self.connecting = Some(Box::pin(Link::open(id, target, self.peer, heartbeats, account)));
+            let (context, client) = (Arc::clone(&self.context), (self.peer, self.is_tls));
+            self.connecting = Some(Box::pin(Link::open(context, id, target, client, heartbeats, account)));
         }
         let Some(Poll::Ready(result)) = self.connecting.as_mut().map(|link| link.as_mut().poll(task)) else {
             return false;
@@ -309,7 +322,6 @@ impl Session {
             let client = self.client.as_mut().filter(|client| client.output_bytes() < RESPONSE_BYTES_MAX);
             let Some(client) = client else { break };
             let Poll::Ready(frame) = client.poll_frame(task) else { break };
-            self.peer = client.proxied().unwrap_or(self.peer);
             frames += 1;
             match frame {
                 Ok(frame) if frame.command.is_response() => self.answer_callback(frame.command),

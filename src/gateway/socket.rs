@@ -2,7 +2,6 @@
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
-use std::net::SocketAddr;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -10,11 +9,11 @@ use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tokio::io::{AsyncReadExt, AsyncWrite};
-use tokio::net::TcpStream;
 use tokio::time::Instant;
 
 use super::budget::{Account, Charge};
-use crate::remoting::{Command, frame, proxy};
+use crate::remoting::{Command, frame};
+use crate::tls::Stream;
 
 /// The largest frame that a broker sends or can be configured to accept.
 const FRAME_BYTES_MAX: usize = 64 << 20;
@@ -62,48 +61,42 @@ impl AsRef<[u8]> for Retained {
 
 #[derive(Debug)]
 pub(super) struct Socket {
-    stream: TcpStream,
+    stream: Stream,
     account: Arc<Account>,
     input: BytesMut,
     /// The frame that is arriving, and when it began.
     partial: Option<(Buffer, Instant)>,
     is_throttled: bool,
-    expects_proxy_header: bool,
-    /// The client that a PROXY header named.
-    proxied: Option<SocketAddr>,
     output: VecDeque<Bytes>,
     output_bytes: usize,
+    /// Whether TLS still buffers output.
+    needs_flush: bool,
     /// Since when the peer has accepted no output.
     blocked_since: Option<Instant>,
 }
 
 impl Socket {
-    pub(super) fn new(stream: TcpStream, account: Arc<Account>) -> Self {
-        let _ = stream.set_nodelay(true);
+    pub(super) fn new(stream: Stream, account: Arc<Account>) -> Self {
+        let _ = stream.tcp().set_nodelay(true);
         // Closing resets the connection, also when the process is killed. Java 4.9.8 fails its pending requests only after a reset,
         // and the kernel must not go on sending requests to an abandoned broker.
-        let _ = stream.set_zero_linger();
+        let _ = stream.tcp().set_zero_linger();
         Self {
             stream,
             account,
             input: BytesMut::new(),
             partial: None,
             is_throttled: false,
-            expects_proxy_header: false,
-            proxied: None,
             output: VecDeque::new(),
             output_bytes: 0,
+            needs_flush: false,
             blocked_since: None,
         }
     }
 
-    /// Like [`Socket::new`], for a peer that may be a load balancer with a PROXY header.
-    pub(super) fn accepted(stream: TcpStream, account: Arc<Account>) -> Self {
-        Self { expects_proxy_header: true, ..Self::new(stream, account) }
-    }
-
-    pub(super) fn proxied(&self) -> Option<SocketAddr> {
-        self.proxied
+    /// Like [`Socket::new`], after `input` has been read from the stream.
+    pub(super) fn with_input(stream: Stream, input: BytesMut, account: Arc<Account>) -> Self {
+        Self { input, ..Self::new(stream, account) }
     }
 
     /// True if the last read waits for memory. Nothing wakes the task for that, so the caller must poll again.
@@ -147,10 +140,6 @@ impl Socket {
     /// Moves the start of the next frame into its own buffer. Returns false if that needs more input or memory.
     fn begin_frame(&mut self) -> io::Result<bool> {
         self.is_throttled = false;
-        if self.expects_proxy_header {
-            let Some(header) = proxy::take(&mut self.input) else { return Ok(false) };
-            (self.proxied, self.expects_proxy_header) = (proxy::client(&header), false);
-        }
         let length = frame::total_length(&self.input, FRAME_BYTES_MAX).map_err(io::Error::other)?;
         let Some(length) = length.filter(|length| self.input.len() >= PREFIX_BYTES.min(*length)) else {
             return Ok(false);
@@ -190,13 +179,14 @@ impl Socket {
         self.push(Bytes::from_owner(Retained { _frame: frame.bytes }));
     }
 
+    /// Returns 0 only when the kernel has all output.
     pub(super) fn output_bytes(&self) -> usize {
-        self.output_bytes
+        self.output_bytes + usize::from(self.needs_flush)
     }
 
     /// Writes as much as the peer accepts. Returns whether anything was written.
     pub(super) fn flush(&mut self, context: &mut Context<'_>) -> io::Result<bool> {
-        let before = self.output_bytes;
+        let queued = self.output_bytes;
         while self.output_bytes > 0 {
             let pieces: Vec<_> =
                 self.output.iter().take(PIECES_MAX).map(|piece| IoSlice::new(piece)).collect();
@@ -209,7 +199,7 @@ impl Socket {
             if written == 0 {
                 return Err(io::ErrorKind::WriteZero.into());
             }
-            self.blocked_since = None;
+            (self.blocked_since, self.needs_flush) = (None, true);
             self.output_bytes -= written;
             while let Some(piece) = self.output.front_mut() {
                 if piece.len() > written {
@@ -220,6 +210,14 @@ impl Socket {
                 self.output.pop_front();
             }
         }
-        Ok(self.output_bytes < before)
+        let has_written = self.output_bytes < queued;
+        if self.needs_flush && self.output_bytes == 0 {
+            if Pin::new(&mut self.stream).poll_flush(context)?.is_ready() {
+                (self.blocked_since, self.needs_flush) = (None, false);
+                return Ok(true);
+            }
+            self.blocked_since.get_or_insert_with(Instant::now);
+        }
+        Ok(has_written)
     }
 }

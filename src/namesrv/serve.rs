@@ -17,7 +17,8 @@ use super::settings::Settings;
 use crate::config::{Loaded, NamesrvConfig};
 use crate::env::{Clock, Disk};
 use crate::remoting::header::NotifyMinBrokerIdChangeRequestHeader;
-use crate::remoting::{Client, ClientConfig, Command, RequestCode, Server, ServerConfig};
+use crate::remoting::{Client, ClientSecurity, Command, RequestCode, Server, ServerConfig};
+use crate::tls::{self, Acceptor, Connector};
 
 /// Changes that wait to be told; each is soon followed by others that say more.
 const CHANGES_MAX: usize = 1000;
@@ -77,6 +78,10 @@ pub async fn start(config: Loaded<NamesrvConfig>, disk: Disk, clock: Clock) -> R
     if let Some(reason) = config.unsupported() {
         return Err(StartError::Unsupported(reason));
     }
+    let tls_failed = |error: tls::Error| StartError::Unsupported(format!("TLS: {error}"));
+    let acceptor = Acceptor::new(config.tls(), &disk).map_err(tls_failed)?;
+    let tls = Connector::if_enabled(config.tls(), &disk).map_err(tls_failed)?;
+    let client = ClientSecurity { credentials: None, tls }.client();
     let kv = open_kv(&config, &disk).await.map_err(|error| StartError::Kv(error.to_string()))?;
     let address = format!("{}:{}", config.bind_address, config.listen_port);
     let server_config = ServerConfig {
@@ -88,7 +93,7 @@ pub async fn start(config: Loaded<NamesrvConfig>, disk: Disk, clock: Clock) -> R
         ..ServerConfig::default()
     };
     let bound = Server::bind(&address, server_config).await;
-    let server = bound.map_err(|source| StartError::Bind { address, source })?;
+    let server = bound.map_err(|source| StartError::Bind { address, source })?.with_tls(acceptor);
     let address = server.local_addr();
 
     let (changes, to_tell) = mpsc::channel(CHANGES_MAX);
@@ -103,7 +108,7 @@ pub async fn start(config: Loaded<NamesrvConfig>, disk: Disk, clock: Clock) -> R
         clock,
     });
     let (stop, stopped) = watch::channel(false);
-    let task = tokio::spawn(run(server, namesrv, to_tell, stopped));
+    let task = tokio::spawn(run(server, namesrv, client, to_tell, stopped));
     info!(%address, "name server started");
     Ok(Running { address, stop, task })
 }
@@ -116,6 +121,7 @@ async fn open_kv(config: &Loaded<NamesrvConfig>, disk: &Disk) -> Result<KvStore,
 async fn run(
     server: Server,
     namesrv: Arc<Namesrv>,
+    client: Client,
     to_tell: mpsc::Receiver<MinIdChange>,
     mut stopped: watch::Receiver<bool>,
 ) {
@@ -127,7 +133,7 @@ async fn run(
     tokio::select! {
         () = serving => {}
         () = look_for_silent_brokers(&namesrv) => {}
-        () = tell(to_tell) => {}
+        () = tell(client, to_tell) => {}
     }
     info!("name server stopped");
 }
@@ -143,8 +149,7 @@ async fn look_for_silent_brokers(namesrv: &Namesrv) {
 
 /// Sends NOTIFY_MIN_BROKER_ID_CHANGE (905) to those whom it concerns. Whoever cannot be reached is left out: brokers ask
 /// for their group from time to time anyway.
-async fn tell(mut changes: mpsc::Receiver<MinIdChange>) {
-    let client = Client::new(ClientConfig::default());
+async fn tell(client: Client, mut changes: mpsc::Receiver<MinIdChange>) {
     while let Some(change) = changes.recv().await {
         info!(
             broker_name = change.broker_name,

@@ -13,7 +13,9 @@ use tokio::time::{Instant, timeout, timeout_at};
 use tracing::{Instrument, debug_span};
 
 use super::command::Command;
-use super::connection::{Answer, CallError, Connection, Limits, Service, drive};
+use super::connection::{Answer, CallError, Connection, Limits, Service, Socket, drive};
+use super::signature::Credentials;
+use crate::tls::{Connector, Stream};
 
 /// What bounds a client.
 #[derive(Debug, Clone)]
@@ -43,6 +45,21 @@ impl Default for ClientConfig {
     }
 }
 
+/// How a client authenticates itself and protects its connections. The default is anonymous plaintext.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct ClientSecurity {
+    /// Signs every request, including those sent through [`Client::connect`], and replaces an earlier signature.
+    pub(crate) credentials: Option<Credentials>,
+    pub(crate) tls: Option<Connector>,
+}
+
+impl ClientSecurity {
+    /// Creates a client with the default limits.
+    pub(crate) fn client(&self) -> Client {
+        Client::with_security(ClientConfig::default(), self.clone())
+    }
+}
+
 /// Calls brokers and name servers. Clones share their connections; the last one to go closes them.
 #[derive(Debug, Clone)]
 pub struct Client(Arc<Inner>);
@@ -50,6 +67,7 @@ pub struct Client(Arc<Inner>);
 #[derive(Debug)]
 struct Inner {
     config: ClientConfig,
+    security: ClientSecurity,
     slots: Mutex<HashMap<String, Arc<Slot>>>,
 }
 
@@ -71,7 +89,11 @@ struct Open {
 impl Client {
     /// Makes a client that has no connection yet.
     pub fn new(config: ClientConfig) -> Self {
-        Self(Arc::new(Inner { config, slots: Mutex::new(HashMap::new()) }))
+        Self::with_security(config, ClientSecurity::default())
+    }
+
+    pub(crate) fn with_security(config: ClientConfig, security: ClientSecurity) -> Self {
+        Self(Arc::new(Inner { config, security, slots: Mutex::new(HashMap::new()) }))
     }
 
     /// Sends a request to `address` (`host:port`) and waits for its answer, whatever its code; `within` bounds all of
@@ -160,6 +182,13 @@ impl Inner {
         let socket = self.open(address).await?;
         socket.set_nodelay(true)?;
         let connection = Connection::of(&socket, self.config.outbound_bytes_max)?;
+        if let Some(credentials) = &self.security.credentials {
+            connection.sign_with(credentials.clone());
+        }
+        let socket = Socket::Connected(match &self.security.tls {
+            Some(tls) => tls.connect(address, socket).await?,
+            None => Stream::Plain(socket),
+        });
         let limits = Limits {
             frame_bytes_max: self.config.frame_bytes_max,
             budget: None,

@@ -16,6 +16,7 @@ pub mod server;
 pub mod signature;
 
 pub use body::Body;
+pub(crate) use client::ClientSecurity;
 pub use client::{Client, ClientConfig};
 pub use code::{RequestCode, ResponseCode};
 pub use command::{Command, HeaderError, Language, RpcFields, SerializeType, version};

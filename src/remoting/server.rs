@@ -12,7 +12,8 @@ use tokio::task::JoinSet;
 use tracing::{Instrument, debug_span, error, warn};
 
 use super::budget::InputBudget;
-use super::connection::{Connection, Limits, Service, drive};
+use super::connection::{Connection, Limits, Service, Socket, drive};
+use crate::tls::{Acceptor, Stream};
 
 /// What bounds a server.
 #[derive(Debug, Clone)]
@@ -61,6 +62,7 @@ pub struct Server {
     listener: TcpListener,
     local: SocketAddr,
     config: ServerConfig,
+    tls: Option<Acceptor>,
 }
 
 /// How long to wait after a failed `accept`: the process is out of file descriptors or memory, and only time helps.
@@ -77,7 +79,12 @@ impl Server {
         socket.bind(address)?;
         let listener = socket.listen(config.backlog)?;
         let local = listener.local_addr()?;
-        Ok(Self { listener, local, config })
+        Ok(Self { listener, local, config, tls: None })
+    }
+
+    /// Lets `acceptor` decide between TLS and plaintext. Without one, the server accepts only plaintext.
+    pub(crate) fn with_tls(self, acceptor: Acceptor) -> Self {
+        Self { tls: Some(acceptor), ..self }
     }
 
     /// Returns the address that the socket is bound to.
@@ -88,7 +95,7 @@ impl Server {
     /// Serves until `shutdown` resolves; then stops accepting, lets each connection answer what is under way, and
     /// closes it. Returns when all connections are gone.
     pub async fn serve<S: Service>(self, service: Arc<S>, shutdown: impl Future) {
-        let Self { listener, config, .. } = self;
+        let Self { listener, config, tls, .. } = self;
         let (stop, stopped) = watch::channel(false);
         let mut connections = JoinSet::new();
         let mut shutdown = pin!(shutdown);
@@ -109,7 +116,7 @@ impl Server {
                     }
                     Ok((socket, _)) => {
                         (full, failing) = (false, false);
-                        start(socket, &config, &service, stopped.clone(), &mut connections);
+                        start(socket, tls.clone(), &config, &service, stopped.clone(), &mut connections);
                     }
                     Err(error) => {
                         if !std::mem::replace(&mut failing, true) {
@@ -140,6 +147,7 @@ impl Server {
 
 fn start<S: Service>(
     socket: TcpStream,
+    tls: Option<Acceptor>,
     config: &ServerConfig,
     service: &Arc<S>,
     mut stopped: watch::Receiver<bool>,
@@ -153,6 +161,10 @@ fn start<S: Service>(
         let _ = stopped.wait_for(|stopped| *stopped).await;
     };
     let service = Arc::clone(service);
+    let socket = match tls {
+        Some(acceptor) => Socket::Accepted(socket, acceptor),
+        None => Socket::Connected(Stream::Plain(socket)),
+    };
     connections.spawn(drive(socket, connection, service, config.limits(), drain).instrument(span));
 }
 

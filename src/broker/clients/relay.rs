@@ -19,7 +19,7 @@ use crate::broker::outcome::Outcome;
 use crate::model::Group;
 use crate::remoting::body::{ConsumerConnection, GetConsumerListByGroupResponseBody};
 use crate::remoting::header::{GetConsumerConnectionListRequestHeader, GetConsumerListByGroupRequestHeader};
-use crate::remoting::{Client, ClientConfig, Command, RequestCode, ResponseCode};
+use crate::remoting::{Client, Command, RequestCode, ResponseCode};
 
 /// Ext field with the ID of the client that a relayed request is for.
 const CLIENT: &str = "quorateRelayClient";
@@ -44,7 +44,7 @@ pub(crate) struct Relay {
 
 impl Relay {
     pub(crate) fn new(context: Arc<Context>, clients: Arc<Clients>) -> Self {
-        Self { context, clients, replicas: Client::new(ClientConfig::default()) }
+        Self { replicas: context.outgoing.client(), context, clients }
     }
 
     pub(crate) async fn close(&self) {

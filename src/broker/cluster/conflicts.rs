@@ -11,7 +11,7 @@ use super::name_servers;
 use super::slave::value_of;
 use crate::config::{BrokerConfig, BrokerRole, is_own_address};
 use crate::remoting::body::ClusterInfo;
-use crate::remoting::{Client, ClientConfig, Command, RequestCode};
+use crate::remoting::{Client, ClientSecurity, Command, RequestCode};
 
 /// A broker that does not respond in this time counts as absent.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
@@ -25,29 +25,37 @@ pub(crate) enum Conflict {
 }
 
 /// Must be called before this broker listens on `address`.
-pub(crate) async fn check(config: &BrokerConfig, address: SocketAddr) -> Result<(), Conflict> {
+pub(crate) async fn check(
+    security: &ClientSecurity,
+    config: &BrokerConfig,
+    address: SocketAddr,
+) -> Result<(), Conflict> {
     // A conflict on a local address shows when this broker binds it.
     if !is_own_address(address.ip()) {
-        check_address(address).await?;
+        check_address(security, address).await?;
     }
-    check_master(config, address).await
+    check_master(security, config, address).await
 }
 
 /// Fails if a broker responds at an address that must lead to this one alone.
-pub(crate) async fn check_address(address: SocketAddr) -> Result<(), Conflict> {
-    let client = Client::new(ClientConfig::default());
+pub(crate) async fn check_address(security: &ClientSecurity, address: SocketAddr) -> Result<(), Conflict> {
+    let client = security.client();
     match ask(&client, &address.to_string(), RequestCode::GetBrokerRuntimeInfo).await {
         Some(_) => Err(Conflict::AddressTaken(address)),
         None => Ok(()),
     }
 }
 
-pub(crate) async fn check_master(config: &BrokerConfig, address: SocketAddr) -> Result<(), Conflict> {
+pub(crate) async fn check_master(
+    security: &ClientSecurity,
+    config: &BrokerConfig,
+    address: SocketAddr,
+) -> Result<(), Conflict> {
     // In a Raft group, the term decides which replica leads.
     if config.enable_dleger_commit_log || config.broker_role == BrokerRole::Slave {
         return Ok(());
     }
-    let client = Client::new(ClientConfig::default());
+    let client = security.client();
     let mut asked = tokio::task::JoinSet::new();
     for server in name_servers::addresses(config) {
         let (client, name) = (client.clone(), config.broker_name.clone());
@@ -112,11 +120,11 @@ mod tests {
         let server = Server::bind("127.0.0.2:0", ServerConfig::default()).await.unwrap();
         let address = server.local_addr();
         let serving = tokio::spawn(server.serve(Arc::new(Other), pending::<()>()));
-        let config = BrokerConfig::default();
-        let refused = StartError::from(check(&config, address).await.unwrap_err()).to_string();
+        let (security, config) = (ClientSecurity::default(), BrokerConfig::default());
+        let refused = StartError::from(check(&security, &config, address).await.unwrap_err()).to_string();
         assert!(refused.contains(&address.to_string()) && refused.contains("brokerIP1"), "{refused}");
         serving.abort();
         let _ = serving.await;
-        check(&config, address).await.unwrap();
+        check(&security, &config, address).await.unwrap();
     }
 }

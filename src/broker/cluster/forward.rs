@@ -20,7 +20,7 @@ use crate::broker::error::Error;
 use crate::config::BrokerConfig;
 use crate::model::Term;
 use crate::remoting::{
-    Answer, CallError, Client, ClientConfig, Command, Connection, RequestCode, ResponseCode,
+    Answer, CallError, Client, ClientSecurity, Command, Connection, RequestCode, ResponseCode,
 };
 use crate::replication::{self, Role};
 
@@ -116,11 +116,11 @@ enum Forwarded {
 
 impl Forward {
     /// `own` is this replica's remoting address.
-    pub(crate) fn new(role: watch::Receiver<Role>, own: String) -> Self {
+    pub(crate) fn new(role: watch::Receiver<Role>, own: String, security: &ClientSecurity) -> Self {
         Self {
             role,
             own,
-            lanes: std::array::from_fn(|_| Client::new(ClientConfig::default())),
+            lanes: std::array::from_fn(|_| security.client()),
             room: Arc::new(Semaphore::new(ROOM_KIB)),
             used: Mutex::default(),
         }

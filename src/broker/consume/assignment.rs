@@ -17,11 +17,11 @@ use crate::broker::error::Error;
 use crate::config;
 use crate::metadata::MetadataCommand;
 use crate::model::{Group, MessageQueue, Topic, TopicConfig, limits};
+use crate::remoting::Client;
 use crate::remoting::body::{
     MessageModel, MessageQueueAssignment, MessageRequestMode, QueryAssignmentRequestBody,
     QueryAssignmentResponseBody, SetMessageRequestModeRequestBody, TopicRouteData,
 };
-use crate::remoting::{Client, ClientConfig};
 
 /// How long a route is cached. Consumers query their assignment every 20 s.
 const ROUTE_LIFE: Duration = Duration::from_secs(5);
@@ -90,7 +90,7 @@ pub(crate) fn set_mode(
 
 impl Assignments {
     pub(crate) fn new(context: Arc<Context>, clients: Arc<Clients>) -> Self {
-        Self { context, clients, client: Client::new(ClientConfig::default()), routes: Mutex::default() }
+        Self { client: context.outgoing.client(), context, clients, routes: Mutex::default() }
     }
 
     /// Closes the connections to the name servers.

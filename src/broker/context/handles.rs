@@ -14,6 +14,7 @@ use crate::config::{BrokerConfig, Loaded};
 use crate::env::{Clock, Disk, Random, memory_bytes};
 use crate::message::UniqueIds;
 use crate::metadata::{Metadata, MetadataCommand};
+use crate::remoting::ClientSecurity;
 use crate::replication::{Replication, Role, Slave, Slaves};
 use crate::store::Store;
 
@@ -45,6 +46,8 @@ pub(crate) struct Context {
     pub(crate) advertised: String,
     /// Signals that the topics have changed.
     pub(crate) announcer: Announcer,
+    /// The credentials and TLS settings of every client for other brokers and name servers.
+    pub(crate) outgoing: ClientSecurity,
 }
 
 impl Context {
@@ -76,8 +79,13 @@ impl Context {
             disk,
             address,
             announcer,
+            outgoing: ClientSecurity::default(),
             config: RwLock::new(Arc::new(config)),
         }
+    }
+
+    pub(crate) fn with_outgoing(self, outgoing: ClientSecurity) -> Self {
+        Self { outgoing, ..self }
     }
 
     /// Returns the current configuration.

@@ -11,11 +11,13 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use super::error::StartError;
+use super::error::{StartError, tls_failed};
 use super::running::Running;
 use crate::broker::api::http::{Member, Site, State};
-use crate::config::BrokerConfig;
+use crate::config::{BrokerConfig, TlsConfig};
+use crate::env::Disk;
 use crate::http;
+use crate::tls::Acceptor;
 
 /// The HTTP ports of a process.
 #[derive(Debug)]
@@ -37,6 +39,14 @@ struct Wanted {
 impl Endpoints {
     /// Opens the configured ports. By default there are none.
     pub async fn open(configs: &[&BrokerConfig]) -> Result<Self, StartError> {
+        Self::open_with_tls(configs, &vec![&TlsConfig::default(); configs.len()]).await
+    }
+
+    /// Like [`Endpoints::open`], with the TLS settings of each broker.
+    pub(super) async fn open_with_tls(
+        configs: &[&BrokerConfig],
+        tls: &[&TlsConfig],
+    ) -> Result<Self, StartError> {
         let members: Vec<_> = configs
             .iter()
             .map(|config| {
@@ -62,6 +72,7 @@ impl Endpoints {
         for wanted in wanted(configs) {
             let address = format!("{}:{}", wanted.host, wanted.port);
             let failed = |source| StartError::Listen { address: address.clone(), source };
+            let acceptor = acceptor(&wanted, tls)?;
             let listener = TcpListener::bind(&address).await.map_err(failed)?;
             let local = listener.local_addr().map_err(failed)?;
             let members = wanted.members.iter().map(|member| Arc::clone(&endpoints.members[*member]));
@@ -69,7 +80,7 @@ impl Endpoints {
             tracing::info!(address = %local, "HTTP: /metrics /livez /readyz /leaderz");
             endpoints.addresses.push(local);
             let page = move |path| Arc::clone(&site).page(path);
-            endpoints.servers.push(tokio::spawn(http::serve(listener, page, stopping.clone())));
+            endpoints.servers.push(tokio::spawn(http::serve(listener, acceptor, page, stopping.clone())));
         }
         Ok(endpoints)
     }
@@ -103,6 +114,20 @@ impl Endpoints {
             let _ = server.await;
         }
     }
+}
+
+/// A shared port presents the certificate of its first broker.
+fn acceptor(wanted: &Wanted, tls: &[&TlsConfig]) -> Result<Acceptor, StartError> {
+    let first = tls[wanted.members[0]];
+    let policy = |config: &TlsConfig| (config.http_mode, config.http_client_auth);
+    if wanted.members.iter().any(|member| policy(tls[*member]) != policy(first)) {
+        return Err(StartError::Unsupported(format!(
+            "the brokers that share HTTP port {} have different tls.http settings; use the same settings or \
+             separate ports",
+            wanted.port
+        )));
+    }
+    Acceptor::for_http(first, &Disk::real()).map_err(tls_failed)
 }
 
 fn exports(config: &BrokerConfig) -> bool {

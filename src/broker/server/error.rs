@@ -4,12 +4,12 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use crate::broker::cluster::conflicts::Conflict;
-use crate::{metadata, store};
+use crate::{metadata, store, tls};
 
 /// Why a broker did not start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// The configuration enables an unsupported feature.
+    /// The configuration enables an unsupported feature, or names an unusable certificate.
     #[error("{0}")]
     Unsupported(String),
     /// The store contains an Apache RocketMQ DLedger log.
@@ -68,6 +68,10 @@ pub enum StartError {
 
 pub(super) fn log_failed(error: impl ToString) -> StartError {
     StartError::Log(error.to_string())
+}
+
+pub(super) fn tls_failed(error: tls::Error) -> StartError {
+    StartError::Unsupported(format!("TLS: {error}"))
 }
 
 impl From<Conflict> for StartError {

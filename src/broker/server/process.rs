@@ -124,7 +124,8 @@ async fn serve(configs: Vec<Loaded<BrokerConfig>>) -> Result<(), String> {
     let (mut terminate, mut interrupt) =
         (signals(SignalKind::terminate())?, signals(SignalKind::interrupt())?);
     let settings: Vec<_> = configs.iter().map(|config| &**config).collect();
-    let endpoints = Endpoints::open(&settings).await.map_err(|error| error.to_string())?;
+    let tls: Vec<_> = configs.iter().map(Loaded::tls).collect();
+    let endpoints = Endpoints::open_with_tls(&settings, &tls).await.map_err(|error| error.to_string())?;
     let mut running = Vec::new();
     let serving = async {
         start_all(configs, &endpoints, &mut running).await?;

@@ -6,7 +6,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use super::error::{StartError, log_failed};
+use super::error::{StartError, log_failed, tls_failed};
 use super::listen::{OPENS_SOON, listen, look_up, look_up_advertised, open_behind};
 use super::open::open;
 use super::raft_settings::{dledger_log, flush_mode};
@@ -39,8 +39,9 @@ use crate::broker::state::Broker;
 use crate::broker::stats::Stats;
 use crate::config::{BrokerConfig, BrokerRole, Loaded};
 use crate::env::{Clock, Disk};
-use crate::remoting::{Client, ClientConfig, Server};
+use crate::remoting::{ClientSecurity, Server};
 use crate::store::{Event, Listener};
+use crate::tls::{Acceptor, Connector};
 
 /// Opens the store, binds the ports and starts registering. Returns when the broker accepts requests.
 pub async fn start(config: Loaded<BrokerConfig>, disk: Disk, clock: Clock) -> Result<Running, StartError> {
@@ -51,10 +52,15 @@ pub async fn start(config: Loaded<BrokerConfig>, disk: Disk, clock: Clock) -> Re
         return Err(StartError::DledgerLog(log));
     }
     let access = AccessControl::open(&config, &disk).map_err(StartError::Unsupported)?;
-    conflicts::check(&config, look_up(&config.broker_ip1, config.listen_port).await?).await?;
+    let acceptor = Acceptor::new(config.tls(), &disk).map_err(tls_failed)?;
+    let outgoing = ClientSecurity {
+        credentials: access.internal_credentials(),
+        tls: Connector::if_enabled(config.tls(), &disk).map_err(tls_failed)?,
+    };
+    conflicts::check(&outgoing, &config, look_up(&config.broker_ip1, config.listen_port).await?).await?;
     let advertised = look_up_advertised(&config).await;
     if let Some(advertised) = advertised {
-        conflicts::check_address(advertised).await?;
+        conflicts::check_address(&outgoing, advertised).await?;
     }
     let checked = Instant::now();
     let listener = listen(&config, config.listen_port).await?;
@@ -85,7 +91,7 @@ pub async fn start(config: Loaded<BrokerConfig>, disk: Disk, clock: Clock) -> Re
         open_behind([listener, fast_listener], &config, opening).await?;
     if checked.elapsed() > OPENS_SOON {
         // Another broker may have become the master meanwhile.
-        if let Err(error) = conflicts::check_master(&config, address).await {
+        if let Err(error) = conflicts::check_master(&outgoing, &config, address).await {
             if let Ha::Master(slaves) = &log.1 {
                 slaves.stop().await;
             }
@@ -99,7 +105,9 @@ pub async fn start(config: Loaded<BrokerConfig>, disk: Disk, clock: Clock) -> Re
     let own_peer_address = peer_address(&config, address);
     log.0.advertise(&config.advertised_address);
     let store_host = advertised.unwrap_or(address);
-    let context = Arc::new(Context::new(config, (metadata, access), log, store_host, announcer, outside));
+    let context = Arc::new(
+        Context::new(config, (metadata, access), log, store_host, announcer, outside).with_outgoing(outgoing),
+    );
     if context.leads() {
         // In a Raft group, the first leader creates them.
         system_topics::make(&context).await.map_err(log_failed)?;
@@ -139,7 +147,7 @@ pub async fn start(config: Loaded<BrokerConfig>, disk: Disk, clock: Clock) -> Re
         stats,
         pulls: Arc::new(pulls),
         offsets,
-        forward: Forward::new(context.role(), own_peer_address),
+        forward: Forward::new(context.role(), own_peer_address, &context.outgoing),
         deferred,
         cold: ColdThresholds::default(),
     });
@@ -150,11 +158,11 @@ pub async fn start(config: Loaded<BrokerConfig>, disk: Disk, clock: Clock) -> Re
 
     let (stop, stopping) = watch::channel(false);
     let mut tasks = vec![
-        serve(listener, &broker, Port::Main, stopping.clone()),
-        serve(fast_listener, &broker, Port::Fast, stopping.clone()),
+        serve(listener.with_tls(acceptor.clone()), &broker, Port::Main, stopping.clone()),
+        serve(fast_listener.with_tls(acceptor), &broker, Port::Fast, stopping.clone()),
     ];
     tasks.extend(spawn_tasks(&broker, &stopping));
-    let client = Client::new(ClientConfig::default());
+    let client = context.outgoing.client();
     let (master, known_master) = watch::channel(None);
     if let Ha::Slave(slave) = &context.ha {
         let config = context.config();

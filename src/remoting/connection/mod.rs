@@ -16,7 +16,7 @@ use std::hash::{Hash, Hasher};
 use std::io;
 use std::net::SocketAddr;
 use std::pin::{Pin, pin};
-use std::sync::atomic::{AtomicI32, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
@@ -25,9 +25,10 @@ use tracing::warn;
 
 use super::budget::InputBudget;
 use super::command::{Command, SerializeType};
+use super::signature::{self, Credentials};
 use outbox::Outbox;
 
-pub(super) use reader::drive;
+pub(super) use reader::{Socket, drive};
 
 /// What a server does with the requests that it gets.
 pub trait Service: Send + Sync + 'static {
@@ -124,6 +125,11 @@ struct Shared {
     /// Who is behind the peer, if that is a proxy which says so.
     client: OnceLock<SocketAddr>,
     local: SocketAddr,
+    is_tls: AtomicBool,
+    /// Signs the requests that this end sends.
+    credentials: OnceLock<Credentials>,
+    /// Why the server rejected this end's certificate.
+    rejection: OnceLock<io::Error>,
     outbound_bytes_max: usize,
     outbox: Mutex<Outbox>,
     /// Wakes the writer, when others than its own task have filled the outbox.
@@ -156,6 +162,9 @@ impl Connection {
             peer,
             client: OnceLock::new(),
             local,
+            is_tls: AtomicBool::new(false),
+            credentials: OnceLock::new(),
+            rejection: OnceLock::new(),
             outbound_bytes_max,
             outbox: Mutex::new(Outbox::default()),
             filled: Notify::new(),
@@ -193,25 +202,42 @@ impl Connection {
         self.0.local
     }
 
+    /// Returns whether the connection is encrypted.
+    pub(crate) fn is_tls(&self) -> bool {
+        self.0.is_tls.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn sign_with(&self, credentials: Credentials) {
+        let _ = self.0.credentials.set(credentials);
+    }
+
+    /// Numbers and signs an outgoing request. Returns its opaque.
+    fn prepare(&self, request: &mut Command) -> i32 {
+        request.opaque = self.0.opaque.fetch_add(1, Ordering::Relaxed);
+        if let Some(credentials) = self.0.credentials.get() {
+            signature::sign(request, credentials);
+        }
+        request.opaque
+    }
+
     /// Sends a one-way request. Never blocks: if the peer has not read what was sent before and the outbox is full,
     /// the connection is closed. A request on a closed connection is lost without notice, as it would be on the way.
     pub fn send(&self, mut request: Command) {
-        request.opaque = self.next_opaque();
+        self.prepare(&mut request);
         request.mark_oneway();
         self.enqueue(&request);
     }
 
     /// Like [`Connection::send`], as soon as there is room for it.
     pub async fn send_in_turn(&self, mut request: Command) {
-        request.opaque = self.next_opaque();
+        self.prepare(&mut request);
         request.mark_oneway();
         self.enqueue_in_turn(&request).await;
     }
 
     /// Sends a request, as soon as there is room for it, and waits for its answer.
     pub async fn request(&self, mut request: Command, timeout: Duration) -> Result<Command, CallError> {
-        let opaque = self.next_opaque();
-        request.opaque = opaque;
+        let opaque = self.prepare(&mut request);
         let answer = self.expect_answer(opaque)?;
         let _forget = Forget { connection: self, opaque };
         let answered = async { if self.enqueue_in_turn(&request).await { answer.await.ok() } else { None } };
@@ -364,12 +390,14 @@ impl Connection {
         }
     }
 
-    fn next_opaque(&self) -> i32 {
-        self.0.opaque.fetch_add(1, Ordering::Relaxed)
-    }
-
     fn closed_error(&self) -> CallError {
-        CallError::Closed { address: self.peer().to_string() }
+        let address = self.peer().to_string();
+        match self.0.rejection.get() {
+            Some(error) => {
+                CallError::Connect { address, source: io::Error::new(error.kind(), error.to_string()) }
+            }
+            None => CallError::Closed { address },
+        }
     }
 
     fn outbox(&self) -> MutexGuard<'_, Outbox> {

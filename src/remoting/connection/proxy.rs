@@ -2,9 +2,14 @@
 //!
 //! Whoever connects may send one, as with RocketMQ's `NettyRemotingServer.HandshakeHandler`.
 
+use std::io;
 use std::net::{IpAddr, SocketAddr};
 
 use bytes::BytesMut;
+use tokio::io::AsyncReadExt;
+use tokio::net::TcpStream;
+
+use crate::tls::{Acceptor, Stream};
 
 const TEXT: &[u8] = b"PROXY ";
 /// Longest header that is text, its end included.
@@ -12,6 +17,27 @@ const TEXT_MAX: usize = 107;
 const SIGNATURE: &[u8] = b"\r\n\r\n\0\r\nQUIT\n";
 /// Bytes of a binary header before its addresses: signature, version and command, kind of addresses, length of what follows.
 const BINARY_HEAD: usize = 16;
+
+/// Room for a header and the start of a frame.
+const READ_BYTES: usize = 4 << 10;
+
+/// Reads past the header, which precedes a TLS handshake, and lets `acceptor` take the connection. Returns the stream and
+/// the input so far: the header, if any, and the start of the plaintext.
+pub(crate) async fn accept(mut socket: TcpStream, acceptor: &Acceptor) -> io::Result<(Stream, BytesMut)> {
+    let mut input = BytesMut::new();
+    let mut rest = loop {
+        if let Some(length) = length(&input).filter(|length| *length < input.len()) {
+            break input.split_off(length);
+        }
+        input.reserve(READ_BYTES);
+        if socket.read_buf(&mut input).await? == 0 {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+    };
+    let stream = acceptor.accept_after(socket, &mut rest).await?;
+    input.unsplit(rest);
+    Ok((stream, input))
+}
 
 /// Returns the version 1 header for a connection to `server` on behalf of `client`.
 pub(crate) fn header(client: SocketAddr, server: SocketAddr) -> String {

@@ -16,13 +16,13 @@ use futures_util::FutureExt;
 use futures_util::future::FusedFuture;
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
-use tokio::net::tcp::ReadHalf;
 use tracing::{debug, warn};
 
 use super::writer::{self, Coming, Later};
 use super::{Answer, Asked, Connection, Limits, Service, proxy};
 use crate::model::limits::Exceeded;
 use crate::remoting::frame::{self, FrameError};
+use crate::tls::{self, Acceptor, ReadHalf, Stream};
 
 /// The first read of a connection has room for this; most connections are idle ones with small heartbeats.
 const READ_BYTES_MIN: usize = 4 << 10;
@@ -60,10 +60,10 @@ enum End {
 /// A socket that the kernel resets if the process dies, and that closes normally otherwise.
 ///
 /// Java 4.9 clients fail their pending requests after a reset, but wait for their timeout after an orderly close.
-struct ResetOnCrash(TcpStream);
+struct ResetOnCrash(Stream);
 
 impl ResetOnCrash {
-    fn new(socket: TcpStream, is_enabled: bool) -> Self {
+    fn new(socket: Stream, is_enabled: bool) -> Self {
         let socket = Self(socket);
         socket.enable(is_enabled);
         socket
@@ -71,7 +71,7 @@ impl ResetOnCrash {
 
     #[allow(deprecated, reason = "only a linger time above zero can block")]
     fn enable(&self, is_enabled: bool) {
-        let _ = self.0.set_linger(is_enabled.then_some(Duration::ZERO));
+        let _ = self.0.tcp().set_linger(is_enabled.then_some(Duration::ZERO));
     }
 }
 
@@ -82,24 +82,53 @@ impl Drop for ResetOnCrash {
     }
 }
 
+/// The socket of a new connection.
+pub(in crate::remoting) enum Socket {
+    /// Ready for frames.
+    Connected(Stream),
+    /// Its first bytes decide between TLS and plaintext.
+    Accepted(TcpStream, Acceptor),
+}
+
+impl Socket {
+    /// Returns the stream and the input that has been read: a PROXY header, if any, and the start of the frames.
+    async fn establish(self) -> io::Result<(Stream, BytesMut)> {
+        match self {
+            Self::Connected(stream) => Ok((stream, BytesMut::new())),
+            Self::Accepted(socket, acceptor) => proxy::accept(socket, &acceptor).await,
+        }
+    }
+}
+
 /// Runs a connection to its end. When `drain` resolves no more requests are read, those under way are answered, within
 /// limits, and the connection is closed.
 pub(in crate::remoting) async fn drive<S: Service>(
-    socket: TcpStream,
+    socket: Socket,
     connection: Connection,
     service: Arc<S>,
     limits: Limits,
     drain: impl Future<Output = ()>,
 ) {
     debug!("connection opened");
-    let mut socket = ResetOnCrash::new(socket, limits.resets_on_crash);
+    let mut drain = pin!(drain);
+    let told = Told { service: Arc::clone(&service), connection: connection.clone() };
+    let established = tokio::select! {
+        biased;
+        established = tokio::time::timeout(limits.idle, socket.establish()) => established,
+        () = connection.closed() => return,
+        () = drain.as_mut() => return,
+    };
+    let Ok(Ok((stream, buf))) = established else { return };
+    connection.0.is_tls.store(stream.is_tls(), Ordering::Relaxed);
+    let mut socket = ResetOnCrash::new(stream, limits.resets_on_crash);
     let (read_half, write_half) = socket.0.split();
-    let _told = Told { service: Arc::clone(&service), connection: connection.clone() };
+    // Dropped before the socket, so the service has forgotten the connection when the peer sees it close.
+    let _told = told;
     let coming = Coming::default();
     let has_more = AtomicBool::new(false);
     let reader = Reader {
         socket: read_half,
-        buf: BytesMut::new(),
+        buf,
         is_large: false,
         room: READ_BYTES_MIN,
         is_begun: false,
@@ -134,6 +163,12 @@ async fn read<S: Service>(reader: Reader<'_, S>, drain: impl Future<Output = ()>
         end = close_when_idle(connection, limits.idle) => end,
     };
     debug!(%end, "closing a connection");
+    if let End::Io(error) = &end
+        && connection.received_bytes() == 0
+        && let Some(rejection) = tls::rejection(error)
+    {
+        let _ = connection.0.rejection.set(rejection);
+    }
     if let End::Frame(FrameError::Length { length: bytes @ ..=MEANT_BYTES_MAX, max }) = end {
         warn!(
             peer = %connection.peer(),

@@ -181,7 +181,8 @@ async fn write_queued(mut socket: impl AsyncWrite + Unpin, connection: &Connecti
         }
     }
     // A clean end tells the peer at once, where a lost connection would cost it a timeout.
-    let _ = socket.shutdown().await;
+    // Not awaited: TLS would wait for a peer that has stopped reading.
+    let _ = socket.shutdown().now_or_never();
 }
 
 async fn write(
@@ -217,6 +218,7 @@ async fn write(
         tail = &tail[rest..];
         note(connection, written);
     }
+    socket.flush().await?;
     batch.pieces.clear();
     batch.tail.clear();
     if batch.tail.capacity() > KEPT_BYTES_MAX {

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::sync::Notify;
 
 use super::*;
-use crate::remoting::{Language, Server, ServerConfig, Service, version};
+use crate::remoting::{ClientConfig, Language, Server, ServerConfig, Service, version};
 
 const OWN: &str = "127.0.0.1:1";
 
@@ -108,7 +108,7 @@ impl Follower {
     fn start(role: Role) -> Self {
         let (sender, receiver) = watch::channel(role);
         Self {
-            forward: Forward::new(receiver, OWN.into()),
+            forward: Forward::new(receiver, OWN.into(), &ClientSecurity::default()),
             role: sender,
             config: BrokerConfig { raft_leader_wait_ms: 5_000, ..BrokerConfig::default() },
             client: Client::new(ClientConfig::default()),

@@ -13,7 +13,7 @@ use crate::broker::clients::registry::{Clients, ConsumerGroup};
 use crate::broker::clients::relay;
 use crate::broker::context::Context;
 use crate::model::Group;
-use crate::remoting::{Client, ClientConfig};
+use crate::remoting::Client;
 
 /// How long a result is reused, including a negative one.
 const CACHE_TIME: Duration = Duration::from_secs(2);
@@ -27,8 +27,8 @@ pub(crate) struct PeerSubscriptions {
 }
 
 impl PeerSubscriptions {
-    pub(crate) fn new() -> Self {
-        Self { replicas: Client::new(ClientConfig::default()), cache: Mutex::default() }
+    pub(crate) fn new(replicas: Client) -> Self {
+        Self { replicas, cache: Mutex::default() }
     }
 
     /// Returns a group that has no member here, as another replica knows it. The result has no members.

@@ -32,13 +32,13 @@ impl Pulls {
         holds: Arc<Holds>,
     ) -> Self {
         Self {
+            peer_subscriptions: PeerSubscriptions::new(context.outgoing.client()),
             context,
             clients,
             offsets,
             stats,
             holds,
             followers: Followers::default(),
-            peer_subscriptions: PeerSubscriptions::new(),
             leaving: Leaving::default(),
         }
     }

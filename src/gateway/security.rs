@@ -1,0 +1,124 @@
+//! The gateway's TLS settings, and the credentials for its own requests.
+//!
+//! Client requests keep their own signatures. The gateway never signs one, so it lends its permissions to nobody.
+
+use std::io;
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+use tracing::warn;
+
+use crate::config::{JvmOptions, Origin, TlsConfig, parse_network};
+use crate::env::Disk;
+use crate::remoting::signature::{self, Credentials};
+use crate::remoting::{CallError, Client, ClientSecurity, Command, RequestCode, ResponseCode};
+use crate::tls::{Acceptor, Connector};
+
+#[derive(Debug, clap::Args)]
+#[group(skip)]
+pub(super) struct Options {
+    /// Accept a PROXY header only from this address or CIDR block; may be repeated [default: from anyone, or
+    /// from no one if the gateway has credentials]
+    #[arg(long, value_name = "CIDR", value_parser = parse_proxy)]
+    trusted_proxy: Vec<IpNet>,
+    /// TLS settings, such as tls.server.mode=enforcing or tls.config.file=FILE
+    #[arg(value_name = "tls.KEY=VALUE")]
+    tls: Vec<String>,
+}
+
+#[derive(Debug)]
+pub(super) struct Security {
+    pub(super) acceptor: Acceptor,
+    pub(super) http_acceptor: Acceptor,
+    /// `None` with `tls.enable=false`.
+    connector: Option<Connector>,
+    /// Whether the connections for plaintext clients use TLS too.
+    encrypts_all: bool,
+    credentials: Option<Credentials>,
+    proxies: Vec<IpNet>,
+}
+
+impl Security {
+    pub(super) fn load(options: &Options) -> Result<Self, String> {
+        let disk = Disk::real();
+        let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
+        let credentials = match (variable("ROCKETMQ_ACCESS_KEY"), variable("ROCKETMQ_SECRET_KEY")) {
+            (Some(access_key), Some(secret_key)) => Some(Credentials::new(access_key, secret_key)),
+            (None, None) => None,
+            _ => return Err("set both ROCKETMQ_ACCESS_KEY and ROCKETMQ_SECRET_KEY, or neither".into()),
+        };
+        let mut keys = Vec::new();
+        for text in &options.tls {
+            let (key, value) =
+                text.split_once('=').ok_or_else(|| format!("{text:?}: expected tls.KEY=VALUE"))?;
+            keys.push((key.to_owned(), value.to_owned(), Origin::CommandLine));
+        }
+        let config =
+            TlsConfig::load(&JvmOptions::of_process(), keys, &disk).map_err(|error| error.to_string())?;
+        for warning in &config.warnings {
+            warn!("{warning}");
+        }
+        let failed = |error| format!("TLS: {error}");
+        let connector = (config.enable != Some(false)).then(|| Connector::new(&config, &disk));
+        Ok(Self {
+            acceptor: Acceptor::new(&config, &disk).map_err(failed)?,
+            http_acceptor: Acceptor::for_http(&config, &disk).map_err(failed)?,
+            connector: connector.transpose().map_err(failed)?,
+            encrypts_all: config.is_client_enabled(),
+            credentials,
+            proxies: options.trusted_proxy.clone(),
+        })
+    }
+
+    /// Returns the connector for a client's traffic. What arrives encrypted leaves encrypted, unless `tls.enable=false`.
+    pub(super) fn connector(&self, is_client_tls: bool) -> Option<&Connector> {
+        self.connector.as_ref().filter(|_| is_client_tls || self.encrypts_all)
+    }
+
+    /// Returns a client that signs nothing.
+    pub(super) fn relay_client(&self, is_client_tls: bool) -> Client {
+        ClientSecurity { credentials: None, tls: self.connector(is_client_tls).cloned() }.client()
+    }
+
+    /// Returns a request of the gateway itself.
+    pub(super) fn own_request(&self, code: RequestCode) -> Command {
+        let mut request = Command::request(code);
+        if let Some(credentials) = &self.credentials {
+            signature::sign(&mut request, credentials);
+        }
+        request
+    }
+
+    /// Brokers apply source address rules to the address that the gateway passes on, so a client must not choose it.
+    pub(super) fn trusts_proxy(&self, peer: IpAddr) -> bool {
+        let is_open = self.proxies.is_empty() && self.credentials.is_none();
+        is_open || self.proxies.iter().any(|proxy| proxy.contains(&peer))
+    }
+
+    /// Returns the cause and the remedy if a probe failed because of the gateway's credentials or TLS settings.
+    pub(super) fn rejection(&self, address: &str, probe: &Result<Command, CallError>) -> Option<String> {
+        match probe {
+            Err(CallError::Connect { source, .. }) if source.kind() == io::ErrorKind::InvalidData => {
+                Some(format!("cannot connect to broker {address:?}: {source}"))
+            }
+            Ok(response) if response.response_code() == Some(ResponseCode::NoPermission) => {
+                let remedy = match &self.credentials {
+                    None => "it has no credentials; set --credentials-file, or ROCKETMQ_ACCESS_KEY and ROCKETMQ_SECRET_KEY".into(),
+                    Some(Credentials { access_key, .. }) => format!(
+                        "check the secret of user {access_key:?}, and grant it Get on the cluster ({:?})",
+                        response.remark.as_deref().unwrap_or_default()
+                    ),
+                };
+                Some(format!(
+                    "broker {address:?} requires authentication and rejects the gateway's probes, so the gateway \
+                     cannot follow a failover: {remedy}"
+                ))
+            }
+            _ => None,
+        }
+    }
+}
+
+fn parse_proxy(text: &str) -> Result<IpNet, &'static str> {
+    parse_network(text).ok_or("expected an IP address or a CIDR block, such as 10.0.0.0/8")
+}

@@ -1,0 +1,22 @@
+//! TLS for any TCP connection: an [`Acceptor`] for servers, a [`Connector`] for clients, and one [`Stream`] type
+//! for plaintext and TLS. The settings are `config::TlsConfig`.
+
+mod acceptor;
+mod certificate;
+mod connector;
+mod pem;
+mod provider;
+mod reload;
+mod stream;
+#[cfg(test)]
+mod tests;
+
+pub(crate) use acceptor::Acceptor;
+pub(crate) use certificate::{Authority, Identity};
+pub(crate) use connector::{Connector, rejection};
+pub(crate) use stream::{ReadHalf, Stream};
+
+/// A certificate, key or setting that cannot be used. The text names the file or key.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub(crate) struct Error(String);

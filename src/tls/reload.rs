@@ -1,0 +1,108 @@
+//! Rebuilds a TLS configuration when its files change.
+//!
+//! Only handshakes use a configuration, so they check the files, and no task has to. Contents are compared instead
+//! of timestamps, which also detects a replaced symbolic link, as in a Kubernetes secret.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use tokio::time::{Instant, timeout};
+use tracing::{info, warn};
+
+use super::Error;
+use crate::env::{Disk, lock};
+
+/// Apache RocketMQ polls at the same interval.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// After this a handshake proceeds with the current configuration, so a stalled disk does not block it.
+const CHECK_WAIT: Duration = Duration::from_millis(200);
+
+/// The contents of the files of one configuration.
+#[derive(PartialEq, Eq)]
+pub(super) struct Files(BTreeMap<PathBuf, Result<Vec<u8>, Error>>);
+
+impl Files {
+    fn read(paths: impl IntoIterator<Item = PathBuf>, disk: &Disk) -> Self {
+        let read = |path: PathBuf| {
+            let content = disk.read(&path).map_err(|error| Error(format!("cannot read {path:?}: {error}")));
+            (path, content)
+        };
+        Self(paths.into_iter().map(read).collect())
+    }
+
+    pub(super) fn get(&self, path: &Path) -> Result<&[u8], Error> {
+        self.0.get(path).expect("the path is watched").as_deref().map_err(Error::clone)
+    }
+}
+
+type Build<T> = Box<dyn Fn(&Files) -> Result<T, Error> + Send + Sync>;
+
+/// The last configuration that could be built from a set of files.
+pub(super) struct Reloading<T> {
+    paths: Vec<PathBuf>,
+    disk: Disk,
+    build: Build<T>,
+    state: Mutex<State<T>>,
+    /// What the last check read, whether it was valid or not, so that each change is logged once.
+    seen: Mutex<Files>,
+}
+
+struct State<T> {
+    current: Arc<T>,
+    /// `None` while a check is running.
+    checked: Option<Instant>,
+}
+
+impl<T: Send + Sync + 'static> Reloading<T> {
+    pub(super) fn new(
+        paths: Vec<PathBuf>,
+        disk: &Disk,
+        build: impl Fn(&Files) -> Result<T, Error> + Send + Sync + 'static,
+    ) -> Result<Arc<Self>, Error> {
+        let files = Files::read(paths.iter().cloned(), disk);
+        let state = Mutex::new(State { current: Arc::new(build(&files)?), checked: Some(Instant::now()) });
+        Ok(Arc::new(Self {
+            paths,
+            disk: disk.clone(),
+            build: Box::new(build),
+            state,
+            seen: Mutex::new(files),
+        }))
+    }
+
+    /// Returns the configuration for a new handshake.
+    pub(super) async fn current(self: &Arc<Self>) -> Arc<T> {
+        let is_due = !self.paths.is_empty()
+            && lock(&self.state).checked.take_if(|checked| checked.elapsed() >= CHECK_INTERVAL).is_some();
+        if is_due {
+            let this = Arc::clone(self);
+            let _ = timeout(CHECK_WAIT, tokio::task::spawn_blocking(move || this.check())).await;
+        }
+        Arc::clone(&lock(&self.state).current)
+    }
+
+    fn check(&self) {
+        let files = Files::read(self.paths.iter().cloned(), &self.disk);
+        let mut seen = lock(&self.seen);
+        if *seen != files {
+            match (self.build)(&files) {
+                Ok(new) => {
+                    lock(&self.state).current = Arc::new(new);
+                    info!(files = ?self.paths, "reloaded TLS certificates");
+                }
+                Err(error) => warn!(%error, "cannot reload TLS certificates; keeping the previous ones"),
+            }
+            *seen = files;
+        }
+        lock(&self.state).checked = Some(Instant::now());
+    }
+}
+
+impl<T> fmt::Debug for Reloading<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Reloading").field("paths", &self.paths).finish_non_exhaustive()
+    }
+}
