@@ -1,14 +1,14 @@
-//! The HTTP server for metrics and health probes.
+//! The HTTP server for metrics, health probes and the console.
 
 use std::convert::Infallible;
 use std::time::Duration;
 
 use bytes::Bytes;
 use http_body_util::Full;
-use hyper::body::Incoming;
+use hyper::body::{Body, Incoming};
 use hyper::header::{ALLOW, CONTENT_TYPE, HeaderValue};
 use hyper::server::conn::http1;
-use hyper::service::service_fn;
+use hyper::service::{Service, service_fn};
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::net::TcpListener;
@@ -35,9 +35,35 @@ pub(crate) async fn serve<F>(
     listener: TcpListener,
     tls: Acceptor,
     page: impl Fn(String) -> F + Clone + Send + Sync + 'static,
-    mut stop: watch::Receiver<bool>,
+    stop: watch::Receiver<bool>,
 ) where
     F: Future<Output = HttpResponse> + Send + 'static,
+{
+    let service = service_fn(move |request: Request<Incoming>| {
+        let is_read = [Method::GET, Method::HEAD].contains(request.method());
+        let page = is_read.then(|| page(request.uri().path().to_owned()));
+        async move {
+            Ok::<_, Infallible>(match page {
+                Some(page) => page.await,
+                None => method_not_allowed(),
+            })
+        }
+    });
+    serve_service(listener, tls, CONNECTIONS_MAX, service, stop).await;
+}
+
+/// Passes all requests to `service` until `stop` is true. Closes connections beyond `connections_max` at once.
+pub(crate) async fn serve_service<S, B>(
+    listener: TcpListener,
+    tls: Acceptor,
+    connections_max: usize,
+    service: S,
+    mut stop: watch::Receiver<bool>,
+) where
+    S: Service<Request<Incoming>, Response = Response<B>, Error = Infallible> + Clone + Send + 'static,
+    S::Future: Send,
+    B: Body<Data = Bytes> + Send + 'static,
+    B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
 {
     let mut connections = JoinSet::new();
     let mut failures = LogOnce::default();
@@ -57,20 +83,10 @@ pub(crate) async fn serve<F>(
             tokio::time::sleep(ACCEPT_PAUSE).await;
             continue;
         };
-        if connections.len() < CONNECTIONS_MAX {
-            let (page, tls) = (page.clone(), tls.clone());
+        if connections.len() < connections_max {
+            let (service, tls) = (service.clone(), tls.clone());
             connections.spawn(async move {
                 let Ok(Ok(socket)) = timeout(HEADER_WAIT, tls.accept(socket)).await else { return };
-                let service = service_fn(|request: Request<Incoming>| {
-                    let is_read = [Method::GET, Method::HEAD].contains(request.method());
-                    let page = is_read.then(|| page(request.uri().path().to_owned()));
-                    async move {
-                        Ok::<_, Infallible>(match page {
-                            Some(page) => page.await,
-                            None => method_not_allowed(),
-                        })
-                    }
-                });
                 let served = http1::Builder::new()
                     .timer(TokioTimer::new())
                     .header_read_timeout(HEADER_WAIT)
