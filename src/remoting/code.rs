@@ -3,7 +3,7 @@
 //! Source: RocketMQ 5.5.0 `RequestCode`, `ResponseCode`, `RemotingSysResponseCode`. All of them are listed, also
 //! those that neither broker nor name server serves, so that logs can name what a client asked for.
 //!
-//! Requests 30001 to 30099 are ours: operations of a Raft group, which RocketMQ does not have. RocketMQ has used
+//! Requests 30001 to 30099 are ours: operations that RocketMQ does not have. RocketMQ has used
 //! 10 to 5001 and 200050 to 200151 so far; the binary header has 16 bits for the number, so ours stays below 32768.
 
 use std::fmt;
@@ -212,6 +212,7 @@ codes! {
         RaftTransferLeader = 30004 "RAFT_TRANSFER_LEADER",
         RaftRejoin = 30005 "RAFT_REJOIN",
         RaftFinalizeUpgrade = 30006 "RAFT_FINALIZE_UPGRADE",
+        GetTopicSummaries = 30007 "GET_TOPIC_SUMMARIES",
         PopMessage = 200050 "POP_MESSAGE",
         AckMessage = 200051 "ACK_MESSAGE",
         PeekMessage = 200052 "PEEK_MESSAGE",

@@ -17,4 +17,5 @@ pub(crate) mod raft;
 pub(crate) mod runtime_info;
 pub(crate) mod settings;
 pub(crate) mod system_topics;
+pub(crate) mod topic_summaries;
 pub(crate) mod topics;

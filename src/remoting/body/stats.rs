@@ -19,6 +19,24 @@ pub struct TopicStatsTable {
     pub topic_put_tps: f64,
 }
 
+/// The response to GET_TOPIC_SUMMARIES.
+#[derive(Debug, Default, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct TopicSummaryTable {
+    /// Topics without messages or traffic are absent.
+    pub(crate) topics: BTreeMap<Topic, TopicSummary>,
+}
+
+/// The size and send rate of a topic in one broker group.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct TopicSummary {
+    /// The number of retained messages.
+    pub(crate) messages: u64,
+    /// Messages per second over the last minute.
+    pub(crate) put_tps: f64,
+}
+
 /// Bounds of a queue.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]

@@ -5,7 +5,9 @@ use std::sync::Arc;
 use super::request::{self, Request, Response, body_text, json, later, now, success};
 use crate::broker::clients::idempotence;
 use crate::broker::manage::paging::Page;
-use crate::broker::manage::{cleanup, cold_data, groups, offset_reset, raft, settings, topics};
+use crate::broker::manage::{
+    cleanup, cold_data, groups, offset_reset, raft, settings, topic_summaries, topics,
+};
 use crate::remoting;
 use crate::remoting::body::{CreateTopicListRequestBody, SubscriptionGroupList};
 use crate::remoting::header::idempotence::IDEMPOTENT_SENDS;
@@ -42,6 +44,10 @@ pub(super) fn get_all_topic_config(request: Request<'_>) -> Response {
     let page = Page { first: header.topic_seq, max: header.max_topic_num, version: header.data_version };
     let (body, total) = topics::list(request.context(), &page);
     now(json(body).with_header(&GetAllTopicConfigResponseHeader { total_topic_num: total.try_into().ok() }))
+}
+
+pub(super) fn get_topic_summaries(request: Request<'_>) -> Response {
+    later(topic_summaries::all(request.admin()), json)
 }
 
 pub(super) fn get_system_topics(request: Request<'_>) -> Response {

@@ -93,6 +93,7 @@ requests! {
     GetTopicConfig => Leader(Repeatable), manage::get_topic_config(request);
     GetAllTopicConfig => AnyReplica, manage::get_all_topic_config(request);
     GetSystemTopicListFromBroker => AnyReplica, manage::get_system_topics(request);
+    GetTopicSummaries => AnyReplica, manage::get_topic_summaries(request);
     QueryTopicsByConsumer => Leader(Repeatable), manage::query_topics_by_consumer(request);
     CleanExpiredConsumequeue => AnyReplica, manage::clean_expired_consume_queue(request);
     CleanUnusedTopic => Leader(Change), manage::clean_unused_topic(request);
