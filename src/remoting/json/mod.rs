@@ -19,6 +19,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 pub use reader::Error;
+pub(crate) use reader::{Place, from_str_located};
 pub(super) use scanner::{Fault, Scanner};
 pub use writer::Style;
 pub(super) use writer::push_string;

@@ -7,8 +7,8 @@ use serde::de::value::{StrDeserializer, U32Deserializer};
 use serde::de::{self, DeserializeOwned, DeserializeSeed, IntoDeserializer, Visitor};
 use serde::forward_to_deserialize_any;
 
-use super::Meter;
 use super::scanner::{DEPTH_MAX, Fault, Scanner};
+use super::{Meter, UNMETERED};
 
 /// The estimated memory of a value beyond its own size: its key, and the overhead of allocator and collection.
 const VALUE_OVERHEAD_BYTES: usize = 16;
@@ -34,21 +34,63 @@ type Result<T> = std::result::Result<T, Error>;
 
 /// Reads a whole document.
 pub(super) fn read<T: DeserializeOwned>(text: &str, meter: Meter<'_>) -> Result<T> {
-    let mut reader = Reader { scanner: Scanner::new(text), depth: 0, meter };
-    let value = T::deserialize(&mut reader)?;
-    if !reader.scanner.at_end() {
-        return Err(reader.scanner.unexpected("the end of the document").into());
+    Reader::new(text, 0, meter).document()
+}
+
+/// A position in a document.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Place {
+    /// Starts at 1.
+    pub(crate) line: usize,
+    /// The name of the member at that position.
+    pub(crate) field: Option<String>,
+}
+
+/// Reads a document that a person wrote. Also returns the members that `T` does not have. An error comes with its place.
+pub(crate) fn from_str_located<T: DeserializeOwned>(
+    text: &str,
+) -> std::result::Result<(T, Vec<Place>), (Place, String)> {
+    let place = |at: usize, key_at: Option<usize>| Place {
+        line: 1 + text.bytes().take(at).filter(|byte| *byte == b'\n').count(),
+        field: key_at
+            .and_then(|at| Some(Reader::new(text.get(at..)?, 0, UNMETERED).scalar().ok()?.into_owned())),
+    };
+    let mut reader = Reader { ignored: Some(Vec::new()), ..Reader::new(text, 0, UNMETERED) };
+    match reader.document() {
+        Ok(value) => {
+            Ok((value, reader.ignored.into_iter().flatten().map(|at| place(at, Some(at))).collect()))
+        }
+        Err(Error::Syntax(Fault::Unexpected { expected, at })) => {
+            Err((place(at, None), format!("expected {expected}")))
+        }
+        Err(Error::Syntax(Fault::End)) => Err((place(text.trim_end().len(), None), Fault::End.to_string())),
+        Err(error) => Err((place(reader.scanner.position(), reader.key_at), error.to_string())),
     }
-    Ok(value)
 }
 
 struct Reader<'a> {
     scanner: Scanner<'a>,
     depth: u32,
     meter: Meter<'a>,
+    /// The position of the latest key.
+    key_at: Option<usize>,
+    /// The positions of the keys whose values were skipped, if they are wanted.
+    ignored: Option<Vec<usize>>,
 }
 
 impl<'a> Reader<'a> {
+    fn new(text: &'a str, depth: u32, meter: Meter<'a>) -> Self {
+        Self { scanner: Scanner::new(text), depth, meter, key_at: None, ignored: None }
+    }
+
+    fn document<T: DeserializeOwned>(&mut self) -> Result<T> {
+        let value = T::deserialize(&mut *self)?;
+        if !self.scanner.at_end() {
+            return Err(self.scanner.unexpected("the end of the document").into());
+        }
+        Ok(value)
+    }
+
     /// Charges the meter for one element or member.
     fn charge<T>(&self) -> Result<()> {
         match (self.meter)(size_of::<T>() + VALUE_OVERHEAD_BYTES) {
@@ -275,6 +317,9 @@ impl<'de> de::Deserializer<'de> for &mut Reader<'_> {
 
     fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
         self.scanner.skip_value(self.depth)?;
+        if let Some(ignored) = &mut self.ignored {
+            ignored.extend(self.key_at);
+        }
         visitor.visit_unit()
     }
 
@@ -329,6 +374,7 @@ impl<'de> de::MapAccess<'de> for Members<'_, '_> {
         if self.reader.scanner.peek() == Some(b'}') {
             return Ok(None);
         }
+        self.reader.key_at = Some(self.reader.scanner.position());
         seed.deserialize(KeyReader { reader: self.reader }).map(Some)
     }
 
@@ -376,9 +422,7 @@ impl<'de> de::Deserializer<'de> for KeyReader<'_, '_> {
             return self.reader.object(visitor);
         }
         let text = self.reader.scanner.string()?;
-        let mut reader =
-            Reader { scanner: Scanner::new(&text), depth: self.reader.depth, meter: self.reader.meter };
-        reader.object(visitor)
+        Reader::new(&text, self.reader.depth, self.reader.meter).object(visitor)
     }
 
     fn deserialize_enum<V: Visitor<'de>>(

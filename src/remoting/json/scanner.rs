@@ -38,6 +38,11 @@ impl<'a> Scanner<'a> {
         Self { text, at: 0 }
     }
 
+    /// Returns the number of bytes that have been read.
+    pub(super) fn position(&self) -> usize {
+        self.at
+    }
+
     /// Skips blanks and returns the next byte without taking it.
     pub(in crate::remoting) fn peek(&mut self) -> Option<u8> {
         loop {
