@@ -158,6 +158,23 @@ impl Topic {
 }
 
 impl Group {
+    /// Groups that always exist. Source: RocketMQ `SubscriptionGroupManager.init`.
+    pub(crate) const PREDEFINED: [&str; 8] = [
+        "TOOLS_CONSUMER",
+        "FILTERSRV_CONSUMER",
+        "SELF_TEST_C_GROUP",
+        "CID_ONS-HTTP-PROXY",
+        "CID_ONSAPI_PULL",
+        "CID_ONSAPI_PERMISSION",
+        "CID_ONSAPI_OWNER",
+        "CID_RMQ_SYS_TRANS",
+    ];
+
+    /// Returns whether a group belongs to tools or brokers.
+    pub(crate) fn is_built_in(&self) -> bool {
+        Self::PREDEFINED.contains(&self.as_str()) || self.as_str().starts_with("CID_RMQ_SYS_")
+    }
+
     /// True for `%LMQ%` groups, which need not be made where there are light queues.
     pub fn is_light(&self) -> bool {
         is_light(&self.0)

@@ -8,19 +8,6 @@ use crate::broker::error::Error;
 use crate::metadata::MetadataCommand;
 use crate::model::{Group, SubscriptionGroupConfig};
 
-/// Groups that always exist. Source: RocketMQ `SubscriptionGroupManager.init`.
-pub(crate) const PREDEFINED_GROUPS: [&str; 8] = [
-    "TOOLS_CONSUMER",
-    "FILTERSRV_CONSUMER",
-    "SELF_TEST_C_GROUP",
-    "CID_ONS-HTTP-PROXY",
-    "CID_ONSAPI_PULL",
-    "CID_ONSAPI_PERMISSION",
-    "CID_ONSAPI_OWNER",
-    "CID_RMQ_SYS_TRANS",
-];
-const SYSTEM_GROUP_PREFIX: &str = "CID_RMQ_SYS_";
-
 impl Context {
     /// Returns a group, and creates it if that is allowed.
     ///
@@ -68,5 +55,5 @@ impl Context {
 
 /// Returns whether a group belongs to tools or brokers.
 pub(crate) fn is_system_group(group: &Group) -> bool {
-    PREDEFINED_GROUPS.contains(&group.as_str()) || group.as_str().starts_with(SYSTEM_GROUP_PREFIX)
+    group.is_built_in()
 }

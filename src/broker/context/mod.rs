@@ -15,7 +15,7 @@ mod tombstone_table;
 pub(crate) mod tombstones;
 mod topics;
 
-pub(crate) use groups::{PREDEFINED_GROUPS, is_system_group};
+pub(crate) use groups::is_system_group;
 pub(crate) use handles::{Context, peer_address};
 pub(crate) use records::blocking;
 pub(crate) use topics::unit_flag;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use crate::broker::context::{Context, PREDEFINED_GROUPS};
+use crate::broker::context::Context;
 use crate::metadata::MetadataCommand;
 use crate::model::{Group, Perm, SubscriptionGroupConfig, Topic, TopicConfig, system_topic};
 use crate::replication::{self, LeaderPermit};
@@ -44,7 +44,7 @@ pub(crate) async fn make(context: &Context) -> Result<(), replication::Error> {
             changes.push(MetadataCommand::PutTopic(TopicConfig::new(topic, queues, perm)));
         }
     }
-    for group in PREDEFINED_GROUPS.map(Group::new) {
+    for group in Group::PREDEFINED.map(Group::new) {
         if context.metadata.groups().get(&group).is_none() {
             changes.push(MetadataCommand::PutGroup(Box::new(SubscriptionGroupConfig::new(group))));
         }
