@@ -69,3 +69,54 @@ fn a_conversion_needs_a_folder_to_write_to_unless_it_only_reads() {
     assert_eq!(output.status.code(), Some(1));
     assert!(text(&output.stderr).contains("/nowhere: no commit log found;"), "{output:?}");
 }
+
+/// The commands of Apache RocketMQ 5.5.0's mqadmin.
+const APACHE_COMMANDS: &str = "\
+    addBroker addWritePerm allocateMQ brokerConsumeStats brokerStatus checkMsgSendRT \
+    checkRocksdbCqWriteProgress cleanBrokerMetadata cleanExpiredCQ cleanUnusedTopic cloneGroupOffset \
+    clusterList clusterRT consumeMessage consumerConnection consumerProgress consumerStatus copyAcl copyUser \
+    createAcl createUser deleteAcl deleteExpiredCommitLog deleteKvConfig deleteSubGroup deleteTopic \
+    deleteUser dumpCompactionLog electMaster exportConfigs exportMetadata exportMetadataInRocksDB \
+    exportMetrics exportPopRecord getAcl getBrokerConfig getBrokerEpoch getBrokerLiteInfo \
+    getColdDataFlowCtrInfo getConsumerConfig getControllerConfig getControllerMetaData getLiteClientInfo \
+    getLiteGroupInfo getLiteTopicInfo getNamesrvConfig getParentTopicInfo getSyncStateSet getUser haStatus \
+    listAcl listUser printMsg printMsgByQueue producer producerConnection queryCq queryMsgById queryMsgByKey \
+    queryMsgByOffset queryMsgByUniqueKey queryMsgTraceById remappingStaticTopic removeBroker \
+    removeColdDataFlowCtrGroupConfig resetMasterFlushOffset resetOffsetByTime rocksDBConfigToJson \
+    sendMessage sendMsgStatus setCommitLogReadAheadMode setConsumeMode skipAccumulatedMessage \
+    startMonitoring statsAll switchTimerEngine topicClusterList topicList topicRoute topicStatus \
+    triggerLiteDispatch updateAcl updateBrokerConfig updateColdDataFlowCtrGroupConfig updateControllerConfig \
+    updateKvConfig updateNamesrvConfig updateOrderConf updateStaticTopic updateSubGroup updateSubGroupList \
+    updateTopic updateTopicList updateTopicPerm updateUser wipeWritePerm";
+
+#[test]
+fn every_apache_command_exists_or_explains_why_it_does_not_apply() {
+    let names: Vec<_> = APACHE_COMMANDS.split(' ').collect();
+    assert_eq!(names.len(), 96);
+    let unexplained: Vec<_> = names
+        .into_iter()
+        .filter(|name| {
+            let output = mqadmin(&[name, "-h"]);
+            let (out, err) = (text(&output.stdout), text(&output.stderr));
+            let exists = output.status.success() && out.contains(&format!("Usage: mqadmin {name} "));
+            let is_explained = output.status.code() == Some(2)
+                && out.is_empty()
+                && err.starts_with(&format!("mqadmin: {name} does not apply to Quorate: "));
+            !exists && !is_explained
+        })
+        .collect();
+    assert_eq!(unexplained, [""; 0]);
+}
+
+#[test]
+fn errors_do_not_echo_control_characters() {
+    for args in [
+        &["no\x1b[2Jsuch"][..],
+        &["topicList", "--no\x1b[2Jsuch"],
+        &["updateTopicList", "-b", "", "-f", "\x1b\r"],
+    ] {
+        let output = mqadmin(args);
+        let printed = text(&output.stdout) + &text(&output.stderr);
+        assert!(!output.status.success() && !printed.contains(['\x1b', '\r']), "{printed:?}");
+    }
+}

@@ -223,7 +223,7 @@ async fn the_state_of_a_group_is_shown() {
     assert_eq!(printed.matches(" LEADER ").count(), 1, "{printed}");
     assert_eq!(printed.matches(" FOLLOWER ").count(), 2, "{printed}");
     let one = group.prints(&format!("raftStatus -b {}", group.address(0)));
-    assert_eq!(one.lines().count(), 2 + 2, "the others did not answer for themselves:\n{one}");
+    assert_eq!((one.matches(" LEADER ").count(), one.matches(" FOLLOWER ").count()), (1, 2), "{one}");
 
     for member in &group.members {
         let role = if member.id == leader { "leader" } else { "follower" };

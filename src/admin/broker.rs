@@ -6,8 +6,9 @@ use anyhow::{Result, anyhow};
 use serde_json::json;
 
 use super::output::Output;
+use super::replicas::{master, only};
 use super::session::Session;
-use crate::config::properties;
+use crate::config::{BrokerConfig, Settings, is_shared, properties};
 use crate::remoting::body::KvTable;
 use crate::remoting::{Command, RequestCode};
 
@@ -39,6 +40,25 @@ impl Where {
             Some(cluster) if self.broker.is_none() => session.members(cluster.trim()).await,
             _ => self.masters(session, out).await,
         }
+    }
+
+    /// Returns titles and addresses; no address for the title of a group without a master.
+    pub(super) async fn titled(&self, session: &Session) -> Result<Vec<(String, Option<String>)>> {
+        if let Some(address) = &self.broker {
+            return Ok(vec![(address.clone(), Some(address.clone()))]);
+        }
+        let mut brokers = Vec::new();
+        for group in session.groups_of(self.cluster.as_deref().unwrap_or_default()).await? {
+            let master = group.broker_addrs.get(&0).cloned();
+            let name = master.clone().unwrap_or_else(|| "NO_MASTER".into());
+            brokers.push((format!("Master: {name}"), master));
+            for address in
+                group.broker_addrs.into_iter().filter(|(id, _)| *id != 0).map(|(_, address)| address)
+            {
+                brokers.push((format!("My Master: {name}=====Slave: {address}"), Some(address)));
+            }
+        }
+        Ok(brokers)
     }
 }
 
@@ -87,7 +107,7 @@ pub(super) struct GetBrokerConfig {
 impl GetBrokerConfig {
     pub(super) async fn run(self, session: &Session, out: &mut Output<'_>) -> Result<()> {
         let mut all = BTreeMap::new();
-        for (title, address) in self.brokers(session).await? {
+        for (title, address) in self.target.titled(session).await? {
             out.line(format_args!("============{title}============"))?;
             let Some(address) = address else { continue };
             match settings(session, &address, RequestCode::GetBrokerConfig).await {
@@ -100,25 +120,6 @@ impl GetBrokerConfig {
             }
         }
         out.json(&all)
-    }
-
-    /// Returns titles and addresses; no address for the title of a group without a master.
-    async fn brokers(&self, session: &Session) -> Result<Vec<(String, Option<String>)>> {
-        if let Some(address) = &self.target.broker {
-            return Ok(vec![(address.clone(), Some(address.clone()))]);
-        }
-        let mut brokers = Vec::new();
-        for group in session.groups_of(self.target.cluster.as_deref().unwrap_or_default()).await? {
-            let master = group.broker_addrs.get(&0).cloned();
-            let name = master.clone().unwrap_or_else(|| "NO_MASTER".into());
-            brokers.push((format!("Master: {name}"), master));
-            for address in
-                group.broker_addrs.into_iter().filter(|(id, _)| *id != 0).map(|(_, address)| address)
-            {
-                brokers.push((format!("My Master: {name}=====Slave: {address}"), Some(address)));
-            }
-        }
-        Ok(brokers)
     }
 }
 
@@ -147,7 +148,7 @@ pub(super) fn print_settings(items: &BTreeMap<String, String>, out: &mut Output<
 pub(super) struct UpdateBrokerConfig {
     #[command(flatten)]
     target: Where,
-    /// With -c, also update slaves and followers; any value enables this option
+    /// With -c, also update slaves; any value enables this option. All replicas of a Raft group are always updated
     #[arg(short = 'a', long = "updateAllBroker")]
     all: Option<String>,
     /// Configuration key
@@ -160,16 +161,61 @@ pub(super) struct UpdateBrokerConfig {
 
 impl UpdateBrokerConfig {
     pub(super) async fn run(self, session: &Session, out: &mut Output<'_>) -> Result<()> {
-        let addresses = match self.all {
-            Some(_) => self.target.members(session, out).await?,
-            None => self.target.masters(session, out).await?,
-        };
-        let text = properties::escape(self.key.trim(), self.value.trim());
+        let key = self.key.trim();
+        let addresses = self.addresses(session, key, out).await?;
+        let text = properties::escape(key, self.value.trim());
         let request = Command::request(RequestCode::UpdateBrokerConfig).with_body(format!("{text}\n"));
         let updated = session.ask_all(&addresses, &request, out).await;
         for address in &updated {
             out.line(format_args!("update broker config success, {address}"))?;
         }
+        if !updated.is_empty() {
+            warn_of_restart::<BrokerConfig>(key, out);
+        }
         out.json(&json!({ "key": self.key, "value": self.value, "updated": updated }))
+    }
+
+    /// Returns the brokers to update, and reports the members of their groups that will keep the old value.
+    async fn addresses(&self, session: &Session, key: &str, out: &mut Output<'_>) -> Result<Vec<String>> {
+        let is_replicated = is_shared::<BrokerConfig>(key);
+        if let Some(address) = self.target.broker.as_deref().map(str::trim) {
+            if !is_replicated && session.replicas(&only(address)).await.is_raft {
+                out.notice(format_args!(
+                    "{key} is a per-replica setting, so this changes only {address}; use -c to update all replicas"
+                ));
+            }
+            return Ok(vec![address.to_owned()]);
+        }
+        if self.all.is_some() {
+            return self.target.members(session, out).await;
+        }
+        let mut addresses = Vec::new();
+        for group in session.groups_of(self.target.cluster.as_deref().unwrap_or_default().trim()).await? {
+            let replicas = session.replicas(&group).await;
+            if replicas.is_raft && !is_replicated {
+                addresses.extend(replicas.addresses);
+                for error in replicas.absent {
+                    out.problem(&error.context(format!("a replica keeps the old value of {key}")));
+                }
+                continue;
+            }
+            let Some(master) = out.or_problem(master(&group)) else { continue };
+            addresses.push(master.to_owned());
+            let slaves: Vec<_> = group.broker_addrs.range(1..).map(|(_, address)| address.as_str()).collect();
+            if !replicas.is_raft && !slaves.is_empty() {
+                out.notice(format_args!(
+                    "slaves were not updated: {}; use -a true to include them",
+                    slaves.join(", ")
+                ));
+            }
+        }
+        Ok(addresses)
+    }
+}
+
+/// Warns if the server reads `key` only at startup.
+pub(super) fn warn_of_restart<T: Settings>(key: &str, out: &mut Output<'_>) {
+    if T::AT_START.contains(&key) {
+        out.notice(format_args!("{key} takes effect only after a restart; until then the old value applies"));
     }
 }

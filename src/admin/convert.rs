@@ -1,7 +1,7 @@
 //! `convertDledger`: makes an ordinary store of one that Apache's DLedger mode wrote. `checkStore`: says what is in a store, and who
 //! opens it. Both work on files and ask no server.
 
-use std::io::{self, Write};
+use std::io::{self, IsTerminal, Write};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -100,12 +100,15 @@ fn opens_in(found: &Converted, closed: bool) -> &'static str {
     }
 }
 
-/// Returns what tells the operator how much is read.
+/// Returns a function that reports the bytes read: as a progress bar on a terminal, and otherwise as log lines.
 pub(super) fn progress(total: u64) -> impl FnMut(u64) {
+    let bar = io::stderr().is_terminal().then(|| super::progress::bytes("reading the log", total));
     let clock = Clock::system();
     let mut told = None;
     move |read| {
-        if told.is_none_or(|told| clock.elapsed(told) >= PROGRESS_INTERVAL) {
+        if let Some(bar) = &bar {
+            bar.set_position(read);
+        } else if told.is_none_or(|told| clock.elapsed(told) >= PROGRESS_INTERVAL) {
             told = Some(clock.instant());
             let _ = writeln!(io::stderr(), "read {} of {} MiB", read >> 20, total >> 20);
         }

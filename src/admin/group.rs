@@ -3,21 +3,21 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, Result, bail};
-use serde::de::IgnoredAny;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use serde_json::json;
 
 use super::broker::Where;
 use super::connection::java_name;
+use super::json_input;
 use super::output::{Output, front};
-use super::session::{CALL_TIMEOUT, Session, accept, is_refused, preferred};
+use super::replicas::on_any;
+use super::running_info::RunningInfo;
+use super::session::{CALL_TIMEOUT, Session, accept, is_refused};
 use super::time::timestamp_s;
 use super::topic::{delete_from_brokers, delete_from_name_servers, java_map, parse_attributes};
 use crate::model::{ExponentialRetryPolicy, Group, MessageQueue, SubscriptionGroupConfig, Topic};
 use crate::remoting::body::{ConsumeStats, ConsumeType, ConsumerConnection, TopicRouteData};
-use crate::remoting::header::{
-    DeleteSubscriptionGroupRequestHeader, GetConsumeStatsRequestHeader, GetConsumerRunningInfoRequestHeader,
-};
+use crate::remoting::header::{DeleteSubscriptionGroupRequestHeader, GetConsumeStatsRequestHeader};
 use crate::remoting::{Command, RequestCode, ResponseCode, version};
 
 /// Options of `updateSubGroup`.
@@ -65,7 +65,7 @@ pub(super) struct UpdateSubGroup {
 
 impl UpdateSubGroup {
     pub(super) async fn run(self, session: &Session, out: &mut Output<'_>) -> Result<()> {
-        let config = self.config()?;
+        let config = self.config(out)?;
         let request = Command::request(RequestCode::UpdateAndCreateSubscriptiongroup).with_json(&config);
         let masters = self.target.masters(session, out).await?;
         let updated = session.ask_all(&masters, &request, out).await;
@@ -77,10 +77,11 @@ impl UpdateSubGroup {
     }
 
     /// Returns the settings that are sent; what is not given has the default of Java's tool.
-    fn config(&self) -> Result<SubscriptionGroupConfig> {
+    fn config(&self, out: &mut Output<'_>) -> Result<SubscriptionGroupConfig> {
         let default = SubscriptionGroupConfig::new(Group::new(self.group.trim()));
-        let policy = self.group_retry_policy.as_deref().map(serde_json::from_str);
-        let policy = policy.transpose().context("parse --groupRetryPolicy")?;
+        let policy =
+            self.group_retry_policy.as_deref().map(|text| json_input::parse(text, "--groupRetryPolicy", out));
+        let policy = policy.transpose()?;
         Ok(SubscriptionGroupConfig {
             attributes: parse_attributes(self.attributes.as_deref().unwrap_or_default())?,
             broker_id: self.broker_id.unwrap_or(default.broker_id),
@@ -104,8 +105,14 @@ impl UpdateSubGroup {
 
 /// Writes a group as Java's `SubscriptionGroupConfig.toString`.
 fn describe(config: &SubscriptionGroupConfig) -> String {
+    let fields = fields(config).map(|(name, value)| format!("{name}={}", value.as_deref().unwrap_or("null")));
+    format!("SubscriptionGroupConfig{{{}}}", fields.join(", "))
+}
+
+/// Returns the fields of a group in the order and the notation of Java's `SubscriptionGroupConfig`.
+pub(super) fn fields(config: &SubscriptionGroupConfig) -> [(&'static str, Option<String>); 15] {
     let or_null = |text: Option<String>| text.unwrap_or_else(|| "null".into());
-    let policy = or_null(config.group_retry_policy.as_ref().map(|policy| {
+    let policy = config.group_retry_policy.as_ref().map(|policy| {
         let exponential = policy.exponential_retry_policy.as_ref().map(|growing| {
             let ExponentialRetryPolicy { initial, max, multiplier } = growing;
             format!("ExponentialRetryPolicy{{initial={initial}, max={max}, multiplier={multiplier}}}")
@@ -118,27 +125,26 @@ fn describe(config: &SubscriptionGroupConfig) -> String {
             or_null(exponential),
             or_null(customized)
         )
-    }));
-    format!(
-        "SubscriptionGroupConfig{{groupName={}, consumeEnable={}, consumeFromMinEnable={}, \
-         consumeBroadcastEnable={}, consumeMessageOrderly={}, retryQueueNums={}, retryMaxTimes={}, \
-         groupRetryPolicy={policy}, brokerId={}, whichBrokerWhenConsumeSlowly={}, \
-         notifyConsumerIdsChangedEnable={}, groupSysFlag={}, consumeTimeoutMinute={}, \
-         subscriptionDataSet=null, attributes={}}}",
-        config.group_name,
-        config.consume_enable,
-        config.consume_from_min_enable,
-        config.consume_broadcast_enable,
-        config.consume_message_orderly,
-        config.retry_queue_nums,
-        config.retry_max_times,
-        config.broker_id,
-        config.which_broker_when_consume_slowly,
-        config.notify_consumer_ids_changed_enable,
-        config.group_sys_flag,
-        config.consume_timeout_minute,
-        java_map(&config.attributes)
-    )
+    });
+    let text = |value: &dyn std::fmt::Display| Some(value.to_string());
+    let subscriptions = config.subscription_data_set.as_ref().map(|set| json!(set).to_string());
+    [
+        ("groupName", text(&config.group_name)),
+        ("consumeEnable", text(&config.consume_enable)),
+        ("consumeFromMinEnable", text(&config.consume_from_min_enable)),
+        ("consumeBroadcastEnable", text(&config.consume_broadcast_enable)),
+        ("consumeMessageOrderly", text(&config.consume_message_orderly)),
+        ("retryQueueNums", text(&config.retry_queue_nums)),
+        ("retryMaxTimes", text(&config.retry_max_times)),
+        ("groupRetryPolicy", policy),
+        ("brokerId", text(&config.broker_id)),
+        ("whichBrokerWhenConsumeSlowly", text(&config.which_broker_when_consume_slowly)),
+        ("notifyConsumerIdsChangedEnable", text(&config.notify_consumer_ids_changed_enable)),
+        ("groupSysFlag", text(&config.group_sys_flag)),
+        ("consumeTimeoutMinute", text(&config.consume_timeout_minute)),
+        ("subscriptionDataSet", subscriptions),
+        ("attributes", Some(java_map(&config.attributes))),
+    ]
 }
 
 /// Options of `deleteSubGroup`.
@@ -402,8 +408,8 @@ async fn consume_stats(
 ) -> Result<(ConsumeStats, Vec<anyhow::Error>)> {
     let route = group_route(session, group, topic, route_of).await?;
     let (mut all, mut failures) = (ConsumeStats::default(), Vec::new());
-    for address in route.broker_datas.iter().filter_map(preferred) {
-        match consume_stats_at(session, &address, group, topic).await {
+    for brokers in &route.broker_datas {
+        match on_any(brokers, |address| consume_stats_at(session, address, group, topic)).await {
             Ok(stats) => {
                 all.offset_table.extend(stats.offset_table);
                 all.consume_tps += stats.consume_tps;
@@ -455,27 +461,15 @@ async fn group_route(
     Err(failure.unwrap_or_else(|| anyhow::anyhow!("consumer group {group} not found on any broker")))
 }
 
-/// What a consumer says of itself; only its queues are read.
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct RunningInfo {
-    #[serde(default)]
-    mq_table: BTreeMap<MessageQueue, IgnoredAny>,
-}
-
 /// Asks every client of a group which queues it has; returns the clients' addresses.
 async fn clients_of_queues(session: &Session, group: &Group) -> Result<BTreeMap<MessageQueue, String>> {
     let (address, consumers) = session.consumers(group, None).await?;
     let mut clients = BTreeMap::new();
     for client in consumers.connection_set {
-        let header = GetConsumerRunningInfoRequestHeader {
-            consumer_group: group.clone(),
-            client_id: client.client_id.clone(),
-            jstack_enable: false,
-        };
-        let request = Command::request(RequestCode::GetConsumerRunningInfo).with_header(&header);
         // A client that does not answer has no queues in the table.
-        let Ok(info) = session.read::<RunningInfo>(&address, request).await else { continue };
+        let Ok(info) = RunningInfo::of(session, &address, group, &client.client_id, false).await else {
+            continue;
+        };
         let ip = client.client_id.split('@').next().unwrap_or_default();
         clients.extend(info.mq_table.into_keys().map(|queue| (queue, ip.to_owned())));
     }

@@ -1,16 +1,20 @@
-//! `queryMsgById`, `queryMsgByKey`, `queryMsgByUniqueKey`.
+//! `queryMsgById`, `queryMsgByKey`, `queryMsgByUniqueKey`, `queryMsgByOffset`.
 
 use anyhow::{Result, anyhow, bail};
 use serde_json::json;
 
+use super::charset::Charset;
 use super::group::consume_stats_at;
 use super::output::Output;
+use super::queue::{Queue, describe};
 use super::record::Stored;
-use super::session::{Refused, Session, is_refused, preferred, route_of};
+use super::replicas::only;
+use super::resend::{self, Consumer};
+use super::session::{Refused, Session, is_refused, route_of};
 use crate::env::Clock;
 use crate::message::{OffsetMessageId, key};
 use crate::model::{Group, Topic};
-use crate::remoting::body::{ConsumeType, ConsumerConnection, MessageModel};
+use crate::remoting::body::{BrokerData, ConsumeType, ConsumerConnection, MessageModel};
 use crate::remoting::header::{QueryMessageRequestHeader, ViewMessageRequestHeader};
 use crate::remoting::{Command, RequestCode, ResponseCode};
 
@@ -27,9 +31,17 @@ pub(super) struct QueryMsgById {
     /// Offset message IDs or unique message IDs, comma-separated
     #[arg(short = 'i', long = "msgId")]
     ids: String,
-    /// Also print the body, decoded with this charset; only UTF-8 is supported
+    #[command(flatten)]
+    consumer: Consumer,
+    /// Instead of printing the message, send a copy to its topic; all consumer groups receive it [default: false]
+    #[arg(short = 's', long = "sendMessage", conflicts_with = "group")]
+    resend: Option<bool>,
+    /// Accepted for compatibility and ignored
+    #[arg(short = 'u', long = "unitName")]
+    unit_name: Option<String>,
+    /// Also print the body, decoded with this character set, for example UTF-8 or GBK
     #[arg(short = 'f', long = "bodyFormat")]
-    body_format: Option<String>,
+    body_format: Option<Charset>,
     /// Locate the brokers by this cluster name, or by the parent topic of a light message queue
     #[arg(short = 'c', long = "cluster")]
     cluster: Option<String>,
@@ -37,30 +49,78 @@ pub(super) struct QueryMsgById {
 
 impl QueryMsgById {
     pub(super) async fn run(self, session: &Session, out: &mut Output<'_>) -> Result<()> {
-        if self.body_format.as_ref().is_some_and(|charset| !charset.eq_ignore_ascii_case("utf-8")) {
-            bail!("--bodyFormat: only UTF-8 is supported");
-        }
         let topic = Topic::new(self.topic.trim());
         let route_of = route_of(&topic, self.cluster.as_ref());
         for id in self.ids.split(',').map(str::trim).filter(|id| !id.is_empty()) {
-            match find(session, &topic, &route_of, id, out).await {
-                Ok(found) => self.print(session, out, &found).await?,
-                Err(error) => out.problem(&error),
+            let found = find(session, &topic, &route_of, id, out).await;
+            let Some(found) = out.or_problem(found) else { continue };
+            if self.consumer.is_given() {
+                let consumed = self.consumer.consume(session, &found, out).await;
+                out.or_problem(consumed);
+            } else if self.resend == Some(true) {
+                let sent = resend::to_topic(session, id, found, out).await;
+                out.or_problem(sent);
+            } else {
+                print(session, out, found, self.body_format).await?;
             }
         }
         Ok(())
     }
+}
 
-    async fn print(&self, session: &Session, out: &mut Output<'_>, found: &Found) -> Result<()> {
-        let message = &found.message;
-        message.print(out, true)?;
-        let path = message.save_body()?;
-        out.line(format_args!("{:<20} {}", "Message Body Path:", path.display()))?;
-        if self.body_format.is_some() {
-            let body = String::from_utf8_lossy(&message.bytes);
-            out.line(format_args!("{:<20} {body}", "Message Body:"))?;
-        }
-        print_tracks(session, out, found).await
+async fn print(
+    session: &Session,
+    out: &mut Output<'_>,
+    mut found: Found,
+    charset: Option<Charset>,
+) -> Result<()> {
+    let message = &mut found.message;
+    message.print(out, true)?;
+    let path = message.save_body()?;
+    out.line(format_args!("{:<20} {}", "Message Body Path:", path.display()))?;
+    if let Some(charset) = charset {
+        out.line(format_args!("{:<20} {}", "Message Body:", message.decode_body(charset)))?;
+    }
+    print_tracks(session, out, &found).await
+}
+
+/// Options of `queryMsgByOffset`.
+#[derive(Debug, clap::Args)]
+pub(super) struct QueryMsgByOffset {
+    /// Topic name
+    #[arg(short = 't', long = "topic")]
+    topic: String,
+    /// Broker group (its brokerName)
+    #[arg(short = 'b', long = "brokerName")]
+    broker: String,
+    /// Queue ID
+    #[arg(short = 'i', long = "queueId")]
+    queue_id: i32,
+    /// Queue offset
+    #[arg(short = 'o', long = "offset")]
+    offset: i64,
+    /// Also print the body, decoded with this character set, for example UTF-8 or GBK
+    #[arg(short = 'f', long = "bodyFormat")]
+    body_format: Option<Charset>,
+    /// Locate the brokers by this cluster name, or by the parent topic of a light message queue
+    #[arg(short = 'r', long = "routeTopic")]
+    route_of: Option<String>,
+}
+
+impl QueryMsgByOffset {
+    pub(super) async fn run(self, session: &Session, out: &mut Output<'_>) -> Result<()> {
+        let (topic, offset) = (Topic::new(self.topic.trim()), self.offset);
+        let route = session.route(&route_of(&topic, self.route_of.as_ref())).await?;
+        let queue = Queue::find(&route, &topic, self.broker.trim(), self.queue_id)?;
+        let pulled = queue.pull(session, offset, offset.saturating_add(1), "*").await?;
+        let Some(message) = pulled.messages.into_iter().next() else {
+            let (min, max) = queue.bounds(session, None, None).await?;
+            bail!(
+                "{} has no message at offset {offset} (minOffset={min}, maxOffset={max})",
+                describe(&queue.name)
+            );
+        };
+        print(session, out, Found { message, broker: pulled.address }, self.body_format).await
     }
 }
 
@@ -84,27 +144,30 @@ async fn find(
     let known = position.and_then(|position| {
         let host = position.host.to_string();
         let mut groups = route.broker_datas.iter();
-        let group = groups.find(|group| group.broker_addrs.values().any(|address| *address == host))?;
-        // Its members have equal logs, and the master knows best how far consumers are.
-        Some((position, preferred(group)?))
+        Some((position, groups.find(|group| group.broker_addrs.values().any(|address| *address == host))?))
     });
-    if let Some((position, broker)) = known {
-        return view(session, topic, broker, position).await;
+    if let Some((position, group)) = known {
+        return view_in(session, topic, group, position).await;
     }
     let since_ms = Clock::system().now_ms() - 3 * 24 * HOUR_MS;
     let query =
         Query { topic, route_of, key: id, unique: true, max: UNIQUE_MAX, from: since_ms, to: i64::MAX };
-    match query.run(session, None, out).await?.into_iter().next() {
-        Some(found) => Ok(found),
-        None => match position {
-            // Not a known address, and no unique id: perhaps the broker is seen under another address from here.
-            Some(position) if (1..u16::MAX).contains(&position.host.port()) => {
-                let view = view(session, topic, position.host.to_string(), position).await;
-                view.map_err(|error| anyhow!("message {id} not found: {error}"))
-            }
-            _ => bail!("message {id} not found in topic {topic}"),
-        },
+    if let Some(found) = query.run(session, None, out).await?.into_iter().next() {
+        return Ok(found);
     }
+    let Some(position) = position.filter(|position| (1..u16::MAX).contains(&position.host.port())) else {
+        bail!("message {id} not found in topic {topic}");
+    };
+    // The broker that stored the message may be gone. The other replicas of its group have it at the same position.
+    for group in &route.broker_datas {
+        let found = view_in(session, topic, group, position).await.ok();
+        if let Some(found) = found.filter(|found| found.message.offset_msg_id.eq_ignore_ascii_case(id)) {
+            return Ok(found);
+        }
+    }
+    // The broker may have another address in the route than in its messages.
+    let found = view(session, topic, position.host.to_string(), position).await;
+    found.map_err(|error| anyhow!("message {id} not found: {error}"))
 }
 
 pub(super) async fn view(
@@ -113,9 +176,14 @@ pub(super) async fn view(
     broker: String,
     id: OffsetMessageId,
 ) -> Result<Found> {
+    view_in(session, topic, &only(&broker), id).await
+}
+
+/// Reads the message at a CommitLog offset from any replica of a group.
+async fn view_in(session: &Session, topic: &Topic, group: &BrokerData, id: OffsetMessageId) -> Result<Found> {
     let header = ViewMessageRequestHeader { topic: Some(topic.clone()), offset: i64::try_from(id.offset.0)? };
     let request = Command::request(RequestCode::ViewMessageById).with_header(&header);
-    let answer = session.ask(&broker, request).await?;
+    let (broker, answer) = session.ask_group(group, &request).await?;
     match Stored::decode_all(&answer.body.to_bytes())?.into_iter().next() {
         Some(message) => Ok(Found { message, broker }),
         None => bail!("{broker} has no message at CommitLog offset {}", id.offset.0),
@@ -155,10 +223,12 @@ impl Query<'_> {
             .with_header(&header)
             .with_field("_UNIQUE_KEY_QUERY", self.unique.to_string());
         let mut found = Vec::new();
-        for broker in session.route(self.route_of).await?.broker_datas.iter().filter_map(preferred) {
-            let answer = session.ask(&broker, request.clone()).await;
-            match answer.and_then(|answer| Stored::decode_all(&answer.body.to_bytes())) {
-                Ok(messages) => {
+        for group in &session.route(self.route_of).await?.broker_datas {
+            let answer = session.ask_group(group, &request).await;
+            match answer
+                .and_then(|(broker, answer)| Ok((broker, Stored::decode_all(&answer.body.to_bytes())?)))
+            {
+                Ok((broker, messages)) => {
                     found.extend(
                         messages.into_iter().map(|message| Found { message, broker: broker.clone() }),
                     );
@@ -176,6 +246,19 @@ impl Query<'_> {
         found.sort_by_key(|found| found.message.store_timestamp);
         Ok(found)
     }
+}
+
+/// Returns the messages with a key that were stored in a time range, oldest first.
+pub(super) async fn by_key(
+    session: &Session,
+    topic: &Topic,
+    key: &str,
+    max: i32,
+    (from, to): (i64, i64),
+    out: &mut Output<'_>,
+) -> Result<Vec<Stored>> {
+    let query = Query { topic, route_of: topic, key, unique: false, max, from, to };
+    Ok(query.run(session, None, out).await?.into_iter().map(|found| found.message).collect())
 }
 
 /// Options of `queryMsgByKey`.
@@ -237,6 +320,8 @@ pub(super) struct QueryMsgByUniqueKey {
     /// Topic name
     #[arg(short = 't', long = "topic")]
     topic: String,
+    #[command(flatten)]
+    consumer: Consumer,
     /// Show all messages with this ID (up to 32 per broker group), not only the first
     #[arg(short = 'a', long = "showAll")]
     show_all: bool,
@@ -265,6 +350,9 @@ impl QueryMsgByUniqueKey {
         // A broker that did not answer may have it.
         if messages.is_empty() && out.all_well() {
             bail!("message {key} not found in topic {topic}");
+        }
+        if let Some(found) = messages.first().filter(|_| self.consumer.is_given()) {
+            return self.consumer.consume(session, found, out).await;
         }
         if !self.show_all {
             messages.truncate(1);

@@ -4,42 +4,70 @@
 //!
 //! Exit codes: 0 all was done, 1 a peer refused or could not be reached, 2 the command line is wrong.
 
+mod allocate;
 pub mod bench;
 mod broker;
+mod charset;
+mod cleanup;
 mod cluster;
+mod cold_data;
+mod commands;
+mod completion;
 mod connection;
+mod consumer_status;
 mod convert;
+mod dead_letters;
 pub mod demo;
+mod dlq;
 mod doctor;
+mod export;
 mod group;
+mod group_config;
 mod ha;
 mod health;
+mod inapplicable;
+mod json_input;
 mod message;
 mod namesrv;
+mod offset;
+mod offset_reset;
+mod order_conf;
 mod output;
 mod print;
+mod producer;
+mod progress;
 mod promote;
+mod query_cq;
+mod queue;
 mod raft;
 mod record;
+mod replicas;
+mod resend;
+mod running_info;
 mod send;
+mod send_latency;
 mod session;
+mod stats;
 #[cfg(test)]
 mod tests;
 mod time;
 mod topic;
+mod trace;
 pub mod up;
 mod upgrade;
 
+use std::any::TypeId;
 use std::ffi::OsString;
-use std::io::{self, Write};
+use std::io::{self, IsTerminal, Write};
 use std::process::ExitCode;
 
 use anyhow::{Context as _, Result};
+use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::error::ErrorKind;
 use clap::{Arg, ArgMatches, FromArgMatches, Parser, Subcommand, value_parser};
 
 pub use output::Format;
-use output::Output;
+use output::{Output, escape};
 use session::Session;
 
 /// The commands. A doc comment is what `mqadmin` lists, the variant's type has the options.
@@ -110,6 +138,8 @@ enum Command {
     Health(health::Health),
     /// Find problems with quorum, versions, clocks, disks, limits, settings and subscriptions
     Doctor(doctor::Doctor),
+    #[command(flatten)]
+    More(commands::Command),
     /// Show the role, term and replication progress of Raft replicas
     RaftStatus(raft::RaftStatusOf),
     /// Add a replica to a Raft group
@@ -165,6 +195,7 @@ impl Command {
             Self::ConsumeMessage(command) => command.run(session, out).await,
             Self::Health(command) => command.run(session, out).await,
             Self::Doctor(command) => command.run(session, out).await,
+            Self::More(command) => command.run(session, out).await,
             Self::RaftStatus(command) => command.run(session, out).await,
             Self::AddPeer(command) => command.run(session, out).await,
             Self::RemovePeer(command) => command.run(session, out).await,
@@ -188,43 +219,44 @@ pub fn main(args: Vec<OsString>) -> ExitCode {
         }
     };
     let (mut out, mut err) = (io::stdout(), io::stderr());
-    ExitCode::from(runtime.block_on(run(args, &mut out, &mut err)))
+    let is_terminal = out.is_terminal();
+    ExitCode::from(runtime.block_on(run(args, &mut out, &mut err, is_terminal)))
 }
 
 const FAILED: u8 = 1;
 const USAGE: u8 = 2;
 
-/// Runs one command and returns the exit code.
-async fn run(args: Vec<OsString>, out: &mut dyn Write, err: &mut dyn Write) -> u8 {
+/// Runs one command and returns the exit code. `is_terminal` tells whether `out` is a terminal.
+async fn run(args: Vec<OsString>, out: &mut dyn Write, err: &mut dyn Write, is_terminal: bool) -> u8 {
     let parsed = match parse(args) {
         Ok(parsed) => parsed,
         Err(Stop::Help(text)) => return if write!(out, "{text}").is_ok() { 0 } else { FAILED },
         Err(Stop::Unknown(name)) => {
-            let _ = writeln!(out, "The sub command {name} not exist.");
-            // Scripts match the line above, which is Apache RocketMQ's, so the remedy goes to stderr.
-            let _ = writeln!(
-                err,
-                "mqadmin: {name} is unknown or not implemented; run 'mqadmin help' to list the commands. \
-                 Apache RocketMQ's mqadmin also works with a Quorate cluster"
-            );
+            let name = escape(&name);
+            let reason = inapplicable::explain(&name).unwrap_or_else(|| {
+                // Scripts match this line, which is Apache RocketMQ's, so the remedy goes to stderr.
+                let _ = writeln!(out, "The sub command {name} not exist.");
+                format!("unknown command {name}; run 'mqadmin help' to list the commands")
+            });
+            let _ = writeln!(err, "mqadmin: {reason}");
             return USAGE;
         }
         Err(Stop::Usage(text)) => {
-            let _ = write!(err, "{text}");
+            let _ = text.lines().try_for_each(|line| writeln!(err, "{}", escape(line)));
             return USAGE;
         }
     };
     let session = Session::new(&parsed.namesrv);
-    let mut output = Output::new(parsed.format, out);
+    let mut output = Output::new(parsed.format, out).on_terminal(is_terminal);
     if let Err(error) = parsed.command.run(&session, &mut output).await {
         output.problem(&error);
     }
     session.close().await;
-    let problems = output.into_problems();
-    for problem in &problems {
-        let _ = writeln!(err, "mqadmin: {problem}");
+    let code = if output.all_well() { 0 } else { FAILED };
+    for complaint in output.take_complaints() {
+        let _ = writeln!(err, "mqadmin: {}", escape(&complaint));
     }
-    if problems.is_empty() { 0 } else { FAILED }
+    code
 }
 
 struct Parsed {
@@ -284,7 +316,17 @@ fn parser() -> clap::Command {
             .arg(namesrv.help("Name server addresses [default: $NAMESRV_ADDR]"))
             .arg(output.help("Output format [default: table]"))
             .args_override_self(true)
+            .mut_args(boolean_in_any_case)
     })
+}
+
+/// Makes an option that takes a boolean accept `TRUE` and `False`, as Java does.
+fn boolean_in_any_case(arg: Arg) -> Arg {
+    if arg.get_value_parser().type_id() != TypeId::of::<bool>() || !arg.get_action().takes_values() {
+        return arg;
+    }
+    let parser = PossibleValuesParser::new(["true", "false"]).map(|text| text.eq_ignore_ascii_case("true"));
+    arg.ignore_case(true).value_parser(parser)
 }
 
 fn common(options: &ArgMatches) -> (String, Format) {
@@ -304,7 +346,7 @@ fn overview(parser: &clap::Command) -> String {
 }
 
 fn complain(text: &str) {
-    let _ = writeln!(io::stderr(), "mqadmin: {text}");
+    let _ = writeln!(io::stderr(), "mqadmin: {}", escape(text));
 }
 
 /// Runs the command of `quorate` that has these options, with its arguments, the program's name first. `run` returns

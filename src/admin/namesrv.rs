@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use anyhow::{Context, Result};
 use serde_json::json;
 
-use super::broker::{print_settings, settings};
+use super::broker::{print_settings, settings, warn_of_restart};
 use super::output::Output;
 use super::session::Session;
-use crate::config::properties;
+use crate::config::{NamesrvConfig, properties};
 use crate::remoting::header::{
     AddWritePermOfBrokerResponseHeader, BrokerNameRequestHeader, KvConfigRequestHeader,
     PutKvConfigRequestHeader, WipeWritePermOfBrokerResponseHeader,
@@ -182,10 +182,9 @@ impl UpdateNamesrvConfig {
         let request = Command::request(RequestCode::UpdateNamesrvConfig).with_body(format!("{text}\n"));
         let updated = session.ask_all_name_servers(&request, out).await?;
         if !updated.is_empty() {
-            out.line(format_args!(
-                "update name server config success![{}]\n{key} : {value}",
-                updated.join(", ")
-            ))?;
+            out.line(format_args!("update name server config success![{}]", updated.join(", ")))?;
+            out.line(format_args!("{key} : {value}"))?;
+            warn_of_restart::<NamesrvConfig>(key, out);
         }
         out.json(&json!({ "key": key, "value": value, "updated": updated }))
     }

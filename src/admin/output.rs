@@ -1,13 +1,18 @@
 //! Where commands write to: a table as Apache's tools print it, or JSON.
+//!
+//! Commands print text from messages and clients. On a terminal, [`Output`] escapes its control characters, so that it
+//! cannot forge lines or send terminal commands. Output to a pipe or a file is left unchanged.
 
 use std::fmt::Display;
 use std::io::{self, Write};
+use std::path::Path;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use serde::Serialize;
 
 use super::complain;
+use crate::env::{Disk, Escaped};
 
 /// What `--output` chooses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]
@@ -23,29 +28,48 @@ pub enum Format {
 pub(super) struct Output<'a> {
     format: Format,
     out: &'a mut dyn Write,
+    is_terminal: bool,
     problems: Vec<String>,
+    notices: Vec<String>,
 }
 
 impl<'a> Output<'a> {
     pub(super) fn new(format: Format, out: &'a mut dyn Write) -> Self {
-        Self { format, out, problems: Vec::new() }
+        Self { format, out, is_terminal: false, problems: Vec::new(), notices: Vec::new() }
     }
 
-    /// Writes a line of the table; nothing under JSON.
+    pub(super) fn on_terminal(self, is_terminal: bool) -> Self {
+        Self { is_terminal, ..self }
+    }
+
+    pub(super) fn is_table(&self) -> bool {
+        self.format == Format::Table
+    }
+
+    /// Writes a line of the table; nothing under JSON. Leading newlines add blank lines.
     pub(super) fn line(&mut self, line: impl Display) -> io::Result<()> {
-        match self.format {
-            Format::Table => writeln!(self.out, "{line}"),
-            Format::Json => Ok(()),
-        }
+        if self.is_table() { self.write(&line.to_string()) } else { Ok(()) }
+    }
+
+    /// Writes several lines of the table. Their line breaks must not come from a message or a client.
+    pub(super) fn lines(&mut self, text: &str) -> io::Result<()> {
+        text.lines().try_for_each(|line| self.line(line))
     }
 
     /// Writes a document; nothing in a table.
     pub(super) fn json<T: Serialize>(&mut self, value: &T) -> Result<()> {
         if self.format == Format::Json {
-            serde_json::to_writer(&mut *self.out, value)?;
-            writeln!(self.out)?;
+            self.write(&serde_json::to_string(value)?)?;
         }
         Ok(())
+    }
+
+    fn write(&mut self, line: &str) -> io::Result<()> {
+        if !self.is_terminal {
+            return writeln!(self.out, "{line}");
+        }
+        let (blank_lines, text) = line.split_at(line.len() - line.trim_start_matches('\n').len());
+        writeln!(self.out, "{blank_lines}{}", escape(text))
     }
 
     /// Notes that a part of the work failed. The command goes on, and exits with 1 in the end.
@@ -53,13 +77,34 @@ impl<'a> Output<'a> {
         self.problems.push(format!("{problem:#}"));
     }
 
+    /// Returns the value of a result, or notes its error as a problem.
+    pub(super) fn or_problem<T>(&mut self, result: Result<T>) -> Option<T> {
+        result.inspect_err(|error| self.problem(error)).ok()
+    }
+
+    /// Notes a warning for standard error. It does not affect the exit code.
+    pub(super) fn notice(&mut self, notice: impl Display) {
+        self.notices.push(format!("warning: {notice}"));
+    }
+
+    /// Removes and returns the warnings and the problems, for standard error.
+    pub(super) fn take_complaints(&mut self) -> Vec<String> {
+        let mut complaints = std::mem::take(&mut self.notices);
+        complaints.append(&mut self.problems);
+        complaints
+    }
+
     /// Waits before the command prints again, if it is to do so every so many seconds. Tells the problems first, as there is no end at which
     /// they would be told.
     pub(super) async fn again(&mut self, interval: Option<u64>) -> bool {
         let Some(seconds) = interval else { return false };
-        self.problems.drain(..).for_each(|problem| complain(&problem));
+        self.take_complaints().iter().for_each(|complaint| complain(complaint));
         tokio::time::sleep(Duration::from_secs(seconds)).await;
         true
+    }
+
+    pub(super) fn problem_count(&self) -> usize {
+        self.problems.len()
     }
 
     /// Returns whether there was no problem so far.
@@ -72,7 +117,43 @@ impl<'a> Output<'a> {
     }
 }
 
+/// Escapes control characters except tabs, which some tables use as separators.
+pub(super) fn escape(line: &str) -> String {
+    line.split('\t').map(|cell| Escaped(cell).to_string()).collect::<Vec<_>>().join("\t")
+}
+
+/// Replaces a file atomically, and creates its directory if necessary.
+pub(super) fn write_file(path: &Path, content: &[u8]) -> Result<()> {
+    let write = || {
+        let (disk, path) = (Disk::real(), std::path::absolute(path)?);
+        disk.make_folder(path.parent().unwrap_or(&path))?;
+        disk.replace_without_backup(&path, content)
+    };
+    write().with_context(|| format!("write {}", path.display()))
+}
+
 /// Cuts a text to its first `length` characters, as the columns of Apache's tools do.
 pub(super) fn front(text: &str, length: usize) -> &str {
     text.char_indices().nth(length).map_or(text, |(at, _)| &text[..at])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn control_characters_are_escaped_on_a_terminal_only() {
+        let body = "a\u{1b}[2J\r\nb\tc\u{9b}";
+        for (format, is_terminal, expected) in [
+            (Format::Table, true, "\nBODY: a\\u001b[2J\\r\\nb\tc\\u009b\n".to_owned()),
+            (Format::Table, false, format!("\nBODY: {body}\n")),
+            (Format::Json, true, "\"a\\u001b[2J\\r\\nb\\tc\\u009b\"\n".to_owned()),
+        ] {
+            let mut printed = Vec::new();
+            let mut out = Output::new(format, &mut printed).on_terminal(is_terminal);
+            out.line(format_args!("\nBODY: {body}")).unwrap();
+            out.json(&body).unwrap();
+            assert_eq!(String::from_utf8(printed).unwrap(), expected);
+        }
+    }
 }

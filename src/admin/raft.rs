@@ -3,7 +3,7 @@
 //! The name server says which brokers a group has, or `-b` names one of them; each is asked what it is, and the one
 //! that leads carries out what only a leader can.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::time::Duration;
 
@@ -13,9 +13,10 @@ use serde::Serialize;
 use serde_json::json;
 use tokio::time::Instant;
 
+use super::broker::settings;
 use super::output::Output;
 use super::session::{CALL_TIMEOUT, Refused, Session, accept, list_or_none};
-use crate::remoting::body::{RaftMember, RaftStatus};
+use crate::remoting::body::{ClusterInfo, RaftMember, RaftStatus};
 use crate::remoting::header::{
     RaftAddPeerRequestHeader, RaftPeerRequestHeader, RaftTransferLeaderRequestHeader,
 };
@@ -39,7 +40,7 @@ const LEADER: &str = "LEADER";
 /// Options of `raftStatus`.
 #[derive(Debug, clap::Args)]
 pub(super) struct RaftStatusOf {
-    /// Show only the replica at this address (HOST:PORT); needs no name server
+    /// Show the group of the replica at this address (HOST:PORT), that replica first; needs no name server
     #[arg(short = 'b', long = "brokerAddr", group = "which")]
     broker: Option<String>,
     /// Show only the groups of this cluster
@@ -77,11 +78,9 @@ impl RaftStatusOf {
             let groups = self.groups(session, out).await?;
             print_groups(&groups, out)?;
             out.json(&groups)?;
-            // One replica cannot answer for the others.
-            if self.broker.is_none() {
-                for group in &groups {
-                    report(group, out);
-                }
+            for group in &groups {
+                // With -b, the other members may be running but unknown to every name server.
+                report(group, self.broker.is_none(), out);
             }
             if !out.again(self.interval).await {
                 return Ok(());
@@ -91,9 +90,7 @@ impl RaftStatusOf {
 
     async fn groups(&self, session: &Session, out: &mut Output<'_>) -> Result<Vec<RaftGroup>> {
         if let Some(address) = &self.broker {
-            let address = address.trim();
-            let status = status_of(session, address).await?;
-            return Ok(vec![RaftGroup::of(&status.group.clone(), vec![(address.to_owned(), status)])]);
+            return Ok(vec![group_of_replica(session, address.trim()).await?]);
         }
         let brokers = match (&self.cluster, &self.group) {
             (Some(cluster), _) => session.groups_of(cluster.trim()).await?,
@@ -139,6 +136,38 @@ impl RaftStatusOf {
     }
 }
 
+/// Returns the status of a replica, followed by that of each peer that it or a name server can locate.
+async fn group_of_replica(session: &Session, address: &str) -> Result<RaftGroup> {
+    let status = status_of(session, address).await?;
+    let (name, id) = (status.group.clone(), status.id);
+    let mut name_servers = session.name_servers().unwrap_or_default().to_vec();
+    if name_servers.is_empty() {
+        let config = settings(session, address, RequestCode::GetBrokerConfig).await.unwrap_or_default();
+        let list = config.get("namesrvAddr").map_or("", String::as_str);
+        name_servers
+            .extend(list.split(';').map(str::trim).filter(|item| !item.is_empty()).map(str::to_owned));
+    }
+    let mut peers: BTreeSet<String> = status.leader_address.iter().cloned().collect();
+    let request = Command::request(RequestCode::GetBrokerClusterInfo);
+    let lookups = name_servers.iter().map(|server| session.call(server, request.clone(), LEADER_PATIENCE));
+    for response in join_all(lookups).await.into_iter().flatten() {
+        let group =
+            response.json::<ClusterInfo>().ok().and_then(|mut info| info.broker_addr_table.remove(&name));
+        peers.extend(group.into_iter().flat_map(|group| group.broker_addrs.into_values()));
+    }
+    let mut statuses = vec![(address.to_owned(), status)];
+    for (peer, response) in
+        statuses_of(session, peers.iter().filter(|peer| *peer != address), CALL_TIMEOUT).await
+    {
+        statuses.extend(
+            response.ok().filter(|other| other.group == name && other.id != id).map(|other| (peer, other)),
+        );
+    }
+    let mut group = RaftGroup::of(&name, statuses);
+    group.replicas.sort_by_key(|replica| replica.status.id != id);
+    Ok(group)
+}
+
 impl RaftGroup {
     pub(super) fn of(group: &str, answers: Vec<(String, RaftStatus)>) -> Self {
         let leader = leader_of(answers.iter().map(|(_, status)| status));
@@ -175,16 +204,17 @@ impl RaftGroup {
 }
 
 /// Complains of what is wrong with a group, so that the exit code tells.
-fn report(group: &RaftGroup, out: &mut Output<'_>) {
+fn report(group: &RaftGroup, requires_all: bool, out: &mut Output<'_>) {
     if group.leader().is_none() {
         out.problem(&anyhow!("group {} has no leader", group.group));
     }
     for member in &group.unreachable {
         let (id, address) = (member.id, &member.raft_address);
-        out.problem(&anyhow!(
+        let absence = anyhow!(
             "n{id} of group {} (Raft address {address}) is down or not registered with the name server",
             group.group
-        ));
+        );
+        if requires_all { out.problem(&absence) } else { out.notice(absence) }
     }
 }
 

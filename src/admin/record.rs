@@ -5,8 +5,11 @@ use std::io::Read;
 use std::path::PathBuf;
 
 use anyhow::{Result, anyhow};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD as BASE64;
 use serde::Serialize;
 
+use super::charset::Charset;
 use super::output::Output;
 use super::time::timestamp;
 use super::topic::java_map;
@@ -87,13 +90,22 @@ impl Stored {
             prepared_transaction_offset: record.prepared_transaction_offset,
             properties,
             body: text.map(str::to_owned),
-            body_base64: text.is_none().then(|| base64(&bytes)),
+            body_base64: text.is_none().then(|| BASE64.encode(&bytes)),
             bytes,
         }
     }
 
     pub(super) fn property(&self, name: &str) -> Option<&str> {
         self.properties.get(name).map(String::as_str)
+    }
+
+    /// Returns the body as text. JSON output gets the same text, unless the character set is UTF-8.
+    pub(super) fn decode_body(&mut self, charset: Charset) -> String {
+        let text = charset.decode(&self.bytes).into_owned();
+        if charset != Charset::UTF_8 {
+            self.body = Some(text.clone());
+        }
+        text
     }
 
     /// Prints one line for each field, as `queryMsgById` does. The body goes to a file whose path is printed.
@@ -168,44 +180,21 @@ impl Stored {
     }
 }
 
-/// Returns the body as the producer gave it; one that cannot be decompressed here as it is stored.
+/// Returns the body as the producer sent it, or as it is stored if it cannot be decompressed.
 fn inflate(record: &Record<'_>) -> Vec<u8> {
-    let stored = || record.body.to_vec();
-    if !record.sys_flag.has(SysFlag::COMPRESSED) || !matches!(record.sys_flag.0 & COMPRESSION_BITS, 0 | 0x300)
-    {
-        return stored();
-    }
+    let is_compressed = record.sys_flag.has(SysFlag::COMPRESSED);
+    let body = is_compressed.then(|| decompress(record.sys_flag.0 & COMPRESSION_BITS, record.body));
+    body.flatten().unwrap_or_else(|| record.body.to_vec())
+}
+
+fn decompress(kind: i32, stored: &[u8]) -> Option<Vec<u8>> {
+    let decoder: Box<dyn Read> = match kind {
+        0 | 0x300 => Box::new(flate2::read::ZlibDecoder::new(stored)),
+        0x100 => Box::new(lz4_flex::frame::FrameDecoder::new(stored)),
+        0x200 => Box::new(ruzstd::decoding::StreamingDecoder::new(stored).ok()?),
+        _ => return None,
+    };
     let mut body = Vec::new();
-    let mut reader = flate2::read::ZlibDecoder::new(record.body).take(INFLATED_MAX);
-    if reader.read_to_end(&mut body).is_ok() { body } else { stored() }
-}
-
-fn base64(bytes: &[u8]) -> String {
-    const DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    let mut text = String::with_capacity(bytes.len().div_ceil(3) * 4);
-    for chunk in bytes.chunks(3) {
-        let mut word = 0;
-        for at in 0..3 {
-            word = word << 8 | u32::from(chunk.get(at).copied().unwrap_or(0));
-        }
-        for digit in 0..4 {
-            let six = usize::try_from(word >> (18 - 6 * digit) & 63).unwrap_or(0);
-            text.push(if digit <= chunk.len() { char::from(DIGITS[six]) } else { '=' });
-        }
-    }
-    text
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn bytes_are_written_as_base64() {
-        for (bytes, text) in [("", ""), ("f", "Zg=="), ("fo", "Zm8="), ("foo", "Zm9v"), ("foob", "Zm9vYg==")]
-        {
-            assert_eq!(base64(bytes.as_bytes()), text);
-        }
-        assert_eq!(base64(&[0xff, 0xfe, 0xfd]), "//79");
-    }
+    decoder.take(INFLATED_MAX + 1).read_to_end(&mut body).ok()?;
+    (body.len() as u64 <= INFLATED_MAX).then_some(body)
 }

@@ -1,16 +1,28 @@
-//! `sendMessage`.
+//! `sendMessage`, and the producer that other commands send with.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::LazyLock;
+use std::time::Duration;
 
 use anyhow::{Result, anyhow, bail};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::output::Output;
+use super::queue::describe;
 use super::session::{CALL_TIMEOUT, Session, accept};
+use super::trace;
 use crate::env::{Clock, Random};
 use crate::message::{Properties, UniqueIds, key};
 use crate::model::{MessageQueue, Topic, system_topic};
 use crate::remoting::body::TopicRouteData;
 use crate::remoting::header::{SendMessageHeaderV2, SendMessageResponseHeader};
 use crate::remoting::{Command, RequestCode, ResponseCode};
+
+/// One generator for the process, so that messages sent in the same millisecond get different IDs.
+static UNIQUE_IDS: LazyLock<UniqueIds> = LazyLock::new(|| {
+    UniqueIds::new(crate::config::local_address().into(), std::process::id(), Clock::system())
+});
 
 /// Options of `sendMessage`.
 #[derive(Debug, clap::Args)]
@@ -33,72 +45,149 @@ pub(super) struct SendMessage {
     /// Send to this queue ID; requires -b [default: a random one]
     #[arg(short = 'i', long = "qid", requires = "broker")]
     pub(super) queue_id: Option<u32>,
-    /// Message tracing is not supported; only false is accepted
-    #[arg(short = 'm', long = "msgTraceEnable", value_parser = ["false"])]
-    pub(super) trace: Option<String>,
+    /// Also publish a trace of the send, for queryMsgTraceById [default: false]
+    #[arg(short = 'm', long = "msgTraceEnable")]
+    pub(super) trace: Option<bool>,
 }
 
 impl SendMessage {
     pub(super) async fn run(self, session: &Session, out: &mut Output<'_>) -> Result<()> {
         let topic = Topic::new(self.topic.trim());
-        let (queue, address) = self.choose(session, &topic).await?;
-        let clock = Clock::system();
-        let unique_id =
-            UniqueIds::new(crate::config::local_address().into(), std::process::id(), clock.clone()).next();
-        let mut properties = Properties::new("");
-        properties.set(key::UNIQ_KEY, &unique_id);
-        properties.set(key::WAIT, "true");
-        if let Some(tags) = &self.tags {
-            properties.set(key::TAGS, tags.trim());
+        let mut queues = writable_queues(session, &topic).await?;
+        queues.retain(|(queue, _)| {
+            self.broker.as_ref().is_none_or(|name| name.trim() == queue.broker_name)
+                && self.queue_id.is_none_or(|id| u32::try_from(queue.queue_id) == Ok(id))
+        });
+        if queues.is_empty() {
+            bail!("topic {topic} has no matching writable queue; check -b, -i and mqadmin topicRoute");
         }
-        if let Some(keys) = &self.keys {
-            properties.set(key::KEYS, keys.trim());
+        let (queue, address) = choose(queues, &topic)?;
+        let mut message = Outgoing::new(self.body.trim().as_bytes().to_vec());
+        for (name, value) in [(key::TAGS, &self.tags), (key::KEYS, &self.keys)] {
+            message.properties.extend(value.as_ref().map(|value| (name.to_owned(), value.trim().to_owned())));
         }
-        let group = clock.now_ms().to_string();
-        let header = SendMessageHeaderV2::new(&group, &queue, properties.as_str(), clock.now_ms());
-        let body = self.body.trim().as_bytes().to_vec();
-        let request = Command::request(RequestCode::SendMessageV2).with_header(&header).with_body(body);
-        let answer = session.call(&address, request, CALL_TIMEOUT).await?;
-        let (status, answer) = match answer.response_code() {
-            Some(ResponseCode::FlushDiskTimeout) => ("FLUSH_DISK_TIMEOUT", answer),
-            Some(ResponseCode::FlushSlaveTimeout) => ("FLUSH_SLAVE_TIMEOUT", answer),
-            Some(ResponseCode::SlaveNotAvailable) => ("SLAVE_NOT_AVAILABLE", answer),
-            _ => ("SEND_OK", accept(&address, answer)?),
-        };
-        let stored: SendMessageResponseHeader = answer.header()?;
+        let sent = message.send(session, &queue, &address).await?;
         out.line(format_args!(
             "{:<32}  {:<4}  {:<20}    {}",
             "#Broker Name", "#QID", "#Send Result", "#MsgId"
         ))?;
-        let (broker, queue_id) = (&queue.broker_name, stored.queue_id);
-        out.line(format_args!("{broker:<32}  {queue_id:<4}  {status:<20}    {unique_id}"))?;
-        out.json(&json!({
-            "brokerName": broker, "queueId": queue_id, "queueOffset": stored.queue_offset, "sendStatus": status,
-            "msgId": unique_id, "offsetMsgId": stored.msg_id,
-        }))
+        let Sent { queue, status, msg_id, .. } = &sent;
+        out.line(format_args!("{:<32}  {:<4}  {status:<20}    {msg_id}", queue.broker_name, queue.queue_id))?;
+        if self.trace == Some(true)
+            && let Err(error) = trace::publish(session, &message, &sent).await
+        {
+            out.notice(format_args!("the message was sent, but its trace was not: {error:#}"));
+        }
+        out.json(&sent.to_json())
+    }
+}
+
+/// A message to send.
+#[derive(Debug)]
+pub(super) struct Outgoing {
+    /// The producer group.
+    pub(super) group: String,
+    pub(super) flag: i32,
+    /// Without UNIQ_KEY, each send gets a new unique ID.
+    pub(super) properties: BTreeMap<String, String>,
+    pub(super) body: Vec<u8>,
+}
+
+/// The result of a send.
+#[derive(Debug)]
+pub(super) struct Sent {
+    /// The name of Java's `SendStatus`.
+    pub(super) status: &'static str,
+    pub(super) msg_id: String,
+    pub(super) offset_msg_id: String,
+    pub(super) queue: MessageQueue,
+    pub(super) queue_offset: i64,
+    pub(super) address: String,
+    pub(super) region: String,
+    pub(super) born_timestamp: i64,
+    pub(super) latency: Duration,
+}
+
+impl Outgoing {
+    pub(super) fn new(body: Vec<u8>) -> Self {
+        Self { group: Clock::system().now_ms().to_string(), flag: 0, properties: BTreeMap::new(), body }
     }
 
-    /// Chooses a queue that may be written, at random, and its master.
-    async fn choose(&self, session: &Session, topic: &Topic) -> Result<(MessageQueue, String)> {
-        let queues = writable_queues(session, topic).await?;
-        let wanted: Vec<_> = queues
-            .into_iter()
-            .filter(|(queue, _)| self.broker.as_ref().is_none_or(|name| name.trim() == queue.broker_name))
-            .filter(|(queue, _)| self.queue_id.is_none_or(|id| u32::try_from(queue.queue_id) == Ok(id)))
-            .collect();
-        if wanted.is_empty() {
-            bail!("topic {topic} has no matching writable queue; check -b, -i and mqadmin topicRoute");
-        }
-        let count = u32::try_from(wanted.len())?;
-        let chosen = usize::try_from(Random::from_machine().below(count))?;
-        wanted.into_iter().nth(chosen).ok_or_else(|| anyhow!("no writable queue"))
+    /// Sends the message once, to the broker at `address`.
+    pub(super) async fn send(&self, session: &Session, queue: &MessageQueue, address: &str) -> Result<Sent> {
+        let msg_id = self.properties.get(key::UNIQ_KEY).cloned().unwrap_or_else(|| UNIQUE_IDS.next());
+        let mut properties = Properties::new("");
+        properties.set(key::UNIQ_KEY, &msg_id);
+        self.properties.iter().for_each(|(name, value)| properties.set(name, value));
+        properties.set(key::WAIT, "true");
+        let clock = Clock::system();
+        let (born_timestamp, start) = (clock.now_ms(), clock.instant());
+        let header = SendMessageHeaderV2 {
+            flag: self.flag,
+            ..SendMessageHeaderV2::new(&self.group, queue, properties.as_str(), born_timestamp)
+        };
+        let request =
+            Command::request(RequestCode::SendMessageV2).with_header(&header).with_body(self.body.clone());
+        let response = session.call(address, request, CALL_TIMEOUT).await?;
+        let (status, response) = match response.response_code() {
+            Some(ResponseCode::FlushDiskTimeout) => ("FLUSH_DISK_TIMEOUT", response),
+            Some(ResponseCode::FlushSlaveTimeout) => ("FLUSH_SLAVE_TIMEOUT", response),
+            Some(ResponseCode::SlaveNotAvailable) => ("SLAVE_NOT_AVAILABLE", response),
+            _ => ("SEND_OK", accept(address, response)?),
+        };
+        let stored: SendMessageResponseHeader = response.header()?;
+        Ok(Sent {
+            status,
+            msg_id,
+            offset_msg_id: stored.msg_id,
+            queue: MessageQueue { queue_id: stored.queue_id, ..queue.clone() },
+            queue_offset: stored.queue_offset,
+            address: address.to_owned(),
+            region: response.ext_fields.get(key::MSG_REGION).unwrap_or("DefaultRegion").to_owned(),
+            born_timestamp,
+            latency: clock.elapsed(start),
+        })
     }
+}
+
+impl Sent {
+    pub(super) fn to_json(&self) -> Value {
+        json!({
+            "brokerName": self.queue.broker_name, "queueId": self.queue.queue_id, "queueOffset": self.queue_offset,
+            "sendStatus": self.status, "msgId": self.msg_id, "offsetMsgId": self.offset_msg_id,
+        })
+    }
+}
+
+/// Formats the result like Java's `SendResult.toString`.
+impl fmt::Display for Sent {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { status, msg_id, offset_msg_id, queue, queue_offset, .. } = self;
+        write!(
+            f,
+            "SendResult [sendStatus={status}, msgId={msg_id}, offsetMsgId={offset_msg_id}, messageQueue={}, \
+             queueOffset={queue_offset}, recallHandle=null]",
+            describe(queue)
+        )
+    }
+}
+
+/// Chooses one of the queues of a topic at random.
+pub(super) fn choose(queues: Vec<(MessageQueue, String)>, topic: &Topic) -> Result<(MessageQueue, String)> {
+    let chosen = Random::from_machine().below(u32::try_from(queues.len())?.max(1));
+    let queue = queues.into_iter().nth(usize::try_from(chosen)?);
+    queue.ok_or_else(|| anyhow!("topic {topic} has no writable queue; check mqadmin topicRoute"))
+}
+
+/// Returns the writable queues of a route, each with the address of its master.
+pub(super) fn queues_of_route(route: &TopicRouteData, topic: &Topic) -> Vec<(MessageQueue, String)> {
+    writable(route, topic, u32::MAX)
 }
 
 /// Returns the queues that a producer may choose from, each with the address of its master.
 pub(super) async fn writable_queues(session: &Session, topic: &Topic) -> Result<Vec<(MessageQueue, String)>> {
     match session.route(topic).await {
-        Ok(route) => Ok(writable(&route, topic, u32::MAX)),
+        Ok(route) => Ok(queues_of_route(&route, topic)),
         Err(error) => {
             // As producers do: a topic that does not exist yet goes where TBW102 is.
             let template = session.route(&Topic::new(system_topic::AUTO_CREATE)).await;

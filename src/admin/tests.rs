@@ -89,7 +89,7 @@ async fn mqadmin(answers: Answers, line: &str) -> Ran {
     let args = line.split(' ').map(|arg| arg.replace("ADDRESS", &address).replace('~', " "));
     let (mut out, mut err) = (Vec::new(), Vec::new());
     let args = std::iter::once("mqadmin".to_owned()).chain(args).map(OsString::from);
-    let code = run(args.collect(), &mut out, &mut err).await;
+    let code = run(args.collect(), &mut out, &mut err, false).await;
     let _ = stop.send(());
     serving.await.unwrap();
     let shown = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap().replace(&address, "ADDRESS");
@@ -284,7 +284,7 @@ async fn topics_of_a_file_are_sent_together() {
 
     Disk::real().replace(&path, b"[{").unwrap();
     let ran = mqadmin(cluster(), &line).await;
-    assert!(ran.err.contains(&format!("read {}", path.display())) && ran.code == 1, "{}", ran.err);
+    assert!(ran.err.contains(&format!("{}, line 1: ", path.display())) && ran.code == 1, "{}", ran.err);
 }
 
 #[tokio::test]
@@ -791,7 +791,7 @@ async fn wrong_command_lines_are_exit_code_2() {
         let ran = mqadmin(Answers::new(), line).await;
         assert_eq!((ran.out.as_str(), ran.code), (expected, 2), "{line}");
         assert!(!ran.err.is_empty(), "{line}");
-        let is_unknown = ran.err.starts_with("mqadmin: nosuch is unknown or not implemented; ");
+        let is_unknown = ran.err.starts_with("mqadmin: unknown command nosuch; ");
         assert_eq!(is_unknown, !expected.is_empty(), "{line}: {}", ran.err);
     }
 }

@@ -29,11 +29,20 @@ pub(super) fn parse(text: &str) -> Option<i64> {
     if !in_range || !in_day || !(0..1000).contains(&ms) {
         return None;
     }
-    let local_s = days_since_1970(year, month, day) * 86_400 + hour * 3600 + minute * 60 + second;
+    let days = days_since_1970(year, month, day);
+    if civil(days) != (year, month, day) {
+        return None;
+    }
+    let local_s = days * 86_400 + hour * 3600 + minute * 60 + second;
     // The offset at the local time, corrected once, is exact but for the hour that a switch repeats.
     let zone = Zone::of_machine();
     let guess = local_s - zone.offset_s(local_s);
     Some((local_s - zone.offset_s(guess)) * 1000 + ms)
+}
+
+/// Parses the value of a command-line option.
+pub(super) fn parse_option(text: &str) -> Result<i64, String> {
+    parse(text.trim()).ok_or_else(|| "expected Unix milliseconds or yyyy-MM-dd#HH:mm:ss:SSS".into())
 }
 
 fn date_time(ms: i64) -> String {
@@ -58,7 +67,14 @@ mod tests {
         let text = timestamp(ms).replace(' ', "#").replace(',', ":");
         assert_eq!(parse(&text), Some(ms));
         assert_eq!(parse("17"), Some(17));
-        for wrong in ["", "x", "2026-01-01", "2026-13-01#00:00:00:000", "2026-01-01#00:00:00"] {
+        for wrong in [
+            "",
+            "x",
+            "2026-01-01",
+            "2026-13-01#00:00:00:000",
+            "2026-02-30#00:00:00:000",
+            "2026-01-01#00:00:00",
+        ] {
             assert_eq!(parse(wrong), None, "{wrong}");
         }
     }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Result, anyhow, bail};
 use serde_json::json;
 
 use super::broker::{Where, settings};
@@ -11,7 +11,6 @@ use super::namesrv::put_kv;
 use super::output::{Output, front};
 use super::session::{Session, is_refused, route_of};
 use super::time::timestamp;
-use crate::env::Disk;
 use crate::model::{Group, MessageQueue, Perm, Topic, TopicConfig, system_topic};
 use crate::remoting::body::{
     ClusterInfo, CreateTopicListRequestBody, TopicOffset, TopicRouteData, TopicStatsTable,
@@ -24,7 +23,7 @@ use crate::remoting::json::{self, Style};
 use crate::remoting::{Command, RequestCode, ResponseCode};
 
 /// Namespace of the key-value table in which the order of ordered topics is kept.
-const ORDER_NAMESPACE: &str = "ORDER_TOPIC_CONFIG";
+pub(super) const ORDER_NAMESPACE: &str = "ORDER_TOPIC_CONFIG";
 
 /// Options of `updateTopic`.
 #[derive(Debug, clap::Args)]
@@ -129,9 +128,10 @@ pub(super) struct UpdateTopicList {
 
 impl UpdateTopicList {
     pub(super) async fn run(self, session: &Session, out: &mut Output<'_>) -> Result<()> {
-        let reading = || format!("read {}", self.file.display());
-        let text = Disk::real().read(&self.file).with_context(reading)?;
-        let topic_config_list: Vec<TopicConfig> = json::from_slice(&text).with_context(reading)?;
+        let topic_config_list: Vec<TopicConfig> = super::json_input::read(&self.file, out)?;
+        if let Some(at) = topic_config_list.iter().position(|config| config.topic_name.as_str().is_empty()) {
+            bail!("{}: entry {} has no topicName", self.file.display(), at + 1);
+        }
         let count = topic_config_list.len();
         let request = Command::request(RequestCode::UpdateAndCreateTopicList)
             .with_json(&CreateTopicListRequestBody { topic_config_list });
@@ -170,14 +170,19 @@ fn put_request(config: &TopicConfig) -> Result<Command> {
     Ok(Command::request(RequestCode::UpdateAndCreateTopic).with_header(&header))
 }
 
-async fn order_of(session: &Session, topic: &str) -> Result<BTreeMap<String, String>> {
+/// Returns the queue layout that the name servers hold for an ordered topic.
+pub(super) async fn order_conf(session: &Session, topic: &str) -> Result<Option<String>> {
     let header = KvConfigRequestHeader { namespace: ORDER_NAMESPACE.into(), key: topic.into() };
     let request = Command::request(RequestCode::GetKvConfig).with_header(&header);
-    let value = match session.ask_name_server(request).await {
-        Ok((_, answer)) => answer.header::<GetKvConfigResponseHeader>()?.value.unwrap_or_default(),
-        Err(error) if is_refused(&error, ResponseCode::QueryNotFound) => String::new(),
-        Err(error) => return Err(error),
-    };
+    match session.ask_name_server(request).await {
+        Ok((_, answer)) => Ok(answer.header::<GetKvConfigResponseHeader>()?.value),
+        Err(error) if is_refused(&error, ResponseCode::QueryNotFound) => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+async fn order_of(session: &Session, topic: &str) -> Result<BTreeMap<String, String>> {
+    let value = order_conf(session, topic).await?.unwrap_or_default();
     let entries = value.split(';').filter_map(|entry| Some((entry.split_once(':')?.0, entry)));
     Ok(entries.map(|(broker, entry)| (broker.to_owned(), entry.to_owned())).collect())
 }

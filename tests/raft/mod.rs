@@ -19,6 +19,7 @@ mod light_queues;
 mod load;
 mod locks;
 mod members;
+mod mqadmin;
 mod namesrv;
 mod net;
 mod operations;

@@ -33,10 +33,11 @@ async fn raft_status_has_a_row_for_each_replica() {
 }
 
 #[tokio::test]
-async fn one_replica_answers_for_itself_alone() {
-    let printed = prints(status(LEADER), "raftStatus -b ADDRESS").await;
+async fn absent_peers_of_an_addressed_replica_are_a_warning() {
+    let Ran { out: printed, err, code, .. } = mqadmin(status(LEADER), "raftStatus -b ADDRESS").await;
+    assert!(code == 0 && err.starts_with("mqadmin: warning: n2 of group broker-a "), "{err}");
     assert!(printed.contains("\nbroker-a              n1     LEADER "), "{printed}");
-    let printed = prints(status(LEADER), "raftStatus -b ADDRESS -o json").await;
+    let printed = mqadmin(status(LEADER), "raftStatus -b ADDRESS -o json").await.out;
     let groups: serde_json::Value = serde_json::from_str(&printed).unwrap();
     assert_eq!(groups[0]["group"], "broker-a");
     assert_eq!(groups[0]["replicas"][0]["address"], "ADDRESS");

@@ -1,0 +1,98 @@
+//! The command table: for each command, its summary in `mqadmin help` and the type that holds its options.
+
+use anyhow::Result;
+
+use super::output::Output;
+use super::session::Session;
+use super::{
+    allocate, cleanup, cold_data, completion, consumer_status, dlq, export, group_config, message, offset,
+    order_conf, print, producer, query_cq, send_latency, stats, trace,
+};
+
+/// Generates the subcommand enum and its dispatch from one list.
+macro_rules! commands {
+    ($($(#[$attribute:meta])* $name:ident($options:ty),)+) => {
+        #[derive(Debug, clap::Subcommand)]
+        #[command(rename_all = "camelCase")]
+        pub(super) enum Command {
+            $($(#[$attribute])* $name($options),)+
+        }
+
+        impl Command {
+            pub(super) async fn run(self, session: &Session, out: &mut Output<'_>) -> Result<()> {
+                match self {
+                    $(Self::$name(options) => Box::pin(options.run(session, out)).await,)+
+                }
+            }
+        }
+    };
+}
+
+commands! {
+    /// Move the offsets of a consumer group to a point in time
+    ResetOffsetByTime(offset::ResetOffsetByTime),
+    /// Move the offsets of a consumer group to the end of a topic
+    SkipAccumulatedMessage(offset::SkipAccumulatedMessage),
+    /// Copy the offsets of one consumer group to another
+    CloneGroupOffset(offset::CloneGroupOffset),
+    /// List the dead letters of a consumer group
+    ListDeadLetters(dlq::ListDeadLetters),
+    /// Deliver dead letters to their consumer group again
+    RedeliverDeadLetters(dlq::RedeliverDeadLetters),
+    /// Show the throughput and lag of all topics and consumer groups
+    StatsAll(stats::StatsAll),
+    /// Show the offsets and lag of all consumer groups on one broker
+    BrokerConsumeStats(stats::BrokerConsumeStats),
+    /// Show the internal state of the clients of a consumer group
+    ConsumerStatus(consumer_status::ConsumerStatus),
+    /// Show the configuration of a consumer group
+    GetConsumerConfig(group_config::GetConsumerConfig),
+    /// Create or update the consumer groups listed in a JSON file
+    UpdateSubGroupList(group_config::UpdateSubGroupList),
+    /// Set whether a consumer group pulls or pops a topic
+    SetConsumeMode(group_config::SetConsumeMode),
+    /// Show how the queues of a topic would be assigned to a list of consumers
+    #[command(name = "allocateMQ")]
+    AllocateMq(allocate::AllocateMq),
+    /// List all producers that are connected to a broker
+    Producer(producer::Producer),
+    /// Find a message by its queue and offset
+    QueryMsgByOffset(message::QueryMsgByOffset),
+    /// Show the trace of a message: who sent it and who consumed it
+    QueryMsgTraceById(trace::QueryMsgTraceById),
+    /// Print the messages of one queue, or count them by tag
+    PrintMsgByQueue(print::PrintMsgByQueue),
+    /// Show ConsumeQueue entries
+    QueryCq(query_cq::QueryCq),
+    /// Send test messages to a topic and show their latency
+    #[command(name = "checkMsgSendRT")]
+    CheckMsgSendRt(send_latency::CheckMsgSendRt),
+    /// Send test messages to every broker group repeatedly and show their average latency
+    #[command(name = "clusterRT")]
+    ClusterRt(send_latency::ClusterRt),
+    /// Send test messages to one broker group and show each result
+    SendMsgStatus(send_latency::SendMsgStatus),
+    /// Export topics and consumer groups to a JSON file
+    ExportMetadata(export::ExportMetadata),
+    /// Export the size and main settings of a cluster to a JSON file
+    ExportConfigs(export::ExportConfigs),
+    /// Export the throughput, disk usage and client versions of a cluster to a JSON file
+    ExportMetrics(export::ExportMetrics),
+    /// Show, set or delete the queue layout of an ordered topic on the name servers
+    UpdateOrderConf(order_conf::UpdateOrderConf),
+    /// Delete ConsumeQueues whose messages have all expired
+    #[command(name = "cleanExpiredCQ")]
+    CleanExpiredCq(cleanup::CleanExpiredCq),
+    /// Delete the ConsumeQueues of topics that no longer exist
+    CleanUnusedTopic(cleanup::CleanUnusedTopic),
+    /// Delete expired CommitLog files now
+    DeleteExpiredCommitLog(cleanup::DeleteExpiredCommitLog),
+    /// Show the cold-read thresholds of brokers
+    GetColdDataFlowCtrInfo(cold_data::GetColdDataFlowCtrInfo),
+    /// Set the cold-read threshold of a consumer group; Quorate stores it but does not enforce it
+    UpdateColdDataFlowCtrGroupConfig(cold_data::UpdateColdDataFlowCtrGroupConfig),
+    /// Remove the cold-read threshold of a consumer group
+    RemoveColdDataFlowCtrGroupConfig(cold_data::RemoveColdDataFlowCtrGroupConfig),
+    /// Print a shell completion script for mqadmin
+    Completion(completion::Completion),
+}

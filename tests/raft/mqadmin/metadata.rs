@@ -1,0 +1,114 @@
+//! Commands that change and export topics, consumer groups and broker settings.
+
+use quorate::env::Disk;
+use quorate::remoting::{Command, RequestCode};
+use serde_json::{Value, json};
+
+use super::{Admin, assert_row};
+
+pub(super) async fn run(admin: &Admin) {
+    json_files(admin).await;
+    tokio::join!(exports(admin), settings(admin));
+}
+
+async fn json_files(admin: &Admin) {
+    let write = |name: &str, bytes: &[u8]| Disk::real().replace(&admin.directory.join(name), bytes).unwrap();
+    write(
+        "topics.json",
+        "\u{feff}[{\"topicName\":\"Listed\",\n\"readQueueNums\":5,\"writeQueueNum\":5}]".as_bytes(),
+    );
+    let warning = "warning: topics.json, line 2: unknown field \"writeQueueNum\"";
+    admin.complains("updateTopicList -c DefaultCluster -f topics.json", 0, warning).await;
+    admin.route("Listed").await;
+
+    let groups = r#"[{"groupName":"Listed","retryMaxTimes":3}]"#;
+    let utf16: Vec<u8> = format!("\u{feff}{groups}").encode_utf16().flat_map(u16::to_le_bytes).collect();
+    write("groups.json", &utf16);
+    admin.prints("updateSubGroupList -c DefaultCluster -f groups.json").await;
+    assert_row(&admin.prints("getConsumerConfig -g Listed").await, "retryMaxTimes = 3");
+    admin.complains("getConsumerConfig -g Unlisted", 1, "Unlisted does not exist").await;
+
+    for (text, error) in [
+        (
+            "[\n{\"retryMaxTimes\":\n\"x\"}]",
+            "wrong.json, line 3, field \"retryMaxTimes\": x is not an integer",
+        ),
+        ("\n{}", "wrong.json, line 2: expected an array"),
+        ("[{\"groupName\":\"G\"},\n{\n", "wrong.json, line 2: unexpected end of input"),
+        ("[{\"groupName\":\"G\"},{}]", "wrong.json: entry 2 has no groupName"),
+    ] {
+        write("wrong.json", text.as_bytes());
+        let ran = admin.run("updateSubGroupList -c DefaultCluster -f wrong.json").await;
+        assert_eq!((ran.code, ran.err), (Some(1), format!("mqadmin: {error}\n")));
+    }
+}
+
+async fn exports(admin: &Admin) {
+    let export = async |line: &str, name: &str| -> Value {
+        assert_eq!(
+            admin.prints(&format!("{line} -f export")).await,
+            format!("export export/{name} success\n")
+        );
+        serde_json::from_slice(&Disk::real().read(&admin.directory.join("export").join(name)).unwrap())
+            .unwrap()
+    };
+    let metadata = export("exportMetadata -c DefaultCluster", "metadata.json").await;
+    let (topics, groups) = (&metadata["topicConfigTable"], &metadata["subscriptionGroupTable"]);
+    assert_eq!(
+        (&topics["Listed"]["readQueueNums"], &groups["Listed"]["retryMaxTimes"]),
+        (&json!(5), &json!(3))
+    );
+    for built_in in [&topics["TBW102"], &topics["broker-a"], &groups["TOOLS_CONSUMER"]] {
+        assert_eq!(built_in, &Value::Null);
+    }
+    assert_eq!(groups["Unlisted"], Value::Null, "getConsumerConfig creates no group");
+    let only = export(&format!("exportMetadata -b {} -t", admin.broker), "topic.json").await;
+    assert_eq!(
+        (&only["topicConfigTable"]["Listed"], &only["subscriptionGroupTable"]),
+        (&topics["Listed"], &Value::Null)
+    );
+
+    let configs = export("exportConfigs -c DefaultCluster", "configs.json").await;
+    assert_eq!(
+        configs["clusterScale"],
+        json!({ "namesrvSize": 1, "masterBrokerSize": 1, "slaveBrokerSize": 2 })
+    );
+    assert_eq!(configs["brokerConfigs"]["broker-a"]["traceTopicEnable"], "true");
+
+    let metrics = export("exportMetrics -c DefaultCluster", "metrics.json").await;
+    let quota = &metrics["evaluateReport"]["broker-a"]["runtimeQuota"];
+    assert!(
+        quota["topicSize"].as_u64() >= Some(1) && quota["diskRatio"]["commitLogDiskRatio"].is_string(),
+        "{quota}"
+    );
+    assert_eq!(metrics["totalData"]["totalTps"]["totalNormalInTps"], quota["tps"]["normalInTps"]);
+}
+
+async fn settings(admin: &Admin) {
+    admin.prints("setConsumeMode -c DefaultCluster -t Listed -g Listed -m pop -q 2").await;
+    let modes: Value =
+        admin.peer.ok(Command::request(RequestCode::GetAllMessageRequestMode)).await.json().unwrap();
+    let mode = &modes["messageRequestModeMap"]["Listed"]["Listed"];
+    assert_eq!((&mode["mode"], &mode["popShareQueueNum"]), (&json!("POP"), &json!(2)), "{modes}");
+
+    let allocation = admin.json("allocateMQ -t Listed -i b,a").await;
+    let ids = |id: &str| -> Value {
+        allocation["result"][id].as_array().unwrap().iter().map(|q| q["queueId"].clone()).collect()
+    };
+    assert_eq!([ids("a"), ids("b")], [json!([0, 1, 2]), json!([3, 4])]);
+
+    admin.prints("updateOrderConf -t Ordered -m put -v broker-a:2").await;
+    assert_eq!(admin.json("updateOrderConf -t Ordered -m get").await["orderConf"], "broker-a:2");
+    admin.complains("updateOrderConf -t Ordered -m put -v broker-a=2", 2, "BROKER_NAME:QUEUES").await;
+    admin.prints("updateOrderConf -t Ordered -m delete").await;
+    admin.complains("updateOrderConf -t Ordered -m get", 1, "no order configuration").await;
+
+    let thresholds = async || -> Value {
+        let all = admin.json("getColdDataFlowCtrInfo -c DefaultCluster").await;
+        all.as_object().unwrap().values().map(|info| info["configTable"]["Listed"].clone()).collect()
+    };
+    admin.prints("updateColdDataFlowCtrGroupConfig -c DefaultCluster -g Listed -v 1024").await;
+    assert_eq!(thresholds().await, json!([1024, 1024, 1024]));
+    admin.prints("removeColdDataFlowCtrGroupConfig -c DefaultCluster -g Listed").await;
+    assert_eq!(thresholds().await, json!([null, null, null]));
+}

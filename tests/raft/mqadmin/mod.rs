@@ -1,0 +1,116 @@
+//! `mqadmin` against a running Raft group. The scenarios share one group and use separate topics and consumer groups.
+
+mod consumers;
+mod dead_letters;
+mod messages;
+mod metadata;
+mod offsets;
+mod replicas;
+
+use std::path::PathBuf;
+
+use serde_json::Value;
+
+use super::group::RaftGroup;
+use crate::harness::{Peer, wait};
+
+#[tokio::test]
+async fn commands_work_on_a_raft_group() {
+    let _turn = super::beside_others().await;
+    // A failover in the middle of a scenario would fail commands that do not retry.
+    let patient = ["raftElectionTimeoutMinMs=3000", "raftElectionTimeoutMaxMs=6000"];
+    let mut group = RaftGroup::start(&[&patient[..], &["traceTopicEnable=true"]].concat()).await;
+    let leader = group.healthy().await;
+    let broker = group.replicas[leader].address.to_string();
+    let admin = Admin {
+        namesrv: group.namesrv_addr.to_string(),
+        directory: group.folder.path().to_owned(),
+        peer: Peer::new(&broker),
+        broker,
+    };
+    wait("all replicas register", async || {
+        let route = admin.run("topicRoute -t TBW102 --output json").await;
+        let route: Value = serde_json::from_str(&route.out).ok()?;
+        let addresses = route["brokerDatas"][0]["brokerAddrs"].as_object()?;
+        (addresses.len() == 3 && addresses.get("0")? == &admin.broker).then_some(())
+    })
+    .await;
+    tokio::join!(
+        Box::pin(offsets::run(&admin)),
+        Box::pin(dead_letters::run(&admin)),
+        Box::pin(messages::run(&admin)),
+        Box::pin(consumers::run(&admin)),
+        Box::pin(metadata::run(&admin)),
+    );
+    Box::pin(replicas::run(&admin, &mut group, leader)).await;
+}
+
+struct Admin {
+    namesrv: String,
+    /// The working and temporary directory of the commands.
+    directory: PathBuf,
+    /// The leader's address.
+    broker: String,
+    peer: Peer,
+}
+
+#[derive(Debug)]
+struct Ran {
+    code: Option<i32>,
+    out: String,
+    err: String,
+}
+
+impl Admin {
+    /// Runs a command line whose arguments contain no spaces.
+    async fn run(&self, line: &str) -> Ran {
+        let mut process = tokio::process::Command::new(env!("CARGO_BIN_EXE_mqadmin"));
+        process.args(line.split(' ')).env("NAMESRV_ADDR", &self.namesrv).env("TMPDIR", &self.directory);
+        let output = process.current_dir(&self.directory).kill_on_drop(true).output().await.unwrap();
+        let text = |bytes| String::from_utf8(bytes).unwrap();
+        Ran { code: output.status.code(), out: text(output.stdout), err: text(output.stderr) }
+    }
+
+    /// Returns the output of a command that succeeds without a warning.
+    async fn prints(&self, line: &str) -> String {
+        let ran = self.run(line).await;
+        assert_eq!((ran.code, ran.err.as_str()), (Some(0), ""), "{line}");
+        ran.out
+    }
+
+    async fn json(&self, line: &str) -> Value {
+        serde_json::from_str(&self.prints(&format!("{line} --output json")).await).unwrap()
+    }
+
+    /// Asserts that a command exits with `code` and writes `text` to standard error.
+    async fn complains(&self, line: &str, code: i32, text: &str) -> Ran {
+        let ran = self.run(line).await;
+        assert!(ran.code == Some(code) && ran.err.contains(text), "{line}: {ran:?}");
+        ran
+    }
+
+    /// Creates a topic and waits for its route.
+    async fn topic(&self, topic: &str, queues: u32) {
+        self.prints(&format!("updateTopic -c DefaultCluster -t {topic} -r {queues} -w {queues}")).await;
+        self.route(topic).await;
+    }
+
+    async fn route(&self, topic: &str) {
+        let line = format!("topicRoute -t {topic}");
+        wait(&line, async || (self.run(&line).await.code == Some(0)).then_some(())).await;
+    }
+}
+
+/// Asserts that the output has a line that starts with these words.
+#[track_caller]
+fn assert_row(output: &str, words: &str) {
+    let words: Vec<_> = words.split(' ').collect();
+    let found = output.lines().any(|line| line.split_whitespace().collect::<Vec<_>>().starts_with(&words));
+    assert!(found, "no row {words:?} in:\n{output}");
+}
+
+/// Waits until the clock has passed `ms`, so that the next message gets a later store time.
+async fn after(ms: i64) {
+    let clock = quorate::env::Clock::system();
+    wait("the clock advances", async || (clock.now_ms() > ms).then_some(())).await;
+}
