@@ -15,6 +15,7 @@ use openraft::{OptionalSend, RaftLogReader};
 use tokio::sync::oneshot;
 
 use super::codec::{StateImage, decode_content, founding_to_bytes, term_of};
+use super::commit_hint::CommitHint;
 use super::files::Files;
 use super::machine::blocking;
 use super::proposal::Waiting;
@@ -44,6 +45,7 @@ struct Inner {
     entries: Arc<EntryLog>,
     store: Arc<Store>,
     files: Arc<Files>,
+    commit_hint: Arc<CommitHint>,
     waiting: Arc<Waiting>,
     vote: Mutex<Option<Vote>>,
     /// The last entry that the log once had and no longer has.
@@ -65,7 +67,18 @@ impl Log {
         let vote = Mutex::new(files.vote()?);
         let (purged, stopped) = (Mutex::new(purged), AtomicBool::new(false));
         let founding = Mutex::default();
-        Ok(Self(Arc::new(Inner { entries, store, files, waiting, vote, purged, stopped, founding })))
+        let commit_hint = Arc::new(CommitHint::new(Arc::clone(&files)));
+        Ok(Self(Arc::new(Inner {
+            entries,
+            store,
+            files,
+            commit_hint,
+            waiting,
+            vote,
+            purged,
+            stopped,
+            founding,
+        })))
     }
 
     /// Sets the commands that the first entry carries beside the membership.
@@ -258,10 +271,7 @@ impl RaftLogStorage<Types> for Log {
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
-        match committed {
-            Some(id) => self.0.files.note_committed(id),
-            None => Ok(()),
-        }
+        committed.map_or(Ok(()), |id| self.0.commit_hint.committed(id))
     }
 
     async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
@@ -284,11 +294,15 @@ impl RaftLogStorage<Types> for Log {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
+        let mut first_index = u64::MAX;
         for entry in entries {
+            first_index = first_index.min(entry.log_id.index());
             self.append_one(entry)?;
         }
+        let commit_hint = Arc::clone(&self.0.commit_hint);
+        commit_hint.submitted(first_index);
         let flushed = Box::new(move |result: Result<(), String>| {
-            callback.io_completed(result.map_err(io::Error::other));
+            callback.io_completed(result.map_err(io::Error::other).and_then(|()| commit_hint.flushed()));
         });
         self.0.entries.when_flushed(flushed);
         Ok(())

@@ -5,6 +5,7 @@
 //! and `transfer` are what operators ask for.
 
 mod codec;
+mod commit_hint;
 mod early_election;
 mod features;
 mod files;

@@ -7,31 +7,35 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
 use openraft::entry::RaftEntry;
-use openraft::storage::{EntryResponder, RaftLogStorage, RaftLogStorageExt, RaftStateMachine};
+use openraft::storage::{EntryResponder, IOFlushed, RaftLogStorage, RaftLogStorageExt, RaftStateMachine};
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::{OptionalSend, RaftLogReader, RaftSnapshotBuilder, StorageError};
 
 use super::files::Files;
 use super::log::Log;
 use super::types::{Entry, Image, LogId, Payload, Snapshot, SnapshotMeta, StoredMembership, Types, log_id};
-use crate::env::{Clock, Disk};
+use crate::env::{Clock, Disk, Faults};
 use crate::store::{EntryOptions, Listener, Store, StoreConfig};
 
 struct Builder;
 
 impl StoreBuilder<Types, Log, Counter, tempfile::TempDir> for Builder {
     async fn build(&self) -> Result<(tempfile::TempDir, Log, Counter), StorageError<Types>> {
-        let folder = tempfile::tempdir().unwrap();
-        let config =
-            StoreConfig { segment_bytes: 64 << 10, index: false, ..StoreConfig::new(folder.path().into()) };
-        let options = EntryOptions { sync: true, ..EntryOptions::default() };
-        let (disk, listener) = (Disk::real(), Listener::new(|_| {}));
-        let opened = Store::open_entries(config, options, disk.clone(), Clock::system(), listener).unwrap();
-        let files = Files::open(folder.path().join("raft"), disk).unwrap();
-        let log =
-            Log::new(Arc::new(opened.log), opened.store, Arc::new(files), Arc::default(), None).unwrap();
+        let (folder, log, _) = open(Disk::real());
         Ok((folder, log, Counter::default()))
     }
+}
+
+fn open(disk: Disk) -> (tempfile::TempDir, Log, Arc<Files>) {
+    let folder = tempfile::tempdir().unwrap();
+    let config =
+        StoreConfig { segment_bytes: 64 << 10, index: false, ..StoreConfig::new(folder.path().into()) };
+    let options = EntryOptions { sync: true, ..EntryOptions::default() };
+    let listener = Listener::new(|_| {});
+    let opened = Store::open_entries(config, options, disk.clone(), Clock::system(), listener).unwrap();
+    let files = Arc::new(Files::open(folder.path().join("raft"), disk).unwrap());
+    let log = Log::new(Arc::new(opened.log), opened.store, Arc::clone(&files), Arc::default(), None).unwrap();
+    (folder, log, files)
 }
 
 /// A state machine that only counts.
@@ -111,6 +115,26 @@ async fn what_is_noted_as_committed_counts_only_if_the_log_has_it() {
         log.save_committed(Some(noted)).await.unwrap();
         assert_eq!(log.read_committed().await.unwrap(), is_there.then_some(noted));
     }
+}
+
+/// A replica that is killed in between would report a corrupt log at its next start.
+#[tokio::test]
+async fn the_saved_commit_index_never_passes_the_flushed_entries() {
+    let faults = Arc::new(Faults::default());
+    let (_folder, mut log, files) = open(Disk::faulty(Arc::clone(&faults)));
+    let blank = |index| Entry::new(log_id(1, index), Payload::Blank);
+    log.blocking_append([blank(0), blank(1)]).await.unwrap();
+
+    faults.hang(Some("commitlog"));
+    log.append([blank(2), blank(3)], IOFlushed::noop()).await.unwrap();
+    log.save_committed(Some(log_id(1, 1))).await.unwrap();
+    log.save_committed(Some(log_id(1, 2))).await.unwrap();
+    let before_the_flush = files.committed();
+    faults.hang(None);
+    assert_eq!(before_the_flush, Some(log_id(1, 1)));
+
+    log.blocking_append([blank(4)]).await.unwrap();
+    assert_eq!(files.committed(), Some(log_id(1, 2)));
 }
 
 #[tokio::test]
