@@ -172,17 +172,23 @@ class Measurement:
             worker.stop_producers()
         if not becomes_true(lambda: all(history.stopped for history in self.producers.values()), 60):
             raise RuntimeError("a producer did not stop")
-        logs: dict[str, list[int]] = {topic: [] for topic in self.producers}
+        bodies: dict[str, list[bytes]] = {topic: [] for topic in self.producers}
+        logs: dict[str, list[int]] = {}
 
         def is_drained() -> bool:
             leader = self.cluster.brokers[self.cluster.leader()]
-            for topic, log in logs.items():
-                log += [int(record.body) for record in remoting.read_queue(leader, topic, len(log))]
+            for topic, read in bodies.items():
+                read += [record.body for record in remoting.read_queue(leader, topic, len(read))]
+                # A message whose body is damaged counts as lost.
+                logs[topic] = [int(body) for body in read if body.isdigit()]
             return not any(integrity(history, logs[history.topic])["lost"] for history in self.histories)
 
         # The check of an abandoned half message can still commit a second copy: after transactionTimeOut and one interval.
         pause(9)
         becomes_true(is_drained, DRAIN_LIMIT_S, interval=1)
+        for topic, read in bodies.items():
+            if len(read) > len(logs[topic]):
+                self.note(f"{topic} has {len(read) - len(logs[topic])} records that no producer sent")
         return logs
 
     def run(self, trials: int) -> Iterator[Row]:
