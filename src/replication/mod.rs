@@ -12,6 +12,7 @@ mod ha;
 mod none;
 #[cfg(test)]
 mod none_tests;
+mod peer_auth;
 mod pending;
 mod queue;
 mod raft;
@@ -35,6 +36,7 @@ use tokio::sync::watch;
 
 pub use ha::{Copied, CopyStatus, HaSettings, MasterLog, Slave, SlaveStatus, Slaves};
 pub use none::FlushMode;
+pub(crate) use peer_auth::{Denial, PeerAuth, PeerPolicy, Port};
 pub use pending::{PendingAppend, PendingChange};
 pub use queue::QueueLimits;
 pub use raft::{Founder, Promotion};
@@ -213,7 +215,20 @@ impl Replication {
         limits: QueueLimits,
         (disk, clock): (Disk, Clock),
     ) -> Result<Self, Error> {
-        let sockets = raft::Sockets::default();
+        Self::start_group_with(store, listener, metadata, settings, limits, (disk, clock), None).await
+    }
+
+    /// Like [`Replication::start_group`]. `auth` protects the connections between replicas.
+    pub(crate) async fn start_group_with(
+        store: StoreConfig,
+        listener: Listener,
+        metadata: Arc<Metadata>,
+        settings: GroupSettings,
+        limits: QueueLimits,
+        (disk, clock): (Disk, Clock),
+        auth: Option<Arc<PeerAuth>>,
+    ) -> Result<Self, Error> {
+        let sockets = auth.map_or(raft::Sockets::Tcp, raft::Sockets::Authenticated);
         let start = raft::Start { store, listener, metadata, settings, limits, disk, clock, sockets };
         Self::start_replica(start).await
     }

@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use futures_util::StreamExt;
 use rustix::io::Errno;
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;
@@ -18,6 +19,7 @@ use tokio::sync::oneshot;
 use super::acknowledged::{self, Acknowledged};
 use super::{COMPARES, HEADER_BYTES, HaSettings, REPORT_BYTES, Rate};
 use crate::model::PhysicalOffset;
+use crate::replication::peer_auth::{self, PeerAuth, Port};
 use crate::store::Store;
 
 /// Slaves beyond this are not served.
@@ -121,6 +123,17 @@ impl Slaves {
         settings: HaSettings,
         given: PhysicalOffset,
     ) -> io::Result<Arc<Self>> {
+        Self::serve_with(store, listener, settings, given, None)
+    }
+
+    /// Like [`Slaves::serve`], for the slaves that `auth` admits.
+    pub(crate) fn serve_with(
+        store: Arc<Store>,
+        listener: TcpListener,
+        settings: HaSettings,
+        given: PhysicalOffset,
+        auth: Option<Arc<PeerAuth>>,
+    ) -> io::Result<Arc<Self>> {
         // A power failure may have shortened the log.
         acknowledged::limit(&store, store.log().committed())?;
         let slaves = Arc::new(Self {
@@ -145,7 +158,7 @@ impl Slaves {
                     }
                 };
                 tokio::select! {
-                    () = Arc::clone(&slaves).accept(listener) => {}
+                    () = Arc::clone(&slaves).accept(listener, auth) => {}
                     () = syncing => {}
                 }
             }
@@ -266,7 +279,19 @@ impl Slaves {
         acked.filter(|acked| *acked != NOTHING && end.0.saturating_sub(*acked) < gap_max).count()
     }
 
-    async fn accept(self: Arc<Self>, listener: TcpListener) {
+    async fn accept(self: Arc<Self>, listener: TcpListener, auth: Option<Arc<PeerAuth>>) {
+        if let Some(auth) = auth {
+            // An Apache RocketMQ slave may be silent for a heartbeat interval before its first report.
+            let mut admitted = std::pin::pin!(auth.incoming(listener, Port::Ha, self.settings.housekeeping));
+            while let Some((link, address)) = admitted.next().await {
+                if let Err(error) =
+                    peer_auth::into_socket(link).and_then(|socket| self.admit(socket, address))
+                {
+                    tracing::warn!(peer = %address, %error, "cannot serve a slave");
+                }
+            }
+            return;
+        }
         loop {
             let (socket, address) = match listener.accept().await {
                 Ok(accepted) => accepted,
@@ -336,6 +361,9 @@ impl Slaves {
         else {
             return Ok(());
         };
+        if first.0.to_be_bytes() == peer_auth::MAGIC {
+            return Err("the slave offers a cluster secret, but this broker has none".into());
+        }
         let (first, compares) = (PhysicalOffset(first.0 & !COMPARES), first.0 & COMPARES > 0);
         let log = self.store.log();
         let (min, end) = (log.min(), log.committed());

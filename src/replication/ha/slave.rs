@@ -22,6 +22,7 @@ use super::super::{Error, FlushMode, save};
 use super::{COMPARES, HEADER_BYTES, HaSettings, Rate, acknowledged, revoke};
 use crate::metadata::{Metadata, MetadataCommand};
 use crate::model::{PhysicalOffset, Topic};
+use crate::replication::peer_auth::{self, PeerAuth, Port};
 use crate::store::{self, Mirror, Opened, Store, Threads};
 
 /// Most bytes that a slave gives up because its master does not have them.
@@ -120,6 +121,17 @@ impl Slave {
 
     /// Copies the log of the master that `find` finds, until the end. Under [`FlushMode::Sync`] only what is synced is reported.
     pub fn follow(&self, flush: FlushMode, settings: HaSettings, find: Find) -> io::Result<()> {
+        self.follow_with(flush, settings, find, None)
+    }
+
+    /// Like [`Slave::follow`]. `auth` authenticates the connections to a Quorate master.
+    pub(crate) fn follow_with(
+        &self,
+        flush: FlushMode,
+        settings: HaSettings,
+        find: Find,
+        auth: Option<Arc<PeerAuth>>,
+    ) -> io::Result<()> {
         let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(running) = running.as_mut() else { return Ok(()) };
         let Some(mirror) = running.mirror.take() else { return Ok(()) };
@@ -129,6 +141,7 @@ impl Slave {
             flush,
             settings,
             find,
+            auth,
             shared: Arc::clone(&self.shared),
             look: 0,
             in_step: false,
@@ -263,6 +276,7 @@ struct Copier {
     flush: FlushMode,
     settings: HaSettings,
     find: Find,
+    auth: Option<Arc<PeerAuth>>,
     shared: Arc<Shared>,
     /// Which of [`LOOKS_BACK`] is tried.
     look: usize,
@@ -335,11 +349,8 @@ impl Copier {
         let master = (self.find)().map_err(End::Later)?;
         self.mirror.forget_part()?;
         let from = self.begin(&master)?;
-        // As clients do: it may listen for IPv4 only.
-        let address = master.address.to_socket_addrs()?.min_by_key(|address| !address.is_ipv4());
-        let address = address
-            .ok_or_else(|| End::Later(format!("{} does not resolve to an address", master.address)))?;
-        let socket = TcpStream::connect_timeout(&address, CONNECT_TIMEOUT)
+        let socket = self
+            .open_socket(&master)
             .map_err(|error| End::Later(format!("cannot connect to {}: {error}", master.address)))?;
         socket.set_nodelay(true)?;
         socket.set_read_timeout(Some(self.settings.heartbeat))?;
@@ -349,6 +360,20 @@ impl Copier {
             return Err(End::Again);
         }
         Ok((master, from, socket))
+    }
+
+    fn open_socket(&self, master: &MasterLog) -> io::Result<TcpStream> {
+        // An Apache RocketMQ master would take the handshake for offset reports, and acknowledge messages that were not copied.
+        if let Some(auth) = self.auth.as_ref().filter(|_| master.knows_who_compares) {
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+            let link = runtime.block_on(auth.connect(&master.address, Port::Ha, CONNECT_TIMEOUT))?;
+            let socket = peer_auth::into_socket(link)?.into_std()?;
+            return socket.set_nonblocking(false).map(|()| socket);
+        }
+        // As clients do: it may listen for IPv4 only.
+        let address = master.address.to_socket_addrs()?.min_by_key(|address| !address.is_ipv4());
+        let address = address.ok_or_else(|| io::Error::other("the name does not resolve to an address"))?;
+        TcpStream::connect_timeout(&address, CONNECT_TIMEOUT)
     }
 
     /// Decides from where on the log is wanted.
@@ -697,6 +722,7 @@ mod tests {
                 gap_max: 1 << 20,
             },
             find: Box::new(|| Err("nobody asks".into())),
+            auth: None,
             shared: Arc::default(),
             look: 0,
             in_step: false,

@@ -1,5 +1,7 @@
 //! A master and a slave over the loopback device, each with a store of its own.
 
+mod admission;
+
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,7 +11,7 @@ use proptest::prelude::*;
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 
-use super::super::{Error, FlushMode, QueueLimits, Replication};
+use super::super::{Error, FlushMode, PeerAuth, QueueLimits, Replication};
 use super::*;
 use crate::env::{Clock, Disk};
 use crate::message::{Message, SysFlag};
@@ -53,13 +55,17 @@ struct Master {
 
 impl Master {
     async fn start(folder: &Path) -> Self {
+        Self::start_with(folder, None).await
+    }
+
+    async fn start_with(folder: &Path, auth: Option<Arc<PeerAuth>>) -> Self {
         let limits = QueueLimits { bytes_max: 1 << 20, wait_max: SOON };
         let replication =
             Replication::start_none(open(folder), tables(folder), FlushMode::Async, limits).unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let store = Arc::clone(replication.store());
         let given = store.log().committed();
-        let slaves = Slaves::serve(store, listener, settings(), given).unwrap();
+        let slaves = Slaves::serve_with(store, listener, settings(), given, auth).unwrap();
         Self { replication, slaves }
     }
 

@@ -33,6 +33,7 @@ use super::sockets::Listener;
 use super::types::{LogId, Raft, Snapshot, Types};
 use super::wire::{self, raft_server::RaftServer};
 use crate::env::LogOnce;
+use crate::replication::peer_auth::Port;
 
 /// Largest snapshot that is taken in.
 const SNAPSHOT_MAX: u64 = 1 << 30;
@@ -45,6 +46,8 @@ const GIVEN_UP_MAX: usize = 1024;
 const DRAIN: Duration = Duration::from_secs(1);
 /// Pause after a connection could not be accepted: the process has too many files open.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+/// How long a new connection may take to authenticate.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const REJECTION_LOG_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The replica that the service speaks for.
@@ -93,6 +96,10 @@ pub(super) fn serve(
         Service { replica, local, snapshots, rejections: Rejections::default(), stop: stop.clone() };
     match listener {
         Listener::Tcp(listener) => serve_service(accepted(listener), service, stop),
+        Listener::Authenticated(listener, auth) => {
+            let admitted = auth.incoming(listener, Port::Raft, HANDSHAKE_TIMEOUT);
+            serve_service(admitted.map(|(link, _)| Ok(link)), service, stop)
+        }
         #[cfg(test)]
         Listener::Simulated(incoming) => serve_service(incoming, service, stop),
     }
