@@ -1,5 +1,7 @@
 //! Calls to name servers and brokers, and the look-ups that many commands start with.
 
+pub(super) mod access;
+
 use std::time::Duration;
 
 use anyhow::{Result, anyhow, bail};
@@ -13,7 +15,8 @@ use crate::remoting::body::{
 use crate::remoting::header::{
     GetConsumerConnectionListRequestHeader, GetRouteInfoRequestHeader, QueryTopicConsumeByWhoRequestHeader,
 };
-use crate::remoting::{CallError, Client, ClientConfig, Command, RequestCode, ResponseCode};
+use crate::remoting::signature::Credentials;
+use crate::remoting::{CallError, Client, ClientSecurity, Command, RequestCode, ResponseCode};
 
 /// How long one call may take; Java's `DefaultMQAdminExt` has the same.
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -40,14 +43,31 @@ impl Refused {
 #[derive(Debug, Clone)]
 pub(super) struct Session {
     client: Client,
+    security: ClientSecurity,
     namesrv: Vec<String>,
 }
 
 impl Session {
-    /// Makes a session for `namesrv`, a list with `;` between the addresses. It may be empty.
+    /// Creates an anonymous plaintext session for `namesrv`, a list with `;` between the addresses. It may be empty.
     pub(super) fn new(namesrv: &str) -> Self {
         let addresses = namesrv.split(';').map(str::trim).filter(|address| !address.is_empty());
-        Self { client: Client::new(ClientConfig::default()), namesrv: addresses.map(str::to_owned).collect() }
+        let security = ClientSecurity::default();
+        Self { client: security.client(), security, namesrv: addresses.map(str::to_owned).collect() }
+    }
+
+    /// Returns a session with the same name servers, and new connections that use `security`.
+    pub(super) fn with_security(&self, security: ClientSecurity) -> Self {
+        Self { client: security.client(), security, namesrv: self.namesrv.clone() }
+    }
+
+    /// Returns a session of another user, with the same name servers and TLS settings.
+    pub(super) fn with_credentials(&self, credentials: Credentials) -> Self {
+        self.with_security(ClientSecurity { credentials: Some(credentials), ..self.security.clone() })
+    }
+
+    /// Returns the credentials and TLS settings, for clients with their own connections.
+    pub(super) fn security(&self) -> &ClientSecurity {
+        &self.security
     }
 
     /// Returns the name servers; an error says how to give one.

@@ -14,7 +14,7 @@ use crate::env::Clock;
 use crate::message::{Properties, UniqueIds, key};
 use crate::model::{MessageQueue, Topic};
 use crate::remoting::header::{PullMessageRequestHeader, PullMessageResponseHeader, SendMessageHeaderV2};
-use crate::remoting::{Client, ClientConfig, Command, RequestCode, ResponseCode};
+use crate::remoting::{Client, Command, RequestCode, ResponseCode};
 
 /// Pause after a request that failed: a broker that refuses all is not flooded.
 const FAILURE_PAUSE: Duration = Duration::from_millis(10);
@@ -95,8 +95,8 @@ struct Sending {
 }
 
 impl Load {
-    pub(super) fn new(topic: Topic, connections: u32) -> Self {
-        let clients = (0..connections).map(|_| Client::new(ClientConfig::default())).collect();
+    pub(super) fn new(topic: Topic, connections: u32, session: &Session) -> Self {
+        let clients = (0..connections).map(|_| session.security().client()).collect();
         Self { topic, clock: Clock::system(), clients }
     }
 

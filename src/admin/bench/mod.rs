@@ -15,6 +15,7 @@ use serde_json::json;
 use self::load::{Load, Tally};
 use super::output::{Format, Output};
 use super::session::Session;
+use super::session::access::AccessOptions;
 use crate::env::raise_file_limit;
 use crate::model::Topic;
 
@@ -84,6 +85,8 @@ struct Target {
     /// Output format
     #[arg(short = 'o', long, value_name = "FORMAT", default_value = "table")]
     output: Format,
+    #[command(flatten)]
+    access: AccessOptions,
 }
 
 /// Runs `quorate bench` with its arguments, the program's name first.
@@ -95,8 +98,9 @@ async fn run(what: What) -> Result<()> {
     raise_file_limit();
     let (What::Send { target, .. } | What::Read { target, .. } | What::First { target, .. }) = &what;
     let from_environment = || std::env::var("NAMESRV_ADDR").unwrap_or_default();
-    let session = Session::new(&target.namesrv.clone().unwrap_or_else(from_environment));
-    let load = Load::new(Topic::new(target.topic.trim()), target.connections);
+    let session = Session::new(&target.namesrv.clone().unwrap_or_else(from_environment))
+        .with_security(target.access.load()?);
+    let load = Load::new(Topic::new(target.topic.trim()), target.connections, &session);
     let format = target.output;
     let (verb, tally) = match what {
         What::Send { senders, topics, size, warmup, seconds, .. } => {
