@@ -38,6 +38,7 @@ fn main() -> ExitCode {
     }
     // Each command takes the rest as if it were a program of its own.
     let command = args.remove(1);
+    args.extend(quorate::admin::up::secret_settings());
     match command.to_str() {
         Some("up") => quorate::admin::up::main(args),
         Some("demo") => quorate::admin::demo::main(args),

@@ -14,20 +14,24 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use super::log::Log;
+use crate::config;
 use crate::env::Disk;
 
 /// Tells a child which process it must not outlive.
 const PARENT_VARIABLE: &str = "QUORATE_PARENT";
+/// Passes the `key=value` arguments that hold secrets, as a JSON array. Other users can read a command line, but not an environment.
+const SECRETS_VARIABLE: &str = "QUORATE_SECRET_SETTINGS";
 /// How long the last output of a child that ended may take to arrive; a grandchild could hold the pipe open.
 const LAST_WORDS_WITHIN: Duration = Duration::from_secs(1);
 
 /// What is to be run.
-#[derive(Debug)]
 pub(super) struct Program {
     /// Its name where it stands before its lines, `broker` or `n0`.
     pub(super) name: String,
     pub(super) executable: PathBuf,
     pub(super) args: Vec<OsString>,
+    /// Added to its environment.
+    pub(super) variables: Vec<(&'static str, String)>,
     /// The log file.
     pub(super) log: PathBuf,
 }
@@ -43,12 +47,21 @@ pub(super) struct Child {
 
 impl Child {
     pub(super) fn start(program: Program) -> Result<Self> {
-        let Program { name, executable, args, log } = program;
+        let Program { name, executable, args, variables, log } = program;
+        let is_secret = |arg: &OsString| {
+            arg.to_string_lossy()
+                .split_once('=')
+                .is_some_and(|(key, _)| config::is_security_key(key.trim()) || key.ends_with("Password"))
+        };
+        let (secrets, args): (Vec<_>, Vec<_>) = args.into_iter().partition(is_secret);
+        let secrets: Vec<_> = secrets.iter().map(|setting| setting.to_string_lossy()).collect();
         let log = Log::open(&name, &log, Disk::real()).with_context(|| format!("open {}", log.display()))?;
         let (reader, writer) = io::pipe().context("create a pipe")?;
         let mut command = Command::new(&executable);
         command
             .args(args)
+            .envs(variables)
+            .env(SECRETS_VARIABLE, serde_json::to_string(&secrets)?)
             .env(PARENT_VARIABLE, std::process::id().to_string())
             // The log is read as text, also by the one who looks for errors in it.
             .env("NO_COLOR", "1")
@@ -174,6 +187,13 @@ pub fn follow_parent() {
     }
 }
 
+/// Returns the arguments that `quorate up` kept off this process's command line, if it started the process.
+pub fn secret_settings() -> Vec<OsString> {
+    let settings =
+        std::env::var(SECRETS_VARIABLE).ok().and_then(|text| serde_json::from_str::<Vec<String>>(&text).ok());
+    settings.unwrap_or_default().into_iter().map(OsString::from).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -184,6 +204,7 @@ mod tests {
             // A shell cannot catch what its starter ignores, as one does that runs the tests in the background.
             executable: "/usr/bin/env".into(),
             args: vec!["--default-signal=INT".into(), "sh".into(), "-c".into(), script.into()],
+            variables: Vec::new(),
             log: folder.join("logs/broker.log"),
         }
     }

@@ -58,7 +58,7 @@ enum Ended {
 impl Cluster {
     pub(in crate::admin) fn new(plan: Plan) -> Self {
         let nodes = plan.nodes.iter().map(|_| Process::default()).collect();
-        let session = Session::new(&plan.namesrv);
+        let session = plan.session(&plan.namesrv);
         Self { plan, session, namesrv: None, nodes, leaders: BTreeMap::new() }
     }
 
@@ -304,6 +304,10 @@ impl Cluster {
         let (executable, data) = (self.plan.executable().display(), self.plan.data.display());
         let (brokers, victim, after) = if self.plan.is_single() { self.single() } else { self.replicas() };
         let stop = if self.plan.is_single() { "Ctrl-C stops both." } else { "Ctrl-C stops all." };
+        let (clients, export) = match &self.plan.security {
+            Some(security) => (security.report(), format!("  {}\n", security.export())),
+            None => Default::default(),
+        };
         format!(
             "Quorate {version} is up.\n\
              \n\
@@ -313,7 +317,9 @@ impl Cluster {
              \x20 data         {data}\n\
              \x20 logs         {data}/logs\n\
              \n\
+             {clients}\
              Next, in another terminal:\n\
+             {export}\
              \x20 {executable} mqadmin sendMessage -n {namesrv} -t Hello -p hi\n\
              \x20 {executable} mqadmin consumeMessage -n {namesrv} -t Hello\n\
              \x20 {executable} mqadmin clusterList -n {namesrv}\n\

@@ -1,6 +1,5 @@
 //! The gateway of `quorate up`. It starts last and on a free port, so it takes no port from the cluster.
 
-use std::ffi::OsString;
 use std::io::{self, Write};
 use std::net::TcpListener;
 use std::time::Duration;
@@ -11,7 +10,6 @@ use tokio::time::sleep;
 use super::child::Child;
 use super::plan::Plan;
 use super::{DEFAULT_NAMESRV_PORT, Options, say};
-use crate::admin::session::Session;
 
 /// The gateway's port beside a name server on the default port. It is far from the ports of any further cluster.
 const DEFAULT_PORT: u16 = 6876;
@@ -43,10 +41,9 @@ impl Gateway {
 
     async fn start_on(port: u16, options: &Options, plan: &Plan) -> Result<Self> {
         let listen = format!("{}:{port}", options.host);
-        let args = ["gateway", "-n", &plan.namesrv, "--listen", &listen].map(OsString::from);
-        let mut child = Child::start(plan.program("gateway", &args))?;
+        let mut child = Child::start(plan.gateway_program(&listen))?;
         let address = format!("{}:{port}", options.local_host());
-        let session = Session::new(&address);
+        let session = plan.session(&address);
         let responds = async {
             while session.cluster_info().await.is_err() {
                 sleep(POLL).await;

@@ -10,6 +10,7 @@ mod layout;
 mod log;
 mod plan;
 mod ports;
+mod security;
 
 use std::ffi::OsString;
 use std::io::{self, Write};
@@ -22,7 +23,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use gateway::Gateway;
 
-pub use child::follow_parent;
+pub use child::{follow_parent, secret_settings};
 pub(super) use cluster::Cluster;
 pub(super) use plan::Plan;
 
@@ -56,6 +57,10 @@ pub(super) struct Options {
     /// name server port, otherwise a free port]
     #[arg(long, value_name = "PORT")]
     pub(super) gateway_port: Option<u16>,
+    /// Require credentials and TLS. Creates a CA, certificates and an administrator in DIR/security; the
+    /// directory stays secured on later starts
+    #[arg(long)]
+    pub(super) secure: bool,
     /// Broker config file, in the same format as for mqbroker
     #[arg(short = 'c', long = "configFile", value_name = "FILE")]
     pub(super) config_file: Option<PathBuf>,

@@ -9,8 +9,13 @@ use super::Options;
 use super::child::Program;
 use super::layout::{Layout, Member, items};
 use super::ports::{self, Port};
-use crate::config::{self, BrokerConfig, Environment, Loaded, Sources};
+use super::security::Security;
+use crate::admin::session::Session;
+use crate::admin::session::access::{ACCESS_KEY_VARIABLE, SECRET_KEY_VARIABLE};
+use crate::config::{self, BrokerConfig, Environment, Loaded, Sources, TlsConfig};
 use crate::env::Disk;
+use crate::remoting::ClientSecurity;
+use crate::tls::Connector;
 
 /// Keys that make a replica what it is, so that they cannot be the same for all.
 const OF_ONE_REPLICA: [&str; 12] = [
@@ -26,6 +31,14 @@ const OF_ONE_REPLICA: [&str; 12] = [
     "preferredLeaderIds",
     "storePathCommitLog",
     "storePathRootDir",
+];
+
+/// The brokers' keys that the name server of a secured cluster gets too.
+const OF_NAMESRV: [&str; 4] = [
+    "authAuditOnly",
+    "authenticationEnabled",
+    "initAuthenticationUser",
+    "innerClientAuthenticationCredentials",
 ];
 
 /// All that is decided before anything starts.
@@ -44,6 +57,11 @@ pub(in crate::admin) struct Plan {
     files: Vec<Member>,
     /// What the user may not expect.
     pub(super) note: Option<String>,
+    pub(super) security: Option<Security>,
+    /// The `tls.*` arguments, which all servers share.
+    tls_args: Vec<OsString>,
+    /// How this process connects to the servers.
+    client: ClientSecurity,
 }
 
 /// A process with one broker or with a replica of each group.
@@ -96,6 +114,43 @@ impl Plan {
         disk.make_folder(&options.data).with_context(|| format!("create {}", options.data.display()))?;
         let data = options.data.canonicalize().with_context(|| format!("open {}", options.data.display()))?;
         let layout = Layout::of(options, &data, &disk)?;
+        let security = Security::open(&data, options.secure)?;
+        let mut options = options.clone();
+        options.overrides.splice(..0, security.iter().flat_map(Security::settings));
+        let mut plan = Self::of_layout(&options, layout, data, &disk)?;
+        plan.secure(&options, security, &disk)?;
+        Ok(plan)
+    }
+
+    /// Gives the name server, the gateway and this process the security settings of the brokers.
+    fn secure(&mut self, options: &Options, security: Option<Security>, disk: &Disk) -> Result<()> {
+        let in_file =
+            options.config_file.as_ref().map(|file| items(file, disk)).transpose()?.unwrap_or_default();
+        let mut settings: Vec<_> =
+            in_file.iter().map(|item| format!("{}={}", item.key, item.value)).collect();
+        settings.extend_from_slice(&options.overrides);
+        let select = |wanted: fn(&str) -> bool| -> Vec<String> {
+            settings
+                .iter()
+                .filter(|setting| wanted(setting.split('=').next().unwrap_or_default().trim()))
+                .cloned()
+                .collect()
+        };
+        if let Some(security) = &security {
+            let brokers = self.nodes.iter().flat_map(|node| &node.brokers);
+            let hosts = brokers.filter_map(|broker| broker.address.rsplit_once(':')).map(|(host, _)| host);
+            security.certify(hosts.chain([options.local_host()]).map(str::to_owned))?;
+            self.namesrv_args.extend(select(|key| OF_NAMESRV.contains(&key)).into_iter().map(OsString::from));
+        }
+        let tls = select(TlsConfig::has_key);
+        self.tls_args = tls.iter().map(OsString::from).collect();
+        self.namesrv_args.extend_from_slice(&self.tls_args);
+        self.client.tls = Connector::if_enabled(load(None, tls, disk)?.tls(), disk)?;
+        self.security = security;
+        Ok(())
+    }
+
+    fn of_layout(options: &Options, layout: Layout, data: PathBuf, disk: &Disk) -> Result<Self> {
         let is_any = options.host == "0.0.0.0";
         let namesrv = format!("{}:{}", options.local_host(), options.namesrv_port);
         let mut plan = Self {
@@ -109,9 +164,12 @@ impl Plan {
             nodes: Vec::new(),
             files: Vec::new(),
             note: None,
+            security: None,
+            tls_args: Vec::new(),
+            client: ClientSecurity::default(),
         };
         if layout.replicas == 1 {
-            plan.nodes.push(plan.single(options, is_any, &disk)?);
+            plan.nodes.push(plan.single(options, is_any, disk)?);
             if options.replicas.is_none() {
                 let data = plan.data.display();
                 plan.note = Some(format!(
@@ -120,10 +178,10 @@ impl Plan {
             }
             return Ok(plan);
         }
-        let overrides = plan.group_overrides(options, is_any, &disk)?;
+        let overrides = plan.group_overrides(options, is_any, disk)?;
         for replica in 0..layout.replicas {
-            let members = layout.members(&plan.data, replica, &disk)?;
-            let node = plan.node(replica, &members, &overrides, &disk)?;
+            let members = layout.members(&plan.data, replica, disk)?;
+            let node = plan.node(replica, &members, &overrides, disk)?;
             plan.nodes.push(node);
             plan.files.extend(members);
         }
@@ -238,7 +296,30 @@ impl Plan {
 
     pub(super) fn program(&self, name: &str, args: &[OsString]) -> Program {
         let log = self.data.join("logs").join(format!("{name}.log"));
-        Program { name: name.to_owned(), executable: self.executable.clone(), args: args.to_vec(), log }
+        Program {
+            name: name.to_owned(),
+            executable: self.executable.clone(),
+            args: args.to_vec(),
+            variables: Vec::new(),
+            log,
+        }
+    }
+
+    pub(super) fn gateway_program(&self, listen: &str) -> Program {
+        let args = ["gateway", "-n", &self.namesrv, "--listen", listen].map(OsString::from);
+        let mut program = self.program("gateway", &[&args[..], &self.tls_args].concat());
+        if let Some(Security { cluster, .. }) = &self.security {
+            program.variables = vec![
+                (ACCESS_KEY_VARIABLE, cluster.access_key.clone()),
+                (SECRET_KEY_VARIABLE, cluster.secret_key.expose().to_owned()),
+            ];
+        }
+        program
+    }
+
+    /// Returns an anonymous session with the name server or gateway at `address`.
+    pub(super) fn session(&self, address: &str) -> Session {
+        Session::new(address).with_security(self.client.clone())
     }
 }
 

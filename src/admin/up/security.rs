@@ -1,0 +1,211 @@
+//! The secrets and certificates of `quorate up --secure`. They are created once, in a directory that only its owner can read.
+//!
+//! ```text
+//! DIR/security/ca.pem, ca.key          the certificate authority
+//! DIR/security/server.pem, server.key  the certificate of all servers, for the names in server.hosts
+//! DIR/security/cluster.secret          clusterSecret
+//! DIR/security/cluster.yml             the credentials of the servers' own requests
+//! DIR/security/admin.yml               the administrator's credentials file
+//! ```
+
+use std::collections::BTreeSet;
+use std::fs::{Permissions, set_permissions};
+use std::io::ErrorKind;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, anyhow, ensure};
+use serde_json::json;
+
+use crate::admin::session::access::{CredentialsFile, FILE_VARIABLE};
+use crate::env::{Clock, Disk};
+use crate::remoting::signature::Credentials;
+use crate::tls::Authority;
+
+const CA_NAME: &str = "Quorate local CA";
+
+#[derive(Clone)]
+pub(super) struct Security {
+    folder: PathBuf,
+    admin: Credentials,
+    pub(super) cluster: Credentials,
+    cluster_secret: String,
+}
+
+impl Security {
+    /// Returns the secrets of a data directory, and creates missing ones. A secured directory stays so without `--secure`.
+    pub(super) fn open(data: &Path, is_requested: bool) -> Result<Option<Self>> {
+        let (folder, disk) = (data.join("security"), Disk::real());
+        if !is_requested && !disk.exists(&folder).with_context(|| format!("access {}", folder.display()))? {
+            return Ok(None);
+        }
+        let created =
+            disk.make_folder(&folder).and_then(|()| set_permissions(&folder, Permissions::from_mode(0o700)));
+        created.with_context(|| format!("create {}", folder.display()))?;
+        let path = folder.join("cluster.secret");
+        let cluster_secret = read_or_create(&path, || Ok(new_secret()? + "\n"))?.trim().to_owned();
+        ensure!(!cluster_secret.is_empty(), "{} is empty; delete it to get a new secret", path.display());
+        let (admin, cluster) = (credentials(&folder, "admin")?, credentials(&folder, "cluster")?);
+        Ok(Some(Self { folder, admin, cluster, cluster_secret }))
+    }
+
+    /// Issues the servers' certificate, unless the existing one has all these names.
+    pub(super) fn certify(&self, hosts: impl IntoIterator<Item = String>) -> Result<()> {
+        let (file, clock) = (|name| self.folder.join(name), Clock::system());
+        let authority = match (read(&file("ca.key"))?, read(&file("ca.pem"))?) {
+            (Some(key), Some(_)) => Authority::open(CA_NAME, &key, &clock),
+            _ => {
+                let (authority, identity) = Authority::create(CA_NAME, &clock)?;
+                // Each file is absent until the ones that it depends on are complete.
+                remove(&file("server.hosts"))?;
+                remove(&file("ca.pem"))?;
+                write(&file("ca.key"), &identity.key)?;
+                write(&file("ca.pem"), &identity.certificate)?;
+                Ok(authority)
+            }
+        };
+        let authority = authority.with_context(|| format!("load {}", file("ca.key").display()))?;
+        let known: BTreeSet<_> =
+            read(&file("server.hosts"))?.unwrap_or_default().lines().map(str::to_owned).collect();
+        let mut all = known.clone();
+        all.extend(["localhost", "127.0.0.1"].map(str::to_owned).into_iter().chain(hosts));
+        if all == known && read(&file("server.pem"))?.is_some() && read(&file("server.key"))?.is_some() {
+            return Ok(());
+        }
+        let hosts = Vec::from_iter(all);
+        let identity = authority.issue("Quorate server", &hosts)?;
+        remove(&file("server.hosts"))?;
+        write(&file("server.key"), &identity.key)?;
+        write(&file("server.pem"), &identity.certificate)?;
+        write(&file("server.hosts"), &(hosts.join("\n") + "\n"))
+    }
+
+    /// Returns the brokers' settings as `key=value`.
+    pub(super) fn settings(&self) -> Vec<String> {
+        let inner =
+            json!({ "accessKey": self.cluster.access_key, "secretKey": self.cluster.secret_key.expose() });
+        let admin = json!({ "username": self.admin.access_key, "password": self.admin.secret_key.expose() });
+        let file = |name| self.folder.join(name).display().to_string();
+        let settings = [
+            ("authenticationEnabled", "true".to_owned()),
+            ("authorizationEnabled", "true".to_owned()),
+            ("initAuthenticationUser", admin.to_string()),
+            ("innerClientAuthenticationCredentials", inner.to_string()),
+            ("clusterSecret", self.cluster_secret.clone()),
+            ("tls.server.mode", "enforcing".to_owned()),
+            ("tls.server.certPath", file("server.pem")),
+            ("tls.server.keyPath", file("server.key")),
+            ("tls.server.trustCertPath", file("ca.pem")),
+            ("tls.client.certPath", file("server.pem")),
+            ("tls.client.keyPath", file("server.key")),
+            ("tls.client.trustCertPath", file("ca.pem")),
+        ];
+        settings.map(|(key, value)| format!("{key}={value}")).into()
+    }
+
+    /// Returns the shell command that gives the tools the administrator's credentials.
+    pub(super) fn export(&self) -> String {
+        let file = self.folder.join("admin.yml").display().to_string().replace('\'', r"'\''");
+        format!("export {FILE_VARIABLE}='{file}'")
+    }
+
+    /// Returns the client settings. It names the file with the password, because terminals are logged.
+    pub(super) fn report(&self) -> String {
+        let (folder, admin) = (self.folder.display(), &self.admin.access_key);
+        format!(
+            "Clients need credentials and TLS:\n\
+             \x20 access key   {admin}\n\
+             \x20 secret key   see secretKey in {folder}/admin.yml\n\
+             \x20 CA           {folder}/ca.pem\n\
+             \x20 Java hook    new AclClientRPCHook(new SessionCredentials(accessKey, secretKey))\n\
+             \x20 Java options -Dtls.enable=true -Dtls.test.mode.enable=false -Dtls.client.authServer=true \
+             -Dtls.client.trustCertPath={folder}/ca.pem\n\
+             \x20 For clients without TLS, restart with the setting tls.server.mode=permissive.\n\n"
+        )
+    }
+}
+
+fn credentials(folder: &Path, user: &str) -> Result<Credentials> {
+    let path = folder.join(format!("{user}.yml"));
+    let text = read_or_create(&path, || {
+        Ok(format!(
+            "accessKey: {user}\nsecretKey: {}\ntls.enable: true\ntls.client.trustCertPath: ca.pem\n",
+            new_secret()?
+        ))
+    })?;
+    CredentialsFile::parse(&path, text.as_bytes())?
+        .credentials
+        .with_context(|| format!("{} has no credentials", path.display()))
+}
+
+/// Returns 128 random bits. The first letter keeps YAML parsers from reading a number.
+fn new_secret() -> Result<String> {
+    let mut bytes = [0; 16];
+    getrandom::fill(&mut bytes).map_err(|error| anyhow!("generate a secret: {error}"))?;
+    Ok(format!("q{:032x}", u128::from_be_bytes(bytes)))
+}
+
+fn read_or_create(path: &Path, create: impl FnOnce() -> Result<String>) -> Result<String> {
+    if let Some(text) = read(path)? {
+        return Ok(text);
+    }
+    let text = create()?;
+    write(path, &text).map(|()| text)
+}
+
+fn read(path: &Path) -> Result<Option<String>> {
+    match Disk::real().read(path).and_then(|bytes| std::io::read_to_string(&bytes[..])) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        text => text.map(Some).with_context(|| format!("read {}", path.display())),
+    }
+}
+
+/// The directory's mode protects the file until it has its own.
+fn write(path: &Path, text: &str) -> Result<()> {
+    let written = Disk::real().replace_without_backup(path, text.as_bytes());
+    written
+        .and_then(|()| set_permissions(path, Permissions::from_mode(0o600)))
+        .with_context(|| format!("write {}", path.display()))
+}
+
+fn remove(path: &Path) -> Result<()> {
+    match Disk::real().remove(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        removed => removed.with_context(|| format!("delete {}", path.display())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+
+    /// Opens a directory as `quorate up` does, and returns its files.
+    fn run(data: &Path, is_requested: bool, host: &str) -> BTreeMap<String, String> {
+        let security = Security::open(data, is_requested).unwrap().unwrap();
+        security.certify([host.to_owned()]).unwrap();
+        let files = Disk::real().list(&security.folder).unwrap().into_iter().map(|path| {
+            assert_eq!(path.metadata().unwrap().permissions().mode() & 0o777, 0o600, "{}", path.display());
+            (path.file_name().unwrap().to_string_lossy().into_owned(), read(&path).unwrap().unwrap())
+        });
+        files.collect()
+    }
+
+    #[test]
+    fn only_what_is_missing_or_outdated_is_created() {
+        let data = tempfile::tempdir().unwrap();
+        assert!(Security::open(data.path(), false).unwrap().is_none());
+        let mut files = run(data.path(), true, "127.0.0.1");
+        let mut changed = |host| {
+            let before = std::mem::replace(&mut files, run(data.path(), false, host));
+            let names = files.iter().filter(|(name, text)| before.get(*name) != Some(*text));
+            names.map(|(name, _)| name.as_str()).collect::<Vec<_>>().join(" ")
+        };
+        assert_eq!(changed("127.0.0.1"), "");
+        assert_eq!(changed("192.0.2.1"), "server.hosts server.key server.pem");
+        assert_eq!(changed("127.0.0.1"), "");
+        remove(&data.path().join("security/ca.key")).unwrap();
+        assert_eq!(changed("192.0.2.1"), "ca.key ca.pem server.key server.pem");
+    }
+}
