@@ -5,10 +5,13 @@ import java.nio.charset.StandardCharsets;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.ConcurrentMap;
 import java.util.function.Consumer;
+import org.apache.rocketmq.acl.common.AclClientRPCHook;
+import org.apache.rocketmq.acl.common.SessionCredentials;
 import org.apache.rocketmq.client.consumer.DefaultMQPushConsumer;
 import org.apache.rocketmq.client.consumer.listener.ConsumeConcurrentlyContext;
 import org.apache.rocketmq.client.consumer.listener.ConsumeConcurrentlyStatus;
 import org.apache.rocketmq.client.consumer.listener.MessageListenerConcurrently;
+import org.apache.rocketmq.client.consumer.rebalance.AllocateMessageQueueAveragely;
 import org.apache.rocketmq.client.exception.MQClientException;
 import org.apache.rocketmq.client.producer.DefaultMQProducer;
 import org.apache.rocketmq.client.producer.LocalTransactionState;
@@ -21,6 +24,7 @@ import org.apache.rocketmq.common.consumer.ConsumeFromWhere;
 import org.apache.rocketmq.common.message.Message;
 import org.apache.rocketmq.common.message.MessageClientExt;
 import org.apache.rocketmq.common.message.MessageExt;
+import org.apache.rocketmq.remoting.RPCHook;
 
 /**
  * A stock client as a worker of the chaos suite. {@code Worker ROLE NAMESRVS TOPIC}; a producer (produce, transact, delay) reads one
@@ -28,19 +32,22 @@ import org.apache.rocketmq.common.message.MessageExt;
  */
 public final class Worker {
     private static final PrintStream OUT = System.out;
+    /** Signs requests if the system properties accessKey and secretKey are set. */
+    private static final RPCHook HOOK = System.getProperty("accessKey") == null ? null
+        : new AclClientRPCHook(new SessionCredentials(System.getProperty("accessKey"), System.getProperty("secretKey")));
 
     public static void main(String[] args) throws Exception {
         // What libraries print is not for the driver.
         System.setOut(System.err);
         switch (args[0]) {
             case "produce": {
-                DefaultMQProducer producer = new DefaultMQProducer("JepsenProducers");
+                DefaultMQProducer producer = new DefaultMQProducer("JepsenProducers", HOOK);
                 producer.setRetryTimesWhenSendFailed(2);
                 produce(producer, args[1], id -> send(producer, message(args[2], id), id));
                 break;
             }
             case "transact": {
-                TransactionMQProducer producer = new TransactionMQProducer("JepsenTransactions");
+                TransactionMQProducer producer = new TransactionMQProducer("JepsenTransactions", HOOK);
                 // Each half message is sent once, so that it can be counted.
                 producer.setRetryTimesWhenSendFailed(0);
                 producer.setTransactionListener(new Decider());
@@ -48,7 +55,7 @@ public final class Worker {
                 break;
             }
             case "delay": {
-                DefaultMQProducer producer = new DefaultMQProducer("JepsenDelays");
+                DefaultMQProducer producer = new DefaultMQProducer("JepsenDelays", HOOK);
                 // Each message is sent once, so that its deliveries can be counted.
                 producer.setRetryTimesWhenSendFailed(0);
                 produce(producer, args[1], id -> send(producer, delayed(args[2], id), id));
@@ -181,7 +188,7 @@ public final class Worker {
         };
         DefaultMQPushConsumer consumer = null;
         for (int attempt = 1; consumer == null; attempt++) {
-            consumer = new DefaultMQPushConsumer(group);
+            consumer = new DefaultMQPushConsumer(group, HOOK, new AllocateMessageQueueAveragely());
             settings.accept(consumer);
             configure(consumer, namesrvs);
             consumer.subscribe(topic, "*");

@@ -11,6 +11,7 @@ use quorate::remoting::header::{
 use quorate::remoting::{CallError, Client, ClientConfig, Command, RequestCode};
 
 use crate::history::Stored;
+use crate::security::signed;
 
 /// How long opening a connection may take.
 const CONNECT: Duration = Duration::from_millis(400);
@@ -78,7 +79,7 @@ impl Caller {
         within: Duration,
         refusals: &[i32],
     ) -> Answer {
-        match self.0.call(address, request, within).await {
+        match self.0.call(address, signed(request), within).await {
             Ok(answer) if answer.code == 0 => Answer::Done(answer),
             Ok(answer) if refusals.contains(&answer.code) => Answer::Refused,
             Err(CallError::Connect { .. } | CallError::Busy { .. }) => Answer::NotSent,
@@ -125,7 +126,7 @@ impl Caller {
         let request = Command::request(RequestCode::SendMessageV2)
             .with_header(&SendMessageHeaderV2::from(header))
             .with_body(body.to_vec());
-        match self.0.call(address, request, within).await {
+        match self.0.call(address, signed(request), within).await {
             // FLUSH_DISK_TIMEOUT, SLAVE_NOT_AVAILABLE, FLUSH_SLAVE_TIMEOUT: stored as well.
             Ok(answer) if matches!(answer.code, 0 | 10..=12) => {
                 stored(&answer).map_or(Sent::Unknown, Sent::Acked)
@@ -145,7 +146,7 @@ impl Caller {
         within: Duration,
     ) -> Pulled {
         let request = pull_request(topic, queue, offset, "*");
-        let Ok(answer) = self.0.call(address, request, within).await else { return Pulled::Failed };
+        let Ok(answer) = self.0.call(address, signed(request), within).await else { return Pulled::Failed };
         match answer.code {
             0 => match records(&answer.body.to_bytes()) {
                 Some(messages) => Pulled::Found(messages),
@@ -172,7 +173,8 @@ impl Caller {
         offset: u64,
         within: Duration,
     ) -> Result<(Vec<Message>, u64)> {
-        let answer = self.0.call(address, pull_request(topic, queue, offset, subscription), within).await?;
+        let answer =
+            self.0.call(address, signed(pull_request(topic, queue, offset, subscription)), within).await?;
         ensure!(
             matches!(answer.code, 0 | 19..=21),
             "code {}: {}",

@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::disk::Volume;
 use crate::net::{self, HostId, Net};
 use crate::pair::Roles;
+use crate::security::{self, signed};
 
 /// The group, which is the brokerName.
 pub(crate) const GROUP: &str = "broker-a";
@@ -289,6 +290,7 @@ impl Cluster {
         let host = net::address(server.host);
         let mut command = self.net.command(server.host, self.options.programs.join("mqnamesrv"));
         command.env("HOME", home).args([format!("bindAddress={host}"), format!("listenPort={NAMESRV_PORT}")]);
+        command.args(security::namesrv_settings());
         self.sabotage(&mut command);
         server.start(&mut command).await
     }
@@ -375,6 +377,7 @@ impl Cluster {
                 "transactionCheckInterval=1000",
                 "transactionCheckMax=1000000",
             ])
+            .args(security::broker_settings())
             .args(&self.options.settings);
         if self.options.expiry {
             let hours: Vec<_> = (0..24).map(|hour| format!("{hour:02}")).collect();
@@ -482,7 +485,8 @@ impl Cluster {
         node: usize,
         request: remoting::Command,
     ) -> Option<remoting::Command> {
-        let answer = self.client.call(&self.broker_address(node), request, STATUS_TIMEOUT).await.ok()?;
+        let answer =
+            self.client.call(&self.broker_address(node), signed(request), STATUS_TIMEOUT).await.ok()?;
         (answer.code == 0).then_some(answer)
     }
 
@@ -534,7 +538,7 @@ impl Cluster {
         loop {
             let leader = self.leader(deadline.saturating_duration_since(Instant::now())).await?;
             let left = deadline.saturating_duration_since(Instant::now());
-            match self.client.call(&self.broker_address(leader), request.clone(), left).await {
+            match self.client.call(&self.broker_address(leader), signed(request.clone()), left).await {
                 Ok(answer) if answer.code == 0 => return Ok(()),
                 Ok(answer) if answer.code == 14 && Instant::now() < deadline => {
                     sleep(Duration::from_millis(50)).await;
@@ -552,7 +556,7 @@ impl Cluster {
         request: remoting::Command,
         within: Duration,
     ) -> Result<remoting::Command> {
-        let answer = self.client.call(address, request, within).await?;
+        let answer = self.client.call(address, signed(request), within).await?;
         ensure!(answer.code == 0, "code {}: {}", answer.code, answer.remark.unwrap_or_default());
         Ok(answer)
     }

@@ -15,6 +15,7 @@ mod plan;
 mod report;
 mod run;
 mod scenarios;
+mod security;
 mod stalls;
 mod sys;
 mod table;
@@ -50,7 +51,7 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Mode {
-    /// Run seven short scenarios (about 11 minutes)
+    /// Run eight short scenarios (about 13 minutes)
     Quick(Choice),
     /// Run every fault group with 3 and 5 replicas and in master-slave mode (about 4.5 hours)
     Nightly(Choice),
@@ -106,6 +107,9 @@ struct Choice {
     /// Test a master-slave pair instead of a Raft group (workloads: log and routes)
     #[arg(long)]
     classic: bool,
+    /// Enable authentication, authorization, the cluster secret and TLS in every run
+    #[arg(long)]
+    secure: bool,
     /// Number of replicas in the Raft group: 3 or 5
     #[arg(long, default_value_t = 3)]
     nodes: usize,
@@ -159,6 +163,7 @@ fn choice_of(choice: &Choice) -> Result<scenarios::Choice> {
         seed: choice.seed.unwrap_or_else(|| fastrand::u64(..1_000_000_000)),
         workloads: workloads.collect::<Result<_>>()?,
         kinds: kinds.collect::<Result<_>>()?,
+        secure: choice.secure,
         nodes: choice.nodes,
         seconds: choice.seconds,
         pace_ms: choice.pace,

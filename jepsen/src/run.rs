@@ -47,6 +47,9 @@ pub(crate) struct Spec {
     pub(crate) seed: u64,
     #[serde(default)]
     pub(crate) setup: Setup,
+    /// See `security`.
+    #[serde(default)]
+    pub(crate) secure: bool,
     pub(crate) nodes: usize,
     /// How long faults are begun.
     pub(crate) length_ms: u64,
@@ -134,6 +137,7 @@ pub(crate) fn run(spec: &Spec, plan: Option<Vec<Fault>>, folder: &Path, tools: &
     let plan = plan.unwrap_or_else(|| plan::draw(&spec.kinds, spec.length_ms, spec.seed));
     fs::write(folder.join("spec.json"), serde_json::to_vec_pretty(spec)?)?;
     fs::write(folder.join("plan.json"), serde_json::to_vec_pretty(&plan)?)?;
+    crate::security::set_enabled(spec.secure);
     // Namespaces belong to threads: this one and its children become the observer.
     std::thread::scope(|scope| {
         let run = scope.spawn(|| {
@@ -260,6 +264,7 @@ async fn carry_out(
     let started = (0..spec.nodes).map(|node| cluster.start_broker(node));
     futures_util::future::try_join_all(started).await?;
     cluster.healthy(HEALTH_LIMIT).await?;
+    crate::security::create_user(&cluster).await?;
     make_topics(&cluster).await?;
     // A slave asks for its master's topics now and then.
     cluster.healthy(HEALTH_LIMIT).await?;

@@ -19,6 +19,7 @@ pub(crate) struct Choice {
     pub(crate) workloads: Vec<Workload>,
     /// Those of the command if empty.
     pub(crate) kinds: Vec<Kind>,
+    pub(crate) secure: bool,
     pub(crate) nodes: usize,
     pub(crate) seconds: Option<u64>,
     pub(crate) pace_ms: u64,
@@ -69,6 +70,16 @@ const GATEWAY: &[Kind] = &[
     Kind::OneWayIn,
     Kind::Transfer,
     Kind::NamesrvKill,
+];
+/// Faults that make servers authenticate again, or that could lose a user.
+const SECURE: &[Kind] = &[
+    Kind::Kill,
+    Kind::Pause,
+    Kind::LeaderMinority,
+    Kind::Transfer,
+    Kind::Wipe,
+    Kind::NamesrvKill,
+    Kind::Loss,
 ];
 
 /// All but what is a run of its own, and what only pairs have.
@@ -143,9 +154,11 @@ fn spec(choice: &Choice, name: &str, kinds: &[Kind], seconds: u64, number: u64) 
         workloads.push(Workload::Log);
     }
     let syncs = is_pair && kinds.iter().any(|kind| kind.needs_disks());
+    let name = if choice.secure { format!("{name}-secure") } else { name.to_owned() };
     Spec {
         setup: choice.setup,
-        name: if choice.nodes == 5 && !is_pair { format!("{name}-5") } else { name.to_owned() },
+        secure: choice.secure,
+        name: if choice.nodes == 5 && !is_pair { format!("{name}-5") } else { name },
         seed: choice.seed + number,
         nodes: if is_pair { 2 } else { choice.nodes },
         length_ms: choice.seconds.unwrap_or(seconds) * 1000,
@@ -204,7 +217,8 @@ pub(crate) fn quick(choice: &Choice) -> Vec<Spec> {
     let classic = has_pairs(choice).then(|| spec(&pair, "quick-classic", PAIR_QUICK, 45, 4));
     let kinds: Vec<_> = Kind::ALL.into_iter().filter(|kind| kind.needs_log()).collect();
     let backlog = spec(choice, "quick-backlog", &kinds, 50, 5);
-    groups.chain(classic).chain([backlog, spec(choice, "quick-gateway", GATEWAY, 60, 6)]).collect()
+    let secure = spec(&Choice { secure: true, ..choice.clone() }, "quick", SECURE, 50, 7);
+    groups.chain(classic).chain([backlog, spec(choice, "quick-gateway", GATEWAY, 60, 6), secure]).collect()
 }
 
 pub(crate) fn nightly(choice: &Choice) -> Vec<Spec> {
@@ -352,6 +366,7 @@ mod tests {
             seed: 5,
             workloads: Vec::new(),
             kinds: Vec::new(),
+            secure: false,
             nodes: 3,
             seconds: None,
             pace_ms: 20,
@@ -390,6 +405,18 @@ mod tests {
             let runs = specs.iter().filter(|spec| spec.kinds.contains(&Kind::GatewayKill));
             assert_eq!(runs.map(|spec| spec.name.as_str()).collect::<Vec<_>>(), expected);
         }
+    }
+
+    #[test]
+    fn one_quick_run_is_secure_unless_all_are() {
+        let secure: Vec<_> =
+            quick(&choice()).into_iter().filter(|spec| spec.secure).map(|spec| spec.name).collect();
+        assert_eq!(secure, ["quick-secure"]);
+        assert!(
+            quick(&Choice { secure: true, ..choice() })
+                .iter()
+                .all(|spec| spec.secure && spec.name.ends_with("-secure"))
+        );
     }
 
     #[test]

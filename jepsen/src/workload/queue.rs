@@ -116,6 +116,7 @@ impl Java {
                 "-cp",
                 &self.class_path,
             ])
+            .args(crate::security::java_options())
             .args(["Worker", role, &self.namesrvs, topic])
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())

@@ -1,0 +1,84 @@
+//! The settings and credentials of a run with `--secure`.
+//!
+//! Servers authenticate every request and connect to each other over TLS. The Java clients use TLS and a user without Super
+//! rights, whose policies are in the replicated log. The suite's own clients sign as the administrator over plaintext.
+
+use std::sync::LazyLock;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use anyhow::Result;
+use quorate::remoting::signature::{self, Credentials};
+use quorate::remoting::{Command, RequestCode};
+use serde_json::json;
+
+use crate::cluster::Cluster;
+
+const APPLICATION: (&str, &str) = ("application", "secret-of-application");
+const ADMIN: (&str, &str) = ("admin", "secret-of-admin");
+const CREATE_LIMIT: Duration = Duration::from_secs(20);
+
+/// Runs are sequential, and every client of a run needs this.
+static IS_ENABLED: AtomicBool = AtomicBool::new(false);
+
+pub(crate) fn set_enabled(is_enabled: bool) {
+    IS_ENABLED.store(is_enabled, Ordering::Relaxed);
+}
+
+fn is_enabled() -> bool {
+    IS_ENABLED.load(Ordering::Relaxed)
+}
+
+fn if_enabled(items: impl IntoIterator<Item = String>) -> Vec<String> {
+    items.into_iter().filter(|_| is_enabled()).collect()
+}
+
+/// Signs a request as the administrator if the run is secure.
+pub(crate) fn signed(mut request: Command) -> Command {
+    static CREDENTIALS: LazyLock<Credentials> = LazyLock::new(|| Credentials::new(ADMIN.0, ADMIN.1));
+    if is_enabled() {
+        signature::sign(&mut request, &CREDENTIALS);
+    }
+    request
+}
+
+pub(crate) fn namesrv_settings() -> Vec<String> {
+    let inner = json!({ "accessKey": "cluster", "secretKey": "secret-of-cluster" });
+    if_enabled([
+        "authenticationEnabled=true".to_owned(),
+        format!("innerClientAuthenticationCredentials={inner}"),
+        format!("initAuthenticationUser={}", json!({ "username": ADMIN.0, "password": ADMIN.1 })),
+        "tls.enable=true".to_owned(),
+    ])
+}
+
+pub(crate) fn broker_settings() -> Vec<String> {
+    let own = ["authorizationEnabled=true", "clusterSecret=secret-of-replicas"].map(str::to_owned);
+    [namesrv_settings(), if_enabled(own)].concat()
+}
+
+pub(crate) fn java_options() -> Vec<String> {
+    let (user, password) = APPLICATION;
+    if_enabled([
+        "-Dtls.enable=true".to_owned(),
+        format!("-DaccessKey={user}"),
+        format!("-DsecretKey={password}"),
+    ])
+}
+
+/// Creates the user of the Java clients if the run is secure.
+pub(crate) async fn create_user(cluster: &Cluster) -> Result<()> {
+    if !is_enabled() {
+        return Ok(());
+    }
+    let ((user, password), subject) = (APPLICATION, format!("User:{}", APPLICATION.0));
+    let request = Command::request(RequestCode::AuthCreateUser).with_field("username", user);
+    cluster
+        .operate(request.with_json(&json!({ "username": user, "password": password })), CREATE_LIMIT)
+        .await?;
+    let entries = ["Topic:*", "Group:*"]
+        .map(|resource| json!({ "resource": resource, "actions": ["Pub", "Sub"], "decision": "Allow" }));
+    let acl = json!({ "subject": subject, "policies": [{ "entries": entries }] });
+    let request = Command::request(RequestCode::AuthCreateAcl).with_field("subject", &subject);
+    cluster.operate(request.with_json(&acl), CREATE_LIMIT).await
+}
