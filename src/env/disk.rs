@@ -1,8 +1,8 @@
 //! Files and folders, with faults that tests can switch on.
 
 use std::fs::{self, OpenOptions};
-use std::io::{self, ErrorKind};
-use std::os::unix::fs::FileExt;
+use std::io::{self, ErrorKind, Write};
+use std::os::unix::fs::{FileExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -17,6 +17,9 @@ const IOVECS_MAX: usize = 1024;
 
 /// A large file is synced after each so many bytes, so that a sync of the log never waits for more of it.
 const SYNC_STEP_BYTES: usize = 4 << 20;
+
+/// Logs, snapshots, metadata and config files can hold passwords, so only the owner may read a file that is written here.
+const OWNER_ONLY: u32 = 0o600;
 
 /// Access to the file system. Clones share their faults.
 #[derive(Debug, Clone, Default)]
@@ -136,7 +139,7 @@ impl Disk {
         &self.threads
     }
 
-    /// Opens a file for reading and writing; makes it if `create`. Never truncates.
+    /// Opens a file for reading and writing; makes it if `create`. Never truncates. Removes the access of others.
     pub fn open(&self, path: &Path, create: bool) -> io::Result<File> {
         self.one_more_file()?;
         if let Some(faults) = &self.faults
@@ -145,8 +148,21 @@ impl Disk {
         {
             faults.create(path)?;
         }
-        let file = OpenOptions::new().read(true).write(true).create(create).truncate(false).open(path)?;
+        let file = Self::open_private(
+            OpenOptions::new().read(true).write(true).create(create).truncate(false),
+            path,
+        )?;
         Ok(File { file, path: path.to_owned(), faults: self.faults.clone() })
+    }
+
+    fn open_private(options: &mut OpenOptions, path: &Path) -> io::Result<fs::File> {
+        let file = options.mode(OWNER_ONLY).open(path)?;
+        let metadata = file.metadata()?;
+        if metadata.is_file() && metadata.permissions().mode() & 0o077 != 0 {
+            // This fails if another user owns the file or the file system has no modes. Its administrator decides then.
+            let _ = file.set_permissions(fs::Permissions::from_mode(OWNER_ONLY));
+        }
+        Ok(file)
     }
 
     /// Opens a file for reading only, so that nothing about it can change.
@@ -173,7 +189,11 @@ impl Disk {
         file.sync_all()?;
         self.faulted(|faults| faults.change(Change::Write, path))?;
         match fs::read(path) {
-            Ok(old) if old != content => fs::write(with_suffix(path, ".bak"), old)?,
+            Ok(old) if old != content => {
+                let backup = with_suffix(path, ".bak");
+                Self::open_private(OpenOptions::new().write(true).create(true).truncate(true), &backup)?
+                    .write_all(&old)?;
+            }
             Ok(_) => {}
             Err(error) if error.kind() == ErrorKind::NotFound => {}
             Err(error) => return Err(error),
@@ -588,6 +608,25 @@ mod tests {
         faults.die();
         faults.lose_power(|| true).unwrap();
         assert!(folder.is_dir() && parent.path().join("d").is_dir() && !parent.path().join("e").exists());
+    }
+
+    #[test]
+    fn only_the_owner_can_read_new_files_backups_and_reopened_files() {
+        let folder = tempfile::tempdir().unwrap();
+        let (disk, path) = (Disk::real(), |name: &str| folder.path().join(name));
+        for name in ["old", "replaced", "replaced.bak", "replaced.tmp"] {
+            disk.open(&path(name), true).unwrap();
+            fs::set_permissions(path(name), fs::Permissions::from_mode(0o644)).unwrap();
+        }
+        disk.open(&path("old"), false).unwrap();
+        disk.open(&path("new"), true).unwrap();
+        disk.replace(&path("replaced"), b"secret").unwrap();
+        let modes = disk
+            .list(folder.path())
+            .unwrap()
+            .into_iter()
+            .map(|path| path.metadata().unwrap().permissions().mode() & 0o777);
+        assert_eq!(modes.collect::<Vec<_>>(), [0o600; 4]);
     }
 
     #[test]

@@ -8,7 +8,7 @@ use super::{Error, QueueEntry, Result, Store};
 use crate::env::KnownBad;
 use crate::filter::Filter;
 use crate::message::{RECORD_MIN, Record};
-use crate::model::{PhysicalOffset, QueueId, QueueOffset, Topic};
+use crate::model::{PhysicalOffset, QueueId, QueueOffset, Topic, system_topic};
 
 /// Entries looked at in one read, so that a filter that matches nothing cannot keep a thread for long.
 /// Java's `maxFilterMessageSize` of 16,000 bytes.
@@ -205,7 +205,9 @@ impl Store {
     ) -> Result<Option<Read>> {
         let zero = QueueOffset(0);
         let mut read = Read::nothing(ReadStatus::NoMatchedLogicQueue, zero, zero, zero);
-        let Some(queue) = self.queues.get(topic, queue_id) else { return Ok(Some(read)) };
+        // Raft entries can hold passwords.
+        let queue = self.queues.get(topic, queue_id).filter(|_| topic.as_str() != system_topic::RAFT_LOG);
+        let Some(queue) = queue else { return Ok(Some(read)) };
         read.max = queue.max_offset();
         if KnownBad::UncommittedReads.is_on()
             && offset == read.max

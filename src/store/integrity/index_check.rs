@@ -60,7 +60,7 @@ fn is_genuine(
     (hash, position): (u32, PhysicalOffset),
     scrubbed: PhysicalOffset,
 ) -> Result<bool> {
-    match store.record_at(position) {
+    match store.any_record_at(position) {
         Ok(Some(bytes)) => Ok(Record::decode(&bytes)
             .is_ok_and(|record| Keys::of(&record).hashes(&record).any(|key| key == hash))),
         // Retention can overtake the scrub.

@@ -42,6 +42,8 @@ pub(super) struct Integrity {
     truncated: OnceLock<(LogIndex, Term)>,
     /// Recovery truncated data that may have been acknowledged.
     tail_cut: AtomicBool,
+    /// Set by [`Store::distrust_positions`].
+    distrusts_positions: AtomicBool,
 }
 
 impl Integrity {
@@ -53,6 +55,7 @@ impl Integrity {
             rebuilt: AtomicU64::new(0),
             truncated: OnceLock::new(),
             tail_cut: AtomicBool::new(false),
+            distrusts_positions: AtomicBool::new(false),
         }
     }
 }

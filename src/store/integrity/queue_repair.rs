@@ -105,7 +105,7 @@ impl Store {
                 segment.slice(position, head.record_len)
             })
         } else {
-            self.record_at(position)?
+            self.any_record_at(position)?
         };
         let Some(bytes) = bytes else { return Ok(None) };
         let Some(record) = Record::decode(&bytes).ok().filter(|record| place.holds(record, offset)) else {

@@ -214,7 +214,7 @@ fn check(store: &Store, kept: &[(PhysicalOffset, Vec<u8>)], queues: bool) {
     for (position, bytes) in kept {
         assert_eq!(store.log().record(*position).as_deref(), Some(&bytes[..]), "the record at {position}");
         let record = Record::decode(bytes).expect("it was written like that");
-        if queues {
+        if queues && record.topic != system_topic::RAFT_LOG {
             let found = store.read(
                 &Topic::new(record.topic),
                 QueueId(record.queue_id),
@@ -231,6 +231,10 @@ fn check(store: &Store, kept: &[(PhysicalOffset, Vec<u8>)], queues: bool) {
         let mut next = queue.min_offset();
         while next < queue.max_offset() {
             let read = store.read(&topic, queue_id, next, LIMITS, &Filter::All).expect("a queue can be read");
+            if topic.as_str() == system_topic::RAFT_LOG {
+                assert!(read.records.is_empty(), "Raft entries are not messages");
+                break;
+            }
             assert!(read.next > next, "a read goes on");
             next = read.next;
             for bytes in &read.records {
