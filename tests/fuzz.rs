@@ -111,6 +111,8 @@ replays! {
     properties: CHANGED,
     sql92: CHANGED,
     config: CHANGED_FILES,
+    acl_file: CHANGED,
+    user: CHANGED,
     store: CHANGED_STORES,
     entries: CHANGED_STORES,
     derived: CHANGED_STORES,

@@ -246,6 +246,11 @@ impl AccessControl {
         self.initial.values().filter(|user| !stored.is_imported(&user.name)).cloned().collect()
     }
 
+    /// Returns one of [`Self::pending_imports`].
+    pub(crate) fn pending_import(&self, name: &str) -> Option<Arc<User>> {
+        self.initial.get(name).filter(|_| !self.stored.read().is_imported(name)).cloned()
+    }
+
     /// Returns the ACL 1.0 files, if they apply.
     pub(crate) fn acl_files(&self) -> Option<&AclFiles> {
         match &self.mode {

@@ -7,6 +7,7 @@ mod access_control;
 mod change;
 mod configured;
 mod denied;
+pub(crate) mod fuzz;
 mod plain;
 mod policy;
 mod resource;

@@ -75,6 +75,11 @@ impl User {
         self.user_type == UserType::Super
     }
 
+    pub(crate) fn is_same_apart_from_acl(&self, other: &Self) -> bool {
+        (&self.name, &self.password, self.user_type, self.status)
+            == (&other.name, &other.password, other.user_type, other.status)
+    }
+
     pub(crate) fn subject(&self) -> String {
         format!("User:{}", self.name)
     }

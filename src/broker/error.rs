@@ -14,7 +14,7 @@ use crate::{config, filter, replication, store};
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
     /// The request code means nothing here.
-    #[error(" request type {0} not supported")]
+    #[error(" request type {0} not supported{remedy}", remedy = remedy_for_unknown(*.0))]
     UnknownRequest(i32),
     /// Known to RocketMQ, not built here.
     #[error("{0} is not supported by this version; see docs/compatibility.md")]
@@ -108,6 +108,15 @@ pub(crate) enum Error {
     /// Everything else.
     #[error("{0}")]
     System(String),
+}
+
+/// Codes 50 to 54 managed the accounts of ACL 1.0 in Apache RocketMQ 4. They are rejected because they would change the file of one
+/// replica only.
+fn remedy_for_unknown(code: i32) -> &'static str {
+    match code {
+        50..=54 => "; edit plain_acl.yml on every broker instead, which reloads it within seconds",
+        _ => "",
+    }
 }
 
 /// A request that is too large in itself; for a full table see [`Error::full`].

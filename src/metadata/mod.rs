@@ -40,6 +40,12 @@ pub use topics::Topics;
 
 pub use crate::auth::UserChange;
 
+/// Entry points for `tests/fuzz`. Not part of the interface.
+#[doc(hidden)]
+pub mod fuzz {
+    pub use crate::auth::fuzz::{acl_file, user};
+}
+
 use self::journal::Fingerprint;
 use self::journaled::Journals;
 use crate::auth::UserTable;

@@ -33,7 +33,7 @@ const RAFT_ONLY: RangeInclusive<i32> = 30001..=30006;
 const SENT_TO_CLIENTS: [i32; 5] = [39, 40, 220, 221, 326];
 
 /// Requests that neither server serves, by reason.
-const UNSUPPORTED: [(&[i32], &str); 11] = [
+const UNSUPPORTED: [(&[i32], &str); 10] = [
     (
         &[13, 22, 23, 27, 47, 209, 210, 211, 212, 213, 214, 301, 302],
         "Apache RocketMQ 5 does not serve it either",
@@ -47,7 +47,6 @@ const UNSUPPORTED: [(&[i32], &str); 11] = [
         "there is no controller; a Raft group elects its own leader",
     ),
     (&[2004], "the CommitLog is memory-mapped and has no configurable read mode"),
-    (&[3001, 3002, 3003, 3004, 3005, 3006, 3007, 3008, 3009, 3010], "users and ACLs are not implemented"),
     (&[5001], "Quorate has only one timer engine"),
     (&[200056], "it applies only to the RocksDB implementation of POP"),
     (

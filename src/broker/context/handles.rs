@@ -1,7 +1,7 @@
 //! Handles to the configuration, the metadata, the log and the clock.
 
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use tokio::sync::watch;
 
@@ -25,6 +25,10 @@ pub(crate) struct Context {
     pub(crate) metadata: Arc<Metadata>,
     /// Decides who may do what.
     pub(crate) access: AccessControl,
+    /// Held from the validation of a user change to its commit.
+    pub(crate) user_changes: tokio::sync::Mutex<()>,
+    /// On a slave, the client address of its master, once a name server has reported it.
+    pub(crate) master_address: Mutex<Option<String>>,
     pub(crate) replication: Replication,
     /// Slaves, or the master of a slave.
     pub(crate) ha: Ha,
@@ -59,9 +63,14 @@ impl Context {
         announcer: Announcer,
         (clock, disk): (Clock, Disk),
     ) -> Self {
+        if access.is_enabled() {
+            replication.store().distrust_positions();
+        }
         Self {
             follower_id: follower_id(&config),
             access: access.with_users(metadata.users().clone()),
+            user_changes: tokio::sync::Mutex::default(),
+            master_address: Mutex::default(),
             metadata,
             role: replication.role(),
             replication,

@@ -19,3 +19,4 @@ pub(crate) mod settings;
 pub(crate) mod system_topics;
 pub(crate) mod topic_summaries;
 pub(crate) mod topics;
+pub(crate) mod users;

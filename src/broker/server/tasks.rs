@@ -12,12 +12,16 @@ use crate::broker::clients::heartbeat;
 use crate::broker::consume::pop;
 use crate::broker::context::Context;
 use crate::broker::deferred::{delay, pending, timer, transaction};
+use crate::broker::manage::users::UserAdmin;
 use crate::broker::manage::{settings, system_topics};
 use crate::broker::state::Broker;
 use crate::broker::stats;
 
 /// How often silent clients are expired. Source: RocketMQ `ClientHousekeepingService`.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(10);
+
+/// How often the ACL 1.0 files are read. A change applies at the second read.
+const ACL_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Returns the function that finds the oldest position that popped messages depend on.
 pub(super) fn popped(broker: &Broker) -> impl Fn() -> pending::hold::Needed + Clone + use<> {
@@ -49,6 +53,13 @@ pub(super) fn spawn_tasks(broker: &Arc<Broker>, stopping: &watch::Receiver<bool>
         })),
         tokio::spawn(sample_stats(Arc::clone(broker), stopping.clone())),
     ];
+    if !context.access.pending_imports().is_empty() {
+        let import = |context, _, stop| UserAdmin::new(context).import_configured(stop);
+        tasks.push(tokio::spawn(leadership::while_leading(Arc::clone(context), stopping.clone(), import)));
+    }
+    if context.access.acl_files().is_some() {
+        tasks.push(tokio::spawn(reload_acl_files(Arc::clone(context), stopping.clone())));
+    }
     if context.is_in_group() {
         tasks.extend([
             tokio::spawn(leadership::watch(Arc::clone(broker), stopping.clone())),
@@ -75,6 +86,21 @@ async fn expire_clients(broker: Arc<Broker>, mut stop: watch::Receiver<bool>) {
             heartbeat::notify(&broker.context, &changed);
         }
         broker.locks.expire(&broker.context);
+    }
+}
+
+async fn reload_acl_files(context: Arc<Context>, mut stop: watch::Receiver<bool>) {
+    loop {
+        tokio::select! {
+            _ = stop.wait_for(|stop| *stop) => return,
+            () = tokio::time::sleep(ACL_POLL_INTERVAL) => {}
+        }
+        let context = Arc::clone(&context);
+        let polled =
+            tokio::task::spawn_blocking(move || context.access.acl_files().map(|files| files.poll()));
+        for error in polled.await.ok().flatten().unwrap_or_default() {
+            tracing::error!("cannot reload an ACL file; keeping its last good rules: {error}");
+        }
     }
 }
 

@@ -2,6 +2,7 @@
 //!
 //! They are shared by the tests, which replay the corpus, and by the crate in this folder, which libFuzzer drives.
 
+mod auth;
 mod config;
 mod filter;
 mod message;
@@ -13,7 +14,7 @@ mod store;
 pub(crate) type Target = (&'static str, fn(&[u8]));
 
 /// All targets.
-pub(crate) const TARGETS: [Target; 16] = [
+pub(crate) const TARGETS: [Target; 18] = [
     ("frame", remoting::frame),
     ("header", remoting::header),
     ("body", remoting::body),
@@ -23,6 +24,8 @@ pub(crate) const TARGETS: [Target; 16] = [
     ("properties", message::properties),
     ("sql92", filter::sql92),
     ("config", config::config),
+    ("acl_file", auth::acl_file),
+    ("user", auth::user),
     ("store", store::store),
     ("entries", store::entries),
     ("derived", store::derived),

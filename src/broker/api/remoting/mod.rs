@@ -14,3 +14,4 @@ mod requesters;
 mod response;
 pub(crate) mod service;
 mod table;
+mod users;

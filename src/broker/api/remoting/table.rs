@@ -5,7 +5,7 @@
 //! operators send them to the leader directly. A code without a row is not supported.
 
 use super::request::{Request, Response};
-use super::{clients, consume, deferred, manage, monitor, pop, produce};
+use super::{clients, consume, deferred, manage, monitor, pop, produce, users};
 use crate::broker::cluster::forward::Effect::{self, Change, Repeatable, Store};
 use crate::broker::error::Error;
 use crate::remoting::RequestCode;
@@ -127,6 +127,15 @@ requests! {
     UpdateColdDataFlowCtrConfig => AnyReplica, manage::update_cold_data_flow_ctr_config(request);
     RemoveColdDataFlowCtrConfig => AnyReplica, manage::remove_cold_data_flow_ctr_config(request);
     GetColdDataFlowCtrInfo => AnyReplica, manage::get_cold_data_flow_ctr_info(request);
+    AuthCreateUser => Leader(Change), users::create_user(request);
+    AuthUpdateUser => Leader(Change), users::update_user(request);
+    AuthDeleteUser => Leader(Change), users::delete_user(request);
+    AuthGetUser => AnyReplica, users::get_user(request);
+    AuthListUser => AnyReplica, users::list_users(request);
+    AuthCreateAcl | AuthUpdateAcl => Leader(Change), users::merge_acl(request);
+    AuthDeleteAcl => Leader(Change), users::delete_acl(request);
+    AuthGetAcl => AnyReplica, users::get_acl(request);
+    AuthListAcl => AnyReplica, users::list_acls(request);
     GetRaftStatus => AnyReplica, manage::get_raft_status(request);
     RaftAddPeer => AnyReplica, manage::raft_add_peer(request);
     RaftRemovePeer => AnyReplica, manage::raft_remove_peer(request);

@@ -7,6 +7,7 @@ mod progress;
 mod requests;
 mod sync;
 mod tables;
+pub(crate) mod users;
 
 pub(crate) use master::{Master, find, value_of};
 pub(crate) use sync::run;

@@ -13,9 +13,10 @@ use tokio::time::Instant;
 use super::master::{Master, copied_from, no_master};
 use super::offsets::Consumed;
 use super::progress::{self, Progress};
-use super::tables;
+use super::{tables, users};
 use crate::broker::context::Context;
 use crate::broker::context::ha::Ha;
+use crate::env::lock;
 use crate::model::{Group, Topic};
 use crate::remoting::Client;
 
@@ -29,6 +30,13 @@ const FAILURES_IN_SILENCE: u32 = 5;
 /// After this many failures, the name servers are queried less often.
 const FAILURES_TO_ASK: u32 = 5;
 
+/// What the last synchronization logged, so that the next one does not repeat it.
+#[derive(Default)]
+struct Reported {
+    lost_topics: Vec<Topic>,
+    user_error: Option<String>,
+}
+
 pub(crate) async fn run(
     context: Arc<Context>,
     consumed: Arc<Consumed>,
@@ -38,12 +46,13 @@ pub(crate) async fn run(
 ) {
     let mut failures = 0;
     let mut ahead = None;
-    let mut lost = Vec::new();
+    let mut reported = Reported::default();
     loop {
         let known = master.borrow_and_update().clone();
+        *lock(&context.master_address) = known.as_ref().map(|known| known.address.clone());
         let topics = topics_seen(&context);
         let followed = match &known {
-            Some(known) => follow(&context, &consumed, &client, known, &mut ahead, &mut lost).await,
+            Some(known) => follow(&context, &consumed, &client, known, &mut ahead, &mut reported).await,
             None => Err(no_master(&context)),
         };
         let pause = match followed {
@@ -120,7 +129,7 @@ async fn follow(
     client: &Client,
     master: &Master,
     ahead: &mut Option<Progress>,
-    reported_lost: &mut Vec<Topic>,
+    reported: &mut Reported,
 ) -> Result<(), String> {
     let Ha::Slave(slave) = &context.ha else { return Err("this broker is not a slave".into()) };
     let copy = slave.status();
@@ -133,7 +142,8 @@ async fn follow(
             .unwrap_or_else(|| "the log has not yet been compared with the master's log".into()));
     }
     let address = &master.address;
-    tables::copy(context, slave, client, address, reported_lost).await?;
+    users::copy(context, client, address, &mut reported.user_error).await;
+    tables::copy(context, slave, client, address, &mut reported.lost_topics).await?;
     let known =
         |group: &Group, topic: &Topic, queue_id| context.metadata.offsets().get(group, topic, queue_id);
     consumed.give_back(client, address, known).await?;

@@ -1,0 +1,37 @@
+//! Entry points for `tests/fuzz`. They panic if a property is violated.
+
+use super::plain::check_any_file;
+use super::{Acl, Change, User, UserChange, UserUpdate};
+use crate::remoting::body::{AclInfo, UserInfo};
+use crate::remoting::json;
+
+/// An ACL 1.0 file is rejected with a line, or its accounts can be migrated.
+pub fn acl_file(data: &[u8]) {
+    check_any_file(data).iter().for_each(check_stored_form);
+}
+
+/// A user or an ACL that a request can set survives being stored.
+pub fn user(data: &[u8]) {
+    let fields = json::from_slice::<UserInfo>(data).ok().and_then(|info| UserUpdate::try_from(info).ok());
+    if let Some(user) = fields.and_then(|fields| fields.into_user().ok()) {
+        check_stored_form(&user);
+    }
+    if let Some(acl) = json::from_slice::<AclInfo>(data).ok().and_then(|info| Acl::parse(&info.policies).ok())
+    {
+        assert_eq!(acl.merged(&acl), acl, "repeating a change has no effect");
+        check_round_trip(Change::MergeAcl { name: "u".into(), acl });
+    }
+    if let Ok(UserChange(change)) = UserChange::decode(data) {
+        check_round_trip(change);
+    }
+}
+
+fn check_stored_form(user: &User) {
+    assert_eq!(json::from_slice::<User>(&json::to_vec(user)).ok().as_ref(), Some(user));
+    check_round_trip(Change::Put(user.clone()));
+}
+
+fn check_round_trip(change: Change) {
+    let change = UserChange(change);
+    assert_eq!(UserChange::decode(&change.encode()), Ok(change));
+}

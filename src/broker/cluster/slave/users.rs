@@ -1,0 +1,158 @@
+//! Copies the master's users (3005) and ACLs (3010), and passes changes on to the master.
+//!
+//! These are Apache RocketMQ's requests, so the master can be an Apache RocketMQ 5 broker.
+
+use std::collections::BTreeMap;
+
+use serde::de::DeserializeOwned;
+
+use super::master::no_master;
+use super::requests::{answer, call, read};
+use super::tables;
+use crate::auth::{Acl, Change, User, UserType, UserUpdate, subject_name};
+use crate::broker::context::Context;
+use crate::broker::error::Error;
+use crate::env::lock;
+use crate::remoting::body::{AclInfo, UserInfo};
+use crate::remoting::header::{AclRequestHeader, DeleteAclRequestHeader, UserRequestHeader};
+use crate::remoting::{Client, Command, RequestCode, ResponseCode};
+
+/// A slave's access to the users of its master.
+#[derive(Debug)]
+pub(crate) struct MasterUsers {
+    address: String,
+    client: Client,
+}
+
+impl MasterUsers {
+    pub(crate) fn of(context: &Context) -> Result<Self, Error> {
+        let address =
+            lock(&context.master_address).clone().ok_or_else(|| unreachable_master(no_master(context)))?;
+        Ok(Self { address, client: context.outgoing.client() })
+    }
+
+    /// Returns the current type of a user, because the slave's copy can be outdated.
+    pub(crate) async fn user_type(&self, name: &str) -> Result<Option<UserType>, Error> {
+        let response = self.call(about_user(RequestCode::AuthGetUser, name)).await?;
+        if response.body.is_empty() {
+            return Ok(None);
+        }
+        Ok(UserUpdate::try_from(response.json::<UserInfo>()?).map_err(Error::System)?.user_type)
+    }
+
+    /// Has the master commit a change, and applies it here without waiting for the next copy.
+    pub(crate) async fn change(&self, context: &Context, change: Change) -> Result<(), Error> {
+        self.call(request_for(&change)).await?;
+        if let Some(user) = context.access.pending_import(change.name()) {
+            context.replication.follow(&Change::Import(User::clone(&user)).into())?;
+        }
+        context.replication.follow(&change.into())?;
+        tables::save(context).await.map_err(Error::System)
+    }
+
+    async fn call(&self, request: Command) -> Result<Command, Error> {
+        let response = call(&self.client, &self.address, request).await.map_err(unreachable_master)?;
+        let remark = || {
+            format!("{} (from the master, {})", response.remark.as_deref().unwrap_or_default(), self.address)
+        };
+        match ResponseCode::try_from(response.code) {
+            Ok(ResponseCode::Success) => Ok(response),
+            Ok(ResponseCode::NoPermission) => Err(Error::NoPermission(remark())),
+            Ok(ResponseCode::InvalidParameter) => Err(Error::InvalidParameter(remark())),
+            Ok(ResponseCode::ServiceNotAvailable) => Err(Error::Unavailable(remark())),
+            _ => Err(Error::System(remark())),
+        }
+    }
+}
+
+fn unreachable_master(reason: String) -> Error {
+    Error::Unavailable(format!("users are managed by the master, which this slave cannot reach: {reason}"))
+}
+
+/// Replaces this slave's users with the master's. It logs a failure once, and does not hold up the other metadata.
+pub(super) async fn copy(context: &Context, client: &Client, address: &str, reported: &mut Option<String>) {
+    // Only a Super user receives passwords, and ACL 1.0 has its accounts in files.
+    if context.access.internal_credentials().is_none() || context.access.acl_files().is_some() {
+        return;
+    }
+    let copied = fetch(client, address).await.and_then(|theirs| follow(context, &theirs));
+    if let Some(reason) = copied.as_ref().err().filter(|reason| reported.as_ref() != Some(reason)) {
+        tracing::warn!(reason, "cannot copy the master's users; keeping the last copy");
+    }
+    *reported = copied.err();
+}
+
+async fn fetch(client: &Client, address: &str) -> Result<BTreeMap<String, User>, String> {
+    let mut users = BTreeMap::new();
+    for info in list::<UserInfo>(client, address, RequestCode::AuthListUser).await? {
+        let user = UserUpdate::try_from(info)?.into_user().map_err(|_| {
+            format!("{address} withholds the passwords; set the same innerClientAuthenticationCredentials on both brokers")
+        })?;
+        users.insert(user.name.clone(), user);
+    }
+    for acl in list::<AclInfo>(client, address, RequestCode::AuthListAcl).await? {
+        if let Some(user) = users.get_mut(subject_name(acl.subject.as_deref().unwrap_or_default())?) {
+            // One ACL that Apache RocketMQ accepted must not block the revocation of other users.
+            user.acl = Acl::parse(&acl.policies).unwrap_or_else(|reason| {
+                tracing::warn!(
+                    user = user.name,
+                    reason,
+                    "cannot copy an ACL; the user has no permissions on this slave"
+                );
+                Acl::default()
+            });
+        }
+    }
+    Ok(users)
+}
+
+async fn list<T: DeserializeOwned>(
+    client: &Client,
+    address: &str,
+    code: RequestCode,
+) -> Result<Vec<T>, String> {
+    let response = answer(client, address, code).await?;
+    if response.body.is_empty() { Ok(Vec::new()) } else { read(address, code, &response) }
+}
+
+fn follow(context: &Context, theirs: &BTreeMap<String, User>) -> Result<(), String> {
+    let (access, ours) = (&context.access, context.metadata.users().view());
+    let changed = theirs.values().filter(|user| ours.get(&user.name).is_none_or(|known| **known != **user));
+    let deleted = ours.iter().filter(|user| !theirs.contains_key(&user.name));
+    let changes = changed
+        .filter(|user| !access.is_internal_user(&user.name))
+        .map(|user| Change::Put(user.clone()))
+        .chain(deleted.map(|user| Change::Delete(user.name.clone())))
+        // The master may have deleted a user that this slave's configuration still names.
+        .chain(access.pending_imports().into_iter().map(|user| Change::SkipImport(user.name.clone())));
+    tables::change_all(context, &changes.map(Into::into).collect::<Vec<_>>())
+}
+
+fn request_for(change: &Change) -> Command {
+    let name = change.name();
+    let subject = Some(format!("User:{name}"));
+    match change {
+        Change::Create(user) => about_user(RequestCode::AuthCreateUser, name).with_json(&user.info(true)),
+        Change::Update(update) => about_user(RequestCode::AuthUpdateUser, name).with_json(update),
+        Change::Delete(_) => about_user(RequestCode::AuthDeleteUser, name),
+        Change::MergeAcl { acl, .. } => Command::request(RequestCode::AuthCreateAcl)
+            .with_json(&AclInfo { policies: acl.infos(""), subject: subject.clone() })
+            .with_header(&AclRequestHeader { subject }),
+        Change::DeleteAcl { entry, .. } => {
+            let (policy_type, resource) =
+                entry.as_ref().map(|(kind, pattern)| (kind.to_string(), pattern.to_string())).unzip();
+            Command::request(RequestCode::AuthDeleteAcl).with_header(&DeleteAclRequestHeader {
+                subject,
+                policy_type,
+                resource,
+            })
+        }
+        Change::Import(_) | Change::SkipImport(_) | Change::Put(_) => {
+            unreachable!("no request causes this change")
+        }
+    }
+}
+
+fn about_user(code: RequestCode, name: &str) -> Command {
+    Command::request(code).with_header(&UserRequestHeader { username: Some(name.to_owned()) })
+}
