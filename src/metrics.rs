@@ -12,6 +12,10 @@ use std::time::Duration;
 /// The content type of a page: version 0.0.4 of the text format, which everything that scrapes reads.
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
+/// The release of a server.
+pub(crate) const BUILD_INFO: Metric =
+    Metric::gauge("rocketmq_build_info", "Always 1; the label holds the version");
+
 /// Name, meaning and kind of a metric.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Metric {

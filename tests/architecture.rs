@@ -14,7 +14,7 @@ const EDGES: [(&str, &[&str]); 18] = [
     ("filter", &["message"]),
     ("http", &["env", "tls"]),
     ("tls", &["config", "env"]),
-    ("remoting", &["fields", "model", "tls"]),
+    ("remoting", &["fields", "metrics", "model", "tls"]),
     ("auth", &["config", "env", "model", "remoting"]),
     ("metadata", &["auth", "env", "model", "remoting"]),
     ("store", &["env", "filter", "message", "metrics", "model"]),
@@ -38,7 +38,7 @@ const EDGES: [(&str, &[&str]); 18] = [
         ],
     ),
     ("gateway", &["config", "env", "http", "message", "metrics", "model", "remoting", "tls"]),
-    ("namesrv", &["config", "env", "model", "remoting", "tls"]),
+    ("namesrv", &["config", "env", "http", "metrics", "model", "remoting", "tls"]),
     ("admin", &["config", "env", "message", "model", "remoting", "replication", "store"]),
 ];
 

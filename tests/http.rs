@@ -6,8 +6,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quorate::broker::Endpoints;
-use quorate::config::BrokerConfig;
-use quorate::env::{Disk, Faults};
+use quorate::config::{BrokerConfig, Loaded, NamesrvConfig};
+use quorate::env::{Clock, Disk, Faults};
+use quorate::namesrv;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -55,7 +56,8 @@ async fn metrics_count_what_is_sent_and_pulled() {
     let address = endpoints.addresses()[0];
     assert_eq!(get(address, "/readyz").await, (503, "broker-a: failed: starting\n".into()));
     assert_eq!(get(address, "/livez").await, (200, "broker-a: ok: starting\n".into()));
-    assert_eq!(get(address, "/metrics").await, (200, String::new()));
+    let (_, starting) = get(address, "/metrics").await;
+    assert_eq!(sample(&starting, "rocketmq_recovery_in_progress", &["node_id=\"broker-a\""]), 1.0);
     endpoints.started(0, cluster.broker.as_ref().unwrap());
 
     let peer = cluster.peer();
@@ -81,6 +83,9 @@ async fn metrics_count_what_is_sent_and_pulled() {
         ("rocketmq_message_size_count", &["message_type=\"normal\""], 3.0),
         ("rocketmq_put_latency_seconds_count", &["node_id=\"broker-a\""], 4.0),
         ("rocketmq_put_failed_total", &[], 0.0),
+        ("rocketmq_request_latency_seconds_count", &["request_code=\"send_message_v2\""], 4.0),
+        ("rocketmq_responses_total", &["request_code=\"pull_message\"", "response_code=\"success\""], 1.0),
+        ("rocketmq_recovery_in_progress", &[], 0.0),
         ("rocketmq_producer_connections", &["language=\"java\"", "version=\"v5_5_0\""], 1.0),
         ("rocketmq_consumer_connections", &["consumer_group=\"G\"", "consume_mode=\"push\""], 1.0),
         (
@@ -118,6 +123,84 @@ async fn metrics_count_what_is_sent_and_pulled() {
     check_format(&page);
     endpoints.close().await;
     cluster.stop().await;
+}
+
+#[tokio::test]
+async fn pop_metrics_follow_acknowledgements_and_redeliveries() {
+    let cluster = TestCluster::start_with(exporting, Disk::real()).await;
+    let endpoints = Endpoints::open(&[&cluster.config]).await.unwrap();
+    endpoints.started(0, cluster.broker.as_ref().unwrap());
+    let shows = async |name: &str, value: u32| {
+        let line = format!("{name}{{");
+        wait(&format!("{name} is {value}"), async || {
+            let (_, page) = get(endpoints.addresses()[0], "/metrics").await;
+            let is_it = |found: &str| found.starts_with(&line) && found.ends_with(&format!(" {value}"));
+            page.lines().any(is_it).then_some(page)
+        })
+        .await
+    };
+    let peer = cluster.peer();
+    peer.send_texts("T", &["a", "b", "c"]).await;
+    let popped = Pop { invisible_ms: 600_000, ..Pop::default() }.from(&peer).await;
+    shows("rocketmq_pop_unacked_messages", 3).await;
+    peer.ok(popped[0].ack("G")).await;
+    shows("rocketmq_pop_unacked_messages", 2).await;
+    // The checkpoint and its acknowledgement.
+    shows("rocketmq_pop_revive_lag", 2).await;
+    peer.ok(popped[1].change("G", 1)).await;
+    shows("rocketmq_pop_revive_retry_messages_total", 1).await;
+    let page = shows("rocketmq_pop_unacked_messages", 1).await;
+    let labels = ["consumer_group=\"G\"", "topic=\"T\""];
+    assert_eq!(sample(&page, "rocketmq_pop_revive_retry_messages_total", &labels), 1.0);
+    check_format(&page);
+
+    assert_eq!(Pop::default().from(&peer).await.len(), 1);
+    let mut socket = cluster.socket().await;
+    socket.send(1, Pop { poll_ms: 60_000, ..Pop::default() }.request()).await;
+    shows("rocketmq_pop_held_requests", 1).await;
+    endpoints.close().await;
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn a_name_server_serves_metrics_and_probes() {
+    let folder = tempfile::tempdir().unwrap();
+    let address = SocketAddr::from(([127, 0, 0, 1], free_port()));
+    let config = NamesrvConfig {
+        bind_address: "127.0.0.1".into(),
+        listen_port: 0,
+        http_port: address.port(),
+        kv_config_path: folder.path().join("kv.json"),
+        ..NamesrvConfig::default()
+    };
+    let start = async |config| namesrv::start(Loaded::of(config), Disk::real(), Clock::system()).await;
+    let waiting =
+        NamesrvConfig { need_wait_for_service: true, wait_seconds_for_service: 3600, ..config.clone() };
+    let running = start(waiting).await.unwrap();
+    assert_eq!((get(address, "/livez").await.0, get(address, "/readyz").await.0), (200, 503));
+    let error = start(config.clone()).await.unwrap_err().to_string();
+    assert!(error.starts_with(&format!("cannot bind {address} (httpPort)")), "{error}");
+    running.stop().await;
+
+    let running = start(config).await.unwrap();
+    assert_eq!((get(address, "/readyz").await.0, get(address, "/other").await.0), (200, 404));
+    let mut config = broker_config(&folder.path().join("store"), broker_port());
+    config.namesrv_addr = Some(running.addr().to_string());
+    let broker = quorate::broker::start(Loaded::of(config), Disk::real(), Clock::system()).await.unwrap();
+    let page = wait("the broker's registration is counted", async || {
+        Some(get(address, "/metrics").await.1).filter(|page| {
+            page.contains("rocketmq_namesrv_brokers{") && page.contains("request_code=\"register_broker\"")
+        })
+    })
+    .await;
+    let labels = ["cluster=\"DefaultCluster\"", "broker_name=\"broker-a\""];
+    assert_eq!(sample(&page, "rocketmq_namesrv_brokers", &labels), 1.0);
+    assert_eq!(sample(&page, "rocketmq_namesrv_master_available", &labels), 1.0);
+    assert!(sample(&page, "rocketmq_namesrv_topics", &[]) > 5.0);
+    assert_eq!(sample(&page, "rocketmq_namesrv_routes", &[]), sample(&page, "rocketmq_namesrv_topics", &[]));
+    check_format(&page);
+    broker.stop().await.unwrap();
+    running.stop().await;
 }
 
 /// Checks what Prometheus insists on: each family once, with help and type in front of its samples, each of which has a

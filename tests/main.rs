@@ -5,6 +5,7 @@ mod admin;
 mod architecture;
 mod bench;
 mod broker_admin;
+mod command_line;
 mod compat;
 mod consumers;
 mod demo;

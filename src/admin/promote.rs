@@ -105,7 +105,13 @@ impl PromoteToRaft {
         ];
         let environment = Environment::of_process();
         let sources = Sources { file: self.config.clone(), overrides, environment, ..Sources::default() };
-        Ok(load(&sources, disk)?)
+        let config = load::<BrokerConfig>(&sources, disk)?;
+        let (group, name) = (&self.group, &config.broker_name);
+        anyhow::ensure!(
+            group == name,
+            "-g {group} differs from brokerName={name}, which names the Raft group"
+        );
+        Ok(config)
     }
 }
 

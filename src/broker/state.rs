@@ -51,6 +51,8 @@ impl Broker {
             deferred: Arc::clone(&self.deferred),
             transactions: Arc::clone(&self.transactions),
             stats: Arc::clone(&self.stats),
+            pop: Arc::clone(&self.pop),
+            relay: Arc::clone(&self.relay),
         })
     }
 }

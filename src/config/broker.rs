@@ -9,8 +9,9 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Deserializer, Serialize};
 
+use super::address::is_host_and_port;
 use super::load::{Environment, Refused, Settings};
-use super::{Error, machine, raft, security, settings};
+use super::{Error, apache, listeners, machine, mistakes, raft, security, settings};
 
 /// `brokerRole`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -373,7 +374,7 @@ settings! {
         /// Run the broker as a replica of a Raft group.
         #[serde(rename = "enableDLegerCommitLog")]
         enable_dleger_commit_log: bool = false,
-        /// Name of the Raft group. Required in a Raft group; must equal `brokerName` if that is set.
+        /// Name of the Raft group if `brokerName` is not set. Required in a Raft group.
         #[serde(rename = "dLegerGroup", deserialize_with = "blank_is_none")]
         dleger_group: Option<String> = None,
         /// Initial members and their Raft addresses, as `n0-host:port;n1-host:port;n2-host:port`. Host names
@@ -618,10 +619,8 @@ impl BrokerConfig {
             let reason = "expected space-separated durations with the unit s, m, h or d";
             return Err(Refused::Value("messageDelayLevel", reason.into()));
         }
-        for (key, address) in [("brokerIP1", &self.broker_ip1), ("brokerIP2", &self.broker_ip2)] {
-            if address.contains(char::is_whitespace) || address.contains(';') {
-                return Err(Refused::Value(key, "expected a single address".into()));
-            }
+        if self.broker_ip2.contains(char::is_whitespace) || self.broker_ip2.contains(';') {
+            return Err(Refused::Value("brokerIP2", "expected a single address".into()));
         }
         self.check_advertised()?;
         const EXPORTERS: [&str; 4] = ["DISABLE", "PROM", "OTLP_GRPC", "LOG"];
@@ -637,8 +636,7 @@ impl BrokerConfig {
     fn check_advertised(&self) -> Result<(), Refused> {
         let (own, shared) = (&self.advertised_address, &self.advertised_leader_address);
         for (key, address) in [("advertisedAddress", own), ("advertisedLeaderAddress", shared)] {
-            let is_single = !address.contains(|c: char| c.is_whitespace() || ";,/".contains(c));
-            if !(address.is_empty() || (is_single && is_host_and_port(address))) {
+            if !(address.is_empty() || is_host_and_port(address)) {
                 return Err(Refused::Value(key, "expected a single HOST:PORT".into()));
             }
         }
@@ -760,6 +758,7 @@ impl Settings for BrokerConfig {
         self.check_numbers()?;
         self.check_texts()?;
         self.check_role()?;
+        listeners::check(self)?;
         security::check(self)
     }
 
@@ -801,6 +800,16 @@ impl Settings for BrokerConfig {
         waits_for_nobody.then(|| risk.to_owned()).into_iter().chain(security::risks(self)).collect()
     }
 
+    fn mistakes(&self, is_set: &dyn Fn(&str) -> bool) -> Vec<(&'static str, &'static str)> {
+        mistakes::in_broker(self, is_set)
+    }
+
+    fn replacement(&self, key: &str) -> Option<String> {
+        ["enableControllerMode", "enableSlaveActingMaster"]
+            .contains(&key)
+            .then(|| apache::raft_equivalent(self))
+    }
+
     fn config_black_list(&self) -> &str {
         &self.config_black_list
     }
@@ -809,12 +818,6 @@ impl Settings for BrokerConfig {
 fn blank_is_none<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<String>, D::Error> {
     let text = String::deserialize(deserializer)?;
     Ok(Some(text.trim().to_owned()).filter(|text| !text.is_empty()))
-}
-
-/// Returns whether a text is `host:port`, where somebody can be reached.
-pub fn is_host_and_port(address: &str) -> bool {
-    let parts = address.trim().rsplit_once(':');
-    parts.is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port != 0))
 }
 
 fn delay_ms(level: &str) -> Option<u64> {

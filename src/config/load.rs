@@ -8,8 +8,7 @@ use serde::de::{self, DeserializeOwned};
 use serde::{Serialize, forward_to_deserialize_any};
 
 use super::known_keys::KNOWN_KEYS;
-use super::raft;
-use super::{Error, JvmOptions, Origin, TlsConfig, properties};
+use super::{Error, JvmOptions, Origin, TlsConfig, apache, mistakes, properties, raft, system_properties};
 use crate::env::Disk;
 use crate::fields::{self, Booleans};
 
@@ -49,7 +48,10 @@ impl Environment {
             namesrv_addr: text("NAMESRV_ADDR"),
             rocketmq_home: text("ROCKETMQ_HOME"),
             home: text("HOME").map(PathBuf::from),
-            zone: text("ROCKETMQ_ZONE"),
+            zone: JvmOptions::of_process()
+                .get(system_properties::ZONE)
+                .map(str::to_owned)
+                .or(text("ROCKETMQ_ZONE")),
             jvm_options: JvmOptions::of_process(),
         }
     }
@@ -82,6 +84,16 @@ pub trait Settings: Default + Clone + PartialEq + Serialize + DeserializeOwned {
     /// Returns what an operator should know about resolved settings that are legal, one line each.
     fn risks(&self) -> Vec<String> {
         Vec::new()
+    }
+
+    /// Returns the keys whose resolved values are legal but probably not intended, each with its warning.
+    fn mistakes(&self, _is_set: &dyn Fn(&str) -> bool) -> Vec<(&'static str, &'static str)> {
+        Vec::new()
+    }
+
+    /// Returns the settings to use instead of a key that [`Settings::unsupported`] names.
+    fn replacement(&self, _key: &str) -> Option<String> {
+        None
     }
 
     /// Returns `configBlackList`.
@@ -169,7 +181,7 @@ pub fn load<T: Settings>(sources: &Sources, disk: &Disk) -> Result<Loaded<T>, Er
     let mut items = BTreeMap::new();
     let mut warnings = Vec::new();
     let mut other_peers = None;
-    let environment = sources.environment.clone();
+    let mut environment = sources.environment.clone();
     let mut set = |key: &str, value: &str, origin| {
         items.insert(key.to_owned(), Item { value: value.to_owned(), origin })
     };
@@ -179,9 +191,16 @@ pub fn load<T: Settings>(sources: &Sources, disk: &Disk) -> Result<Loaded<T>, Er
     if let Some(home) = &environment.rocketmq_home {
         set("rocketmqHome", home, Origin::Environment("ROCKETMQ_HOME"));
     }
+    let of_jvm = system_properties::settings(&sources.environment.jvm_options, &mut warnings);
+    for setting in &of_jvm {
+        set(setting.key, &setting.value, setting.origin.clone());
+    }
     if let Some(path) = &sources.file {
         let at = |line| Origin::File(path.clone(), line);
-        for item in parse(&read(disk, path)?, at)? {
+        let bytes = read(disk, path)?;
+        let of_file = parse(&properties::decode(&bytes), at)?;
+        warnings.extend(apache::differences::<T>(path, &bytes, &of_file, disk)?);
+        for item in of_file {
             let before = set(&item.key, &item.value, at(item.line()));
             if let Some(Item { origin: Origin::File(_, line), value }) = before {
                 if item.key == PEERS && raft::drops_members(&value, &item.value) {
@@ -213,7 +232,21 @@ pub fn load<T: Settings>(sources: &Sources, disk: &Disk) -> Result<Loaded<T>, Er
     let tls = TlsConfig::load(&environment.jvm_options, tls_items, disk)?;
     warnings.extend(tls.warnings.iter().cloned());
     warnings.extend(unknown_keys::<T>(&items));
+    // In Apache RocketMQ, the properties for disk usage take precedence over the file.
+    for system_properties::Setting { property, key, value, origin } in of_jvm {
+        let Some(item) = items.get(key).filter(|item| item.value != value) else { continue };
+        if property.starts_with("rocketmq.broker.") && is_field::<T>(key) {
+            warnings.push(format!(
+                "{}: {key}={} takes precedence over -D{property} ({origin}), but Apache RocketMQ uses {value}; \
+                 remove one of them",
+                item.origin, item.value
+            ));
+        }
+    }
+    warnings.extend(review::<T>(&mut items));
+    warnings.extend(apply_user_home::<T>(&items, &mut environment, disk)?);
     let values: T = build(&items, &environment)?;
+    warnings.extend(mistakes_in(&values, &items, &items));
     warnings.extend(values.risks());
     let file = sources.file.clone();
     Ok(Loaded { values, items, pending: BTreeMap::new(), file, environment, tls, warnings })
@@ -243,7 +276,9 @@ impl<T: Settings> Loaded<T> {
     pub fn unsupported(&self) -> Option<String> {
         let (key, reason) = self.values.unsupported()?;
         let value = self.effective().remove(key).unwrap_or_default();
-        Some(format!("{key}={value}: {reason}"))
+        let replacement = self.values.replacement(key).map_or(String::new(), |text| format!(". {text}"));
+        let origin = self.items.get(key).map_or(String::new(), |item| format!(" ({})", item.origin));
+        Some(format!("{key}={value}: {reason}{origin}{replacement}"))
     }
 
     /// Returns the value that a key was given, if it was.
@@ -287,7 +322,9 @@ impl<T: Settings> Loaded<T> {
             let origin = Origin::Update(item.line());
             updated.insert(item.key, Item { value: item.value, origin });
         }
-        let warnings = unknown_keys::<T>(&updated);
+        let mut warnings = unknown_keys::<T>(&updated);
+        warnings.extend(review::<T>(&mut updated));
+        let named = updated.clone();
         let (waiting, at_once): (BTreeMap<_, _>, BTreeMap<_, _>) =
             updated.into_iter().partition(|(key, _)| T::AT_START.contains(&key.as_str()));
         let (mut items, mut pending) = (self.items.clone(), self.pending.clone());
@@ -296,7 +333,8 @@ impl<T: Settings> Loaded<T> {
         // What waits for the next start must not make that start fail.
         let mut next_start = items.clone();
         next_start.extend(pending.clone());
-        build_supported::<T>(&next_start, &self.environment)?;
+        let at_next_start = build_supported::<T>(&next_start, &self.environment)?;
+        warnings.extend(mistakes_in(&at_next_start, &next_start, &named));
         let mut values: T = build(&items, &self.environment)?;
         values.keep_machine(&self.values);
         let config = Self { values, items, pending, ..self.clone() };
@@ -390,7 +428,9 @@ const PEERS: &str = "dLegerPeers";
 fn check_peers_are_one_list(items: &BTreeMap<String, Item>, overridden: Option<Origin>) -> Result<(), Error> {
     let is_raft =
         items.get("enableDLegerCommitLog").is_some_and(|item| item.value.trim().eq_ignore_ascii_case("true"));
-    let stray = items.iter().find(|(key, _)| raft::is_stray_member(key)).map(|(_, item)| item.origin.clone());
+    let own_id = items.get("dLegerSelfId").map_or("", |item| item.value.trim());
+    let stray =
+        items.iter().find(|(key, _)| raft::is_stray_member(key, own_id)).map(|(_, item)| item.origin.clone());
     let Some(origin) = overridden.or(stray).filter(|_| is_raft) else { return Ok(()) };
     let reason = format!(
         "the members at {origin} are not part of this list; write all members on one line, separated by semicolons"
@@ -398,9 +438,64 @@ fn check_peers_are_one_list(items: &BTreeMap<String, Item>, overridden: Option<O
     Err(refused(items, PEERS, None, reason))
 }
 
-fn read(disk: &Disk, path: &Path) -> Result<String, Error> {
+fn read(disk: &Disk, path: &Path) -> Result<Vec<u8>, Error> {
     let bytes = disk.read(path).map_err(|source| Error::Read { path: path.to_owned(), source })?;
-    Ok(properties::decode(&bytes))
+    let Some(encoding) = properties::wide_encoding(&bytes) else { return Ok(bytes) };
+    let reason = format!(
+        "the file is encoded in {encoding}; save it as UTF-8, or convert it with iconv -f {encoding} -t UTF-8"
+    );
+    Err(Error::Syntax { origin: Origin::File(path.to_owned(), 1), reason })
+}
+
+/// Normalizes the separators of lists, and returns warnings about values that are probably mistakes.
+fn review<T: Settings>(items: &mut BTreeMap<String, Item>) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for (key, Item { value, origin }) in items.iter_mut().filter(|(key, _)| is_field::<T>(key)) {
+        if let Some(list) = mistakes::corrected_list(key, value) {
+            warnings.push(format!("{origin}: {key}={value}: read as {list}; separate the items with ;"));
+            *value = list;
+        }
+        warnings.extend(
+            mistakes::in_text(key, value).map(|mistake| format!("{origin}: {key}={value}: {mistake}")),
+        );
+    }
+    warnings
+}
+
+/// Returns the warnings of [`Settings::mistakes`] about the keys in `items`. `values` were built from `all`.
+fn mistakes_in<T: Settings>(
+    values: &T,
+    all: &BTreeMap<String, Item>,
+    items: &BTreeMap<String, Item>,
+) -> Vec<String> {
+    let warning = |(key, mistake)| {
+        let Item { value, origin } = items.get(key)?;
+        Some(format!("{origin}: {key}={value}: {mistake}"))
+    };
+    values.mistakes(&|key| all.contains_key(key)).into_iter().filter_map(warning).collect()
+}
+
+/// Makes `-Duser.home` the home directory, unless that would leave data behind. Returns a warning in that case.
+fn apply_user_home<T: Settings>(
+    items: &BTreeMap<String, Item>,
+    environment: &mut Environment,
+    disk: &Disk,
+) -> Result<Option<String>, Error> {
+    let Some((home, origin)) = system_properties::user_home(&environment.jvm_options) else {
+        return Ok(None);
+    };
+    let moved = Environment { home: Some(home.to_owned()), ..environment.clone() };
+    let (old, new) = (Loaded::of(build::<T>(items, environment)?), Loaded::of(build::<T>(items, &moved)?));
+    let (old, new) = (old.effective(), new.effective());
+    let mut warning = None;
+    if let Some(key) = apache::DATA_PATHS.into_iter().find(|key| old.get(*key) != new.get(*key)) {
+        warning =
+            system_properties::check_move(key, (Path::new(&old[key]), Path::new(&new[key])), origin, disk)?;
+    }
+    if warning.is_none() {
+        *environment = moved;
+    }
+    Ok(warning)
 }
 
 fn parse(text: &str, at: impl Fn(usize) -> Origin) -> Result<Vec<properties::Item>, Error> {
@@ -427,17 +522,33 @@ fn build<T: Settings>(items: &BTreeMap<String, Item>, environment: &Environment)
     let pairs = items.iter().map(|(key, item)| (key.as_str(), item.value.as_str()));
     let mut values: T = fields::from_fields(pairs, Booleans::Strict).map_err(|error| match error {
         fields::Error::Value { field, value, expected } => {
-            refused(items, &field, Some(value), format!("expected {expected}"))
+            let mut reason = format!("expected {expected}");
+            if let Some(Item { origin: Origin::File(..), .. }) = items.get(&field)
+                && let Some(used) = apache::value_if_unparsable::<T>(&field, &value)
+            {
+                reason += &format!(" (Apache RocketMQ silently uses {used} instead)");
+            }
+            refused(items, &field, Some(value), with_hint(reason, items, &field))
         }
         fields::Error::Shape(reason) => Error::Syntax { origin: Origin::Default, reason },
     })?;
     match values.check() {
         Ok(()) => {}
-        Err(Refused::Value(key, reason)) => return Err(refused(items, key, None, reason)),
+        Err(Refused::Value(key, reason)) => {
+            return Err(refused(items, key, None, with_hint(reason, items, key)));
+        }
         Err(Refused::Other(error)) => return Err(error),
     }
     values.resolve(environment, &|key| items.contains_key(key));
     Ok(values)
+}
+
+/// Adds the probable cause to the reason why a key's value is rejected.
+fn with_hint(reason: String, items: &BTreeMap<String, Item>, key: &str) -> String {
+    match items.get(key).and_then(|item| mistakes::in_rejected_value(&item.value)) {
+        Some(hint) => format!("{reason}; {hint}"),
+        None => reason,
+    }
 }
 
 /// Returns the error of a key's value, which is the one set unless another is given.
@@ -455,11 +566,12 @@ fn refused(items: &BTreeMap<String, Item>, key: &str, value: Option<String>, rea
 const STATE_IN_ROCKSDB: [&str; 3] =
     ["popConsumerKVServiceEnable", "timerRocksDBEnable", "transRocksDBEnable"];
 
-/// Returns at most three lines: the keys that nobody knows, those that have no effect here, and those that an operator has to act on.
+/// Returns one line each for unknown keys, obsolete keys, keys without effect, and keys that an operator has to act on.
 fn unknown_keys<T: Settings>(items: &BTreeMap<String, Item>) -> Vec<String> {
     let mut unknown = Vec::new();
     let mut without_effect = Vec::new();
     let mut elsewhere = Vec::new();
+    let mut legacy = Vec::new();
     for (key, item) in items {
         if matches!(item.origin, Origin::Environment(_)) || is_field::<T>(key) {
             continue;
@@ -469,6 +581,10 @@ fn unknown_keys<T: Settings>(items: &BTreeMap<String, Item>) -> Vec<String> {
             if is_elsewhere { &mut elsewhere } else { &mut without_effect }.push(key.clone());
             continue;
         }
+        if mistakes::is_legacy_key(key) {
+            legacy.push(format!("{key} ({})", item.origin));
+            continue;
+        }
         let hint = nearest::<T>(key).map_or(String::new(), |hint| format!(", did you mean {hint}?"));
         unknown.push(format!("{key} ({}{hint})", item.origin));
     }
@@ -476,6 +592,7 @@ fn unknown_keys<T: Settings>(items: &BTreeMap<String, Item>) -> Vec<String> {
         |what: &str, keys: &[String]| (!keys.is_empty()).then(|| format!("{what}: {}", keys.join(", ")));
     let lines = [
         line("unknown keys", &unknown),
+        line("obsolete keys that Apache RocketMQ 5 ignores too; remove them", &legacy),
         line("ignored Apache RocketMQ keys", &without_effect),
         line(
             "Quorate does not read the RocksDB state that Apache RocketMQ keeps with these keys; let pending POP \
@@ -496,6 +613,10 @@ fn is_known(key: &str) -> bool {
 
 /// Returns the known key that is spelt most like `key`, if any is close.
 fn nearest<T: Settings>(key: &str) -> Option<String> {
+    // Respelling an obsolete key would change the file sizes of an existing store.
+    if mistakes::is_legacy_key(key) {
+        return None;
+    }
     let lower = key.to_lowercase();
     let candidates = field_names::<T>().iter().chain(KNOWN_KEYS);
     let (distance, best) =

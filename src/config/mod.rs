@@ -3,24 +3,33 @@
 //! Unlike Java, a wrong value stops the start and a misspelt key is named; config keys that RocketMQ knows
 //! and this broker has no use for are accepted.
 
+mod address;
+mod apache;
 mod broker;
 mod error;
 mod jvm_options;
 mod known_keys;
+mod listeners;
 mod load;
 mod machine;
+mod mistakes;
 mod namesrv;
 pub mod properties;
 mod raft;
 mod security;
+mod system_properties;
 #[cfg(test)]
 mod tests;
 mod tls;
 
-pub use broker::{BrokerConfig, BrokerRole, FlushDiskType, MessageRequestMode, is_host_and_port};
+pub use address::is_host_and_port;
+pub(crate) use address::{is_host, split_list};
+pub use broker::{BrokerConfig, BrokerRole, FlushDiskType, MessageRequestMode};
 pub use error::{Error, Origin};
 pub use jvm_options::JvmOptions;
+pub(crate) use listeners::conflict;
 pub use load::{Changed, Environment, Loaded, Settings, Sources, TakenOver, is_shared, load, update_items};
+pub(crate) use mistakes::split_arguments;
 pub use namesrv::NamesrvConfig;
 pub use raft::RaftPeer;
 pub(crate) use security::{Networks, is_security_key, list_items, parse_network};

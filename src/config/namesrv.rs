@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use super::load::{Environment, Refused, Settings};
-use super::settings;
+use super::{listeners, settings};
 
 settings! {
     /// Settings of a name server.
@@ -61,6 +61,9 @@ settings! {
         /// Maximum number of routes, counting each topic once per broker group. Further routes are rejected.
         /// Apache RocketMQ does not have this key.
         routes_max: usize = 2_000_000,
+        /// HTTP port for `/metrics`, `/livez` and `/readyz`, on `bindAddress`. 0 disables it. Apache RocketMQ
+        /// does not have this key.
+        http_port: u16 = 0,
     }
 }
 
@@ -77,6 +80,7 @@ impl Settings for NamesrvConfig {
         "connectionsMax",
         "requestsInFlightMax",
         "inputBytesMax",
+        "httpPort",
     ];
     const OF_REPLICA: &'static [&'static str] = &[];
     const BLACK_LIST: &'static [&'static str] =
@@ -93,6 +97,13 @@ impl Settings for NamesrvConfig {
     }
 
     fn check(&self) -> Result<(), Refused> {
+        listeners::check_bind_address(&self.bind_address)?;
+        if self.http_port != 0 && self.http_port == self.listen_port {
+            return Err(Refused::Value(
+                "httpPort",
+                "the port is also used for listenPort; choose another".into(),
+            ));
+        }
         let positive = [
             ("scanNotActiveBrokerInterval", self.scan_not_active_broker_interval),
             ("serverChannelMaxIdleTimeSeconds", self.server_channel_max_idle_time_seconds),
@@ -115,6 +126,12 @@ impl Settings for NamesrvConfig {
             ));
         }
         self.cluster_test.then_some(("clusterTest", "not supported"))
+    }
+
+    fn replacement(&self, key: &str) -> Option<String> {
+        let settings = "Remove this key and the controller keys. On each broker, set enableDLegerCommitLog=true, \
+                        dLegerGroup, dLegerPeers and dLegerSelfId; mqbroker -c FILE -p suggests their values";
+        (key == "enableControllerInNamesrv").then(|| settings.to_owned())
     }
 
     fn config_black_list(&self) -> &str {

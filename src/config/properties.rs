@@ -18,6 +18,8 @@ pub struct Item {
     pub value: String,
     /// The natural lines that the item covers, from 0.
     lines: Range<usize>,
+    /// Whether blanks were removed from the end of the value.
+    pub(super) has_trailing_blanks: bool,
 }
 
 impl Item {
@@ -40,6 +42,19 @@ pub fn decode(bytes: &[u8]) -> String {
     match std::str::from_utf8(bytes) {
         Ok(text) => text.trim_start_matches('\u{feff}').to_owned(),
         Err(_) => bytes.iter().map(|byte| char::from(*byte)).collect(),
+    }
+}
+
+/// Returns the encoding of a file that [`decode`] would misread.
+pub(super) fn wide_encoding(bytes: &[u8]) -> Option<&'static str> {
+    match bytes {
+        [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => Some("UTF-32"),
+        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => Some("UTF-16"),
+        [1..=255, 0, 0, 0, ..] => Some("UTF-32LE"),
+        [0, 0, 0, 1..=255, ..] => Some("UTF-32BE"),
+        [1..=255, 0, ..] => Some("UTF-16LE"),
+        [0, 1..=255, ..] => Some("UTF-16BE"),
+        _ => None,
     }
 }
 
@@ -69,6 +84,7 @@ pub fn parse(text: &str) -> Result<Vec<Item>, BadEscape> {
             key: unescape(key).map_err(bad)?,
             value: unescape(trim_end(value)).map_err(bad)?,
             lines: first..next,
+            has_trailing_blanks: trim_end(value).len() < value.len(),
         });
     }
     Ok(items)

@@ -1,6 +1,7 @@
 //! The keys of a Raft group: what they must look like, what follows from them, what they risk.
 
-use super::broker::{BrokerConfig, FlushDiskType, is_host_and_port};
+use super::address::is_host_and_port;
+use super::broker::{BrokerConfig, FlushDiskType};
 use super::load::Refused;
 
 /// Largest `raftEntryBytesMax`: a request between replicas carries 64 MiB at most, and an entry has a head, too.
@@ -50,11 +51,8 @@ pub(super) fn check(config: &BrokerConfig) -> Result<(), Refused> {
 }
 
 fn check_members(config: &BrokerConfig) -> Result<(), Refused> {
-    let Some(group) = &config.dleger_group else {
+    if config.dleger_group.is_none() {
         return Err(Refused::Value("dLegerGroup", "expected the name of the Raft group".into()));
-    };
-    if !config.broker_name.is_empty() && config.broker_name != *group {
-        return Err(Refused::Value("dLegerGroup", format!("must equal brokerName ({})", config.broker_name)));
     }
     let refused = |reason: String| Err(Refused::Value("dLegerPeers", reason));
     let peers = config.raft_peers();
@@ -69,14 +67,14 @@ fn check_members(config: &BrokerConfig) -> Result<(), Refused> {
     for (at, peer) in peers.iter().enumerate() {
         let before = &peers[..at];
         if before.iter().any(|other| other.id == peer.id) {
-            return refused(format!("n{} is listed twice", peer.id));
+            return refused(format!("n{} is listed twice; each member needs its own number", peer.id));
         }
         if before.iter().any(|other| other.address == peer.address) {
             return refused(format!("{} is listed twice", peer.address));
         }
     }
-    if !config.raft_self_id().is_some_and(|id| peers.iter().any(|peer| peer.id == id)) {
-        return Err(Refused::Value("dLegerSelfId", format!("expected one of {}", names(&peers))));
+    if !config.dleger_self_id.as_deref().is_some_and(|name| is_listed(config, name)) {
+        return Err(Refused::Value("dLegerSelfId", format!("expected one of {}", names(config))));
     }
     let port = config.raft_port().unwrap_or_default();
     if port == 0 {
@@ -93,13 +91,11 @@ fn check_members(config: &BrokerConfig) -> Result<(), Refused> {
 
 fn check_leaders(config: &BrokerConfig) -> Result<(), Refused> {
     let (java, dledger) = (config.preferred_leader_id.as_deref(), config.preferred_leader_ids.as_deref());
-    let peers = config.raft_peers();
     for (key, value) in [("preferredLeaderId", java), ("preferredLeaderIds", dledger)] {
-        let is_member = |name: &str| member(name).is_some_and(|id| peers.iter().any(|peer| peer.id == id));
-        if !parts(value).all(is_member) {
+        if !parts(value).all(|name| is_listed(config, name)) {
             return Err(Refused::Value(
                 key,
-                format!("expected one or more of {}, separated by ;", names(&peers)),
+                format!("expected one or more of {}, separated by ;", names(config)),
             ));
         }
     }
@@ -199,9 +195,9 @@ fn parts(list: Option<&str>) -> impl Iterator<Item = &str> {
     list.unwrap_or_default().split(';').map(str::trim).filter(|part| !part.is_empty())
 }
 
-/// Returns the number of `n1`, or `None` if it is malformed.
+/// Returns the number of a member such as `n1`, or `None` if it is malformed. As in Apache RocketMQ, the first character is arbitrary.
 fn member(name: &str) -> Option<u64> {
-    let digits = name.trim().strip_prefix('n')?;
+    let digits = name.trim().strip_prefix(|first: char| first.is_ascii_alphanumeric())?;
     digits.bytes().all(|byte| byte.is_ascii_digit()).then(|| digits.parse::<u32>().ok().map(u64::from))?
 }
 
@@ -210,8 +206,7 @@ fn peer(text: &str) -> Option<RaftPeer> {
     let (name, address) = text.split_once('-')?;
     let address = address.trim();
     let id = member(name)?;
-    let is_valid =
-        is_host_and_port(address) && !has_several_ports(address) && !address.contains(is_separator);
+    let is_valid = is_host_and_port(address) && !has_several_ports(address);
     is_valid.then(|| RaftPeer { id, address: address.to_owned() })
 }
 
@@ -221,14 +216,11 @@ fn has_several_ports(text: &str) -> bool {
     outside_brackets.flat_map(|part| part.matches(':')).count() > 1
 }
 
-/// Returns whether a character cannot be part of `host:port`.
-fn is_separator(character: char) -> bool {
-    !character.is_ascii_alphanumeric() && !".-_:[]%".contains(character)
-}
-
 /// Returns whether a key is the start of a member, such as `n1-host`: a line break in `dLegerPeers` makes it a key.
-pub(super) fn is_stray_member(key: &str) -> bool {
-    key.trim_start_matches([';', ',']).split_once('-').is_some_and(|(name, _)| member(name).is_some())
+pub(super) fn is_stray_member(key: &str, own_id: &str) -> bool {
+    let is_member =
+        |name: &str| member(name).is_some() && (name.starts_with('n') || name.get(..1) == own_id.get(..1));
+    key.trim_start_matches([';', ',']).split_once('-').is_some_and(|(name, _)| is_member(name))
 }
 
 /// Returns whether two values of `dLegerPeers` were meant to add up: the later one has none of the earlier one's members.
@@ -238,7 +230,15 @@ pub(super) fn drops_members(earlier: &str, later: &str) -> bool {
     !earlier.is_empty() && earlier.iter().all(|id| !later.contains(id))
 }
 
-fn names(peers: &[RaftPeer]) -> String {
-    let names: Vec<String> = peers.iter().map(|peer| format!("n{}", peer.id)).collect();
-    names.join(", ")
+/// Returns the names of the members as `dLegerPeers` spells them.
+fn listed(config: &BrokerConfig) -> impl Iterator<Item = &str> {
+    parts(config.dleger_peers.as_deref()).filter_map(|part| Some(part.split_once('-')?.0.trim()))
+}
+
+fn is_listed(config: &BrokerConfig, name: &str) -> bool {
+    listed(config).any(|listed| member(listed) == member(name) && listed.get(..1) == name.get(..1))
+}
+
+fn names(config: &BrokerConfig) -> String {
+    listed(config).collect::<Vec<_>>().join(", ")
 }

@@ -1,3 +1,5 @@
+mod inputs;
+
 use std::path::{Path, PathBuf};
 
 use super::*;
@@ -129,9 +131,18 @@ fn machine_defaults_are_filled_in() {
 #[test]
 fn wrong_values_stop_the_start() {
     for (text, expected) in [
-        ("a=1\nlistenPort=abc", "broker.conf:2: listenPort=abc: expected a number from 0 to 65535"),
-        ("listenPort=", "broker.conf:1: listenPort=: expected a number from 0 to 65535"),
-        ("traceOn=yes", "broker.conf:1: traceOn=yes: expected true or false"),
+        (
+            "a=1\nlistenPort=abc",
+            "broker.conf:2: listenPort=abc: expected a number from 0 to 65535 (Apache RocketMQ silently uses 10911 instead)",
+        ),
+        (
+            "listenPort=",
+            "broker.conf:1: listenPort=: expected a number from 0 to 65535 (Apache RocketMQ silently uses 10911 instead)",
+        ),
+        (
+            "traceOn=yes",
+            "broker.conf:1: traceOn=yes: expected true or false (Apache RocketMQ silently uses false instead)",
+        ),
         (
             "brokerRole=MASTER",
             "broker.conf:1: brokerRole=MASTER: expected one of ASYNC_MASTER, SYNC_MASTER, SLAVE",
@@ -261,10 +272,10 @@ fn wrong_raft_groups_stop_the_start() {
         ("SelfId=n0", "SelfId=n+0", "dLegerSelfId=n+0: expected one of n0, n1, n2"),
         ("dLegerSelfId=n0", "", "dLegerSelfId=: expected one of n0, n1, n2"),
         ("n1-", "n1", "expected n0-host:port;n1-host:port;..."),
-        ("n1-", "m1-", "expected n0-host:port;n1-host:port;..."),
-        ("n1-", "n0-", "n0 is listed twice"),
+        ("n1-", "node1-", "expected n0-host:port;n1-host:port;..."),
+        ("n1-", "n0-", "n0 is listed twice; each member needs its own number"),
         ("1:40912", "1:40911", "127.0.0.1:40911 is listed twice"),
-        ("Name=RaftNode00", "Name=b", "dLegerGroup=RaftNode00: must equal brokerName (b)"),
+        ("SelfId=n0", "SelfId=m0", "dLegerSelfId=m0: expected one of n0, n1, n2"),
         ("listenPort=30911", "listenPort=40913", "a client port (listenPort=40913 and listenPort - 2)"),
         (
             "",
@@ -433,8 +444,11 @@ fn updates_do_not_stop_the_next_start() {
         let refusal = config.with_changes(text).unwrap_err().to_string();
         assert!(refusal.ends_with(expected), "{refusal}");
     }
-    let reason = broker("storeType=defaultRocksDB").unwrap().unsupported();
-    assert_eq!(reason.as_deref(), Some("storeType=defaultRocksDB: only storeType=default is supported"));
+    let reason = from_text::<BrokerConfig>("", &["storeType=defaultRocksDB"]).unwrap().unsupported();
+    assert_eq!(
+        reason.as_deref(),
+        Some("storeType=defaultRocksDB: only storeType=default is supported (command line)")
+    );
     let config = from_text::<NamesrvConfig>("", &[]).unwrap();
     let refusal = config.with_changes("clusterTest=true").unwrap_err().to_string();
     assert_eq!(refusal, "update, line 1: clusterTest=true: not supported");
@@ -515,6 +529,7 @@ fn settings_of_a_group_count_for_more_than_those_of_a_replica() {
     assert_eq!((taken.set.as_slice(), taken.refused.len()), (&["fileReservedTime".to_owned()][..], 1));
     assert!(taken.refused[0].to_string().starts_with("group configuration: brokerPermission=9"));
     // Older versions took what stops a start.
+    let config = broker("").unwrap();
     let taken = config.with_shared(&shared("fetchNamesrvAddrByAddressServer=true\nfileReservedTime=12"));
     assert_eq!((taken.set.as_slice(), taken.refused.len()), (&["fileReservedTime".to_owned()][..], 1));
 }

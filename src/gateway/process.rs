@@ -1,7 +1,7 @@
 //! `quorate gateway`: options, startup and signals.
 
 use std::ffi::OsString;
-use std::io::{Write as _, stderr, stdout};
+use std::io::{Write as _, stdout};
 use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 use std::process::ExitCode;
@@ -28,8 +28,8 @@ use super::request::SendIds;
 use super::routes::Routes;
 use super::security::{self, Security};
 use super::session::DRAIN_TIMEOUT;
-use crate::config::{is_host_and_port, is_own_address};
-use crate::env::{Clock, Random, raise_file_limit, signals, start_logging};
+use crate::config::{is_host, is_host_and_port, is_own_address, split_list};
+use crate::env::{Clock, LogOptions, Random, raise_file_limit, report_error, signals};
 use crate::http;
 use crate::remoting::{Server, ServerConfig};
 
@@ -80,6 +80,8 @@ struct Options {
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..))]
     threads: u8,
     #[command(flatten)]
+    log: LogOptions,
+    #[command(flatten)]
     security: security::Options,
 }
 
@@ -90,7 +92,7 @@ pub fn run_main(args: Vec<OsString>) -> ExitCode {
         Err(code) => return code,
     };
     raise_file_limit();
-    start_logging();
+    options.log.start();
     let runtime = match options.threads {
         1 => Builder::new_current_thread().enable_all().build(),
         threads => Builder::new_multi_thread().worker_threads(threads.into()).enable_all().build(),
@@ -99,7 +101,7 @@ pub fn run_main(args: Vec<OsString>) -> ExitCode {
     match runtime.and_then(|runtime| runtime.block_on(run(options))) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            let _ = writeln!(stderr(), "quorate gateway: {error}");
+            report_error(format_args!("quorate gateway: {error}"));
             ExitCode::FAILURE
         }
     }
@@ -166,8 +168,8 @@ async fn run(options: Options) -> Result<(), String> {
 
 /// Returns the addresses in `-n`, none of which may be the gateway itself.
 async fn name_servers(options: &Options, own: SocketAddr) -> Result<Vec<String>, String> {
-    let addresses = options.name_servers.iter().map(|address| address.trim().to_owned());
-    let addresses: Vec<_> = addresses.filter(|address| !address.is_empty()).collect();
+    let addresses: Vec<_> =
+        options.name_servers.iter().flat_map(|list| split_list(list)).map(str::to_owned).collect();
     if addresses.is_empty() {
         return Err("-n: expected at least one name server".into());
     }
@@ -201,9 +203,7 @@ async fn advertised(
         Some((host, port)) => (host, port.parse::<u16>().map_err(|_| invalid())?),
         None => (text.as_str(), own_port),
     };
-    let is_name = |c: char| c.is_ascii_alphanumeric() || ".-_".contains(c);
-    let is_ip = format!("{host}:1").parse::<SocketAddr>().is_ok();
-    if host.is_empty() || !(is_ip || host.chars().all(is_name)) {
+    if !is_host(host) || (host.contains(':') && !host.starts_with('[')) {
         return Err(invalid());
     }
     let port_shift = i32::from(port) - i32::from(own_port);

@@ -4,6 +4,7 @@
 //! the settings is on disk. `Namesrv::answer` is the table of requests; `routes.rs` is what it is all about.
 
 mod handlers;
+mod http;
 mod kv;
 mod meter;
 mod process;
@@ -30,6 +31,7 @@ use crate::env::Clock;
 use crate::model::limits;
 use crate::remoting::budget::InputBudget;
 use crate::remoting::header::{REGISTRATION_IGNORED, RegisterBrokerResponseHeader};
+use crate::remoting::request_metrics::RequestMetrics;
 use crate::remoting::{Answer, Command, Connection, RequestCode, ResponseCode, Service, json};
 
 pub use process::run_main;
@@ -58,18 +60,20 @@ struct Namesrv {
     started: Instant,
     /// Bounds the requests that are worked on at a time.
     turns: Semaphore,
+    requests: RequestMetrics,
 }
 
 impl Service for Namesrv {
     async fn call(&self, connection: &Connection, request: Command) -> Answer {
+        let timer = self.requests.start(&request);
         let _turn = self.turns.acquire().await;
-        match self.answer(connection, &request).await {
+        timer.until(match self.answer(connection, &request).await {
             Ok(response) => Answer::Now(response),
             Err(refusal) => {
                 debug!(code = request.code, peer = %connection.peer(), %refusal, "rejected a request");
                 Answer::Now(refusal.response())
             }
-        }
+        })
     }
 
     fn closed(&self, connection: &Connection) {
@@ -103,8 +107,7 @@ impl Namesrv {
             Code::AddWritePermOfBroker => broker::add_write_perm(&mut self.routes_mut(), request),
 
             Code::GetRouteinfoByTopic => {
-                let wait = Duration::from_secs(config.wait_seconds_for_service);
-                if config.need_wait_for_service && self.clock.elapsed(self.started) < wait {
+                if self.is_waiting_for_brokers() {
                     return Err(Refusal::NotReady);
                 }
                 topic::route(&self.routes(), &self.kv, &config, request)
@@ -184,6 +187,13 @@ impl Namesrv {
         };
         self.tell(change);
         Ok(Command::response(ResponseCode::Success))
+    }
+
+    /// Returns whether `needWaitForService` still holds back route requests.
+    fn is_waiting_for_brokers(&self) -> bool {
+        let config = self.settings.current();
+        let wait = Duration::from_secs(config.wait_seconds_for_service);
+        config.need_wait_for_service && self.clock.elapsed(self.started) < wait
     }
 
     /// Takes out silent brokers and closes their connections.

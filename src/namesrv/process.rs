@@ -3,7 +3,6 @@
 //! Whoever reads what it prints may be gone, or the disk below it full: that is no reason to end.
 
 use std::ffi::OsString;
-use std::io::{Write as _, stderr, stdout};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -13,7 +12,7 @@ use tracing::{info, warn};
 
 use super::serve::start;
 use crate::config::{self, Environment, NamesrvConfig, Sources};
-use crate::env::{Clock, Disk, raise_file_limit, signals};
+use crate::env::{Clock, Disk, LogOptions, print_lines, raise_file_limit, report_error, signals};
 
 /// Run a name server, which tells clients which brokers serve each topic.
 #[derive(Debug, Parser)]
@@ -28,6 +27,8 @@ struct Options {
     /// Print all settings and exit.
     #[arg(short = 'p', long = "printConfigItem")]
     print_config_item: bool,
+    #[command(flatten)]
+    log: LogOptions,
     /// Settings that override the file.
     #[arg(value_name = "KEY=VALUE")]
     overrides: Vec<String>,
@@ -40,38 +41,43 @@ pub fn run_main(args: Vec<OsString>) -> ExitCode {
         Ok(options) => options,
         Err(code) => return code,
     };
-    crate::env::start_logging();
+    options.log.start();
+    let (overrides, ignored) = config::split_arguments(&options.overrides);
+    ignored.iter().for_each(|warning| warn!("{warning}"));
     let sources = Sources {
         file: options.config_file,
         namesrv_addr: options.namesrv_addr,
-        overrides: options.overrides,
+        overrides,
         environment: Environment::of_process(),
     };
     let disk = Disk::real();
     let config = match config::load::<NamesrvConfig>(&sources, &disk) {
         Ok(config) => config,
         Err(refused) => {
-            eprintln!("{refused}");
+            report_error(&refused);
             return ExitCode::from(refused.exit_code());
         }
     };
     if let Some(file) = &sources.file {
-        let _ = writeln!(stdout(), "load config properties file OK, {}", file.display());
+        let _ = print_lines(&format!("load config properties file OK, {}", file.display()));
     }
     for warning in config.warnings() {
         warn!("{warning}");
     }
-    if options.print_config_item {
-        let _ = write!(stdout(), "{}", config.to_properties());
-        return ExitCode::SUCCESS;
-    }
-    match run(config, disk) {
+    let done = if options.print_config_item { print_settings(&config) } else { run(config, disk) };
+    match done {
         Ok(()) => ExitCode::SUCCESS,
         Err(failed) => {
-            let _ = writeln!(stderr(), "mqnamesrv: {failed}");
+            report_error(format_args!("mqnamesrv: {failed}"));
             ExitCode::FAILURE
         }
     }
+}
+
+/// Prints the settings, and fails if a start would.
+fn print_settings(config: &config::Loaded<NamesrvConfig>) -> Result<(), String> {
+    print_lines(&config.to_properties()).map_err(|error| format!("cannot write the settings: {error}"))?;
+    config.unsupported().map_or(Ok(()), Err)
 }
 
 #[tokio::main]
@@ -82,7 +88,8 @@ async fn run(config: config::Loaded<NamesrvConfig>, disk: Disk) -> Result<(), St
     let mut running = start(config, disk, Clock::system()).await.map_err(|error| error.to_string())?;
     let port = running.addr().port();
     // Scripts wait for this line.
-    let _ = writeln!(stdout(), "The Name Server boot success. serializeType=JSON, address {address}:{port}");
+    let _ =
+        print_lines(&format!("The Name Server boot success. serializeType=JSON, address {address}:{port}"));
     tokio::select! {
         _ = terminate.recv() => info!("received SIGTERM; shutting down"),
         _ = interrupt.recv() => info!("received SIGINT; shutting down"),

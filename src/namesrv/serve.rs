@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, RwLock};
 use std::time::Duration;
 
+use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::{JoinHandle, spawn_blocking};
 use tracing::{debug, info};
@@ -17,6 +18,7 @@ use super::settings::Settings;
 use crate::config::{Loaded, NamesrvConfig};
 use crate::env::{Clock, Disk};
 use crate::remoting::header::NotifyMinBrokerIdChangeRequestHeader;
+use crate::remoting::request_metrics::RequestMetrics;
 use crate::remoting::{Client, ClientSecurity, Command, RequestCode, Server, ServerConfig};
 use crate::tls::{self, Acceptor, Connector};
 
@@ -96,6 +98,15 @@ pub async fn start(config: Loaded<NamesrvConfig>, disk: Disk, clock: Clock) -> R
     let server = bound.map_err(|source| StartError::Bind { address, source })?.with_tls(acceptor);
     let address = server.local_addr();
 
+    let http = match listen_for_http(&config).await? {
+        Some(listener) => Some((listener, Acceptor::for_http(config.tls(), &disk).map_err(tls_failed)?)),
+        None => None,
+    };
+    let requests = RequestMetrics::default();
+    if http.is_some() {
+        requests.enable();
+    }
+
     let (changes, to_tell) = mpsc::channel(CHANGES_MAX);
     let namesrv = Arc::new(Namesrv {
         routes: Arc::new(RwLock::new(RouteTable::default())),
@@ -104,13 +115,27 @@ pub async fn start(config: Loaded<NamesrvConfig>, disk: Disk, clock: Clock) -> R
         settings: Settings::new(config, disk),
         brokers: Mutex::new(HashMap::new()),
         changes,
+        requests,
         started: clock.instant(),
         clock,
     });
     let (stop, stopped) = watch::channel(false);
-    let task = tokio::spawn(run(server, namesrv, client, to_tell, stopped));
+    let task = tokio::spawn(run(server, http, namesrv, client, to_tell, stopped));
     info!(%address, "name server started");
     Ok(Running { address, stop, task })
+}
+
+/// Binds `httpPort` if it is set.
+async fn listen_for_http(config: &NamesrvConfig) -> Result<Option<TcpListener>, StartError> {
+    if config.http_port == 0 {
+        return Ok(None);
+    }
+    let address = format!("{}:{}", config.bind_address, config.http_port);
+    let listener = TcpListener::bind(&address).await;
+    let listener =
+        listener.map_err(|source| StartError::Bind { address: format!("{address} (httpPort)"), source })?;
+    info!(address, "HTTP: /metrics /livez /readyz");
+    Ok(Some(listener))
 }
 
 async fn open_kv(config: &Loaded<NamesrvConfig>, disk: &Disk) -> Result<KvStore, kv::Error> {
@@ -120,11 +145,17 @@ async fn open_kv(config: &Loaded<NamesrvConfig>, disk: &Disk) -> Result<KvStore,
 
 async fn run(
     server: Server,
+    http: Option<(TcpListener, Acceptor)>,
     namesrv: Arc<Namesrv>,
     client: Client,
     to_tell: mpsc::Receiver<MinIdChange>,
     mut stopped: watch::Receiver<bool>,
 ) {
+    let http = http.map(|(listener, tls)| {
+        let namesrv = Arc::clone(&namesrv);
+        let page = move |path: String| std::future::ready(super::http::page(&namesrv, &path));
+        tokio::spawn(crate::http::serve(listener, tls, page, stopped.clone()))
+    });
     // Also ends when the handle is dropped.
     let shutdown = async move {
         let _ = stopped.wait_for(|stopped| *stopped).await;
@@ -134,6 +165,9 @@ async fn run(
         () = serving => {}
         () = look_for_silent_brokers(&namesrv) => {}
         () = tell(client, to_tell) => {}
+    }
+    if let Some(http) = http {
+        let _ = http.await;
     }
     info!("name server stopped");
 }

@@ -45,17 +45,23 @@ pub enum Event<'a> {
 pub struct Listener {
     function: Box<dyn Fn(Event<'_>) + Send + Sync>,
     pub(super) holds_log: bool,
+    pub(super) recovery: Arc<super::RecoveryProgress>,
 }
 
 impl Listener {
     /// Takes the function to be called.
     pub fn new(listener: impl Fn(Event<'_>) + Send + Sync + 'static) -> Self {
-        Self { function: Box::new(listener), holds_log: false }
+        Self { function: Box::new(listener), holds_log: false, recovery: Arc::default() }
     }
 
     /// Makes the store that is opened with this listener delete nothing until [`Store::hold_from`] is called.
     pub(crate) fn holding_log(self) -> Self {
         Self { holds_log: true, ..self }
+    }
+
+    /// Makes the store that is opened with this listener report the progress of its recovery.
+    pub(crate) fn reporting_to(self, recovery: Arc<super::RecoveryProgress>) -> Self {
+        Self { recovery, ..self }
     }
 
     pub(super) fn tell(&self, event: Event<'_>) {

@@ -292,7 +292,9 @@ impl Store {
         let finds_holes = !clean && !is_copy && self.has_queue_ends(&plan);
         let mut progress = self.clock.now_ms();
         let mut records = 0u64;
+        let scan = self.begin_scan(plan.scan_from);
         let (end, reason) = self.scan_log(plan.scan_from, durable, |record| {
+            scan.advance(record.physical_offset);
             records += 1;
             if records.is_multiple_of(WRITTEN_BACK) {
                 self.queues.write_back()?;
@@ -313,6 +315,7 @@ impl Store {
             }
             self.dispatch_record(record, Announce::No).map(Ok)
         })?;
+        scan.finish(end);
         if (end < durable && self.is_used(end, durable)) || self.hides_messages(end) {
             let reason = reason.map_or_else(String::new, |reason| reason.to_string());
             return Err(self.cannot_follow(end, &reason));

@@ -1441,3 +1441,22 @@ fn copy_folder(from: &Path, to: &Path) {
     let copied = std::process::Command::new("cp").arg("-a").arg(from.join(".")).arg(to).status().unwrap();
     assert!(copied.success());
 }
+
+#[test]
+fn recovery_reports_its_progress() {
+    let fixture = Fixture::new();
+    let mut store = fixture.open();
+    for _ in 0..100 {
+        store.send("T", 0, "body").unwrap();
+    }
+    let end = store.store.log().committed();
+    drop(store);
+    let progress = Arc::<RecoveryProgress>::default();
+    let listener = Listener::new(|_| {}).reporting_to(Arc::clone(&progress));
+    let store = Store::open(fixture.config(), Disk::real(), fixture.clock.clone(), listener).unwrap().store;
+    assert_eq!((progress.scanned_bytes(), progress.remaining_bytes()), (end.0, 0));
+
+    let limit = store.log.segments().last().unwrap().end().0;
+    store.begin_scan(PhysicalOffset(SEGMENT)).advance(PhysicalOffset(SEGMENT + 100));
+    assert_eq!((progress.scanned_bytes(), progress.remaining_bytes()), (100, limit - SEGMENT - 100));
+}

@@ -8,7 +8,8 @@ use hyper::StatusCode;
 use crate::broker::manage::{health, metrics};
 use crate::broker::state::Broker;
 use crate::http::{HttpResponse, PLAIN, respond};
-use crate::metrics::{CONTENT_TYPE, Page};
+use crate::metrics::{CONTENT_TYPE, Labels, Page};
+use crate::store::RecoveryProgress;
 
 const PATHS: &str = "/metrics\n/livez\n/readyz\n/leaderz\n";
 
@@ -19,6 +20,8 @@ pub(crate) struct Member {
     /// `metricsExporterType=PROM`.
     pub(crate) exports: bool,
     pub(crate) samples_max: usize,
+    pub(crate) labels: Labels,
+    pub(crate) recovery: Arc<RecoveryProgress>,
     pub(crate) state: Mutex<State>,
 }
 
@@ -119,7 +122,10 @@ impl Site {
             let samples_max = exporting.iter().map(|member| member.samples_max).max().unwrap_or_default();
             let mut page = Page::new(samples_max);
             for member in exporting {
-                if let State::Running(broker) = member.state() {
+                let state = member.state();
+                let is_starting = matches!(state, State::Starting);
+                metrics::collect_recovery(&member.recovery, is_starting, &member.labels, &mut page);
+                if let State::Running(broker) = state {
                     metrics::collect(&broker.admin(), &mut page);
                 }
             }
@@ -144,7 +150,14 @@ mod tests {
     #[test]
     fn a_scrape_that_nobody_waits_for_any_more_still_keeps_others_waiting() {
         let state = Mutex::new(State::Starting);
-        let member = Arc::new(Member { name: "broker-a".into(), exports: true, samples_max: 1, state });
+        let member = Arc::new(Member {
+            name: "broker-a".into(),
+            exports: true,
+            samples_max: 1,
+            labels: Labels::default(),
+            recovery: Arc::default(),
+            state,
+        });
         let site = Site { members: vec![Arc::clone(&member)], scraping: Arc::default() };
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         // The scrape waits for it.

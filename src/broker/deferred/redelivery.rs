@@ -148,6 +148,11 @@ impl Batch {
         self.draft = self.draft.take().into_iter().chain([draft]).reduce(Draft::with);
     }
 
+    /// Returns the number of messages that count in the statistics.
+    pub(crate) fn messages(&self) -> usize {
+        self.puts.iter().map(|(_, put)| put.count).sum()
+    }
+
     pub(crate) fn bytes(&self) -> usize {
         self.draft.as_ref().map_or(0, Draft::len)
     }

@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use crate::broker::clients::registry::Clients;
+use crate::broker::clients::relay::Relay;
 use crate::broker::consume::offsets::resets::Resets;
+use crate::broker::consume::pop::Pop;
 use crate::broker::consume::pull::long_polling::Holds;
 use crate::broker::context::Context;
 use crate::broker::deferred::state::Deferred;
@@ -19,4 +21,6 @@ pub(crate) struct Admin {
     pub(crate) deferred: Arc<Deferred>,
     pub(crate) transactions: Arc<Transactions>,
     pub(crate) stats: Arc<Stats>,
+    pub(crate) pop: Arc<Pop>,
+    pub(crate) relay: Arc<Relay>,
 }

@@ -7,13 +7,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::admin::Admin;
+use crate::broker::cluster::follower_reads::{self, Rates};
 use crate::broker::consume::offsets::queue_id;
 use crate::broker::consume::pop::{Retry, normal_topic};
 use crate::broker::context::{Context, blocking};
 use crate::broker::error::Error;
 use crate::model::{Group, MessageQueue, QueueId, QueueOffset, Topic, TopicConfig};
 use crate::remoting::body::{
-    ConsumeQueueData, ConsumeStats, ConsumeStatsList, GroupList, OffsetWrapper,
+    BrokerStatsData, ConsumeQueueData, ConsumeStats, ConsumeStatsList, GroupList, OffsetWrapper,
     QueryConsumeQueueResponseBody, QueryConsumeTimeSpanBody, QuerySubscriptionResponseBody, QueueTimeSpan,
     SubscriptionData, TopicOffset, TopicStatsTable,
 };
@@ -52,6 +53,8 @@ pub(crate) async fn of_group(
     admin: Arc<Admin>,
     header: GetConsumeStatsRequestHeader,
 ) -> Result<ConsumeStats, Error> {
+    let rates =
+        follower_reads::rates(&admin.context, &admin.relay.replicas, Some(&header.consumer_group)).await;
     blocking(move || {
         let group = &header.consumer_group;
         let mut all = ConsumeStats::default();
@@ -59,7 +62,7 @@ pub(crate) async fn of_group(
             // Include a light queue only on request, because tools look up a route for each topic in the response.
             let is_wanted = !topic.is_light() || header.topic.as_ref() == Some(&topic);
             let Some(config) = admin.context.topic(&topic).ok().filter(|_| is_wanted) else { continue };
-            let stats = consume_stats(&admin, group, &config, config.read_queue_nums);
+            let stats = consume_stats(&admin, group, &config, config.read_queue_nums, &rates);
             all.consume_tps += stats.consume_tps;
             all.offset_table.extend(stats.offset_table);
         }
@@ -70,6 +73,7 @@ pub(crate) async fn of_group(
 
 /// Returns the progress of all groups, optionally only in ordered topics.
 pub(crate) async fn of_all_groups(admin: Arc<Admin>, ordered_only: bool) -> Result<ConsumeStatsList, Error> {
+    let rates = follower_reads::rates(&admin.context, &admin.relay.replicas, None).await;
     blocking(move || {
         let mut body = ConsumeStatsList {
             broker_addr: Some(admin.context.advertised.clone()),
@@ -82,7 +86,7 @@ pub(crate) async fn of_all_groups(admin: Arc<Admin>, ordered_only: bool) -> Resu
                 .filter_map(|topic| admin.context.topic(&topic).ok())
                 .filter(|config| config.order || !ordered_only)
                 .filter(|config| may_subscribe(&admin, group, &config.topic_name))
-                .map(|config| consume_stats(&admin, group, &config, config.write_queue_nums))
+                .map(|config| consume_stats(&admin, group, &config, config.write_queue_nums, &rates))
                 .collect();
             for offsets in stats.iter().flat_map(|stats| stats.offset_table.values()) {
                 body.total_diff += offsets.broker_offset - offsets.consumer_offset;
@@ -93,6 +97,29 @@ pub(crate) async fn of_all_groups(admin: Arc<Admin>, ordered_only: bool) -> Resu
         Ok(body)
     })
     .await
+}
+
+/// Returns a statistic by its RocketMQ name and key. On a leader, a group's reads include those from followers.
+pub(crate) async fn statistic(
+    admin: Arc<Admin>,
+    name: String,
+    key: String,
+    is_local: bool,
+) -> Result<BrokerStatsData, Error> {
+    let mut data = admin.stats.view(&name, &key);
+    if !is_local {
+        data = follower_reads::add_to(data, &admin.context, &admin.relay.replicas, (&name, &key)).await;
+    }
+    data.ok_or_else(|| Error::System(format!("The stats <{name}> <{key}> not exist")))
+}
+
+/// Returns this replica's nonzero consume rates for one group, or for all if the name is empty.
+pub(crate) async fn consume_rates(
+    admin: Arc<Admin>,
+    group: String,
+) -> Result<Vec<(Group, Topic, f64)>, Error> {
+    let group = (!group.is_empty()).then(|| Group::new(&group));
+    blocking(move || Ok(admin.stats.consume_rates(group.as_ref()))).await
 }
 
 /// Returns the groups that subscribe to a topic or have offsets in it.
@@ -301,7 +328,13 @@ fn lag(admin: &Admin, group: &Group, config: &TopicConfig) -> Lag {
 }
 
 /// Returns the progress of a group in the first `queues` queues of a topic.
-fn consume_stats(admin: &Admin, group: &Group, config: &TopicConfig, queues: u32) -> ConsumeStats {
+fn consume_stats(
+    admin: &Admin,
+    group: &Group,
+    config: &TopicConfig,
+    queues: u32,
+    of_followers: &Rates,
+) -> ConsumeStats {
     let topic = &config.topic_name;
     let offsets = admin.context.metadata.offsets().of_topic(group, topic);
     let offset_table = (0..queues).map(|id| {
@@ -319,7 +352,8 @@ fn consume_stats(admin: &Admin, group: &Group, config: &TopicConfig, queues: u32
     });
     ConsumeStats {
         offset_table: offset_table.collect(),
-        consume_tps: admin.stats.group_get_tps(group, topic),
+        consume_tps: admin.stats.group_get_tps(group, topic)
+            + of_followers.get(&(group.clone(), topic.clone())).unwrap_or(&0.0),
     }
 }
 

@@ -14,13 +14,14 @@ use crate::broker::context::ha::Ha;
 use crate::broker::deferred::pending;
 use crate::broker::deferred::state::Deferred;
 use crate::broker::deferred::timer;
-use crate::metrics::{Labels, Metric, Page};
+use crate::config::BrokerConfig;
+use crate::metrics::{BUILD_INFO, Labels, Metric, Page};
 use crate::model::{Group, PhysicalOffset, Topic, system_topic};
 use crate::remoting::body::ConsumeType;
 use crate::remoting::version;
 use crate::replication::{GroupStatus, ReplicaState};
+use crate::store::RecoveryProgress;
 
-const BUILD_INFO: Metric = Metric::gauge("rocketmq_build_info", "Always 1; the label holds the version");
 const BROKER_PERMISSION: Metric = Metric::gauge("rocketmq_broker_permission", "Broker permission");
 const TOPIC_NUMBER: Metric = Metric::gauge("rocketmq_topic_number", "Active topic number");
 const GROUP_NUMBER: Metric =
@@ -32,6 +33,10 @@ const MESSAGES_OUT: Metric =
     Metric::counter("rocketmq_messages_out_total", "Total number of outgoing messages");
 const TO_DLQ: Metric =
     Metric::counter("rocketmq_send_to_dlq_messages_total", "Consumer send to DLQ messages");
+const REVIVED: Metric = Metric::counter(
+    "rocketmq_pop_revive_retry_messages_total",
+    "Popped messages that were redelivered because their invisible time expired",
+);
 const THROUGHPUT_IN: Metric =
     Metric::counter("rocketmq_throughput_in_total", "Total traffic of incoming messages");
 const THROUGHPUT_OUT: Metric =
@@ -110,6 +115,17 @@ const LOG_MIN: Metric =
 const LOG_MAX: Metric =
     Metric::gauge("rocketmq_commitlog_max_offset", "End offset of the committed CommitLog");
 
+const RECOVERING: Metric =
+    Metric::gauge("rocketmq_recovery_in_progress", "1 until the broker has opened and recovered its store");
+const RECOVERY_SCANNED: Metric = Metric::gauge(
+    "rocketmq_recovery_scanned_bytes",
+    "CommitLog bytes that recovery has scanned at this start",
+);
+const RECOVERY_REMAINING: Metric = Metric::gauge(
+    "rocketmq_recovery_remaining_bytes",
+    "Upper bound of the CommitLog bytes that recovery has yet to scan",
+);
+
 const SLAVE_LAG: Metric =
     Metric::gauge("rocketmq_slave_lag_bytes", "CommitLog bytes that a slave has not yet acknowledged");
 const SLAVE_COPIES: Metric =
@@ -158,9 +174,11 @@ const TOPIC: &str = "topic";
 /// Adds the broker's metrics to a page. Blocks on the disk.
 pub(crate) fn collect(admin: &Admin, page: &mut Page) {
     let context = &admin.context;
-    let labels = labels(context);
+    let labels = labels(&context.config());
     add_broker(context, &labels, page);
     add_traffic(admin, &labels, page);
+    admin.stats.requests.collect(&labels, page);
+    admin.pop.collect(&labels, page);
     add_transactions(admin, &labels, page);
     add_timers(&admin.deferred, &labels, page);
     add_connections(admin, &labels, page);
@@ -187,9 +205,20 @@ pub(crate) fn collect(admin: &Admin, page: &mut Page) {
     }
 }
 
+/// Adds the metrics that exist before the store is open.
+pub(crate) fn collect_recovery(
+    progress: &RecoveryProgress,
+    is_starting: bool,
+    labels: &Labels,
+    page: &mut Page,
+) {
+    page.sample(&RECOVERING, labels, u8::from(is_starting));
+    page.sample(&RECOVERY_SCANNED, labels, progress.scanned_bytes());
+    page.sample(&RECOVERY_REMAINING, labels, progress.remaining_bytes());
+}
+
 /// Returns the labels common to all samples: `metricsLabel` and the broker's identity.
-fn labels(context: &Context) -> Labels {
-    let config = context.config();
+pub(crate) fn labels(config: &BrokerConfig) -> Labels {
     let mut labels = Labels::default();
     for (name, value) in config.metrics_label.split(',').filter_map(|pair| pair.split_once(':')) {
         if !name.trim().is_empty() {
@@ -218,6 +247,9 @@ fn add_traffic(admin: &Admin, labels: &Labels, page: &mut Page) {
         for (group, messages) in totals.dead {
             let is_system = is_system || is_system_group(&group);
             page.sample(&TO_DLQ, &of_topic.and(CONSUMER_GROUP, &group).and(IS_SYSTEM, is_system), messages);
+        }
+        for (group, messages) in totals.revived {
+            page.sample(&REVIVED, &of_topic.and(CONSUMER_GROUP, &group), messages);
         }
         if !is_new(&totals.topic) {
             continue;

@@ -14,9 +14,11 @@ use tokio::task::JoinHandle;
 use super::error::{StartError, tls_failed};
 use super::running::Running;
 use crate::broker::api::http::{Member, Site, State};
+use crate::broker::manage::metrics;
 use crate::config::{BrokerConfig, TlsConfig};
 use crate::env::Disk;
 use crate::http;
+use crate::store::RecoveryProgress;
 use crate::tls::Acceptor;
 
 /// The HTTP ports of a process.
@@ -54,6 +56,8 @@ impl Endpoints {
                     name: config.broker_name.clone(),
                     exports: exports(config),
                     samples_max: config.metrics_otel_cardinality_limit,
+                    labels: metrics::labels(config),
+                    recovery: Arc::default(),
                     state: Mutex::new(State::Starting),
                 })
             })
@@ -90,8 +94,16 @@ impl Endpoints {
         &self.addresses
     }
 
+    /// Returns where the broker at `index` reports the progress of its recovery.
+    pub(super) fn recovery(&self, index: usize) -> Arc<RecoveryProgress> {
+        Arc::clone(&self.members[index].recovery)
+    }
+
     /// Records that the broker at `index` has started.
     pub fn started(&self, index: usize, broker: &Running) {
+        if self.members[index].exports {
+            broker.broker.stats.requests.enable();
+        }
         self.members[index].set(State::Running(Arc::clone(&broker.broker)));
     }
 

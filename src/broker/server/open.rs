@@ -1,6 +1,7 @@
 //! Opens the store and the metadata, and starts replication.
 
 use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -30,6 +31,7 @@ pub(super) async fn open(
         wait_max: Duration::from_millis(config.wait_time_mills_in_send_queue),
     };
     let group = group_settings(config);
+    log_store_path(config, disk);
     let metadata = open_metadata(config, disk).await?;
     if group.is_none() && config.broker_role == BrokerRole::Slave {
         // A slave serves no slaves; they replicate from the master.
@@ -60,6 +62,26 @@ pub(super) async fn open(
     let given = if in_group { PhysicalOffset(u64::MAX) } else { store.log().committed() };
     let slaves = Slaves::serve(store, port, ha::settings(config), given).map_err(log_failed)?;
     Ok(((replication, Ha::Master(slaves)), metadata))
+}
+
+/// An unexpected new store is the first sign of a wrong path or an unmounted disk.
+fn log_store_path(config: &Loaded<BrokerConfig>, disk: &Disk) {
+    let absolute = |path: &Path| std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
+    let (root, commit_log) = (absolute(&config.store_path_root_dir), absolute(&config.store_path_commit_log));
+    let is_new =
+        !root.join("checkpoint").exists() && disk.list(&commit_log).is_ok_and(|files| files.is_empty());
+    tracing::info!(
+        broker_name = config.broker_name,
+        path = %root.display(),
+        commit_log = %commit_log.display(),
+        "{}",
+        if is_new { "creating a new store" } else { "opening an existing store" }
+    );
+    if config.enable_dleger_commit_log && config.set_value("flushDiskType").is_none() {
+        tracing::info!(
+            "flushDiskType defaults to SYNC_FLUSH in a Raft group; Apache RocketMQ uses ASYNC_FLUSH"
+        );
+    }
 }
 
 async fn open_store(

@@ -1,21 +1,20 @@
 //! `mqbroker`: options, start lines, signals. Source of options and texts: RocketMQ `BrokerStartup`.
 
 use std::ffi::OsString;
-use std::io::{Write as _, stderr, stdout};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Parser;
 use futures_util::future::select_all;
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::SignalKind;
 use tokio::sync::watch;
 
 use super::endpoints::Endpoints;
 use super::error::StartError;
 use super::running::Running;
-use super::start::start;
+use super::start::start_reporting;
 use crate::config::{self, BrokerConfig, Environment, Loaded, Sources};
-use crate::env::{Clock, Disk, raise_file_limit};
+use crate::env::{Clock, Disk, Escaped, LogOptions, print_lines, raise_file_limit, report_error, signals};
 
 /// Runs one or several brokers in this process.
 #[derive(Debug, Parser)]
@@ -33,6 +32,8 @@ struct Options {
     /// Print the important settings and exit
     #[arg(short = 'm', long = "printImportantConfig")]
     print_important: bool,
+    #[command(flatten)]
+    log: LogOptions,
     /// Settings that override the config files
     #[arg(value_name = "KEY=VALUE")]
     overrides: Vec<String>,
@@ -42,27 +43,45 @@ struct Options {
 /// SIGINT, which is not; neither is a second signal.
 pub fn run_main(args: Vec<OsString>) -> ExitCode {
     raise_file_limit();
-    let options: Options = match crate::env::parse_options(args) {
+    // Before parsing, because the proxy's own options may follow.
+    if args.iter().any(|arg| arg == "--enable-proxy") {
+        report_error(
+            "mqbroker: --enable-proxy is not supported, because Quorate does not implement gRPC; remove the \
+             flag and the proxy's options, and use clients of the remoting protocol",
+        );
+        return ExitCode::from(2);
+    }
+    let mut options: Options = match crate::env::parse_options(args) {
         Ok(options) => options,
         Err(code) => return code,
     };
+    let is_check = options.print || options.print_important;
+    if !is_check {
+        options.log.start();
+    }
+    let warn = |warning: &String| if is_check { report_error(warning) } else { tracing::warn!("{warning}") };
+    let (overrides, ignored) = config::split_arguments(&options.overrides);
+    options.overrides = overrides;
+    ignored.iter().for_each(warn);
     let configs = match load(&options) {
         Ok(configs) => configs,
         Err(error) => {
-            eprintln!("{error}");
+            report_error(&error);
             return ExitCode::from(error.exit_code());
         }
     };
-    if options.print || options.print_important {
-        print_settings(&configs, options.print);
-        configs.iter().flat_map(Loaded::warnings).for_each(|warning| eprintln!("{warning}"));
-        let refused: Vec<_> = configs.iter().filter_map(Loaded::unsupported).collect();
-        refused.iter().for_each(|reason| eprintln!("mqbroker: {reason}"));
-        return if refused.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE };
+    configs.iter().flat_map(Loaded::warnings).for_each(warn);
+    let mut errors = obstacles(&configs);
+    if is_check {
+        let text = |config: &Loaded<BrokerConfig>| {
+            if options.print { config.to_properties() } else { config.important() }
+        };
+        let printed = print_lines(&configs.iter().map(text).collect::<String>());
+        errors.extend(printed.err().map(|error| format!("cannot write the settings: {error}")));
     }
-    crate::env::start_logging();
-    for warning in configs.iter().flat_map(Loaded::warnings) {
-        tracing::warn!("{warning}");
+    errors.iter().for_each(|error| report_error(format_args!("mqbroker: {error}")));
+    if is_check || !errors.is_empty() {
+        return if errors.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE };
     }
     for config in configs.iter().filter(|config| config.namesrv_addr.is_none()) {
         let broker_name = &config.broker_name;
@@ -77,7 +96,7 @@ pub fn run_main(args: Vec<OsString>) -> ExitCode {
         match tokio::runtime::Builder::new_multi_thread().worker_threads(threads).enable_all().build() {
             Ok(runtime) => runtime,
             Err(error) => {
-                eprintln!("cannot start the async runtime: {error}");
+                report_error(format_args!("cannot start the async runtime: {error}"));
                 return ExitCode::FAILURE;
             }
         };
@@ -87,7 +106,7 @@ pub fn run_main(args: Vec<OsString>) -> ExitCode {
     match served {
         Ok(()) => ExitCode::SUCCESS,
         Err(reason) => {
-            let _ = writeln!(stderr(), "mqbroker: {reason}");
+            report_error(format_args!("mqbroker: {reason}"));
             ExitCode::FAILURE
         }
     }
@@ -113,11 +132,19 @@ fn load(options: &Options) -> Result<Vec<Loaded<BrokerConfig>>, config::Error> {
         .collect()
 }
 
-#[expect(clippy::print_stdout, reason = "what -p and -m are for")]
-fn print_settings(configs: &[Loaded<BrokerConfig>], all: bool) {
-    for config in configs {
-        print!("{}", if all { config.to_properties() } else { config.important() });
+/// Returns the errors that prevent a start although each value is valid.
+fn obstacles(configs: &[Loaded<BrokerConfig>]) -> Vec<String> {
+    let mut errors: Vec<_> = configs.iter().filter_map(Loaded::unsupported).collect();
+    let file = |config: &Loaded<BrokerConfig>| {
+        config.file().map(|file| file.display().to_string()).unwrap_or_default()
+    };
+    for (at, second) in configs.iter().enumerate() {
+        errors.extend(configs[..at].iter().find_map(|first| {
+            let conflict = config::conflict(first, second)?;
+            Some(format!("{} and {} {conflict}", file(first), file(second)))
+        }));
     }
+    errors
 }
 
 async fn serve(configs: Vec<Loaded<BrokerConfig>>) -> Result<(), String> {
@@ -143,7 +170,7 @@ async fn serve(configs: Vec<Loaded<BrokerConfig>>) -> Result<(), String> {
             Ok(reason) => {
                 // Nothing may be written any more, so there is nothing to close: the next start recovers. Waiting for
                 // threads would wait for the disk that failed.
-                let _ = writeln!(stderr(), "mqbroker: the store failed: {reason}");
+                report_error(format_args!("mqbroker: the store failed: {reason}"));
                 std::process::exit(1);
             }
             Err(reason) => {
@@ -181,24 +208,21 @@ async fn start_all(
     let count = configs.len();
     for (index, config) in configs.into_iter().enumerate() {
         let name = config.broker_name.clone();
-        let broker = match start(config, Disk::real(), Clock::system()).await {
-            Ok(broker) => broker,
-            Err(error @ StartError::MasterThere { .. }) if index + 1 < count || !running.is_empty() => {
-                tracing::error!(broker_name = name, %error, "cannot start the broker");
-                endpoints.refused(index, error.to_string());
-                continue;
-            }
-            Err(error) => return Err(format!("broker {name}: {error}")),
-        };
-        let _ = writeln!(stdout(), "{}", boot_line(&broker));
+        let broker =
+            match start_reporting(config, Disk::real(), Clock::system(), endpoints.recovery(index)).await {
+                Ok(broker) => broker,
+                Err(error @ StartError::MasterThere { .. }) if index + 1 < count || !running.is_empty() => {
+                    tracing::error!(broker_name = name, %error, "cannot start the broker");
+                    endpoints.refused(index, error.to_string());
+                    continue;
+                }
+                Err(error) => return Err(format!("broker {name}: {error}")),
+            };
         endpoints.started(index, &broker);
+        let _ = print_lines(&Escaped(boot_line(&broker)).to_string());
         running.push(broker);
     }
     Ok(())
-}
-
-fn signals(kind: SignalKind) -> Result<tokio::signal::unix::Signal, String> {
-    signal(kind).map_err(|error| format!("cannot install the signal handler: {error}"))
 }
 
 async fn any_failed(running: &[Running]) -> String {

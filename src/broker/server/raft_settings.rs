@@ -43,10 +43,10 @@ pub(crate) fn flush_mode(config: &BrokerConfig) -> FlushMode {
 /// Source of the place: RocketMQ `DLedgerCommitLog`, DLedger `DLedgerConfig.getDataStorePath`.
 pub(crate) fn dledger_log(config: &BrokerConfig, disk: &Disk) -> Option<PathBuf> {
     let root = &config.store_path_root_dir;
-    let id = config.raft_self_id().filter(|_| config.enable_dleger_commit_log);
+    let id = config.dleger_self_id.as_deref().filter(|_| config.enable_dleger_commit_log);
     let logs = match (&config.store_path_dledger_commit_log, id) {
         (Some(paths), Some(_)) => paths.split(',').map(PathBuf::from).collect(),
-        (None, Some(id)) => vec![root.join(format!("dledger-n{id}/data"))],
+        (None, Some(id)) => vec![root.join(format!("dledger-{id}/data"))],
         (_, None) => {
             let mut folders = disk.list(root).unwrap_or_default();
             folders.retain(|path| {
@@ -112,6 +112,12 @@ mod tests {
         assert_eq!(dledger_log(&config, &Disk::real()), None);
         Disk::real().replace(&log.join("00000000000000000000"), b"x").unwrap();
         assert_eq!(dledger_log(&config, &Disk::real()), Some(log.clone()));
+        let lettered = folder.path().join("dledger-b1/data");
+        Disk::real().make_folder(&lettered).unwrap();
+        Disk::real().replace(&lettered.join("00000000000000000000"), b"x").unwrap();
+        let names = [&root, MEMBER[0], MEMBER[1], "dLegerPeers=b1-a:1", "dLegerSelfId=b1"];
+        assert_eq!(dledger_log(&self::config(&names), &Disk::real()), Some(lettered.clone()));
+        Disk::real().remove(&lettered.join("00000000000000000000")).unwrap();
         let alone = self::config(&[&root]);
         assert_eq!(dledger_log(&alone, &Disk::real()), Some(log));
         assert_eq!(dledger_log(&self::config(&["storePathRootDir=/nowhere"]), &Disk::real()), None);

@@ -40,11 +40,21 @@ use crate::broker::stats::Stats;
 use crate::config::{BrokerConfig, BrokerRole, Loaded};
 use crate::env::{Clock, Disk};
 use crate::remoting::{ClientSecurity, Server};
-use crate::store::{Event, Listener};
+use crate::store::{Event, Listener, RecoveryProgress};
 use crate::tls::{Acceptor, Connector};
 
 /// Opens the store, binds the ports and starts registering. Returns when the broker accepts requests.
 pub async fn start(config: Loaded<BrokerConfig>, disk: Disk, clock: Clock) -> Result<Running, StartError> {
+    start_reporting(config, disk, clock, Arc::default()).await
+}
+
+/// Like [`start`], and reports the progress of the store's recovery.
+pub(super) async fn start_reporting(
+    config: Loaded<BrokerConfig>,
+    disk: Disk,
+    clock: Clock,
+    recovery: Arc<RecoveryProgress>,
+) -> Result<Running, StartError> {
     if let Some(reason) = config.unsupported() {
         return Err(StartError::Unsupported(reason));
     }
@@ -86,7 +96,7 @@ pub async fn start(config: Loaded<BrokerConfig>, disk: Disk, clock: Clock) -> Re
     // A slave delivers nothing. It receives the copies that its master makes of pending messages.
     let is_slave = !config.enable_dleger_commit_log && config.broker_role == BrokerRole::Slave;
     let store_listener = if is_slave { store_listener } else { store_listener.holding_log() };
-    let opening = open(&config, &disk, &clock, store_listener, address);
+    let opening = open(&config, &disk, &clock, store_listener.reporting_to(recovery), address);
     let ((log, metadata), [listener, fast_listener]) =
         open_behind([listener, fast_listener], &config, opening).await?;
     if checked.elapsed() > OPENS_SOON {

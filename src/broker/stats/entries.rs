@@ -27,6 +27,8 @@ pub(super) struct GroupEntry {
     pub(super) sent_back: Counter,
     /// Messages moved to the dead-letter queue.
     pub(super) dead: AtomicU64,
+    /// Popped messages that were redelivered because their invisible time expired.
+    pub(super) revived: AtomicU64,
     pub(super) queues: Table<QueueId, QueueEntry>,
 }
 

@@ -12,6 +12,7 @@ use super::message_type::MessageType;
 use crate::env::Clock;
 use crate::metrics::Histogram;
 use crate::model::{Group, QueueId, QueueOffset, Topic, system_topic};
+use crate::remoting::request_metrics::RequestMetrics;
 use crate::store::Draft;
 
 /// The sampling interval, as in RocketMQ's `samplingInSeconds`.
@@ -48,6 +49,7 @@ pub(crate) struct Stats {
     pub(super) sizes: [Histogram; MessageType::ALL.len()],
     pub(super) failed_puts: AtomicU64,
     pub(super) history: Mutex<History>,
+    pub(crate) requests: RequestMetrics,
 }
 
 /// The messages delivered to a group from one queue in one response.
@@ -137,6 +139,7 @@ impl Stats {
             sizes: std::array::from_fn(|_| Histogram::new(&SIZE_BOUNDS)),
             failed_puts: AtomicU64::new(0),
             history: Mutex::new(history),
+            requests: RequestMetrics::default(),
         }
     }
 
@@ -208,6 +211,15 @@ impl Stats {
         });
     }
 
+    /// Counts popped messages that are redelivered because their invisible time expired.
+    pub(crate) fn revived(&self, group: &Group, topic: &Topic, count: usize) {
+        if count > 0 {
+            self.group(topic, group, |entry| {
+                entry.revived.fetch_add(count as u64, Ordering::Relaxed);
+            });
+        }
+    }
+
     /// Removes the statistics of a deleted topic.
     pub(crate) fn forget_topic(&self, topic: &Topic) {
         self.shard(topic).write().remove(topic);
@@ -277,6 +289,7 @@ impl Stats {
             get: self.counter(),
             sent_back: self.counter(),
             dead: AtomicU64::new(0),
+            revived: AtomicU64::new(0),
             queues: Table::default(),
         };
         self.topic(topic, |entry| entry.groups.with(group, &self.quota, make, count));

@@ -20,6 +20,8 @@ pub(crate) struct TopicTotals {
     pub(crate) got: Vec<(Group, u64, u64)>,
     /// Dead-lettered messages by group.
     pub(crate) dead: Vec<(Group, u64)>,
+    /// Redelivered POP messages by group.
+    pub(crate) revived: Vec<(Group, u64)>,
 }
 
 /// Broker-wide figures for the runtime information.
@@ -82,11 +84,14 @@ impl Stats {
                     groups.iter().map(|(name, group)| (name.clone(), group.get.nums(), group.get.bytes()));
                 let dead =
                     groups.iter().map(|(name, group)| (name.clone(), group.dead.load(Ordering::Relaxed)));
+                let revived =
+                    groups.iter().map(|(name, group)| (name.clone(), group.revived.load(Ordering::Relaxed)));
                 all.push(TopicTotals {
                     topic: topic.clone(),
                     put: put.filter(|(_, messages, _)| *messages > 0).collect(),
                     got: got.filter(|(_, messages, _)| *messages > 0).collect(),
                     dead: dead.filter(|(_, messages)| *messages > 0).collect(),
+                    revived: revived.filter(|(_, messages)| *messages > 0).collect(),
                 });
             }
         }
@@ -116,6 +121,23 @@ impl Stats {
             .get(topic, |entry| entry.groups.get(group, |group| group.get.rate(now_ms)))
             .flatten()
             .unwrap_or(0.0)
+    }
+
+    /// Returns the nonzero results of [`Stats::group_get_tps`] for one group or for all.
+    pub(crate) fn consume_rates(&self, wanted: Option<&Group>) -> Vec<(Group, Topic, f64)> {
+        let now_ms = self.clock.now_ms();
+        let mut all = Vec::new();
+        for shard in &self.shards {
+            for (topic, entry) in shard.read().iter() {
+                let groups = entry.groups.read();
+                let groups = groups.iter().filter(|(name, _)| wanted.is_none_or(|wanted| wanted == *name));
+                let rates = groups
+                    .map(|(name, group)| (name, group.get.rate(now_ms)))
+                    .filter(|(_, rate)| *rate > 0.0);
+                all.extend(rates.map(|(name, rate)| (name.clone(), topic.clone(), rate)));
+            }
+        }
+        all
     }
 
     pub(crate) fn summary(&self) -> Summary {

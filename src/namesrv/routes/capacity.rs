@@ -89,6 +89,11 @@ impl RouteTable {
         }
     }
 
+    /// Returns the exact numbers of topics and routes.
+    pub(in crate::namesrv) fn topic_and_route_counts(&self) -> (usize, usize) {
+        (self.topics.len(), self.topics.values().map(|queues| queues.len()).sum())
+    }
+
     fn check_membership(&self, registration: &Registration) -> Result<(), Exceeded> {
         let Registration { member, broker_name, broker_id, .. } = registration;
         let is_new_cluster = !self.clusters.contains_key(&member.cluster);

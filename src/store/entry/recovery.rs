@@ -81,7 +81,9 @@ impl Store {
         let last = last.or_else(|| options.before.filter(|_| end == min));
         let mut found = FoundEntries { end, last, tail: VecDeque::new(), damaged_below: None };
         let (from, mut entries, mut records) = (found.end, 0u64, 0u64);
+        let scan = self.begin_scan(from);
         let reason = self.scan_entries(&mut found, |head, bytes| {
+            scan.advance(head.position);
             entries += 1;
             records += 1 + u64::from(head.count);
             if records >= WRITTEN_BACK {
@@ -104,6 +106,7 @@ impl Store {
             Ok(None)
         })?;
         let end = found.end;
+        scan.finish(end);
         let closed_here = clean && state.ours.is_some_and(|ours| ours.flushed == end);
         self.load_tail_cut()?;
         if !closed_here {

@@ -1,6 +1,7 @@
 //! Message queries, and reports on lag, connections and the state of the broker.
 
 use super::request::{self, Request, Response, json, later, now, success};
+use crate::broker::cluster::follower_reads;
 use crate::broker::error::Error;
 use crate::broker::manage::{connections, diagnostics, ha_status, lag, query, runtime_info};
 use crate::remoting::Command;
@@ -98,8 +99,11 @@ pub(super) fn get_broker_runtime_info(request: Request<'_>) -> Response {
 
 pub(super) fn view_broker_stats_data(request: Request<'_>) -> Response {
     let ViewBrokerStatsDataRequestHeader { stats_name: name, stats_key: key } = request.header()?;
-    let data = request.broker.stats.view(&name, &key);
-    now(json(data.ok_or_else(|| Error::System(format!("The stats <{name}> <{key}> not exist")))?))
+    if name == follower_reads::CONSUME_RATES {
+        return later(lag::consume_rates(request.admin(), key), json);
+    }
+    let is_local = request.command.ext_fields.get(follower_reads::LOCAL_ONLY).is_some();
+    later(lag::statistic(request.admin(), name, key, is_local), json)
 }
 
 pub(super) fn get_broker_ha_status(request: Request<'_>) -> Response {

@@ -34,7 +34,8 @@ impl Service for BrokerService {
         if let Err(exceeded) = check_request(&request) {
             return Answer::Now(Error::from(exceeded).into());
         }
-        dispatch(&self.broker, connection, request).await
+        let timer = self.broker.stats.requests.start(&request);
+        timer.until(dispatch(&self.broker, connection, request).await)
     }
 
     fn closed(&self, connection: &Connection) {

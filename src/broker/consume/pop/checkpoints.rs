@@ -181,6 +181,11 @@ impl Book {
         on_time.map(|(_, identity)| identity).chain(others.map(|(identity, _)| identity))
     }
 
+    /// Returns each open checkpoint with the number of its unacknowledged messages.
+    pub(super) fn unacked_counts(&self) -> impl Iterator<Item = (&Identity, usize)> {
+        self.open.iter().map(|(identity, open)| (identity, open.unacked().count()))
+    }
+
     /// Returns when the next check point is due.
     pub(super) fn next_due(&self) -> Option<i64> {
         self.by_time.first().map(|(time, _)| *time)

@@ -75,6 +75,11 @@ impl PopHolds {
         Self { all: true, ..Self::one_for_a_message() }
     }
 
+    /// Returns the number of held requests.
+    pub(super) fn count(&self) -> usize {
+        self.count.load(Ordering::Relaxed)
+    }
+
     /// Holds a request, or describes the limit that prevents it. The caller must scan the queues again afterwards.
     pub(super) fn hold(
         self: &Arc<Self>,

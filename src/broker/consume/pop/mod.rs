@@ -29,6 +29,7 @@ mod checkpoints;
 mod in_flight;
 mod invisible;
 mod long_polling;
+mod metrics;
 #[cfg(test)]
 mod model_tests;
 mod notify;

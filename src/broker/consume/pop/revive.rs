@@ -173,7 +173,7 @@ impl Reviving {
                 }
             };
             bytes += parts.iter().map(Batch::bytes).sum::<usize>();
-            if let Err(error) = self.append(parts, running, &mut in_flight).await {
+            if let Err(error) = self.append(&identity, parts, running, &mut in_flight).await {
                 outcome = outcome.and(Err(error));
                 break;
             }
@@ -187,15 +187,19 @@ impl Reviving {
     /// Appends the entries of a checkpoint, which stays busy until all their outcomes are known.
     async fn append(
         &self,
+        identity: &Identity,
         parts: Vec<Batch>,
         running: Running,
         in_flight: &mut Vec<Guarded<Arc<Running>>>,
     ) -> Result<(), Error> {
         let (context, running) = (&self.pop.context, Arc::new(running));
         for batch in parts {
+            let (stats, group, count) =
+                (Arc::clone(&self.pop.stats), identity.group.clone(), batch.messages());
+            let topic = normal_topic(&identity.topic, &group);
             let committed = batch.append(&self.pop.deferred, self.permit).await?;
             in_flight.push(Guarded::new(context, self.permit, Arc::clone(&running), async move {
-                committed.await.map(drop)
+                committed.await.map(|_| stats.revived(&group, &topic, count))
             }));
         }
         Ok(())

@@ -133,6 +133,16 @@ impl Lanes {
         Arc::clone(lock(&self.0).entry(id).or_insert_with(|| Arc::new(Lane::new(id))))
     }
 
+    /// Visits the books that exist, without reading their queues. Waits for a read in progress.
+    pub(super) fn for_each_book(&self, mut visit: impl FnMut(QueueId, &Book)) {
+        let lanes: Vec<Arc<Lane>> = lock(&self.0).values().cloned().collect();
+        for lane in lanes {
+            if let Some(book) = &*lock(&lane.book) {
+                visit(lane.id, book);
+            }
+        }
+    }
+
     /// Gives the memory back when another replica leads. Books can be made again at any time.
     ///
     /// Does not wait: who reads a long queue has its book for as long.

@@ -1,0 +1,138 @@
+//! Latencies and response codes of the requests that a server handles.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+
+use tokio::time::Instant;
+
+use super::{Answer, Command, RequestCode, ResponseCode};
+use crate::metrics::{Histogram, Labels, Metric, Page};
+
+const LATENCY: Metric = Metric::histogram(
+    "rocketmq_request_latency_seconds",
+    "Time from the decoding of a request until its response is ready",
+);
+const RESPONSES: Metric =
+    Metric::counter("rocketmq_responses_total", "Responses by request and response code");
+
+/// Requests that the broker may hold until a message arrives, so that their latency does not indicate its load.
+const LONG_POLLING: [RequestCode; 4] = [
+    RequestCode::PullMessage,
+    RequestCode::LitePullMessage,
+    RequestCode::PopMessage,
+    RequestCode::Notification,
+];
+
+/// Measures nothing until it is enabled, so a server without metrics does not read the clock for each request.
+#[derive(Debug, Default)]
+pub(crate) struct RequestMetrics(OnceLock<HashMap<RequestCode, OnceLock<Arc<Series>>>>);
+
+#[derive(Debug)]
+struct Series {
+    latency: Histogram,
+    successes: AtomicU64,
+    /// The other responses, by code.
+    others: Mutex<BTreeMap<i32, u64>>,
+}
+
+/// The measurement of one request.
+pub(crate) struct Timer(Option<(Arc<Series>, Instant)>);
+
+impl RequestMetrics {
+    pub(crate) fn enable(&self) {
+        self.0.get_or_init(|| RequestCode::ALL.iter().map(|code| (*code, OnceLock::new())).collect());
+    }
+
+    /// Starts to measure a request. Unknown codes are not measured, so that clients cannot add series without limit.
+    pub(crate) fn start(&self, request: &Command) -> Timer {
+        let series = self.0.get().and_then(|all| all.get(&request.request_code()?));
+        let new = || {
+            let latency = Histogram::of_latencies();
+            Arc::new(Series { latency, successes: AtomicU64::new(0), others: Mutex::default() })
+        };
+        Timer(series.map(|series| (Arc::clone(series.get_or_init(new)), Instant::now())))
+    }
+
+    /// Adds the series of the request codes that have occurred.
+    pub(crate) fn collect(&self, labels: &Labels, page: &mut Page) {
+        let Some(all) = self.0.get() else { return };
+        for (code, series) in RequestCode::ALL.iter().filter_map(|code| Some((code, all.get(code)?.get()?))) {
+            let labels = labels.and("request_code", code.name().to_lowercase());
+            let of_latency = labels.and("is_long_polling", LONG_POLLING.contains(code));
+            page.histogram(&LATENCY, &of_latency, &series.latency.counts());
+            let mut responses = series.others.lock().unwrap_or_else(PoisonError::into_inner).clone();
+            responses.insert(ResponseCode::Success.number(), series.successes.load(Ordering::Relaxed));
+            for (number, count) in responses {
+                let name = ResponseCode::try_from(number)
+                    .map_or(number.to_string(), |code| code.name().to_lowercase());
+                page.sample(&RESPONSES, &labels.and("response_code", name), count);
+            }
+        }
+    }
+}
+
+impl Timer {
+    /// Ends the measurement when `answer` is ready. A request whose connection closes first is not counted.
+    pub(crate) fn until(self, answer: Answer) -> Answer {
+        let Some((series, started)) = self.0 else { return answer };
+        let record = move |response: Command| {
+            series.latency.observe(started.elapsed());
+            if response.code == ResponseCode::Success.number() {
+                series.successes.fetch_add(1, Ordering::Relaxed);
+            } else {
+                *series
+                    .others
+                    .lock()
+                    .unwrap_or_else(PoisonError::into_inner)
+                    .entry(response.code)
+                    .or_default() += 1;
+            }
+            response
+        };
+        match answer {
+            Answer::Now(response) => Answer::Now(record(response)),
+            Answer::Later(response) => Answer::later(async move { record(response.await) }),
+            Answer::Never => Answer::Never,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    fn text(metrics: &RequestMetrics) -> String {
+        let mut page = Page::new(100);
+        metrics.collect(&Labels::default(), &mut page);
+        page.text()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_request_is_measured_until_its_response_is_ready() {
+        let (metrics, pull) = (RequestMetrics::default(), Command::request(RequestCode::PullMessage));
+        let success = || Answer::Now(Command::response(ResponseCode::Success));
+        metrics.start(&pull).until(success());
+        assert_eq!(text(&metrics), "");
+
+        metrics.enable();
+        metrics.start(&pull).until(success());
+        let held = Answer::later(async {
+            tokio::time::sleep(Duration::from_secs(2)).await;
+            Command::response(ResponseCode::PullNotFound)
+        });
+        let Answer::Later(held) = metrics.start(&pull).until(held) else { panic!("the pull is held") };
+        assert_eq!(held.await.response_code(), Some(ResponseCode::PullNotFound));
+        let text = text(&metrics);
+        for line in [
+            r#"_seconds_bucket{request_code="pull_message",is_long_polling="true",le="1"} 1"#,
+            r#"_seconds_bucket{request_code="pull_message",is_long_polling="true",le="2.5"} 2"#,
+            r#"_responses_total{request_code="pull_message",response_code="success"} 1"#,
+            r#"_responses_total{request_code="pull_message",response_code="pull_not_found"} 1"#,
+        ] {
+            assert!(text.lines().any(|found| found.ends_with(line)), "{line} is not in\n{text}");
+        }
+    }
+}

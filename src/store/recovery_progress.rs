@@ -1,0 +1,47 @@
+//! The progress of the log scan during recovery, which metrics report while the store is not yet open.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use super::Store;
+use crate::model::PhysicalOffset;
+
+/// Log positions of the scan. All are 0 before it begins.
+#[derive(Debug, Default)]
+pub(crate) struct RecoveryProgress {
+    from: AtomicU64,
+    at: AtomicU64,
+    limit: AtomicU64,
+}
+
+impl RecoveryProgress {
+    pub(crate) fn scanned_bytes(&self) -> u64 {
+        self.at.load(Ordering::Relaxed).saturating_sub(self.from.load(Ordering::Relaxed))
+    }
+
+    /// Returns an upper bound, because only the scan finds where the log ends in its last segment.
+    pub(crate) fn remaining_bytes(&self) -> u64 {
+        self.limit.load(Ordering::Relaxed).saturating_sub(self.at.load(Ordering::Relaxed))
+    }
+
+    pub(super) fn advance(&self, to: PhysicalOffset) {
+        self.at.store(to.0, Ordering::Relaxed);
+    }
+
+    pub(super) fn finish(&self, end: PhysicalOffset) {
+        self.limit.store(0, Ordering::Relaxed);
+        self.advance(end);
+    }
+}
+
+impl Store {
+    /// Reports that the scan begins at `from`.
+    pub(super) fn begin_scan(&self, from: PhysicalOffset) -> &RecoveryProgress {
+        let progress = &*self.listener.recovery;
+        progress.from.store(from.0, Ordering::Relaxed);
+        progress.advance(from);
+        progress
+            .limit
+            .store(self.log.segments().last().map_or(0, |segment| segment.end().0), Ordering::Relaxed);
+        progress
+    }
+}
