@@ -1,0 +1,155 @@
+# Prometheus alert rules for Quorate. The thresholds are starting points; adjust them to your workload.
+groups:
+  - name: quorate
+    rules:
+      - alert: QuorateServerDown
+        expr: up{job=~"quorate-.*"} == 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Prometheus cannot scrape {{ $labels.instance }} ({{ $labels.job }})"
+          description: "Restart the server. A Raft group of three tolerates no further failure meanwhile."
+
+      - alert: QuorateNoMaster
+        expr: max by (cluster, broker_name) (rocketmq_namesrv_master_available) == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "No name server knows a master or leader of {{ $labels.broker_name }}"
+          description: "Clients cannot send to this group. Check it with mqadmin raftStatus, or restart its master."
+
+      - alert: QuorateRaftNoLeader
+        expr: rocketmq_raft_quorum_available == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Replica {{ $labels.replica }} of {{ $labels.node_id }} knows no leader"
+          description: "Check the group with mqadmin raftStatus, and start the missing replicas."
+
+      - alert: QuorateRaftFrequentElections
+        expr: max by (cluster, node_id) (increase(rocketmq_raft_leader_changes_total[15m])) > 5
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.node_id }} changed its leader more than 5 times in 15 minutes"
+          description: "Look for disk or network stalls, and set raftElectionTimeoutMaxMs above their length."
+
+      - alert: QuorateRaftFollowerLagging
+        expr: rocketmq_raft_replication_lag_entries > 10000
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Replica {{ $labels.peer }} of {{ $labels.node_id }} lacks more than 10,000 entries"
+          description: "Check the replica's process, disk and network."
+
+      - alert: QuorateSlaveNotReplicating
+        expr: rocketmq_slave_copies == 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "The slave {{ $labels.instance }} of {{ $labels.node_id }} is not replicating"
+          description: "Check the master. If it is running, the slave's log gives the reason."
+
+      - alert: QuorateSlaveLagging
+        expr: rocketmq_slave_lag_bytes > 256 * 1024 * 1024
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The slave {{ $labels.slave }} of {{ $labels.node_id }} lacks more than 256 MiB"
+          description: "Check the slave's disk and network."
+
+      - alert: QuorateStorageFull
+        expr: rocketmq_storage_full == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.node_id }} at {{ $labels.instance }} rejects sends because its disk is full"
+          description: "Free disk space, or lower fileReservedTime."
+
+      - alert: QuorateUnexpiredMessagesDeleted
+        expr: increase(rocketmq_storage_forced_deletions_total[10m]) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.node_id }} at {{ $labels.instance }} deleted unexpired messages to free disk space"
+          description: "Add disk space, or lower fileReservedTime."
+
+      - alert: QuoratePendingMessagesDropped
+        expr: increase(rocketmq_pending_messages_dropped_total[10m]) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.node_id }} dropped accepted {{ $labels.kind }} messages"
+          description: "The broker's log gives the reason."
+
+      - alert: QuorateCorruptRecords
+        expr: rocketmq_log_damaged_records > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.node_id }} at {{ $labels.instance }} has corrupt records that are not repaired"
+          description: "Check the disk. Without a Raft group, restore the segment from a slave or a backup."
+
+      - alert: QuorateSlowRecovery
+        expr: rocketmq_recovery_in_progress == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.node_id }} at {{ $labels.instance }} has been starting for 15 minutes"
+          description: "Do not restart it while rocketmq_recovery_scanned_bytes rises."
+
+      - alert: QuorateSendsFailing
+        expr: sum by (cluster, node_id) (rate(rocketmq_put_failed_total[2m])) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.node_id }} has been failing sends for 10 minutes"
+          description: "rocketmq_responses_total shows the response codes, and the broker's log the reasons."
+
+      - alert: QuorateSendLatencyHigh
+        expr: histogram_quantile(0.99, sum by (le, cluster, node_id) (rate(rocketmq_put_latency_seconds_bucket[5m]))) > 0.5
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The p99 send latency of {{ $labels.node_id }} exceeds 500 ms"
+          description: "Compare it with rocketmq_log_sync_latency_seconds and the replication lag."
+
+      - alert: QuorateSlowDisk
+        expr: histogram_quantile(0.99, rate(rocketmq_log_sync_latency_seconds_bucket[5m])) > 0.25
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The p99 fsync latency of {{ $labels.node_id }} at {{ $labels.instance }} exceeds 250 ms"
+          description: "Check the disk and its other users."
+
+      - alert: QuorateConsumerLagging
+        expr: max by (cluster, consumer_group, topic) (rocketmq_consumer_lag_latency_milliseconds{is_system="false"}) > 600000
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.consumer_group }} is more than 10 minutes behind on {{ $labels.topic }}"
+          description: "Check the group with mqadmin consumerProgress."
+
+      # The series appears with the first dead letter, which increase() does not see.
+      - alert: QuorateDeadLetters
+        expr: |
+          sum by (cluster, consumer_group, topic) (
+            increase(rocketmq_send_to_dlq_messages_total[10m]) > 0
+            or (rocketmq_send_to_dlq_messages_total unless last_over_time(rocketmq_send_to_dlq_messages_total[1h] offset 10m))
+          )
+        labels: {severity: warning}
+        annotations:
+          summary: "Messages of {{ $labels.topic }} moved to the dead-letter queue of {{ $labels.consumer_group }}"
+          description: "Fix the consumer, then redeliver the messages."
+
+      - alert: QuoratePopRedeliveryLate
+        expr: max by (cluster, node_id) (rocketmq_pop_revive_latency_milliseconds) > 60000
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.node_id }} is more than a minute late in redelivering POP messages"
+          description: "Check the broker's log and disk space."
+
+      - alert: QuorateGatewayNoLeader
+        expr: rocketmq_gateway_leader_available == 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The gateway {{ $labels.instance }} reaches no leader of {{ $labels.broker_name }}"
+          description: "Check the group, and the network between it and the gateway."
