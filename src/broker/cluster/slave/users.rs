@@ -75,6 +75,8 @@ pub(super) async fn copy(context: &Context, client: &Client, address: &str, repo
     if context.access.internal_credentials().is_none() || context.access.acl_files().is_some() {
         return;
     }
+    // A list that was fetched before a change through this slave must not be applied after it.
+    let _no_change_meanwhile = context.user_changes.lock().await;
     let copied = fetch(client, address).await.and_then(|theirs| follow(context, &theirs));
     if let Some(reason) = copied.as_ref().err().filter(|reason| reported.as_ref() != Some(reason)) {
         tracing::warn!(reason, "cannot copy the master's users; keeping the last copy");
