@@ -18,7 +18,7 @@ const EDGES: [(&str, &[&str]); 18] = [
     ("auth", &["config", "env", "model", "remoting"]),
     ("metadata", &["auth", "env", "model", "remoting"]),
     ("store", &["env", "filter", "message", "metrics", "model"]),
-    ("replication", &["env", "filter", "message", "metadata", "metrics", "model", "store"]),
+    ("replication", &["config", "env", "filter", "message", "metadata", "metrics", "model", "store", "tls"]),
     (
         "broker",
         &[
@@ -39,7 +39,7 @@ const EDGES: [(&str, &[&str]); 18] = [
     ),
     ("gateway", &["config", "env", "http", "message", "metrics", "model", "remoting", "tls"]),
     ("namesrv", &["config", "env", "http", "metrics", "model", "remoting", "tls"]),
-    ("admin", &["config", "env", "message", "model", "remoting", "replication", "store"]),
+    ("admin", &["config", "env", "message", "model", "remoting", "replication", "store", "tls"]),
 ];
 
 /// Words that may not stand in a module's code.

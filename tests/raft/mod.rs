@@ -6,6 +6,7 @@
 //! small in `cargo test`; `QUORATE_KILLS`, `QUORATE_PAUSES` and `QUORATE_PARTITIONS` set others for runs on record.
 
 mod addresses;
+mod cluster_secret;
 mod consumers;
 mod disk;
 mod failover;

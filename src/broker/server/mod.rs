@@ -5,6 +5,7 @@ pub(super) mod error;
 mod leadership;
 mod listen;
 mod open;
+mod peer_auth;
 pub(super) mod process;
 mod raft_settings;
 pub(super) mod running;

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use super::error::{StartError, log_failed};
 use super::listen::listen_for_slaves;
+use super::peer_auth::peer_auth;
 use super::raft_settings::{flush_mode, group_settings};
 use crate::broker::context::ha::{self, Ha};
 use crate::broker::context::peer_address;
@@ -40,6 +41,7 @@ pub(super) async fn open(
             Replication::start_slave(opened, Arc::clone(&metadata)).map_err(log_failed)?;
         return Ok(((replication, Ha::Slave(slave)), metadata));
     }
+    let auth = peer_auth(config).map_err(log_failed)?;
     let port = listen_for_slaves(config).await?;
     let in_group = group.is_some();
     let replication = match group {
@@ -53,14 +55,22 @@ pub(super) async fn open(
             let settings = GroupSettings { client_address: peer_address(config, address), ..settings };
             let store = store_config_in_group(config, &metadata.settings().all());
             let outside = (disk.clone(), clock.clone());
-            Replication::start_group(store, listener, Arc::clone(&metadata), settings, limits, outside)
-                .await
-                .map_err(log_failed)?
+            Replication::start_group_with(
+                store,
+                listener,
+                Arc::clone(&metadata),
+                settings,
+                limits,
+                outside,
+                auth.clone(),
+            )
+            .await
+            .map_err(log_failed)?
         }
     };
     let store = Arc::clone(replication.store());
     let given = if in_group { PhysicalOffset(u64::MAX) } else { store.log().committed() };
-    let slaves = Slaves::serve(store, port, ha::settings(config), given).map_err(log_failed)?;
+    let slaves = Slaves::serve_with(store, port, ha::settings(config), given, auth).map_err(log_failed)?;
     Ok(((replication, Ha::Master(slaves)), metadata))
 }
 

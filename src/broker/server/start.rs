@@ -177,7 +177,10 @@ pub(super) async fn start_reporting(
     if let Ha::Slave(slave) = &context.ha {
         let config = context.config();
         let find = slave::find(Arc::clone(&context), known_master.clone(), client.clone());
-        slave.follow(flush_mode(&config), ha::settings(&config), Box::new(find)).map_err(log_failed)?;
+        let auth = super::peer_auth::peer_auth(&config).map_err(log_failed)?;
+        slave
+            .follow_with(flush_mode(&config), ha::settings(&config), Box::new(find), auth)
+            .map_err(log_failed)?;
         let consumed = Arc::clone(&broker.offsets.on_slave);
         let follow =
             slave::run(Arc::clone(&context), consumed, client.clone(), known_master, stopping.clone());
