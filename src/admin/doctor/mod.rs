@@ -61,7 +61,8 @@ impl Doctor {
         }
         let warnings = findings.iter().filter(|finding| finding.severity == Severity::Warning).count();
         let (errors, brokers) = (findings.len() - warnings, runtimes.len());
-        if brokers > 0 {
+        // Without diagnostics, several checks have nothing to examine.
+        if runtimes.values().flatten().any(|runtime| runtime.diagnostics.is_some()) {
             let passed =
                 CHECKS.into_iter().filter(|check| findings.iter().all(|finding| finding.check != *check));
             out.line(format_args!("No findings in: {}", passed.collect::<Vec<_>>().join(", ")))?;
