@@ -12,6 +12,7 @@ use tracing_subscriber::fmt::{FmtContext, MakeWriter};
 use tracing_subscriber::registry::LookupSpan;
 
 use super::escape::Escaped;
+use super::log_destination::{self, Destination, logs_to_file};
 
 const FORMAT_VARIABLE: &str = "QUORATE_LOG_FORMAT";
 
@@ -45,24 +46,30 @@ impl LogOptions {
         let of_variable = LogFormat::from_str(variable.trim(), true).ok();
         let format = *FORMAT.get_or_init(|| self.log_format.or(of_variable).unwrap_or(LogFormat::Text));
         let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(FILTER));
-        let has_color =
-            stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|set| set.is_empty());
-        let _ = tracing::subscriber::set_global_default(subscriber(format, filter, has_color, stderr));
+        let filter = log_destination::keep_printed_lines(filter);
+        let has_color = !logs_to_file()
+            && stderr().is_terminal()
+            && std::env::var_os("NO_COLOR").is_none_or(|set| set.is_empty());
+        let subscriber = subscriber(format, filter, has_color, Destination::default());
+        if tracing::subscriber::set_global_default(subscriber).is_ok() {
+            log_destination::copy_panics_to_file();
+        }
         if of_variable.is_none() && !variable.trim().is_empty() {
             tracing::warn!("{FORMAT_VARIABLE}={variable} is ignored; use text or json");
         }
     }
 }
 
-/// Sends log lines to standard error: `info` and above unless `RUST_LOG` is set, in the format that `QUORATE_LOG_FORMAT` names.
-/// Later calls have no effect.
+/// Sends log lines to standard error or `QUORATE_LOG_FILE`: `info` and above unless `RUST_LOG` is set, in the format that
+/// `QUORATE_LOG_FORMAT` names. Later calls have no effect.
 pub fn start_logging() {
     LogOptions::default().start();
 }
 
 /// Writes why a program fails to standard error, on one line. If the log is JSON, so is this line.
 pub(crate) fn report_error(error: impl Display) {
-    if FORMAT.get() == Some(&LogFormat::Json) && tracing::enabled!(Level::ERROR) {
+    log_destination::copy_to_file(&error);
+    if !logs_to_file() && FORMAT.get() == Some(&LogFormat::Json) && tracing::enabled!(Level::ERROR) {
         tracing::error!("{error}");
     } else {
         let _ = writeln!(stderr(), "{}", Escaped(error));
