@@ -29,12 +29,14 @@ fn printing_the_settings_fails_where_a_start_would() {
         ("a.conf", "storePathRootDir=a"),
         ("same-port.conf", "storePathRootDir=b\nlistenPort=10913"),
         ("same-store.conf", "storePathRootDir=a\nlistenPort=10921"),
+        ("empty.conf", ""),
         ("windows.conf", "storePathRootDir=D:\\rocketmq"),
     ] {
         Disk::real().replace(&folder.path().join(name), text.as_bytes()).unwrap();
     }
     for (arguments, code, expected) in [
         ("broker -p -c a.conf", 0, ""),
+        ("broker -p -c empty.conf", 0, "empty.conf: the file is empty"),
         ("broker -p -c a.conf &", 0, "the argument \"&\" is ignored"),
         ("namesrv -p &", 0, "the argument \"&\" is ignored"),
         ("broker -p a.conf", 0, "put -c before a configuration file"),

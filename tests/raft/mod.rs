@@ -20,6 +20,7 @@ mod light_queues;
 mod load;
 mod locks;
 mod members;
+mod monitoring;
 mod mqadmin;
 mod namesrv;
 mod net;

@@ -10,15 +10,21 @@ use quorate::remoting::RequestCode;
 use quorate::remoting::body::{BrokerStatsData, ConsumeStats, ConsumeStatsList};
 use serde_json::{Value, json};
 
+use super::beside_others;
+use super::group::RaftGroup;
 use crate::consumers::send_back;
 use crate::gateway::Gateway;
 use crate::harness::*;
 use crate::http::{get, sample};
-use super::beside_others;
-use super::group::RaftGroup;
 
 /// Metrics on a free port, and timeouts that a loaded machine does not exceed.
-const EXPORTING: [&str; 5] = ["metricsExporterType=PROM", "metricsPromExporterPort=0", "raftElectionTimeoutMinMs=500", "raftElectionTimeoutMaxMs=2000", "raftLeaderWaitMs=8000"];
+const EXPORTING: [&str; 5] = [
+    "metricsExporterType=PROM",
+    "metricsPromExporterPort=0",
+    "raftElectionTimeoutMinMs=500",
+    "raftElectionTimeoutMaxMs=2000",
+    "raftLeaderWaitMs=8000",
+];
 
 /// A name server, a Raft group, a master with a slave and a gateway, all of which serve metrics.
 struct Monitored {

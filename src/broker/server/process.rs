@@ -70,6 +70,16 @@ pub fn run_main(args: Vec<OsString>) -> ExitCode {
             return ExitCode::from(error.exit_code());
         }
     };
+    for file in options
+        .config_files
+        .iter()
+        .filter(|file| file.metadata().is_ok_and(|it| it.is_file() && it.len() == 0))
+    {
+        warn(&format!(
+            "{}: the file is empty, so the defaults apply; check how it was generated",
+            file.display()
+        ));
+    }
     configs.iter().flat_map(Loaded::warnings).for_each(warn);
     let mut errors = obstacles(&configs);
     if is_check {
