@@ -12,7 +12,9 @@ use tracing::{info, warn};
 
 use super::serve::start;
 use crate::config::{self, Environment, NamesrvConfig, Sources};
-use crate::env::{Clock, Disk, LogOptions, print_lines, raise_file_limit, report_error, signals};
+use crate::env::{
+    Clock, Disk, LogOptions, announce_boot, print_lines, raise_file_limit, report_error, signals,
+};
 
 /// Run a name server, which tells clients which brokers serve each topic.
 #[derive(Debug, Parser)]
@@ -88,8 +90,7 @@ async fn run(config: config::Loaded<NamesrvConfig>, disk: Disk) -> Result<(), St
     let mut running = start(config, disk, Clock::system()).await.map_err(|error| error.to_string())?;
     let port = running.addr().port();
     // Scripts wait for this line.
-    let _ =
-        print_lines(&format!("The Name Server boot success. serializeType=JSON, address {address}:{port}"));
+    announce_boot(format_args!("The Name Server boot success. serializeType=JSON, address {address}:{port}"));
     tokio::select! {
         _ = terminate.recv() => info!("received SIGTERM; shutting down"),
         _ = interrupt.recv() => info!("received SIGINT; shutting down"),
