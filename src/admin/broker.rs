@@ -186,15 +186,13 @@ impl UpdateBrokerConfig {
             }
             return Ok(vec![address.to_owned()]);
         }
-        if self.all.is_some() {
-            return self.target.members(session, out).await;
-        }
         let mut addresses = Vec::new();
         for group in session.groups_of(self.target.cluster.as_deref().unwrap_or_default().trim()).await? {
             let replicas = session.replicas(&group).await;
-            if replicas.is_raft && !is_replicated {
+            if (replicas.is_raft && !is_replicated) || self.all.is_some() {
                 addresses.extend(replicas.addresses);
-                for error in replicas.absent {
+                // A Raft replica adopts a replicated setting when it returns.
+                for error in replicas.absent.into_iter().filter(|_| !(replicas.is_raft && is_replicated)) {
                     out.problem(&error.context(format!("a replica keeps the old value of {key}")));
                 }
                 continue;

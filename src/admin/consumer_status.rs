@@ -1,5 +1,6 @@
 //! `consumerStatus`.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use anyhow::{Context, Result, bail};
@@ -10,6 +11,7 @@ use super::running_info::RunningInfo;
 use super::session::Session;
 use crate::env::Clock;
 use crate::model::Group;
+use crate::remoting::body::MessageModel;
 use crate::remoting::version;
 
 /// Options of `consumerStatus`.
@@ -68,12 +70,15 @@ impl ConsumerStatus {
         let subscriptions: Vec<_> = clients.iter().map(|(_, _, info)| info.subscriptions()).collect();
         let are_same = subscriptions.windows(2).all(|pair| pair[0] == pair[1]);
         let stalls: Vec<_> = clients.iter().flat_map(|(id, _, info)| info.stalls(id, now_ms)).collect();
+        // In clustering mode, a queue with two readers means that the clients disagree about the assignment.
+        let mut assigned = BTreeSet::new();
+        let is_balanced = consumers.message_model == MessageModel::Broadcasting
+            || clients.iter().flat_map(|(_, _, info)| info.assigned()).all(|queue| assigned.insert(queue));
         if !are_same {
             out.line("\n\nWARN: Different subscription in the same group of consumer!!!")?;
         } else if !clients.is_empty() {
             out.line("\n\nSame subscription in the same group of consumer")?;
-            // Apache RocketMQ prints this line whenever the subscriptions are equal.
-            out.line("\nRebalance OK")?;
+            out.line(format_args!("\nRebalance {}", if is_balanced { "OK" } else { "Failed" }))?;
         }
         stalls.iter().try_for_each(|stall| out.line(stall))?;
         let clients: Vec<_> = clients
@@ -81,7 +86,7 @@ impl ConsumerStatus {
             .map(|(id, version, info)| json!({ "clientId": id, "version": version, "runningInfo": info }))
             .collect();
         out.json(
-            &json!({ "group": group, "clients": clients, "sameSubscription": are_same, "stalls": stalls }),
+            &json!({ "group": group, "clients": clients, "sameSubscription": are_same, "rebalanced": is_balanced, "stalls": stalls }),
         )
     }
 }

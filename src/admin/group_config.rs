@@ -11,6 +11,7 @@ use super::group::fields;
 use super::json_input;
 use super::output::Output;
 use super::session::Session;
+use super::topic::sign_attributes;
 use crate::model::{Group, SubscriptionGroupConfig, Topic};
 use crate::remoting::body::{
     MessageRequestMode, SetMessageRequestModeRequestBody, SubscriptionGroupList, SubscriptionGroupWrapper,
@@ -62,7 +63,8 @@ pub(super) struct UpdateSubGroupList {
 
 impl UpdateSubGroupList {
     pub(super) async fn run(self, session: &Session, out: &mut Output<'_>) -> Result<()> {
-        let group_config_list: Vec<SubscriptionGroupConfig> = json_input::read(&self.file, out)?;
+        let mut group_config_list: Vec<SubscriptionGroupConfig> = json_input::read(&self.file, out)?;
+        group_config_list.iter_mut().for_each(|config| sign_attributes(&mut config.attributes));
         if let Some(at) = group_config_list.iter().position(|config| config.group_name.as_str().is_empty()) {
             bail!("{}: entry {} has no groupName", self.file.display(), at + 1);
         }

@@ -106,6 +106,11 @@ impl RunningInfo {
         self.properties.get("PROP_CONSUME_TYPE").is_some_and(|kind| kind == "CONSUME_PASSIVELY")
     }
 
+    /// Returns the queues that the consumer reads.
+    pub(super) fn assigned(&self) -> impl Iterator<Item = &MessageQueue> {
+        self.mq_table.iter().filter(|(_, state)| !state.droped).map(|(queue, _)| queue)
+    }
+
     /// Returns the topics and filter expressions, which must be equal throughout a group.
     pub(super) fn subscriptions(&self) -> BTreeSet<(&str, Option<&str>)> {
         let own = self.subscription_set.iter().filter(|data| !data.topic.is_retry());

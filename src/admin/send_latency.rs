@@ -182,9 +182,14 @@ impl ClusterRt {
             return Ok(());
         };
         let mut sent = 0;
+        let mut failure = None;
         for _ in 0..self.amount {
-            sent += u32::from(out.or_problem(probe.send(session).await.2).is_some());
+            match probe.send(session).await.2 {
+                Ok(_) => sent += 1,
+                Err(error) => failure = Some(error),
+            }
         }
+        failure.iter().for_each(|error| out.problem(error));
         let (rt, failed) = (probe.average_ms(), self.amount - sent);
         if self.as_log == Some(true) {
             let now = timestamp_s(Clock::system().now_ms());

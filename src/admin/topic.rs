@@ -128,7 +128,8 @@ pub(super) struct UpdateTopicList {
 
 impl UpdateTopicList {
     pub(super) async fn run(self, session: &Session, out: &mut Output<'_>) -> Result<()> {
-        let topic_config_list: Vec<TopicConfig> = super::json_input::read(&self.file, out)?;
+        let mut topic_config_list: Vec<TopicConfig> = super::json_input::read(&self.file, out)?;
+        topic_config_list.iter_mut().for_each(|config| sign_attributes(&mut config.attributes));
         if let Some(at) = topic_config_list.iter().position(|config| config.topic_name.as_str().is_empty()) {
             bail!("{}: entry {} has no topicName", self.file.display(), at + 1);
         }
@@ -199,6 +200,12 @@ async fn identity(session: &Session, info: &ClusterInfo, address: &str) -> Resul
     let id: i64 = settings.get("brokerId").and_then(|id| id.parse().ok()).unwrap_or(0);
     // Members of a Raft group have -1, and hand changes on to their leader.
     Ok((name.clone(), id.max(0)))
+}
+
+/// Turns attributes as brokers store and export them into changes: a key without a sign is set.
+pub(super) fn sign_attributes(attributes: &mut BTreeMap<String, String>) {
+    let signed = |key: String| if key.starts_with(['+', '-']) { key } else { format!("+{key}") };
+    *attributes = std::mem::take(attributes).into_iter().map(|(key, value)| (signed(key), value)).collect();
 }
 
 /// Reads `+key=value,-key`; keys keep their signs. Source: RocketMQ `AttributeParser`.

@@ -38,6 +38,7 @@ pub(super) async fn run(admin: &Admin) {
         client.answer(RequestCode::GetConsumerRunningInfo, respond(RUNNING_INFO))
     );
     assert_row(&printed, "Same subscription in the same group of consumer");
+    assert_row(&printed, "Rebalance OK");
     assert!(printed.contains("queueId=0] can't consume for a while, maybe blocked"), "{printed}");
     let file = printed.lines().nth(1).unwrap().split_whitespace().last().unwrap();
     assert!(!file.contains(".."), "{file}");
@@ -45,6 +46,15 @@ pub(super) async fn run(admin: &Admin) {
     let report = String::from_utf8(report).unwrap();
     assert_row(&report, "Live broker-a 0 17");
     assert_row(&report, "Live 0.00 0.00 0.00 2.50 0.00 0");
+
+    let mut second = Socket::open(&admin.broker).await;
+    assert_eq!(second.ask(1, Consumer { client_id: "host@3", ..consumer }.heartbeat()).await.0.code, 0);
+    let (status, _, _) = tokio::join!(
+        admin.json("consumerStatus -g Online"),
+        client.answer(RequestCode::GetConsumerRunningInfo, respond(RUNNING_INFO)),
+        second.answer(RequestCode::GetConsumerRunningInfo, respond(RUNNING_INFO))
+    );
+    assert_eq!(status["rebalanced"], false, "both clients read queue 0");
 
     let line = format!("consumerStatus -g Online -i {CLIENT_ID} -s");
     let (info, request) = tokio::join!(

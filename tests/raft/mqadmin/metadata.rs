@@ -62,11 +62,22 @@ async fn exports(admin: &Admin) {
         assert_eq!(built_in, &Value::Null);
     }
     assert_eq!(groups["Unlisted"], Value::Null, "getConsumerConfig creates no group");
-    let only = export(&format!("exportMetadata -b {} -t", admin.broker), "topic.json").await;
+    let line = format!("exportMetadata -b {} -t", admin.broker);
+    let only = export(&line, "topic.json").await;
     assert_eq!(
         (&only["topicConfigTable"]["Listed"], &only["subscriptionGroupTable"]),
         (&topics["Listed"], &Value::Null)
     );
+
+    // An export, whose attributes have no signs, is valid input.
+    admin.prints("updateTopic -c DefaultCluster -t Fifo -a +message.type=FIFO -o FALSE").await;
+    let mut topic = export(&line, "topic.json").await["topicConfigTable"]["Fifo"].take();
+    topic["topicName"] = json!("Imported");
+    Disk::real()
+        .replace(&admin.directory.join("import.json"), json!([topic]).to_string().as_bytes())
+        .unwrap();
+    admin.prints("updateTopicList -c DefaultCluster -f import.json").await;
+    assert_eq!(export(&line, "topic.json").await["topicConfigTable"]["Imported"], topic);
 
     let configs = export("exportConfigs -c DefaultCluster", "configs.json").await;
     assert_eq!(

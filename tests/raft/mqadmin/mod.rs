@@ -9,10 +9,12 @@ mod replicas;
 
 use std::path::PathBuf;
 
+use quorate::config::BrokerConfig;
+use quorate::env::Disk;
 use serde_json::Value;
 
 use super::group::RaftGroup;
-use crate::harness::{Peer, wait};
+use crate::harness::{Peer, TestCluster, wait};
 
 #[tokio::test]
 async fn commands_work_on_a_raft_group() {
@@ -43,6 +45,26 @@ async fn commands_work_on_a_raft_group() {
         Box::pin(metadata::run(&admin)),
     );
     Box::pin(replicas::run(&admin, &mut group, leader)).await;
+}
+
+#[tokio::test]
+async fn commands_adapt_to_a_broker_without_an_index_and_server_side_resets() {
+    let change = |config: &mut BrokerConfig| {
+        config.message_index_enable = false;
+        config.use_server_side_reset_offset = false;
+    };
+    let cluster = TestCluster::start_with(change, Disk::real()).await;
+    let directory = tempfile::tempdir().unwrap();
+    let admin = Admin {
+        namesrv: cluster.namesrv_addr(),
+        directory: directory.path().to_owned(),
+        broker: cluster.broker_addr(),
+        peer: cluster.peer(),
+    };
+    admin.route("TBW102").await;
+    offsets::on_clients(&admin).await;
+    dead_letters::without_index(&admin).await;
+    cluster.stop().await;
 }
 
 struct Admin {

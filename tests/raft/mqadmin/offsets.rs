@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use super::{Admin, after, assert_row};
-use crate::harness::Pull;
+use crate::harness::{Consumer, Pull, Socket};
 
 pub(super) async fn run(admin: &Admin) {
     let peer = &admin.peer;
@@ -60,4 +60,20 @@ pub(super) async fn run(admin: &Admin) {
         [&json!("Clone"), &json!(5), &json!(3)]
     );
     assert_eq!(admin.json("statsAll -a -t TBW102").await, json!([]));
+}
+
+/// With `useServerSideResetOffset=false`, the broker only notifies consumers and cannot reset a single queue.
+pub(super) async fn on_clients(admin: &Admin) {
+    let peer = &admin.peer;
+    admin.topic("T", 1).await;
+    peer.send_texts("T", &["a", "b", "c"]).await;
+    assert_eq!(peer.commit("G", "T", 0, 1).await.code, 0);
+    assert_row(&admin.prints("skipAccumulatedMessage -g G -t T").await, "broker-a 0 3");
+    assert_eq!(peer.committed("G", "T", 0).await, Ok(3));
+
+    let mut consumer = Socket::open(&admin.broker).await;
+    assert_eq!(consumer.ask(1, Consumer::default().heartbeat()).await.0.code, 0);
+    let one_queue = format!("resetOffsetByTime -g G -t T -b {} -q 0 -o 0", admin.broker);
+    admin.complains(&one_queue, 1, "stop the consumers first").await;
+    assert_eq!(peer.committed("G", "T", 0).await, Ok(3));
 }
