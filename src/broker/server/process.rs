@@ -14,7 +14,9 @@ use super::error::StartError;
 use super::running::Running;
 use super::start::start_reporting;
 use crate::config::{self, BrokerConfig, Environment, Loaded, Sources};
-use crate::env::{Clock, Disk, Escaped, LogOptions, print_lines, raise_file_limit, report_error, signals};
+use crate::env::{
+    Clock, Disk, Escaped, LogOptions, announce_boot, print_lines, raise_file_limit, report_error, signals,
+};
 
 /// Runs one or several brokers in this process.
 #[derive(Debug, Parser)]
@@ -229,7 +231,7 @@ async fn start_all(
                 Err(error) => return Err(format!("broker {name}: {error}")),
             };
         endpoints.started(index, &broker);
-        let _ = print_lines(&Escaped(boot_line(&broker)).to_string());
+        announce_boot(Escaped(boot_line(&broker)));
         running.push(broker);
     }
     Ok(())
