@@ -27,7 +27,7 @@ async fn a_running_group_is_secured_by_rolling_restarts() {
             restart_with(&mut group, replica, settings).await;
             // All three follow one leader in every mixed state, so the next restart leaves a quorum.
             group.healthy().await;
-            load.grown_by(10).await;
+            load.ledger.grown_by(10).await;
         }
     }
     restart_with(&mut group, 0, "clusterSecret=second").await;
