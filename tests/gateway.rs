@@ -3,6 +3,7 @@
 mod mock;
 mod replay;
 mod routes;
+mod security;
 
 use std::collections::BTreeMap;
 use std::process::Command as Process;

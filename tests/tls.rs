@@ -13,7 +13,8 @@ use tempfile::TempDir;
 use self::pki::{Dialer, Pki, Wire};
 use crate::gateway::Gateway;
 use crate::harness::{
-    ChildProcess, Outgoing, PATIENCE, Pull, broker_port, broker_process, free_port, records, request, wait,
+    ChildProcess, Java, Outgoing, PATIENCE, Pull, broker_port, broker_process, free_port, records, request,
+    wait,
 };
 
 const PROXY: &str = "PROXY TCP4 192.0.2.7 127.0.0.1 4660 10911\r\n";
@@ -281,11 +282,13 @@ async fn a_gateway_encrypts_upstream_for_tls_clients_and_reports_a_wrong_ca() {
     cluster.start_broker(&strs(&foreign));
     let (plain, namesrv) = (Dialer::default(), cluster.namesrv.to_string());
     master(&plain, &namesrv).await;
-    let gateway = Gateway::start(&namesrv, &strs(&pki.settings(&[])));
+    let mut gateway = Gateway::start(&namesrv, &strs(&pki.settings(&[])));
     let relayed = master(&pki.client(None), &gateway.address).await;
     send(&mut plain.open(&relayed).await.unwrap(), b"plaintext").await;
-    let response = pki.client(None).call(&relayed, Outgoing::default().v2()).await.unwrap();
+    let mut encrypted = pki.client(None).open(&relayed).await.unwrap();
+    let response = encrypted.call(Outgoing::default().v2()).await.unwrap();
     assert_eq!(response.response_code(), Some(ResponseCode::ServiceNotAvailable));
+    gateway.process.wait_for_line("cannot relay to a broker over TLS", PATIENCE);
 
     let http = local(free_port());
     let mut gateway = Gateway::start(&namesrv, &strs(&pki.settings(&["tls.enable=true", "--http", &http])));
@@ -329,4 +332,28 @@ async fn replicas_forward_and_a_slave_copies_topics_over_mutual_tls() {
         client.call(&slave, config).await.ok().filter(|response| response.code == 0)
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_java_client_sends_and_consumes_through_a_gateway_over_mutual_tls() {
+    let Some(java) = Java::find() else { return };
+    let pki = Pki::new("ca");
+    let settings = pki.settings(&MUTUAL);
+    let mut cluster = Cluster::start(&settings);
+    cluster.start_broker(&[]);
+    let (client, namesrv) = (pki.client(Some(&pki)), cluster.namesrv.to_string());
+    let direct = master(&client, &namesrv).await;
+    send(&mut client.open(&direct).await.unwrap(), b"creates the topic").await;
+    let topic = Outgoing::default().topic;
+    wait("the topic's route", async || {
+        let lookup = request(RequestCode::GetRouteinfoByTopic, &[("topic", topic)]);
+        client.call(&namesrv, lookup).await.ok().filter(|response| response.code == 0)
+    })
+    .await;
+    let gateway = Gateway::start(&namesrv, &strs(&settings));
+    let options =
+        pki.settings(&["tls.enable=true", "tls.test.mode.enable=false", "tls.client.authServer=true"]);
+    let mut process = java.load(&["roundtrip", &gateway.address, topic, "20"]);
+    let output = process.env("JAVA_TOOL_OPTIONS", format!("-D{}", options.join(" -D"))).output().unwrap();
+    assert!(output.status.success(), "{output:?}\n{}", gateway.process.output());
 }

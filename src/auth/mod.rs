@@ -6,6 +6,7 @@
 mod access_control;
 mod change;
 mod configured;
+pub(crate) mod credentials_file;
 mod denied;
 pub(crate) mod fuzz;
 mod plain;

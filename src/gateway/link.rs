@@ -18,7 +18,6 @@ use super::request::Request;
 use super::socket::{Frame, Socket};
 use crate::remoting::header::idempotence::IDEMPOTENT_SENDS;
 use crate::remoting::{Command, RequestCode, proxy};
-use crate::tls::Stream;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a broker may take for each request of the handshake.
@@ -61,10 +60,8 @@ impl Link {
             let ip = if client.ip().is_loopback() { local.ip() } else { client.ip() };
             stream.write_all(proxy::header(SocketAddr::new(ip, client.port()), broker).as_bytes()).await?;
         }
-        let stream = match context.security.connector(is_tls) {
-            Some(tls) => timeout(HANDSHAKE_TIMEOUT, tls.connect(&target.address, stream)).await??,
-            None => Stream::Plain(stream),
-        };
+        let stream =
+            timeout(HANDSHAKE_TIMEOUT, context.security.connect(&target.address, stream, is_tls)).await??;
         let mut link = Self {
             id,
             target,

@@ -4,19 +4,31 @@
 
 use std::io;
 use std::net::IpAddr;
+use std::path::PathBuf;
+use std::sync::Mutex;
 
 use ipnet::IpNet;
+use tokio::net::TcpStream;
 use tracing::warn;
 
+use crate::auth::credentials_file::CredentialsFile;
 use crate::config::{JvmOptions, Origin, TlsConfig, parse_network};
-use crate::env::Disk;
+use crate::env::{Disk, LogOnce, lock};
 use crate::remoting::signature::{self, Credentials};
 use crate::remoting::{CallError, Client, ClientSecurity, Command, RequestCode, ResponseCode};
-use crate::tls::{Acceptor, Connector};
+use crate::tls::{Acceptor, Connector, Stream};
+
+/// The remarks with which ACL 1.0 rejects a request. Its response code is that of any other error.
+const ACL_V1_REMARKS: [&str; 4] =
+    ["No accessKey is configured", "No acl config for", "Check signature failed", "Need admin permission"];
 
 #[derive(Debug, clap::Args)]
 #[group(skip)]
 pub(super) struct Options {
+    /// YAML file with the accessKey and secretKey for the gateway's own probes, and optional tls.* keys
+    /// [default: $ROCKETMQ_ACCESS_KEY and $ROCKETMQ_SECRET_KEY, or $QUORATE_CREDENTIALS_FILE]
+    #[arg(long, alias = "credentialsFile", value_name = "FILE")]
+    credentials_file: Option<PathBuf>,
     /// Accept a PROXY header only from this address or CIDR block; may be repeated [default: from anyone, or
     /// from no one if the gateway has credentials]
     #[arg(long, value_name = "CIDR", value_parser = parse_proxy)]
@@ -36,18 +48,15 @@ pub(super) struct Security {
     encrypts_all: bool,
     credentials: Option<Credentials>,
     proxies: Vec<IpNet>,
+    handshake_failures: Mutex<LogOnce>,
 }
 
 impl Security {
     pub(super) fn load(options: &Options) -> Result<Self, String> {
         let disk = Disk::real();
-        let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
-        let credentials = match (variable("ROCKETMQ_ACCESS_KEY"), variable("ROCKETMQ_SECRET_KEY")) {
-            (Some(access_key), Some(secret_key)) => Some(Credentials::new(access_key, secret_key)),
-            (None, None) => None,
-            _ => return Err("set both ROCKETMQ_ACCESS_KEY and ROCKETMQ_SECRET_KEY, or neither".into()),
-        };
-        let mut keys = Vec::new();
+        let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
+        let file = CredentialsFile::load(options.credentials_file.as_deref(), None, &variable, &disk);
+        let CredentialsFile { credentials, tls: mut keys } = file.map_err(|error| format!("{error:#}"))?;
         for text in &options.tls {
             let (key, value) =
                 text.split_once('=').ok_or_else(|| format!("{text:?}: expected tls.KEY=VALUE"))?;
@@ -67,12 +76,29 @@ impl Security {
             encrypts_all: config.is_client_enabled(),
             credentials,
             proxies: options.trusted_proxy.clone(),
+            handshake_failures: Mutex::default(),
         })
     }
 
     /// Returns the connector for a client's traffic. What arrives encrypted leaves encrypted, unless `tls.enable=false`.
-    pub(super) fn connector(&self, is_client_tls: bool) -> Option<&Connector> {
+    fn connector(&self, is_client_tls: bool) -> Option<&Connector> {
         self.connector.as_ref().filter(|_| is_client_tls || self.encrypts_all)
+    }
+
+    /// Starts TLS on a client's connection to a broker, if that needs it.
+    pub(super) async fn connect(
+        &self,
+        address: &str,
+        socket: TcpStream,
+        is_client_tls: bool,
+    ) -> io::Result<Stream> {
+        let Some(connector) = self.connector(is_client_tls) else { return Ok(Stream::Plain(socket)) };
+        let stream = connector.connect(address, socket).await;
+        // Probes may be plaintext, and would then not notice this.
+        lock(&self.handshake_failures).ok_or_log(stream.as_ref(), |error| {
+            warn!(?address, %error, "cannot relay to a broker over TLS");
+        });
+        stream
     }
 
     /// Returns a client that signs nothing.
@@ -101,7 +127,7 @@ impl Security {
             Err(CallError::Connect { source, .. }) if source.kind() == io::ErrorKind::InvalidData => {
                 Some(format!("cannot connect to broker {address:?}: {source}"))
             }
-            Ok(response) if response.response_code() == Some(ResponseCode::NoPermission) => {
+            Ok(response) if is_denial(response) => {
                 let remedy = match &self.credentials {
                     None => "it has no credentials; set --credentials-file, or ROCKETMQ_ACCESS_KEY and ROCKETMQ_SECRET_KEY".into(),
                     Some(Credentials { access_key, .. }) => format!(
@@ -116,6 +142,15 @@ impl Security {
             }
             _ => None,
         }
+    }
+}
+
+fn is_denial(response: &Command) -> bool {
+    let remark = response.remark.as_deref().unwrap_or_default();
+    match response.response_code() {
+        Some(ResponseCode::NoPermission) => true,
+        Some(ResponseCode::SystemError) => ACL_V1_REMARKS.iter().any(|known| remark.contains(known)),
+        _ => false,
     }
 }
 

@@ -12,7 +12,7 @@ mod stream;
 mod tests;
 
 pub(crate) use acceptor::Acceptor;
-pub(crate) use certificate::{Authority, Identity};
+pub(crate) use certificate::Authority;
 pub(crate) use connector::{Connector, rejection};
 pub(crate) use stream::{ReadHalf, Stream};
 

@@ -55,11 +55,6 @@ impl Stream {
         matches!(self, Self::Tls(_))
     }
 
-    /// Returns whether the peer presented a certificate. An [`Acceptor`](super::Acceptor) has verified it.
-    pub(crate) fn has_peer_certificate(&self) -> bool {
-        matches!(self, Self::Tls(session) if session.tls.get_ref().1.peer_certificates().is_some())
-    }
-
     /// Returns a value that only the two ends of this TLS session share (RFC 9266), or `None` for plaintext.
     pub(crate) fn channel_binding(&self) -> Option<[u8; 32]> {
         const LABEL: &[u8] = b"EXPORTER-Channel-Binding";

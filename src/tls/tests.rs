@@ -12,6 +12,7 @@ use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
+use super::certificate::Identity;
 use super::*;
 use crate::config::{JvmOptions, TlsConfig};
 use crate::env::{Clock, Disk};

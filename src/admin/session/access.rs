@@ -4,21 +4,15 @@
 //! `QUORATE_CREDENTIALS_FILE`, and `conf/tools.yml` under `ROCKETMQ_HOME`. No option takes a secret, because other local users can
 //! read a command line.
 
-use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, Result, anyhow, bail};
-use yaml_rust2::parser::{Event, Parser};
+use anyhow::Result;
 
+use crate::auth::credentials_file::CredentialsFile;
 use crate::config::{JvmOptions, Origin, TlsConfig};
 use crate::env::Disk;
 use crate::remoting::ClientSecurity;
-use crate::remoting::signature::Credentials;
 use crate::tls::Connector;
-
-pub(in crate::admin) const FILE_VARIABLE: &str = "QUORATE_CREDENTIALS_FILE";
-pub(in crate::admin) const ACCESS_KEY_VARIABLE: &str = "ROCKETMQ_ACCESS_KEY";
-pub(in crate::admin) const SECRET_KEY_VARIABLE: &str = "ROCKETMQ_SECRET_KEY";
 
 /// The options that all tools share.
 #[derive(Debug, Clone, Default, clap::Args)]
@@ -44,25 +38,9 @@ impl AccessOptions {
 
     fn load_with(&self, variable: &dyn Fn(&str) -> Option<String>) -> Result<ClientSecurity> {
         let disk = Disk::real();
-        let named = self.credentials_file.clone().or_else(|| variable(FILE_VARIABLE).map(PathBuf::from));
-        let default = || Some(Path::new(&variable("ROCKETMQ_HOME")?).join("conf/tools.yml"));
-        let file = match named.clone().or_else(default) {
-            None => CredentialsFile::default(),
-            Some(path) => match disk.read(&path) {
-                Ok(bytes) => CredentialsFile::parse(&path, &bytes)?,
-                Err(error) if named.is_none() && error.kind() == ErrorKind::NotFound => {
-                    CredentialsFile::default()
-                }
-                Err(error) => return Err(error).with_context(|| format!("read {}", path.display())),
-            },
-        };
-        let credentials = match (variable(ACCESS_KEY_VARIABLE), variable(SECRET_KEY_VARIABLE)) {
-            _ if self.credentials_file.is_some() => file.credentials,
-            (None, None) => file.credentials,
-            (Some(access_key), Some(secret_key)) => Some(Credentials::new(access_key, secret_key)),
-            _ => bail!("set both {ACCESS_KEY_VARIABLE} and {SECRET_KEY_VARIABLE}, or neither"),
-        };
-        let mut keys = file.tls;
+        let default = variable("ROCKETMQ_HOME").map(|home| Path::new(&home).join("conf/tools.yml"));
+        let CredentialsFile { credentials, tls: mut keys } =
+            CredentialsFile::load(self.credentials_file.as_deref(), default, variable, &disk)?;
         let mut set =
             |key: &str, value: &str| keys.push((key.to_owned(), value.to_owned(), Origin::CommandLine));
         if self.tls || self.tls_ca_file.is_some() {
@@ -85,71 +63,10 @@ impl AccessOptions {
     }
 }
 
-/// A file in the format of Apache RocketMQ's `tools.yml`.
-#[derive(Default)]
-pub(in crate::admin) struct CredentialsFile {
-    pub(in crate::admin) credentials: Option<Credentials>,
-    tls: Vec<(String, String, Origin)>,
-}
-
-impl CredentialsFile {
-    /// Errors name a line but never quote it.
-    pub(in crate::admin) fn parse(path: &Path, bytes: &[u8]) -> Result<Self> {
-        let text = str::from_utf8(bytes).map_err(|_| anyhow!("{} is not valid UTF-8", path.display()))?;
-        let pairs = scalar_pairs(text.trim_start_matches('\u{feff}')).map_err(|line| {
-            anyhow!("{}:{line}: expected YAML lines of the form `key: value`", path.display())
-        })?;
-        let (mut access_key, mut secret_key, mut tls) = (None, None, Vec::new());
-        for (key, mut value, line) in pairs {
-            match key.as_str() {
-                "accessKey" => access_key = Some(value).filter(|value| !value.is_empty()),
-                "secretKey" => secret_key = Some(value).filter(|value| !value.is_empty()),
-                _ if TlsConfig::has_key(&key) => {
-                    if key.ends_with("Path") && !value.is_empty() {
-                        value = path.with_file_name("").join(value).to_string_lossy().into_owned();
-                    }
-                    tls.push((key, value, Origin::File(path.to_owned(), line)));
-                }
-                _ => bail!(
-                    "{}:{line}: unknown key; expected accessKey, secretKey or a tls.* key",
-                    path.display()
-                ),
-            }
-        }
-        let credentials = match (access_key, secret_key) {
-            (Some(access_key), Some(secret_key)) => Some(Credentials::new(access_key, secret_key)),
-            (None, None) => None,
-            _ => bail!("{} must set both accessKey and secretKey, or neither", path.display()),
-        };
-        Ok(Self { credentials, tls })
-    }
-}
-
-/// Returns the keys, values and lines of a flat mapping, or the line of an error. A secret that looks like a number keeps its text.
-fn scalar_pairs(text: &str) -> Result<Vec<(String, String, usize)>, usize> {
-    let (mut parser, mut pairs, mut key, mut is_open) = (Parser::new_from_str(text), Vec::new(), None, false);
-    loop {
-        let (event, at) = parser.next_token().map_err(|error| error.marker().line())?;
-        match event {
-            Event::StreamEnd => return Ok(pairs),
-            Event::StreamStart | Event::DocumentStart | Event::DocumentEnd => {}
-            Event::MappingStart(..) if !is_open => is_open = true,
-            Event::MappingEnd => is_open = false,
-            Event::Scalar(text, ..) if is_open => match key.take() {
-                Some((key, line)) => pairs.push((key, text, line)),
-                None => key = Some((text, at.line())),
-            },
-            Event::Scalar(text, ..) if text.is_empty() => {}
-            _ => return Err(at.line()),
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use proptest::prelude::*;
-
     use super::*;
+    use crate::auth::credentials_file::{ACCESS_KEY_VARIABLE, FILE_VARIABLE, SECRET_KEY_VARIABLE};
     use crate::env::Clock;
     use crate::tls::Authority;
 
@@ -164,11 +81,6 @@ mod tests {
         Disk::real().make_folder(path.parent().unwrap()).unwrap();
         Disk::real().replace(&path, text.as_bytes()).unwrap();
         path.display().to_string()
-    }
-
-    fn parse(text: &str) -> Result<Option<Credentials>, String> {
-        let file = CredentialsFile::parse(Path::new("tools.yml"), text.as_bytes());
-        file.map(|file| file.credentials).map_err(|error| error.to_string())
     }
 
     #[test]
@@ -204,24 +116,6 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_keeps_its_text_and_stays_out_of_errors() {
-        assert_eq!(
-            parse("# c\n\naccessKey: u\nsecretKey: 00123\n    \n"),
-            Ok(Some(Credentials::new("u", "00123")))
-        );
-        assert_eq!(parse("# only a comment\n"), Ok(None));
-        for (text, start) in [
-            ("accessKey: u\n", "tools.yml must set both"),
-            ("accessKey: u\nsecretKey: [hidden]\n", "tools.yml:2: expected YAML"),
-            ("secretKey=hidden\n", "tools.yml:1: expected YAML"),
-            ("accessKey: u\nhidden: x\n", "tools.yml:2: unknown key"),
-        ] {
-            let error = parse(text).unwrap_err();
-            assert!(error.starts_with(start) && !error.contains("hidden"), "{error}");
-        }
-    }
-
-    #[test]
     fn tls_is_enabled_by_an_option_a_file_or_a_jvm_option() {
         let folder = tempfile::tempdir().unwrap();
         let ca =
@@ -236,12 +130,5 @@ mod tests {
             load(&AccessOptions { tls_ca_file: Some(ca.into()), ..none.clone() }, &[]).unwrap().tls.is_some()
         );
         load(&AccessOptions { tls_ca_file: Some(file.into()), ..none }, &[]).unwrap_err();
-    }
-
-    proptest! {
-        #[test]
-        fn no_text_makes_the_parser_panic(text in "(accessKey|secretKey|tls\\.|[-:{}\\[\\]&*!|>'\"#a0 \n]){0,40}") {
-            let _ = parse(&text);
-        }
     }
 }

@@ -14,6 +14,7 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use super::log::Log;
+use crate::auth::credentials_file::FILE_VARIABLE;
 use crate::config;
 use crate::env::Disk;
 
@@ -61,6 +62,8 @@ impl Child {
         command
             .args(args)
             .envs(variables)
+            // The user's file may have TLS settings for another cluster, which the gateway would apply.
+            .env_remove(FILE_VARIABLE)
             .env(SECRETS_VARIABLE, serde_json::to_string(&secrets)?)
             .env(PARENT_VARIABLE, std::process::id().to_string())
             // The log is read as text, also by the one who looks for errors in it.

@@ -11,7 +11,7 @@ use super::layout::{Layout, Member, items};
 use super::ports::{self, Port};
 use super::security::Security;
 use crate::admin::session::Session;
-use crate::admin::session::access::{ACCESS_KEY_VARIABLE, SECRET_KEY_VARIABLE};
+use crate::auth::credentials_file::{ACCESS_KEY_VARIABLE, SECRET_KEY_VARIABLE};
 use crate::config::{self, BrokerConfig, Environment, Loaded, Sources, TlsConfig};
 use crate::env::Disk;
 use crate::remoting::ClientSecurity;

@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, anyhow, ensure};
 use serde_json::json;
 
-use crate::admin::session::access::{CredentialsFile, FILE_VARIABLE};
+use crate::auth::credentials_file::{CredentialsFile, FILE_VARIABLE};
 use crate::env::{Clock, Disk};
 use crate::remoting::signature::Credentials;
 use crate::tls::Authority;
