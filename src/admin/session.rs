@@ -194,8 +194,8 @@ impl Session {
         out: &mut Output<'_>,
     ) -> Vec<T> {
         let mut answers = Vec::new();
-        for address in route.broker_datas.iter().filter_map(preferred) {
-            match self.read(&address, request.clone()).await {
+        for group in &route.broker_datas {
+            match self.read_group(group, request).await {
                 Ok(answer) => answers.push(answer),
                 // The route may be that of the whole cluster.
                 Err(error) if is_refused(&error, ResponseCode::TopicNotExist) => {}
@@ -212,7 +212,9 @@ impl Session {
         request: &Command,
     ) -> Result<(String, T)> {
         let mut failure = None;
-        for address in self.route(topic).await?.broker_datas.iter().filter_map(preferred) {
+        // A client may be connected to any replica of a group.
+        let groups = self.route(topic).await?.broker_datas;
+        for address in groups.into_iter().flat_map(|group| group.broker_addrs.into_values()) {
             match self.read(&address, request.clone()).await {
                 Ok(answer) => return Ok((address, answer)),
                 // A refusal says more than that another broker is down.
