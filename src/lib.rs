@@ -21,6 +21,7 @@ pub mod remoting;
 mod tls;
 
 // Layer 2: what is kept. Synchronous, with its own threads.
+mod audit;
 mod auth;
 pub mod metadata;
 pub mod store;

@@ -1,6 +1,7 @@
 //! The integration tests, one binary.
 #![expect(clippy::unwrap_used, reason = "helpers of tests may fail where they stand")]
 
+mod access;
 mod admin;
 mod architecture;
 mod bench;

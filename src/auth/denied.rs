@@ -14,6 +14,11 @@ pub(crate) struct Denied {
 }
 
 impl Denied {
+    /// Creates a denial for a rule that Apache RocketMQ does not have.
+    pub(crate) fn new(remark: fmt::Arguments<'_>) -> Self {
+        Self::v2(remark)
+    }
+
     pub(super) fn v2(remark: fmt::Arguments<'_>) -> Self {
         Self { remark: printable(&remark.to_string()), is_v1: false }
     }

@@ -219,7 +219,7 @@ pub fn load<T: Settings>(sources: &Sources, disk: &Disk) -> Result<Loaded<T>, Er
     }
     for text in &sources.overrides {
         let Some((key, value)) = text.split_once('=') else {
-            let reason = format!("{text}: expected key=value");
+            let reason = format!("{}: expected key=value", super::masked(text, text));
             return Err(Error::Syntax { origin: Origin::CommandLine, reason });
         };
         set(key.trim(), value.trim(), Origin::CommandLine);
@@ -405,7 +405,11 @@ impl<T: Settings> Loaded<T> {
         let mut items = self.effective();
         items.extend(texts(&self.pending));
         items.extend(self.tls.shown.clone());
-        items.iter().filter(|(key, _)| wanted(key)).map(|(key, value)| format!("{key}={value}\n")).collect()
+        items
+            .iter()
+            .filter(|(key, _)| wanted(key))
+            .map(|(key, value)| format!("{key}={}\n", super::masked(key, value)))
+            .collect()
     }
 
     fn effective(&self) -> BTreeMap<String, String> {
@@ -554,10 +558,11 @@ fn with_hint(reason: String, items: &BTreeMap<String, Item>, key: &str) -> Strin
 /// Returns the error of a key's value, which is the one set unless another is given.
 fn refused(items: &BTreeMap<String, Item>, key: &str, value: Option<String>, reason: String) -> Error {
     let item = items.get(key);
+    let value = value.or_else(|| item.map(|item| item.value.clone())).unwrap_or_default();
     Error::Value {
         origin: item.map_or(Origin::Default, |item| item.origin.clone()),
         key: key.to_owned(),
-        value: value.or_else(|| item.map(|item| item.value.clone())).unwrap_or_default(),
+        value: super::masked(key, &value).to_owned(),
         reason,
     }
 }

@@ -16,6 +16,7 @@ mod mistakes;
 mod namesrv;
 pub mod properties;
 mod raft;
+mod secrets;
 mod security;
 mod system_properties;
 #[cfg(test)]
@@ -32,6 +33,7 @@ pub use load::{Changed, Environment, Loaded, Settings, Sources, TakenOver, is_sh
 pub(crate) use mistakes::split_arguments;
 pub use namesrv::NamesrvConfig;
 pub use raft::RaftPeer;
+pub(crate) use secrets::masked;
 pub(crate) use security::{Networks, is_security_key, list_items, parse_network};
 pub(crate) use tls::{ClientAuth, KeyFiles, TlsConfig, TlsMode};
 

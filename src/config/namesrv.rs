@@ -61,6 +61,21 @@ settings! {
         /// Maximum number of routes, counting each topic once per broker group. Further routes are rejected.
         /// Apache RocketMQ does not have this key.
         routes_max: usize = 2_000_000,
+        /// Require a signature on registrations and other changes. Route lookups and other reads stay open. Apache
+        /// RocketMQ's name server has neither this key nor the next five.
+        authentication_enabled: bool = false,
+        /// Credentials that brokers sign their registrations with, as `{"accessKey":"NAME","secretKey":"PASSWORD"}`.
+        inner_client_authentication_credentials: String = String::new(),
+        /// A second user that may make changes, as `{"username":"NAME","password":"PASSWORD"}`. It is read at every
+        /// start; the users of the brokers do not apply here.
+        init_authentication_user: String = String::new(),
+        /// Log changes that fail authentication, but make them.
+        auth_audit_only: bool = false,
+        /// File that denied requests and administrative changes are appended to. If empty: the name server's log.
+        audit_log_path: PathBuf = PathBuf::new(),
+        /// Addresses whose PROXY protocol headers are trusted while authentication is enabled, as IP addresses and
+        /// CIDR blocks separated by commas.
+        trusted_proxies: String = String::new(),
         /// HTTP port for `/metrics`, `/livez` and `/readyz`, on `bindAddress`. 0 disables it. Apache RocketMQ
         /// does not have this key.
         http_port: u16 = 0,
@@ -104,6 +119,8 @@ impl Settings for NamesrvConfig {
                 "the port is also used for listenPort; choose another".into(),
             ));
         }
+        super::Networks::parse(&self.trusted_proxies)
+            .map_err(|reason| Refused::Value("trustedProxies", reason))?;
         let positive = [
             ("scanNotActiveBrokerInterval", self.scan_not_active_broker_interval),
             ("serverChannelMaxIdleTimeSeconds", self.server_channel_max_idle_time_seconds),

@@ -17,9 +17,9 @@ const SECURITY_KEYS: [&str; 20] = [
     "trustedProxies",
 ];
 
-/// Returns whether a key is a security setting, which only the config file and the command line can set.
+/// Returns whether a key is a security setting, a secret or a path, which only the config file and the command line can set.
 pub(crate) fn is_security_key(key: &str) -> bool {
-    SECURITY_KEYS.contains(&key)
+    SECURITY_KEYS.contains(&key) || super::secrets::is_secret(key) || key.contains("Path")
 }
 
 /// Splits a list that is separated by commas, semicolons or white space.

@@ -165,6 +165,12 @@ impl Disk {
         Ok(file)
     }
 
+    /// Appends to a file without syncing it. Creates it, readable only by its owner, if it is absent.
+    pub(crate) fn append_private(&self, path: &Path, content: &[u8]) -> io::Result<()> {
+        self.one_more_file()?;
+        OpenOptions::new().append(true).create(true).mode(OWNER_ONLY).open(path)?.write_all(content)
+    }
+
     /// Opens a file for reading only, so that nothing about it can change.
     pub fn open_for_reading(&self, path: &Path) -> io::Result<File> {
         self.one_more_file()?;

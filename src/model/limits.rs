@@ -68,6 +68,10 @@ pub(crate) const KV_FILE: Limit = Limit::fixed("the size of the KV config in byt
 
 // Limits with a configuration key.
 pub(crate) const INPUT: Key = Key::new("the size of pending input in bytes", "inputBytesMax");
+pub(crate) const UNAUTHENTICATED_INPUT: Key =
+    Key::new("the size of pending input from unauthenticated connections in bytes", "inputBytesMax");
+pub(crate) const UNAUTHENTICATED_FRAME: Key =
+    Key::new("the size of a connection's first request in bytes", "maxMessageSize");
 pub(crate) const TOPICS: Key = Key::new("the number of topics", "topicsMax");
 pub(crate) const CONSUMER_GROUPS: Key = Key::new("the number of consumer groups", "consumerGroupsMax");
 pub(crate) const CONSUMER_OFFSETS: Key = Key::new("the number of consumer offsets", "consumerOffsetsMax");

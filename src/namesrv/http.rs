@@ -48,5 +48,6 @@ fn metrics(namesrv: &Namesrv) -> String {
         page.sample(&MASTER_AVAILABLE, &labels, u8::from(brokers.contains_key(&MASTER_ID)));
     }
     namesrv.requests.collect(&labels, &mut page);
+    namesrv.access.audit.collect(&labels, &mut page);
     page.text()
 }

@@ -3,6 +3,7 @@
 //! Each name server stands alone: brokers register with all of them, and a client asks one. Nothing but kv config and
 //! the settings is on disk. `Namesrv::answer` is the table of requests; `routes.rs` is what it is all about.
 
+mod access;
 mod handlers;
 mod http;
 mod kv;
@@ -21,6 +22,7 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::task::spawn_blocking;
 use tracing::{debug, warn};
 
+use self::access::Access;
 use self::handlers::{broker, settings as config_requests, topic};
 use self::kv::{KvStore, ORDER_TOPICS};
 use self::meter::Meter;
@@ -51,6 +53,7 @@ const LONG_BODY_BYTES: usize = 32 << 10;
 struct Namesrv {
     routes: Arc<RwLock<RouteTable>>,
     kv: KvStore,
+    access: Access,
     settings: Settings,
     /// Connections over which brokers registered, by id, to close those of silent ones.
     brokers: Mutex<HashMap<u64, Connection>>,
@@ -67,7 +70,7 @@ impl Service for Namesrv {
     async fn call(&self, connection: &Connection, request: Command) -> Answer {
         let timer = self.requests.start(&request);
         let _turn = self.turns.acquire().await;
-        timer.until(match self.answer(connection, &request).await {
+        timer.until(match self.answer_if_allowed(connection, &request).await {
             Ok(response) => Answer::Now(response),
             Err(refusal) => {
                 debug!(code = request.code, peer = %connection.peer(), %refusal, "rejected a request");
@@ -85,6 +88,19 @@ impl Service for Namesrv {
 }
 
 impl Namesrv {
+    async fn answer_if_allowed(
+        &self,
+        connection: &Connection,
+        request: &Command,
+    ) -> Result<Command, Refusal> {
+        let change = self.access.admit(connection, request)?;
+        let answer = self.answer(connection, request).await;
+        match change {
+            Some(change) => Ok(change.finish(answer.unwrap_or_else(|refusal| refusal.response()))),
+            None => answer,
+        }
+    }
+
     /// Does what a request asks for. From here every request code leads to its handler.
     async fn answer(&self, connection: &Connection, request: &Command) -> Result<Command, Refusal> {
         use RequestCode as Code;

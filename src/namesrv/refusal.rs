@@ -2,6 +2,7 @@
 
 use super::kv;
 use super::routes::Refused;
+use crate::auth::Denied;
 use crate::config;
 use crate::model::Topic;
 use crate::model::limits::Exceeded;
@@ -43,6 +44,8 @@ pub(super) enum Refusal {
     Kv(#[from] kv::Error),
     #[error("{0}")]
     BlackListed(config::Error),
+    #[error("{0}")]
+    Denied(#[from] Denied),
     #[error("string2Properties error")]
     Properties,
     #[error("{0}")]
@@ -68,7 +71,7 @@ impl Refusal {
             Self::OverBudget(_) => ResponseCode::SystemBusy,
             Self::NoItem(..) | Self::NoNamespace(_) => ResponseCode::QueryNotFound,
             Self::NoRoute(_) => ResponseCode::TopicNotExist,
-            Self::BlackListed(_) => ResponseCode::NoPermission,
+            Self::BlackListed(_) | Self::Denied(_) => ResponseCode::NoPermission,
         };
         Command::response(code).with_remark(self.to_string())
     }

@@ -12,6 +12,7 @@ use tokio::task::{JoinHandle, spawn_blocking};
 use tracing::{debug, info};
 
 use super::Namesrv;
+use super::access::{self, Access};
 use super::kv::{self, KvStore};
 use super::routes::{MinIdChange, RouteTable};
 use super::settings::Settings;
@@ -84,6 +85,7 @@ pub async fn start(config: Loaded<NamesrvConfig>, disk: Disk, clock: Clock) -> R
     let acceptor = Acceptor::new(config.tls(), &disk).map_err(tls_failed)?;
     let tls = Connector::if_enabled(config.tls(), &disk).map_err(tls_failed)?;
     let client = ClientSecurity { credentials: None, tls }.client();
+    let access = Access::open(&config, &disk, &clock).map_err(StartError::Unsupported)?;
     let kv = open_kv(&config, &disk).await.map_err(|error| StartError::Kv(error.to_string()))?;
     let address = format!("{}:{}", config.bind_address, config.listen_port);
     let server_config = ServerConfig {
@@ -94,9 +96,14 @@ pub async fn start(config: Loaded<NamesrvConfig>, disk: Disk, clock: Clock) -> R
         input_bytes_max: config.input_bytes_max,
         ..ServerConfig::default()
     };
+    let admission = access::admission(&config, server_config.frame_bytes_max);
     let bound = Server::bind(&address, server_config).await;
-    let server = bound.map_err(|source| StartError::Bind { address, source })?.with_tls(acceptor);
+    let server = bound
+        .map_err(|source| StartError::Bind { address, source })?
+        .with_tls(acceptor)
+        .with_admission(admission);
     let address = server.local_addr();
+    access::warn_if_open(&config, address);
 
     let http = match listen_for_http(&config).await? {
         Some(listener) => Some((listener, Acceptor::for_http(config.tls(), &disk).map_err(tls_failed)?)),
@@ -111,6 +118,7 @@ pub async fn start(config: Loaded<NamesrvConfig>, disk: Disk, clock: Clock) -> R
     let namesrv = Arc::new(Namesrv {
         routes: Arc::new(RwLock::new(RouteTable::default())),
         kv,
+        access,
         turns: Semaphore::new(config.requests_in_flight_max.min(Semaphore::MAX_PERMITS)),
         settings: Settings::new(config, disk),
         brokers: Mutex::new(HashMap::new()),

@@ -18,6 +18,8 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Global because memory belongs to the process, however many brokers and name servers run in it.
 static PROCESS: Pool = Pool::new();
+/// For connections that have not authenticated.
+static UNAUTHENTICATED: Pool = Pool::new();
 
 #[derive(Debug)]
 struct Pool {
@@ -57,6 +59,11 @@ impl InputBudget {
     /// Returns the budget of this process, limited to `bytes_max`.
     pub(crate) fn of_process(bytes_max: usize) -> Self {
         Self { pool: &PROCESS, limit: limits::INPUT.at(bytes_max) }
+    }
+
+    /// Returns the separate budget of unauthenticated connections, limited to `bytes_max`.
+    pub(super) fn of_unauthenticated(bytes_max: usize) -> Self {
+        Self { pool: &UNAUTHENTICATED, limit: limits::UNAUTHENTICATED_INPUT.at(bytes_max) }
     }
 
     /// Returns an empty reservation.

@@ -192,6 +192,8 @@ impl Inner {
         let limits = Limits {
             frame_bytes_max: self.config.frame_bytes_max,
             budget: None,
+            anonymous: None,
+            trusts_proxy: false,
             idle: self.config.idle,
             inflight_max: 1,
             outbound_bytes_max: self.config.outbound_bytes_max,

@@ -63,9 +63,25 @@ impl ExtFields {
     /// Removes `key`; true if it was there.
     pub fn remove(&mut self, key: &str) -> bool {
         let before = self.entries.len();
-        let text = &self.text;
-        self.entries.retain(|entry| text.get(entry.key..entry.value) != Some(key));
+        self.retain(|other| other != key);
         self.entries.len() != before
+    }
+
+    /// Keeps the fields whose keys pass a test.
+    pub(crate) fn retain(&mut self, keep: impl Fn(&str) -> bool) {
+        let text = &self.text;
+        self.entries.retain(|entry| keep(text.get(entry.key..entry.value).unwrap_or_default()));
+    }
+
+    /// Adds the value of `key`, if there is one, as the field `copy`.
+    pub(crate) fn duplicate_as(&mut self, key: &str, copy: &str) {
+        let Some(&Entry { value, end, .. }) = self.entries.iter().rev().find(|entry| self.key(entry) == key)
+        else {
+            return;
+        };
+        let entry = self.push_text(copy, "");
+        self.text.extend_from_within(value..end);
+        self.entries.push(Entry { end: self.text.len(), ..entry });
     }
 
     /// Returns keys and values in order.

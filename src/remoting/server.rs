@@ -11,6 +11,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tracing::{Instrument, debug_span, error, warn};
 
+use super::admission::{Admission, Gate};
 use super::budget::InputBudget;
 use super::connection::{Connection, Limits, Service, Socket, drive};
 use crate::tls::{Acceptor, Stream};
@@ -63,6 +64,7 @@ pub struct Server {
     local: SocketAddr,
     config: ServerConfig,
     tls: Option<Acceptor>,
+    gate: Gate,
 }
 
 /// How long to wait after a failed `accept`: the process is out of file descriptors or memory, and only time helps.
@@ -79,12 +81,17 @@ impl Server {
         socket.bind(address)?;
         let listener = socket.listen(config.backlog)?;
         let local = listener.local_addr()?;
-        Ok(Self { listener, local, config, tls: None })
+        Ok(Self { listener, local, config, tls: None, gate: Gate::default() })
     }
 
     /// Lets `acceptor` decide between TLS and plaintext. Without one, the server accepts only plaintext.
     pub(crate) fn with_tls(self, acceptor: Acceptor) -> Self {
         Self { tls: Some(acceptor), ..self }
+    }
+
+    /// Restricts PROXY headers and unauthenticated connections.
+    pub(crate) fn with_admission(self, admission: Option<Admission>) -> Self {
+        Self { gate: Gate::new(admission), ..self }
     }
 
     /// Returns the address that the socket is bound to.
@@ -95,7 +102,7 @@ impl Server {
     /// Serves until `shutdown` resolves; then stops accepting, lets each connection answer what is under way, and
     /// closes it. Returns when all connections are gone.
     pub async fn serve<S: Service>(self, service: Arc<S>, shutdown: impl Future) {
-        let Self { listener, config, tls, .. } = self;
+        let Self { listener, config, tls, mut gate, .. } = self;
         let (stop, stopped) = watch::channel(false);
         let mut connections = JoinSet::new();
         let mut shutdown = pin!(shutdown);
@@ -116,7 +123,7 @@ impl Server {
                     }
                     Ok((socket, _)) => {
                         (full, failing) = (false, false);
-                        start(socket, tls.clone(), &config, &service, stopped.clone(), &mut connections);
+                        start(socket, tls.clone(), &mut gate, &config, &service, stopped.clone(), &mut connections);
                     }
                     Err(error) => {
                         if !std::mem::replace(&mut failing, true) {
@@ -148,6 +155,7 @@ impl Server {
 fn start<S: Service>(
     socket: TcpStream,
     tls: Option<Acceptor>,
+    gate: &mut Gate,
     config: &ServerConfig,
     service: &Arc<S>,
     mut stopped: watch::Receiver<bool>,
@@ -156,6 +164,7 @@ fn start<S: Service>(
     let _ = socket.set_nodelay(true);
     // Without an address the peer is gone already.
     let Ok(connection) = Connection::of(&socket, config.outbound_bytes_max) else { return };
+    let limits = gate.admit(&connection, config.limits());
     let span = debug_span!("connection", peer = %connection.peer());
     let drain = async move {
         let _ = stopped.wait_for(|stopped| *stopped).await;
@@ -165,7 +174,7 @@ fn start<S: Service>(
         Some(acceptor) => Socket::Accepted(socket, acceptor),
         None => Socket::Connected(Stream::Plain(socket)),
     };
-    connections.spawn(drive(socket, connection, service, config.limits(), drain).instrument(span));
+    connections.spawn(drive(socket, connection, service, limits, drain).instrument(span));
 }
 
 impl ServerConfig {
@@ -173,6 +182,8 @@ impl ServerConfig {
         Limits {
             frame_bytes_max: self.frame_bytes_max,
             budget: Some(InputBudget::of_process(self.input_bytes_max)),
+            anonymous: None,
+            trusts_proxy: true,
             idle: self.idle,
             inflight_max: self.inflight_max,
             outbound_bytes_max: self.outbound_bytes_max,

@@ -5,6 +5,7 @@ use std::ops::RangeInclusive;
 use quorate::remoting::{Command, RequestCode, ResponseCode};
 
 use super::{check_page, table_header, table_row};
+use crate::access::cases::permission;
 use crate::harness::TestCluster;
 
 const INTRODUCTION: &str = "\
@@ -23,6 +24,8 @@ where a supported request behaves differently from Apache RocketMQ.
 | - | The request is not meant for this server. |
 
 For the last three entries, the server responds with code 3 (`REQUEST_CODE_NOT_SUPPORTED`) and a remark.
+
+The last column applies with [access control](../security.md). A request needs all parts that a semicolon separates.
 
 ";
 
@@ -61,13 +64,15 @@ async fn each_request_is_served_or_refused_as_the_table_says() {
         assert!(RequestCode::try_from(*number).is_ok(), "{number} is not a request code");
     }
     let cluster = TestCluster::start().await;
-    let mut table = table_header(&["Code", "Request", "Broker", "Name server"]);
+    let mut table = table_header(&["Code", "Request", "Broker", "Name server", "Permission"]);
     for code in RequestCode::ALL {
         let request = Command::request(*code);
         let broker = cluster.call(request.clone()).await;
         let namesrv = cluster.ask_namesrv(request).await;
         let [broker, namesrv] = entries(*code, &broker, &namesrv);
-        table += &table_row(&[&code.number().to_string(), &format!("`{code}`"), &broker, &namesrv]);
+        let permission = permission(code.number()).unwrap_or_else(|| "-".into());
+        table +=
+            &table_row(&[&code.number().to_string(), &format!("`{code}`"), &broker, &namesrv, &permission]);
     }
     cluster.stop().await;
     check_page("request-codes.md", &format!("{INTRODUCTION}{table}"));

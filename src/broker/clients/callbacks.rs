@@ -8,6 +8,7 @@ use futures_util::future::join_all;
 
 use super::channel::ClientResponse;
 use super::registry::{Client, Clients};
+use crate::broker::context::requester::RecordPermission;
 use crate::broker::context::{Context, blocking};
 use crate::broker::error::Error;
 use crate::message::OffsetMessageId;
@@ -37,6 +38,7 @@ pub(crate) fn running_info(
 pub(crate) fn consume_directly(
     context: &Arc<Context>,
     clients: &Clients,
+    permission: RecordPermission,
     header: ConsumeMessageDirectlyResultRequestHeader,
     mut fields: ExtFields,
 ) -> Result<impl Future<Output = Result<ClientResponse, Error>> + use<>, Error> {
@@ -51,11 +53,12 @@ pub(crate) fn consume_directly(
     let id = header.msg_id.unwrap_or_default();
     let invalid = || Error::InvalidParameter(format!("msgId[{id}] is not an offset message ID"));
     let position = OffsetMessageId::parse(&id).ok_or_else(invalid)?.offset;
-    let store = Arc::clone(context.store());
+    let (store, context) = (Arc::clone(context.store()), Arc::clone(context));
     Ok(async move {
         let record = blocking(move || Ok(store.record_at(position)?)).await?;
         let record =
             record.ok_or_else(|| Error::System(format!("can not find message by the offset, {position}")))?;
+        permission.check_encoded(&context, &record)?;
         let response = client.channel.consume_directly(fields, record).await;
         response.map_err(|error| call_failed(&header.consumer_group, &client, &error))
     })

@@ -39,8 +39,8 @@ pub(crate) struct Attempt {
 }
 
 impl Attempt {
-    /// Parses the values that a gateway adds to a send.
-    pub(crate) fn parse(id: &str, replay_ms: Option<&str>) -> Result<Self, Error> {
+    /// Parses the values that a gateway adds to a send. Nobody signs them, so an ID counts only among the sends of `user`.
+    pub(crate) fn parse(user: Option<&str>, id: &str, replay_ms: Option<&str>) -> Result<Self, Error> {
         if !(1..=SEND_ID_BYTES_MAX).contains(&id.len())
             || !id.bytes().all(|byte| byte.is_ascii_alphanumeric())
         {
@@ -50,7 +50,11 @@ impl Attempt {
         }
         let invalid = |_| Error::InvalidParameter(format!("{REPLAY_MS} must be a number of milliseconds"));
         let replay_age = replay_ms.map(str::parse).transpose().map_err(invalid)?.map(Duration::from_millis);
-        Ok(Self { key: SendKey::of(&[id.as_bytes()]), alias: None, replay_age })
+        let key = match user {
+            Some(user) => SendKey::of(&[id.as_bytes(), b"/", user.as_bytes()]),
+            None => SendKey::of(&[id.as_bytes()]),
+        };
+        Ok(Self { key, alias: None, replay_age })
     }
 
     fn keys(self) -> impl Iterator<Item = SendKey> {

@@ -13,9 +13,12 @@ use futures_util::stream::FuturesUnordered;
 
 use super::channel::{CALL_TIMEOUT, Channel, ReplyPush, TransactionCheck};
 use super::registry::Clients;
+use crate::auth::Action;
 use crate::broker::context::Context;
+use crate::broker::context::requester::{Requester, topic_of};
 use crate::broker::error::Error;
 use crate::broker::outcome::Outcome;
+use crate::message::Record;
 use crate::model::Group;
 use crate::remoting::body::{ConsumerConnection, GetConsumerListByGroupResponseBody};
 use crate::remoting::header::{GetConsumerConnectionListRequestHeader, GetConsumerListByGroupRequestHeader};
@@ -51,17 +54,34 @@ impl Relay {
         self.replicas.close().await;
     }
 
-    /// Returns a random producer of `group` that is connected to this replica.
-    pub(crate) fn local_producer(&self, group: &Group) -> Option<Channel> {
+    /// Returns a random producer of `group` that is connected to this replica and may receive a check for `record`.
+    pub(crate) fn local_producer(&self, group: &Group, record: &Record<'_>) -> Option<Channel> {
         let mut producers = self.clients.producers(group);
-        producers.retain(|client| !client.channel.is_closed());
+        producers
+            .retain(|client| !client.channel.is_closed() && self.may_send(&client.channel, topic_of(record)));
         let count = u32::try_from(producers.len()).unwrap_or(u32::MAX);
         (count > 0).then(|| producers.swap_remove(self.context.random.below(count) as usize).channel)
     }
 
+    /// Every user can join any producer group, and a check contains the message.
+    fn may_send(&self, channel: &Channel, topic: &str) -> bool {
+        let context = &self.context;
+        let requester = || Requester::verified(context, channel.0.user().as_deref(), channel.peer());
+        !context.access.is_enabled()
+            || context.access.is_audit_only()
+            || context.access.skips_authentication(RequestCode::HeartBeat.number())
+            || context.access.skips_authorization(RequestCode::EndTransaction.number())
+            || requester().authorize_topic(context, topic, None, &[Action::Pub]).is_ok()
+    }
+
+    /// Returns a producer for the record in the body of a check.
+    fn producer_for(&self, group: &Group, check: &Command) -> Option<Channel> {
+        self.local_producer(group, &Record::decode(&check.body.to_bytes()).ok()?)
+    }
+
     /// Sends a check to any producer of `group`. Returns false if no replica has one.
     pub(crate) async fn check_transaction(&self, group: &Group, check: TransactionCheck) -> bool {
-        let Some(channel) = self.local_producer(group) else {
+        let Some(channel) = self.producer_for(group, &check.0) else {
             return self.via_replicas(check.0.with_field(PRODUCER_OF, group.as_str())).await;
         };
         channel.check_transaction(check);
@@ -99,7 +119,7 @@ impl Relay {
             }));
         }
         let group = Group::new(field(PRODUCER_OF).ok_or(Error::UnknownRequest(request.code))?);
-        let producer = self.local_producer(&group);
+        let producer = self.producer_for(&group, request);
         producer.ok_or_else(|| absent(format!("a producer of group {group}")))?.0.send(passed);
         Ok(Command::response(ResponseCode::Success).into())
     }

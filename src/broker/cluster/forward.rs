@@ -325,10 +325,15 @@ pub(crate) fn forwarded_in(request: &Command) -> Option<Term> {
     request.ext_fields.get(FORWARDED)?.parse().ok().map(Term)
 }
 
+/// Returns the client of a forwarded request. A replica's own requests have none.
+pub(crate) fn client_of(request: &Command) -> Option<SocketAddr> {
+    request.ext_fields.get(CLIENT)?.parse().ok()
+}
+
 /// Returns the origin of a request that may have been forwarded.
 pub(crate) fn caller_of(connection: &Connection, request: &Command) -> Caller {
     let forwarded_in = forwarded_in(request);
-    let client = forwarded_in.and_then(|_| request.ext_fields.get(CLIENT)?.parse().ok());
+    let client = forwarded_in.and_then(|_| client_of(request));
     Caller {
         address: client.unwrap_or_else(|| connection.peer()),
         connection_id: connection.id(),

@@ -1,4 +1,4 @@
-//! Delays transient errors for clients that would misread them, so that the client times out and retries instead.
+//! Delays transient errors and denials for clients that would misread them, so that the client times out and retries instead.
 
 use std::time::Duration;
 
@@ -26,9 +26,9 @@ pub(crate) fn refused_after(request: &Command) -> Option<Duration> {
     }
 }
 
-/// Delays a transient error until `after` from now.
+/// Delays a transient error or a denial until `after` from now.
 pub(crate) fn refused_late(answer: Answer, after: Duration) -> Answer {
-    use ResponseCode::{ServiceNotAvailable, SystemBusy};
+    use ResponseCode::{NoPermission, ServiceNotAvailable, SystemBusy};
     let until = Instant::now() + after;
     Answer::later(async move {
         let answer = match answer {
@@ -36,7 +36,7 @@ pub(crate) fn refused_late(answer: Answer, after: Duration) -> Answer {
             Answer::Later(answer) => answer.await,
             Answer::Never => std::future::pending().await,
         };
-        if matches!(answer.response_code(), Some(ServiceNotAvailable | SystemBusy)) {
+        if matches!(answer.response_code(), Some(ServiceNotAvailable | SystemBusy | NoPermission)) {
             sleep_until(until).await;
         }
         answer
@@ -52,6 +52,7 @@ mod tests {
         for (code, is_late) in [
             (ResponseCode::ServiceNotAvailable, true),
             (ResponseCode::SystemBusy, true),
+            (ResponseCode::NoPermission, true),
             (ResponseCode::Success, false),
             // The message is gone: to send it back again would be for nothing, and for ever.
             (ResponseCode::SystemError, false),

@@ -4,9 +4,9 @@
 
 use std::sync::Arc;
 
-use crate::broker::caller::Caller;
 use crate::broker::clients::idempotence::{Attempt, Claimed, Idempotence};
 use crate::broker::context::limits::ensure_client_topic;
+use crate::broker::context::requester::RecordPermission;
 use crate::broker::context::{Context, tombstones};
 use crate::broker::deferred::delay;
 use crate::broker::deferred::redelivery::{Redelivery, record_at};
@@ -26,11 +26,11 @@ const FIRST_RETRY_LEVEL: i32 = 3;
 pub(crate) async fn send_back(
     deferred: &Arc<Deferred>,
     idempotence: &Arc<Idempotence>,
-    _caller: &Caller,
+    permission: &RecordPermission,
     header: ConsumerSendMsgBackRequestHeader,
     attempt: Option<Attempt>,
 ) -> Result<(), Error> {
-    match store(deferred, idempotence, header, attempt).await {
+    match store(deferred, idempotence, permission, header, attempt).await {
         // Clients would take the code of `Unconfirmed` for a permanent error.
         Err(Error::Replication(error @ replication::Error::Unconfirmed)) => {
             Err(Error::Unavailable(error.to_string()))
@@ -42,6 +42,7 @@ pub(crate) async fn send_back(
 async fn store(
     deferred: &Arc<Deferred>,
     idempotence: &Arc<Idempotence>,
+    permission: &RecordPermission,
     header: ConsumerSendMsgBackRequestHeader,
     attempt: Option<Attempt>,
 ) -> Result<(), Error> {
@@ -69,6 +70,7 @@ async fn store(
     let position = PhysicalOffset(u64::try_from(header.offset).map_err(|_| missing())?);
     let bytes = record_at(context, position).await?.ok_or_else(missing)?;
     let record = Record::decode(&bytes).map_err(|error| Error::System(error.to_string()))?;
+    permission.check(context, &record)?;
     let claim = match attempt {
         Some(attempt) => {
             match idempotence.claim(attempt, 1, |_, stored| is_copy(stored, &record, &header.group)).await? {

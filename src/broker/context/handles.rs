@@ -8,6 +8,7 @@ use tokio::sync::watch;
 use super::announcer::Announcer;
 use super::delivery_clock::DeliveryClock;
 use super::tombstone_table::Deletions;
+use crate::audit::AuditLog;
 use crate::auth::AccessControl;
 use crate::broker::error::Error;
 use crate::config::{BrokerConfig, Loaded};
@@ -25,6 +26,7 @@ pub(crate) struct Context {
     pub(crate) metadata: Arc<Metadata>,
     /// Decides who may do what.
     pub(crate) access: AccessControl,
+    pub(crate) audit: AuditLog,
     /// Held from the validation of a user change to its commit.
     pub(crate) user_changes: tokio::sync::Mutex<()>,
     /// On a slave, the client address of its master, once a name server has reported it.
@@ -68,6 +70,7 @@ impl Context {
         }
         Self {
             follower_id: follower_id(&config),
+            audit: AuditLog::new(&config.audit_log_path, access.is_audit_only(), &disk, &clock),
             access: access.with_users(metadata.users().clone()),
             user_changes: tokio::sync::Mutex::default(),
             master_address: Mutex::default(),

@@ -9,6 +9,7 @@ mod handles;
 pub(crate) mod limits;
 pub(crate) mod lite_topics;
 mod records;
+pub(crate) mod requester;
 pub(crate) mod role;
 pub(crate) mod store_config;
 mod tombstone_table;

@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::admin::Admin;
 use crate::broker::context::blocking;
+use crate::broker::context::requester::RecordPermission;
 use crate::broker::error::Error;
 use crate::message::{Record, key};
 use crate::model::PhysicalOffset;
@@ -74,11 +75,19 @@ fn has_key(record: &Record<'_>, header: &QueryMessageRequestHeader, by_tag: bool
 }
 
 /// Returns the record at a physical offset.
-pub(crate) async fn by_offset(admin: Arc<Admin>, offset: i64) -> Result<Bytes, Error> {
+pub(crate) async fn by_offset(
+    admin: Arc<Admin>,
+    permission: RecordPermission,
+    offset: i64,
+) -> Result<Bytes, Error> {
     blocking(move || {
         let position = u64::try_from(offset).ok().map(PhysicalOffset);
         let record = position.map(|position| admin.context.store().record_at(position)).transpose()?;
-        record.flatten().ok_or_else(|| Error::System(format!("can not find message by the offset, {offset}")))
+        let record = record
+            .flatten()
+            .ok_or_else(|| Error::System(format!("can not find message by the offset, {offset}")))?;
+        permission.check_encoded(&admin.context, &record)?;
+        Ok(record)
     })
     .await
 }

@@ -3,13 +3,16 @@
 use std::io;
 use std::net::SocketAddr;
 use std::pin::pin;
+use std::sync::Once;
 use std::time::Duration;
 
 use tokio::net::TcpListener;
 use tokio::time::Instant;
 
 use super::error::StartError;
+use crate::audit::warn_if_exposed;
 use crate::config::BrokerConfig;
+use crate::remoting::admission::{Admission, AnonymousBudget};
 use crate::remoting::{Server, ServerConfig};
 
 /// How long clients may wait for the store to open. After that they should try another master, and the requests that they have
@@ -52,7 +55,24 @@ pub(super) async fn listen(config: &BrokerConfig, port: u16) -> Result<Server, S
         idle: Duration::from_secs(config.server_channel_max_idle_time_seconds),
         ..ServerConfig::default()
     };
-    Server::bind(address.as_str(), limits).await.map_err(|source| StartError::Listen { address, source })
+    let budget =
+        AnonymousBudget::new(message_frame, limits.input_bytes_max).with_share_of(config.connections_max);
+    let admission = config.authenticates().then(|| Admission {
+        proxies: config.trusted_proxy_networks(),
+        budget: (!config.auth_audit_only).then_some(budget),
+    });
+    let server = Server::bind(address.as_str(), limits)
+        .await
+        .map_err(|source| StartError::Listen { address, source })?;
+    if admission.is_none() {
+        static WARNED: Once = Once::new();
+        warn_if_exposed(
+            &WARNED,
+            server.local_addr(),
+            "anyone who reaches this broker can read and change everything",
+        );
+    }
+    Ok(server.with_admission(admission))
 }
 
 /// Binds `haListenPort`.

@@ -23,6 +23,7 @@ use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
 use tracing::warn;
 
+use super::admission::AnonymousBudget;
 use super::budget::InputBudget;
 use super::command::{Command, SerializeType};
 use super::signature::{self, Credentials};
@@ -107,6 +108,10 @@ pub(super) struct Limits {
     pub(super) frame_bytes_max: usize,
     /// `None` for a client, which must not reject the responses to its own requests.
     pub(super) budget: Option<InputBudget>,
+    /// Applies until the connection has authenticated.
+    pub(super) anonymous: Option<AnonymousBudget>,
+    /// Whether the peer's PROXY header is believed. Otherwise it is skipped.
+    pub(super) trusts_proxy: bool,
     pub(super) idle: Duration,
     pub(super) inflight_max: usize,
     pub(super) outbound_bytes_max: usize,
@@ -126,6 +131,9 @@ struct Shared {
     client: OnceLock<SocketAddr>,
     local: SocketAddr,
     is_tls: AtomicBool,
+    is_authenticated: AtomicBool,
+    /// Who signed the last heartbeat.
+    user: Mutex<Option<String>>,
     /// Signs the requests that this end sends.
     credentials: OnceLock<Credentials>,
     /// Why the server rejected this end's certificate.
@@ -163,6 +171,8 @@ impl Connection {
             client: OnceLock::new(),
             local,
             is_tls: AtomicBool::new(false),
+            is_authenticated: AtomicBool::new(false),
+            user: Mutex::new(None),
             credentials: OnceLock::new(),
             rejection: OnceLock::new(),
             outbound_bytes_max,
@@ -205,6 +215,24 @@ impl Connection {
     /// Returns whether the connection is encrypted.
     pub(crate) fn is_tls(&self) -> bool {
         self.0.is_tls.load(Ordering::Relaxed)
+    }
+
+    /// Lifts the limits of an unauthenticated connection. Each later request still needs its own signature.
+    pub(crate) fn mark_authenticated(&self) {
+        self.0.is_authenticated.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_authenticated(&self) -> bool {
+        self.0.is_authenticated.load(Ordering::Relaxed)
+    }
+
+    /// Records the user whose permissions apply to the requests that the server sends over this connection.
+    pub(crate) fn set_user(&self, user: Option<&str>) {
+        *lock(&self.0.user) = user.map(str::to_owned);
+    }
+
+    pub(crate) fn user(&self) -> Option<String> {
+        lock(&self.0.user).clone()
     }
 
     pub(super) fn sign_with(&self, credentials: Credentials) {

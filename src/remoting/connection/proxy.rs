@@ -1,6 +1,7 @@
 //! The header that a proxy puts before the first frame to say who has connected to it: HAProxy's PROXY protocol, versions 1 and 2.
 //!
-//! Whoever connects may send one, as with RocketMQ's `NettyRemotingServer.HandshakeHandler`.
+//! Whoever connects may send one, as with RocketMQ's `NettyRemotingServer.HandshakeHandler`. A server with authentication believes
+//! only those of `trustedProxies`.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};

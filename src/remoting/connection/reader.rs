@@ -21,6 +21,7 @@ use tracing::{debug, warn};
 use super::writer::{self, Coming, Later};
 use super::{Answer, Asked, Connection, Limits, Service, proxy};
 use crate::model::limits::Exceeded;
+use crate::remoting::admission::AnonymousBudget;
 use crate::remoting::frame::{self, FrameError};
 use crate::tls::{self, Acceptor, ReadHalf, Stream};
 
@@ -297,7 +298,7 @@ impl<S: Service> Reader<'_, S> {
     /// Takes off what a proxy has put before the first frame; false if more has to arrive.
     fn begin(&mut self) -> bool {
         let Some(header) = proxy::take(&mut self.buf) else { return false };
-        if let Some(client) = proxy::client(&header) {
+        if let Some(client) = proxy::client(&header).filter(|_| self.limits.trusts_proxy) {
             let _ = self.connection.0.client.set(client);
         }
         self.is_begun = true;
@@ -323,7 +324,13 @@ impl<S: Service> Reader<'_, S> {
     }
 
     fn make_room(&mut self) {
-        make_room(&mut self.buf, self.room, &mut self.is_large);
+        let room_max = self.anonymous_budget().map_or(READ_BYTES_MAX, |_| AnonymousBudget::READ_BYTES_MAX);
+        make_room(&mut self.buf, self.room.min(room_max), &mut self.is_large);
+    }
+
+    /// Returns the limits that apply because the connection has not authenticated.
+    fn anonymous_budget(&self) -> Option<AnonymousBudget> {
+        self.limits.anonymous.filter(|_| !self.connection.is_authenticated())
     }
 
     /// Reads once into the buffer's spare capacity. Cancel safe.
@@ -349,8 +356,12 @@ impl<S: Service> Reader<'_, S> {
 
     /// Holds the next request back while too many are under way or too many answers wait to be written.
     async fn wait_for_room(&mut self, mut drain: Pin<&mut impl Future<Output = ()>>) -> Result<(), End> {
-        while self.connection.under_way() >= self.limits.inflight_max
-            || self.connection.outbox().bytes() > self.limits.outbound_bytes_max / 2
+        let (inflight_max, outbound_bytes_max) = match self.anonymous_budget() {
+            Some(_) => (AnonymousBudget::INFLIGHT_MAX, AnonymousBudget::OUTBOUND_BYTES_MAX),
+            None => (self.limits.inflight_max, self.limits.outbound_bytes_max / 2),
+        };
+        while self.connection.under_way() >= inflight_max
+            || self.connection.outbox().bytes() > outbound_bytes_max
         {
             tokio::select! {
                 () = self.connection.0.drained.notified() => {}

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::request::{Request, Response, json, later, now, success};
 use crate::broker::clients::channel::Channel;
 use crate::broker::clients::{callbacks, consumer_list, heartbeat, relay};
+use crate::broker::context::requester::RecordPermission;
 use crate::remoting::header::GetConsumerListByGroupRequestHeader;
 
 pub(super) fn relay_to_client(request: Request<'_>) -> Response {
@@ -45,11 +46,12 @@ pub(super) fn get_consumer_running_info(request: Request<'_>) -> Response {
     })
 }
 
-pub(super) fn consume_message_directly(request: Request<'_>) -> Response {
+pub(super) fn consume_message_directly(request: Request<'_>, permission: RecordPermission) -> Response {
     let (clients, fields) = (&request.broker.clients, request.command.ext_fields.clone());
-    later(callbacks::consume_directly(request.context(), clients, request.header()?, fields)?, |response| {
-        response.0
-    })
+    later(
+        callbacks::consume_directly(request.context(), clients, permission, request.header()?, fields)?,
+        |response| response.0,
+    )
 }
 
 pub(super) fn get_consumer_status(request: Request<'_>) -> Response {

@@ -4,25 +4,26 @@ use std::sync::Arc;
 
 use super::request::{Request, Response, header, json, later, now, success};
 use crate::broker::consume::retry;
+use crate::broker::context::requester::RecordPermission;
 use crate::broker::deferred::{timer, transaction};
 use crate::message::key;
 use crate::remoting::header::ConsumerSendMsgBackRequestHeader;
 use crate::remoting::version;
 
-pub(super) fn end_transaction(request: Request<'_>) -> Response {
-    Ok(transaction::end(&request.broker.transactions, &request.caller(), request.header()?)?.map(success))
+pub(super) fn end_transaction(request: Request<'_>, permission: RecordPermission) -> Response {
+    Ok(transaction::end(&request.broker.transactions, permission, request.header()?)?.map(success))
 }
 
-pub(super) fn resume_check_half_message(request: Request<'_>) -> Response {
-    later(transaction::resume(&request.broker.transactions, request.header()?)?, success)
+pub(super) fn resume_check_half_message(request: Request<'_>, permission: RecordPermission) -> Response {
+    later(transaction::resume(&request.broker.transactions, permission, request.header()?)?, success)
 }
 
-pub(super) fn send_back(request: Request<'_>) -> Response {
+pub(super) fn send_back(request: Request<'_>, permission: RecordPermission) -> Response {
     let mut header: ConsumerSendMsgBackRequestHeader = request.header()?;
     header.max_reconsume_times.take_if(|_| request.command.version < version::V3_4_9);
-    let (broker, caller, attempt) = (Arc::clone(request.broker), request.caller(), request.attempt()?);
+    let (broker, attempt) = (Arc::clone(request.broker), request.attempt()?);
     later(
-        async move { retry::send_back(&broker.deferred, &broker.idempotence, &caller, header, attempt).await },
+        async move { retry::send_back(&broker.deferred, &broker.idempotence, &permission, header, attempt).await },
         success,
     )
 }

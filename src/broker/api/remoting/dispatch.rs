@@ -1,14 +1,15 @@
-//! Routes a request to the replica that serves it.
+//! Checks the permission of a request, and routes it to the replica that serves it.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, timeout_at};
 
-use super::commits;
 use super::request::{Request, body_text};
 use super::requesters;
 use super::table::{self, ServedBy};
+use super::{access, commits};
+use crate::auth::Denied;
 use crate::broker::cluster::forward::{self, Effect};
 use crate::broker::cluster::late_refusal;
 use crate::broker::error::Error;
@@ -22,10 +23,41 @@ use crate::remoting::{Answer, Command, Connection, RequestCode};
 const LOCK_LIMIT: Duration = Duration::from_millis(800);
 
 /// Executes a request here or at the leader, and turns errors into responses.
-pub(crate) async fn dispatch(broker: &Arc<Broker>, connection: &Connection, request: Command) -> Answer {
+pub(crate) async fn dispatch(broker: &Arc<Broker>, connection: &Connection, mut request: Command) -> Answer {
     let Some(code) = request.request_code() else {
         return Answer::Now(Error::UnknownRequest(request.code).into());
     };
+    let Some(needs) = table::permission(code) else { return Answer::Now(not_served(broker, code).into()) };
+    match access::admit(&broker.context, connection, (code, needs), &mut request) {
+        Ok(change) => access::audited(route(broker, connection, code, request).await, change),
+        Err(denied) => reject(broker, code, &request, &denied),
+    }
+}
+
+fn not_served(broker: &Broker, code: RequestCode) -> Error {
+    match code {
+        // Clients and tools send one of these first, so they reveal a broker address in `-n`.
+        RequestCode::GetBrokerClusterInfo | RequestCode::GetRouteinfoByTopic => {
+            Error::NotNameServer(broker.context.address)
+        }
+        _ => table::not_supported(code),
+    }
+}
+
+/// Responds to a denied request. A client that would take the response for success, or for a new group, times out first.
+fn reject(broker: &Broker, code: RequestCode, request: &Command, denied: &Denied) -> Answer {
+    let refused_after = late_refusal::refused_after(request);
+    // Apache RocketMQ uses SYSTEM_ERROR under ACL 1.0, but only NO_PERMISSION is delayed.
+    let error = if denied.is_v1() && refused_after.is_none() { Error::System } else { Error::NoPermission };
+    let answer = Answer::Now(refused(broker, code, error(denied.to_string())));
+    // For a forwarded request, the forwarding replica delays it.
+    match refused_after.filter(|_| forward::forwarded_in(request).is_none()) {
+        Some(after) => late_refusal::refused_late(answer, after),
+        None => answer,
+    }
+}
+
+async fn route(broker: &Arc<Broker>, connection: &Connection, code: RequestCode, request: Command) -> Answer {
     if let Some(response) = commits::intercept(Request { broker, connection, command: &request }) {
         return Answer::Now(response);
     }
@@ -59,10 +91,6 @@ pub(crate) async fn dispatch(broker: &Arc<Broker>, connection: &Connection, requ
             }
             Err(error) => Answer::Now(refused(broker, code, error)),
         },
-        // Clients and tools send one of these first, so they reveal a broker address in `-n`.
-        None if matches!(code, RequestCode::GetBrokerClusterInfo | RequestCode::GetRouteinfoByTopic) => {
-            Answer::Now(Error::NotNameServer(broker.context.address).into())
-        }
         None => Answer::Now(table::not_supported(code).into()),
     };
     match refused_after {

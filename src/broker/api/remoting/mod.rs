@@ -1,5 +1,6 @@
 //! The adapter for RocketMQ's remoting protocol. Start at `table.rs` to look up a request code.
 
+mod access;
 mod clients;
 pub(crate) mod commits;
 mod consume;
@@ -7,6 +8,7 @@ mod deferred;
 mod dispatch;
 mod manage;
 mod monitor;
+mod permission;
 mod pop;
 mod produce;
 mod request;

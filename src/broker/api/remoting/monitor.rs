@@ -2,6 +2,7 @@
 
 use super::request::{self, Request, Response, json, later, now, success};
 use crate::broker::cluster::follower_reads;
+use crate::broker::context::requester::RecordPermission;
 use crate::broker::error::Error;
 use crate::broker::manage::{connections, diagnostics, ha_status, lag, query, runtime_info};
 use crate::remoting::Command;
@@ -25,9 +26,9 @@ pub(super) fn query_message(request: Request<'_>) -> Response {
     })
 }
 
-pub(super) fn view_message_by_id(request: Request<'_>) -> Response {
+pub(super) fn view_message_by_id(request: Request<'_>, permission: RecordPermission) -> Response {
     let ViewMessageRequestHeader { offset, .. } = request.header()?;
-    later(query::by_offset(request.admin(), offset), |record| success(()).with_body(record))
+    later(query::by_offset(request.admin(), permission, offset), |record| success(()).with_body(record))
 }
 
 pub(super) fn get_topic_stats_info(request: Request<'_>) -> Response {

@@ -5,10 +5,12 @@ use std::sync::Arc;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::access;
 use crate::broker::caller::Caller;
 use crate::broker::clients::idempotence::Attempt;
 use crate::broker::cluster::forward;
 use crate::broker::context::Context;
+use crate::broker::context::requester::Requester;
 use crate::broker::error::Error;
 use crate::broker::manage::admin::Admin;
 use crate::broker::outcome::Outcome;
@@ -40,10 +42,17 @@ impl<'a> Request<'a> {
         forward::caller_of(self.connection, self.command)
     }
 
+    pub(super) fn requester(self) -> Requester {
+        access::requester(self.context(), self.connection, self.command)
+    }
+
     /// Decodes the fields by which a gateway identifies a send.
     pub(super) fn attempt(self) -> Result<Option<Attempt>, Error> {
         let fields = &self.command.ext_fields;
-        fields.get(SEND_ID).map(|id| Attempt::parse(id, fields.get(REPLAY_MS))).transpose()
+        fields
+            .get(SEND_ID)
+            .map(|id| Attempt::parse(access::user(self.command), id, fields.get(REPLAY_MS)))
+            .transpose()
     }
 
     pub(super) fn header<H: DeserializeOwned>(self) -> Result<H, Error> {

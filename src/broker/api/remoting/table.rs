@@ -1,9 +1,18 @@
-//! The request table: for each request code, the replica that serves it and the operation that it calls.
+//! The request table: for each request code, the replica that serves it, the permission that it needs and the operation
+//! that it calls.
 //!
 //! The leader serves whatever commits, grants something exclusively or must return the newest state. Any replica serves committed
 //! messages, its own clients and its own state. It also serves membership changes, which outlast the forwarding timeout, so
 //! operators send them to the leader directly. A code without a row is not supported.
 
+use super::access::record_permission;
+use super::permission::Need::{
+    self, ListGroups, ListTopics, OnCluster, OnEach, OnGroup, OnOptionalGroup, OnOptionalTopic, OnRecord,
+    OnTopic, Peer, Publish, QueueOffsets, Reply, UnlessListedSlave,
+};
+use super::permission::{
+    self as names, CREATE, CREATE_OR_UPDATE, DELETE, GET, PUB, SUB, SUB_OR_GET, SUB_OR_UPDATE, UPDATE,
+};
 use super::request::{Request, Response};
 use super::{clients, consume, deferred, manage, monitor, pop, produce, users};
 use crate::broker::cluster::forward::Effect::{self, Change, Repeatable, Store};
@@ -22,9 +31,9 @@ pub(super) enum ServedBy {
     BySettings,
 }
 
-/// Generates one function per column, so that no row can omit a column.
+/// Generates one function per column, so that no row can omit a column. A row needs at least one condition.
 macro_rules! requests {
-    ($request:ident: $($($code:ident)|+ => $served_by:expr, $operation:expr;)+) => {
+    ($request:ident, $record:ident: $($($code:ident)|+ => $served_by:expr, [$($need:expr),+], $operation:expr;)+) => {
         /// Returns the replica that serves a code, or `None` if the code is not supported.
         pub(super) fn served_by(code: RequestCode) -> Option<ServedBy> {
             match code {
@@ -33,8 +42,20 @@ macro_rules! requests {
             }
         }
 
+        /// Returns the conditions for a code, or `None` if the code is not supported.
+        pub(super) fn permission(code: RequestCode) -> Option<&'static [Need]> {
+            match code {
+                $($(RequestCode::$code)|+ => Some(const { &[$($need),+] }),)+
+                _ => None,
+            }
+        }
+
         /// Executes a request on this replica.
         pub(super) async fn execute(code: RequestCode, $request: Request<'_>) -> Response {
+            let $record = || {
+                let row = (code, permission(code).unwrap_or_default());
+                record_permission($request.context(), $request.connection, row, $request.command)
+            };
             match code {
                 $($(RequestCode::$code)|+ => $operation,)+
                 _ => Err(not_supported(code)),
@@ -44,104 +65,128 @@ macro_rules! requests {
 }
 
 requests! {
-    request:
-    SendMessage | SendMessageV2 | SendBatchMessage => Leader(Store), produce::send(request).await;
-    SendReplyMessage | SendReplyMessageV2 => Leader(Store), produce::send_reply(request).await;
+    request, record:
+    SendMessage | SendMessageV2 | SendBatchMessage => Leader(Store), [Publish], produce::send(request).await;
+    SendReplyMessage | SendReplyMessageV2 => Leader(Store), [Reply], produce::send_reply(request).await;
 
-    EndTransaction => Leader(Repeatable), deferred::end_transaction(request);
-    ResumeCheckHalfMessage => Leader(Store), deferred::resume_check_half_message(request);
-    ConsumerSendMsgBack => Leader(Store), deferred::send_back(request);
-    RecallMessage => Leader(Store), deferred::recall_message(request).await;
-    GetTimerCheckPoint => AnyReplica, deferred::get_timer_check_point(request);
-    GetTimerMetrics => AnyReplica, deferred::get_timer_metrics(request);
+    EndTransaction => Leader(Repeatable), [OnRecord(PUB)], deferred::end_transaction(request, record());
+    ResumeCheckHalfMessage => Leader(Store), [OnRecord(UPDATE)], deferred::resume_check_half_message(request, record());
+    ConsumerSendMsgBack => Leader(Store), [OnGroup("group", SUB), OnRecord(SUB)],
+        deferred::send_back(request, record());
+    RecallMessage => Leader(Store), [OnTopic(PUB)], deferred::recall_message(request).await;
+    GetTimerCheckPoint => AnyReplica, [UnlessListedSlave, OnCluster(GET)], deferred::get_timer_check_point(request);
+    GetTimerMetrics => AnyReplica, [UnlessListedSlave, OnCluster(GET)], deferred::get_timer_metrics(request);
 
-    CheckTransactionState | PushReplyMessageToClient => AnyReplica, clients::relay_to_client(request);
-    HeartBeat => AnyReplica, clients::heartbeat(request).await;
-    UnregisterClient => AnyReplica, clients::unregister_client(request);
-    GetConsumerListByGroup => AnyReplica, clients::get_consumer_list_by_group(request);
-    CheckClientConfig => AnyReplica, clients::check_client_config(request);
-    GetConsumerRunningInfo => AnyReplica, clients::get_consumer_running_info(request);
-    ConsumeMessageDirectly => AnyReplica, clients::consume_message_directly(request);
-    InvokeBrokerToGetConsumerStatus => AnyReplica, clients::get_consumer_status(request);
+    CheckTransactionState | PushReplyMessageToClient => AnyReplica, [Peer], clients::relay_to_client(request);
+    HeartBeat => AnyReplica, [OnEach(names::subscriptions, SUB)], clients::heartbeat(request).await;
+    UnregisterClient => AnyReplica, [OnOptionalGroup("consumerGroup", SUB)], clients::unregister_client(request);
+    GetConsumerListByGroup => AnyReplica, [OnGroup("consumerGroup", SUB_OR_GET)],
+        clients::get_consumer_list_by_group(request);
+    CheckClientConfig => AnyReplica, [OnEach(names::checked_subscription, SUB)], clients::check_client_config(request);
+    GetConsumerRunningInfo => AnyReplica, [OnGroup("consumerGroup", GET)], clients::get_consumer_running_info(request);
+    ConsumeMessageDirectly => AnyReplica, [OnGroup("consumerGroup", SUB), OnRecord(SUB)],
+        clients::consume_message_directly(request, record());
+    InvokeBrokerToGetConsumerStatus => AnyReplica, [OnTopic(GET), OnGroup("group", GET)],
+        clients::get_consumer_status(request);
 
-    PullMessage | LitePullMessage => AnyReplica, consume::pull(request).await;
-    QueryAssignment => AnyReplica, consume::query_assignment(request);
-    SetMessageRequestMode => Leader(Change), consume::set_message_request_mode(request);
-    GetAllMessageRequestMode => AnyReplica, consume::get_all_message_request_mode(request);
-    QueryConsumerOffset => Leader(Repeatable), consume::query_consumer_offset(request);
-    UpdateConsumerOffset => Leader(Repeatable), consume::update_consumer_offset(request).await;
-    SearchOffsetByTimestamp => Leader(Repeatable), consume::search_offset_by_timestamp(request);
-    GetMaxOffset => Leader(Repeatable), consume::get_max_offset(request);
-    GetMinOffset => Leader(Repeatable), consume::get_min_offset(request);
-    GetEarliestMsgStoretime => Leader(Repeatable), consume::get_earliest_msg_storetime(request);
-    LockBatchMq => Leader(Repeatable), consume::lock_batch_mq(request);
-    UnlockBatchMq => Leader(Repeatable), consume::unlock_batch_mq(request);
+    PullMessage | LitePullMessage => AnyReplica, [OnTopic(SUB), OnGroup("consumerGroup", SUB)],
+        consume::pull(request).await;
+    QueryAssignment => AnyReplica, [OnEach(names::assignment, SUB)], consume::query_assignment(request);
+    SetMessageRequestMode => Leader(Change), [OnEach(names::request_mode, CREATE_OR_UPDATE)],
+        consume::set_message_request_mode(request);
+    GetAllMessageRequestMode => AnyReplica, [UnlessListedSlave, OnCluster(GET)],
+        consume::get_all_message_request_mode(request);
+    QueryConsumerOffset => Leader(Repeatable), [OnTopic(SUB_OR_GET), OnGroup("consumerGroup", SUB_OR_GET)],
+        consume::query_consumer_offset(request);
+    UpdateConsumerOffset => Leader(Repeatable), [OnTopic(SUB_OR_UPDATE), OnGroup("consumerGroup", SUB_OR_UPDATE)],
+        consume::update_consumer_offset(request).await;
+    SearchOffsetByTimestamp => Leader(Repeatable), [QueueOffsets], consume::search_offset_by_timestamp(request);
+    GetMaxOffset => Leader(Repeatable), [QueueOffsets], consume::get_max_offset(request);
+    GetMinOffset => Leader(Repeatable), [QueueOffsets], consume::get_min_offset(request);
+    GetEarliestMsgStoretime => Leader(Repeatable), [QueueOffsets], consume::get_earliest_msg_storetime(request);
+    LockBatchMq => Leader(Repeatable), [OnEach(names::locked_queues, SUB)], consume::lock_batch_mq(request);
+    UnlockBatchMq => Leader(Repeatable), [OnEach(names::locked_queues, SUB)], consume::unlock_batch_mq(request);
 
-    PopMessage => Leader(Store), pop::pop(request).await;
-    AckMessage => Leader(Repeatable), pop::ack(request);
-    BatchAckMessage => Leader(Repeatable), pop::batch_ack(request);
-    ChangeMessageInvisibletime => Leader(Change), pop::change_invisible_time(request);
-    PeekMessage => Leader(Repeatable), pop::peek(request).await;
-    Notification => Leader(Repeatable), pop::notification(request).await;
-    PollingInfo => Leader(Repeatable), pop::polling_info(request).await;
+    PopMessage => Leader(Store), [OnTopic(SUB), OnGroup("consumerGroup", SUB)], pop::pop(request).await;
+    AckMessage => Leader(Repeatable), [OnTopic(SUB), OnGroup("consumerGroup", SUB)], pop::ack(request);
+    BatchAckMessage => Leader(Repeatable), [OnEach(names::acks, SUB)], pop::batch_ack(request);
+    ChangeMessageInvisibletime => Leader(Change), [OnTopic(SUB), OnGroup("consumerGroup", SUB)],
+        pop::change_invisible_time(request);
+    PeekMessage => Leader(Repeatable), [OnTopic(SUB), OnGroup("consumerGroup", SUB)], pop::peek(request).await;
+    Notification => Leader(Repeatable), [OnTopic(SUB), OnGroup("consumerGroup", SUB)], pop::notification(request).await;
+    PollingInfo => Leader(Repeatable), [OnTopic(GET), OnGroup("consumerGroup", GET)], pop::polling_info(request).await;
 
-    QueryMessage => AnyReplica, monitor::query_message(request);
-    ViewMessageById => AnyReplica, monitor::view_message_by_id(request);
-    UpdateAndCreateTopic => Leader(Change), manage::update_topic(request);
-    UpdateAndCreateTopicList => Leader(Change), manage::update_topic_list(request);
-    DeleteTopicInBroker => Leader(Change), manage::delete_topic(request);
-    GetTopicConfig => Leader(Repeatable), manage::get_topic_config(request);
-    GetAllTopicConfig => AnyReplica, manage::get_all_topic_config(request);
-    GetSystemTopicListFromBroker => AnyReplica, manage::get_system_topics(request);
-    GetTopicSummaries => AnyReplica, manage::get_topic_summaries(request);
-    QueryTopicsByConsumer => Leader(Repeatable), manage::query_topics_by_consumer(request);
-    CleanExpiredConsumequeue => AnyReplica, manage::clean_expired_consume_queue(request);
-    CleanUnusedTopic => Leader(Change), manage::clean_unused_topic(request);
-    DeleteExpiredCommitlog => AnyReplica, manage::delete_expired_commitlog(request);
-    UpdateAndCreateSubscriptiongroup => Leader(Change), manage::update_group(request);
-    UpdateAndCreateSubscriptiongroupList => Leader(Change), manage::update_group_list(request);
-    DeleteSubscriptiongroup => Leader(Change), manage::delete_group(request);
-    GetSubscriptiongroupConfig => Leader(Repeatable), manage::get_group_config(request);
-    GetAllSubscriptiongroupConfig => AnyReplica, manage::get_all_group_config(request);
-    UpdateAndGetGroupForbidden => Leader(Change), manage::update_and_get_group_forbidden(request);
-    GetTopicStatsInfo => Leader(Repeatable), monitor::get_topic_stats_info(request);
-    GetConsumeStats => Leader(Repeatable), monitor::get_consume_stats(request);
-    GetBrokerConsumeStats => Leader(Repeatable), monitor::get_broker_consume_stats(request);
-    QueryTopicConsumeByWho => Leader(Repeatable), monitor::query_topic_consume_by_who(request);
-    QueryConsumeTimeSpan => Leader(Repeatable), monitor::query_consume_time_span(request);
-    QueryConsumeQueue => AnyReplica, monitor::query_consume_queue(request);
-    QuerySubscriptionByConsumer => AnyReplica, monitor::query_subscription_by_consumer(request);
-    GetAllConsumerOffset => AnyReplica, monitor::get_all_consumer_offset(request);
-    GetAllDelayOffset => AnyReplica, monitor::get_all_delay_offset(request);
-    GetConsumerConnectionList => AnyReplica, monitor::get_consumer_connection_list(request);
-    GetProducerConnectionList => AnyReplica, monitor::get_producer_connection_list(request);
-    GetAllProducerInfo => AnyReplica, monitor::get_all_producer_info(request);
-    InvokeBrokerToResetOffset => Leader(Change), manage::reset_offset(request);
-    CloneGroupOffset => Leader(Change), manage::clone_group_offset(request);
-    QueryCorrectionOffset => Leader(Repeatable), manage::query_correction_offset(request);
-    UpdateBrokerConfig => BySettings, manage::update_broker_config(request);
-    GetBrokerConfig => AnyReplica, manage::get_broker_config(request);
-    GetBrokerRuntimeInfo => AnyReplica, monitor::get_broker_runtime_info(request);
-    ViewBrokerStatsData => AnyReplica, monitor::view_broker_stats_data(request);
-    GetBrokerHaStatus => AnyReplica, monitor::get_broker_ha_status(request);
-    UpdateColdDataFlowCtrConfig => AnyReplica, manage::update_cold_data_flow_ctr_config(request);
-    RemoveColdDataFlowCtrConfig => AnyReplica, manage::remove_cold_data_flow_ctr_config(request);
-    GetColdDataFlowCtrInfo => AnyReplica, manage::get_cold_data_flow_ctr_info(request);
-    AuthCreateUser => Leader(Change), users::create_user(request);
-    AuthUpdateUser => Leader(Change), users::update_user(request);
-    AuthDeleteUser => Leader(Change), users::delete_user(request);
-    AuthGetUser => AnyReplica, users::get_user(request);
-    AuthListUser => AnyReplica, users::list_users(request);
-    AuthCreateAcl | AuthUpdateAcl => Leader(Change), users::merge_acl(request);
-    AuthDeleteAcl => Leader(Change), users::delete_acl(request);
-    AuthGetAcl => AnyReplica, users::get_acl(request);
-    AuthListAcl => AnyReplica, users::list_acls(request);
-    GetRaftStatus => AnyReplica, manage::get_raft_status(request);
-    RaftAddPeer => AnyReplica, manage::raft_add_peer(request);
-    RaftRemovePeer => AnyReplica, manage::raft_remove_peer(request);
-    RaftTransferLeader => AnyReplica, manage::raft_transfer_leader(request);
-    RaftRejoin => AnyReplica, manage::raft_rejoin(request);
-    RaftFinalizeUpgrade => AnyReplica, manage::raft_finalize_upgrade(request);
+    QueryMessage => AnyReplica, [OnTopic(SUB_OR_GET)], monitor::query_message(request);
+    ViewMessageById => AnyReplica, [OnRecord(SUB_OR_GET)], monitor::view_message_by_id(request, record());
+    UpdateAndCreateTopic => Leader(Change), [OnTopic(CREATE)], manage::update_topic(request);
+    UpdateAndCreateTopicList => Leader(Change), [OnEach(names::topic_configs, CREATE)],
+        manage::update_topic_list(request);
+    DeleteTopicInBroker => Leader(Change), [OnTopic(DELETE)], manage::delete_topic(request);
+    GetTopicConfig => Leader(Repeatable), [OnTopic(GET)], manage::get_topic_config(request);
+    GetAllTopicConfig => AnyReplica, [UnlessListedSlave, ListTopics], manage::get_all_topic_config(request);
+    GetSystemTopicListFromBroker => AnyReplica, [OnCluster(GET)], manage::get_system_topics(request);
+    GetTopicSummaries => AnyReplica, [OnCluster(GET)], manage::get_topic_summaries(request);
+    QueryTopicsByConsumer => Leader(Repeatable), [OnGroup("group", GET)], manage::query_topics_by_consumer(request);
+    CleanExpiredConsumequeue => AnyReplica, [OnCluster(UPDATE)], manage::clean_expired_consume_queue(request);
+    CleanUnusedTopic => Leader(Change), [OnCluster(UPDATE)], manage::clean_unused_topic(request);
+    DeleteExpiredCommitlog => AnyReplica, [OnCluster(UPDATE)], manage::delete_expired_commitlog(request);
+    UpdateAndCreateSubscriptiongroup => Leader(Change), [OnEach(names::group_config, CREATE_OR_UPDATE)],
+        manage::update_group(request);
+    UpdateAndCreateSubscriptiongroupList => Leader(Change), [OnEach(names::group_configs, CREATE_OR_UPDATE)],
+        manage::update_group_list(request);
+    DeleteSubscriptiongroup => Leader(Change), [OnGroup("groupName", DELETE)], manage::delete_group(request);
+    GetSubscriptiongroupConfig => Leader(Repeatable), [OnGroup("group", GET)], manage::get_group_config(request);
+    GetAllSubscriptiongroupConfig => AnyReplica, [UnlessListedSlave, ListGroups], manage::get_all_group_config(request);
+    UpdateAndGetGroupForbidden => Leader(Change), [OnTopic(UPDATE), OnGroup("group", UPDATE)],
+        manage::update_and_get_group_forbidden(request);
+    GetTopicStatsInfo => Leader(Repeatable), [OnTopic(GET)], monitor::get_topic_stats_info(request);
+    GetConsumeStats => Leader(Repeatable),
+        [OnGroup("consumerGroup", GET), OnOptionalTopic(GET), OnEach(names::topic_list, GET)],
+        monitor::get_consume_stats(request);
+    GetBrokerConsumeStats => Leader(Repeatable), [OnCluster(GET)], monitor::get_broker_consume_stats(request);
+    QueryTopicConsumeByWho => Leader(Repeatable), [OnTopic(GET)], monitor::query_topic_consume_by_who(request);
+    QueryConsumeTimeSpan => Leader(Repeatable), [OnTopic(GET), OnGroup("group", GET)],
+        monitor::query_consume_time_span(request);
+    QueryConsumeQueue => AnyReplica, [OnTopic(GET), OnOptionalGroup("consumerGroup", GET)],
+        monitor::query_consume_queue(request);
+    QuerySubscriptionByConsumer => AnyReplica, [OnOptionalTopic(GET), OnGroup("group", GET)],
+        monitor::query_subscription_by_consumer(request);
+    GetAllConsumerOffset => AnyReplica, [UnlessListedSlave, OnCluster(GET)], monitor::get_all_consumer_offset(request);
+    GetAllDelayOffset => AnyReplica, [UnlessListedSlave, OnCluster(GET)], monitor::get_all_delay_offset(request);
+    GetConsumerConnectionList => AnyReplica, [OnGroup("consumerGroup", GET)],
+        monitor::get_consumer_connection_list(request);
+    GetProducerConnectionList => AnyReplica, [OnCluster(GET)], monitor::get_producer_connection_list(request);
+    GetAllProducerInfo => AnyReplica, [OnCluster(GET)], monitor::get_all_producer_info(request);
+    InvokeBrokerToResetOffset => Leader(Change), [OnTopic(UPDATE), OnGroup("group", UPDATE)],
+        manage::reset_offset(request);
+    CloneGroupOffset => Leader(Change),
+        [OnOptionalTopic(UPDATE), OnGroup("srcGroup", UPDATE), OnGroup("destGroup", UPDATE)],
+        manage::clone_group_offset(request);
+    QueryCorrectionOffset => Leader(Repeatable), [OnTopic(GET), OnGroup("compareGroup", GET)],
+        manage::query_correction_offset(request);
+    UpdateBrokerConfig => BySettings, [OnCluster(UPDATE)], manage::update_broker_config(request);
+    GetBrokerConfig => AnyReplica, [OnCluster(GET)], manage::get_broker_config(request);
+    GetBrokerRuntimeInfo => AnyReplica, [OnCluster(GET)], monitor::get_broker_runtime_info(request);
+    ViewBrokerStatsData => AnyReplica, [OnCluster(GET)], monitor::view_broker_stats_data(request);
+    GetBrokerHaStatus => AnyReplica, [OnCluster(GET)], monitor::get_broker_ha_status(request);
+    UpdateColdDataFlowCtrConfig => AnyReplica, [OnCluster(UPDATE)], manage::update_cold_data_flow_ctr_config(request);
+    RemoveColdDataFlowCtrConfig => AnyReplica, [OnCluster(UPDATE)], manage::remove_cold_data_flow_ctr_config(request);
+    GetColdDataFlowCtrInfo => AnyReplica, [OnCluster(GET)], manage::get_cold_data_flow_ctr_info(request);
+    AuthCreateUser => Leader(Change), [OnCluster(UPDATE)], users::create_user(request);
+    AuthUpdateUser => Leader(Change), [OnCluster(UPDATE)], users::update_user(request);
+    AuthDeleteUser => Leader(Change), [OnCluster(UPDATE)], users::delete_user(request);
+    AuthGetUser => AnyReplica, [OnCluster(GET)], users::get_user(request);
+    AuthListUser => AnyReplica, [OnCluster(GET)], users::list_users(request);
+    AuthCreateAcl | AuthUpdateAcl => Leader(Change), [OnCluster(UPDATE)], users::merge_acl(request);
+    AuthDeleteAcl => Leader(Change), [OnCluster(UPDATE)], users::delete_acl(request);
+    AuthGetAcl => AnyReplica, [OnCluster(GET)], users::get_acl(request);
+    AuthListAcl => AnyReplica, [OnCluster(GET)], users::list_acls(request);
+    GetRaftStatus => AnyReplica, [OnCluster(GET)], manage::get_raft_status(request);
+    RaftAddPeer => AnyReplica, [OnCluster(UPDATE)], manage::raft_add_peer(request);
+    RaftRemovePeer => AnyReplica, [OnCluster(UPDATE)], manage::raft_remove_peer(request);
+    RaftTransferLeader => AnyReplica, [OnCluster(UPDATE)], manage::raft_transfer_leader(request);
+    RaftRejoin => AnyReplica, [OnCluster(UPDATE)], manage::raft_rejoin(request);
+    RaftFinalizeUpgrade => AnyReplica, [OnCluster(UPDATE)], manage::raft_finalize_upgrade(request);
 }
 
 pub(super) fn not_supported(code: RequestCode) -> Error {

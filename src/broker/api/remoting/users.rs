@@ -7,7 +7,7 @@ use serde::Serialize;
 use super::request::{Request, Response, json, later, success};
 use crate::auth::Change;
 use crate::broker::manage::users::{self, Operator, UserAdmin};
-use crate::remoting::{Command, signature};
+use crate::remoting::Command;
 
 pub(super) fn create_user(request: Request<'_>) -> Response {
     change(request, users::creation(request.header()?, request.command.json()?)?)
@@ -54,12 +54,7 @@ fn admin(request: Request<'_>) -> UserAdmin {
 }
 
 fn operator(request: Request<'_>) -> Operator {
-    let (command, caller) = (request.command, request.caller());
-    let verify = |secret: &_| signature::verify(command, secret);
-    match request.context().access.authenticate(signature::access_key(command), caller.address.ip(), verify) {
-        Ok(principal) if principal.is_super() && caller.forwarded_in.is_none() => Operator::Super,
-        _ => Operator::Other,
-    }
+    if request.requester().principal.is_super() { Operator::Super } else { Operator::Other }
 }
 
 fn json_or_nothing(body: Option<impl Serialize>) -> Command {

@@ -282,7 +282,7 @@ async fn ask(
             records::question(record, about, checks)?,
         ))
     };
-    if transactions.relay.local_producer(&group).is_some() {
+    if transactions.relay.local_producer(&group, record).is_some() {
         let copied = taken.settle(records::copy(record, &half, checks)?).await?;
         transactions.relay.check_transaction(&group, request(&copied)?).await;
         return Ok(());

@@ -8,8 +8,8 @@ use tokio::time::Instant;
 use super::history::behind;
 use super::records;
 use super::tracker::{BUSY_TIMEOUT, Transactions};
-use crate::broker::caller::Caller;
 use crate::broker::context::Context;
+use crate::broker::context::requester::RecordPermission;
 use crate::broker::deferred::delay;
 use crate::broker::deferred::redelivery::{Batch, Redelivery, record_at};
 use crate::broker::error::Error;
@@ -24,7 +24,7 @@ use crate::remoting::header::{EndTransactionRequestHeader, ResumeCheckHalfMessag
 /// The first end wins, and later ones succeed without effect. A discarded transaction can still be committed.
 pub(crate) fn end(
     transactions: &Arc<Transactions>,
-    _caller: &Caller,
+    permission: RecordPermission,
     header: EndTransactionRequestHeader,
 ) -> Result<Outcome<()>, Error> {
     let commit = match header.commit_or_rollback {
@@ -48,6 +48,7 @@ pub(crate) fn end(
         let found = original.as_ref().and_then(|bytes| records::decode(bytes, position));
         let found = found.or_else(|| Record::decode(copy.as_ref()?).ok());
         let record = found.ok_or_else(|| Error::System("Find prepared transaction message failed".into()))?;
+        permission.check(context, &record)?;
         check(context, &header, &record)?;
         if !is_deleted && i64::try_from(record.queue_offset.0) != Ok(header.tran_state_table_offset) {
             return Err(Error::System("The transaction state table offset wrong".into()));
@@ -103,6 +104,7 @@ pub(crate) fn end(
 /// Source: RocketMQ `AdminBrokerProcessor.resumeCheckHalfMessage`.
 pub(crate) fn resume(
     transactions: &Arc<Transactions>,
+    permission: RecordPermission,
     header: ResumeCheckHalfMessageRequestHeader,
 ) -> Result<impl Future<Output = Result<(), Error>> + use<>, Error> {
     let permit = transactions.context().replication.permit()?;
@@ -115,6 +117,7 @@ pub(crate) fn resume(
         let position = OffsetMessageId::parse(&text).ok_or_else(no_half)?.offset;
         let bytes = record_at(context, position).await?.ok_or_else(no_half)?;
         let record = Record::decode(&bytes).map_err(|error| Error::System(error.to_string()))?;
+        permission.check(context, &record)?;
         match record.topic {
             system_topic::TRANS_HALF => {
                 let until = Instant::now() + BUSY_TIMEOUT;

@@ -56,8 +56,13 @@ impl<S: Service> Reader<'_, S> {
         budget: InputBudget,
         mut drain: Pin<&mut impl Future<Output = ()>>,
     ) -> Result<Option<(Command, Option<Arc<Reservation>>)>, End> {
+        let anonymous = self.anonymous_budget();
+        let budget = anonymous.map_or(budget, |anonymous| anonymous.input);
         let mut reservation = budget.reservation();
-        let mut admitted = reservation.grow(total).await;
+        let mut admitted = anonymous.map_or(Ok(()), |anonymous| anonymous.frame.check(total));
+        if admitted.is_ok() {
+            admitted = reservation.grow(total).await;
+        }
         if admitted.is_ok() && self.buf.len() < total {
             admitted = self.fill(total, budget, drain.as_mut()).await?;
         }

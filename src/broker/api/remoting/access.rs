@@ -1,0 +1,185 @@
+//! Authenticates and authorizes a request before anything else looks at it.
+//!
+//! The replica that a client reaches verifies the signature, and replaces the credentials by the field `quorateUser`. A request
+//! that it forwards is signed with the inner credentials, and the leader authorizes that user again by its own, newer rules.
+
+use super::permission::Need;
+use crate::audit::{PendingChange, Stage, Subject};
+use crate::auth::{Denied, Principal};
+use crate::broker::cluster::forward;
+use crate::broker::context::Context;
+use crate::broker::context::requester::{RecordPermission, Requester};
+use crate::remoting::header::idempotence::{REPLAY_MS, SEND_ID};
+use crate::remoting::signature::{self, CREDENTIAL_FIELDS};
+use crate::remoting::{Answer, Command, Connection, RequestCode};
+
+/// The user whose signature a replica has verified.
+const USER: &str = "quorateUser";
+
+/// Checks a request against the conditions of its row. Returns the entry for the audit log if it is administrative.
+pub(super) fn admit(
+    context: &Context,
+    connection: &Connection,
+    (code, needs): (RequestCode, &[Need]),
+    request: &mut Command,
+) -> Result<Option<PendingChange>, Denied> {
+    let is_forwarded = forward::forwarded_in(request).is_some();
+    if context.access.is_enabled() {
+        Check { context, connection, code, needs }.run(request)?;
+    } else if !is_forwarded {
+        // A leader with access control would believe it.
+        request.ext_fields.remove(USER);
+    }
+    // The replica that the client reached logs a change.
+    let is_logged = !is_forwarded
+        && needs.iter().any(|need| need.is_administrative())
+        && (context.access.is_enabled() || !context.config().audit_log_path.as_os_str().is_empty());
+    Ok(is_logged.then(|| {
+        let Requester { principal, source } = requester(context, connection, request);
+        context.audit.change(Subject { request: code, user: principal.name(), source }, request)
+    }))
+}
+
+/// Logs an administrative request when its response is ready.
+pub(super) fn audited(answer: Answer, change: Option<PendingChange>) -> Answer {
+    match (answer, change) {
+        (Answer::Now(response), Some(change)) => Answer::Now(change.finish(response)),
+        (Answer::Later(response), Some(change)) => {
+            Answer::later(async move { change.finish(response.await) })
+        }
+        (answer, _) => answer,
+    }
+}
+
+/// Returns the user of an admitted request.
+pub(super) fn user(request: &Command) -> Option<&str> {
+    request.ext_fields.get(USER)
+}
+
+/// Returns who an admitted request runs for.
+pub(super) fn requester(context: &Context, connection: &Connection, request: &Command) -> Requester {
+    let source = forward::caller_of(connection, request).address;
+    if context.access.is_enabled() {
+        return Requester::verified(context, user(request), source);
+    }
+    // The signature of a forwarded request is the replica's, not the client's.
+    let principal =
+        authenticate(context, connection, request).ok().filter(|_| forward::forwarded_in(request).is_none());
+    Requester { principal: principal.unwrap_or(Principal::Anonymous), source }
+}
+
+/// Returns the permission that the operation of an admitted request checks against its record.
+pub(super) fn record_permission(
+    context: &Context,
+    connection: &Connection,
+    (code, needs): (RequestCode, &[Need]),
+    request: &Command,
+) -> RecordPermission {
+    if !context.access.is_enabled() || context.access.skips_authorization(code.number()) {
+        return RecordPermission::UNRESTRICTED;
+    }
+    let actions =
+        needs.iter().find_map(|need| if let Need::OnRecord(actions) = need { Some(*actions) } else { None });
+    let requester = requester(context, connection, request);
+    let subject = Subject { request: code, user: None, source: requester.source };
+    RecordPermission::new(requester, subject, actions.unwrap_or_default())
+}
+
+fn authenticate(context: &Context, connection: &Connection, request: &Command) -> Result<Principal, Denied> {
+    let verify = |secret: &_| signature::verify(request, secret);
+    context.access.authenticate(signature::access_key(request), connection.peer().ip(), verify)
+}
+
+/// Fields that change how a request is routed, or for whom it runs. Those of a gateway grant nothing.
+fn is_peer_field(key: &str) -> bool {
+    key.starts_with("quorate") && key != SEND_ID && key != REPLAY_MS
+}
+
+struct Check<'a> {
+    context: &'a Context,
+    connection: &'a Connection,
+    code: RequestCode,
+    needs: &'a [Need],
+}
+
+impl Check<'_> {
+    /// In audit-only mode, logs the first denial and succeeds.
+    fn run(&self, request: &mut Command) -> Result<(), Denied> {
+        let Self { context, connection, code, .. } = *self;
+        let sender = authenticate(context, connection, request);
+        let is_peer = sender.as_ref().is_ok_and(Principal::is_internal);
+        let peer_field = request.ext_fields.iter().map(|(key, _)| key).find(|key| is_peer_field(key));
+        let has_peer_field = peer_field.is_some();
+        let intrusion = if is_peer { None } else { self.only_for_peers(peer_field) };
+        let client = forward::client_of(request).filter(|_| is_peer);
+        let (identity, source) = match client {
+            Some(client) => (context.access.authenticate(user(request), client.ip(), |_| true), client),
+            None => (sender, connection.peer()),
+        };
+        if is_peer || identity.is_ok() {
+            connection.mark_authenticated();
+        }
+        if client.is_none() {
+            if has_peer_field {
+                request.ext_fields.remove(USER);
+            }
+            // An address in a white list of ACL 1.0 passes under any name.
+            let may_be_forged = matches!(identity, Ok(Principal::Whitelisted))
+                && signature::access_key(request).is_some_and(|name| context.access.is_internal_user(name));
+            if identity.is_ok() && !may_be_forged {
+                request.ext_fields.duplicate_as(signature::ACCESS_KEY, USER);
+            }
+        }
+        // Some requests are passed on to clients, who could replay a signature.
+        request.ext_fields.retain(|key| !CREDENTIAL_FIELDS.contains(&key));
+        if code == RequestCode::HeartBeat {
+            connection.set_user(user(request));
+        }
+        if client.is_some() && context.access.is_audit_only() {
+            // The forwarding replica has logged any denial.
+            return Ok(());
+        }
+
+        let subject = |user| Subject { request: code, user, source };
+        let principal = match identity {
+            Ok(principal) => principal,
+            Err(_) if intrusion.is_none() && self.is_listed_slave(source) => {
+                connection.mark_authenticated();
+                return Ok(());
+            }
+            Err(_) if context.access.skips_authentication(code.number()) => {
+                connection.mark_authenticated();
+                Principal::Anonymous
+            }
+            Err(denied) => return context.audit.deny(Stage::Authentication, subject(None), denied),
+        };
+        let requester = Requester { principal, source };
+        let verdict = match intrusion {
+            Some(denied) => Err(denied),
+            None if requester.principal.is_internal()
+                || context.access.skips_authorization(code.number()) =>
+            {
+                Ok(())
+            }
+            None => (self.needs.iter().try_for_each(|need| need.check(context, &requester, request)))
+                .or_else(|denied| if self.is_listed_slave(source) { Ok(()) } else { Err(denied) }),
+        };
+        verdict.or_else(|denied| {
+            context.audit.deny(Stage::Authorization, subject(requester.principal.name()), denied)
+        })
+    }
+
+    /// Returns the denial of a request that only another replica may send.
+    fn only_for_peers(&self, peer_field: Option<&str>) -> Option<Denied> {
+        let is_relayed = self.needs.iter().any(|need| matches!(need, Need::Peer));
+        let what = peer_field.or(is_relayed.then(|| self.code.name()))?;
+        Some(Denied::new(format_args!(
+            "{what} is accepted only from brokers that sign with this broker's innerClientAuthenticationCredentials"
+        )))
+    }
+
+    fn is_listed_slave(&self, source: std::net::SocketAddr) -> bool {
+        self.needs.iter().any(|need| matches!(need, Need::UnlessListedSlave))
+            && self.context.config().allowed_slave_networks().contains(source.ip())
+    }
+}

@@ -1,0 +1,88 @@
+//! What a server with authentication grants a connection before that has authenticated.
+//!
+//! A signature covers the body, so a large first request must be buffered before it can be verified. Such frames take their
+//! memory from a pool of their own, and a flood of them cannot displace the requests of authenticated connections.
+
+use std::collections::VecDeque;
+
+use super::budget::InputBudget;
+use super::connection::{Connection, Limits};
+use crate::config::Networks;
+use crate::model::limits::{self, Limit};
+
+/// The share of `inputBytesMax` that unauthenticated connections get in addition.
+const INPUT_DIVISOR: usize = 8;
+/// The share of `connectionsMax` that may be unauthenticated.
+const CONNECTIONS_DIVISOR: usize = 4;
+/// So that a small `connectionsMax` does not close clients that connect at the same moment.
+const CONNECTIONS_MIN: usize = 64;
+
+/// The rules of a server with authentication.
+#[derive(Debug, Clone)]
+pub(crate) struct Admission {
+    /// The peers whose PROXY header is believed.
+    pub(crate) proxies: Networks,
+    /// `None` while unauthenticated requests are still served, as in audit-only mode.
+    pub(crate) budget: Option<AnonymousBudget>,
+}
+
+/// The limits of connections that have not authenticated.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct AnonymousBudget {
+    pub(super) frame: Limit,
+    pub(super) input: InputBudget,
+    connections_max: Option<usize>,
+}
+
+impl AnonymousBudget {
+    /// Responses that may be pending before the connection is no longer read.
+    pub(super) const INFLIGHT_MAX: usize = 64;
+    /// Bytes that may wait to be written before the connection is no longer read.
+    pub(super) const OUTBOUND_BYTES_MAX: usize = 32 << 10;
+    /// Bytes that are read at a time, except within a large frame.
+    pub(super) const READ_BYTES_MAX: usize = 16 << 10;
+
+    /// `frame_bytes_max` is the size of the largest request that a client may send first.
+    pub(crate) fn new(frame_bytes_max: usize, input_bytes_max: usize) -> Self {
+        Self {
+            frame: limits::UNAUTHENTICATED_FRAME.at(frame_bytes_max),
+            input: InputBudget::of_unauthenticated(frame_bytes_max.max(input_bytes_max / INPUT_DIVISOR)),
+            connections_max: None,
+        }
+    }
+
+    /// Also limits their number, on a server that has nothing to offer to anonymous clients.
+    pub(crate) fn with_share_of(self, connections_max: usize) -> Self {
+        Self { connections_max: Some(CONNECTIONS_MIN.max(connections_max / CONNECTIONS_DIVISOR)), ..self }
+    }
+}
+
+/// Applies a server's rules to new connections.
+#[derive(Debug, Default)]
+pub(super) struct Gate {
+    admission: Option<Admission>,
+    /// One that has not authenticated is closed when it drops out. Rejecting the newest instead would let idle anonymous
+    /// connections lock clients out.
+    newest: VecDeque<Connection>,
+}
+
+impl Gate {
+    pub(super) fn new(admission: Option<Admission>) -> Self {
+        Self { admission, newest: VecDeque::new() }
+    }
+
+    /// Returns the limits of a connection that has sent nothing yet.
+    pub(super) fn admit(&mut self, connection: &Connection, limits: Limits) -> Limits {
+        let Some(Admission { proxies, budget }) = &self.admission else { return limits };
+        if let Some(max) = budget.and_then(|budget| budget.connections_max) {
+            self.newest.push_back(connection.clone());
+            if self.newest.len() > max
+                && let Some(oldest) = self.newest.pop_front()
+                && !oldest.is_authenticated()
+            {
+                oldest.close();
+            }
+        }
+        Limits { anonymous: *budget, trusts_proxy: proxies.contains(connection.peer().ip()), ..limits }
+    }
+}

@@ -1,0 +1,9 @@
+//! Enforcement of access control: the permission of every request, trust in peers and proxies, budgets, and the audit log.
+
+mod budgets;
+pub(crate) mod cases;
+mod cluster;
+mod matrix;
+mod namesrv;
+mod rollout;
+mod rules;
