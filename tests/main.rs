@@ -39,4 +39,5 @@ mod timers;
 mod tls;
 mod transactions;
 mod up;
+mod users;
 mod wire;

@@ -16,6 +16,7 @@ use crate::harness::{
     message_queue, request, source_path, start_broker, start_namesrv, texts, wait,
 };
 use crate::transactions::{COMMIT, Half, producer, question};
+use crate::users;
 
 /// The stores date from 2020, so everything pending in them is due, and must not count as expired.
 const SETTINGS: [&str; 3] =
@@ -72,7 +73,10 @@ async fn open_group(fixture: &str, feature_level: u32) {
         let (port, own) = (broker_port(), format!("dLegerSelfId=n{id}"));
         let settings = manifest.settings(&["enableDLegerCommitLog=true", "dLegerGroup=broker-a"]);
         let mut process = broker_process(namesrv, port, &folder.path().join(format!("n{id}")), &settings);
-        (ChildProcess::start("mqbroker", process.arg(&peers).arg(own)), format!("127.0.0.1:{port}"))
+        (
+            ChildProcess::start("mqbroker", process.arg(&peers).arg(own).arg(users::INITIAL_USER)),
+            format!("127.0.0.1:{port}"),
+        )
     });
     for (process, _) in &mut replicas {
         process.wait_for_line("boot success", PATIENCE);
@@ -91,7 +95,15 @@ async fn open_group(fixture: &str, feature_level: u32) {
         let status = status(address).await;
         assert!(status.log_min > 0 && status.first_index > 0, "{status:?}");
         assert_eq!(status.feature_level, Some(feature_level));
+        let root = users::body(&peer, "root", users::about(RequestCode::AuthGetUser, "root")).await;
+        assert_eq!(root["password"], "root-password", "the configured user applies at every level");
     }
+    let (code, remark) =
+        users::outcome(&Peer::new(leader.as_ref().unwrap()), "root", users::create("alice", "")).await;
+    assert_eq!(
+        (code == 0, remark.contains("mqadmin finalizeUpgrade")),
+        (feature_level > 1, feature_level == 1)
+    );
     assert_pending_messages_are_delivered(&leader.unwrap()).await;
 }
 

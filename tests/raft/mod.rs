@@ -30,6 +30,7 @@ mod promote;
 mod settings;
 mod timers;
 mod transactions;
+mod users;
 mod verify;
 mod watch;
 

@@ -1,0 +1,123 @@
+//! Users and ACLs in a Raft group: they survive failovers, and their log entries are out of the reach of clients.
+
+use quorate::env::Disk;
+use quorate::message::records;
+use quorate::model::system_topic::RAFT_LOG;
+use quorate::remoting::RequestCode::{
+    AuthDeleteAcl, AuthDeleteUser, AuthListUser, PeekMessage, UpdateBrokerConfig, ViewMessageById,
+};
+
+use super::beside_others;
+use super::group::RaftGroup;
+use crate::harness::{Outgoing, Peer, Pull, request, update_topic};
+use crate::users::{
+    SECURED, about, assert_only_super_users_manage_super_users, body, create_producer, outcome,
+    private_files_with, signed, update,
+};
+
+async fn secured_group() -> RaftGroup {
+    // The harness polls the status without credentials. A slow disk must not depose a leader.
+    let settings =
+        ["authenticationWhitelist=30001", "authorizationWhitelist=30001", "raftElectionTimeoutMaxMs=1000"];
+    RaftGroup::start(&[SECURED, &settings].concat()).await
+}
+
+fn peer(group: &RaftGroup, replica: usize) -> Peer {
+    Peer::new(group.replicas[replica].address)
+}
+
+async fn assert_only_alice_may_send(group: &RaftGroup) {
+    group.healthy().await;
+    for replica in (0..3).filter(|replica| group.is_running(*replica)) {
+        let peer = peer(group, replica);
+        // A read waits until the replica has applied all committed changes.
+        body(&peer, "cluster", request(AuthListUser, &[])).await;
+        for (name, code, remark) in [
+            ("alice", 0, ""),
+            ("disabled", 16, "is disabled"),
+            ("ungranted", 16, "no matched policies"),
+            ("deleted", 16, "is not found"),
+            ("root", 16, "is not found"),
+        ] {
+            let found = outcome(&peer, name, Outgoing::default().v2()).await;
+            assert!(found.0 == code && found.1.contains(remark), "{name} on n{replica}: {found:?}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn users_that_are_created_or_revoked_just_before_a_leader_kill_stay_so() {
+    let _others = beside_others().await;
+    let mut group = secured_group().await;
+    let leader = group.healthy().await;
+    let admin = peer(&group, leader);
+    for name in ["disabled", "ungranted", "deleted", "alice"] {
+        create_producer(&admin, name).await;
+    }
+    for revocation in [
+        update("disabled", "userStatus", "disable"),
+        about(AuthDeleteAcl, "ungranted"),
+        about(AuthDeleteUser, "deleted"),
+        about(AuthDeleteUser, "root"),
+    ] {
+        admin.ok(signed("cluster", revocation)).await;
+    }
+    group.kill(leader);
+    assert_only_alice_may_send(&group).await;
+
+    // The other two restart from their images, the former leader from its log.
+    for replica in [(leader + 1) % 3, (leader + 2) % 3] {
+        group.terminate(replica).await;
+    }
+    group.start_all().await;
+    assert_only_alice_may_send(&group).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_follower_does_not_lend_its_own_rights_to_a_forwarded_change() {
+    let _others = beside_others().await;
+    let group = secured_group().await;
+    let follower = peer(&group, (group.healthy().await + 1) % 3);
+    assert_only_super_users_manage_super_users(&follower, &follower).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn passwords_in_the_log_are_out_of_the_reach_of_clients_and_of_other_system_users() {
+    let _others = beside_others().await;
+    let mut group = secured_group().await;
+    let leader = group.healthy().await;
+    let admin = peer(&group, leader);
+    create_producer(&admin, "alice").await;
+    let store = group.replicas[leader].store.clone();
+    let segment = Disk::real().read(&store.join("commitlog").join(format!("{:020}", 0))).unwrap();
+    let entry = records(&segment)
+        .map_while(Result::ok)
+        .find(|record| String::from_utf8_lossy(record.body).contains("alice-password"))
+        .expect("the entry with the password");
+
+    // Not even an administrator who creates the topic of the entries can read them.
+    let unlock = request(UpdateBrokerConfig, &[]).with_body("validateSystemTopicWhenUpdateTopic=false");
+    admin.ok(signed("root", unlock)).await;
+    admin.ok(signed("root", update_topic(RAFT_LOG, 1, ""))).await;
+    let offset = i64::try_from(entry.queue_offset.0).unwrap();
+    let peek = [("topic", RAFT_LOG), ("queueId", "0"), ("maxMsgNums", "32"), ("consumerGroup", "G")];
+    for replica in 0..3 {
+        let peer = peer(&group, replica);
+        body(&peer, "root", request(AuthListUser, &[])).await;
+        for read in [
+            request(ViewMessageById, &[("offset", &entry.physical_offset.to_string())]),
+            Pull { topic: RAFT_LOG, offset, ..Pull::default() }.request(),
+            request(PeekMessage, &peek),
+        ] {
+            let (code, response) = (read.code, peer.call(signed("root", read)).await);
+            assert!(response.code != 0 && response.body.is_empty(), "{code} on n{replica}: {response:?}");
+        }
+    }
+
+    group.terminate_all().await;
+    let files = private_files_with(&store, "alice-password");
+    for directory in ["commitlog", "raft"] {
+        assert!(files.iter().any(|file| file.starts_with(store.join(directory))), "{files:?}");
+    }
+    assert!((0..3).all(|replica| !group.printed(replica).contains("-password")));
+}
