@@ -16,6 +16,7 @@ mod fuzz;
 mod gateway;
 mod group_admin;
 mod harness;
+mod health;
 mod http;
 mod idempotence;
 mod kill;
