@@ -224,7 +224,12 @@ async fn redeliver_one(
 }
 
 /// Returns whether the group's retry topic has received, or is about to receive, a copy of a dead letter.
-async fn has_copy(session: &Session, brokers: &BrokerData, group: &Group, letter: &Stored) -> Result<bool> {
+pub(super) async fn has_copy(
+    session: &Session,
+    brokers: &BrokerData,
+    group: &Group,
+    letter: &Stored,
+) -> Result<bool> {
     let retry = Topic::retry_of(group);
     let is_copy = |copy: &Stored| {
         let origin = copy.property(key::ORIGIN_MESSAGE_ID);

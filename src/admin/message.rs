@@ -180,7 +180,12 @@ pub(super) async fn view(
 }
 
 /// Reads the message at a CommitLog offset from any replica of a group.
-async fn view_in(session: &Session, topic: &Topic, group: &BrokerData, id: OffsetMessageId) -> Result<Found> {
+pub(super) async fn view_in(
+    session: &Session,
+    topic: &Topic,
+    group: &BrokerData,
+    id: OffsetMessageId,
+) -> Result<Found> {
     let header = ViewMessageRequestHeader { topic: Some(topic.clone()), offset: i64::try_from(id.offset.0)? };
     let request = Command::request(RequestCode::ViewMessageById).with_header(&header);
     let (broker, answer) = session.ask_group(group, &request).await?;

@@ -12,6 +12,7 @@ use anyhow::{Context, Result};
 use serde::Serialize;
 
 use super::complain;
+use super::session::Refused;
 use crate::env::{Disk, Escaped};
 
 /// What `--output` chooses.
@@ -30,12 +31,20 @@ pub(super) struct Output<'a> {
     out: &'a mut dyn Write,
     is_terminal: bool,
     problems: Vec<String>,
+    first_rejection_code: Option<i32>,
     notices: Vec<String>,
 }
 
 impl<'a> Output<'a> {
     pub(super) fn new(format: Format, out: &'a mut dyn Write) -> Self {
-        Self { format, out, is_terminal: false, problems: Vec::new(), notices: Vec::new() }
+        Self {
+            format,
+            out,
+            is_terminal: false,
+            problems: Vec::new(),
+            first_rejection_code: None,
+            notices: Vec::new(),
+        }
     }
 
     pub(super) fn on_terminal(self, is_terminal: bool) -> Self {
@@ -75,6 +84,13 @@ impl<'a> Output<'a> {
     /// Notes that a part of the work failed. The command goes on, and exits with 1 in the end.
     pub(super) fn problem(&mut self, problem: &anyhow::Error) {
         self.problems.push(format!("{problem:#}"));
+        let code = problem.downcast_ref::<Refused>().map(|refused| refused.code);
+        self.first_rejection_code = self.first_rejection_code.or(code);
+    }
+
+    /// Returns the response code of the first problem that a server returned.
+    pub(super) fn first_rejection_code(&self) -> Option<i32> {
+        self.first_rejection_code
     }
 
     /// Returns the value of a result, or notes its error as a problem.
