@@ -39,7 +39,7 @@ const EDGES: [(&str, &[&str]); 18] = [
     ),
     ("gateway", &["config", "env", "http", "message", "metrics", "model", "remoting", "tls"]),
     ("namesrv", &["config", "env", "http", "metrics", "model", "remoting", "tls"]),
-    ("admin", &["config", "env", "message", "model", "remoting", "replication", "store", "tls"]),
+    ("admin", &["config", "env", "http", "message", "model", "remoting", "replication", "store", "tls"]),
 ];
 
 /// Words that may not stand in a module's code.

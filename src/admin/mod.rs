@@ -14,6 +14,7 @@ mod cold_data;
 mod commands;
 mod completion;
 mod connection;
+pub mod console;
 mod consumer_status;
 mod convert;
 mod dead_letters;

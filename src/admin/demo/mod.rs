@@ -116,6 +116,7 @@ fn plan(options: &Options, data: PathBuf) -> Result<Plan> {
             namesrv_port: free_port()?,
             broker_port: Some(u16::try_from(first)?),
             gateway_port: None,
+            console_port: None,
             secure: false,
             config_file: None,
             overrides: options.overrides.clone(),

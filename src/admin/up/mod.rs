@@ -5,6 +5,7 @@
 
 mod child;
 mod cluster;
+mod console;
 mod gateway;
 mod layout;
 mod log;
@@ -29,7 +30,7 @@ pub(super) use plan::Plan;
 
 const DEFAULT_NAMESRV_PORT: u16 = 9876;
 
-/// Start a local cluster (a name server, a replicated broker group and a gateway) and run it until Ctrl-C
+/// Start a local cluster (a name server, a replicated broker group, a gateway and a web console) and run it until Ctrl-C
 #[derive(Debug, Clone, Parser)]
 #[command(name = "quorate up", bin_name = "quorate up")]
 pub(super) struct Options {
@@ -57,6 +58,10 @@ pub(super) struct Options {
     /// name server port, otherwise a free port]
     #[arg(long, value_name = "PORT")]
     pub(super) gateway_port: Option<u16>,
+    /// Port of the web console, which listens only on 127.0.0.1; a free port is used if it is taken [default:
+    /// 6875 with the default name server port, otherwise a free port]
+    #[arg(long, value_name = "PORT")]
+    pub(super) console_port: Option<u16>,
     /// Require credentials and TLS. Creates a CA, certificates and an administrator in DIR/security; the
     /// directory stays secured on later starts
     #[arg(long)]
@@ -118,7 +123,8 @@ async fn serve(options: &Options, cluster: &mut Cluster, gateway: &mut Option<Ga
     cluster.start().await?;
     let plan = cluster.plan().clone();
     let gateway = gateway.insert(Gateway::start(options, &plan).await?);
-    say(&cluster.report(&gateway.report()))?;
+    let console = console::start(options, cluster.session()).await?;
+    say(&cluster.report(&(gateway.report() + &console::report(&console))))?;
     tokio::select! {
         ended = cluster.keep() => ended,
         ended = gateway.keep(options, &plan) => ended,

@@ -1,0 +1,205 @@
+//! The routes of the JSON API, and the session cookie. docs/console.md describes each route.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::{DefaultBodyLimit, FromRequest, Query, Request, State};
+use axum::http::header::{COOKIE, ORIGIN, SET_COOKIE};
+use axum::http::{HeaderMap, StatusCode};
+use axum::response::{IntoResponse, Response};
+use axum::routing::{MethodRouter, get, post};
+use axum::{Json, Router, middleware};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+use tokio::runtime::Handle;
+use tokio::sync::{Semaphore, watch};
+
+use super::call::Call;
+use super::error::{Error, Result};
+use super::guard::{self, Guard};
+use super::identity::{Identities, Identity, SESSION_LIFETIME};
+use super::{assets, cluster, dead_letters, groups, messages, topics, users};
+
+const BODY_BYTES_MAX: usize = 1 << 20;
+const BODY_TIMEOUT: Duration = Duration::from_secs(30);
+/// Each operation occupies a thread. Further requests wait.
+const CONCURRENT_OPERATIONS_MAX: usize = 64;
+
+pub(super) struct Api {
+    identities: Identities,
+    name_servers: Vec<String>,
+    /// Contains the port, because browsers share cookies between all ports of a host.
+    cookie_name: String,
+    is_tls: bool,
+    operations: Arc<Semaphore>,
+    stop: watch::Receiver<bool>,
+}
+
+pub(super) fn router(
+    identities: Identities,
+    name_servers: Vec<String>,
+    port: u16,
+    guard: Guard,
+    stop: watch::Receiver<bool>,
+) -> Router {
+    let api = Api {
+        identities,
+        name_servers,
+        cookie_name: format!("quorate_session_{port}"),
+        is_tls: guard.is_tls,
+        operations: Arc::new(Semaphore::new(CONCURRENT_OPERATIONS_MAX)),
+        stop,
+    };
+    Router::new()
+        .route("/api/session", get(session).post(sign_in).delete(sign_out))
+        .route("/api/cluster", query(cluster::status))
+        .route("/api/cluster/transfer-leader", action(cluster::transfer_leader))
+        .route("/api/topics", query(topics::list).merge(action(topics::create)))
+        .route("/api/topic", query(topics::detail))
+        .route("/api/groups", query(groups::list))
+        .route("/api/group", query(groups::detail))
+        .route("/api/group/reset-offsets", action(groups::reset_offsets))
+        .route("/api/messages", query(messages::search).merge(action(messages::send)))
+        .route("/api/dead-letters", query(dead_letters::list))
+        .route("/api/dead-letters/messages", query(dead_letters::of_group))
+        .route("/api/dead-letters/redeliver", action(dead_letters::redeliver))
+        .route("/api/users", query(users::list))
+        .method_not_allowed_fallback(async || {
+            Error::new(StatusCode::METHOD_NOT_ALLOWED, "method not allowed")
+        })
+        .fallback(assets::serve)
+        .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
+        .layer(middleware::from_fn_with_state(Arc::new(guard), guard::protect))
+        .with_state(Arc::new(api))
+}
+
+/// An operation of the API with its parameters. It returns a JSON object.
+trait Operation<P>: AsyncFn(&mut Call, P) -> Result<Value> + Copy + Send + Sync + 'static {}
+
+impl<P, F: AsyncFn(&mut Call, P) -> Result<Value> + Copy + Send + Sync + 'static> Operation<P> for F {}
+
+/// Serves GET requests with an operation that takes the query parameters.
+fn query<P: DeserializeOwned + Send + 'static>(operation: impl Operation<P>) -> MethodRouter<Arc<Api>> {
+    get(move |State(api): State<Arc<Api>>, request: Request| async move {
+        let identity = api.identify(request.headers().clone()).await?;
+        let Query(parameters) = Query::<P>::try_from_uri(request.uri())?;
+        api.run(move || execute(identity, operation, parameters)).await.map(Json)
+    })
+}
+
+/// Serves POST requests with an operation that takes the JSON body and changes the cluster.
+fn action<P: DeserializeOwned + Send + 'static>(operation: impl Operation<P>) -> MethodRouter<Arc<Api>> {
+    post(move |State(api): State<Arc<Api>>, request: Request| async move {
+        let identity = api.identify(request.headers().clone()).await?;
+        let path = request.uri().path().to_owned();
+        let parameters: P = json_body(request).await?;
+        let work = move || async move {
+            let result = execute(Arc::clone(&identity), operation, parameters).await;
+            tracing::info!(user = ?identity.user.as_deref().unwrap_or(""), path, ok = result.is_ok(), "console action");
+            // A failed action may have been applied in part.
+            identity.topics.clear().await;
+            identity.groups.clear().await;
+            result
+        };
+        api.run(work).await.map(Json)
+    })
+}
+
+async fn execute<P>(identity: Arc<Identity>, operation: impl Operation<P>, parameters: P) -> Result<Value> {
+    let mut call = Call { identity, warnings: Vec::new() };
+    let mut response = operation(&mut call, parameters).await?;
+    if let Some(fields) = response.as_object_mut() {
+        fields.insert("warnings".into(), call.warnings.into());
+    }
+    Ok(response)
+}
+
+async fn json_body<P: DeserializeOwned>(request: Request) -> Result<P> {
+    match tokio::time::timeout(BODY_TIMEOUT, Json::<P>::from_request(request, &())).await {
+        Ok(body) => Ok(body?.0),
+        Err(_) => Err(Error::new(StatusCode::REQUEST_TIMEOUT, "timeout while reading the request body")),
+    }
+}
+
+impl Api {
+    /// Runs work on a thread of its own. Decoding a large table then delays no other request, an action completes even
+    /// if its client disconnects, and the future need not be `Send`, which those of `mqadmin` are not.
+    async fn run<T: Send + 'static, F: Future<Output = Result<T>>>(
+        &self,
+        work: impl FnOnce() -> F + Send + 'static,
+    ) -> Result<T> {
+        let stopping = || Error::unavailable("the console is shutting down");
+        let permit = Arc::clone(&self.operations).acquire_owned().await.map_err(|_| stopping())?;
+        let mut stop = self.stop.clone();
+        let thread = tokio::task::spawn_blocking(move || {
+            let _permit = permit;
+            Handle::current().block_on(async {
+                tokio::select! {
+                    biased;
+                    _ = stop.wait_for(|stop| *stop) => Err(stopping()),
+                    result = work() => result,
+                }
+            })
+        });
+        thread.await.map_err(|error| Error::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?
+    }
+
+    async fn identify(self: &Arc<Self>, headers: HeaderMap) -> Result<Arc<Identity>> {
+        let api = Arc::clone(self);
+        self.run(move || async move { api.identities.identify(api.token(&headers)).await }).await
+    }
+
+    fn token<'a>(&self, headers: &'a HeaderMap) -> Option<&'a str> {
+        let lines = headers.get_all(COOKIE).into_iter().filter_map(|line| line.to_str().ok());
+        let mut cookies =
+            lines.flat_map(|line| line.split(';')).filter_map(|pair| pair.trim().split_once('='));
+        cookies.find(|(name, _)| *name == self.cookie_name).map(|(_, token)| token)
+    }
+
+    fn cookie(&self, token: &str, lifetime: Duration, headers: &HeaderMap) -> String {
+        let is_proxied_tls =
+            headers.get(ORIGIN).is_some_and(|origin| origin.as_bytes().starts_with(b"https:"));
+        let secure = if self.is_tls || is_proxied_tls { "; Secure" } else { "" };
+        let (name, seconds) = (&self.cookie_name, lifetime.as_secs());
+        format!("{name}={token}; Max-Age={seconds}; Path=/; HttpOnly; SameSite=Strict{secure}")
+    }
+
+    fn describe_session(&self, user: Option<&str>) -> Json<Value> {
+        Json(json!({ "user": user, "nameServers": self.name_servers, "version": env!("CARGO_PKG_VERSION") }))
+    }
+}
+
+async fn session(State(api): State<Arc<Api>>, headers: HeaderMap) -> Result<Json<Value>> {
+    let identity = api.identify(headers).await?;
+    Ok(api.describe_session(identity.user.as_deref()))
+}
+
+#[derive(Deserialize)]
+struct SignIn {
+    user: String,
+    password: String,
+}
+
+async fn sign_in(State(api): State<Arc<Api>>, request: Request) -> Result<Response> {
+    const FIELD_BYTES_MAX: usize = 1024;
+    let headers = request.headers().clone();
+    let SignIn { user, password } = json_body(request).await?;
+    if [&user, &password].iter().any(|field| !(1..=FIELD_BYTES_MAX).contains(&field.len())) {
+        return Err(Error::bad_request(format!("user and password must have 1 to {FIELD_BYTES_MAX} bytes")));
+    }
+    let description = api.describe_session(Some(&user));
+    let shared = Arc::clone(&api);
+    let token = api.run(move || async move { shared.identities.sign_in(&user, &password).await }).await?;
+    if let Some(previous) = api.token(&headers) {
+        api.identities.sign_out(previous);
+    }
+    Ok(([(SET_COOKIE, api.cookie(&token, SESSION_LIFETIME, &headers))], description).into_response())
+}
+
+async fn sign_out(State(api): State<Arc<Api>>, headers: HeaderMap) -> Response {
+    if let Some(token) = api.token(&headers) {
+        api.identities.sign_out(token);
+    }
+    ([(SET_COOKIE, api.cookie("", Duration::ZERO, &headers))], Json(json!({}))).into_response()
+}

@@ -1,0 +1,86 @@
+//! The errors of the JSON API and their HTTP status codes.
+
+use axum::Json;
+use axum::extract::rejection::{JsonRejection, QueryRejection};
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+use serde_json::json;
+
+use crate::admin::session::Refused;
+use crate::model::NameError;
+use crate::remoting::ResponseCode;
+
+/// An error response: `{"error": message}`.
+#[derive(Debug, Clone)]
+pub(super) struct Error {
+    pub(super) status: StatusCode,
+    pub(super) message: String,
+}
+
+pub(super) type Result<T> = std::result::Result<T, Error>;
+
+impl Error {
+    pub(super) fn new(status: StatusCode, message: impl Into<String>) -> Self {
+        Self { status, message: message.into() }
+    }
+
+    pub(super) fn bad_request(message: impl Into<String>) -> Self {
+        Self::new(StatusCode::BAD_REQUEST, message)
+    }
+
+    pub(super) fn not_found(message: impl Into<String>) -> Self {
+        Self::new(StatusCode::NOT_FOUND, message)
+    }
+
+    pub(super) fn unavailable(message: impl Into<String>) -> Self {
+        Self::new(StatusCode::SERVICE_UNAVAILABLE, message)
+    }
+
+    /// Describes a failed call to a server. `code` is its response code, if it responded.
+    pub(super) fn of_call(code: Option<i32>, message: String) -> Self {
+        let is = |known: ResponseCode| code == Some(known.number());
+        let status = if is(ResponseCode::NoPermission) {
+            StatusCode::FORBIDDEN
+        } else if is(ResponseCode::TopicNotExist) || is(ResponseCode::SubscriptionGroupNotExist) {
+            StatusCode::NOT_FOUND
+        } else if is(ResponseCode::InvalidParameter) || is(ResponseCode::MessageIllegal) {
+            StatusCode::BAD_REQUEST
+        } else {
+            StatusCode::BAD_GATEWAY
+        };
+        Self { status, message }
+    }
+}
+
+impl From<anyhow::Error> for Error {
+    fn from(error: anyhow::Error) -> Self {
+        Self::of_call(error.downcast_ref::<Refused>().map(|refused| refused.code), format!("{error:#}"))
+    }
+}
+
+impl From<NameError> for Error {
+    fn from(error: NameError) -> Self {
+        Self::bad_request(error.to_string())
+    }
+}
+
+impl From<JsonRejection> for Error {
+    fn from(rejection: JsonRejection) -> Self {
+        match rejection.status() {
+            StatusCode::UNPROCESSABLE_ENTITY => Self::bad_request(rejection.body_text()),
+            status => Self::new(status, rejection.body_text()),
+        }
+    }
+}
+
+impl From<QueryRejection> for Error {
+    fn from(rejection: QueryRejection) -> Self {
+        Self::bad_request(rejection.body_text())
+    }
+}
+
+impl IntoResponse for Error {
+    fn into_response(self) -> Response {
+        (self.status, Json(json!({ "error": self.message }))).into_response()
+    }
+}

@@ -1,0 +1,292 @@
+//! Message search by ID, key and time, and sending.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::ops::Range;
+
+use axum::http::StatusCode;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use futures_util::{StreamExt, stream};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::call::{Call, failure};
+use super::error::{Error, Result};
+use crate::admin::message::{Query, UNIQUE_MAX, view_in};
+use crate::admin::output::{Format, Output};
+use crate::admin::queue::Queue;
+use crate::admin::record::Stored;
+use crate::admin::send::{Outgoing, choose, queues_of_route};
+use crate::admin::session::Session;
+use crate::message::{OffsetMessageId, key};
+use crate::model::Topic;
+use crate::remoting::ResponseCode;
+use crate::remoting::body::BrokerData;
+
+const LIMIT_DEFAULT: usize = 50;
+const LIMIT_MAX: usize = 200;
+/// Bodies are truncated to these lengths in a list and in the result of a search by ID.
+const LISTED_BODY_BYTES_MAX: usize = 1024;
+const BODY_BYTES_MAX: usize = 4 << 20;
+const CONCURRENT_QUEUES_MAX: usize = 16;
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Search {
+    pub(super) topic: Topic,
+    pub(super) id: Option<String>,
+    pub(super) key: Option<String>,
+    /// The range of store times, in Unix milliseconds. The end is exclusive.
+    pub(super) from: Option<i64>,
+    pub(super) to: Option<i64>,
+    pub(super) limit: Option<usize>,
+    /// The `next` value of the previous page of a search by time.
+    pub(super) cursor: Option<String>,
+}
+
+impl Search {
+    fn limit(&self) -> Result<usize> {
+        match self.limit.unwrap_or(LIMIT_DEFAULT) {
+            limit @ 1..=LIMIT_MAX => Ok(limit),
+            limit => Err(Error::bad_request(format!("limit is {limit}; use 1 to {LIMIT_MAX}"))),
+        }
+    }
+}
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Message {
+    #[serde(flatten)]
+    pub(super) stored: Stored,
+    body_bytes: usize,
+    body_truncated: bool,
+    /// Set for dead letters.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) redelivered: Option<bool>,
+    /// The group that stores it. Set by a search by time.
+    #[serde(skip)]
+    pub(super) brokers: Option<BrokerData>,
+}
+
+impl Message {
+    fn new(mut stored: Stored, bytes_max: usize) -> Self {
+        let bytes = std::mem::take(&mut stored.bytes);
+        let body_truncated = bytes.len() > bytes_max;
+        if body_truncated {
+            stored.body = stored.body.map(|text| text[..text.floor_char_boundary(bytes_max)].to_owned());
+            stored.body_base64 = stored.body_base64.map(|_| STANDARD.encode(&bytes[..bytes_max]));
+        }
+        Self { stored, body_bytes: bytes.len(), body_truncated, redelivered: None, brokers: None }
+    }
+}
+
+/// Returns the matching messages, newest first.
+pub(super) async fn search(call: &mut Call, search: Search) -> Result<Value> {
+    let limit = search.limit()?;
+    if search.from.zip(search.to).is_some_and(|(from, to)| from > to) {
+        return Err(Error::bad_request("the start of the time range is later than its end"));
+    }
+    let (found, bytes_max) = match (search.id.as_deref(), search.key.as_deref()) {
+        (Some(_), Some(_)) => return Err(Error::bad_request("use either id or key, not both")),
+        (Some(id), None) => (by_id(call, &search, id.trim()).await?, BODY_BYTES_MAX),
+        (None, Some(key)) => (by_key(call, &search, key.trim(), false, limit).await?, LISTED_BODY_BYTES_MAX),
+        (None, None) => return Ok(json!(by_time(&call.session(), &search).await?)),
+    };
+    let items: Vec<_> =
+        found.into_iter().rev().take(limit).map(|stored| Message::new(stored, bytes_max)).collect();
+    Ok(json!({ "items": items }))
+}
+
+async fn by_key(
+    call: &mut Call,
+    search: &Search,
+    key: &str,
+    unique: bool,
+    limit: usize,
+) -> Result<Vec<Stored>> {
+    let query = Query {
+        topic: &search.topic,
+        route_of: &search.topic,
+        key,
+        unique,
+        max: i32::try_from(limit).unwrap_or(UNIQUE_MAX),
+        from: search.from.unwrap_or(0),
+        to: search.to.map_or(i64::MAX, |to| to.saturating_sub(1)),
+    };
+    let mut sink = io::sink();
+    let mut out = Output::new(Format::Json, &mut sink);
+    let found = query.run(&call.session(), None, &mut out).await?;
+    match failure(out) {
+        // The broker that failed may have the message, so an empty result would be wrong.
+        Some(error) if found.is_empty() => return Err(error),
+        Some(error) => call.warnings.push(error.message),
+        None => {}
+    }
+    Ok(found.into_iter().map(|found| found.message).collect())
+}
+
+/// Finds a message by its offset ID or by its producer's unique ID, which look alike.
+///
+/// An offset ID contains an address. The console never connects to it, because a user could encode any address. It
+/// tries the offset on each broker group of the topic instead, which also works after a failover.
+async fn by_id(call: &mut Call, search: &Search, id: &str) -> Result<Vec<Stored>> {
+    let (session, topic) = (call.session(), &search.topic);
+    if let Some(position) = OffsetMessageId::parse(id) {
+        for group in &session.route(topic).await?.broker_datas {
+            // A unique ID decodes to an arbitrary offset, so a failure is expected. The query below reports real ones.
+            if let Ok(found) = view_in(&session, topic, group, position).await
+                && found.message.offset_msg_id.eq_ignore_ascii_case(id)
+                && found.message.topic == topic.as_str()
+            {
+                return Ok(vec![found.message]);
+            }
+        }
+    }
+    by_key(call, search, id, true, LIMIT_MAX).await
+}
+
+/// The messages of one queue that match a time range, read backwards.
+struct QueueScan {
+    queue: Queue,
+    /// The offsets that are not read yet.
+    unread: Range<i64>,
+    /// Read but not yet returned, oldest first.
+    buffer: Vec<Message>,
+}
+
+impl QueueScan {
+    /// Reads up to `count` more messages if the buffer is empty.
+    async fn fill(&mut self, session: &Session, count: i64) -> Result<()> {
+        while self.buffer.is_empty() && !self.unread.is_empty() {
+            let (start, end) = (self.unread.start.max(self.unread.end - count), self.unread.end);
+            let mut at = start;
+            while at < end {
+                let pulled = self.queue.pull(session, at, end, "*").await?;
+                let messages =
+                    pulled.messages.into_iter().map(|stored| Message::new(stored, LISTED_BODY_BYTES_MAX));
+                self.buffer.extend(messages);
+                if pulled.next <= at {
+                    break;
+                }
+                // The older messages have expired.
+                if pulled.code == ResponseCode::PullOffsetMoved {
+                    self.unread.start = start;
+                }
+                at = pulled.next;
+            }
+            self.unread.end = start;
+        }
+        Ok(())
+    }
+
+    /// Returns the sort key of the newest buffered message.
+    fn newest(&self) -> Option<(i64, u64)> {
+        self.buffer.last().map(|Message { stored, .. }| (stored.store_timestamp, stored.commit_log_offset))
+    }
+
+    /// Returns this queue's part of the cursor, if it has further messages.
+    fn cursor(&self) -> Option<String> {
+        let (queue, end) = (&self.queue.name, self.buffer.last()?.stored.queue_offset + 1);
+        Some(format!("{}:{}:{end}", queue.broker_name, queue.queue_id))
+    }
+}
+
+/// A page of a search by time.
+#[derive(Debug, Default, Serialize)]
+pub(super) struct Page {
+    /// The number of messages in the time range.
+    total: i64,
+    pub(super) items: Vec<Message>,
+    next: Option<String>,
+}
+
+/// Merges the queues from their newest messages backwards, so that a page reads little more than it returns.
+pub(super) async fn by_time(session: &Session, search: &Search) -> Result<Page> {
+    let limit = search.limit()?;
+    let cursor = search.cursor.as_deref().map(parse_cursor).transpose()?;
+    let route = session.route(&search.topic).await?;
+    let queues = Queue::readable(&route, &search.topic);
+    if queues.is_empty() {
+        let message = format!("topic {} has no readable queue; check its permission", search.topic);
+        return Err(Error::new(StatusCode::CONFLICT, message));
+    }
+    let batch = i64::try_from(limit.div_ceil(queues.len())).unwrap_or(1);
+    let open = async |queue: Queue| -> Result<(i64, QueueScan)> {
+        let (first, mut end) = queue.bounds(session, search.from, search.to).await?;
+        let matching = (end - first).max(0);
+        if let Some(cursor) = &cursor {
+            let name = &queue.name;
+            end = end.min(cursor.get(&(name.broker_name.clone(), name.queue_id)).copied().unwrap_or(first));
+        }
+        let mut scan = QueueScan { queue, unread: first..end, buffer: Vec::new() };
+        scan.fill(session, batch).await?;
+        Ok((matching, scan))
+    };
+    let mut opened = stream::iter(queues).map(open).buffered(CONCURRENT_QUEUES_MAX);
+    let (mut page, mut scans) = (Page::default(), Vec::new());
+    // A page without one of the queues would look complete, and its cursor would skip that queue.
+    while let Some(result) = opened.next().await {
+        let (matching, scan) = result?;
+        page.total += matching;
+        scans.push(scan);
+    }
+    while page.items.len() < limit
+        && let Some(scan) = scans.iter_mut().max_by_key(|scan| scan.newest())
+        && let Some(message) = scan.buffer.pop()
+    {
+        page.items.push(Message { brokers: Some(scan.queue.brokers.clone()), ..message });
+        scan.fill(session, batch).await?;
+    }
+    let remaining: Vec<_> = scans.iter().filter_map(QueueScan::cursor).collect();
+    page.next = (!remaining.is_empty()).then(|| remaining.join(","));
+    Ok(page)
+}
+
+/// Parses `brokerName:queueId:offset,...`: the queues that have further messages, and where those end.
+fn parse_cursor(cursor: &str) -> Result<BTreeMap<(String, i32), i64>> {
+    let entries = cursor.split(',').map(|entry| {
+        let (queue, offset) = entry.rsplit_once(':')?;
+        let (broker_name, queue_id) = queue.rsplit_once(':')?;
+        Some(((broker_name.to_owned(), queue_id.parse().ok()?), offset.parse().ok()?))
+    });
+    let invalid = || Error::bad_request("invalid cursor; use the next value of the previous page");
+    entries.collect::<Option<_>>().ok_or_else(invalid)
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct NewMessage {
+    topic: Topic,
+    body: String,
+    tag: Option<String>,
+    /// Separated by spaces.
+    keys: Option<String>,
+}
+
+pub(super) async fn send(call: &mut Call, message: NewMessage) -> Result<Value> {
+    let NewMessage { topic, body, tag, keys } = message;
+    topic.check()?;
+    if body.is_empty() {
+        return Err(Error::bad_request("the body is empty"));
+    }
+    // These two characters separate the properties of a message.
+    if [&tag, &keys].into_iter().flatten().any(|text| text.contains(['\u{1}', '\u{2}'])) {
+        return Err(Error::bad_request("a tag or key cannot contain U+0001 or U+0002"));
+    }
+    // Unlike a producer, the console does not create a misspelled topic.
+    let session = call.session();
+    let route = session.route(&topic).await.map_err(|error| match Error::from(error) {
+        error if error.status == StatusCode::NOT_FOUND => {
+            Error::not_found(format!("topic {topic} does not exist"))
+        }
+        error => error,
+    })?;
+    let (queue, address) = choose(queues_of_route(&route, &topic), &topic)?;
+    let mut message = Outgoing::new(body.into_bytes());
+    for (name, value) in [(key::TAGS, tag), (key::KEYS, keys)] {
+        let value = value.as_deref().map(str::trim).filter(|value| !value.is_empty());
+        message.properties.extend(value.map(|value| (name.to_owned(), value.to_owned())));
+    }
+    Ok(message.send(&session, &queue, &address).await?.to_json())
+}

@@ -1,0 +1,163 @@
+//! `quorate console`: a web console and a JSON API. It is an ordinary client of the name servers and brokers.
+//!
+//! A request passes `guard` (Host and Origin), then `api` (routes and the session cookie), which finds the caller in
+//! `identity` and runs one operation. `web/` holds the pages, which use only the API.
+
+mod api;
+mod assets;
+mod cache;
+mod call;
+mod cluster;
+mod dead_letters;
+mod error;
+mod groups;
+mod guard;
+mod identity;
+mod listing;
+mod messages;
+mod topics;
+mod users;
+
+use std::ffi::OsString;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use anyhow::{Context, Result};
+use clap::Parser;
+use hyper_util::service::TowerToHyperService;
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+
+use super::session::Session;
+use super::session::access::AccessOptions;
+use super::up::{Signals, say};
+use crate::config::{KeyFiles, TlsConfig, TlsMode};
+use crate::env::{Clock, Disk, start_logging};
+use crate::remoting::ClientSecurity;
+use crate::tls::Acceptor;
+use guard::Guard;
+use identity::Identities;
+
+/// Next to the gateway's default port, and outside the ranges of brokers and gateways.
+pub(super) const DEFAULT_PORT: u16 = 6875;
+/// A browser opens up to six connections.
+const CONNECTIONS_MAX: usize = 512;
+const CREDENTIALS_FILE_HELP: &str = "YAML file with tls.* keys for connections to the cluster. Its credentials are ignored: each user signs in";
+
+/// Run a web console and a JSON API for a cluster
+#[derive(Debug, Parser)]
+#[command(name = "quorate console", bin_name = "quorate console")]
+#[command(mut_arg("credentials_file", |arg| arg.help(CREDENTIALS_FILE_HELP)))]
+struct Options {
+    /// Name server addresses [default: $NAMESRV_ADDR]
+    #[arg(short = 'n', long = "namesrvAddr", value_name = "HOST:PORT;HOST:PORT")]
+    namesrv: Option<String>,
+    /// Address to listen on [default: 127.0.0.1:6875, or a free port if that one is taken]
+    #[arg(short = 'l', long, value_name = "IP:PORT")]
+    listen: Option<SocketAddr>,
+    /// Host name under which browsers reach the console; repeatable. IP addresses and localhost are always allowed
+    #[arg(long = "allow-host", value_name = "NAME", value_parser = host_name)]
+    host_names: Vec<String>,
+    /// Serve HTTPS with this PEM certificate chain, which is reloaded when it changes
+    #[arg(long, value_name = "FILE", requires = "https_key")]
+    https_cert: Option<PathBuf>,
+    /// PEM private key of --https-cert
+    #[arg(long, value_name = "FILE", requires = "https_cert")]
+    https_key: Option<PathBuf>,
+    #[command(flatten)]
+    access: AccessOptions,
+}
+
+fn host_name(text: &str) -> Result<String, &'static str> {
+    let is_name = !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || ".-_".contains(c));
+    is_name.then(|| text.to_owned()).ok_or("expected a host name without a scheme, port or wildcard")
+}
+
+/// Runs `quorate console` with its arguments, the program's name first.
+pub fn main(args: Vec<OsString>) -> ExitCode {
+    super::run_program(args, async |options| run(options).await.map(|()| true))
+}
+
+async fn run(options: Options) -> Result<()> {
+    start_logging();
+    let namesrv = options.namesrv.or_else(|| std::env::var("NAMESRV_ADDR").ok()).unwrap_or_default();
+    let session = Session::new(&namesrv).with_security(options.access.load()?);
+    let mut signals = Signals::listen()?;
+    let listener = match options.listen {
+        Some(address) => TcpListener::bind(address).await.with_context(|| format!("listen on {address}"))?,
+        None => listen_locally(DEFAULT_PORT).await?,
+    };
+    let https = options.https_cert.zip(options.https_key);
+    let https = https.map(|(certificate, key)| KeyFiles { certificate, key, password: None });
+    if https.is_none() && !listener.local_addr()?.ip().is_loopback() {
+        tracing::warn!(
+            "the console accepts remote connections without TLS, so passwords and messages are not encrypted; \
+             use --https-cert and --https-key"
+        );
+    }
+    let settings = Settings { host_names: options.host_names, https };
+    let console = Console::start(listener, &session, settings)?;
+    say(&format!("Quorate console is at {}", console.url()))?;
+    signals.next().await;
+    console.stop().await;
+    Ok(())
+}
+
+/// Listens on a loopback port: the preferred one, or any if that is taken.
+pub(super) async fn listen_locally(preferred_port: u16) -> Result<TcpListener> {
+    let addresses = [preferred_port, 0].map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
+    TcpListener::bind(&addresses[..]).await.context("listen on a loopback port for the console")
+}
+
+#[derive(Default)]
+pub(super) struct Settings {
+    host_names: Vec<String>,
+    https: Option<KeyFiles>,
+}
+
+/// A running console. Dropping it stops the server.
+pub(super) struct Console {
+    url: String,
+    stop: watch::Sender<bool>,
+    server: JoinHandle<()>,
+}
+
+impl Console {
+    /// Serves the cluster that `session` reaches. The console does not use the credentials of `session`.
+    pub(super) fn start(listener: TcpListener, session: &Session, settings: Settings) -> Result<Self> {
+        let Settings { host_names, https } = settings;
+        let name_servers = session.name_servers()?.to_vec();
+        let is_tls = https.is_some();
+        let http_mode = if is_tls { TlsMode::Enforcing } else { TlsMode::Disabled };
+        let tls = TlsConfig { http_mode, server_identity: https, ..TlsConfig::default() };
+        let acceptor = Acceptor::for_http(&tls, &Disk::real())?;
+        let address = listener.local_addr()?;
+        let (stop, stopped) = watch::channel(false);
+        let anonymous = ClientSecurity { credentials: None, ..session.security().clone() };
+        let (identities, guard) = (
+            Identities::new(session.with_security(anonymous), Clock::system()),
+            Guard { host_names, is_tls },
+        );
+        let router = api::router(identities, name_servers, address.port(), guard, stopped.clone());
+        let service = TowerToHyperService::new(router);
+        let server =
+            tokio::spawn(crate::http::serve_service(listener, acceptor, CONNECTIONS_MAX, service, stopped));
+        let host = if address.ip().is_unspecified() {
+            format!("localhost:{}", address.port())
+        } else {
+            address.to_string()
+        };
+        Ok(Self { url: format!("{}://{host}/", if is_tls { "https" } else { "http" }), stop, server })
+    }
+
+    pub(super) fn url(&self) -> &str {
+        &self.url
+    }
+
+    pub(super) async fn stop(self) {
+        self.stop.send_replace(true);
+        let _ = self.server.await;
+    }
+}

@@ -1,0 +1,240 @@
+//! The list of topics, the queues and consumers of one topic, and topic creation.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::http::StatusCode;
+use futures_util::future::join;
+use futures_util::{StreamExt, stream};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::call::{Call, broker_groups, query_groups};
+use super::error::{Error, Result};
+use super::groups::Progress;
+use super::listing::{Listing, Row, SortKey};
+use crate::admin::group::consume_stats_at;
+use crate::admin::replicas::{master, on_any};
+use crate::admin::session::{Session, is_refused};
+use crate::admin::topic::put_topic;
+use crate::model::{Group, Perm, Topic, TopicConfig, system_topic};
+use crate::remoting::body::{
+    BrokerData, GroupList, TopicConfigSerializeWrapper, TopicStatsTable, TopicSummaryTable,
+};
+use crate::remoting::header::{GetTopicStatsInfoRequestHeader, QueryTopicConsumeByWhoRequestHeader};
+use crate::remoting::{Command, RequestCode, ResponseCode};
+
+/// How long searches and page changes reuse the list.
+const TABLE_AGE_MAX: Duration = Duration::from_secs(4);
+const QUEUES_MAX: u32 = 1024;
+/// The details of a topic need one request per consumer group.
+const GROUPS_SHOWN_MAX: usize = 100;
+const CONCURRENT_GROUPS_MAX: usize = 8;
+
+pub(super) struct TopicTable {
+    pub(super) rows: Vec<TopicRow>,
+    warnings: Vec<String>,
+}
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct TopicRow {
+    pub(super) name: Topic,
+    system: bool,
+    broker_names: Vec<String>,
+    queues: u32,
+    perm: Perm,
+    /// Absent, like the rate, if a broker does not support GET_TOPIC_SUMMARIES.
+    pub(super) messages: Option<u64>,
+    pub(super) send_rate: Option<f64>,
+}
+
+impl Row for TopicRow {
+    const SORT_KEYS: &'static [SortKey<Self>] = &[
+        ("messages", |row| row.messages.unwrap_or(0) as f64),
+        ("sendRate", |row| row.send_rate.unwrap_or(0.0)),
+    ];
+
+    fn name(&self) -> &str {
+        self.name.as_str()
+    }
+
+    fn is_system(&self) -> bool {
+        self.system
+    }
+}
+
+pub(super) async fn list(call: &mut Call, listing: Listing) -> Result<Value> {
+    listing.page(&table(call).await?.rows)
+}
+
+/// Returns all topics. It takes two requests per broker group, whatever their number.
+pub(super) async fn table(call: &mut Call) -> Result<Arc<TopicTable>> {
+    let table = call.identity.topics.get(TABLE_AGE_MAX, load_table(&call.identity.session)).await?;
+    call.warnings.extend(table.warnings.iter().cloned());
+    Ok(table)
+}
+
+async fn load_table(session: &Session) -> Result<TopicTable> {
+    let groups = broker_groups(session).await?;
+    let responses = query_groups(&groups, async |group: &BrokerData| {
+        let (configs, summaries) = join(
+            session.read_group::<TopicConfigSerializeWrapper>(
+                group,
+                &Command::request(RequestCode::GetAllTopicConfig),
+            ),
+            session.read_group::<TopicSummaryTable>(group, &Command::request(RequestCode::GetTopicSummaries)),
+        )
+        .await;
+        Ok((configs?.topic_config_table, summaries))
+    })
+    .await?;
+    let mut warnings = responses.warnings;
+    let of_brokers = topics_of_brokers(&groups);
+    let mut rows: BTreeMap<Topic, TopicRow> = BTreeMap::new();
+    for (broker_name, (configs, summaries)) in responses.by_group {
+        let summaries = summaries.inspect_err(|error| {
+            if !is_refused(error, ResponseCode::RequestCodeNotSupported) {
+                warnings.push(format!("{broker_name}: cannot read message counts: {error:#}"));
+            }
+        });
+        for (name, config) in configs {
+            let summary =
+                summaries.as_ref().ok().map(|table| table.topics.get(&name).copied().unwrap_or_default());
+            let row = rows.entry(name).or_insert_with_key(|name| TopicRow {
+                name: name.clone(),
+                system: system_topic::is_system(name.as_str())
+                    || name.is_retry()
+                    || name.is_dlq()
+                    || of_brokers.contains(name.as_str()),
+                broker_names: Vec::new(),
+                queues: 0,
+                perm: Perm(0),
+                messages: Some(0),
+                send_rate: Some(0.0),
+            });
+            row.broker_names.push(broker_name.clone());
+            row.queues = row.queues.saturating_add(config.write_queue_nums.max(config.read_queue_nums));
+            row.perm.0 |= config.perm.0;
+            row.messages =
+                row.messages.zip(summary).map(|(sum, summary)| sum.saturating_add(summary.messages));
+            row.send_rate = row.send_rate.zip(summary).map(|(sum, summary)| sum + summary.put_tps);
+        }
+    }
+    Ok(TopicTable { rows: rows.into_values().collect(), warnings })
+}
+
+/// Returns the topics that brokers name after their group and cluster.
+fn topics_of_brokers(groups: &[BrokerData]) -> BTreeSet<String> {
+    let names = |group: &BrokerData| {
+        [group.broker_name.clone(), group.cluster.clone(), format!("{}_REPLY_TOPIC", group.cluster)]
+    };
+    groups.iter().flat_map(names).collect()
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Named {
+    name: Topic,
+}
+
+pub(super) async fn detail(call: &mut Call, Named { name }: Named) -> Result<Value> {
+    let session = call.session();
+    let brokers = session.route(&name).await?.broker_datas;
+    let stats = Command::request(RequestCode::GetTopicStatsInfo)
+        .with_header(&GetTopicStatsInfoRequestHeader { topic: name.clone() });
+    let consumers = Command::request(RequestCode::QueryTopicConsumeByWho)
+        .with_header(&QueryTopicConsumeByWhoRequestHeader { topic: name.clone() });
+    let responses = query_groups(&brokers, async |group: &BrokerData| {
+        let stats: TopicStatsTable = session.read_group(group, &stats).await?;
+        Ok((stats, session.read_group::<GroupList>(group, &consumers).await?))
+    })
+    .await?;
+    call.warnings.extend(responses.warnings);
+    let (mut queues, mut send_rate, mut groups) = (Vec::new(), 0.0, BTreeSet::new());
+    for (stats, consumers) in responses.by_group.into_values() {
+        send_rate += stats.topic_put_tps;
+        groups.extend(consumers.group_list);
+        queues.extend(stats.offset_table.into_iter().map(|(queue, offsets)| {
+            json!({
+                "brokerName": queue.broker_name, "queueId": queue.queue_id, "minOffset": offsets.min_offset,
+                "maxOffset": offsets.max_offset, "lastStoredAt": offsets.last_update_timestamp,
+            })
+        }));
+    }
+    if groups.len() > GROUPS_SHOWN_MAX {
+        call.warnings.push(format!("showing {GROUPS_SHOWN_MAX} of {} consumer groups", groups.len()));
+    }
+    let groups: Vec<_> = stream::iter(groups.iter().take(GROUPS_SHOWN_MAX))
+        .map(|group| consumer(&session, &brokers, group, &name))
+        .buffered(CONCURRENT_GROUPS_MAX)
+        .collect()
+        .await;
+    Ok(json!({ "name": name, "sendRate": send_rate, "queues": queues, "groups": groups }))
+}
+
+/// Returns the progress of a group in a topic. The figures are null unless every broker group reports them.
+async fn consumer(session: &Session, brokers: &[BrokerData], group: &Group, topic: &Topic) -> Value {
+    let stats = async |brokers: &BrokerData| {
+        on_any(brokers, |address| consume_stats_at(session, address, group, Some(topic))).await
+    };
+    let complete = query_groups(brokers, stats).await.ok().filter(|responses| responses.warnings.is_empty());
+    let progress = complete.map(|responses| Progress::of(responses.by_group.values()));
+    json!({
+        "name": group, "lag": progress.map(|progress| progress.lag),
+        "consumeRate": progress.map(|progress| progress.consume_rate),
+    })
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct NewTopic {
+    name: Topic,
+    /// Per broker group.
+    queues: u32,
+    /// Required if the name server knows several clusters.
+    cluster: Option<String>,
+}
+
+/// Creates a topic on each group of a cluster that lacks it. An existing topic is never changed, because fewer queues
+/// would hide messages.
+pub(super) async fn create(call: &mut Call, NewTopic { name, queues, cluster }: NewTopic) -> Result<Value> {
+    name.check()?;
+    if !(1..=QUEUES_MAX).contains(&queues) {
+        return Err(Error::bad_request(format!("queues is {queues}; use 1 to {QUEUES_MAX}")));
+    }
+    let session = call.session();
+    let mut groups = groups_of_cluster(&session, cluster.as_deref()).await?;
+    let existing = match session.route(&name).await {
+        Ok(route) => route.queue_datas,
+        Err(error) if is_refused(&error, ResponseCode::TopicNotExist) => Vec::new(),
+        Err(error) => return Err(error.into()),
+    };
+    groups.retain(|group| existing.iter().all(|queues| queues.broker_name != group.broker_name));
+    if groups.is_empty() {
+        let message = format!("topic {name} already exists; use mqadmin updateTopic to change it");
+        return Err(Error::new(StatusCode::CONFLICT, message));
+    }
+    let config = TopicConfig::new(name, queues, Perm::READ_WRITE);
+    let created =
+        query_groups(&groups, async |group: &BrokerData| put_topic(&session, master(group)?, &config).await)
+            .await?;
+    let broker_names: Vec<_> = created.by_group.into_keys().collect();
+    if !created.warnings.is_empty() {
+        let (done, failed) = (broker_names.join(", "), created.warnings.join("; "));
+        return Err(Error::of_call(None, format!("created only on {done}; repeat the request. {failed}")));
+    }
+    Ok(json!({ "name": config.topic_name, "brokerNames": broker_names }))
+}
+
+async fn groups_of_cluster(session: &Session, cluster: Option<&str>) -> Result<Vec<BrokerData>> {
+    let mut groups = broker_groups(session).await?;
+    let clusters: BTreeSet<_> = groups.iter().map(|group| group.cluster.clone()).collect();
+    if !cluster.map_or(clusters.len() == 1, |cluster| clusters.contains(cluster)) {
+        let known = Vec::from_iter(clusters).join(", ");
+        return Err(Error::bad_request(format!("cluster must be one of: {known}")));
+    }
+    groups.retain(|group| cluster.is_none_or(|cluster| cluster == group.cluster));
+    Ok(groups)
+}

@@ -1,0 +1,63 @@
+// The client of the JSON API. The response types are in types.d.ts.
+
+import { queryString } from "./dom.js";
+
+export class ApiError extends Error {
+  /**
+   * @param {number} status The HTTP status, or 0 if the console did not respond.
+   * @param {string} message
+   */
+  constructor(status, message) {
+    super(message);
+    this.status = status;
+  }
+}
+
+/**
+ * @template {keyof import("./types").Queries} P
+ * @param {P} path
+ * @param {import("./dom.js").Parameters} parameters
+ * @returns {Promise<import("./types").Queries[P] & import("./types").Warnings>}
+ */
+export function get(path, parameters = {}) {
+  return request(path, queryString(parameters), {});
+}
+
+/**
+ * @template {keyof import("./types").Actions} P
+ * @param {P} path
+ * @param {object} body
+ * @returns {Promise<import("./types").Actions[P]>}
+ */
+export function post(path, body) {
+  const headers = { "Content-Type": "application/json" };
+  return request(path, "", { method: "POST", headers, body: JSON.stringify(body) });
+}
+
+export function signOut() {
+  return request("session", "", { method: "DELETE" });
+}
+
+/**
+ * @param {string} path
+ * @param {string} query
+ * @param {RequestInit} options
+ */
+async function request(path, query, options) {
+  const response = await fetch(`api/${path}${query}`, options).catch(() => {
+    const outcome = options.method ? " The action may have been applied." : "";
+    throw new ApiError(0, `The console does not respond. Check that it is running.${outcome}`);
+  });
+  const body = await response.json().catch(() => null);
+  if (response.ok && body) return body;
+  if (response.status === 401 && path !== "session") dispatchEvent(new Event("signedout"));
+  throw new ApiError(
+    response.status,
+    body?.error ?? `Unexpected response with HTTP status ${response.status}`,
+  );
+}
+
+/** @param {unknown} error */
+export function describe(error) {
+  return error instanceof Error ? error.message : String(error);
+}

@@ -1,0 +1,181 @@
+// Message search by time, key and ID, and sending.
+
+import { get, post } from "../api.js";
+import { confirmAction } from "../dialog.js";
+import { button, empty, field, fill, h, href, pageHeader, select } from "../dom.js";
+import { count, dateTime } from "../format.js";
+import { Cursors, contentColumns, storedColumn } from "../message-view.js";
+import { panel } from "../panel.js";
+import { table } from "../table.js";
+
+/** Brokers return at most this many messages for a key by default. */
+const KEY_MATCHES_MAX = 64;
+const SUGGESTION_DELAY_MS = 150;
+
+/** @param {import("../types").Visit} visit */
+export function messagesPage({ parameters, signal }) {
+  const timeInput = (/** @type {string} */ name) => {
+    const value = parameters.has(name) && dateTime(Number(parameters.get(name))).replace(" ", "T");
+    return h("input", { type: "datetime-local", step: 1, value });
+  };
+  const topic = h("input", {
+    required: true,
+    list: "topic-names",
+    spellcheck: "false",
+    value: parameters.get("topic") ?? "",
+  });
+  const mode = select(
+    [
+      ["time", "Time"],
+      ["key", "Key"],
+      ["id", "Message ID"],
+    ],
+    ["id", "key"].find((name) => parameters.has(name)),
+  );
+  const key = h("input", { required: true, value: parameters.get("key") ?? "" });
+  const id = h("input", { required: true, class: "id", value: parameters.get("id") ?? "" });
+  const [from, to] = [timeInput("from"), timeInput("to")];
+  const criteria = h("div", { class: "contents" });
+  function showCriteria() {
+    const range = [field("From", from), field("Before", to)];
+    if (mode.value === "id") fill(criteria, field("Message ID", id));
+    else fill(criteria, mode.value === "key" && field("Key", key), ...range);
+  }
+  mode.addEventListener("change", showCriteria);
+  showCriteria();
+
+  const results = h(
+    "div",
+    {},
+    empty("Choose a topic", "Without a time range, the search returns its newest messages."),
+  );
+  let searching = new AbortController();
+  function search() {
+    const used = (/** @type {HTMLInputElement} */ input) =>
+      criteria.contains(input) ? input.value.trim() : "";
+    const instant = (/** @type {HTMLInputElement} */ input) => used(input) && new Date(input.value).getTime();
+    const query = {
+      topic: topic.value.trim(),
+      id: used(id),
+      key: used(key),
+      from: instant(from),
+      to: instant(to),
+    };
+    history.replaceState(null, "", href("messages", query));
+    searching.abort();
+    searching = new AbortController();
+    fill(results, searchResults(query, AbortSignal.any([signal, searching.signal])));
+  }
+  const form = h(
+    "form",
+    { class: "card padded toolbar" },
+    field("Topic", topic),
+    topicSuggestions(topic),
+    field("Search by", mode),
+    criteria,
+    h("button", { class: "primary" }, "Search"),
+  );
+  form.addEventListener("submit", (event) => {
+    event.preventDefault();
+    search();
+  });
+  if (topic.value) search();
+
+  const send = button("Send message", () =>
+    sendMessage(topic.value.trim(), (name) => name === topic.value.trim() && !signal.aborted && search()),
+  );
+  return [
+    pageHeader("Messages", "Reading a message here changes no consumer's offset.", send),
+    form,
+    results,
+  ];
+}
+
+/**
+ * @param {import("../dom.js").Parameters} query
+ * @param {AbortSignal} signal
+ */
+function searchResults(query, signal) {
+  const cursors = new Cursors();
+  const results = panel({
+    signal,
+    load: () => get("messages", { ...query, cursor: cursors.current, limit: query.key && KEY_MATCHES_MAX }),
+    /** @returns {import("../dom.js").Child[]} */
+    render(page) {
+      if (page.items.length === 0)
+        return [empty("No messages found", "Check the topic and the search criteria.")];
+      const rows = table(page.items, [
+        storedColumn,
+        ...contentColumns,
+        { title: "Queue", class: "number", cell: (message) => String(message.queueId) },
+        { title: "Offset", class: "number", cell: (message) => count(message.queueOffset) },
+      ]);
+      const mayHaveMore = Boolean(query.key) && page.items.length >= KEY_MATCHES_MAX;
+      return [
+        mayHaveMore &&
+          h(
+            "div",
+            { class: "notice warn" },
+            "Only the newest matches are shown. Narrow the time range for older ones.",
+          ),
+        h("div", { class: "card" }, rows, cursors.pager(page, results.reload)),
+      ];
+    },
+  });
+  return results.element;
+}
+
+/**
+ * Returns a list that suggests topic names for an input as the user types.
+ * @param {HTMLInputElement} input
+ */
+function topicSuggestions(input) {
+  const suggestions = h("datalist", { id: "topic-names" });
+  let timer = 0;
+  let isAvailable = true;
+  async function suggest() {
+    try {
+      const { items } = await get("topics", { search: input.value, limit: 20 });
+      fill(suggestions, ...items.map((topic) => h("option", { value: topic.name })));
+    } catch {
+      // A user who may not list topics can still type a name.
+      isAvailable = false;
+    }
+  }
+  for (const event of ["focus", "input"]) {
+    input.addEventListener(event, () => {
+      clearTimeout(timer);
+      if (isAvailable) timer = setTimeout(suggest, SUGGESTION_DELAY_MS);
+    });
+  }
+  return suggestions;
+}
+
+/**
+ * @param {string} name The initial topic.
+ * @param {(topic: string) => void} done
+ */
+export function sendMessage(name, done) {
+  const topic = h("input", { required: true, value: name, spellcheck: "false" });
+  const tag = h("input", { placeholder: "Optional" });
+  const keys = h("input", { placeholder: "Optional, separated by spaces" });
+  const body = h("textarea", {
+    required: true,
+    rows: 6,
+    class: "mono",
+    spellcheck: "false",
+    autofocus: name !== "",
+  });
+  confirmAction({
+    title: "Send message",
+    effect: "Every consumer group that subscribes to the topic receives this message.",
+    fields: [field("Topic", topic), field("Tag", tag), field("Keys", keys), field("Body", body)],
+    confirm: "Send",
+    async run() {
+      const message = { topic: topic.value.trim(), tag: tag.value, keys: keys.value, body: body.value };
+      const { msgId, sendStatus } = await post("messages", message);
+      done(message.topic);
+      return sendStatus === "SEND_OK" ? `Sent ${msgId}` : `Sent ${msgId} with status ${sendStatus}`;
+    },
+  });
+}
