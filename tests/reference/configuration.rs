@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::mem;
 
-use quorate::config::{BrokerConfig, NamesrvConfig, Settings, is_shared};
+use quorate::config::{BrokerConfig, Error, Loaded, NamesrvConfig, Settings, is_shared};
 use serde_json::{Map, Value};
 
 use super::{anchor, check_page, table_header, table_row};
@@ -128,7 +128,7 @@ fn tables<T: Settings>(sections: &[Section]) -> String {
 }
 
 fn update<T: Settings>(key: &str) -> &'static str {
-    if T::BLACK_LIST.contains(&key) {
+    if matches!(Loaded::of(T::default()).with_changes(&format!("{key}=")), Err(Error::BlackListed(_))) {
         "rejected"
     } else if T::AT_START.contains(&key) {
         "restart"

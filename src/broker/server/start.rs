@@ -12,6 +12,7 @@ use super::open::open;
 use super::raft_settings::{dledger_log, flush_mode};
 use super::running::Running;
 use super::tasks::{popped, spawn_tasks};
+use crate::audit::AuditLog;
 use crate::auth::AccessControl;
 use crate::broker::api::remoting::service::{BrokerService, Port};
 use crate::broker::clients::idempotence::Idempotence;
@@ -62,6 +63,7 @@ pub(super) async fn start_reporting(
         return Err(StartError::DledgerLog(log));
     }
     let access = AccessControl::open(&config, &disk).map_err(StartError::Unsupported)?;
+    AuditLog::check_path(&config.audit_log_path, &disk).map_err(StartError::Unsupported)?;
     let acceptor = Acceptor::new(config.tls(), &disk).map_err(tls_failed)?;
     let outgoing = ClientSecurity {
         credentials: access.internal_credentials(),
