@@ -8,6 +8,7 @@ mod bench;
 mod broker_admin;
 mod command_line;
 mod compat;
+mod console;
 mod consumers;
 mod demo;
 mod dledger;
