@@ -17,6 +17,7 @@ Commands:
   namesrv   Run a name server (same as mqnamesrv)
   broker    Run one or more brokers (same as mqbroker)
   gateway   Run a gateway that gives clients fast failover
+  console   Run a web console and a JSON API for a cluster
   mqadmin   Inspect and administer a cluster (same as mqadmin)
   help      Print this help
 
@@ -43,6 +44,7 @@ fn main() -> ExitCode {
         Some("up") => quorate::admin::up::main(args),
         Some("demo") => quorate::admin::demo::main(args),
         Some("bench") => quorate::admin::bench::main(args),
+        Some("console") => quorate::admin::console::main(args),
         Some("namesrv") => quorate::namesrv::run_main(args),
         Some("broker") => quorate::broker::run_main(args),
         Some("gateway") => quorate::gateway::run_main(args),
