@@ -37,9 +37,12 @@ const EDGES: [(&str, &[&str]); 18] = [
             "tls",
         ],
     ),
-    ("gateway", &["config", "env", "http", "message", "metrics", "model", "remoting", "tls"]),
+    ("gateway", &["auth", "config", "env", "http", "message", "metrics", "model", "remoting", "tls"]),
     ("namesrv", &["config", "env", "http", "metrics", "model", "remoting", "tls"]),
-    ("admin", &["config", "env", "http", "message", "model", "remoting", "replication", "store", "tls"]),
+    (
+        "admin",
+        &["auth", "config", "env", "http", "message", "model", "remoting", "replication", "store", "tls"],
+    ),
 ];
 
 /// Words that may not stand in a module's code.
