@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 /// Each module with all others that it uses.
-const EDGES: [(&str, &[&str]); 18] = [
+const EDGES: [(&str, &[&str]); 19] = [
     ("model", &[]),
     ("env", &[]),
     ("fields", &[]),
@@ -14,14 +14,16 @@ const EDGES: [(&str, &[&str]); 18] = [
     ("filter", &["message"]),
     ("http", &["env", "tls"]),
     ("tls", &["config", "env"]),
-    ("remoting", &["fields", "metrics", "model", "tls"]),
+    ("remoting", &["config", "fields", "metrics", "model", "tls"]),
     ("auth", &["config", "env", "model", "remoting"]),
+    ("audit", &["auth", "config", "env", "metrics", "remoting"]),
     ("metadata", &["auth", "env", "model", "remoting"]),
     ("store", &["env", "filter", "message", "metrics", "model"]),
     ("replication", &["config", "env", "filter", "message", "metadata", "metrics", "model", "store", "tls"]),
     (
         "broker",
         &[
+            "audit",
             "auth",
             "config",
             "env",
@@ -38,7 +40,7 @@ const EDGES: [(&str, &[&str]); 18] = [
         ],
     ),
     ("gateway", &["auth", "config", "env", "http", "message", "metrics", "model", "remoting", "tls"]),
-    ("namesrv", &["config", "env", "http", "metrics", "model", "remoting", "tls"]),
+    ("namesrv", &["audit", "auth", "config", "env", "http", "metrics", "model", "remoting", "tls"]),
     (
         "admin",
         &["auth", "config", "env", "http", "message", "model", "remoting", "replication", "store", "tls"],
