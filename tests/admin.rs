@@ -120,3 +120,29 @@ fn errors_do_not_echo_control_characters() {
         assert!(!output.status.success() && !printed.contains(['\x1b', '\r']), "{printed:?}");
     }
 }
+
+#[test]
+fn bash_completes_commands_and_options() {
+    let script = r#"
+        source <("$MQADMIN" completion bash)
+        source <("$QUORATE" completion bash)
+        try() {
+            COMP_WORDS=("$@") COMP_CWORD=$(($# - 1))
+            "_$1" "$1" "${COMP_WORDS[-1]}" "${COMP_WORDS[-2]}"
+            echo "${COMPREPLY[*]}"
+        }
+        try mqadmin reset
+        try mqadmin statsAll --a
+        try quorate gate
+        try quorate up --repl
+        try quorate mqadmin statsAll --output j
+    "#;
+    let output = Command::new("bash")
+        .args(["-c", script])
+        .env("MQADMIN", env!("CARGO_BIN_EXE_mqadmin"))
+        .env("QUORATE", env!("CARGO_BIN_EXE_quorate"))
+        .output()
+        .unwrap();
+    let expected = "resetOffsetByTime\n--activeTopic\ngateway\n--replicas\njson\n";
+    assert_eq!((text(&output.stdout).as_str(), text(&output.stderr).as_str()), (expected, ""));
+}

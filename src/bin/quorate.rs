@@ -1,5 +1,8 @@
 //! The front door: one executable for a newcomer, `quorate up` first of all.
 
+#[path = "quorate/completion.rs"]
+mod completion;
+
 use std::ffi::OsString;
 use std::io::Write;
 use std::path::Path;
@@ -11,15 +14,16 @@ Quorate: a Raft-replicated message broker for Apache RocketMQ clients
 Usage: quorate <COMMAND> [OPTIONS]
 
 Commands:
-  up        Start a local cluster: a name server and a replicated broker group
-  demo      Kill a leader under load and verify that no acknowledged message is lost
-  bench     Measure the throughput and latency of a cluster
-  namesrv   Run a name server (same as mqnamesrv)
-  broker    Run one or more brokers (same as mqbroker)
-  gateway   Run a gateway that gives clients fast failover
-  console   Run a web console and a JSON API for a cluster
-  mqadmin   Inspect and administer a cluster (same as mqadmin)
-  help      Print this help
+  up          Start a local cluster: a name server and a replicated broker group
+  demo        Kill a leader under load and verify that no acknowledged message is lost
+  bench       Measure the throughput and latency of a cluster
+  namesrv     Run a name server (same as mqnamesrv)
+  broker      Run one or more brokers (same as mqbroker)
+  gateway     Run a gateway that gives clients fast failover
+  console     Run a web console and a JSON API for a cluster
+  mqadmin     Inspect and administer a cluster (same as mqadmin)
+  completion  Print a shell completion script
+  help        Print this help
 
 Run 'quorate <COMMAND> --help' for the options of a command.
 ";
@@ -49,6 +53,7 @@ fn main() -> ExitCode {
         Some("broker") => quorate::broker::run_main(args),
         Some("gateway") => quorate::gateway::run_main(args),
         Some("mqadmin") => quorate::admin::main(args),
+        Some("completion") => completion::main(args),
         Some("help" | "-h" | "--help") => print(HELP, ExitCode::SUCCESS),
         Some("-V" | "--version") => {
             print(concat!("quorate ", env!("CARGO_PKG_VERSION"), "\n"), ExitCode::SUCCESS)
