@@ -150,6 +150,10 @@ impl Cluster {
                 format!("dLegerPeers={}", peers.join(";")),
                 format!("dLegerSelfId=n{id}"),
                 "raftLeaveWaitMs=200".to_owned(),
+                // A loaded machine must not depose a leader.
+                "raftHeartbeatIntervalMs=100".to_owned(),
+                "raftElectionTimeoutMinMs=1500".to_owned(),
+                "raftElectionTimeoutMaxMs=3000".to_owned(),
             ]);
         }
         let all: Vec<_> = all.iter().map(String::as_str).chain(settings.iter().copied()).collect();

@@ -3,7 +3,7 @@
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command as Process;
 
-use quorate::env::Disk;
+use quorate::env::{Clock, Disk};
 use quorate::remoting::body::TopicRouteData;
 use quorate::remoting::{Command, Language, RequestCode};
 use serde_json::json;
@@ -104,7 +104,9 @@ async fn a_transaction_check_reaches_only_producers_that_may_send_to_its_topic()
         assert_eq!(socket.ask(1, signed(user, heartbeat)).await.0.code, 0);
         producers.push(socket);
     }
-    store(&peer, Outgoing { properties: HALF, sys_flag: 4, ..Outgoing::default() }).await;
+    // The broker discards a transaction with an old born time instead of checking it.
+    let half = Outgoing { properties: HALF, sys_flag: 4, ..Outgoing::default() }.v2();
+    ok(&peer, ADMIN, half.with_field("g", Clock::system().now_ms().to_string())).await;
     // Each check picks a producer at random.
     for _ in 0..12 {
         let check = producers[1].receive().await.unwrap();
