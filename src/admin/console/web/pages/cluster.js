@@ -94,6 +94,8 @@ function groupCard(group) {
       badge(...(ROLES[replica.role] ?? [replica.role, "warn"])),
       replica.role === "OUTSIDE" && h("p", { class: "muted" }, replica.reason),
     );
+  const address = (/** @type {Replica} */ replica) =>
+    group.isRaft && !isReachable(replica) ? `${replica.address} (Raft)` : replica.address;
   /** @type {import("../table.js").Column<Replica>[]} */
   const progress = group.isRaft
     ? [
@@ -120,7 +122,7 @@ function groupCard(group) {
     table(group.replicas, [
       { title: group.isRaft ? "Replica" : "Broker ID", cell: (replica) => h("b", {}, replica.name) },
       { title: "Role", class: "role", cell: role },
-      { title: "Address", class: "mono nowrap", cell: (replica) => replica.address },
+      { title: "Address", class: "mono nowrap", cell: address },
       ...progress,
       { title: "Disk used", class: "number", cell: (replica) => percent(replica.diskUsedRatio) },
       { title: "Started", class: "number", cell: (replica) => dateTime(replica.startedAt) },

@@ -1,0 +1,145 @@
+"""A cluster started by `quorate up`, and the few requests that fill it with data."""
+
+import json
+import os
+import random
+import re
+import signal
+import socket
+import struct
+import subprocess
+import tempfile
+import time
+import uuid
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from typing import Any, TypeVar
+
+QUORATE = os.environ["QUORATE"]
+TIMEOUT_S = 90
+T = TypeVar("T")
+
+
+def wait(what: str, condition: Callable[[], T | None]) -> T:
+    deadline = time.monotonic() + TIMEOUT_S
+    while not (value := condition()):
+        if time.monotonic() > deadline:
+            raise TimeoutError(f"timed out waiting for {what}")
+        time.sleep(0.05)
+    return value
+
+
+def free_ports(count: int) -> int:
+    """Returns the first of `count` consecutive free ports below the ephemeral range."""
+    while True:
+        first = random.randrange(12000, 32000 - count)
+        try:
+            with ExitStack() as sockets:
+                for port in range(first, first + count):
+                    sockets.enter_context(socket.create_server(("127.0.0.1", port)))
+            return first
+        except OSError:
+            continue
+
+
+class Process:
+    """A `quorate` command that runs until `stop`."""
+
+    def __init__(self, log: Path, *arguments: str) -> None:
+        self.log = log
+        with log.open("w") as output:
+            self.process = subprocess.Popen([QUORATE, *arguments], stdout=output, stderr=subprocess.STDOUT)
+
+    def printed(self, pattern: str) -> str:
+        """Waits for a match in the output, and returns the group of the last one."""
+
+        def matches() -> list[str]:
+            if self.process.poll() is not None:
+                raise RuntimeError(f"quorate exited:\n{self.log.read_text()}")
+            return re.findall(pattern, self.log.read_text(), re.MULTILINE)
+
+        return wait(pattern, matches)[-1]
+
+    def stop(self) -> None:
+        self.process.terminate()
+        self.process.wait(TIMEOUT_S)
+
+
+class Cluster:
+    def __init__(self, cleanup: ExitStack, *arguments: str) -> None:
+        self.directory = Path(cleanup.enter_context(tempfile.TemporaryDirectory()))
+        self.data = self.directory / "data"
+        first = free_ports(32)
+        self.namesrv = f"127.0.0.1:{first + 31}"
+        self.broker_port = first + 2
+        ports = ["--namesrv-port", str(first + 31), "--broker-port", str(self.broker_port)]
+        settings = ["mappedFileSizeCommitLog=67108864", "raftLeaderWaitMs=5000"]
+        self.up = Process(self.directory / "up.log", "up", "--data", str(self.data), *ports, *arguments, *settings)
+        cleanup.callback(self.up.stop)
+        self.url = self.up.printed(r"^  console +(http\S+/)")
+
+    def mqadmin(self, *arguments: str) -> str:
+        credentials = self.data / "security/admin.yml"
+        options = ["--credentialsFile", str(credentials)] if credentials.exists() else []
+        command = [QUORATE, "mqadmin", *arguments, "-n", self.namesrv, *options]
+        return subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True, timeout=TIMEOUT_S).stdout
+
+    def create_topics(self, names: list[str], queues: int = 4) -> None:
+        file = self.directory / "topics.json"
+        file.write_text(json.dumps([{"topicName": name, "readQueueNums": queues, "writeQueueNums": queues} for name in names]))
+        self.mqadmin("updateTopicList", "-c", "DefaultCluster", "-f", str(file))
+        self.wait_for_route(names[-1])
+
+    def wait_for_route(self, topic: str) -> None:
+        wait(f"the route of {topic}", lambda: topic in self.mqadmin("topicList").split())
+
+    @contextmanager
+    def without(self, replica: str) -> Iterator[None]:
+        """Kills a replica, and pauses `quorate up` so that it restarts the replica only afterwards."""
+        pid = int(self.up.printed(rf"^ *{replica} .*pid (\d+)"))
+        self.up.process.send_signal(signal.SIGSTOP)
+        try:
+            os.kill(pid, signal.SIGKILL)
+            yield
+        finally:
+            self.up.process.send_signal(signal.SIGCONT)
+
+    def call(self, code: int, fields: dict[str, Any], body: bytes = b"") -> dict[str, str]:
+        """Sends one remoting request to the first broker, and returns the fields of the response."""
+        texts = {name: str(value) for name, value in fields.items()}
+        header = json.dumps({"code": code, "language": "JAVA", "version": 475, "opaque": 1, "flag": 0, "extFields": texts}).encode()
+        with socket.create_connection(("127.0.0.1", self.broker_port), TIMEOUT_S) as connection, connection.makefile("rb") as reader:
+            connection.sendall(struct.pack(">II", 4 + len(header) + len(body), len(header)) + header + body)
+            _, header_length = struct.unpack(">II", reader.read(8))
+            response = json.loads(reader.read(header_length))
+        if response["code"] != 0:
+            raise RuntimeError(f"request {code} failed: {response}")
+        return dict(response.get("extFields", {}))
+
+    def send(self, topic: str, body: bytes, queue: int = 0, **properties: str) -> str:
+        """Sends a message, and returns its offset ID."""
+        encoded = "".join(f"{name}\x01{value}\x02" for name, value in {"UNIQ_KEY": uuid.uuid4().hex.upper(), **properties}.items())
+        fields = {
+            "producerGroup": "test",
+            "topic": topic,
+            "defaultTopic": "TBW102",
+            "defaultTopicQueueNums": 4,
+            "queueId": queue,
+            "sysFlag": 0,
+            "bornTimestamp": int(time.time() * 1000),
+            "flag": 0,
+            "properties": encoded,
+        }
+        return self.call(10, fields, body)["msgId"]
+
+    def commit(self, group: str, topic: str, offset: int, queue: int = 0) -> None:
+        self.mqadmin("updateSubGroup", "-c", "DefaultCluster", "-g", group)
+        self.call(15, {"consumerGroup": group, "topic": topic, "queueId": queue, "commitOffset": offset})
+
+    def committed(self, group: str, topic: str) -> int:
+        return int(self.call(14, {"consumerGroup": group, "topic": topic, "queueId": 0})["offset"])
+
+    def dead_letter(self, group: str, offset_id: str) -> None:
+        self.call(36, {"group": group, "offset": int(offset_id[-16:], 16), "delayLevel": -1, "maxReconsumeTimes": 0})
+        self.wait_for_route(f"%DLQ%{group}")
