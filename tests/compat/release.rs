@@ -71,7 +71,9 @@ async fn open_group(fixture: &str, feature_level: u32) {
     let peers = format!("dLegerPeers={peers}");
     let mut replicas = [0, 1, 2].map(|id| {
         let (port, own) = (broker_port(), format!("dLegerSelfId=n{id}"));
-        let settings = manifest.settings(&["enableDLegerCommitLog=true", "dLegerGroup=broker-a"]);
+        // On a loaded machine, the leader can change while the stores are compared.
+        let patience = "raftLeaderWaitMs=8000";
+        let settings = manifest.settings(&["enableDLegerCommitLog=true", "dLegerGroup=broker-a", patience]);
         let mut process = broker_process(namesrv, port, &folder.path().join(format!("n{id}")), &settings);
         (
             ChildProcess::start("mqbroker", process.arg(&peers).arg(own).arg(users::INITIAL_USER)),
