@@ -63,12 +63,15 @@ spec:
           image: quorate
           imagePullPolicy: IfNotPresent
           command: [mqnamesrv]
+          args: [httpPort=5557]
           ports:
             - {name: namesrv, containerPort: 9876}
+            - {name: http, containerPort: 5557}
           livenessProbe:
-            tcpSocket: {port: namesrv}
+            httpGet: {path: /livez, port: http}
+            timeoutSeconds: 5
           readinessProbe:
-            tcpSocket: {port: namesrv}
+            httpGet: {path: /readyz, port: http}
           resources:
             requests: {cpu: 100m, memory: 128Mi}
             limits: {memory: 1Gi}

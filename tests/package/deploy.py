@@ -9,7 +9,6 @@ import json
 import os
 import re
 import shlex
-import socket
 import subprocess
 import sys
 import time
@@ -150,14 +149,6 @@ def http_probe(port: int, path: str) -> Callable[[Container], bool]:
     return probe
 
 
-def tcp_probe(port: int) -> Callable[[Container], bool]:
-    def probe(container: Container) -> bool:
-        with socket.socket() as connection:
-            return connection.connect_ex((container.ip, port)) == 0
-
-    return probe
-
-
 def compose_containers(image: Image) -> list[Container]:
     containers = []
     for name, service in yaml.safe_load(COMPOSE)["services"].items():
@@ -182,11 +173,8 @@ def pod(image: Image, stateful_set: dict[str, Any], index: int) -> Container:
     words = server["command"] + server.get("args", [])
     container.command = [re.sub(r"\$\((\w+)\)", lambda match: container.env[match[1]], word) for word in words]
     ports = {port["name"]: port["containerPort"] for port in server["ports"]}
-    for probe in (server["livenessProbe"], server["readinessProbe"]):
-        if get := probe.get("httpGet"):
-            container.probes.append(http_probe(ports[get["port"]], get["path"]))
-        else:
-            container.probes.append(tcp_probe(ports[probe["tcpSocket"]["port"]]))
+    for probe in (server["livenessProbe"]["httpGet"], server["readinessProbe"]["httpGet"]):
+        container.probes.append(http_probe(ports[probe["port"]], probe["path"]))
     return container
 
 
