@@ -18,7 +18,7 @@ const IOVECS_MAX: usize = 1024;
 /// A large file is synced after each so many bytes, so that a sync of the log never waits for more of it.
 const SYNC_STEP_BYTES: usize = 4 << 20;
 
-/// Logs, snapshots, metadata and config files can hold passwords, so only the owner may read a file that is written here.
+/// The mode of files that can hold passwords.
 const OWNER_ONLY: u32 = 0o600;
 
 /// Access to the file system. Clones share their faults.
@@ -26,6 +26,7 @@ const OWNER_ONLY: u32 = 0o600;
 pub struct Disk {
     faults: Option<Arc<Faults>>,
     threads: Threads,
+    is_private: bool,
 }
 
 /// A locked file; unlocked when dropped.
@@ -126,7 +127,7 @@ impl Disk {
 
     /// Returns the machine's disk with faults on top.
     pub fn faulty(faults: Arc<Faults>) -> Self {
-        Self { faults: Some(faults), threads: Threads::default() }
+        Self { faults: Some(faults), ..Self::default() }
     }
 
     /// Returns this disk, with other threads for the work on it.
@@ -139,7 +140,24 @@ impl Disk {
         &self.threads
     }
 
-    /// Opens a file for reading and writing; makes it if `create`. Never truncates. Removes the access of others.
+    /// Returns a disk on which only the owner can read the files that are opened for writing.
+    pub(crate) fn private(self) -> Self {
+        Self { is_private: true, ..self }
+    }
+
+    /// Removes the access of others from the existing files below a directory.
+    pub(crate) fn restrict_files(&self, directory: &Path) -> io::Result<()> {
+        for path in self.list(directory)? {
+            if path.is_dir() {
+                self.restrict_files(&path)?;
+            } else {
+                restrict(&path);
+            }
+        }
+        Ok(())
+    }
+
+    /// Opens a file for reading and writing; makes it if `create`. Never truncates.
     pub fn open(&self, path: &Path, create: bool) -> io::Result<File> {
         self.one_more_file()?;
         if let Some(faults) = &self.faults
@@ -148,21 +166,17 @@ impl Disk {
         {
             faults.create(path)?;
         }
-        let file = Self::open_private(
-            OpenOptions::new().read(true).write(true).create(create).truncate(false),
-            path,
-        )?;
+        let file =
+            self.open_with(OpenOptions::new().read(true).write(true).create(create).truncate(false), path)?;
         Ok(File { file, path: path.to_owned(), faults: self.faults.clone() })
     }
 
-    fn open_private(options: &mut OpenOptions, path: &Path) -> io::Result<fs::File> {
-        let file = options.mode(OWNER_ONLY).open(path)?;
-        let metadata = file.metadata()?;
-        if metadata.is_file() && metadata.permissions().mode() & 0o077 != 0 {
-            // This fails if another user owns the file or the file system has no modes. Its administrator decides then.
-            let _ = file.set_permissions(fs::Permissions::from_mode(OWNER_ONLY));
+    fn open_with(&self, options: &mut OpenOptions, path: &Path) -> io::Result<fs::File> {
+        if self.is_private {
+            restrict(path);
+            options.mode(OWNER_ONLY);
         }
-        Ok(file)
+        options.open(path)
     }
 
     /// Appends to a file without syncing it. Creates it, readable only by its owner, if it is absent.
@@ -189,7 +203,9 @@ impl Disk {
     /// renames, and syncs the folder. Blocks on two fsyncs.
     pub fn replace(&self, path: &Path, content: &[u8]) -> io::Result<()> {
         let temporary = with_suffix(path, ".tmp");
-        let file = self.open(&temporary, true)?;
+        // A private file stays private.
+        let disk = Self { is_private: self.is_private || is_shared(path) == Some(false), ..self.clone() };
+        let file = disk.open(&temporary, true)?;
         file.set_len(0)?;
         file.write_all_at(content, 0)?;
         file.sync_all()?;
@@ -197,7 +213,7 @@ impl Disk {
         match fs::read(path) {
             Ok(old) if old != content => {
                 let backup = with_suffix(path, ".bak");
-                Self::open_private(OpenOptions::new().write(true).create(true).truncate(true), &backup)?
+                disk.open_with(OpenOptions::new().write(true).create(true).truncate(true), &backup)?
                     .write_all(&old)?;
             }
             Ok(_) => {}
@@ -582,6 +598,19 @@ fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     PathBuf::from(name)
 }
 
+/// Returns whether others have access to a regular file.
+fn is_shared(path: &Path) -> Option<bool> {
+    let metadata = path.metadata().ok().filter(fs::Metadata::is_file)?;
+    Some(metadata.permissions().mode() & 0o077 != 0)
+}
+
+fn restrict(path: &Path) {
+    if is_shared(path) == Some(true) {
+        // This fails if another user owns the file or the file system has no modes. Its administrator decides then.
+        let _ = fs::set_permissions(path, fs::Permissions::from_mode(OWNER_ONLY));
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -617,9 +646,25 @@ mod tests {
     }
 
     #[test]
-    fn only_the_owner_can_read_new_files_backups_and_reopened_files() {
+    fn an_ordinary_disk_changes_no_mode_and_keeps_a_private_file_private() {
         let folder = tempfile::tempdir().unwrap();
         let (disk, path) = (Disk::real(), |name: &str| folder.path().join(name));
+        let mode = |name| path(name).metadata().unwrap().permissions().mode() & 0o777;
+        for (name, mode) in [("shared", 0o644), ("private", 0o600)] {
+            disk.open(&path(name), true).unwrap();
+            fs::set_permissions(path(name), fs::Permissions::from_mode(mode)).unwrap();
+        }
+        disk.open(&path("shared"), false).unwrap();
+        disk.replace(&path("private"), b"secret").unwrap();
+        assert_eq!(["shared", "private", "private.bak"].map(mode), [0o644, 0o600, 0o600]);
+        disk.restrict_files(folder.path()).unwrap();
+        assert_eq!(mode("shared"), 0o600);
+    }
+
+    #[test]
+    fn on_a_private_disk_only_the_owner_can_read_new_files_backups_and_reopened_files() {
+        let folder = tempfile::tempdir().unwrap();
+        let (disk, path) = (Disk::real().private(), |name: &str| folder.path().join(name));
         for name in ["old", "replaced", "replaced.bak", "replaced.tmp"] {
             disk.open(&path(name), true).unwrap();
             fs::set_permissions(path(name), fs::Permissions::from_mode(0o644)).unwrap();

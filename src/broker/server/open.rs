@@ -9,6 +9,7 @@ use super::error::{StartError, log_failed};
 use super::listen::listen_for_slaves;
 use super::peer_auth::peer_auth;
 use super::raft_settings::{flush_mode, group_settings};
+use crate::auth::AccessControl;
 use crate::broker::context::ha::{self, Ha};
 use crate::broker::context::peer_address;
 use crate::broker::context::store_config::{store_config, store_config_in_group};
@@ -72,6 +73,24 @@ pub(super) async fn open(
     let given = if in_group { PhysicalOffset(u64::MAX) } else { store.log().committed() };
     let slaves = Slaves::serve_with(store, port, ha::settings(config), given, auth).map_err(log_failed)?;
     Ok(((replication, Ha::Master(slaves)), metadata))
+}
+
+/// Returns a private disk if the store or the config file can hold passwords. Other stores keep their file modes, because a
+/// backup may run as another user.
+pub(super) fn protect_store(
+    config: &BrokerConfig,
+    access: &AccessControl,
+    disk: Disk,
+) -> Result<Disk, StartError> {
+    if !access.is_enabled() && access.users().is_empty() && config.cluster_secret.is_empty() {
+        return Ok(disk);
+    }
+    // Segments are restricted when they are opened.
+    for directory in ["config", "raft"].map(|name| config.store_path_root_dir.join(name)) {
+        disk.restrict_files(&directory)
+            .map_err(|error| log_failed(format!("cannot list {}: {error}", directory.display())))?;
+    }
+    Ok(disk.private())
 }
 
 /// An unexpected new store is the first sign of a wrong path or an unmounted disk.

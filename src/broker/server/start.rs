@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use super::error::{StartError, log_failed, tls_failed};
 use super::listen::{OPENS_SOON, listen, look_up, look_up_advertised, open_behind};
-use super::open::open;
+use super::open::{open, protect_store};
 use super::raft_settings::{dledger_log, flush_mode};
 use super::running::Running;
 use super::tasks::{popped, spawn_tasks};
@@ -63,6 +63,7 @@ pub(super) async fn start_reporting(
         return Err(StartError::DledgerLog(log));
     }
     let access = AccessControl::open(&config, &disk).map_err(StartError::Unsupported)?;
+    let disk = protect_store(&config, &access, disk)?;
     AuditLog::check_path(&config.audit_log_path, &disk).map_err(StartError::Unsupported)?;
     let acceptor = Acceptor::new(config.tls(), &disk).map_err(tls_failed)?;
     let outgoing = ClientSecurity {
