@@ -128,7 +128,8 @@ pub(super) const CASES: &[Case] = &[
     case(&[21], Grants(&[(AllTopics, "List")]), |_| fields("")),
     case(&[201], Grants(&[(AllGroups, "List")]), |_| fields("")),
 
-    case(&[222, 353], Grants(&[(Topic, "Update"), (Group, "Update")]), |_| fields("topic=T group=G")),
+    // A reset of an existing queue would wait for the consumer to pull.
+    case(&[222, 353], Grants(&[(Topic, "Update"), (Group, "Update")]), |_| fields("topic=T group=G queueId=9999")),
     case(&[314], Grants(&[(Topic, "Update"), (Group, "Update")]), |_| fields("topic=T srcGroup=G destGroup=G")),
     case(&[215], Grants(&[(Topic, "Delete")]), |_| fields("topic=T")),
     case(&[207], Grants(&[(Group, "Delete")]), |_| fields("groupName=G")),
