@@ -16,6 +16,7 @@ use super::access::{self, Access};
 use super::kv::{self, KvStore};
 use super::routes::{MinIdChange, RouteTable};
 use super::settings::Settings;
+use crate::auth::inner_credentials;
 use crate::config::{Loaded, NamesrvConfig};
 use crate::env::{Clock, Disk};
 use crate::remoting::header::NotifyMinBrokerIdChangeRequestHeader;
@@ -84,7 +85,8 @@ pub async fn start(config: Loaded<NamesrvConfig>, disk: Disk, clock: Clock) -> R
     let tls_failed = |error: tls::Error| StartError::Unsupported(format!("TLS: {error}"));
     let acceptor = Acceptor::new(config.tls(), &disk).map_err(tls_failed)?;
     let tls = Connector::if_enabled(config.tls(), &disk).map_err(tls_failed)?;
-    let client = ClientSecurity { credentials: None, tls }.client();
+    let credentials = inner_credentials(&config.inner_client_authentication_credentials);
+    let client = ClientSecurity { credentials: credentials.map_err(StartError::Unsupported)?, tls }.client();
     let access = Access::open(&config, &disk, &clock).map_err(StartError::Unsupported)?;
     let kv = open_kv(&config, &disk).await.map_err(|error| StartError::Kv(error.to_string()))?;
     let address = format!("{}:{}", config.bind_address, config.listen_port);

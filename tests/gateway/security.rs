@@ -1,14 +1,14 @@
 //! The gateway's own credentials, and the signatures and addresses of its clients.
 
 use quorate::env::Disk;
-use quorate::remoting::RequestCode::{GetRaftStatus, HeartBeat, SendMessageV2};
+use quorate::remoting::RequestCode::{GetRaftStatus, GetRouteinfoByTopic, HeartBeat, SendMessageV2};
 use quorate::remoting::signature::{Credentials, sign, verify};
 use quorate::remoting::{Command, ResponseCode};
 use tempfile::TempDir;
 
 use super::Gateway;
 use super::mock::{GROUP, Mock, MockGroup};
-use crate::harness::{Consumer, Outgoing, PATIENCE, Socket, free_port, wait};
+use crate::harness::{Consumer, Outgoing, PATIENCE, Peer, Processes, Socket, free_port, request, wait};
 use crate::http::get;
 
 /// Returns a credentials file for the user `gateway`, and its directory.
@@ -101,5 +101,34 @@ async fn probes_are_signed_and_their_rejection_shows_in_the_log_and_in_readiness
         client.send(1, Outgoing::default().v2()).await;
         wait("ready", async || readiness(200).await).await;
         assert!(!gateway.process.output().contains("hunter2"));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_broker_with_authentication_serves_signed_clients_through_a_gateway() {
+    let (file, _folder) = credentials_file();
+    let cluster = Processes::start(&[
+        "authenticationEnabled=true",
+        r#"initAuthenticationUser={"username":"admin","password":"secret"}"#,
+        r#"innerClientAuthenticationCredentials={"accessKey":"gateway","secretKey":"hunter2"}"#,
+    ]);
+    let namesrv = cluster.namesrv_addr.to_string();
+    wait("the registration", async || {
+        let lookup = request(GetRouteinfoByTopic, &[("topic", "TBW102")]);
+        (Peer::new(&namesrv).call(lookup).await.code == 0).then_some(())
+    })
+    .await;
+    for options in [&[][..], &["--credentials-file", &file][..]] {
+        let mut gateway = Gateway::start(&namesrv, &[&["--leader-wait-ms", "20000"], options].concat());
+        let client = Peer::new(&gateway.route("TBW102", GROUP).await[&0]);
+        let mut send = Outgoing { body: b"signed", ..Outgoing::default() }.v2();
+        assert_eq!(client.call(send.clone()).await.response_code(), Some(ResponseCode::NoPermission));
+        sign(&mut send, &Credentials::new("admin", "secret"));
+        client.ok(send).await;
+        if options.is_empty() {
+            gateway.process.wait_for_line("it has no credentials", PATIENCE);
+        } else {
+            assert!(!gateway.process.output().contains("rejects the gateway's probes"));
+        }
     }
 }
