@@ -18,12 +18,14 @@ use crate::harness::*;
 use crate::http::{get, sample};
 
 /// Metrics on a free port, and timeouts that a loaded machine does not exceed.
-const EXPORTING: [&str; 5] = [
+const EXPORTING: [&str; 6] = [
     "metricsExporterType=PROM",
     "metricsPromExporterPort=0",
     "raftElectionTimeoutMinMs=500",
     "raftElectionTimeoutMaxMs=2000",
     "raftLeaderWaitMs=8000",
+    // Open transactions are counted from the first check on.
+    "transactionCheckInterval=1000",
 ];
 
 /// A name server, a Raft group, a master with a slave and a gateway, all of which serve metrics.
@@ -49,11 +51,15 @@ impl Monitored {
         servers[0].wait_for_line("boot success", PATIENCE);
         group.register_at(namesrv);
         group.start_all().await;
-        for (name, role) in [("master", "brokerRole=ASYNC_MASTER"), ("slave", "brokerRole=SLAVE")] {
-            let own = ["brokerName=broker-b", "brokerId=1", role, "mappedFileSizeCommitLog=1048576"];
+        let ports = [broker_port(), broker_port()];
+        let master = format!("haMasterAddress=127.0.0.1:{}", ports[0] + 1);
+        for (name, role, port) in
+            [("master", "brokerRole=ASYNC_MASTER", ports[0]), ("slave", "brokerRole=SLAVE", ports[1])]
+        {
+            let own = ["brokerName=broker-b", "brokerId=1", role, &master, "mappedFileSizeCommitLog=1048576"];
             servers.push(start_broker(
                 namesrv,
-                broker_port(),
+                port,
                 &folder.join(name),
                 &[&own[..], &EXPORTING[..]].concat(),
             ));
