@@ -4,6 +4,7 @@
 //!
 //! Exit codes: 0 all was done, 1 a peer refused or could not be reached, 2 the command line is wrong.
 
+mod acl;
 mod allocate;
 pub mod bench;
 mod broker;
@@ -56,6 +57,7 @@ mod topic;
 mod trace;
 pub mod up;
 mod upgrade;
+mod user;
 
 use std::any::TypeId;
 use std::ffi::OsString;
@@ -65,11 +67,12 @@ use std::process::ExitCode;
 use anyhow::{Context as _, Result};
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::error::ErrorKind;
-use clap::{Arg, ArgMatches, FromArgMatches, Parser, Subcommand, value_parser};
+use clap::{Arg, ArgMatches, Args as _, FromArgMatches, Parser, Subcommand, value_parser};
 
 pub use output::Format;
 use output::{Output, escape};
 use session::Session;
+use session::access::AccessOptions;
 
 /// The commands. A doc comment is what `mqadmin` lists, the variant's type has the options.
 #[derive(Debug, Subcommand)]
@@ -141,6 +144,30 @@ enum Command {
     Doctor(doctor::Doctor),
     #[command(flatten)]
     More(commands::Command),
+    /// Create a user
+    CreateUser(user::CreateUser),
+    /// Change the password, type or status of a user
+    UpdateUser(user::UpdateUser),
+    /// Delete a user and its ACL
+    DeleteUser(user::DeleteUser),
+    /// Show a user
+    GetUser(user::GetUser),
+    /// List users
+    ListUser(user::ListUser),
+    /// Copy users from one broker to another
+    CopyUser(user::CopyUser),
+    /// Allow or deny a user actions on resources
+    CreateAcl(acl::PutAcl),
+    /// Replace the entries of a user's ACL for the given resources
+    UpdateAcl(acl::PutAcl),
+    /// Delete a user's ACL, or its entries for the given resources
+    DeleteAcl(acl::DeleteAcl),
+    /// Show a user's ACL
+    GetAcl(acl::GetAcl),
+    /// List ACLs
+    ListAcl(acl::ListAcl),
+    /// Copy ACLs from one broker to another
+    CopyAcl(acl::CopyAcl),
     /// Show the role, term and replication progress of Raft replicas
     RaftStatus(raft::RaftStatusOf),
     /// Add a replica to a Raft group
@@ -197,6 +224,18 @@ impl Command {
             Self::Health(command) => command.run(session, out).await,
             Self::Doctor(command) => command.run(session, out).await,
             Self::More(command) => command.run(session, out).await,
+            Self::CreateUser(command) => command.run(session, out).await,
+            Self::UpdateUser(command) => command.run(session, out).await,
+            Self::DeleteUser(command) => command.run(session, out).await,
+            Self::GetUser(command) => command.run(session, out).await,
+            Self::ListUser(command) => command.run(session, out).await,
+            Self::CopyUser(command) => command.run(session, out).await,
+            Self::CreateAcl(command) => command.create(session, out).await,
+            Self::UpdateAcl(command) => command.update(session, out).await,
+            Self::DeleteAcl(command) => command.run(session, out).await,
+            Self::GetAcl(command) => command.run(session, out).await,
+            Self::ListAcl(command) => command.run(session, out).await,
+            Self::CopyAcl(command) => command.run(session, out).await,
             Self::RaftStatus(command) => command.run(session, out).await,
             Self::AddPeer(command) => command.run(session, out).await,
             Self::RemovePeer(command) => command.run(session, out).await,
@@ -247,7 +286,13 @@ async fn run(args: Vec<OsString>, out: &mut dyn Write, err: &mut dyn Write, is_t
             return USAGE;
         }
     };
-    let session = Session::new(&parsed.namesrv);
+    let session = match parsed.access.load() {
+        Ok(security) => Session::new(&parsed.namesrv).with_security(security),
+        Err(error) => {
+            let _ = writeln!(err, "mqadmin: {error:#}");
+            return FAILED;
+        }
+    };
     let mut output = Output::new(parsed.format, out).on_terminal(is_terminal);
     if let Err(error) = parsed.command.run(&session, &mut output).await {
         output.problem(&error);
@@ -262,6 +307,7 @@ async fn run(args: Vec<OsString>, out: &mut dyn Write, err: &mut dyn Write, is_t
 
 struct Parsed {
     namesrv: String,
+    access: AccessOptions,
     format: Format,
     command: Command,
 }
@@ -295,8 +341,10 @@ fn parse(args: Vec<OsString>) -> Result<Parsed, Stop> {
         _ => Stop::Usage(error.to_string()),
     })?;
     let command = Command::from_arg_matches(&matches).map_err(|error| Stop::Usage(error.to_string()))?;
-    let (namesrv, format) = common(matches.subcommand().map_or(&matches, |(_, options)| options));
-    Ok(Parsed { namesrv, format, command })
+    let options = matches.subcommand().map_or(&matches, |(_, options)| options);
+    let (namesrv, format) = common(options);
+    let access = AccessOptions::from_arg_matches(options).map_err(|error| Stop::Usage(error.to_string()))?;
+    Ok(Parsed { namesrv, access, format, command })
 }
 
 /// Returns the parser: every command has `-n` and `--output`, and `-o` for it where `-o` is not its own.
@@ -316,6 +364,12 @@ fn parser() -> clap::Command {
         command
             .arg(namesrv.help("Name server addresses [default: $NAMESRV_ADDR]"))
             .arg(output.help("Output format [default: table]"))
+            .args(
+                AccessOptions::augment_args(clap::Command::new(""))
+                    .get_arguments()
+                    .cloned()
+                    .map(|arg| arg.display_order(1000)),
+            )
             .args_override_self(true)
             .mut_args(boolean_in_any_case)
     })
