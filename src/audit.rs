@@ -129,6 +129,24 @@ impl AuditLog {
         if self.0.is_audit_only { Ok(()) } else { Err(denied) }
     }
 
+    /// Records a connection to a replication port whose peer did not authenticate. `port` takes the place of the request.
+    pub(crate) fn deny_peer(&self, port: &'static str, source: SocketAddr, reason: &str) {
+        let throttle = &self.0.stages[Stage::Authentication as usize].throttle;
+        let admitted = lock(throttle).admit((port, source.ip(), reason), self.0.clock.instant());
+        if let Some(suppressed) = admitted {
+            self.write(&Event {
+                time: self.time(),
+                event: if self.0.is_audit_only { "would_deny" } else { "denied" },
+                request: port,
+                user: None,
+                source,
+                detail: reason,
+                result: None,
+                suppressed: (suppressed > 0).then_some(suppressed),
+            });
+        }
+    }
+
     /// Adds the metrics of access control to a page.
     pub(crate) fn collect(&self, labels: &Labels, page: &mut Page) {
         for stage in Stage::ALL {
@@ -154,9 +172,8 @@ impl AuditLog {
     }
 
     fn event<'a>(&self, event: &'static str, subject: Subject<'a>, detail: &'a str) -> Event<'a> {
-        let time = jiff::Timestamp::from_millisecond(self.0.clock.now_ms()).unwrap_or_default();
         Event {
-            time: format!("{time:.3}"),
+            time: self.time(),
             event,
             request: subject.request.name(),
             user: subject.user,
@@ -165,6 +182,10 @@ impl AuditLog {
             result: None,
             suppressed: None,
         }
+    }
+
+    fn time(&self) -> String {
+        format!("{:.3}", jiff::Timestamp::from_millisecond(self.0.clock.now_ms()).unwrap_or_default())
     }
 
     fn write(&self, event: &Event<'_>) {

@@ -50,9 +50,7 @@ impl Child {
     pub(super) fn start(program: Program) -> Result<Self> {
         let Program { name, executable, args, variables, log } = program;
         let is_secret = |arg: &OsString| {
-            arg.to_string_lossy()
-                .split_once('=')
-                .is_some_and(|(key, _)| config::is_security_key(key.trim()) || key.ends_with("Password"))
+            arg.to_string_lossy().split_once('=').is_some_and(|(key, _)| may_be_secret(key.trim()))
         };
         let (secrets, args): (Vec<_>, Vec<_>) = args.into_iter().partition(is_secret);
         let secrets: Vec<_> = secrets.iter().map(|setting| setting.to_string_lossy()).collect();
@@ -158,6 +156,10 @@ impl End {
         }
         report
     }
+}
+
+fn may_be_secret(key: &str) -> bool {
+    key.ends_with("Password") || (config::is_security_key(key) && !key.contains("Path"))
 }
 
 async fn copy(mut output: impl AsyncRead + Unpin, mut log: Log) -> Log {

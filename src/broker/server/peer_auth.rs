@@ -1,18 +1,13 @@
 //! Derives the protection of the Raft port and the HA port from the configuration.
 
 use std::io;
-use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::sync::Arc;
 
-use tokio::time::Instant;
-
+use crate::audit::AuditLog;
 use crate::auth::inner_credentials;
 use crate::config::{BrokerConfig, Loaded};
-use crate::env::lock;
+use crate::env::{Clock, Disk};
 use crate::replication::{Denial, PeerAuth, PeerPolicy, Port};
-
-const WINDOW: Duration = Duration::from_secs(60);
-const DENIALS_PER_WINDOW: usize = 64;
 
 /// Returns `None` if the ports are open: the broker has neither access control nor a `clusterSecret`.
 pub(super) fn peer_auth(config: &Loaded<BrokerConfig>) -> io::Result<Option<Arc<PeerAuth>>> {
@@ -27,34 +22,25 @@ pub(super) fn peer_auth(config: &Loaded<BrokerConfig>) -> io::Result<Option<Arc<
         secrets.extend(inner.as_ref().map(|inner| inner.secret_key.expose()));
     }
     let listed = config.allowed_slave_networks();
+    // A log of its own, so that a flood of denied requests cannot suppress these events.
+    let audit =
+        AuditLog::new(&config.audit_log_path, config.auth_audit_only, &Disk::real(), &Clock::system());
     let policy = PeerPolicy {
         secrets,
         enforces: !config.auth_audit_only,
         encrypts: config.tls().is_client_enabled(),
         is_listed: Box::new(move |address| listed.contains(address)),
-        report: Box::new(reporter()),
+        report: Box::new(move |denial: Denial| report(&audit, &denial)),
     };
     PeerAuth::new(policy).map(Some)
 }
 
-/// Logs each different denial once per [`WINDOW`], because peers reconnect many times a second.
-fn reporter() -> impl Fn(Denial) + Send + Sync {
-    let logged = Mutex::new((Instant::now(), Vec::new()));
-    move |Denial { port, peer, reason, enforced }| {
-        let (since, seen) = &mut *lock(&logged);
-        if since.elapsed() >= WINDOW {
-            (*since, *seen) = (Instant::now(), Vec::new());
+fn report(audit: &AuditLog, denial: &Denial) {
+    let (port, remedy) = match denial.port {
+        Port::Raft => ("RAFT_CONNECTION", "configure the same secret on all replicas"),
+        Port::Ha => {
+            ("HA_CONNECTION", "configure the same secret on the slave, or list it in haAllowedSlaves")
         }
-        let key = (port, peer.ip(), reason);
-        if seen.len() >= DENIALS_PER_WINDOW || seen.contains(&key) {
-            return;
-        }
-        seen.push(key);
-        let (port, remedy) = match port {
-            Port::Raft => ("Raft", "configure the same secret on all replicas"),
-            Port::Ha => ("HA", "configure the same secret on the slave, or list it in haAllowedSlaves"),
-        };
-        let event = if enforced { "denied" } else { "would_deny" };
-        tracing::warn!(target: "audit", event, port, source = %peer, "{reason}; {remedy}");
-    }
+    };
+    audit.deny_peer(port, denial.peer, &format!("{}; {remedy}", denial.reason));
 }

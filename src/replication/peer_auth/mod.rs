@@ -53,8 +53,6 @@ pub(crate) struct Denial {
     pub(crate) port: Port,
     pub(crate) peer: SocketAddr,
     pub(crate) reason: &'static str,
-    /// False if the peer was admitted anyway.
-    pub(crate) enforced: bool,
 }
 
 /// How a broker protects its ports.
@@ -185,7 +183,7 @@ impl PeerAuth {
             "the peer did not prove the cluster secret"
         };
         if !is_listed {
-            (self.report)(Denial { port, peer, reason, enforced: self.enforces });
+            (self.report)(Denial { port, peer, reason });
         }
         Ok(tolerates.then_some(link))
     }

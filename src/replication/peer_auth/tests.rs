@@ -9,6 +9,8 @@ use tokio::task::JoinHandle;
 use super::*;
 
 const SOON: Duration = Duration::from_secs(20);
+const NO_PROOF: &str = "the peer did not prove the cluster secret";
+const OTHER_SECRET: &str = "the peer has another cluster secret";
 
 type Denials = Arc<Mutex<Vec<Denial>>>;
 
@@ -48,8 +50,8 @@ impl Echo {
         ping(Link::Plain(TcpStream::connect(&self.address).await?)).await
     }
 
-    fn enforced(&self) -> Vec<bool> {
-        self.denials.lock().unwrap().iter().map(|denial| denial.enforced).collect()
+    fn reasons(&self) -> Vec<&'static str> {
+        self.denials.lock().unwrap().iter().map(|denial| denial.reason).collect()
     }
 }
 
@@ -72,11 +74,11 @@ async fn an_enforcing_port_admits_only_the_secret() {
         let echo = Echo::start(policy("a", true), port).await;
         echo.call(policy("a", true), port).await.unwrap();
         echo.call(policy("a", false), port).await.unwrap();
-        assert!(echo.enforced().is_empty());
+        assert!(echo.reasons().is_empty());
         echo.call_without_handshake().await.unwrap_err();
         let error = echo.call(policy("b", false), port).await.unwrap_err();
         assert!(error.to_string().contains("another cluster secret"), "{error}");
-        assert_eq!(echo.enforced(), [true, true]);
+        assert_eq!(echo.reasons(), [NO_PROOF, OTHER_SECRET]);
     }
 }
 
@@ -87,7 +89,7 @@ async fn an_auditing_port_reports_and_admits() {
         echo.call(policy("a", true), port).await.unwrap();
         echo.call_without_handshake().await.unwrap();
         echo.call(policy("b", false), port).await.unwrap();
-        assert_eq!(echo.enforced(), [false, false]);
+        assert_eq!(echo.reasons(), [NO_PROOF, OTHER_SECRET]);
         // The server must prove the secret too.
         echo.call(policy("b", true), port).await.unwrap_err();
     }
@@ -98,7 +100,7 @@ async fn a_listed_address_opens_the_ha_port_only() {
     let listing = || PeerPolicy { is_listed: Box::new(|ip| ip.is_loopback()), ..policy("a", true) };
     let ha = Echo::start(listing(), Port::Ha).await;
     ha.call_without_handshake().await.unwrap();
-    assert!(ha.enforced().is_empty());
+    assert!(ha.reasons().is_empty());
     Echo::start(listing(), Port::Raft).await.call_without_handshake().await.unwrap_err();
 }
 
@@ -108,7 +110,7 @@ async fn a_raft_connection_is_encrypted_on_request() {
     let echo = Echo::start(policy("a", true), Port::Raft).await;
     assert!(matches!(echo.call(encrypting("a"), Port::Raft).await, Ok(Link::Tls(_))));
     echo.call(encrypting("b"), Port::Raft).await.unwrap_err();
-    assert_eq!(echo.enforced(), [true]);
+    assert_eq!(echo.reasons(), [OTHER_SECRET]);
 }
 
 #[tokio::test]
