@@ -74,6 +74,8 @@ use output::{Output, escape};
 use session::Session;
 use session::access::AccessOptions;
 
+use crate::env::{CLOSED_PIPE, is_closed_pipe, report_error};
+
 /// The commands. A doc comment is what `mqadmin` lists, the variant's type has the options.
 #[derive(Debug, Subcommand)]
 #[command(rename_all = "camelCase")]
@@ -270,7 +272,13 @@ const USAGE: u8 = 2;
 async fn run(args: Vec<OsString>, out: &mut dyn Write, err: &mut dyn Write, is_terminal: bool) -> u8 {
     let parsed = match parse(args) {
         Ok(parsed) => parsed,
-        Err(Stop::Help(text)) => return if write!(out, "{text}").is_ok() { 0 } else { FAILED },
+        Err(Stop::Help(text)) => {
+            return match write!(out, "{text}") {
+                Ok(()) => 0,
+                Err(error) if error.kind() == io::ErrorKind::BrokenPipe => CLOSED_PIPE,
+                Err(_) => FAILED,
+            };
+        }
         Err(Stop::Unknown(name)) => {
             let name = escape(&name);
             let reason = inapplicable::explain(&name).unwrap_or_else(|| {
@@ -298,7 +306,11 @@ async fn run(args: Vec<OsString>, out: &mut dyn Write, err: &mut dyn Write, is_t
         output.problem(&error);
     }
     session.close().await;
-    let code = if output.all_well() { 0 } else { FAILED };
+    let code = match (output.all_well(), output.is_closed()) {
+        (false, _) => FAILED,
+        (true, true) => CLOSED_PIPE,
+        (true, false) => 0,
+    };
     for complaint in output.take_complaints() {
         let _ = writeln!(err, "mqadmin: {}", escape(&complaint));
     }
@@ -415,8 +427,11 @@ fn run_program<O: Parser>(args: Vec<OsString>, run: impl AsyncFnOnce(O) -> Resul
     match runtime.context("start the async runtime").and_then(|runtime| runtime.block_on(run(options))) {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::from(FAILED),
+        Err(error) if is_closed_pipe(&error) => ExitCode::from(CLOSED_PIPE),
         Err(error) => {
-            let _ = writeln!(io::stderr(), "{}: {error:#}", O::command().get_name());
+            // An error of `quorate up` can quote several lines of a server's log.
+            let text = format!("{}: {error:#}", O::command().get_name());
+            text.split('\n').for_each(report_error);
             ExitCode::from(FAILED)
         }
     }

@@ -13,7 +13,7 @@ use serde::Serialize;
 
 use super::complain;
 use super::session::Refused;
-use crate::env::{Disk, Escaped};
+use crate::env::{Disk, Escaped, is_closed_pipe};
 
 /// What `--output` chooses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]
@@ -30,6 +30,8 @@ pub(super) struct Output<'a> {
     format: Format,
     out: &'a mut dyn Write,
     is_terminal: bool,
+    /// The reader of the output has exited.
+    is_closed: bool,
     problems: Vec<String>,
     first_rejection_code: Option<i32>,
     notices: Vec<String>,
@@ -41,6 +43,7 @@ impl<'a> Output<'a> {
             format,
             out,
             is_terminal: false,
+            is_closed: false,
             problems: Vec::new(),
             first_rejection_code: None,
             notices: Vec::new(),
@@ -83,9 +86,17 @@ impl<'a> Output<'a> {
 
     /// Notes that a part of the work failed. The command goes on, and exits with 1 in the end.
     pub(super) fn problem(&mut self, problem: &anyhow::Error) {
+        if is_closed_pipe(problem) {
+            self.is_closed = true;
+            return;
+        }
         self.problems.push(format!("{problem:#}"));
         let code = problem.downcast_ref::<Refused>().map(|refused| refused.code);
         self.first_rejection_code = self.first_rejection_code.or(code);
+    }
+
+    pub(super) fn is_closed(&self) -> bool {
+        self.is_closed
     }
 
     /// Returns the response code of the first problem that a server returned.
@@ -113,7 +124,7 @@ impl<'a> Output<'a> {
     /// Waits before the command prints again, if it is to do so every so many seconds. Tells the problems first, as there is no end at which
     /// they would be told.
     pub(super) async fn again(&mut self, interval: Option<u64>) -> bool {
-        let Some(seconds) = interval else { return false };
+        let Some(seconds) = interval.filter(|_| !self.is_closed) else { return false };
         self.take_complaints().iter().for_each(|complaint| complain(complaint));
         tokio::time::sleep(Duration::from_secs(seconds)).await;
         true

@@ -50,7 +50,7 @@ pub(super) struct Session {
 impl Session {
     /// Creates an anonymous plaintext session for `namesrv`, a list with `;` between the addresses. It may be empty.
     pub(super) fn new(namesrv: &str) -> Self {
-        let addresses = namesrv.split(';').map(str::trim).filter(|address| !address.is_empty());
+        let addresses = crate::config::split_list(namesrv);
         let security = ClientSecurity::default();
         Self { client: security.client(), security, namesrv: addresses.map(str::to_owned).collect() }
     }

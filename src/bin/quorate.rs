@@ -59,7 +59,11 @@ fn main() -> ExitCode {
             print(concat!("quorate ", env!("CARGO_PKG_VERSION"), "\n"), ExitCode::SUCCESS)
         }
         _ => {
-            let _ = writeln!(std::io::stderr(), "quorate: unknown command \"{}\"", command.to_string_lossy());
+            let _ = writeln!(
+                std::io::stderr(),
+                "quorate: unknown command \"{}\"",
+                command.to_string_lossy().escape_debug()
+            );
             print(HELP, ExitCode::from(2))
         }
     }
@@ -68,6 +72,7 @@ fn main() -> ExitCode {
 fn print(text: &str, code: ExitCode) -> ExitCode {
     match write!(std::io::stdout(), "{text}") {
         Ok(()) => code,
+        Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => code,
         Err(_) => ExitCode::FAILURE,
     }
 }
