@@ -458,6 +458,7 @@ async fn https_sets_a_secure_cookie_and_rejects_plaintext() {
 
     let mut roots = rustls::RootCertStore::empty();
     roots.add(identity.cert.der().clone()).unwrap();
+    #[expect(deprecated, reason = "ring is the only provider in this build")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let builder = rustls::ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let config = builder.unwrap().with_root_certificates(roots).with_no_client_auth();
