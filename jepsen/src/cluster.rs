@@ -301,6 +301,7 @@ impl Cluster {
             let mut command = self.net.command(server.host, self.options.programs.join("quorate"));
             command.env("HOME", self.folder.join(&server.name));
             command.args(["gateway", "-n", &self.namesrv_addresses(), "--listen", GATEWAY_ADDRESS]);
+            command.envs(security::gateway_variables());
             server.start(&mut command).await?;
         }
         Ok(())
