@@ -59,7 +59,7 @@ impl Principal {
 #[derive(Debug)]
 enum Mode {
     Off,
-    V1(AclFiles),
+    V1(Box<AclFiles>),
     V2 { authorizes: bool },
 }
 
@@ -101,7 +101,7 @@ impl AccessControl {
         let mode = if config.authentication_enabled {
             Mode::V2 { authorizes: config.authorization_enabled }
         } else if config.acl_enable {
-            Mode::V1(AclFiles::open(config, disk)?)
+            Mode::V1(Box::new(AclFiles::open(config, disk)?))
         } else {
             Mode::Off
         };
