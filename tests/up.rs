@@ -307,3 +307,55 @@ fn commands_are_listed() {
     assert!(String::from_utf8_lossy(&help.stdout).contains("\n  up  "));
     assert_eq!(quorate(&["nosuch"]).status.code(), Some(2));
 }
+
+#[test]
+fn a_secure_cluster_needs_credentials_and_tls_and_stays_so() {
+    let mut up = Up::start_with(&["--secure"], &REPLICA_PORTS[..3], tempfile::tempdir().unwrap());
+    let (folder, disk) = (up.data.path().join("security"), quorate::env::Disk::real());
+    let read = |path: &std::path::Path| String::from_utf8_lossy(&disk.read(path).unwrap()).into_owned();
+    let (admin, ca) =
+        (folder.join("admin.yml").display().to_string(), folder.join("ca.pem").display().to_string());
+    let secret_of =
+        |name| read(&folder.join(name)).split_whitespace().find(|word| word.len() == 33).unwrap().to_owned();
+    let secrets = ["admin.yml", "cluster.yml", "cluster.secret"].map(secret_of);
+    let send = ["sendMessage", "-t", "T", "-p", "secured"];
+    up.admin_until(&[&send[..], &["--credentialsFile", &admin]].concat(), |printed| {
+        printed.contains("SEND_OK")
+    });
+    up.admin_until(&[&send[..], &["--tlsCaFile", &ca]].concat(), |printed| printed.contains("CODE: 16"));
+    assert!(!quorate(&["mqadmin", "clusterList", "-n", &up.namesrv]).status.success());
+
+    let address_of = |what: &str| {
+        let line = up.printed.lines().find(|line| line.trim_start().starts_with(what)).unwrap();
+        line.split_whitespace().nth(1).unwrap().parse::<std::net::SocketAddr>().unwrap()
+    };
+    let (gateway, port) = (address_of("gateway").to_string(), address_of("n0").port());
+    let namesrv = std::mem::replace(&mut up.namesrv, gateway);
+    up.admin_until(&[&send[..], &["--credentialsFile", &admin]].concat(), |printed| {
+        printed.contains("SEND_OK")
+    });
+    // An open HA port would send the log, and an open Raft port its HTTP/2 settings.
+    for (offset, first) in [(1, &[0; 8][..]), (2, &b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..])] {
+        let mut socket = std::net::TcpStream::connect(("127.0.0.1", port + offset)).unwrap();
+        std::io::Write::write_all(&mut socket, first).unwrap();
+        assert!(socket.read_exact(&mut [0]).is_err(), "port + {offset} is open");
+    }
+
+    let command_lines = ["name server", "n0", "gateway"]
+        .map(|what| format!("/proc/{}/cmdline", up.pid_of(what).as_raw_nonzero()));
+    let files = command_lines
+        .into_iter()
+        .map(std::path::PathBuf::from)
+        .chain(disk.list(&up.data.path().join("logs")).unwrap());
+    let visible: String =
+        files.map(|path: std::path::PathBuf| read(&path)).chain([up.printed.clone()]).collect();
+    assert!(secrets.iter().all(|secret| !visible.contains(secret)));
+
+    let port = namesrv.rsplit(':').next().unwrap().to_owned();
+    let up = Up::run(&["--namesrv-port", &port], namesrv, up.stop().0);
+    up.admin_until(&["printMsg", "-t", "T", "-d", "true", "--credentialsFile", &admin], |printed| {
+        printed.contains("secured")
+    });
+    up.admin_until(&[&send[..], &["--tlsCaFile", &ca]].concat(), |printed| printed.contains("CODE: 16"));
+    up.stop();
+}

@@ -49,8 +49,9 @@ async fn a_replica_without_the_secret_takes_no_part() {
         Disk::real().replace(&group.file(replica), settings.as_bytes()).unwrap();
         group.restart(replica).await;
     }
-    let leader = group.leader().await;
-    let (term, end) = group.status(leader).await.map(|status| (status.term, status.log_end)).unwrap();
+    let end = wait("its status", async || group.status(2).await).await.log_end;
+    // The other two commit messages meanwhile.
+    Load::start(&group).await.stop().await;
     for settings in [None, Some("")] {
         if let Some(settings) = settings {
             restart_with(&mut group, 2, settings).await;
@@ -65,7 +66,7 @@ async fn a_replica_without_the_secret_takes_no_part() {
         })
         .await;
         let outsider = wait("its status", async || group.status(2).await).await;
-        assert!(outsider.term < term && outsider.log_end <= end, "{outsider:?}");
+        assert_eq!(outsider.log_end, end, "{outsider:?}");
     }
     restart_with(&mut group, 2, "clusterSecret=right").await;
     group.healthy().await;
