@@ -182,7 +182,7 @@ async fn check_with_prometheus(mut cluster: Monitored, programs: &Path) {
     {
         wait(alert, async || query(&format!("ALERTS{{alertname=\"{alert}\"}}")).pop()).await;
     }
-    println!("Prometheus returned data for all {} dashboard queries", queries.len());
+    eprintln!("Prometheus returned data for all {} dashboard queries", queries.len());
 }
 
 /// Returns the expressions of the dashboard's variables and panels, each with the labels that it must return.
