@@ -165,7 +165,12 @@ fn content(store: &Store, from: PhysicalOffset) -> (Vec<u8>, Vec<(String, u64, u
     (bytes, entries)
 }
 
-fn assert_same(master: &Master, slave: &Slave) {
+async fn assert_same(master: &Master, slave: &Slave) {
+    // Queue entries follow the commit of the log.
+    until("the slave has dispatched its log", || {
+        slave.store().dispatched() >= slave.store().log().committed()
+    })
+    .await;
     let from = slave.store().log().min();
     assert!(content(master.store(), from) == content(slave.store(), from), "the slave has something else");
 }
@@ -202,7 +207,7 @@ async fn a_slave_copies_everything_and_sends_can_wait_for_it() {
         assert_eq!(master.slaves.copied(end, 2, SOON).await, Copied::NoSlave);
     }
     assert!(slave.store().log().min().0 == 0 && master.store().log().committed().0 > 3 * SEGMENT);
-    assert_same(&master, &slave);
+    assert_same(&master, &slave).await;
     let status = master.slaves.status();
     assert!(status.len() == 1 && status[0].in_sync, "{status:?}");
 
@@ -317,7 +322,7 @@ async fn a_slave_goes_on_after_restarts_of_both_and_after_crashes() {
     }
     let end = master.send("T", 0..1).await;
     until("the slave has all", || slave.store().log().committed() == end).await;
-    assert_same(&master, &slave);
+    assert_same(&master, &slave).await;
     slave.stop().unwrap();
     master.stop().await;
 }
@@ -344,7 +349,7 @@ async fn a_topic_made_again_keeps_what_came_to_other_queues_first() {
     master.send_to("T", 5, 0..3).await;
     let end = master.send("T", 0..3).await;
     until("the slave has the new topic", || slave.store().log().committed() == end).await;
-    assert_same(&master, &slave);
+    assert_same(&master, &slave).await;
     // The group would miss the new messages if this broker became the master.
     until("the old progress is gone", || slave.status().begun_again > 0).await;
     assert_eq!(metadata.offsets().get(&group, &topic, queue_id), None);
@@ -353,7 +358,7 @@ async fn a_topic_made_again_keeps_what_came_to_other_queues_first() {
     folders.copy("s", "crashed");
     slave.stop().unwrap();
     let slave = start_slave(&folders.of("crashed"), &master);
-    assert_same(&master, &slave);
+    assert_same(&master, &slave).await;
     slave.stop().unwrap();
     master.stop().await;
 }
@@ -486,7 +491,7 @@ async fn a_slave_that_refused_one_master_follows_the_next() {
     .await;
     is_replaced.store(true, Ordering::SeqCst);
     until("it follows", || slave.store().log().committed() == end).await;
-    assert_same(&right, &slave);
+    assert_same(&right, &slave).await;
     slave.stop().unwrap();
     wrong.stop().await;
     right.stop().await;
@@ -510,7 +515,7 @@ async fn what_the_master_does_not_have_is_cut_off_and_kept() {
         let slave = start_slave(&folders.of(name), &master);
         let has_all = || slave.status().master.is_some() && slave.store().log().committed() == end;
         until("the slave has the same", has_all).await;
-        assert_same(&master, &slave);
+        assert_same(&master, &slave).await;
         let cut = Disk::real().list(&folders.of(name).join("cut")).unwrap();
         assert!(!cut.is_empty(), "{name}: nothing was kept");
         let end = master.send("T", 0..3).await;
@@ -549,7 +554,7 @@ async fn what_a_master_acknowledged_and_lost_is_not_cut_off() {
     let slave = start_slave(&folders.of("s"), &master);
     let end = master.store().log().committed();
     until("it follows", || slave.status().master.is_some() && slave.store().log().committed() == end).await;
-    assert_same(&master, &slave);
+    assert_same(&master, &slave).await;
     slave.stop().unwrap();
     master.stop().await;
 }
@@ -607,7 +612,7 @@ async fn a_former_master_gives_up_what_only_it_had_and_nothing_that_it_had_copie
     let master = Master::start(&folders.of("m")).await;
     let slave = start_slave_of(&folders.of("s"), master.find_promising());
     until("it follows", || slave.status().master.is_some() && slave.store().log().committed() == end).await;
-    assert_same(&master, &slave);
+    assert_same(&master, &slave).await;
     slave.stop().unwrap();
     master.stop().await;
 
@@ -643,7 +648,7 @@ async fn a_former_master_whose_own_part_begins_with_a_filler_gives_it_up() {
     assert!(end.0 < SEGMENT);
     let slave = start_slave_of(&folders.of("s"), master.find_promising());
     until("it follows", || slave.status().master.is_some() && slave.store().log().committed() == end).await;
-    assert_same(&master, &slave);
+    assert_same(&master, &slave).await;
     slave.stop().unwrap();
     master.stop().await;
 }
