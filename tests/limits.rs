@@ -364,8 +364,10 @@ async fn log_lines_that_cannot_be_written_harm_nobody() {
 fn two_brokers_of_one_process_cannot_share_a_store() {
     let folder = tempfile::tempdir().unwrap();
     let files = ["a", "b"].map(|name| folder.path().join(format!("{name}.properties")));
-    for (name, file) in ["a", "b"].iter().zip(&files) {
-        write(file, &broker_file(name, broker_port(), &folder.path().join("store")));
+    // Equal paths are already rejected when the files are read, so the second broker uses a link.
+    std::os::unix::fs::symlink(folder.path(), folder.path().join("link")).unwrap();
+    for ((name, store), file) in [("a", "store"), ("b", "link/store")].iter().zip(&files) {
+        write(file, &broker_file(name, broker_port(), &folder.path().join(store)));
     }
     let mut process = Process::new(env!("CARGO_BIN_EXE_mqbroker"));
     process.env_remove("NAMESRV_ADDR").arg("-c").arg(&files[0]).arg("-c").arg(&files[1]);
