@@ -137,7 +137,7 @@ impl Response {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn requests_from_other_sites_are_rejected() {
-    let cluster = TestCluster::start().await;
+    let cluster = TestCluster::start().await.registered().await;
     let mut console = Console::start(&cluster, &["--allow-host", "console.test"]);
     let (client, port) = (console.client(), console.address.port());
     let topic = json!({ "name": "Forged", "queues": 1 });
@@ -178,7 +178,7 @@ async fn requests_from_other_sites_are_rejected() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn bad_requests_get_a_json_error() {
-    let mut cluster = TestCluster::start().await;
+    let mut cluster = TestCluster::start().await.registered().await;
     let console = Console::start(&cluster, &[]);
     let client = console.client();
     for (path, status, text) in [
@@ -217,7 +217,7 @@ async fn bad_requests_get_a_json_error() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn topics_are_created_searched_sorted_and_paged() {
-    let cluster = TestCluster::start().await;
+    let cluster = TestCluster::start().await.registered().await;
     let console = Console::start(&cluster, &[]);
     let client = console.client();
     let group = &client.get("/api/cluster").await.ok()["groups"][0];
@@ -245,7 +245,7 @@ async fn topics_are_created_searched_sorted_and_paged() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn messages_are_found_by_id_key_and_time() {
-    let cluster = TestCluster::start().await;
+    let cluster = TestCluster::start().await.registered().await;
     let console = Console::start(&cluster, &[]);
     let client = console.client();
     // Most are in one queue, so that its scan is refilled.
@@ -292,7 +292,7 @@ async fn messages_are_found_by_id_key_and_time() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_group_is_reset_and_its_dead_letters_are_redelivered_once() {
-    let cluster = TestCluster::start().await;
+    let cluster = TestCluster::start().await.registered().await;
     let console = Console::start(&cluster, &[]);
     let (client, peer) = (console.client(), cluster.peer());
     for id in ["A1", "A2", "A3"] {
@@ -362,7 +362,7 @@ async fn as_admin(cluster: &TestCluster, mut request: Command) {
 
 /// Starts a cluster with the users `admin` and `alice`, who may only send to topic `Mine`.
 async fn secured_cluster() -> TestCluster {
-    let cluster = TestCluster::start_with(secured, Disk::real()).await;
+    let cluster = TestCluster::start_with(secured, Disk::real()).await.registered().await;
     let user = json!({ "username": "alice", "password": "alice-secret" }).to_string();
     as_admin(&cluster, request(RequestCode::AuthCreateUser, &[("username", "alice")]).with_body(user)).await;
     let entry = json!({ "resource": "Topic:Mine", "actions": ["Pub"], "decision": "Allow" });

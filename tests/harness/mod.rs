@@ -67,6 +67,18 @@ impl TestCluster {
         cluster
     }
 
+    /// Waits until the name server lists the broker, which registers in the background.
+    pub(crate) async fn registered(self) -> Self {
+        wait("the registration", async || {
+            let info = self
+                .ask_namesrv(Command::request(quorate::remoting::RequestCode::GetBrokerClusterInfo))
+                .await;
+            String::from_utf8_lossy(&info.body.to_bytes()).contains(&self.broker_addr()).then_some(())
+        })
+        .await;
+        self
+    }
+
     /// Starts the broker again on its store.
     pub(crate) async fn start_broker(&mut self) {
         let running = broker::start(Loaded::of(self.config.clone()), self.disk.clone(), Clock::system())

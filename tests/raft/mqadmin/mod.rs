@@ -53,7 +53,7 @@ async fn commands_adapt_to_a_broker_without_an_index_and_server_side_resets() {
         config.message_index_enable = false;
         config.use_server_side_reset_offset = false;
     };
-    let cluster = TestCluster::start_with(change, Disk::real()).await;
+    let cluster = TestCluster::start_with(change, Disk::real()).await.registered().await;
     let directory = tempfile::tempdir().unwrap();
     let admin = Admin {
         namesrv: cluster.namesrv_addr(),
