@@ -33,18 +33,7 @@ pub(crate) async fn heartbeat(
 ) -> Result<Outcome<()>, Error> {
     let started = Instant::now();
     check_lengths(data)?;
-    let (client_id, seen_ms, seen) =
-        (data.client_id.clone(), context.clock.now_ms(), context.clock.instant());
-    let client = Client {
-        client_id,
-        channel,
-        language,
-        version,
-        seen_ms,
-        seen,
-        subscription_hash: None,
-        _charge: None,
-    };
+    let client = Client::new(data.client_id.clone(), channel, (language, version), &context.clock);
     let rejects_pulls = context.config().reject_pull_consumer_enable;
     let state_max = limits::CLIENT_STATE.at(context.config().client_state_bytes_max);
     let mut announced = None;

@@ -43,6 +43,19 @@ pub(crate) struct Client {
     pub(crate) _charge: Option<Arc<Charge>>,
 }
 
+impl Client {
+    /// Returns a client that was seen just now.
+    pub(crate) fn new(
+        client_id: String,
+        channel: Channel,
+        (language, version): (Language, i32),
+        clock: &Clock,
+    ) -> Self {
+        let (seen_ms, seen) = (clock.now_ms(), clock.instant());
+        Self { client_id, channel, language, version, seen_ms, seen, subscription_hash: None, _charge: None }
+    }
+}
+
 /// A consumer group with at least one member.
 #[derive(Debug, Clone)]
 pub(crate) struct ConsumerGroup {
@@ -157,17 +170,7 @@ impl Clients {
         channel: Channel,
         (language, version): (Language, i32),
     ) {
-        let (client_id, seen_ms, seen) = (client_id.to_owned(), self.clock.now_ms(), self.clock.instant());
-        let client = Client {
-            client_id,
-            channel,
-            language,
-            version,
-            seen_ms,
-            seen,
-            subscription_hash: None,
-            _charge: None,
-        };
+        let client = Client::new(client_id.to_owned(), channel, (language, version), &self.clock);
         let (mut table, id) = (self.lock(), client.channel.id());
         if !table.producer_ids.contains_key(&id) {
             table.requesters.entry(id).or_insert(client);
