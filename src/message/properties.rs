@@ -129,7 +129,7 @@ impl<'a> PropertiesRef<'a> {
 /// Like [`str::split_once`] for an ASCII separator, without the setup that dominates for texts as short as properties.
 #[inline]
 fn split_at_separator(text: &str, separator: char) -> Option<(&str, &str)> {
-    let at = text.bytes().position(|byte| char::from(byte) == separator)?;
+    let at = memchr::memchr(separator as u8, text.as_bytes())?;
     Some((text.get(..at)?, text.get(at + 1..)?))
 }
 
