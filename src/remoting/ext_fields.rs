@@ -1,6 +1,10 @@
 //! The text fields of a header (`extFields`).
 
 use std::fmt;
+use std::ops::Range;
+
+/// Room for the unescaped properties of a typical message.
+const ESCAPED_BYTES: usize = 256;
 
 /// Named text values in the order in which they came.
 ///
@@ -12,12 +16,11 @@ pub struct ExtFields {
     entries: Vec<Entry>,
 }
 
-/// A key and, right behind it, its value.
-#[derive(Clone, Copy)]
+/// Where a key and its value are in the text.
+#[derive(Clone)]
 struct Entry {
-    key: usize,
-    value: usize,
-    end: usize,
+    key: Range<usize>,
+    value: Range<usize>,
 }
 
 impl ExtFields {
@@ -29,6 +32,13 @@ impl ExtFields {
     /// Returns no fields, with room for `count` fields of `bytes` in all.
     pub(super) fn with_capacity(count: usize, bytes: usize) -> Self {
         Self { text: String::with_capacity(bytes), entries: Vec::with_capacity(count) }
+    }
+
+    /// Returns no fields, and takes a text in which [`ExtFields::push_within`] can name some.
+    pub(super) fn within(text: &str, count: usize) -> Self {
+        let mut fields = Self::with_capacity(count, text.len() + ESCAPED_BYTES);
+        fields.text.push_str(text);
+        fields
     }
 
     /// Makes room for `count` more fields of `bytes` in all.
@@ -72,19 +82,15 @@ impl ExtFields {
     /// Keeps the fields whose keys pass a test.
     pub(crate) fn retain(&mut self, keep: impl Fn(&str) -> bool) {
         let text = &self.text;
-        self.entries.retain(|entry| keep(text.get(entry.key..entry.value).unwrap_or_default()));
+        self.entries.retain(|entry| keep(text.get(entry.key.clone()).unwrap_or_default()));
     }
 
     /// Adds the value of `key`, if there is one, as the field `copy`.
     pub(crate) fn duplicate_as(&mut self, key: &str, copy: &str) {
-        let Some(&Entry { value, end, .. }) =
-            self.entries.iter().rev().find(|entry| self.has_key(entry, key))
-        else {
-            return;
-        };
-        let entry = self.push_text(copy, "");
-        self.text.extend_from_within(value..end);
-        self.entries.push(Entry { end: self.text.len(), ..entry });
+        let Some(original) = self.entries.iter().rev().find(|entry| self.has_key(entry, key)) else { return };
+        let value = original.value.clone();
+        let key = self.push_text(copy, "").key;
+        self.entries.push(Entry { key, value });
     }
 
     /// Returns keys and values in order.
@@ -108,15 +114,21 @@ impl ExtFields {
         self.entries.push(entry);
     }
 
+    /// Like [`ExtFields::push`], for parts of the text that was given to [`ExtFields::within`].
+    #[inline]
+    pub(super) fn push_within(&mut self, key: Range<usize>, value: Range<usize>) {
+        self.entries.push(Entry { key, value });
+    }
+
     /// Like [`ExtFields::push`], for a value that `write` appends to the buffer.
     pub(super) fn push_with<E>(
         &mut self,
         key: &str,
         write: impl FnOnce(&mut String) -> Result<(), E>,
     ) -> Result<(), E> {
-        let entry = self.push_text(key, "");
+        let key = self.push_text(key, "").key;
         write(&mut self.text)?;
-        self.entries.push(Entry { end: self.text.len(), ..entry });
+        self.entries.push(Entry { value: key.end..self.text.len(), key });
         Ok(())
     }
 
@@ -131,23 +143,23 @@ impl ExtFields {
         self.text.push_str(key);
         let middle = self.text.len();
         self.text.push_str(value);
-        Entry { key: start, value: middle, end: self.text.len() }
+        Entry { key: start..middle, value: middle..self.text.len() }
     }
 
     #[inline]
     fn has_key(&self, entry: &Entry, key: &str) -> bool {
         // Most lookups are for absent keys, and the length decides nearly all of them.
-        entry.value - entry.key == key.len() && self.key(entry) == key
+        entry.key.len() == key.len() && self.key(entry) == key
     }
 
     #[inline]
     fn key(&self, entry: &Entry) -> &str {
-        self.text.get(entry.key..entry.value).unwrap_or_default()
+        self.text.get(entry.key.clone()).unwrap_or_default()
     }
 
     #[inline]
     fn value(&self, entry: &Entry) -> &str {
-        self.text.get(entry.value..entry.end).unwrap_or_default()
+        self.text.get(entry.value.clone()).unwrap_or_default()
     }
 }
 

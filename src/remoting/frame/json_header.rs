@@ -1,5 +1,7 @@
 //! The JSON header. Parsed straight into a [`Command`], since this runs once per message.
 
+use std::borrow::Cow;
+
 use crate::remoting::body::Body;
 use crate::remoting::command::{Command, Language, SerializeType};
 use crate::remoting::ext_fields::ExtFields;
@@ -11,7 +13,7 @@ use super::FrameError;
 pub(super) fn decode(bytes: &[u8]) -> Result<Command, FrameError> {
     // Java replaces what is not UTF-8, so no frame is refused for it.
     let text = json::to_text(bytes);
-    let mut scanner = Scanner::new(&text);
+    let scanner = &mut Scanner::new(&text);
     let mut command = Command {
         code: 0,
         language: Language::Other,
@@ -23,8 +25,9 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Command, FrameError> {
         body: Body::Empty,
         serialize_type: SerializeType::Json,
     };
-    members(&mut scanner, |scanner, key| {
-        match key {
+    scanner.expect(b'{', "an object")?;
+    while let Some(key) = next_key(scanner)? {
+        match &*key {
             "code" => command.code = number(scanner, "code")?,
             "version" => command.version = number(scanner, "version")?,
             "opaque" => command.opaque = number(scanner, "opaque")?,
@@ -34,37 +37,25 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Command, FrameError> {
                     scanner.text_value()?.map_or(Language::Other, |name| Language::from_name(&name));
             }
             "remark" => command.remark = scanner.text_value()?.map(Into::into),
-            "extFields" => command.ext_fields = ext_fields(scanner, text.len())?,
+            "extFields" => command.ext_fields = ext_fields(scanner, &text)?,
             _ => {
                 scanner.skip_value(0)?;
             }
         }
-        Ok(())
-    })?;
+    }
     Ok(command)
 }
 
-/// Takes an object, calling `member` with the scanner standing before each value.
-fn members<'a>(
-    scanner: &mut Scanner<'a>,
-    mut member: impl FnMut(&mut Scanner<'a>, &str) -> Result<(), FrameError>,
-) -> Result<(), FrameError> {
-    scanner.expect(b'{', "an object")?;
-    loop {
-        while scanner.take(b',') {}
-        if scanner.take(b'}') {
-            return Ok(());
-        }
-        if scanner.is_string() {
-            let key = scanner.string()?;
-            scanner.expect(b':', "a colon")?;
-            member(scanner, &key)?;
-        } else {
-            let key = scanner.word()?;
-            scanner.expect(b':', "a colon")?;
-            member(scanner, key)?;
-        }
+/// Takes the next key of an object and its colon, or the end of the object.
+#[inline]
+fn next_key<'a>(scanner: &mut Scanner<'a>) -> Result<Option<Cow<'a, str>>, FrameError> {
+    while scanner.take(b',') {}
+    if scanner.take(b'}') {
+        return Ok(None);
     }
+    let key = if scanner.is_string() { scanner.string()? } else { scanner.word()?.into() };
+    scanner.expect(b':', "a colon")?;
+    Ok(Some(key))
 }
 
 fn number(scanner: &mut Scanner<'_>, name: &'static str) -> Result<i32, FrameError> {
@@ -74,22 +65,25 @@ fn number(scanner: &mut Scanner<'_>, name: &'static str) -> Result<i32, FrameErr
     }
 }
 
-fn ext_fields(scanner: &mut Scanner<'_>, header_bytes: usize) -> Result<ExtFields, FrameError> {
-    if scanner.peek() != Some(b'{') {
+fn ext_fields(scanner: &mut Scanner<'_>, header: &str) -> Result<ExtFields, FrameError> {
+    if !scanner.take(b'{') {
         // `null`, as any value that is not an object.
         scanner.skip_value(0)?;
         return Ok(ExtFields::new());
     }
-    let mut fields = ExtFields::with_capacity(16, header_bytes);
-    members(scanner, |scanner, key| {
-        if scanner.is_string() {
-            fields.push_with(key, |text| scanner.append_string(text))?;
-        } else if let Some(value) = scanner.text_value()? {
-            fields.push(key, &value);
+    // One copy of the whole header is cheaper than one of each key and value.
+    let mut fields = ExtFields::within(header, 16);
+    loop {
+        while let Some((key, value)) = scanner.plain_member() {
+            fields.push_within(key, value);
         }
-        Ok(())
-    })?;
-    Ok(fields)
+        let Some(key) = next_key(scanner)? else { return Ok(fields) };
+        if scanner.is_string() {
+            fields.push_with(&key, |text| scanner.append_string(text))?;
+        } else if let Some(value) = scanner.text_value()? {
+            fields.push(&key, &value);
+        }
+    }
 }
 
 /// Appends the header. Members are in the order in which Java writes them.

@@ -87,6 +87,18 @@ fn json_header_is_read_leniently() {
                 .with_field("d", r#"{"e":1}"#)
                 .with_field("f", "中😀\n"),
         ),
+        (
+            r#"{"extFields":{"a":"中","b":"",,"c" :"'","d":"\"","e\u0031":"2",f:"3","g":"4" ,"h":'"',"i":"5",},"code":10}"#,
+            Command {
+                language: Language::Other,
+                version: 0,
+                ext_fields: ["a", "b", "c", "d", "e1", "f", "g", "h", "i"]
+                    .into_iter()
+                    .zip(["中", "", "'", "\"", "2", "3", "4", "\"", "5"])
+                    .collect(),
+                ..Command::request(RequestCode::SendMessage)
+            },
+        ),
     ] {
         let command = decode_all(&json_frame(header)).unwrap().unwrap();
         assert_eq!(command, Command { flag: 0, ..check }, "{header}");

@@ -1,6 +1,7 @@
 //! Cuts JSON text into tokens. Shared by the reader of bodies and the reader of frame headers.
 
 use std::borrow::Cow;
+use std::ops::Range;
 
 use super::plain::before_quote;
 
@@ -97,6 +98,22 @@ impl<'a> Scanner<'a> {
         let mut text = plain.to_owned();
         self.append_rest(quote, &mut text)?;
         Ok(Cow::Owned(text))
+    }
+
+    /// Takes `"key":"value"`, with the comma before it, if it has no blanks between tokens and no escapes. Returns the positions of
+    /// key and value. Nearly all fields of a header have this form.
+    #[inline]
+    pub(in crate::remoting) fn plain_member(&mut self) -> Option<(Range<usize>, Range<usize>)> {
+        let bytes = self.text.as_bytes();
+        let quoted = |at: usize| {
+            let rest = bytes.get(at..)?.strip_prefix(b"\"")?;
+            let len = before_quote(rest, b'"');
+            (rest.get(len) == Some(&b'"')).then_some(at + 1..at + 1 + len)
+        };
+        let key = quoted(self.at + usize::from(bytes.get(self.at) == Some(&b',')))?;
+        let value = quoted(key.end + 2).filter(|_| bytes.get(key.end + 1) == Some(&b':'))?;
+        self.at = value.end + 1;
+        Some((key, value))
     }
 
     /// Takes a text in quotes and appends it to `out`.
