@@ -3,7 +3,10 @@
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
 
-/// Hashes with one multiplication. It does not resist chosen keys, so use it only for keys that this process assigns, or
+/// Keys that differ only in this many low bits get neighboring buckets.
+const NEAR_BITS: u32 = 5;
+
+/// Hashes with one multiplication, and keeps close keys in the same cache lines. It does not resist chosen keys, so use it only for keys that this process assigns, or
 /// whose range is too small to contain many collisions.
 pub(crate) type NumberMap<K, V> = HashMap<K, V, BuildHasherDefault<NumberHasher>>;
 
@@ -17,12 +20,14 @@ impl Hasher for NumberHasher {
 
     #[inline]
     fn write_u32(&mut self, number: u32) {
-        self.0 = (self.0 ^ u64::from(number)).wrapping_mul(0x9E37_79B9_7F4A_7C15);
+        let near = u64::from(number % (1 << NEAR_BITS));
+        let mixed = (self.0 ^ u64::from(number >> NEAR_BITS)).wrapping_mul(0x9E37_79B9_7F4A_7C15);
+        // The table indexes by the low bits, which the multiplication mixes least, and tells neighbors apart by the top seven.
+        self.0 = (mixed ^ (mixed >> 32)).wrapping_add(near).wrapping_add(near << 57);
     }
 
     #[inline]
     fn finish(&self) -> u64 {
-        // The table indexes by the low bits, which the multiplication mixes least.
-        self.0 ^ (self.0 >> 32)
+        self.0
     }
 }
