@@ -1,9 +1,11 @@
 //! The loads of `quorate bench`. A load looks up its route once, at the start.
 
+use std::collections::BTreeMap;
+use std::num::NonZero;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Result, bail};
+use anyhow::{Context, Result, bail};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
@@ -150,35 +152,31 @@ impl Load {
         };
         let started = Instant::now();
         let load = Arc::new(self);
-        let mut tasks = JoinSet::new();
+        let mut tasks = Vec::new();
         for data in route.queue_datas.iter().filter(|data| data.perm.readable()) {
             let broker = route.broker_datas.iter().find(|broker| broker.broker_name == data.broker_name);
             let Some(address) = broker.and_then(preferred) else { continue };
             for queue_id in (0..consumers).flat_map(|_| 0..data.read_queue_nums) {
-                let (number, queue_id) = (tasks.len(), i32::try_from(queue_id)?);
-                tasks.spawn(Arc::clone(&load).read_queue(
-                    number,
-                    address.clone(),
-                    queue_id,
-                    started + within,
-                ));
+                let (client, queue_id) = (tasks.len() % load.clients.len(), i32::try_from(queue_id)?);
+                let read = Arc::clone(&load).read_queue(client, address.clone(), queue_id, started + within);
+                tasks.push((client, read));
             }
         }
         if tasks.is_empty() {
             bail!("topic {} has no readable queue", load.topic);
         }
-        let tally = sum(tasks).await;
+        let tally = run_all(tasks).await?;
         Ok(Tally { elapsed: started.elapsed(), ..tally })
     }
 
     async fn read_queue(
         self: Arc<Self>,
-        number: usize,
+        client: usize,
         address: String,
         queue_id: i32,
         until: Instant,
     ) -> Tally {
-        let client = &self.clients[number % self.clients.len()];
+        let client = &self.clients[client];
         let (mut tally, mut offset) = (Tally::default(), 0);
         while Instant::now() < until {
             let header =
@@ -218,7 +216,32 @@ pub(super) fn refusal(address: &str, answer: Command) -> String {
         .map_or_else(|refused| refused.to_string(), |_| format!("{address} returned code {code}"))
 }
 
-pub(super) async fn sum(mut tasks: JoinSet<Tally>) -> Tally {
+/// Runs tasks on half of the cores. Tasks with the same number share a thread, and so can share a connection.
+///
+/// Independent single-threaded runtimes avoid the cross-thread wake-ups of work stealing.
+pub(super) async fn run_all(
+    tasks: Vec<(usize, impl Future<Output = Tally> + Send + 'static)>,
+) -> Result<Tally> {
+    let threads = std::thread::available_parallelism().map_or(1, NonZero::get).div_ceil(2);
+    let mut by_thread = BTreeMap::<usize, Vec<_>>::new();
+    for (number, task) in tasks {
+        by_thread.entry(number % threads).or_default().push(task);
+    }
+    let mut running = JoinSet::new();
+    for tasks in by_thread.into_values() {
+        running.spawn_blocking(move || {
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+            runtime.map(|runtime| runtime.block_on(async { sum(JoinSet::from_iter(tasks)).await }))
+        });
+    }
+    let mut all = Tally::default();
+    while let Some(thread) = running.join_next().await {
+        all.add(thread?.context("start the async runtime")?);
+    }
+    Ok(all)
+}
+
+async fn sum(mut tasks: JoinSet<Tally>) -> Tally {
     let mut all = Tally::default();
     while let Some(tally) = tasks.join_next().await {
         match tally {

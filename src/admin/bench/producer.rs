@@ -4,7 +4,6 @@
 //! task, a channel and a timer per request. A producer is one task that pipelines the requests of many senders on a socket.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::num::NonZero;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,10 +12,9 @@ use anyhow::{Context, Result, bail, ensure};
 use bytes::BytesMut;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{Instant, Sleep, sleep_until, timeout};
 
-use super::load::{FAILURE_PAUSE, Tally, refusal, sum};
+use super::load::{FAILURE_PAUSE, Tally, refusal, run_all};
 use super::request::{Requests, Template, distance};
 use super::schedule::{CATCH_UP, Pace, Schedule};
 use crate::admin::session::CALL_TIMEOUT;
@@ -128,21 +126,8 @@ pub(super) async fn send(
         producer.run((number..links).step_by(producers).map(link).collect())
     };
 
-    // Independent single-threaded runtimes avoid the cross-thread wake-ups of work stealing.
-    let threads = std::thread::available_parallelism().map_or(1, NonZero::get).div_ceil(2).min(producers);
-    let mut running = Vec::new();
-    for thread in 0..threads {
-        let tasks: Vec<_> = (thread..producers).step_by(threads).map(producer).collect();
-        running.push(spawn_blocking(move || {
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-            runtime.map(|runtime| runtime.block_on(async { sum(JoinSet::from_iter(tasks)).await }))
-        }));
-    }
-    let mut all = Tally { elapsed: measured, ..Tally::default() };
-    for thread in running {
-        all.add(thread.await?.context("start the async runtime")?);
-    }
-    Ok(all)
+    let all = run_all((0..producers).map(|number| (number, producer(number))).collect()).await?;
+    Ok(Tally { elapsed: all.elapsed.max(measured), ..all })
 }
 
 fn brokers(requests: &Requests, queues: &[(MessageQueue, String)]) -> Result<Vec<Arc<Broker>>> {
