@@ -93,6 +93,8 @@ struct Waiting {
     asleep: bool,
     /// A thread that waits to be called is to take what is there.
     called: bool,
+    /// The number of items, or else of bytes, that a task waits for.
+    wanted: Option<(usize, usize)>,
 }
 
 impl AppendQueue {
@@ -156,14 +158,15 @@ impl AppendQueue {
             return Err(Error::Stopped);
         }
         self.bytes.fetch_add(item.len(), Ordering::Relaxed);
-        let was_empty = waiting.items.is_empty();
         waiting.items.push(item);
+        let count = waiting.items.len();
+        let is_enough = waiting.wanted.take_if(|(items, bytes)| count >= *items || self.bytes() >= *bytes);
         let asleep = std::mem::take(&mut waiting.asleep);
         drop(waiting);
         if asleep {
             self.arrived.notify_one();
         }
-        if was_empty {
+        if is_enough.is_some() {
             self.arrived_async.notify_one();
         }
         Ok(())
@@ -246,13 +249,19 @@ impl AppendQueue {
 
     /// Waits until the queue has an item or is closed.
     pub(super) async fn ready(&self) {
+        self.holds(1, usize::MAX).await;
+    }
+
+    /// Waits until the queue has that many items or that many bytes, or is closed. Only one task may wait at a time.
+    pub(super) async fn holds(&self, items: usize, bytes: usize) {
         loop {
             let arrived = self.arrived_async.notified();
             {
-                let waiting = self.lock();
-                if !waiting.items.is_empty() || waiting.closed {
+                let mut waiting = self.lock();
+                if waiting.items.len() >= items || self.bytes() >= bytes || waiting.closed {
                     return;
                 }
+                waiting.wanted = Some((items, bytes));
             }
             arrived.await;
         }
@@ -304,6 +313,8 @@ impl AppendQueue {
 
 #[cfg(test)]
 mod tests {
+    use futures_util::FutureExt;
+
     use super::*;
     use crate::message::Message;
     use crate::model::{Group, QueueId, QueueOffset};
@@ -345,6 +356,27 @@ mod tests {
         assert!(matches!(put(&queue, None).await, Err(Error::Stopped)));
         assert!(queue.take_async(1000).await.is_none());
         assert_eq!(queue.bytes(), 0);
+    }
+
+    #[tokio::test]
+    async fn a_wait_for_more_ends_at_the_count_or_the_size_or_when_the_queue_closes() {
+        let queue = queue();
+        let mut three = Box::pin(queue.holds(3, usize::MAX));
+        for _ in 0..3 {
+            assert!(three.as_mut().now_or_never().is_none());
+            drop(change(&queue, "G").unwrap());
+        }
+        assert!(three.now_or_never().is_some());
+
+        let mut larger = Box::pin(queue.holds(100, queue.bytes() + 1));
+        assert!(larger.as_mut().now_or_never().is_none());
+        drop(change(&queue, "G").unwrap());
+        assert!(larger.now_or_never().is_some());
+
+        let mut never = Box::pin(queue.holds(100, usize::MAX));
+        assert!(never.as_mut().now_or_never().is_none());
+        queue.close();
+        assert!(never.now_or_never().is_some());
     }
 
     #[tokio::test]

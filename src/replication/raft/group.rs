@@ -655,6 +655,7 @@ fn config(settings: &GroupSettings) -> Result<Config, Error> {
     let config = Config {
         cluster_name: settings.group.clone(),
         heartbeat_interval: settings.heartbeat_ms,
+        heartbeat_min_interval: Some(heartbeat_suppression_ms(settings)),
         election_timeout_min: settings.election_min_ms,
         election_timeout_max: settings.election_max_ms,
         enable_pre_vote: Some(true),
@@ -671,6 +672,13 @@ fn config(settings: &GroupSettings) -> Result<Config, Error> {
         ..Config::default()
     };
     config.validate().map_err(|error| Error::Group(format!("invalid Raft settings: {error}")))
+}
+
+/// Returns for how long an acknowledged request replaces a heartbeat. It is shorter than the interval, so an idle follower misses
+/// none, and leaves openraft's required margin of an interval and a tick before the election timeout.
+fn heartbeat_suppression_ms(settings: &GroupSettings) -> u64 {
+    let heartbeat = settings.heartbeat_ms;
+    (heartbeat * 3 / 4).min(settings.election_min_ms.saturating_sub(heartbeat + heartbeat / 4 + 2))
 }
 
 fn failed(error: io::Error) -> Error {

@@ -6,8 +6,11 @@
 //! one that was sent after a pause (`InflightAppendQueue::drain_acked` of 0.10.0-alpha.37), and its voters forget the
 //! lease when they restart.
 
+use std::future::pending;
 use std::time::Duration;
 
+use futures_util::FutureExt;
+use openraft::ReadPolicy;
 use openraft::async_runtime::WatchReceiver as _;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -113,17 +116,20 @@ impl Group {
         .await
         .map_err(|error| Error::Failed(error.to_string()))?;
         let mut answers = self.connections.answers();
-        raft.trigger().heartbeat().await.map_err(|error| Error::Failed(error.to_string()))?;
+        // Only its heartbeats are of use. `trigger().heartbeat()` would skip the followers that have responded recently.
+        let heartbeats = raft.get_read_linearizer(ReadPolicy::ReadIndex).then(|_| pending());
         let confirmed = async {
             while self.followed_at(raft, term).is_none_or(|at| at < start) {
                 answers.changed().await.ok()?;
             }
             committed.await.ok()
         };
-        match tokio::time::timeout(CONFIRM_LIMIT, confirmed).await {
-            Ok(Some(index)) => Ok(LogIndex(index)),
-            Ok(None) | Err(_) => Err(Error::NotLeader),
-        }
+        let index = tokio::select! {
+            biased;
+            never = heartbeats => never,
+            confirmed = tokio::time::timeout(CONFIRM_LIMIT, confirmed) => confirmed.ok().flatten(),
+        };
+        index.map(LogIndex).ok_or(Error::NotLeader)
     }
 
     pub(crate) async fn read_barrier(&self) -> Result<(), Error> {

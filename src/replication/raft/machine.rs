@@ -20,6 +20,7 @@ use tokio::sync::{oneshot, watch};
 
 use self::image_writer::{Capture, ImageWriter};
 use super::codec::{StateImage, decode_content, term_of};
+use super::congestion::Congestion;
 use super::files::{Files, decode_snapshot};
 use super::log::{Log, tell, wait};
 use super::proposal::Waiting;
@@ -49,6 +50,7 @@ pub(super) struct Shared {
     pub(super) clock: Clock,
     /// From the proposal of an entry to its being visible.
     pub(super) commit_latency: Histogram,
+    pub(super) congestion: Congestion,
     /// Term of the last applied entry.
     pub(super) applied_term: watch::Sender<u64>,
     applied: Mutex<Applied>,
@@ -103,6 +105,7 @@ impl Shared {
             files,
             waiting: Arc::default(),
             commit_latency: Histogram::of_latencies(),
+            congestion: Congestion::default(),
             clock,
             applied_term: watch::channel(last.map_or(0, |last| term_of(&last))).0,
             applied: Mutex::new(applied),
@@ -340,7 +343,9 @@ impl Machine {
         let term = term_of(&entry.log_id);
         self.shared.applied_term.send_if_modified(|known| std::mem::replace(known, term) != term);
         if let Some(proposed) = self.shared.waiting.applied(entry.log_id) {
-            self.shared.commit_latency.observe(self.shared.clock.elapsed(proposed));
+            let latency = self.shared.clock.elapsed(proposed);
+            self.shared.commit_latency.observe(latency);
+            self.shared.congestion.committed(latency);
         }
         Ok(())
     }

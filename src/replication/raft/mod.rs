@@ -6,6 +6,7 @@
 
 mod codec;
 mod commit_hint;
+mod congestion;
 mod early_election;
 mod features;
 mod files;

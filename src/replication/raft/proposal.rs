@@ -140,6 +140,13 @@ impl Waiting {
         self.lock().insert((id.index(), term_of(&id)), answers);
     }
 
+    /// Returns how many appends and changes are in flight.
+    pub(super) fn in_flight(&self) -> usize {
+        let waiting = self.lock();
+        let entries = waiting.values().filter(|answers| answers.in_flight.is_some());
+        entries.map(|answers| answers.appends.len() + answers.changes.len()).sum()
+    }
+
     /// The entry is applied. Returns how long ago it was proposed, on the leader that did.
     ///
     /// Also rejects the entries that this one rules out: others at its index, and later ones of an earlier term.

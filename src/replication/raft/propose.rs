@@ -7,6 +7,7 @@ use openraft::errors::Fatal;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
+use super::congestion::Gather;
 use super::group::Group;
 use super::network::MESSAGE_MAX;
 use super::proposal::{Batch, batches};
@@ -23,7 +24,7 @@ const LEASE_WAIT: Duration = Duration::from_secs(1);
 /// How long a small entry waits for the entries in flight. An entry costs each replica as much as several messages.
 const LINGER: Duration = Duration::from_millis(1);
 /// From this size on, an entry does not wait.
-const LINGER_BYTES: usize = 128 << 10;
+const LINGER_BYTES: usize = 256 << 10;
 /// A request between replicas carries one entry at least, which has a head and what surrounds it, too.
 const DRAFT_MAX: usize = MESSAGE_MAX - (1 << 20);
 
@@ -117,16 +118,22 @@ pub(super) async fn run(group: Arc<Group>, raft: Raft) {
     let in_flight_max = group.settings.in_flight_max.max(1);
     let in_flight = Arc::new(Semaphore::new(in_flight_max));
     let bytes_max = group.settings.entry_bytes_max.min(group.shared.entries.draft_max());
+    let linger_bytes = LINGER_BYTES.min(bytes_max);
     loop {
         // The queue is looked at only when an entry may be proposed: what comes meanwhile goes into that one.
         let Ok(permit) = Arc::clone(&in_flight).acquire_owned().await else { return };
         let mut permit = Some(permit);
         group.queue.ready().await;
-        if group.queue.bytes() < LINGER_BYTES.min(bytes_max) {
+        if group.queue.bytes() < linger_bytes {
             let _announced = group.connections.announce_entry();
-            linger(&in_flight, in_flight_max).await;
+            if let Some(Gather { items, limit }) = group.shared.congestion.gather() {
+                let _ = tokio::time::timeout(limit, group.queue.holds(items, linger_bytes)).await;
+            } else {
+                linger(&in_flight, in_flight_max).await;
+            }
         }
         let Some(items) = group.queue.take_async(bytes_max).await else { return };
+        group.shared.congestion.proposed(items.len() + group.shared.waiting.in_flight());
         for batch in batches(items) {
             let permit = match permit.take() {
                 Some(permit) => permit,

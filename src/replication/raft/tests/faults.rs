@@ -274,6 +274,20 @@ async fn the_lead_is_not_handed_to_a_replica_that_lacks_messages() {
     cluster.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_barrier_sends_its_own_heartbeat_to_followers_that_have_just_responded() {
+    let cluster = Cluster::start_with(Shape { election_ms: (3000, 6000), ..Shape::default() }).await;
+    cluster.send_surely("T", "m").await;
+    let leader = cluster.node(cluster.leader().await.0);
+    let raft = leader.group().raft.get().unwrap();
+    raft.runtime_config().heartbeat(false);
+    for _ in 0..10 {
+        leader.replication.read_barrier().await.unwrap();
+    }
+    raft.runtime_config().heartbeat(true);
+    cluster.stop().await;
+}
+
 /// Returns false if the leader was replaced.
 async fn leader_s_barrier_waits(cluster: &Cluster) -> bool {
     let (leader, _) = cluster.leader().await;
