@@ -41,6 +41,8 @@ const ENTRY_LEN: usize = ENTRY_BYTES as usize;
 const UNWRITTEN_MAX: usize = 4096;
 /// Slots that are written together, if one of them changed.
 const PAGE_SLOTS: u32 = 1024;
+/// Pages of slots that are synced together. A sync of the log waits behind them in the disk's queue.
+const SYNCED_PAGES: usize = 64;
 /// Slots that are read at a time when a file is loaded.
 const LOADED_SLOTS: u32 = 1 << 16;
 /// Chain links that a query follows before it lets writers in again.
@@ -549,7 +551,12 @@ impl IndexFile {
     fn write_slots(&self, slots: &Slots) -> std::io::Result<()> {
         let mut slots: Vec<_> = slots.iter().map(|(slot, number)| (*slot, *number)).collect();
         slots.sort_unstable();
-        for page in slots.chunk_by(|one, next| one.0 / PAGE_SLOTS == next.0 / PAGE_SLOTS) {
+        for (written, page) in
+            slots.chunk_by(|one, next| one.0 / PAGE_SLOTS == next.0 / PAGE_SLOTS).enumerate()
+        {
+            if written > 0 && written % SYNCED_PAGES == 0 {
+                self.file.sync_data().map_err(lost)?;
+            }
             let first = page[0].0 / PAGE_SLOTS * PAGE_SLOTS;
             let mut bytes = self.read_slots(first, PAGE_SLOTS)?;
             for (slot, number) in page {
@@ -800,6 +807,21 @@ mod tests {
         (4..8).for_each(|number| put(&index, number));
         for number in 1..8 {
             assert_eq!(positions(&index, number), [number * 1000]);
+        }
+    }
+
+    #[test]
+    fn many_pages_of_slots_are_synced_in_parts() {
+        let (folder, faults) = (tempfile::tempdir().unwrap(), Arc::new(Faults::default()));
+        let disk = Disk::faulty(Arc::clone(&faults));
+        let pages = 2 * SYNCED_PAGES as u32 + 1;
+        let index = Index::new(folder.path().to_owned(), disk, Clock::manual(TIME), pages * PAGE_SLOTS, 9);
+        put(&index, 1);
+        let file = Arc::clone(&index.lock()[0]);
+        file.write_slots(&(0..pages).map(|page| (page * PAGE_SLOTS, 7)).collect()).unwrap();
+        assert_eq!(faults.syncs.load(Ordering::SeqCst), 3);
+        for page in 0..pages {
+            assert_eq!(file.read_slots(page * PAGE_SLOTS, 1).unwrap(), 7_u32.to_be_bytes());
         }
     }
 
