@@ -140,11 +140,11 @@ class Cluster:
         return {**row, "cpu_us": sum(cpu_us), "busiest_cpu_us": max(cpu_us), "rss_mib": rss_mib,
                 "disk_bytes": (disk_after - disk_before) / messages / len(self.pids)}
 
-    def send_with_java(self, threads: int, batch: int) -> Row:
+    def send_with_java(self, threads: int, batch: int, warmup: int) -> Row:
         os.sync()
         result = json.loads(output(
             PEER, "load", "batch", f"ns={self.address}", f"pids={','.join(map(str, self.pids))}", f"topic={TOPIC}", "size=1024",
-            f"threads={threads}", f"batch={batch}", f"warmup={self.options.jvm_warmup}", f"seconds={self.options.seconds}",
+            f"threads={threads}", f"batch={batch}", f"warmup={warmup}", f"seconds={self.options.seconds}",
         ).splitlines()[-1])
         return {"msgs_per_s": result["msgs_per_s"], "cpu_us": result.get("broker_cpu_s_per_million"),
                 "failed": sum(result["errors"].values()) + sum(result["not_ok"].values())}

@@ -17,6 +17,8 @@ FLUSH = {"page cache": "ASYNC_FLUSH", "fsync": "SYNC_FLUSH"}
 SENDS = {"sync64": {"senders": 64, "connections": 64}, "window1024": {"senders": 1024, "connections": 4}}
 # Kafka's producer keeps up to five batches in flight for each of the four partitions.
 BATCH_THREADS = 20
+# Only the client of Quorate has a JVM. Kafka's warm-up would also write tens of GiB at Quorate's rate.
+CLIENT_WARMUP_S = 30
 COLD_SEND_RATE = 5000
 # Backlog messages per measured second: enough that the readers do not reach the end much earlier.
 CACHED_MESSAGES, COLD_MESSAGES = 150_000, 400_000
@@ -49,7 +51,7 @@ def nats(options: Options) -> Runs:
 def kafka(options: Options) -> Runs:
     def quorate() -> list[Row]:
         with up(options, "ASYNC_FLUSH") as cluster:
-            return [{"load": "page cache, batch32", **cluster.send_with_java(BATCH_THREADS, 32)}]
+            return [{"load": "page cache, batch32", **cluster.send_with_java(BATCH_THREADS, 32, min(options.jvm_warmup, CLIENT_WARMUP_S))}]
 
     for run in count():
         yield alternate(run, partial(other_peer, options, "kafka", "page cache", options.jvm_warmup), quorate)

@@ -9,7 +9,7 @@ from statistics import median
 from gaps import Row
 from tables import select, table
 
-from .parts import BATCH_THREADS, COLD_SEND_RATE, FLUSH
+from .parts import BATCH_THREADS, CLIENT_WARMUP_S, COLD_SEND_RATE, FLUSH
 
 LOADS = {"window1024": "1,024 in flight", "sync64": "64 connections"}
 MEASURES = {"msgs_per_s": "Throughput, msg/s", "mib_per_s": "Throughput, MiB/s", "p50_ms": "p50 latency, ms", "p99_ms": "p99 latency, ms",
@@ -72,7 +72,8 @@ def kafka(rows: Rows) -> list[str]:
     return ["<!-- plot: Kafka 4.4 (three replicas, 1 KiB, Java clients) -->\n"
             + table(["Load", "Kafka, msg/s", "Quorate, msg/s", "Ratio (range)"], [["Page cache, batches of 32", *compare(rows, "msgs_per_s")]]),
             paragraph(f"Kafka runs under `ProducerPerformance`, and Quorate under the Apache RocketMQ Java client with {BATCH_THREADS} "
-                      f"threads. Both have at most {BATCH_THREADS} batches in flight."), origin(rows, "jvm_warmup")]
+                      f"threads. Both have at most {BATCH_THREADS} batches in flight. Kafka's JVMs warm up for "
+                      f"{rows[0]['jvm_warmup']} s, and Quorate's client for at most {CLIENT_WARMUP_S} s."), origin(rows, "jvm_warmup")]
 
 
 def groups(rows: Rows) -> list[str]:
