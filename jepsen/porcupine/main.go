@@ -2,7 +2,7 @@
 // second opinion, by code that shares nothing with the suite's own checker.
 //
 // usage: porcupine HISTORY.edn [PICTURE.html]
-// Exit code 0: linearizable; 1: not; 2: not decided within a minute, or the history cannot be read.
+// Exit code 0: linearizable; 1: not; 2: not decided within ten minutes, or the history cannot be read.
 package main
 
 import (
@@ -148,5 +148,23 @@ func read(path string) ([]porcupine.Operation, error) {
 			}
 		}
 	}
-	return history, nil
+	return withoutUnreadPendingWrites(history), nil
+}
+
+// A write of unknown outcome whose value no read returned can always be ordered last, so it cannot change the verdict.
+// Each one that stays in the history doubles the search.
+func withoutUnreadPendingWrites(history []porcupine.Operation) []porcupine.Operation {
+	wasRead := map[call]bool{}
+	for _, operation := range history {
+		if in := operation.Input.(call); !in.write {
+			wasRead[call{write: true, key: in.key, value: operation.Output}] = true
+		}
+	}
+	var kept []porcupine.Operation
+	for _, operation := range history {
+		if operation.Return != math.MaxInt64 || wasRead[operation.Input.(call)] {
+			kept = append(kept, operation)
+		}
+	}
+	return kept
 }
