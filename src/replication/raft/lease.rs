@@ -86,7 +86,8 @@ impl Group {
     }
 
     pub(crate) fn holds_lease(&self) -> bool {
-        self.undisputed().is_some_and(|(raft, term)| {
+        // openraft itself transfers the leadership of a leader that is no longer a voter, and a transfer overrides the leases.
+        self.undisputed().filter(|(raft, _)| is_voter(raft, self.settings.id)).is_some_and(|(raft, term)| {
             let own = Instant::now() + self.lease();
             self.of_majority(raft, term, |heard| heard.at + heard.lease, own)
                 .is_some_and(|end| Instant::now() < end)
@@ -159,6 +160,12 @@ impl Group {
     pub(super) fn vote_rest(&self) -> Option<Duration> {
         self.quiet_until?.checked_duration_since(Instant::now()).filter(|rest| !rest.is_zero())
     }
+}
+
+fn is_voter(raft: &Raft, id: u64) -> bool {
+    let metrics = raft.server_metrics();
+    let metrics = metrics.borrow_watched();
+    metrics.membership_config.membership().get_joint_config().iter().any(|voters| voters.contains(&id))
 }
 
 /// Returns the newest term that Raft knows.

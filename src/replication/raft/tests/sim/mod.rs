@@ -41,7 +41,7 @@ const LOOK: Duration = Duration::from_millis(5);
 const REAL_LIMIT: Duration = Duration::from_secs(300);
 
 /// Seeds that once found something.
-const ONCE_BAD: [u64; 5] = [40, 1180, 1503, 3631, 5491];
+const ONCE_BAD: [u64; 6] = [40, 1180, 1503, 3631, 5491, 190];
 
 /// How a process of one seed is told which.
 const CHILD: &str = "QUORATE_SIM_CHILD";
