@@ -76,6 +76,12 @@ fn followed(group: &Group, raft: &Raft) -> Option<(u64, u64)> {
     (vote.committed && leader != group.settings.id).then_some((term, leader))
 }
 
+/// Returns the previous term, if this replica has voted for itself in the current one.
+fn term_before_candidacy(group: &Group, raft: &Raft) -> Option<u64> {
+    let candidate = raft.server_metrics().borrow_watched().vote.leader_id;
+    candidate.term.checked_sub(1).filter(|_| candidate.voted_for == group.settings.id)
+}
+
 /// Returns whether a new connection to the leader fails outright. Packet loss and pauses cause a timeout instead.
 async fn refuses(group: &Group, leader: u64) -> bool {
     matches!(ask(group, leader, group.lease()).await, Some(Err(_)))
@@ -114,8 +120,12 @@ fn best(reports: &BTreeMap<u64, wire::Vacancy>, preferred: &[u64]) -> Option<u64
 
 impl Group {
     /// Returns this replica's report if it has lost its leader and is free to vote.
+    ///
+    /// The candidate keeps reporting. Otherwise, in a group of five, the next best replica could find a majority too and disrupt it.
     pub(super) fn vacancy(&self) -> Option<wire::Vacancy> {
-        let (term, _) = followed(self, self.raft.get()?)?;
+        let raft = self.raft.get()?;
+        let term =
+            followed(self, raft).map(|(term, _)| term).or_else(|| term_before_candidacy(self, raft))?;
         (self.promise.is_vacant(term) && self.may_vote()).then(|| {
             let last = self.shared.entries.last().map(|last| log_id(last.term.0, last.index.0));
             wire::Vacancy {
