@@ -6,8 +6,8 @@ use std::hash::{BuildHasherDefault, Hasher};
 /// Keys that differ only in this many low bits get neighboring buckets.
 const NEAR_BITS: u32 = 5;
 
-/// Hashes with one multiplication, and keeps close keys in the same cache lines. It does not resist chosen keys, so use it only for keys that this process assigns, or
-/// whose range is too small to contain many collisions.
+/// Hashes with one multiplication, and keeps close keys in the same cache lines. It does not resist chosen keys,
+/// so use it only for keys that this process assigns, or whose range is too small to contain many collisions.
 pub(crate) type NumberMap<K, V> = HashMap<K, V, BuildHasherDefault<NumberHasher>>;
 
 #[derive(Debug, Default, Clone, Copy)]
