@@ -9,6 +9,9 @@ use crate::remoting::json::{self, Scanner, push_string};
 
 use super::FrameError;
 
+/// The fields of a header up to this size refer to one copy of it, which is cheaper than a copy of each key and value.
+const COPIED_BYTES_MAX: usize = 2 << 10;
+
 /// Reads a header; the body stays empty.
 pub(super) fn decode(bytes: &[u8]) -> Result<Command, FrameError> {
     // Java replaces what is not UTF-8, so no frame is refused for it.
@@ -49,7 +52,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Command, FrameError> {
 /// Takes the next key of an object and its colon, or the end of the object.
 #[inline]
 fn next_key<'a>(scanner: &mut Scanner<'a>) -> Result<Option<Cow<'a, str>>, FrameError> {
-    while scanner.take(b',') {}
+    scanner.skip_commas();
     if scanner.take(b'}') {
         return Ok(None);
     }
@@ -71,10 +74,10 @@ fn ext_fields(scanner: &mut Scanner<'_>, header: &str) -> Result<ExtFields, Fram
         scanner.skip_value(0)?;
         return Ok(ExtFields::new());
     }
-    // One copy of the whole header is cheaper than one of each key and value.
-    let mut fields = ExtFields::within(header, 16);
+    let is_copied = header.len() <= COPIED_BYTES_MAX;
+    let mut fields = if is_copied { ExtFields::within(header, 16) } else { ExtFields::new() };
     loop {
-        while let Some((key, value)) = scanner.plain_member() {
+        while is_copied && let Some((key, value)) = scanner.plain_member() {
             fields.push_within(key, value);
         }
         let Some(key) = next_key(scanner)? else { return Ok(fields) };

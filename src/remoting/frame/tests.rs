@@ -105,6 +105,16 @@ fn json_header_is_read_leniently() {
     }
 }
 
+/// Copying the header for each `extFields` member would take time quadratic in its size.
+#[test]
+fn fields_of_a_large_json_header_hold_no_copy_of_it() {
+    let members = r#""extFields":{},"#.repeat(10_000);
+    let header = format!(r#"{{"code":10,{members}"extFields":{{"a":"G","b":"\u0001"}}}}"#);
+    let fields = decode_all(&json_frame(&header)).unwrap().unwrap().ext_fields;
+    assert_eq!(fields.iter().collect::<Vec<_>>(), [("a", "G"), ("b", "\u{1}")]);
+    assert_eq!(fields.text_bytes(), 4);
+}
+
 #[test]
 fn wrong_frames_are_errors() {
     for (bytes, message) in [

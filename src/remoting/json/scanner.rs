@@ -72,7 +72,8 @@ impl<'a> Scanner<'a> {
     }
 
     /// Takes all commas that are next; fastjson tolerates surplus ones.
-    pub(super) fn skip_commas(&mut self) {
+    #[inline]
+    pub(in crate::remoting) fn skip_commas(&mut self) {
         while self.take(b',') {}
     }
 
