@@ -82,9 +82,9 @@ fn term_before_candidacy(group: &Group, raft: &Raft) -> Option<u64> {
     candidate.term.checked_sub(1).filter(|_| candidate.voted_for == group.settings.id)
 }
 
-/// Returns whether a new connection to the leader fails outright. Packet loss and pauses cause a timeout instead.
 async fn refuses(group: &Group, leader: u64) -> bool {
-    matches!(ask(group, leader, group.lease()).await, Some(Err(_)))
+    let Some(address) = group.raft_address(leader) else { return false };
+    group.connections.refuses(leader, &address, group.lease()).await
 }
 
 async fn ask(group: &Group, id: u64, limit: Duration) -> Option<Result<wire::HelloResponse, String>> {

@@ -21,7 +21,7 @@ use super::files::ReplicaFile;
 use super::lease::lease_of;
 use super::log::Log;
 use super::machine::{Machine, Shared, blocking};
-use super::network::{Connections, Replica, Timing, hello};
+use super::network::{Connections, Replica, Timing};
 use super::open::{Opened, furthest, open};
 use super::promise::Promise;
 use super::retention::{self, Agreement};
@@ -355,7 +355,7 @@ impl Group {
 
     /// Asks a replica who it is. An error says why there is no answer.
     pub(super) async fn ask(&self, id: u64, address: &str) -> Result<wire::HelloResponse, String> {
-        hello(self.connections.sockets(), address, self.connections.replica().target(id), HELLO_LIMIT).await
+        self.connections.hello(id, address, HELLO_LIMIT).await
     }
 
     /// Returns for how long this replica has been in touch with the group, and with its clients as far as that tells.

@@ -196,6 +196,22 @@ impl Connections {
         self.heard.subscribe()
     }
 
+    /// Asks a replica who it is. An error says why there is no response.
+    pub(super) async fn hello(
+        &self,
+        to: u64,
+        address: &str,
+        limit: Duration,
+    ) -> Result<wire::HelloResponse, String> {
+        hello(self.sockets(), address, self.replica().target(to), limit).await
+    }
+
+    /// Returns whether a new connection to a replica fails outright. Packet loss and pauses cause a timeout instead.
+    pub(super) async fn refuses(&self, to: u64, address: &str, limit: Duration) -> bool {
+        let hello = hello(self.sockets(), address, self.replica().target(to), 2 * limit);
+        matches!(tokio::time::timeout(limit, hello).await, Ok(Err(_)))
+    }
+
     /// Asks the leader up to where a read must have applied the log. An error says why there is no answer.
     pub(super) async fn read_index(&self, to: u64, address: &str, limit: Duration) -> Result<u64, String> {
         let peer = self.peer(to, address);
