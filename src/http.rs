@@ -1,5 +1,6 @@
 //! The HTTP server for metrics, health probes and the console.
 
+use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::time::Duration;
 
@@ -11,20 +12,17 @@ use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use tokio::net::TcpListener;
 use tokio::sync::watch;
-use tokio::task::JoinSet;
+use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::timeout;
 
-use crate::env::LogOnce;
+use crate::net::{Listener, descriptors};
 use crate::tls::Acceptor;
 
 /// Connections per port; further ones are closed at once. Probes and scrapers need only a few.
 const CONNECTIONS_MAX: usize = 64;
 /// Timeout for receiving a request, which also limits idle time.
 const HEADER_WAIT: Duration = Duration::from_secs(75);
-/// Pause after a failed accept, as when file descriptors run out.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 pub(crate) const PLAIN: &str = "text/plain; charset=utf-8";
 
@@ -32,7 +30,7 @@ pub(crate) type HttpResponse = Response<Full<Bytes>>;
 
 /// Responds to GET and HEAD requests with `page(path)` until `stop` is true.
 pub(crate) async fn serve<F>(
-    listener: TcpListener,
+    listener: impl Into<Listener>,
     tls: Acceptor,
     page: impl Fn(String) -> F + Clone + Send + Sync + 'static,
     stop: watch::Receiver<bool>,
@@ -53,8 +51,10 @@ pub(crate) async fn serve<F>(
 }
 
 /// Passes all requests to `service` until `stop` is true. Closes connections beyond `connections_max` at once.
+///
+/// Probes must succeed while clients hold all other descriptors, so a few connections may use the reserve.
 pub(crate) async fn serve_service<S, B>(
-    listener: TcpListener,
+    listener: impl Into<Listener>,
     tls: Acceptor,
     connections_max: usize,
     service: S,
@@ -65,27 +65,25 @@ pub(crate) async fn serve_service<S, B>(
     B: Body<Data = Bytes> + Send + 'static,
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
 {
+    let mut listener = listener.into();
     let mut connections = JoinSet::new();
-    let mut failures = LogOnce::default();
+    let mut oldest_first: VecDeque<AbortHandle> = VecDeque::new();
     loop {
-        let accepted = tokio::select! {
+        let (socket, _) = tokio::select! {
             _ = stop.wait_for(|stop| *stop) => break,
             Some(_) = connections.join_next() => continue,
-            accepted = listener.accept() => accepted,
+            accepted = listener.accept_essential() => accepted,
         };
-        let accepted = failures.ok_or_log(accepted, |error| {
-            tracing::warn!(
-                %error,
-                "cannot accept an HTTP connection; if too many files are open, raise the limit (LimitNOFILE)"
-            );
-        });
-        let Some((socket, _)) = accepted else {
-            tokio::time::sleep(ACCEPT_PAUSE).await;
-            continue;
-        };
-        if connections.len() < connections_max {
+        oldest_first.retain(|task| !task.is_finished());
+        if descriptors::is_reserved(&socket) {
+            let excess = (oldest_first.len() + 1).saturating_sub(descriptors::STRANGERS_MAX);
+            oldest_first.drain(..excess).for_each(|task| task.abort());
+            // An aborted task closes its socket only when it is scheduled.
+            tokio::task::yield_now().await;
+        }
+        if oldest_first.len() < connections_max {
             let (service, tls) = (service.clone(), tls.clone());
-            connections.spawn(async move {
+            oldest_first.push_back(connections.spawn(async move {
                 let Ok(Ok(socket)) = timeout(HEADER_WAIT, tls.accept(socket)).await else { return };
                 let served = http1::Builder::new()
                     .timer(TokioTimer::new())
@@ -95,7 +93,7 @@ pub(crate) async fn serve_service<S, B>(
                 if let Err(error) = served {
                     tracing::debug!(%error, "HTTP connection closed");
                 }
-            });
+            }));
         }
     }
     connections.shutdown().await;

@@ -18,6 +18,7 @@ pub mod filter;
 mod grpc;
 mod http;
 pub mod message;
+mod net;
 pub mod remoting;
 mod tls;
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 /// Each module with all others that it uses.
-const EDGES: [(&str, &[&str]); 20] = [
+const EDGES: [(&str, &[&str]); 21] = [
     ("model", &[]),
     ("env", &[]),
     ("fields", &[]),
@@ -12,15 +12,19 @@ const EDGES: [(&str, &[&str]); 20] = [
     ("config", &["env", "fields"]),
     ("message", &["env", "model"]),
     ("filter", &["message"]),
-    ("http", &["env", "tls"]),
-    ("tls", &["config", "env"]),
-    ("remoting", &["config", "fields", "metrics", "model", "tls"]),
+    ("net", &["env"]),
+    ("http", &["net", "tls"]),
+    ("tls", &["config", "env", "net"]),
+    ("remoting", &["config", "fields", "metrics", "model", "net", "tls"]),
     ("grpc", &["env", "metrics", "model", "remoting", "tls"]),
     ("auth", &["config", "env", "model", "remoting"]),
     ("audit", &["auth", "config", "env", "metrics", "remoting"]),
     ("metadata", &["auth", "env", "model", "remoting"]),
     ("store", &["env", "filter", "message", "metrics", "model"]),
-    ("replication", &["config", "env", "filter", "message", "metadata", "metrics", "model", "store", "tls"]),
+    (
+        "replication",
+        &["config", "env", "filter", "message", "metadata", "metrics", "model", "net", "store", "tls"],
+    ),
     (
         "broker",
         &[
@@ -35,6 +39,7 @@ const EDGES: [(&str, &[&str]); 20] = [
             "metadata",
             "metrics",
             "model",
+            "net",
             "remoting",
             "replication",
             "store",
@@ -42,7 +47,7 @@ const EDGES: [(&str, &[&str]); 20] = [
         ],
     ),
     ("gateway", &["auth", "config", "env", "grpc", "http", "message", "metrics", "model", "remoting", "tls"]),
-    ("namesrv", &["audit", "auth", "config", "env", "http", "metrics", "model", "remoting", "tls"]),
+    ("namesrv", &["audit", "auth", "config", "env", "http", "metrics", "model", "net", "remoting", "tls"]),
     (
         "admin",
         &["auth", "config", "env", "http", "message", "model", "remoting", "replication", "store", "tls"],

@@ -26,6 +26,7 @@ mod light_queues;
 mod limits;
 mod mixed;
 mod namesrv;
+mod network;
 mod pending;
 mod pop;
 mod pull;

@@ -17,12 +17,14 @@ struct Listener<'a> {
 
 impl Listener<'_> {
     fn conflicts_with(&self, other: &Self) -> bool {
-        let is_any = |host| host == "0.0.0.0";
-        let overlaps = self.host == other.host
-            || (is_any(self.host) && !other.host.contains(':'))
-            || (is_any(other.host) && !self.host.contains(':'));
+        let overlaps = self.host == other.host || is_any_host(self.host) || is_any_host(other.host);
         self.port != 0 && self.port == other.port && overlaps && !(self.is_http && other.is_http)
     }
+}
+
+/// Returns whether a listener on this host accepts connections to all addresses, of both IPv4 and IPv6.
+pub(crate) fn is_any_host(host: &str) -> bool {
+    matches!(host, "0.0.0.0" | "::" | "[::]")
 }
 
 /// Checks `bindAddress`, which every server has.

@@ -29,7 +29,7 @@ pub(crate) use address::{is_host, split_list};
 pub use broker::{BrokerConfig, BrokerRole, FlushDiskType, MessageRequestMode};
 pub use error::{Error, Origin};
 pub use jvm_options::JvmOptions;
-pub(crate) use listeners::conflict;
+pub(crate) use listeners::{conflict, is_any_host};
 pub(crate) use load::load_with_proxy;
 pub use load::{Changed, Environment, Loaded, Settings, Sources, TakenOver, is_shared, load, update_items};
 pub(crate) use mistakes::split_arguments;

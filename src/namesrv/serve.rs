@@ -6,7 +6,6 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, RwLock};
 use std::time::Duration;
 
-use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::{JoinHandle, spawn_blocking};
 use tracing::{debug, info};
@@ -19,6 +18,7 @@ use super::settings::Settings;
 use crate::auth::inner_credentials;
 use crate::config::{Loaded, NamesrvConfig};
 use crate::env::{Clock, Disk};
+use crate::net::{self, Listener};
 use crate::remoting::header::NotifyMinBrokerIdChangeRequestHeader;
 use crate::remoting::request_metrics::RequestMetrics;
 use crate::remoting::{Client, ClientSecurity, Command, RequestCode, Server, ServerConfig};
@@ -89,7 +89,7 @@ pub async fn start(config: Loaded<NamesrvConfig>, disk: Disk, clock: Clock) -> R
     let client = ClientSecurity { credentials: credentials.map_err(StartError::Unsupported)?, tls }.client();
     let access = Access::open(&config, &disk, &clock).map_err(StartError::Unsupported)?;
     let kv = open_kv(&config, &disk).await.map_err(|error| StartError::Kv(error.to_string()))?;
-    let address = format!("{}:{}", config.bind_address, config.listen_port);
+    let address = net::join(&config.bind_address, config.listen_port);
     let server_config = ServerConfig {
         connections_max: config.connections_max,
         idle: Duration::from_secs(config.server_channel_max_idle_time_seconds),
@@ -136,12 +136,12 @@ pub async fn start(config: Loaded<NamesrvConfig>, disk: Disk, clock: Clock) -> R
 }
 
 /// Binds `httpPort` if it is set.
-async fn listen_for_http(config: &NamesrvConfig) -> Result<Option<TcpListener>, StartError> {
+async fn listen_for_http(config: &NamesrvConfig) -> Result<Option<Listener>, StartError> {
     if config.http_port == 0 {
         return Ok(None);
     }
-    let address = format!("{}:{}", config.bind_address, config.http_port);
-    let listener = TcpListener::bind(&address).await;
+    let address = net::join(&config.bind_address, config.http_port);
+    let listener = Listener::bind(&address).await;
     let listener =
         listener.map_err(|source| StartError::Bind { address: format!("{address} (httpPort)"), source })?;
     info!(address, "HTTP: /metrics /livez /readyz");
@@ -155,7 +155,7 @@ async fn open_kv(config: &Loaded<NamesrvConfig>, disk: &Disk) -> Result<KvStore,
 
 async fn run(
     server: Server,
-    http: Option<(TcpListener, Acceptor)>,
+    http: Option<(Listener, Acceptor)>,
     namesrv: Arc<Namesrv>,
     client: Client,
     to_tell: mpsc::Receiver<MinIdChange>,

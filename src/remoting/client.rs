@@ -7,7 +7,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tokio::net::{TcpStream, lookup_host};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout, timeout_at};
 use tracing::{Instrument, debug_span};
@@ -15,6 +14,7 @@ use tracing::{Instrument, debug_span};
 use super::command::Command;
 use super::connection::{Answer, CallError, Connection, Limits, Service, Socket, drive};
 use super::signature::Credentials;
+use crate::net;
 use crate::tls::{Connector, Stream};
 
 /// What bounds a client.
@@ -179,8 +179,7 @@ impl Client {
 
 impl Inner {
     async fn connect(&self, address: &str) -> io::Result<Open> {
-        let socket = self.open(address).await?;
-        socket.set_nodelay(true)?;
+        let socket = net::connect(address, self.config.connect_timeout).await?;
         let connection = Connection::of(&socket, self.config.outbound_bytes_max)?;
         if let Some(credentials) = &self.security.credentials {
             connection.sign_with(credentials.clone());
@@ -203,21 +202,6 @@ impl Inner {
         let span = debug_span!("client connection", peer = %connection.peer());
         let running = drive(socket, connection.clone(), Arc::new(Refuse), limits, future::pending());
         Ok(Open { connection, task: tokio::spawn(running.instrument(span)) })
-    }
-
-    /// Tries all that is behind a name, those for IPv4 first as Java's clients do: the way to others may lead nowhere.
-    async fn open(&self, address: &str) -> io::Result<TcpStream> {
-        let mut found: Vec<_> = lookup_host(address).await?.collect();
-        found.sort_by_key(|address| !address.is_ipv4());
-        let mut failure = io::Error::from(io::ErrorKind::AddrNotAvailable);
-        for address in found {
-            match timeout(self.config.connect_timeout, TcpStream::connect(address)).await {
-                Ok(Ok(socket)) => return Ok(socket),
-                Ok(Err(error)) => failure = error,
-                Err(_) => failure = io::ErrorKind::TimedOut.into(),
-            }
-        }
-        Err(failure)
     }
 
     fn slot(&self, address: &str) -> Arc<Slot> {

@@ -1,20 +1,24 @@
 //! The listening end: accepts connections and runs a [`Service`] over them.
 
+use std::collections::HashMap;
 use std::io;
 use std::net::SocketAddr;
+use std::os::fd::{AsRawFd, RawFd};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use tokio::net::{TcpListener, TcpSocket, TcpStream, ToSocketAddrs, lookup_host};
+use tokio::net::{TcpStream, ToSocketAddrs, lookup_host};
 use tokio::sync::watch;
-use tokio::task::JoinSet;
+use tokio::task::{Id, JoinError, JoinSet};
+use tokio::time::{MissedTickBehavior, interval};
 use tracing::{Instrument, debug_span, error, warn};
 
 use super::admission::{Admission, Gate};
 use super::budget::InputBudget;
 use super::connection::{Connection, Limits, Service, Socket, drive};
+use crate::net::{Listener, descriptors};
 use crate::tls::{Acceptor, Stream};
 
 /// What bounds a server.
@@ -61,28 +65,17 @@ impl Default for ServerConfig {
 /// A bound socket that does not accept yet.
 #[derive(Debug)]
 pub struct Server {
-    listener: TcpListener,
-    local: SocketAddr,
+    listener: Listener,
     config: ServerConfig,
     tls: Option<Acceptor>,
     gate: Gate,
 }
 
-/// How long to wait after a failed `accept`: the process is out of file descriptors or memory, and only time helps.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-
 impl Server {
-    /// Binds a socket. Port 0 takes a free one.
+    /// Binds a socket. Port 0 takes a free one, and `0.0.0.0` accepts both IPv4 and IPv6.
     pub async fn bind(address: impl ToSocketAddrs, config: ServerConfig) -> io::Result<Self> {
-        // Of a name's addresses the one for IPv4, as clients take it, too.
-        let address = lookup_host(address).await?.min_by_key(|address| !address.is_ipv4());
-        let address = address.ok_or(io::ErrorKind::AddrNotAvailable)?;
-        let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
-        socket.set_reuseaddr(true)?;
-        socket.bind(address)?;
-        let listener = socket.listen(config.backlog)?;
-        let local = listener.local_addr()?;
-        Ok(Self { listener, local, config, tls: None, gate: Gate::default() })
+        let listener = Listener::bind_one_of(lookup_host(address).await?, config.backlog)?;
+        Ok(Self { listener, config, tls: None, gate: Gate::default() })
     }
 
     /// Lets `acceptor` decide between TLS and plaintext. Without one, the server accepts only plaintext.
@@ -97,7 +90,7 @@ impl Server {
 
     /// Returns the address that the socket is bound to.
     pub fn local_addr(&self) -> SocketAddr {
-        self.local
+        self.listener.local_addr()
     }
 
     /// Serves until `shutdown` resolves; then stops accepting, lets each connection answer what is under way, and
@@ -119,41 +112,47 @@ impl Server {
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        let Self { listener, config, tls, mut gate, .. } = self;
+        let Self { mut listener, config, tls, mut gate } = self;
         let (stop, stopped) = watch::channel(false);
         let mut connections = JoinSet::new();
         let mut shutdown = pin!(shutdown);
-        let (mut full, mut failing) = (false, false);
+        let mut full = false;
+        let mut open: HashMap<Id, (RawFd, Connection)> = HashMap::new();
+        let mut reserved = 0..0;
+        let mut rebalance = interval(descriptors::REBALANCE_INTERVAL);
+        rebalance.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
                 biased;
                 _ = &mut shutdown => break,
-                Some(done) = connections.join_next() => report(done),
-                accepted = listener.accept() => match accepted {
-                    Ok((socket, peer)) if connections.len() >= config.connections_max => {
-                        failing = false;
-                        if !full {
-                            warn!(%peer, connections = connections.len(), "connection limit reached; rejecting new connections; raise connectionsMax to allow more");
-                        }
-                        full = true;
-                        drop(socket);
-                    }
-                    Ok((socket, _)) => {
-                        (full, failing) = (false, false);
-                        if let Some(accepted) = Accepted::new(socket, tls.clone(), &mut gate, &config, stopped.clone()) {
-                            let span = debug_span!("connection", peer = %accepted.connection.peer());
-                            connections.spawn(run(accepted).instrument(span));
+                Some(done) = connections.join_next_with_id() => {
+                    open.remove(&done.as_ref().map_or_else(JoinError::id, |(id, ())| *id));
+                    report(done.map(drop));
+                }
+                _ = rebalance.tick(), if !open.is_empty() => {
+                    let previous = std::mem::replace(&mut reserved, descriptors::rebalance(&listener));
+                    if previous != reserved {
+                        for (_, connection) in open.values().filter(|(descriptor, _)| reserved.contains(descriptor)) {
+                            connection.close();
+                            descriptors::warn_of_shortage();
                         }
                     }
-                    Err(error) => {
-                        if !std::mem::replace(&mut failing, true) {
-                            warn!(%error, "cannot accept a connection; if too many files are open, raise the open file limit (LimitNOFILE)");
-                        }
-                        tokio::time::sleep(ACCEPT_PAUSE).await;
+                }
+                (socket, peer) = listener.accept() => {
+                    let was_full = std::mem::replace(&mut full, connections.len() >= config.connections_max);
+                    let descriptor = socket.as_raw_fd();
+                    if full && !was_full {
+                        warn!(%peer, connections = connections.len(), "connection limit reached; rejecting new connections; raise connectionsMax to allow more");
                     }
-                },
+                    if !full && let Some(accepted) = Accepted::new(socket, tls.clone(), &mut gate, &config, stopped.clone()) {
+                        let connection = accepted.connection.clone();
+                        let span = debug_span!("connection", peer = %connection.peer());
+                        open.insert(connections.spawn(run(accepted).instrument(span)).id(), (descriptor, connection));
+                    }
+                }
             }
         }
+        drop(open);
         drop(listener);
         let _ = stop.send(true);
         // Each connection bounds its answers and its writes; the third part is for a handler that is not done yet.
@@ -189,7 +188,6 @@ impl Accepted {
         config: &ServerConfig,
         stopped: watch::Receiver<bool>,
     ) -> Option<Self> {
-        let _ = socket.set_nodelay(true);
         let connection = Connection::of(&socket, config.outbound_bytes_max).ok()?;
         let limits = gate.admit(&connection, config.limits());
         let socket = match tls {
@@ -233,7 +231,7 @@ impl ServerConfig {
     }
 }
 
-fn report(done: Result<(), tokio::task::JoinError>) {
+fn report(done: Result<(), JoinError>) {
     if let Err(error) = done
         && error.is_panic()
     {

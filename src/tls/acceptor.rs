@@ -99,7 +99,7 @@ impl Acceptor {
         if !is_tls && self.0.allows_plaintext {
             return Ok(Stream::Plain(socket));
         }
-        let (peer, key) = (socket.peer_addr()?, self.0.mode_key);
+        let (peer, key) = (crate::net::canonical(socket.peer_addr()?), self.0.mode_key);
         let denied = |reason| Err(io::Error::new(io::ErrorKind::PermissionDenied, reason));
         let accepted = match &self.0.config {
             // Boxed, so that plaintext connections do not carry the state of a handshake.

@@ -299,10 +299,13 @@ impl ChildProcess {
         self.child.wait().expect("a child ends")
     }
 
+    pub(crate) fn pid(&self) -> Pid {
+        i32::try_from(self.child.id()).ok().and_then(Pid::from_raw).expect("a process id")
+    }
+
     /// Sends a signal; the process may stop, go on, or end by it.
     pub(crate) fn signal(&self, signal: Signal) {
-        let pid = i32::try_from(self.child.id()).ok().and_then(Pid::from_raw).expect("a process id");
-        kill_process(pid, signal).unwrap_or_else(|error| panic!("signal {}: {error}", self.name));
+        kill_process(self.pid(), signal).unwrap_or_else(|error| panic!("signal {}: {error}", self.name));
     }
 
     /// Says whether the process has ended, and how.

@@ -7,7 +7,6 @@
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 
-use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
@@ -15,9 +14,10 @@ use super::error::{StartError, tls_failed};
 use super::running::Running;
 use crate::broker::api::http::{Member, Site, State};
 use crate::broker::manage::metrics;
-use crate::config::{BrokerConfig, TlsConfig};
+use crate::config::{BrokerConfig, TlsConfig, is_any_host};
 use crate::env::Disk;
 use crate::http;
+use crate::net::{self, Listener};
 use crate::store::RecoveryProgress;
 use crate::tls::Acceptor;
 
@@ -74,11 +74,11 @@ impl Endpoints {
         let (stop, stopping) = watch::channel(false);
         let mut endpoints = Self { members, addresses: Vec::new(), servers: Vec::new(), stop };
         for wanted in wanted(configs) {
-            let address = format!("{}:{}", wanted.host, wanted.port);
+            let address = net::join(&wanted.host, wanted.port);
             let failed = |source| StartError::Listen { address: address.clone(), source };
             let acceptor = acceptor(&wanted, tls)?;
-            let listener = TcpListener::bind(&address).await.map_err(failed)?;
-            let local = listener.local_addr().map_err(failed)?;
+            let listener = Listener::bind(&address).await.map_err(failed)?;
+            let local = listener.local_addr();
             let members = wanted.members.iter().map(|member| Arc::clone(&endpoints.members[*member]));
             let site = Arc::new(Site { members: members.collect(), scraping: Arc::default() });
             tracing::info!(address = %local, "HTTP: /metrics /livez /readyz /leaderz");
@@ -155,7 +155,7 @@ fn wanted(configs: &[&BrokerConfig]) -> Vec<Wanted> {
         .collect();
     let mut all: Vec<Wanted> = Vec::new();
     for (host, port, member) in &asked {
-        let any = asked.iter().find(|(host, other, _)| other == port && is_any(host));
+        let any = asked.iter().find(|(host, other, _)| other == port && is_any_host(host));
         let host = any.map_or(*host, |(any, ..)| *any);
         match all.iter_mut().find(|known| known.port == *port && known.host == host) {
             Some(known) if known.members.contains(member) => {}
@@ -175,10 +175,6 @@ fn ports_of(config: &BrokerConfig) -> impl Iterator<Item = (&str, u16)> {
     });
     let health = (config.health_port != 0).then_some((config.bind_address.as_str(), config.health_port));
     exporter.into_iter().chain(health)
-}
-
-fn is_any(host: &str) -> bool {
-    matches!(host, "0.0.0.0" | "::" | "[::]")
 }
 
 #[cfg(test)]

@@ -6,12 +6,12 @@ use std::pin::pin;
 use std::sync::Once;
 use std::time::Duration;
 
-use tokio::net::TcpListener;
 use tokio::time::Instant;
 
 use super::error::StartError;
 use crate::audit::warn_if_exposed;
 use crate::config::BrokerConfig;
+use crate::net::{self, Listener};
 use crate::remoting::admission::{Admission, AnonymousBudget};
 use crate::remoting::{Server, ServerConfig};
 
@@ -47,7 +47,7 @@ pub(super) async fn look_up_advertised(config: &BrokerConfig) -> Option<SocketAd
 }
 
 pub(super) async fn listen(config: &BrokerConfig, port: u16) -> Result<Server, StartError> {
-    let address = format!("{}:{port}", config.bind_address);
+    let address = net::join(&config.bind_address, port);
     // JSON escapes can make the header of a message six times as long.
     let message_frame = config.max_message_size as usize + (1 << 20);
     let limits = ServerConfig {
@@ -92,9 +92,9 @@ pub(super) async fn listen_for_grpc(config: &BrokerConfig) -> Result<Option<Serv
 }
 
 /// Binds `haListenPort`.
-pub(super) async fn listen_for_slaves(config: &BrokerConfig) -> Result<TcpListener, StartError> {
-    let address = format!("{}:{}", config.bind_address, config.ha_listen_port);
-    let listener = TcpListener::bind(&address).await;
+pub(super) async fn listen_for_slaves(config: &BrokerConfig) -> Result<Listener, StartError> {
+    let address = net::join(&config.bind_address, config.ha_listen_port);
+    let listener = Listener::bind(&address).await;
     listener.map_err(|source| StartError::Listen { address: format!("{address} (haListenPort)"), source })
 }
 

@@ -17,7 +17,7 @@ pub(crate) fn group_settings(config: &Loaded<BrokerConfig>) -> Option<GroupSetti
         id: config.raft_self_id()?,
         peers: peers.collect(),
         preferred_leaders: config.preferred_leaders(),
-        client_address: format!("{}:{}", config.broker_ip1, config.listen_port),
+        client_address: crate::net::join(&config.broker_ip1, config.listen_port),
         bind_address: config.raft_bind_address.clone(),
         flush: flush_mode(config),
         heartbeat_ms: config.raft_heartbeat_interval_ms,

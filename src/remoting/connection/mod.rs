@@ -197,9 +197,8 @@ impl Connection {
 
     /// Makes the handle of a connected socket.
     pub(super) fn of(socket: &tokio::net::TcpStream, outbound_bytes_max: usize) -> io::Result<Self> {
-        // A socket for both kinds of addresses shows those of IPv4 as some of IPv6.
-        let plain = |address: SocketAddr| SocketAddr::new(address.ip().to_canonical(), address.port());
-        Ok(Self::new(plain(socket.peer_addr()?), plain(socket.local_addr()?), outbound_bytes_max))
+        let [peer, local] = [socket.peer_addr()?, socket.local_addr()?].map(crate::net::canonical);
+        Ok(Self::new(peer, local, outbound_bytes_max))
     }
 
     /// Returns a number that no other connection of this process has.

@@ -19,13 +19,12 @@ use tokio::sync::oneshot;
 use super::acknowledged::{self, Acknowledged};
 use super::{COMPARES, HEADER_BYTES, HaSettings, REPORT_BYTES, Rate};
 use crate::model::PhysicalOffset;
+use crate::net::{Listener, descriptors};
 use crate::replication::peer_auth::{self, PeerAuth, Port};
 use crate::store::Store;
 
 /// Slaves beyond this are not served.
 const SLAVES_MAX: usize = 64;
-/// Pause after a slave could not be accepted: the process may have too many files open.
-const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// How long slaves may take for the rest of the log when the master stops. RocketMQ's goes on for as long.
 const REST_WITHIN: Duration = Duration::from_secs(3);
 
@@ -123,13 +122,13 @@ impl Slaves {
         settings: HaSettings,
         given: PhysicalOffset,
     ) -> io::Result<Arc<Self>> {
-        Self::serve_with(store, listener, settings, given, None)
+        Self::serve_with(store, listener.into(), settings, given, None)
     }
 
     /// Like [`Slaves::serve`], for the slaves that `auth` admits.
     pub(crate) fn serve_with(
         store: Arc<Store>,
-        listener: TcpListener,
+        listener: Listener,
         settings: HaSettings,
         given: PhysicalOffset,
         auth: Option<Arc<PeerAuth>>,
@@ -144,7 +143,7 @@ impl Slaves {
             awaited: AtomicBool::new(false),
             given,
             acknowledged: Arc::default(),
-            port: listener.local_addr()?.port(),
+            port: listener.local_addr().port(),
             accepting: Mutex::default(),
             threads: Mutex::default(),
         });
@@ -279,7 +278,7 @@ impl Slaves {
         acked.filter(|acked| *acked != NOTHING && end.0.saturating_sub(*acked) < gap_max).count()
     }
 
-    async fn accept(self: Arc<Self>, listener: TcpListener, auth: Option<Arc<PeerAuth>>) {
+    async fn accept(self: Arc<Self>, mut listener: Listener, auth: Option<Arc<PeerAuth>>) {
         if let Some(auth) = auth {
             // An Apache RocketMQ slave may be silent for a heartbeat interval before its first report.
             let mut admitted = std::pin::pin!(auth.incoming(listener, Port::Ha, self.settings.housekeeping));
@@ -293,14 +292,12 @@ impl Slaves {
             return;
         }
         loop {
-            let (socket, address) = match listener.accept().await {
-                Ok(accepted) => accepted,
-                Err(error) => {
-                    tracing::warn!(%error, "cannot accept a connection from a slave; will retry");
-                    tokio::time::sleep(RETRY_INTERVAL).await;
-                    continue;
-                }
-            };
+            let (socket, address) = listener.accept_essential().await;
+            // Without authentication, anything that connects counts as a slave.
+            if descriptors::is_reserved(&socket) && self.lock().slaves.len() >= descriptors::STRANGERS_MAX {
+                descriptors::warn_of_shortage();
+                continue;
+            }
             if let Err(error) = self.admit(socket, address) {
                 tracing::warn!(peer = %address, %error, "cannot serve a slave");
             }
@@ -310,7 +307,6 @@ impl Slaves {
     fn admit(self: &Arc<Self>, socket: tokio::net::TcpStream, address: SocketAddr) -> io::Result<()> {
         let socket = socket.into_std()?;
         socket.set_nonblocking(false)?;
-        socket.set_nodelay(true)?;
         let housekeeping = self.settings.housekeeping;
         socket.set_read_timeout(Some(housekeeping))?;
         socket.set_write_timeout(Some(housekeeping))?;

@@ -12,7 +12,7 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
-use std::net::{Shutdown, TcpStream, ToSocketAddrs};
+use std::net::{Shutdown, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
@@ -22,6 +22,7 @@ use super::super::{Error, FlushMode, save};
 use super::{COMPARES, HEADER_BYTES, HaSettings, Rate, acknowledged, revoke};
 use crate::metadata::{Metadata, MetadataCommand};
 use crate::model::{PhysicalOffset, Topic};
+use crate::net;
 use crate::replication::peer_auth::{self, PeerAuth, Port};
 use crate::store::{self, Mirror, Opened, Store, Threads};
 
@@ -352,7 +353,6 @@ impl Copier {
         let socket = self
             .open_socket(&master)
             .map_err(|error| End::Later(format!("cannot connect to {}: {error}", master.address)))?;
-        socket.set_nodelay(true)?;
         socket.set_read_timeout(Some(self.settings.heartbeat))?;
         socket.set_write_timeout(Some(self.settings.housekeeping))?;
         *self.shared.socket.lock().unwrap_or_else(PoisonError::into_inner) = Some(socket.try_clone()?);
@@ -363,17 +363,18 @@ impl Copier {
     }
 
     fn open_socket(&self, master: &MasterLog) -> io::Result<TcpStream> {
-        // An Apache RocketMQ master would take the handshake for offset reports, and acknowledge messages that were not copied.
-        if let Some(auth) = self.auth.as_ref().filter(|_| master.knows_who_compares) {
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-            let link = runtime.block_on(auth.connect(&master.address, Port::Ha, CONNECT_TIMEOUT))?;
-            let socket = peer_auth::into_socket(link)?.into_std()?;
-            return socket.set_nonblocking(false).map(|()| socket);
-        }
-        // As clients do: it may listen for IPv4 only.
-        let address = master.address.to_socket_addrs()?.min_by_key(|address| !address.is_ipv4());
-        let address = address.ok_or_else(|| io::Error::other("the name does not resolve to an address"))?;
-        TcpStream::connect_timeout(&address, CONNECT_TIMEOUT)
+        let connect = async {
+            // An Apache RocketMQ master would take the handshake for offset reports, and acknowledge messages that were not copied.
+            match self.auth.as_ref().filter(|_| master.knows_who_compares) {
+                Some(auth) => {
+                    peer_auth::into_socket(auth.connect(&master.address, Port::Ha, CONNECT_TIMEOUT).await?)
+                }
+                None => net::connect(&master.address, CONNECT_TIMEOUT).await,
+            }
+        };
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let socket = runtime.block_on(connect)?.into_std()?;
+        socket.set_nonblocking(false).map(|()| socket)
     }
 
     /// Decides from where on the log is wanted.

@@ -12,33 +12,30 @@
 //!
 //! The middle row works with both other rows, so a group is secured by two rolling restarts.
 
+mod admission;
 mod handshake;
 #[cfg(test)]
 mod tests;
 
-use std::collections::VecDeque;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
 
-use futures_util::{Stream, stream};
-use tokio::net::{TcpListener, TcpStream, lookup_host};
-use tokio::task::{AbortHandle, JoinSet};
-use tokio::time::{sleep, timeout};
+use futures_util::Stream;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
 
+pub(super) use self::admission::admitted;
 pub(super) use self::handshake::MAGIC;
 use self::handshake::{Channel, Key, SECRETS_MAX, Verdict};
 use crate::config::TlsConfig;
-use crate::env::{Disk, LogOnce};
+use crate::env::Disk;
+use crate::net::{self, Listener};
 use crate::tls::{self, Acceptor, Connector};
 
-/// Connections of one port that are not admitted yet. A further one replaces the oldest, so idle ones cannot lock peers out.
-const PENDING_MAX: usize = 128;
 /// How long a client waits for the server's part of the handshakes.
-pub(super) const OFFER_TIMEOUT: Duration = Duration::from_secs(3);
-/// Pause after a failed `accept`, which usually means that too many files are open.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+const OFFER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The port that a connection is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -108,7 +105,7 @@ impl PeerAuth {
 
     /// Opens a connection. `limit` applies to each TCP connection attempt.
     pub(super) async fn connect(&self, address: &str, port: Port, limit: Duration) -> io::Result<Link> {
-        let socket = connect_tcp(address, limit).await?;
+        let socket = net::connect(address, limit).await?;
         if self.keys.is_empty() {
             return Ok(Link::Plain(socket));
         }
@@ -116,7 +113,10 @@ impl PeerAuth {
             let reason = format!("no response to the authentication handshake within {OFFER_TIMEOUT:?}");
             io::Error::new(io::ErrorKind::TimedOut, reason)
         })?;
-        let denied = |reason: String| Err(io::Error::new(io::ErrorKind::PermissionDenied, reason));
+        let denied = |reason: String| {
+            net::reached_wrong_server(address);
+            Err(io::Error::new(io::ErrorKind::PermissionDenied, reason))
+        };
         match offered {
             Ok((link, Verdict::Proven)) => Ok(link),
             Ok((link, Verdict::Unproven)) if !self.enforces => Ok(link),
@@ -127,7 +127,7 @@ impl PeerAuth {
                 "the peer did not prove the cluster secret ({error}); it may be restarting, or have no secret configured"
             )),
             // A peer without a secret closes a connection that starts with the handshake.
-            Err(_) => connect_tcp(address, limit).await.map(Link::Plain),
+            Err(_) => net::connect(address, limit).await.map(Link::Plain),
         }
     }
 
@@ -144,29 +144,23 @@ impl PeerAuth {
     /// Returns the connections that are admitted. A peer has `patience` for its first bytes and the handshakes.
     pub(super) fn incoming(
         self: Arc<Self>,
-        listener: TcpListener,
+        listener: Listener,
         port: Port,
         patience: Duration,
     ) -> impl Stream<Item = (Link, SocketAddr)> + Send {
-        let admission = Admission {
-            auth: self,
-            listener,
-            port,
-            patience,
-            tasks: JoinSet::new(),
-            pending: VecDeque::new(),
-        };
-        stream::unfold(admission, |mut admission| async { Some((admission.next().await, admission)) })
+        admitted(listener, patience, move |socket, peer| {
+            let auth = Arc::clone(&self);
+            async move { Ok(auth.admit(socket, peer, port).await?.map(|link| (link, peer))) }
+        })
     }
 
     /// Returns the connection if the peer is admitted.
     async fn admit(&self, socket: TcpStream, peer: SocketAddr, port: Port) -> io::Result<Option<Link>> {
-        socket.set_nodelay(true)?;
         let mut first = [0];
         if socket.peek(&mut first).await? == 0 {
             return Ok(None);
         }
-        let is_listed = port == Port::Ha && (self.is_listed)(peer.ip().to_canonical());
+        let is_listed = port == Port::Ha && (self.is_listed)(peer.ip());
         let tolerates = is_listed || !self.enforces;
         let mut link = match port {
             Port::Raft => self.acceptor.accept(socket).await?,
@@ -189,57 +183,6 @@ impl PeerAuth {
     }
 }
 
-/// Runs the handshakes of a port concurrently, so that a slow peer delays no other.
-struct Admission {
-    auth: Arc<PeerAuth>,
-    listener: TcpListener,
-    port: Port,
-    patience: Duration,
-    tasks: JoinSet<Option<(Link, SocketAddr)>>,
-    /// Oldest first.
-    pending: VecDeque<AbortHandle>,
-}
-
-impl Admission {
-    async fn next(&mut self) -> (Link, SocketAddr) {
-        let mut failures = LogOnce::default();
-        loop {
-            let accepted = tokio::select! {
-                biased;
-                Some(done) = self.tasks.join_next() => match done {
-                    Ok(Some(admitted)) => return admitted,
-                    _ => continue,
-                },
-                accepted = self.listener.accept() => accepted,
-            };
-            let accepted = failures.ok_or_log(accepted, |error| {
-                tracing::warn!(%error, "cannot accept a connection from a broker; if too many files are open, \
-                     raise LimitNOFILE");
-            });
-            match accepted {
-                Some((socket, peer)) => self.start(socket, peer),
-                None => sleep(ACCEPT_PAUSE).await,
-            }
-        }
-    }
-
-    fn start(&mut self, socket: TcpStream, peer: SocketAddr) {
-        self.pending.retain(|task| !task.is_finished());
-        if self.pending.len() >= PENDING_MAX
-            && let Some(oldest) = self.pending.pop_front()
-        {
-            oldest.abort();
-        }
-        let (auth, port, patience) = (Arc::clone(&self.auth), self.port, self.patience);
-        self.pending.push_back(self.tasks.spawn(async move {
-            let admitted = timeout(patience, auth.admit(socket, peer, port)).await.ok()?;
-            let link =
-                admitted.inspect_err(|error| tracing::debug!(%peer, %error, "a peer's handshake failed"));
-            Some((link.ok()??, peer))
-        }));
-    }
-}
-
 fn binding(link: &Link) -> io::Result<Vec<u8>> {
     match link.channel_binding() {
         None if link.is_tls() => Err(io::Error::other("the TLS session has no channel binding")),
@@ -253,18 +196,4 @@ pub(super) fn into_socket(link: Link) -> io::Result<TcpStream> {
         Link::Plain(socket) => Ok(socket),
         Link::Tls(_) => Err(io::Error::other("the HA protocol does not support TLS")),
     }
-}
-
-/// Tries the addresses of a host in turn, IPv4 first: a broker listens on IPv4 only by default.
-async fn connect_tcp(address: &str, limit: Duration) -> io::Result<TcpStream> {
-    let mut addresses: Vec<_> = lookup_host(address).await?.collect();
-    addresses.sort_by_key(SocketAddr::is_ipv6);
-    let mut failure = None;
-    for address in addresses {
-        match timeout(limit, TcpStream::connect(address)).await.unwrap_or_else(|late| Err(late.into())) {
-            Ok(socket) => return socket.set_nodelay(true).map(|()| socket),
-            Err(error) => failure = failure.or(Some(error)),
-        }
-    }
-    Err(failure.unwrap_or_else(|| io::Error::other(format!("{address} does not resolve to an address"))))
 }

@@ -28,8 +28,8 @@ struct Echo {
 
 impl Echo {
     async fn start(policy: PeerPolicy<'_>, port: Port) -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (address, denials) = (listener.local_addr().unwrap().to_string(), Denials::default());
+        let listener = Listener::bind("127.0.0.1:0").await.unwrap();
+        let (address, denials) = (listener.local_addr().to_string(), Denials::default());
         let seen = Arc::clone(&denials);
         let report = Box::new(move |denial| seen.lock().unwrap().push(denial));
         let auth = PeerAuth::new(PeerPolicy { report, ..policy }).unwrap();
@@ -117,7 +117,7 @@ async fn a_raft_connection_is_encrypted_on_request() {
 async fn idle_connections_do_not_lock_a_peer_out() {
     let echo = Echo::start(policy("a", true), Port::Raft).await;
     let mut idle = Vec::new();
-    for _ in 0..PENDING_MAX {
+    for _ in 0..admission::PENDING_MAX {
         idle.push(TcpStream::connect(&echo.address).await.unwrap());
         tokio::task::yield_now().await;
     }

@@ -1,9 +1,12 @@
 //! The way to the other replicas: what openraft asks of them, and what the group asks besides.
 //!
 //! Three connections lead to each replica, so that a beat never waits behind a megabyte: one for entries, one for
-//! heartbeats and votes, one for snapshots. tonic makes each when it is first used, again after it has broken, and
-//! looks the host name up each time. A replica that is gone is noticed by HTTP/2 pings within seconds, one that
+//! heartbeats, votes and Hello, one for snapshots. Each connects when it is first used, and again after it has broken
+//! or has reached the wrong server. Every replica sends Hello to all members each second, so the connection that an
+//! election needs is open before it starts. A replica that is gone is noticed by HTTP/2 pings within seconds, one that
 //! answers pings but no requests by [`Timing::patience`].
+
+mod channel;
 
 use std::collections::HashMap;
 use std::error::Error as _;
@@ -27,15 +30,16 @@ use openraft::raft::{
 use openraft::{OptionalSend, RaftNetworkFactory};
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
-use tonic::transport::{Channel, Endpoint};
 use tonic::{Response, Status, Streaming};
 
+use self::channel::Channel;
 use super::lease::Heard;
 use super::sockets::Sockets;
 use super::types::{Image, LogId, Member, Snapshot, Types, Vote, log_id};
 use super::window::{self, Requests, Window};
 use super::wire::{self, raft_client::RaftClient};
-use crate::env::UnderWay;
+use crate::env::{UnderWay, lock};
+use crate::net;
 
 /// What may be on its way in one stream before the receiver has taken it.
 pub(super) const STREAM_WINDOW: u32 = 8 << 20;
@@ -54,6 +58,8 @@ pub(super) const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 const CHUNK: usize = 1 << 20;
 /// Waits between attempts to reach a replica, in milliseconds; the last one again and again.
 const RETRY_MS: [u64; 3] = [20, 50, 100];
+/// The connections to an address that is no longer used for a replica are closed after this time.
+const UNUSED_ADDRESS_KEPT: Duration = Duration::from_secs(60);
 
 /// Which replica of which group this is.
 #[derive(Debug, Clone)]
@@ -123,7 +129,7 @@ impl Timing {
 pub(super) struct Connections {
     replica: Replica,
     timing: Timing,
-    peers: Arc<Mutex<HashMap<u64, Arc<Peer>>>>,
+    peers: Arc<Mutex<HashMap<u64, Addresses>>>,
     /// Where members were found whose address may differ from the membership's.
     relocated: Arc<Mutex<HashMap<u64, (Member, String)>>>,
     heard: Answered,
@@ -133,6 +139,9 @@ pub(super) struct Connections {
     announced: Arc<AtomicUsize>,
     sockets: Sockets,
 }
+
+/// The addresses that were tried for one replica, each with the time of its last use.
+type Addresses = Vec<(Arc<Peer>, Instant)>;
 
 /// The newest entries or beats that each replica has answered.
 type Answered = watch::Sender<HashMap<u64, Heard>>;
@@ -154,10 +163,6 @@ impl Connections {
         self.withholds_snapshots.store(!allow, Ordering::Relaxed);
     }
 
-    pub(super) fn replica(&self) -> &Replica {
-        &self.replica
-    }
-
     /// Sends all further requests for a member to `address`.
     pub(super) fn relocate(&self, id: u64, member: &Member, address: &str) {
         let mut relocated = self.relocated.lock().unwrap_or_else(PoisonError::into_inner);
@@ -169,10 +174,6 @@ impl Connections {
         let relocated = self.relocated.lock().unwrap_or_else(PoisonError::into_inner);
         let found = relocated.get(&id).filter(|(found, _)| found == member);
         found.map_or(&member.raft_address, |(_, address)| address).clone()
-    }
-
-    pub(super) fn sockets(&self) -> &Sockets {
-        &self.sockets
     }
 
     /// Returns when the last entries or beats of a term were sent to each replica that it has answered.
@@ -196,20 +197,37 @@ impl Connections {
         self.heard.subscribe()
     }
 
-    /// Asks a replica who it is. An error says why there is no response.
+    /// Asks a replica who it is, over the connection for votes. An error says why there is no response.
     pub(super) async fn hello(
         &self,
         to: u64,
         address: &str,
         limit: Duration,
     ) -> Result<wire::HelloResponse, String> {
-        hello(self.sockets(), address, self.replica().target(to), limit).await
+        let peer = self.peer(to, address);
+        let mut client = peer.client(Lane::Beat)?;
+        let request = wire::HelloRequest { target: Some(peer.target.clone()) };
+        within(limit, carried(&peer.target, client.hello(request))).await
+    }
+
+    /// Reconnects after a response to Hello came from another store than the member's.
+    pub(super) fn reached_wrong_store(&self, to: u64, address: &str) {
+        if let Ok(channels) = &self.peer(to, address).channels {
+            channels.beat.reached_wrong_server();
+        }
     }
 
     /// Returns whether a new connection to a replica fails outright. Packet loss and pauses cause a timeout instead.
+    /// A failure of DNS or of this host says nothing about the replica.
     pub(super) async fn refuses(&self, to: u64, address: &str, limit: Duration) -> bool {
-        let hello = hello(self.sockets(), address, self.replica().target(to), 2 * limit);
-        matches!(tokio::time::timeout(limit, hello).await, Ok(Err(_)))
+        let Ok(channel) = Channel::new(&self.sockets, address, 2 * limit) else { return false };
+        let (mut client, target) = (client(channel), self.replica.target(to));
+        let hello = client.hello(wire::HelloRequest { target: Some(target.clone()) });
+        let Ok(Err(status)) = tokio::time::timeout(limit, carried(&target, hello)).await else {
+            return false;
+        };
+        let causes = std::iter::successors(status.source(), |&error| error.source());
+        !causes.filter_map(|cause| cause.downcast_ref()).any(net::is_local_failure)
     }
 
     /// Asks the leader up to where a read must have applied the log. An error says why there is no answer.
@@ -255,14 +273,18 @@ impl Connections {
         Ok(within(limit, carried(&peer.target, client.fetch(request))).await?.entries)
     }
 
+    /// Each address has its own connections, so trying another one does not disturb those in use.
     fn peer(&self, id: u64, address: &str) -> Arc<Peer> {
-        let mut peers = self.peers.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(peer) = peers.get(&id).filter(|peer| peer.address == address) {
+        let mut peers = lock(&self.peers);
+        let addresses = peers.entry(id).or_default();
+        addresses.retain(|(peer, used)| peer.address == address || used.elapsed() < UNUSED_ADDRESS_KEPT);
+        if let Some((peer, used)) = addresses.iter_mut().find(|(peer, _)| peer.address == address) {
+            *used = Instant::now();
             return peer.clone();
         }
         let target = self.replica.target(id);
         let peer = Arc::new(Peer::new(&self.sockets, target, address, self.timing, self.heard.clone()));
-        peers.insert(id, peer.clone());
+        addresses.push((peer.clone(), Instant::now()));
         peer
     }
 
@@ -278,19 +300,6 @@ impl Connections {
         let (connections, peer) = (self.clone(), self.member(id, member));
         Network { connections, member: member.clone(), peer, entries, patience: self.timing.patience }
     }
-}
-
-/// Asks whoever is at `address` who it is, over a connection of its own. An error says why there is no answer.
-pub(super) async fn hello(
-    sockets: &Sockets,
-    address: &str,
-    target: wire::Target,
-    limit: Duration,
-) -> Result<wire::HelloResponse, String> {
-    let channel = sockets.channel(&endpoint(address, limit)?);
-    let request = wire::HelloRequest { target: Some(target.clone()) };
-    let mut client = client(channel);
-    within(limit, carried(&target, client.hello(request))).await
 }
 
 /// Makes a call. Tests can cut the way there and the way back.
@@ -340,23 +349,6 @@ fn describe(status: &Status) -> String {
     }
 }
 
-fn endpoint(address: &str, connect: Duration) -> Result<Endpoint, String> {
-    let endpoint = Endpoint::from_shared(format!("http://{address}"))
-        .map_err(|error| format!("{address:?} is not a valid HOST:PORT: {error}"))?;
-    if endpoint.uri().port_u16().is_none() {
-        return Err(format!("{address:?} is not a valid HOST:PORT: the port is missing"));
-    }
-    Ok(endpoint
-        .connect_timeout(connect)
-        .tcp_nodelay(true)
-        .initial_stream_window_size(STREAM_WINDOW)
-        .initial_connection_window_size(CONNECTION_WINDOW)
-        .max_frame_size(FRAME_MAX)
-        .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
-        .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
-        .keep_alive_while_idle(true))
-}
-
 fn client(channel: Channel) -> RaftClient<Channel> {
     RaftClient::new(channel).max_decoding_message_size(MESSAGE_MAX).max_encoding_message_size(MESSAGE_MAX)
 }
@@ -388,11 +380,9 @@ struct Channels {
 
 impl Peer {
     fn new(sockets: &Sockets, target: wire::Target, address: &str, timing: Timing, heard: Answered) -> Self {
-        let channels = endpoint(address, timing.connect).map(|endpoint| Channels {
-            entries: sockets.channel(&endpoint),
-            beat: sockets.channel(&endpoint),
-            bulk: sockets.channel(&endpoint),
-        });
+        let channel = || Channel::new(sockets, address, timing.connect);
+        let channels =
+            channel().and_then(|entries| Ok(Channels { entries, beat: channel()?, bulk: channel()? }));
         Self { address: address.to_owned(), target, channels, lease: timing.lease, heard }
     }
 

@@ -56,7 +56,11 @@ type Answer = Result<wire::AppendResponse, Status>;
 impl wire::raft_server::Raft for Fake {
     type AppendStream = Pin<Box<dyn Stream<Item = Answer> + Send>>;
 
-    async fn hello(&self, _: Request<wire::HelloRequest>) -> Result<Response<wire::HelloResponse>, Status> {
+    async fn hello(
+        &self,
+        request: Request<wire::HelloRequest>,
+    ) -> Result<Response<wire::HelloResponse>, Status> {
+        self.call(&request);
         Ok(Response::new(wire::HelloResponse::default()))
     }
 
@@ -164,8 +168,8 @@ impl Running {
     }
 
     async fn start_at(address: SocketAddr, manner: Manner) -> Self {
-        let listener = TcpListener::bind(address).await.unwrap();
-        let address = listener.local_addr().unwrap();
+        let listener = net::Listener::bind(&address.to_string()).await.unwrap();
+        let address = listener.local_addr();
         let requests = Arc::new(AtomicUsize::new(0));
         let (callers, callers_rx) = mpsc::unbounded_channel();
         let (snapshot, snapshot_rx) = mpsc::unbounded_channel();
@@ -523,6 +527,62 @@ async fn a_host_name_is_looked_up() {
 }
 
 #[tokio::test]
+async fn hello_opens_the_connection_for_votes_and_other_addresses_do_not_disturb_it() {
+    let (mut server, other) = (Running::start(Manner::Answers).await, Running::start(Manner::Answers).await);
+    let dns = net::Dns::new(&["127.0.0.1"]);
+    let member = Member { raft_address: dns.address(server.address.port()), identity: 0 };
+    let mut connections = connections();
+    connections.hello(2, &member.raft_address, SOON).await.unwrap();
+    let caller = server.caller().await;
+    connections.hello(2, &other.address.to_string(), SOON).await.unwrap();
+    connections.hello(2, &member.raft_address, SOON).await.unwrap();
+    let mut network = connections.new_client(2, &member).await;
+    soon(network.vote(VoteRequest::new(Vote::new(2, 1), None), option())).await.unwrap();
+    assert_eq!([server.caller().await, server.caller().await], [caller; 2]);
+    assert_eq!(dns.queries(), 1);
+}
+
+#[tokio::test]
+async fn only_the_replica_can_refuse_and_dns_is_not_needed_to_learn_it() {
+    let mut server = Running::start(Manner::Answers).await;
+    let (dns, connections) = (net::Dns::new(&["127.0.0.1"]), connections());
+    let address = dns.address(server.address.port());
+    connections.hello(2, &address, SOON).await.unwrap();
+    dns.hang();
+    assert!(!connections.refuses(2, &address, SOON).await);
+    assert_ne!(server.caller().await, server.caller().await, "the test needs a new connection");
+    server.stop().await;
+    assert!(connections.refuses(2, &address, SOON).await);
+    dns.set(&[]);
+    assert!(!connections.refuses(2, &net::Dns::new(&[]).address(1), SOON).await);
+}
+
+#[tokio::test]
+async fn a_rejection_by_the_wrong_replica_makes_the_sender_resolve_the_name_again() {
+    let right = Running::start(Manner::Answers).await;
+    let port = right.address.port();
+    let listener = Listener::Tcp(net::Listener::bind(&net::join("127.0.0.2", port)).await.unwrap());
+    let (_stop, stopped) = watch::channel(false);
+    serve(listener, replica(3), Arc::new(Outside(Promise::new(SOON))), stopped);
+    let dns = net::Dns::new(&["127.0.0.2"]);
+    let member = Member { raft_address: dns.address(port), identity: 0 };
+    let mut network = connections().new_client(2, &member).await;
+    let vote = VoteRequest::new(Vote::new(2, 1), None);
+    let errors = [
+        append_one(&mut network).await.unwrap_err(),
+        network.vote(vote.clone(), option()).await.unwrap_err(),
+    ];
+    assert!(errors.iter().all(|error| error.to_string().contains("this is replica 3")), "{errors:?}");
+    dns.set(&["127.0.0.1"]);
+    soon(async {
+        while append_one(&mut network).await.is_err() || network.vote(vote.clone(), option()).await.is_err() {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn attempts_to_reach_a_replica_never_become_rare() {
     let server = Running::start(Manner::Answers).await;
     let network = connections().new_client(2, &server.member()).await;
@@ -568,13 +628,14 @@ impl Local for Outside {
 
 #[tokio::test]
 async fn a_replica_outside_the_group_answers_hello_and_nothing_else() {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap().to_string();
+    let listener = net::Listener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().to_string();
     let (stop, stopped) = watch::channel(false);
     let task = serve(Listener::Tcp(listener), replica(2), Arc::new(Outside(Promise::new(SOON))), stopped);
 
-    let hello_of = |group: &str, to| {
-        hello(&Sockets::Tcp, &address, Replica { group: group.to_owned(), ..replica(1) }.target(to), SOON)
+    let hello_of = async |group: &str, to| {
+        let replica = Replica { group: group.to_owned(), ..replica(1) };
+        Connections::new(replica, connections().timing, Sockets::Tcp).hello(to, &address, SOON).await
     };
     assert_eq!(hello_of("g", 2).await.unwrap().client_address, "client:10911");
     let error = hello_of("g", 3).await.unwrap_err();

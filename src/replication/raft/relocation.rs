@@ -17,15 +17,18 @@ impl Group {
         if answer.as_ref().is_some_and(|answer| is_from(&member, answer)) {
             return answer;
         }
+        if answer.is_some() {
+            self.connections.reached_wrong_store(id, &current);
+        }
         let candidates = [Some(&member.raft_address), self.settings.address_of(id)];
         for address in candidates.into_iter().flatten().filter(|address| **address != current) {
-            if let Ok(found) = self.ask(id, address).await
-                && is_from(&member, &found)
-            {
+            let Ok(found) = self.ask(id, address).await else { continue };
+            if is_from(&member, &found) {
                 tracing::info!(peer = id, previous = current, address, "found a member at another address");
                 self.connections.relocate(id, &member, address);
                 return Some(found);
             }
+            self.connections.reached_wrong_store(id, address);
         }
         answer
     }

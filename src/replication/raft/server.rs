@@ -14,7 +14,7 @@ use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 use openraft::errors::Fatal;
 use openraft::raft::{AppendEntriesRequest, StreamAppendResult, VoteRequest};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpStream;
 use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
@@ -32,8 +32,8 @@ use super::promise::Promise;
 use super::sockets::Listener;
 use super::types::{LogId, Raft, Snapshot, Types};
 use super::wire::{self, raft_server::RaftServer};
-use crate::env::LogOnce;
-use crate::replication::peer_auth::Port;
+use crate::net;
+use crate::replication::peer_auth::{Port, admitted};
 
 /// Largest snapshot that is taken in.
 const SNAPSHOT_MAX: u64 = 1 << 30;
@@ -44,9 +44,7 @@ const SNAPSHOTS_MAX: usize = 2;
 const GIVEN_UP_MAX: usize = 1024;
 /// How long calls may take to end when the service stops.
 const DRAIN: Duration = Duration::from_secs(1);
-/// Pause after a connection could not be accepted: the process has too many files open.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-/// How long a new connection may take to authenticate.
+/// How long a new connection may take to send its first bytes and to authenticate.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const REJECTION_LOG_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -141,21 +139,10 @@ async fn stopped(mut stop: watch::Receiver<bool>) {
     let _ = stop.wait_for(|stop| *stop).await;
 }
 
-pub(super) fn accepted(listener: TcpListener) -> impl Stream<Item = io::Result<TcpStream>> {
-    stream::unfold(listener, |listener| async {
-        let mut failures = LogOnce::default();
-        loop {
-            let accepted = failures.ok_or_log(listener.accept().await, |error| {
-                warn!(%error, "cannot accept a connection from a replica; if too many files are open, raise \
-                     LimitNOFILE");
-            });
-            if let Some((stream, _)) = accepted {
-                let stream = stream.set_nodelay(true).map(|()| stream);
-                return Some((stream, listener));
-            }
-            tokio::time::sleep(ACCEPT_PAUSE).await;
-        }
-    })
+/// Returns the connections that send something. Silent ones must not keep their descriptors.
+pub(super) fn accepted(listener: net::Listener) -> impl Stream<Item = io::Result<TcpStream>> {
+    let speaks = |socket: TcpStream, _| async { Ok((socket.peek(&mut [0]).await? > 0).then_some(socket)) };
+    admitted(listener, HANDSHAKE_TIMEOUT, speaks).map(Ok)
 }
 
 struct Service {

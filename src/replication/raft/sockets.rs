@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use hyper_util::rt::TokioIo;
-use tokio::net::TcpListener;
 use tonic::codegen::Service;
 use tonic::transport::server::Connected;
 use tonic::transport::{Channel, Endpoint, Uri};
 
 #[cfg(test)]
-use super::tests::sim::net;
-use crate::replication::peer_auth::{Link, OFFER_TIMEOUT, PeerAuth, Port};
+use super::tests::sim::net as sim;
+use crate::net;
+use crate::replication::peer_auth::{Link, PeerAuth, Port};
 
 /// Makes connections. Clones are the same.
 #[derive(Debug, Clone, Default)]
@@ -25,47 +25,47 @@ pub(crate) enum Sockets {
     Authenticated(Arc<PeerAuth>),
     /// The place of one replica in a network.
     #[cfg(test)]
-    Simulated(Arc<net::Host>),
+    Simulated(Arc<sim::Host>),
 }
 
 /// Takes connections in.
 pub(super) enum Listener {
-    Tcp(TcpListener),
-    Authenticated(TcpListener, Arc<PeerAuth>),
+    Tcp(net::Listener),
+    Authenticated(net::Listener, Arc<PeerAuth>),
     #[cfg(test)]
-    Simulated(net::Incoming),
+    Simulated(sim::Incoming),
 }
 
 impl Sockets {
     pub(super) async fn listen(&self, address: &str) -> io::Result<Listener> {
         match self {
-            Self::Tcp => Ok(Listener::Tcp(TcpListener::bind(address).await?)),
+            Self::Tcp => Ok(Listener::Tcp(net::Listener::bind(address).await?)),
             Self::Authenticated(auth) => {
-                Ok(Listener::Authenticated(TcpListener::bind(address).await?, Arc::clone(auth)))
+                Ok(Listener::Authenticated(net::Listener::bind(address).await?, Arc::clone(auth)))
             }
             #[cfg(test)]
             Self::Simulated(host) => Ok(Listener::Simulated(host.listen(address)?)),
         }
     }
 
-    /// Returns a channel that connects when it is first used, and again when the connection has broken.
-    pub(super) fn channel(&self, endpoint: &Endpoint) -> Channel {
-        match self {
-            Self::Tcp => endpoint.connect_lazy(),
-            Self::Authenticated(auth) => {
-                // The endpoint's timeout suits one round trip, but would also cover the handshakes and a second attempt.
-                let limit = endpoint.get_connect_timeout().unwrap_or(OFFER_TIMEOUT);
-                let endpoint = endpoint.clone().connect_timeout(2 * limit + OFFER_TIMEOUT);
-                endpoint.connect_with_connector_lazy(Connector { auth: Arc::clone(auth), limit })
-            }
+    /// Returns a channel that connects when it is first used, and again when the connection has broken. `limit` applies to each
+    /// TCP connection attempt.
+    pub(super) fn channel(&self, endpoint: &Endpoint, limit: Duration) -> Channel {
+        let auth = match self {
+            Self::Tcp => None,
+            Self::Authenticated(auth) => Some(Arc::clone(auth)),
             #[cfg(test)]
-            Self::Simulated(host) => endpoint.connect_with_connector_lazy(net::Connector::new(host)),
-        }
+            Self::Simulated(host) => {
+                let endpoint = endpoint.clone().connect_timeout(limit);
+                return endpoint.connect_with_connector_lazy(sim::Connector::new(host));
+            }
+        };
+        endpoint.connect_with_connector_lazy(Connector { auth, limit })
     }
 }
 
 struct Connector {
-    auth: Arc<PeerAuth>,
+    auth: Option<Arc<PeerAuth>>,
     limit: Duration,
 }
 
@@ -79,9 +79,14 @@ impl Service<Uri> for Connector {
     }
 
     fn call(&mut self, uri: Uri) -> Self::Future {
-        let (auth, limit) = (Arc::clone(&self.auth), self.limit);
+        let (auth, limit) = (self.auth.clone(), self.limit);
         let address = uri.authority().map(ToString::to_string).unwrap_or_default();
-        Box::pin(async move { auth.connect(&address, Port::Raft, limit).await.map(TokioIo::new) })
+        Box::pin(async move {
+            Ok(TokioIo::new(match auth {
+                Some(auth) => auth.connect(&address, Port::Raft, limit).await?,
+                None => Link::Plain(net::connect(&address, limit).await?),
+            }))
+        })
     }
 }
 

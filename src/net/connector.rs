@@ -1,0 +1,73 @@
+//! Opens outgoing TCP connections.
+
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::LazyLock;
+use std::time::Duration;
+
+use rustix::io::Errno;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use super::resolver::{Resolver, Unresolved};
+use super::split;
+
+/// One per process, so that an address that Raft has learned also serves a forwarded request.
+pub(super) static RESOLVER: LazyLock<Resolver> = LazyLock::new(Resolver::new);
+
+/// Connects to `host:port` and sets `TCP_NODELAY`. `limit` applies to each of the host's addresses.
+///
+/// If a lookup fails or is slow, the last known addresses are used. Only a name that has never resolved waits for DNS.
+pub(crate) async fn connect(address: &str, limit: Duration) -> io::Result<TcpStream> {
+    let (host, port) = split(address)?;
+    if let Ok(ip) = host.parse::<IpAddr>() {
+        return connect_to(SocketAddr::new(ip, port), limit).await;
+    }
+    let name = RESOLVER.resolve(host).await.map_err(io::Error::other)?;
+    let (mut tried, mut failure) = (Vec::new(), None);
+    // A lookup that completes meanwhile can add addresses.
+    while let Some(mut address) = name.next(&tried) {
+        address.set_port(port);
+        tried.push(address.ip());
+        match connect_to(address, limit).await {
+            Ok(socket) => {
+                name.connected(address.ip());
+                return Ok(socket);
+            }
+            // What the peer did matters more than that this host has no IPv6.
+            Err(error) if failure.as_ref().is_none_or(is_local_failure) => failure = Some(error),
+            Err(_) => {}
+        }
+    }
+    Err(failure.unwrap_or_else(|| io::ErrorKind::AddrNotAvailable.into()))
+}
+
+/// Reports that the last connection to `address` led to another server than the intended one. The caller must close that
+/// connection. The next one resolves the name again, and prefers its other addresses.
+pub(crate) fn reached_wrong_server(address: &str) {
+    if let Some(name) = split(address).ok().and_then(|(host, _)| RESOLVER.known(host)) {
+        name.reached_wrong_server();
+    }
+}
+
+/// Returns whether an error of [`connect`] says nothing about the peer, because DNS or this host failed.
+pub(crate) fn is_local_failure(error: &io::Error) -> bool {
+    const LOCAL: [Errno; 8] = [
+        Errno::MFILE,
+        Errno::NFILE,
+        Errno::NOMEM,
+        Errno::NOBUFS,
+        Errno::NOSPC,
+        Errno::ADDRNOTAVAIL,
+        Errno::AFNOSUPPORT,
+        Errno::NETUNREACH,
+    ];
+    error.get_ref().is_some_and(|cause| cause.is::<Unresolved>())
+        || Errno::from_io_error(error).is_some_and(|errno| LOCAL.contains(&errno))
+}
+
+async fn connect_to(address: SocketAddr, limit: Duration) -> io::Result<TcpStream> {
+    let socket = timeout(limit, TcpStream::connect(address)).await.map_err(|_| io::ErrorKind::TimedOut)??;
+    socket.set_nodelay(true)?;
+    Ok(socket)
+}

@@ -1,0 +1,40 @@
+//! TCP for every server and client of the process: one connector, one listener, and the descriptor reserve.
+
+mod connector;
+pub(crate) mod descriptors;
+#[cfg(test)]
+mod fake_dns;
+mod listener;
+mod resolver;
+#[cfg(test)]
+mod tests;
+
+use std::net::SocketAddr;
+
+pub(crate) use connector::{connect, is_local_failure, reached_wrong_server};
+#[cfg(test)]
+pub(crate) use fake_dns::Dns;
+pub(crate) use listener::Listener;
+
+/// Returns `host:port`, with brackets around an IPv6 address.
+pub(crate) fn join(host: &str, port: u16) -> String {
+    match host.contains(':') && !host.starts_with('[') {
+        true => format!("[{host}]:{port}"),
+        false => format!("{host}:{port}"),
+    }
+}
+
+/// Splits `host:port`. The brackets around an IPv6 address are optional, as in Apache RocketMQ.
+fn split(address: &str) -> std::io::Result<(&str, u16)> {
+    let parts = address.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse().ok()?)));
+    let (host, port) = parts.ok_or_else(|| {
+        std::io::Error::new(std::io::ErrorKind::InvalidInput, format!("{address:?} is not a valid HOST:PORT"))
+    })?;
+    Ok((host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host), port))
+}
+
+/// Converts an IPv4-mapped address to IPv4. A listener for both families reports both ends of an IPv4 connection as mapped.
+pub(crate) fn canonical(mut address: SocketAddr) -> SocketAddr {
+    address.set_ip(address.ip().to_canonical());
+    address
+}
