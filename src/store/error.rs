@@ -21,7 +21,7 @@ pub enum Error {
         source: io::Error,
     },
     /// There is no room for another message. Goes away by itself when room is made.
-    #[error("not enough disk space for {}: {reason}", path.display())]
+    #[error("not enough {} for {}: {reason}", shortage(reason), path.display())]
     Full {
         /// The folder that is full.
         path: PathBuf,
@@ -63,6 +63,21 @@ pub enum Error {
     Poisoned(String),
 }
 
+/// Why a store rejects messages when its disk has no room.
+pub(crate) const DISK_FULL: &str = "the disk is full";
+/// Marks an [`Error::Full`] that is about file descriptors. The public variant cannot gain a field.
+const RAISE_FILE_LIMIT: &str = "raise the open file limit";
+
+/// Returns whether the text of an [`Error::Full`] is about file descriptors.
+pub(super) fn lacks_descriptors(text: &str) -> bool {
+    text.contains(RAISE_FILE_LIMIT)
+}
+
+/// Names the resource that the text of an [`Error::Full`] is about.
+pub(crate) fn shortage(text: &str) -> &'static str {
+    if lacks_descriptors(text) { "file descriptors" } else { "disk space" }
+}
+
 /// Takes the answer to a sync. A write that finds no room can be tried again; a sync that finds none, as on a thin volume, has lost what was
 /// written, and the kernel says so once.
 pub(super) fn lost(error: io::Error) -> io::Error {
@@ -82,8 +97,26 @@ impl Error {
     /// Takes the system's answer; a lack of room becomes [`Error::Full`].
     pub(super) fn io(action: &'static str, path: &Path, source: io::Error) -> Self {
         if lacks_room(&source) {
-            return Self::Full { path: path.to_owned(), reason: format!("cannot {action}: {source}") };
+            let remedy = if is_full(&source) { String::new() } else { format!("; {RAISE_FILE_LIMIT}") };
+            return Self::Full {
+                path: path.to_owned(),
+                reason: format!("cannot {action}: {source}{remedy}"),
+            };
         }
         Self::Io { action, path: path.to_owned(), source }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rustix::io::Errno;
+
+    use super::*;
+
+    #[test]
+    fn a_lack_of_descriptors_is_not_called_a_full_disk() {
+        let text = |errno: Errno| Error::io("create segment", Path::new("log"), errno.into()).to_string();
+        assert!(text(Errno::MFILE).starts_with("not enough file descriptors for log: cannot create segment"));
+        assert!(text(Errno::NOSPC).starts_with("not enough disk space for log: cannot create segment"));
     }
 }

@@ -75,7 +75,8 @@ fn turn(store: &Store, interval: Duration, work: fn(&Store) -> Result<()>, was_f
         Ok(()) => *was_full = false,
         Err(error @ Error::Full { .. }) => {
             if !std::mem::replace(was_full, true) {
-                tracing::warn!(%error, "store maintenance is waiting for disk space");
+                let resource = super::shortage(&error.to_string());
+                tracing::warn!(%error, "store maintenance is waiting for {resource}");
             }
         }
         Err(Error::Poisoned(_)) => return Turn::Over,

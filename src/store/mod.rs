@@ -43,6 +43,7 @@ pub use entry::log::{Check, EntryId, EntryLog, NewEntry, StoredEntry, position_o
 pub use entry::record::{EntryError, EntryHead, EntryKind, FORGOTTEN_MAX, decode_entry, decode_head};
 pub use entry::writer::Flushed;
 pub use error::Error;
+pub(crate) use error::{DISK_FULL, shortage};
 pub(crate) use format::{check_format, save_format};
 pub use index::{Index, IndexQuery};
 pub(crate) use integrity::{VerifiedEnd, ZERO_RUN_MAX};
@@ -246,6 +247,14 @@ impl Store {
         self.is_full() || self.refuses.load(Ordering::Relaxed)
     }
 
+    /// Returns why messages are rejected, if they are. Does not touch the disk.
+    pub(crate) fn refusal(&self) -> Option<String> {
+        let lacks_descriptors =
+            || self.is_waited_for_room() && error::lacks_descriptors(&env::lock(&self.lack));
+        let reason = || if lacks_descriptors() { "the store cannot open more files" } else { DISK_FULL };
+        self.refuses_messages().then(|| reason().to_owned())
+    }
+
     fn is_waited_for_room(&self) -> bool {
         self.waiting_for_room.load(Ordering::SeqCst) > 0
     }
@@ -255,6 +264,11 @@ impl Store {
     pub fn wait_for_room(&self, error: &dyn std::fmt::Display) -> UnderWay<'_> {
         *self.lack.lock().unwrap_or_else(PoisonError::into_inner) = error.to_string();
         UnderWay::begin(&self.waiting_for_room)
+    }
+
+    /// Describes an error of the operating system that [`env::lacks_room`].
+    pub(crate) fn lack_of_room(&self, error: std::io::Error) -> Error {
+        Error::io("write Raft state", &self.config.root, error)
     }
 
     /// Says that something waits for the log which may be what makes room, such as a vote for another leader, until the answer is

@@ -570,7 +570,11 @@ impl<'a> RoomWait<'a> {
             return Err(error);
         }
         self.waiting.get_or_insert_with(|| {
-            tracing::error!(%error, "cannot apply entries; waiting for disk space");
+            let error = match error.raw_os_error() {
+                Some(_) => self.shared.store.lack_of_room(error).to_string(),
+                None => error.to_string(),
+            };
+            tracing::error!(%error, "cannot apply entries; waiting for {}", crate::store::shortage(&error));
             self.shared.store.wait_for_room(&error)
         });
         tokio::time::sleep(FULL_WAIT).await;

@@ -8,7 +8,7 @@ use bytes::{Buf as _, Bytes};
 
 use crate::env::{Bell, KnownBad, Thread, Turn};
 use crate::model::PhysicalOffset;
-use crate::store::{Error, Result, Store};
+use crate::store::{Error, Result, Store, shortage};
 
 /// Told once what became of a write, on a thread of the log. Must be quick.
 pub type Flushed = Box<dyn FnOnce(std::result::Result<(), String>) + Send>;
@@ -285,14 +285,15 @@ impl Writer {
             match write() {
                 Err(error @ Error::Full { .. }) if !hurries() => {
                     waiting.get_or_insert_with(|| {
-                        tracing::error!(%error, "cannot write the log; waiting for disk space");
+                        let resource = shortage(&error.to_string());
+                        tracing::error!(%error, "cannot write the log; waiting for {resource}");
                         self.store.wait_for_room(&error)
                     });
                     std::thread::sleep(FULL_WAIT);
                 }
                 other => {
                     if waiting.is_some() && other.is_ok() {
-                        tracing::info!("log writes resumed: disk space is available");
+                        tracing::info!("log writes resumed");
                     }
                     return other;
                 }
