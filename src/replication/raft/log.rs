@@ -108,6 +108,11 @@ impl Log {
         vote.map_or(0, |vote| vote.leader_id.term)
     }
 
+    /// Returns how long the oldest append has waited for its flush.
+    pub(super) fn unflushed_for(&self) -> Duration {
+        self.0.commit_hint.unflushed_for()
+    }
+
     fn purged(&self) -> Option<LogId> {
         *self.0.purged.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -271,7 +276,15 @@ impl RaftLogStorage<Types> for Log {
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
-        committed.map_or(Ok(()), |id| self.0.commit_hint.committed(id))
+        if committed.is_some_and(|id| self.0.commit_hint.committed(id)) {
+            let (hint, store) = (Arc::clone(&self.0.commit_hint), Arc::clone(&self.0.store));
+            self.0.entries.when_written(Box::new(move |written| {
+                if let Err(error) = written.map_or(Ok(()), |()| hint.save()) {
+                    store.poison(format!("cannot save the commit index: {error}"));
+                }
+            }));
+        }
+        Ok(())
     }
 
     async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
