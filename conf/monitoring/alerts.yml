@@ -26,12 +26,20 @@ groups:
           summary: "Replica {{ $labels.replica }} of {{ $labels.node_id }} knows no leader"
           description: "Check the group with mqadmin raftStatus, and start the missing replicas."
 
+      - alert: QuorateRaftReplicaUnfit
+        expr: rocketmq_raft_unfit == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Replica {{ $labels.replica }} of {{ $labels.node_id }} is unfit to lead: {{ $labels.cause }}"
+          description: "mqadmin health gives the details and the remedy."
+
       - alert: QuorateRaftFrequentElections
         expr: max by (cluster, node_id) (increase(rocketmq_raft_leader_changes_total[15m])) > 5
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.node_id }} changed its leader more than 5 times in 15 minutes"
-          description: "Look for disk or network stalls, and set raftElectionTimeoutMaxMs above their length."
+          description: "Each replica logs why it started an election. Look for disk, CPU or network stalls."
 
       - alert: QuorateRaftFollowerLagging
         expr: rocketmq_raft_replication_lag_entries > 10000

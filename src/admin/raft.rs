@@ -18,7 +18,8 @@ use super::output::Output;
 use super::session::{CALL_TIMEOUT, Refused, Session, accept, list_or_none};
 use crate::remoting::body::{ClusterInfo, RaftMember, RaftStatus};
 use crate::remoting::header::{
-    RaftAddPeerRequestHeader, RaftPeerRequestHeader, RaftTransferLeaderRequestHeader,
+    RaftAcceptLossRequestHeader, RaftAddPeerRequestHeader, RaftPeerRequestHeader,
+    RaftTransferLeaderRequestHeader,
 };
 use crate::remoting::{Command, RequestCode, ResponseCode};
 
@@ -295,6 +296,12 @@ fn print_remarks(group: &RaftGroup, out: &mut Output<'_>) -> Result<()> {
     for Replica { status, .. } in &group.replicas {
         if let Some(reason) = &status.outside_reason {
             out.line(format_args!("{}: n{} is not participating: {reason}", group.group, status.id))?;
+        }
+        if let Some(reason) = &status.unfit {
+            out.line(format_args!("{}: n{} is unfit to lead: {reason}", group.group, status.id))?;
+        }
+        if let Some(reason) = &status.voting_restriction {
+            out.line(format_args!("{}: n{} cannot vote: {reason}", group.group, status.id))?;
         }
         if status.state == "LEADER_NOT_READY" {
             out.line(format_args!(
@@ -595,12 +602,33 @@ pub(super) struct Rejoin {
     /// Seconds to wait for the replica to catch up
     #[arg(short = 'w', long = "timeout", default_value_t = 600)]
     timeout: u64,
+    /// Let the group elect a leader although another replica truncated its log and waits for the lost store.
+    /// Messages that only these two had acknowledged are lost
+    #[arg(long = "acceptLoss")]
+    accept_loss: bool,
 }
 
 impl Rejoin {
+    /// Makes each replica whose vote is restricted stop waiting for the lost store.
+    async fn accept_loss(&self, session: &Session, request: &Command, out: &mut Output<'_>) -> Result<()> {
+        let request = request.clone().with_header(&RaftAcceptLossRequestHeader { accept_loss: true });
+        let statuses = statuses_of(session, &self.target.addresses(session).await?, CALL_TIMEOUT).await;
+        let statuses: Vec<_> =
+            statuses.into_iter().filter_map(|(address, status)| Some((address, status.ok()?))).collect();
+        self.target.check_name(&statuses)?;
+        for (address, status) in statuses.iter().filter(|(_, status)| status.voting_restriction.is_some()) {
+            session.ask(address, request.clone()).await?;
+            out.line(format_args!("n{} no longer waits for the store of n{}.", status.id, self.id))?;
+        }
+        Ok(())
+    }
+
     pub(super) async fn run(self, session: &Session, out: &mut Output<'_>) -> Result<()> {
         let header = RaftPeerRequestHeader { peer_id: self.id };
         let request = Command::request(RequestCode::RaftRejoin).with_header(&header);
+        if self.accept_loss {
+            self.accept_loss(session, &request, out).await?;
+        }
         let within = Duration::from_secs(self.timeout);
         let (leader, status) = self.target.ask(session, &request, within, Some(self.id), out).await?;
         out.line(format_args!("n{} is a voter of {} again.", self.id, status.group))?;

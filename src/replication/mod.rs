@@ -8,6 +8,7 @@
 
 #[cfg(test)]
 mod crashes;
+mod fitness;
 mod ha;
 mod none;
 #[cfg(test)]
@@ -34,6 +35,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
+pub(crate) use fitness::{Probed, Unfit, UnfitCause};
 pub use ha::{Copied, CopyStatus, HaSettings, MasterLog, Slave, SlaveStatus, Slaves};
 pub use none::FlushMode;
 pub(crate) use peer_auth::{Denial, PeerAuth, PeerPolicy, Port};
@@ -372,6 +374,33 @@ impl Replication {
     /// Returns the state of the group, or `None` for a broker without replicas.
     pub fn status(&self) -> Option<GroupStatus> {
         self.group().ok().map(|group| group.status())
+    }
+
+    /// Returns why this replica is unfit to lead its group, if it is.
+    pub(crate) fn unfit(&self) -> Option<Unfit> {
+        self.group().ok()?.unfit()
+    }
+
+    /// Returns the voters, including this replica, that are known to be stalled.
+    pub(crate) fn stalled_members(&self) -> Vec<u64> {
+        self.group().map(raft::Group::stalled_members).unwrap_or_default()
+    }
+
+    /// Records the result of a probe, for the verdict on which replicas are fit to lead.
+    pub(crate) fn probed(&self, target: Probed, is_reachable: bool) {
+        if let Ok(group) = self.group() {
+            group.probed(target, is_reachable);
+        }
+    }
+
+    /// Returns why this replica votes only for some candidates after damage to its log, with the remedy.
+    pub(crate) fn voting_restriction(&self) -> Option<String> {
+        self.group().ok()?.voting_restriction()
+    }
+
+    /// Stops waiting for a member that has lost its store to confirm this replica's truncated log.
+    pub(crate) async fn accept_loss(&self, id: u64) -> Result<(), Error> {
+        self.group()?.accept_loss(id).await
     }
 
     /// Returns for how long this replica has been in touch with its group, or `None` for a broker without replicas.

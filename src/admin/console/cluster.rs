@@ -47,6 +47,8 @@ struct Replica {
     lag: Option<u64>,
     /// Why the replica does not serve.
     reason: Option<String>,
+    /// Why the replica cannot lead or vote.
+    warning: Option<String>,
     #[serde(flatten)]
     load: Load,
 }
@@ -129,6 +131,7 @@ fn raft_group(group: &BrokerData, raft: &RaftGroup, loads: &Loads) -> BrokerGrou
     for replica in &raft.replicas {
         let status = &replica.status;
         let load = loads.get(&replica.address).and_then(|load| load.as_ref().ok());
+        let unfit = status.unfit.as_ref().map(|reason| format!("Unfit to lead: {reason}"));
         let row = Replica {
             name: format!("n{}", status.id),
             address: replica.address.clone(),
@@ -137,6 +140,7 @@ fn raft_group(group: &BrokerData, raft: &RaftGroup, loads: &Loads) -> BrokerGrou
             committed_index: Some(status.committed_index),
             lag: replica.lag,
             reason: status.outside_reason.clone(),
+            warning: unfit.or_else(|| Some(format!("Cannot vote: {}", status.voting_restriction.as_ref()?))),
             load: load.cloned().unwrap_or_default(),
         };
         replicas.insert(status.id, row);

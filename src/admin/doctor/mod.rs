@@ -13,7 +13,7 @@ use futures_util::future::join_all;
 use serde_json::json;
 
 use super::health::finding::{Finding, Severity};
-use super::health::rules::{self as health, QUORUM, REACHABILITY, REPLICATION, ROUTES};
+use super::health::rules::{self as health, FITNESS, QUORUM, REACHABILITY, REPLICATION, ROUTES};
 use super::health::survey::{Scope, Survey};
 use super::output::Output;
 use super::session::Session;
@@ -22,7 +22,7 @@ use crate::remoting::body::{DIAGNOSTICS, KvTable};
 use crate::remoting::{Command, RequestCode};
 use rules::{Broker, Runtime};
 
-const CHECKS: [&str; 11] = [
+const CHECKS: [&str; 12] = [
     REACHABILITY,
     ROUTES,
     QUORUM,
@@ -34,6 +34,7 @@ const CHECKS: [&str; 11] = [
     rules::LIMITS,
     settings::SETTINGS,
     rules::SUBSCRIPTIONS,
+    FITNESS,
 ];
 
 /// Options of `doctor`.

@@ -5,10 +5,12 @@ use super::finding::Finding;
 use super::finding::Severity::{Critical, Error};
 use super::survey::{BrokerGroup, Member, Scope, Survey};
 use crate::remoting::body::{ClusterInfo, RaftStatus};
+use crate::replication::UnfitCause;
 
 pub(in crate::admin) const REACHABILITY: &str = "reachability";
 pub(in crate::admin) const QUORUM: &str = "quorum";
 pub(in crate::admin) const REPLICATION: &str = "replication";
+pub(in crate::admin) const FITNESS: &str = "fitness";
 pub(in crate::admin) const ROUTES: &str = "routes";
 
 const CHECK_SERVER: &str = "Start the server, or check the network, the TLS options and the credentials.";
@@ -47,6 +49,10 @@ pub(in crate::admin) fn of_group(survey: &Survey, group: &BrokerGroup, scope: &S
     }
     findings.extend(leadership(group));
     findings.extend(membership(group));
+    for (member, status) in group.replicas() {
+        findings.extend(fitness(group, member, status));
+        findings.extend(voting_restriction(group, member, status));
+    }
     if let Some(leader) = group.leader() {
         findings.extend(group.members.iter().filter_map(|member| replication(group, leader, member)));
         findings.extend(slave_count(group, leader, scope.slaves));
@@ -89,6 +95,22 @@ fn leadership(group: &BrokerGroup) -> Option<Finding> {
             "Start the master, or promote a slave as described in docs/master-slave.md.",
         )),
     }
+}
+
+fn fitness(group: &BrokerGroup, member: &Member, status: &RaftStatus) -> Option<Finding> {
+    let problem = format!("the replica is unfit to lead: {}", status.unfit.as_ref()?);
+    let cause = UnfitCause::ALL.into_iter().find(|cause| status.unfit_cause.as_deref() == Some(cause.name()));
+    let blocks_sends = status.state == "LEADER" && cause >= Some(UnfitCause::StorageFull);
+    let severity = if blocks_sends { Critical } else { Error };
+    let remedy = format!("On its host, {}.", cause.map_or("check the broker's log", UnfitCause::remedy));
+    Some(severity.finding(FITNESS, subject(group, member), problem, remedy))
+}
+
+fn voting_restriction(group: &BrokerGroup, member: &Member, status: &RaftStatus) -> Option<Finding> {
+    let problem = format!("the replica cannot vote: {}", status.voting_restriction.as_ref()?);
+    let remedy = "A leader resolves this. Without one, see \"Recover from a truncated log and a lost store\" in \
+                  docs/operations.md.";
+    Some(Error.finding(QUORUM, subject(group, member), problem, remedy))
 }
 
 /// Reports the members of a Raft group that did not respond.

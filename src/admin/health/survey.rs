@@ -111,16 +111,29 @@ impl Survey {
 
 impl BrokerGroup {
     async fn query(mut self, session: &Session, addresses: Vec<String>) -> Self {
+        self.query_members(session, &addresses).await;
+        // A leader that cannot reach the name servers is known only to its followers.
+        let leaders =
+            self.replicas().filter_map(|(_, status)| Some((status.term, status.leader_address.clone()?)));
+        if let Some((_, leader)) = leaders.max()
+            && self.leader().is_none()
+            && !addresses.contains(&leader)
+        {
+            self.query_members(session, &[leader]).await;
+        }
+        self.members.sort_by_key(|member| (member.replica_id(), member.is_slave(), member.address.clone()));
+        self.await_catch_up(session).await;
+        self
+    }
+
+    async fn query_members(&mut self, session: &Session, addresses: &[String]) {
         let members = join_all(addresses.iter().map(|address| Member::query(session, address))).await;
-        for (address, member) in addresses.into_iter().zip(members) {
+        for (address, member) in addresses.iter().cloned().zip(members) {
             match member {
                 Ok(member) => self.add(member),
                 Err(error) => self.failed.push((address, format!("{error:#}"))),
             }
         }
-        self.members.sort_by_key(|member| (member.replica_id(), member.is_slave(), member.address.clone()));
-        self.await_catch_up(session).await;
-        self
     }
 
     fn add(&mut self, member: Member) {

@@ -98,6 +98,14 @@ fn a_replica_that_cannot_take_over_degrades_its_group() {
     degraded(|s| status(s, 0).members[1].voter = false, "is a learner");
     degraded(|s| status(s, 0).members.truncate(2), "a n2 h2:10911: the replica is not a member");
     degraded(|s| status(s, 1).outside_reason = Some("empty store".into()), "not participating: empty store");
+    degraded(
+        |s| status(s, 1).unfit = Some("it hangs".into()),
+        "n1 h1:10911: the replica is unfit to lead: it",
+    );
+    degraded(
+        |s| status(s, 1).voting_restriction = Some("it waits".into()),
+        "the replica cannot vote: it waits",
+    );
     degraded(|s| status(s, 1).leader_id = None, "does not follow n0");
     degraded(|s| status(s, 1).term = 3, "FOLLOWER in term 3");
     degraded(|s| (status(s, 1).state, status(s, 1).term) = ("LEADER".into(), 1), "LEADER in term 1");
@@ -108,6 +116,10 @@ fn a_replica_that_cannot_take_over_degrades_its_group() {
 fn a_group_without_a_leader_or_master_is_unavailable() {
     let not_ready = |s: &mut Survey| status(s, 0).state = "LEADER_NOT_READY".into();
     check(raft_group(3), not_ready, State::Unavailable, "no leader");
+    let stalled = |s: &mut Survey| {
+        (status(s, 0).unfit, status(s, 0).unfit_cause) = (Some("it hangs".into()), Some("stalled".into()));
+    };
+    check(raft_group(3), stalled, State::Unavailable, "unfit to lead: it hangs");
     check(pair("ASYNC_MASTER"), |s| drop(s.groups[0].members.remove(0)), State::Unavailable, "no master");
     check(raft_group(3), |s| s.groups[0].members.clear(), State::Unavailable, "a: no broker is registered");
     check(raft_group(3), |s| s.groups.clear(), State::Unavailable, "cluster: no broker is registered");

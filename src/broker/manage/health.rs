@@ -2,28 +2,49 @@
 //!
 //! A broker is live until its store fails, which only a restart resolves. A leader is ready when it accepts writes. A
 //! follower is ready when it has applied everything that was committed at the time of the probe. A replica without a
-//! leader is live but not ready.
+//! leader is live but not ready, and so is a stalled one. Every probe of an unfit replica names the cause.
 
 use std::time::Duration;
 
 use crate::broker::context::Context;
 use crate::broker::context::ha::Ha;
-use crate::replication::{CopyStatus, GroupStatus, ReplicaState};
+use crate::replication::{CopyStatus, GroupStatus, ReplicaState, UnfitCause};
 
 /// The time a follower may take to reach the commit index. Kubernetes probes time out after 1 s by default.
 const CATCH_UP_MAX: Duration = Duration::from_millis(700);
 
 /// Returns a status text, or the reason why the broker must be restarted.
 pub(crate) fn live(context: &Context) -> Result<String, String> {
+    with_fitness(context, store(context))
+}
+
+/// Returns the broker's role, or the reason why it is not ready.
+pub(crate) async fn ready(context: &Context) -> Result<String, String> {
+    // The other causes leave the replica able to serve reads, and often affect all replicas at once.
+    let is_stalled = context.replication.unfit().is_some_and(|unfit| unfit.cause == UnfitCause::Stalled);
+    with_fitness(context, if is_stalled { Err("stalled".into()) } else { role(context).await })
+}
+
+/// Succeeds only on a master, or on a leader that a majority still follows.
+pub(crate) async fn leader(context: &Context) -> Result<String, String> {
+    with_fitness(context, leadership(context).await)
+}
+
+fn with_fitness(context: &Context, state: Result<String, String>) -> Result<String, String> {
+    let Some(unfit) = context.replication.unfit() else { return state };
+    let extend = |text: String| format!("{text}; unfit to lead: {}", unfit.reason);
+    state.map(extend).map_err(extend)
+}
+
+fn store(context: &Context) -> Result<String, String> {
     match context.store().failure() {
         Some(reason) => Err(format!("the store failed: {reason}")),
         None => Ok("alive".into()),
     }
 }
 
-/// Returns the broker's role, or the reason why it is not ready.
-pub(crate) async fn ready(context: &Context) -> Result<String, String> {
-    live(context)?;
+async fn role(context: &Context) -> Result<String, String> {
+    store(context)?;
     if let Ha::Slave(slave) = &context.ha {
         return of_slave(&slave.status());
     }
@@ -48,9 +69,8 @@ pub(crate) async fn ready(context: &Context) -> Result<String, String> {
     Ok(format!("{role} in term {}", status.term))
 }
 
-/// Succeeds only on a master, or on a leader that a majority still follows.
-pub(crate) async fn leader(context: &Context) -> Result<String, String> {
-    live(context)?;
+async fn leadership(context: &Context) -> Result<String, String> {
+    store(context)?;
     if context.is_slave() {
         return Err("slave".into());
     }

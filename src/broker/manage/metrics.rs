@@ -18,7 +18,7 @@ use crate::metrics::{BUILD_INFO, Labels, Metric, Page};
 use crate::model::{Group, PhysicalOffset, Topic, system_topic};
 use crate::remoting::body::ConsumeType;
 use crate::remoting::{Language, version};
-use crate::replication::{GroupStatus, ReplicaState};
+use crate::replication::{GroupStatus, ReplicaState, UnfitCause};
 use crate::store::RecoveryProgress;
 
 const BROKER_PERMISSION: Metric = Metric::gauge("rocketmq_broker_permission", "Broker permission");
@@ -131,6 +131,8 @@ const SLAVE_COPIES: Metric =
     Metric::gauge("rocketmq_slave_copies", "1 while a slave is replicating its master's log");
 
 const RAFT_ROLE: Metric = Metric::gauge("rocketmq_raft_role", "1 for the current role of the replica");
+const RAFT_UNFIT: Metric =
+    Metric::gauge("rocketmq_raft_unfit", "1 for the cause that makes the replica unfit to lead");
 const RAFT_TERM: Metric = Metric::gauge("rocketmq_raft_term", "Current Raft term of the replica");
 const RAFT_FIRST: Metric =
     Metric::gauge("rocketmq_raft_log_first_index", "Index of the first retained entry");
@@ -202,7 +204,7 @@ pub(crate) fn collect(admin: &Admin, page: &mut Page) {
         Ha::Slave(slave) => page.sample(&SLAVE_COPIES, &labels, u8::from(slave.status().master.is_some())),
     }
     if let Some(status) = context.replication.status() {
-        add_group(&status, &labels, page);
+        add_group(&status, context.replication.unfit().map(|unfit| unfit.cause), &labels, page);
     }
 }
 
@@ -389,10 +391,13 @@ fn add_store(context: &Context, labels: &Labels, page: &mut Page) {
     page.sample(&LOG_MAX, labels, log.committed());
 }
 
-fn add_group(status: &GroupStatus, labels: &Labels, page: &mut Page) {
+fn add_group(status: &GroupStatus, unfit: Option<UnfitCause>, labels: &Labels, page: &mut Page) {
     let labels = labels.and("replica", format_args!("n{}", status.id));
     for role in ROLES {
         page.sample(&RAFT_ROLE, &labels.and("role", role.name()), u8::from(role == status.state));
+    }
+    for cause in UnfitCause::ALL {
+        page.sample(&RAFT_UNFIT, &labels.and("cause", cause.name()), u8::from(unfit == Some(cause)));
     }
     page.sample(&RAFT_TERM, &labels, status.term);
     page.sample(&RAFT_FIRST, &labels, status.first_index);
@@ -464,11 +469,18 @@ mod tests {
             members: vec![member(1, true, None), member(2, false, Some(5))],
         };
         let mut page = Page::new(100);
-        add_group(&status, &Labels::default().and("node_id", "broker-a"), &mut page);
+        add_group(
+            &status,
+            Some(UnfitCause::Stalled),
+            &Labels::default().and("node_id", "broker-a"),
+            &mut page,
+        );
         let text = page.text();
         for line in [
             r#"rocketmq_raft_role{node_id="broker-a",replica="n1",role="LEADER"} 1"#,
             r#"rocketmq_raft_role{node_id="broker-a",replica="n1",role="FOLLOWER"} 0"#,
+            r#"rocketmq_raft_unfit{node_id="broker-a",replica="n1",cause="stalled"} 1"#,
+            r#"rocketmq_raft_unfit{node_id="broker-a",replica="n1",cause="storage_full"} 0"#,
             r#"rocketmq_raft_term{node_id="broker-a",replica="n1"} 4"#,
             r#"rocketmq_raft_commit_index{node_id="broker-a",replica="n1"} 8"#,
             r#"rocketmq_raft_leader_changes_total{node_id="broker-a",replica="n1"} 2"#,

@@ -1,6 +1,6 @@
 //! Status, membership and leadership of the broker's Raft group. Apache RocketMQ has no equivalent operations.
 //!
-//! Every replica reports its own status. All other operations require the leader.
+//! Every replica reports its own status. All other operations but `accept_loss` require the leader.
 
 use crate::broker::context::Context;
 use crate::broker::error::Error;
@@ -18,6 +18,7 @@ pub(crate) fn status(context: &Context) -> Result<RaftStatus, Error> {
         raft_address: member.raft_address,
         voter: member.voter,
     });
+    let unfit = context.replication.unfit();
     Ok(RaftStatus {
         applied_index: status.applied_index.0,
         committed_index: status.committed_index.0,
@@ -38,6 +39,9 @@ pub(crate) fn status(context: &Context) -> Result<RaftStatus, Error> {
         state: status.state.name().to_owned(),
         supported_feature_level: Some(FeatureLevel::HIGHEST.0),
         term: status.term.0,
+        unfit_cause: unfit.as_ref().map(|unfit| unfit.cause.name().to_owned()),
+        unfit: unfit.map(|unfit| unfit.reason),
+        voting_restriction: context.replication.voting_restriction(),
     })
 }
 
@@ -72,6 +76,11 @@ pub(crate) fn transfer_leader(
 pub(crate) fn rejoin(context: &Context, id: u64) -> impl Future<Output = Result<(), Error>> + use<> {
     tracing::info!(peer = id, "received a request to rejoin a replica");
     spawn(context, async move |group: Replication| group.rejoin(id).await)
+}
+
+/// Makes this replica stop waiting for the lost store of another. It needs no leader.
+pub(crate) fn accept_loss(context: &Context, id: u64) -> impl Future<Output = Result<(), Error>> + use<> {
+    spawn(context, async move |group: Replication| group.accept_loss(id).await)
 }
 
 /// Completes when the new feature level is committed.

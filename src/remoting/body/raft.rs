@@ -46,6 +46,12 @@ pub struct RaftStatus {
     pub supported_feature_level: Option<u32>,
     /// Its term.
     pub term: u64,
+    /// Why it is unfit to lead, if it is.
+    pub unfit: Option<String>,
+    /// The kind of that cause: `stalled`, `storage_full`, `client_port_unreachable` or `name_servers_unreachable`.
+    pub unfit_cause: Option<String>,
+    /// Why it votes only for some candidates after damage to its log, if it does.
+    pub voting_restriction: Option<String>,
 }
 
 /// A member, as the replica that answers knows it.

@@ -24,6 +24,14 @@ pub struct RaftPeerRequestHeader {
     pub peer_id: u64,
 }
 
+/// A further field of RAFT_REJOIN (30005).
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct RaftAcceptLossRequestHeader {
+    /// Instead of adding the member, the receiver stops waiting for the member's lost store.
+    pub(crate) accept_loss: bool,
+}
+
 /// RAFT_TRANSFER_LEADER (30004).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]

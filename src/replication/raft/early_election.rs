@@ -25,17 +25,13 @@ const RETRY: Duration = Duration::from_millis(10);
 
 /// Watches the leader until the replica stops.
 pub(super) async fn run(group: Arc<Group>, raft: Raft) {
-    let mut stop = group.stop.subscribe();
     let watch = async {
         loop {
             let next = step(&group, &raft).await;
             sleep_until(next).await;
         }
     };
-    tokio::select! {
-        _ = stop.wait_for(|stop| *stop) => {}
-        () = watch => {}
-    }
+    group.until_stopped(watch).await;
 }
 
 /// Returns when the next step is due.
@@ -60,6 +56,7 @@ async fn step(group: &Group, raft: &Raft) -> Instant {
         && let Some(release) = group.promise.release(term)
     {
         tracing::info!(peer = leader, term, "the leader refuses connections; starting an election");
+        group.election.starts_early(term + 1);
         // An error means that Raft has stopped.
         let _ = raft.trigger().elect(false).await;
         drop(release);
@@ -124,14 +121,15 @@ impl Group {
     /// The candidate keeps reporting. Otherwise, in a group of five, the next best replica could find a majority too and disrupt it.
     pub(super) fn vacancy(&self) -> Option<wire::Vacancy> {
         let raft = self.raft.get()?;
-        let term =
-            followed(self, raft).map(|(term, _)| term).or_else(|| term_before_candidacy(self, raft))?;
+        let followed = followed(self, raft);
+        let term = followed.map(|(term, _)| term).or_else(|| term_before_candidacy(self, raft))?;
         (self.promise.is_vacant(term) && self.may_vote()).then(|| {
             let last = self.shared.entries.last().map(|last| log_id(last.term.0, last.index.0));
             wire::Vacancy {
                 term,
                 last_log_id: last.max(self.shared.applied()).map(Into::into),
-                eligible: !self.retention.leaves_elections_to_others(),
+                eligible: !self.retention.leaves_elections_to_others()
+                    && followed.is_none_or(|(_, leader)| !self.defers_to_fitter(leader)),
             }
         })
     }

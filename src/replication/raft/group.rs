@@ -16,8 +16,10 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use super::codec::{StateImage, term_of};
+use super::election::{Election, Leader};
 use super::features::Support;
 use super::files::ReplicaFile;
+use super::fitness::Fitness;
 use super::lease::lease_of;
 use super::log::Log;
 use super::machine::{Machine, Shared, blocking};
@@ -27,15 +29,14 @@ use super::promise::Promise;
 use super::retention::{self, Agreement};
 use super::server::{Local, serve};
 use super::sockets::Sockets;
-use super::transfer::Room;
 use super::types::{LogId, Membership, Raft, Types};
-use super::{early_election, propose, purge, roles, tail_cut, wire};
-use crate::env::{Clock, Disk};
+use super::{early_election, election, fitness, propose, purge, roles, step_down, tail_cut, wire};
+use crate::env::{Clock, Disk, lock};
 use crate::metadata::Metadata;
 use crate::metrics::Histogram;
 use crate::model::{CLIENTS_COME, LogIndex, Term};
 use crate::replication::queue::AppendQueue;
-use crate::replication::{Error, FlushMode, GroupSettings, QueueLimits, Role, save};
+use crate::replication::{Error, FlushMode, GroupSettings, QueueLimits, Role, UnfitCause, save};
 use crate::store::{Listener, OpenedEntries, Store, StoreConfig, Threads};
 
 /// How long a question to another replica may take.
@@ -97,8 +98,8 @@ pub(crate) struct Group {
     pub(super) promise: Promise,
     /// Since when this replica has been running, and in touch with another one.
     in_touch: Mutex<Instant>,
-    /// When this replica last got entries or a beat of a leader.
-    led_at: Mutex<Instant>,
+    pub(super) election: Election,
+    pub(super) fitness: Fitness,
     /// This replica is about to stop: nobody shall hand over to it.
     leaving: AtomicBool,
     /// When an operator took the leadership from this replica.
@@ -108,7 +109,7 @@ pub(crate) struct Group {
     /// An entry that this replica lost and must have again before it votes.
     pub(super) barrier: Mutex<Option<LogId>>,
     /// Set while this replica cannot rule out that its truncated tail held committed entries. See `tail_cut`.
-    pub(super) tail_bound: Mutex<Option<LogId>>,
+    pub(super) tail: Mutex<Option<tail_cut::Tail>>,
     pub(super) retention: Agreement,
     /// Held while openraft starts: the log must not shrink under it.
     pub(super) raft_starting: tokio::sync::Mutex<()>,
@@ -150,8 +151,7 @@ impl Group {
             );
             files.save_barrier(id).map_err(failed)?;
         }
-        let tail_bound =
-            Some(tail_cut::first_bound(files.vote().map_err(failed)?)).filter(|_| store.is_tail_cut());
+        let tail = Some(tail_cut::Tail::new(files.vote().map_err(failed)?)).filter(|_| store.is_tail_cut());
         let retention = Agreement::new(files.required_start());
         // Nobody counts on a replica that never took part. One whose configuration names nobody else may have got others since.
         let took_part = files
@@ -203,12 +203,13 @@ impl Group {
             quiet_until,
             promise: Promise::new(Duration::from_millis(settings.election_max_ms)),
             in_touch: Mutex::new(Instant::now()),
-            led_at: Mutex::new(Instant::now()),
+            election: Election::new(),
+            fitness: Fitness::new(),
             leaving: AtomicBool::new(false),
             relieved_at: Mutex::default(),
             stranger: Mutex::default(),
             barrier: Mutex::new(barrier),
-            tail_bound: Mutex::new(tail_bound),
+            tail: Mutex::new(tail),
             retention,
             raft_starting: tokio::sync::Mutex::default(),
             machine: Mutex::new(Some(machine)),
@@ -241,17 +242,6 @@ impl Group {
         let raft =
             Raft::new(self.settings.id, config, self.connections.clone(), self.log.clone(), machine).await;
         let raft = raft.map_err(|error| Error::Failed(format!("cannot start Raft: {error}")))?;
-        let rest = self.vote_rest();
-        self.allow_elections(&raft);
-        if let Some(rest) = rest {
-            let (group, raft, mut stop) = (Arc::clone(self), raft.clone(), self.stop.subscribe());
-            self.lock_tasks().push(tokio::spawn(async move {
-                tokio::select! {
-                    _ = stop.wait_for(|stop| *stop) => {}
-                    () = tokio::time::sleep(rest) => group.allow_elections(&raft),
-                }
-            }));
-        }
         *self.outside.lock().unwrap_or_else(PoisonError::into_inner) = None;
         self.compare_address();
         let _ = self.raft.set(raft.clone());
@@ -262,6 +252,9 @@ impl Group {
             tokio::spawn(roles::tend(Arc::clone(self), raft.clone())),
             tokio::spawn(tail_cut::run(Arc::clone(self), raft.clone())),
             tokio::spawn(roles::give_up(Arc::clone(self))),
+            tokio::spawn(fitness::run(Arc::clone(self), raft.clone())),
+            tokio::spawn(step_down::run(Arc::clone(self), raft.clone())),
+            tokio::spawn(election::run(Arc::clone(self), raft.clone())),
             tokio::spawn(early_election::run(Arc::clone(self), raft.clone())),
             tokio::spawn(propose::run(Arc::clone(self), raft.clone())),
             tokio::spawn(propose::commit_notes(Arc::clone(self))),
@@ -325,14 +318,28 @@ impl Group {
         self.given_up.load(Ordering::SeqCst) >= term.0
     }
 
-    /// Lets Raft begin elections, or not, as this replica may vote.
-    pub(super) fn allow_elections(&self, raft: &Raft) {
-        raft.runtime_config().elect(self.may_vote() && !self.retention.leaves_elections_to_others());
+    /// Runs `work` until it returns or the replica stops.
+    pub(super) async fn until_stopped(&self, work: impl Future<Output = ()>) {
+        let mut stop = self.stop.subscribe();
+        tokio::select! {
+            _ = stop.wait_for(|stop| *stop) => {}
+            () = work => {}
+        }
+    }
+
+    /// Returns the newest leader that this replica knows.
+    pub(super) fn raft_leader(&self) -> Option<u64> {
+        let (term, leader) = {
+            let server = self.raft.get()?.server_metrics();
+            let server = server.borrow_watched();
+            (server.vote.leader_id.term, server.current_leader)
+        };
+        self.election.leader_after(term).map(|newer| newer.id).or(leader)
     }
 
     /// Returns whether this replica votes without restrictions.
     pub(super) fn may_vote(&self) -> bool {
-        self.barrier().is_none() && self.tail_bound().is_none() && self.vote_rest().is_none()
+        self.barrier().is_none() && lock(&self.tail).is_none() && self.vote_rest().is_none()
     }
 
     /// Returns the Raft handle, or why this replica does not take part.
@@ -376,7 +383,7 @@ impl Group {
         }
         let term = self.role.borrow().term();
         let followed_at = self.followed_at(raft, term).unwrap_or(previous);
-        previous.max(followed_at).max(*self.led_at.lock().unwrap_or_else(PoisonError::into_inner))
+        previous.max(followed_at).max(self.election.heard_at())
     }
 
     pub(crate) fn may_lack_clients(&self) -> bool {
@@ -400,8 +407,7 @@ impl Group {
 
     /// Returns whether a leader has sent something lately. openraft names the last one until there is another.
     pub(super) fn hears_leader(&self) -> bool {
-        let led_at = *self.led_at.lock().unwrap_or_else(PoisonError::into_inner);
-        led_at.elapsed() < roles::QUORUM_LOST.max(self.election_max())
+        self.election.heard_at().elapsed() < roles::QUORUM_LOST.max(self.election_max())
     }
 
     /// Returns the numbers of the other members, and of those that `dLegerPeers` names.
@@ -454,8 +460,9 @@ impl Group {
             return Ok(());
         }
         if let Some(raft) = self.raft.get() {
+            let can_lead = |_, report: &wire::FitnessReport| report.unfit_cause() < Some(UnfitCause::Stalled);
             if self.role.borrow().is_leader()
-                && let Some(successor) = self.successor(raft, Room::Wanted).await
+                && let Some(&successor) = self.successors(raft, can_lead).await.first()
                 && let Err(error) = self.hand_over(raft, successor, STOP_TRANSFER_LIMIT).await
             {
                 tracing::warn!(
@@ -564,6 +571,7 @@ impl Local for Group {
             log: Some(self.log_report()),
             supported_feature_level: self.supported_level().0,
             vacancy: self.vacancy(),
+            fitness: Some(self.fitness_report()),
             advertised_address: self.advertised(self.settings.id).unwrap_or_default(),
         }
     }
@@ -619,7 +627,8 @@ impl Local for Group {
             // A leader of the past may lack what was committed since; openraft refuses it.
             return Ok(());
         }
-        *self.led_at.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
+        let sender = request.vote.leader_id;
+        self.election.heard(Leader { term: sender.term, id: sender.voted_for });
         let Some(applied) = self.shared.applied() else { return Ok(()) };
         let sent = request.prev_log_id.into_iter().chain(request.entries.iter().map(|entry| entry.log_id));
         let is_other = |id: &LogId| id.index() <= applied.index() && term_of(id) > term_of(&applied);
@@ -660,7 +669,9 @@ fn config(settings: &GroupSettings) -> Result<Config, Error> {
         election_timeout_max: settings.election_max_ms,
         enable_pre_vote: Some(true),
         enable_leader_restore: Some(false),
-        quorum_loss_probe_interval: Some((settings.election_max_ms * 3).max(1000)),
+        // `election.rs` decides both.
+        enable_elect: false,
+        quorum_loss_probe_interval: None,
         removed_leader_step_down: StepDownPolicy::After(settings.election_max_ms),
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: 0,

@@ -12,7 +12,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use openraft::async_runtime::WatchReceiver as _;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -209,11 +208,10 @@ impl Group {
 
     async fn survey_one(&self, id: u64, member: &Member) -> Option<(u64, Response)> {
         let address = self.raft_address(id)?;
-        let hello = self.ask(id, &address).await.ok()?;
         // Another store at the member's address says nothing about this group's log.
-        if !is_from(member, &hello) {
-            return None;
-        }
+        let hello = self.ask(id, &address).await.ok().filter(|hello| is_from(member, hello));
+        self.fitness.surveyed(id, hello.as_ref());
+        let hello = hello?;
         let response = match hello.retention {
             Some(report) => Response::Report { report, is_full: hello.full },
             None => Response::Legacy { start: self.estimate_start(id, &address).await? },
@@ -265,11 +263,6 @@ impl Group {
             known.agreed = position;
             self.retention.advanced.notify_one();
         }
-    }
-
-    /// Returns the replica that Raft names as the leader.
-    fn raft_leader(&self) -> Option<u64> {
-        self.raft.get()?.server_metrics().borrow_watched().current_leader
     }
 }
 
@@ -391,10 +384,7 @@ impl Surveyor {
         }
         self.was_incomplete = is_incomplete;
         // Only for a while: it may have entries that the others lack, and then only it can win and pass them on.
-        let waits = is_incomplete && group.hears_leader();
-        if std::mem::replace(&mut group.retention.lock().leaves_elections_to_others, waits) != waits {
-            group.allow_elections(raft);
-        }
+        group.retention.lock().leaves_elections_to_others = is_incomplete && group.hears_leader();
         if is_incomplete && group.raft_leader() == Some(group.settings.id) {
             transfer_to_longest(group, raft, &longer).await;
         }

@@ -11,7 +11,6 @@ use tokio::time::Instant;
 
 use super::group::Group;
 use super::machine::blocking;
-use super::transfer::Room;
 use super::types::Raft;
 use super::wire;
 use crate::model::Term;
@@ -19,7 +18,7 @@ use crate::replication::Role;
 
 /// How often a leader looks whether a majority is still there, and who waits for it.
 const LOOK: Duration = Duration::from_millis(100);
-/// Time between two looks at a full disk, preferred leaders, the vote barrier.
+/// Time between two checks of preferred leaders, membership changes and the vote barrier.
 const TEND: Duration = Duration::from_secs(1);
 /// How often the other replicas are asked where clients reach them.
 const ASK: Duration = Duration::from_secs(3);
@@ -83,6 +82,7 @@ pub(super) async fn run(group: Arc<Group>, raft: Raft) {
     let mut server = raft.server_metrics();
     let mut applied = group.shared.applied_term.subscribe();
     let mut addresses = group.addresses.subscribe();
+    let mut heard = group.election.leaders();
     let failed = raft.metrics();
     let mut leaders = Leaders::new(Instant::now());
     let mut contact = Instant::now();
@@ -96,6 +96,7 @@ pub(super) async fn run(group: Arc<Group>, raft: Raft) {
             changed = server.changed() => is_over = changed.is_err(),
             _ = applied.changed() => {}
             _ = addresses.changed() => {}
+            _ = heard.changed() => {}
             () = tokio::time::sleep(LOOK) => {}
         }
         // At the end, too: a Raft that ends by itself says nothing but this, and one that panics nothing at all.
@@ -167,6 +168,10 @@ fn role_now(group: &Group, raft: &Raft) -> Role {
         let server = server.borrow_watched();
         (server.state, Term(server.vote.leader_id.term), server.current_leader)
     };
+    // openraft reports a new term only after it has saved it, which never happens on a hung disk.
+    if let Some(newer) = group.election.leader_after(term.0) {
+        return Role::Follower { term: Term(newer.term), leader: group.client_address(newer.id) };
+    }
     // The metrics must not be borrowed any more: `followed_at` borrows them, too, and would wait for ever for a Raft task
     // that wants to change them in between.
     if state == ServerState::Leader {
@@ -274,10 +279,9 @@ pub(super) async fn tend(group: Arc<Group>, raft: Raft) {
             _ = stop.wait_for(|stop| *stop) => return,
             () = tokio::time::sleep(TEND) => {}
         }
-        if let Err(error) = lift_barrier(&group, &raft).await {
+        if let Err(error) = lift_barrier(&group).await {
             tracing::error!(%error, "cannot remove this replica's voting restriction; will retry");
         }
-        hand_over_if_full(&group, &raft).await;
         group.finish_change(&raft, &mut end).await;
         if preferred_since.elapsed() >= PREFER_INTERVAL && prefer(&group, &raft).await {
             preferred_since = tokio::time::Instant::now();
@@ -300,7 +304,7 @@ pub(super) async fn give_up(group: Arc<Group>) {
 }
 
 /// Lets a replica vote again that has got back what it lost.
-async fn lift_barrier(group: &Arc<Group>, raft: &Raft) -> std::io::Result<()> {
+async fn lift_barrier(group: &Arc<Group>) -> std::io::Result<()> {
     let Some(index) = group.barrier() else { return Ok(()) };
     if group.shared.applied().is_none_or(|applied| applied.index() < index.0) {
         return Ok(());
@@ -308,22 +312,8 @@ async fn lift_barrier(group: &Arc<Group>, raft: &Raft) -> std::io::Result<()> {
     let shared = Arc::clone(&group.shared);
     blocking(group.shared.threads(), move || shared.files.remove_barrier()).await?;
     *group.barrier.lock().unwrap_or_else(PoisonError::into_inner) = None;
-    group.allow_elections(raft);
     tracing::info!(%index, "the log is restored; this replica votes normally again");
     Ok(())
-}
-
-/// Hands over to a replica whose disk has room when the one of this leader has none: it would only refuse messages.
-async fn hand_over_if_full(group: &Group, raft: &Raft) {
-    if !group.shared.store.refuses_messages() || !group.role.borrow().is_leader() {
-        return;
-    }
-    // Where all are full, leading elsewhere is no better.
-    let Some(successor) = group.successor(raft, Room::Needed).await else { return };
-    tracing::info!(successor, "the disk is full; transferring leadership");
-    if let Err(error) = group.hand_over(raft, successor, HAND_OVER_LIMIT).await {
-        tracing::warn!(%error, "the disk is full and the leadership transfer failed; will retry");
-    }
 }
 
 /// Hands over to a replica that is preferred and has all of the log. Returns whether it tried.
@@ -333,10 +323,13 @@ pub(super) async fn prefer(group: &Group, raft: &Raft) -> bool {
     }
     let list = &group.settings.preferred_leaders;
     let own = list.iter().position(|id| *id == group.settings.id).unwrap_or(list.len());
-    let candidates = group.candidates(raft);
-    let Some(better) = list[..own].iter().copied().find(|id| candidates.contains(id)) else { return false };
+    // The newest reports tell which replicas are not worth asking, so that an unfit one does not hide the next.
+    let (candidates, reports) = (group.candidates(raft), group.fitness.reports());
+    let is_fit = |report: &wire::FitnessReport| report.unfit_cause().is_none();
+    let is_candidate = |id: &u64| candidates.contains(id) && reports.get(id).is_none_or(is_fit);
+    let Some(better) = list[..own].iter().copied().find(is_candidate) else { return false };
     let Some(answer) = group.ask_successor(better).await else { return false };
-    if answer.full || answer.relieved || !group.knows_clients(&answer) {
+    if !is_fit(&wire::FitnessReport::of(&answer)) || answer.relieved || !group.knows_clients(&answer) {
         return false;
     }
     match group.hand_over(raft, better, HAND_OVER_LIMIT).await {

@@ -65,12 +65,18 @@ impl Group {
         };
         status.term = Term(metrics.current_term);
         status.leader = metrics.current_leader.filter(|_| metrics.state.is_leader() || self.hears_leader());
+        if let Some(newer) = self.election.leader_after(metrics.current_term) {
+            if status.state != ReplicaState::Learner {
+                status.state = ReplicaState::Follower;
+            }
+            (status.term, status.leader) = (Term(newer.term), Some(newer.id).filter(|_| self.hears_leader()));
+        }
         status.leader_address =
             status.leader.and_then(|id| self.advertised(id).or_else(|| self.client_address(id)));
         let committed = metrics.local_committed.map(|id| LogIndex(id.index()));
         status.committed_index = committed.unwrap_or_default().max(status.applied_index);
         status.snapshot_index = metrics.snapshot.map(|id| LogIndex(id.index()));
-        if metrics.state.is_leader() {
+        if matches!(status.state, ReplicaState::Leader | ReplicaState::LeaderNotReady) {
             status.quorum_age_ms = followed.map(|at| ms(at.elapsed()));
         }
         let voters: BTreeSet<u64> = metrics.membership_config.voter_ids().collect();

@@ -11,10 +11,10 @@ use tokio::time::Instant;
 use super::group::Group;
 use super::lease::newest_term;
 use super::types::Raft;
-use super::wire;
+use super::wire::{self, FitnessReport};
 use crate::env::UnderWay;
 use crate::model::CLIENTS_COME;
-use crate::replication::Error;
+use crate::replication::{Error, UnfitCause};
 
 /// How long a replica that was heard from may take to say whether it can take over.
 const SUCCESSOR_LIMIT: Duration = Duration::from_millis(500);
@@ -29,15 +29,6 @@ const START_SPREAD: Duration = Duration::from_secs(5);
 /// How long a hand-over of the leadership may take.
 pub(super) const TRANSFER_LIMIT: Duration = Duration::from_secs(5);
 
-/// What a successor's disk is looked at for.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Room {
-    /// One with room is better than one without.
-    Wanted,
-    /// One without room will not do.
-    Needed,
-}
-
 impl Group {
     pub(crate) async fn transfer_leader(&self, to: Option<u64>) -> Result<(), Error> {
         let raft = self.leading()?;
@@ -51,18 +42,16 @@ impl Group {
                 )));
             }
             Some(id) if self.shared.membership().voter_ids().any(|voter| voter == id) => {
-                let has_all = tokio::time::timeout(TRANSFER_LIMIT, self.has_all(raft, id)).await;
-                has_all.unwrap_or_else(|_| {
-                    let reason = format!("n{id} is unreachable or has not caught up; check raftStatus");
-                    Err(Error::Group(reason))
-                })?;
+                let is_ready = tokio::time::timeout(TRANSFER_LIMIT, self.is_ready(raft, id)).await;
+                is_ready.unwrap_or_else(|_| Err(self.not_ready(id)))?;
                 id
             }
             Some(id) => return Err(Error::Group(format!("n{id} is not a voter in {}", self.settings.group))),
-            None => self
-                .successor(raft, Room::Wanted)
-                .await
-                .ok_or_else(|| Error::Group("no up-to-date replica is reachable".into()))?,
+            None => {
+                let successors = self.successors(raft, |_, report| self.is_no_worse(report)).await;
+                let none = || Error::Group("no up-to-date replica is reachable and fit to lead".into());
+                *successors.first().ok_or_else(none)?
+            }
         };
         let leader = self.hand_over(raft, wanted, TRANSFER_LIMIT).await?;
         *self.relieved_at.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
@@ -72,6 +61,30 @@ impl Group {
             }
             _ => Ok(()),
         }
+    }
+
+    /// Returns whether a replica would lead at least as well as this one.
+    fn is_no_worse(&self, report: &FitnessReport) -> bool {
+        let cause = report.unfit_cause();
+        cause != Some(UnfitCause::Stalled) && cause <= self.unfit_cause()
+    }
+
+    /// Waits until a replica has the whole log and does not report that it is unfit.
+    async fn is_ready(&self, raft: &Raft, id: u64) -> Result<(), Error> {
+        loop {
+            self.has_all(raft, id).await?;
+            if self.ask_successor(id).await.is_none_or(|hello| self.is_no_worse(&FitnessReport::of(&hello))) {
+                return Ok(());
+            }
+            tokio::time::sleep(Duration::from_millis(self.settings.heartbeat_ms)).await;
+        }
+    }
+
+    fn not_ready(&self, id: u64) -> Error {
+        Error::Group(match self.fitness.reports().remove(&id).filter(|report| !self.is_no_worse(report)) {
+            Some(report) => format!("n{id} is unfit to lead: {}; choose another replica", report.reason),
+            None => format!("n{id} is unreachable or has not caught up; check raftStatus"),
+        })
     }
 
     /// Waits until a replica answers and has all of the log: the group would have to wait for it.
@@ -99,35 +112,54 @@ impl Group {
     pub(super) async fn hand_over(&self, raft: &Raft, to: u64, limit: Duration) -> Result<u64, Error> {
         tracing::info!(peer = to, "transferring leadership");
         // What is only noted would be forgotten.
-        let _ = tokio::time::timeout(NOTES_LIMIT, self.commit_noted()).await;
+        self.save_noted().await;
         // The others elect without waiting for the end of the lease.
         let _handing_over = UnderWay::begin(&self.handing_over);
         // For good: `to` may take over whenever it hears of this, also when nobody waits for it any more.
-        self.given_up.fetch_max(self.role.borrow().term().0, Ordering::SeqCst);
+        self.given_up.fetch_max(newest_term(raft), Ordering::SeqCst);
         // Offsets noted while the commit above was in flight. Without the lease, no more are accepted.
-        let _ = tokio::time::timeout(NOTES_LIMIT, self.commit_noted()).await;
+        self.save_noted().await;
         raft.trigger().transfer_leader(to).await.map_err(|error| Error::Failed(error.to_string()))?;
-        let own = self.settings.id;
-        let leads = |leader: Option<u64>| leader.filter(|leader| *leader != own);
-        let handed = raft.wait(Some(limit));
-        let handed =
-            handed.metrics(|metrics| leads(metrics.current_leader).is_some(), "another leader").await;
-        handed
-            .ok()
-            .and_then(|metrics| leads(metrics.current_leader))
+        let elected = async {
+            let (mut server, mut heard) = (raft.server_metrics(), self.election.leaders());
+            loop {
+                if let Some(leader) = self.raft_leader().filter(|leader| *leader != self.settings.id) {
+                    return Some(leader);
+                }
+                tokio::select! {
+                    changed = server.changed() => changed.ok()?,
+                    changed = heard.changed() => changed.ok()?,
+                }
+            }
+        };
+        let leader = tokio::time::timeout(limit, elected).await.ok().flatten();
+        leader
             .ok_or_else(|| Error::Group(format!("n{to} did not become leader within {} s", limit.as_secs())))
     }
 
-    /// Returns the replica that is best suited to take over, of those that answer: with room on its disk, then one that knows the clients.
-    pub(super) async fn successor(&self, raft: &Raft, room: Room) -> Option<u64> {
+    /// Commits noted progress, unless this replica is stalled: clients would only wait longer for the successor.
+    async fn save_noted(&self) {
+        if self.fitness.stall().is_none() {
+            let _ = tokio::time::timeout(NOTES_LIMIT, self.commit_noted()).await;
+        }
+    }
+
+    /// Returns the up-to-date voters that respond and that `accepts`. The fittest come first, then those that know the clients.
+    pub(super) async fn successors(
+        &self,
+        raft: &Raft,
+        accepts: impl Fn(u64, &FitnessReport) -> bool,
+    ) -> Vec<u64> {
         let candidates = self.candidates(raft);
-        let answers =
+        let hellos =
             futures_util::future::join_all(candidates.iter().map(|id| self.ask_successor(*id))).await;
-        let answers = candidates.into_iter().zip(answers).filter_map(|(id, answer)| Some((id, answer?)));
-        answers
-            .filter(|(_, answer)| room == Room::Wanted || !answer.full)
-            .min_by_key(|(_, answer)| (answer.full, !self.knows_clients(answer)))
-            .map(|(id, _)| id)
+        let ranked = candidates.into_iter().zip(hellos).filter_map(|(id, hello)| {
+            let report = FitnessReport::of(hello.as_ref()?);
+            accepts(id, &report).then_some((id, (report.unfit_cause(), !self.knows_clients(&hello?))))
+        });
+        let mut ranked: Vec<_> = ranked.collect();
+        ranked.sort_by_key(|(_, rank)| *rank);
+        ranked.into_iter().map(|(id, _)| id).collect()
     }
 
     /// Returns whether a replica knows the clients as well as this one does. It refuses pulls of others.

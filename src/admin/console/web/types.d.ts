@@ -24,6 +24,7 @@ export interface Replica {
   committedIndex: number | null;
   lag: number | null;
   reason: string | null;
+  warning: string | null;
   sendRate: number | null;
   consumeRate: number | null;
   diskUsedRatio: number | null;

@@ -15,8 +15,8 @@ use crate::remoting::header::{
     DeleteTopicRequestHeader, GRPC_PORT, GetAllSubscriptionGroupRequestHeader,
     GetAllSubscriptionGroupResponseHeader, GetAllTopicConfigRequestHeader, GetAllTopicConfigResponseHeader,
     GetBrokerConfigResponseHeader, GetSubscriptionGroupConfigRequestHeader, GetTopicConfigRequestHeader,
-    QueryTopicsByConsumerRequestHeader, RaftAddPeerRequestHeader, RaftFinalizeUpgradeRequestHeader,
-    RaftPeerRequestHeader, RaftTransferLeaderRequestHeader,
+    QueryTopicsByConsumerRequestHeader, RaftAcceptLossRequestHeader, RaftAddPeerRequestHeader,
+    RaftFinalizeUpgradeRequestHeader, RaftPeerRequestHeader, RaftTransferLeaderRequestHeader,
 };
 
 pub(super) fn update_topic(request: Request<'_>) -> Response {
@@ -164,6 +164,10 @@ pub(super) fn raft_transfer_leader(request: Request<'_>) -> Response {
 
 pub(super) fn raft_rejoin(request: Request<'_>) -> Response {
     let RaftPeerRequestHeader { peer_id } = request.header()?;
+    let RaftAcceptLossRequestHeader { accept_loss } = request.header()?;
+    if accept_loss {
+        return later(raft::accept_loss(request.context(), peer_id), success);
+    }
     later(raft::rejoin(request.context(), peer_id), success)
 }
 

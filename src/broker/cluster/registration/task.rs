@@ -15,6 +15,7 @@ use super::increment::Origin;
 use super::request;
 use super::schedule::Server;
 use crate::broker::cluster::name_servers::{self, BehindNames};
+use crate::broker::cluster::reachability;
 use crate::broker::cluster::slave::Master;
 use crate::broker::context::Context;
 use crate::broker::context::announcer::Rounds;
@@ -48,6 +49,7 @@ pub(crate) async fn run(
     let mut losses = JoinSet::new();
     let mut behind_names = BehindNames::new();
     let mut looking = pin!(name_servers::look_up(&context, BehindNames::new()));
+    let mut probing = Box::pin(reachability::run(&context));
     loop {
         let now = Instant::now();
         let config = context.config();
@@ -150,9 +152,11 @@ pub(crate) async fn run(
                 looking.set(name_servers::look_up(&context, found.clone()));
                 behind_names = found;
             }
+            () = &mut probing, if context.is_in_group() => {}
             () = tokio::time::sleep_until(next) => {}
         }
     }
+    drop(probing);
     calls.shutdown().await;
     losses.shutdown().await;
     if let Some(Identity { broker_id, .. }) = registered {

@@ -64,7 +64,10 @@ impl Followers {
         }
         let silent_ms = context.config().raft_election_timeout_max_ms;
         let status = context.replication.status();
-        let followers: Arc<[i64]> = status.map(|status| able(&status, silent_ms)).unwrap_or_default().into();
+        let mut followers = status.map(|status| able(&status, silent_ms)).unwrap_or_default();
+        let stalled = context.replication.stalled_members();
+        followers.retain(|broker_id| !stalled.contains(&(broker_id - 1).unsigned_abs()));
+        let followers: Arc<[i64]> = followers.into();
         *known = Some((now, Arc::clone(&followers)));
         followers
     }

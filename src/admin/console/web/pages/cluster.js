@@ -93,6 +93,7 @@ function groupCard(group) {
       { title: replica.reason ?? undefined },
       badge(...(ROLES[replica.role] ?? [replica.role, "warn"])),
       replica.role === "OUTSIDE" && h("p", { class: "muted" }, replica.reason),
+      replica.warning !== null && h("p", { class: "muted" }, replica.warning),
     );
   const address = (/** @type {Replica} */ replica) =>
     group.isRaft && !isReachable(replica) ? `${replica.address} (Raft)` : replica.address;

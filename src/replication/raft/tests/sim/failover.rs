@@ -14,7 +14,7 @@ pub(super) const ELECTION_MS: (u64, u64) = (150, 300);
 /// The election timeout alone needs at least 450 ms.
 const EARLY: Duration = Duration::from_millis(250);
 
-fn run(script: &str, seeds: std::ops::Range<u64>) {
+pub(super) fn run(script: &str, seeds: std::ops::Range<u64>) {
     for seed in seeds {
         let run = command(seed).env(SCRIPT, script).output().unwrap();
         assert!(run.status.success(), "{script}: {}", String::from_utf8_lossy(&run.stderr));
@@ -105,12 +105,12 @@ impl Simulation {
                     assert_eq!(node.replication.may_lack_clients(), node.id == leader, "n{}", node.id);
                 }
             }
-            other => panic!("unknown script {other}"),
+            other => self.follow_fitness(other, leader, term).await,
         }
     }
 
     /// Waits until restarted replicas may vote, and for a random part of a heartbeat interval.
-    async fn steady_leader(&mut self) -> (usize, Term) {
+    pub(super) async fn steady_leader(&mut self) -> (usize, Term) {
         self.send_surely("before").await;
         sleep(Duration::from_millis(self.random.u64(500..600))).await;
         let (leader, term) = self.world.leader_now().unwrap();
@@ -125,7 +125,7 @@ impl Simulation {
         assert_eq!(self.world.leader_now().unwrap().1, Term(term.0 + 1));
     }
 
-    async fn expect_no_election(&self, term: Term, time: Duration) {
+    pub(super) async fn expect_no_election(&self, term: Term, time: Duration) {
         let start = Instant::now();
         while start.elapsed() < time {
             self.send_surely("during").await;

@@ -35,6 +35,21 @@ pub(super) async fn strike_cutters(world: Arc<World>, mut random: fastrand::Rng)
     }
 }
 
+/// Hangs the disks of leaders, often for long enough that they step down. It has its own random numbers, so that it changes no
+/// other fault of a seed.
+pub(super) async fn hang_leaders(world: Arc<World>, mut random: fastrand::Rng) {
+    loop {
+        tokio::time::sleep(Duration::from_millis(random.u64(0..1000))).await;
+        let Some((id, ms)) = world.leader_now().map(|(node, _)| (node.id, random.u64(1000..2500))) else {
+            continue;
+        };
+        world.trace.plan(&format!("n{id}'s disk hangs for {ms} ms"));
+        world.hang_disk(id, true);
+        tokio::time::sleep(Duration::from_millis(ms)).await;
+        world.hang_disk(id, false);
+    }
+}
+
 pub(super) struct Faults {
     world: Arc<World>,
     random: fastrand::Rng,

@@ -12,6 +12,7 @@ mod clients;
 mod disk;
 mod failover;
 mod faults;
+mod fitness;
 mod invariants;
 mod ledger;
 pub(in crate::replication::raft) mod net;
@@ -223,6 +224,7 @@ fn report_panics(seed: u64, trace: Trace, folder: PathBuf) {
 }
 
 struct Simulation {
+    seed: u64,
     random: fastrand::Rng,
     world: Arc<World>,
 }
@@ -247,7 +249,7 @@ impl Simulation {
         let retains_little = random.bool();
         trace.plan(&format!("{shape:?}, retains little {retains_little}"));
         let world = Arc::new(World::new(shape, retains_little, trace, random.fork()));
-        Self { random, world }
+        Self { seed, random, world }
     }
 
     async fn run(mut self) {
@@ -268,8 +270,12 @@ impl Simulation {
         let (clients, mut tasks) = Clients::start(&self.world, &mut self.random);
         let mut faults = Faults::new(Arc::clone(&self.world), self.random.fork());
         let strikes = tokio::spawn(faults::strike_cutters(Arc::clone(&self.world), self.random.fork()));
+        let hangs = (self.seed % 3 == 2 && !ONCE_BAD.contains(&self.seed)).then(|| {
+            tokio::spawn(faults::hang_leaders(Arc::clone(&self.world), fastrand::Rng::with_seed(self.seed)))
+        });
         faults.run(self.random.usize(4..14)).await;
         strikes.abort();
+        hangs.inspect(tokio::task::JoinHandle::abort);
         faults.heal().await;
         self.take_back_in(faults.removed()).await;
         self.send_surely("last").await;

@@ -241,6 +241,13 @@ impl World {
         }
     }
 
+    /// Holds only the disk's threads of a process, or lets them go on.
+    pub(super) fn hang_disk(&self, id: usize, hangs: bool) {
+        if let Some(process) = &self.lock()[id].process {
+            process.threads.pause(hangs);
+        }
+    }
+
     pub(super) fn set_speed(&self, id: usize, speed: Speed) {
         if let Some(process) = &self.lock()[id].process {
             process.threads.set_speed(speed);

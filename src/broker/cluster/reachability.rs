@@ -1,0 +1,70 @@
+//! Probes the name servers and the client ports of the other Raft members. A replica that clients cannot find or reach is
+//! unfit to lead (`replication/raft/fitness.rs`).
+//!
+//! A probe is a request on a connection of its own. If that fails, a new TCP connection decides: the kernel accepts it also for
+//! an overloaded server, and load must not look like a network fault.
+
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
+use tokio::time::{Instant, sleep_until};
+
+use super::name_servers;
+use crate::broker::context::Context;
+use crate::remoting::header::GetBrokerMemberGroupRequestHeader;
+use crate::remoting::{Client, ClientConfig, Command, RequestCode};
+use crate::replication::Probed;
+
+/// Time between two probes, and the shortest timeout of each of their two steps.
+const INTERVAL: Duration = Duration::from_millis(500);
+
+/// Probes until it is dropped.
+pub(crate) async fn run(context: &Context) {
+    let client = context.outgoing.client();
+    tokio::join!(repeat(|| probe_name_servers(context, &client)), repeat(|| probe_members(context, &client)));
+}
+
+async fn repeat<F: Future<Output = ()>>(round: impl Fn() -> F) {
+    loop {
+        let next = Instant::now() + INTERVAL;
+        round().await;
+        sleep_until(next).await;
+    }
+}
+
+async fn probe_name_servers(context: &Context, client: &Client) {
+    let config = context.config();
+    let addresses = name_servers::addresses(&config);
+    if addresses.is_empty() {
+        return;
+    }
+    let header = GetBrokerMemberGroupRequestHeader {
+        cluster_name: config.broker_cluster_name.clone(),
+        broker_name: config.broker_name.clone(),
+    };
+    let request = Command::request(RequestCode::GetBrokerMemberGroup).with_header(&header);
+    let probes = addresses.iter().map(|address| is_reachable(context, client, address, request.clone()));
+    let any = probes.collect::<FuturesUnordered<_>>().any(std::future::ready).await;
+    context.replication.probed(Probed::NameServers, any);
+}
+
+async fn probe_members(context: &Context, client: &Client) {
+    let Some(status) = context.replication.status() else { return };
+    let others = status.members.into_iter().filter(|member| member.voter && member.id != status.id);
+    join_all(others.map(|member| async move {
+        let Some(address) = member.client_address else { return };
+        let request = Command::request(RequestCode::GetRaftStatus);
+        let is_reachable = is_reachable(context, client, &address, request).await;
+        context.replication.probed(Probed::Member(member.id), is_reachable);
+    }))
+    .await;
+}
+
+/// Any response counts, also an error.
+async fn is_reachable(context: &Context, client: &Client, address: &str, request: Command) -> bool {
+    let timeout = INTERVAL.max(Duration::from_millis(context.config().raft_election_timeout_max_ms));
+    client.call(address, request, timeout).await.is_ok()
+        || Client::new(ClientConfig::default()).connect(address, timeout).await.is_ok()
+}

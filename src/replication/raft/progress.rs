@@ -1,0 +1,238 @@
+//! Measures how long this replica's work waits, at each stage that an entry passes.
+//!
+//! The measurements read only memory, so they continue while the disk hangs. They do not ask why a stage is slow.
+
+use std::collections::VecDeque;
+use std::fmt;
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use openraft::async_runtime::WatchReceiver as _;
+use tokio::time::Instant;
+
+use super::group::Group;
+use super::types::Raft;
+use crate::model::Term;
+
+/// Time between two samples.
+pub(super) const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
+/// How much longer than `raftElectionTimeoutMaxMs` local work may wait.
+const STALL_MARGIN: Duration = Duration::from_secs(1);
+/// Two pauses of the runtime within this time are starvation. A single one may be a paused virtual machine.
+const STARVATION_WINDOW: Duration = Duration::from_secs(3);
+/// Bounds a [`Backlog`] that never drains.
+const MARKS_MAX: usize = 64;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Stage {
+    /// Writing entries, and syncing them under `SYNC_FLUSH`.
+    Write,
+    Apply,
+    /// openraft's task, which waits for the disk when it saves a vote or truncates the log.
+    RaftTask,
+    /// Replicating entries to a majority that responds to heartbeats.
+    Commit,
+    /// Running any task at all.
+    Runtime,
+}
+
+/// Work that has waited for too long.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Stall {
+    pub(super) stage: Stage,
+    pub(super) age: Duration,
+}
+
+impl fmt::Display for Stall {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let ms = self.age.as_millis();
+        match self.stage {
+            Stage::Write => write!(f, "a log write has waited {ms} ms for the disk"),
+            Stage::Apply => write!(f, "a committed entry has waited {ms} ms to be applied"),
+            Stage::RaftTask => write!(f, "the Raft task has been blocked for {ms} ms"),
+            Stage::Commit => {
+                write!(f, "no entry was committed for {ms} ms, although a majority responds to heartbeats")
+            }
+            Stage::Runtime => write!(f, "the process repeatedly stalls, most recently for {ms} ms"),
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Sample {
+    /// The longest wait for this replica's own disk or CPU.
+    pub(super) delay: Duration,
+    pub(super) stall: Option<Stall>,
+}
+
+pub(super) struct Sampler {
+    due: Instant,
+    unapplied: Backlog,
+    /// A request to the Raft task, and when it was sent.
+    ping: Option<(Instant, BoxFuture<'static, ()>)>,
+    /// The commit index of a leader with uncommitted entries, and since when it has not changed.
+    uncommitted: Option<(u64, Instant)>,
+    /// The end of the last pause of the runtime, and its length if it followed another.
+    pause: Option<(Instant, Option<Duration>)>,
+    stall: Option<Stall>,
+}
+
+impl Sampler {
+    pub(super) fn new() -> Self {
+        let (unapplied, ping, uncommitted, pause, stall) = Default::default();
+        Self { due: Instant::now(), unapplied, ping, uncommitted, pause, stall }
+    }
+
+    /// Waits for the next sample.
+    pub(super) async fn next(&mut self, group: &Group, raft: &Raft) -> Sample {
+        tokio::time::sleep_until(self.due).await;
+        let now = Instant::now();
+        let late = now - std::mem::replace(&mut self.due, now + SAMPLE_INTERVAL);
+        let (is_leader, term, committed, last) = {
+            let metrics = raft.metrics();
+            let metrics = metrics.borrow_watched();
+            let committed = metrics.local_committed.map_or(0, |id| id.index());
+            (metrics.state.is_leader(), metrics.current_term, committed, metrics.last_log_index.unwrap_or(0))
+        };
+        let applied = group.shared.applied().map_or(0, |id| id.index());
+        let local = [
+            Stall { stage: Stage::Write, age: group.log.unflushed_for() },
+            Stall { stage: Stage::Apply, age: self.unapplied.age(committed, applied, now) },
+            Stall { stage: Stage::RaftTask, age: self.ping(raft, now) },
+        ];
+        let is_replicating = is_leader && committed < last && group.is_followed(raft, Term(term));
+        let commit = Stall { stage: Stage::Commit, age: self.commit_age(is_replicating, committed, now) };
+
+        let limit = group.election_max() + STALL_MARGIN;
+        if late >= 2 * group.election_max() {
+            // All work is old after a pause, so this sample cannot blame a stage.
+            self.paused(late, now);
+        } else {
+            // A slow network delays the commits of any leader, so they get twice as long.
+            let commit = Some(commit).filter(|commit| commit.age >= 2 * limit);
+            self.stall = local.into_iter().find(|stall| stall.age >= limit).or(commit);
+        }
+        let delay = local.iter().map(|stall| stall.age).fold(late, Duration::max);
+        Sample { delay, stall: self.stall.or_else(|| self.starvation(now)) }
+    }
+
+    /// Returns how long the Raft task has not responded.
+    fn ping(&mut self, raft: &Raft, now: Instant) -> Duration {
+        if let Some((sent, response)) = &mut self.ping
+            && response.now_or_never().is_none()
+        {
+            return now - *sent;
+        }
+        let raft = raft.clone();
+        let mut response = async move { drop(raft.with_raft_state(|_| ()).await) }.boxed();
+        self.ping = (&mut response).now_or_never().is_none().then_some((now, response));
+        Duration::ZERO
+    }
+
+    fn commit_age(&mut self, is_replicating: bool, committed: u64, now: Instant) -> Duration {
+        let unchanged = self.uncommitted.filter(|(index, _)| *index == committed);
+        self.uncommitted = is_replicating.then(|| unchanged.unwrap_or((committed, now)));
+        self.uncommitted.map_or(Duration::ZERO, |(_, since)| now - since)
+    }
+
+    fn paused(&mut self, length: Duration, now: Instant) {
+        let is_repeated = self.pause.is_some_and(|(end, _)| now - end < length + STARVATION_WINDOW);
+        if !is_repeated {
+            tracing::warn!(
+                elapsed_ms = length.as_millis(),
+                "the process stalled; check its CPU limit, memory and disk, and the load of its host"
+            );
+        }
+        self.pause = Some((now, is_repeated.then_some(length)));
+    }
+
+    fn starvation(&self, now: Instant) -> Option<Stall> {
+        let (_, length) = self.pause.filter(|(end, _)| now - *end < STARVATION_WINDOW)?;
+        Some(Stall { stage: Stage::Runtime, age: length? })
+    }
+}
+
+/// The age of the oldest unfinished item of a sequence, from samples of both its ends.
+#[derive(Debug, Default)]
+struct Backlog {
+    /// Positions that were pending, and since when. Ascending.
+    marks: VecDeque<(u64, Instant)>,
+}
+
+impl Backlog {
+    fn age(&mut self, submitted: u64, finished: u64, now: Instant) -> Duration {
+        self.marks.retain(|(position, _)| *position > finished);
+        let newest = self.marks.back().map_or(finished, |(position, _)| *position);
+        if submitted > newest && self.marks.len() < MARKS_MAX {
+            self.marks.push_back((submitted, now));
+        }
+        self.marks.front().map_or(Duration::ZERO, |(_, since)| now - *since)
+    }
+}
+
+/// The longest of the durations that were recorded recently.
+#[derive(Debug)]
+pub(super) struct Peak {
+    window: Duration,
+    /// Oldest and longest first.
+    samples: VecDeque<(Instant, Duration)>,
+}
+
+impl Peak {
+    pub(super) fn new(window: Duration) -> Self {
+        Self { window, samples: VecDeque::new() }
+    }
+
+    pub(super) fn record(&mut self, value: Duration, now: Instant) {
+        self.samples.retain(|(at, known)| *known > value && now - *at < self.window);
+        self.samples.push_back((now, value));
+    }
+
+    pub(super) fn get(&self, now: Instant) -> Duration {
+        let recent = self.samples.iter().find(|(at, _)| now - *at < self.window);
+        recent.map_or(Duration::ZERO, |(_, value)| *value)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    #[test]
+    fn a_backlog_is_as_old_as_its_oldest_item_also_while_it_moves() {
+        let (mut backlog, start) = (Backlog::default(), Instant::now());
+        let mut age = |second, submitted, finished| backlog.age(submitted, finished, start + SECOND * second);
+        assert_eq!(age(0, 5, 5), Duration::ZERO);
+        assert_eq!(age(1, 10, 5), Duration::ZERO);
+        assert_eq!(age(2, 20, 7), SECOND);
+        assert_eq!(age(3, 30, 9), SECOND * 2);
+        assert_eq!(age(4, 40, 19), SECOND * 2);
+        assert_eq!(age(5, 40, 40), Duration::ZERO);
+    }
+
+    #[test]
+    fn a_peak_falls_to_the_next_value_when_it_expires() {
+        let (mut peak, start) = (Peak::new(SECOND * 3), Instant::now());
+        for (second, value) in [(0, 9), (1, 2), (2, 5)] {
+            peak.record(SECOND * value, start + SECOND * second);
+        }
+        let peaks = [2, 3, 5].map(|second| peak.get(start + SECOND * second).as_secs());
+        assert_eq!(peaks, [9, 5, 0]);
+    }
+
+    #[test]
+    fn only_repeated_pauses_are_starvation() {
+        let (mut sampler, start) = (Sampler::new(), Instant::now());
+        sampler.paused(SECOND * 5, start);
+        assert_eq!(sampler.starvation(start), None);
+        sampler.paused(SECOND, start + SECOND * 10);
+        assert_eq!(sampler.starvation(start + SECOND * 10), None);
+        sampler.paused(SECOND * 4, start + SECOND * 15);
+        let starved = Stall { stage: Stage::Runtime, age: SECOND * 4 };
+        assert_eq!(sampler.starvation(start + SECOND * 17), Some(starved));
+        assert_eq!(sampler.starvation(start + SECOND * 18), None);
+    }
+}
