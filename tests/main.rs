@@ -38,6 +38,7 @@ mod recreated;
 mod reference;
 mod replies;
 mod send;
+mod service;
 mod slaves;
 mod timers;
 mod tls;

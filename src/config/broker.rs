@@ -91,9 +91,9 @@ settings! {
         /// TCP port for clients. The broker also listens on `listenPort` - 2. 0 selects free ports, for
         /// tests.
         listen_port: u16 = 10_911,
-        /// Local address that the broker listens on.
+        /// Local address that the broker listens on. `0.0.0.0` and `::` accept both IPv4 and IPv6.
         bind_address: String = "0.0.0.0".into(),
-        /// IPv4 address or host name that the broker advertises to clients. Its address is stored in each
+        /// IP address or host name that the broker advertises to clients. Its address is stored in each
         /// message. If empty: the machine's own IPv4 address.
         #[serde(rename = "brokerIP1")]
         broker_ip1: String = String::new(),
@@ -545,8 +545,9 @@ settings! {
         /// Maximum time that a request waits for a leader to be elected, in milliseconds.
         raft_leader_wait_ms: u64 = 1_000,
         /// Maximum time after SIGTERM that a replica keeps serving clients with a stale route, in
-        /// milliseconds. It exits earlier after 2 s without such a request. Keep it above the clients' route
-        /// refresh interval (30 s by default) and below the service manager's stop timeout.
+        /// milliseconds. It exits earlier after 2 s without such a request, unless it has led and a producer is
+        /// connected directly. Keep it above the clients' route refresh interval (30 s by default) and below the
+        /// service manager's stop timeout.
         raft_leave_wait_ms: u64 = 32_000,
         /// Redirect all pulls to followers, not only those of consumers that lag far behind.
         raft_read_from_followers: bool = false,

@@ -10,7 +10,7 @@ settings! {
     pub struct NamesrvConfig {
         /// TCP port for clients and brokers.
         listen_port: u16 = 9876,
-        /// Local address that the name server listens on.
+        /// Local address that the name server listens on. `0.0.0.0` and `::` accept both IPv4 and IPv6.
         bind_address: String = "0.0.0.0".into(),
         /// Idle time after which a connection is closed, in seconds.
         server_channel_max_idle_time_seconds: u64 = 120,

@@ -18,6 +18,7 @@ mod mutex;
 mod new_folder;
 mod process;
 mod random;
+mod service;
 #[cfg(test)]
 pub(crate) mod test_tier;
 mod threads;
@@ -40,5 +41,8 @@ pub(crate) use mutex::lock;
 pub use new_folder::NewFolder;
 pub(crate) use process::{CLOSED_PIPE, is_closed_pipe, parse_options, print_lines, signals};
 pub use random::Random;
+pub(crate) use service::{
+    Reload, ServerSignals, Stop, notify_ready, reload_on_hangup, without_start_timeout,
+};
 pub use threads::{Bell, Job, Simulation, Thread, Threads, Turn, UnderWay, Work};
 pub use zone::Zone;

@@ -7,13 +7,13 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Parser;
-use tokio::signal::unix::SignalKind;
-use tracing::{info, warn};
+use tracing::warn;
 
 use super::serve::start;
 use crate::config::{self, Environment, NamesrvConfig, Sources};
 use crate::env::{
-    Clock, Disk, LogOptions, announce_boot, print_lines, raise_file_limit, report_error, signals,
+    Clock, Disk, LogOptions, ServerSignals, announce_boot, notify_ready, print_lines, raise_file_limit,
+    report_error,
 };
 
 /// Run a name server, which tells clients which brokers serve each topic.
@@ -84,16 +84,15 @@ fn print_settings(config: &config::Loaded<NamesrvConfig>) -> Result<(), String> 
 
 #[tokio::main]
 async fn run(config: config::Loaded<NamesrvConfig>, disk: Disk) -> Result<(), String> {
-    let mut terminate = signals(SignalKind::terminate())?;
-    let mut interrupt = signals(SignalKind::interrupt())?;
+    let mut signals = ServerSignals::install()?;
     let address = config.bind_address.clone();
     let mut running = start(config, disk, Clock::system()).await.map_err(|error| error.to_string())?;
     let port = running.addr().port();
     // Scripts wait for this line.
     announce_boot(format_args!("The Name Server boot success. serializeType=JSON, address {address}:{port}"));
+    notify_ready();
     tokio::select! {
-        _ = terminate.recv() => info!("received SIGTERM; shutting down"),
-        _ = interrupt.recv() => info!("received SIGINT; shutting down"),
+        _ = signals.stop() => {}
         reason = running.failed() => return Err(format!("the server failed: {reason}")),
     }
     running.stop().await;

@@ -1,7 +1,7 @@
 //! Rebuilds a TLS configuration when its files change.
 //!
-//! Only handshakes use a configuration, so they check the files, and no task has to. Contents are compared instead
-//! of timestamps, which also detects a replaced symbolic link, as in a Kubernetes secret.
+//! Only handshakes use a configuration, so they check the files, and no task has to. SIGHUP checks them too.
+//! Contents are compared instead of timestamps, which also detects a replaced symbolic link, as in a Kubernetes secret.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout};
 use tracing::{info, warn};
 
 use super::Error;
-use crate::env::{Disk, lock};
+use crate::env::{Disk, Reload, lock, reload_on_hangup};
 
 /// Apache RocketMQ polls at the same interval.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -64,13 +64,15 @@ impl<T: Send + Sync + 'static> Reloading<T> {
     ) -> Result<Arc<Self>, Error> {
         let files = Files::read(paths.iter().cloned(), disk);
         let state = Mutex::new(State { current: Arc::new(build(&files)?), checked: Some(Instant::now()) });
-        Ok(Arc::new(Self {
+        let this = Arc::new(Self {
             paths,
             disk: disk.clone(),
             build: Box::new(build),
             state,
             seen: Mutex::new(files),
-        }))
+        });
+        reload_on_hangup(&this);
+        Ok(this)
     }
 
     /// Returns the configuration for a new handshake.
@@ -85,8 +87,9 @@ impl<T: Send + Sync + 'static> Reloading<T> {
     }
 
     fn check(&self) {
-        let files = Files::read(self.paths.iter().cloned(), &self.disk);
+        // Locked first, so that a concurrent check cannot install older contents.
         let mut seen = lock(&self.seen);
+        let files = Files::read(self.paths.iter().cloned(), &self.disk);
         if *seen != files {
             match (self.build)(&files) {
                 Ok(new) => {
@@ -98,6 +101,12 @@ impl<T: Send + Sync + 'static> Reloading<T> {
             *seen = files;
         }
         lock(&self.state).checked = Some(Instant::now());
+    }
+}
+
+impl<T: Send + Sync + 'static> Reload for Reloading<T> {
+    fn reload(&self) {
+        self.check();
     }
 }
 

@@ -61,6 +61,10 @@ async fn a_leader_that_stops_serves_producers_until_they_know_the_new_one() {
         producer.call(message.v2()).await.code
     };
     assert_eq!(send().await, 0);
+    // A gateway stays connected too, but finds the new leader by itself.
+    let gateway = Peer::new(group.replicas[old].address);
+    gateway.ok(quorate::remoting::Command::request(quorate::remoting::RequestCode::GetRaftStatus)).await;
+    gateway.send(&Outgoing { topic: TOPIC, ..Outgoing::default() }).await;
     group.begin_to_terminate(old);
     wait("a new leader", async || {
         assert_eq!(send().await, 0);
@@ -72,6 +76,10 @@ async fn a_leader_that_stops_serves_producers_until_they_know_the_new_one() {
     while Instant::now() < until {
         assert_eq!(send().await, 0);
     }
+    // An infrequent producer: longer than the 2 s after which a replica without producers exits.
+    tokio::time::sleep(Duration::from_secs(4)).await;
+    assert_eq!(send().await, 0);
+    drop(producer);
     let silent = Instant::now();
     group.terminated(old).await;
     assert!(silent.elapsed() < Duration::from_secs(15), "it waits for nobody");

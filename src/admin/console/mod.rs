@@ -32,7 +32,7 @@ use tokio::task::JoinHandle;
 
 use super::session::Session;
 use super::session::access::AccessOptions;
-use super::up::{Signals, say};
+use super::up::say;
 use crate::config::{KeyFiles, TlsConfig, TlsMode};
 use crate::env::{Clock, Disk, start_logging};
 use crate::remoting::ClientSecurity;
@@ -84,7 +84,7 @@ async fn run(options: Options) -> Result<()> {
     start_logging();
     let namesrv = options.namesrv.or_else(|| std::env::var("NAMESRV_ADDR").ok()).unwrap_or_default();
     let session = Session::new(&namesrv).with_security(options.access.load()?);
-    let mut signals = Signals::listen()?;
+    let mut signals = crate::env::ServerSignals::install().map_err(anyhow::Error::msg)?;
     let listener = match options.listen {
         Some(address) => TcpListener::bind(address).await.with_context(|| format!("listen on {address}"))?,
         None => listen_locally(DEFAULT_PORT).await?,
@@ -100,7 +100,8 @@ async fn run(options: Options) -> Result<()> {
     let settings = Settings { host_names: options.host_names, https };
     let console = Console::start(listener, &session, settings)?;
     say(&format!("Quorate console is at {}", console.url()))?;
-    signals.next().await;
+    crate::env::notify_ready();
+    signals.stop().await;
     console.stop().await;
     Ok(())
 }

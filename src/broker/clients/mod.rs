@@ -3,6 +3,7 @@
 pub(crate) mod callbacks;
 pub(crate) mod channel;
 pub(crate) mod consumer_list;
+mod direct_producers;
 pub(crate) mod heartbeat;
 pub(crate) mod idempotence;
 pub(crate) mod registry;

@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use super::channel::Channel;
+use super::direct_producers::DirectProducers;
 use super::sessions::Sessions;
 use crate::broker::error::Error;
 use crate::config::BrokerConfig;
@@ -26,6 +27,8 @@ const ENTRY_BYTES: usize = 256;
 const TAG_BYTES: usize = 48;
 /// The estimated memory of a compiled SQL92 expression per byte of its text.
 const SQL_BYTES_PER_BYTE: usize = 16;
+/// The producer group that every Java client registers, also one that only consumes.
+const INNER_PRODUCER: &str = "CLIENT_INNER_PRODUCER";
 
 /// One client of a group.
 #[derive(Debug, Clone)]
@@ -88,6 +91,7 @@ pub(crate) struct Clients {
     table: Mutex<Table>,
     /// The gRPC clients, which no other method of this type returns.
     pub(crate) sessions: Sessions,
+    pub(crate) direct_producers: DirectProducers,
     /// The estimated memory of the table and the sessions, in bytes.
     usage: Arc<Usage>,
     clock: Clock,
@@ -111,7 +115,14 @@ impl Clients {
     pub(crate) fn new(clock: Clock) -> Self {
         let usage = Arc::default();
         let sessions = Sessions::new(Arc::clone(&usage), clock.clone());
-        Self { table: Mutex::default(), sessions, usage, started: clock.instant(), clock }
+        Self {
+            table: Mutex::default(),
+            sessions,
+            direct_producers: DirectProducers::default(),
+            usage,
+            started: clock.instant(),
+            clock,
+        }
     }
 
     /// Returns for how long this broker has accepted heartbeats.
@@ -122,6 +133,15 @@ impl Clients {
     /// Returns the memory that counts towards `clientStateBytesMax`.
     pub(crate) fn state_bytes(&self) -> usize {
         self.usage.total()
+    }
+
+    /// Returns whether a connected producer finds the leader only through its route.
+    pub(crate) fn has_direct_producer(&self) -> bool {
+        let table = self.lock();
+        let groups = table.producers.iter().filter(|(group, _)| group.as_str() != INNER_PRODUCER);
+        let registered = groups.flat_map(|(_, clients)| clients.keys().copied()).collect();
+        drop(table);
+        self.direct_producers.any(registered)
     }
 
     /// Checks that registering a producer fits `limit`. A renewal always does.
@@ -260,6 +280,7 @@ impl Clients {
     /// can close at once.
     pub(crate) fn closed(&self, id: u64) -> Vec<Changed> {
         self.sessions.closed(id);
+        self.direct_producers.closed(id);
         let mut table = self.lock();
         table.producers.retain(|_, clients| {
             clients.remove(&id);

@@ -6,7 +6,6 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use futures_util::future::select_all;
-use tokio::signal::unix::SignalKind;
 use tokio::sync::watch;
 
 use super::endpoints::Endpoints;
@@ -16,7 +15,8 @@ use super::running::Running;
 use super::start::start_reporting;
 use crate::config::{self, BrokerConfig, Environment, Loaded, ProxyConfig, Sources};
 use crate::env::{
-    Clock, Disk, Escaped, LogOptions, announce_boot, print_lines, raise_file_limit, report_error, signals,
+    Clock, Disk, Escaped, LogOptions, ServerSignals, Stop, announce_boot, notify_ready, print_lines,
+    raise_file_limit, report_error, without_start_timeout,
 };
 
 /// Runs one or several brokers in this process.
@@ -160,26 +160,24 @@ fn obstacles(configs: &[Loaded<BrokerConfig>]) -> Vec<String> {
 }
 
 async fn serve(configs: Vec<Loaded<BrokerConfig>>, is_proxy: bool) -> Result<(), String> {
-    let (mut terminate, mut interrupt) =
-        (signals(SignalKind::terminate())?, signals(SignalKind::interrupt())?);
+    let mut signals = ServerSignals::install()?;
     let settings: Vec<_> = configs.iter().map(|config| &**config).collect();
     let tls: Vec<_> = configs.iter().map(Loaded::tls).collect();
     let endpoints = Endpoints::open_with_tls(&settings, &tls).await.map_err(|error| error.to_string())?;
     let mut running = Vec::new();
     let serving = async {
-        start_all(configs, &endpoints, &mut running).await?;
+        without_start_timeout(start_all(configs, &endpoints, &mut running)).await?;
         if is_proxy && running.iter().any(|broker| broker.config().grpc_port().is_some()) {
             announce_boot(proxy_options::BOOT_LINE);
         }
+        notify_ready();
         Ok::<_, String>(any_failed(&running).await)
     };
     let (hurry, hurried) = watch::channel(false);
     // A signal may also come while a store recovers: that broker is given up, and those that run are stopped.
     tokio::select! {
-        _ = terminate.recv() => tracing::info!("SIGTERM: shutting down"),
-        _ = interrupt.recv() => {
-            tracing::info!("SIGINT: shutting down");
-            hurry.send_replace(true);
+        stop = signals.stop() => {
+            hurry.send_replace(stop == Stop::Fast);
         }
         ended = serving => match ended {
             Ok(reason) => {
@@ -195,16 +193,10 @@ async fn serve(configs: Vec<Loaded<BrokerConfig>>, is_proxy: bool) -> Result<(),
         }
     }
     endpoints.stopping();
-    let again = async {
-        tokio::select! {
-            _ = terminate.recv() => {}
-            _ = interrupt.recv() => {}
-        }
-    };
     let mut stopping = Box::pin(stop(running, hurried));
     let stopped = tokio::select! {
         stopped = &mut stopping => stopped,
-        () = again => {
+        _ = signals.stop() => {
             hurry.send_replace(true);
             stopping.await
         }

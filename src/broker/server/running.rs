@@ -64,12 +64,12 @@ impl Running {
     /// appends and closes the store.
     pub async fn leave(self, mut hurry: watch::Receiver<bool>) -> Result<(), replication::Error> {
         self.broker.context.replication.leave();
-        let has_led = self.transfer_leadership().await || self.broker.pulls.leaving.is_known_as_leader();
+        let was_leader = self.transfer_leadership().await;
         let pulls = &self.broker.pulls;
         pulls.leaving.begin();
         pulls.holds.wake_all();
         let _ = tokio::time::timeout(PULLS_AGAIN, hurry.wait_for(|hurry| *hurry)).await;
-        self.serve_old_routes(has_led, hurry.clone()).await;
+        self.serve_old_routes(was_leader, hurry.clone()).await;
         pulls.leaving.close();
         let _ = tokio::time::timeout(PULLS_AGAIN, hurry.wait_for(|hurry| *hurry)).await;
         self.stop.send_replace(true);
@@ -117,24 +117,36 @@ impl Running {
 
     /// Keeps serving clients that do not know the new leader yet. They refresh their routes every 30 s.
     ///
-    /// Consumers count only if this replica `has_led`: otherwise they know the leader, which may have redirected them here.
-    async fn serve_old_routes(&self, has_led: bool, mut hurry: watch::Receiver<bool>) {
+    /// Consumers and idle producers count only if this replica has led: otherwise they know the leader, which may have redirected
+    /// the consumers here.
+    async fn serve_old_routes(&self, was_leader: bool, mut hurry: watch::Receiver<bool>) {
         let context = &self.broker.context;
         let begun = Instant::now();
         let until = begun + Duration::from_millis(context.config().raft_leave_wait_ms);
+        let has_led = was_leader || self.broker.pulls.leaving.is_known_as_leader();
+        // Behind a load balancer, a producer's route stays valid.
+        let is_in_routes = context.config().advertised_leader_address.is_empty();
         let is_needed = || {
             let role = context.role();
             let has_leader = matches!(&*role.borrow(), Role::Follower { leader: Some(_), .. });
             let (forward, pulls) = (&self.broker.forward, &self.broker.pulls.leaving);
             let is_pulled = has_led && pulls.is_used_within(OLD_ROUTES_QUIET);
-            // An infrequent producer may not have sent since the transfer.
+            // A producer may have the route without being connected yet.
             let is_early = has_led && begun.elapsed() < OLD_ROUTES_QUIET;
-            has_leader && (is_early || is_pulled || forward.is_used_within(OLD_ROUTES_QUIET))
+            // Nothing tells when a producer has refreshed its route, because it keeps its idle connection.
+            let has_producer = || {
+                is_in_routes
+                    && (was_leader || pulls.is_known_as_leader())
+                    && self.broker.clients.has_direct_producer()
+            };
+            has_leader
+                && (is_early || is_pulled || forward.is_used_within(OLD_ROUTES_QUIET) || has_producer())
         };
         if is_needed() {
             tracing::info!(
-                "clients still send requests for the leader to this replica; delaying shutdown until they \
-                 refresh their routes"
+                wait_ms_max = context.config().raft_leave_wait_ms,
+                "clients may still take this replica for the leader; delaying shutdown until they refresh their \
+                 routes; a second signal skips the wait"
             );
         }
         while Instant::now() < until && is_needed() {

@@ -16,6 +16,7 @@ use crate::broker::manage::users::UserAdmin;
 use crate::broker::manage::{settings, system_topics};
 use crate::broker::state::Broker;
 use crate::broker::stats;
+use crate::env::{Reload, reload_on_hangup};
 
 /// How often silent clients are expired. Source: RocketMQ `ClientHousekeepingService`.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(10);
@@ -59,7 +60,9 @@ pub(super) fn spawn_tasks(broker: &Arc<Broker>, stopping: &watch::Receiver<bool>
         tasks.push(tokio::spawn(leadership::while_leading(Arc::clone(context), stopping.clone(), import)));
     }
     if context.access.acl_files().is_some() {
-        tasks.push(tokio::spawn(reload_acl_files(Arc::clone(context), stopping.clone())));
+        let files = Arc::new(AclReload(Arc::clone(context)));
+        reload_on_hangup(&files);
+        tasks.push(tokio::spawn(reload_acl_files(files, stopping.clone())));
     }
     if context.is_in_group() {
         tasks.extend([
@@ -90,18 +93,32 @@ async fn expire_clients(broker: Arc<Broker>, mut stop: watch::Receiver<bool>) {
     }
 }
 
-async fn reload_acl_files(context: Arc<Context>, mut stop: watch::Receiver<bool>) {
+struct AclReload(Arc<Context>);
+
+impl AclReload {
+    fn poll(&self) {
+        for error in self.0.access.acl_files().map(|files| files.poll()).unwrap_or_default() {
+            tracing::error!("cannot reload an ACL file; keeping its last good rules: {error}");
+        }
+    }
+}
+
+impl Reload for AclReload {
+    /// A change applies at the second read.
+    fn reload(&self) {
+        self.poll();
+        self.poll();
+    }
+}
+
+async fn reload_acl_files(files: Arc<AclReload>, mut stop: watch::Receiver<bool>) {
     loop {
         tokio::select! {
             _ = stop.wait_for(|stop| *stop) => return,
             () = tokio::time::sleep(ACL_POLL_INTERVAL) => {}
         }
-        let context = Arc::clone(&context);
-        let polled =
-            tokio::task::spawn_blocking(move || context.access.acl_files().map(|files| files.poll()));
-        for error in polled.await.ok().flatten().unwrap_or_default() {
-            tracing::error!("cannot reload an ACL file; keeping its last good rules: {error}");
-        }
+        let files = Arc::clone(&files);
+        let _ = tokio::task::spawn_blocking(move || files.poll()).await;
     }
 }
 

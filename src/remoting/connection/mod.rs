@@ -137,6 +137,7 @@ struct Shared {
     local: SocketAddr,
     is_tls: AtomicBool,
     is_authenticated: AtomicBool,
+    has_sent: AtomicBool,
     /// Who signed the last heartbeat.
     user: Mutex<Option<String>>,
     /// Signs the requests that this end sends.
@@ -177,6 +178,7 @@ impl Connection {
             local,
             is_tls: AtomicBool::new(false),
             is_authenticated: AtomicBool::new(false),
+            has_sent: AtomicBool::new(false),
             user: Mutex::new(None),
             credentials: OnceLock::new(),
             rejection: OnceLock::new(),
@@ -228,6 +230,11 @@ impl Connection {
 
     pub(super) fn is_authenticated(&self) -> bool {
         self.0.is_authenticated.load(Ordering::Relaxed)
+    }
+
+    /// Records that the peer has sent a message. Returns true the first time.
+    pub(crate) fn mark_sender(&self) -> bool {
+        !self.0.has_sent.swap(true, Ordering::Relaxed)
     }
 
     /// Records the user whose permissions apply to the requests that the server sends over this connection.

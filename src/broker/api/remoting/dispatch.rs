@@ -67,6 +67,11 @@ async fn route(broker: &Arc<Broker>, connection: &Connection, code: RequestCode,
     {
         requesters::register(&broker.clients, connection, &request);
     }
+    if code == RequestCode::GetRaftStatus {
+        broker.clients.direct_producers.follows_leader(connection.id());
+    } else if is_send(code) && forward::forwarded_in(&request).is_none() && connection.mark_sender() {
+        broker.clients.direct_producers.sends(connection.id());
+    }
     // For a forwarded request, the forwarding replica delays the refusal.
     let refused_after =
         late_refusal::refused_after(&request).filter(|_| forward::forwarded_in(&request).is_none());
@@ -217,18 +222,21 @@ fn with_fields(broker: &Broker, code: RequestCode, answer: Command) -> Command {
         }
         _ => {}
     }
-    let is_send = matches!(
+    if !is_send(code) {
+        return answer;
+    }
+    super::produce::with_fields(&broker.context.config(), answer)
+}
+
+fn is_send(code: RequestCode) -> bool {
+    matches!(
         code,
         RequestCode::SendMessage
             | RequestCode::SendMessageV2
             | RequestCode::SendBatchMessage
             | RequestCode::SendReplyMessage
             | RequestCode::SendReplyMessageV2
-    );
-    if !is_send {
-        return answer;
-    }
-    super::produce::with_fields(&broker.context.config(), answer)
+    )
 }
 
 #[cfg(test)]
