@@ -4,8 +4,11 @@
 //! marked. If its recipient is not the leader, it waits if it may be about to lead, and otherwise reports that nothing was done. It
 //! never forwards again: the sender may have retried at another replica, and a late execution could undo newer acknowledged changes.
 
+mod order;
+
 use std::future::{pending, poll_fn};
 use std::net::SocketAddr;
+use std::pin::{Pin, pin};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::Poll;
 use std::time::Duration;
@@ -24,6 +27,8 @@ use crate::remoting::{
     Answer, CallError, Client, ClientSecurity, Command, Connection, RequestCode, ResponseCode,
 };
 use crate::replication::{self, Role};
+use order::Order;
+pub(crate) use order::Ticket;
 
 /// In a forwarded request: the term of the leader that it is meant for.
 const FORWARDED: &str = "quorateForwarded";
@@ -60,6 +65,7 @@ pub(crate) struct Forward {
     own: String,
     lanes: [Client; LANES],
     room: Arc<Semaphore>,
+    pub(crate) order: Order,
     /// When a client's request was last forwarded.
     used: Mutex<Option<Instant>>,
 }
@@ -127,6 +133,7 @@ impl Forward {
             own,
             lanes: std::array::from_fn(|_| security.client()),
             room: Arc::new(Semaphore::new(ROOM_KIB)),
+            order: Order::default(),
             used: Mutex::default(),
         }
     }
@@ -215,7 +222,20 @@ impl Forward {
     /// found in time.
     pub(crate) async fn run<T: From<Command>, F>(
         &self,
+        waiting: Waiting,
+        here: impl Fn(Arc<Command>) -> F,
+    ) -> Result<T, Error>
+    where
+        F: Future<Output = Result<T, Error>>,
+    {
+        self.run_in_order(waiting, None, here).await
+    }
+
+    /// Like [`Self::run`]. With a ticket, each attempt waits for its turn, and `here` must call [`Ticket::started`].
+    pub(crate) async fn run_in_order<T: From<Command>, F>(
+        &self,
         mut waiting: Waiting,
+        ticket: Option<&Ticket>,
         here: impl Fn(Arc<Command>) -> F,
     ) -> Result<T, Error>
     where
@@ -230,18 +250,29 @@ impl Forward {
             if Instant::now() >= waiting.answer_until {
                 return Err(self.no_leader(&waiting));
             }
+            let (step, term) = {
+                let role = role.borrow_and_update();
+                (step(&role, &self.own, waiting.forwarded), role.term())
+            };
+            if let (Some(ticket), Step::Here | Step::Forward { .. }) = (ticket, &step) {
+                tokio::select! {
+                    biased;
+                    () = changed(&mut role) => continue,
+                    () = ticket.turn(term) => {}
+                    () = sleep_until(waiting.leader_until) => return Err(self.no_leader(&waiting)),
+                }
+            }
             if is_replay {
                 let age_ms = u128::from(earlier_ms.unwrap_or(0)) + began.elapsed().as_millis();
                 Arc::make_mut(&mut waiting.request).ext_fields.set(REPLAY_MS, &age_ms.to_string());
             }
-            let step = step(&role.borrow_and_update(), &self.own, waiting.forwarded);
             let again = match step {
                 Step::Here => match here(Arc::clone(&waiting.request)).await {
                     Err(error) if error.is_not_leader() => Some(RETRY_INTERVAL),
                     done => return done,
                 },
                 Step::Forward { leader, term } => {
-                    match self.forward(&waiting, &leader, term, &mut role).await {
+                    match self.forward(&waiting, ticket, &leader, term, &mut role).await {
                         Forwarded::Answered(answer) => return Ok(answer.into()),
                         Forwarded::NotDone => {}
                         Forwarded::Unknown(error)
@@ -262,6 +293,7 @@ impl Forward {
                 Step::Wait => None,
                 Step::Reject => return Err(replication::Error::NotLeader.into()),
             };
+            ticket.inspect(|ticket| ticket.requeue());
             if Instant::now() >= waiting.leader_until {
                 return Err(self.no_leader(&waiting));
             }
@@ -298,6 +330,7 @@ impl Forward {
     async fn forward(
         &self,
         waiting: &Waiting,
+        ticket: Option<&Ticket>,
         leader: &str,
         term: Term,
         role: &mut watch::Receiver<Role>,
@@ -335,7 +368,15 @@ impl Forward {
             return Forwarded::Answered(Command::response(ResponseCode::Success));
         }
         let patience = waiting.answer_until.saturating_duration_since(Instant::now());
-        let answer = connection.request_or_close(request, patience);
+        let answer = async {
+            let mut answer = pin!(connection.request_or_close(request, patience));
+            let first = poll_once(answer.as_mut()).await;
+            ticket.inspect(|ticket| ticket.started());
+            match first {
+                Poll::Ready(answer) => answer,
+                Poll::Pending => answer.await,
+            }
+        };
         match until_deposed(answer, leader, role, patience).await {
             Ok(answer) if answer.ext_fields.get(NOT_LEADER).is_some() => Forwarded::NotDone,
             Ok(answer) => Forwarded::Answered(answer),
@@ -388,12 +429,15 @@ pub(crate) fn caller_of(connection: &Connection, request: &Command) -> Caller {
 /// Polls a response once right away, so that a connection's requests are forwarded in order.
 pub(crate) async fn begun(answer: impl Future<Output = Command> + Send + 'static) -> Answer {
     let mut answer = Box::pin(answer);
-    let first = poll_fn(|context| Poll::Ready(answer.as_mut().poll(context)));
-    // If tokio's task budget ran out before the request is sent, the next request would overtake it.
-    match tokio::task::unconstrained(first).await {
+    match poll_once(answer.as_mut()).await {
         Poll::Ready(answer) => Answer::Now(answer),
         Poll::Pending => Answer::Later(answer),
     }
+}
+
+async fn poll_once<F: Future>(mut future: Pin<&mut F>) -> Poll<F::Output> {
+    // If tokio's task budget ran out before the request is sent, the next request would overtake it.
+    tokio::task::unconstrained(poll_fn(|context| Poll::Ready(future.as_mut().poll(context)))).await
 }
 
 fn lane_of(caller: &Caller) -> usize {
@@ -422,7 +466,7 @@ async fn until_deposed(
     role: &mut watch::Receiver<Role>,
     patience: Duration,
 ) -> Result<Command, CallError> {
-    let mut answer = std::pin::pin!(answer);
+    let mut answer = pin!(answer);
     let deposed = |role: &Role| match role {
         Role::Leader(_) => true,
         Role::Follower { leader: known, .. } => known.as_deref().is_some_and(|known| known != leader),

@@ -11,12 +11,14 @@ use super::requesters;
 use super::table::{self, ServedBy};
 use super::{access, commits};
 use crate::auth::Denied;
-use crate::broker::cluster::forward::{self, Effect};
+use crate::broker::clients::idempotence;
+use crate::broker::cluster::forward::{self, Effect, Ticket};
 use crate::broker::cluster::late_refusal;
 use crate::broker::error::Error;
 use crate::broker::manage::settings;
 use crate::broker::outcome::Outcome;
 use crate::broker::state::Broker;
+use crate::remoting::header::idempotence::SEND_ID;
 use crate::remoting::header::{ChangeInvisibleTimeResponseHeader, PopMessageResponseHeader};
 use crate::remoting::{Answer, Command, Connection, RequestCode};
 
@@ -135,10 +137,15 @@ async fn at_leader(
         let (broker, connection) = (Arc::clone(broker), connection.clone());
         return Answer::later(async move {
             commit.await;
-            Box::pin(find_leader(broker, connection, (code, effect), request, arrived)).await
+            Box::pin(find_leader(broker, connection, (code, effect), request, arrived, None)).await
         });
     }
-    if let Some(lease) = Lease::to_execute(&broker.context, code) {
+    let lease = Lease::to_execute(&broker.context, code);
+    let ticket = table::is_send(code).then(|| {
+        let leads = lease.and_then(|_| broker.context.replication.permit().ok()).map(|permit| permit.term());
+        broker.forward.order.ticket(connection.id(), leads, arrived)
+    });
+    if let Some(lease) = lease.filter(|_| ticket.as_ref().is_none_or(Ticket::is_in_flight)) {
         match table::execute(code, Request { broker, connection, command: &request }).await {
             Ok(Outcome::Ready(answer)) => return Answer::Now(answer),
             Ok(Outcome::Pending(reply)) => {
@@ -147,7 +154,15 @@ async fn at_leader(
                     match reply.await {
                         Err(error) if error.is_not_leader() => {
                             // Boxed because the future is large and rarely needed.
-                            Box::pin(find_leader(broker, connection, (code, effect), request, arrived)).await
+                            Box::pin(find_leader(
+                                broker,
+                                connection,
+                                (code, effect),
+                                request,
+                                arrived,
+                                ticket,
+                            ))
+                            .await
                         }
                         reply => reply.unwrap_or_else(|error| refused(&broker, code, error)),
                     }
@@ -157,8 +172,15 @@ async fn at_leader(
             Err(_) => {}
         }
     }
-    forward::begun(find_leader(Arc::clone(broker), connection.clone(), (code, effect), request, arrived))
-        .await
+    forward::begun(find_leader(
+        Arc::clone(broker),
+        connection.clone(),
+        (code, effect),
+        request,
+        arrived,
+        ticket,
+    ))
+    .await
 }
 
 /// Updates replicated settings at the leader, and responds when this replica has applied them too.
@@ -188,20 +210,39 @@ async fn find_leader(
     (code, effect): (RequestCode, Effect),
     request: Command,
     arrived: Instant,
+    ticket: Option<Ticket>,
 ) -> Command {
+    let ticket = ticket.as_ref().inspect(|ticket| ticket.requeue());
     let caller = forward::caller_of(&connection, &request);
     let _waiting = commits::wait_for_leader(&broker, &request);
     let here = async |request: Arc<Command>| {
-        if !broker.context.replication.holds_lease() {
-            broker.context.replication.confirm_leader().await?;
+        let execute =
+            || table::execute(code, Request { broker: &broker, connection: &connection, command: &request });
+        // Sends run one at a time here, so they must not each wait for a confirmation.
+        let mut result = None;
+        if let Some(lease) = Lease::to_execute(&broker.context, code) {
+            result = Some(execute().await);
+            result.take_if(|result| {
+                result.as_ref().is_err_and(|error| !error.is_not_leader() && !lease.is_final(error))
+            });
         }
-        table::execute(code, Request { broker: &broker, connection: &connection, command: &request })
-            .await?
-            .settled()
-            .await
+        let outcome = match result {
+            Some(result) => result?,
+            None => {
+                broker.context.replication.confirm_leader().await?;
+                execute().await?
+            }
+        };
+        ticket.inspect(|ticket| ticket.started());
+        outcome.settled().await
     };
+    // A gateway's send is stored only once, so it can keep its place even if the leader fails without a response.
+    let is_replayable = ticket.is_some()
+        && request.ext_fields.get(SEND_ID).is_some()
+        && idempotence::is_guaranteed(&broker.context);
+    let effect = if is_replayable { Effect::Replayable } else { effect };
     let answer = match broker.forward.take(effect, &caller, request, arrived, &broker.context.config()) {
-        Ok(errand) => broker.forward.run(errand, here).await,
+        Ok(errand) => broker.forward.run_in_order(errand, ticket, here).await,
         Err(error) => Err(error),
     };
     answer.unwrap_or_else(|error| {
