@@ -46,7 +46,10 @@ const EDGES: [(&str, &[&str]); 21] = [
             "tls",
         ],
     ),
-    ("gateway", &["auth", "config", "env", "grpc", "http", "message", "metrics", "model", "remoting", "tls"]),
+    (
+        "gateway",
+        &["auth", "config", "env", "grpc", "http", "message", "metrics", "model", "net", "remoting", "tls"],
+    ),
     ("namesrv", &["audit", "auth", "config", "env", "http", "metrics", "model", "net", "remoting", "tls"]),
     (
         "admin",

@@ -1,10 +1,13 @@
 //! `quorate gateway` as a process, in front of scripted brokers and real ones. `raft/failover/gateway.rs` has the test with a Raft group.
 
 mod grpc;
+mod memory;
 mod mock;
+mod name_servers;
 mod replay;
 mod routes;
 mod security;
+mod unreachable;
 
 use std::collections::BTreeMap;
 use std::process::Command as Process;
@@ -26,16 +29,15 @@ pub(crate) struct Gateway {
 
 impl Gateway {
     pub(crate) fn start(name_servers: &str, options: &[&str]) -> Self {
+        Self::start_on("127.0.0.1", name_servers, options)
+    }
+
+    pub(crate) fn start_on(host: &str, name_servers: &str, options: &[&str]) -> Self {
         let port = port_with_room(2 + PORTS);
-        let (address, ports) = (format!("127.0.0.1:{port}"), format!("{}-{}", port + 2, port + 1 + PORTS));
+        let (address, ports) = (format!("{host}:{port}"), format!("{}-{}", port + 2, port + 1 + PORTS));
         let arguments = [&["gateway", "-n", name_servers, "--listen", &address, "--ports", &ports], options];
         let arguments: Vec<_> = arguments.concat().into_iter().map(str::to_owned).collect();
-        Self {
-            process: boot(&arguments),
-            address,
-            grpc_address: format!("127.0.0.1:{}", port + 1),
-            arguments,
-        }
+        Self { process: boot(&arguments), address, grpc_address: format!("{host}:{}", port + 1), arguments }
     }
 
     /// Kills it and starts it again with the same options.

@@ -1,31 +1,77 @@
-//! Bounds the memory of buffered frames.
+//! Bounds the memory of buffered frames, and shares it fairly.
 //!
-//! Each connection has a small allowance of its own, so one slow peer cannot stop the others. Anything beyond it comes from a pool.
+//! Each connection has a small allowance of its own, so one slow peer cannot stop the others. Anything beyond it comes from a pool:
+//!
+//! - Connections that wait for the pool are served in their order of arrival.
+//! - A share, which is a broker group or a gRPC connection, leaves as much of the pool free as it holds.
+//! - A connection that makes no progress gives its memory up when another one waits. Brokers apply the same rule to their input.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use tokio::time::Instant;
+
+use crate::env::lock;
+use crate::remoting::budget::YIELD_AFTER;
 
 /// Bytes that an account may hold without the pool.
 const ALLOWANCE_BYTES: usize = 256 << 10;
 /// How often [`Account::wait_for`] tries again. Polling keeps wake-ups out of the release of every frame.
 const RETRY_INTERVAL: Duration = Duration::from_millis(5);
+/// An account that has not tried again for this long loses its place in the queue.
+const PLACE_EXPIRY: Duration = Duration::from_millis(200);
+/// How often a connection that makes no progress calls [`Account::must_yield`].
+pub(super) const YIELD_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Memory that all connections share.
 #[derive(Debug)]
 pub(super) struct Pool {
-    used: AtomicUsize,
     bytes_max: usize,
+    state: Mutex<State>,
+    /// Numbers shares, connections and places.
+    sequence: AtomicU64,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    used: usize,
+    /// What each share holds.
+    shares: BTreeMap<u64, usize>,
+    /// By place.
+    queue: BTreeMap<u64, Waiter>,
+}
+
+#[derive(Debug)]
+struct Waiter {
+    share: u64,
+    connection: u64,
+    bytes: usize,
+    /// Whether it waits for its own share to shrink. Other shares may then pass it.
+    is_capped: bool,
+    expires: Instant,
+}
+
+/// The connections that one fault can stall together.
+#[derive(Debug)]
+pub(super) struct Share {
+    pool: Arc<Pool>,
+    id: u64,
 }
 
 /// The memory of the frames that were read from one connection.
 #[derive(Debug)]
 pub(super) struct Account {
-    pool: Arc<Pool>,
-    used: AtomicUsize,
+    share: Arc<Share>,
+    connection: u64,
     bytes_max: usize,
+    /// The used part of the allowance.
+    own: AtomicUsize,
+    pooled: AtomicUsize,
+    /// Its latest place in the queue.
+    place: AtomicU64,
 }
 
 /// The memory of one frame, released on drop.
@@ -38,34 +84,96 @@ pub(super) struct Charge {
 
 impl Pool {
     pub(super) fn new(bytes_max: usize) -> Arc<Self> {
-        Arc::new(Self { used: AtomicUsize::new(0), bytes_max })
+        Arc::new(Self { bytes_max, state: Mutex::default(), sequence: AtomicU64::new(1) })
     }
 
-    pub(super) fn account(self: &Arc<Self>, bytes_max: usize) -> Arc<Account> {
-        Arc::new(Account { pool: Arc::clone(self), used: AtomicUsize::new(0), bytes_max })
+    pub(super) fn share(self: &Arc<Self>) -> Arc<Share> {
+        let id = self.next();
+        lock(&self.state).shares.insert(id, 0);
+        Arc::new(Share { pool: Arc::clone(self), id })
     }
 
     pub(super) fn used(&self) -> usize {
-        self.used.load(Ordering::Relaxed)
+        lock(&self.state).used
     }
 
-    /// An empty pool admits a frame of any size.
-    fn take(&self, bytes: usize) -> bool {
-        let add = |used: usize| (used == 0 || used + bytes <= self.bytes_max).then_some(used + bytes);
-        self.used.try_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok()
+    fn next(&self) -> u64 {
+        self.sequence.fetch_add(1, Ordering::Relaxed)
+    }
+
+    /// Takes memory for an account, or gives it a place in the queue.
+    fn take(&self, account: &Account, bytes: usize) -> bool {
+        let (mut state, now, share) = (lock(&self.state), Instant::now(), account.share.id);
+        while state.queue.first_key_value().is_some_and(|(_, waiter)| now >= waiter.expires) {
+            state.queue.pop_first();
+        }
+        let place = account.place.load(Ordering::Relaxed);
+        let place = if state.queue.remove(&place).is_some() { place } else { self.next() };
+        // Earlier waiters count as if they had their memory.
+        let (mut used, mut held) = (state.used, state.shares[&share]);
+        for (_, waiter) in state.queue.range(..place).filter(|(_, waiter)| now < waiter.expires) {
+            if used > self.bytes_max {
+                break;
+            }
+            if waiter.share == share {
+                held += waiter.bytes;
+            }
+            if waiter.share == share || !waiter.is_capped {
+                used += waiter.bytes;
+            }
+        }
+        // A pool or share that is almost empty admits a frame of any size. Long polls may keep it from ever being empty.
+        let (little, free) = (self.bytes_max / 16, self.bytes_max.saturating_sub(used));
+        let is_capped = state.shares.len() > 1 && held > little && held + bytes > free;
+        if is_capped || (used > little && bytes > free) {
+            let (connection, expires) = (account.connection, now + PLACE_EXPIRY);
+            state.queue.insert(place, Waiter { share, connection, bytes, is_capped, expires });
+            account.place.store(place, Ordering::Relaxed);
+            return false;
+        }
+        state.used += bytes;
+        state.shares.entry(share).and_modify(|held| *held += bytes);
+        true
+    }
+}
+
+impl Share {
+    /// Returns the account of a new connection.
+    pub(super) fn account(self: &Arc<Self>, bytes_max: usize) -> Arc<Account> {
+        Account::new(Arc::clone(self), self.pool.next(), bytes_max)
+    }
+}
+
+impl Drop for Share {
+    fn drop(&mut self) {
+        lock(&self.pool.state).shares.remove(&self.id);
     }
 }
 
 impl Account {
+    fn new(share: Arc<Share>, connection: u64, bytes_max: usize) -> Arc<Self> {
+        let (own, pooled, place) = Default::default();
+        Arc::new(Self { share, connection, bytes_max, own, pooled, place })
+    }
+
+    /// Returns another account of the same connection, with the same limit.
+    pub(super) fn sibling(&self) -> Arc<Self> {
+        Self::new(Arc::clone(&self.share), self.connection, self.bytes_max)
+    }
+
     /// Returns `None` if the frame must wait. An account below its limit admits a frame of any size.
     pub(super) fn charge(self: &Arc<Self>, bytes: usize) -> Option<Charge> {
-        let used = self.used.load(Ordering::Relaxed);
-        let is_pooled = used + bytes > ALLOWANCE_BYTES;
-        if used >= self.bytes_max || (is_pooled && !self.pool.take(bytes)) {
+        let (own, pooled) = (self.own.load(Ordering::Relaxed), self.pooled.load(Ordering::Relaxed));
+        let is_pooled = own + bytes > ALLOWANCE_BYTES;
+        if own + pooled >= self.bytes_max || (is_pooled && !self.share.pool.take(self, bytes)) {
             return None;
         }
-        self.used.fetch_add(bytes, Ordering::Relaxed);
+        self.counter(is_pooled).fetch_add(bytes, Ordering::Relaxed);
         Some(Charge { account: Arc::clone(self), bytes, is_pooled })
+    }
+
+    fn counter(&self, is_pooled: bool) -> &AtomicUsize {
+        if is_pooled { &self.pooled } else { &self.own }
     }
 
     /// Like [`Account::charge`], and waits until the memory is available.
@@ -77,31 +185,51 @@ impl Account {
             }
         }
     }
+
+    pub(super) fn uses_pool(&self) -> bool {
+        self.pooled.load(Ordering::Relaxed) > 0
+    }
+
+    /// Returns whether a connection that has made no progress since `stalled` must close, because another one needs its memory.
+    pub(super) fn must_yield(&self, stalled: Instant, now: Instant) -> bool {
+        let is_other = |waiter: &Waiter| waiter.connection != self.connection && now < waiter.expires;
+        now >= stalled + YIELD_AFTER
+            && self.uses_pool()
+            && lock(&self.share.pool.state).queue.values().any(is_other)
+    }
 }
 
 impl Charge {
     /// Returns the same bytes, which keep the charge until their last clone is dropped.
     pub(super) fn attach(self, bytes: Bytes) -> Bytes {
-        struct Charged {
-            bytes: Bytes,
-            _charge: Charge,
-        }
-        impl AsRef<[u8]> for Charged {
-            fn as_ref(&self) -> &[u8] {
-                &self.bytes
-            }
-        }
-        Bytes::from_owner(Charged { bytes, _charge: self })
+        with_guard(bytes, self)
     }
 }
 
 impl Drop for Charge {
     fn drop(&mut self) {
-        self.account.used.fetch_sub(self.bytes, Ordering::Relaxed);
+        self.account.counter(self.is_pooled).fetch_sub(self.bytes, Ordering::Relaxed);
         if self.is_pooled {
-            self.account.pool.used.fetch_sub(self.bytes, Ordering::Relaxed);
+            let share = &self.account.share;
+            let mut state = lock(&share.pool.state);
+            state.used -= self.bytes;
+            state.shares.entry(share.id).and_modify(|held| *held -= self.bytes);
         }
     }
+}
+
+/// Returns the same bytes, which keep `guard` until their last clone is dropped.
+pub(super) fn with_guard(bytes: Bytes, guard: impl Send + 'static) -> Bytes {
+    struct Guarded<T> {
+        bytes: Bytes,
+        _guard: T,
+    }
+    impl<T> AsRef<[u8]> for Guarded<T> {
+        fn as_ref(&self) -> &[u8] {
+            &self.bytes
+        }
+    }
+    Bytes::from_owner(Guarded { bytes, _guard: guard })
 }
 
 #[cfg(test)]
@@ -110,20 +238,46 @@ mod tests {
 
     const MIB: usize = 1 << 20;
 
-    #[test]
-    fn a_full_pool_delays_large_frames_but_not_small_ones() {
-        let pool = Pool::new(2 * MIB);
-        let (first, second) = (pool.account(8 * MIB), pool.account(8 * MIB));
+    #[tokio::test(start_paused = true)]
+    async fn a_full_pool_delays_large_frames_in_their_order_but_not_small_ones() {
+        let share = Pool::new(2 * MIB).share();
+        let (first, second) = (share.account(8 * MIB), share.account(8 * MIB));
         let large = first.charge(3 * MIB).expect("an empty pool admits any frame");
-        assert!(second.charge(MIB).is_none());
-        assert!(second.charge(1000).is_some());
+        assert!(second.charge(2 * MIB).is_none());
+        assert!(first.charge(1000).is_some() && second.charge(1000).is_some());
         drop(large);
-        assert!(second.charge(MIB).is_some());
+        assert!(first.charge(MIB).is_none(), "the other connection has waited longer");
+        assert!(second.charge(2 * MIB).is_some());
+        tokio::time::advance(PLACE_EXPIRY).await;
+        assert!(second.charge(2 * MIB).is_some(), "a connection that no longer waits has no place");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn stalled_groups_leave_memory_for_the_others() {
+        let pool = Pool::new(16 * MIB);
+        let shares = [pool.share(), pool.share(), pool.share()];
+        let fill = |share: &Arc<Share>| -> Vec<_> {
+            (0..20).filter_map(|_| share.account(8 * MIB).charge(MIB)).collect()
+        };
+        assert_eq!(shares.each_ref().map(fill).map(|charges| charges.len()), [8, 4, 2]);
+        assert_eq!(fill(&Pool::new(16 * MIB).share()).len(), 16, "a single group has the whole pool");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_stalled_holder_yields_and_only_to_another_connection() {
+        let share = Pool::new(MIB).share();
+        let (holder, other, now) = (share.account(8 * MIB), share.account(8 * MIB), Instant::now());
+        let _held = holder.charge(MIB).unwrap();
+        assert!(holder.sibling().charge(MIB).is_none());
+        assert!(!holder.must_yield(now - YIELD_AFTER, now));
+        assert!(other.charge(MIB).is_none());
+        assert!(holder.must_yield(now - YIELD_AFTER, now));
+        assert!(!holder.must_yield(now, now) && !other.must_yield(now - YIELD_AFTER, now));
     }
 
     #[test]
     fn an_account_stops_at_its_limit() {
-        let account = Pool::new(64 * MIB).account(MIB);
+        let account = Pool::new(64 * MIB).share().account(MIB);
         let held = account.charge(MIB).unwrap();
         assert!(account.charge(1).is_none());
         drop(held);

@@ -11,12 +11,21 @@ use super::advertised::Advertised;
 use super::budget::Pool;
 use super::counters::Counters;
 use super::name_servers::NameServers;
-use super::replicas::GrpcTarget;
 use super::request::SendIds;
 use super::security::Security;
+use super::view::GrpcTarget;
+use crate::env::{Clock, Random};
 
 /// The replicas that serve gRPC, by group.
 pub(super) type GrpcTargets = BTreeMap<String, Vec<GrpcTarget>>;
+
+/// The options that bound time and memory.
+#[derive(Debug)]
+pub(super) struct Limits {
+    pub(super) leader_wait: Duration,
+    pub(super) buffer_bytes: usize,
+    pub(super) connections_max: usize,
+}
 
 #[derive(Debug)]
 pub(super) struct Context {
@@ -40,6 +49,28 @@ pub(super) struct Context {
 }
 
 impl Context {
+    pub(super) fn new(
+        name_servers: Vec<String>,
+        advertised: Advertised,
+        security: Security,
+        limits: &Limits,
+    ) -> Self {
+        Self {
+            leader_wait: limits.leader_wait,
+            advertised,
+            name_servers: NameServers::new(name_servers, &security),
+            security,
+            request_pool: Pool::new(limits.buffer_bytes / 2),
+            response_pool: Pool::new(limits.buffer_bytes / 2),
+            sessions: Arc::new(Semaphore::new(limits.connections_max)),
+            grpc_targets: watch::Sender::new(GrpcTargets::new()),
+            grpc_connections: AtomicUsize::new(0),
+            send_ids: SendIds::new(&Random::from_machine(), &Clock::system()),
+            counters: Counters::default(),
+            stopping: watch::Sender::new(false),
+        }
+    }
+
     pub(super) async fn stopped(&self) {
         let _ = self.stopping.subscribe().wait_for(|stopping| *stopping).await;
     }

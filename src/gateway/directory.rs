@@ -7,19 +7,22 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use tokio::net::{TcpListener, TcpSocket};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
 
 use super::context::Context;
 use super::group::Group;
+use super::merge::Merge;
+use super::name_servers::is_success;
 use super::ports::{self, Ports};
-use super::replicas::LEADER_ID;
+use super::replicas::FORGET_AFTER;
 use super::session::{self, Endpoint};
+use super::view::LEADER_ID;
 use crate::env::LogOnce;
 use crate::env::lock;
+use crate::net::Listener;
 use crate::remoting::body::{BrokerData, ClusterInfo};
-use crate::remoting::{RequestCode, ResponseCode, ServerConfig};
+use crate::remoting::{Command, RequestCode, ServerConfig};
 
 /// How often the name servers are asked for all brokers. Route lookups of clients also update the addresses.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(3);
@@ -43,6 +46,8 @@ struct Entry {
     /// The first port of each block.
     blocks: BTreeMap<i64, u16>,
     has_rival: bool,
+    /// Since when no name server has listed it and none of its brokers has responded.
+    absent_since: Option<Instant>,
     failures: LogOnce,
 }
 
@@ -69,19 +74,49 @@ impl Directory {
         Some(ports::port_of(first, id))
     }
 
-    /// Loads all brokers from a name server.
+    /// Loads all brokers from the name servers.
     pub(super) async fn refresh(&self) -> Result<(), String> {
         let Context { name_servers, security, .. } = &*self.context;
         let request = security.own_request(RequestCode::GetBrokerClusterInfo);
-        let response = name_servers.read(&request, name_servers.client(false)).await;
-        let response = response.map_err(|error| error.to_string())?;
-        if response.response_code() != Some(ResponseCode::Success) {
-            return Err(format!("code {}: {:?}", response.code, response.remark.unwrap_or_default()));
+        let responses = name_servers.read(&request, name_servers.client(false), false).await?;
+        if let Some(Command { code, remark, .. }) = responses.iter().find(|response| !is_success(response)) {
+            return Err(format!("code {code}: {:?}", remark.as_deref().unwrap_or_default()));
         }
-        let info: ClusterInfo = response.json().map_err(|error| error.to_string())?;
+        let info: ClusterInfo = self.merge(&responses)?;
         self.record(info.broker_addr_table.values());
+        self.remove_unlisted(&info, Instant::now());
         self.is_loaded.store(true, Ordering::Relaxed);
         Ok(())
+    }
+
+    /// Combines the successful responses of name servers. An invalid one is an error only if none is valid.
+    pub(super) fn merge<T: Merge>(&self, responses: &[Command]) -> Result<T, String> {
+        let has_failed =
+            |name: &str, address: &str| self.group(name).is_some_and(|group| group.has_failed(address));
+        let merged = responses.iter().map(Command::json::<T>).reduce(|merged, next| match (merged, next) {
+            (Ok(mut merged), Ok(next)) => {
+                merged.merge(next, &has_failed);
+                Ok(merged)
+            }
+            (merged, next) => merged.or(next),
+        });
+        let merged = merged.ok_or("no name server responded")?;
+        merged.map_err(|error| format!("invalid response from a name server: {error}"))
+    }
+
+    /// Removes the groups that have been neither listed nor responsive for [`FORGET_AFTER`]. Until then, a group may only be
+    /// restarting, and clients still have its ports in their routes.
+    fn remove_unlisted(&self, listed: &ClusterInfo, now: Instant) {
+        lock(&self.groups).retain(|name, entry| {
+            let is_absent = !listed.broker_addr_table.contains_key(name) && entry.group.have_all_failed();
+            entry.absent_since = is_absent.then(|| entry.absent_since.unwrap_or(now));
+            let is_removed = entry.absent_since.is_some_and(|since| now >= since + FORGET_AFTER);
+            if is_removed {
+                info!(group = ?name, "a group has left the cluster; closing its ports");
+                entry.group.remove(&self.context);
+            }
+            !is_removed
+        });
     }
 
     /// Never returns.
@@ -106,6 +141,7 @@ impl Directory {
                 group: Group::start(&self.context, &data.broker_name),
                 blocks: BTreeMap::new(),
                 has_rival: false,
+                absent_since: None,
                 failures: LogOnce::default(),
             });
             entry.group.list(&data.broker_addrs);
@@ -166,27 +202,22 @@ impl Directory {
         Ok(())
     }
 
-    fn listen(&self, port: u16) -> io::Result<TcpListener> {
-        let socket = if self.ip.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
-        socket.set_reuseaddr(true)?;
-        socket.bind(SocketAddr::new(self.ip, port))?;
-        socket.listen(ServerConfig::default().backlog)
+    fn listen(&self, port: u16) -> io::Result<Listener> {
+        Listener::bind_one_of([SocketAddr::new(self.ip, port)], ServerConfig::default().backlog)
     }
 }
 
-async fn accept(context: Arc<Context>, endpoint: Endpoint, listener: TcpListener) {
+async fn accept(context: Arc<Context>, endpoint: Endpoint, mut listener: Listener) {
     let mut failures = LogOnce::default();
     loop {
-        let accepted = tokio::select! {
+        let (stream, peer) = tokio::select! {
             accepted = listener.accept() => accepted,
             () = context.stopped() => return,
+            () = endpoint.group.removed() => return,
         };
-        let admitted = accepted.and_then(|(stream, peer)| {
-            let permit = Arc::clone(&context.sessions).try_acquire_owned();
-            Ok((stream, peer, permit.map_err(|_| io::Error::other("--connections-max is reached"))?))
-        });
-        let log = |error: &io::Error| warn!(%error, "cannot accept a client connection");
-        let Some((stream, peer, permit)) = failures.ok_or_log(admitted, log) else {
+        let permit = Arc::clone(&context.sessions).try_acquire_owned();
+        let log = |_: &_| warn!("cannot accept a client connection: --connections-max is reached");
+        let Some(permit) = failures.ok_or_log(permit, log) else {
             sleep(ACCEPT_PAUSE).await;
             continue;
         };
@@ -195,5 +226,59 @@ async fn accept(context: Arc<Context>, endpoint: Endpoint, listener: TcpListener
             session.await;
             drop(permit);
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::{TcpSocket, TcpStream};
+
+    use super::*;
+    use crate::gateway::advertised::Advertised;
+    use crate::gateway::context::Limits;
+    use crate::gateway::metrics::metrics;
+    use crate::gateway::security::{Options, Security};
+
+    #[tokio::test]
+    async fn a_group_loses_its_ports_and_metrics_when_it_stays_unlisted_and_unresponsive() {
+        // Bound but not listening, so it refuses connections.
+        let broker = TcpSocket::new_v4().unwrap();
+        broker.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let address = broker.local_addr().unwrap();
+        let security = Security::load(&Options::default()).unwrap();
+        let limits =
+            Limits { leader_wait: Duration::from_secs(1), buffer_bytes: 1 << 20, connections_max: 8 };
+        let context =
+            Arc::new(Context::new(vec![address.to_string()], Advertised::default(), security, &limits));
+        let ports = Ports::new(61_000..=65_000, BTreeMap::new()).unwrap();
+        let directory = Directory::new(Arc::clone(&context), address.ip(), ports);
+        let broker_addrs = [(0, address.to_string())].into();
+        let data = BrokerData { broker_name: "old".into(), broker_addrs, ..BrokerData::default() };
+        directory.record([&data].into_iter());
+        let (group, port) = (directory.group("old").unwrap(), directory.port("old", 0).unwrap());
+        let mut client = TcpStream::connect((address.ip(), port)).await.unwrap();
+        client.write_all(&Command::request(RequestCode::GetMaxOffset).to_bytes()).await.unwrap();
+        while !group.have_all_failed() || group.sessions() == 0 {
+            sleep(Duration::from_millis(5)).await;
+        }
+
+        let (empty, now) = (ClusterInfo::default(), Instant::now());
+        let listed = ClusterInfo { broker_addr_table: [("old".into(), data)].into(), ..empty.clone() };
+        for (periods, info) in (0..).zip([&empty, &listed, &empty]) {
+            directory.remove_unlisted(info, now + periods * FORGET_AFTER);
+            assert!(metrics(&context, &directory).contains(r#"leader_available{broker_name="old"} 0"#));
+        }
+        directory.remove_unlisted(&empty, now + 3 * FORGET_AFTER);
+        assert!(!metrics(&context, &directory).contains(r#""old""#));
+        let ended = async {
+            let _ = client.read_to_end(&mut Vec::new()).await;
+            // The monitor, the listeners and the session each hold the group.
+            while Arc::strong_count(&group) > 1 {
+                sleep(Duration::from_millis(5)).await;
+            }
+        };
+        timeout(Duration::from_secs(20), ended).await.expect("all tasks of the group end");
+        assert!(TcpStream::connect((address.ip(), port)).await.is_err());
     }
 }

@@ -12,10 +12,13 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep_until, timeout_at};
 use tracing::{info, warn};
 
+use super::budget::Share;
 use super::context::Context;
-use super::replicas::{Contact, Outcome, RaftReport, Replicas, Report, View};
+use super::replicas::{Outcome, RaftReport, Replicas, Report};
 use super::security::Security;
+use super::view::{Contact, Target, View};
 use crate::env::lock;
+use crate::net;
 use crate::remoting::body::RaftStatus;
 use crate::remoting::header::GRPC_PORT;
 use crate::remoting::header::idempotence::IDEMPOTENT_SENDS;
@@ -27,9 +30,13 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(super) struct Group {
     pub(super) name: String,
+    pub(super) request_memory: Arc<Share>,
+    pub(super) response_memory: Arc<Share>,
     replicas: Mutex<Replicas>,
     /// Each session holds one receiver.
     view: watch::Sender<View>,
+    /// Becomes true when the group has left the cluster.
+    removed: watch::Sender<bool>,
     wake: Notify,
     /// Why brokers reject the gateway's credentials or TLS settings, by address.
     rejections: Mutex<BTreeMap<String, String>>,
@@ -40,13 +47,39 @@ impl Group {
     pub(super) fn start(context: &Arc<Context>, name: &str) -> Arc<Self> {
         let group = Arc::new(Self {
             name: name.to_owned(),
+            request_memory: context.request_pool.share(),
+            response_memory: context.response_pool.share(),
             replicas: Mutex::default(),
             view: watch::Sender::new(View { expects_leader: true, ..View::default() }),
+            removed: watch::Sender::new(false),
             wake: Notify::new(),
             rejections: Mutex::default(),
         });
         tokio::spawn(Arc::clone(&group).monitor(Arc::clone(context)));
         group
+    }
+
+    /// Ends the group's monitor, listeners and sessions.
+    pub(super) fn remove(&self, context: &Context) {
+        // The monitor publishes under this lock.
+        let _replicas = lock(&self.replicas);
+        self.removed.send_replace(true);
+        self.view.send_replace(View { is_removed: true, ..View::default() });
+        context.grpc_targets.send_modify(|targets| drop(targets.remove(&self.name)));
+        self.wake.notify_one();
+    }
+
+    pub(super) async fn removed(&self) {
+        let _ = self.removed.subscribe().wait_for(|removed| *removed).await;
+    }
+
+    /// Returns whether the latest probe of this address failed.
+    pub(super) fn has_failed(&self, address: &str) -> bool {
+        lock(&self.replicas).has_failed(address)
+    }
+
+    pub(super) fn have_all_failed(&self) -> bool {
+        lock(&self.replicas).have_all_failed()
     }
 
     /// Records the addresses that a name server returned.
@@ -114,6 +147,9 @@ impl Group {
         loop {
             let (due, next) = {
                 let (mut replicas, now) = (lock(&self.replicas), Instant::now());
+                if *self.removed.borrow() {
+                    return;
+                }
                 if let Some((address, outcome)) = finished.take() {
                     replicas.finish_probe(&address, outcome, now);
                 }
@@ -136,13 +172,22 @@ impl Group {
 
     fn publish(&self, context: &Context, new: View) {
         self.view.send_if_modified(|view| {
-            if let Some(leader) = new.leader.as_ref().filter(|_| new.leader != view.leader) {
-                info!(group = ?self.name, address = ?leader.address, term = new.term, "relaying to a new leader");
-                if view.leader.is_some() {
-                    context.counters.leader_changes.increment();
+            if let Some(Target { address, .. }) = new.leader.as_ref().filter(|_| new.leader != view.leader) {
+                let is_same = new.leader_address() == view.leader_address();
+                let is_detour = new.bypassed.is_some() || (view.bypassed.is_some() && is_same);
+                match &new.bypassed {
+                    Some(leader) => warn!(group = ?self.name, ?leader, follower = ?address, "cannot reach the leader; relaying through a follower; check the network to the leader"),
+                    None if is_detour => info!(group = ?self.name, ?address, "the leader is reachable again"),
+                    None => info!(group = ?self.name, ?address, term = new.term, "relaying to a new leader"),
                 }
             }
-            for address in new.down.difference(&view.down) {
+            // Replicas behind a load balancer have the same address.
+            let is_direct = new.bypassed.is_none() && view.bypassed.is_none();
+            let has_changed = new.leader_address() != view.leader_address() || (is_direct && new.leader != view.leader);
+            if has_changed && new.leader.is_some() && view.leader.is_some() {
+                context.counters.leader_changes.increment();
+            }
+            for address in new.down.difference(&view.down).filter(|down| new.bypassed.as_ref() != Some(down)) {
                 info!(group = ?self.name, ?address, "a replica is down; the leader serves its clients");
             }
             if new.grpc != view.grpc {
@@ -156,7 +201,10 @@ impl Group {
 
     async fn probe(&self, security: &Security, client: &Client, address: String) -> (String, Outcome) {
         let request = security.own_request(RequestCode::GetRaftStatus);
-        let result = client.call(&address, request, PROBE_TIMEOUT).await;
+        let (connection, result) = match client.call_over(&address, request, PROBE_TIMEOUT).await {
+            Ok((connection, response)) => (Some(connection), Ok(response)),
+            Err(error) => (None, Err(error)),
+        };
         match security.rejection(&address, &result) {
             Some(reason) => {
                 if lock(&self.rejections).insert(address.clone(), reason.clone()).is_none() {
@@ -173,6 +221,10 @@ impl Group {
             Err(CallError::Connect { .. } | CallError::Closed { .. }) => Outcome::Gone,
             Err(CallError::Timeout { .. } | CallError::Busy { .. }) => Outcome::Timeout,
         };
+        if let (Some(connection), Outcome::Gone) = (connection, &outcome) {
+            net::reached_wrong_server(&address);
+            connection.close();
+        }
         (address, outcome)
     }
 
@@ -196,6 +248,7 @@ impl Group {
             broker_id: status.id.cast_signed().saturating_add(1),
             term: status.term,
             is_leader: status.state == "LEADER",
+            is_unfit: status.unfit.is_some_and(|cause| !cause.is_empty()),
             quorum_age: Duration::from_millis(status.quorum_age_ms.unwrap_or(0)),
             leader_address: status.leader_address,
         };

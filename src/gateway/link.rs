@@ -8,14 +8,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::io::AsyncWriteExt;
-use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
 
 use super::budget::Account;
 use super::context::Context;
-use super::replicas::Target;
 use super::request::Request;
 use super::socket::{Frame, Socket};
+use super::view::Target;
+use crate::net;
+use crate::remoting::body::RaftStatus;
 use crate::remoting::header::idempotence::IDEMPOTENT_SENDS;
 use crate::remoting::{Command, RequestCode, proxy};
 use crate::tls::Stream;
@@ -25,6 +26,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Notifications that are kept during the handshake; clients also rebalance periodically.
 const EARLY_FRAMES_MAX: usize = 256;
+/// A link is replaced if a request times out after this long without any input.
+const DEAD_AFTER: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
 pub(super) struct Link {
@@ -36,6 +39,8 @@ pub(super) struct Link {
     pub(super) is_idempotent: bool,
     /// By opaque and sequence, because a client may reuse an opaque.
     pub(super) in_flight: BTreeMap<(i32, u64), Request>,
+    /// When the first request since the latest input was written, apart from long polls.
+    pub(super) unanswered_since: Option<Instant>,
     /// Set when the session has moved on: the link gets no new requests, and closes at this time.
     pub(super) retired_until: Option<Instant>,
     /// Requests of the broker that arrived during the handshake.
@@ -47,7 +52,7 @@ impl Link {
     pub(super) async fn open(
         context: Arc<Context>,
         id: u64,
-        target: Target,
+        (group, target): (String, Target),
         client: (SocketAddr, bool),
         heartbeats: Vec<Command>,
         account: Arc<Account>,
@@ -59,11 +64,16 @@ impl Link {
             socket: Socket::new(stream, account),
             is_idempotent: false,
             in_flight: BTreeMap::new(),
+            unanswered_since: None,
             retired_until: None,
             early: Vec::new(),
         };
         if link.target.is_quorate {
             let status = link.call(context.security.own_request(RequestCode::GetRaftStatus)).await?;
+            if let Some(other) = status.json::<RaftStatus>().ok().filter(|status| status.group != group) {
+                net::reached_wrong_server(&link.target.address);
+                return Err(io::Error::other(format!("the address leads to group {}", other.group)));
+            }
             link.is_idempotent = status.ext_fields.is_true(IDEMPOTENT_SENDS);
         }
         for heartbeat in heartbeats {
@@ -95,7 +105,19 @@ impl Link {
     }
 
     pub(super) fn add(&mut self, request: Request) {
+        if !request.is_long_poll() {
+            self.unanswered_since.get_or_insert_with(Instant::now);
+        }
         self.in_flight.insert((request.frame.command.opaque, request.sequence), request);
+    }
+
+    /// Returns whether the broker has neither responded nor read for so long that the connection itself may be the fault.
+    pub(super) fn seems_dead(&self, now: Instant) -> bool {
+        let silent_since = self.unanswered_since.filter(|_| !self.socket.is_receiving());
+        [silent_since, self.socket.blocked_since()]
+            .into_iter()
+            .flatten()
+            .any(|since| now >= since + DEAD_AFTER)
     }
 
     /// Removes the oldest request with this opaque.
@@ -112,9 +134,8 @@ pub(super) async fn connect(
     is_quorate: bool,
     (client, is_tls): (SocketAddr, bool),
 ) -> io::Result<Stream> {
-    let mut stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await??;
+    let mut stream = net::connect(address, CONNECT_TIMEOUT).await?;
     let (local, broker) = (stream.local_addr()?, stream.peer_addr()?);
-    stream.set_nodelay(true)?;
     // Apache RocketMQ 4 closes a connection that starts with a PROXY header.
     if is_quorate {
         // A broker would have seen an application on the gateway's host under that host's address.

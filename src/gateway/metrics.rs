@@ -46,7 +46,7 @@ pub(super) fn page(context: &Context, directory: &Directory, path: &str) -> Http
     respond(status, PLAIN, text.into())
 }
 
-fn metrics(context: &Context, directory: &Directory) -> String {
+pub(super) fn metrics(context: &Context, directory: &Directory) -> String {
     let (mut page, none) = (Page::new(GROUPS_MAX), Labels::default());
     let Counters { requests, replays, failures, leader_changes } = &context.counters;
     for (metric, counter) in

@@ -14,6 +14,7 @@ mod group;
 mod grpc;
 mod heartbeats;
 mod link;
+mod merge;
 mod metrics;
 mod name_servers;
 mod ports;
@@ -24,5 +25,6 @@ mod routes;
 mod security;
 mod session;
 mod socket;
+mod view;
 
 pub use process::run_main;

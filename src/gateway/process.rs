@@ -6,35 +6,29 @@ use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 use std::process::ExitCode;
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use clap::Parser;
-use tokio::net::{TcpListener, lookup_host};
+use tokio::net::lookup_host;
 use tokio::runtime::Builder;
 use tokio::signal::unix::SignalKind;
-use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
 use tracing::{info, warn};
 
 use super::advertised::Advertised;
-use super::budget::Pool;
-use super::context::{Context, GrpcTargets};
-use super::counters::Counters;
+use super::context::{Context, Limits};
 use super::directory::Directory;
 use super::grpc::Relay;
 use super::metrics;
-use super::name_servers::NameServers;
 use super::ports::{BLOCK_PORTS, Ports};
-use super::request::SendIds;
 use super::routes::Routes;
 use super::security::{self, Security};
 use super::session::DRAIN_TIMEOUT;
 use crate::config::{is_host, is_host_and_port, is_own_address, split_list};
-use crate::env::{Clock, LogOptions, Random, raise_file_limit, report_error, signals};
+use crate::env::{LogOptions, raise_file_limit, report_error, signals};
 use crate::grpc::Listener;
-use crate::http;
 use crate::remoting::{Server, ServerConfig};
+use crate::{http, net};
 
 /// The size of the default port range, which has room for 32 groups.
 const DEFAULT_PORTS: u16 = 512;
@@ -73,7 +67,7 @@ struct Options {
     /// same amount [default: the address to which each client connected]
     #[arg(long, value_name = "HOST[:PORT]")]
     advertise: Option<String>,
-    /// How long a request waits for a leader; keep it below the clients' send timeout
+    /// How long a request waits for a leader and its response; keep it below the clients' send timeout
     #[arg(long, value_name = "MS", default_value_t = 2700, value_parser = clap::value_parser!(u64).range(100..=30_000))]
     leader_wait_ms: u64,
     /// Memory for buffered frames, beyond 512 KiB per connection; when it is full, the gateway stops reading
@@ -119,6 +113,8 @@ pub fn run_main(args: Vec<OsString>) -> ExitCode {
 async fn run(options: Options) -> Result<(), String> {
     let (mut terminate, mut interrupt) =
         (signals(SignalKind::terminate())?, signals(SignalKind::interrupt())?);
+    // Its default action would end the process. Certificates reload without a signal.
+    let _hangup = signals(SignalKind::hangup())?;
     let security = Security::load(&options.security)?;
     let buffer_bytes = usize::from(options.buffer_mib) << 20;
     let config = ServerConfig {
@@ -136,23 +132,16 @@ async fn run(options: Options) -> Result<(), String> {
     let advertised = advertised(&options, address.port(), &range).await?;
     let grpc = listen_for_grpc(&options, address, &range, &security).await?;
     let ports = Ports::new(range, options.pin.iter().cloned().collect())?;
-    let context = Arc::new(Context {
+    let limits = Limits {
         leader_wait: Duration::from_millis(options.leader_wait_ms),
-        advertised,
-        name_servers: NameServers::new(name_servers(&options, address).await?, &security),
-        security,
-        request_pool: Pool::new(buffer_bytes / 2),
-        response_pool: Pool::new(buffer_bytes / 2),
-        sessions: Arc::new(Semaphore::new(options.connections_max.into())),
-        grpc_targets: watch::Sender::new(GrpcTargets::new()),
-        grpc_connections: AtomicUsize::new(0),
-        send_ids: SendIds::new(&Random::from_machine(), &Clock::system()),
-        counters: Counters::default(),
-        stopping: watch::Sender::new(false),
-    });
+        buffer_bytes,
+        connections_max: options.connections_max.into(),
+    };
+    let context =
+        Arc::new(Context::new(name_servers(&options, address).await?, advertised, security, &limits));
     let directory = Arc::new(Directory::new(Arc::clone(&context), address.ip(), ports));
     if let Some(address) = &options.http {
-        let listener = TcpListener::bind(address).await;
+        let listener = net::Listener::bind(address).await;
         let listener = listener.map_err(|error| format!("cannot listen on {address}: {error}"))?;
         let tls = context.security.http_acceptor.clone();
         let (context, directory, stop) =

@@ -14,6 +14,10 @@ use crate::remoting::{Command, Language, RequestCode, ResponseCode, version};
 /// Java clients wait 1 s for a lock, and then close the connection that carries their pulls.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(900);
 pub(super) const LONG_POLL_MAX: Duration = Duration::from_secs(3600);
+/// How late the response to a long poll may be. Apache RocketMQ checks its held pulls every 5 s, and clients allow 10 s.
+const LONG_POLL_GRACE: Duration = Duration::from_secs(8);
+/// How long a connected broker may take for a request that the gateway does not time out for its client.
+const PATIENCE: Duration = Duration::from_secs(120);
 /// A broker closes the connection on some requests, such as an oversized one. Replaying them must end.
 pub(super) const ATTEMPTS_MAX: u8 = 4;
 
@@ -80,6 +84,8 @@ pub(super) struct Request {
     pub(super) sequence: u64,
     /// When it stops waiting for a broker.
     pub(super) deadline: Instant,
+    /// When it ends although a broker is connected.
+    pub(super) expiry: Instant,
     /// The Raft term in which it was last sent.
     pub(super) term: u64,
     kind: Kind,
@@ -96,8 +102,8 @@ pub(super) enum Written {
     Pending,
     /// Nothing will follow.
     Oneway,
-    /// It was not written, because a second execution is unsafe.
-    Unsafe,
+    /// It was not written, because a second execution is unsafe for this reason.
+    Unsafe(&'static str),
     /// It was not written, and this is its response.
     Answered(Command),
 }
@@ -106,23 +112,28 @@ impl Request {
     pub(super) fn new(frame: Frame, sequence: u64, leader_wait: Duration) -> Self {
         let command = &frame.command;
         let kind = command.request_code().map_or(Kind::Unrepeatable, kind);
-        let poll_time = |field| {
-            let ms = command.ext_fields.get(field).and_then(|ms| ms.parse().ok());
-            Duration::from_millis(ms.unwrap_or(0)).clamp(leader_wait, LONG_POLL_MAX)
-        };
-        let wait = match kind {
+        let time = |field| command.ext_fields.get(field).and_then(|ms| ms.parse().ok()).filter(|ms| *ms > 0);
+        let hold_ms = match kind {
             Kind::Pull if pull_flags(command) & PullMessageRequestHeader::MAY_BE_HELD != 0 => {
-                poll_time("suspendTimeoutMillis")
+                time("suspendTimeoutMillis")
             }
-            Kind::Pop => poll_time("pollTime"),
-            Kind::Lock if !command.is_oneway() => LOCK_TIMEOUT,
-            _ => leader_wait,
+            Kind::Pop => time("pollTime"),
+            _ => None,
+        };
+        // An early end helps only a client that gets an error and retries.
+        let is_patient = command.is_oneway() || misreads_errors(command) || is_administrative(command, kind);
+        let (wait, extension) = match hold_ms {
+            Some(ms) => (Duration::from_millis(ms).clamp(leader_wait, LONG_POLL_MAX), LONG_POLL_GRACE),
+            None if is_patient => (leader_wait, PATIENCE),
+            None if kind == Kind::Lock => (LOCK_TIMEOUT, Duration::ZERO),
+            None => (leader_wait, Duration::ZERO),
         };
         let arrived = Instant::now();
         Self {
             frame,
             sequence,
             deadline: arrived + wait,
+            expiry: arrived + wait + extension,
             term: 0,
             kind,
             arrived,
@@ -148,9 +159,8 @@ impl Request {
         matches!(self.kind, Kind::Send | Kind::Update | Kind::Lock)
     }
 
-    /// True if the deadline also applies while a broker has the request.
-    pub(super) fn has_hard_deadline(&self) -> bool {
-        self.kind == Kind::Lock && !self.frame.command.is_oneway()
+    pub(super) fn age(&self) -> Duration {
+        self.arrived.elapsed()
     }
 
     /// True if it concerns the group, so that the leader may serve it in place of a follower.
@@ -159,19 +169,28 @@ impl Request {
     }
 
     pub(super) fn is_replayable(&self) -> bool {
-        self.attempts < ATTEMPTS_MAX
-            && match self.kind {
-                Kind::Send => self.has_send_id && self.arrived.elapsed() < REPLAY_WINDOW,
-                Kind::Unrepeatable => false,
-                Kind::Update | Kind::Lock | Kind::Pull | Kind::Pop | Kind::Repeatable => true,
-            }
+        self.replay_obstacle().is_none()
+    }
+
+    /// Returns why it must not be sent again.
+    pub(super) fn replay_obstacle(&self) -> Option<&'static str> {
+        match self.kind {
+            Kind::Unrepeatable => Some("a second execution is unsafe"),
+            Kind::Send if !self.has_send_id => Some("that broker does not deduplicate sends"),
+            Kind::Send if self.age() >= REPLAY_WINDOW => Some("it is older than the deduplication window"),
+            _ if self.attempts >= ATTEMPTS_MAX => Some("too many attempts have failed"),
+            _ => None,
+        }
     }
 
     /// Queues the first attempt or a replay for a broker. `ids` is present if that broker deduplicates sends.
     pub(super) fn write(&mut self, socket: &mut Socket, ids: Option<&SendIds>) -> Written {
         let is_replay = self.was_sent();
-        if is_replay && (!self.is_replayable() || (self.kind == Kind::Send && ids.is_none())) {
-            return Written::Unsafe;
+        if is_replay && let Some(reason) = self.replay_obstacle() {
+            return Written::Unsafe(reason);
+        }
+        if is_replay && self.kind == Kind::Send && ids.is_none() {
+            return Written::Unsafe("the next broker does not deduplicate sends");
         }
         let is_oneway = self.frame.command.is_oneway();
         let mut is_edited = false;
@@ -187,7 +206,7 @@ impl Request {
             }
             // A changed field would break the signature, so the client has to pull again itself.
             (Kind::Pull, _) if is_replay && self.frame.command.ext_fields.get("Signature").is_some() => {
-                return self.nothing_found().map_or(Written::Unsafe, Written::Answered);
+                return self.nothing_found().map_or(Written::Unsafe("it is signed"), Written::Answered);
             }
             (Kind::Pull, _) if is_replay => {
                 self.shorten_pull();
@@ -238,24 +257,41 @@ impl Request {
 
     /// Returns the retryable error for this request, or `None` if its client must time out instead.
     pub(super) fn error(&self, remark: String) -> Option<Command> {
-        let command = &self.frame.command;
-        let is_misread = match (self.code(), command.language) {
-            // The Go client takes any response for success, or for an empty consumer list.
-            (Some(RequestCode::ConsumerSendMsgBack | RequestCode::GetConsumerListByGroup), Language::Go) => {
-                true
-            }
-            (Some(RequestCode::QueryConsumerOffset), Language::Go) => false,
-            (Some(RequestCode::QueryConsumerOffset), Language::Java) => command.version < version::V5_0_0,
-            // These clients take any error for a new consumer group, and may skip messages.
-            (Some(RequestCode::QueryConsumerOffset), _) => true,
-            _ => false,
-        };
-        (!is_misread).then(|| self.response(ResponseCode::ServiceNotAvailable).with_remark(remark))
+        (!misreads_errors(&self.frame.command))
+            .then(|| self.response(ResponseCode::ServiceNotAvailable).with_remark(remark))
     }
 
     pub(super) fn response(&self, code: ResponseCode) -> Command {
         let Command { opaque, serialize_type, .. } = self.frame.command;
         Command { opaque, serialize_type, ..Command::response(code) }
+    }
+}
+
+/// Returns whether a request's client would take an error for a result.
+fn misreads_errors(command: &Command) -> bool {
+    match (command.request_code(), command.language) {
+        // The Go client takes any response for success, or for an empty consumer list.
+        (Some(RequestCode::ConsumerSendMsgBack | RequestCode::GetConsumerListByGroup), Language::Go) => true,
+        (Some(RequestCode::QueryConsumerOffset), Language::Go) => false,
+        (Some(RequestCode::QueryConsumerOffset), Language::Java) => command.version < version::V5_0_0,
+        // These clients take any error for a new consumer group, and may skip messages.
+        (Some(RequestCode::QueryConsumerOffset), _) => true,
+        _ => false,
+    }
+}
+
+/// Returns whether a request may rightly take longer than a send, because it comes from a tool with a timeout of its own.
+fn is_administrative(command: &Command, kind: Kind) -> bool {
+    use RequestCode as Code;
+    match command.request_code() {
+        Some(Code::QueryMessage | Code::GetTopicStatsInfo | Code::GetConsumeStats) => true,
+        Some(
+            Code::SendReplyMessage
+            | Code::SendReplyMessageV2
+            | Code::RecallMessage
+            | Code::ChangeMessageInvisibletime,
+        ) => false,
+        _ => kind == Kind::Unrepeatable,
     }
 }
 

@@ -23,7 +23,7 @@ use crate::tls::{Acceptor, Connector, Stream};
 const ACL_V1_REMARKS: [&str; 4] =
     ["No accessKey is configured", "No acl config for", "Check signature failed", "Need admin permission"];
 
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Default, clap::Args)]
 #[group(skip)]
 pub(super) struct Options {
     /// YAML file with the accessKey and secretKey for the gateway's own probes, and optional tls.* keys

@@ -11,7 +11,8 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tokio::io::{AsyncReadExt, AsyncWrite};
 use tokio::time::Instant;
 
-use super::budget::{Account, Charge};
+use super::budget::{Account, Charge, with_guard};
+use crate::remoting::budget::PROGRESS_BYTES;
 use crate::remoting::{Command, frame};
 use crate::tls::Stream;
 
@@ -48,23 +49,12 @@ impl AsRef<[u8]> for Buffer {
     }
 }
 
-/// An empty piece of output that keeps a frame alive.
-struct Retained {
-    _frame: Bytes,
-}
-
-impl AsRef<[u8]> for Retained {
-    fn as_ref(&self) -> &[u8] {
-        &[]
-    }
-}
-
 #[derive(Debug)]
 pub(super) struct Socket {
     stream: Stream,
     account: Arc<Account>,
     input: BytesMut,
-    /// The frame that is arriving, and when it began.
+    /// The frame that is arriving, and when it last made progress.
     partial: Option<(Buffer, Instant)>,
     is_throttled: bool,
     output: VecDeque<Bytes>,
@@ -104,9 +94,30 @@ impl Socket {
         self.is_throttled
     }
 
-    pub(super) fn is_stalled(&self, now: Instant) -> bool {
-        let began = self.partial.as_ref().map(|(_, began)| *began);
-        [began, self.blocked_since].into_iter().flatten().any(|since| now >= since + STALL_TIMEOUT)
+    /// True while a frame is arriving or waits for memory.
+    pub(super) fn is_receiving(&self) -> bool {
+        self.partial.is_some() || self.is_throttled
+    }
+
+    /// Returns since when the peer has accepted no output.
+    pub(super) fn blocked_since(&self) -> Option<Instant> {
+        self.blocked_since
+    }
+
+    /// True if [`Socket::stall`] may soon return a cause.
+    pub(super) fn may_stall(&self) -> bool {
+        self.partial.is_some() || self.blocked_since.is_some()
+    }
+
+    /// Returns why the connection must close, if its peer makes no progress. Closing it frees the memory of `output`, if given.
+    pub(super) fn stall(&self, output: Option<&Account>, now: Instant) -> Option<&'static str> {
+        let must_close = |since: Instant, account: Option<&Account>| {
+            now >= since + STALL_TIMEOUT || account.is_some_and(|account| account.must_yield(since, now))
+        };
+        if self.partial.as_ref().is_some_and(|(_, since)| must_close(*since, Some(&self.account))) {
+            return Some("the peer stopped in the middle of a frame");
+        }
+        self.blocked_since.filter(|since| must_close(*since, output)).map(|_| "the peer stopped reading")
     }
 
     /// Reads the next frame. The end of the stream is an error.
@@ -119,10 +130,14 @@ impl Socket {
                     return Poll::Ready(Ok(Frame { bytes, command }));
                 }
                 Some(partial) => {
-                    let (buffer, _) = self.partial.insert(partial);
-                    let missing = buffer.length - buffer.bytes.len();
-                    let mut rest = (&mut buffer.bytes).limit(missing);
-                    ready!(pin!(self.stream.read_buf(&mut rest)).poll(context))?
+                    let (buffer, progressed) = self.partial.insert(partial);
+                    let before = buffer.bytes.len();
+                    let mut rest = (&mut buffer.bytes).limit(buffer.length - before);
+                    let read = ready!(pin!(self.stream.read_buf(&mut rest)).poll(context))?;
+                    if (before + read) / PROGRESS_BYTES > before / PROGRESS_BYTES {
+                        *progressed = Instant::now();
+                    }
+                    read
                 }
                 None if self.begin_frame()? => continue,
                 None if self.is_throttled => return Poll::Pending,
@@ -176,7 +191,7 @@ impl Socket {
     /// Queues a frame whose command was changed. Its memory stays charged until it is written.
     pub(super) fn push_edited(&mut self, frame: Frame) {
         self.push_command(&frame.command);
-        self.push(Bytes::from_owner(Retained { _frame: frame.bytes }));
+        self.push(with_guard(Bytes::new(), frame.bytes));
     }
 
     /// Returns 0 only when the kernel has all output.

@@ -15,6 +15,10 @@ use crate::model::limits::{self, Exceeded, Limit};
 /// How long a reservation waits for space. Stalled frames give way within this time, and clients wait 3 s.
 const WAIT: Duration = Duration::from_secs(1);
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
+/// A frame makes progress each time this many more bytes have arrived.
+pub(crate) const PROGRESS_BYTES: usize = 64 << 10;
+/// Time without progress after which a frame gives way to those that wait for the budget.
+pub(crate) const YIELD_AFTER: Duration = Duration::from_millis(500);
 
 /// Global because memory belongs to the process, however many brokers and name servers run in it.
 static PROCESS: Pool = Pool::new();

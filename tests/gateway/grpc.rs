@@ -10,18 +10,19 @@ use hyper::{HeaderMap, Request, Response};
 use prost::Message;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::net::TcpListener;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::timeout;
 
 use super::Gateway;
+use super::memory::buffered;
 use super::mock::{GROUP, Mock, MockGroup};
 use crate::harness::grpc::pb::receive_message_response::Content;
 use crate::harness::grpc::pb::telemetry_command::Command;
 use crate::harness::grpc::pb::{self, Code};
 use crate::harness::grpc::{Client, Headers, code};
 use crate::harness::http2::framed;
-use crate::harness::{PATIENCE, free_port};
+use crate::harness::{PATIENCE, free_port, wait};
 use crate::http::get;
 
 const SEND_ID: &str = "x-quorate-send-id";
@@ -31,6 +32,8 @@ const REPLAY_MS: &str = "x-quorate-replay-ms";
 struct Port {
     calls: mpsc::UnboundedReceiver<Call>,
     server: JoinHandle<()>,
+    /// While it is true, connections stay open but carry nothing.
+    is_cut: watch::Sender<bool>,
 }
 
 /// A call that has arrived at a [`Port`].
@@ -45,21 +48,33 @@ impl Port {
     async fn open(port: u16) -> Self {
         let listener = TcpListener::bind(("127.0.0.1", port)).await.unwrap();
         let (sender, calls) = mpsc::unbounded_channel();
+        let (is_cut, cuts) = watch::channel(false);
         let server = tokio::spawn(async move {
             let mut connections = JoinSet::new();
             loop {
                 let (mut socket, sender) =
                     (BufReader::new(listener.accept().await.unwrap().0), sender.clone());
-                connections.spawn(async move {
+                let serve = async move {
                     socket.read_line(&mut String::new()).await.expect("a PROXY header");
                     let mut connection = h2::server::handshake(socket).await.unwrap();
                     while let Some(Ok((request, response))) = connection.accept().await {
                         let _ = sender.send(Call { request, input: BytesMut::new(), response, output: None });
                     }
+                };
+                let mut cuts = cuts.clone();
+                connections.spawn(async move {
+                    let mut serve = std::pin::pin!(serve);
+                    while cuts.wait_for(|is_cut| !is_cut).await.is_ok() {
+                        tokio::select! {
+                            biased;
+                            _ = cuts.changed() => {}
+                            () = &mut serve => return,
+                        }
+                    }
                 });
             }
         });
-        Self { calls, server }
+        Self { calls, server, is_cut }
     }
 
     /// Returns the next call, which must have this method.
@@ -119,6 +134,7 @@ fn status(code: Code) -> pb::Status {
 enum Fault {
     Kill,
     Silence,
+    HungDisk,
 }
 
 struct Scene {
@@ -129,8 +145,9 @@ struct Scene {
 
 impl Scene {
     async fn start(is_idempotent: bool, options: &[&str]) -> Self {
-        let mut group =
-            MockGroup::start_with(is_idempotent, &[&["--leader-wait-ms", "20000"], options].concat()).await;
+        let wait =
+            if options.contains(&"--leader-wait-ms") { &[][..] } else { &["--leader-wait-ms", "20000"] };
+        let mut group = MockGroup::start_with(is_idempotent, &[wait, options].concat()).await;
         let mut ports = Vec::new();
         for replica in &group.replicas {
             ports.push(Port::open(replica.grpc_port).await);
@@ -149,6 +166,7 @@ impl Scene {
                 self.ports[0].server.abort();
             }
             Fault::Silence => self.group.silence(0),
+            Fault::HungDisk => self.group.hang_disk(),
         }
         self.group.elect(1, 2, &[1, 2]);
     }
@@ -181,7 +199,7 @@ fn delivery(bytes: usize) -> pb::ReceiveMessageResponse {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_send_is_replayed_with_its_id_and_its_signature() {
-    for fault in [Fault::Kill, Fault::Silence] {
+    for fault in [Fault::Kill, Fault::Silence, Fault::HungDisk] {
         let http = format!("127.0.0.1:{}", free_port());
         let mut scene = Scene::start(true, &["--http", &http]).await;
         let sent = scene.send(&vec![1; 300_000]);
@@ -323,4 +341,50 @@ async fn a_cluster_without_grpc_is_named_as_the_cause() {
     let mut client = Headers::of("client-1").connect(&gateway.grpc_address);
     let response = client.query_route(pb::QueryRouteRequest::default()).await.unwrap().into_inner();
     assert!(response.status.unwrap().message.contains("start the brokers with --enable-proxy"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn calls_use_a_follower_while_the_leader_or_only_its_grpc_port_is_cut_off() {
+    for are_probes_cut in [true, false] {
+        let mut scene = Scene::start(true, &[]).await;
+        // Replica 2 is out of touch, so it must not be chosen.
+        scene.group.elect(0, 0, &[2]);
+        scene.ports[2].server.abort();
+        let sent = scene.send(b"cut");
+        let first = scene.ports[0].expect("SendMessage").await;
+        scene.ports[0].is_cut.send_replace(true);
+        if are_probes_cut {
+            scene.group.silence(0);
+        }
+        let mut second = scene.ports[1].expect("SendMessage").await;
+        assert_eq!(second.header(SEND_ID), first.header(SEND_ID));
+        second.respond(Code::Ok);
+        assert_eq!(code(&sent.await.unwrap().status), Code::Ok);
+
+        scene.ports[0].is_cut.send_replace(false);
+        scene.group.elect(0, 1, &[0]);
+        wait("a call at the leader", async || {
+            let _sent = scene.send(b"healed");
+            let [leader, follower, _] = &mut scene.ports[..] else { unreachable!() };
+            tokio::select! {
+                _ = leader.expect("SendMessage") => Some(()),
+                mut call = follower.expect("SendMessage") => {
+                    call.respond(Code::Ok);
+                    None
+                }
+            }
+        })
+        .await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_call_times_out_on_an_open_connection_and_frees_its_memory() {
+    let http = format!("127.0.0.1:{}", free_port());
+    let mut scene = Scene::start(true, &["--leader-wait-ms", "2000", "--http", &http]).await;
+    let sent = scene.send(&vec![1; 1_000_000]);
+    let _held = scene.ports[0].expect("SendMessage").await;
+    let status = sent.await.unwrap().status.unwrap();
+    assert!(status.message.contains("without a response from broker"), "{status:?}");
+    buffered(&http, |bytes| bytes == 0).await;
 }

@@ -101,6 +101,15 @@ impl Mock {
         self.always(RequestCode::GetBrokerClusterInfo, Some(success.with_json(&info)));
     }
 
+    /// Makes it a Raft replica with this status.
+    pub(super) fn report(&self, status: &RaftStatus, is_idempotent: bool) {
+        let response = Command::response(ResponseCode::Success)
+            .with_json(status)
+            .with_field("quorateGrpcPort", self.grpc_port.to_string())
+            .with_field("quorateIdempotentSends", is_idempotent.to_string());
+        self.always(RequestCode::GetRaftStatus, Some(response));
+    }
+
     /// Returns the next request, which must have this code.
     pub(super) async fn expect(&mut self, code: RequestCode) -> Call {
         let call = timeout(PATIENCE, self.calls.recv()).await.expect("a request in time").unwrap();
@@ -148,8 +157,23 @@ impl MockGroup {
         report(&self.replicas, leader, term, informed, self.is_idempotent);
     }
 
+    /// Stops the responses to probes, as if the gateway's packets were dropped.
     pub(super) fn silence(&self, replica: usize) {
         self.replicas[replica].always(RequestCode::GetRaftStatus, None);
+    }
+
+    /// Makes the first leader report that its disk hangs. It still names itself as the leader of term 1.
+    pub(super) fn hang_disk(&self) {
+        let replica = &self.replicas[0];
+        let status = RaftStatus {
+            group: GROUP.into(),
+            term: 1,
+            state: "FOLLOWER".into(),
+            leader_address: Some(replica.address.clone()),
+            unfit: Some("its disk hangs".into()),
+            ..RaftStatus::default()
+        };
+        replica.report(&status, self.is_idempotent);
     }
 
     pub(super) async fn connect(&self, id: i64) -> Socket {
@@ -167,10 +191,6 @@ fn report(replicas: &[Mock], leader: usize, term: u64, informed: &[usize], is_id
             leader_address: Some(replicas[leader].address.clone()),
             ..RaftStatus::default()
         };
-        let response = Command::response(ResponseCode::Success)
-            .with_json(&status)
-            .with_field("quorateGrpcPort", replicas[replica].grpc_port.to_string())
-            .with_field("quorateIdempotentSends", is_idempotent.to_string());
-        replicas[replica].always(RequestCode::GetRaftStatus, Some(response));
+        replicas[replica].report(&status, is_idempotent);
     }
 }

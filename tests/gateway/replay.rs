@@ -14,19 +14,19 @@ use super::Gateway;
 use super::mock::{GROUP, Mock, MockGroup};
 use crate::harness::{COMMIT, Consumer, Outgoing, PATIENCE, Pull, SUSPEND, Socket, next_begin, request};
 
-const SEND_ID: &str = "quorateSendId";
+pub(super) const SEND_ID: &str = "quorateSendId";
 const REPLAY_MS: &str = "quorateReplayMs";
 
-fn send(text: &str) -> Command {
+pub(super) fn send(text: &str) -> Command {
     Outgoing { body: text.as_bytes(), ..Outgoing::default() }.v2()
 }
 
-fn long_poll() -> Command {
+pub(super) fn long_poll() -> Command {
     Pull { sys_flag: SUSPEND | COMMIT, offset: 7, commit: 5, suspend_ms: 60_000, ..Pull::default() }.request()
 }
 
 /// Returns the opaque and the code of the next response.
-async fn response(client: &mut Socket) -> (i32, i32) {
+pub(super) async fn response(client: &mut Socket) -> (i32, i32) {
     let response = client.receive().await.expect("the connection stays open");
     assert!(response.is_response());
     (response.opaque, response.code)

@@ -9,6 +9,7 @@ use quorate::remoting::RequestCode::{
 };
 use quorate::remoting::body::ClusterInfo;
 use quorate::remoting::{Command, ResponseCode};
+use rustix::process::Signal;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -179,4 +180,20 @@ fn invalid_options_are_rejected() {
         let errors = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.code() == Some(1) && errors.contains(expected), "{options:?}: {errors}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_ipv6_client_is_served_also_after_sighup() {
+    if std::net::TcpListener::bind("[::1]:0").is_err() {
+        return println!("SKIPPED: this host has no IPv6");
+    }
+    let mut group = MockGroup::start().await;
+    let gateway = Gateway::start_on("[::1]", &group.namesrv.address, &["--leader-wait-ms", "20000"]);
+    gateway.process.signal(Signal::HUP);
+    let address = gateway.route("T", GROUP).await[&0].clone();
+    assert!(address.starts_with("[::1]:"), "{address}");
+    let mut client = Socket::open(&address).await;
+    client.send(1, request(GetMaxOffset, &[])).await;
+    group.replicas[0].expect(GetMaxOffset).await.succeed();
+    assert_eq!(client.receive().await.unwrap().code, 0);
 }

@@ -16,7 +16,7 @@ use hyper::header::HeaderValue;
 use hyper::http::response::Parts;
 use hyper::{HeaderMap, Response};
 use prost::Message;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 use tonic::body::Body;
 
 use super::client::{Client, Route};
@@ -120,13 +120,17 @@ impl Call {
         let client = Arc::clone(&self.client);
         let client_id = self.head.metadata.client_id().to_owned();
         loop {
+            let is_poll = self.method.is_long_polling();
+            if !is_poll && client.is_cut_off(&client_id) {
+                return Err(self.failure(&client.obstacle(&client_id)));
+            }
             let Ok(route) = timeout_at(self.deadline, client.route(&client_id)).await else {
                 return Err(self.failure(&client.obstacle(&client_id)));
             };
             if !self.prepare(route.choice.target.is_idempotent) {
-                return Err(self.failure("lost its connection to a broker"));
+                return Err(self.failure("changed brokers, and the next one cannot deduplicate the send"));
             }
-            let earlier = self.attempts;
+            let (earlier, deadline, address) = (self.attempts, self.deadline, &route.choice.target.address);
             let result = tokio::select! {
                 biased;
                 result = self.attempt(&route) => {
@@ -134,16 +138,22 @@ impl Call {
                         client.report(&route, error);
                         self.breaks += u8::from(self.attempts > earlier);
                     }
-                    result.ok()
+                    result.map_err(|error| format!("lost its connection to broker {address} ({error})"))
                 }
-                () = client.lost(&route) => None,
+                () = client.lost(&route) => Err(format!("left broker {address}, which is down, unfit or cut off from its group")),
+                () = client.silent(&route, deadline) => Err(format!("cannot reach broker {address}")),
+                // A long poll ends when its client cancels it.
+                () = sleep_until(deadline), if !is_poll => {
+                    let ms = self.arrived.elapsed().as_millis();
+                    Err(format!("timed out after {ms} ms without a response from broker {address}"))
+                }
             };
             match result {
                 // A broker rejects a poll with too little time left, which is the gateway's doing in a replay.
-                Some(held) if self.attempts > 1 && held.code() == Some(Code::IllegalPollingTime) => {
+                Ok(held) if self.attempts > 1 && held.code() == Some(Code::IllegalPollingTime) => {
                     return Ok(no_message());
                 }
-                Some(held) => {
+                Ok(held) => {
                     let is_server_error = matches!(
                         held.code(),
                         Some(Code::InternalError | Code::InternalServerError | Code::ProxyTimeout)
@@ -155,9 +165,9 @@ impl Call {
                         return Ok(held.into_response(client, route));
                     }
                 }
-                None if self.is_replayable() => sleep(FAST_INTERVAL).await,
-                None if self.method.is_long_polling() => return Ok(no_message()),
-                None => return Err(self.failure("lost its connection to a broker")),
+                Err(_) if self.is_replayable() => sleep(FAST_INTERVAL).await,
+                Err(_) if is_poll => return Ok(no_message()),
+                Err(cause) => return Err(self.failure(&cause)),
             }
         }
     }
@@ -265,14 +275,15 @@ impl Held {
     }
 
     fn into_response(self, client: Arc<Client>, route: Route) -> Response<Body> {
+        let chunks: Vec<_> = self.chunks.into_iter().map(|chunk| client.backlog.track(chunk)).collect();
         let rest = match self.rest {
-            Rest::Trailers(None) if self.chunks.is_empty() => {
+            Rest::Trailers(None) if chunks.is_empty() => {
                 return Response::from_parts(self.head, Body::empty());
             }
             Rest::Trailers(trailers) => stream::iter(trailers.map(Frame::trailers)).left_stream(),
             Rest::Unread(chunk, body) => stream_rest(client, route, chunk, body).right_stream(),
         };
-        let frames = stream::iter(self.chunks).map(Frame::data).chain(rest);
+        let frames = stream::iter(chunks).map(Frame::data).chain(rest);
         Response::from_parts(self.head, Body::new(StreamBody::new(frames.map(Ok::<_, Infallible>))))
     }
 }
@@ -288,7 +299,10 @@ fn stream_rest(
         let next = async {
             let chunk = if first.is_some() { first } else { link::read(&mut body).await.ok()? };
             Some(match chunk {
-                Some(chunk) => Frame::data(client.streamed.wait_for(chunk.len()).await.attach(chunk)),
+                Some(chunk) => {
+                    let charge = client.streamed.wait_for(chunk.len()).await;
+                    Frame::data(client.backlog.track(charge.attach(chunk)))
+                }
                 None => Frame::trailers(body.trailers().await.ok()??),
             })
         };
@@ -299,7 +313,10 @@ fn stream_rest(
         };
         let frame = frame.unwrap_or_else(|| {
             client.context.counters.failures.increment();
-            let error = tonic::Status::unavailable("the gateway lost its connection to a broker");
+            let address = &route.choice.target.address;
+            let error = tonic::Status::unavailable(format!(
+                "the gateway lost broker {address} in the middle of a response"
+            ));
             Frame::trailers(frame::trailers(Some(error)))
         });
         let state = frame.is_data().then_some((client, route, None, body));

@@ -8,21 +8,25 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use tracing::debug;
 
+use super::backlog::Backlog;
 use super::link::Link;
 use crate::env::lock;
 use crate::gateway::budget::Account;
 use crate::gateway::context::{Context, GrpcTargets};
 use crate::gateway::directory::Directory;
 use crate::gateway::group::Group;
-use crate::gateway::replicas::{BYPASS_AFTER, GrpcTarget};
+use crate::gateway::replicas::{BYPASS_AFTER, UNREACHABLE_AFTER};
 use crate::gateway::session::{RECONNECT_PAUSE, REQUEST_BYTES_MAX, RESPONSE_BYTES_MAX};
+use crate::gateway::view::GrpcTarget;
 use crate::grpc::Peer;
 
-/// How long a replica is avoided whose gRPC port has been unreachable for [`BYPASS_AFTER`].
-const AVOID_FOR: Duration = Duration::from_secs(10);
+/// The pause between attempts to connect to an avoided replica.
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// A pending call checks its link with a ping at this interval. The calls of one link share their pings.
+const PING_INTERVAL: Duration = Duration::from_millis(750);
 
 type Connecting = Shared<BoxFuture<'static, Result<Arc<Link>, String>>>;
 
@@ -36,6 +40,7 @@ pub(super) struct Client {
     pub(super) held: Arc<Account>,
     /// Responses that only wait for the client. Held ones cannot take their memory, so waiting for it cannot deadlock.
     pub(super) streamed: Arc<Account>,
+    pub(super) backlog: Arc<Backlog>,
     /// By address.
     links: Mutex<HashMap<String, Connecting>>,
     outages: Mutex<HashMap<String, Outage>>,
@@ -46,6 +51,12 @@ struct Outage {
     since: Instant,
     latest: Instant,
     error: String,
+}
+
+impl Outage {
+    fn has_lasted(&self, time: Duration) -> bool {
+        self.latest >= self.since + time
+    }
 }
 
 /// The replica that serves a client.
@@ -63,11 +74,15 @@ pub(super) struct Route {
 
 impl Client {
     pub(super) fn new(context: Arc<Context>, directory: Arc<Directory>, peer: &Peer) -> Self {
+        // A call does not name its group, so each connection has a share of its own.
+        let held = context.response_pool.share().account(RESPONSE_BYTES_MAX);
+        let streamed = held.sibling();
         Self {
             peer: (peer.address(), peer.connection().is_tls()),
-            requests: context.request_pool.account(REQUEST_BYTES_MAX),
-            held: context.response_pool.account(RESPONSE_BYTES_MAX),
-            streamed: context.response_pool.account(RESPONSE_BYTES_MAX),
+            requests: context.request_pool.share().account(REQUEST_BYTES_MAX),
+            backlog: Backlog::new(peer.connection().clone(), [Arc::clone(&held), Arc::clone(&streamed)]),
+            held,
+            streamed,
             links: Mutex::default(),
             outages: Mutex::default(),
             context,
@@ -81,10 +96,9 @@ impl Client {
 
     fn choose_among(&self, targets: &GrpcTargets, client_id: &str) -> Option<Choice> {
         let outages = lock(&self.outages);
-        let is_avoided = |outage: &Outage| {
-            outage.latest >= outage.since + BYPASS_AFTER && outage.latest.elapsed() < AVOID_FOR
-        };
-        choose(targets, client_id, |address| outages.get(address).is_some_and(is_avoided))
+        choose(targets, client_id, |address| {
+            outages.get(address).is_some_and(|outage| outage.has_lasted(BYPASS_AFTER))
+        })
     }
 
     pub(super) fn group(&self, choice: &Choice) -> Option<Arc<Group>> {
@@ -92,8 +106,9 @@ impl Client {
     }
 
     /// Returns a link to the replica that should serve the client. Retries until the caller gives up.
-    pub(super) async fn route(&self, client_id: &str) -> Route {
+    pub(super) async fn route(self: &Arc<Self>, client_id: &str) -> Route {
         loop {
+            self.retry_avoided();
             let choice = self.choose(client_id);
             let address = choice.as_ref().map(|choice| choice.target.address.as_str());
             let connected = async {
@@ -118,6 +133,39 @@ impl Client {
         }
     }
 
+    /// Returns whether the client has failed to connect to its best replica for so long that calls fail at once.
+    pub(super) fn is_cut_off(self: &Arc<Self>, client_id: &str) -> bool {
+        if lock(&self.outages).is_empty() {
+            return false;
+        }
+        let is_certain = |outage: &Outage| {
+            outage.has_lasted(UNREACHABLE_AFTER) && outage.latest.elapsed() < UNREACHABLE_AFTER
+        };
+        let choice = self.choose(client_id);
+        let is_cut_off = choice
+            .is_some_and(|choice| lock(&self.outages).get(&choice.target.address).is_some_and(is_certain));
+        self.retry_avoided();
+        is_cut_off
+    }
+
+    /// Connects to the avoided replicas in the background, so that no call waits for them.
+    fn retry_avoided(self: &Arc<Self>) {
+        if lock(&self.outages).is_empty() {
+            return;
+        }
+        let targets = self.context.grpc_targets.borrow();
+        let mut outages = lock(&self.outages);
+        outages.retain(|address, _| targets.values().flatten().any(|target| target.address == *address));
+        for (address, outage) in outages.iter() {
+            let is_due = outage.has_lasted(BYPASS_AFTER) && outage.latest.elapsed() >= RETRY_PAUSE;
+            if is_due && lock(&self.links).get(address).is_none_or(|link| link.peek().is_some()) {
+                // Only a new link ends an outage.
+                lock(&self.links).remove(address);
+                drop(self.connecting(address));
+            }
+        }
+    }
+
     /// Explains why [`Client::route`] has not returned.
     pub(super) fn obstacle(&self, client_id: &str) -> String {
         let Some(Choice { target: GrpcTarget { address, .. }, .. }) = self.choose(client_id) else {
@@ -130,33 +178,80 @@ impl Client {
         format!("cannot connect to broker {address}: {}", error.as_deref().unwrap_or("timed out"))
     }
 
-    async fn link(&self, choice: &Choice) -> Option<Arc<Link>> {
+    /// Returns `None` if connecting has failed or is slow. A slow attempt continues.
+    async fn link(self: &Arc<Self>, choice: &Choice) -> Option<Arc<Link>> {
         let (address, started) = (&choice.target.address, Instant::now());
-        let connecting = {
-            let mut links = lock(&self.links);
-            if !links.contains_key(address) {
-                let (context, to, peer) = (Arc::clone(&self.context), address.clone(), self.peer);
-                let open = async move {
-                    Link::open(&context, &to, peer).await.map(Arc::new).map_err(|error| error.to_string())
-                };
-                links.insert(address.clone(), open.boxed().shared());
+        match timeout(BYPASS_AFTER, self.connecting(address)).await {
+            Ok(Ok(link)) => return Some(link),
+            Ok(Err(_)) => {}
+            Err(_) => self.record_outage(address, started, "timed out".into()),
+        }
+        self.doubt(choice);
+        None
+    }
+
+    /// Returns the link to an address, and starts to open it if there is none.
+    fn connecting(self: &Arc<Self>, address: &str) -> Connecting {
+        let mut links = lock(&self.links);
+        if let Some(connecting) = links.get(address) {
+            return connecting.clone();
+        }
+        let (context, client, to, peer) =
+            (Arc::clone(&self.context), Arc::downgrade(self), address.to_owned(), self.peer);
+        let open = async move {
+            let started = Instant::now();
+            let result =
+                Link::open(&context, &to, peer).await.map(Arc::new).map_err(|error| error.to_string());
+            match (client.upgrade(), &result) {
+                (Some(client), Ok(_)) => drop(lock(&client.outages).remove(&to)),
+                (Some(client), Err(error)) => {
+                    client.record_outage(&to, started, error.clone());
+                    lock(&client.links).remove(&to);
+                }
+                (None, _) => {}
             }
-            links[address].clone()
+            result
         };
-        match connecting.await {
-            Ok(link) => {
-                lock(&self.outages).remove(address);
-                Some(link)
+        let connecting = open.boxed().shared();
+        links.insert(address.to_owned(), connecting.clone());
+        tokio::spawn(connecting.clone());
+        connecting
+    }
+
+    fn record_outage(&self, address: &str, started: Instant, error: String) {
+        debug!(client = %self.peer.0, broker = ?address, %error, "cannot reach a gRPC port");
+        let mut outages = lock(&self.outages);
+        let since = outages.get(address).map_or(started, |outage| outage.since);
+        outages.insert(address.to_owned(), Outage { since, latest: Instant::now(), error });
+    }
+
+    /// Closes a link that carries not even a ping, and then resolves. Probes use another port, so they may not notice this. If no
+    /// other replica could serve the call, the link has until `deadline`.
+    pub(super) async fn silent(&self, route: &Route, deadline: Instant) {
+        let address = &route.choice.target.address;
+        let has_alternative = || {
+            let targets = self.context.grpc_targets.borrow();
+            let outages = lock(&self.outages);
+            targets.values().flatten().any(|other| {
+                other.address != *address
+                    && !other.standing.is_suspect()
+                    && !outages.contains_key(&other.address)
+            })
+        };
+        loop {
+            sleep(PING_INTERVAL).await;
+            if route.link.last_pong().elapsed() < PING_INTERVAL {
+                continue;
             }
-            Err(error) => {
-                debug!(client = %self.peer.0, broker = ?address, %error, "cannot connect to a gRPC port");
-                lock(&self.links).retain(|_, link| !matches!(link.peek(), Some(Err(_))));
-                let mut outages = lock(&self.outages);
-                let since = outages.get(address).map_or(started, |outage| outage.since);
-                outages.insert(address.clone(), Outage { since, latest: Instant::now(), error });
-                drop(outages);
-                self.doubt(choice);
-                None
+            let pinged = Instant::now();
+            let patience = match has_alternative() {
+                true => BYPASS_AFTER,
+                false => BYPASS_AFTER.max(deadline.saturating_duration_since(pinged + RECONNECT_PAUSE)),
+            };
+            if timeout(patience, route.link.ping()).await.is_err() {
+                self.record_outage(address, pinged, "no response to an HTTP/2 ping".into());
+                self.discard(route);
+                return route.link.close();
             }
         }
     }
@@ -222,7 +317,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
-    use crate::gateway::replicas::Standing::{self, Follower, Leader, SuspectLeader};
+    use crate::gateway::view::Standing::{self, Follower, Leader, SuspectLeader};
 
     /// Returns the addresses that 100 clients choose. The first letter of an address is its group.
     fn chosen(replicas: &[(&str, Standing)], avoided: &str) -> Vec<String> {

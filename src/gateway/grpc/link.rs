@@ -2,6 +2,7 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes};
@@ -9,8 +10,9 @@ use h2::client::{Builder, ResponseFuture, SendRequest};
 use h2::{Ping, PingPong, RecvStream, SendStream};
 use hyper::header::CONTENT_LENGTH;
 use hyper::{Request, Uri};
+use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, timeout};
 use tracing::debug;
 
 use crate::gateway::context::Context;
@@ -48,6 +50,9 @@ impl Head {
 pub(super) struct Link {
     sender: SendRequest<Bytes>,
     task: JoinHandle<()>,
+    ping_now: Arc<Notify>,
+    /// When the replica last responded to a ping.
+    pongs: watch::Receiver<Instant>,
 }
 
 impl Link {
@@ -64,13 +69,34 @@ impl Link {
             .handshake(stream);
         let (sender, mut connection) = handshake.await.map_err(io::Error::other)?;
         let (pings, address) = (connection.ping_pong().expect("taken only here"), address.to_owned());
+        let (ping_now, (pong, pongs)) = (Arc::new(Notify::new()), watch::channel(Instant::now()));
+        let silent = silent(pings, Arc::clone(&ping_now), pong);
         let task = tokio::spawn(async move {
             tokio::select! {
                 result = connection => debug!(broker = ?address, ?result, "a gRPC connection to a broker closed"),
-                () = silent(pings) => debug!(broker = ?address, "a gRPC connection to a broker timed out"),
+                () = silent => debug!(broker = ?address, "a gRPC connection to a broker timed out"),
             }
         });
-        Ok(Self { sender, task })
+        let link = Self { sender, task, ping_now, pongs };
+        // The kernel or a load balancer may have accepted the connection for a replica that does not respond.
+        if link.ping().await { Ok(link) } else { Err(io::Error::other("no response to an HTTP/2 ping")) }
+    }
+
+    /// Waits for the response to a ping. Returns false if the connection ends first.
+    pub(super) async fn ping(&self) -> bool {
+        let mut pongs = self.pongs.clone();
+        pongs.mark_unchanged();
+        self.ping_now.notify_one();
+        pongs.changed().await.is_ok()
+    }
+
+    pub(super) fn last_pong(&self) -> Instant {
+        *self.pongs.borrow()
+    }
+
+    /// Closes the connection, which fails its calls.
+    pub(super) fn close(&self) {
+        self.task.abort();
     }
 
     /// Returns false once the replica has closed the connection or announced its shutdown.
@@ -90,16 +116,17 @@ impl Link {
 
 impl Drop for Link {
     fn drop(&mut self) {
-        self.task.abort();
+        self.close();
     }
 }
 
-async fn silent(mut pings: PingPong) {
+async fn silent(mut pings: PingPong, ping_now: Arc<Notify>, pong: watch::Sender<Instant>) {
     loop {
-        sleep(PING_INTERVAL).await;
+        let _ = timeout(PING_INTERVAL, ping_now.notified()).await;
         if !matches!(timeout(PING_TIMEOUT, pings.ping(Ping::opaque())).await, Ok(Ok(_))) {
             return;
         }
+        pong.send_replace(Instant::now());
     }
 }
 

@@ -3,6 +3,7 @@
 //! Any replica serves any call for the whole cluster, so a `client` connection needs only one healthy replica. It reaches it over
 //! a `link` of its own. When that replica fails, each pending `call` and the `telemetry` stream move to another one.
 
+mod backlog;
 mod call;
 mod client;
 mod link;

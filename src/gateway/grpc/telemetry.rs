@@ -72,7 +72,7 @@ fn read_commands(client: Arc<Client>, reader: Reader) -> BoxStream<'static, Resu
 }
 
 struct Session<'a> {
-    client: &'a Client,
+    client: &'a Arc<Client>,
     head: Head,
     input: Peekable<BoxStream<'static, Result<Incoming, Status>>>,
     settings: Option<Bytes>,
@@ -170,7 +170,7 @@ async fn relay_response(
         buffer.extend_from_slice(&chunk);
         while let Some((_, length)) = link::first_message(&buffer) {
             let message = client.streamed.wait_for(length).await.attach(buffer.split_to(length).freeze());
-            let _ = output.send(Frame::data(message)).await;
+            let _ = output.send(Frame::data(client.backlog.track(message))).await;
         }
         if buffer.is_empty() {
             buffer = BytesMut::new();
@@ -180,7 +180,7 @@ async fn relay_response(
 }
 
 /// Returns a link to another replica once the client's calls go there.
-async fn successor(client: &Client, client_id: &str, current: &Route) -> Route {
+async fn successor(client: &Arc<Client>, client_id: &str, current: &Route) -> Route {
     let mut changes = client.context.grpc_targets.subscribe();
     loop {
         let next = client.route(client_id).await;

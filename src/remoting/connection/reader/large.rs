@@ -13,17 +13,13 @@ use tokio::time::{Instant, timeout};
 
 use super::{End, READ_BYTES_MAX, Reader};
 use crate::model::limits::Exceeded;
-use crate::remoting::budget::{InputBudget, Reservation};
+use crate::remoting::budget::{InputBudget, PROGRESS_BYTES, Reservation, YIELD_AFTER};
 use crate::remoting::connection::{Asked, Service};
 use crate::remoting::{Command, ResponseCode, frame};
 
 /// Frames up to this size bypass the budget, so ordinary requests touch no shared counter and are never rejected.
 pub(super) const SMALL_FRAME_BYTES: usize = 16 << 10;
 
-/// A frame makes progress each time this many more bytes have arrived.
-const PROGRESS_BYTES: usize = 64 << 10;
-/// Time without progress after which a frame gives way to those that wait for the budget.
-const YIELD_AFTER: Duration = Duration::from_millis(500);
 /// Time without progress after which the connection is closed, unless its idle timeout is shorter.
 const CLOSE_AFTER: Duration = Duration::from_secs(30);
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);

@@ -1,4 +1,6 @@
-//! The gateway as a name server: forwards requests and replaces the broker addresses in the responses.
+//! The gateway as a name server: forwards requests, combines the responses and replaces their broker addresses.
+
+mod cache;
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -9,11 +11,13 @@ use tokio::time::Instant;
 
 use super::context::Context;
 use super::directory::Directory;
-use super::replicas::LEADER_ID;
+use super::name_servers::is_success;
+use super::view::LEADER_ID;
 use crate::env::lock;
 use crate::remoting::body::{BrokerData, ClusterInfo, TopicList, TopicRouteData};
 use crate::remoting::json::{self, Style};
 use crate::remoting::{Answer, Client, Command, Connection, RequestCode, ResponseCode, Service, version};
+use cache::{Cache, Lookup};
 
 /// How long a lookup waits for the first contact with its groups.
 const CONTACT_WAIT: Duration = Duration::from_millis(200);
@@ -24,6 +28,7 @@ pub(super) struct Routes {
     directory: Arc<Directory>,
     /// By connection id. Name servers tie a broker's registration to its connection, so each broker gets its own.
     registrants: Arc<Mutex<HashMap<u64, Client>>>,
+    cache: Arc<Mutex<Cache>>,
 }
 
 impl Service for Routes {
@@ -56,7 +61,7 @@ impl Service for Routes {
 
 impl Routes {
     pub(super) fn new(context: Arc<Context>, directory: Arc<Directory>) -> Self {
-        Self { context, directory, registrants: Arc::default() }
+        Self { context, directory, registrants: Arc::default(), cache: Arc::default() }
     }
 
     async fn respond(
@@ -70,55 +75,88 @@ impl Routes {
         request.clear_oneway();
         let (code, name_servers) = (request.request_code(), &self.context.name_servers);
         let client = registrant.as_ref().unwrap_or(name_servers.client(is_tls));
-        let response = match code {
-            _ if registrant.is_some() => name_servers.write(&request, client).await,
+        let is_update = matches!(
+            code,
             Some(
                 Code::PutKvConfig
-                | Code::DeleteKvConfig
-                | Code::WipeWritePermOfBroker
-                | Code::AddWritePermOfBroker
-                | Code::DeleteTopicInNamesrv
-                | Code::RegisterTopicInNamesrv
-                | Code::UpdateNamesrvConfig,
-            ) => name_servers.write(&request, client).await,
-            _ => name_servers.read(&request, client).await,
-        };
-        let response = response.map_err(|error| format!("a name server did not respond: {error}"))?;
-        if response.response_code() != Some(ResponseCode::Success) {
-            return Ok(response);
+                    | Code::DeleteKvConfig
+                    | Code::WipeWritePermOfBroker
+                    | Code::AddWritePermOfBroker
+                    | Code::DeleteTopicInNamesrv
+                    | Code::RegisterTopicInNamesrv
+                    | Code::UpdateNamesrvConfig,
+            )
+        );
+        if is_update || registrant.is_some() {
+            let response = name_servers.write(&request, client).await;
+            return response.map_err(|error| format!("a name server did not respond: {error}"));
+        }
+        let is_cached = matches!(code, Some(Code::GetRouteinfoByTopic | Code::GetBrokerClusterInfo));
+        let lookup = is_cached.then(|| Lookup::new(&request, is_tls));
+        let cached = lookup.as_ref().and_then(|lookup| lock(&self.cache).get(lookup));
+        let (mut responses, lookup) =
+            match (name_servers.read(&request, client, cached.is_some()).await, cached) {
+                (Ok(responses), _) => (responses, lookup),
+                (Err(_), Some(body)) => {
+                    (vec![Command::response(ResponseCode::Success).with_body(body)], None)
+                }
+                (Err(error), None) => return Err(error),
+            };
+        if !is_success(&responses[0]) {
+            lookup.inspect(|lookup| lock(&self.cache).reject(lookup));
+            return Ok(responses.swap_remove(0));
         }
         let body = match code {
             Some(Code::GetRouteinfoByTopic) => {
-                let route = self.route(decode(&response)?, local).await?;
+                let mut route: TopicRouteData = self.directory.merge(&responses)?;
+                if let Some(lookup) = lookup {
+                    lock(&self.cache).insert(lookup, json::to_vec(&route).into());
+                    self.record(&route).await?;
+                }
+                self.rewrite(&mut route, local).await?;
                 let is_standard = request.ext_fields.is_true("acceptStandardJsonOnly")
                     || request.version >= version::V4_9_4;
                 json::to_vec_styled(&route, if is_standard { Style::Standard } else { Style::Compact })
             }
             Some(Code::GetBrokerClusterInfo) => {
-                let mut info: ClusterInfo = decode(&response)?;
-                self.directory.record(info.broker_addr_table.values());
+                let mut info: ClusterInfo = self.directory.merge(&responses)?;
+                if let Some(lookup) = lookup {
+                    lock(&self.cache).insert(lookup, json::to_vec(&info).into());
+                    self.directory.record(info.broker_addr_table.values());
+                }
                 self.replace(info.broker_addr_table.values_mut(), local).await?;
                 json::to_vec(&info)
             }
             Some(Code::GetSystemTopicListFromNs) => {
-                let mut list: TopicList = decode(&response)?;
+                let mut list: TopicList = self.directory.merge(&responses)?;
                 // The list names all groups, and the client asks any one broker for further topics.
                 let mut names = list.topic_list.iter();
                 let address = names.find_map(|name| self.address(name.as_str(), LEADER_ID, local).ok());
                 list.broker_addr = list.broker_addr.and(address);
                 json::to_vec(&list)
             }
-            _ => return Ok(response),
+            Some(
+                Code::GetAllTopicListFromNameserver
+                | Code::GetTopicsByCluster
+                | Code::GetUnitTopicList
+                | Code::GetHasUnitSubTopicList
+                | Code::GetHasUnitSubUnunitTopicList,
+            ) => json::to_vec(&self.directory.merge::<TopicList>(&responses)?),
+            _ => return Ok(responses.swap_remove(0)),
         };
-        Ok(response.with_body(body))
+        Ok(responses.swap_remove(0).with_body(body))
     }
 
-    async fn route(&self, mut route: TopicRouteData, local: IpAddr) -> Result<TopicRouteData, String> {
+    async fn record(&self, route: &TopicRouteData) -> Result<(), String> {
         // Ports depend on the names of all groups, not only on those of this topic.
         if route.broker_datas.iter().any(|data| self.directory.group(&data.broker_name).is_none()) {
             self.directory.refresh().await?;
         }
         self.directory.record(route.broker_datas.iter());
+        Ok(())
+    }
+
+    async fn rewrite(&self, route: &mut TopicRouteData, local: IpAddr) -> Result<(), String> {
         for data in &mut route.broker_datas {
             // A route from during an election has no leader, and a Go producer would keep it for 30 s.
             let view = self.directory.group(&data.broker_name).map(|group| group.view());
@@ -126,8 +164,7 @@ impl Routes {
                 data.broker_addrs.entry(LEADER_ID).or_default();
             }
         }
-        self.replace(route.broker_datas.iter_mut(), local).await?;
-        Ok(route)
+        self.replace(route.broker_datas.iter_mut(), local).await
     }
 
     /// A group that the gateway has never been able to connect to keeps its addresses. Clients may still reach it, and otherwise
@@ -155,8 +192,4 @@ impl Routes {
             port.ok_or_else(|| format!("no free ports for group {name}; widen --ports or set --pin"))?;
         Ok(self.context.advertised.address(local, port))
     }
-}
-
-fn decode<T: serde::de::DeserializeOwned>(response: &Command) -> Result<T, String> {
-    response.json().map_err(|error| format!("invalid response from a name server: {error}"))
 }

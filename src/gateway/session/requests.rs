@@ -1,0 +1,150 @@
+//! The path of a request: from the client to a link, and back as a response or an error.
+
+use std::mem::take;
+
+use tokio::time::Instant;
+
+use super::{Parked, Session};
+use crate::gateway::advertised::replace_store_host;
+use crate::gateway::heartbeats::SUPPORTS_V2;
+use crate::gateway::request::{Request, Written};
+use crate::gateway::socket::{Frame, Socket};
+use crate::gateway::view::Role;
+use crate::remoting::{RequestCode, ResponseCode};
+
+/// Requests keep waiting while a link has more output than this, so that those which time out can still be dropped.
+const OUTPUT_BYTES_MAX: usize = 256 << 10;
+
+impl Session {
+    pub(super) fn accept(&mut self, frame: Frame) {
+        self.context.counters.requests.increment();
+        let request = Request::new(frame, self.next_sequence(), self.context.leader_wait);
+        self.wake_at(request.expiry);
+        if request.code() == Some(RequestCode::UnregisterClient) {
+            let mut copy = request.frame.command.clone();
+            copy.mark_oneway();
+            for link in self.links.iter_mut().filter(|link| link.retired_until.is_some()) {
+                link.socket.push_command(&copy);
+            }
+        }
+        self.waiting.insert(request.sequence, request);
+    }
+
+    /// Writes the waiting requests to the current link.
+    pub(super) fn dispatch(&mut self) {
+        if self.waiting.is_empty() || !self.has_link() {
+            return;
+        }
+        let current = self.links.len() - 1;
+        let mut retired = self.links[..current].iter().flat_map(|link| link.in_flight.values());
+        if retired.any(Request::is_ordered) || self.parked.iter().any(|parked| parked.request.is_ordered()) {
+            return;
+        }
+        while self.links[current].socket.output_bytes() < OUTPUT_BYTES_MAX
+            && let Some((_, mut request)) = self.waiting.pop_first()
+        {
+            let link = &mut self.links[current];
+            let is_registration =
+                matches!(request.code(), Some(RequestCode::HeartBeat | RequestCode::UnregisterClient));
+            let is_replay = request.was_sent();
+            let written = match link.target.role {
+                Role::Promoted | Role::Substitute if is_registration => {
+                    Written::Answered(request.response(ResponseCode::Success))
+                }
+                Role::Substitute if !request.is_for_any_replica() => {
+                    self.fail(&request, &format!("cannot reach the replica with broker id {}", self.id));
+                    continue;
+                }
+                _ => request.write(&mut link.socket, link.is_idempotent.then_some(&self.context.send_ids)),
+            };
+            match written {
+                Written::Pending => {
+                    if is_replay {
+                        self.context.counters.replays.increment();
+                    }
+                    request.term = self.view.term;
+                    link.add(request);
+                }
+                Written::Oneway => {}
+                Written::Unsafe(reason) => {
+                    self.fail(
+                        &request,
+                        &format!("changed brokers, and cannot replay the request because {reason}"),
+                    );
+                }
+                Written::Answered(response) => {
+                    if let Some(client) = self.complete(&request) {
+                        client.push_command(&response);
+                    }
+                }
+            }
+        }
+    }
+
+    pub(super) fn receive(&mut self, link: usize, response: Frame) {
+        let Some(request) = self.links[link].take(response.command.opaque) else { return };
+        let may_be_failover = response.command.response_code() == Some(ResponseCode::ServiceNotAvailable)
+            && self.view.is_raft()
+            && self.view.expects_leader;
+        if may_be_failover && request.is_replayable() {
+            self.parked.push(Parked { request, response, since: Instant::now() });
+            self.group.doubt();
+        } else {
+            self.deliver(&request, response);
+        }
+    }
+
+    pub(super) fn resolve_parked(&mut self, now: Instant) {
+        for Parked { request, response, since } in take(&mut self.parked) {
+            let is_late = now >= request.deadline || !self.view.expects_leader;
+            if request.term != self.view.term && !is_late {
+                self.requeue(request, "found a new leader");
+            } else if is_late || self.group.confirmed_after(since) == Some(request.term) {
+                self.deliver(&request, response);
+            } else {
+                self.parked.push(Parked { request, response, since });
+            }
+        }
+    }
+
+    /// Lets a request wait for its next attempt, or fails it. `cause` ended the previous attempt.
+    pub(super) fn requeue(&mut self, request: Request, cause: &str) {
+        let is_late = Instant::now() >= request.deadline;
+        match request.replay_obstacle().or(is_late.then_some("its time is up")) {
+            Some(reason) => {
+                self.fail(&request, &format!("{cause}, and cannot replay the request because {reason}"))
+            }
+            None => drop(self.waiting.insert(request.sequence, request)),
+        }
+    }
+
+    fn deliver(&mut self, request: &Request, mut response: Frame) {
+        let is_edited = match (request.code(), self.store_host) {
+            (Some(RequestCode::HeartBeat), _) => response.command.ext_fields.remove(SUPPORTS_V2),
+            (Some(code), Some(host)) => replace_store_host(code, &mut response.command, host),
+            _ => false,
+        };
+        let Some(client) = self.complete(request) else { return };
+        if is_edited {
+            client.push_edited(response);
+        } else {
+            client.push(response.bytes);
+        }
+    }
+
+    pub(super) fn fail(&mut self, request: &Request, cause: &str) {
+        self.context.counters.failures.increment();
+        let outcome = if request.was_sent() { "may or may not have been" } else { "was not" };
+        let remark =
+            format!("group {}: the gateway {cause}; the request {outcome} executed; retry", self.group.name);
+        if let (Some(client), Some(error)) = (self.complete(request), request.error(remark)) {
+            client.push_command(&error);
+        }
+    }
+
+    /// Ends a request. Returns the client if it expects a response.
+    fn complete(&mut self, request: &Request) -> Option<&mut Socket> {
+        self.heartbeats.record(&request.frame.command);
+        self.client.as_mut().filter(|_| !request.frame.command.is_oneway())
+    }
+}
