@@ -11,8 +11,8 @@ const ROOT: &str = "/sys/fs/cgroup";
 /// What a process may have.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Limit<'a> {
-    /// A tenth of a processor.
-    Cpu,
+    /// So many percent of a core, at least 2.
+    Cpu(u32),
     /// So many bytes more than it has.
     Memory(u64),
     /// So many bytes a second written to a device, `major:minor`.
@@ -32,7 +32,7 @@ pub(crate) struct Cgroup {
 impl Cgroup {
     pub(crate) fn make(limit: Limit<'_>, name: &str) -> Result<Self> {
         let (old, new) = match limit {
-            Limit::Cpu => ("cpu", "cpu"),
+            Limit::Cpu(_) => ("cpu", "cpu"),
             Limit::Memory(_) => ("memory", "memory"),
             Limit::Writes(..) => ("blkio", "io"),
         };
@@ -51,12 +51,16 @@ impl Cgroup {
         let path = above.join(name);
         fs::create_dir_all(&path).with_context(|| format!("cannot create {}", path.display()))?;
         let (settings, felt): (Vec<(&str, String)>, _) = match (limit, is_old) {
-            (Limit::Cpu, true) => {
-                let settings =
-                    vec![("cpu.cfs_period_us", "50000".into()), ("cpu.cfs_quota_us", "5000".into())];
+            (Limit::Cpu(percent), true) => {
+                let settings = vec![
+                    ("cpu.cfs_period_us", "50000".into()),
+                    ("cpu.cfs_quota_us", (percent * 500).to_string()),
+                ];
                 (settings, ("cpu.stat", "nr_throttled "))
             }
-            (Limit::Cpu, false) => (vec![("cpu.max", "5000 50000".into())], ("cpu.stat", "nr_throttled ")),
+            (Limit::Cpu(percent), false) => {
+                (vec![("cpu.max", format!("{} 50000", percent * 500))], ("cpu.stat", "nr_throttled "))
+            }
             (Limit::Memory(more), true) => {
                 (vec![("memory.limit_in_bytes", more.to_string())], ("memory.failcnt", ""))
             }

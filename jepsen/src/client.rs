@@ -192,7 +192,7 @@ pub(crate) fn encode_properties(properties: &[(&str, String)]) -> String {
     properties.iter().map(|(name, value)| format!("{name}\u{1}{value}\u{2}")).collect()
 }
 
-fn pull_request(topic: &str, queue: u32, offset: u64, subscription: &str) -> Command {
+pub(crate) fn pull_request(topic: &str, queue: u32, offset: u64, subscription: &str) -> Command {
     let (topic, queue) = (Topic::new(topic), queue.cast_signed());
     let offset = i64::try_from(offset).unwrap_or(i64::MAX);
     let header =

@@ -1,10 +1,11 @@
 //! The servers of a run: real `mqnamesrv` and `mqbroker` processes, each on a host of its own.
 
 use std::fs;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
@@ -13,8 +14,8 @@ use quorate::remoting::{self, Client, ClientConfig, RequestCode, json};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::disk::Volume;
-use crate::net::{self, HostId, Net};
+use crate::disk::{self, Volume};
+use crate::net::{self, HostId, Net, dns};
 use crate::pair::Roles;
 use crate::security::{self, signed};
 
@@ -34,6 +35,9 @@ pub(crate) const NAMESRVS: usize = 2;
 pub(crate) const SEGMENT_BYTES: u64 = 1 << 20;
 /// The size of a ConsumeQueue file.
 pub(crate) const QUEUE_FILE_BYTES: u64 = 20_000;
+/// The size of a replica's disk, and that size in a gray failure run, which sends large messages.
+const DISK_BYTES: u64 = 512 << 20;
+const GRAY_DISK_BYTES: u64 = 8 << 30;
 /// A replica that is alive answers within this.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(700);
 /// How long a server may take to start.
@@ -72,6 +76,8 @@ pub(crate) struct Options {
     pub(crate) disks: bool,
     /// Each client host runs a gateway.
     pub(crate) gateways: bool,
+    /// A gray failure run: replicas know each other by host names, which the suite's DNS server resolves.
+    pub(crate) gray: bool,
     /// Brokers serve gRPC.
     pub(crate) grpc: bool,
     /// What is wrong on purpose with the servers: the value of `QUORATE_KNOWN_BAD`.
@@ -88,9 +94,39 @@ pub(crate) struct Cluster {
     /// One for each broker, if there are any.
     pub(crate) volumes: Vec<Volume>,
     pub(crate) net: Net,
+    pub(crate) placement: Placement,
+    pub(crate) zone: Arc<dns::Zone>,
     /// Of a pair.
     pub(crate) roles: Roles,
     client: Client,
+}
+
+/// The host of each replica, which is the one with its number until addresses are swapped. Clones share their state.
+#[derive(Debug, Clone)]
+pub(crate) struct Placement {
+    voters: usize,
+    shift: Arc<AtomicUsize>,
+}
+
+impl Placement {
+    pub(crate) fn new(voters: usize) -> Self {
+        Self { voters, shift: Arc::default() }
+    }
+
+    /// Assigns each voter the host of the next one.
+    pub(crate) fn rotate(&self) {
+        self.shift.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Returns the host of a voter. Any other number stays as it is.
+    pub(crate) fn host(&self, node: usize) -> HostId {
+        if node < self.voters { (node + self.shift.load(Ordering::Relaxed)) % self.voters } else { node }
+    }
+
+    /// The inverse of [`Placement::host`].
+    pub(crate) fn node(&self, host: HostId) -> usize {
+        (0..self.voters).find(|node| self.host(*node) == host).unwrap_or(host)
+    }
 }
 
 /// A server, whether it runs or not.
@@ -222,6 +258,10 @@ impl Cluster {
     /// Makes hosts, disks and name servers, and moves this thread to the observer's host. Brokers are started later.
     pub(crate) fn prepare(folder: &Path, options: Options, seed: u64) -> Result<Self> {
         let hosts = Hosts { nodes: options.nodes };
+        disk::isolate_mounts()?;
+        if options.gray {
+            disk::use_resolver(net::address(hosts.observer()), folder)?;
+        }
         let net = Net::make(&hosts.names(), seed)?;
         fs::create_dir_all(folder.join("logs"))?;
         let server = |name: String, host| Server {
@@ -234,7 +274,11 @@ impl Cluster {
         if options.disks {
             for host in hosts.brokers() {
                 let (image, store) = (folder.join(format!("n{host}.img")), folder.join(format!("n{host}")));
-                volumes.push(Volume::make(image, store)?);
+                volumes.push(Volume::make(
+                    image,
+                    store,
+                    if options.gray { GRAY_DISK_BYTES } else { DISK_BYTES },
+                )?);
             }
         }
         let client_hosts = [hosts.rust(), hosts.java()].into_iter().filter(|_| options.gateways);
@@ -242,6 +286,8 @@ impl Cluster {
             gateways: client_hosts.enumerate().map(|(id, host)| server(format!("g{id}"), host)).collect(),
             brokers: hosts.brokers().map(|host| server(format!("n{host}"), host)).collect(),
             namesrvs: hosts.namesrvs().enumerate().map(|(id, host)| server(format!("s{id}"), host)).collect(),
+            placement: Placement::new(options.nodes),
+            zone: Arc::default(),
             options,
             folder: folder.to_owned(),
             volumes,
@@ -260,16 +306,36 @@ impl Cluster {
         self.brokers.len()
     }
 
+    /// Returns the present address of a replica.
+    pub(crate) fn ip(&self, node: usize) -> Ipv4Addr {
+        net::address(self.placement.host(node))
+    }
+
+    /// Starts the DNS server on the observer's host. It ends with the runtime.
+    pub(crate) async fn start_dns(&self) -> Result<()> {
+        let socket = tokio::net::UdpSocket::bind((net::address(self.hosts().observer()), 53)).await?;
+        self.publish_addresses();
+        let zone = Arc::clone(&self.zone);
+        tokio::spawn(async move { zone.serve(socket).await });
+        Ok(())
+    }
+
+    /// Makes DNS return the present addresses of the replicas.
+    pub(crate) fn publish_addresses(&self) {
+        self.zone.set(Some((0..self.brokers()).map(|node| self.ip(node)).collect()));
+    }
+
     pub(crate) fn broker_address(&self, node: usize) -> String {
-        SocketAddr::from((net::address(node), BROKER_PORT)).to_string()
+        SocketAddr::from((self.ip(node), BROKER_PORT)).to_string()
     }
 
     pub(crate) fn grpc_address(&self, node: usize) -> String {
-        SocketAddr::from((net::address(node), GRPC_PORT)).to_string()
+        SocketAddr::from((self.ip(node), GRPC_PORT)).to_string()
     }
 
     pub(crate) fn raft_address(&self, node: usize) -> String {
-        SocketAddr::from((net::address(node), RAFT_PORT)).to_string()
+        let host = if self.options.gray { dns::name(node) } else { self.ip(node).to_string() };
+        format!("{host}:{RAFT_PORT}")
     }
 
     pub(crate) fn namesrv_address(&self, namesrv: usize) -> String {
@@ -285,6 +351,10 @@ impl Cluster {
     /// Where a replica keeps its data.
     pub(crate) fn store(&self, node: usize) -> PathBuf {
         self.folder.join(format!("n{node}")).join("store")
+    }
+
+    pub(crate) fn broker_log(&self, node: usize) -> &Path {
+        &self.brokers[node].log
     }
 
     pub(crate) fn logs(&self) -> impl Iterator<Item = (&str, &Path)> {
@@ -332,7 +402,7 @@ impl Cluster {
     /// Starts a replica, and waits until it serves.
     pub(crate) async fn start_broker(&self, node: usize) -> Result<()> {
         // Not for the programs in front of it, which would take the process's place with libfiu.
-        let mut command = self.net.command(node, "env");
+        let mut command = self.net.command(self.placement.host(node), "env");
         let mut libraries = Vec::new();
         if self.options.clocks {
             libraries.push(FAKETIME);
@@ -352,7 +422,7 @@ impl Cluster {
         }
         command.arg(self.options.programs.join("mqbroker"));
         self.sabotage(&mut command);
-        let host = net::address(node);
+        let host = self.ip(node);
         command
             .args(["-n", &self.namesrv_addresses()])
             .args([
@@ -490,6 +560,13 @@ impl Cluster {
         json::from_slice(&answer.body.to_bytes()).ok()
     }
 
+    /// Returns the cause for which a replica reports that it is unfit to lead.
+    pub(crate) async fn unfit(&self, node: usize) -> Option<String> {
+        let answer = self.ask_soon(node, remoting::Command::request(RequestCode::GetRaftStatus)).await?;
+        let status: serde_json::Value = json::from_slice(&answer.body.to_bytes()).ok()?;
+        status["unfit"].as_str().filter(|cause| !cause.is_empty()).map(str::to_owned)
+    }
+
     /// Asks a broker something that one that is well answers at once.
     pub(crate) async fn ask_soon(
         &self,
@@ -611,4 +688,17 @@ pub(crate) fn printed_since(log: &Path, from: u64) -> String {
     let bytes = fs::read(log).unwrap_or_default();
     let from = usize::try_from(from).unwrap_or(usize::MAX).min(bytes.len());
     String::from_utf8_lossy(&bytes[from..]).into_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_swap_moves_only_the_voters() {
+        let placement = Placement::new(3);
+        placement.clone().rotate();
+        assert_eq!([0, 1, 2, 3].map(|node| placement.host(node)), [1, 2, 0, 3]);
+        assert_eq!([1, 2, 0, 3].map(|host| placement.node(host)), [0, 1, 2, 3]);
+    }
 }

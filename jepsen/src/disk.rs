@@ -10,9 +10,6 @@ use anyhow::{Context as _, Result, bail, ensure};
 
 use crate::sys;
 
-/// Size of a disk. Sparse: only what is written takes room.
-const SIZE: u64 = 512 << 20;
-
 /// A disk. Unmounted when dropped; the image stays.
 #[derive(Debug)]
 pub(crate) struct Volume {
@@ -21,14 +18,14 @@ pub(crate) struct Volume {
 }
 
 impl Volume {
-    /// Makes a disk and mounts it.
-    pub(crate) fn make(image: PathBuf, mount_point: PathBuf) -> Result<Self> {
+    /// Makes a disk of `size` bytes and mounts it. The image is sparse.
+    pub(crate) fn make(image: PathBuf, mount_point: PathBuf, size: u64) -> Result<Self> {
         fs::create_dir_all(&mount_point)?;
         let file = fs::File::create(&image)?;
-        file.set_len(SIZE)?;
+        file.set_len(size)?;
         drop(file);
         let path = image.display().to_string();
-        run("mkfs.ext4", &["-q", "-F", "-m", "0", "-E", "nodiscard", &path])?;
+        run("mkfs.ext4", &["-q", "-F", "-m", "0", "-N", "32768", "-E", "nodiscard", &path])?;
         let volume = Self { image, mount_point };
         volume.mount()?;
         Ok(volume)
@@ -136,23 +133,27 @@ impl Drop for Volume {
     }
 }
 
-/// Locks a results directory until the returned file is dropped, and unmounts what a killed run left below it.
-pub(crate) fn claim_results(results: &Path) -> Result<fs::File> {
-    let lock = fs::File::open(results)?;
-    lock.try_lock().with_context(|| {
-        format!("another run is using {}; choose another directory with --results", results.display())
-    })?;
-    unmount_leftovers(&results.canonicalize()?);
-    Ok(lock)
+/// Makes the mounts of this thread and its children private: concurrent runs do not see them, and they end with the run.
+pub(crate) fn isolate_mounts() -> Result<()> {
+    sys::unshare_mounts().context("cannot create a mount namespace")?;
+    run("mount", &["--make-rprivate", "/"])
 }
 
-fn unmount_leftovers(below: &Path) {
-    let mounts = fs::read_to_string("/proc/mounts").unwrap_or_default();
-    for mount_point in mounts.lines().filter_map(|line| line.split(' ').nth(1)) {
-        if Path::new(mount_point).starts_with(below) {
-            let _ = run("umount", &["-l", mount_point]);
-        }
+/// Makes `server` the only source of host names. Requires [`isolate_mounts`].
+pub(crate) fn use_resolver(server: std::net::Ipv4Addr, folder: &Path) -> Result<()> {
+    let files = [
+        ("resolv.conf", format!("nameserver {server}\nsearch .\n")),
+        ("nsswitch.conf", "hosts: files dns\n".to_owned()),
+    ];
+    for (name, content) in files {
+        fs::write(folder.join(name), content)?;
+        run("mount", &["--bind", &text(&folder.join(name)), &format!("/etc/{name}")])?;
     }
+    // The C library prefers the host's cache daemon to both files.
+    if Path::new("/run/nscd").exists() {
+        run("mount", &["-t", "tmpfs", "tmpfs", "/run/nscd"])?;
+    }
+    Ok(())
 }
 
 /// What is done to the files of a replica that does not run.
@@ -288,14 +289,6 @@ mod tests {
             assert!(error.to_string().ends_with("is not mounted"), "{error}");
         }
         drop(volume);
-        fs::remove_dir(path).unwrap();
-    }
-
-    #[test]
-    fn two_runs_cannot_share_a_results_directory() {
-        let path = directory("results");
-        let _first = claim_results(&path).unwrap();
-        assert!(claim_results(&path).unwrap_err().to_string().starts_with("another run"));
         fs::remove_dir(path).unwrap();
     }
 }

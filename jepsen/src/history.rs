@@ -136,6 +136,8 @@ pub(crate) enum Workload {
     GrpcFifo,
     /// A gRPC producer of transactions.
     GrpcTransactions,
+    /// The client of a gray failure run, whose gaps are measured.
+    Liveness,
     /// Not a workload: the faults.
     Nemesis,
 }
@@ -162,11 +164,12 @@ impl Workload {
             Self::Grpc => "grpc",
             Self::GrpcFifo => "grpc-fifo",
             Self::GrpcTransactions => "grpc-transactions",
+            Self::Liveness => "liveness",
             Self::Nemesis => "nemesis",
         }
     }
 
-    /// All that clients do.
+    /// The workloads that `--only` can choose.
     pub(crate) fn all() -> impl Iterator<Item = Self> {
         Self::BASE.into_iter().chain(Self::FEATURES).chain(Self::GRPC)
     }

@@ -42,7 +42,7 @@ use crate::run::{Outcome, Spec, Tools, Verdict};
 struct Cli {
     #[command(subcommand)]
     command: Mode,
-    /// Directory that contains mqbroker, mqnamesrv and, for gateway-kill, quorate
+    /// Directory that contains mqbroker, mqnamesrv and, for runs with gateways, quorate
     #[arg(long, global = true, default_value = "target/release")]
     programs: PathBuf,
     /// Directory for results, one subdirectory per run
@@ -52,10 +52,18 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Mode {
-    /// Run eight short scenarios (about 13 minutes)
+    /// Run nine short scenarios (about 14 minutes)
     Quick(Choice),
-    /// Run every fault group with 3 and 5 replicas and in master-slave mode (about 4.5 hours)
+    /// Run every fault group with 3 and 5 replicas and in master-slave mode (about 5 hours)
     Nightly(Choice),
+    /// Check that a client of the gateway is served within 5 s under each gray failure (about 5 minutes)
+    Gray {
+        #[command(flatten)]
+        choice: Choice,
+        /// Start further runs with consecutive seeds until faults have been injected for this many minutes
+        #[arg(long, default_value_t = 0)]
+        minutes: u64,
+    },
     /// Run 10-minute scenarios with consecutive seeds; resumes if restarted with the same --seed and commit
     Soak {
         #[command(flatten)]
@@ -77,7 +85,7 @@ enum Mode {
         #[arg(value_name = "BUG")]
         mistakes: Vec<String>,
     },
-    /// Update the result tables in docs/chaos-testing.md from the runs in --results
+    /// Update the result tables in docs/chaos-testing.md and docs/failover.md from the runs in --results
     Table,
 }
 
@@ -89,8 +97,13 @@ impl Mode {
             | Self::Nightly(choice)
             | Self::Soak { choice, .. }
             | Self::KnownBad { choice, .. } => choice.classic,
-            Self::Replay { .. } | Self::Table => false,
+            Self::Gray { .. } | Self::Replay { .. } | Self::Table => false,
         }
+    }
+
+    /// Whether a run can have Java or gRPC clients.
+    fn needs_java(&self) -> bool {
+        !self.is_classic() && !matches!(self, Self::Gray { choice, .. } if choice.only.is_empty())
     }
 }
 
@@ -130,11 +143,11 @@ fn main() -> Result<ExitCode> {
         return Ok(ExitCode::SUCCESS);
     }
     std::fs::create_dir_all(&cli.results)?;
-    let _results = disk::claim_results(&cli.results)?;
-    let tools = tools(&cli.programs, cli.command.is_classic())?;
+    let tools = tools(&cli.programs, &cli.command)?;
     let good = match cli.command {
         Mode::Quick(choice) => run_all(scenarios::quick(&choice_of(&choice)?), &cli.results, &tools)?,
         Mode::Nightly(choice) => run_all(scenarios::nightly(&choice_of(&choice)?), &cli.results, &tools)?,
+        Mode::Gray { choice, minutes } => gray(&gray_choice_of(&choice)?, minutes, &cli.results, &tools)?,
         Mode::Soak { choice, minutes } => soak(&choice_of(&choice)?, minutes, &cli.results, &tools)?,
         Mode::Replay { run } => replay(&run, &cli.results, &tools)?,
         Mode::KnownBad { choice, mistakes } => {
@@ -145,7 +158,8 @@ fn main() -> Result<ExitCode> {
     Ok(if good { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-fn choice_of(choice: &Choice) -> Result<scenarios::Choice> {
+/// Parses the options of a command that can inject the faults `known`.
+fn parse_choice(choice: &Choice, known: &[Kind]) -> Result<scenarios::Choice> {
     ensure!(matches!(choice.nodes, 3 | 5), "--nodes must be 3 or 5, got {}", choice.nodes);
     let workloads = choice.only.iter().map(|name| {
         Workload::parse(name).with_context(|| {
@@ -156,11 +170,13 @@ fn choice_of(choice: &Choice) -> Result<scenarios::Choice> {
         })
     });
     let kinds = choice.nemesis.iter().map(|name| {
-        let all: Vec<_> = Kind::ALL.into_iter().map(Kind::name).collect();
-        Kind::parse(name)
-            .with_context(|| format!("--nemesis: unknown fault {name:?} (known: {})", all.join(", ")))
+        let all: Vec<_> = known.iter().map(|kind| kind.name()).collect();
+        let kind = Kind::parse(name).filter(|kind| known.contains(kind));
+        kind.with_context(|| {
+            format!("--nemesis: this command has no fault {name:?} (known: {})", all.join(", "))
+        })
     });
-    let choice = scenarios::Choice {
+    Ok(scenarios::Choice {
         setup: if choice.classic { Setup::Pair } else { Setup::Group },
         seed: choice.seed.unwrap_or_else(|| fastrand::u64(..1_000_000_000)),
         workloads: workloads.collect::<Result<_>>()?,
@@ -169,7 +185,16 @@ fn choice_of(choice: &Choice) -> Result<scenarios::Choice> {
         nodes: choice.nodes,
         seconds: choice.seconds,
         pace_ms: choice.pace,
-    };
+    })
+}
+
+fn gray_choice_of(choice: &Choice) -> Result<scenarios::Choice> {
+    ensure!(!choice.classic, "gray needs a Raft group; remove --classic");
+    parse_choice(choice, &Kind::gray())
+}
+
+fn choice_of(choice: &Choice) -> Result<scenarios::Choice> {
+    let choice = parse_choice(choice, &Kind::ALL)?;
     for kind in &choice.kinds {
         ensure!(
             choice.fits(*kind),
@@ -181,7 +206,7 @@ fn choice_of(choice: &Choice) -> Result<scenarios::Choice> {
     Ok(choice)
 }
 
-fn tools(programs: &std::path::Path, is_classic: bool) -> Result<Tools> {
+fn tools(programs: &std::path::Path, mode: &Mode) -> Result<Tools> {
     for program in ["mqbroker", "mqnamesrv"] {
         ensure!(
             programs.join(program).exists(),
@@ -194,10 +219,8 @@ fn tools(programs: &std::path::Path, is_classic: bool) -> Result<Tools> {
     }
     let commit = std::process::Command::new("git").args(["describe", "--always", "--dirty"]).output()?;
     let worker = PathBuf::from("jepsen/java-worker");
-    let (java, porcupine) = match is_classic {
-        true => (None, PathBuf::new()),
-        false => (Some(workload::queue::build(&worker)?), build_porcupine()?),
-    };
+    let java = mode.needs_java().then(|| workload::queue::build(&worker)).transpose()?;
+    let porcupine = if mode.is_classic() { PathBuf::new() } else { build_porcupine()? };
     Ok(Tools {
         programs: programs.canonicalize()?,
         java,
@@ -235,21 +258,22 @@ fn run_one(
     tools: &Tools,
 ) -> Result<Outcome> {
     let mut folder = results.join(format!("{}-{}", spec.name, spec.seed));
-    for again in 2.. {
-        if !folder.exists() {
-            break;
+    let mut again = 1;
+    loop {
+        again += 1;
+        // Creating the directory claims it, also against a concurrent run.
+        match std::fs::create_dir(&folder) {
+            Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => {}
+            created => break created.with_context(|| format!("cannot create {}", folder.display()))?,
         }
         folder = results.join(format!("{}-{}-{again}", spec.name, spec.seed));
     }
-    std::fs::create_dir_all(&folder)?;
     let folder = folder.canonicalize()?;
-    println!(
-        "== {} seed {}: {} s of faults, {} nodes",
-        spec.name,
-        spec.seed,
-        spec.length_ms / 1000,
-        spec.nodes
-    );
+    let length = match spec.length_ms / 1000 {
+        0 => "each fault once".to_owned(),
+        seconds => format!("{seconds} s of faults"),
+    };
+    println!("== {} seed {}: {length}, {} nodes", spec.name, spec.seed, spec.nodes);
     let outcome = run::run(spec, plan, &folder, tools)?;
     print(&outcome);
     Ok(outcome)
@@ -280,6 +304,10 @@ fn summary(outcomes: &[Outcome]) -> bool {
     let count = |verdict: Verdict| outcomes.iter().filter(|outcome| outcome.verdict == verdict).count();
     let acknowledged: usize = outcomes.iter().map(|outcome| outcome.acknowledged).sum();
     let faults: usize = outcomes.iter().map(Outcome::effective_faults).sum();
+    let gaps: Vec<_> = outcomes.iter().flat_map(|outcome| outcome.gaps.iter().copied()).collect();
+    if !gaps.is_empty() {
+        print!("{}", table::of_gaps(&gaps));
+    }
     println!(
         "== {} passed, {} failed, {} unknown; {acknowledged} acknowledged operations, {faults} faults",
         count(Verdict::Pass),
@@ -287,6 +315,17 @@ fn summary(outcomes: &[Outcome]) -> bool {
         count(Verdict::Unknown)
     );
     count(Verdict::Pass) == outcomes.len()
+}
+
+fn gray(choice: &scenarios::Choice, minutes: u64, results: &std::path::Path, tools: &Tools) -> Result<bool> {
+    let mut outcomes = Vec::new();
+    for number in 0.. {
+        outcomes.push(run_one(&scenarios::gray(choice, number), None, results, tools)?);
+        if outcomes.iter().map(|outcome| outcome.seconds).sum::<f64>() >= (minutes * 60) as f64 {
+            break;
+        }
+    }
+    Ok(summary(&outcomes))
 }
 
 /// What was done stands in the results: a start with the same seed, on the same commit, goes on behind it.

@@ -75,9 +75,28 @@ pub(crate) enum Kind {
     Promote,
     // Load.
     Segments,
+    // Only in gray failure runs.
+    /// Idle client connections exceed a low open file limit.
+    IdleConnections,
+    /// The open file limit is below the number of open files.
+    NoFiles,
+    /// The leader has a CPU limit.
+    SlowLeader,
+    /// All replicas have the same CPU limit, and receive many large messages.
+    SlowGroup,
+    RefuseClients,
+    /// The leader is isolated from clients, gateways and name servers.
+    FromOutside,
+    NoDnsKill,
+    NoDnsTransfer,
+    StaleDnsKill,
+    StaleDnsTransfer,
+    SwappedAddresses,
+    StalledConsumers,
 }
 
 impl Kind {
+    /// The faults of runs in which faults overlap.
     pub(crate) const ALL: [Self; 49] = [
         Self::Kill,
         Self::Stop,
@@ -132,6 +151,33 @@ impl Kind {
         Self::Promote,
     ];
 
+    /// The faults of gray failure runs, with their rows in the table of gaps.
+    pub(crate) const GRAY: [(Self, &str); 19] = [
+        (Self::Kill, "Leader killed"),
+        (Self::Pause, "Leader frozen"),
+        (Self::HungDisk, "Leader's disk hangs"),
+        (Self::IoError, "Leader's disk fails"),
+        (Self::IdleConnections, "Idle connections exceed the leader's open file limit"),
+        (Self::NoFiles, "Leader cannot open any file"),
+        (Self::Memory, "Leader out of memory"),
+        (Self::SlowLeader, "Leader limited to 2 to 10% of a core"),
+        (Self::SlowGroup, "Every replica limited to 20% of a core, with large messages"),
+        (Self::FromClients, "Packets between gateway and leader dropped"),
+        (Self::RefuseClients, "Connections between gateway and leader reset"),
+        (Self::FromNamesrvs, "Leader isolated from the name servers"),
+        (Self::FromOutside, "Leader isolated from clients, gateways and name servers"),
+        (Self::NoDnsKill, "DNS down, leader killed"),
+        (Self::NoDnsTransfer, "DNS down, leadership transferred"),
+        (Self::StaleDnsKill, "DNS stale, leader killed"),
+        (Self::StaleDnsTransfer, "DNS stale, leadership transferred"),
+        (Self::SwappedAddresses, "Replicas restart at each other's addresses; gap after the DNS update"),
+        (Self::StalledConsumers, "Other consumers of the gateway stop reading"),
+    ];
+
+    pub(crate) fn gray() -> Vec<Self> {
+        Self::GRAY.map(|(kind, _)| kind).to_vec()
+    }
+
     /// Whether it can hit a master and its slave.
     pub(crate) fn fits_pair(self) -> bool {
         use Kind::*;
@@ -171,7 +217,7 @@ impl Kind {
     }
 
     pub(crate) fn parse(text: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|kind| kind.name() == text)
+        Self::ALL.into_iter().chain(Self::gray()).find(|kind| kind.name() == text)
     }
 
     /// Whether it needs replicas with disks of their own.
@@ -340,9 +386,58 @@ pub(crate) fn draw(kinds: &[Kind], length_ms: u64, seed: u64) -> Vec<Fault> {
     faults
 }
 
+/// Draws gray failures: they hit the leader, do not overlap, and last at least twice the liveness deadline. Each kind has a
+/// turn, however short the time is. The start times are estimates, because each fault waits for a healthy group.
+pub(crate) fn draw_gray(kinds: &[Kind], length_ms: u64, seed: u64) -> Vec<Fault> {
+    const RECOVERY_MS: u64 = 2_000;
+    let mut random = fastrand::Rng::with_seed(seed);
+    let (mut kinds, mut faults, mut at_ms) = (kinds.to_vec(), Vec::new(), 0);
+    while !kinds.is_empty() {
+        random.shuffle(&mut kinds);
+        for kind in kinds.iter().copied() {
+            let for_ms = random.u64(10_000..=12_000);
+            if faults.len() >= kinds.len() && at_ms + for_ms > length_ms {
+                return faults;
+            }
+            let target = match kind {
+                Kind::SlowGroup | Kind::SwappedAddresses => Target::All,
+                Kind::StalledConsumers => Target::Any,
+                _ => Target::Leader,
+            };
+            faults.push(Fault { at_ms, for_ms, kind, target, seed: random.u64(..) });
+            at_ms += for_ms + RECOVERY_MS;
+        }
+    }
+    faults
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::checker::liveness::DEADLINE;
+
+    #[test]
+    fn gray_failures_outlast_the_deadline_and_do_not_overlap() {
+        let faults = draw_gray(&Kind::gray(), 600_000, 7);
+        assert_eq!(faults, draw_gray(&Kind::gray(), 600_000, 7));
+        assert_ne!(faults, draw_gray(&Kind::gray(), 600_000, 8));
+        assert!(faults.iter().all(|fault| u128::from(fault.for_ms) >= 2 * DEADLINE.as_millis()));
+        assert!(faults.windows(2).all(|pair| pair[0].at_ms + pair[0].for_ms < pair[1].at_ms));
+        let last = faults.last().unwrap();
+        assert!((585_000..=600_000).contains(&(last.at_ms + last.for_ms)));
+        assert!(faults.iter().all(|fault| fault.kind != Kind::Kill || fault.target == Target::Leader));
+    }
+
+    #[test]
+    fn the_shortest_gray_plan_has_each_kind_once() {
+        let faults = draw_gray(&Kind::gray(), 0, 1);
+        assert_eq!(faults.len(), Kind::GRAY.len());
+        for kind in Kind::gray() {
+            assert_eq!(Kind::parse(&kind.name()), Some(kind));
+            assert!(faults.iter().any(|fault| fault.kind == kind), "{kind:?}");
+        }
+        assert_eq!(draw_gray(&[], 60_000, 1), []);
+    }
 
     #[test]
     fn a_seed_gives_the_same_faults_and_each_kind_has_a_name() {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -24,10 +25,14 @@ use crate::plan::{self, Fault, Kind};
 use crate::report::{self, Picture};
 use crate::stalls::{self, Stalls};
 use crate::sys;
-use crate::workload::{Context, Servers, grpc, log, queue, register, routes as route_watch};
+use crate::workload::{
+    Context, Servers, grpc, join, liveness, log, on_host, queue, register, routes as route_watch,
+};
 
 /// How often the observer asks each replica.
 const SAMPLE_PACE: Duration = Duration::from_millis(50);
+/// By this factor the observer and all clients but `liveness` are slower in a gray failure run, to leave the CPU idle.
+const GRAY_SLOWDOWN: u32 = 8;
 /// Time without faults before and after the plan.
 const QUIET: Duration = Duration::from_secs(4);
 /// Changes of the leader in ten minutes of light loss.
@@ -65,6 +70,15 @@ pub(crate) struct Spec {
 }
 
 impl Spec {
+    /// Whether the run injects gray failures and checks liveness.
+    pub(crate) fn is_gray(&self) -> bool {
+        self.workloads.contains(&Workload::Liveness)
+    }
+
+    fn slowdown(&self) -> u32 {
+        if self.is_gray() { GRAY_SLOWDOWN } else { 1 }
+    }
+
     /// Returns what Java clients do in this run.
     fn parts(&self) -> impl Iterator<Item = queue::Part> {
         queue::PARTS.into_iter().filter(|part| self.workloads.contains(&part.workload))
@@ -116,6 +130,8 @@ pub(crate) struct Outcome {
     pub(crate) counts: BTreeMap<&'static str, serde_json::Value>,
     pub(crate) windows: Vec<Window>,
     pub(crate) recoveries: Vec<(Kind, f64)>,
+    /// The `liveness` client's longest gap for each fault, in seconds.
+    pub(crate) gaps: Vec<(Kind, f64)>,
     pub(crate) leader_changes: usize,
     /// Longest time in seconds in which nobody was acknowledged although a majority was well.
     pub(crate) longest_stall: f64,
@@ -145,7 +161,8 @@ pub(crate) struct Tools {
 /// Runs; everything goes into `folder`.
 pub(crate) fn run(spec: &Spec, plan: Option<Vec<Fault>>, folder: &Path, tools: &Tools) -> Result<Outcome> {
     fs::create_dir_all(folder)?;
-    let plan = plan.unwrap_or_else(|| plan::draw(&spec.kinds, spec.length_ms, spec.seed));
+    let draw = if spec.is_gray() { plan::draw_gray } else { plan::draw };
+    let plan = plan.unwrap_or_else(|| draw(&spec.kinds, spec.length_ms, spec.seed));
     fs::write(folder.join("spec.json"), serde_json::to_vec_pretty(spec)?)?;
     fs::write(folder.join("plan.json"), serde_json::to_vec_pretty(&plan)?)?;
     crate::security::set_enabled(spec.secure);
@@ -161,7 +178,8 @@ pub(crate) fn run(spec: &Spec, plan: Option<Vec<Fault>>, folder: &Path, tools: &
                 expiry: plan.iter().any(|fault| fault.kind == Kind::RetentionClock),
                 fiu: plan.iter().any(|fault| fault.kind == Kind::SyncError),
                 disks: plan.iter().any(|fault| fault.kind.needs_disks()),
-                gateways: plan.iter().any(|fault| fault.kind == Kind::GatewayKill),
+                gray: spec.is_gray(),
+                gateways: spec.is_gray() || plan.iter().any(|fault| fault.kind == Kind::GatewayKill),
                 grpc: spec.grpc_parts().next().is_some(),
                 known_bad: spec.known_bad.clone(),
             };
@@ -199,16 +217,23 @@ fn remove_data(folder: &Path) {
 struct Clients {
     thread: JoinHandle<Result<()>>,
     stop: watch::Sender<bool>,
+    /// See [`liveness::run`].
+    pulls_large: Arc<AtomicBool>,
 }
 
 impl Clients {
     fn start(spec: &Spec, namespace: String, histories: &Arc<Histories>, servers: &Arc<Servers>) -> Self {
         let (stop, stopping) = watch::channel(false);
-        let context =
-            Context { histories: Arc::clone(histories), servers: Arc::clone(servers), stop: stopping };
-        let spec = spec.clone();
-        let thread = on_host(namespace, async move || run_clients(&spec, &context).await);
-        Self { thread, stop }
+        let context = Context {
+            histories: Arc::clone(histories),
+            servers: Arc::clone(servers),
+            stop: stopping,
+            slowdown: spec.slowdown(),
+        };
+        let pulls_large = Arc::new(AtomicBool::new(false));
+        let (spec, large) = (spec.clone(), Arc::clone(&pulls_large));
+        let thread = on_host(namespace, async move || run_clients(&spec, &context, &large).await);
+        Self { thread, stop, pulls_large }
     }
 
     async fn stop(self) -> Result<()> {
@@ -217,21 +242,7 @@ impl Clients {
     }
 }
 
-/// Runs clients in a new thread, in the network namespace of their host.
-fn on_host(namespace: String, clients: impl AsyncFnOnce() + Send + 'static) -> JoinHandle<Result<()>> {
-    std::thread::spawn(move || {
-        sys::enter_namespace(&namespace)?;
-        tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(clients());
-        Ok(())
-    })
-}
-
-async fn join(thread: JoinHandle<Result<()>>) -> Result<()> {
-    let joined = tokio::task::spawn_blocking(move || thread.join()).await?;
-    joined.map_err(|_| anyhow::anyhow!("a client panicked"))?
-}
-
-async fn run_clients(spec: &Spec, context: &Context) {
+async fn run_clients(spec: &Spec, context: &Context, pulls_large: &Arc<AtomicBool>) {
     let local = tokio::task::LocalSet::new();
     for workload in &spec.workloads {
         match workload {
@@ -257,6 +268,9 @@ async fn run_clients(spec: &Spec, context: &Context) {
                     local.spawn_local(route_watch::watch(context.clone(), namesrv));
                 }
             }
+            Workload::Liveness => {
+                local.spawn_local(liveness::run(context.clone(), Arc::clone(pulls_large)));
+            }
             // These run beyond the end of the faults, in `carry_out`.
             Workload::Queue
             | Workload::Transactions
@@ -281,6 +295,9 @@ async fn carry_out(
     for node in 0..cluster.brokers() {
         cluster.set_clock(node, "+0")?;
     }
+    if spec.is_gray() {
+        cluster.start_dns().await?;
+    }
     for namesrv in 0..NAMESRVS {
         cluster.start_namesrv(namesrv).await?;
     }
@@ -300,6 +317,7 @@ async fn carry_out(
     let histories = Arc::new(Histories::new());
     let servers = Arc::new(Servers {
         setup: spec.setup,
+        placement: cluster.placement.clone(),
         brokers: (0..spec.nodes).map(|node| cluster.broker_address(node)).collect(),
         spares: (spec.nodes..cluster.brokers()).map(|node| cluster.broker_address(node)).collect(),
         namesrvs: (0..NAMESRVS).map(|namesrv| cluster.namesrv_address(namesrv)).collect(),
@@ -314,7 +332,12 @@ async fn carry_out(
     let (stop_java, java_stopping) = watch::channel(false);
     let (ended, ending) = watch::channel(false);
     let (drained, draining) = watch::channel(false);
-    let context = Context { histories: Arc::clone(&histories), servers, stop: java_stopping };
+    let context = Context {
+        histories: Arc::clone(&histories),
+        servers,
+        stop: java_stopping,
+        slowdown: spec.slowdown(),
+    };
     let mut workers = tokio::task::JoinSet::new();
     if let Some(class_path) = &tools.java {
         let java = queue::Java {
@@ -342,12 +365,21 @@ async fn carry_out(
     };
     let cluster = Arc::new(cluster);
     let samples = Arc::new(Mutex::new(Vec::new()));
-    let observer = tokio::spawn(observe(Arc::clone(&cluster), Arc::clone(&histories), Arc::clone(&samples)));
+    let observer = tokio::spawn(observe(
+        Arc::clone(&cluster),
+        Arc::clone(&histories),
+        Arc::clone(&samples),
+        SAMPLE_PACE * spec.slowdown(),
+    ));
 
     tokio::time::sleep(QUIET).await;
     let disk = stalls::Watch::start(folder, Arc::clone(&histories));
     let from = histories.now();
-    let nemesis = Arc::new(Nemesis::new(Arc::clone(&cluster), Arc::clone(&histories)));
+    let nemesis = Arc::new(Nemesis::new(
+        Arc::clone(&cluster),
+        Arc::clone(&histories),
+        Arc::clone(&clients.pulls_large),
+    ));
     nemesis.run(plan).await;
     nemesis.heal().await;
     // A master and its slave each apply retention alone.
@@ -356,10 +388,15 @@ async fn carry_out(
     let mut findings = Findings::default();
     // What is broken already needs no patience.
     let limit = if nemesis.result().1.is_empty() { HEALTH_LIMIT } else { Duration::from_secs(20) };
-    let healthy = cluster.healthy(limit).await;
+    let healthy = tokio::select! {
+        healthy = cluster.healthy(limit) => healthy,
+        () = nemesis.leaderless() => Err(anyhow::anyhow!("all replicas respond, but they elect no leader")),
+    };
+    // Without a leader, nothing pending can complete and the final state is unknown.
+    let has_leader = healthy.is_ok() || cluster.leader_now().await.is_some();
     if let Err(error) = &healthy {
-        let statuses = serde_json::to_string(&cluster.statuses().await)?;
-        findings.add("does not recover", format!("{error:#}; replica status: {statuses}"));
+        let anomaly = if has_leader { "does not recover" } else { "no leader" };
+        findings.add(anomaly, format!("{error:#}; {}", nemesis.describe().await));
     }
     let (limit, tries, delivered_within) = match healthy {
         // Servers that are wrong on purpose lack what would be waited for.
@@ -385,16 +422,17 @@ async fn carry_out(
     }
     clients.stop().await?;
     stop_java.send_replace(true);
-    if spec
-        .workloads
-        .iter()
-        .any(|workload| matches!(workload, Workload::Transactions | Workload::GrpcTransactions))
+    if has_leader
+        && spec
+            .workloads
+            .iter()
+            .any(|workload| matches!(workload, Workload::Transactions | Workload::GrpcTransactions))
         && let Err(error) = transactions_ended(&cluster, limit).await
     {
         findings.add("undecided", format!("{error:#}"));
     }
     let clocks_hold = !plan.iter().any(|fault| fault.kind.needs_clocks());
-    if tools.java.is_some() {
+    if has_leader && tools.java.is_some() {
         let judged = (clocks_hold, full_until);
         ended_deliveries(&cluster, spec, &histories, judged, tries, delivered_within).await;
     }
@@ -406,13 +444,14 @@ async fn carry_out(
     {
         findings.add("cannot be read", format!("{error:#}"));
     }
-    let settled = settled(&cluster, limit).await;
+    let settled = if has_leader { settled(&cluster, limit).await } else { Ok(0) };
     let end = settled.as_ref().copied().unwrap_or(0);
     if let Err(error) = settled {
         findings.add("replicas do not settle", format!("{error:#}"));
     }
     let mut replicas = Vec::new();
     let ends = match spec.setup {
+        _ if !has_leader => Vec::new(),
         Setup::Group => ends(&histories.of(Workload::Log)),
         // What was acknowledged last may have been cut off.
         Setup::Pair => queue_ends(&cluster, (log::TOPIC, log::QUEUES), limit).await.unwrap_or_else(|error| {
@@ -435,7 +474,7 @@ async fn carry_out(
         }
     }
     let mut drains = Drains { full_until, ..Drains::default() };
-    for part in spec.topics() {
+    for part in spec.topics().filter(|_| has_leader) {
         drains.read(&cluster, part, (limit, tries), &mut findings).await;
     }
     let mut not_covered = Vec::new();
@@ -450,14 +489,18 @@ async fn carry_out(
     }
     observer.abort();
     for node in 0..spec.nodes {
-        if cluster.is_running(node)
+        if !has_leader {
+            cluster.kill_broker(node);
+        } else if cluster.is_running(node)
             && let Err(error) = cluster.terminate_broker(node).await
         {
             findings.add("does not stop", format!("{error:#}"));
         }
     }
     let stores: Vec<_> = (0..spec.nodes).map(|node| (node, cluster.store(node))).collect();
-    if let Err(error) = checker::identity::check(&stores, end, full_until, &mut findings) {
+    if !has_leader {
+        not_covered.push("the final state was not checked, because the group has no leader".into());
+    } else if let Err(error) = checker::identity::check(&stores, end, full_until, &mut findings) {
         // A replica that was wiped and is not back has no log.
         findings.add("logs cannot be compared", error.to_string());
     }
@@ -465,8 +508,17 @@ async fn carry_out(
     let (windows, wrong) = nemesis.result();
     wrong.into_iter().for_each(|text| findings.add("wrong", text));
     let samples = std::mem::take(&mut *samples.lock().unwrap_or_else(PoisonError::into_inner));
-    let checked =
-        Checked { spec, tools, folder, plan, histories: &histories, cluster: &cluster, stalls, turns_from };
+    let checked = Checked {
+        spec,
+        tools,
+        folder,
+        plan,
+        histories: &histories,
+        cluster: &cluster,
+        stalls,
+        turns_from,
+        has_leader,
+    };
     checked.conclude(findings, not_covered, windows, samples, replicas, (&drains, clocks_hold), (from, to))
 }
 
@@ -481,6 +533,8 @@ struct Checked<'a> {
     stalls: Stalls,
     /// When the faults were over and the run itself began to have the replicas lead in turn.
     turns_from: Duration,
+    /// Whether the group had a leader at the end. Otherwise its final state was not read.
+    has_leader: bool,
 }
 
 impl Checked<'_> {
@@ -499,7 +553,7 @@ impl Checked<'_> {
         let mut counts = BTreeMap::new();
         let mut acknowledged = 0;
         let (mut recoveries, mut longest_stall) = (Vec::new(), 0.0);
-        let mut sends = Vec::new();
+        let (mut sends, mut gaps) = (Vec::new(), Vec::new());
         for workload in &spec.workloads {
             let ops = self.histories.of(*workload);
             let done = ops.iter().filter(|op| op.kind == OpKind::Ok).count();
@@ -515,7 +569,13 @@ impl Checked<'_> {
                     let acked = progress::acknowledged(&sends);
                     let unwell = (&windows[..], &self.stalls);
                     longest_stall = progress::check(&acked, unwell, spec.nodes, from, to, &mut findings);
-                    recoveries = progress::recovery_times(&acked, &windows);
+                    // Its producers are too slow to measure that in a gray failure run.
+                    if !spec.is_gray() {
+                        recoveries = progress::recovery_times(&acked, &windows);
+                    }
+                    if !self.has_leader {
+                        continue;
+                    }
                     let cuts = self.cuts(&windows);
                     let (cuts, full_until) = (cuts.as_ref(), drains.full_until);
                     let mut counted = checker::log::check(&ops, &replicas, cuts, full_until, &mut findings);
@@ -529,7 +589,18 @@ impl Checked<'_> {
                 | Workload::Pop
                 | Workload::Grpc
                 | Workload::GrpcFifo
-                | Workload::GrpcTransactions => drains.check(*workload, &ops, clocks_hold, &mut findings)?,
+                | Workload::GrpcTransactions => {
+                    if !self.has_leader {
+                        continue;
+                    }
+                    drains.check(*workload, &ops, clocks_hold, &mut findings)?
+                }
+                Workload::Liveness => {
+                    let unwell = (&windows[..], &self.stalls);
+                    gaps =
+                        checker::liveness::check(&ops, unwell, spec.nodes, to.as_secs_f64(), &mut findings);
+                    serde_json::json!({ "served": done })
+                }
                 Workload::Topics | Workload::Kv | Workload::Offsets => {
                     let counted = checker::register::check(&ops, &mut findings);
                     if counted.undecided > 0 {
@@ -589,6 +660,7 @@ impl Checked<'_> {
             counts,
             windows,
             recoveries,
+            gaps,
             leader_changes,
             longest_stall,
             acknowledged,
@@ -926,7 +998,12 @@ fn latencies(ops: &[Op]) -> Vec<(f64, f64, OpKind)> {
 }
 
 /// Asks each replica how it is, again and again.
-async fn observe(cluster: Arc<Cluster>, histories: Arc<Histories>, samples: Arc<Mutex<Vec<routes::Sample>>>) {
+async fn observe(
+    cluster: Arc<Cluster>,
+    histories: Arc<Histories>,
+    samples: Arc<Mutex<Vec<routes::Sample>>>,
+    pace: Duration,
+) {
     let each = (0..cluster.brokers()).map(async |node| {
         loop {
             if let Some(pid) = cluster.pid(node)
@@ -935,7 +1012,7 @@ async fn observe(cluster: Arc<Cluster>, histories: Arc<Histories>, samples: Arc<
             {
                 samples.lock().unwrap_or_else(PoisonError::into_inner).push(sample);
             }
-            tokio::time::sleep(SAMPLE_PACE).await;
+            tokio::time::sleep(pace).await;
         }
     });
     futures_util::future::join_all(each).await;
@@ -969,7 +1046,9 @@ async fn sample(cluster: &Cluster, histories: &Histories, node: usize, pid: u32)
 async fn make_topics(cluster: &Cluster) -> Result<()> {
     let of_java = queue::PARTS.map(|part| (part.topic, queue::QUEUES));
     let others = [(log::TOPIC, log::QUEUES), (queue::DEAD_LETTERS, 1), ("Storm", 1), ("Offsets", 1)];
-    for (topic, queues) in of_java.into_iter().chain(others) {
+    let gray =
+        [(liveness::TOPIC, 1), (liveness::LARGE_TOPIC, 1)].into_iter().filter(|_| cluster.options.gray);
+    for (topic, queues) in of_java.into_iter().chain(others).chain(gray) {
         let request = client::topic_request(topic, i64::from(queues), i64::from(queues));
         operate(cluster, &format!("the creation of topic {topic}"), &request).await?;
     }

@@ -26,12 +26,13 @@ pub(crate) struct Choice {
 }
 
 impl Choice {
-    /// Whether the chosen servers can have this fault.
+    /// Whether the chosen servers can have this fault in a run with overlapping faults.
     pub(crate) fn fits(&self, kind: Kind) -> bool {
-        match self.setup {
-            Setup::Pair => kind.fits_pair(),
-            Setup::Group => kind != Kind::Promote && (self.nodes == 5 || !kind.needs_five()),
-        }
+        Kind::ALL.contains(&kind)
+            && match self.setup {
+                Setup::Pair => kind.fits_pair(),
+                Setup::Group => kind != Kind::Promote && (self.nodes == 5 || !kind.needs_five()),
+            }
     }
 }
 
@@ -81,6 +82,9 @@ const SECURE: &[Kind] = &[
     Kind::NamesrvKill,
     Kind::Loss,
 ];
+
+/// One gray failure each of the disk, the network, DNS and the gateway.
+const GRAY_QUICK: &[Kind] = &[Kind::HungDisk, Kind::FromOutside, Kind::NoDnsKill, Kind::StalledConsumers];
 
 /// All but what is a run of its own, and what only pairs have.
 const EVERYTHING: &[Kind] = Kind::ALL.split_at(Kind::ALL.len() - 3).0;
@@ -174,6 +178,30 @@ fn spec(choice: &Choice, name: &str, kinds: &[Kind], seconds: u64, number: u64) 
     }
 }
 
+/// A gray failure run. Its default workloads need little CPU, so that the gaps are those of the servers.
+fn gray_spec(choice: &Choice, name: &str, kinds: &[Kind], seconds: u64, number: u64) -> Spec {
+    let mut workloads = choice.workloads.clone();
+    if workloads.is_empty() {
+        workloads = vec![Workload::Log, Workload::Offsets, Workload::Routes];
+    }
+    workloads.push(Workload::Liveness);
+    Spec {
+        workloads,
+        kinds: kinds.to_vec(),
+        pace_ms: choice.pace_ms * 3,
+        ..spec(choice, name, &[], seconds, number)
+    }
+}
+
+/// The run of the `gray` command with that number. It injects each fault once, unless `--seconds` leaves time for more.
+pub(crate) fn gray(choice: &Choice, number: u64) -> Spec {
+    if choice.kinds.is_empty() {
+        gray_spec(choice, "gray", &Kind::gray(), 0, number)
+    } else {
+        gray_spec(choice, "gray-chosen", &choice.kinds, 0, number)
+    }
+}
+
 /// One run of the faults that the command line names.
 fn chosen(choice: &Choice, name: &str, seconds: u64) -> Vec<Spec> {
     let part = if choice.setup == Setup::Pair { "classic-chosen" } else { "chosen" };
@@ -222,7 +250,11 @@ pub(crate) fn quick(choice: &Choice) -> Vec<Spec> {
     let kinds: Vec<_> = Kind::ALL.into_iter().filter(|kind| kind.needs_log()).collect();
     let backlog = spec(choice, "quick-backlog", &kinds, 50, 5);
     let secure = spec(&Choice { secure: true, ..choice.clone() }, "quick", SECURE, 50, 7);
-    groups.chain(classic).chain([backlog, spec(choice, "quick-gateway", GATEWAY, 60, 6), secure]).collect()
+    let gray = gray_spec(choice, "quick-gray", GRAY_QUICK, 50, 8);
+    groups
+        .chain(classic)
+        .chain([backlog, spec(choice, "quick-gateway", GATEWAY, 60, 6), secure, gray])
+        .collect()
 }
 
 pub(crate) fn nightly(choice: &Choice) -> Vec<Spec> {
@@ -243,6 +275,10 @@ pub(crate) fn nightly(choice: &Choice) -> Vec<Spec> {
     if has_pairs(choice) {
         let number = specs.len() as u64;
         specs.extend(pairs(choice, "nightly", number));
+    }
+    for nodes in [choice.nodes, 8 - choice.nodes] {
+        let (choice, number) = (Choice { nodes, ..choice.clone() }, specs.len() as u64);
+        specs.push(gray_spec(&choice, "nightly-gray", &Kind::gray(), 600, number));
     }
     specs
 }
@@ -409,6 +445,17 @@ mod tests {
             let runs = specs.iter().filter(|spec| spec.kinds.contains(&Kind::GatewayKill));
             assert_eq!(runs.map(|spec| spec.name.as_str()).collect::<Vec<_>>(), expected);
         }
+    }
+
+    #[test]
+    fn gray_runs_keep_the_safety_workloads_and_the_default_settings() {
+        let all = [quick(&choice()), nightly(&choice()), vec![gray(&choice(), 0)]].concat();
+        let (gray, others): (Vec<_>, Vec<_>) = all.into_iter().partition(Spec::is_gray);
+        let names: Vec<_> = gray.iter().map(|spec| spec.name.as_str()).collect();
+        assert_eq!(names, ["quick-gray", "nightly-gray", "nightly-gray-5", "gray"]);
+        assert!(gray.iter().all(|spec| spec.workloads.contains(&Workload::Log) && spec.settings.is_empty()));
+        assert!(gray[1..].iter().all(|spec| spec.kinds == Kind::gray()));
+        assert!(others.iter().flat_map(|spec| &spec.kinds).all(|kind| Kind::ALL.contains(kind)));
     }
 
     #[test]

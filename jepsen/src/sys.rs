@@ -1,5 +1,5 @@
 //! What needs a system call that no crate wraps.
-#![allow(unsafe_code, reason = "two ioctls")]
+#![allow(unsafe_code, reason = "two ioctls and unshare")]
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -46,6 +46,12 @@ pub(crate) fn shut_down_ext4(mount_point: &Path) -> io::Result<()> {
     // SAFETY: EXT4_IOC_SHUTDOWN reads a u32.
     unsafe { ioctl(folder.as_fd(), Setter::<EXT4_IOC_SHUTDOWN, u32>::new(NO_LOG_FLUSH))? };
     Ok(())
+}
+
+/// Gives the calling thread, and the threads and processes that it starts, a copy of the mount namespace.
+pub(crate) fn unshare_mounts() -> io::Result<()> {
+    // SAFETY: only `FILES` is unsound, and the threads keep sharing their file descriptors.
+    Ok(unsafe { rustix::thread::unshare_unsafe(rustix::thread::UnshareFlags::NEWNS) }?)
 }
 
 /// Moves the calling thread into a network namespace of `ip netns`. Threads that it starts are there as well.

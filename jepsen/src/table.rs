@@ -1,4 +1,5 @@
-//! The result tables in `docs/chaos-testing.md`: one row per scenario, and recovery times per fault.
+//! The result tables in `docs/chaos-testing.md`: one row per scenario, and recovery times per fault. Also the table
+//! of gaps in `docs/failover.md`.
 //!
 //! Result directories are not committed, so the page itself is the record. It is parsed, merged with the
 //! local runs and rewritten.
@@ -21,16 +22,58 @@ const RUNS: &str = "| Scenario | Commit | Seeds | Minutes | Acknowledged | Fault
                     Longest stall | Verdicts |";
 const TIMES: &str = "| Fault | Samples | p50 | p90 | p99 | Max |";
 
+const GAPS_PAGE: &str = "docs/failover.md";
+const GAPS_BEGIN: &str = "<!-- liveness -->";
+const GAPS_END: &str = "<!-- end of liveness -->";
+
 /// Updates the tables from the runs in a result directory.
 pub(crate) fn add(results: &Path) -> Result<()> {
-    let page = std::fs::read_to_string(PAGE).with_context(|| format!("cannot read {PAGE}"))?;
-    let (before, rest) = page.split_once(BEGIN).with_context(|| format!("{PAGE} has no line {BEGIN}"))?;
-    let (published, after) = rest.split_once(END).with_context(|| format!("{PAGE} has no line {END}"))?;
-    let mut tables = Tables::parse(published)?;
-    tables.add(&latest(read_dated(results)?));
-    std::fs::write(PAGE, format!("{before}{BEGIN}\n{tables}{END}{after}"))?;
-    print!("{tables}");
+    let runs = latest(read_dated(results)?);
+    rewrite(PAGE, (BEGIN, END), |published| {
+        let mut tables = Tables::parse(published)?;
+        tables.add(&runs);
+        Ok(tables.to_string())
+    })?;
+    let gaps = latest_gaps(&runs)?;
+    if !gaps.is_empty() {
+        rewrite(GAPS_PAGE, (GAPS_BEGIN, GAPS_END), |_| Ok(of_gaps(&gaps)))?;
+    }
     Ok(())
+}
+
+/// Replaces the text between two markers of a page, and prints the new text.
+fn rewrite(path: &str, (begin, end): (&str, &str), new: impl FnOnce(&str) -> Result<String>) -> Result<()> {
+    let page = std::fs::read_to_string(path).with_context(|| format!("cannot read {path}"))?;
+    let (before, rest) = page.split_once(begin).with_context(|| format!("{path} has no line {begin}"))?;
+    let (published, after) = rest.split_once(end).with_context(|| format!("{path} has no line {end}"))?;
+    let new = new(published)?;
+    std::fs::write(path, format!("{before}{begin}\n{new}{end}{after}"))?;
+    print!("{new}");
+    Ok(())
+}
+
+/// Returns the gaps of all runs on the commit of the last gray failure run, whether they passed or not.
+fn latest_gaps(runs: &[Value]) -> Result<Vec<(Kind, f64)>> {
+    let gray = runs.iter().filter(|run| run["gaps"].as_array().is_some_and(|gaps| !gaps.is_empty()));
+    let commit = gray.clone().next_back().map(|run| &run["program"]);
+    let mut gaps = Vec::new();
+    for run in gray.filter(|run| Some(&run["program"]) == commit) {
+        gaps.extend(serde_json::from_value::<Vec<(Kind, f64)>>(run["gaps"].clone())?);
+    }
+    Ok(gaps)
+}
+
+/// Returns the table of the `liveness` client's gaps, with one row per kind of fault.
+pub(crate) fn of_gaps(gaps: &[(Kind, f64)]) -> String {
+    let mut table = "| Fault | Faults | Median gap, s | Worst gap, s |\n|---|--:|--:|--:|\n".to_owned();
+    for (kind, description) in Kind::GRAY {
+        let seconds: Vec<_> = gaps.iter().filter(|(of, _)| *of == kind).map(|(_, gap)| *gap).collect();
+        if !seconds.is_empty() {
+            let Times { count, at: [median, .., worst] } = Times::of(seconds);
+            table += &format!("| {description} (`{}`) | {count} | {median:.2} | {worst:.2} |\n", kind.name());
+        }
+    }
+    table
 }
 
 /// Keeps, for each scenario, the runs of the commit that was tested last. Returns them oldest first.
@@ -267,6 +310,22 @@ mod tests {
         assert_eq!(more.times["novel"], Times { count: 2, at: [3.0; 4] });
         assert!(!more.times.contains_key("new-classic") && more.times.contains_key("promote"));
         assert!(Tables::parse("| a | b |").is_err());
+    }
+
+    #[test]
+    fn the_table_of_gaps_has_all_runs_of_the_last_commit() {
+        let run = |commit: &str, gaps: &[(&str, f64)]| serde_json::json!({ "program": commit, "gaps": gaps });
+        let runs = [
+            run("old", &[("kill", 9.0), ("pause", 9.0)]),
+            run("new", &[("hung-disk", 2.0), ("kill", 0.5)]),
+            run("new", &[("kill", 0.25), ("kill", 7.0)]),
+            run("newer", &[]),
+        ];
+        let table = of_gaps(&latest_gaps(&runs).unwrap());
+        let rows: Vec<_> = table.lines().skip(2).collect();
+        let hung = "| Leader's disk hangs (`hung-disk`) | 1 | 2.00 | 2.00 |";
+        assert_eq!(rows, ["| Leader killed (`kill`) | 3 | 0.50 | 7.00 |", hung]);
+        assert_eq!(latest_gaps(&runs[3..]).unwrap(), []);
     }
 
     #[test]

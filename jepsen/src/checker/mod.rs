@@ -3,6 +3,7 @@
 pub(crate) mod consumer;
 pub(crate) mod grpc;
 pub(crate) mod identity;
+pub(crate) mod liveness;
 pub(crate) mod log;
 pub(crate) mod pop;
 pub(crate) mod progress;
@@ -21,7 +22,10 @@ use serde::Serialize;
 const EXAMPLES: usize = 10;
 
 /// Anomalies that a slow machine can bring, too.
-const OF_TIME: [&str; 11] = [
+const OF_TIME: [&str; 14] = [
+    "not served",
+    "not reported",
+    "no leader",
     "stalled",
     "late route",
     "flapping",

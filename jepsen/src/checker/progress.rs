@@ -97,7 +97,12 @@ fn relieved(window: &Window) -> f64 {
 }
 
 /// Returns the longest part of a time in which a majority was well throughout, and so was the disk.
-fn longest_well(start: f64, stop: f64, (windows, stalls): (&[Window], &Stalls), voters: usize) -> f64 {
+pub(super) fn longest_well(
+    start: f64,
+    stop: f64,
+    (windows, stalls): (&[Window], &Stalls),
+    voters: usize,
+) -> f64 {
     let mut borders = vec![start, stop];
     borders.extend(windows.iter().flat_map(|window| [window.start, relieved(window)]));
     borders.extend(stalls.iter().flat_map(|(began, ended)| [*began, *ended]));

@@ -224,21 +224,9 @@ pub(crate) fn check_last(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::plan::{Fault, Target};
 
     fn window(kind: plan::Kind, start: f64, stop: f64) -> Window {
-        Window {
-            fault: Fault { at_ms: 0, for_ms: 0, kind, target: Target::Any, seed: 0 },
-            start,
-            stop,
-            impaired: [].into(),
-            victims: [].into(),
-            relieved: None,
-            hit_leader: false,
-            leader_hit_at: None,
-            text: "n0".into(),
-            ineffective: None,
-        }
+        Window { text: "n0".into(), ..Window::of(kind, start, stop) }
     }
 
     #[test]

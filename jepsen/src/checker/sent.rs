@@ -93,21 +93,10 @@ impl AllSent {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::plan::{self, Fault, Target};
+    use crate::plan;
 
     fn window(kind: plan::Kind, stop: f64, victims: &[usize]) -> Window {
-        Window {
-            fault: Fault { at_ms: 0, for_ms: 0, kind, target: Target::Any, seed: 0 },
-            start: stop - 1.0,
-            stop,
-            impaired: [].into(),
-            victims: victims.iter().copied().collect(),
-            relieved: None,
-            hit_leader: false,
-            leader_hit_at: None,
-            text: String::new(),
-            ineffective: None,
-        }
+        Window { victims: victims.iter().copied().collect(), ..Window::of(kind, stop - 1.0, stop) }
     }
 
     #[test]

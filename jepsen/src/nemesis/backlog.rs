@@ -32,7 +32,7 @@ impl Nemesis {
         random: &mut fastrand::Rng,
         active: &mut Active,
     ) -> Result<()> {
-        let _damaging = self.damaging.lock().await;
+        let _damaging = self.may_damage().await?;
         if fault.kind.urges_deletion() {
             self.seal_segments().await?;
         }

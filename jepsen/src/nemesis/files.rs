@@ -149,14 +149,14 @@ impl Nemesis {
         }
     }
 
-    /// Waits until a replica follows.
+    /// Waits until a replica follows, and may vote again.
     async fn is_well(&self, node: usize) -> Result<()> {
         let well = poll("the replica to become leader or follower", HEALTH_LIMIT, async || {
             let status = self.cluster.status(node).await?;
             let takes_part = matches!(status.state.as_str(), "LEADER" | "FOLLOWER");
             (takes_part && status.leader_id.is_some()).then_some(())
         });
-        if let Err(error) = well.await {
+        if let Err(error) = well.await.and(self.wait_for_votes().await) {
             self.wrong(format!("n{node}: {error:#}"));
         }
         Ok(())

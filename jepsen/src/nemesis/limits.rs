@@ -17,6 +17,8 @@ use crate::plan::Kind;
 const MEMORY_MORE: u64 = 1 << 20;
 /// Bytes a second of a slow disk.
 const SLOW_DISK: u64 = 500_000;
+/// The open file limit of `no-files`. A broker always has more files open.
+const NO_FILES: u64 = 8;
 /// How often a strobing clock jumps.
 const STROBE: Duration = Duration::from_millis(1200);
 
@@ -59,16 +61,22 @@ impl Nemesis {
                 }
             }
         }
-        for (_, group) in &groups {
-            ensure!(group.felt()? > 0, "the memory limit was never reached");
+        let felt: Result<Vec<_>> = groups.into_iter().map(|(_, group)| group.felt()).collect();
+        for node in nodes {
+            // The kernel may have killed it just before the limit was lifted.
+            if self.cluster.broker_ended(*node).is_some() {
+                self.start(*node).await;
+            }
         }
+        ensure!(!felt?.contains(&0), "the memory limit was never reached");
         Ok(())
     }
 
-    pub(super) async fn cpu(&self, nodes: &[usize], lasts: Duration) -> Result<()> {
+    /// Limits each replica to `percent` of a core.
+    pub(super) async fn cpu(&self, nodes: &[usize], percent: u32, lasts: Duration) -> Result<()> {
         let mut groups = Vec::new();
         for node in nodes {
-            let group = Cgroup::make(Limit::Cpu, &self.group_name(*node))?;
+            let group = Cgroup::make(Limit::Cpu(percent), &self.group_name(*node))?;
             group.take(self.pid(*node)?)?;
             groups.push(group);
         }
@@ -79,43 +87,48 @@ impl Nemesis {
         Ok(())
     }
 
-    /// Leaves a replica hardly any further file or connection.
-    pub(super) async fn open_files(&self, nodes: &[usize], lasts: Duration) -> Result<()> {
-        let mut before = Vec::new();
-        let mut reached = 0;
+    /// Lowers the open file limit of replicas, and opens more idle connections than it allows.
+    pub(super) async fn open_files(&self, kind: Kind, nodes: &[usize], lasts: Duration) -> Result<()> {
+        // The descriptors that stay free, and the connections.
+        let (free, connections) = match kind {
+            Kind::IdleConnections => (Some(128), 200),
+            Kind::NoFiles => (None, 0),
+            _ => (Some(3), 20),
+        };
+        let mut victims = Vec::new();
         for node in nodes {
             let pid = self.pid(*node)?;
-            before.push((pid, file_limit(pid)?));
-            prlimit(pid, open_files(pid)? + 3)?;
+            let (before, open) = (file_limit(pid)?, open_files(pid)?);
+            prlimit(pid, free.map_or(NO_FILES, |free| open + free))?;
+            victims.push((*node, pid, before, open, Vec::new()));
         }
-        // Those who come now find no room.
-        let mut strangers = Vec::new();
         let deadline = Instant::now() + lasts;
         while Instant::now() < deadline {
-            for (at, node) in nodes.iter().enumerate() {
-                if strangers.len() < 20 * nodes.len() {
+            for (node, .., idle) in &mut victims {
+                while idle.len() < connections && Instant::now() < deadline {
                     let connect = tokio::net::TcpStream::connect(self.cluster.broker_address(*node));
-                    if let Ok(Ok(stream)) = tokio::time::timeout(Duration::from_millis(500), connect).await {
-                        strangers.push(stream);
+                    match tokio::time::timeout(Duration::from_millis(500), connect).await {
+                        Ok(Ok(stream)) => idle.push(stream),
+                        _ => break,
                     }
-                }
-                let (pid, _) = before[at];
-                if let (Ok(open), Ok(limit)) = (open_files(pid), file_limit(pid)) {
-                    reached += usize::from(open + 1 >= limit);
                 }
             }
             sleep(Duration::from_millis(50)).await;
         }
-        drop(strangers);
-        for ((pid, soft), node) in before.into_iter().zip(nodes) {
-            if self.cluster.broker_ended(*node).is_some() {
+        let mut exceeded = false;
+        for (node, pid, before, open, idle) in victims {
+            // A broker that keeps a reserve closes connections before it reaches the limit, so the demand counts.
+            exceeded |= file_limit(pid).is_ok_and(|limit| open + idle.len() as u64 > limit);
+            drop(idle);
+            if self.cluster.broker_ended(node).is_some() {
+                exceeded = true;
                 self.wrong(format!("n{node} exited at its open file limit"));
-                self.start(*node).await;
+                self.start(node).await;
             } else {
-                prlimit(pid, soft)?;
+                prlimit(pid, before)?;
             }
         }
-        ensure!(reached > 0, "the open file limit was never reached");
+        ensure!(exceeded, "the open files and connections never exceeded the limit");
         Ok(())
     }
 

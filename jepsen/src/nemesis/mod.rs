@@ -1,14 +1,18 @@
 //! Carries a plan out: begins each fault at its time, ends it, and says whether it took effect.
 
+mod addresses;
 mod backlog;
 mod files;
+mod gray;
 mod limits;
 mod network;
 mod operations;
 mod pair;
 mod stale;
+mod votes;
 
 use std::collections::BTreeSet;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -20,6 +24,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use crate::cluster::{Cluster, NAMESRVS, Setup, poll};
 use crate::history::Histories;
 use crate::plan::{Fault, Kind, Target};
+pub(crate) use gray::Symptoms;
 
 /// How often, and how long, a fault is tried at least that takes no effect.
 const ATTEMPTS: u64 = 4;
@@ -56,6 +61,28 @@ pub(crate) struct Window {
     pub(crate) text: String,
     /// Why it did not take effect, if it did not.
     pub(crate) ineffective: Option<String>,
+    /// Recorded only in gray failure runs.
+    pub(crate) symptoms: Symptoms,
+}
+
+#[cfg(test)]
+impl Window {
+    /// Returns a fault that took effect and impaired no replica.
+    pub(crate) fn of(kind: Kind, start: f64, stop: f64) -> Self {
+        Self {
+            fault: Fault { at_ms: 0, for_ms: 0, kind, target: Target::Any, seed: 0 },
+            start,
+            stop,
+            impaired: [].into(),
+            victims: [].into(),
+            relieved: None,
+            hit_leader: false,
+            leader_hit_at: None,
+            text: String::new(),
+            ineffective: None,
+            symptoms: Symptoms::default(),
+        }
+    }
 }
 
 /// What breaks things.
@@ -67,6 +94,8 @@ pub(crate) struct Nemesis {
     damaging: tokio::sync::Mutex<()>,
     /// Held by a fault that urges replicas to delete segments. Taken before `damaging`.
     pressing: tokio::sync::Mutex<()>,
+    /// Makes the `liveness` client pull large messages.
+    pulls_large: Arc<AtomicBool>,
 }
 
 #[derive(Default)]
@@ -76,6 +105,8 @@ struct State {
     windows: Vec<Window>,
     /// Faults of the net that last.
     cuts: usize,
+    /// For how long the group has had no leader without a fault that explains it.
+    leaderless: Duration,
     /// What a replica did that it must not do.
     wrong: Vec<String>,
 }
@@ -89,6 +120,7 @@ struct Active {
     text: String,
     start: Duration,
     relieved: Option<Duration>,
+    symptoms: Symptoms,
 }
 
 /// Replicas that no other fault takes. Given back when dropped.
@@ -104,8 +136,13 @@ impl Drop for Taken<'_> {
 }
 
 impl Nemesis {
-    pub(crate) fn new(cluster: Arc<Cluster>, histories: Arc<Histories>) -> Self {
+    pub(crate) fn new(
+        cluster: Arc<Cluster>,
+        histories: Arc<Histories>,
+        pulls_large: Arc<AtomicBool>,
+    ) -> Self {
         Self {
+            pulls_large,
             cluster,
             histories,
             state: Mutex::default(),
@@ -114,15 +151,18 @@ impl Nemesis {
         }
     }
 
-    /// Carries the plan out; returns when its last fault has ended.
+    /// Carries the plan out; returns when its last fault has ended, or when the group has lost its leader for good.
     pub(crate) async fn run(&self, plan: &[Fault]) {
         let start = Instant::now();
         let faults = plan.iter().map(async |fault| {
             sleep_until(start + Duration::from_millis(fault.at_ms)).await;
             self.carry_out(*fault).await;
         });
+        let is_gray = self.cluster.options.gray;
         tokio::select! {
-            _ = futures_util::future::join_all(faults) => {}
+            _ = futures_util::future::join_all(faults), if !is_gray => {}
+            () = self.run_in_turn(plan), if is_gray => {}
+            () = self.leaderless() => {}
             () = self.watch() => {}
             () = self.is_caught(), if self.cluster.options.known_bad.is_some() => {}
         }
@@ -145,6 +185,7 @@ impl Nemesis {
 
     /// Puts right what a fault that ended early may have left, and starts what does not run.
     pub(crate) async fn heal(&self) {
+        self.cluster.publish_addresses();
         for node in 0..self.cluster.options.nodes {
             // Each fails where there is nothing to put right.
             let _ = self.cluster.signal_broker(node, Signal::CONT);
@@ -234,8 +275,13 @@ impl Nemesis {
             text: String::new(),
             start: self.histories.now(),
             relieved: None,
+            symptoms: Symptoms::default(),
         };
-        let done = self.dispatch(fault, leader, &mut random, &mut active).await;
+        let done = if self.cluster.options.gray {
+            self.gray(fault, leader, &mut random, &mut active).await
+        } else {
+            self.dispatch(fault, leader, &mut random, &mut active).await
+        };
         let ineffective = done.err().map(|error| format!("{error:#}"));
         let name = fault.kind.name();
         let end = match &ineffective {
@@ -262,6 +308,7 @@ impl Nemesis {
             leader_hit_at: active.leader_hit_at.map(|at| at.as_secs_f64()),
             text: active.text,
             ineffective,
+            symptoms: active.symptoms,
         });
         took_effect
     }
@@ -298,7 +345,9 @@ impl Nemesis {
             | Kind::OneWayIn
             | Kind::OneWayOut
             | Kind::FromClients
+            | Kind::RefuseClients
             | Kind::FromNamesrvs
+            | Kind::FromOutside
             | Kind::Refuse
             | Kind::DropResponse
             | Kind::Loss
@@ -308,7 +357,7 @@ impl Nemesis {
             | Kind::SlowLink
             | Kind::LightLoss => self.cut(fault, leader, random, active).await,
             Kind::FlipBit | Kind::Truncate | Kind::ZeroPage | Kind::DeleteIndex | Kind::Wipe => {
-                let _damaging = self.damaging.lock().await;
+                let _damaging = self.may_damage().await?;
                 let taken = self.choose(fault.target, leader, random)?;
                 self.began(fault.kind, &taken, leader, active);
                 self.damage(fault.kind, taken.nodes[0], random, active).await
@@ -363,8 +412,8 @@ impl Nemesis {
             Kind::HungDisk => self.hung_disk(nodes, lasts).await,
             Kind::SlowDisk => self.slow_disk(nodes, lasts).await,
             Kind::Memory => self.memory(nodes, lasts).await,
-            Kind::Files => self.open_files(nodes, lasts).await,
-            Kind::Cpu => self.cpu(nodes, lasts).await,
+            Kind::Files | Kind::IdleConnections | Kind::NoFiles => self.open_files(kind, nodes, lasts).await,
+            Kind::Cpu => self.cpu(nodes, 10, lasts).await,
             Kind::ClockJump | Kind::ClockSkew | Kind::ClockStrobe => {
                 self.clock(kind, nodes, lasts, random, active).await
             }
@@ -458,7 +507,10 @@ impl Nemesis {
         };
         let hosts = self.cluster.hosts();
         let cuts = network::cuts(fault.kind, &hosts, &voters, chosen, leader, random);
-        let cuts = cuts.context("the group has no leader")?;
+        let mut cuts = cuts.context("the group has no leader")?;
+        for side in cuts.rules.iter_mut().flat_map(|rule| [&mut rule.from, &mut rule.to]) {
+            *side = side.iter().map(|node| self.cluster.placement.host(*node)).collect();
+        }
         active.text = cuts.text;
         active.hit_leader = leader.is_some_and(|leader| cuts.impaired.contains(&leader));
         // A master goes on without its slave.

@@ -113,6 +113,16 @@ pub(super) fn cuts(
             text: format!("n{chosen} isolated from clients"),
             impaired: one,
         },
+        Kind::RefuseClients => Cuts {
+            rules: both(&one, &clients, Effect::Refuse),
+            text: format!("connections between n{chosen} and clients reset"),
+            impaired: one,
+        },
+        Kind::FromOutside => Cuts {
+            rules: both(&one, &(&clients | &namesrvs), Effect::Drop),
+            text: format!("n{chosen} isolated from clients and name servers"),
+            impaired: one,
+        },
         Kind::FromNamesrvs => Cuts {
             rules: both(&one, &namesrvs, Effect::Drop),
             text: format!("n{chosen} isolated from name servers"),

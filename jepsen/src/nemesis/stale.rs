@@ -21,7 +21,7 @@ impl Nemesis {
         random: &mut fastrand::Rng,
         active: &mut Active,
     ) -> Result<()> {
-        let _damaging = self.damaging.lock().await;
+        let _damaging = self.may_damage().await?;
         let taken = poll("all replicas to be available", TAKE_LIMIT, async || self.take_all()).await?;
         let leader = self.cluster.leader(LEADER_WAIT).await?;
         let mut followers: Vec<_> = taken.nodes.iter().copied().filter(|node| *node != leader).collect();
@@ -70,7 +70,7 @@ impl Nemesis {
     }
 
     /// Waits until every replica has applied the leader's present log, and so knows the identity of the new store.
-    async fn wait_for_replication(&self) -> Result<()> {
+    pub(super) async fn wait_for_replication(&self) -> Result<()> {
         let leader = self.cluster.healthy(HEALTH_LIMIT).await?;
         let index =
             poll("a status", ANSWER_LIMIT, async || self.cluster.status(leader).await).await?.last_index;

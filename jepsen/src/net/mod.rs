@@ -1,5 +1,6 @@
 //! Hosts of our own: network namespaces whose only way to each other is a switch in this process.
 
+pub(crate) mod dns;
 mod frame;
 mod switch;
 
@@ -11,6 +12,9 @@ use anyhow::{Context as _, Result, ensure};
 
 use crate::sys;
 pub(crate) use switch::{Effect, Rule, Switch};
+
+/// An address in the subnet that no host has.
+pub(crate) const UNUSED: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 250);
 
 /// A host's number in its net.
 pub(crate) type HostId = usize;

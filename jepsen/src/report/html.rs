@@ -54,9 +54,13 @@ pub(super) fn page(outcome: &Outcome, svg: &str) -> String {
     for (workload, counts) in &outcome.counts {
         let _ = writeln!(text, "<tr><td>{workload}</td><td>{}</td></tr>", escape(&counts.to_string()));
     }
-    text.push_str("</table>\n<h2>Time to the first acknowledgement after a leader or group fault</h2>\n");
+    let (title, times) = match outcome.spec.is_gray() {
+        true => ("Longest gap of the liveness client", &outcome.gaps),
+        false => ("Time to the first acknowledgement after a leader or group fault", &outcome.recoveries),
+    };
+    let _ = writeln!(text, "</table>\n<h2>{title}</h2>");
     let mut by_kind: BTreeMap<String, Vec<f64>> = BTreeMap::new();
-    for (kind, seconds) in &outcome.recoveries {
+    for (kind, seconds) in times {
         by_kind.entry(kind.name()).or_default().push(*seconds);
     }
     text.push_str("<table><tr><th>fault</th><th>samples</th><th>median</th><th>max</th></tr>\n");

@@ -2,24 +2,29 @@
 
 pub(crate) mod consumer;
 pub(crate) mod grpc;
+pub(crate) mod liveness;
 pub(crate) mod log;
 pub(crate) mod queue;
 pub(crate) mod register;
 pub(crate) mod routes;
 
 use std::sync::Arc;
+use std::thread::JoinHandle;
 use std::time::Duration;
 
+use anyhow::Result;
 use tokio::sync::watch;
 
-use crate::cluster::Setup;
+use crate::cluster::{Placement, Setup};
 use crate::history::Histories;
 
 /// What workloads know of the cluster.
 #[derive(Debug)]
 pub(crate) struct Servers {
     pub(crate) setup: Setup,
-    /// Where clients reach each voter.
+    /// Which replica is at which of the addresses below.
+    pub(crate) placement: Placement,
+    /// Where clients reach the voters.
     pub(crate) brokers: Vec<String>,
     /// And the others, which may become voters, and lead: the numbers of their nodes follow.
     pub(crate) spares: Vec<String>,
@@ -36,6 +41,24 @@ pub(crate) struct Context {
     pub(crate) histories: Arc<Histories>,
     pub(crate) servers: Arc<Servers>,
     pub(crate) stop: watch::Receiver<bool>,
+    /// The factor by which [`Context::pause`] is longer than requested.
+    pub(crate) slowdown: u32,
+}
+
+/// Runs clients in a new thread, in the network namespace of their host.
+pub(crate) fn on_host<T: Send + 'static>(
+    namespace: String,
+    clients: impl AsyncFnOnce() -> T + Send + 'static,
+) -> JoinHandle<Result<T>> {
+    std::thread::spawn(move || {
+        crate::sys::enter_namespace(&namespace)?;
+        Ok(tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(clients()))
+    })
+}
+
+pub(crate) async fn join<T: Send + 'static>(thread: JoinHandle<Result<T>>) -> Result<T> {
+    let joined = tokio::task::spawn_blocking(move || thread.join()).await?;
+    joined.map_err(|_| anyhow::anyhow!("a client panicked"))?
 }
 
 impl Context {
@@ -53,6 +76,6 @@ impl Context {
 
     /// Waits a while, or less if the run ends.
     pub(crate) async fn pause(&mut self, time: Duration) {
-        let _ = tokio::time::timeout(time, self.stop.wait_for(|stop| *stop)).await;
+        let _ = tokio::time::timeout(time * self.slowdown, self.stop.wait_for(|stop| *stop)).await;
     }
 }

@@ -24,7 +24,7 @@ pub(crate) async fn master_address(caller: &Caller, namesrv: &str) -> Option<Str
     route.broker_datas.first()?.broker_addrs.get(&0).cloned()
 }
 
-/// Asks a name server for broker 0; an error if it names none. `None` is an address of no node.
+/// Asks a name server for the host of broker 0; an error if it names none. `None` is an address of no node.
 async fn ask(caller: &Caller, servers: &Servers, namesrv: usize) -> Result<Option<usize>, ()> {
     let master = master_address(caller, &servers.namesrvs[namesrv]).await.ok_or(())?;
     Ok(servers.brokers.iter().chain(&servers.spares).position(|node| *node == master))
@@ -52,7 +52,8 @@ pub(crate) async fn all_name_the_leader(
         let leader = cluster.leader_now().await?;
         let mut named = Vec::new();
         for namesrv in 0..servers.namesrvs.len() {
-            named.push(ask(&caller, servers, namesrv).await.ok().flatten());
+            let host = ask(&caller, servers, namesrv).await.ok().flatten();
+            named.push(host.map(|host| servers.placement.node(host)));
         }
         let is_known = named.iter().all(|named| *named == Some(leader));
         seen = Some((leader, named));
@@ -83,7 +84,7 @@ pub(crate) async fn watch(mut context: Context, namesrv: usize) {
         {
             last = at;
             process.invoke("route", Value::None, node);
-            let leader = at.map_or(u64::MAX, |at| at as u64);
+            let leader = at.map_or(u64::MAX, |host| servers.placement.node(host) as u64);
             process.end(Kind::Ok, "route", Value::Element(leader), node);
         }
         context.pause(PACE).await;
