@@ -4,7 +4,9 @@
 //! Source: RocketMQ `RouteInfoManager`.
 
 mod capacity;
+mod identity;
 mod registration;
+mod zones;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -93,6 +95,10 @@ pub(super) struct RouteTable {
     static_topics: BTreeMap<Topic, BTreeMap<String, TopicQueueMappingInfo>>,
     /// The highest term in which a master of a group registered, by brokerName, for as long as the group has members.
     master_terms: BTreeMap<String, MasterTerm>,
+    /// The zone of each member, by brokerName and address.
+    zones: BTreeMap<String, BTreeMap<String, String>>,
+    /// When a second group with this brokerName was last logged.
+    conflict_warned_ms: BTreeMap<String, i64>,
     /// When [`RouteTable::expire`] looked last.
     looked_ms: Option<i64>,
     /// An upper bound on the number of routes; see `capacity.rs`.
@@ -168,10 +174,9 @@ impl RouteTable {
 
     /// Takes an address out of every group of its cluster.
     fn remove_member(&mut self, member: &Member) -> Vec<MinIdChange> {
-        let groups = self.brokers.values().filter(|group| {
-            group.cluster == member.cluster && group.broker_addrs.values().any(|a| *a == member.address)
-        });
-        let names: Vec<String> = groups.map(|group| group.broker_name.clone()).collect();
+        let groups = self.clusters.get(&member.cluster).into_iter().flatten();
+        let names: Vec<String> =
+            groups.filter(|name| self.is_routed(name, &member.address)).cloned().collect();
         let changes = names.iter().filter_map(|name| self.unregister(name, member)).collect();
         self.lives.remove(member);
         self.filter_servers.remove(member);
@@ -182,6 +187,8 @@ impl RouteTable {
     fn remove_group(&mut self, broker_name: &str) {
         self.brokers.remove(broker_name);
         self.master_terms.remove(broker_name);
+        self.zones.remove(broker_name);
+        self.conflict_warned_ms.remove(broker_name);
         self.clusters.retain(|_, names| {
             names.remove(broker_name);
             !names.is_empty()
@@ -357,21 +364,6 @@ fn show_acting_masters(route: &mut TopicRouteData) {
             group.broker_addrs.remove(&smallest);
             group.broker_addrs.insert(MASTER_ID, address);
         }
-    }
-}
-
-/// Leaves only brokers of a zone in a route, and those groups that have no master: reading from far away is better
-/// than not reading. Source: RocketMQ `ZoneRouteRPCHook`.
-pub(super) fn keep_zone(route: &mut TopicRouteData, zone: &str) {
-    let (kept, removed): (Vec<_>, Vec<_>) =
-        std::mem::take(&mut route.broker_datas).into_iter().partition(|group| {
-            !group.broker_addrs.contains_key(&MASTER_ID)
-                || group.zone_name.as_ref().is_some_and(|name| name.eq_ignore_ascii_case(zone))
-        });
-    route.broker_datas = kept;
-    for group in removed {
-        route.queue_datas.retain(|queue| queue.broker_name != group.broker_name);
-        route.filter_server_table.retain(|address, _| !group.broker_addrs.values().any(|a| a == address));
     }
 }
 

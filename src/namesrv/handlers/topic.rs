@@ -8,7 +8,7 @@ use super::{Refusal, Result, success};
 use crate::config::NamesrvConfig;
 use crate::model::limits;
 use crate::namesrv::kv::{KvStore, ORDER_TOPICS};
-use crate::namesrv::routes::{RouteTable, UnitFilter, keep_zone};
+use crate::namesrv::routes::{RouteTable, UnitFilter};
 use crate::namesrv::{ZONE_MODE, ZONE_NAME};
 use crate::remoting::body::TopicRouteData;
 use crate::remoting::header::{
@@ -35,7 +35,7 @@ pub(in crate::namesrv) fn route(
         && let Some(zone) = request.ext_fields.get(ZONE_NAME)
         && !zone.trim().is_empty()
     {
-        keep_zone(&mut route, zone);
+        routes.keep_zone(&mut route, zone);
     }
     let standard = accept_standard_json_only || request.version >= version::V4_9_4;
     let style = if standard { Style::Standard } else { Style::Compact };

@@ -65,10 +65,8 @@ impl RouteTable {
     pub(in crate::namesrv) fn register(&mut self, registration: Registration) -> Result<Registered, Refused> {
         let Registration { member, broker_name, broker_id, .. } = &registration;
         let broker_id = *broker_id;
-        if let Some(reason) = self.superseded(&registration) {
-            warn!(broker_name, peer = member.address, reason, "ignored a master's registration");
-            let is_member = |group: &BrokerData| group.broker_addrs.values().any(|a| *a == member.address);
-            if !self.brokers.get(broker_name).is_some_and(is_member) {
+        if let Some(reason) = self.refusal(&registration) {
+            if !self.is_routed(broker_name, &member.address) {
                 self.lives.remove(member);
             }
             return Ok(Registered::ignored(reason));
@@ -88,6 +86,9 @@ impl RouteTable {
             return Ok(Registered::default());
         }
         self.clusters.entry(member.cluster.clone()).or_default().insert(broker_name.clone());
+        let holder = self.brokers.get(broker_name).and_then(|group| group.broker_addrs.get(&broker_id));
+        let holder_life = holder.and_then(|address| self.life_of(broker_name, address));
+        let holder_version = holder_life.map(|(_, life)| life.data_version.state_version);
         let new_group = !self.brokers.contains_key(broker_name);
         let group = self.brokers.entry(broker_name.clone()).or_insert_with(|| BrokerData {
             broker_name: broker_name.clone(),
@@ -96,7 +97,9 @@ impl RouteTable {
         });
         let acting_master = registration.enable_acting_master.unwrap_or(false);
         group.enable_acting_master = acting_master;
-        group.zone_name = registration.zone_name.clone();
+        if broker_id == MASTER_ID || !group.broker_addrs.contains_key(&MASTER_ID) {
+            group.zone_name.clone_from(&registration.zone_name);
+        }
 
         let previous_min = group.broker_addrs.keys().next().copied().unwrap_or(MASTER_ID);
         // A slave that becomes master keeps one entry. A master of the past that knows of a newer leader keeps its place until
@@ -110,8 +113,6 @@ impl RouteTable {
         if let Some(holder) = group.broker_addrs.get(&broker_id)
             && *holder != member.address
         {
-            let holder = Member { cluster: member.cluster.clone(), address: holder.clone() };
-            let holder_version = self.lives.get(&holder).map(|life| life.data_version.state_version);
             let version = registration.table.data_version.state_version;
             let is_older = holder_version.is_some_and(|holder_version| holder_version > version);
             if is_older && !KnownBad::LowerTermAccepted.is_on() {
@@ -124,8 +125,7 @@ impl RouteTable {
                 );
                 self.lives.remove(member);
                 return Ok(Registered::ignored(format!(
-                    "{} holds broker ID {broker_id} with a newer term than {version}",
-                    holder.address
+                    "{holder} holds broker ID {broker_id} with a newer term than {version}"
                 )));
             }
         }
@@ -156,41 +156,8 @@ impl RouteTable {
             let new = new_group || holder.is_none();
             self.take_topics(&registration, new, prime_slave && acting_master);
         }
+        self.record_zone(&registration);
         Ok(self.finish(registration, previous_min, &everybody))
-    }
-
-    /// Returns why a master must not be routed: a later term of its group has a master, or another group has the name.
-    ///
-    /// RocketMQ compares it only with the master that is registered at the moment, which may be gone before the stale
-    /// leader has heard of it. Here the highest term applies for as long as its group has registered members. A master
-    /// without a term was not elected: the group is no longer a Raft group.
-    fn superseded(&self, registration: &Registration) -> Option<String> {
-        let Registration { member, broker_name, broker_id, incarnation, .. } = registration;
-        let term = registration.table.data_version.state_version;
-        if *broker_id != MASTER_ID || term == 0 || KnownBad::LowerTermAccepted.is_on() {
-            return None;
-        }
-        let newest = self.master_terms.get(broker_name)?;
-        let mut replicas = self.brokers.get(broker_name)?.broker_addrs.values().filter_map(|address| {
-            let life =
-                self.lives.get(&Member { cluster: member.cluster.clone(), address: address.clone() })?;
-            (life.data_version.state_version > 0).then_some((address, life))
-        });
-        if *incarnation == newest.incarnation {
-            let is_stale = term < newest.term && replicas.next().is_some();
-            return is_stale
-                .then(|| format!("term {term} is stale; a master registered in term {}", newest.term));
-        }
-        // A group gets its incarnation when it reaches feature level 2, and its terms continue.
-        if newest.incarnation.is_none() && term >= newest.term {
-            return None;
-        }
-        let (address, _) = replicas
-            .find(|(address, life)| **address != member.address && life.incarnation == newest.incarnation)?;
-        Some(format!(
-            "{address} is registered as a member of another Raft group named {broker_name}; this group is routed \
-             when the members of that one have stopped or expired"
-        ))
     }
 
     fn take_topics(&mut self, registration: &Registration, new: bool, read_only: bool) {

@@ -134,8 +134,8 @@ fn a_recreated_group_is_routed_when_the_members_of_the_old_one_are_gone() {
         let mut table = RouteTable::default();
         table.register(replica(0, "a", 6, old)).unwrap();
         table.register(replica(2, "b", 6, old)).unwrap();
-        table.register(replica(3, "y", 2, Some("new"))).unwrap();
         for gone in ["a", "b"] {
+            assert!(table.register(replica(3, "y", 2, Some("new"))).unwrap().ignored.is_some());
             let reason = table.register(replica(0, "x", 2, Some("new"))).unwrap().ignored.unwrap();
             assert!(
                 reason.starts_with(&format!("{gone} is registered as a member of another Raft group")),
@@ -144,6 +144,7 @@ fn a_recreated_group_is_routed_when_the_members_of_the_old_one_are_gone() {
             table.unregister("broker", &member(gone));
         }
         assert_eq!(table.register(replica(0, "x", 2, Some("new"))).unwrap().ignored, None);
+        assert_eq!(table.register(replica(3, "y", 2, Some("new"))).unwrap().ignored, None);
         assert_eq!(group(&table), "0=x 3=y");
         // The higher term of the old group does not take the route back.
         assert!(table.register(replica(0, "a", 7, old)).unwrap().ignored.is_some());
@@ -152,11 +153,85 @@ fn a_recreated_group_is_routed_when_the_members_of_the_old_one_are_gone() {
 }
 
 #[test]
+fn a_follower_that_registers_before_it_knows_the_incarnation_keeps_no_member_out() {
+    let mut table = RouteTable::default();
+    table.register(replica(2, "b", 2, None)).unwrap();
+    table.register(replica(0, "a", 2, Some("id"))).unwrap();
+    assert!(table.register(replica(3, "c", 2, None)).unwrap().ignored.unwrap().contains("not yet applied"));
+    table.register(replica(3, "c", 2, Some("id"))).unwrap();
+    assert_eq!(group(&table), "0=a 2=b 3=c");
+}
+
+fn in_cluster(cluster: &str, mut registration: Registration) -> Registration {
+    registration.member.cluster = cluster.into();
+    registration
+}
+
+#[test]
+fn no_member_of_a_second_group_enters_the_route() {
+    for (first, second) in [(Some("first"), Some("second")), (None, Some("second")), (Some("first"), None)] {
+        for has_leader in [true, false] {
+            let mut table = RouteTable::default();
+            table.register(replica(0, "a", 6, first)).unwrap();
+            table.register(replica(2, "b", 6, first)).unwrap();
+            if !has_leader {
+                table.unregister("broker", &member("a"));
+            }
+            let before = (table.cluster_info(), table.lives.len());
+            for cluster in ["cluster", "staging"] {
+                for (id, term) in [(0, 1), (0, 9), (2, 9), (3, 1)] {
+                    // Below feature level 2, this looks like the first group after its upgrade.
+                    if (first, cluster, term) == (None, "cluster", 9) {
+                        continue;
+                    }
+                    let registered =
+                        table.register(in_cluster(cluster, replica(id, "x", term, second))).unwrap();
+                    let reason = registered.ignored.unwrap_or_default();
+                    assert!(reason.contains("another"), "{first:?} {second:?} {cluster} {id} {term}");
+                }
+            }
+            assert_eq!((table.cluster_info(), table.lives.len()), before);
+        }
+    }
+}
+
+#[test]
+fn a_raft_group_and_brokers_without_raft_share_a_name_only_within_a_cluster() {
+    let mut table = RouteTable::default();
+    table.register(replica(2, "b", 6, Some("id"))).unwrap();
+    for id in [0, 7] {
+        assert!(table.register(in_cluster("staging", replica(id, "x", 0, None))).unwrap().ignored.is_some());
+    }
+    table.register(replica(7, "slave", 0, None)).unwrap();
+    assert_eq!(group(&table), "2=b 7=slave");
+
+    let mut table = RouteTable::default();
+    table.register(replica(0, "master", 0, None)).unwrap();
+    assert!(table.register(in_cluster("staging", replica(0, "x", 1, Some("id")))).unwrap().ignored.is_some());
+    assert_eq!(group(&table), "0=master");
+}
+
+#[test]
+fn a_group_can_move_to_another_cluster_one_replica_at_a_time() {
+    let mut table = RouteTable::default();
+    table.register(replica(0, "a", 6, Some("id"))).unwrap();
+    let moved = in_cluster("renamed", Registration { connection: 2, ..replica(0, "b", 7, Some("id")) });
+    table.register(moved).unwrap();
+    assert_eq!(table.register(replica(0, "a", 6, Some("id"))).unwrap(), stale(6, 7));
+    table.register(replica(1, "a", 7, Some("id"))).unwrap();
+    table.disconnected(2);
+    assert_eq!(group(&table), "1=a");
+}
+
+#[test]
 fn a_group_stays_routed_when_it_gets_an_incarnation() {
     let mut table = RouteTable::default();
     table.register(replica(0, "a", 6, None)).unwrap();
     table.register(replica(2, "b", 6, None)).unwrap();
     assert_eq!(table.register(replica(0, "a", 6, Some("id"))).unwrap().ignored, None);
+    // A follower that has not applied the new level yet, and one that has.
+    assert_eq!(table.register(replica(2, "b", 6, None)).unwrap().ignored, None);
+    assert_eq!(table.register(replica(3, "c", 6, Some("id"))).unwrap().ignored, None);
     assert_eq!(table.register(replica(0, "b", 7, Some("id"))).unwrap().ignored, None);
     assert_eq!(table.register(replica(0, "a", 6, Some("id"))).unwrap(), stale(6, 7));
 }
@@ -578,12 +653,40 @@ fn zone_keeps_its_own_and_groups_without_master() {
     }
     let mut route = table.route(&Topic::new("T"), false).unwrap();
     assert_eq!(route.filter_server_table.len(), 4);
-    keep_zone(&mut route, "HERE");
+    table.keep_zone(&mut route, "HERE");
     let names: Vec<_> = route.broker_datas.iter().map(|group| group.broker_name.as_str()).collect();
     assert_eq!(names, ["a", "c"]);
     let queues: Vec<_> = route.queue_datas.iter().map(|queue| queue.broker_name.as_str()).collect();
     assert_eq!(queues, ["a", "c"]);
     assert_eq!(route.filter_server_table.len(), 2);
+}
+
+#[test]
+fn a_group_that_spans_zones_stays_in_the_route_of_each() {
+    let zones_with_queues = |table: &RouteTable| {
+        let has_queues = |zone: &&str| {
+            let mut route = table.route(&Topic::new("T"), false).unwrap();
+            table.keep_zone(&mut route, zone);
+            !route.queue_datas.is_empty()
+        };
+        ["a", "b", "c", "d"].into_iter().filter(has_queues).collect::<String>()
+    };
+    for (term, without_b) in [(6, "abc"), (0, "ac")] {
+        let in_zone = |id, address, zone: &str| Registration {
+            zone_name: Some(zone.into()),
+            ..replica(id, address, term, None)
+        };
+        let mut table = RouteTable::default();
+        for (id, name) in [(0, "a"), (2, "b"), (3, "c")] {
+            table.register(in_zone(id, name, name)).unwrap();
+        }
+        assert_eq!(zones_with_queues(&table), "abc");
+        assert_eq!(table.cluster_info().broker_addr_table["broker"].zone_name.as_deref(), Some("a"));
+        table.unregister("broker", &member("b"));
+        assert_eq!(zones_with_queues(&table), without_b, "term {term}");
+        table.register(in_zone(2, "b", "d")).unwrap();
+        assert_eq!(zones_with_queues(&table), "acd");
+    }
 }
 
 #[test]
