@@ -8,7 +8,9 @@ use std::process::Command as Process;
 use quorate::env::Disk;
 use rustix::process::Signal;
 
-use crate::harness::{ChildProcess, PATIENCE, broker_port, broker_process, free_port, start_namesrv, wait};
+use crate::harness::{
+    ChildProcess, PATIENCE, broker_port, broker_process, free_port, port_with_room, start_namesrv, wait,
+};
 
 /// The socket of systemd.
 struct Manager(UnixDatagram);
@@ -40,7 +42,7 @@ async fn servers_report_their_state_and_survive_a_reload() {
         process.args(arguments.split(' '));
         process
     };
-    let ports = [broker_port(), free_port(), free_port()];
+    let ports = [broker_port(), free_port(), free_port(), port_with_room(18)];
     // It is ready although it has no leader: `addPeer` follows `systemctl start`.
     let peers = format!("dLegerPeers=n0-127.0.0.1:{};n1-127.0.0.1:{}", free_port(), free_port());
     let raft = [
@@ -54,6 +56,12 @@ async fn servers_report_their_state_and_survive_a_reload() {
         broker_process(namesrv, ports[0], &folder.path().join("store"), &raft),
         quorate(format!("namesrv bindAddress=127.0.0.1 listenPort={}", ports[1])),
         quorate(format!("console -n {namesrv} --listen 127.0.0.1:{}", ports[2])),
+        quorate(format!(
+            "gateway -n {namesrv} --listen 127.0.0.1:{} --ports {}-{}",
+            ports[3],
+            ports[3] + 2,
+            ports[3] + 17
+        )),
     ];
     for (mut process, port) in servers.into_iter().zip(ports) {
         let (socket, log) = (folder.path().join(port.to_string()), folder.path().join(format!("{port}.log")));

@@ -39,7 +39,7 @@ pub use mmap::Map;
 pub(crate) use mmap::prefetch;
 pub(crate) use mutex::lock;
 pub use new_folder::NewFolder;
-pub(crate) use process::{CLOSED_PIPE, is_closed_pipe, parse_options, print_lines, signals};
+pub(crate) use process::{CLOSED_PIPE, is_closed_pipe, parse_options, print_lines};
 pub use random::Random;
 pub(crate) use service::{
     Reload, ServerSignals, Stop, notify_ready, reload_on_hangup, without_start_timeout,

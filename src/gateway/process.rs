@@ -11,7 +11,6 @@ use std::time::Duration;
 use clap::Parser;
 use tokio::net::lookup_host;
 use tokio::runtime::Builder;
-use tokio::signal::unix::SignalKind;
 use tokio::time::timeout;
 use tracing::{info, warn};
 
@@ -25,7 +24,7 @@ use super::routes::Routes;
 use super::security::{self, Security};
 use super::session::DRAIN_TIMEOUT;
 use crate::config::{is_host, is_host_and_port, is_own_address, split_list};
-use crate::env::{LogOptions, raise_file_limit, report_error, signals};
+use crate::env::{LogOptions, ServerSignals, notify_ready, raise_file_limit, report_error};
 use crate::grpc::Listener;
 use crate::remoting::{Server, ServerConfig};
 use crate::{http, net};
@@ -111,10 +110,7 @@ pub fn run_main(args: Vec<OsString>) -> ExitCode {
 }
 
 async fn run(options: Options) -> Result<(), String> {
-    let (mut terminate, mut interrupt) =
-        (signals(SignalKind::terminate())?, signals(SignalKind::interrupt())?);
-    // Its default action would end the process. Certificates reload without a signal.
-    let _hangup = signals(SignalKind::hangup())?;
+    let mut signals = ServerSignals::install()?;
     let security = Security::load(&options.security)?;
     let buffer_bytes = usize::from(options.buffer_mib) << 20;
     let config = ServerConfig {
@@ -157,10 +153,10 @@ async fn run(options: Options) -> Result<(), String> {
     }
     // Scripts wait for this line.
     let _ = writeln!(stdout(), "The gateway boot success. address {address}");
+    notify_ready();
     let shutdown = async {
         tokio::select! {
-            _ = terminate.recv() => info!("received SIGTERM; shutting down"),
-            _ = interrupt.recv() => info!("received SIGINT; shutting down"),
+            _ = signals.stop() => {}
             () = directory.keep_refreshing() => {}
         }
         context.stopping.send_replace(true);
