@@ -19,6 +19,16 @@ pub(super) static RESOLVER: LazyLock<Resolver> = LazyLock::new(Resolver::new);
 ///
 /// If a lookup fails or is slow, the last known addresses are used. Only a name that has never resolved waits for DNS.
 pub(crate) async fn connect(address: &str, limit: Duration) -> io::Result<TcpStream> {
+    connect_by_name(address, limit, false).await
+}
+
+/// Like [`connect`], and also survives stale DNS: it falls back to the last address that worked. That address may belong to
+/// another server by now, so the caller must verify its peer's identity.
+pub(crate) async fn connect_to_verify(address: &str, limit: Duration) -> io::Result<TcpStream> {
+    connect_by_name(address, limit, true).await
+}
+
+async fn connect_by_name(address: &str, limit: Duration, distrusts_dns: bool) -> io::Result<TcpStream> {
     let (host, port) = split(address)?;
     if let Ok(ip) = host.parse::<IpAddr>() {
         return connect_to(SocketAddr::new(ip, port), limit).await;
@@ -26,12 +36,12 @@ pub(crate) async fn connect(address: &str, limit: Duration) -> io::Result<TcpStr
     let name = RESOLVER.resolve(host).await.map_err(io::Error::other)?;
     let (mut tried, mut failure) = (Vec::new(), None);
     // A lookup that completes meanwhile can add addresses.
-    while let Some(mut address) = name.next(&tried) {
+    while let Some(mut address) = name.next(&tried, distrusts_dns) {
         address.set_port(port);
         tried.push(address.ip());
         match connect_to(address, limit).await {
             Ok(socket) => {
-                name.connected(address.ip());
+                name.connected(address);
                 return Ok(socket);
             }
             // What the peer did matters more than that this host has no IPv6.

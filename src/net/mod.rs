@@ -11,7 +11,7 @@ mod tests;
 
 use std::net::SocketAddr;
 
-pub(crate) use connector::{connect, is_local_failure, reached_wrong_server};
+pub(crate) use connector::{connect, connect_to_verify, is_local_failure, reached_wrong_server};
 #[cfg(test)]
 pub(crate) use fake_dns::Dns;
 pub(crate) use listener::Listener;

@@ -57,7 +57,11 @@ struct State {
     /// From the last successful lookup, in the order in which to try them.
     addresses: Vec<SocketAddr>,
     /// Where the last connection led.
-    connected: Option<IpAddr>,
+    connected: Option<SocketAddr>,
+    /// Where connections led before that.
+    previous: Option<SocketAddr>,
+    /// Where the wrong server was last found.
+    wrong: Option<IpAddr>,
     /// When the last lookup started.
     started: Option<Instant>,
     is_in_flight: bool,
@@ -144,15 +148,23 @@ impl Resolver {
 }
 
 impl Name {
-    /// Returns the best address that is not among `tried`.
-    pub(super) fn next(&self, tried: &[IpAddr]) -> Option<SocketAddr> {
-        self.state.borrow().addresses.iter().copied().find(|address| !tried.contains(&address.ip()))
+    /// Returns the best address that is not among `tried`. With `distrusts_dns`, the last address that worked is a candidate
+    /// even if DNS no longer lists it.
+    pub(super) fn next(&self, tried: &[IpAddr], distrusts_dns: bool) -> Option<SocketAddr> {
+        let state = self.state.borrow();
+        let worked = state.connected.or(state.previous).filter(|_| distrusts_dns);
+        let candidates = state.addresses.iter().copied().chain(worked);
+        let untried = candidates.filter(|address| !tried.contains(&address.ip()));
+        untried.min_by_key(|address| Some(address.ip()) == state.wrong)
     }
 
-    /// Makes `ip` the first address to try.
-    pub(super) fn connected(&self, ip: IpAddr) {
+    /// Makes `address` the first one to try.
+    pub(super) fn connected(&self, address: SocketAddr) {
+        let ip = address.ip();
         self.state.send_modify(|state| {
-            state.connected = Some(ip);
+            let other = state.connected.replace(address).filter(|before| before.ip() != ip);
+            state.previous = other.or(state.previous);
+            state.wrong = state.wrong.filter(|wrong| *wrong != ip);
             state.addresses.sort_by_key(|address| address.ip() != ip);
         });
     }
@@ -160,8 +172,7 @@ impl Name {
     /// Makes the address of the last connection the last one to try.
     pub(super) fn reached_wrong_server(&self) {
         self.state.send_modify(|state| {
-            let wrong = state.connected.take();
-            state.addresses.sort_by_key(|address| Some(address.ip()) == wrong);
+            state.wrong = state.connected.take().map(|address| address.ip()).or(state.wrong);
         });
     }
 

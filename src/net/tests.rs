@@ -84,6 +84,25 @@ async fn the_address_that_worked_comes_first_unless_it_was_the_wrong_server() {
 }
 
 #[tokio::test]
+async fn only_a_caller_that_verifies_its_peer_falls_back_from_stale_dns() {
+    let (_hosts, port) = two_hosts().await;
+    let dns = Dns::new(&["127.0.0.1"]);
+    let address = dns.address(port);
+    let verified =
+        async || connect_to_verify(&address, SOON).await.unwrap().peer_addr().unwrap().ip().to_string();
+    assert_eq!(verified().await, "127.0.0.1");
+
+    dns.set(&["127.0.0.3"]);
+    until(async || connect(&address, SOON).await.is_err()).await;
+    assert_eq!(verified().await, "127.0.0.1");
+
+    dns.set(&["127.0.0.2"]);
+    until(async || verified().await == "127.0.0.2").await;
+    reached_wrong_server(&address);
+    assert_eq!([verified().await, verified().await], ["127.0.0.1"; 2]);
+}
+
+#[tokio::test]
 async fn a_name_that_never_resolved_is_a_local_failure() {
     let error = connect(&Dns::new(&[]).address(1), SOON).await.unwrap_err();
     assert!(is_local_failure(&error));

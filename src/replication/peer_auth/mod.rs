@@ -105,7 +105,12 @@ impl PeerAuth {
 
     /// Opens a connection. `limit` applies to each TCP connection attempt.
     pub(super) async fn connect(&self, address: &str, port: Port, limit: Duration) -> io::Result<Link> {
-        let socket = net::connect(address, limit).await?;
+        // Each Raft request names its receiver. The HA protocol does not.
+        let open = async || match port {
+            Port::Raft => net::connect_to_verify(address, limit).await,
+            Port::Ha => net::connect(address, limit).await,
+        };
+        let socket = open().await?;
         if self.keys.is_empty() {
             return Ok(Link::Plain(socket));
         }
@@ -127,7 +132,7 @@ impl PeerAuth {
                 "the peer did not prove the cluster secret ({error}); it may be restarting, or have no secret configured"
             )),
             // A peer without a secret closes a connection that starts with the handshake.
-            Err(_) => net::connect(address, limit).await.map(Link::Plain),
+            Err(_) => open().await.map(Link::Plain),
         }
     }
 

@@ -84,7 +84,7 @@ impl Service<Uri> for Connector {
         Box::pin(async move {
             Ok(TokioIo::new(match auth {
                 Some(auth) => auth.connect(&address, Port::Raft, limit).await?,
-                None => Link::Plain(net::connect(&address, limit).await?),
+                None => Link::Plain(net::connect_to_verify(&address, limit).await?),
             }))
         })
     }
