@@ -317,6 +317,11 @@ fn print_remarks(group: &RaftGroup, out: &mut Output<'_>) -> Result<()> {
             _ => {}
         }
     }
+    for member in &group.unreachable {
+        if let Some(reason) = &member.unfit {
+            out.line(format_args!("{}: n{} is unfit to lead: {reason}", group.group, member.id))?;
+        }
+    }
     let Some(leader) = group.leader() else { return Ok(()) };
     for member in leader.members.iter().filter(|member| member.id != leader.id) {
         if !member.voter || member.lag.is_some_and(|lag| lag >= LAG_WORTH_A_LINE) {

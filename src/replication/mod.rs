@@ -381,9 +381,9 @@ impl Replication {
         self.group().ok()?.unfit()
     }
 
-    /// Returns the voters, including this replica, that are known to be stalled.
-    pub(crate) fn stalled_members(&self) -> Vec<u64> {
-        self.group().map(raft::Group::stalled_members).unwrap_or_default()
+    /// Returns the voters, including this replica, that are known to be unfit.
+    pub(crate) fn unfit_members(&self) -> BTreeMap<u64, Unfit> {
+        self.group().map(raft::Group::unfit_members).unwrap_or_default()
     }
 
     /// Records the result of a probe, for the verdict on which replicas are fit to lead.

@@ -12,6 +12,7 @@ mod disk;
 mod failover;
 mod figures;
 mod files;
+mod fitness;
 mod group;
 mod grpc_receives;
 mod grpc_sends;

@@ -96,7 +96,7 @@ fn local(port: u16) -> SocketAddr {
 }
 
 /// Returns the address of a broker's metrics from its log.
-async fn http_address(log: impl Fn() -> String) -> SocketAddr {
+pub(super) async fn http_address(log: impl Fn() -> String) -> SocketAddr {
     wait("the HTTP address", async || {
         log().lines().find(|line| line.contains("HTTP: /metrics"))?.split("address=").nth(1)?.parse().ok()
     })

@@ -28,6 +28,10 @@ pub(crate) enum Cut {
     Deaf,
     /// The other replicas hear nothing from it, but it hears them.
     Mute,
+    /// It cannot reach this port on any other host.
+    FromPort(u16),
+    /// The other replicas cannot reach this port of it. Clients can.
+    OwnPort(u16),
 }
 
 impl Net {
@@ -93,6 +97,12 @@ impl Net {
                 let reset = "-p tcp -j REJECT --reject-with tcp-reset";
                 others.iter().for_each(|other| rule(format!("-A INPUT -s {other} {reset}")));
                 others.iter().for_each(|other| rule(format!("-A OUTPUT -d {other} {reset}")));
+            }
+            Cut::FromPort(port) => rule(format!("-A OUTPUT ! -o lo -p tcp --dport {port} -j DROP")),
+            Cut::OwnPort(port) => {
+                others
+                    .iter()
+                    .for_each(|other| rule(format!("-A INPUT -s {other} -p tcp --dport {port} -j DROP")));
             }
             Cut::Deaf => others.iter().for_each(|other| rule(format!("-A INPUT -s {other} -j DROP"))),
             Cut::Mute => others.iter().for_each(|other| rule(format!("-A OUTPUT -d {other} -j DROP"))),

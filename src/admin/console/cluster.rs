@@ -152,6 +152,7 @@ fn raft_group(group: &BrokerData, raft: &RaftGroup, loads: &Loads) -> BrokerGrou
             role: UNREACHABLE.into(),
             lag: member.lag,
             reason: Some("down or not registered with the name server".into()),
+            warning: member.unfit.as_ref().map(|reason| format!("Unfit to lead: {reason}")),
             ..Replica::default()
         };
         replicas.insert(member.id, row);

@@ -120,6 +120,15 @@ fn membership(group: &BrokerGroup) -> Vec<Finding> {
     absent
         .map(|member| {
             let (name, id) = (&group.name, member.id);
+            if let Some(reason) = &member.unfit {
+                let problem = format!("the replica is running, but is unfit to lead: {reason}");
+                return Error.finding(
+                    FITNESS,
+                    format!("{name} n{id}"),
+                    problem,
+                    "Check its log and its network.",
+                );
+            }
             Error.finding(
                 QUORUM,
                 format!("{name} n{id}"),

@@ -11,14 +11,16 @@ use crate::replication::{self, Replication, Role};
 
 pub(crate) fn status(context: &Context) -> Result<RaftStatus, Error> {
     let status = context.replication.status().ok_or(replication::Error::NoGroup)?;
+    let unfit_members = context.replication.unfit_members();
     let members = status.members.into_iter().map(|member| RaftMember {
         id: member.id,
         lag: member.lag,
         matched_index: member.matched_index.map(|index| index.0),
         raft_address: member.raft_address,
+        unfit: unfit_members.get(&member.id).map(|unfit| unfit.reason.clone()),
         voter: member.voter,
     });
-    let unfit = context.replication.unfit();
+    let unfit = unfit_members.get(&status.id).cloned();
     Ok(RaftStatus {
         applied_index: status.applied_index.0,
         committed_index: status.committed_index.0,

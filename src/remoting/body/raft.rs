@@ -66,6 +66,8 @@ pub struct RaftMember {
     pub matched_index: Option<u64>,
     /// Where the other members reach it.
     pub raft_address: String,
+    /// Why it is unfit to lead, if it has reported that. Tools may be unable to ask it.
+    pub unfit: Option<String>,
     /// False for a learner.
     pub voter: bool,
 }

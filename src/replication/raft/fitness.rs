@@ -185,12 +185,12 @@ impl Group {
         }
     }
 
-    /// Returns the voters, including this replica, that are known to be stalled.
-    pub(crate) fn stalled_members(&self) -> Vec<u64> {
-        let reports = self.fitness.reports().into_iter();
-        let causes = reports.map(|(id, report)| (id, report.unfit_cause()));
-        let causes = causes.chain([(self.settings.id, self.unfit_cause())]);
-        causes.filter(|(_, cause)| *cause == Some(UnfitCause::Stalled)).map(|(id, _)| id).collect()
+    /// Returns the voters, including this replica, that are known to be unfit.
+    pub(crate) fn unfit_members(&self) -> BTreeMap<u64, Unfit> {
+        let others = self.fitness.reports().into_iter().filter_map(|(id, report)| {
+            Some((id, Unfit { cause: report.unfit_cause()?, reason: report.reason }))
+        });
+        others.chain(self.unfit().map(|unfit| (self.settings.id, unfit))).collect()
     }
 
     /// Returns whether this replica is unfit and a voter other than `leader` would lead better.

@@ -43,7 +43,7 @@ impl Group {
             }
             Some(id) if self.shared.membership().voter_ids().any(|voter| voter == id) => {
                 let is_ready = tokio::time::timeout(TRANSFER_LIMIT, self.is_ready(raft, id)).await;
-                is_ready.unwrap_or_else(|_| Err(self.not_ready(id)))?;
+                is_ready.unwrap_or_else(|_| Err(self.not_ready(raft, id)))?;
                 id
             }
             Some(id) => return Err(Error::Group(format!("n{id} is not a voter in {}", self.settings.group))),
@@ -80,11 +80,13 @@ impl Group {
         }
     }
 
-    fn not_ready(&self, id: u64) -> Error {
-        Error::Group(match self.fitness.reports().remove(&id).filter(|report| !self.is_no_worse(report)) {
-            Some(report) => format!("n{id} is unfit to lead: {}; choose another replica", report.reason),
-            None => format!("n{id} is unreachable or has not caught up; check raftStatus"),
-        })
+    fn not_ready(&self, raft: &Raft, id: u64) -> Error {
+        let Some(report) = self.fitness.reports().remove(&id).filter(|report| !self.is_no_worse(report))
+        else {
+            return Error::Group(format!("n{id} is unreachable or has not caught up; check raftStatus"));
+        };
+        let lag = if self.candidates(raft).contains(&id) { "" } else { " has not caught up and" };
+        Error::Group(format!("n{id}{lag} is unfit to lead: {}; choose another replica", report.reason))
     }
 
     /// Waits until a replica answers and has all of the log: the group would have to wait for it.

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use crate::broker::context::Context;
 use crate::model::{QueueId, SubscriptionGroupConfig, Topic};
-use crate::replication::GroupStatus;
+use crate::replication::{GroupStatus, UnfitCause};
 
 /// The leader, as consumers know it.
 pub(crate) const LEADER: i64 = 0;
@@ -65,8 +65,10 @@ impl Followers {
         let silent_ms = context.config().raft_election_timeout_max_ms;
         let status = context.replication.status();
         let mut followers = status.map(|status| able(&status, silent_ms)).unwrap_or_default();
-        let stalled = context.replication.stalled_members();
-        followers.retain(|broker_id| !stalled.contains(&(broker_id - 1).unsigned_abs()));
+        let unfit = context.replication.unfit_members();
+        // These causes can also stop a follower from applying entries.
+        let is_stuck = |id: u64| unfit.get(&id).is_some_and(|unfit| unfit.cause >= UnfitCause::StorageFull);
+        followers.retain(|broker_id| !is_stuck((broker_id - 1).unsigned_abs()));
         let followers: Arc<[i64]> = followers.into();
         *known = Some((now, Arc::clone(&followers)));
         followers
