@@ -24,6 +24,7 @@ use super::pb::{self, Code};
 use super::{Method, Status};
 use crate::model::limits;
 use crate::remoting::budget::{InputBudget, Reservation};
+use crate::remoting::pacing::Pacer;
 
 /// A compression flag and a length.
 const PREFIX_BYTES: usize = 5;
@@ -126,12 +127,14 @@ impl Reader {
             return Ok(self.chunk.split_to(length));
         }
         let (mut bytes, mut stalled) = (BytesMut::with_capacity(length), Duration::ZERO);
+        let mut pacer = Pacer::default();
         loop {
             let part = self.chunk.len().min(length - bytes.len());
             bytes.put(self.chunk.split_to(part));
             if bytes.len() == length {
                 return Ok(bytes.freeze());
             }
+            pacer.after(part).await;
             match timeout(STALL, self.fill()).await {
                 Ok(Ok(true)) => stalled = Duration::ZERO,
                 Ok(Ok(false)) => {

@@ -13,6 +13,7 @@ mod ext_fields;
 pub mod frame;
 pub mod header;
 pub mod json;
+pub(crate) mod pacing;
 pub(crate) mod request_metrics;
 pub mod server;
 pub mod signature;

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 use std::time::Duration;
 
-use bytes::BytesMut;
+use bytes::{BufMut, BytesMut};
 use futures_util::FutureExt;
 use futures_util::future::FusedFuture;
 use tokio::io::AsyncReadExt;
@@ -23,6 +23,7 @@ use super::{Answer, Asked, Connection, Limits, Service, proxy};
 use crate::model::limits::Exceeded;
 use crate::remoting::admission::AnonymousBudget;
 use crate::remoting::frame::{self, FrameError};
+use crate::remoting::pacing::SLICE_BYTES;
 use crate::remoting::wrong_port;
 use crate::tls::{self, Acceptor, ReadHalf, Stream};
 
@@ -352,21 +353,22 @@ impl<S: Service> Reader<'_, S> {
         self.limits.anonymous.filter(|_| !self.connection.is_authenticated())
     }
 
-    /// Reads once into the buffer's spare capacity. Cancel safe.
+    /// Reads once into the buffer's spare capacity, at most one slice. Cancel safe.
     async fn receive(&mut self, drain: Pin<&mut impl Future<Output = ()>>) -> Result<(), End> {
         let room = self.buf.capacity() - self.buf.len();
+        let mut slice = BufMut::limit(&mut self.buf, SLICE_BYTES);
         let read = tokio::select! {
             biased;
             () = self.connection.closed() => return Err(End::Closed),
             () = drain => return Err(End::Drained),
-            read = self.socket.read_buf(&mut self.buf) => read?,
+            read = self.socket.read_buf(&mut slice) => read?,
         };
         if read == 0 {
             return Err(End::Peer);
         }
         self.connection.0.received_bytes.fetch_add(u64::try_from(read).unwrap_or(0), Ordering::Relaxed);
         self.room = match read {
-            full if full == room => (self.room * 2).min(READ_BYTES_MAX),
+            full if full == room.min(SLICE_BYTES) => (self.room * 2).min(READ_BYTES_MAX),
             little if little < self.room / 4 => (self.room / 2).max(READ_BYTES_MIN),
             _ => self.room,
         };

@@ -15,6 +15,7 @@ use super::{End, READ_BYTES_MAX, Reader};
 use crate::model::limits::Exceeded;
 use crate::remoting::budget::{InputBudget, PROGRESS_BYTES, Reservation, YIELD_AFTER};
 use crate::remoting::connection::{Asked, Service};
+use crate::remoting::pacing::Pacer;
 use crate::remoting::{Command, ResponseCode, frame};
 
 /// Frames up to this size bypass the budget, so ordinary requests touch no shared counter and are never rejected.
@@ -94,6 +95,7 @@ impl<S: Service> Reader<'_, S> {
             (self.buf, self.is_large) = (buf, true);
         }
         let (mut progress_at, mut progress_bytes) = (Instant::now(), self.buf.len());
+        let mut pacer = Pacer::default();
         loop {
             self.let_write().await;
             if !has_own_buffer {
@@ -106,6 +108,7 @@ impl<S: Service> Reader<'_, S> {
                 return Ok(Ok(()));
             }
             if self.buf.len() - progress_bytes >= PROGRESS_BYTES {
+                pacer.after(self.buf.len() - progress_bytes).await;
                 (progress_at, progress_bytes) = (Instant::now(), self.buf.len());
                 continue;
             }
@@ -149,9 +152,10 @@ impl<S: Service> Reader<'_, S> {
             self.connection.answer(&Asked::of(&request), busy);
         }
         drop(head);
-        let mut left = total;
+        let (mut left, mut pacer) = (total, Pacer::default());
         while self.buf.len() < left {
             left -= self.buf.len();
+            pacer.after(self.buf.len()).await;
             self.buf.clear();
             self.let_write().await;
             self.read(drain.as_mut()).await?;
