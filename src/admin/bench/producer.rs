@@ -181,7 +181,7 @@ impl Producer {
         let (first, mut must_write, mut now) = (self.oldest, false, Instant::now());
         loop {
             if rotates && self.oldest > first {
-                return Ok(());
+                break;
             }
             must_write |= self.encode(broker, next_queue, now);
             let expires = self.in_flight.front().copied().flatten().map(|oldest| oldest.sent + CALL_TIMEOUT);
@@ -189,7 +189,7 @@ impl Producer {
                 bail!("no response within {} s", CALL_TIMEOUT.as_secs());
             }
             let ready = self.schedule.ready_at().filter(|_| self.output.len() < WRITE_BYTES);
-            let Some(wake) = expires.into_iter().chain(ready).min() else { return Ok(()) };
+            let Some(wake) = expires.into_iter().chain(ready).min() else { break };
             // A timer that fires too early is harmless, so a later deadline does not move it.
             if wake < timer.deadline() || timer.is_elapsed() {
                 timer.as_mut().reset(wake);
@@ -216,6 +216,15 @@ impl Producer {
                 }
             }
         }
+        if must_write {
+            // A busy broker rejects a large request before it has arrived, and still expects the rest.
+            let rest = async {
+                writer.write_all_buf(&mut self.output).await?;
+                writer.flush().await
+            };
+            timeout(CALL_TIMEOUT, rest).await.context("the broker stopped reading")??;
+        }
+        Ok(())
     }
 
     /// Encodes the requests that are ready, and returns whether there were any.
