@@ -108,6 +108,13 @@ impl Log {
         vote.map_or(0, |vote| vote.leader_id.term)
     }
 
+    /// Waits until everything that was appended before is flushed.
+    pub(super) async fn flushed(&self) -> io::Result<()> {
+        let (done, is_done) = oneshot::channel();
+        self.0.entries.when_flushed(tell(done));
+        wait(is_done).await
+    }
+
     /// Returns how long the oldest append has waited for its flush.
     pub(super) fn unflushed_for(&self) -> Duration {
         self.0.commit_hint.unflushed_for()
@@ -266,9 +273,7 @@ impl RaftLogStorage<Types> for Log {
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         let _pressing = self.0.store.press();
         // openraft takes a saved vote as proof that everything appended before is durable.
-        let (done, is_done) = oneshot::channel();
-        self.0.entries.when_flushed(tell(done));
-        wait(is_done).await?;
+        self.flushed().await?;
         let (files, saved) = (Arc::clone(&self.0.files), *vote);
         blocking(self.0.store.threads(), move || files.save_vote(&saved)).await?;
         *self.0.vote.lock().unwrap_or_else(PoisonError::into_inner) = Some(*vote);

@@ -104,6 +104,12 @@ async fn openrafts_storage_tests_pass() {
     Suite::test_all(Builder).await.unwrap();
 }
 
+/// Waits until the log's threads have written the index.
+async fn save_committed(log: &mut Log, id: LogId) {
+    log.save_committed(Some(id)).await.unwrap();
+    log.flushed().await.unwrap();
+}
+
 /// A replica did not start any more: openraft asked for the entries up to the one that a power failure had taken.
 #[tokio::test]
 async fn what_is_noted_as_committed_counts_only_if_the_log_has_it() {
@@ -112,7 +118,7 @@ async fn what_is_noted_as_committed_counts_only_if_the_log_has_it() {
     log.blocking_append([blank(5, 0), blank(5, 1), blank(6, 2), blank(6, 3)]).await.unwrap();
     for (noted, is_there) in [((5, 9), false), ((5, 2), false), ((5, 1), true), ((6, 3), true)] {
         let noted = log_id(noted.0, noted.1);
-        log.save_committed(Some(noted)).await.unwrap();
+        save_committed(&mut log, noted).await;
         assert_eq!(log.read_committed().await.unwrap(), is_there.then_some(noted));
     }
 }
@@ -124,10 +130,10 @@ async fn the_saved_commit_index_never_passes_the_flushed_entries() {
     let (_folder, mut log, files) = open(Disk::faulty(Arc::clone(&faults)));
     let blank = |index| Entry::new(log_id(1, index), Payload::Blank);
     log.blocking_append([blank(0), blank(1)]).await.unwrap();
+    save_committed(&mut log, log_id(1, 1)).await;
 
     faults.hang(Some("commitlog"));
     log.append([blank(2), blank(3)], IOFlushed::noop()).await.unwrap();
-    log.save_committed(Some(log_id(1, 1))).await.unwrap();
     log.save_committed(Some(log_id(1, 2))).await.unwrap();
     let before_the_flush = files.committed();
     faults.hang(None);
@@ -135,6 +141,19 @@ async fn the_saved_commit_index_never_passes_the_flushed_entries() {
 
     log.blocking_append([blank(4)]).await.unwrap();
     assert_eq!(files.committed(), Some(log_id(1, 2)));
+}
+
+#[tokio::test]
+async fn saving_the_commit_index_does_not_wait_for_the_disk() {
+    let faults = Arc::new(Faults::default());
+    let (_folder, mut log, files) = open(Disk::faulty(Arc::clone(&faults)));
+    log.blocking_append([Entry::new(log_id(1, 0), Payload::Blank)]).await.unwrap();
+
+    faults.hang(Some("raft"));
+    log.save_committed(Some(log_id(1, 0))).await.unwrap();
+    faults.hang(None);
+    log.flushed().await.unwrap();
+    assert_eq!(files.committed(), Some(log_id(1, 0)));
 }
 
 #[tokio::test]

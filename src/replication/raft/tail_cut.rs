@@ -17,12 +17,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::codec::term_of;
 use super::group::{Group, HELLO_LIMIT};
-use super::log::{tell, wait};
 use super::machine::blocking;
 use super::relocation::is_from;
 use super::types::{LogId, Member, Raft, Vote, log_id};
@@ -189,9 +187,7 @@ impl Group {
 
     /// Ends the restriction, after the entries that allow it are durable.
     async fn clear_tail_bound(&self) -> io::Result<()> {
-        let (done, is_done) = oneshot::channel();
-        self.shared.entries.when_flushed(tell(done));
-        wait(is_done).await?;
+        self.log.flushed().await?;
         let store = Arc::clone(&self.shared.store);
         blocking(self.shared.threads(), move || store.clear_tail_cut().map_err(io::Error::other)).await?;
         *lock(&self.tail) = None;

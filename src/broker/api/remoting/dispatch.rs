@@ -71,7 +71,8 @@ async fn route(broker: &Arc<Broker>, connection: &Connection, code: RequestCode,
     }
     if code == RequestCode::GetRaftStatus {
         broker.clients.direct_producers.follows_leader(connection.id());
-    } else if is_send(code) && forward::forwarded_in(&request).is_none() && connection.mark_sender() {
+    } else if is_send_or_reply(code) && forward::forwarded_in(&request).is_none() && connection.mark_sender()
+    {
         broker.clients.direct_producers.sends(connection.id());
     }
     // For a forwarded request, the forwarding replica delays the refusal.
@@ -263,13 +264,13 @@ fn with_fields(broker: &Broker, code: RequestCode, answer: Command) -> Command {
         }
         _ => {}
     }
-    if !is_send(code) {
+    if !is_send_or_reply(code) {
         return answer;
     }
     super::produce::with_fields(&broker.context.config(), answer)
 }
 
-fn is_send(code: RequestCode) -> bool {
+fn is_send_or_reply(code: RequestCode) -> bool {
     matches!(
         code,
         RequestCode::SendMessage

@@ -165,7 +165,9 @@ async fn a_store_of_a_newer_format_is_rejected_and_left_untouched() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_intact_entry_of_an_unknown_version_or_kind_is_not_truncated() {
     for (at, value) in [(0, 2), (1, 3)] {
-        let cluster = Cluster::start_with(Shape { nodes: 1, ..Shape::default() }).await;
+        // Recovery examines only the entries behind the checkpoint.
+        let shape = Shape { nodes: 1, flush_ms: 600_000, checkpoint_ms: 600_000, ..Shape::default() };
+        let cluster = Cluster::start_with(shape).await;
         cluster.send_surely("T", "m").await;
         let entry = last_entry(&cluster, 0);
         let (position, bytes) = (entry.position, rewritten(&entry, at, value));
