@@ -103,6 +103,8 @@ impl Group {
     /// Returns how long `leader` may be silent before this replica campaigns.
     fn patience(&self, leader: u64) -> Duration {
         let gap = lock(&self.election.contact).gaps.get(Instant::now());
+        // A leader that is late because it is sick gets no more time than a dead one.
+        let gap = if self.fitness.is_responsive(leader) { gap } else { Duration::ZERO };
         // An acknowledged entry replaces one heartbeat, so two intervals are normal.
         let lateness = gap.saturating_sub(2 * Duration::from_millis(self.settings.heartbeat_ms));
         let extended = (DELAY_FACTOR * lateness.max(self.fitness.delay())).min(PATIENCE_MAX);
@@ -111,9 +113,9 @@ impl Group {
     }
 
     /// Returns whether a leader sends heartbeats after so long without a majority. Pauses and attempts alternate, each long
-    /// enough for an election.
+    /// enough for the most patient follower's election.
     fn sends_heartbeats(&self, without_majority: Duration) -> bool {
-        let period = (3 * self.election_max()).max(Duration::from_secs(1));
+        let period = 3 * self.election_max() + PATIENCE_MAX;
         let overdue = without_majority.checked_sub(QUORUM_GRACE.max(self.election_max()));
         overdue.is_none_or(|overdue| overdue.as_millis() / period.as_millis() % 2 == 1)
     }

@@ -34,6 +34,7 @@ pub(super) struct Fitness(Mutex<State>);
 struct State {
     stall: Option<Stall>,
     delay: Peak,
+    lateness: Peak,
     name_servers: Probes,
     /// The other voters that responded to the last Hello.
     voters: BTreeMap<u64, Voter>,
@@ -76,6 +77,11 @@ impl Probes {
 }
 
 impl State {
+    fn new() -> Self {
+        let (stall, name_servers, voters) = Default::default();
+        Self { stall, delay: Peak::new(MEMORY), lateness: Peak::new(MEMORY), name_servers, voters }
+    }
+
     fn reports(&self, now: Instant) -> impl Iterator<Item = (u64, &FitnessReport)> {
         let recent = self.voters.iter().filter(move |(_, voter)| now - voter.reported < MEMORY);
         recent.map(|(id, voter)| (*id, &voter.report))
@@ -120,8 +126,7 @@ impl State {
 
 impl Fitness {
     pub(super) fn new() -> Self {
-        let (name_servers, voters) = Default::default();
-        Self(Mutex::new(State { stall: None, delay: Peak::new(MEMORY), name_servers, voters }))
+        Self(Mutex::new(State::new()))
     }
 
     pub(super) fn stall(&self) -> Option<Stall> {
@@ -131,6 +136,18 @@ impl Fitness {
     /// Returns the longest recent wait for this replica's disk or CPU.
     pub(super) fn delay(&self) -> Duration {
         lock(&self.0).delay.get(Instant::now())
+    }
+
+    /// Returns the longest recent wait for its CPU. Each of its own requests takes several such waits longer.
+    pub(super) fn lateness(&self) -> Duration {
+        lock(&self.0).lateness.get(Instant::now())
+    }
+
+    /// Returns whether a voter has responded to the last Hello, and was not stalled.
+    pub(super) fn is_responsive(&self, id: u64) -> bool {
+        let state = lock(&self.0);
+        let mut reports = state.reports(Instant::now());
+        reports.any(|(from, report)| from == id && report.unfit_cause() != Some(UnfitCause::Stalled))
     }
 
     /// Records another voter's response to Hello, or that there was none.
@@ -154,10 +171,11 @@ impl Fitness {
         lock(&self.0).is_fitter(id, report, cause, Instant::now())
     }
 
-    fn sampled(&self, Sample { delay, stall }: Sample) {
+    fn sampled(&self, Sample { delay, late, stall }: Sample) {
         let mut state = lock(&self.0);
         state.stall = stall;
         state.delay.record(delay, Instant::now());
+        state.lateness.record(late, Instant::now());
     }
 }
 
@@ -267,7 +285,7 @@ mod tests {
     fn state(reports: impl IntoIterator<Item = FitnessReport>, now: Instant) -> State {
         let voter = |report| Voter { report, reported: now, client_port: Probes::default() };
         let voters = (1..).zip(reports.into_iter().map(voter)).collect();
-        State { stall: None, delay: Peak::new(MEMORY), name_servers: Probes::default(), voters }
+        State { voters, ..State::new() }
     }
 
     #[test]

@@ -31,7 +31,7 @@ pub(super) enum Stage {
     Apply,
     /// openraft's task, which waits for the disk when it saves a vote or truncates the log.
     RaftTask,
-    /// Replicating entries to a majority that responds to heartbeats.
+    /// Replicating entries to a majority.
     Commit,
     /// Running any task at all.
     Runtime,
@@ -51,9 +51,7 @@ impl fmt::Display for Stall {
             Stage::Write => write!(f, "a log write has waited {ms} ms for the disk"),
             Stage::Apply => write!(f, "a committed entry has waited {ms} ms to be applied"),
             Stage::RaftTask => write!(f, "the Raft task has been blocked for {ms} ms"),
-            Stage::Commit => {
-                write!(f, "no entry was committed for {ms} ms, although a majority responds to heartbeats")
-            }
+            Stage::Commit => write!(f, "it has committed no entry for {ms} ms"),
             Stage::Runtime => write!(f, "the process repeatedly stalls, most recently for {ms} ms"),
         }
     }
@@ -63,6 +61,8 @@ impl fmt::Display for Stall {
 pub(super) struct Sample {
     /// The longest wait for this replica's own disk or CPU.
     pub(super) delay: Duration,
+    /// The wait for the CPU alone.
+    pub(super) late: Duration,
     pub(super) stall: Option<Stall>,
 }
 
@@ -71,7 +71,7 @@ pub(super) struct Sampler {
     unapplied: Backlog,
     /// A request to the Raft task, and when it was sent.
     ping: Option<(Instant, BoxFuture<'static, ()>)>,
-    /// The commit index of a leader with uncommitted entries, and since when it has not changed.
+    /// The commit index of a leader that has uncommitted entries or cannot propose any, and since when it has not changed.
     uncommitted: Option<(u64, Instant)>,
     /// The end of the last pause of the runtime, and its length if it followed another.
     pause: Option<(Instant, Option<Duration>)>,
@@ -101,20 +101,24 @@ impl Sampler {
             Stall { stage: Stage::Apply, age: self.unapplied.age(committed, applied, now) },
             Stall { stage: Stage::RaftTask, age: self.ping(raft, now) },
         ];
-        let is_replicating = is_leader && committed < last && group.is_followed(raft, Term(term));
-        let commit = Stall { stage: Stage::Commit, age: self.commit_age(is_replicating, committed, now) };
-
         let limit = group.election_max() + STALL_MARGIN;
+        let is_stuck = is_leader && {
+            let silence = group.followed_at(raft, Term(term)).map_or(Duration::MAX, |at| at.elapsed());
+            // Without recent responses it proposes nothing. Without any, the fault is the others', unless it is slow itself.
+            (committed < last || silence >= group.election_max())
+                && (silence < limit || group.fitness.lateness() >= group.lease())
+        };
+        let commit = Stall { stage: Stage::Commit, age: self.commit_age(is_stuck, committed, now) };
         if late >= 2 * group.election_max() {
             // All work is old after a pause, so this sample cannot blame a stage.
             self.paused(late, now);
         } else {
-            // A slow network delays the commits of any leader, so they get twice as long.
-            let commit = Some(commit).filter(|commit| commit.age >= 2 * limit);
-            self.stall = local.into_iter().find(|stall| stall.age >= limit).or(commit);
+            self.stall = local.into_iter().find(|stall| stall.age >= limit);
         }
+        // A slow network delays the commits of any leader, so they get longer.
+        let commit = Some(commit).filter(|commit| commit.age >= limit * 3 / 2);
         let delay = local.iter().map(|stall| stall.age).fold(late, Duration::max);
-        Sample { delay, stall: self.stall.or_else(|| self.starvation(now)) }
+        Sample { delay, late, stall: self.stall.or(commit).or_else(|| self.starvation(now)) }
     }
 
     /// Returns how long the Raft task has not responded.
@@ -130,9 +134,9 @@ impl Sampler {
         Duration::ZERO
     }
 
-    fn commit_age(&mut self, is_replicating: bool, committed: u64, now: Instant) -> Duration {
+    fn commit_age(&mut self, is_stuck: bool, committed: u64, now: Instant) -> Duration {
         let unchanged = self.uncommitted.filter(|(index, _)| *index == committed);
-        self.uncommitted = is_replicating.then(|| unchanged.unwrap_or((committed, now)));
+        self.uncommitted = is_stuck.then(|| unchanged.unwrap_or((committed, now)));
         self.uncommitted.map_or(Duration::ZERO, |(_, since)| now - since)
     }
 

@@ -18,6 +18,7 @@ use crate::replication::{Error, UnfitCause};
 
 /// How long a replica that was heard from may take to say whether it can take over.
 const SUCCESSOR_LIMIT: Duration = Duration::from_millis(500);
+const OWN_SLOWNESS_MAX: Duration = Duration::from_secs(2);
 /// A replica that lacks no more entries than this has all that is not just on its way.
 const ON_THEIR_WAY: u64 = 64;
 /// Who has what the log ended with so long before has all of it: a distant replica is always a little behind.
@@ -172,19 +173,25 @@ impl Group {
     /// Returns what a replica says of itself; `None` if it does not do so soon, or is about to stop.
     pub(super) async fn ask_successor(&self, id: u64) -> Option<wire::HelloResponse> {
         let address = self.raft_address(id)?;
-        let answer = tokio::time::timeout(SUCCESSOR_LIMIT, self.ask(id, &address)).await.ok()?;
+        let answer = self.connections.hello(id, &address, SUCCESSOR_LIMIT + self.own_slowness()).await;
         answer.ok().filter(|answer| !answer.leaving)
+    }
+
+    /// Returns how much this replica's lack of CPU can add to a round trip. It must not take that for the others' silence.
+    fn own_slowness(&self) -> Duration {
+        (4 * self.fitness.lateness()).min(OWN_SLOWNESS_MAX)
     }
 
     /// Returns the last index of this leader's log, and up to where the members have it that were heard from within an election time-out.
     pub(super) fn matched(&self, raft: &Raft) -> (u64, BTreeMap<u64, u64>) {
         let heard = self.connections.heard(newest_term(raft));
+        let silence_max = self.election_max() + self.own_slowness();
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();
         let members = metrics.replication.iter().flatten();
         let matched = members
             .filter(|(id, _)| **id != self.settings.id)
-            .filter(|(id, _)| heard.get(id).is_some_and(|at| at.elapsed() < self.election_max()))
+            .filter(|(id, _)| heard.get(id).is_some_and(|at| at.elapsed() < silence_max))
             .filter_map(|(id, matched)| Some((*id, matched.as_ref()?.index())));
         (metrics.last_log_index.unwrap_or(0), matched.collect())
     }

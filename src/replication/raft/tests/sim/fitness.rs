@@ -40,6 +40,11 @@ fn a_leader_whose_client_port_is_unreachable_steps_down() {
 }
 
 #[test]
+fn a_leader_that_sends_heartbeats_but_receives_no_response_is_replaced() {
+    run("deaf", 0..2);
+}
+
+#[test]
 fn late_heartbeats_extend_the_election_timeout_for_a_while() {
     run("late heartbeats", 0..2);
 }
@@ -115,8 +120,14 @@ impl Simulation {
                     UnfitCause::ClientPortUnreachable
                 );
             }
+            "deaf" => {
+                world.net.cut(world.ids().filter(|id| *id != leader).map(|id| (id, leader)));
+                let start = Instant::now();
+                self.successor(term).await;
+                assert!(start.elapsed() < 5 * SECOND, "the election took {:?}", start.elapsed());
+            }
             "late heartbeats" => {
-                for ms in [350, 700, 1200] {
+                for ms in [350, 600, 850] {
                     world.pause(leader, true);
                     sleep(Duration::from_millis(ms)).await;
                     world.pause(leader, false);
