@@ -71,12 +71,8 @@ fn a_fixed_rate_stores_the_scheduled_number_of_messages() {
 fn a_load_ends_although_its_requests_are_rejected_before_they_are_written() {
     let directory = tempfile::tempdir().unwrap();
     let (_namesrv, namesrv) = start_namesrv(directory.path());
-    let _broker = start_broker(
-        namesrv,
-        broker_port(),
-        &directory.path().join("store"),
-        &["inputBytesMax=8000000", "maxMessageSize=16000000"],
-    );
+    let _broker =
+        start_broker(namesrv, broker_port(), &directory.path().join("store"), &["inputBytesMax=8000000"]);
     let load =
         ["--senders", "1", "--connections", "1", "--size", "15000000", "--warmup", "0", "--seconds", "1"];
     let rejected = bench("send", namesrv, &load);
