@@ -63,8 +63,13 @@ impl Nemesis {
         }
         let felt: Result<Vec<_>> = groups.into_iter().map(|(_, group)| group.felt()).collect();
         for node in nodes {
-            // The kernel may have killed it just before the limit was lifted.
-            if self.cluster.broker_ended(*node).is_some() {
+            // The kernel may have killed it just before the limit was lifted. It then no longer responds, but may not
+            // have exited yet.
+            let has_exited = async || match self.cluster.broker_ended(*node) {
+                Some(_) => Some(true),
+                None => self.cluster.status(*node).await.map(|_| false),
+            };
+            if poll("the replica to respond or exit", ANSWER_LIMIT, has_exited).await.unwrap_or(false) {
                 self.start(*node).await;
             }
         }
