@@ -10,6 +10,7 @@ mod command_line;
 mod compat;
 mod console;
 mod consumers;
+mod delivery;
 mod demo;
 mod dledger;
 mod filter;

@@ -1,0 +1,305 @@
+//! A consumer group's application: it processes what its client receives, and tells the ledger.
+
+use std::collections::BTreeSet;
+
+use super::cluster::{Cluster, PERIOD_MS};
+use super::grpc_consumer::GrpcConsumer;
+use super::ledger::{Id, Ledger, Subscription};
+use super::outcome::{Checked, Failure, Outcome, Rule};
+use super::producer::Producer;
+use super::remoting_consumer::RemotingConsumer;
+use super::script::{GroupSpec, Handler, Style};
+use super::world::{TOPIC, Trace};
+use crate::harness::{Popped, Received};
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Queue {
+    pub(super) topic: String,
+    pub(super) id: i32,
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct Delivery {
+    pub(super) id: Id,
+    pub(super) queue: Queue,
+    /// The earlier attempts, according to the broker.
+    pub(super) retries: i32,
+    pub(super) body: Vec<u8>,
+    pub(super) receipt: Receipt,
+    /// When the receipt stops being the valid one.
+    pub(super) expires_ms: i64,
+}
+
+#[derive(Debug, Clone)]
+pub(super) enum Receipt {
+    Pulled(Received),
+    Popped(Popped),
+    Handle(String),
+}
+
+/// The result of asking once for the messages of all queues.
+#[derive(Debug, Default)]
+pub(super) struct Poll {
+    pub(super) deliveries: Vec<Delivery>,
+    pub(super) failures: Vec<Failure>,
+    /// A stock client could not have received a response.
+    pub(super) oversized: Option<String>,
+}
+
+/// The consumer group's configuration on the broker.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct GroupSettings {
+    pub(super) retries: i32,
+    pub(super) retry_queues: i32,
+    pub(super) is_orderly: bool,
+    pub(super) is_enabled: bool,
+}
+
+pub(super) enum Client {
+    Remoting(RemotingConsumer),
+    Grpc(GrpcConsumer),
+}
+
+pub(super) struct Consumer {
+    index: usize,
+    pub(super) style: Style,
+    pub(super) settings: GroupSettings,
+    pub(super) client: Client,
+    /// Unfinished messages, and whether the application has begun with each.
+    held: Vec<(Delivery, bool)>,
+    pub(super) consumed: usize,
+}
+
+/// What a consumer's step works with.
+pub(super) struct Scene<'a> {
+    pub(super) cluster: &'a Cluster,
+    pub(super) producer: &'a Producer,
+    pub(super) ledger: &'a mut Ledger,
+    pub(super) trace: &'a mut Trace,
+    pub(super) at: usize,
+}
+
+impl Consumer {
+    pub(super) fn new(index: usize, GroupSpec { style, retries, filters }: GroupSpec) -> Self {
+        let (name, expression) = (format!("G{index}"), if filters { "wanted" } else { "*" });
+        let client = match style.is_grpc() {
+            true => Client::Grpc(GrpcConsumer::new(name, TOPIC.into(), expression, style)),
+            false => Client::Remoting(RemotingConsumer::new(name, expression, style)),
+        };
+        let settings =
+            GroupSettings { retries, retry_queues: 1, is_orderly: style.is_ordered(), is_enabled: true };
+        Self { index, style, settings, client, held: Vec::new(), consumed: 0 }
+    }
+
+    /// gRPC consumers follow the group's configuration, and remoting consumers their own.
+    pub(super) fn is_ordered(&self) -> bool {
+        if self.style.is_grpc() { self.settings.is_orderly } else { self.style.is_ordered() }
+    }
+
+    pub(super) fn pops(&self) -> bool {
+        !matches!(&self.client, Client::Remoting(client) if !client.pops)
+    }
+
+    /// Receives once, and returns the number of messages.
+    pub(super) async fn consume(&mut self, scene: &mut Scene<'_>, handler: Handler) -> Checked<usize> {
+        let Poll { deliveries, failures, oversized } = match &mut self.client {
+            Client::Remoting(client) => client.poll(scene.cluster, scene.at).await,
+            Client::Grpc(client) => client.poll(scene.cluster, scene.at).await,
+        };
+        if !deliveries.is_empty() || !failures.is_empty() {
+            let received: Vec<_> =
+                deliveries.iter().map(|delivery| (delivery.id, delivery.retries)).collect();
+            scene
+                .trace
+                .note(format!("G{} received (message, retries) {received:?} {failures:?}", self.index));
+        }
+        if let Some(text) = oversized {
+            return Rule::Response.broken(text);
+        }
+        if failures.is_empty() {
+            scene.ledger.subscribe(self.index, Subscription::Established);
+        } else if self.pops() && failures.iter().any(|failure| matches!(failure, Failure::Unknown(_))) {
+            scene.ledger.lost_receive(self.index, scene.cluster.now_ms());
+        }
+        for delivery in &deliveries {
+            if delivery.body != scene.producer.body(delivery.id) {
+                return Rule::Response
+                    .broken(format!("G{} received m{} with a wrong body", self.index, delivery.id));
+            }
+            scene.ledger.delivered(self.index, delivery)?;
+        }
+        let count = deliveries.len();
+        self.process(scene, deliveries.into_iter().map(|delivery| (delivery, false)).collect(), handler)
+            .await?;
+        Ok(count)
+    }
+
+    pub(super) async fn finish_held(&mut self, scene: &mut Scene<'_>) -> Checked {
+        let held = std::mem::take(&mut self.held);
+        self.process(scene, held, Handler::Succeed).await
+    }
+
+    /// An ordered application does not try a message until it has finished the earlier ones of its queue.
+    async fn process(
+        &mut self,
+        scene: &mut Scene<'_>,
+        batch: Vec<(Delivery, bool)>,
+        handler: Handler,
+    ) -> Checked {
+        let (is_ordered, mut blocked) = (self.is_ordered(), BTreeSet::new());
+        for (delivery, is_begun) in batch {
+            let is_blocked = is_ordered && blocked.contains(&delivery.queue);
+            if !is_blocked && !is_begun {
+                scene.ledger.tried(self.index, &delivery, is_ordered)?;
+            }
+            let queue = delivery.queue.clone();
+            let is_finished = match handler {
+                Handler::Hold => {
+                    self.held.push((delivery, !is_blocked));
+                    false
+                }
+                _ if is_blocked || handler == Handler::Drop => {
+                    self.abandon(&delivery);
+                    false
+                }
+                Handler::FailAll => self.fail(scene, &delivery).await,
+                Handler::FailSome if delivery.id % 3 == 0 => self.fail(scene, &delivery).await,
+                _ => self.acknowledge(scene, &delivery).await,
+            };
+            if !is_finished {
+                blocked.insert(queue);
+            }
+        }
+        if let Client::Remoting(client) = &mut self.client {
+            client.commit_all(scene.cluster, scene.at).await;
+        }
+        Ok(())
+    }
+
+    /// Returns whether the status of a request with this receipt must agree with its effect. Remoting clients get no error for a
+    /// late one.
+    fn is_binding(delivery: &Delivery, now_ms: i64) -> bool {
+        match delivery.receipt {
+            Receipt::Pulled(_) => false,
+            Receipt::Popped(_) => now_ms < delivery.expires_ms,
+            Receipt::Handle(_) => true,
+        }
+    }
+
+    /// Returns whether the application may continue with the next message of an ordered queue.
+    async fn acknowledge(&mut self, scene: &mut Scene<'_>, delivery: &Delivery) -> bool {
+        let outcome = match &mut self.client {
+            Client::Remoting(client) => client.ack(scene.cluster, scene.at, delivery).await,
+            Client::Grpc(client) => client.ack(scene.cluster, scene.at, delivery).await,
+        };
+        let is_binding = Self::is_binding(delivery, scene.cluster.now_ms());
+        if outcome.is_err() {
+            scene.trace.note(format!("ack {}: {outcome:?}", delivery.id));
+        }
+        self.consumed += usize::from(outcome.is_ok());
+        scene.ledger.acknowledged(self.index, delivery.id, &outcome, is_binding);
+        if outcome.is_ok() && !is_binding {
+            scene.ledger.allow_repeats(self.index, delivery.id);
+        }
+        outcome.is_ok() && (is_binding || matches!(delivery.receipt, Receipt::Pulled(_)))
+    }
+
+    /// Reports a failure as the stock clients do. Returns whether the message has left its queue.
+    async fn fail(&mut self, scene: &mut Scene<'_>, delivery: &Delivery) -> bool {
+        let (Scene { cluster, at, .. }, is_ordered) = (&*scene, self.is_ordered());
+        let (outcome, gives_up) = match (&mut self.client, &delivery.receipt) {
+            // A broadcasting consumer has no retries.
+            _ if self.style == Style::Broadcast => return self.acknowledge(scene, delivery).await,
+            (Client::Remoting(client), Receipt::Pulled(_)) if is_ordered => {
+                match client.retry_in_order(cluster, *at, delivery, self.settings.retries).await {
+                    Some(outcome) => (outcome, true),
+                    None => return false,
+                }
+            }
+            (Client::Remoting(client), Receipt::Pulled(_)) => {
+                (client.send_back(cluster, *at, delivery, self.settings.retries).await, false)
+            }
+            // It has retried locally.
+            (Client::Grpc(client), _) if client.renews && is_ordered => {
+                (client.forward(cluster, *at, delivery).await, true)
+            }
+            _ => {
+                self.extend(scene, delivery).await;
+                return false;
+            }
+        };
+        scene.trace.note(format!("fail {}: {outcome:?}", delivery.id));
+        scene.ledger.postponed(self.index, delivery.id, &outcome, scene.cluster.now_ms());
+        if gives_up {
+            scene.ledger.gave_up(self.index, delivery.id);
+        }
+        if matches!(delivery.receipt, Receipt::Pulled(_)) {
+            scene.ledger.allow_repeats(self.index, delivery.id);
+        }
+        if outcome.is_err() {
+            self.abandon(delivery);
+        }
+        outcome.is_ok()
+    }
+
+    /// Makes a popped message invisible for another period, and returns its new receipt.
+    async fn extend(&mut self, scene: &mut Scene<'_>, delivery: &Delivery) -> Option<Receipt> {
+        let receipt: Outcome<Receipt> = match &self.client {
+            _ if matches!(delivery.receipt, Receipt::Pulled(_)) => return None,
+            Client::Remoting(client) => client.extend(scene.cluster, scene.at, delivery).await,
+            Client::Grpc(client) => client.extend(scene.cluster, scene.at, delivery).await,
+        };
+        let (outcome, now_ms) = (receipt.clone().map(drop), scene.cluster.now_ms());
+        if outcome.is_err() {
+            scene.trace.note(format!("extend {}: {outcome:?}", delivery.id));
+        }
+        scene.ledger.postponed(self.index, delivery.id, &outcome, now_ms);
+        if outcome.is_ok() && !Self::is_binding(delivery, now_ms) {
+            scene.ledger.allow_repeats(self.index, delivery.id);
+        }
+        receipt.ok()
+    }
+
+    pub(super) async fn extend_held(&mut self, scene: &mut Scene<'_>, keeps_old_handle: bool) {
+        for (mut delivery, is_begun) in std::mem::take(&mut self.held) {
+            match self.extend(scene, &delivery).await {
+                Some(_) if keeps_old_handle => delivery.expires_ms = 0,
+                Some(receipt) => {
+                    (delivery.receipt, delivery.expires_ms) = (receipt, scene.cluster.now_ms() + PERIOD_MS)
+                }
+                None => {}
+            }
+            self.held.push((delivery, is_begun));
+        }
+    }
+
+    /// Leaves a message unfinished. The client presents a pulled one again, and the broker a popped one.
+    fn abandon(&mut self, delivery: &Delivery) {
+        if let Client::Remoting(client) = &mut self.client {
+            client.rewind_to(delivery);
+        }
+    }
+
+    /// Drops the client's offsets, as a rebalance does. It then queries the broker for them.
+    pub(super) fn rebalance(&mut self, ledger: &mut Ledger) {
+        if let Client::Remoting(client) = &mut self.client
+            && self.style != Style::Broadcast
+        {
+            client.drop_queues();
+            self.held.retain(|(delivery, _)| !matches!(delivery.receipt, Receipt::Pulled(_)));
+            if ledger.subscription(self.index) == Subscription::Running {
+                ledger.subscribe(self.index, Subscription::None);
+            }
+        }
+    }
+
+    pub(super) fn restart(&mut self, ledger: &mut Ledger) {
+        for (delivery, _) in std::mem::take(&mut self.held) {
+            self.abandon(&delivery);
+        }
+        self.rebalance(ledger);
+        if let Client::Remoting(client) = &mut self.client {
+            client.reconnect();
+        }
+    }
+}

@@ -1,0 +1,139 @@
+//! The calls of the gRPC SDKs' simple and push consumers.
+
+use std::io::Read;
+use std::time::Duration;
+
+use flate2::read::GzDecoder;
+use prost::Message as _;
+
+use super::cluster::{BROKER, Cluster, PERIOD_MS};
+use super::consumer::{Delivery, Poll, Queue, Receipt};
+use super::outcome::{Outcome, of_status, with_timeout};
+use super::script::Style;
+use crate::harness::grpc::pb::receive_message_response::Content;
+use crate::harness::grpc::{Client, Headers, pb, resource};
+
+/// gRPC's default limit for a message, which several SDKs keep.
+const MESSAGE_MAX: usize = 4 << 20;
+
+pub(super) struct GrpcConsumer {
+    group: String,
+    topic: String,
+    expression: &'static str,
+    /// A push consumer leaves the invisible time to the broker.
+    pub(super) renews: bool,
+}
+
+fn duration(ms: i64) -> Option<prost_types::Duration> {
+    Duration::from_millis(ms.unsigned_abs()).try_into().ok()
+}
+
+fn handle(delivery: &Delivery) -> String {
+    let Receipt::Handle(handle) = &delivery.receipt else { unreachable!("gRPC has only handles") };
+    handle.clone()
+}
+
+impl GrpcConsumer {
+    pub(super) fn new(group: String, topic: String, expression: &'static str, style: Style) -> Self {
+        Self { group, topic, expression, renews: matches!(style, Style::Push | Style::FifoPush) }
+    }
+
+    fn client(&self, cluster: &Cluster, at: usize) -> Client {
+        Headers::of(&self.group).connect(&cluster.grpc_address(at))
+    }
+
+    pub(super) async fn poll(&self, cluster: &Cluster, at: usize) -> Poll {
+        let mut poll = Poll::default();
+        match self.receive(cluster, at).await {
+            Ok(messages) => {
+                // Such an SDK fails the whole receive. Only an application that sends large messages raises the limit.
+                if messages.len() > 1 && messages.iter().any(|message| message.encoded_len() > MESSAGE_MAX) {
+                    poll.oversized =
+                        Some(format!("{} received a message above 4 MiB together with others", self.group));
+                }
+                poll.deliveries =
+                    messages.into_iter().map(|message| self.delivery(cluster, message)).collect();
+            }
+            Err(failure) => poll.failures.push(failure),
+        }
+        poll
+    }
+
+    async fn receive(&self, cluster: &Cluster, at: usize) -> Outcome<Vec<pb::Message>> {
+        let broker = Some(pb::Broker { name: BROKER.into(), ..Default::default() });
+        let filter =
+            pb::FilterExpression { r#type: pb::FilterType::Tag.into(), expression: self.expression.into() };
+        let request = pb::ReceiveMessageRequest {
+            group: resource(&self.group),
+            message_queue: Some(pb::MessageQueue {
+                topic: resource(&self.topic),
+                broker,
+                ..Default::default()
+            }),
+            filter_expression: Some(filter),
+            batch_size: 32,
+            auto_renew: self.renews,
+            invisible_duration: duration(PERIOD_MS).filter(|_| !self.renews),
+            long_polling_timeout: duration(0),
+            ..Default::default()
+        };
+        let mut stream = self.client(cluster, at).receive_message(with_timeout(request)).await?.into_inner();
+        let mut messages = Vec::new();
+        while let Some(response) = stream.message().await? {
+            match response.content.unwrap() {
+                Content::Status(status) if status.code() == pb::Code::MessageNotFound => {}
+                Content::Status(status) => of_status(&Some(status))?,
+                Content::Message(message) => messages.push(message),
+                Content::DeliveryTimestamp(_) => {}
+            }
+        }
+        Ok(messages)
+    }
+
+    fn delivery(&self, cluster: &Cluster, message: pb::Message) -> Delivery {
+        let (system, mut body) = (message.system_properties.unwrap(), message.body.to_vec());
+        if system.body_encoding() == pb::Encoding::Gzip {
+            body.clear();
+            GzDecoder::new(&message.body[..]).read_to_end(&mut body).unwrap();
+        }
+        Delivery {
+            id: system.keys[0].parse().unwrap(),
+            queue: Queue { topic: self.topic.clone(), id: system.queue_id },
+            retries: system.delivery_attempt() - 1,
+            body,
+            receipt: Receipt::Handle(system.receipt_handle.unwrap()),
+            expires_ms: cluster.now_ms() + PERIOD_MS,
+        }
+    }
+
+    pub(super) async fn ack(&self, cluster: &Cluster, at: usize, delivery: &Delivery) -> Outcome {
+        let entries = vec![pb::AckMessageEntry { receipt_handle: handle(delivery), ..Default::default() }];
+        let request =
+            pb::AckMessageRequest { group: resource(&self.group), topic: resource(&self.topic), entries };
+        of_status(&self.client(cluster, at).ack_message(with_timeout(request)).await?.get_ref().status)
+    }
+
+    pub(super) async fn extend(&self, cluster: &Cluster, at: usize, delivery: &Delivery) -> Outcome<Receipt> {
+        let request = pb::ChangeInvisibleDurationRequest {
+            group: resource(&self.group),
+            topic: resource(&self.topic),
+            receipt_handle: handle(delivery),
+            invisible_duration: duration(PERIOD_MS),
+            ..Default::default()
+        };
+        let response =
+            self.client(cluster, at).change_invisible_duration(with_timeout(request)).await?.into_inner();
+        of_status(&response.status).map(|()| Receipt::Handle(response.receipt_handle))
+    }
+
+    pub(super) async fn forward(&self, cluster: &Cluster, at: usize, delivery: &Delivery) -> Outcome {
+        let request = pb::ForwardMessageToDeadLetterQueueRequest {
+            group: resource(&self.group),
+            topic: resource(&self.topic),
+            receipt_handle: handle(delivery),
+            ..Default::default()
+        };
+        let mut client = self.client(cluster, at);
+        of_status(&client.forward_message_to_dead_letter_queue(with_timeout(request)).await?.get_ref().status)
+    }
+}

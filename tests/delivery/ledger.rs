@@ -1,0 +1,447 @@
+//! The rules: which group is owed which message, and which messages it must not get. Does no I/O.
+
+use std::collections::BTreeSet;
+
+use super::cluster::PERIOD_MS;
+use super::consumer::Delivery;
+use super::outcome::{Checked, Failure, Outcome, Rule};
+use super::script::GroupSpec;
+
+/// Messages are numbered in the order of their first send.
+pub(super) type Id = usize;
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(super) enum Fate {
+    Accepted,
+    /// It may or may not be delivered.
+    Uncertain,
+    /// It must not be delivered, for this reason.
+    Void(&'static str),
+}
+
+pub(super) const UNDECIDED: Fate = Fate::Void("its transaction is undecided");
+
+#[derive(Debug, Clone)]
+struct Message {
+    fate: Fate,
+    message_group: Option<String>,
+    due_ms: i64,
+    /// The broker may have stored it more than once.
+    is_repeated: bool,
+    /// The operator has removed its topic or its queue, or replaced its log.
+    is_removed: bool,
+}
+
+/// A message as one group sees it.
+#[derive(Debug, Clone, Default)]
+struct Claim {
+    is_owed: bool,
+    /// Why it must not be delivered again.
+    closed: Option<&'static str>,
+    /// Several copies may be on their way, so neither an acknowledgement nor the order binds the broker.
+    may_repeat: bool,
+    was_delivered: bool,
+    /// How often the application began to process it, and the queue that it last came from.
+    tries: i32,
+    queue_id: Option<i32>,
+    /// The client or the operator, not the number of tries, decided about its dead letter.
+    is_unmetered: bool,
+    /// From when the broker must have it ready.
+    ready_ms: i64,
+}
+
+impl Claim {
+    fn allow_repeats(&mut self) {
+        (self.may_repeat, self.closed) = (true, None);
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Subscription {
+    /// A late consumer chooses where it starts, so it is owed nothing yet.
+    None,
+    /// Only the running consumer remembers its offsets.
+    Running,
+    Established,
+}
+
+#[derive(Debug, Clone)]
+struct Account {
+    subscription: Subscription,
+    filters: bool,
+    /// The lowest `retryMaxTimes` that the group has had.
+    retries: i32,
+    /// Receives with an unknown outcome. Each may have counted as an attempt, and hides messages until `hidden_ms`.
+    lost_receives: i32,
+    hidden_ms: i64,
+    claims: Vec<Claim>,
+    letters: Vec<DeadLetter>,
+}
+
+/// A row of `listDeadLetters`.
+#[derive(Debug, Clone, PartialEq)]
+pub(super) struct DeadLetter {
+    pub(super) id: Id,
+    pub(super) is_redelivered: bool,
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct Ledger {
+    messages: Vec<Message>,
+    accounts: Vec<Account>,
+    /// A message group may have moved to another queue.
+    queues_changed: bool,
+}
+
+pub(super) fn tag(id: Id) -> &'static str {
+    if id % 4 == 3 { "other" } else { "wanted" }
+}
+
+impl Account {
+    fn wants(&self, id: Id) -> bool {
+        !self.filters || tag(id) == "wanted"
+    }
+
+    fn is_dead(&self, id: Id) -> bool {
+        self.letters.iter().any(|letter| letter.id == id && !letter.is_redelivered)
+    }
+
+    fn release_all(&mut self) {
+        for claim in &mut self.claims {
+            claim.is_owed = false;
+            claim.allow_repeats();
+        }
+    }
+}
+
+/// What producers learn.
+impl Ledger {
+    pub(super) fn new(groups: &[GroupSpec]) -> Self {
+        let account = |spec: &GroupSpec| Account {
+            subscription: Subscription::None,
+            filters: spec.filters,
+            retries: spec.retries,
+            lost_receives: 0,
+            hidden_ms: 0,
+            claims: Vec::new(),
+            letters: Vec::new(),
+        };
+        Self { messages: Vec::new(), accounts: groups.iter().map(account).collect(), queues_changed: false }
+    }
+
+    pub(super) fn next_id(&self) -> Id {
+        self.messages.len()
+    }
+
+    pub(super) fn add(&mut self, message_group: Option<String>) {
+        let fate = Fate::Void("its send was rejected");
+        self.messages.push(Message { fate, message_group, due_ms: 0, is_repeated: false, is_removed: false });
+        self.accounts.iter_mut().for_each(|account| account.claims.push(Claim::default()));
+    }
+
+    pub(super) fn fate(&self, id: Id) -> Fate {
+        self.messages[id].fate
+    }
+
+    pub(super) fn accepted(&self) -> usize {
+        self.messages.iter().filter(|message| message.fate == Fate::Accepted).count()
+    }
+
+    /// Records a send or a commit that makes a message due at `due_ms`.
+    pub(super) fn sent(&mut self, id: Id, outcome: &Outcome, due_ms: i64, repeat: Repeat) {
+        let Message { fate, is_removed, .. } = self.messages[id];
+        let is_stored = !matches!(fate, Fate::Void(_));
+        let is_original = fate == Fate::Accepted && !is_removed;
+        match outcome {
+            Err(Failure::Rejected(_)) => return,
+            Err(Failure::Unknown(_)) if !is_stored => self.messages[id].fate = Fate::Uncertain,
+            Ok(()) if is_original && repeat == Repeat::Deduplicated => return,
+            Ok(()) if !is_original || repeat == Repeat::Superseded => self.publish(id, due_ms, fate),
+            _ => {}
+        }
+        self.messages[id].due_ms = due_ms;
+        if is_stored {
+            self.messages[id].is_repeated = true;
+            self.accounts.iter_mut().for_each(|account| account.claims[id].allow_repeats());
+        }
+    }
+
+    fn publish(&mut self, id: Id, due_ms: i64, before: Fate) {
+        let was_removed = std::mem::take(&mut self.messages[id].is_removed);
+        self.messages[id].fate = Fate::Accepted;
+        // An uncertain send may have been stored, and then be the original of this one, long ago.
+        if before == Fate::Uncertain {
+            self.messages[id].is_removed = was_removed;
+            return;
+        }
+        let is_late = self.messages.len() > id + 1;
+        for account in &mut self.accounts {
+            let is_owed = account.subscription > Subscription::None && account.wants(id);
+            let claim = &mut account.claims[id];
+            (claim.is_owed, claim.closed, claim.ready_ms) = (is_owed, None, due_ms);
+            claim.may_repeat |= is_late && self.messages[id].message_group.is_some();
+        }
+    }
+
+    /// Records a half message, a rollback or a recall.
+    pub(super) fn withheld(&mut self, id: Id, outcome: &Outcome, fate: Fate) {
+        let message = &mut self.messages[id];
+        message.fate = match outcome {
+            Err(Failure::Rejected(_)) => return,
+            Ok(()) if !message.is_repeated && message.fate != Fate::Uncertain => fate,
+            _ => Fate::Uncertain,
+        };
+        self.accounts.iter_mut().for_each(|account| account.claims[id].is_owed = false);
+    }
+}
+
+/// How the broker must treat a send of a message that it has already accepted.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(super) enum Repeat {
+    Deduplicated,
+    Either,
+    /// Another message with the same ID came in between, so this one is new.
+    Superseded,
+}
+
+/// What consumers learn.
+impl Ledger {
+    pub(super) fn subscription(&self, group: usize) -> Subscription {
+        self.accounts[group].subscription
+    }
+
+    pub(super) fn subscribe(&mut self, group: usize, subscription: Subscription) {
+        let account = &mut self.accounts[group];
+        account.subscription = subscription;
+        if subscription == Subscription::None {
+            account.release_all();
+        }
+    }
+
+    pub(super) fn lost_receive(&mut self, group: usize, now_ms: i64) {
+        self.accounts[group].lost_receives += 1;
+        self.accounts[group].hidden_ms = now_ms + PERIOD_MS;
+    }
+
+    pub(super) fn delivered(&mut self, group: usize, delivery: &Delivery) -> Checked {
+        let (id, account) = (delivery.id, &mut self.accounts[group]);
+        let claim = &mut account.claims[id];
+        if let (Fate::Void(reason), _) | (_, Some(reason)) = (self.messages[id].fate, claim.closed) {
+            return Rule::Effect.broken(format!("G{group} received m{id}, although {reason}"));
+        }
+        if !claim.is_unmetered && delivery.retries > claim.tries + account.lost_receives {
+            let (attempt, tries) = (delivery.retries + 1, claim.tries);
+            return Rule::Attempts
+                .broken(format!("G{group} received m{id} as attempt {attempt} after {tries} tries"));
+        }
+        (claim.was_delivered, claim.ready_ms) = (true, delivery.expires_ms);
+        Ok(())
+    }
+
+    /// Records that the application begins to process a message.
+    pub(super) fn tried(&mut self, group: usize, delivery: &Delivery, is_ordered: bool) -> Checked {
+        let (id, claim) = (delivery.id, &mut self.accounts[group].claims[delivery.id]);
+        (claim.tries, claim.queue_id) = (claim.tries + 1, Some(delivery.queue.id));
+        let mut later = id + 1..self.messages.len();
+        let overtaker = later.find(|later| self.must_precede(group, id, *later));
+        match overtaker.filter(|_| is_ordered && self.accounts[group].claims[id].is_owed) {
+            Some(later) => {
+                Rule::Order.broken(format!("G{group} processed m{later} before it finished m{id}"))
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Returns whether the order binds two messages that the application has tried.
+    fn must_precede(&self, group: usize, earlier: Id, later: Id) -> bool {
+        let [first, second] = [earlier, later].map(|id| &self.accounts[group].claims[id]);
+        let [key, other_key] = [earlier, later].map(|id| &self.messages[id].message_group);
+        (earlier < later && key.is_some() && key == other_key)
+            && [first, second].iter().all(|claim| claim.tries > 0 && !claim.may_repeat)
+            && (!self.queues_changed || first.queue_id == second.queue_id)
+    }
+
+    /// `is_binding`: the protocol promises that a successful acknowledgement ends the deliveries.
+    pub(super) fn acknowledged(&mut self, group: usize, id: Id, outcome: &Outcome, is_binding: bool) {
+        let claim = &mut self.accounts[group].claims[id];
+        match outcome {
+            // The application rolls its work back, and relies on another delivery.
+            Err(Failure::Rejected(_)) => return,
+            Ok(()) if is_binding && !claim.may_repeat => claim.closed = Some("it was acknowledged"),
+            Ok(()) => {}
+            Err(Failure::Unknown(_)) => claim.allow_repeats(),
+        }
+        claim.is_owed = false;
+    }
+
+    /// Records a retry or a change of the invisible time.
+    pub(super) fn postponed(&mut self, group: usize, id: Id, outcome: &Outcome, now_ms: i64) {
+        let claim = &mut self.accounts[group].claims[id];
+        match outcome {
+            Err(Failure::Rejected(_)) => return,
+            Ok(()) if claim.closed != Some(SKIPPED) => {}
+            _ => claim.allow_repeats(),
+        }
+        claim.ready_ms = now_ms + PERIOD_MS;
+    }
+
+    /// Records that the client itself has asked for a dead letter.
+    pub(super) fn gave_up(&mut self, group: usize, id: Id) {
+        self.accounts[group].claims[id].is_unmetered = true;
+    }
+
+    pub(super) fn allow_repeats(&mut self, group: usize, id: Id) {
+        self.accounts[group].claims[id].allow_repeats();
+    }
+
+    fn owed_where(&self, group: usize, is_chosen: impl Fn(&Account, Id) -> bool) -> Vec<Id> {
+        let account = &self.accounts[group];
+        (0..self.messages.len()).filter(|id| account.claims[*id].is_owed && is_chosen(account, *id)).collect()
+    }
+
+    pub(super) fn owed(&self, group: usize) -> Vec<Id> {
+        self.owed_where(group, |_, _| true)
+    }
+
+    pub(super) fn owed_dead(&self, group: usize) -> Vec<Id> {
+        self.owed_where(group, Account::is_dead)
+    }
+
+    /// Returns the messages that the broker has to deliver now.
+    pub(super) fn owed_ready(&self, group: usize, now_ms: i64) -> Vec<Id> {
+        self.owed_where(group, |account, id| {
+            account.claims[id].ready_ms.max(account.hidden_ms) < now_ms && !account.is_dead(id)
+        })
+    }
+
+    /// Returns the messages that have waited in their queue since their send.
+    pub(super) fn owed_backlog(&self, group: usize) -> Vec<Id> {
+        self.owed_where(group, |account, id| {
+            self.messages[id].due_ms == 0 && !account.claims[id].was_delivered && account.lost_receives == 0
+        })
+    }
+}
+
+const SKIPPED: &str = "the operator skipped it";
+
+/// What the operator does and learns.
+impl Ledger {
+    pub(super) fn letters(&self, group: usize) -> &[DeadLetter] {
+        &self.accounts[group].letters
+    }
+
+    /// Records the group's dead letters, and returns how many more of them count as redelivered.
+    pub(super) fn listed(
+        &mut self,
+        group: usize,
+        letters: Vec<DeadLetter>,
+        is_ordered: bool,
+        now_ms: i64,
+    ) -> Checked<usize> {
+        let mut redelivered = 0;
+        for (index, letter) in letters.iter().enumerate() {
+            let (id, account) = (letter.id, &self.accounts[group]);
+            let (claim, known) = (&account.claims[id], account.letters.get(index));
+            if known.is_none()
+                && !claim.is_unmetered
+                && claim.tries + account.lost_receives <= account.retries
+            {
+                let (tries, retries) = (claim.tries, account.retries);
+                return Rule::Attempts.broken(format!(
+                    "m{id} is dead in G{group} after {tries} tries, with {retries} retries"
+                ));
+            }
+            let overtaker = letters[..index].iter().find(|before| self.must_precede(group, id, before.id));
+            if let Some(DeadLetter { id: later, .. }) = overtaker.filter(|_| is_ordered && known.is_none()) {
+                return Rule::Order.broken(format!("the dead letter m{later} of G{group} precedes m{id}"));
+            }
+            if letter.is_redelivered && known.is_none_or(|known| !known.is_redelivered) {
+                let claim = &mut self.accounts[group].claims[id];
+                (claim.is_owed, claim.is_unmetered, claim.ready_ms) = (true, true, now_ms + PERIOD_MS);
+                claim.allow_repeats();
+                redelivered += 1;
+            }
+        }
+        self.accounts[group].letters = letters;
+        Ok(redelivered)
+    }
+
+    /// Takes the dead letters of a restored group as they are.
+    pub(super) fn adopt_letters(&mut self, group: usize, letters: Vec<DeadLetter>) {
+        self.accounts[group].letters = letters;
+    }
+
+    pub(super) fn limit_retries(&mut self, group: usize, retries: i32) {
+        self.accounts[group].retries = self.accounts[group].retries.min(retries);
+    }
+
+    pub(super) fn allow_all_repeats(&mut self, group: usize) {
+        self.accounts[group].claims.iter_mut().for_each(Claim::allow_repeats);
+    }
+
+    /// `unprotected`: groups that keep their offsets to themselves, so that the broker cannot know what they lack.
+    pub(super) fn changed_queues(&mut self, has_fewer: bool, unprotected: &BTreeSet<usize>) {
+        self.queues_changed = true;
+        if has_fewer {
+            self.messages.iter_mut().for_each(|message| message.is_removed = true);
+            unprotected.iter().for_each(|group| self.accounts[*group].release_all());
+        }
+    }
+
+    pub(super) fn rewound(&mut self, group: usize) {
+        self.subscribe(group, Subscription::Established);
+        for (id, message) in self.messages.iter().enumerate() {
+            let account = &mut self.accounts[group];
+            if message.fate == Fate::Accepted && !message.is_removed && account.wants(id) {
+                let claim = &mut account.claims[id];
+                (claim.is_owed, claim.ready_ms) = (true, claim.ready_ms.max(message.due_ms));
+            }
+        }
+    }
+
+    /// A skip cancels what is due. It binds the broker for the backlog, and if `covers_retries` also for what was delivered.
+    pub(super) fn skipped(&mut self, group: usize, is_done: bool, covers_retries: bool, now_ms: i64) {
+        let account = &mut self.accounts[group];
+        for (id, message) in self.messages.iter().enumerate() {
+            let (is_dead, claim) = (account.is_dead(id), &mut account.claims[id]);
+            if message.due_ms > now_ms && !claim.was_delivered && !message.is_repeated {
+                continue;
+            }
+            let is_queued = message.fate == Fate::Accepted && message.due_ms == 0 && !claim.is_unmetered;
+            if is_done && is_queued && (covers_retries || !claim.was_delivered) {
+                claim.closed = claim.closed.or(Some(SKIPPED));
+            }
+            claim.is_owed &= is_dead;
+        }
+    }
+
+    pub(super) fn deleted_topic(&mut self) {
+        self.queues_changed = true;
+        self.messages.iter_mut().for_each(|message| message.is_removed = true);
+        self.accounts.iter_mut().for_each(Account::release_all);
+    }
+
+    pub(super) fn deleted_group(&mut self, group: usize) {
+        self.subscribe(group, Subscription::None);
+        self.accounts[group].letters.clear();
+    }
+
+    /// Only what was owed both at the backup and now stays owed.
+    pub(super) fn restored(&mut self, backup: &Self) {
+        self.queues_changed = true;
+        for (id, message) in self.messages.iter_mut().enumerate() {
+            message.is_removed = true;
+            match backup.messages.get(id) {
+                Some(old) if old.fate == message.fate => {}
+                _ => message.fate = Fate::Uncertain,
+            }
+        }
+        for (account, old) in self.accounts.iter_mut().zip(&backup.accounts) {
+            account.subscription = account.subscription.min(old.subscription);
+            for (id, claim) in account.claims.iter_mut().enumerate() {
+                claim.is_owed &= old.claims.get(id).is_some_and(|old| old.is_owed);
+                claim.allow_repeats();
+            }
+        }
+    }
+}

@@ -1,0 +1,100 @@
+//! A seeded model of delivery: every accepted message reaches every consumer group, whatever the operator does.
+//!
+//! A seed yields a script (`script.rs`) of sends, consumer behaviour, operator actions and faults. `world.rs` runs it against
+//! real brokers in this process, one step at a time, and `ledger.rs` judges what clients and commands observe. The brokers share
+//! a clock that the script advances, so nothing waits for a real delay. A failing script is shrunk and printed for replay.
+
+mod classification;
+mod cluster;
+mod consumer;
+mod drain;
+mod grpc_consumer;
+mod ledger;
+mod operator;
+mod outcome;
+mod producer;
+mod remoting_consumer;
+mod script;
+mod shrink;
+mod world;
+
+use std::path::Path;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::{env, thread};
+
+use quorate::env::Disk;
+
+use crate::harness::rounds;
+use script::Script;
+use world::{Patience, Report};
+
+/// Scripts that once failed, one per line.
+const REGRESSIONS: &str = include_str!("regressions.jsonl");
+
+/// Applies `work` to all items on a few threads, because a script mostly waits.
+fn in_parallel<T: Sync, R: Send>(items: &[T], work: impl Fn(&T) -> R + Sync) -> Vec<R> {
+    let (next, results) = (AtomicUsize::new(0), Mutex::new(Vec::new()));
+    thread::scope(|scope| {
+        for _ in 0..rounds("QUORATE_DELIVERY_THREADS", 3, 6) {
+            scope.spawn(|| {
+                loop {
+                    let index = next.fetch_add(1, Ordering::Relaxed);
+                    let Some(item) = items.get(index) else { return };
+                    let result = work(item);
+                    results.lock().unwrap().push((index, result));
+                }
+            });
+        }
+    });
+    let mut results = results.into_inner().unwrap();
+    results.sort_by_key(|(index, _)| *index);
+    results.into_iter().map(|(_, result)| result).collect()
+}
+
+/// Runs named scripts, and fails with the first failure in its shortest form.
+fn assert_pass(scripts: &[(String, Script)]) {
+    let reports = in_parallel(scripts, |(name, script)| {
+        let report = world::run(script, Patience::FULL);
+        if let Some(violation) = &report.violation {
+            println!("{name}: {violation}");
+            if let Some(folder) = env::var_os("QUORATE_LOGS") {
+                let path = Path::new(&folder).join(format!("delivery-{}.log", name.replace(' ', "-")));
+                Disk::real().replace(&path, describe(script, &report).as_bytes()).unwrap();
+            }
+        }
+        report
+    });
+    let (accepted, consumed) =
+        reports.iter().fold((0, 0), |sum, report| (sum.0 + report.accepted, sum.1 + report.consumed));
+    println!("{} scripts, {accepted} accepted messages, {consumed} consumed deliveries", scripts.len());
+    let mut failures = scripts.iter().zip(reports).filter(|(_, report)| report.violation.is_some());
+    let Some(((name, script), report)) = failures.next() else { return };
+    let (script, report) = shrink::shrink(script.clone(), report);
+    panic!("{name} and {} other scripts failed\n{}", failures.count(), describe(&script, &report));
+}
+
+fn describe(script: &Script, Report { trace, violation, .. }: &Report) -> String {
+    let (trace, json) = (trace.join("\n"), serde_json::to_string(script).unwrap());
+    let violation = violation.as_ref().unwrap();
+    format!("{trace}\n{violation}\n\nreplay: QUORATE_DELIVERY_SCRIPT='{json}' cargo test delivery::seeds\n")
+}
+
+#[test]
+fn seeds_deliver_every_accepted_message() {
+    if let Ok(json) = env::var("QUORATE_DELIVERY_SCRIPT") {
+        return assert_pass(&[("the script".into(), serde_json::from_str(&json).unwrap())]);
+    }
+    let first = rounds("QUORATE_DELIVERY_FIRST_SEED", 0, fastrand::usize(..1 << 40));
+    let seeds = first..first + rounds("QUORATE_DELIVERY_SEEDS", 12, 300);
+    println!("seeds {seeds:?}");
+    assert_pass(
+        &seeds.map(|seed| (format!("seed {seed}"), Script::of_seed(seed as u64))).collect::<Vec<_>>(),
+    );
+}
+
+#[test]
+fn scripts_that_once_failed_pass() {
+    let parse = |(index, line)| (format!("line {}", index + 1), serde_json::from_str(line).unwrap());
+    assert_pass(&REGRESSIONS.lines().enumerate().map(parse).collect::<Vec<_>>());
+}

@@ -1,0 +1,381 @@
+//! What a run does, and how a seed chooses it. Any subsequence of a script's steps is a valid script.
+
+use fastrand::Rng;
+use serde::{Deserialize, Serialize};
+
+use super::classification::DRAWN_SETTINGS;
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(super) struct Script {
+    pub(super) topology: Topology,
+    pub(super) queues: u32,
+    pub(super) groups: Vec<GroupSpec>,
+    pub(super) steps: Vec<Step>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+pub(super) enum Topology {
+    Single,
+    Raft,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+pub(super) struct GroupSpec {
+    pub(super) style: Style,
+    /// `retryMaxTimes`.
+    pub(super) retries: i32,
+    /// Whether it subscribes to one of the two tags.
+    pub(super) filters: bool,
+}
+
+/// The first five use remoting, and the others gRPC.
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+pub(super) enum Style {
+    Pull,
+    Orderly,
+    Broadcast,
+    Pop,
+    OrderlyPop,
+    Simple,
+    FifoSimple,
+    Push,
+    FifoPush,
+}
+
+impl Style {
+    pub(super) fn is_grpc(self) -> bool {
+        matches!(self, Self::Simple | Self::FifoSimple | Self::Push | Self::FifoPush)
+    }
+
+    pub(super) fn is_ordered(self) -> bool {
+        matches!(self, Self::Orderly | Self::OrderlyPop | Self::FifoSimple | Self::FifoPush)
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+pub(super) enum Protocol {
+    Remoting,
+    Grpc,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+pub(super) enum Kind {
+    Plain,
+    Batch,
+    Fifo,
+    Priority,
+    Delayed,
+    Timer,
+    Transactional,
+    /// A new body with the message ID of the previous plain message.
+    ReusedId,
+    Compressed,
+    /// Seven of them exceed a remoting frame.
+    Large,
+    /// Exceeds gRPC's default message limit after decompression.
+    LargeCompressed,
+}
+
+/// What the application does with the messages of one receive.
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+pub(super) enum Handler {
+    Succeed,
+    /// Reports a failure for every third message.
+    FailSome,
+    FailAll,
+    /// Keeps them until [`Step::FinishHeld`], which may be too late.
+    Hold,
+    /// Never responds.
+    Drop,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+pub(super) enum GroupChange {
+    Retries(i32),
+    RetryQueues(i32),
+    Orderly(bool),
+    Enabled(bool),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+pub(super) enum Replicas {
+    Leader,
+    Follower,
+    All,
+}
+
+/// `group` indexes [`Script::groups`]. `at` chooses the replica that the client calls: 0 is the leader.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(super) enum Step {
+    Send {
+        kind: Kind,
+        via: Protocol,
+        count: usize,
+        at: usize,
+    },
+    /// Repeats the last send, or the one `back` sends before it, unchanged.
+    Resend {
+        back: usize,
+        at: usize,
+    },
+    /// Recalls the last timer message.
+    Recall {
+        at: usize,
+    },
+    EndTransactions {
+        commit: bool,
+        when_checked: bool,
+        at: usize,
+    },
+    Consume {
+        group: usize,
+        handler: Handler,
+        at: usize,
+    },
+    FinishHeld {
+        group: usize,
+        at: usize,
+    },
+    /// Changes the invisible time of the held messages.
+    ExtendHeld {
+        group: usize,
+        keeps_old_handle: bool,
+        at: usize,
+    },
+    RestartConsumer {
+        group: usize,
+    },
+    /// Advances the clock beyond every delay and invisible time.
+    Wait,
+    CheckLag {
+        group: usize,
+    },
+    /// Consumes the dead-letter topic over gRPC, as the group itself or as a new one.
+    ReadDeadLetters {
+        group: usize,
+        as_owner: bool,
+        at: usize,
+    },
+    SetQueues {
+        read: u32,
+        write: u32,
+    },
+    SetTopicPerm(u32),
+    SetGroup {
+        group: usize,
+        change: GroupChange,
+    },
+    /// Switches a remoting consumer between pull and POP.
+    SwitchMode {
+        group: usize,
+    },
+    SetBroker(String, String),
+    Rewind {
+        group: usize,
+    },
+    Skip {
+        group: usize,
+    },
+    Redeliver {
+        group: usize,
+    },
+    RecreateTopic,
+    RecreateGroup {
+        group: usize,
+    },
+    Backup,
+    Restore,
+    TransferLeader,
+    Restart(Replicas),
+    FillDisks(bool),
+}
+
+impl Script {
+    /// Each seed uses only some of the actions, so that those meet often.
+    pub(super) fn of_seed(seed: u64) -> Self {
+        use Style::*;
+        let mut rng = Rng::with_seed(seed);
+        let styles = [Pull, Orderly, Broadcast, Pop, OrderlyPop, Simple, Simple, FifoSimple, Push, FifoPush];
+        let group = |rng: &mut Rng| GroupSpec {
+            style: one_of(rng, &styles),
+            retries: rng.i32(0..3),
+            filters: rng.u8(..5) == 0,
+        };
+        let groups: Vec<_> = (0..rng.usize(1..4)).map(|_| group(&mut rng)).collect();
+        // A Raft group costs four times as much CPU.
+        let topology = one_of(&mut rng, &[Topology::Single, Topology::Single, Topology::Raft]);
+        let queues = one_of(&mut rng, &[1, 1, 2, 2, 3, 8]);
+        let mut draw = Draw::new(rng, groups.len());
+        // The others are late consumers.
+        let punctual = (0..groups.len()).filter(|_| draw.rng.u8(..6) > 0);
+        let mut steps: Vec<_> =
+            punctual.map(|group| Step::Consume { group, handler: Handler::Succeed, at: 0 }).collect();
+        steps.extend(draw.settings.clone().into_iter().filter(|_| draw.rng.bool()).collect::<Vec<_>>());
+        let mut actions =
+            vec![Draw::send as Action, Draw::send, Draw::send, Draw::consume, Draw::consume, Draw::wait];
+        actions.extend(OPTIONAL_ACTIONS.iter().filter(|_| draw.rng.u8(..4) == 0));
+        let length = steps.len() + draw.rng.usize(15..40);
+        while steps.len() < length {
+            steps.extend(one_of(&mut draw.rng, &actions)(&mut draw));
+        }
+        Self { topology, queues, groups, steps }
+    }
+
+    pub(super) fn has_large_messages(&self) -> bool {
+        self.steps.iter().any(|step| matches!(step, Step::Send { kind: Kind::Large, .. }))
+    }
+}
+
+fn one_of<T: Clone>(rng: &mut Rng, choices: &[T]) -> T {
+    choices[rng.usize(..choices.len())].clone()
+}
+
+type Action = fn(&mut Draw) -> Vec<Step>;
+
+const OPTIONAL_ACTIONS: &[Action] = &[
+    |draw| vec![Step::Resend { back: draw.rng.usize(..2), at: draw.at() }],
+    |draw| vec![draw.send_of(Kind::Timer, 1), Step::Recall { at: draw.at() }],
+    |draw| vec![draw.send_of(Kind::Transactional, 1), draw.end_transactions()],
+    |draw| vec![draw.end_transactions()],
+    Draw::repeat_cancelled_send,
+    Draw::exhaust_retries,
+    Draw::exhaust_retries,
+    Draw::finish_late,
+    |draw| vec![Step::FinishHeld { group: draw.group(), at: draw.at() }],
+    |draw| vec![Step::RestartConsumer { group: draw.group() }],
+    |draw| vec![Step::CheckLag { group: draw.group() }],
+    |draw| vec![Step::ReadDeadLetters { group: draw.group(), as_owner: draw.rng.bool(), at: draw.at() }],
+    Draw::set_queues,
+    |draw| vec![Step::SetTopicPerm(one_of(&mut draw.rng, &[2, 4, 6, 6]))],
+    Draw::set_group,
+    |draw| vec![Step::SwitchMode { group: draw.group() }],
+    Draw::set_broker,
+    Draw::set_broker,
+    |draw| vec![Step::Rewind { group: draw.group() }],
+    |draw| vec![Step::Skip { group: draw.group() }],
+    |draw| vec![Step::Redeliver { group: draw.group() }],
+    |draw| Vec::from_iter(draw.rng.bool().then_some(Step::RecreateTopic)),
+    |draw| Vec::from_iter(draw.rng.bool().then(|| Step::RecreateGroup { group: draw.group() })),
+    |draw| vec![if std::mem::replace(&mut draw.has_backup, true) { Step::Restore } else { Step::Backup }],
+    |_| vec![Step::TransferLeader],
+    |draw| vec![Step::Restart(one_of(&mut draw.rng, &[Replicas::Leader, Replicas::Follower, Replicas::All]))],
+    |draw| vec![Step::FillDisks(draw.rng.bool())],
+];
+
+/// The choices of one seed.
+struct Draw {
+    rng: Rng,
+    groups: usize,
+    kinds: Vec<Kind>,
+    /// The changes of broker settings that this seed uses.
+    settings: Vec<Step>,
+    /// Large messages are slow, so a seed sends at most one burst of them.
+    large: Option<Kind>,
+    has_backup: bool,
+}
+
+impl Draw {
+    fn new(mut rng: Rng, groups: usize) -> Self {
+        use Kind::*;
+        let mut kinds = vec![Plain, Fifo];
+        let others = [Fifo, Batch, Priority, Delayed, Timer, Transactional, ReusedId, Compressed];
+        kinds.extend(others.into_iter().filter(|_| rng.bool()));
+        let mut settings = Vec::new();
+        for (key, values, percent) in DRAWN_SETTINGS {
+            if rng.u8(..100) < *percent {
+                settings.extend(values.iter().map(|value| Step::SetBroker((*key).into(), (*value).into())));
+            }
+        }
+        let large = [Large, LargeCompressed].get(rng.usize(..30)).copied();
+        Self { rng, groups, kinds, settings, large, has_backup: false }
+    }
+
+    fn group(&mut self) -> usize {
+        self.rng.usize(..self.groups)
+    }
+
+    fn at(&mut self) -> usize {
+        self.rng.usize(..3)
+    }
+
+    fn send_of(&mut self, kind: Kind, count: usize) -> Step {
+        Step::Send {
+            kind,
+            via: one_of(&mut self.rng, &[Protocol::Remoting, Protocol::Grpc]),
+            count,
+            at: self.at(),
+        }
+    }
+
+    fn send(&mut self) -> Vec<Step> {
+        let (kind, count) = match self.large.take_if(|_| self.rng.bool()) {
+            Some(Kind::Large) => (Kind::Large, 8),
+            Some(kind) => (kind, 1),
+            None => (one_of(&mut self.rng, &self.kinds), one_of(&mut self.rng, &[1, 1, 2, 3, 6])),
+        };
+        vec![self.send_of(kind, count)]
+    }
+
+    fn end_transactions(&mut self) -> Step {
+        Step::EndTransactions { commit: self.rng.bool(), when_checked: self.rng.u8(..4) == 0, at: self.at() }
+    }
+
+    /// An application repeats a message that was cancelled or superseded.
+    fn repeat_cancelled_send(&mut self) -> Vec<Step> {
+        let (at, rollback) = (self.at(), Step::EndTransactions { commit: false, when_checked: false, at: 0 });
+        match self.rng.u8(..3) {
+            0 => vec![self.send_of(Kind::Transactional, 1), rollback, Step::Resend { back: 0, at }],
+            1 => vec![self.send_of(Kind::Timer, 1), Step::Recall { at }, Step::Resend { back: 0, at }],
+            _ => {
+                vec![self.send_of(Kind::ReusedId, 2), self.consume().remove(0), Step::Resend { back: 1, at }]
+            }
+        }
+    }
+
+    fn consume(&mut self) -> Vec<Step> {
+        use Handler::*;
+        let handler = one_of(&mut self.rng, &[Succeed, Succeed, Succeed, FailSome, FailAll, Hold, Drop]);
+        vec![Step::Consume { group: self.group(), handler, at: self.at() }]
+    }
+
+    fn wait(&mut self) -> Vec<Step> {
+        vec![Step::Wait]
+    }
+
+    fn exhaust_retries(&mut self) -> Vec<Step> {
+        let group = self.group();
+        let handler = one_of(&mut self.rng, &[Handler::FailSome, Handler::FailAll, Handler::Drop]);
+        let rounds = 0..self.rng.usize(2..5);
+        rounds.flat_map(|_| [Step::Consume { group, handler, at: self.at() }, Step::Wait]).collect()
+    }
+
+    fn finish_late(&mut self) -> Vec<Step> {
+        let (group, keeps_old_handle) = (self.group(), self.rng.bool());
+        let extend = Step::ExtendHeld { group, keeps_old_handle, at: self.at() };
+        let mut steps = vec![Step::Consume { group, handler: Handler::Hold, at: self.at() }];
+        steps.extend((0..self.rng.usize(1..3)).map(|_| one_of(&mut self.rng, &[extend.clone(), Step::Wait])));
+        steps.push(Step::FinishHeld { group, at: self.at() });
+        steps
+    }
+
+    fn set_queues(&mut self) -> Vec<Step> {
+        let read = one_of(&mut self.rng, &[1, 2, 3, 4]);
+        vec![Step::SetQueues { read, write: one_of(&mut self.rng, &[read, read, read, 1, 4]) }]
+    }
+
+    fn set_group(&mut self) -> Vec<Step> {
+        let (number, flag) = (self.rng.i32(0..3), self.rng.bool());
+        let changes = [
+            GroupChange::Retries(number),
+            GroupChange::RetryQueues(number),
+            GroupChange::Orderly(flag),
+            GroupChange::Orderly(flag),
+            GroupChange::Enabled(flag),
+        ];
+        vec![Step::SetGroup { group: self.group(), change: one_of(&mut self.rng, &changes) }]
+    }
+
+    fn set_broker(&mut self) -> Vec<Step> {
+        Vec::from_iter((!self.settings.is_empty()).then(|| one_of(&mut self.rng, &self.settings)))
+    }
+}

@@ -1,0 +1,192 @@
+//! Runs a script against a new cluster.
+
+use std::panic::AssertUnwindSafe;
+
+use futures_util::FutureExt;
+
+use super::cluster::{Cluster, PERIOD_MS, TICK};
+use super::consumer::{Consumer, Scene};
+use super::ledger::Ledger;
+use super::operator::{Backup, TopicSettings};
+use super::outcome::{Checked, Rule, Violation};
+use super::producer::Producer;
+use super::script::{Script, Step};
+
+pub(super) const TOPIC: &str = "T";
+
+/// How many rounds without progress prove that something never happens. Each round waits for responses and for a [`TICK`], so it
+/// takes longer on a busy machine.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Patience(pub(super) usize);
+
+impl Patience {
+    pub(super) const FULL: Self = Self(60);
+    pub(super) const SHORT: Self = Self(10);
+}
+
+pub(super) struct Report {
+    pub(super) violation: Option<Violation>,
+    /// How many steps were started.
+    pub(super) steps: usize,
+    pub(super) trace: Vec<String>,
+    pub(super) accepted: usize,
+    pub(super) consumed: usize,
+}
+
+/// The steps and what came of them, for a failure's report.
+#[derive(Default)]
+pub(super) struct Trace(Vec<String>);
+
+impl Trace {
+    pub(super) fn note(&mut self, line: String) {
+        let line = format!("    {line}");
+        if !self.0.iter().rev().take(4).take_while(|known| known.starts_with(' ')).any(|known| *known == line)
+        {
+            self.0.push(line);
+        }
+    }
+
+    pub(super) fn heading(&mut self, line: String) {
+        self.0.push(line);
+    }
+}
+
+pub(super) struct World {
+    pub(super) cluster: Cluster,
+    pub(super) ledger: Ledger,
+    pub(super) producer: Producer,
+    pub(super) consumers: Vec<Consumer>,
+    pub(super) topic: TopicSettings,
+    pub(super) backup: Option<Backup>,
+    pub(super) patience: Patience,
+    pub(super) trace: Trace,
+    /// How many steps were started.
+    pub(super) steps: usize,
+}
+
+pub(super) fn run(script: &Script, patience: Patience) -> Report {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    runtime.block_on(async {
+        let mut world = World {
+            cluster: Cluster::start(script).await,
+            ledger: Ledger::new(&script.groups),
+            producer: Producer::new(),
+            consumers: script
+                .groups
+                .iter()
+                .enumerate()
+                .map(|(index, spec)| Consumer::new(index, *spec))
+                .collect(),
+            topic: TopicSettings { read: script.queues, write: script.queues, perm: 6 },
+            backup: None,
+            patience,
+            trace: Trace::default(),
+            steps: 0,
+        };
+        let checked =
+            AssertUnwindSafe(Box::pin(world.play(script))).catch_unwind().await.unwrap_or_else(|panic| {
+                let text = panic
+                    .downcast_ref::<String>()
+                    .map(String::as_str)
+                    .or(panic.downcast_ref::<&str>().copied());
+                Rule::Operation.broken(format!("panic: {}", text.unwrap_or_default()))
+            });
+        let World { cluster, ledger, consumers, trace, steps, .. } = world;
+        cluster.stop().await;
+        let consumed = consumers.iter().map(|consumer| consumer.consumed).sum();
+        Report { violation: checked.err(), steps, trace: trace.0, accepted: ledger.accepted(), consumed }
+    })
+}
+
+impl World {
+    async fn play(&mut self, script: &Script) -> Checked {
+        self.trace.heading(format!("{:?}, {} queues, {:?}", script.topology, script.queues, script.groups));
+        self.create_all().await?;
+        for step in &script.steps {
+            self.steps += 1;
+            self.trace.heading(format!("{step:?}"));
+            Box::pin(self.step(step)).await?;
+        }
+        Box::pin(self.drain()).await
+    }
+
+    pub(super) fn consumer(&mut self, group: usize, at: usize) -> (&mut Consumer, Scene<'_>) {
+        let Self { cluster, producer, ledger, trace, consumers, .. } = self;
+        (&mut consumers[group], Scene { cluster, producer, ledger, trace, at })
+    }
+
+    async fn step(&mut self, step: &Step) -> Checked {
+        let Self { cluster, producer, ledger, trace, topic, .. } = self;
+        match *step {
+            Step::Send { kind, via, count, at } => {
+                for send in producer.prepare(ledger, (kind, via), count, cluster.now_ms()) {
+                    producer.send(cluster, ledger, send, (at, topic.write), trace).await;
+                }
+            }
+            Step::Resend { back, at } => {
+                if let Some(send) = producer.repeatable(ledger, back) {
+                    producer.send(cluster, ledger, send, (at, topic.write), trace).await;
+                }
+            }
+            Step::Recall { at } => producer.recall(cluster, ledger, at, trace).await,
+            Step::EndTransactions { commit, when_checked, at } => {
+                if when_checked {
+                    producer.await_checks(cluster, at).await;
+                }
+                producer.end_transactions(cluster, ledger, commit, at, trace).await;
+            }
+            Step::Consume { group, handler, at } => {
+                let (consumer, mut scene) = self.consumer(group, at);
+                consumer.consume(&mut scene, handler).await?;
+            }
+            Step::FinishHeld { group, at } => {
+                let (consumer, mut scene) = self.consumer(group, at);
+                consumer.finish_held(&mut scene).await?;
+            }
+            Step::ExtendHeld { group, keeps_old_handle, at } => {
+                let (consumer, mut scene) = self.consumer(group, at);
+                consumer.extend_held(&mut scene, keeps_old_handle).await;
+            }
+            Step::RestartConsumer { group } => self.consumers[group].restart(&mut self.ledger),
+            Step::Wait => self.wait().await,
+            Step::CheckLag { group } => self.check_lag(group).await?,
+            Step::ReadDeadLetters { group, as_owner, at } => {
+                self.read_dead_letters(group, as_owner, at).await?
+            }
+            Step::SetQueues { read, write } => self.set_queues(read, write).await,
+            Step::SetTopicPerm(perm) => self.set_topic_perm(perm).await?,
+            Step::SetGroup { group, change } => self.set_group(group, change).await,
+            Step::SwitchMode { group } => self.switch_mode(group).await?,
+            Step::SetBroker(ref key, ref value) => self.set_broker(key, value).await?,
+            Step::Rewind { group } => self.rewind(group).await,
+            Step::Skip { group } => self.skip(group).await?,
+            Step::Redeliver { group } => self.redeliver(group).await?,
+            Step::RecreateTopic => self.recreate_topic().await?,
+            Step::RecreateGroup { group } => self.recreate_group(group).await?,
+            Step::Backup => self.back_up().await,
+            Step::Restore => self.restore().await?,
+            Step::TransferLeader if cluster.is_raft() => {
+                trace.note(format!("{:?}", cluster.transfer_leader().await))
+            }
+            Step::TransferLeader => {}
+            Step::Restart(replicas) => cluster.restart(replicas).await,
+            Step::FillDisks(is_full) => {
+                cluster.fill_disks(is_full);
+                self.tick().await;
+            }
+        }
+        Ok(())
+    }
+
+    /// Lets every delay and invisible time expire.
+    pub(super) async fn wait(&mut self) {
+        self.cluster.clock.jump_ms(PERIOD_MS * 11 / 10);
+        self.tick().await;
+    }
+
+    /// Gives the background tasks a turn. No rule depends on their using it.
+    pub(super) async fn tick(&mut self) {
+        tokio::time::sleep(TICK).await;
+        self.cluster.settle().await;
+    }
+}
