@@ -5,5 +5,6 @@ pub(crate) mod consumer;
 pub(crate) mod cursors;
 pub(crate) mod queue;
 pub(crate) mod resets;
+pub(crate) mod start;
 
 pub(crate) use super::numbers::queue_id;

@@ -1,7 +1,5 @@
 //! Takes messages from one queue: locks it, reads, and proposes the checkpoint or the order state.
 
-use std::sync::Arc;
-
 use super::in_flight::{Guarded, committed};
 use super::order;
 use super::queue_locks::{Key, Locked};
@@ -10,10 +8,10 @@ use super::receipt::{Infos, ORDER_REVIVE_QID};
 use super::records::{CheckPoint, Place};
 use super::state::Pop;
 use super::validation::PopRequest;
-use crate::broker::consume::numbers::{signed, unsigned};
-use crate::broker::consume::offsets::queue::first_is_in_memory;
+use crate::broker::consume::numbers::signed;
+use crate::broker::consume::offsets::start::first_offset;
 use crate::broker::context::limits::check_offset;
-use crate::broker::context::{blocking, tombstones};
+use crate::broker::context::tombstones;
 use crate::broker::error::Error;
 use crate::metadata::OrderInfo;
 use crate::model::{QueueId, QueueOffset, Topic};
@@ -94,7 +92,10 @@ impl Pop {
             None if !key.topic.is_retry() && check_offset(context, group, &key.topic, queue_id).is_err() => {
                 return Ok(Step::Nothing { rest: 0 });
             }
-            None => self.first_offset(request, scan, &key).await?,
+            None => {
+                let queue = (group.clone(), key.topic.clone(), queue_id);
+                first_offset(context, scan.permit, queue, request.from_end).await?
+            }
         };
         let (held, closed_until) = self.held_in_order(request, &key);
         if let Some(until_ms) = closed_until {
@@ -169,23 +170,5 @@ impl Pop {
     /// Commits an offset without a delivery.
     async fn commit_offset(&self, scan: &Scan, key: &Key, offset: QueueOffset) -> Result<(), Error> {
         Ok(self.context.replication.change(scan.permit, key.commit(offset))?.committed().await?)
-    }
-
-    /// Returns the start of a group without an offset. A start at the end is committed, so that it does not move later.
-    ///
-    /// Source: RocketMQ `PopMessageProcessor.getInitOffset`.
-    async fn first_offset(&self, request: &PopRequest, scan: &Scan, key: &Key) -> Result<QueueOffset, Error> {
-        let (min, max) = self.bounds(&key.topic, key.queue_id);
-        let from_begin = !request.from_end || key.topic.is_retry();
-        if from_begin {
-            return Ok(QueueOffset(unsigned(min)));
-        }
-        let context = Arc::clone(&self.context);
-        let is_young = context.config().init_pop_offset_by_check_msg_in_mem && min <= 0;
-        let (topic, queue_id) = (key.topic.clone(), key.queue_id);
-        let in_memory = is_young && blocking(move || first_is_in_memory(&context, &topic, queue_id)).await?;
-        let first = QueueOffset(if in_memory { 0 } else { unsigned(max - 1) });
-        self.commit_offset(scan, key, first).await?;
-        Ok(first)
     }
 }
