@@ -1,4 +1,4 @@
-"""A FIFO producer, a simple consumer and a push consumer, with the SDK's default settings. client.mjs does the same.
+"""A FIFO producer, a simple consumer and a push consumer, with the SDK's default settings. client.mjs, go/ and rust/ do the same.
 
 Usage: client.py ENDPOINT TOPIC
 

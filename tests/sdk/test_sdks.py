@@ -1,4 +1,4 @@
-"""The official Python and Node.js SDKs against `quorate up`. tests/sdk/run provides the SDKs and a private network."""
+"""The official gRPC SDKs against `quorate up`. tests/sdk/run provides the SDKs and a private network."""
 
 import itertools
 import os
@@ -16,8 +16,11 @@ import examples
 
 HERE = Path(__file__).resolve().parent
 SDKS = Path(os.environ["SDKS"])
-CLIENTS = {"python": ["python", "client.py"], "node": ["node", "client.mjs"]}
 CONSUMERS = ["simple", "push"]
+# The command of each client, and the consumers that it has.
+CLIENTS = {"python": (["python", "client.py"], CONSUMERS), "node": (["node", "client.mjs"], CONSUMERS)}
+if os.environ["QUORATE_TEST_TIER"] == "full":
+    CLIENTS |= {"go": ([f"{SDKS}/bin/go-client"], CONSUMERS), "rust": ([f"{SDKS}/bin/rust-client"], ["simple"])}
 # The gRPC ports of `quorate up`. That of a replica is one below its remoting port.
 GATEWAY_PORT = 6877
 REPLICAS = {10910: "n0", 10920: "n1", 10930: "n2"}
@@ -53,6 +56,10 @@ class Process:
 
 
 class Client(Process):
+    def __init__(self, test: unittest.TestCase, name: str, command: list[str], consumers: list[str]) -> None:
+        super().__init__(test, name, command)
+        self.consumers = consumers
+
     def messages(self, role: str) -> list[str]:
         """Returns `KEY NUMBER` for each message that a role has handled, without repetitions, in the order of first occurrence."""
         return list(dict.fromkeys(self.printed(rf"^{role} (\w+ \d+)\n")))
@@ -62,10 +69,15 @@ class Client(Process):
         self.process.stdin.close()
 
 
+def consumers_of(clients: Iterable[Client]) -> list[tuple[Client, str]]:
+    return [(client, consumer) for client in clients for consumer in client.consumers]
+
+
 def wait_for_progress(clients: Iterable[Client]) -> None:
     """Waits until each consumer has received messages that have not been sent yet."""
     targets = {client: len(client.messages("sent")) + PROGRESS for client in clients}
-    for (client, count), consumer in itertools.product(targets.items(), CONSUMERS):
+    for client, consumer in consumers_of(targets):
+        count = targets[client]
         wait(f"{count} messages of {client.name} ({consumer})", lambda: len(client.messages(consumer)) >= count)
 
 
@@ -84,7 +96,7 @@ def mqadmin(arguments: str) -> str:
 
 class SdkTest(unittest.TestCase):
     def setUp(self) -> None:
-        # Node.js finds the SDK in a parent directory. Both SDKs log to $HOME.
+        # Node.js finds the SDK in a parent directory. The SDKs log to $HOME.
         home = SDKS / "runs" / self.id().rpartition(".")[2]
         shutil.rmtree(home, ignore_errors=True)
         (home / "bin").mkdir(parents=True)
@@ -113,13 +125,14 @@ class SdkTest(unittest.TestCase):
     def test_a_leader_kill_loses_nothing_and_keeps_fifo_order(self) -> None:
         up = self.up("quorate up")
         clients: dict[Client, int] = {}
-        for (sdk, (program, source)), port in itertools.product(CLIENTS.items(), [GATEWAY_PORT, *REPLICAS]):
+        for source in ["client.py", "client.mjs"]:
+            shutil.copy(HERE / source, source)
+        for (sdk, (command, consumers)), port in itertools.product(CLIENTS.items(), [GATEWAY_PORT, *REPLICAS]):
             topic = f"{sdk}-{port}"
             mqadmin(f"updateTopic -c DefaultCluster -t {topic} -a +message.type=FIFO")
-            for consumer in CONSUMERS:
+            for consumer in consumers:
                 mqadmin(f"updateSubGroup -c DefaultCluster -g {topic}-{consumer} -o true")
-            shutil.copy(HERE / source, source)
-            clients[Client(self, topic, [program, source, f"127.0.0.1:{port}", topic])] = port
+            clients[Client(self, topic, [*command, f"127.0.0.1:{port}", topic], consumers)] = port
         wait_for_progress(clients)
 
         leader = int(re.findall(r" 0 +127\.0\.0\.1:(\d+)", mqadmin("clusterList"))[0]) - 1
@@ -135,7 +148,7 @@ class SdkTest(unittest.TestCase):
 
         for client in clients:
             client.stop_sending()
-        for client, consumer in itertools.product(clients, CONSUMERS):
+        for client, consumer in consumers_of(clients):
             wait(f"the last send of {client.name}", lambda: client.printed("^done"))
             sent = client.messages("sent")
             wait(f"all messages of {client.name} ({consumer})", lambda: set(sent) <= set(client.messages(consumer)))
