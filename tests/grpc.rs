@@ -2,6 +2,7 @@
 
 mod consume;
 pub(crate) mod consumer;
+pub(crate) mod handles;
 mod produce;
 pub(crate) mod producer;
 mod server;

@@ -59,6 +59,8 @@ async fn what_is_not_acknowledged_comes_back_once_and_over_a_restart() {
         peer.ok(first[1].ack("G")).await;
         let later = first[2].changed(&peer.ok(first[2].change("G", 100_000)).await);
         assert_eq!(peer.call(first[2].change("G", 0)).await.code, 208, "it has another handle now");
+        assert_eq!(peer.call(first[2].ack("G")).await.code, 208, "also if it is older than the process");
+        peer.ok(first[0].ack("G")).await;
         let soon = first[3].changed(&peer.ok(first[3].change("G", 0)).await);
         let again = some(&peer, Pop { poll_ms: 10_000, ..pop }).await;
         assert_eq!(bodies(&again), ["d"]);
@@ -69,7 +71,7 @@ async fn what_is_not_acknowledged_comes_back_once_and_over_a_restart() {
         assert_eq!(again[0].handle.split(' ').nth(4), Some(if v2 { "2" } else { "1" }));
         // It came back: the handles of before are worth nothing.
         assert_eq!(peer.call(soon.change("G", 10)).await.code, 208);
-        peer.ok(soon.ack("G")).await;
+        assert_eq!(peer.call(soon.ack("G")).await.code, 208);
         let once_more = again[0].changed(&peer.ok(again[0].change("G", 0)).await);
         let third = some(&peer, Pop { poll_ms: 10_000, ..pop }).await;
         assert_eq!((bodies(&third), third[0].message.reconsume_times), (vec!["d".to_owned()], 2));

@@ -15,6 +15,7 @@ use super::consumer::{
 };
 use super::produce::start_another;
 use super::producer::{message_with, route, send};
+use super::telemetry::{Telemetry, consumer_settings};
 use crate::harness::grpc::pb::{self, Code, QueryOffsetPolicy};
 use crate::harness::grpc::{Client, Headers, code, resource};
 use crate::harness::{Outgoing, Peer, TestCluster, request, texts, update_topic, wait};
@@ -38,7 +39,7 @@ async fn start_with(change: impl FnOnce(&mut BrokerConfig)) -> (TestCluster, Cli
     (cluster, client, peer)
 }
 
-async fn start() -> (TestCluster, Client, Peer) {
+pub(super) async fn start() -> (TestCluster, Client, Peer) {
     start_with(quick).await
 }
 
@@ -189,9 +190,13 @@ async fn invalid_requests_get_their_status_and_take_no_message() {
         (
             invisible_for(9_999, simple("G")),
             Code::IllegalInvisibleTime,
-            "minInvisibleTimeMillsForRecv is 10000",
+            "the invisibleTime is too small: it is 9999 ms, but minInvisibleTimeMillsForRecv is 10000",
         ),
-        (invisible_for(43_200_001, simple("G")), Code::IllegalInvisibleTime, "43200000"),
+        (
+            invisible_for(43_200_001, simple("G")),
+            Code::IllegalInvisibleTime,
+            "the invisibleTime is too large: it is 43200001 ms, but the limit is 43200000",
+        ),
         (filtered("G", pb::FilterType::Sql, "n >"), Code::IllegalFilterExpression, "filter"),
         (filtered("G", pb::FilterType::Tag, "||"), Code::IllegalFilterExpression, "no tag"),
         (pb::ReceiveMessageRequest { batch_size: 0, ..simple("G") }, Code::BadRequest, "batch size"),
@@ -286,6 +291,22 @@ async fn a_fifo_queue_is_blocked_except_for_the_same_attempt() {
     assert_eq!((bodies(&repeated), attempts(&repeated)), (vec!["a".to_owned(), "b".to_owned()], vec![1, 1]));
     ack(&client, "Fifo", &repeated).await;
     assert_eq!(bodies(&receive(&client, &attempt("2"), 1).await), ["c"]);
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn a_receive_without_a_poll_time_follows_the_settings_of_its_client() {
+    let (cluster, client, _peer) = start().await;
+    let mut settings = consumer_settings("G", "T", "*");
+    settings.request_timeout = duration(29_700);
+    if let Some(pb::settings::PubSub::Subscription(subscription)) = &mut settings.pub_sub {
+        subscription.long_polling_timeout = duration(300);
+    }
+    let _stream = Telemetry::open(&client, settings).await;
+    let started = tokio::time::Instant::now();
+    assert_empty(&client, &pb::ReceiveMessageRequest { long_polling_timeout: None, ..simple("G") }).await;
+    // The deadline is 30 s. The request timeout alone would end the poll after 15 s.
+    assert!((300..14_000).contains(&started.elapsed().as_millis()), "{:?}", started.elapsed());
     cluster.stop().await;
 }
 

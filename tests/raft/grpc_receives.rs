@@ -8,6 +8,7 @@ use crate::grpc::consumer::{
     ack, assert_empty, bodies, change, duration, forward, handle, pull, push, receive, simple, system,
     try_receive, update_group,
 };
+use crate::grpc::handles::Delivery;
 use crate::harness::grpc::pb::{self, Code};
 use crate::harness::grpc::{Client, Headers};
 use crate::harness::{Peer, request, texts, wait};
@@ -72,6 +73,25 @@ async fn handles_and_long_polls_survive_a_failover() {
         );
         let new_leader = Peer::new(group.replicas[group.leader().await].address);
         assert_eq!(texts(&new_leader.queue(&format!("%DLQ%{name}"), 0).await), ["dead"]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_follower_tells_settled_from_superseded_handles_after_a_failover() {
+    let _shared = beside_others().await;
+    let (mut group, ports) = start(SETTINGS).await;
+    let leader = group.healthy().await;
+    let peer = Peer::new(group.replicas[leader].address);
+    peer.ok(update_group("Fifo", true, 16)).await;
+    peer.send_texts("T", &Delivery::BODIES).await;
+    let before = client(ports[(leader + 1) % 3], "one");
+    let deliveries =
+        [Delivery::receive(&before, simple("G")).await, Delivery::receive(&before, simple("Fifo")).await];
+    group.kill(leader);
+    let next = group.healthy().await;
+    let follower = client(ports[3 - leader - next], "two");
+    for delivery in deliveries {
+        delivery.verify(&follower, &Peer::new(group.replicas[next].address)).await;
     }
 }
 

@@ -54,6 +54,18 @@ pub(crate) struct SessionData {
     pub(crate) consumer: Option<ConsumerData>,
     /// Whether the client has a Telemetry stream, without which it receives no commands. Set by the table.
     pub(crate) has_stream: bool,
+    #[serde(default)]
+    pub(crate) timeouts: Timeouts,
+}
+
+/// The timeouts in a client's Settings, in milliseconds.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Timeouts {
+    /// How long a receive shall wait for messages.
+    pub(crate) await_ms: Option<u64>,
+    /// The deadline of a receive is this much later than the end of its wait.
+    pub(crate) request_ms: Option<u64>,
 }
 
 /// A session as a lookup returns it.
@@ -242,6 +254,16 @@ impl Sessions {
         lock(&self.local).get(key).map(|local| Arc::clone(&local.data))
     }
 
+    /// Returns the timeouts of a client. A load balancer may have sent its Settings to another broker.
+    pub(crate) fn timeouts(&self, key: &SessionKey) -> Timeouts {
+        let are_known = |timeouts: &Timeouts| *timeouts != Timeouts::default();
+        let announced = || {
+            let homes = lock(&self.announced);
+            homes.values().filter_map(|home| Some(home.sessions.get(key)?.0.timeouts)).find(are_known)
+        };
+        self.get(key).map(|data| data.timeouts).filter(are_known).or_else(announced).unwrap_or_default()
+    }
+
     /// Executes a command at a client of this broker, over its newest Telemetry stream.
     pub(super) async fn deliver(&self, key: &SessionKey, command: SessionCommand) -> Result<Bytes, Error> {
         let (client_id, timeout) = (&key.client_id, command.timeout());
@@ -404,6 +426,7 @@ mod tests {
             published: BTreeSet::from([Topic::new("T")]),
             consumer: None,
             has_stream: false,
+            timeouts: Timeouts::default(),
         }
     }
 

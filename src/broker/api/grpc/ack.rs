@@ -1,4 +1,6 @@
 //! AckMessage, ChangeInvisibleDuration and ForwardMessageToDeadLetterQueue.
+//!
+//! The leader decides whether a handle is valid (`consume/pop/ack/held.rs`). Status 40013 means that the call had no effect.
 
 use super::call::Call;
 use super::consumer::{Consumer, handle_status};
@@ -17,7 +19,7 @@ pub(super) async fn ack_message(
     if request.entries.is_empty() {
         return Err(Status::new(Code::BadRequest, "the request contains no acknowledgement"));
     }
-    let (origin, now_ms) = (call.origin(), call.context().clock.now_ms());
+    let origin = call.origin();
     let receipts: Vec<_> = request
         .entries
         .iter()
@@ -35,8 +37,7 @@ pub(super) async fn ack_message(
         let result = receipt.and_then(|receipt| {
             results.next().expect("each handle has a result")?;
             renewal::settled(call, &consumer, &receipt);
-            // Checked last. Otherwise a replica whose clock is ahead could never acknowledge a message.
-            receipt.check_unexpired(now_ms)
+            Ok(())
         });
         let status = result.map_or_else(|status| Some(status.into()), |()| Status::ok());
         let pb::AckMessageEntry { message_id, receipt_handle, .. } = entry;
@@ -77,10 +78,15 @@ pub(super) async fn forward_to_dead_letter_queue(
 ) -> Result<pb::ForwardMessageToDeadLetterQueueResponse, Status> {
     let consumer = Consumer::of(call, request.group.as_ref(), request.topic.as_ref())?;
     let receipt = receipt(&request.receipt_handle, request.lite_topic.as_deref())?;
-    receipt.check_unexpired(call.context().clock.now_ms())?;
     let origin = call.origin();
+    consumer.check_ack(&origin, &receipt.handle).await.map_err(handle_status)?;
     consumer.copy_to_dead_letters(&origin, &receipt).await?;
-    consumer.ack(&origin, &receipt.handle).await.map_err(handle_status)?;
+    // The copy exists, so no error may claim that the call had no effect.
+    consumer.ack(&origin, &receipt.handle).await.map_err(|error| {
+        let reason =
+            format!("the message is in the dead-letter topic, but may also be delivered again: {error}");
+        Status::new(Code::InternalServerError, reason)
+    })?;
     renewal::settled(call, &consumer, &receipt);
     Ok(pb::ForwardMessageToDeadLetterQueueResponse { status: Status::ok() })
 }

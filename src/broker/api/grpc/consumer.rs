@@ -9,16 +9,15 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use futures_util::future::join_all;
 use tokio::time::Instant;
 
-use super::receipt::Receipt;
+use super::receipt::{self, Receipt};
 use crate::broker::api::remoting::leader::Origin;
-use crate::broker::api::remoting::operations::consume::Renew;
+use crate::broker::api::remoting::operations::consume::{CheckAck, Renew};
 use crate::broker::caller::Caller;
 use crate::broker::consume::pop::Handle;
 use crate::broker::context::requester::Requester;
 use crate::broker::error::Error;
 use crate::broker::state::Broker;
 use crate::grpc::Status;
-use crate::grpc::pb::Code;
 use crate::model::{Group, Topic};
 use crate::remoting::body::{BatchAck, BatchAckMessageRequestBody};
 use crate::remoting::header::{
@@ -65,6 +64,13 @@ impl Consumer {
         origin.run(&handle.broker_name, &header).await
     }
 
+    /// Returns the result that [`Self::ack`] would have, and changes nothing.
+    pub(super) async fn check_ack(&self, origin: &Origin<'_>, handle: &Handle) -> Result<(), Error> {
+        let delivery =
+            BatchAckMessageRequestBody { acks: vec![self.batch_ack(handle, &[])], broker_name: None };
+        origin.run(&handle.broker_name, &CheckAck { delivery, offset: handle.offset }).await
+    }
+
     /// Acknowledges messages with one request per broker group, and returns a result for each.
     pub(super) async fn ack_all(&self, origin: &Origin<'_>, handles: &[&Handle]) -> Vec<Result<(), Status>> {
         let mut batches: BTreeMap<&str, Vec<usize>> = BTreeMap::new();
@@ -80,7 +86,7 @@ impl Consumer {
         }
         let mut results = vec![None; handles.len()];
         for (indexes, result) in batches.values().zip(join_all(requests).await) {
-            // After a rejection, single acknowledgements tell which handle caused it.
+            // A rejected batch has no effect. Single acknowledgements tell which handle caused that.
             if !result.as_ref().is_err_and(is_permanent) {
                 let result = result.map_err(Status::from);
                 indexes.iter().for_each(|index| results[*index] = Some(result.clone()));
@@ -166,14 +172,19 @@ impl Consumer {
     fn batch<'a>(&self, handles: impl Iterator<Item = &'a Handle>) -> BatchAckMessageRequestBody {
         let mut deliveries = BTreeMap::new();
         for handle in handles {
-            let key =
-                (handle.retry.flag(), handle.queue_id, handle.start, handle.pop_time, handle.revive_qid);
+            let Handle { queue_id, start, pop_time, invisible_time, revive_qid, .. } = *handle;
+            let key = (handle.retry.flag(), queue_id, start, pop_time, invisible_time, revive_qid);
             let (_, bits) = deliveries.entry(key).or_insert((handle, Vec::<u8>::new()));
             let bit = usize::try_from(handle.offset - handle.start).unwrap_or_default();
             bits.resize(bits.len().max(bit / 8 + 1), 0);
             bits[bit / 8] |= 1 << (bit % 8);
         }
-        let acks = deliveries.into_values().map(|(handle, bits)| BatchAck {
+        let acks = deliveries.into_values().map(|(handle, bits)| self.batch_ack(handle, &bits));
+        BatchAckMessageRequestBody { acks: acks.collect(), broker_name: None }
+    }
+
+    fn batch_ack(&self, handle: &Handle, bits: &[u8]) -> BatchAck {
+        BatchAck {
             bit_set: BASE64.encode(bits),
             consumer_group: self.group.clone(),
             invisible_time: handle.invisible_time,
@@ -183,8 +194,7 @@ impl Consumer {
             revive_queue_id: handle.revive_qid,
             start_offset: handle.start,
             topic: self.topic.clone(),
-        });
-        BatchAckMessageRequestBody { acks: acks.collect(), broker_name: None }
+        }
     }
 }
 
@@ -203,9 +213,7 @@ pub(super) fn is_permanent(error: &Error) -> bool {
 /// Converts the error of an operation on a receipt handle.
 pub(super) fn handle_status(error: Error) -> Status {
     match error {
-        Error::NoMessage(reason) | Error::MessageIllegal(reason) => {
-            Status::new(Code::InvalidReceiptHandle, reason)
-        }
+        Error::NoMessage(reason) | Error::MessageIllegal(reason) => receipt::invalid(&reason),
         error => error.into(),
     }
 }

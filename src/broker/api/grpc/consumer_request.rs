@@ -64,7 +64,7 @@ pub(super) fn millis(duration: prost_types::Duration) -> i64 {
     duration.seconds.saturating_mul(1000).saturating_add(i64::from(duration.nanos / 1_000_000))
 }
 
-/// Validates an invisible duration. `min_name` names the lower limit.
+/// Validates an invisible duration. `min_name` names the lower limit. Applications match the phrases of Apache RocketMQ.
 pub(super) fn invisible_ms(
     duration: Option<prost_types::Duration>,
     (min_ms, min_name): (u64, &str),
@@ -72,11 +72,11 @@ pub(super) fn invisible_ms(
     const MAX_MS: i64 = 12 * 3_600_000;
     let ms = duration.map_or(0, millis);
     let reason = if !u64::try_from(ms).is_ok_and(|ms| ms >= min_ms) {
-        format!("the invisible duration is {ms} ms, but {min_name} is {min_ms} ms")
+        format!("the invisibleTime is too small: it is {ms} ms, but {min_name} is {min_ms} ms")
     } else if ms > MAX_MS {
-        format!("the invisible duration is {ms} ms, but the limit is {MAX_MS} ms (12 hours)")
+        format!("the invisibleTime is too large: it is {ms} ms, but the limit is {MAX_MS} ms (12 hours)")
     } else {
         return Ok(ms);
     };
-    Err(Status::new(Code::IllegalInvisibleTime, reason))
+    Err(Status::new(Code::IllegalInvisibleTime, format!("ILLEGAL_INVISIBLE_TIME: {reason}")))
 }

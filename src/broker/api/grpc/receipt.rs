@@ -15,16 +15,14 @@ const RENEWED: &str = "renewed";
 pub(super) struct Receipt {
     pub(super) handle: Handle,
     pub(super) position: i64,
-    /// The handle's own invisible time does not tell when it expires.
+    /// Whether a replica renews the message until it is settled.
     pub(super) is_renewed: bool,
 }
 
 impl Receipt {
     pub(super) fn parse(text: &str) -> Result<Self, Status> {
-        Self::read(text).ok_or_else(|| {
-            let reason = "the receipt handle is malformed; pass the one of the received message unchanged";
-            Status::new(Code::InvalidReceiptHandle, reason)
-        })
+        let malformed = "the receipt handle is malformed; pass the one of the received message unchanged";
+        Self::read(text).ok_or_else(|| invalid(malformed))
     }
 
     fn read(text: &str) -> Option<Self> {
@@ -35,20 +33,11 @@ impl Receipt {
         let is_valid = position >= 0 && handle.queue_id >= 0 && (0..=handle.offset).contains(&handle.start);
         is_valid.then(|| Self { handle, position, is_renewed: rest.next() == Some(RENEWED) })
     }
+}
 
-    pub(super) fn check_unexpired(&self, now_ms: i64) -> Result<(), Status> {
-        let late_ms = now_ms.saturating_sub(self.handle.pop_time.saturating_add(self.handle.invisible_time));
-        if self.is_renewed || late_ms <= 0 {
-            return Ok(());
-        }
-        Err(Status::new(
-            Code::InvalidReceiptHandle,
-            format!(
-                "the receipt handle expired {late_ms} ms ago, so the message may be delivered again; use a \
-                 longer invisible duration"
-            ),
-        ))
-    }
+/// Returns status 40013. Applications recognize it by the name in its text, because SDKs raise one exception for several codes.
+pub(super) fn invalid(reason: &str) -> Status {
+    Status::new(Code::InvalidReceiptHandle, format!("INVALID_RECEIPT_HANDLE: {reason}"))
 }
 
 impl fmt::Display for Receipt {

@@ -18,6 +18,7 @@ use super::pop::{Popped, Receive};
 use super::receipt::Receipt;
 use super::topic::{self, Freshness};
 use super::{renewal, session};
+use crate::broker::clients::sessions::Timeouts;
 use crate::broker::error::Error;
 use crate::grpc::Status;
 use crate::grpc::pb::receive_message_response::Content;
@@ -38,7 +39,7 @@ const NOTIFIED_POLL: Duration = Duration::from_millis(100);
 const SWEEP: Duration = Duration::from_millis(200);
 /// How long a pop may take after its hold, before the receive turns to other groups.
 const POP_TIMEOUT: Duration = Duration::from_secs(2);
-/// Polling ends this long before the client's deadline.
+/// Polling ends at least this long before the client's deadline.
 const RESPONSE_TIME: Duration = Duration::from_millis(500);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -129,10 +130,16 @@ fn poll_end(call: &Call, timeout: Option<prost_types::Duration>) -> Result<Insta
         );
         return Err(Status::new(Code::IllegalPollingTime, reason));
     }
-    let asked =
-        timeout.map_or(POLL_MAX, |timeout| Duration::from_millis(millis(timeout).max(0).unsigned_abs()));
-    let poll = asked.max(min).min(POLL_MAX);
-    Ok(now + left.map_or(poll, |left| poll.min(left - RESPONSE_TIME.min(left / 2))))
+    let (asked_ms, margin) = match timeout {
+        Some(timeout) => (Some(millis(timeout).max(0).unsigned_abs()), RESPONSE_TIME),
+        // Older SDKs state their await duration only in their Settings, or not at all.
+        None => {
+            let Timeouts { await_ms, request_ms } = session::timeouts(call);
+            (await_ms, RESPONSE_TIME.max(Duration::from_millis(request_ms.unwrap_or(0) / 2)))
+        }
+    };
+    let poll = asked_ms.map_or(POLL_MAX, Duration::from_millis).max(min).min(POLL_MAX);
+    Ok(now + left.map_or(poll, |left| poll.min(left - margin.min(left / 2))))
 }
 
 /// Returns this broker's configuration of the consumer group, or else that of a group that stores the topic.

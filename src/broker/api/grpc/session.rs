@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 use super::call::Call;
-use crate::broker::clients::sessions::{Liveness, SessionData, SessionKey};
+use crate::broker::clients::sessions::{Liveness, SessionData, SessionKey, Timeouts};
 use crate::broker::error::Error;
 use crate::grpc::Status;
 use crate::grpc::pb::{self, ClientType, Code, FilterType};
@@ -96,6 +96,11 @@ pub(super) fn key(call: &Call) -> Result<SessionKey, Status> {
     Ok(unchecked_key(call))
 }
 
+/// Returns the timeouts that the client of a call has announced.
+pub(super) fn timeouts(call: &Call) -> Timeouts {
+    call.broker.clients.sessions.timeouts(&unchecked_key(call))
+}
+
 /// Returns a session without topics, as the metadata of a call describes it.
 pub(super) fn of_metadata(call: &Call) -> SessionData {
     SessionData {
@@ -107,6 +112,7 @@ pub(super) fn of_metadata(call: &Call) -> SessionData {
         published: BTreeSet::new(),
         consumer: None,
         has_stream: false,
+        timeouts: Timeouts::default(),
     }
 }
 

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use super::call::Call;
+use super::consumer_request::millis;
 use super::{receive, session, topic};
-use crate::broker::clients::sessions::SessionData;
+use crate::broker::clients::sessions::{SessionData, Timeouts};
 use crate::broker::error::Error;
 use crate::grpc::Status;
 use crate::grpc::pb::retry_policy::Strategy;
@@ -40,6 +41,11 @@ pub(super) fn session_of(call: &Call, settings: &pb::Settings) -> Result<Session
                 subscriptions.push(session::subscription(topic::named(entry.topic.as_ref())?, filter));
             }
             data.consumer = Some(session::consumer(group, client_type, subscriptions));
+            let ms = |duration: Option<_>| u64::try_from(millis(duration?)).ok();
+            data.timeouts = Timeouts {
+                await_ms: ms(subscription.long_polling_timeout),
+                request_ms: ms(settings.request_timeout),
+            };
         }
         (_, None) => {
             return Err(Status::new(

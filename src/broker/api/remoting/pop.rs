@@ -6,6 +6,9 @@ use crate::remoting::{Command, ResponseCode};
 
 /// Marks a change of the invisible time as the renewal of a whole delivery. Only brokers send it.
 pub(super) const RENEW: &str = "quorateRenew";
+/// Turns a batch acknowledgement into a check of the message at this offset. Only brokers send it. They leave the bit set
+/// empty, so a leader that ignores the field changes nothing.
+pub(super) const CHECK_OFFSET: &str = "quorateCheckOffset";
 
 pub(super) async fn pop(request: Request<'_>) -> Response {
     Ok(request.broker.pop.pop(&request.caller(), request.header()?).await?.map(messages))
@@ -17,6 +20,9 @@ pub(super) fn ack(request: Request<'_>) -> Response {
 
 pub(super) fn batch_ack(request: Request<'_>) -> Response {
     let body = if request.command.body.is_empty() { Default::default() } else { request.command.json()? };
+    if let Some(offset) = request.command.ext_fields.get(CHECK_OFFSET).and_then(|text| text.parse().ok()) {
+        return later(request.broker.pop.check_ack(body, offset)?, success);
+    }
     later(request.broker.pop.batch_ack(&request.caller(), body)?, success)
 }
 

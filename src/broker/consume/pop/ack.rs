@@ -1,13 +1,20 @@
-//! Acknowledgements of popped messages. Source: RocketMQ `AckMessageProcessor`.
+//! Acknowledgements of popped messages. Source of the formats: RocketMQ `AckMessageProcessor`.
+//!
+//! Success means that the messages will not be delivered again. `NoMessage` means that the request had no effect. A repeated
+//! acknowledgement succeeds, because followers and gateways replay one whose outcome is unknown.
+
+pub(super) mod held;
 
 use std::sync::Arc;
+
+use futures_util::future::join_all;
 
 use super::in_flight::{Guarded, committed};
 use super::order::{self, Acked};
 use super::queue_locks::{Key, Locked};
 use super::receipt::{Handle, ORDER_REVIVE_QID, Retry, bits_of};
-use super::records::{Identity, Place};
-use super::revive_queues::{Kind, Lane, look};
+use super::records::{CheckPoint, Identity, MESSAGES_MAX, Place};
+use super::revive_queues::{Kind, Running};
 use super::state::Pop;
 use super::validation::Most;
 use crate::broker::caller::Caller;
@@ -16,12 +23,14 @@ use crate::broker::context::lite_topics;
 use crate::broker::deferred::target::Target;
 use crate::broker::deferred::timer;
 use crate::broker::error::Error;
-use crate::message::{Message, Properties, key};
+use crate::message::{Message, Properties, Record, key};
 use crate::metadata::OrderInfo;
 use crate::model::{QueueId, QueueOffset, TopicConfig, limits};
 use crate::remoting::body::{BatchAck, BatchAckMessageRequestBody};
 use crate::remoting::header::AckMessageRequestHeader;
+use crate::replication::LeaderPermit;
 use crate::store::Draft;
+use held::{Examined, Standing, consumed_key, stale};
 
 /// The delay of a late acknowledgement that goes through the timer, which accepts no time in the past.
 const LATE_AHEAD_MS: i64 = 100;
@@ -35,8 +44,15 @@ pub(super) struct Acknowledged {
     revive_qid: i32,
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Mode {
+    Apply,
+    /// Returns the result that the acknowledgement would have.
+    Check,
+}
+
 impl Pop {
-    /// Acknowledges a message. Also succeeds if the message was already acknowledged or revived.
+    /// Acknowledges a message.
     pub(crate) fn ack(
         self: &Arc<Self>,
         _caller: &Caller,
@@ -53,10 +69,10 @@ impl Pop {
             revive_qid: handle.revive_qid,
         };
         let pop = Arc::clone(self);
-        Ok(async move { pop.acknowledge(acked).await })
+        Ok(async move { pop.acknowledge(&acked, Mode::Apply).await })
     }
 
-    /// Acknowledges several messages. Like RocketMQ, skips those that do not exist.
+    /// Acknowledges several messages, or none if a handle is stale. Like RocketMQ, skips those that do not exist.
     pub(crate) fn batch_ack(
         self: &Arc<Self>,
         _caller: &Caller,
@@ -71,14 +87,37 @@ impl Pop {
             limits::TOPIC_NAME.check_len(ack.topic.as_str())?;
             limits::GROUP_NAME.check_len(ack.consumer_group.as_str())?;
         }
-        let acks = body.acks.into_iter().map(|ack| self.read_batch(ack)).collect::<Result<Vec<_>, _>>()?;
+        let mut acks =
+            body.acks.into_iter().map(|ack| self.read_batch(ack)).collect::<Result<Vec<_>, _>>()?;
+        acks.retain(|acked| !acked.offsets.is_empty());
         let pop = Arc::clone(self);
         Ok(async move {
-            // Concurrently, so that a Raft group commits them together. One failure does not affect the others.
-            let acks = acks.into_iter().filter(|acked| !acked.offsets.is_empty());
-            let all = futures_util::future::join_all(acks.map(|acked| pop.acknowledge(acked))).await;
-            all.into_iter().collect()
+            if let [acked] = &acks[..] {
+                return pop.acknowledge(acked, Mode::Apply).await;
+            }
+            for acked in &acks {
+                pop.acknowledge(acked, Mode::Check).await?;
+            }
+            // Concurrently, so that a Raft group commits them together.
+            let results = join_all(acks.iter().map(|acked| pop.acknowledge(acked, Mode::Apply))).await;
+            results.into_iter().collect::<Result<(), _>>().map_err(|error| match error.is_not_leader() {
+                true => error,
+                false => Error::Unavailable(format!("only a part of the batch may be acknowledged: {error}")),
+            })
         })
+    }
+
+    /// Returns the result that an acknowledgement of one message of a delivery would have, and changes nothing.
+    pub(crate) fn check_ack(
+        self: &Arc<Self>,
+        body: BatchAckMessageRequestBody,
+        offset: i64,
+    ) -> Result<impl Future<Output = Result<(), Error>> + use<>, Error> {
+        let delivery = body.acks.into_iter().next();
+        let delivery = delivery.ok_or_else(|| Error::NoMessage("the request names no delivery".into()))?;
+        let delivery = self.read_batch(BatchAck { bit_set: String::new(), ..delivery })?;
+        let (pop, acked) = (Arc::clone(self), Acknowledged { offsets: vec![offset], ..delivery });
+        Ok(async move { pop.acknowledge(&acked, Mode::Check).await })
     }
 
     fn read_batch(&self, ack: BatchAck) -> Result<Acknowledged, Error> {
@@ -98,24 +137,52 @@ impl Pop {
         })
     }
 
-    async fn acknowledge(&self, acked: Acknowledged) -> Result<(), Error> {
+    async fn acknowledge(&self, acked: &Acknowledged, mode: Mode) -> Result<(), Error> {
         let Acknowledged { identity, offsets, invisible_time, revive_qid } = acked;
-        if revive_qid == ORDER_REVIVE_QID {
-            return self.acknowledge_in_order(&identity, &offsets, invisible_time).await;
+        if let Some(excess) = offsets.get(MESSAGES_MAX) {
+            return Err(stale(identity, *excess));
         }
-        let (topic, queue_id) = self.revive_queue(revive_qid).await?;
+        if *revive_qid == ORDER_REVIVE_QID {
+            return self.acknowledge_in_order(acked, mode).await;
+        }
+        let (topic, queue_id) = self.revive_queue(*revive_qid).await?;
         let lane = self.lanes.get(queue_id);
-        let _gate = lane.gate.read().await;
-        let permit = self.context.replication.permit()?;
-        let begun = lane.begin(permit.term(), &identity, &offsets, Kind::Ack);
-        let running = begun.expect("acknowledgements wait for nothing");
+        let Examined { gate: _gate, permit, running, point, held } =
+            self.examine(&lane, identity, offsets).await?;
         let (host, now_ms) = (self.context.address, self.context.clock.now_ms());
         let broker_name = &self.context.config().broker_name;
         let place = Place { topic: &topic.topic_name, queue_id, broker_name, host, now_ms };
-        let draft = match self.may_be_in_timer(&lane, &identity).await? {
-            true => self.ack_by_timer(&place, &identity, &offsets, invisible_time)?,
-            false => place.ack(&identity, &offsets, invisible_time)?,
-        };
+        let mut others: Vec<i64> = offsets.iter().copied().filter(|offset| !held.contains(offset)).collect();
+        if !others.is_empty() {
+            let consumed = self.consumed(place.topic, identity).await?;
+            others.retain(|offset| !consumed.contains(offset));
+        }
+        if let Some(offset) = others.first()
+            && (point.is_some() || !self.may_be_in_timer(&place, acked).await?)
+        {
+            return Err(stale(identity, *offset));
+        }
+        if mode == Mode::Check {
+            return Ok(());
+        }
+        if !others.is_empty() {
+            let running = lane.begin(permit.term(), identity, &others, Kind::Ack);
+            let draft = self.ack_by_timer(&place, identity, &others, *invisible_time)?;
+            return self.commit_ack(permit, running, draft).await;
+        }
+        if held.is_empty() {
+            return Ok(());
+        }
+        let (properties, body) = consumer_ack(&place, identity, &held, *invisible_time);
+        self.commit_ack(permit, Some(running), Draft::new(&place.message(&properties, &body))?).await
+    }
+
+    async fn commit_ack(
+        &self,
+        permit: LeaderPermit,
+        running: Option<Running>,
+        draft: Draft,
+    ) -> Result<(), Error> {
         let pending = self.context.replication.append(permit, draft).await?;
         let guarded = Guarded::new(&self.context, permit, running, committed(pending));
         if !self.context.is_in_group() {
@@ -126,13 +193,19 @@ impl Pop {
         Ok(())
     }
 
-    /// Returns whether a checkpoint that Apache RocketMQ wrote may still be in the timer.
-    async fn may_be_in_timer(&self, lane: &Arc<Lane>, identity: &Identity) -> Result<bool, Error> {
-        if identity.pop_time >= self.since_ms || !self.context.config().timer_wheel_enable {
+    /// Returns whether Apache RocketMQ may have written the checkpoint of a delivery, which is then still in the timer.
+    async fn may_be_in_timer(&self, place: &Place<'_>, acked: &Acknowledged) -> Result<bool, Error> {
+        let Acknowledged { identity, invisible_time, .. } = acked;
+        let has_expired = identity.pop_time.saturating_add(*invisible_time) < place.now_ms;
+        if identity.pop_time >= self.since_ms || has_expired || !self.context.config().timer_wheel_enable {
             return Ok(false);
         }
-        let identity = identity.clone();
-        look(&self.context, lane, move |book| book.open(&identity).is_none()).await
+        // A checkpoint that has reached the revive topic is indexed under the key that every copy of it has.
+        let copy = CheckPoint::new(identity.clone(), place.broker_name, vec![0], *invisible_time, 0);
+        let copy = place.check_point(&copy)?;
+        let copy = Record::decode(copy.bytes()).map_err(|error| Error::System(error.to_string()))?;
+        let unique_key = copy.properties().get(key::UNIQ_KEY).unwrap_or_default().to_owned();
+        Ok(self.entries(place.topic, identity, unique_key).await?.is_empty())
     }
 
     /// Builds an acknowledgement that goes through the timer, as all do in RocketMQ, and so arrives after its
@@ -144,7 +217,7 @@ impl Pop {
         offsets: &[i64],
         invisible_time: i64,
     ) -> Result<Draft, Error> {
-        let (properties, body) = place.ack_parts(identity, offsets, invisible_time);
+        let (properties, body) = consumer_ack(place, identity, offsets, invisible_time);
         let mut properties = Properties::new(&properties);
         // Not the time of the request, because loading the checkpoints may have taken long.
         let now_ms = self.context.delivery_now_ms();
@@ -169,63 +242,35 @@ impl Pop {
         Ok((topic, QueueId(id)))
     }
 
-    /// Acknowledges ascending offsets in one commit. An unknown offset does not affect the others.
-    async fn acknowledge_in_order(
-        &self,
-        identity: &Identity,
-        offsets: &[i64],
-        invisible_time: i64,
-    ) -> Result<(), Error> {
-        let Some(last) = offsets.last() else { return Ok(()) };
-        let Some((locked, mut held)) = self.lock_in_order(identity, *last).await? else { return Ok(()) };
-        let key = locked.key().clone();
-        let consumed = self.offset(&key).map_or(0, |next| signed(next.0));
-        let (mut next, mut result) = (None, Ok(()));
-        for offset in offsets.iter().filter(|offset| **offset >= consumed) {
-            match order::acked(held.as_ref(), *offset, identity.pop_time) {
-                Acked::Next(offset, info) => (next, held) = (Some(offset), Some(info)),
-                Acked::Late => {}
-                Acked::Unknown => {
-                    result = Err(Error::MessageIllegal(format!(
-                        "offset is illegal, key:{}@{}@{}, commit:{offset}",
-                        key.topic, key.group, key.queue_id
-                    )));
+    /// Acknowledges messages of an ordered delivery in one commit.
+    async fn acknowledge_in_order(&self, acked: &Acknowledged, mode: Mode) -> Result<(), Error> {
+        let Acknowledged { identity, offsets, invisible_time, .. } = acked;
+        let (locked, mut held) = self.lock_in_order(identity).await?;
+        let mut next = None;
+        for offset in offsets {
+            match self.standing((&locked, held.as_ref()), *offset, (identity.pop_time, *invisible_time)) {
+                Standing::Stale => return Err(stale(identity, *offset)),
+                Standing::Consumed => {}
+                Standing::Held => {
+                    if let Acked::Next(offset, info) = order::acked(held.as_ref(), *offset, identity.pop_time)
+                    {
+                        (next, held) = (Some(offset), Some(info));
+                    }
                 }
             }
         }
-        let Some((next, info)) = next.zip(held) else { return result };
+        let Some((next, info)) = next.zip(held).filter(|_| mode == Mode::Apply) else { return Ok(()) };
+        let key = locked.key().clone();
         // An operator's reset takes precedence.
         let is_reset = self.resets.is_pending(&key.topic, &key.group, key.queue_id);
         let next = u64::try_from(next).ok().filter(|_| !is_reset).map(QueueOffset);
-        let by = (None, invisible_time);
+        let by = (None, *invisible_time);
         let is_open = self.popped_ahead.closed_until(&key, &info, by, &self.context.clock).is_none();
         self.put_order(locked, info, next).await?;
         if is_open {
             self.wake_for(&key);
         }
-        result
-    }
-
-    /// Locks an ordered queue and returns the messages that its group holds. `None` if the message is already consumed.
-    pub(super) async fn lock_in_order(
-        &self,
-        identity: &Identity,
-        offset: i64,
-    ) -> Result<Option<(Locked, Option<OrderInfo>)>, Error> {
-        let Identity { topic, group, queue_id, .. } = identity;
-        let key = Key { topic: topic.clone(), group: group.clone(), queue_id: *queue_id };
-        let waiting = super::receipt::normal_topic(topic, group);
-        let locked = self.locks.lock(&key, &waiting).await;
-        let locked = locked.ok_or_else(|| {
-            Error::Unavailable(format!(
-                "the in-flight messages of group {group} on topic {topic} are temporarily unknown; retry"
-            ))
-        })?;
-        if self.offset(&key).is_some_and(|next| offset < signed(next.0)) {
-            return Ok(None);
-        }
-        let held = self.context.metadata.orders().get(group, topic, *queue_id);
-        Ok(Some((locked, held)))
+        Ok(())
     }
 
     /// Commits the order state of a queue, and unlocks it.
@@ -240,4 +285,17 @@ impl Pop {
         Guarded::new(&self.context, permit, locked, pending.committed()).committed().await?;
         Ok(())
     }
+}
+
+/// Returns the properties and the body of an acknowledgement that a consumer has requested.
+fn consumer_ack(
+    place: &Place<'_>,
+    identity: &Identity,
+    offsets: &[i64],
+    invisible_time: i64,
+) -> (String, Vec<u8>) {
+    let (properties, body) = place.ack_parts(identity, offsets, invisible_time);
+    let mut properties = Properties::new(&properties);
+    properties.set(key::UNIQ_KEY, &consumed_key(identity));
+    (properties.as_str().to_owned(), body)
 }

@@ -1,16 +1,16 @@
 //! Changes of the invisible time. Source of the formats: RocketMQ `ChangeInvisibleTimeProcessor`.
 //!
-//! For a message that is already acknowledged or revived, RocketMQ writes a new checkpoint and so delivers it again.
-//! Quorate returns NO_MESSAGE, because the consumer no longer holds the message.
+//! A change replaces the receipt handle. For a handle that no longer holds its message, RocketMQ writes a new checkpoint and
+//! so delivers the message again. Quorate returns NO_MESSAGE.
 
 use std::sync::Arc;
 
+use super::ack::held::{Examined, Standing, stale};
 use super::in_flight::{Guarded, committed};
 use super::order;
 use super::queue_locks::Key;
 use super::receipt::Handle;
 use super::records::{CheckPoint, Identity, Place};
-use super::revive_queues::{Kind, look};
 use super::state::Pop;
 use super::validation::Most;
 use crate::broker::caller::Caller;
@@ -58,22 +58,13 @@ impl Pop {
 
     async fn change(&self, change: Change) -> Result<ChangeInvisibleTimeResponseHeader, Error> {
         let Change { identity, offset, invisible_time, suspend, handle } = change;
-        let lost = || {
-            let Identity { topic, queue_id, .. } = &identity;
-            Error::NoMessage(format!("the receipt handle of {topic}@{queue_id}@{offset} is stale"))
-        };
         let (topic, queue_id) = self.revive_queue(handle.revive_qid).await?;
         let lane = self.lanes.get(queue_id);
-        let _gate = lane.gate.read().await;
-        let permit = self.context.replication.permit()?;
-        let begun = lane.begin(permit.term(), &identity, &[offset], Kind::Change);
-        let running = begun.ok_or_else(lost)?;
-        let old = identity.clone();
-        let open =
-            look(&self.context, &lane, move |book| book.open(&old).filter(|_| book.is_open(&old, offset)));
         let seen = tombstones::count(&self.context);
-        let open = open.await?.filter(|(point, _)| !point.is_void(&self.context));
-        let (CheckPoint { mut kept, .. }, _) = open.ok_or_else(lost)?;
+        let Examined { gate: _gate, permit, running, point, held } =
+            self.examine(&lane, &identity, &[offset]).await?;
+        let point = point.filter(|point| !held.is_empty() && !point.is_void(&self.context));
+        let CheckPoint { mut kept, .. } = point.ok_or_else(|| stale(&identity, offset))?;
         kept.retain(|(kept, _)| *kept == offset);
         // Always later than the old pop time, because the pop time and the start offset identify a checkpoint.
         let now_ms = self.context.delivery_now_ms();
@@ -93,30 +84,26 @@ impl Pop {
 
     async fn change_in_order(&self, change: Change) -> Result<ChangeInvisibleTimeResponseHeader, Error> {
         let Change { identity, offset, invisible_time, suspend, handle } = change;
+        let (locked, held) = self.lock_in_order(&identity).await?;
+        let (key, pop_time) = (locked.key().clone(), identity.pop_time);
+        let standing = self.standing((&locked, held.as_ref()), offset, (pop_time, handle.invisible_time));
+        let held = held.filter(|_| standing == Standing::Held).ok_or_else(|| stale(&identity, offset))?;
         let now_ms = self.context.clock.now_ms();
-        let visible_ms = now_ms.saturating_add(invisible_time);
-        let header = ChangeInvisibleTimeResponseHeader {
-            pop_time: identity.pop_time,
-            invisible_time: visible_ms.saturating_sub(identity.pop_time),
-            revive_qid: handle.revive_qid,
-        };
-        // A message that is consumed or was delivered again is unchanged. As in RocketMQ, the response does not show
-        // this.
-        if let Some((locked, held)) = self.lock_in_order(&identity, offset).await?
-            && let Some(held) = held
-        {
-            let ahead_ms = self.popped_ahead.of(locked.key(), &held, &self.context.clock);
-            let visible_ms = visible_ms.saturating_add(ahead_ms);
-            if let Some(mut info) = order::changed(&held, offset, identity.pop_time, (now_ms, visible_ms)) {
-                if suspend {
-                    order::suspend(&mut info, offset);
-                }
-                self.put_order(locked, info, None).await?;
-            }
+        let ahead_ms = self.popped_ahead.of(&key, &held, &self.context.clock);
+        let mut visible_ms = now_ms.saturating_add(invisible_time).saturating_add(ahead_ms);
+        if visible_ms == pop_time.saturating_add(handle.invisible_time) {
+            // Only the invisible time tells the new handle from the old one.
+            visible_ms = visible_ms.saturating_add(1);
         }
+        let info = order::changed(&held, offset, pop_time, (now_ms, visible_ms));
+        let mut info = info.ok_or_else(|| stale(&identity, offset))?;
+        if suspend {
+            order::suspend(&mut info, offset);
+        }
+        self.put_order(locked, info, None).await?;
         // Held requests must see the new time.
-        let Identity { topic, group, queue_id, .. } = identity;
-        self.wake_for(&Key { topic, group, queue_id });
-        Ok(header)
+        self.wake_for(&key);
+        let invisible_time = visible_ms.saturating_sub(pop_time);
+        Ok(ChangeInvisibleTimeResponseHeader { pop_time, invisible_time, revive_qid: handle.revive_qid })
     }
 }

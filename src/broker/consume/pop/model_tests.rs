@@ -75,7 +75,6 @@ impl World {
         let mut store = StoreConfig::new(folder.path().join("store"));
         store.segment_bytes = SEGMENT_BYTES;
         store.queue_file_entries = 1000;
-        store.index = false;
         let opened = Store::open(store, disk, clock.clone(), Listener::new(|_| {})).unwrap();
         let limits = QueueLimits { bytes_max: 8 << 20, wait_max: Duration::from_secs(1) };
         let replication = Replication::start_none(opened, Arc::clone(&metadata), flush, limits).unwrap();
@@ -324,6 +323,7 @@ async fn run(seed: u64) {
     let mut world = World::new(seed % 2 == 1).await;
     let mut model: BTreeMap<String, State> = BTreeMap::new();
     let mut old: Vec<Popped> = Vec::new();
+    let mut acked: Vec<Handle> = Vec::new();
     let mut progress = vec![world.progress()];
     for step in 0..300 {
         let held: Vec<Popped> = model
@@ -369,6 +369,7 @@ async fn run(seed: u64) {
                 let popped = random.choice(&held).unwrap();
                 assert_eq!(world.ack(popped).await, Ok(()));
                 model.insert(popped.body.clone(), State::Acked);
+                acked.push(popped.handle.clone());
                 old.push(popped.clone());
             }
             65..70 if held.len() > 1 => {
@@ -391,7 +392,8 @@ async fn run(seed: u64) {
                 // Handles of the past do nothing, but for what they were.
                 let popped = random.choice(&old).unwrap();
                 if random.bool() {
-                    assert_eq!(world.ack(popped).await, Ok(()));
+                    let expected = if acked.contains(&popped.handle) { Ok(()) } else { Err(208) };
+                    assert_eq!(world.ack(popped).await, expected, "{step}");
                 } else {
                     assert_eq!(world.change(popped, 10).await.map(drop), Err(208), "{step}");
                 }
@@ -547,7 +549,7 @@ async fn ordered_messages_wait_for_those_before_them() {
     world.clock.jump_ms(1_000);
     let second = world.pop(2, 1_000, true, "*").await;
     assert_eq!(bodies(&second), ["m1", "m2"], "from the first that is not acknowledged on");
-    assert_eq!(world.ack(&first[1]).await, Ok(()), "a late one does nothing");
+    assert_eq!(world.ack(&first[1]).await, Err(208), "a late one does nothing");
     let later = world.change(&second[0], 5_000).await.unwrap();
     assert_eq!((later.revive_qid, later.pop_time), (999, second[0].handle.pop_time));
     assert_eq!(world.ack(&second[1]).await, Ok(()));

@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use super::ack::held::stale;
 use super::in_flight::{Guarded, committed};
 use super::order;
 use super::queue_locks::Key;
@@ -36,9 +37,7 @@ impl Pop {
                 true => pop.renew_in_order(&identity, offset, left_ms).await?,
                 false => pop.renew_check_point(&identity, revive_qid, left_ms).await?,
             };
-            let invisible_time = renewed.ok_or_else(|| {
-                Error::NoMessage(format!("the receipt handle of {}@{queue_id}@{offset} is stale", key.topic))
-            })?;
+            let invisible_time = renewed.ok_or_else(|| stale(&identity, offset))?;
             Ok(ChangeInvisibleTimeResponseHeader { pop_time, invisible_time, revive_qid })
         })
     }
@@ -82,7 +81,8 @@ impl Pop {
         offset: i64,
         left_ms: i64,
     ) -> Result<Option<i64>, Error> {
-        let Some((locked, Some(held))) = self.lock_in_order(identity, offset).await? else { return Ok(None) };
+        let (locked, held) = self.lock_in_order(identity).await?;
+        let Some(held) = held.filter(|_| !self.has_passed(&locked, offset)) else { return Ok(None) };
         let (key, now_ms) = (locked.key().clone(), self.context.clock.now_ms());
         let ahead_ms = self.popped_ahead.of(&key, &held, &self.context.clock);
         let visible_ms = now_ms.saturating_add(left_ms).saturating_add(ahead_ms);

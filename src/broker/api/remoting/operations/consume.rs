@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use crate::broker::api::remoting::leader::{Operation, Origin};
-use crate::broker::api::remoting::pop::RENEW;
+use crate::broker::api::remoting::pop::{CHECK_OFFSET, RENEW};
 use crate::broker::consume::numbers::signed;
 use crate::broker::consume::offsets::queue;
 use crate::broker::consume::pop::{PopResult, PopStatus};
@@ -139,6 +139,33 @@ impl Operation for BatchAckMessageRequestBody {
 
     fn encode(&self, request: Command) -> Command {
         request.with_json(self)
+    }
+
+    fn decode(&self, _: Command) -> Result<(), Error> {
+        Ok(())
+    }
+}
+
+/// Returns the result that an acknowledgement of one message would have.
+pub(crate) struct CheckAck {
+    /// Names one delivery, with an empty bit set.
+    pub(crate) delivery: BatchAckMessageRequestBody,
+    pub(crate) offset: i64,
+}
+
+impl Operation for CheckAck {
+    type Output = ();
+
+    fn code(&self) -> RequestCode {
+        RequestCode::BatchAckMessage
+    }
+
+    async fn execute(&self, origin: &Origin<'_>) -> Result<Outcome<()>, Error> {
+        Ok(Outcome::pending(origin.broker.pop.check_ack(self.delivery.clone(), self.offset)?))
+    }
+
+    fn encode(&self, request: Command) -> Command {
+        request.with_json(&self.delivery).with_field(CHECK_OFFSET, self.offset.to_string())
     }
 
     fn decode(&self, _: Command) -> Result<(), Error> {

@@ -1,0 +1,170 @@
+//! Decides whether a receipt handle still holds its message.
+//!
+//! The leader decides by replicated state, not by a clock, so the result is the same through every replica and after a
+//! failover. A handle holds its message until it is acknowledged, gets another handle, or is delivered again. A request with
+//! any other handle has no effect.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::RwLockReadGuard;
+use tokio::time::{Instant, sleep};
+
+use crate::broker::consume::numbers::signed;
+use crate::broker::consume::pop::order::{self, Acked};
+use crate::broker::consume::pop::queue_locks::{Key, Locked};
+use crate::broker::consume::pop::receipt::normal_topic;
+use crate::broker::consume::pop::records::{CheckPoint, Entry, Identity};
+use crate::broker::consume::pop::revive_queues::{Kind, Lane, Running, look};
+use crate::broker::consume::pop::state::Pop;
+use crate::broker::context::blocking;
+use crate::broker::error::Error;
+use crate::message::Record;
+use crate::metadata::OrderInfo;
+use crate::model::Topic;
+use crate::replication::LeaderPermit;
+
+/// How long a request waits for the outcome of another one for the same messages.
+const CONFLICT_WAIT: Duration = Duration::from_secs(3);
+const CONFLICT_POLL: Duration = Duration::from_millis(5);
+/// How much earlier than its pop time a record of a delivery can seem to be stored, if clocks differ.
+const CLOCK_SKEW_MS: i64 = 3_600_000;
+
+/// The state of some messages of a checkpoint. Nothing else changes them while `running` exists.
+pub(in crate::broker::consume::pop) struct Examined<'a> {
+    /// Keeps the checkpoint from being appended again without the outcome of the request.
+    pub(in crate::broker::consume::pop) gate: RwLockReadGuard<'a, ()>,
+    pub(in crate::broker::consume::pop) permit: LeaderPermit,
+    pub(in crate::broker::consume::pop) running: Running,
+    /// The checkpoint, if it is open.
+    pub(in crate::broker::consume::pop) point: Option<CheckPoint>,
+    /// Those of the messages that it still holds.
+    pub(in crate::broker::consume::pop) held: Vec<i64>,
+}
+
+/// The state of a message of an ordered delivery.
+#[derive(Debug, PartialEq, Eq)]
+pub(in crate::broker::consume::pop) enum Standing {
+    Held,
+    Consumed,
+    Stale,
+}
+
+/// Returns the error for a handle that does not hold its message.
+pub(in crate::broker::consume::pop) fn stale(identity: &Identity, offset: i64) -> Error {
+    let Identity { topic, queue_id, .. } = identity;
+    Error::NoMessage(format!(
+        "the receipt handle of {topic}@{queue_id}@{offset} is stale: it has expired, or an earlier request has \
+         replaced or acknowledged it; this request had no effect"
+    ))
+}
+
+/// Returns the unique key of a consumer's acknowledgements of a delivery. It tells them from the records with which a
+/// revival or a change of the invisible time closes messages.
+pub(super) fn consumed_key(identity: &Identity) -> String {
+    let Identity { topic, group, queue_id, start, pop_time } = identity;
+    format!("{topic}@{queue_id}@{start}@{group}@{pop_time}@consumed")
+}
+
+impl Pop {
+    /// Waits for the requests and the revival that are in flight for the messages, and returns their state afterwards.
+    pub(in crate::broker::consume::pop) async fn examine<'a>(
+        &self,
+        lane: &'a Arc<Lane>,
+        identity: &Identity,
+        offsets: &[i64],
+    ) -> Result<Examined<'a>, Error> {
+        let deadline = Instant::now() + CONFLICT_WAIT;
+        loop {
+            let gate = lane.gate.read().await;
+            let permit = self.context.replication.permit()?;
+            if let Some(running) = lane.begin(permit.term(), identity, offsets, Kind::Change) {
+                let (identity, mut held) = (identity.clone(), offsets.to_vec());
+                let state = look(&self.context, lane, move |book| {
+                    held.retain(|offset| book.is_open(&identity, *offset));
+                    (book.open(&identity).map(|(point, _)| point), held)
+                });
+                let (point, held) = state.await?;
+                return Ok(Examined { gate, permit, running, point, held });
+            }
+            drop(gate);
+            if Instant::now() >= deadline {
+                return Err(unknown(identity));
+            }
+            sleep(CONFLICT_POLL).await;
+        }
+    }
+
+    /// Returns the offsets of a delivery that its consumer has acknowledged. Finds none with `messageIndexEnable=false`.
+    pub(super) async fn consumed(&self, revive: &Topic, identity: &Identity) -> Result<Vec<i64>, Error> {
+        let entries = self.entries(revive, identity, consumed_key(identity)).await?;
+        let offsets = entries.into_iter().flat_map(|entry| match entry {
+            Entry::Ack(acked, offsets) if acked == *identity => offsets,
+            _ => Vec::new(),
+        });
+        Ok(offsets.collect())
+    }
+
+    /// Returns the records of a delivery that have a unique key.
+    pub(super) async fn entries(
+        &self,
+        revive: &Topic,
+        identity: &Identity,
+        unique_key: String,
+    ) -> Result<Vec<Entry>, Error> {
+        let (context, revive) = (Arc::clone(&self.context), revive.clone());
+        let since_ms = identity.pop_time.saturating_sub(CLOCK_SKEW_MS);
+        blocking(move || {
+            let records = context.with_unique_key(&revive, &unique_key, since_ms)?;
+            Ok(records.iter().filter_map(|bytes| Entry::read(&Record::decode(bytes).ok()?)).collect())
+        })
+        .await
+    }
+
+    /// Locks an ordered queue and returns the messages that its group holds.
+    pub(in crate::broker::consume::pop) async fn lock_in_order(
+        &self,
+        identity: &Identity,
+    ) -> Result<(Locked, Option<OrderInfo>), Error> {
+        let Identity { topic, group, queue_id, .. } = identity;
+        let key = Key { topic: topic.clone(), group: group.clone(), queue_id: *queue_id };
+        let locked = self.locks.lock(&key, &normal_topic(topic, group)).await;
+        let locked = locked.ok_or_else(|| unknown(identity))?;
+        Ok((locked, self.context.metadata.orders().get(group, topic, *queue_id)))
+    }
+
+    /// Returns whether the group's offset has passed a message of an ordered queue.
+    pub(in crate::broker::consume::pop) fn has_passed(&self, locked: &Locked, offset: i64) -> bool {
+        self.offset(locked.key()).is_some_and(|next| offset < signed(next.0))
+    }
+
+    /// Returns the state of a message of an ordered queue for a handle with this pop time and invisible time.
+    pub(in crate::broker::consume::pop) fn standing(
+        &self,
+        (locked, held): (&Locked, Option<&OrderInfo>),
+        offset: i64,
+        (pop_time, invisible_time): (i64, i64),
+    ) -> Standing {
+        // A change keeps the pop time, and gives the new handle the invisible time that ends at the stored time.
+        let changed_to = held.filter(|info| info.pop_time == pop_time);
+        let changed_to = changed_to.and_then(|info| info.next_visible_time.get(&offset));
+        if changed_to.is_some_and(|visible_ms| *visible_ms != pop_time.saturating_add(invisible_time)) {
+            return Standing::Stale;
+        }
+        if self.has_passed(locked, offset) {
+            return Standing::Consumed;
+        }
+        match order::acked(held, offset, pop_time) {
+            Acked::Next(_, after) if Some(&after) == held => Standing::Consumed,
+            Acked::Next(..) => Standing::Held,
+            Acked::Late | Acked::Unknown => Standing::Stale,
+        }
+    }
+}
+
+fn unknown(identity: &Identity) -> Error {
+    let Identity { topic, group, .. } = identity;
+    Error::Unavailable(format!(
+        "the in-flight messages of group {group} on topic {topic} are temporarily unknown; retry"
+    ))
+}
