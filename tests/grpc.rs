@@ -3,6 +3,7 @@
 mod consume;
 pub(crate) mod consumer;
 pub(crate) mod handles;
+mod ordered_routes;
 mod produce;
 pub(crate) mod producer;
 mod server;

@@ -1,6 +1,7 @@
 //! Caches the routes of topics over all groups.
 //!
 //! A route lists a group for as long as any of its members is registered, so its queues do not change during an election.
+//! If the route has an `orderTopicConf`, that defines the writable queues, so they do not change during an outage either.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -50,6 +51,15 @@ pub(crate) struct GroupQueues {
     pub(crate) write_queue_nums: u32,
     /// The remoting addresses of the registered members, by broker ID.
     pub(crate) addresses: BTreeMap<i64, String>,
+    /// Why the group takes no sends, although `orderTopicConf` keeps its writable queues in the route.
+    pub(crate) outage: Option<Outage>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Outage {
+    /// No member has registered the topic.
+    Unregistered,
+    ReadOnly,
 }
 
 impl GroupQueues {
@@ -137,6 +147,7 @@ impl RouteCache {
                 read_queue_nums: own.read_queue_nums,
                 write_queue_nums: own.write_queue_nums,
                 addresses: BTreeMap::from([(0, self.context.advertised.clone())]),
+                outage: None,
             }],
             (_, None, None) if super::name_servers::addresses(&config).is_empty() => {
                 return Err(Error::TopicNotExist(topic.clone()));
@@ -173,11 +184,12 @@ impl RouteCache {
         self.client.close().await;
     }
 
-    /// Returns the topic's configuration from the first member of its first group that responds.
+    /// Returns the topic's configuration from the first member of its first registered group that responds.
     async fn remote_config(&self, topic: &Topic, groups: &[GroupQueues]) -> Option<TopicConfig> {
         let header = GetTopicConfigRequestHeader { topic: topic.clone() };
         let request = Command::request(RequestCode::GetTopicConfig).with_header(&header);
-        let addresses: Vec<&String> = groups.first()?.addresses.values().collect();
+        let addresses: Vec<&String> =
+            groups.iter().find(|group| !group.addresses.is_empty())?.addresses.values().collect();
         for address in addresses {
             if let Ok(response) = self.client.call(address, request.clone(), CONFIG_TIMEOUT).await
                 && response.response_code() == Some(ResponseCode::Success)
@@ -199,8 +211,52 @@ fn groups_of(route: TopicRouteData) -> Vec<GroupQueues> {
             perm: queues.perm,
             read_queue_nums: queues.read_queue_nums,
             write_queue_nums: queues.write_queue_nums,
+            outage: None,
         })
         .collect();
+    if let Some(order) = route.order_topic_conf.as_deref().and_then(parse_order) {
+        apply_order(&mut groups, order);
+    }
     groups.sort_by(|one, other| one.name.cmp(&other.name));
     groups
+}
+
+/// Parses `broker-a:8;broker-b:8`. Returns `None` if the text is invalid or names no queue.
+fn parse_order(text: &str) -> Option<BTreeMap<&str, u16>> {
+    let entries = text.split(';').map(str::trim).filter(|entry| !entry.is_empty()).map(|entry| {
+        let (name, queues) = entry.rsplit_once(':')?;
+        Some((name, queues.parse().ok()?))
+    });
+    entries.collect::<Option<BTreeMap<_, u16>>>().filter(|order| order.values().any(|queues| *queues > 0))
+}
+
+/// Makes exactly the queues of `order` writable, as remoting producers do.
+fn apply_order(groups: &mut Vec<GroupQueues>, mut order: BTreeMap<&str, u16>) {
+    for group in groups.iter_mut() {
+        group.write_queue_nums = order.remove(group.name.as_str()).unwrap_or(0).into();
+        if group.write_queue_nums > 0 && !group.perm.writable() {
+            (group.perm, group.outage) = (Perm(group.perm.0 | Perm::WRITE.0), Some(Outage::ReadOnly));
+        }
+    }
+    groups.extend(order.into_iter().filter(|(_, queues)| *queues > 0).map(|(name, queues)| GroupQueues {
+        name: name.to_owned(),
+        perm: Perm::WRITE,
+        read_queue_nums: 0,
+        write_queue_nums: queues.into(),
+        addresses: BTreeMap::new(),
+        outage: Some(Outage::Unregistered),
+    }));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_invalid_or_empty_order_is_ignored() {
+        assert_eq!(parse_order("b:2; a:8;"), Some(BTreeMap::from([("a", 8), ("b", 2)])));
+        for text in ["", "a", "a:8;b", "a:-1", "a:0", "a:99999999"] {
+            assert_eq!(parse_order(text), None, "{text}");
+        }
+    }
 }

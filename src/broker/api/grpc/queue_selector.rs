@@ -60,9 +60,12 @@ fn nth<'a>(groups: impl Iterator<Item = &'a GroupQueues>, mut index: u64) -> Opt
     None
 }
 
-/// Returns for how long a group is known to have had no leader.
+/// Returns for how long a group is known to have had no leader that takes sends.
 fn leaderless_for(call: &Call, group: &GroupQueues) -> Option<Duration> {
     let context = call.context();
+    if group.outage.is_some() {
+        return Some(Duration::MAX);
+    }
     if group.name != context.config().broker_name || context.is_slave() {
         return call.broker.remote_groups.leaderless_for(&group.name);
     }

@@ -9,6 +9,7 @@ use super::session;
 use super::topic::{self, Freshness};
 use super::transaction::TransactionId;
 use crate::broker::api::remoting::operations::produce::SendMessage;
+use crate::broker::cluster::route_cache::Outage;
 use crate::broker::context::blocking;
 use crate::broker::deferred::timer;
 use crate::broker::error::Error;
@@ -56,6 +57,25 @@ pub(super) async fn send_message(
                 format!("topic {topic} has no writable queue; check its perm"),
             ));
         };
+        if group.outage.is_some() && is_cached {
+            continue;
+        }
+        let pinned = |problem: &str| {
+            let name = &group.name;
+            format!(
+                "{problem}; the orderTopicConf of topic {topic} keeps this message in the broker group {name:?}"
+            )
+        };
+        match group.outage {
+            Some(Outage::ReadOnly) => {
+                return Err(Status::new(Code::Forbidden, pinned("the queue is not writable")));
+            }
+            // A name server that has just started may lack a group that is running.
+            Some(Outage::Unregistered) if call.broker.remote_groups.leaderless_for(&group.name).is_some() => {
+                return Err(Error::Unavailable(pinned("no broker of the group is running")).into());
+            }
+            _ => {}
+        }
         let header = send.header_mut();
         header.queue_id = queue_id.cast_signed();
         if !routed.exists {
@@ -64,6 +84,9 @@ pub(super) async fn send_message(
         match origin.run(&group.name, &send).await {
             // The topic or the queue is gone, and nothing was stored.
             Err(Error::TopicNotExist(_) | Error::InvalidParameter(_)) if is_cached => {}
+            Err(Error::Unavailable(reason)) if group.outage.is_some() => {
+                return Err(Error::Unavailable(pinned(&reason)).into());
+            }
             Err(error) => return Err(error.into()),
             Ok((status, stored)) => return Ok(response(&group.name, status, stored, messages)),
         }

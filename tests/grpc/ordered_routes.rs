@@ -1,0 +1,87 @@
+//! With `orderTopicConf`, message groups keep their queues while a broker group takes no sends.
+
+use std::collections::BTreeMap;
+
+use futures_util::future::join_all;
+use quorate::remoting::{Command, RequestCode};
+
+use super::produce::start_another;
+use super::producer::{fifo, route, try_send};
+use crate::gateway::Gateway;
+use crate::harness::grpc::pb::{Code, Permission};
+use crate::harness::grpc::{Client, Headers, code};
+use crate::harness::{Peer, TestCluster, request, texts, update_topic, wait};
+
+const QUEUES: i32 = 2;
+const MESSAGE_GROUPS: usize = 24;
+
+/// Sends one message for each message group, with the group's name as its body. Returns the codes by name.
+async fn send_all(client: &Client) -> BTreeMap<String, Code> {
+    let send = |number| async move {
+        let name = format!("group-{number}");
+        let response = try_send(client, vec![fifo("T", &name, &name)]).await;
+        (name, code(&response.status))
+    };
+    join_all((0..MESSAGE_GROUPS).map(send)).await.into_iter().collect()
+}
+
+/// Returns the queue of each message group that a broker stores.
+async fn queues(peer: &Peer) -> BTreeMap<String, i32> {
+    let mut queues = BTreeMap::new();
+    for id in 0..QUEUES {
+        for name in texts(&peer.queue("T", id).await) {
+            assert_eq!(*queues.entry(name).or_insert(id), id, "a message group has moved");
+        }
+    }
+    queues
+}
+
+/// Returns the queues over which an SDK hashes.
+async fn writable(client: &Client) -> Vec<(String, i32)> {
+    let queues = route(client, "T").await.message_queues.into_iter();
+    let queues =
+        queues.filter(|queue| matches!(queue.permission(), Permission::Write | Permission::ReadWrite));
+    queues.map(|queue| (queue.broker.unwrap().name, queue.id)).collect()
+}
+
+#[tokio::test]
+async fn only_the_message_groups_of_an_unavailable_broker_group_fail() {
+    let cluster = TestCluster::start_grpc(|_| {}).await;
+    let (client, peer, namesrv) = (cluster.grpc(), cluster.peer(), Peer::new(cluster.namesrv_addr()));
+    // It sorts first, so its loss would shift all other queues.
+    let (other, _, other_peer) =
+        start_another(&cluster, |config| config.broker_name = "broker-0".into()).await;
+    for peer in [&peer, &other_peer] {
+        peer.ok(update_topic("T", QUEUES.cast_unsigned(), "+message.type=FIFO")).await;
+    }
+    wait("both groups", async || (writable(&client).await.len() == 4).then_some(())).await;
+    let all_queues = writable(&client).await;
+    assert!(send_all(&client).await.values().all(|code| *code == Code::Ok));
+    let healthy = queues(&peer).await;
+    assert!((1..MESSAGE_GROUPS).contains(&healthy.len()));
+
+    namesrv.ok(Command::request(RequestCode::UpdateNamesrvConfig).with_body("orderMessageEnable=true")).await;
+    let order = [("namespace", "ORDER_TOPIC_CONFIG"), ("key", "T"), ("value", "broker-a:2;broker-0:2")];
+    namesrv.ok(request(RequestCode::PutKvConfig, &order)).await;
+    let assert_kept = async |client: &Client, failure: Code| {
+        assert_eq!(writable(client).await, all_queues);
+        for (name, code) in send_all(client).await {
+            assert_eq!(code, if healthy.contains_key(&name) { Code::Ok } else { failure }, "{name}");
+        }
+        assert_eq!(queues(&peer).await, healthy);
+    };
+    namesrv.ok(request(RequestCode::WipeWritePermOfBroker, &[("brokerName", "broker-0")])).await;
+    assert_kept(&client, Code::Forbidden).await;
+
+    other.stop().await.unwrap();
+    wait("the group to leave the route", async || {
+        let route = namesrv.ok(request(RequestCode::GetRouteinfoByTopic, &[("topic", "T")])).await;
+        (!String::from_utf8_lossy(&route.body.to_bytes()).contains(&other_peer.address)).then_some(())
+    })
+    .await;
+    let gateway = Gateway::start(&cluster.namesrv_addr(), &["--leader-wait-ms", "20000"]);
+    for client in [Headers::of("client-3").connect(&gateway.grpc_address), client] {
+        assert_kept(&client, Code::InternalServerError).await;
+    }
+    cluster.stop().await;
+}
