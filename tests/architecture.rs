@@ -16,7 +16,7 @@ const EDGES: [(&str, &[&str]); 21] = [
     ("http", &["net", "tls"]),
     ("tls", &["config", "env", "net"]),
     ("remoting", &["config", "fields", "metrics", "model", "net", "tls"]),
-    ("grpc", &["env", "metrics", "model", "remoting", "tls"]),
+    ("grpc", &["env", "message", "metrics", "model", "remoting", "tls"]),
     ("auth", &["config", "env", "model", "remoting"]),
     ("audit", &["auth", "config", "env", "metrics", "remoting"]),
     ("metadata", &["auth", "env", "model", "remoting"]),

@@ -3,6 +3,7 @@
 mod consume;
 pub(crate) mod consumer;
 pub(crate) mod handles;
+mod http2;
 mod ordered_routes;
 mod produce;
 pub(crate) mod producer;

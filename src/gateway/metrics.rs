@@ -29,15 +29,20 @@ const LEADER_CHANGES: Metric =
 
 const GROUPS_MAX: usize = 10_000;
 
-/// Responds to an HTTP request. Readiness ignores failed groups, because the gateway must keep serving the others. A group that
-/// rejects the gateway counts, because that is an error in the gateway's settings.
+/// Returns why the gateway is not ready. Readiness ignores failed groups, because the gateway must keep serving the others. A
+/// group that rejects the gateway counts, because that is an error in the gateway's settings.
+pub(super) fn readiness(directory: &Directory) -> Result<(), String> {
+    if !directory.is_loaded() {
+        return Err("no name server has responded".into());
+    }
+    directory.groups().iter().find_map(|group| group.rejection()).map_or(Ok(()), Err)
+}
+
+/// Responds to an HTTP request.
 pub(super) fn page(context: &Context, directory: &Directory, path: &str) -> HttpResponse {
     let (status, text) = match path {
         "/metrics" => return respond(StatusCode::OK, CONTENT_TYPE, metrics(context, directory)),
-        "/readyz" if !directory.is_loaded() => {
-            (StatusCode::SERVICE_UNAVAILABLE, "no name server has responded\n")
-        }
-        "/readyz" if let Some(reason) = directory.groups().iter().find_map(|group| group.rejection()) => {
+        "/readyz" if let Err(reason) = readiness(directory) => {
             return respond(StatusCode::SERVICE_UNAVAILABLE, PLAIN, reason + "\n");
         }
         "/readyz" | "/livez" => (StatusCode::OK, "ok\n"),

@@ -16,12 +16,14 @@ use hyper::header::{CONTENT_TYPE, HeaderValue};
 use hyper::{HeaderMap, Response};
 use prost::Message;
 use prost::encoding::{DecodeContext, decode_key, skip_field};
+use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use tonic::body::Body;
 
 use super::listener::Peer;
 use super::pb::{self, Code};
 use super::{Method, Status};
+use crate::message::compression::{DecompressError, inflate};
 use crate::model::limits;
 use crate::remoting::budget::{InputBudget, Reservation};
 use crate::remoting::pacing::Pacer;
@@ -75,29 +77,64 @@ impl Reader {
         T::decode(bytes).map(Some).map_err(invalid)
     }
 
-    /// Reads the next message without decoding it.
+    /// Reads the next message and decompresses it, without decoding it.
     pub(crate) async fn encoded(&mut self) -> Result<Option<Bytes>, Status> {
         self.reservation = None;
         if !self.fill().await? {
             return Ok(None);
         }
         let mut prefix = self.take(PREFIX_BYTES).await?;
-        if prefix.get_u8() != 0 {
-            let reason = "gRPC message compression is not supported; disable it in the client's channel";
-            return Err(Status::new(Code::Unsupported, reason));
-        }
+        let is_compressed = prefix.get_u8() != 0;
         let length = prefix.get_u32() as usize;
-        let (limit, code) = match self.method {
-            Method::SendMessage => (limits::GRPC_SEND.at(self.send_bytes_max), Code::MessageBodyTooLarge),
-            _ => (limits::GRPC_REQUEST, Code::PayloadTooLarge),
-        };
+        let (limit, code) = self.limit();
         limit.check(length).map_err(|exceeded| Status::new(code, exceeded.to_string()))?;
         if length > LARGE_BYTES {
-            let mut reservation = self.budget.reservation();
-            reservation.grow(length).await.map_err(busy)?;
-            self.reservation = Some(reservation);
+            self.reserve(length).await?;
         }
-        self.take(length).await.map(Some)
+        let message = self.take(length).await?;
+        // Boxed because the future is large and no SDK compresses by default.
+        Ok(Some(if is_compressed { Box::pin(self.decompress(message)).await? } else { message }))
+    }
+
+    /// Returns the size limit of a message, and the status code for a larger one.
+    fn limit(&self) -> (limits::Limit, Code) {
+        match self.method {
+            Method::SendMessage => (limits::GRPC_SEND.at(self.send_bytes_max), Code::MessageBodyTooLarge),
+            _ => (limits::GRPC_REQUEST, Code::PayloadTooLarge),
+        }
+    }
+
+    /// Replaces the reservation. Growing it instead could deadlock with other requests.
+    async fn reserve(&mut self, bytes: usize) -> Result<(), Status> {
+        self.reservation = None;
+        let mut reservation = self.budget.reservation();
+        reservation.grow(bytes).await.map_err(busy)?;
+        self.reservation = Some(reservation);
+        Ok(())
+    }
+
+    /// Decompresses gzip or deflate. The size is unknown in advance, so each attempt reserves more memory than the last.
+    async fn decompress(&mut self, compressed: Bytes) -> Result<Bytes, Status> {
+        let (limit, code) = self.limit();
+        let (mut room, mut result) = (LARGE_BYTES, Err(DecompressError::TooLarge(0)));
+        if compressed.len() <= LARGE_BYTES {
+            result = inflate(&compressed, room);
+        }
+        while matches!(result, Err(DecompressError::TooLarge(_))) && room < limit.max() {
+            room = room.max(compressed.len()).saturating_mul(4).min(limit.max());
+            self.reserve(room).await?;
+            let (compressed, reservation) = (compressed.clone(), self.reservation.take());
+            // The thread keeps the reservation, because it continues if the call is cancelled.
+            let inflated = spawn_blocking(move || (inflate(&compressed, room), reservation)).await;
+            (result, self.reservation) =
+                inflated.map_err(|error| Status::new(Code::InternalError, error.to_string()))?;
+        }
+        result.map(Bytes::from).map_err(|error| match (&error, limit.check(room.saturating_add(1))) {
+            (DecompressError::TooLarge(_), Err(exceeded)) => {
+                Status::new(code, format!("after decompression, {exceeded}"))
+            }
+            _ => Status::new(Code::BadRequest, format!("cannot decompress the request: {error}")),
+        })
     }
 
     /// Discards the rest of a rejected request. Clients that are still writing would report a reset instead of the response.

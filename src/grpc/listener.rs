@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures_util::FutureExt;
+use h2::Reason;
 use hyper::body::Incoming;
 use hyper::server::conn::http2;
 use hyper::service::service_fn;
@@ -23,9 +24,9 @@ use tokio::time::{sleep, timeout};
 use tonic::body::Body;
 use tracing::{debug, warn};
 
-use super::Status;
 use super::calls::{Calls, Executor};
 use super::pb::Code;
+use super::{Method, Status, gate};
 use crate::remoting::budget::InputBudget;
 use crate::remoting::server::Accepted;
 use crate::remoting::{Connection, Server, ServerConfig, wrong_port};
@@ -35,6 +36,8 @@ use crate::tls::{Acceptor, Stream};
 const STREAM_WINDOW_BYTES: u32 = 5 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
 const FRAME_BYTES_MAX: u32 = 256 << 10;
+/// While the server is paused, calls time out and are retried, so it can find more cancelled calls than may be in flight.
+const CANCELLED_CALLS_MIN: usize = 8192;
 /// Pings detect a dead client, whose Telemetry stream would otherwise stay open.
 const PING_INTERVAL: Duration = Duration::from_secs(30);
 const PING_TIMEOUT: Duration = Duration::from_secs(30);
@@ -117,8 +120,12 @@ pub(crate) trait Handler: Send + Sync + 'static {
     fn call(
         self: Arc<Self>,
         peer: Arc<Peer>,
+        method: Method,
         request: Request<Incoming>,
     ) -> impl Future<Output = Response<Body>> + Send + 'static;
+
+    /// Returns whether `/readyz` succeeds.
+    fn is_ready(&self) -> impl Future<Output = bool> + Send;
 
     /// Called once when a connection has closed.
     fn closed(&self, _peer: &Peer) {}
@@ -174,7 +181,12 @@ async fn drive<H: Handler>(accepted: Accepted, handler: Arc<H>, config: Arc<Serv
     });
     let service = service_fn(|request: Request<Incoming>| {
         peer.is_used.store(true, Ordering::Relaxed);
-        Arc::clone(&handler).call(Arc::clone(&peer), request).map(Ok::<_, Infallible>)
+        let handler = Arc::clone(&handler);
+        let response = match gate::method_of(&request) {
+            Some(method) => handler.call(Arc::clone(&peer), method, request).left_future(),
+            None => Box::pin(async move { gate::respond(request, handler.is_ready()).await }).right_future(),
+        };
+        response.map(Ok::<_, Infallible>)
     });
     let (reading, writing) = tokio::io::split(stream);
     let socket = tokio::io::join(Cursor::new(input).chain(reading), writing);
@@ -184,7 +196,7 @@ async fn drive<H: Handler>(accepted: Accepted, handler: Arc<H>, config: Arc<Serv
     let is_open = tokio::select! {
         result = with_calls(serving.as_mut(), &mut calls) => {
             if let Err(error) = result {
-                debug!(%error, "closing a gRPC connection");
+                log_failure(&peer, &error);
             }
             false
         }
@@ -199,6 +211,18 @@ async fn drive<H: Handler>(accepted: Accepted, handler: Arc<H>, config: Arc<Serv
     drop(calls);
     peer.connection.close();
     handler.closed(&peer);
+}
+
+/// Logs why a connection has ended. Some SDKs do not reopen their Telemetry stream, so a limit of this server is a warning.
+fn log_failure(peer: &Peer, error: &hyper::Error) {
+    let cause = std::error::Error::source(error).and_then(|source| source.downcast_ref::<h2::Error>());
+    let limit = match cause.filter(|cause| cause.is_library()).and_then(h2::Error::reason) {
+        Some(Reason::ENHANCE_YOUR_CALM) => "the number of cancelled calls, of tiny frames or of header bytes",
+        Some(Reason::FRAME_SIZE_ERROR) => "the size of a frame",
+        Some(Reason::FLOW_CONTROL_ERROR) => "the flow control window",
+        _ => return debug!(%error, "closing a gRPC connection"),
+    };
+    warn!(peer = %peer.address(), "closing a gRPC connection: the client has exceeded the HTTP/2 limit on {limit}");
 }
 
 /// Runs a connection and its calls until the connection ends.
@@ -229,6 +253,7 @@ fn builder(config: &ServerConfig, executor: Executor) -> http2::Builder<Executor
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .max_frame_size(FRAME_BYTES_MAX)
         .max_concurrent_streams(u32::try_from(config.inflight_max).unwrap_or(u32::MAX))
+        .max_pending_accept_reset_streams(config.inflight_max.max(CANCELLED_CALLS_MIN))
         .keep_alive_interval(PING_INTERVAL)
         .keep_alive_timeout(PING_TIMEOUT);
     builder

@@ -4,6 +4,7 @@
 
 mod calls;
 pub(crate) mod frame;
+mod gate;
 pub(crate) mod listener;
 pub(crate) mod metadata;
 mod method;

@@ -113,6 +113,10 @@ impl Limit {
         Self { what, max, key: None }
     }
 
+    pub(crate) fn max(self) -> usize {
+        self.max
+    }
+
     /// Checks the value that the request would result in.
     pub(crate) fn check(self, value: usize) -> Result<(), Exceeded> {
         if value <= self.max { Ok(()) } else { Err(Exceeded { limit: self, value }) }

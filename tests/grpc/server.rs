@@ -46,7 +46,7 @@ async fn invalid_requests_get_a_status_and_leave_the_connection_usable() {
         ("SendMessage", bytes(b"\0\0\0"), pb::Code::BadRequest, "ends within a message"),
         ("SendMessage", bytes(b"\0\0\0\0\x09ab"), pb::Code::BadRequest, "ends within a message"),
         ("SendMessage", bytes(b"\0\0\0\0\x02\x0a\x7f"), pb::Code::BadRequest, "invalid request"),
-        ("SendMessage", bytes(b"\x01\0\0\0\0"), pb::Code::Unsupported, "compression"),
+        ("SendMessage", bytes(b"\x01\0\0\0\x03abc"), pb::Code::BadRequest, "cannot decompress"),
         ("SendMessage", bytes(b"\0\xff\xff\xff\xff"), pb::Code::MessageBodyTooLarge, "maxMessageSize"),
         ("SendMessage", many, pb::Code::BadRequest, "exceeds the limit of 65536"),
         ("ReceiveMessage", bytes(b"\0\0\x20\0\0"), pb::Code::PayloadTooLarge, "limit of 1048576"),

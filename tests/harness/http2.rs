@@ -63,6 +63,23 @@ impl Http2 {
         status(response).await
     }
 
+    /// Sends any request, and returns the head and the body of its response.
+    pub(crate) async fn exchange(
+        &self,
+        request: hyper::http::request::Builder,
+        body: Bytes,
+    ) -> hyper::Response<Vec<u8>> {
+        let mut sender = self.sender.clone().ready().await.unwrap();
+        let (response, mut stream) = sender.send_request(request.body(()).unwrap(), false).unwrap();
+        // The server may already have responded and closed the stream.
+        let _ = stream.send_data(body, true);
+        let ((head, mut body), mut bytes) = (response.await.unwrap().into_parts(), Vec::new());
+        while let Some(Ok(data)) = body.data().await {
+            bytes.extend_from_slice(&data);
+        }
+        hyper::Response::from_parts(head, bytes)
+    }
+
     /// Makes a call that needs no topic, and for which the broker has a fixed response.
     pub(crate) async fn probe(&self, headers: &Headers) -> Result<pb::Code, h2::Error> {
         let request = framed(&pb::SyncLiteSubscriptionRequest::default());

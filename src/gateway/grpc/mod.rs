@@ -19,6 +19,7 @@ use tonic::body::Body;
 
 use super::context::Context;
 use super::directory::Directory;
+use super::metrics;
 use crate::env::lock;
 use crate::grpc::frame::Reader;
 use crate::grpc::listener::Handler;
@@ -56,16 +57,13 @@ impl Handler for Relay {
     fn call(
         self: Arc<Self>,
         peer: Arc<Peer>,
+        method: Method,
         request: Request<Incoming>,
     ) -> impl Future<Output = Response<Body>> + Send + 'static {
         self.context.counters.requests.increment();
         let client = self.client(&peer);
         async move {
             let (parts, body) = request.into_parts();
-            let Some(method) = Method::of_path(parts.uri.path()) else {
-                let reason = "unknown method; this port serves apache.rocketmq.v2.MessagingService";
-                return tonic::Status::unimplemented(reason).into_http();
-            };
             let reader = Reader::new(body, method, &peer);
             let head = Head::new(&parts.uri, Metadata(parts.headers));
             match method {
@@ -73,6 +71,10 @@ impl Handler for Relay {
                 _ => call::relay(client, method, head, reader).await,
             }
         }
+    }
+
+    async fn is_ready(&self) -> bool {
+        metrics::readiness(&self.directory).is_ok()
     }
 
     fn closed(&self, peer: &Peer) {

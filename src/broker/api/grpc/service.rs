@@ -14,6 +14,7 @@ use super::adapter::Adapter;
 use super::call::Call;
 use super::permission::{self, Permission};
 use super::{ack, pull, receive, session, telemetry};
+use crate::broker::manage::health;
 use crate::grpc::frame::{self, Reader};
 use crate::grpc::listener::Handler;
 use crate::grpc::pb::{self, Code};
@@ -66,9 +67,15 @@ impl Handler for Adapter {
     fn call(
         self: Arc<Self>,
         peer: Arc<Peer>,
+        method: Method,
         request: Request<Incoming>,
     ) -> impl Future<Output = Response<Body>> + Send + 'static {
-        Box::pin(respond(self, peer, request))
+        Box::pin(respond(self, peer, method, request))
+    }
+
+    async fn is_ready(&self) -> bool {
+        let is_stopping = *self.stopping.borrow();
+        !is_stopping && health::ready(&self.broker.context).await.is_ok()
     }
 
     fn remedy_for_remoting_client(&self) -> String {
@@ -84,12 +91,13 @@ impl Handler for Adapter {
     }
 }
 
-async fn respond(adapter: Arc<Adapter>, peer: Arc<Peer>, request: Request<Incoming>) -> Response<Body> {
+async fn respond(
+    adapter: Arc<Adapter>,
+    peer: Arc<Peer>,
+    method: Method,
+    request: Request<Incoming>,
+) -> Response<Body> {
     let (head, body) = request.into_parts();
-    let Some(method) = Method::of_path(head.uri.path()) else {
-        let reason = "unknown method; this port serves apache.rocketmq.v2.MessagingService";
-        return tonic::Status::unimplemented(reason).into_http();
-    };
     let stats = &adapter.broker.stats;
     let timer = stats.requests.is_enabled().then(|| (Arc::clone(stats), Instant::now()));
     let mut reader = Reader::new(body, method, &peer);
