@@ -124,7 +124,7 @@ impl ListAcl {
         let request = with_optional(request, "subjectFilter", self.subject.as_deref());
         let request = with_optional(request, "resourceFilter", self.resource.as_deref());
         let all = lists::<AclInfo>(session, &self.target, &request, out).await?;
-        for (address, acls) in &all {
+        for (address, acls) in all.iter().filter(|(_, acls)| !acls.is_empty()) {
             print(acls, out)?;
             if all.len() > 1 {
                 out.line(format_args!("get acl from {address} success."))?;

@@ -14,9 +14,9 @@ use crate::remoting::{Command, RequestCode};
 
 /// One broker, or a cluster.
 #[derive(Debug, clap::Args)]
-#[group(required = true, multiple = false)]
+#[group(required = true, multiple = true)]
 pub(super) struct Where {
-    /// Address of a single broker (HOST:PORT); either -b or -c is required
+    /// Address of a single broker (HOST:PORT); -b or -c is required, and -b takes precedence
     #[arg(short = 'b', long = "brokerAddr")]
     pub(super) broker: Option<String>,
     /// Name of a cluster, to address all of its broker groups
@@ -28,7 +28,12 @@ impl Where {
     /// Returns the broker that is named, or the masters of the cluster; a group without one is a problem.
     pub(super) async fn masters(&self, session: &Session, out: &mut Output<'_>) -> Result<Vec<String>> {
         match (&self.broker, &self.cluster) {
-            (Some(address), _) => Ok(vec![address.trim().to_owned()]),
+            (Some(address), cluster) => {
+                if let Some(cluster) = cluster {
+                    out.notice(format_args!("-c {cluster} is ignored, because -b takes precedence"));
+                }
+                Ok(vec![address.trim().to_owned()])
+            }
             (None, Some(cluster)) => session.masters(cluster.trim(), out).await,
             (None, None) => Ok(Vec::new()),
         }

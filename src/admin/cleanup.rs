@@ -10,8 +10,8 @@ use crate::remoting::{Command, RequestCode};
 /// The brokers to clean.
 #[derive(Debug, clap::Args)]
 struct Scope {
-    /// Clean only the broker at this address (HOST:PORT)
-    #[arg(short = 'b', long = "brokerAddr", conflicts_with = "cluster")]
+    /// Clean only the broker at this address (HOST:PORT); takes precedence over -c
+    #[arg(short = 'b', long = "brokerAddr")]
     broker: Option<String>,
     /// Clean all brokers of this cluster [default: all clusters]
     #[arg(short = 'c', long = "cluster")]

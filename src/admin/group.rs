@@ -167,7 +167,7 @@ impl DeleteSubGroup {
         let header = DeleteSubscriptionGroupRequestHeader { group_name: group.clone(), clean_offset };
         let request = Command::request(RequestCode::DeleteSubscriptiongroup).with_header(&header);
         let masters = self.target.masters(session, out).await?;
-        let cluster = self.target.cluster.as_deref().map(str::trim);
+        let cluster = self.target.cluster.as_deref().filter(|_| self.target.broker.is_none()).map(str::trim);
         let deleted = session.ask_all(&masters, &request, out).await;
         for address in &deleted {
             match cluster {

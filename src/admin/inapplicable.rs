@@ -1,7 +1,7 @@
 //! The commands of Apache RocketMQ's mqadmin that manage features which Quorate does not have.
 
 /// Command names, and the reason with the alternative.
-const COMMANDS: [(&[&str], &str); 15] = [
+const COMMANDS: [(&[&str], &str); 16] = [
     (&["electMaster"], "Raft groups elect their own leader and have no controller; use transferLeader"),
     (
         &["getSyncStateSet", "getBrokerEpoch", "getControllerMetaData"],
@@ -57,6 +57,18 @@ const COMMANDS: [(&[&str], &str); 15] = [
     (
         &["startMonitoring"],
         "brokers export lag as Prometheus metrics (metricsExporterType=PROM); use statsAll for a one-time report",
+    ),
+    // Only Apache RocketMQ 4 and early releases of 5 have these.
+    (
+        &[
+            "clusterAclConfigVersion",
+            "deleteAccessConfig",
+            "getAccessConfigSubCommand",
+            "updateAclConfig",
+            "updateGlobalWhiteAddr",
+        ],
+        "ACL 1.0 accounts are managed only in their files; edit plain_acl.yml on every broker, which reloads it \
+         within seconds, or use createUser and createAcl (see docs/security.md)",
     ),
 ];
 

@@ -25,9 +25,9 @@ const HOUR_MS: i64 = 3_600_000;
 /// Options of `queryMsgById`.
 #[derive(Debug, clap::Args)]
 pub(super) struct QueryMsgById {
-    /// Topic name
+    /// Topic name; optional for offset message IDs
     #[arg(short = 't', long = "topic")]
-    topic: String,
+    topic: Option<String>,
     /// Offset message IDs or unique message IDs, comma-separated
     #[arg(short = 'i', long = "msgId")]
     ids: String,
@@ -49,10 +49,12 @@ pub(super) struct QueryMsgById {
 
 impl QueryMsgById {
     pub(super) async fn run(self, session: &Session, out: &mut Output<'_>) -> Result<()> {
-        let topic = Topic::new(self.topic.trim());
-        let route_of = route_of(&topic, self.cluster.as_ref());
+        let topic = self.topic.as_deref().map(|topic| Topic::new(topic.trim()));
         for id in self.ids.split(',').map(str::trim).filter(|id| !id.is_empty()) {
-            let found = find(session, &topic, &route_of, id, out).await;
+            let found = match &topic {
+                Some(topic) => find(session, topic, &route_of(topic, self.cluster.as_ref()), id, out).await,
+                None => find_by_position(session, id).await,
+            };
             let Some(found) = out.or_problem(found) else { continue };
             if self.consumer.is_given() {
                 let consumed = self.consumer.consume(session, &found, out).await;
@@ -113,6 +115,7 @@ impl QueryMsgByOffset {
         let route = session.route(&route_of(&topic, self.route_of.as_ref())).await?;
         let queue = Queue::find(&route, &topic, self.broker.trim(), self.queue_id)?;
         let pulled = queue.pull(session, offset, offset.saturating_add(1), "*").await?;
+        let pulled = pulled.with_bounds();
         let Some(message) = pulled.messages.into_iter().next() else {
             let (min, max) = queue.bounds(session, None, None).await?;
             bail!(
@@ -141,13 +144,9 @@ async fn find(
     let position = OffsetMessageId::parse(id);
     // Unique ids look like offset ids; only those that name a known broker can be one.
     let route = session.route(route_of).await?;
-    let known = position.and_then(|position| {
-        let host = position.host.to_string();
-        let mut groups = route.broker_datas.iter();
-        Some((position, groups.find(|group| group.broker_addrs.values().any(|address| *address == host))?))
-    });
+    let known = position.and_then(|position| Some((position, group_at(&route.broker_datas, position)?)));
     if let Some((position, group)) = known {
-        return view_in(session, topic, group, position).await;
+        return view(session, Some(topic), group, position).await;
     }
     let since_ms = Clock::system().now_ms() - 3 * 24 * HOUR_MS;
     let query =
@@ -158,35 +157,57 @@ async fn find(
     let Some(position) = position.filter(|position| (1..u16::MAX).contains(&position.host.port())) else {
         bail!("message {id} not found in topic {topic}");
     };
+    view_elsewhere(session, Some(topic), &route.broker_datas, (id, position)).await
+}
+
+/// Finds a message of any topic by its offset message ID, which contains the address of its broker and its position.
+async fn find_by_position(session: &Session, id: &str) -> Result<Found> {
+    let remedy = "a unique message ID requires -t TOPIC";
+    let position =
+        OffsetMessageId::parse(id).filter(|position| (1..u16::MAX).contains(&position.host.port()));
+    let position = position.ok_or_else(|| anyhow!("{id} is not an offset message ID; {remedy}"))?;
+    let groups: Vec<_> = session.cluster_info().await?.broker_addr_table.into_values().collect();
+    match group_at(&groups, position) {
+        Some(group) => view(session, None, group, position).await,
+        None => view_elsewhere(session, None, &groups, (id, position))
+            .await
+            .map_err(|error| anyhow!("{error}; {remedy}")),
+    }
+}
+
+/// Returns the group of the broker that an offset message ID names.
+fn group_at(groups: &[BrokerData], position: OffsetMessageId) -> Option<&BrokerData> {
+    let host = position.host.to_string();
+    groups.iter().find(|group| group.broker_addrs.values().any(|address| *address == host))
+}
+
+/// Reads a message whose offset message ID names no registered broker.
+async fn view_elsewhere(
+    session: &Session,
+    topic: Option<&Topic>,
+    groups: &[BrokerData],
+    (id, position): (&str, OffsetMessageId),
+) -> Result<Found> {
     // The broker that stored the message may be gone. The other replicas of its group have it at the same position.
-    for group in &route.broker_datas {
-        let found = view_in(session, topic, group, position).await.ok();
+    for group in groups {
+        let found = view(session, topic, group, position).await.ok();
         if let Some(found) = found.filter(|found| found.message.offset_msg_id.eq_ignore_ascii_case(id)) {
             return Ok(found);
         }
     }
     // The broker may have another address in the route than in its messages.
-    let found = view(session, topic, position.host.to_string(), position).await;
+    let found = view(session, topic, &only(&position.host.to_string()), position).await;
     found.map_err(|error| anyhow!("message {id} not found: {error}"))
 }
 
+/// Reads the message at a CommitLog offset from any replica of a group.
 pub(super) async fn view(
     session: &Session,
-    topic: &Topic,
-    broker: String,
-    id: OffsetMessageId,
-) -> Result<Found> {
-    view_in(session, topic, &only(&broker), id).await
-}
-
-/// Reads the message at a CommitLog offset from any replica of a group.
-pub(super) async fn view_in(
-    session: &Session,
-    topic: &Topic,
+    topic: Option<&Topic>,
     group: &BrokerData,
     id: OffsetMessageId,
 ) -> Result<Found> {
-    let header = ViewMessageRequestHeader { topic: Some(topic.clone()), offset: i64::try_from(id.offset.0)? };
+    let header = ViewMessageRequestHeader { topic: topic.cloned(), offset: i64::try_from(id.offset.0)? };
     let request = Command::request(RequestCode::ViewMessageById).with_header(&header);
     let (broker, answer) = session.ask_group(group, &request).await?;
     match Stored::decode_all(&answer.body.to_bytes())?.into_iter().next() {
@@ -304,7 +325,17 @@ impl QueryMsgByKey {
         let query = Query { topic: &topic, route_of: &route_of, key, unique: false, max, from, to };
         let found = query.run(session, self.last_key.as_deref(), out).await?;
         let messages: Vec<_> = found.iter().map(|found| &found.message).collect();
-        out.line(format_args!("{:<50} {:>4} {:>40} {:<200}", "#Message ID", "#QID", "#Offset", "#IndexKey"))?;
+        if !messages.is_empty() {
+            out.line(format_args!(
+                "{:<50} {:>4} {:>40} {:<200}",
+                "#Message ID", "#QID", "#Offset", "#IndexKey"
+            ))?;
+        } else if out.all_well() {
+            // Scripts match Apache RocketMQ's code and text. Its exit code is 0 too.
+            out.notice(format_args!(
+                "CODE: 208  DESC: query message by key finished, but no message. Topic {topic} has none with the key {key}"
+            ));
+        }
         for message in &messages {
             let hour_ms = message.store_timestamp.div_euclid(HOUR_MS) * HOUR_MS;
             let (id, kind, offset) = (&message.msg_id, &self.key_type, message.commit_log_offset);

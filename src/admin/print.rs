@@ -207,7 +207,7 @@ async fn read(
 ) -> Result<i64> {
     let (mut at, mut count, name) = (offsets.start, 0, describe(&queue.name));
     while at < offsets.end {
-        let pulled = queue.pull(session, at, offsets.end, expression).await;
+        let pulled = queue.pull(session, at, offsets.end, expression).await.map(Pulled::with_bounds);
         let Some(Pulled { code, next, messages, .. }) = out.or_problem(pulled) else { break };
         match code {
             ResponseCode::Success => {

@@ -34,6 +34,19 @@ pub(super) struct Pulled {
     /// The offset at which to continue.
     pub(super) next: i64,
     pub(super) messages: Vec<Stored>,
+    /// The first offset of the queue, and its end.
+    bounds: (i64, i64),
+}
+
+impl Pulled {
+    /// Adds the properties that Apache RocketMQ's client adds to pulled messages. They are for display, not for a copy.
+    pub(super) fn with_bounds(mut self) -> Self {
+        let bounds = [("MIN_OFFSET", self.bounds.0), ("MAX_OFFSET", self.bounds.1)];
+        for message in &mut self.messages {
+            message.properties.extend(bounds.map(|(name, offset)| (name.to_owned(), offset.to_string())));
+        }
+        self
+    }
 }
 
 impl Queue {
@@ -143,7 +156,7 @@ impl Queue {
         }
         let mut messages = Stored::decode_all(&response.body.to_bytes())?;
         messages.retain(|message| i64::try_from(message.queue_offset).is_ok_and(|offset| offset < end));
-        Ok(Pulled { address, code, next, messages })
+        Ok(Pulled { address, code, next, messages, bounds: (header.min_offset, header.max_offset) })
     }
 }
 

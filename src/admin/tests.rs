@@ -714,7 +714,23 @@ async fn messages_are_found_by_key() {
     let mut answers = cluster();
     answers.insert(RequestCode::QueryMessage, records());
     // The index knows hashes: a message with another key of the same hash is not shown.
-    assert_eq!(prints(answers, "queryMsgByKey -t T -k k3 -n ADDRESS").await.lines().count(), 1);
+    let ran = mqadmin(answers, "queryMsgByKey -t T -k k3 -n ADDRESS").await;
+    assert_eq!((ran.code, ran.out.as_str()), (0, ""));
+    assert!(ran.err.contains("CODE: 208"), "{}", ran.err);
+}
+
+#[tokio::test]
+async fn a_broker_takes_precedence_over_a_cluster() {
+    for (command, code) in [
+        ("updateSubGroup -g G", RequestCode::UpdateAndCreateSubscriptiongroup),
+        ("deleteSubGroup -g G", RequestCode::DeleteSubscriptiongroup),
+    ] {
+        let mut answers = Answers::new();
+        answers.insert(code, Box::new(|_, _| ok()));
+        let ran = mqadmin(answers, &format!("{command} -b ADDRESS -c Other")).await;
+        assert_eq!((ran.code, ran.seen.len()), (0, 1), "{}", ran.err);
+        assert!(ran.err.contains("-c Other is ignored"), "{}", ran.err);
+    }
 }
 
 #[tokio::test]

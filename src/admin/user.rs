@@ -167,9 +167,9 @@ impl ListUser {
         let request =
             with_optional(Command::request(RequestCode::AuthListUser), "filter", self.filter.as_deref());
         let mut all = lists::<UserInfo>(session, &self.target, &request, out).await?;
-        for (address, users) in &mut all {
+        for (address, users) in all.iter_mut().filter(|(_, users)| !users.is_empty()) {
             print(users, self.show_password, out)?;
-            if self.target.cluster.is_some() {
+            if self.target.broker.is_none() {
                 out.line(format_args!("get user from {address} success."))?;
             }
         }

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::call::{Call, failure};
 use super::error::{Error, Result};
-use crate::admin::message::{Query, UNIQUE_MAX, view_in};
+use crate::admin::message::{Query, UNIQUE_MAX, view};
 use crate::admin::output::{Format, Output};
 use crate::admin::queue::Queue;
 use crate::admin::record::Stored;
@@ -135,7 +135,7 @@ async fn by_id(call: &mut Call, search: &Search, id: &str) -> Result<Vec<Stored>
     if let Some(position) = OffsetMessageId::parse(id) {
         for group in &session.route(topic).await?.broker_datas {
             // A unique ID decodes to an arbitrary offset, so a failure is expected. The query below reports real ones.
-            if let Ok(found) = view_in(&session, topic, group, position).await
+            if let Ok(found) = view(&session, Some(topic), group, position).await
                 && found.message.offset_msg_id.eq_ignore_ascii_case(id)
                 && found.message.topic == topic.as_str()
             {

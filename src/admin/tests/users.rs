@@ -119,3 +119,17 @@ async fn a_masked_password_is_not_copied() {
     assert!(ran.code == FAILED && ran.err.contains("Super user"), "{}", ran.err);
     assert!(ran.seen.iter().all(|request| request.request_code() == Some(RequestCode::AuthGetUser)));
 }
+
+#[tokio::test]
+async fn an_empty_list_prints_nothing() {
+    for (command, code) in [("listUser", RequestCode::AuthListUser), ("listAcl", RequestCode::AuthListAcl)] {
+        let line = format!("{command} -n ADDRESS -c DefaultCluster");
+        assert_eq!(prints(with([(code, done())]), &line).await, "");
+    }
+}
+
+#[tokio::test]
+async fn the_commands_of_acl_1_name_its_file() {
+    let ran = mqadmin(cluster(), "updateAclConfig -n ADDRESS").await;
+    assert!(ran.code == USAGE && ran.err.contains("plain_acl.yml"), "{}", ran.err);
+}

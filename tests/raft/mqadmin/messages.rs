@@ -23,6 +23,10 @@ async fn queries(admin: &Admin) {
     let printed = admin.prints("queryMsgByOffset -t Tagged -b broker-a -i 0 -o 1 -f UTF-8").await;
     assert_row(&printed, "Queue Offset: 1");
     assert_row(&printed, "Message Body: two");
+    assert!(printed.contains("MAX_OFFSET=3, MIN_OFFSET=0"), "{printed}");
+    let offset_id = printed.lines().find_map(|line| line.strip_prefix("OffsetID:")).unwrap().trim();
+    assert_row(&admin.prints(&format!("queryMsgById -i {offset_id}")).await, "Queue Offset: 1");
+    admin.complains("queryMsgById -i order-17", 1, "requires -t").await;
     admin.complains("queryMsgByOffset -t Tagged -b broker-a -i 0 -o 3", 1, "minOffset=0, maxOffset=3").await;
     admin.complains("queryMsgByOffset -t Tagged -b broker-z -i 0 -o 0", 1, "it is on: broker-a").await;
 
