@@ -350,6 +350,7 @@ async fn a_group_is_made_changed_forbidden_and_deleted() {
     }
 
     ok(&cluster, update_topic("T", 1, "")).await;
+    send_many(&cluster, "T", 5).await;
     ok(&cluster, commit("G", "T", 0, 5)).await;
     ok(&cluster, commit("H", "T", 0, 5)).await;
     let delete = |name: &str, clean: (&str, &str)| {
@@ -608,6 +609,9 @@ async fn offsets_are_cloned_and_compared() {
     ok(&cluster, update_topic("T", 2, "")).await;
     for name in ["G", "H", "I"] {
         ok(&cluster, group(name)).await;
+    }
+    for queue_id in [0, 1].repeat(9) {
+        ok(&cluster, send("T", queue_id, "A")).await;
     }
     ok(&cluster, commit("G", "T", 0, 4)).await;
     ok(&cluster, commit("G", "T", 1, 9)).await;

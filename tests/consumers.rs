@@ -209,9 +209,15 @@ async fn offsets_are_kept_and_wrong_ones_refused() {
     cluster.start_broker().await;
     let peer = cluster.peer();
     let _member = join(&cluster, &Consumer::default()).await;
-    for (topic, queue_id, commit, code) in
-        [("U", 0, 1, 17), ("T", -1, 1, 29), ("T", 0, -1, 29), ("T", 0, 7, 0), ("T", 0, 1, 0), ("T", 3, 0, 0)]
-    {
+    for (topic, queue_id, commit, code) in [
+        ("U", 0, 1, 17),
+        ("T", -1, 1, 29),
+        ("T", 0, -1, 29),
+        ("T", 0, 3, 29),
+        ("T", 0, 2, 0),
+        ("T", 0, 1, 0),
+        ("T", 3, 0, 0),
+    ] {
         let answer = peer.commit("G", topic, queue_id, commit).await;
         assert_eq!(answer.code, code, "{topic} {queue_id} {commit} {:?}", answer.remark);
     }

@@ -41,6 +41,7 @@ mod replies;
 mod send;
 mod service;
 mod slaves;
+mod starts;
 mod timers;
 mod tls;
 mod transactions;

@@ -2,17 +2,18 @@
 
 use quorate::config::BrokerConfig;
 use quorate::env::Disk;
+use quorate::remoting::body::MessageModel;
 use quorate::remoting::{Command, RequestCode};
 
 use crate::consumers::send_back;
 use crate::harness::{
-    ChildProcess, Java, Outgoing, Peer, Pop, Pull, SUBSCRIPTION, SUSPEND, TestCluster, next_begin, records,
-    request, texts, update_topic, wait,
+    ChildProcess, Consumer, Java, Outgoing, Peer, Pop, Pull, SUBSCRIPTION, SUSPEND, TestCluster, next_begin,
+    records, request, texts, update_topic, wait,
 };
 use crate::transactions::{COMMIT, Half};
 
 const TOPIC_NOT_EXIST: i32 = 17;
-const OFFSET_MOVED: i32 = 21;
+pub(crate) const OFFSET_MOVED: i32 = 21;
 const RETRY: &str = "%RETRY%G";
 /// The broker settings that [`Pending`] needs.
 pub(crate) const SETTINGS: [&str; 2] = ["messageDelayLevel=2s", "reviveInterval=100"];
@@ -176,6 +177,81 @@ async fn a_consumer_starts_over_although_the_broker_restarted() {
     cluster.stop_broker().await;
     cluster.start_broker().await;
     assert_starts_over(&cluster.peer(), &new).await;
+    cluster.stop().await;
+}
+
+/// Connects a member of the broadcasting group `B`.
+pub(crate) async fn broadcaster(address: &str, client_id: &str) -> Peer {
+    let (peer, model) = (Peer::new(address), MessageModel::Broadcasting);
+    peer.ok(Consumer { client_id, group: "B", model, ..Consumer::default() }.heartbeat()).await;
+    peer
+}
+
+/// Waits until the log has this many tombstones, restore points and confirmations.
+pub(crate) async fn confirmed(peer: &Peer, count: i64) {
+    let is_stored = async || (peer.max_offset("rmq_sys_topic.tombstones", 0).await >= count).then_some(());
+    wait("the confirmations", is_stored).await;
+}
+
+#[tokio::test]
+async fn each_broadcasting_consumer_starts_over_once_whenever_it_reconnects() {
+    let mut cluster = TestCluster::start().await;
+    let admin = cluster.peer();
+    fill(&admin, "old", 20).await;
+    recreate(&admin).await;
+    fill(&admin, "between", 5).await;
+    recreate(&admin).await;
+    fill(&admin, "new", 30).await;
+    // The group's offset says nothing about its members.
+    assert_eq!(admin.commit("B", "T", 0, 25).await.code, 0);
+    let pull = async |consumer: &Peer, offset| {
+        let response = consumer.pull(&Pull { group: "B", offset, ..Pull::default() }).await;
+        (response.code, next_begin(&response))
+    };
+    let first = broadcaster(&cluster.broker_addr(), "first").await;
+    // A Java 4 client can reload its old offset from its file after it was moved.
+    for _ in 0..2 {
+        assert_eq!(pull(&first, 20).await, (OFFSET_MOVED, 0));
+    }
+    assert_eq!(pull(&first, 0).await, (0, 30));
+    confirmed(&admin, 3).await;
+    cluster.stop_broker().await;
+    cluster.start_broker().await;
+    for (client_id, expected) in [("first", (0, 30)), ("second", (OFFSET_MOVED, 0))] {
+        let consumer = broadcaster(&cluster.broker_addr(), client_id).await;
+        assert_eq!(pull(&consumer, 20).await, expected, "{client_id}");
+    }
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn a_consumer_that_reconnects_late_continues_at_the_new_offset_of_its_group() {
+    let cluster = TestCluster::start().await;
+    let (admin, early, late) = (cluster.peer(), cluster.peer(), cluster.peer());
+    fill(&admin, "old", 20).await;
+    recreate(&admin).await;
+    fill(&admin, "new", 30).await;
+    early.pull(&Pull { count: 5, ..Pull::default() }).await;
+    assert_eq!(early.commit("G", "T", 0, 5).await.code, 0);
+    assert_ne!(late.commit("G", "T", 0, 20).await.code, 0);
+    let moved = late.pull(&Pull { offset: 20, ..Pull::default() }).await;
+    assert_eq!((moved.code, next_begin(&moved)), (OFFSET_MOVED, 5));
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn a_consumer_starts_over_in_a_light_queue_that_was_deleted() {
+    let enable = |config: &mut BrokerConfig| (config.enable_lmq, config.enable_multi_dispatch) = (true, true);
+    let cluster = TestCluster::start_with(enable, Disk::real()).await;
+    let (peer, topic) = (cluster.peer(), "%LMQ%light");
+    let message = Outgoing { properties: &[("INNER_MULTI_DISPATCH", topic)], ..Outgoing::default() };
+    peer.send(&message).await;
+    peer.ok(request(RequestCode::DeleteTopicInBroker, &[("topic", topic)])).await;
+    for _ in 0..2 {
+        peer.send(&message).await;
+    }
+    let moved = peer.pull(&Pull { topic, offset: 1, ..Pull::default() }).await;
+    assert_eq!((moved.code, next_begin(&moved)), (OFFSET_MOVED, 0));
     cluster.stop().await;
 }
 

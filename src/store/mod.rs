@@ -53,6 +53,7 @@ pub use migration::convert::Converted;
 pub(crate) use migration::convert::room_for;
 pub use migration::dledger::{DledgerStore, LedgerId, LeftOut};
 pub use migration::export::{Export, Exported};
+pub(crate) use migration::restore_point::RestorePoint;
 pub use mirror::Mirror;
 pub use read::{Boundary, Read, ReadLimits, ReadStatus};
 pub use recovery::{EntryOptions, Opened, OpenedEntries, QueueSeed};

@@ -31,6 +31,7 @@ mod net;
 mod operations;
 mod pop;
 mod promote;
+mod restore;
 mod settings;
 mod timers;
 mod transactions;

@@ -22,7 +22,7 @@ const QUEUES: [(&str, i32); 6] =
 /// Its messages say that they are of another queue.
 const LIGHT: &str = "%LMQ%light";
 
-fn promote(from: &Path, to: &Path, address: &str, more: &[&str]) -> Output {
+pub(super) fn promote(from: &Path, to: &Path, address: &str, more: &[&str]) -> Output {
     let settings = from.with_extension("properties");
     Disk::real().replace(&settings, SIZES.as_bytes()).unwrap();
     Process::new(env!("CARGO_BIN_EXE_mqadmin"))

@@ -130,7 +130,8 @@ impl ReadWatch {
 }
 
 fn question(code: RequestCode) -> Command {
-    queue_request(code, TOPIC, 0).with_field("consumerGroup", "Watched")
+    // Only a system group may commit offsets beyond the end of a queue.
+    queue_request(code, TOPIC, 0).with_field("consumerGroup", "CID_RMQ_SYS_WATCHED")
 }
 
 /// What was committed by [`commit`].

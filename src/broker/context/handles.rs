@@ -29,6 +29,8 @@ pub(crate) struct Context {
     pub(crate) audit: AuditLog,
     /// Held from the validation of a user change to its commit.
     pub(crate) user_changes: tokio::sync::Mutex<()>,
+    /// Held while POP chooses and commits the first offsets of a group.
+    pub(crate) first_offsets: tokio::sync::Mutex<()>,
     /// On a slave, the client address of its master, once a name server has reported it.
     pub(crate) master_address: Mutex<Option<String>>,
     pub(crate) replication: Replication,
@@ -73,6 +75,7 @@ impl Context {
             audit: AuditLog::new(&config.audit_log_path, access.is_audit_only(), &disk, &clock),
             access: access.with_users(metadata.users().clone()),
             user_changes: tokio::sync::Mutex::default(),
+            first_offsets: tokio::sync::Mutex::default(),
             master_address: Mutex::default(),
             metadata,
             role: replication.role(),

@@ -1,44 +1,116 @@
-//! The tombstones that a broker has read from its log. `tombstones.rs` explains them.
+//! What a broker has read from the topic of the tombstones. `tombstones.rs` and `forks.rs` explain its records.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::fmt::Write;
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::{Arc, Mutex};
 
 use tokio::sync::{RwLock, RwLockReadGuard};
 
 use crate::message::{Record, key};
 use crate::model::{Group, PhysicalOffset, QueueId, QueueOffset, Topic, system_topic};
+use crate::store::RestorePoint;
+
+/// The property that names a deleted light queue. Such a record forks the queue, but voids nothing.
+pub(super) const LIGHT_QUEUE: &str = "QUORATE_LIGHT_QUEUE";
+/// The property of a confirmation: the number below which the client has passed all forks. The body is `group topic queue client`.
+pub(super) const CONFIRMED: &str = "QUORATE_CONFIRMED";
 
 /// The newest deletion of a topic.
 #[derive(Debug)]
 pub(crate) struct Tombstone {
-    /// Its queue offset: the number of deletions, of any topic, before it.
+    /// Its queue offset: the number of records, of any topic, before it.
     pub(crate) number: u64,
     pub(super) position: PhysicalOffset,
     /// The leader's clock at the deletion, in milliseconds since 1970.
     pub(crate) deleted_ms: i64,
-    offsets: HashMap<(Group, QueueId), QueueOffset>,
+    pub(super) remains: Remains,
+}
+
+/// What consumers may remember of a topic and of its earlier incarnations: the body of a tombstone.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Remains {
+    /// The highest offset that each queue has had. `None` in the tombstones of release 0.2.0.
+    pub(super) ends: Option<BTreeMap<QueueId, QueueOffset>>,
+    /// The groups that had an offset.
+    pub(super) groups: BTreeSet<Group>,
+    /// The last offsets, from which release 0.2.0 recognizes stale ones.
+    pub(super) offsets: Vec<(Group, QueueId, QueueOffset)>,
+}
+
+impl Remains {
+    /// Encodes the lines `ends:QUEUE=END,...`, `group:GROUP` and `GROUP QUEUE OFFSET`. Omits the last two kinds from `bytes_max` on.
+    pub(super) fn encode(&self, bytes_max: u64) -> String {
+        let mut body = String::from("ends:");
+        for (queue_id, end) in self.ends.iter().flatten() {
+            write!(body, "{queue_id}={end},").expect("writing to a string cannot fail");
+        }
+        body.push('\n');
+        let groups = self.groups.iter().map(|group| format!("group:{group}\n"));
+        let offsets =
+            self.offsets.iter().map(|(group, queue_id, offset)| format!("{group} {queue_id} {offset}\n"));
+        for line in groups.chain(offsets) {
+            if body.len() as u64 >= bytes_max {
+                break;
+            }
+            body.push_str(&line);
+        }
+        body
+    }
+
+    fn decode(body: &str) -> Self {
+        let end = |pair: &str| {
+            let (queue_id, end) = pair.split_once('=')?;
+            Some((QueueId(queue_id.parse().ok()?), QueueOffset(end.parse().ok()?)))
+        };
+        let mut remains = Self::default();
+        for line in body.lines() {
+            if let Some(ends) = line.strip_prefix("ends:") {
+                remains.ends = Some(ends.split(',').filter_map(end).collect());
+            } else if let Some(group) = line.strip_prefix("group:").or_else(|| line.split(' ').next()) {
+                remains.groups.insert(Group::new(group));
+            }
+        }
+        remains
+    }
 }
 
 impl Tombstone {
-    pub(super) fn read(record: &Record<'_>) -> Option<(Topic, Self)> {
-        let line = |line: &str| {
-            let mut words = line.split(' ');
-            let key = (Group::new(words.next()?), QueueId(words.next()?.parse().ok()?));
-            Some((key, QueueOffset(words.next()?.parse().ok()?)))
-        };
-        let tombstone = Self {
+    fn read(record: &Record<'_>) -> Self {
+        Self {
             number: record.queue_offset.0,
             position: record.physical_offset,
             deleted_ms: record.born_timestamp,
-            offsets: String::from_utf8_lossy(record.body).lines().filter_map(line).collect(),
-        };
-        Some((Topic::new(record.properties().get(key::REAL_TOPIC)?), tombstone))
+            remains: Remains::decode(&String::from_utf8_lossy(record.body)),
+        }
     }
 
-    /// Returns what a group had committed in the deleted topic.
-    pub(crate) fn offset_of(&self, group: &Group, queue_id: QueueId) -> Option<QueueOffset> {
-        self.offsets.get(&(group.clone(), queue_id)).copied()
+    /// Returns whether a group had an offset in the deleted topic.
+    pub(crate) fn had_subscriber(&self, group: &Group) -> bool {
+        self.remains.groups.contains(group)
     }
+
+    /// Returns the highest offset that a consumer of the group can have kept.
+    pub(super) fn reach(&self, group: &Group, queue_id: QueueId) -> QueueOffset {
+        match &self.remains.ends {
+            Some(ends) => ends.get(&queue_id).copied().unwrap_or_default(),
+            None => QueueOffset(if self.had_subscriber(group) { u64::MAX } else { 0 }),
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Confirmation {
+    /// Its queue offset.
+    number: u64,
+    pub(super) seen: u64,
+}
+
+/// Identifies one client of a group in a queue, or any of them.
+pub(super) fn reader_hash(reader: &(Group, Topic, QueueId), client_id: Option<&str>) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    (reader, client_id).hash(&mut hasher);
+    hasher.finish()
 }
 
 /// The tombstones of the retained log, and the deletion in progress.
@@ -54,9 +126,62 @@ pub(crate) struct Deletions {
 #[derive(Debug, Default)]
 pub(super) struct Loaded {
     pub(super) by_topic: HashMap<Topic, Arc<Tombstone>>,
-    /// The part of the queue that `by_topic` reflects.
-    pub(super) min: QueueOffset,
+    light_queues: HashMap<Topic, Arc<Tombstone>>,
+    /// Each with the queue offset of its first record.
+    pub(super) restores: Vec<(u64, RestorePoint)>,
+    /// By [`reader_hash`].
+    pub(super) confirmations: HashMap<u64, Confirmation>,
+    /// The part of the queue that the tables reflect.
+    min: QueueOffset,
     pub(super) next: QueueOffset,
+}
+
+impl Loaded {
+    /// Adds the next record.
+    pub(super) fn add(&mut self, record: &Record<'_>) {
+        let number = record.queue_offset.0;
+        let [topic, light_queue, seen] =
+            record.properties().get_all([key::REAL_TOPIC, LIGHT_QUEUE, CONFIRMED]);
+        if let Some(topic) = topic {
+            self.by_topic.insert(Topic::new(topic), Arc::new(Tombstone::read(record)));
+        } else if let Some(topic) = light_queue {
+            self.light_queues.insert(Topic::new(topic), Arc::new(Tombstone::read(record)));
+        } else if let Some(seen) = seen.and_then(|seen| seen.parse().ok()) {
+            let body = String::from_utf8_lossy(record.body);
+            if let [group, topic, queue_id, client_id] = body.splitn(4, ' ').collect::<Vec<_>>()[..]
+                && let Ok(queue_id) = queue_id.parse()
+            {
+                let reader = (Group::new(group), Topic::new(topic), QueueId(queue_id));
+                for client_id in [Some(client_id), None] {
+                    self.confirmations.insert(reader_hash(&reader, client_id), Confirmation { number, seen });
+                }
+            }
+        } else if let Some(part) = RestorePoint::part_of(record) {
+            if part == 0 {
+                self.restores.push((number, RestorePoint::default()));
+            }
+            if let Some((_, point)) = self.restores.last_mut() {
+                point.read(record);
+            }
+        }
+    }
+
+    /// Forgets the records that retention has deleted.
+    pub(super) fn start_at(&mut self, min: QueueOffset) {
+        if self.min < min {
+            self.by_topic.retain(|_, tombstone| tombstone.number >= min.0);
+            self.light_queues.retain(|_, tombstone| tombstone.number >= min.0);
+            self.restores.retain(|(number, _)| *number >= min.0);
+            self.confirmations.retain(|_, confirmation| confirmation.number >= min.0);
+            self.min = min;
+        }
+        self.next = self.next.max(min);
+    }
+
+    /// Returns the newest deletion of a topic or a light queue.
+    pub(super) fn last_deletion(&self, topic: &Topic) -> Option<&Arc<Tombstone>> {
+        self.by_topic.get(topic).or_else(|| self.light_queues.get(topic))
+    }
 }
 
 impl Default for Deletions {

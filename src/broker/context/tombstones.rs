@@ -4,20 +4,20 @@
 //! needs no format of its own: replication, snapshots and `promoteToRaft` keep its order relative to all other records, and retention
 //! deletes it only after everything that it voids.
 //!
-//! The property `REAL_TOPIC` names the topic. The body lists its last consumer offsets, one `group queue offset` per line.
+//! The property `REAL_TOPIC` names the topic. The body says what consumers may remember of it. The records of `forks.rs` share the
+//! system topic, and lack that property.
 
-use std::fmt::Write;
 use std::sync::{Arc, MutexGuard};
 
 use super::ha;
 use super::handles::Context;
 use super::records::blocking;
-use super::tombstone_table::Loaded;
+use super::tombstone_table::{LIGHT_QUEUE, Loaded, Remains};
 use crate::broker::error::Error;
 use crate::env::lock;
 use crate::message::{Message, Properties, PropertiesRef, Record, SysFlag, key};
 use crate::metadata::MetadataCommand;
-use crate::model::{PhysicalOffset, QueueId, Topic, system_topic};
+use crate::model::{PhysicalOffset, QueueId, QueueOffset, Topic, system_topic};
 use crate::store::{Arrival, Draft, ReadLimits};
 
 pub(crate) use super::tombstone_table::Tombstone;
@@ -31,7 +31,7 @@ const BODY_BYTES_MAX: u64 = 256 << 10;
 /// How often a topic is deleted at most if writes that were in flight keep recreating its queues.
 const ROUNDS_MAX: usize = 3;
 
-/// Returns the number of deletions so far. A tombstone with at least this number was written later.
+/// Returns the number of records in the topic of the tombstones. A tombstone with at least this number was written later.
 pub(crate) fn count(context: &Context) -> u64 {
     context.store().queues().get(&context.deletions.topic, QUEUE).map_or(0, |queue| queue.max_offset().0)
 }
@@ -48,7 +48,7 @@ pub(crate) async fn load(context: &Arc<Context>) {
     let _ = tokio::task::spawn_blocking(move || drop(refreshed(&context))).await;
 }
 
-fn refreshed(context: &Context) -> Option<MutexGuard<'_, Loaded>> {
+pub(super) fn refreshed(context: &Context) -> Option<MutexGuard<'_, Loaded>> {
     let deletions = &context.deletions;
     let queue = context.store().queues().get(&deletions.topic, QUEUE)?;
     let mut loaded = lock(&deletions.loaded);
@@ -57,11 +57,7 @@ fn refreshed(context: &Context) -> Option<MutexGuard<'_, Loaded>> {
         // A slave has truncated its log.
         *loaded = Loaded::default();
     }
-    if loaded.min < min {
-        loaded.by_topic.retain(|_, tombstone| tombstone.number >= min.0);
-        loaded.min = min;
-    }
-    loaded.next = loaded.next.max(min);
+    loaded.start_at(min);
     while loaded.next < max {
         let limits = ReadLimits::same(READ_COUNT, READ_BYTES);
         // The store reports a corrupt record, and the next lookup retries. Until then that deletion voids nothing.
@@ -69,8 +65,10 @@ fn refreshed(context: &Context) -> Option<MutexGuard<'_, Loaded>> {
         if read.next <= loaded.next {
             break;
         }
-        let found = read.records.iter().filter_map(|bytes| Tombstone::read(&Record::decode(bytes).ok()?));
-        loaded.by_topic.extend(found.map(|(topic, tombstone)| (topic, Arc::new(tombstone))));
+        read.records
+            .iter()
+            .filter_map(|bytes| Record::decode(bytes).ok())
+            .for_each(|record| loaded.add(&record));
         loaded.next = read.next;
     }
     Some(loaded)
@@ -78,7 +76,7 @@ fn refreshed(context: &Context) -> Option<MutexGuard<'_, Loaded>> {
 
 /// Returns whether a topic is gone but its tombstone is not written yet, or whether `is_later` holds for its tombstone.
 pub(crate) fn is_deleted(context: &Context, topic: &Topic, is_later: impl Fn(&Tombstone) -> bool) -> bool {
-    let is_in_progress = lock(&context.deletions.in_progress).as_ref() == Some(topic);
+    let is_in_progress = !topic.is_light() && lock(&context.deletions.in_progress).as_ref() == Some(topic);
     (is_in_progress && context.metadata.topics().get(topic).is_none())
         || newest(context, topic).is_some_and(|tombstone| is_later(&tombstone))
 }
@@ -96,10 +94,6 @@ pub(crate) fn announced_by(arrival: Arrival<'_>) -> Option<&str> {
 
 /// Deletes a topic and writes its tombstone. Completes even if the caller is cancelled.
 pub(crate) async fn delete(context: &Arc<Context>, topic: &Topic) -> Result<(), Error> {
-    if topic.is_light() {
-        // Any send creates a light queue, so new messages could precede the tombstone.
-        return context.change(MetadataCommand::DeleteTopic(topic.clone())).await;
-    }
     let (owner, topic) = (Arc::clone(context), topic.clone());
     let task = tokio::spawn(async move {
         let _no_creation = owner.deletions.gate.write().await;
@@ -116,14 +110,27 @@ pub(crate) async fn delete(context: &Arc<Context>, topic: &Topic) -> Result<(), 
 
 /// Returns the end of the tombstone. That comes last, so a deletion that fails voids nothing of a topic that still exists.
 async fn delete_and_mark(context: &Arc<Context>, topic: &Topic) -> Result<PhysicalOffset, Error> {
-    let (replication, draft) = (&context.replication, tombstone(context, topic)?);
+    let (replication, mut remains) = (&context.replication, remains(context, topic));
     let permit = replication.permit()?;
-    for _ in 0..ROUNDS_MAX {
+    // Any send creates a light queue, so its new messages could precede the record and must not be void.
+    let (property, rounds) = if topic.is_light() { (LIGHT_QUEUE, 1) } else { (key::REAL_TOPIC, ROUNDS_MAX) };
+    let ends = remains.ends.get_or_insert_default();
+    for _ in 0..rounds {
+        let queues = context.store().queues();
+        let queues: Vec<_> =
+            queues.ids(topic).into_iter().filter_map(|id| Some((id, queues.get(topic, id)?))).collect();
         replication.change(permit, MetadataCommand::DeleteTopic(topic.clone()))?.committed().await?;
+        // Afterwards, because sends can extend a queue until it is deleted.
+        for (queue_id, queue) in queues {
+            let end = ends.entry(queue_id).or_default();
+            *end = queue.max_offset().max(*end);
+        }
         if context.store().queues().ids(topic).is_empty() {
             break;
         }
     }
+    let body = remains.encode(BODY_BYTES_MAX.min(context.store().config().segment_bytes / 4));
+    let draft = draft(context, (property, topic.as_str()), &body)?;
     let len = draft.len() as u64;
     let end = replication.append(permit, draft).await?.committed().await?.position.plus(len);
     if !context.is_in_group() {
@@ -134,19 +141,23 @@ async fn delete_and_mark(context: &Arc<Context>, topic: &Topic) -> Result<Physic
     Ok(end)
 }
 
-fn tombstone(context: &Context, topic: &Topic) -> Result<Draft, Error> {
-    let offsets = context.metadata.offsets();
-    let body_max = BODY_BYTES_MAX.min(context.store().config().segment_bytes / 4);
-    let mut body = String::new();
+/// Returns the subscribers of a topic, in addition to the remains of its last deletion.
+fn remains(context: &Context, topic: &Topic) -> Remains {
+    let earlier = refreshed(context).and_then(|loaded| Some(loaded.last_deletion(topic)?.remains.clone()));
+    let (mut remains, offsets) = (earlier.unwrap_or_default(), context.metadata.offsets());
     for group in offsets.groups_of(topic) {
-        for (queue_id, offset) in offsets.of_topic(&group, topic) {
-            if offset.0 > 0 && (body.len() as u64) < body_max {
-                writeln!(body, "{group} {queue_id} {offset}").expect("writing to a string cannot fail");
-            }
-        }
+        let consumed =
+            offsets.of_topic(&group, topic).into_iter().filter(|(_, offset)| *offset > QueueOffset(0));
+        remains.offsets.extend(consumed.map(|(queue_id, offset)| (group.clone(), queue_id, offset)));
+        remains.groups.insert(group);
     }
+    remains
+}
+
+/// Encodes a record for the topic of the tombstones.
+pub(super) fn draft(context: &Context, (name, value): (&str, &str), body: &str) -> Result<Draft, Error> {
     let mut properties = Properties::default();
-    properties.set(key::REAL_TOPIC, topic.as_str());
+    properties.set(name, value);
     let draft = Draft::new(&Message {
         topic: system_topic::TOMBSTONES,
         queue_id: QUEUE.0,

@@ -29,7 +29,7 @@ pub(crate) async fn watch(broker: Arc<Broker>, mut stop: watch::Receiver<bool>) 
         if led != leads {
             broker.locks.take_over(&broker.context);
             broker.resets.clear();
-            broker.offsets.cursors.clear();
+            broker.offsets.cursors.role_changed();
             broker.pop.role_changed();
         }
         led = leads;

@@ -24,7 +24,9 @@ use crate::model::{FeatureLevel, LogIndex, PhysicalOffset, QueueId, QueueOffset,
 use crate::replication::{
     Error, FlushMode, GroupSettings, Peer, PendingAppend, QueueLimits, Replication, Role,
 };
-use crate::store::{Draft, Export, Exported, Listener, QueueSeed, Retention, StoreConfig, room_for};
+use crate::store::{
+    Draft, Export, Exported, Listener, QueueSeed, RestorePoint, Retention, StoreConfig, room_for,
+};
 
 /// Bytes of messages in one entry, as `raftEntryBytesMax` is by default.
 const ENTRY_BYTES: usize = 512 << 10;
@@ -122,7 +124,11 @@ impl Promotion {
         self.export.copy_tables(partial)?;
         self.prepare(partial, founder).map_err(failed("prepare", partial))?;
         let group = self.start(partial, founder).await?;
-        let copied = self.copy(&group, progress).await;
+        let copied = async {
+            self.copy(&group, progress).await?;
+            mark_restore_point(&group).await
+        };
+        let copied = copied.await;
         let stopped = group.stop().await;
         drop(group);
         copied.and(stopped)?;
@@ -284,6 +290,18 @@ impl Promotion {
             ))),
         }
     }
+}
+
+/// Records where the queues end, because consumers may have read further in the log that the store is a copy of.
+async fn mark_restore_point(group: &Replication) -> Result<(), Error> {
+    let permit = group.permit()?;
+    // Retention deletes the records by this time, however old the copied messages are.
+    let clock = group.store().clock();
+    clock.set_ms(clock.now_ms().max(Clock::system().now_ms()));
+    for draft in RestorePoint::drafts(group.store())? {
+        committed(group, &group.append(permit, draft).await?).await?;
+    }
+    Ok(())
 }
 
 /// Waits until a draft is committed, however long the disk takes.

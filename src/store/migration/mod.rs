@@ -3,5 +3,6 @@
 pub(super) mod convert;
 pub(super) mod dledger;
 pub(super) mod export;
+pub(super) mod restore_point;
 #[cfg(test)]
 mod tests;

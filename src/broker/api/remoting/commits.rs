@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
-use super::request::{Request, success};
+use super::request::Request;
 use crate::broker::cluster::forward::forwarded_in;
 use crate::broker::consume::numbers::{queue_id, signed};
 use crate::broker::consume::offsets::commits::{Found, Key, Waiting};
@@ -33,22 +33,23 @@ fn as_commit(command: &Command) -> Option<(Key, i64)> {
     Some(((header.consumer_group, header.topic, queue_id(header.queue_id).ok()?), header.commit_offset))
 }
 
-fn as_query(command: &Command) -> Option<Key> {
+/// Also returns whether a consumer asks for its start.
+fn as_query(command: &Command) -> Option<(Key, bool)> {
     command.request_code().filter(|code| *code == RequestCode::QueryConsumerOffset)?;
     let header: QueryConsumerOffsetRequestHeader = command.header().ok()?;
-    Some((header.consumer_group, header.topic, queue_id(header.queue_id).ok()?))
+    let is_consumer = header.set_zero_if_not_found != Some(false);
+    Some(((header.consumer_group, header.topic, queue_id(header.queue_id).ok()?), is_consumer))
 }
 
-/// Updates the connection's cursor. Returns the response to a commit that must be ignored.
+/// Updates the connection's cursor. Returns the response to a commit of a stale offset.
 pub(super) fn intercept(request: Request<'_>) -> Option<Command> {
     let cursors = &request.broker.offsets.cursors;
-    if let Some(key) = as_query(request.command) {
+    if let Some((key, true)) = as_query(request.command) {
         cursors.queried(&request.caller(), key);
     }
     let (key, offset) = as_commit(request.command)?;
-    let is_admitted = cursors.admits_commit(&request.caller(), key, QueueOffset(u64::try_from(offset).ok()?));
-    let remark = "the offset belongs to a deleted topic of the same name and is ignored";
-    (!is_admitted).then(|| success(()).with_remark(remark))
+    let offset = QueueOffset(u64::try_from(offset).ok()?);
+    cursors.check_commit(&request.broker.clients, &request.caller(), &key, offset).err().map(Command::from)
 }
 
 /// Adds the found offset to a commit, unless the forwarding replica has added it.
@@ -66,7 +67,7 @@ pub(super) fn wait_for_leader(broker: &Broker, command: &Command) -> Option<Wait
 }
 
 pub(super) fn ahead_of(broker: &Broker, command: &Command) -> Option<impl Future<Output = ()> + use<>> {
-    broker.offsets.commits.ahead_of(&as_query(command)?)
+    broker.offsets.commits.ahead_of(&as_query(command)?.0)
 }
 
 /// Forwards the commits that pulls carried to this follower, until stopped.

@@ -2,7 +2,7 @@
 
 use super::commits;
 use super::request::{Request, Response, header, json, later, now, success};
-use crate::broker::consume::numbers::signed;
+use crate::broker::consume::numbers::{queue_id, signed};
 use crate::broker::consume::offsets::consumer::Commit;
 use crate::broker::consume::offsets::queue;
 use crate::broker::consume::pull::response::PullResult;
@@ -10,8 +10,14 @@ use crate::broker::consume::pull::verdict::PullStatus;
 use crate::broker::consume::{assignment, locks};
 use crate::model::QueueOffset;
 use crate::remoting::body::LockBatchResponseBody;
-use crate::remoting::header::{GetEarliestMsgStoretimeResponseHeader, OffsetResponseHeader};
+use crate::remoting::header::{
+    GetEarliestMsgStoretimeResponseHeader, GetMaxOffsetRequestHeader, OffsetResponseHeader,
+    SearchOffsetRequestHeader,
+};
 use crate::remoting::{Command, Language, ResponseCode};
+
+/// The ext field of a forwarded GetOffset call, which returns the start of a subscriber but never guesses offset 0.
+pub(super) const OF_CONSUMER: &str = "quorateOfConsumer";
 
 pub(super) async fn pull(request: Request<'_>) -> Response {
     let misses_close = request.command.language == Language::Go;
@@ -49,7 +55,9 @@ pub(super) fn get_all_message_request_mode(request: Request<'_>) -> Response {
 }
 
 pub(super) fn query_consumer_offset(request: Request<'_>) -> Response {
-    Ok(request.broker.offsets.query(request.header()?)?.map(offset))
+    let (offsets, header) = (&request.broker.offsets, request.header()?);
+    let is_consumer = request.command.ext_fields.get(OF_CONSUMER).is_some();
+    Ok(if is_consumer { offsets.query_as(header, true) } else { offsets.query(header) }?.map(offset))
 }
 
 pub(super) async fn update_consumer_offset(request: Request<'_>) -> Response {
@@ -61,11 +69,18 @@ pub(super) async fn update_consumer_offset(request: Request<'_>) -> Response {
 }
 
 pub(super) fn search_offset_by_timestamp(request: Request<'_>) -> Response {
-    later(queue::search(request.context(), request.header()?)?, offset)
+    let header: SearchOffsetRequestHeader = request.header()?;
+    let issued =
+        request.broker.offsets.cursors.issuing(&request.caller(), &header.topic, queue_id(header.queue_id)?);
+    let found = queue::search(request.context(), header)?;
+    later(async move { found.await.inspect(|found| issued(*found)) }, offset)
 }
 
 pub(super) fn get_max_offset(request: Request<'_>) -> Response {
-    now(offset(queue::max(request.context(), &request.header()?)?))
+    let header: GetMaxOffsetRequestHeader = request.header()?;
+    let issued =
+        request.broker.offsets.cursors.issuing(&request.caller(), &header.topic, queue_id(header.queue_id)?);
+    now(offset(queue::max(request.context(), &header).inspect(|max| issued(*max))?))
 }
 
 pub(super) fn get_min_offset(request: Request<'_>) -> Response {

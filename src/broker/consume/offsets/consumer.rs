@@ -9,12 +9,13 @@ use super::commits::{Commits, Found, Key, NotProposed};
 use super::cursors::Cursors;
 use super::queue::{bounds, first_is_in_memory};
 use super::resets::Resets;
+use super::start::Joining;
 use crate::broker::caller::Caller;
 use crate::broker::cluster::slave::offsets::Consumed;
 use crate::broker::consume::numbers::queue_id;
 use crate::broker::context::limits::{check_offset, check_queue_id};
 use crate::broker::context::role::changed;
-use crate::broker::context::{Context, blocking};
+use crate::broker::context::{Context, blocking, is_system_group};
 use crate::broker::error::Error;
 use crate::broker::outcome::Outcome;
 use crate::metadata::MetadataCommand;
@@ -30,7 +31,8 @@ pub(crate) struct ConsumerOffsets {
     context: Arc<Context>,
     pub(crate) resets: Arc<Resets>,
     pub(crate) commits: Arc<Commits>,
-    pub(crate) cursors: Cursors,
+    pub(crate) cursors: Arc<Cursors>,
+    joining: Joining,
     pub(crate) on_slave: Arc<Consumed>,
 }
 
@@ -44,15 +46,34 @@ pub(crate) enum Commit {
 
 impl ConsumerOffsets {
     pub(crate) fn new(context: Arc<Context>, resets: Arc<Resets>) -> Self {
-        let cursors = Cursors::new(Arc::clone(&context));
-        Self { context, resets, commits: Arc::default(), cursors, on_slave: Arc::default() }
+        let cursors = Arc::new(Cursors::new(Arc::clone(&context)));
+        Self {
+            context,
+            resets,
+            commits: Arc::default(),
+            cursors,
+            joining: Joining::default(),
+            on_slave: Arc::default(),
+        }
     }
 
-    /// Returns the committed offset. Without one, returns 0 for a recent queue, so that a new group misses nothing, and
-    /// otherwise `QueryNotFound`, on which clients start at their configured position.
+    /// Returns the committed offset. Without one, returns the start of a subscriber (`start.rs`), or 0 for a recent queue, so that a
+    /// new group misses nothing. Otherwise returns `QueryNotFound`, on which clients start at their configured position.
+    ///
+    /// With `setZeroIfNotFound=false`, returns only a committed offset.
     pub(crate) fn query(
         &self,
         header: QueryConsumerOffsetRequestHeader,
+    ) -> Result<Outcome<QueueOffset>, Error> {
+        let is_consumer = header.set_zero_if_not_found != Some(false);
+        self.query_as(header, is_consumer)
+    }
+
+    /// Like [`Self::query`]. With `is_consumer`, a subscriber gets its start whatever `setZeroIfNotFound` is.
+    pub(crate) fn query_as(
+        &self,
+        header: QueryConsumerOffsetRequestHeader,
+        is_consumer: bool,
     ) -> Result<Outcome<QueueOffset>, Error> {
         let (context, queue_id) = (&self.context, queue_id(header.queue_id)?);
         if context.is_in_group() {
@@ -69,6 +90,10 @@ impl ConsumerOffsets {
                  retry later"
                     .into(),
             ));
+        }
+        let key = (header.consumer_group.clone(), header.topic.clone(), queue_id);
+        if is_consumer && let Some(start) = self.joining.start(context, &key) {
+            return Ok(start.into());
         }
         let not_found =
             || Error::QueryNotFound("Not found, V3_0_6_SNAPSHOT maybe this group consumer boot first".into());
@@ -114,6 +139,21 @@ impl ConsumerOffsets {
             return Ok(Commit::Accepted.into());
         }
         let permit = context.replication.permit()?;
+        if self.is_beyond_end(&key, offset) {
+            // A follower may have served a message that this leader has not applied yet.
+            let within = Duration::from_millis(context.config().raft_leader_wait_ms);
+            let barrier = tokio::time::timeout(within, context.replication.read_barrier()).await;
+            barrier.map_err(|_| {
+                Error::Unavailable("cannot confirm the end of the queue; retry the commit".into())
+            })??;
+            if self.is_beyond_end(&key, offset) {
+                let (_, end) = bounds(context, &key.1, queue_id);
+                return Err(Error::InvalidParameter(format!(
+                    "commitOffset[{offset}] is beyond the end of queue {queue_id} of topic {}; commit at most {end}",
+                    key.1
+                )));
+            }
+        }
         if !caller.awaits_response && self.commits.is_known(context.metadata.offsets(), &key, offset) {
             return Ok(Commit::Accepted.into());
         }
@@ -162,6 +202,7 @@ impl ConsumerOffsets {
             return self.commits.buffer(key, offset, found);
         };
         if !self.resets.is_pending(topic, group, queue_id)
+            && !self.is_beyond_end(&key, offset)
             && !self.commits.is_known(offsets, &key, offset)
             && let Err(error) = replication.note(permit, command(key))
         {
@@ -197,11 +238,16 @@ impl ConsumerOffsets {
         }
     }
 
+    /// Such an offset would skip the next messages. System groups also use offsets for other purposes than consuming.
+    fn is_beyond_end(&self, (group, topic, queue_id): &Key, offset: QueueOffset) -> bool {
+        offset > bounds(&self.context, topic, *queue_id).1 && !is_system_group(group)
+    }
+
     /// Returns whether the commit is done with, or `None` if this replica is not the leader.
     fn flush_as_leader(&self, key: &Key, offset: QueueOffset, found: Found) -> Option<bool> {
         let (replication, offsets) = (&self.context.replication, self.context.metadata.offsets());
         let permit = replication.permit().ok()?;
-        if self.commits.is_known(offsets, key, offset) {
+        if self.commits.is_known(offsets, key, offset) || self.is_beyond_end(key, offset) {
             return Some(true);
         }
         let note = |command| replication.note(permit, command);

@@ -1,31 +1,96 @@
-//! Recognizes consumer offsets that belong to a deleted topic of the same name.
+//! Decides whether a consumer's offset belongs to this log.
 //!
-//! An offset on the wire does not name its incarnation, so the broker infers it. For each connection, group and queue it remembers
-//! how many deletions preceded the client's position. A position from before the topic's tombstone is stale until the client has
-//! queried its offset again or was told to move. For a connection without history, as after a restart or failover, a position is
-//! stale if the group has committed nothing since the deletion and had come no further in the deleted topic.
+//! After a *fork* (`context/forks.rs`), a queue reuses offsets that consumers may have received before it. An offset on the wire does
+//! not name its origin, so an offset that a fork reuses is stale unless one of these proves otherwise:
 //!
-//! A wrong guess moves a consumer back to its group's offset or ignores one commit. It never skips a message.
+//! - The connection has pulled a valid offset or queried the group's offset since the fork. That is its *cursor*.
+//! - The log has a confirmation that the client has done so on any connection.
+//! - The broker has returned this very offset to the connection as the end of the queue or the result of a search.
+//! - The group has committed at least this offset, and does not broadcast.
+//!
+//! A stale pull is moved to the group's offset or to the fork, and a stale commit is rejected. A wrong verdict repeats messages. It
+//! never skips one.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
 
 use super::commits::Key;
-use super::queue::bounds;
 use crate::broker::caller::Caller;
-use crate::broker::context::Context;
-use crate::broker::context::tombstones::{self, Tombstone};
-use crate::model::QueueOffset;
+use crate::broker::clients::registry::Clients;
+use crate::broker::context::forks::{self, Fork};
+use crate::broker::context::{Context, is_system_group, tombstones};
+use crate::broker::error::Error;
+use crate::env::lock;
+use crate::model::{QueueId, QueueOffset, Topic};
+use crate::remoting::body::MessageModel;
 
 /// Beyond this total, further queues are treated like those of a connection without history.
 const CURSORS_MAX: usize = 1 << 18;
+/// How long a new connection may take to name its client. Clients send a heartbeat every 30 s.
+const HEARTBEAT_WAIT: Duration = Duration::from_secs(35);
 
+/// What one connection has done in one queue. Forks are numbered by [`tombstones::count`].
+#[derive(Debug, Clone, Copy, Default)]
+struct Cursor {
+    /// Its position is valid for the forks below this number.
+    seen: Option<u64>,
+    /// Its confirmation was requested for the forks below this number.
+    confirmed: u64,
+    /// Since when a stale pull has waited for the heartbeat that names its client.
+    unnamed_since: Option<Instant>,
+    /// It has queried an offset that the group does not have, so its next pull shows the start that it chose.
+    chooses_start: bool,
+}
+
+#[derive(Debug, Default)]
+struct History {
+    cursors: HashMap<Key, Cursor>,
+    /// The last offset that the broker returned for a queue, and the number of forks at that time.
+    issued: HashMap<(Topic, QueueId), (QueueOffset, u64)>,
+}
+
+#[derive(Debug, Default)]
+struct Table {
+    by_connection: HashMap<u64, History>,
+    count: usize,
+}
+
+/// The verdict on a pull.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Pulled {
+    Valid,
+    /// Valid, and the group starts the queue at this offset.
+    Start,
+    /// The consumer must repeat the pull at the leader.
+    Repeat,
+    /// The offset is stale, and the consumer continues at this one.
+    Move(QueueOffset),
+}
+
+/// The sender of a pull.
 #[derive(Debug, Clone, Copy)]
-enum Cursor {
-    /// The position was valid after this many deletions.
-    Valid(u64),
-    /// The client was told to move because of this tombstone. Until it has, it still commits its old offset.
-    Moving(u64),
+pub(crate) struct Puller {
+    pub(crate) connection_id: u64,
+    /// The connection is that of another broker, which forwards gRPC pulls.
+    pub(crate) is_forwarded: bool,
+}
+
+/// What heartbeats say about a connection.
+struct Member {
+    client_id: Option<String>,
+    broadcasts: bool,
+}
+
+impl Member {
+    fn of(clients: &Clients, connection: u64, key: &Key) -> Self {
+        let group = clients.consumers(&key.0);
+        let client = group.as_ref().and_then(|group| group.members.get(&connection));
+        Self {
+            client_id: client.map(|client| client.client_id.clone()),
+            broadcasts: group.as_ref().is_some_and(|group| group.message_model == MessageModel::Broadcasting),
+        }
+    }
 }
 
 /// The cursors of all connections.
@@ -35,22 +100,6 @@ pub(crate) struct Cursors {
     table: Mutex<Table>,
 }
 
-#[derive(Debug, Default)]
-struct Table {
-    by_connection: HashMap<u64, HashMap<Key, Cursor>>,
-    count: usize,
-}
-
-impl Table {
-    /// Ignores an unknown connection: a held pull can outlive its connection, and nothing would remove the cursor.
-    fn set(&mut self, connection: u64, key: Key, cursor: Cursor) {
-        let Some(cursors) = self.by_connection.get_mut(&connection) else { return };
-        if self.count < CURSORS_MAX || cursors.contains_key(&key) {
-            self.count += usize::from(cursors.insert(key, cursor).is_none());
-        }
-    }
-}
-
 impl Cursors {
     pub(super) fn new(context: Arc<Context>) -> Self {
         Self { context, table: Mutex::default() }
@@ -58,115 +107,194 @@ impl Cursors {
 
     /// Forgets a connection.
     pub(crate) fn closed(&self, connection: u64) {
-        let mut table = self.lock();
-        table.count -= table.by_connection.remove(&connection).map_or(0, |cursors| cursors.len());
+        let mut table = lock(&self.table);
+        let history = table.by_connection.remove(&connection).unwrap_or_default();
+        table.count -= history.cursors.len() + history.issued.len();
     }
 
-    /// Forgets all cursors. Another leader may have moved the clients since.
-    pub(crate) fn clear(&self) {
-        let mut table = self.lock();
-        table.by_connection.values_mut().for_each(|cursors| *cursors = HashMap::new());
-        table.count = 0;
+    /// Repeats the requests for confirmations, which the former leader may have lost.
+    pub(crate) fn role_changed(&self) {
+        let mut table = lock(&self.table);
+        let cursors = table.by_connection.values_mut().flat_map(|history| history.cursors.values_mut());
+        cursors.for_each(|cursor| cursor.confirmed = 0);
     }
 
-    /// Records a pull. If its offset belongs to a deleted topic, returns the offset at which the consumer must continue.
+    /// Judges and records a pull.
     pub(crate) fn pulled(
         &self,
-        connection: u64,
+        clients: &Clients,
+        puller: Puller,
         key: Key,
         offset: QueueOffset,
         was_held: bool,
-    ) -> Option<QueueOffset> {
-        let (mut cursor, mut moved_to) = (Cursor::Valid(tombstones::count(&self.context)), None);
-        if let Some(tombstone) = tombstones::newest(&self.context, &key.1) {
-            let is_stale = match self.get(connection, &key) {
-                Some(Cursor::Valid(seen)) => seen <= tombstone.number,
-                Some(Cursor::Moving(number)) => number < tombstone.number,
-                None => self.left_behind(&tombstone, &key).is_some_and(|old| offset >= old),
-            };
-            let restart = self.committed(&key).unwrap_or_default();
-            if is_stale && offset > restart {
-                (cursor, moved_to) = (Cursor::Moving(tombstone.number), Some(restart));
+    ) -> Pulled {
+        let (context, connection) = (&self.context, puller.connection_id);
+        // Precedes the lookup of the forks, so that it counts none that the verdict ignores.
+        let count = tombstones::count(context);
+        let forks = self.forks(&key);
+        let mut cursor = self.get(connection, &key);
+        let mut verdict = Pulled::Valid;
+        let mut is_valid = true;
+        if let Some(newest) = forks.iter().map(|fork| fork.number).max() {
+            let member = Member::of(clients, connection, &key);
+            if let Some(restart) = self.restart(&forks, connection, &member, &key, offset) {
+                let waits = !context.leads()
+                    || (!puller.is_forwarded && self.awaits_name(&member, &key, &mut cursor));
+                verdict = if waits { Pulled::Repeat } else { Pulled::Move(restart) };
+                // The forwarding broker serves the next pull by itself, so this connection would never show the move.
+                is_valid = puller.is_forwarded && !waits;
+            } else if let Some(client_id) = member.client_id.filter(|_| cursor.confirmed <= newest) {
+                cursor.confirmed = count.max(newest + 1);
+                if forks::confirmed(context, &key, &client_id).is_none_or(|seen| seen <= newest) {
+                    match context.leads() {
+                        true => forks::confirm(context, &key, &client_id, cursor.confirmed),
+                        // Only the leader can confirm it, and would otherwise reject its commits.
+                        false => verdict = Pulled::Repeat,
+                    }
+                }
             }
         }
-        let mut table = if was_held { self.lock() } else { self.open(connection) };
-        table.set(connection, key, cursor);
-        moved_to
+        if is_valid {
+            cursor.seen = Some(count);
+            cursor.unnamed_since = None;
+        }
+        if verdict == Pulled::Valid
+            && std::mem::take(&mut cursor.chooses_start)
+            && self.committed(&key).is_none()
+        {
+            verdict = Pulled::Start;
+        }
+        // A held pull can outlive its connection, and nothing would then remove the cursor.
+        self.set(connection, !was_held, key, cursor);
+        verdict
     }
 
-    /// Records an offset query. Call it before the query is executed or forwarded.
+    /// Records a consumer's offset query. Call it before the query is executed or forwarded.
     pub(crate) fn queried(&self, caller: &Caller, key: Key) {
-        if let Some(connection) = direct_connection(caller) {
-            self.validate(connection, key);
-        }
-    }
-
-    /// Records a commit, and returns false if it must be ignored. Call it before the commit is executed or forwarded.
-    pub(crate) fn admits_commit(&self, caller: &Caller, key: Key, offset: QueueOffset) -> bool {
-        if self.context.metadata.topics().get(&key.1).is_none() {
-            return true;
-        }
-        let connection = direct_connection(caller);
-        if self.is_stale_commit(connection, &key, offset) {
-            return false;
-        }
-        if let Some(connection) = connection.filter(|connection| self.get(*connection, &key).is_none()) {
-            self.validate(connection, key);
-        }
-        true
-    }
-
-    fn validate(&self, connection: u64, key: Key) {
         let context = &self.context;
-        let exists =
-            context.metadata.topics().get(&key.1).is_some_and(|topic| key.2.0 < topic.read_queue_nums);
-        if (exists && key.0.check().is_ok()) || self.get(connection, &key).is_some() {
-            let cursor = Cursor::Valid(tombstones::count(context));
-            self.open(connection).set(connection, key, cursor);
+        let exists = context.topic(&key.1).is_ok_and(|topic| key.2.0 < topic.read_queue_nums);
+        if let Some(connection) = direct_connection(caller).filter(|_| exists && key.0.check().is_ok()) {
+            let cursor = Cursor {
+                seen: Some(tombstones::count(context)),
+                chooses_start: self.committed(&key).is_none() && !is_system_group(&key.0),
+                ..self.get(connection, &key)
+            };
+            self.set(connection, true, key, cursor);
         }
     }
 
-    fn is_stale_commit(&self, connection: Option<u64>, key: &Key, offset: QueueOffset) -> bool {
-        let context = &self.context;
-        let Some(tombstone) = tombstones::newest(context, &key.1).filter(|_| offset.0 > 0) else {
-            return false;
+    /// Starts a request for an offset of a queue. Call the result with the offset that the request returns.
+    pub(crate) fn issuing(
+        self: &Arc<Self>,
+        caller: &Caller,
+        topic: &Topic,
+        queue_id: QueueId,
+    ) -> impl FnOnce(QueueOffset) + Send + use<> {
+        let count = tombstones::count(&self.context);
+        let connection = direct_connection(caller).filter(|_| count > 0);
+        if let Some(connection) = connection {
+            lock(&self.table).by_connection.entry(connection).or_default();
+        }
+        let (cursors, queue) = (Arc::clone(self), (topic.clone(), queue_id));
+        move |offset| {
+            let Table { by_connection, count: total } = &mut *lock(&cursors.table);
+            if let Some(history) = connection.and_then(|connection| by_connection.get_mut(&connection))
+                && offset > QueueOffset(0)
+                && (*total < CURSORS_MAX || history.issued.contains_key(&queue))
+            {
+                *total += usize::from(history.issued.insert(queue, (offset, count)).is_none());
+            }
+        }
+    }
+
+    /// Rejects a commit of a stale offset. Call it before the commit is executed or forwarded.
+    pub(crate) fn check_commit(
+        &self,
+        clients: &Clients,
+        caller: &Caller,
+        key: &Key,
+        offset: QueueOffset,
+    ) -> Result<(), Error> {
+        let forks = self.forks(key);
+        let is_judged = !forks.is_empty() && self.context.topic(&key.1).is_ok();
+        let Some(connection) = direct_connection(caller).filter(|_| is_judged) else { return Ok(()) };
+        match self.restart(&forks, connection, &Member::of(clients, connection, key), key, offset) {
+            None => Ok(()),
+            Some(restart) => Err(Error::InvalidParameter(format!(
+                "commitOffset[{offset}] may be from before topic {} was recreated or restored; query the \
+                 group's offset, or pull from offset {restart}",
+                key.1
+            ))),
+        }
+    }
+
+    /// Tools read at offsets that an operator chooses, and keep none.
+    fn forks(&self, key: &Key) -> Vec<Fork> {
+        if is_system_group(&key.0) { Vec::new() } else { forks::of_queue(&self.context, key) }
+    }
+
+    /// If an offset is stale, returns the offset at which its consumer continues.
+    fn restart(
+        &self,
+        forks: &[Fork],
+        connection: u64,
+        member: &Member,
+        key: &Key,
+        offset: QueueOffset,
+    ) -> Option<QueueOffset> {
+        let by_cursor = self.get(connection, key).seen;
+        let reused_by = |seen: Option<u64>| {
+            // A cursor from before a fork shows that the offset is old, however large it is.
+            let reuses = |fork: &&Fork| offset > fork.shared && (by_cursor.is_some() || offset <= fork.reach);
+            let unseen = forks.iter().filter(|fork| fork.number >= seen.unwrap_or(0));
+            unseen.filter(reuses).map(|fork| fork.shared).min()
         };
-        let (_, end) = bounds(context, &key.1, key.2);
-        match connection.map(|connection| self.get(connection, key)) {
-            Some(Some(Cursor::Valid(seen))) => seen <= tombstone.number,
-            Some(Some(Cursor::Moving(_))) => true,
-            // Tools commit without history too, so only the offset that an idle consumer repeats counts as stale.
-            Some(None) if self.left_behind(&tombstone, key) == Some(offset) => true,
-            Some(None) | None => context.leads() && offset > end,
-        }
+        reused_by(by_cursor)?;
+        let by_client = member.client_id.as_ref().and_then(|id| forks::confirmed(&self.context, key, id));
+        let issued = (lock(&self.table).by_connection.get(&connection))
+            .and_then(|history| history.issued.get(&(key.1.clone(), key.2)).copied());
+        let by_request = issued.filter(|(issued, _)| *issued == offset).map(|(_, seen)| seen);
+        let shared = reused_by(by_cursor.max(by_client).max(by_request))?;
+        let restart = self.committed(key).filter(|_| !member.broadcasts).unwrap_or(shared);
+        (offset > restart).then_some(restart)
     }
 
-    /// Returns a group's offset in the deleted topic, unless it has committed one in the new topic.
-    fn left_behind(&self, tombstone: &Tombstone, key: &Key) -> Option<QueueOffset> {
-        tombstone.offset_of(&key.0, key.2).filter(|_| self.committed(key).is_none())
+    /// Returns whether the connection may yet turn out to be that of a confirmed client. A broadcasting consumer that was moved
+    /// instead would repeat everything since the fork.
+    fn awaits_name(&self, member: &Member, key: &Key, cursor: &mut Cursor) -> bool {
+        let clock = &self.context.clock;
+        member.client_id.is_none()
+            && cursor.seen.is_none()
+            && self.committed(key).is_none()
+            && forks::has_confirmed(&self.context, key)
+            && clock.elapsed(*cursor.unnamed_since.get_or_insert_with(|| clock.instant())) < HEARTBEAT_WAIT
     }
 
     fn committed(&self, key: &Key) -> Option<QueueOffset> {
         self.context.metadata.offsets().get(&key.0, &key.1, key.2)
     }
 
-    fn get(&self, connection: u64, key: &Key) -> Option<Cursor> {
-        self.lock().by_connection.get(&connection)?.get(key).copied()
+    fn get(&self, connection: u64, key: &Key) -> Cursor {
+        let table = lock(&self.table);
+        let cursor = table.by_connection.get(&connection).and_then(|history| history.cursors.get(key));
+        cursor.copied().unwrap_or_default()
     }
 
-    /// Locks the table and adds a connection that is delivering a request, so that `closed` is still to come.
-    fn open(&self, connection: u64) -> MutexGuard<'_, Table> {
-        let mut table = self.lock();
-        table.by_connection.entry(connection).or_default();
-        table
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Table> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+    /// With `is_open`, the connection is delivering a request, so that `closed` is still to come.
+    fn set(&self, connection: u64, is_open: bool, key: Key, cursor: Cursor) {
+        let Table { by_connection, count } = &mut *lock(&self.table);
+        if is_open {
+            by_connection.entry(connection).or_default();
+        }
+        if let Some(History { cursors, .. }) = by_connection.get_mut(&connection)
+            && (*count < CURSORS_MAX || cursors.contains_key(&key))
+        {
+            *count += usize::from(cursors.insert(key, cursor).is_none());
+        }
     }
 }
 
-/// A forwarded request arrives on another replica's connection, and that replica has recorded it.
+/// A forwarded request arrives on another replica's connection, and that replica has judged it.
 fn direct_connection(caller: &Caller) -> Option<u64> {
     caller.forwarded_in.is_none().then_some(caller.connection_id)
 }

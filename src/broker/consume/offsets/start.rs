@@ -1,33 +1,137 @@
 //! Where a consumer group starts in a queue in which it has no offset.
+//!
+//! A group *subscribes* to a topic if it has an offset in any of its queues, or had one when the topic was deleted. Such a group
+//! starts at the minimum offset ([`known`]). Any other group starts where its consumer chooses, and that choice is committed at once:
+//! by [`first_offset`] for POP, and by the first pull after an offset query (`cursors.rs`).
 
-use std::sync::Arc;
+use std::collections::{BTreeSet, HashMap};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
 
 use super::commits::Key;
 use super::queue::{bounds, first_is_in_memory};
-use crate::broker::context::{Context, blocking};
+use crate::broker::context::limits::admit_offsets;
+use crate::broker::context::{Context, blocking, tombstones};
 use crate::broker::error::Error;
+use crate::env::lock;
 use crate::metadata::MetadataCommand;
-use crate::model::QueueOffset;
+use crate::model::{Group, QueueId, QueueOffset, Topic};
 use crate::replication::LeaderPermit;
 
-/// Returns where POP starts. A start at the end is committed, so that it does not move later.
-///
-/// Source: RocketMQ `PopMessageProcessor.getInitOffset`.
+/// How long the pull consumers of a new group take to query all queues. They rebalance every 20 s.
+const JOIN_TIME: Duration = Duration::from_secs(30);
+/// Beyond this many joining groups, a group that has started one queue starts the others at their minimum.
+const JOINING_MAX: usize = 1024;
+
+/// Returns the start of a group in a queue without an offset, or `None` if its consumer chooses.
+pub(crate) fn known(
+    context: &Context,
+    group: &Group,
+    topic: &Topic,
+    queue_id: QueueId,
+) -> Option<QueueOffset> {
+    let subscribes = !context.metadata.offsets().of_topic(group, topic).is_empty()
+        || tombstones::newest(context, topic).is_some_and(|tombstone| tombstone.had_subscriber(group));
+    subscribes.then(|| bounds(context, topic, queue_id).0)
+}
+
+/// Returns where POP starts, and commits the start of every queue of the topic in which the group has no offset.
 pub(crate) async fn first_offset(
     context: &Arc<Context>,
     permit: LeaderPermit,
-    (group, topic, queue_id): Key,
+    key: Key,
     from_end: bool,
 ) -> Result<QueueOffset, Error> {
-    let (min, max) = bounds(context, &topic, queue_id);
-    if !from_end || topic.is_retry() {
+    if key.1.is_retry() {
+        return Ok(bounds(context, &key.1, key.2).0);
+    }
+    // In a task, so that a cancelled request does not release the lock while its commits are in flight.
+    let started = tokio::spawn(start_all(Arc::clone(context), permit, key, from_end));
+    started.await.map_err(|error| Error::System(format!("cannot commit the first offsets: {error}")))?
+}
+
+async fn start_all(
+    context: Arc<Context>,
+    permit: LeaderPermit,
+    (group, topic, wanted): Key,
+    from_end: bool,
+) -> Result<QueueOffset, Error> {
+    let _one_at_a_time = context.first_offsets.lock().await;
+    let offsets = context.metadata.offsets().of_topic(&group, &topic);
+    if let Some(offset) = offsets.get(&wanted) {
+        return Ok(*offset);
+    }
+    let from_end = from_end && known(&context, &group, &topic, wanted).is_none();
+    let others = (0..context.topic(&topic)?.read_queue_nums).map(QueueId);
+    let others = others.filter(|id| *id != wanted && !offsets.contains_key(id));
+    let mut queues: Vec<QueueId> = std::iter::once(wanted).chain(others).collect();
+    let admitted = admit_offsets(&context, queues.len());
+    if admitted.is_err() {
+        // The caller has checked that there is space for this one.
+        queues.truncate(1);
+    }
+    let (owner, name) = (Arc::clone(&context), topic.clone());
+    let starts: Vec<(QueueId, QueueOffset)> = blocking(move || {
+        queues.into_iter().map(|id| Ok((id, chosen_by_pop(&owner, &name, id, from_end)?))).collect()
+    })
+    .await?;
+    let commit = |&(queue_id, offset): &(QueueId, QueueOffset)| MetadataCommand::CommitOffset {
+        group: group.clone(),
+        topic: topic.clone(),
+        queue_id,
+        offset,
+    };
+    context.replication.change_all(permit, starts.iter().map(commit).collect()).await?;
+    Ok(starts[0].1)
+}
+
+/// May block on the disk. Source: RocketMQ `PopMessageProcessor.getInitOffset`.
+fn chosen_by_pop(
+    context: &Context,
+    topic: &Topic,
+    queue_id: QueueId,
+    from_end: bool,
+) -> Result<QueueOffset, Error> {
+    let (min, max) = bounds(context, topic, queue_id);
+    let is_young = context.config().init_pop_offset_by_check_msg_in_mem && min == QueueOffset(0);
+    if !from_end || (is_young && first_is_in_memory(context, topic, queue_id)?) {
         return Ok(min);
     }
-    let is_young = context.config().init_pop_offset_by_check_msg_in_mem && min == QueueOffset(0);
-    let (owner, name) = (Arc::clone(context), topic.clone());
-    let in_memory = is_young && blocking(move || first_is_in_memory(&owner, &name, queue_id)).await?;
-    let offset = QueueOffset(if in_memory { 0 } else { max.0.saturating_sub(1) });
-    let command = MetadataCommand::CommitOffset { group, topic, queue_id, offset };
-    context.replication.change(permit, command)?.committed().await?;
-    Ok(offset)
+    Ok(QueueOffset(max.0.saturating_sub(1)))
+}
+
+/// The new groups whose pull consumers are choosing their start, one queue after another.
+///
+/// The first choice makes the group a subscriber. Without this table, a group that asked to skip the backlog would receive that of
+/// the queues that its other consumers query a moment later.
+#[derive(Debug, Default)]
+pub(super) struct Joining(Mutex<HashMap<(Group, Topic), Join>>);
+
+#[derive(Debug)]
+struct Join {
+    since: Instant,
+    /// The queues that had messages then.
+    backlog: BTreeSet<QueueId>,
+}
+
+impl Joining {
+    /// Returns [`known`] for an offset query, except in the queues whose backlog is older than a group that is still joining.
+    pub(super) fn start(&self, context: &Context, (group, topic, queue_id): &Key) -> Option<QueueOffset> {
+        let start = known(context, group, topic, *queue_id);
+        let is_current = |join: &Join| context.clock.elapsed(join.since) < JOIN_TIME;
+        let (mut table, name) = (lock(&self.0), (group.clone(), topic.clone()));
+        if let Some(join) = table.get(&name).filter(|join| is_current(join)) {
+            return start.filter(|_| !join.backlog.contains(queue_id));
+        }
+        if start.is_none() {
+            let has_messages = |id: &QueueId| bounds(context, topic, *id).1 > QueueOffset(0);
+            let ids = context.store().queues().ids(topic);
+            let backlog: BTreeSet<QueueId> = ids.into_iter().filter(has_messages).collect();
+            table.retain(|_, join| is_current(join));
+            if !backlog.is_empty() && table.len() < JOINING_MAX {
+                table.insert(name, Join { since: context.clock.instant(), backlog });
+            }
+        }
+        start
+    }
 }

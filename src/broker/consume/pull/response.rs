@@ -8,9 +8,10 @@ use bytes::Bytes;
 use super::read::Observed;
 use super::replica_selection::{self, Choice, Place};
 use super::state::Pulls;
-use super::validation::Pull;
+use super::validation::{Pull, PullRequest};
 use super::verdict::{AT_LEADER_PAUSE, PullStatus, Verdict, verdict};
 use crate::broker::consume::numbers::signed;
+use crate::broker::consume::offsets::cursors::Pulled;
 use crate::broker::consume::offsets::queue::bounds;
 use crate::broker::context::ha::Ha;
 use crate::broker::outcome::Outcome;
@@ -92,21 +93,31 @@ impl Pulls {
         self.moved(pull, &Read::nothing(status, min, min, max), min, status.name())
     }
 
-    /// Moves a consumer whose offset belongs to a deleted topic of the same name. Only the leader does; others redirect to it.
-    pub(super) fn if_recreated<T: From<PullResult> + Send + 'static>(
+    /// Records a pull. Returns the response if its offset may be from before the topic was recreated or restored.
+    pub(super) fn if_stale<T: From<PullResult> + Send + 'static>(
         &self,
-        connection_id: u64,
+        request: &PullRequest,
         pull: &Pull,
         was_held: bool,
     ) -> Option<Outcome<T>> {
-        let key = (pull.group.group_name.clone(), pull.topic.clone(), pull.queue_id);
-        let restart = self.offsets.cursors.pulled(connection_id, key, pull.offset, was_held)?;
-        if !self.context.leads() {
-            return Some(redirect(signed(pull.offset.0)));
-        }
+        let group = &pull.group.group_name;
+        let key = (group.clone(), pull.topic.clone(), pull.queue_id);
+        let restart =
+            match self.offsets.cursors.pulled(&self.clients, request.puller, key, pull.offset, was_held) {
+                Pulled::Valid => return None,
+                Pulled::Start => {
+                    self.offsets.commit_with_pull(group, &pull.topic, pull.queue_id, pull.offset);
+                    return None;
+                }
+                Pulled::Repeat => return Some(redirect(request.header.queue_offset)),
+                Pulled::Move(restart) => restart,
+            };
         let (min, max) = bounds(&self.context, &pull.topic, pull.queue_id);
         let read = Read::nothing(ReadStatus::OffsetOverflowBadly, restart, min, max);
-        Some(self.moved(pull, &read, restart, "TOPIC_RECREATED").ready())
+        let mut moved = self.moved(pull, &read, restart, "TOPIC_RECREATED");
+        // The next pull shows the leader that the consumer has moved.
+        moved.header.suggest_which_broker_id = replica_selection::LEADER;
+        Some(moved.ready())
     }
 
     /// Moves a consumer whose offset an operator has reset.

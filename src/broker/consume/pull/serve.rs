@@ -6,6 +6,7 @@ use super::response::{PullResult, redirect};
 use super::state::Pulls;
 use super::validation::PullRequest;
 use crate::broker::caller::Caller;
+use crate::broker::consume::offsets::cursors::Puller;
 use crate::broker::error::Error;
 use crate::broker::outcome::Outcome;
 use crate::model::QueueOffset;
@@ -21,10 +22,12 @@ impl Pulls {
         misses_close: bool,
     ) -> Result<Outcome<T>, Error> {
         let offset = header.queue_offset;
-        let request = PullRequest { header, connection_id: caller.connection_id, misses_close };
+        let puller =
+            Puller { connection_id: caller.connection_id, is_forwarded: caller.forwarded_in.is_some() };
+        let request = PullRequest { header, puller, misses_close };
         self.leaving.pulled();
         let Some(pull) = self.validate(&request).await? else { return Ok(redirect(offset)) };
-        if let Some(outcome) = self.if_recreated(request.connection_id, &pull, false) {
+        if let Some(outcome) = self.if_stale(&request, &pull, false) {
             return Ok(outcome);
         }
         if request.header.sys_flag & PullMessageRequestHeader::COMMITS_OFFSET != 0

@@ -52,7 +52,7 @@ impl Pulls {
             let Some(pull) = self.validate(&request).await? else {
                 return redirect(request.header.queue_offset).settled().await;
             };
-            if let Some(outcome) = self.if_recreated(request.connection_id, &pull, true) {
+            if let Some(outcome) = self.if_stale(&request, &pull, true) {
                 return outcome.settled().await;
             }
             let (pull, observed) = pull.read(&self).await?;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::state::Pulls;
 use crate::broker::clients::registry::{ConsumerGroup, check_expression_type};
 use crate::broker::consume::numbers::unsigned;
+use crate::broker::consume::offsets::cursors::Puller;
 use crate::broker::context::{is_system_group, lite_topics};
 use crate::broker::error::Error;
 use crate::config::BrokerConfig;
@@ -24,7 +25,7 @@ const FLAG_CLASS_FILTER: i32 = 0x8;
 #[derive(Debug)]
 pub(super) struct PullRequest {
     pub(super) header: PullMessageRequestHeader,
-    pub(super) connection_id: u64,
+    pub(super) puller: Puller,
     /// The client does not notice that its connection closes.
     pub(super) misses_close: bool,
 }

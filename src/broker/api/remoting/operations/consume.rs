@@ -2,9 +2,10 @@
 
 use bytes::Bytes;
 
+use crate::broker::api::remoting::consume::OF_CONSUMER;
 use crate::broker::api::remoting::leader::{Operation, Origin};
 use crate::broker::api::remoting::pop::{CHECK_OFFSET, RENEW};
-use crate::broker::consume::numbers::signed;
+use crate::broker::consume::numbers::{queue_id, signed};
 use crate::broker::consume::offsets::queue;
 use crate::broker::consume::pop::{PopResult, PopStatus};
 use crate::broker::consume::pull::response::PullResult;
@@ -14,7 +15,7 @@ use crate::broker::error::Error;
 use crate::broker::manage::groups;
 use crate::broker::outcome::Outcome;
 use crate::message;
-use crate::model::SubscriptionGroupConfig;
+use crate::model::{QueueOffset, SubscriptionGroupConfig};
 use crate::remoting::body::BatchAckMessageRequestBody;
 use crate::remoting::header::{
     AckMessageRequestHeader, ChangeInvisibleTimeRequestHeader, ChangeInvisibleTimeResponseHeader,
@@ -73,20 +74,49 @@ by_header! {
         |header, origin| Outcome::pending(groups::get(origin.broker.admin(), header.group)),
         |response| response.json()?;
     UpdateConsumerOffsetRequestHeader: UpdateConsumerOffset -> (),
-        |header, origin| origin.broker.offsets.commit(&origin.caller, header, None).await?.map(drop),
+        |header, origin| {
+            let Origin { broker, caller, .. } = origin;
+            let key = (header.consumer_group.clone(), header.topic.clone(), queue_id(header.queue_id)?);
+            let offset = QueueOffset(u64::try_from(header.commit_offset).unwrap_or(0));
+            broker.offsets.cursors.check_commit(&broker.clients, caller, &key, offset)?;
+            broker.offsets.commit(caller, header, None).await?.map(drop)
+        },
         |_| ();
-    QueryConsumerOffsetRequestHeader: QueryConsumerOffset -> i64,
-        |header, origin| origin.broker.offsets.query(header)?.map(|offset| signed(offset.0)),
-        |response| response.header::<OffsetResponseHeader>()?.offset;
     GetMinOffsetRequestHeader: GetMinOffset -> i64,
         |header, origin| signed(queue::min(&origin.broker.context, &header)?.0).into(),
         |response| response.header::<OffsetResponseHeader>()?.offset;
     GetMaxOffsetRequestHeader: GetMaxOffset -> i64,
-        |header, origin| signed(queue::max(&origin.broker.context, &header)?.0).into(),
+        |header, origin| {
+            let issued = origin.broker.offsets.cursors.issuing(&origin.caller, &header.topic, queue_id(header.queue_id)?);
+            signed(queue::max(&origin.broker.context, &header).inspect(|max| issued(*max))?.0).into()
+        },
         |response| response.header::<OffsetResponseHeader>()?.offset;
     SearchOffsetRequestHeader: SearchOffsetByTimestamp -> i64,
-        |header, origin| signed(queue::search(&origin.broker.context, header)?.await?.0).into(),
+        |header, origin| {
+            let issued = origin.broker.offsets.cursors.issuing(&origin.caller, &header.topic, queue_id(header.queue_id)?);
+            signed(queue::search(&origin.broker.context, header)?.await.inspect(|found| issued(*found))?.0).into()
+        },
         |response| response.header::<OffsetResponseHeader>()?.offset;
+}
+
+impl Operation for QueryConsumerOffsetRequestHeader {
+    type Output = i64;
+
+    fn code(&self) -> RequestCode {
+        RequestCode::QueryConsumerOffset
+    }
+
+    async fn execute(&self, origin: &Origin<'_>) -> Result<Outcome<i64>, Error> {
+        Ok(origin.broker.offsets.query_as(self.clone(), true)?.map(|offset| signed(offset.0)))
+    }
+
+    fn encode(&self, request: Command) -> Command {
+        request.with_header(self).with_field(OF_CONSUMER, "true")
+    }
+
+    fn decode(&self, response: Command) -> Result<i64, Error> {
+        Ok(response.header::<OffsetResponseHeader>()?.offset)
+    }
 }
 
 impl Operation for PopMessageRequestHeader {

@@ -1,0 +1,66 @@
+//! Consumers that keep running while their group is restored from a backup.
+
+use quorate::env::Disk;
+use quorate::remoting::RequestCode;
+
+use super::beside_others;
+use super::group::RaftGroup;
+use super::promote::promote;
+use crate::harness::{Peer, Pull, TestCluster, next_begin, offset, queue_request, records, texts, wait};
+use crate::recreated::{OFFSET_MOVED, broadcaster, fill};
+
+const INVALID_PARAMETER: i32 = 29;
+
+async fn moved_to(consumer: &Peer, group: &str, offset: i64) -> Option<i64> {
+    let response = consumer.pull(&Pull { group, offset, ..Pull::default() }).await;
+    assert!([0, 19, OFFSET_MOVED].contains(&response.code), "{response:?}");
+    (response.code == OFFSET_MOVED).then(|| next_begin(&response))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn consumers_that_were_ahead_of_the_backup_receive_every_later_message() {
+    let _others = beside_others().await;
+    let mut group = RaftGroup::prepare(None, &[]).await;
+    let mut backup =
+        TestCluster::start_with(|config| config.mapped_file_size_commit_log = 1 << 20, Disk::real()).await;
+    fill(&backup.peer(), "old", 10).await;
+    backup.peer().commit("G", "T", 0, 8).await;
+    backup.stop_broker().await;
+    let (store, address) = (group.replicas[0].store.clone(), group.replicas[0].raft_address.to_string());
+    let done = promote(&backup.config.store_path_root_dir, &store, &address, &[]);
+    assert!(done.status.success(), "{done:?}");
+    let address = group.replicas[0].address;
+    let start = async |group: &mut RaftGroup| {
+        group.spawn(0);
+        wait("a leader", async || group.status(0).await.filter(|status| status.state == "LEADER")).await;
+    };
+    start(&mut group).await;
+
+    // All consumers had reached offset 25 of the lost log.
+    let consumer = Peer::new(address);
+    assert_eq!(consumer.commit("G", "T", 0, 25).await.code, INVALID_PARAMETER);
+    let new = fill(&Peer::new(address), "new", 30).await;
+    assert_eq!(consumer.commit("G", "T", 0, 25).await.code, INVALID_PARAMETER, "the queue has grown past it");
+    assert_eq!(moved_to(&consumer, "G", 25).await, Some(8));
+    let again = consumer.pull(&Pull { offset: 8, ..Pull::default() }).await;
+    assert_eq!(texts(&records(&again))[2..], new);
+    assert_eq!(consumer.commit("G", "T", 0, 25).await.code, 0);
+    assert_eq!(consumer.commit("G", "T", 0, 41).await.code, INVALID_PARAMETER);
+
+    let first = broadcaster(&address.to_string(), "first").await;
+    assert_eq!(moved_to(&first, "B", 25).await, Some(10));
+    assert_eq!(moved_to(&first, "B", 10).await, None);
+    // A consumer that starts now gets the end of the queue from this log.
+    let newcomer = broadcaster(&address.to_string(), "newcomer").await;
+    let end = offset(&newcomer.ok(queue_request(RequestCode::GetMaxOffset, "T", 0)).await);
+    assert_eq!(moved_to(&newcomer, "B", end).await, None);
+    crate::recreated::confirmed(&first, 3).await;
+
+    group.terminate(0).await;
+    start(&mut group).await;
+    for (client_id, expected) in [("first", None), ("second", Some(10)), ("newcomer", None)] {
+        let consumer = broadcaster(&address.to_string(), client_id).await;
+        assert_eq!(moved_to(&consumer, "B", 40).await, expected, "{client_id}");
+    }
+    backup.stop().await;
+}
