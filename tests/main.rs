@@ -38,6 +38,7 @@ mod recovery;
 mod recreated;
 mod reference;
 mod replies;
+mod resends;
 mod send;
 mod service;
 mod slaves;

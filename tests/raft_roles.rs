@@ -595,6 +595,14 @@ async fn an_offset_query_does_not_overtake_a_one_way_commit_that_waits_for_a_lea
 }
 
 #[tokio::test]
+async fn a_transaction_that_is_repeated_at_a_follower_after_a_rollback_is_delivered() {
+    let group = Group::start(&["enableIdempotentSend=true"]).await;
+    let follower = (group.leader().await + 1) % 3;
+    crate::resends::assert_commits_after_rollbacks(&group.address(follower)).await;
+    group.stop().await;
+}
+
+#[tokio::test]
 async fn one_way_commits_are_forwarded() {
     let group = Group::start(&[]).await;
     let leader = group.leader().await;

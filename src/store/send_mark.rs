@@ -52,7 +52,7 @@ pub(crate) struct SendMark {
 
 impl SendMark {
     /// Reads the value of `preparedTransactionOffset`.
-    pub(super) fn decode(field: i64) -> Option<Self> {
+    pub(crate) fn decode(field: i64) -> Option<Self> {
         let bits = field.cast_unsigned();
         (bits & MARKED != 0)
             .then_some(Self { key: SendKey(bits & !(MARKED | REPLAY)), is_replay: bits & REPLAY != 0 })

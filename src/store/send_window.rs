@@ -8,6 +8,8 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
+
 use super::clock_steps::SKEW_MAX_MS;
 use super::{Boundary, Result, SendKey, SendMark, Store};
 use crate::env::Clock;
@@ -196,6 +198,31 @@ impl Store {
             None => {}
         }
         tables.recent.forgotten_ms = tables.recent.forgotten_ms.max(0);
+    }
+
+    /// Returns the wanted records from a position on, or `None` if more than `bytes_max` follow it. Blocks on the disk.
+    pub(crate) fn search_log(
+        &self,
+        from: PhysicalOffset,
+        bytes_max: u64,
+        is_wanted: impl Fn(&Record<'_>) -> bool,
+    ) -> Result<Option<Vec<Bytes>>> {
+        let end = self.dispatched();
+        if end.0.saturating_sub(from.0) > bytes_max {
+            return Ok(None);
+        }
+        let mut positions = Vec::new();
+        let (reached, _) = self.scan_log(from, end, |record| {
+            if record.physical_offset >= end {
+                return Ok(Err(RecordError::Short));
+            }
+            positions.extend(is_wanted(record).then_some(record.physical_offset));
+            Ok(Ok(()))
+        })?;
+        if reached < end {
+            return Ok(None);
+        }
+        positions.into_iter().map(|position| self.record_at(position)).collect()
     }
 
     /// Reads the marks at the end of the log into `tables`. Their times count from the first record that is read, and the

@@ -36,6 +36,10 @@ pub(crate) struct Attempt {
     pub(crate) alias: Option<SendKey>,
     /// For a replay, the time since the first attempt.
     pub(crate) replay_age: Option<Duration>,
+    /// Equal for the sends of one message object, whatever their content.
+    pub(crate) message_id: Option<SendKey>,
+    /// What is stored up to this position is not the original of this attempt.
+    pub(crate) void_until: Option<PhysicalOffset>,
 }
 
 impl Attempt {
@@ -54,7 +58,7 @@ impl Attempt {
             Some(user) => SendKey::of(&[id.as_bytes(), b"/", user.as_bytes()]),
             None => SendKey::of(&[id.as_bytes()]),
         };
-        Ok(Self { key, alias: None, replay_age })
+        Ok(Self { key, alias: None, replay_age, message_id: None, void_until: None })
     }
 
     fn keys(self) -> impl Iterator<Item = SendKey> {
@@ -85,6 +89,8 @@ pub(crate) struct Idempotence {
 struct InFlight {
     term: Term,
     appends: HashMap<SendKey, Append>,
+    /// By message ID, the key of its last append.
+    newest: HashMap<SendKey, (SendKey, Append)>,
     /// The size at which `appends` is next cleared of sends that completed after their request had ended.
     sweep_at: usize,
 }
@@ -123,10 +129,13 @@ impl Idempotence {
         self.load_window().await?;
         let deadline = Instant::now() + IN_FLIGHT_WAIT;
         loop {
+            let is_replaced = !is_replay && self.is_replaced_in_flight(attempt);
             // Precedes the search, because a send leaves the table only after it has entered the window.
             let claim = self.try_claim(self.context.replication.permit()?, attempt);
-            for key in attempt.keys() {
-                let Some(position) = store.send_window().find(key) else { continue };
+            for key in attempt.keys().filter(|_| !is_replaced) {
+                let found =
+                    store.send_window().find(key).filter(|position| Some(*position) > attempt.void_until);
+                let Some(position) = found else { continue };
                 let records = self.read(position, count).await?;
                 let matches = |(number, bytes): &(usize, &Bytes)| {
                     Record::decode(bytes).is_ok_and(|record| is_message(*number, &record))
@@ -174,6 +183,9 @@ impl Idempotence {
         let pending = replication.append(permit, draft).await?;
         if let Some(claim) = claim {
             claim.append.get_or_init(|| pending.share());
+            if let Some(message_id) = claim.message_id {
+                self.lock().newest.insert(message_id, (claim.mark.key, Arc::clone(&claim.append)));
+            }
         }
         Ok(pending)
     }
@@ -187,6 +199,12 @@ impl Idempotence {
             })
         };
         self.loaded.get_or_try_init(load).await.copied()
+    }
+
+    /// Returns whether the last send with the attempt's message ID has other content and is not in the log yet.
+    fn is_replaced_in_flight(&self, attempt: Attempt) -> bool {
+        let is_other = |(key, append): &(SendKey, Append)| *key != attempt.key && !is_settled(append);
+        attempt.message_id.is_some_and(|message_id| self.lock().newest.get(&message_id).is_some_and(is_other))
     }
 
     /// Returns `None` while another attempt is in flight.
@@ -206,6 +224,7 @@ impl Idempotence {
         }
         if table.appends.len() >= table.sweep_at {
             let window = self.context.store().send_window();
+            table.newest.retain(|_, (key, append)| !is_settled(append) && window.find(*key).is_none());
             table.appends.retain(|key, append| {
                 let is_abandoned = Arc::strong_count(append) == 1;
                 !(is_abandoned && (is_settled(append) || window.find(*key).is_some()))
@@ -215,7 +234,7 @@ impl Idempotence {
         let append = Append::default();
         table.appends.insert(attempt.key, Arc::clone(&append));
         let mark = SendMark { key: attempt.key, is_replay: attempt.replay_age.is_some() };
-        Some(Claim { owner: Arc::clone(self), permit, mark, append })
+        Some(Claim { owner: Arc::clone(self), permit, mark, message_id: attempt.message_id, append })
     }
 
     /// Reads up to `count` consecutive records.
@@ -242,6 +261,7 @@ pub(crate) struct Claim {
     owner: Arc<Idempotence>,
     permit: LeaderPermit,
     mark: SendMark,
+    message_id: Option<SendKey>,
     append: Append,
 }
 
@@ -251,6 +271,11 @@ impl Drop for Claim {
             let mut table = self.owner.lock();
             if table.appends.get(&self.mark.key).is_some_and(|append| Arc::ptr_eq(append, &self.append)) {
                 table.appends.remove(&self.mark.key);
+            }
+            if let Some(message_id) = self.message_id
+                && table.newest.get(&message_id).is_some_and(|(_, append)| Arc::ptr_eq(append, &self.append))
+            {
+                table.newest.remove(&message_id);
             }
         }
     }

@@ -4,22 +4,25 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::original::{self, queue_in};
 use super::request::SendRequest;
 use super::result::{Receipt, SendResult, SendStatus};
 use crate::broker::clients::idempotence::{Attempt, Claimed, Idempotence};
-use crate::broker::context::{Context, ha, tombstones};
-use crate::broker::deferred::target::Target;
+use crate::broker::context::{Context, ha};
+use crate::broker::deferred::state::Deferred;
 use crate::broker::deferred::timer;
+use crate::broker::deferred::transaction::Transactions;
 use crate::broker::error::Error;
 use crate::config::BrokerConfig;
 use crate::message::{BatchMessage, PropertiesRef, Record, crc32, decode_batch, key};
 use crate::model::{QueueId, Topic, system_topic};
 use crate::remoting::header::SendMessageHeader;
-use crate::store::{Appended, SendKey};
+use crate::store::{Appended, SendKey, SendMark};
 
 /// Returns `None` if the send cannot be deduplicated.
 pub(super) async fn claim(
-    context: &Context,
+    deferred: &Deferred,
+    transactions: &Transactions,
     idempotence: &Arc<Idempotence>,
     config: &BrokerConfig,
     request: &SendRequest,
@@ -29,17 +32,25 @@ pub(super) async fn claim(
     // A malformed batch is rejected later.
     let batch = request.is_batch().then(|| decode_batch(body).unwrap_or_default());
     let messages = batch.as_deref().unwrap_or(&single);
-    let Some(attempt) = messages.first().and_then(|first| attempt(config, request, first)) else {
+    let Some(mut attempt) = messages.first().and_then(|first| attempt(config, request, first)) else {
         return Ok(None);
     };
-    let is_message = |number: usize, record: &Record<'_>| {
-        // A retry may follow the recreation of its topic. It is then a new message.
-        let is_void = attempt.replay_age.is_none()
-            && config.enable_idempotent_send
-            && tombstones::voids(context, &header.topic, record);
-        !is_void && stores(record, &header.topic, &messages[number])
-    };
-    idempotence.claim(attempt, messages.len(), is_message).await.map(Some)
+    let is_message = |number: usize, record: &Record<'_>| stores(record, &header.topic, &messages[number]);
+    loop {
+        let claimed = idempotence.claim(attempt, messages.len(), is_message).await?;
+        let Claimed::Stored(records) = &claimed else { return Ok(Some(claimed)) };
+        let first = Record::decode(&records[0]).map_err(|error| Error::System(error.to_string()))?;
+        // The same request gets the same result, whatever has happened to its message since.
+        let marked = SendMark::decode(first.prepared_transaction_offset).map(|mark| mark.key);
+        let is_same_request = request.attempt.is_some_and(|by_id| {
+            marked == Some(by_id.key)
+                || (by_id.replay_age.is_some() && first.born_timestamp == header.born_timestamp)
+        });
+        if is_same_request || original::stands(deferred, transactions, &header.topic, &first).await? {
+            return Ok(Some(claimed));
+        }
+        attempt.void_until = Some(first.physical_offset);
+    }
 }
 
 /// Chooses the keys. The content takes precedence, because a client's own retry gets a new ID from the gateway.
@@ -51,6 +62,9 @@ fn attempt(config: &BrokerConfig, request: &SendRequest, first: &BatchMessage<'_
                 key,
                 alias: by_id.map(|by_id| by_id.key),
                 replay_age: by_id.and_then(|by_id| by_id.replay_age),
+                message_id: unique_key(request, first)
+                    .map(|id| SendKey::of(&[request.header.topic.as_str().as_bytes(), id.as_bytes()])),
+                void_until: None,
             })
         }
         // `enableIdempotentSend` may have been set during the first attempt.
@@ -65,7 +79,7 @@ fn attempt(config: &BrokerConfig, request: &SendRequest, first: &BatchMessage<'_
 /// Without a unique key, a retry is indistinguishable from a new message.
 fn content_key(request: &SendRequest, first: &BatchMessage<'_>) -> Option<SendKey> {
     let SendMessageHeader { producer_group, topic, flag, sys_flag, reconsume_times, .. } = &request.header;
-    request.properties().get(key::UNIQ_KEY).or_else(|| PropertiesRef(first.properties).get(key::UNIQ_KEY))?;
+    unique_key(request, first)?;
     let fixed = SendKey::of(&[
         producer_group.as_str().as_bytes(),
         topic.as_str().as_bytes(),
@@ -79,6 +93,10 @@ fn content_key(request: &SendRequest, first: &BatchMessage<'_>) -> Option<SendKe
     Some(properties.fold(fixed, SendKey::with))
 }
 
+fn unique_key<'a>(request: &'a SendRequest, first: &BatchMessage<'a>) -> Option<&'a str> {
+    request.properties().get(key::UNIQ_KEY).or_else(|| PropertiesRef(first.properties).get(key::UNIQ_KEY))
+}
+
 /// Returns whether `record` stores `message`. This rules out a collision of keys.
 fn stores(record: &Record<'_>, topic: &Topic, message: &BatchMessage<'_>) -> bool {
     let names = [key::UNIQ_KEY, key::TAGS, key::KEYS];
@@ -90,19 +108,6 @@ fn stores(record: &Record<'_>, topic: &Topic, message: &BatchMessage<'_>) -> boo
         && (sent[0].is_none() || sent[0] == stored[0])
         && sent[1..] == stored[1..]
         && queue_in(record, topic).is_some()
-}
-
-/// Returns the destination queue of a record that was sent to `topic`, or `None` if it was sent elsewhere.
-fn queue_in(record: &Record<'_>, topic: &Topic) -> Option<QueueId> {
-    let is_destination = |name: &str| {
-        name == topic.as_str()
-            || topic.retry_group().is_some_and(|group| Topic::dlq_of(&group).as_str() == name)
-    };
-    if is_destination(record.topic) {
-        return Some(QueueId(record.queue_id));
-    }
-    let real = Target::real(record.properties()).ok()?;
-    is_destination(real.topic.as_str()).then_some(real.queue_id)
 }
 
 /// Returns the first result. Only the status can differ: the send waits for slaves again, which may have caught up.

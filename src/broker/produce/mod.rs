@@ -1,6 +1,7 @@
 //! Sends and request-reply.
 
 mod duplicate;
+mod original;
 mod records;
 pub(crate) mod request;
 pub(crate) mod request_reply;

@@ -19,6 +19,7 @@ use crate::broker::context::announcer::KNOWN_WITHIN;
 use crate::broker::context::{Context, ha};
 use crate::broker::deferred::state::Deferred;
 use crate::broker::deferred::target::Target;
+use crate::broker::deferred::transaction::Transactions;
 use crate::broker::deferred::{delay, timer, transaction};
 use crate::broker::error::Error;
 use crate::broker::stats::{MessageType, Put, Stats};
@@ -32,6 +33,7 @@ use crate::store::Draft;
 /// Resolves when the message's place in the log is fixed. The returned future waits for the commit.
 pub(crate) async fn send(
     deferred: &Deferred,
+    transactions: &Transactions,
     locks: &Locks,
     idempotence: &Arc<Idempotence>,
     caller: &Caller,
@@ -46,7 +48,7 @@ pub(crate) async fn send(
     let mut claim = None;
     // Precedes validation, whose result may have changed since the first attempt. Boxed because the future is large.
     if request.attempt.is_some() || config.enable_idempotent_send {
-        match Box::pin(duplicate::claim(context, idempotence, &config, request)).await? {
+        match Box::pin(duplicate::claim(deferred, transactions, idempotence, &config, request)).await? {
             Some(Claimed::Stored(records)) => {
                 return Ok(Either::Left(duplicate::result(context, request, &records)?));
             }

@@ -295,9 +295,6 @@ impl Promotion {
 /// Records where the queues end, because consumers may have read further in the log that the store is a copy of.
 async fn mark_restore_point(group: &Replication) -> Result<(), Error> {
     let permit = group.permit()?;
-    // Retention deletes the records by this time, however old the copied messages are.
-    let clock = group.store().clock();
-    clock.set_ms(clock.now_ms().max(Clock::system().now_ms()));
     for draft in RestorePoint::drafts(group.store())? {
         committed(group, &group.append(permit, draft).await?).await?;
     }

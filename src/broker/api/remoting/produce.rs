@@ -12,8 +12,15 @@ use crate::remoting::{Command, ResponseCode};
 
 pub(super) async fn send(request: Request<'_>) -> Response {
     let (broker, message) = (request.broker, decode(request)?);
-    let commit =
-        send::send(&broker.deferred, &broker.locks, &broker.idempotence, &request.caller(), &message).await?;
+    let commit = send::send(
+        &broker.deferred,
+        &broker.transactions,
+        &broker.locks,
+        &broker.idempotence,
+        &request.caller(),
+        &message,
+    )
+    .await?;
     later(commit, encode)
 }
 

@@ -183,12 +183,13 @@ impl Copies {
             if is_due_in_time || !deferred.timers.wheel().waits(due_ms, record.queue_offset) {
                 continue;
             }
-            let is_left_out = deferred.timers.wheel().is_left_out(due_ms, record.properties());
+            let timer = Timer { due_ms, offset: record.queue_offset };
+            let is_left_out = deferred.timers.wheel().is_left_out(timer, record.properties());
             if is_left_out
                 || (due_ms <= uncertain_until_ms && was_delivered(&deferred.context, &record)?)
                 || destination::of(&deferred.context, &record, None).is_none()
             {
-                deferred.timers.wheel().remove(Timer { due_ms, offset: record.queue_offset });
+                deferred.timers.wheel().remove(timer);
                 continue;
             }
             let mut copy = Redelivery::to_topic(&record, system_topic::TIMER);

@@ -117,7 +117,7 @@ fn draft(
         Some(Err(error)) => return dropped(&error),
         None => return dropped(&pending::GONE),
     };
-    if deferred.timers.wheel().is_left_out(timer.due_ms, record.properties()) {
+    if deferred.timers.wheel().is_left_out(timer, record.properties()) {
         return Ok(None);
     }
     if timer.due_ms <= uncertain_until_ms && was_delivered(&deferred.context, &record)? {

@@ -156,7 +156,7 @@ fn is_left_out(deferred: &Deferred, timer: Timer) -> Result<bool, Error> {
     }
     let bytes = deferred.context.own_record(&Topic::new(system_topic::TIMER), QueueId(0), timer.offset)?;
     let record = bytes.as_deref().and_then(|bytes| Record::decode(bytes).ok());
-    Ok(record.is_none_or(|record| deferred.timers.wheel().is_left_out(timer.due_ms, record.properties())))
+    Ok(record.is_none_or(|record| deferred.timers.wheel().is_left_out(timer, record.properties())))
 }
 
 /// Where the files are.

@@ -1,20 +1,44 @@
 //! Recalls a timer message. Source: RocketMQ `RecallMessageProcessor`.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::recall_handle::Handle;
 use super::schedule;
+use super::state::queue_end;
+use super::wheel::{Entry, Timer};
 use crate::broker::caller::Caller;
 use crate::broker::deferred::state::Deferred;
 use crate::broker::deferred::target::Target;
 use crate::broker::error::Error;
-use crate::message::{Message, Properties, SysFlag, key};
+use crate::message::{Message, Properties, Record, SysFlag, key};
 use crate::model::{QueueId, Topic};
 use crate::remoting::header::{RecallMessageRequestHeader, RecallMessageResponseHeader};
 use crate::store::Draft;
 
 const TAG: &str = "_RECALL_TAG_";
 const BODY: &[u8] = b"0";
+/// How long [`is_recalled`] waits for the wheel to load the latest records, and how often it checks.
+const LOAD_WAIT: Duration = Duration::from_secs(2);
+const LOAD_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Returns whether a timer record that is not due yet is recalled.
+pub(crate) async fn is_recalled(deferred: &Deferred, record: &Record<'_>) -> Result<bool, Error> {
+    let Some(Entry::Message { due_ms, .. }) = Entry::of(record.properties()) else { return Ok(false) };
+    let end = queue_end(&deferred.context);
+    let loaded = async {
+        while deferred.timers.wheel().loaded() < end {
+            tokio::time::sleep(LOAD_INTERVAL).await;
+        }
+    };
+    tokio::time::timeout(LOAD_WAIT, loaded)
+        .await
+        .map_err(|_| Error::Unavailable("the timer messages are not loaded yet; retry the send".into()))?;
+    Ok(deferred
+        .timers
+        .wheel()
+        .is_left_out(Timer { due_ms, offset: record.queue_offset }, record.properties()))
+}
 
 /// Appends the record that cancels a timer message. The returned future waits for its commit.
 ///

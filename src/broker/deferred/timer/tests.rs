@@ -150,7 +150,7 @@ impl Model {
         let (claim, first_pending) = claims[due.len() - 1];
         let left_out = |timer: &Timer| {
             let properties = format!("UNIQ_KEY\u{1}{}\u{2}REAL_TOPIC\u{1}T\u{2}", timer.offset);
-            wheel.is_left_out(timer.due_ms, PropertiesRef(&properties))
+            wheel.is_left_out(*timer, PropertiesRef(&properties))
         };
         let kept: Vec<Timer> = due.iter().filter(|timer| !left_out(timer)).copied().collect();
         match self.random.u32(0..10) {
@@ -283,7 +283,7 @@ fn a_recall_holds_for_the_message_before_it_at_the_same_time() {
     ]);
     let left_out = |due_ms, topic, key| {
         let properties = format!("UNIQ_KEY\u{1}{key}\u{2}REAL_TOPIC\u{1}{topic}\u{2}");
-        wheel.is_left_out(due_ms, PropertiesRef(&properties))
+        wheel.is_left_out(Timer { due_ms, offset: QueueOffset(1) }, PropertiesRef(&properties))
     };
     for (due_ms, topic, key, expected) in [
         (1000, "T", "A", true),
@@ -307,7 +307,12 @@ fn a_copy_that_java_rolled_takes_the_place_of_what_it_was_copied_from() {
     };
     let wheel = wheel((0..3).map(|times| Entry::of(PropertiesRef(&text(times))).unwrap()).collect());
     assert_eq!(wheel.count_at(1000), 3);
-    let left_out = (0..3).map(|times| wheel.is_left_out(1000, PropertiesRef(&text(times))));
+    let left_out = (0..3).map(|times| {
+        wheel.is_left_out(
+            Timer { due_ms: 1000, offset: QueueOffset(times.into()) },
+            PropertiesRef(&text(times)),
+        )
+    });
     assert_eq!(left_out.collect::<Vec<_>>(), [true, true, false]);
 }
 

@@ -1,6 +1,6 @@
 //! Which timer messages wait, and for when: everything about timers that is neither I/O nor a clock.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
 use crate::message::{PropertiesRef, key};
 use crate::metadata::{TimerClaim, TimerProgress};
@@ -65,8 +65,8 @@ fn roll_times(properties: PropertiesRef<'_>) -> u32 {
 struct Slot {
     /// Ascending.
     offsets: VecDeque<QueueOffset>,
-    /// Keys of recalled ones.
-    recalled: BTreeSet<String>,
+    /// The offset of the last recall, by the key that it names.
+    recalled: BTreeMap<String, QueueOffset>,
     /// How often the newest copy of a message was rolled, by unique key.
     rolled: BTreeMap<String, u32>,
 }
@@ -214,7 +214,7 @@ impl Wheel {
             // A recall stands behind its message: where none waits, it comes too late.
             Entry::Recall { due_ms, key } => {
                 if let Some(slot) = self.slots.get_mut(&due_ms) {
-                    slot.recalled.insert(key);
+                    slot.recalled.insert(key, offset);
                 }
             }
             Entry::Message { .. } => {}
@@ -245,16 +245,19 @@ impl Wheel {
     /// Returns whether a waiting message is to be left out: recalled, or put in again behind this one.
     ///
     /// As in Java's wheel a recall names the unique key, with `topic+` before it under `appendTopicForTimerDeleteKey`.
-    pub(super) fn is_left_out(&self, due_ms: i64, properties: PropertiesRef<'_>) -> bool {
-        let Some(slot) = self.slots.get(&due_ms) else { return false };
+    pub(super) fn is_left_out(&self, timer: Timer, properties: PropertiesRef<'_>) -> bool {
+        let Some(slot) = self.slots.get(&timer.due_ms) else { return false };
         let Some(unique_key) = properties.get(key::UNIQ_KEY) else { return false };
         if slot.rolled.get(unique_key).is_some_and(|newest| *newest > roll_times(properties)) {
             return true;
         }
         let topic = properties.get(key::REAL_TOPIC).unwrap_or_default();
+        // A message that is sent again after its recall is a new one. Only Apache RocketMQ's copies can follow their recall.
+        let is_recalled = |key: &str| {
+            slot.recalled.get(key).is_some_and(|recall| timer.offset < *recall || roll_times(properties) > 0)
+        };
         !slot.recalled.is_empty()
-            && (slot.recalled.contains(unique_key)
-                || slot.recalled.contains(&format!("{topic}+{unique_key}")))
+            && (is_recalled(unique_key) || is_recalled(&format!("{topic}+{unique_key}")))
     }
 
     /// Returns what may be claimed when the first `count` of `due` are delivered, where `due` is what [`Wheel::due`]

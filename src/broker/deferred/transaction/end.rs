@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use super::history::behind;
 use super::records;
-use super::tracker::{BUSY_TIMEOUT, Transactions};
+use super::tracker::{BUSY_TIMEOUT, Rollback, Transactions};
 use crate::broker::context::Context;
 use crate::broker::context::requester::RecordPermission;
 use crate::broker::deferred::delay;
@@ -39,10 +39,13 @@ pub(crate) fn end(
     };
     let permit = transactions.context().replication.permit()?;
     let transactions = Arc::clone(transactions);
+    let position = PhysicalOffset(u64::try_from(header.commit_log_offset).unwrap_or(u64::MAX));
+    // Before the next request of the connection, which may send the message again.
+    let rollback = (!commit).then(|| Rollback::of(&transactions, position));
     Ok(Outcome::pending(async move {
+        let _rollback = rollback;
         let context = transactions.context();
         let until = Instant::now() + BUSY_TIMEOUT;
-        let position = PhysicalOffset(u64::try_from(header.commit_log_offset).unwrap_or(u64::MAX));
         let original = record_at(context, position).await?;
         let is_deleted = original.is_none() && position < context.store().log().min();
         let copy = match is_deleted {

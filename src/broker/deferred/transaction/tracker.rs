@@ -1,5 +1,6 @@
 //! Tracks the open transactions on the leader, and gives one request at a time access to each.
 
+use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -17,6 +18,7 @@ use crate::broker::deferred::pending;
 use crate::broker::deferred::redelivery::Batch;
 use crate::broker::deferred::state::Deferred;
 use crate::broker::error::Error;
+use crate::env::lock;
 use crate::message::Record;
 use crate::model::{Group, PhysicalOffset, QueueOffset, Term, Topic};
 use crate::replication::{self, LeaderPermit};
@@ -41,6 +43,8 @@ pub(crate) struct Transactions {
     pub(super) committing: tokio::sync::Mutex<()>,
     /// Held while a discarded transaction is committed.
     pub(super) late: Arc<tokio::sync::Mutex<()>>,
+    /// How many rollbacks are in flight, by the position of their half message.
+    rollbacks: Mutex<HashMap<PhysicalOffset, usize>>,
     changed: Notify,
     pub(super) committed: AtomicU64,
     pub(super) rolled_back: AtomicU64,
@@ -74,6 +78,25 @@ impl Drop for Taken {
     }
 }
 
+/// A rollback that has arrived, until this is dropped.
+pub(super) struct Rollback(Arc<Transactions>, PhysicalOffset);
+
+impl Rollback {
+    pub(super) fn of(transactions: &Arc<Transactions>, half: PhysicalOffset) -> Self {
+        *lock(&transactions.rollbacks).entry(half).or_default() += 1;
+        Self(Arc::clone(transactions), half)
+    }
+}
+
+impl Drop for Rollback {
+    fn drop(&mut self) {
+        let mut rollbacks = lock(&self.0.rollbacks);
+        if let Some(count) = rollbacks.remove(&self.1).filter(|count| *count > 1) {
+            rollbacks.insert(self.1, count - 1);
+        }
+    }
+}
+
 impl Transactions {
     pub(crate) fn new(deferred: Arc<Deferred>, relay: Arc<Relay>) -> Self {
         Self {
@@ -84,6 +107,7 @@ impl Transactions {
             reading: tokio::sync::Mutex::default(),
             committing: tokio::sync::Mutex::default(),
             late: Arc::default(),
+            rollbacks: Mutex::default(),
             changed: Notify::default(),
             committed: AtomicU64::default(),
             rolled_back: AtomicU64::default(),
@@ -102,6 +126,20 @@ impl Transactions {
     /// Returns how many transactions this process committed and rolled back.
     pub(crate) fn ended(&self) -> (u64, u64) {
         (self.committed.load(Ordering::Relaxed), self.rolled_back.load(Ordering::Relaxed))
+    }
+
+    /// Returns whether the transaction of a half message is open, and no rollback of it has arrived. Producers do not wait for the
+    /// response to a rollback.
+    pub(crate) async fn can_commit(&self, half: &Record<'_>) -> Result<bool, Error> {
+        if lock(&self.rollbacks).contains_key(&half.physical_offset) {
+            return Ok(false);
+        }
+        let permit = self.context().replication.permit()?;
+        tokio::time::timeout(BUSY_TIMEOUT, self.catch_up(permit)).await.map_err(|_| {
+            Error::Unavailable("the open transactions are not loaded yet; retry the send".into())
+        })??;
+        let is_open = self.with(permit, |table| table.newest_of(half.queue_offset).is_some());
+        is_open.ok_or_else(|| replication::Error::NotLeader.into())
     }
 
     /// Drops the table of an earlier term. That of the current term stays: transactions whose end is in flight would appear open.

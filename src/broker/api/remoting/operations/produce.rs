@@ -44,8 +44,15 @@ impl Operation for SendMessage {
         let identified =
             origin.attempt()?.map(|attempt| SendRequest { attempt: Some(attempt), ..self.0.clone() });
         let request = identified.as_ref().unwrap_or(&self.0);
-        let commit =
-            send::send(&broker.deferred, &broker.locks, &broker.idempotence, caller, request).await?;
+        let commit = send::send(
+            &broker.deferred,
+            &broker.transactions,
+            &broker.locks,
+            &broker.idempotence,
+            caller,
+            request,
+        )
+        .await?;
         Ok(Outcome::pending(async move { commit.await.map(|result| (result.status, result.header)) }))
     }
 
