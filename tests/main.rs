@@ -13,6 +13,7 @@ mod consumers;
 mod delivery;
 mod demo;
 mod dledger;
+mod fair_delivery;
 mod filter;
 mod fuzz;
 mod gateway;

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
+use super::delay_lanes::{Lanes, SEARCH};
 use super::pending::Kind;
 use super::redelivery::{Batch, Redelivery};
 use super::state::Deferred;
@@ -166,8 +167,9 @@ async fn run_level(
     mut stop: watch::Receiver<bool>,
 ) {
     let mut retries = Retries::default();
+    let mut lanes = Lanes::load(&deferred.context, level.number);
     loop {
-        let wait = retries.wait(deliver_due(&deferred, permit, &mut level).await, |error| {
+        let wait = retries.wait(deliver_due(&deferred, permit, &mut level, &mut lanes).await, |error| {
             tracing::warn!(level = level.number, %error, "cannot deliver delayed messages; retrying every second");
         });
         if !pause(&mut stop, wait).await {
@@ -181,12 +183,15 @@ async fn deliver_due(
     deferred: &Arc<Deferred>,
     permit: LeaderPermit,
     level: &mut Level,
+    lanes: &mut Lanes,
 ) -> Result<Duration, Error> {
     let topic = Topic::new(system_topic::SCHEDULE);
     let queue_id = QueueId(level.number - 1);
     let number = level.number;
     let done_to = |offset| MetadataCommand::CommitDelay { level: number, offset };
     let Some(queue) = deferred.context.store().queues().get(&topic, queue_id) else { return Ok(IDLE) };
+    let finished = lanes.remove_below(deferred.context.metadata.delay().get(number));
+    deferred.context.replication.change_all(permit, finished).await?;
     if queue.max_offset() <= deferred.context.metadata.delay().get(level.number) {
         return Ok(IDLE);
     }
@@ -195,13 +200,14 @@ async fn deliver_due(
         let known = deferred.context.metadata.delay().get(number);
         deferred.context.replication.commit(permit, None, done_to(known)).await?;
         level.settled = true;
+        *lanes = Lanes::load(&deferred.context, number);
     }
     let from = deferred.context.metadata.delay().get(level.number);
     let limits = ReadLimits::same(level.count_max, BATCH_BYTES);
     let reader = Arc::clone(deferred);
     let read = blocking(move || Ok(reader.context.read_own(&topic, queue_id, from, limits)?)).await?;
     let round = match read.status {
-        ReadStatus::Found => Round::of(deferred, *level, from, &read.records)?,
+        ReadStatus::Found => Round::of(deferred, *level, lanes, from, &read.records)?,
         ReadStatus::OffsetTooSmall | ReadStatus::MessageWasRemoving => {
             Round { next: read.next.max(read.min), ..Round::default() }
         }
@@ -231,7 +237,46 @@ async fn deliver_due(
             }
         }
     }
+    if wait.is_none() && queue.max_offset() > next.plus(BATCH_COUNT as u64) {
+        // After an error, the lanes are read again.
+        overtake(deferred, permit, *level, lanes, next).await.inspect_err(|_| level.settled = false)?;
+    }
     Ok(wait.unwrap_or(Duration::ZERO))
+}
+
+/// Searches one step further behind `progress`, and delivers the due messages of the topics that wait for a burst.
+async fn overtake(
+    deferred: &Arc<Deferred>,
+    permit: LeaderPermit,
+    level: Level,
+    lanes: &mut Lanes,
+    progress: QueueOffset,
+) -> Result<(), Error> {
+    let Some(from) = lanes.next_step(progress) else { return Ok(()) };
+    let (context, topic) = (Arc::clone(&deferred.context), Topic::new(system_topic::SCHEDULE));
+    let read =
+        blocking(move || Ok(context.read_own(&topic, QueueId(level.number - 1), from, SEARCH)?)).await?;
+    let (steady_ms, now_ms) = (deferred.context.steady_now_ms(), deferred.context.delivery_now_ms());
+    let is_due = |bytes: &&Bytes| {
+        Record::decode(bytes).is_ok_and(|record| due_ms(&record, level, steady_ms) <= now_ms)
+    };
+    let due = read.records.iter().take_while(is_due).count();
+    for (topic, records) in lanes.step(&read.records[..due]) {
+        let records = records.iter().filter_map(|bytes| Record::decode(bytes).ok());
+        let drafts: Result<Vec<_>, _> = records.map(|record| delivered(&deferred.context, &record)).collect();
+        // Messages that cannot be stored wait for their turn, which reports them.
+        let Ok(drafts) = drafts else {
+            lanes.advanced(topic, false);
+            continue;
+        };
+        let batch = Batch::of(drafts.into_iter().flatten(), MessageType::Delay);
+        match batch.commit(deferred, permit, lanes.advance(&topic)).await {
+            Ok(()) => lanes.advanced(topic, true),
+            Err(replication::Error::Refused(_)) => lanes.advanced(topic, false),
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Ok(())
 }
 
 /// The messages that leave a level together.
@@ -250,7 +295,13 @@ struct Round {
 
 impl Round {
     /// Delivers the records that are due, and moves those to the timer wheel that cannot stay in the level.
-    fn of(deferred: &Deferred, level: Level, from: QueueOffset, records: &[Bytes]) -> Result<Self, Error> {
+    fn of(
+        deferred: &Deferred,
+        level: Level,
+        lanes: &Lanes,
+        from: QueueOffset,
+        records: &[Bytes],
+    ) -> Result<Self, Error> {
         // While the clock is briefly behind, older messages must not appear to have an impossible delivery time.
         let (steady_ms, now_ms) = (deferred.context.steady_now_ms(), deferred.context.delivery_now_ms());
         let mut round = Self { next: from, ..Self::default() };
@@ -260,7 +311,9 @@ impl Round {
             round.next = record.queue_offset;
             let due_ms = due_ms(&record, level, steady_ms);
             let must_carry = deferred.pending.must_carry(record.physical_offset);
-            if due_ms <= now_ms {
+            if lanes.has_delivered(&record) {
+                // Only the progress moves.
+            } else if due_ms <= now_ms {
                 match delivered(&deferred.context, &record) {
                     Ok(draft) => {
                         draft.into_iter().for_each(|draft| round.batch.deliver(draft, MessageType::Delay))

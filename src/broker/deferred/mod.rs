@@ -1,6 +1,7 @@
 //! Messages that the broker stores again later: delay levels, timers and transactions.
 
 pub(crate) mod delay;
+mod delay_lanes;
 pub(crate) mod destination;
 pub(crate) mod pending;
 pub(crate) mod redelivery;

@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::schedule;
+use super::load::load;
 use super::state::ORIGIN;
 use super::task::{BATCH_BYTES, BATCH_COUNT, Task};
 use super::wheel::Timer;
+use super::{overtake, schedule};
 use crate::broker::context::{Context, blocking};
 use crate::broker::deferred::pending::{self, Kind};
 use crate::broker::deferred::redelivery::{Batch, Redelivery};
@@ -22,7 +23,45 @@ use crate::model::{QueueId, Topic, system_topic};
 use crate::replication::{self, LeaderPermit};
 use crate::store::Draft;
 
+/// The pause after a search for messages that may overtake, as a multiple of its duration. It visits every due message.
+const SEARCH_PAUSE_FACTOR: u32 = 3;
+
 impl Task {
+    /// Delivers one batch of the topics that would wait behind the next batches.
+    pub(super) async fn overtake(&mut self, permit: LeaderPermit, due_until_ms: i64) -> Result<(), Error> {
+        let (deferred, clock) = (&self.deferred, &self.deferred.context.clock);
+        let has_backlog = deferred.timers.wheel().due_with_topics(due_until_ms).nth(self.count_max).is_some();
+        if !has_backlog || self.searched.is_some_and(|(at, pause)| clock.elapsed(at) < pause) {
+            return Ok(());
+        }
+        let (owner, count_max, uncertain_until_ms) =
+            (Arc::clone(deferred), self.count_max, self.uncertain_until_ms);
+        let (items, searched) = blocking(move || {
+            let began = owner.context.clock.instant();
+            let due = overtake::select(&owner.timers.wheel(), due_until_ms, count_max);
+            let pause = owner.context.clock.elapsed(began) * SEARCH_PAUSE_FACTOR;
+            let searched = (owner.context.clock.instant(), pause);
+            Ok((items(&owner, due, uncertain_until_ms)?, searched))
+        })
+        .await?;
+        self.searched = Some(searched);
+        if items.is_empty() {
+            return Ok(());
+        }
+        let (due, drafts): (Vec<Timer>, Vec<_>) = items.into_iter().unzip();
+        let mut batch = Batch::of(drafts.into_iter().flatten(), MessageType::Delay);
+        // Last, because a power loss outside a Raft group can truncate the log.
+        batch.push(overtake::record(&deferred.context, &due)?);
+        let (claim, first_pending) = deferred.timers.wheel().nothing_new();
+        match batch.commit(deferred, permit, MetadataCommand::CommitTimers { claim, first_pending }).await {
+            Ok(()) => deferred.timers.dequeued.add(due.len()),
+            // The batch exceeds the size limit of an entry. Its messages wait for their turn.
+            Err(replication::Error::Refused(_)) => return Ok(()),
+            Err(error) => return Err(error.into()),
+        }
+        load(deferred).await
+    }
+
     /// Delivers one batch.
     pub(super) async fn deliver(
         &mut self,

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use super::adopt;
 use super::state::queue_end;
 use super::wheel::{Entry, Wheel};
+use super::{adopt, overtake};
 use crate::broker::context::{Context, blocking};
 use crate::broker::deferred::state::Deferred;
 use crate::broker::error::Error;
@@ -52,6 +52,7 @@ pub(super) async fn load(deferred: &Deferred) -> Result<(), Error> {
 
 fn load_one(wheel: &mut Wheel, bytes: &[u8]) {
     match Record::decode(bytes) {
+        Ok(record) if let Some(delivered) = overtake::listed_by(&record) => wheel.remove_all(&delivered),
         Ok(record) => match Entry::of(record.properties()) {
             Some(entry) => {
                 wheel.add(record.queue_offset, entry);

@@ -19,6 +19,8 @@
 //!   starts with one.
 //! - A recall is a later record for the same time as its message. Recalls are accepted until that time and delivery starts
 //!   `timerPrecisionMs` later, so an acknowledged recall is loaded by then.
+//! - While more than one batch is due, the messages of other topics *overtake* it (`overtake`). No claim can express that, so their
+//!   entry has a record that removes them from the wheel.
 //!
 //! The leader rolls messages that outlast retention: after half of `fileReservedTime`, or when retention wants their segment, it
 //! appends a copy that names the record that it replaces (`carry`). A starting replica reads from `first_pending`.
@@ -34,6 +36,7 @@ mod carry;
 mod deliver;
 mod export;
 mod load;
+mod overtake;
 mod recall;
 mod recall_handle;
 mod report;

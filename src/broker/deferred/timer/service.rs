@@ -30,6 +30,7 @@ pub(crate) async fn run(deferred: Arc<Deferred>, mut stop: watch::Receiver<bool>
         is_started: false,
         imported: None,
         settled: None,
+        searched: None,
         rolled: None,
         carried: None,
         retained_from: QueueOffset(0),
@@ -98,7 +99,11 @@ impl Task {
             // Copies that were in flight replace messages that may be due.
             load(&self.deferred).await?;
         }
-        let delivered = self.deliver(permit, due_until_ms).await;
+        let delivered = async {
+            self.overtake(permit, due_until_ms).await?;
+            self.deliver(permit, due_until_ms).await
+        };
+        let delivered = delivered.await;
         if delivered.is_err() {
             // The outcome of the batch may be unknown, so the next round starts with a barrier.
             self.settled = None;

@@ -1,6 +1,7 @@
 //! The state of the timer service between rounds, and its progress in the log.
 
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use super::export;
 use crate::broker::deferred::state::Deferred;
@@ -26,6 +27,8 @@ pub(super) struct Task {
     pub(super) settled: Option<Term>,
     /// The size limit of the next batch.
     pub(super) count_max: usize,
+    /// When the last search for messages that may overtake ended, and the pause before the next one.
+    pub(super) searched: Option<(Instant, Duration)>,
     pub(super) rolled: Option<Rolled>,
     /// In this term, all waiting records before this offset were carried forward.
     pub(super) carried: Option<(Term, QueueOffset)>,

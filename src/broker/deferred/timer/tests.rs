@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::overtake;
 use super::wheel::{Entry, Timer, Wheel};
 use crate::message::PropertiesRef;
 use crate::metadata::{TimerClaim, TimerProgress};
@@ -93,7 +94,7 @@ impl Model {
         };
         let due_ms = (self.now_ms + delay_ms).div_euclid(PRECISION_MS) * PRECISION_MS;
         let offset = self.queue.len() as u64;
-        self.queue.push(Entry::Message { due_ms, rolled: None, copy_of: None });
+        self.queue.push(Entry::Message { due_ms, rolled: None, copy_of: None, topic: 0 });
         self.sent.insert(offset, Sent { due_ms, ..Sent::default() });
     }
 
@@ -237,7 +238,7 @@ fn wheel(entries: Vec<Entry>) -> Wheel {
 }
 
 fn message(due_ms: i64) -> Entry {
-    Entry::Message { due_ms, rolled: None, copy_of: None }
+    Entry::Message { due_ms, rolled: None, copy_of: None, topic: 0 }
 }
 
 fn claim(due_ms: i64, offset: u64, scanned: u64) -> TimerClaim {
@@ -326,15 +327,29 @@ fn records_are_read_by_their_properties() {
         ),
         (
             "TIMER_OUT_MS\u{1}7\u{2}TIMER_ROLL_TIMES\u{1}2\u{2}UNIQ_KEY\u{1}A\u{2}",
-            Some(Entry::Message { due_ms: 7, rolled: Some((2, "A".into())), copy_of: None }),
+            Some(Entry::Message { due_ms: 7, rolled: Some((2, "A".into())), copy_of: None, topic: 0 }),
         ),
         (
             "TIMER_OUT_MS\u{1}7\u{2}TIMER_COPY_OF\u{1}4711\u{2}",
-            Some(Entry::Message { due_ms: 7, rolled: None, copy_of: Some(QueueOffset(4711)) }),
+            Some(Entry::Message { due_ms: 7, rolled: None, copy_of: Some(QueueOffset(4711)), topic: 0 }),
         ),
         ("TIMER_OUT_MS\u{1}soon\u{2}", None),
         ("UNIQ_KEY\u{1}A\u{2}", None),
     ] {
         assert_eq!(Entry::of(PropertiesRef(text)), expected, "{text:?}");
     }
+}
+
+#[test]
+fn other_topics_share_the_batch_that_overtakes_a_burst() {
+    let of =
+        |(due_ms, topic, count)| vec![Entry::Message { due_ms, rolled: None, copy_of: None, topic }; count];
+    let sent = [(1000, 1, 20), (2000, 2, 10), (1000, 2, 1), (2000, 1, 1), (2000, 3, 1), (9000, 4, 1)];
+    let mut wheel = wheel(sent.into_iter().flat_map(of).collect());
+    let offsets = |timers: &[Timer]| timers.iter().map(|timer| timer.offset.0).collect::<Vec<_>>();
+    let first = overtake::select(&wheel, 2000, 4);
+    assert_eq!(offsets(&first), [30, 20, 21, 32]);
+    wheel.remove_all(&first);
+    assert_eq!(offsets(&overtake::select(&wheel, 2000, 4)), [22, 23, 24, 25]);
+    assert_eq!((wheel.count(), offsets(&overtake::select(&wheel, 1000, 4))), (30, vec![]));
 }

@@ -1,6 +1,7 @@
 //! Which timer messages wait, and for when: everything about timers that is neither I/O nor a clock.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::hash::{DefaultHasher, Hash, Hasher};
 
 use crate::message::{PropertiesRef, key};
 use crate::metadata::{TimerClaim, TimerProgress};
@@ -31,6 +32,8 @@ pub(super) enum Entry {
         rolled: Option<(u32, String)>,
         /// The record that a copy of ours takes the place of.
         copy_of: Option<QueueOffset>,
+        /// The hash of its topic.
+        topic: u32,
     },
     /// The message with this key is not to be delivered.
     Recall {
@@ -52,8 +55,15 @@ impl Entry {
         let unique_key = properties.get(key::UNIQ_KEY).filter(|_| times > 0);
         let rolled = unique_key.map(|unique_key| (times, unique_key.to_owned()));
         let copy_of = properties.get(key::TIMER_COPY_OF).and_then(|offset| offset.parse().ok());
-        Some(Self::Message { due_ms, rolled, copy_of: copy_of.map(QueueOffset) })
+        let topic = properties.get(key::REAL_TOPIC).map_or(0, topic_hash);
+        Some(Self::Message { due_ms, rolled, copy_of: copy_of.map(QueueOffset), topic })
     }
+}
+
+fn topic_hash(topic: &str) -> u32 {
+    let mut hasher = DefaultHasher::new();
+    topic.hash(&mut hasher);
+    (hasher.finish() >> 32) as u32
 }
 
 fn roll_times(properties: PropertiesRef<'_>) -> u32 {
@@ -65,10 +75,42 @@ fn roll_times(properties: PropertiesRef<'_>) -> u32 {
 struct Slot {
     /// Ascending.
     offsets: VecDeque<QueueOffset>,
+    /// The hashes of their topics, in the same order.
+    topics: VecDeque<u32>,
     /// The offset of the last recall, by the key that it names.
     recalled: BTreeMap<String, QueueOffset>,
     /// How often the newest copy of a message was rolled, by unique key.
     rolled: BTreeMap<String, u32>,
+}
+
+impl Slot {
+    /// Returns whether the message was waiting.
+    fn remove(&mut self, offset: QueueOffset) -> bool {
+        let Ok(at) = self.offsets.binary_search(&offset) else { return false };
+        self.offsets.remove(at);
+        self.topics.remove(at);
+        true
+    }
+
+    /// Removes messages in one pass over the part behind the first of them. `gone` ascends.
+    fn remove_all(&mut self, gone: &[Timer], blocks: &mut Blocks) {
+        let Some(first) = gone.first() else { return };
+        let from = self.offsets.partition_point(|offset| *offset < first.offset);
+        let mut kept = from;
+        let mut gone = gone.iter().map(|timer| timer.offset).peekable();
+        for at in from..self.offsets.len() {
+            let offset = self.offsets[at];
+            while gone.next_if(|next| *next < offset).is_some() {}
+            if gone.peek() == Some(&offset) {
+                blocks.forget(offset);
+            } else {
+                (self.offsets[kept], self.topics[kept]) = (offset, self.topics[at]);
+                kept += 1;
+            }
+        }
+        self.offsets.truncate(kept);
+        self.topics.truncate(kept);
+    }
 }
 
 /// How many wait, by block of their queue offset.
@@ -146,12 +188,22 @@ impl Wheel {
     /// Removes a message that will never be delivered.
     pub(super) fn remove(&mut self, timer: Timer) {
         let Some(slot) = self.slots.get_mut(&timer.due_ms) else { return };
-        if let Ok(at) = slot.offsets.binary_search(&timer.offset) {
-            slot.offsets.remove(at);
+        if slot.remove(timer.offset) {
             self.blocks.forget(timer.offset);
         }
         if slot.offsets.is_empty() {
             self.slots.remove(&timer.due_ms);
+        }
+    }
+
+    /// Removes the messages that have overtaken others. `timers` ascends.
+    pub(super) fn remove_all(&mut self, timers: &[Timer]) {
+        for gone in timers.chunk_by(|a, b| a.due_ms == b.due_ms) {
+            let Some(slot) = self.slots.get_mut(&gone[0].due_ms) else { continue };
+            slot.remove_all(gone, &mut self.blocks);
+            if slot.offsets.is_empty() {
+                self.slots.remove(&gone[0].due_ms);
+            }
         }
     }
 
@@ -161,6 +213,7 @@ impl Wheel {
         self.slots.retain(|_, slot| {
             let deleted = slot.offsets.partition_point(|offset| *offset < start);
             slot.offsets.drain(..deleted).for_each(|offset| self.blocks.forget(offset));
+            slot.topics.drain(..deleted);
             lost += deleted.saturating_sub(slot.recalled.len() + slot.rolled.len()) as u64;
             !slot.offsets.is_empty()
         });
@@ -199,12 +252,13 @@ impl Wheel {
         }
         self.loaded = offset.plus(1);
         match entry {
-            Entry::Message { due_ms, rolled, copy_of } if !self.progress.is_done(due_ms, offset) => {
+            Entry::Message { due_ms, rolled, copy_of, topic } if !self.progress.is_done(due_ms, offset) => {
                 let slot = self.slots.entry(due_ms).or_default();
-                if let Some(at) = copy_of.and_then(|original| slot.offsets.binary_search(&original).ok()) {
-                    slot.offsets.remove(at).into_iter().for_each(|original| self.blocks.forget(original));
+                if let Some(original) = copy_of.filter(|original| slot.remove(*original)) {
+                    self.blocks.forget(original);
                 }
                 slot.offsets.push_back(offset);
+                slot.topics.push_back(topic);
                 if let Some((times, unique_key)) = rolled {
                     let newest = slot.rolled.entry(unique_key).or_default();
                     *newest = times.max(*newest);
@@ -228,13 +282,15 @@ impl Wheel {
 
     /// Returns up to `count_max` messages for times up to `until_ms`, those of the earliest time first.
     pub(super) fn due(&self, until_ms: i64, count_max: usize) -> Vec<Timer> {
-        let slots = self.slots.range(..=until_ms);
-        slots
-            .flat_map(|(due_ms, slot)| {
-                slot.offsets.iter().map(|offset| Timer { due_ms: *due_ms, offset: *offset })
-            })
-            .take(count_max)
-            .collect()
+        self.due_with_topics(until_ms).map(|(timer, _)| timer).take(count_max).collect()
+    }
+
+    /// Returns all messages for times up to `until_ms` in the order of delivery, each with the hash of its topic.
+    pub(super) fn due_with_topics(&self, until_ms: i64) -> impl Iterator<Item = (Timer, u32)> {
+        self.slots.range(..=until_ms).flat_map(|(due_ms, slot)| {
+            let timers = slot.offsets.iter().map(|offset| Timer { due_ms: *due_ms, offset: *offset });
+            timers.zip(slot.topics.iter().copied())
+        })
     }
 
     /// Returns whether a message for a time may have to be left out.
@@ -295,6 +351,7 @@ impl Wheel {
             {
                 self.blocks.forget(*offset);
                 slot.offsets.pop_front();
+                slot.topics.pop_front();
             }
             if slot.offsets.is_empty() {
                 emptied.push(*due_ms);
