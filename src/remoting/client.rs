@@ -253,4 +253,8 @@ impl Service for Refuse {
     }
 
     fn closed(&self, _: &Connection) {}
+
+    fn remedy_for_large_frame(&self) -> &'static str {
+        "the limit for responses is fixed; request less data, or send smaller messages"
+    }
 }

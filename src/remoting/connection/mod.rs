@@ -42,6 +42,11 @@ pub trait Service: Send + Sync + 'static {
     /// Hears that a connection is gone; called exactly once for each.
     fn closed(&self, connection: &Connection);
 
+    /// Returns the remedy that is logged when the peer sends a frame above the size limit.
+    fn remedy_for_large_frame(&self) -> &'static str {
+        "to raise a broker's limit, restart it with a larger maxMessageSize"
+    }
+
     /// Returns the remedy that is logged when a gRPC client connects to this service.
     fn remedy_for_grpc_client(&self) -> String {
         "set its endpoint to the grpcServerPort of a broker (8081 with --enable-proxy), or to a gateway's --grpc-port".into()

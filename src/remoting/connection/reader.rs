@@ -195,8 +195,8 @@ async fn read<S: Service>(reader: Reader<'_, S>, drain: impl Future<Output = ()>
             peer = %connection.peer(),
             bytes,
             max,
-            "closing a connection: a frame exceeds the size limit; to raise a broker's limit, restart it with a \
-             larger maxMessageSize"
+            "closing a connection: a frame exceeds the size limit; {}",
+            service.remedy_for_large_frame()
         );
     }
     if matches!(end, End::Drained) {
