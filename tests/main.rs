@@ -40,6 +40,7 @@ mod recreated;
 mod reference;
 mod replies;
 mod resends;
+mod retries;
 mod send;
 mod service;
 mod slaves;

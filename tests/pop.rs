@@ -378,6 +378,7 @@ async fn what_waits_in_a_retry_topic_is_told_to_tools() {
     let peer = cluster.peer();
     peer.send_texts("T", &["a"]).await;
     // As clients do that pop.
+    peer.ok(let_pop("T")).await;
     let subscriptions = &[("T", "*", 1), ("%RETRY%G", "*", 1)];
     let mut socket = cluster.socket().await;
     let (answer, _) = socket.ask(1, Consumer { subscriptions, ..Consumer::default() }.heartbeat()).await;

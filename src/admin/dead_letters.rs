@@ -1,14 +1,15 @@
 //! Lists and redelivers the dead letters of a consumer group. Returns typed results and prints nothing.
 //!
 //! A redelivery is a CONSUMER_SEND_MSG_BACK request: the broker copies the dead letter to the group's retry topic, which
-//! no other group reads. The dead letter itself stays. The copy is the only record of the redelivery, and it is found
-//! through the message index. It follows the dead letter in the CommitLog and therefore never expires first, so an
+//! no other group reads, and from there to a POP retry topic if the group pops. The dead letter itself stays.
+//! The first copy is the only record of the redelivery, and it is found through
+//! the message index. It follows the dead letter in the CommitLog and therefore never expires first, so an
 //! interrupted or repeated run needs no state of its own. A send ID covers attempts that are still in flight.
 
 use std::time::Duration;
 
 use anyhow::{Result, anyhow, bail};
-use futures_util::future::join_all;
+use futures_util::future::{join_all, try_join_all};
 use serde::Serialize;
 use tokio::time::Instant;
 
@@ -25,7 +26,7 @@ use crate::remoting::header::{
 };
 use crate::remoting::{Command, RequestCode, ResponseCode};
 
-/// The shortest delay that a send-back request can specify: 1 s by default.
+/// The shortest delay that a send-back request can specify. Current brokers redeliver a dead letter without it.
 const DELAY_LEVEL: i32 = 1;
 /// How long the copy may take to appear in the index.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
@@ -118,13 +119,20 @@ async fn list_from(
         for (message, redelivered) in batch.into_iter().zip(states) {
             letters.push(DeadLetter {
                 broker_name: brokers.broker_name.clone(),
-                origin_topic: message.property(key::RETRY_TOPIC).unwrap_or_default().to_owned(),
+                origin_topic: origin_topic(&message, group).to_owned(),
                 redelivered: redelivered?,
                 message,
             });
         }
     }
     Ok(())
+}
+
+/// Returns the topic that a group consumed a dead letter from. Apache RocketMQ records its POP retry topic instead.
+fn origin_topic<'a>(letter: &'a Stored, group: &Group) -> &'a str {
+    let named = letter.property(key::RETRY_TOPIC).unwrap_or_default();
+    let rest = named.strip_prefix(Topic::retry_of(group).as_str());
+    rest.and_then(|rest| rest.strip_prefix(['_', '+'])).unwrap_or(named)
 }
 
 /// Delivers the selected dead letters to `group` once more, except those that were redelivered before.
@@ -166,40 +174,48 @@ async fn redeliver_batch(
 ) -> Result<bool> {
     let Some(batch) = source.next(session).await? else { return Ok(false) };
     let brokers = &source.queue.brokers;
-    let mut failure = None;
-    for outcome in join_all(batch.iter().map(|letter| redeliver_one(session, brokers, group, letter))).await {
-        match outcome {
-            Ok(Outcome::Copied) => result.redelivered += 1,
-            Ok(Outcome::CopiedBefore) => result.already_redelivered += 1,
-            Ok(Outcome::Discarded) => result.discarded += 1,
-            Ok(Outcome::NotIndexed) => result.not_indexed += 1,
+    let states = try_join_all(batch.iter().map(|letter| state(session, brokers, group, letter))).await?;
+    let (mut sent, mut failure) = (Vec::new(), None);
+    // One at a time, so that the copies keep the order of the dead letters.
+    for (letter, state) in batch.iter().zip(states) {
+        match state {
+            State::Redelivered => result.already_redelivered += 1,
+            State::NotIndexed => result.not_indexed += 1,
+            State::Dead => match send_back(session, brokers, group, letter).await {
+                Ok(()) => sent.push(letter),
+                Err(error) => {
+                    failure = Some(error);
+                    break;
+                }
+            },
+        }
+    }
+    for copied in join_all(sent.into_iter().map(|letter| confirm(session, brokers, group, letter))).await {
+        match copied {
+            Ok(true) => result.redelivered += 1,
+            Ok(false) => result.discarded += 1,
             Err(error) => failure = failure.or(Some(error)),
         }
     }
     failure.map_or(Ok(true), Err)
 }
 
-enum Outcome {
-    Copied,
-    CopiedBefore,
-    Discarded,
+enum State {
+    Dead,
+    Redelivered,
     NotIndexed,
 }
 
-async fn redeliver_one(
-    session: &Session,
-    brokers: &BrokerData,
-    group: &Group,
-    letter: &Stored,
-) -> Result<Outcome> {
+async fn state(session: &Session, brokers: &BrokerData, group: &Group, letter: &Stored) -> Result<State> {
     if has_copy(session, brokers, group, letter).await? {
-        return Ok(Outcome::CopiedBefore);
+        return Ok(State::Redelivered);
     }
     // An index that lacks the dead letter would also lack its copy.
-    let topic = Topic::new(&letter.topic);
-    if by_key(session, brokers, &topic, &letter.msg_id).await?.is_empty() {
-        return Ok(Outcome::NotIndexed);
-    }
+    let indexed = by_key(session, brokers, &Topic::new(&letter.topic), &letter.msg_id).await?;
+    Ok(if indexed.is_empty() { State::NotIndexed } else { State::Dead })
+}
+
+async fn send_back(session: &Session, brokers: &BrokerData, group: &Group, letter: &Stored) -> Result<()> {
     let header = ConsumerSendMsgBackRequestHeader {
         offset: i64::try_from(letter.commit_log_offset)?,
         group: group.clone(),
@@ -213,14 +229,19 @@ async fn redeliver_one(
         .with_header(&header)
         .with_field(SEND_ID, format!("dlq{:x}", letter.commit_log_offset));
     session.ask(master(brokers)?, request).await?;
+    Ok(())
+}
+
+/// Waits for the copy of a dead letter. Returns false if the broker has stored none.
+async fn confirm(session: &Session, brokers: &BrokerData, group: &Group, letter: &Stored) -> Result<bool> {
     let deadline = Instant::now() + CONFIRM_TIMEOUT;
     while !has_copy(session, brokers, group, letter).await? {
         if Instant::now() >= deadline {
-            return Ok(Outcome::Discarded);
+            return Ok(false);
         }
         tokio::time::sleep(CONFIRM_INTERVAL).await;
     }
-    Ok(Outcome::Copied)
+    Ok(true)
 }
 
 /// Returns whether the group's retry topic has received, or is about to receive, a copy of a dead letter.

@@ -207,7 +207,8 @@ settings! {
         priority_order_asc: bool = true,
         /// Name POP retry topics `%RETRY%group+topic` instead of `%RETRY%group_topic`.
         enable_retry_topic_v2: bool = false,
-        /// Also read retry topics named `%RETRY%group_topic` when `enableRetryTopicV2` is `true`.
+        /// Also read retry topics named `%RETRY%group_topic` when `enableRetryTopicV2` is `true`. A group always reads
+        /// one in which it has an offset.
         #[serde(rename = "retrieveMessageFromPopRetryTopicV1")]
         retrieve_message_from_pop_retry_topic_v1: bool = true,
         /// Start a new POP group at offset 0 of a queue whose first message is still in memory, even if the

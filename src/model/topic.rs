@@ -145,6 +145,8 @@ pub mod system_topic {
     pub(crate) const TOMBSTONES: &str = "rmq_sys_topic.tombstones";
     /// Prefix of all further system topics.
     pub const PREFIX: &str = "rmq_sys_";
+    /// Begins the name of the topic with the checkpoints and acknowledgements of POP.
+    pub(crate) const REVIVE_PREFIX: &str = "rmq_sys_REVIVE_LOG_";
 
     /// Names that make up the system topic list of every broker.
     pub const ALL: [&str; 9] = [

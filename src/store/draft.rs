@@ -1,9 +1,10 @@
 //! Messages on their way into the log.
 
 use std::ops::Range;
+use std::sync::atomic::Ordering;
 
 use crate::message::{Message, Record, encode_record, move_record, patch_record};
-use crate::model::{PhysicalOffset, QueueId, QueueOffset, Topic};
+use crate::model::{PhysicalOffset, QueueId, QueueOffset, Topic, system_topic};
 
 use super::consume_queue::has_queue;
 use super::{Appended, Result, SendMark, Store, light};
@@ -23,8 +24,29 @@ pub struct Draft {
     light: Box<[(usize, light::Blank)]>,
     /// Set if the records were in another log and keep what they are.
     kept: Option<Vec<Kept>>,
-    /// It is accepted above `diskSpaceWarningLevelRatio`.
-    uses_reserve: bool,
+    reserve: Reserve,
+}
+
+/// How much of the disk space above `diskSpaceWarningLevelRatio` a draft may use.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Reserve {
+    None,
+    /// For retries and dead letters. A failing consumer must not use up the space that lets retention delete a segment.
+    Half,
+    All,
+}
+
+impl Reserve {
+    /// The records of consumers use the reserve, so that they drain their backlog while sends are rejected.
+    fn of(topic: &Topic) -> Self {
+        if topic.as_str().starts_with(system_topic::REVIVE_PREFIX) {
+            Self::All
+        } else if topic.is_retry() || topic.is_dlq() {
+            Self::Half
+        } else {
+            Self::None
+        }
+    }
 }
 
 /// An offset that a record keeps.
@@ -56,18 +78,16 @@ impl Draft {
 
     /// Returns a draft without records for where `message` goes.
     fn empty(message: &Message<'_>) -> Self {
+        let topic = Topic::new(message.topic);
+        let reserve = Reserve::of(&topic);
         Self {
-            to: Queue {
-                topic: Topic::new(message.topic),
-                id: QueueId(message.queue_id),
-                queued: message.sys_flag.is_queued(),
-            },
+            to: Queue { topic, id: QueueId(message.queue_id), queued: message.sys_flag.is_queued() },
             bytes: Vec::new(),
             starts: Vec::with_capacity(1),
             joined: Vec::new(),
             light: Box::default(),
             kept: None,
-            uses_reserve: false,
+            reserve,
         }
     }
 
@@ -86,7 +106,7 @@ impl Draft {
             joined: Vec::new(),
             light: Box::default(),
             kept: Some(Vec::new()),
-            uses_reserve: false,
+            reserve: Reserve::None,
         };
         draft.keep(record, bytes);
         draft
@@ -151,6 +171,9 @@ impl Draft {
         assert!(self.kept.is_none() && other.kept.is_none(), "only new messages are joined");
         let base = u32::try_from(self.bytes.len()).unwrap_or(u32::MAX);
         let records = self.starts.len();
+        if (self.reserve, other.reserve) == (Reserve::Half, Reserve::None) {
+            self.reserve = Reserve::None;
+        }
         self.joined.push((records, other.to));
         self.joined.extend(other.joined.into_iter().map(|(from, to)| (records + from, to)));
         if !other.light.is_empty() {
@@ -165,12 +188,23 @@ impl Draft {
     /// Lets the draft use the disk space above `diskSpaceWarningLevelRatio`. Only for records that allow a segment to be deleted.
     #[must_use]
     pub(crate) fn using_reserve(self) -> Self {
-        Self { uses_reserve: true, ..self }
+        Self { reserve: Reserve::All, ..self }
+    }
+
+    /// Lets a retry that waits in a system topic use the same space as one in its retry topic.
+    #[must_use]
+    pub(crate) fn using_retry_reserve(self) -> Self {
+        Self { reserve: Reserve::Half, ..self }
     }
 
     /// Rejects the draft if the disk of `store` is too full for it.
     pub(crate) fn check_room(&self, store: &Store) -> Result<()> {
-        if self.uses_reserve && !store.is_waited_for_room() { Ok(()) } else { store.check_room() }
+        let fits_reserve = match self.reserve {
+            Reserve::None => false,
+            Reserve::Half => !store.reserve_is_low.load(Ordering::Relaxed),
+            Reserve::All => true,
+        };
+        if fits_reserve && !store.is_waited_for_room() { Ok(()) } else { store.check_room() }
     }
 
     /// Returns the number of bytes that the draft adds to the log.

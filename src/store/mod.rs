@@ -55,6 +55,7 @@ pub use migration::dledger::{DledgerStore, LedgerId, LeftOut};
 pub use migration::export::{Export, Exported};
 pub(crate) use migration::restore_point::RestorePoint;
 pub use mirror::Mirror;
+pub(crate) use read::RESPONSE_BYTES_MAX;
 pub use read::{Boundary, Read, ReadLimits, ReadStatus};
 pub use recovery::{EntryOptions, Opened, OpenedEntries, QueueSeed};
 pub(crate) use recovery_progress::RecoveryProgress;
@@ -161,6 +162,8 @@ pub struct Store {
     deleting: Mutex<()>,
     /// Set while the disk is too full to take more.
     full: AtomicBool,
+    /// Set while more than half of the space above that limit is used.
+    reserve_is_low: AtomicBool,
     /// Set while there is no room for the next segment.
     lacks_segment: AtomicBool,
     /// Set while messages are refused because the next segment could not be made.

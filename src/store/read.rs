@@ -25,12 +25,15 @@ const PREFETCH_BYTES_MAX: usize = 2048;
 /// Distinct tag codes that one read outside a Raft group compares with their first record before it skips them.
 const SAMPLED_CODES_MAX: usize = 8;
 
+/// The most bytes of messages in one response, unless it has only one. Clients reject frames above 16 MiB.
+pub(crate) const RESPONSE_BYTES_MAX: u64 = 8 << 20;
+
 /// How much one read may return. At least one message is returned whatever its size.
 #[derive(Debug, Clone, Copy)]
 pub struct ReadLimits {
     /// Most messages.
     pub count_max: usize,
-    /// Most bytes.
+    /// Most bytes. A value above 8 MiB counts as 8 MiB.
     pub bytes_max: u64,
     /// Further limits for messages that are probably not in memory.
     pub cold_count_max: usize,
@@ -545,5 +548,5 @@ fn is_full(read: &Read, limits: ReadLimits, next_bytes: u64) -> bool {
     } else {
         (limits.count_max, limits.bytes_max)
     };
-    read.count >= count_max || read.bytes + next_bytes > bytes_max
+    read.count >= count_max || read.bytes + next_bytes > bytes_max.min(RESPONSE_BYTES_MAX)
 }

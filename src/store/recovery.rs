@@ -221,6 +221,7 @@ impl Store {
             checkpointing: std::sync::Mutex::new(()),
             deleting: std::sync::Mutex::new(()),
             full: AtomicBool::new(false),
+            reserve_is_low: AtomicBool::new(false),
             lacks_segment: AtomicBool::new(false),
             refuses: AtomicBool::new(false),
             waiting_for_room: AtomicUsize::new(0),

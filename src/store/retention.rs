@@ -137,6 +137,8 @@ impl Store {
         let retention = self.retention();
         let (path, used) = self.fullest()?;
         let full = used * 100.0 > retention.warning_percent as f64;
+        let reserve_is_low = used * 100.0 > (retention.warning_percent as f64).midpoint(100.0);
+        self.reserve_is_low.store(reserve_is_low, Ordering::Relaxed);
         if self.full.swap(full, Ordering::Relaxed) != full {
             let percent = (used * 100.0).round();
             if full {

@@ -147,7 +147,9 @@ async fn compressed_bodies_arrive_plain_and_corrupt_ones_become_dead_letters() {
 
 #[tokio::test]
 async fn messages_beyond_the_size_of_a_response_follow_without_using_an_attempt() {
-    let (cluster, client, peer) = start().await;
+    let (cluster, _, peer) = start().await;
+    // This SDK gets no gzip.
+    let client = Headers::of("rust").with("x-mq-language", "RUST").connect(&cluster.grpc_addr());
     peer.send(&Outgoing { body: &zlib(&vec![0; 16 << 20]), sys_flag: 0x301, ..Outgoing::default() }).await;
     peer.send_texts("T", &["next"]).await;
     for group in ["G", "Fifo"] {

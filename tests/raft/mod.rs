@@ -32,6 +32,7 @@ mod operations;
 mod pop;
 mod promote;
 mod restore;
+mod retries;
 mod settings;
 mod timers;
 mod transactions;

@@ -5,6 +5,8 @@
 use std::sync::Arc;
 
 use crate::broker::clients::idempotence::{Attempt, Claimed, Idempotence};
+use crate::broker::clients::registry::Clients;
+use crate::broker::consume::pop::{normal_topic, retry_topics};
 use crate::broker::context::limits::ensure_client_topic;
 use crate::broker::context::requester::RecordPermission;
 use crate::broker::context::{Context, tombstones};
@@ -16,21 +18,24 @@ use crate::broker::error::Error;
 use crate::broker::stats::{MessageType, Put};
 use crate::message::{OffsetMessageId, Record, key};
 use crate::model::{Group, Perm, PhysicalOffset, QueueId, Topic, TopicConfig};
+use crate::remoting::body::{ConsumeType, MessageModel};
 use crate::remoting::header::ConsumerSendMsgBackRequestHeader;
 use crate::replication;
 use crate::store::Draft;
 
 /// Retries wait at level 3 (10 s) first, then one level longer each time.
 const FIRST_RETRY_LEVEL: i32 = 3;
+
 /// Stores a copy for the retry or dead letter topic of the group.
 pub(crate) async fn send_back(
     deferred: &Arc<Deferred>,
     idempotence: &Arc<Idempotence>,
+    clients: &Clients,
     permission: &RecordPermission,
     header: ConsumerSendMsgBackRequestHeader,
     attempt: Option<Attempt>,
 ) -> Result<(), Error> {
-    match store(deferred, idempotence, permission, header, attempt).await {
+    match store(deferred, idempotence, clients, permission, header, attempt).await {
         // Clients would take the code of `Unconfirmed` for a permanent error.
         Err(Error::Replication(error @ replication::Error::Unconfirmed)) => {
             Err(Error::Unavailable(error.to_string()))
@@ -42,6 +47,7 @@ pub(crate) async fn send_back(
 async fn store(
     deferred: &Arc<Deferred>,
     idempotence: &Arc<Idempotence>,
+    clients: &Clients,
     permission: &RecordPermission,
     header: ConsumerSendMsgBackRequestHeader,
     attempt: Option<Attempt>,
@@ -55,17 +61,14 @@ async fn store(
             context.address.ip()
         )));
     }
-    let Ok(retry_queues @ 1..) = u32::try_from(group.retry_queue_nums) else {
-        return Ok(());
+    // Also for a dead letter, because tools find the brokers of a group through this topic.
+    let retry = match u32::try_from(group.retry_queue_nums) {
+        Ok(queues @ 1..) => {
+            let config = TopicConfig::new(Topic::retry_of(&header.group), queues, Perm::READ_WRITE);
+            Some((ensure_client_topic(context, config).await?, queues))
+        }
+        _ => None,
     };
-    let retry = Topic::retry_of(&header.group);
-    let retry = ensure_client_topic(context, TopicConfig::new(retry, retry_queues, Perm::READ_WRITE)).await?;
-    if !retry.perm.writable() {
-        return Err(Error::NoPermission(format!(
-            "the topic[{}] sending message is forbidden",
-            retry.topic_name
-        )));
-    }
     let missing = || Error::System(format!("look message by offset failed, {}", header.offset));
     let position = PhysicalOffset(u64::try_from(header.offset).map_err(|_| missing())?);
     let bytes = record_at(context, position).await?.ok_or_else(missing)?;
@@ -80,30 +83,84 @@ async fn store(
         }
         None => None,
     };
-    let retries_max = header.max_reconsume_times.unwrap_or(group.retry_max_times);
-    let origin = Topic::new(record.properties().get(key::RETRY_TOPIC).unwrap_or(record.topic));
-    let draft = if record.reconsume_times >= retries_max || header.delay_level < 0 {
-        stats.dead(&header.group, &origin);
-        let dlq = Topic::dlq_of(&header.group);
-        context.ensure_topic(TopicConfig::new(dlq.clone(), 1, Perm::READ_WRITE)).await?;
-        copy(context, &record, Target { topic: dlq, queue_id: QueueId(0) }, None)?
-    } else if tombstones::voids(context, &origin, &record) {
+    let dlq = Topic::dlq_of(&header.group);
+    let is_redelivery = record.topic == dlq.as_str() && is_redelivery(&header);
+    let (origin, attempts) = match record.properties().get(key::RETRY_TOPIC).filter(|_| is_redelivery) {
+        Some(named) => (normal_topic(&Topic::new(named), &header.group), record.reconsume_times),
+        None => (
+            retry_topics::origin(&record, &header.group),
+            retry_topics::attempts(&Topic::new(record.topic), &record),
+        ),
+    };
+    let mut failed = Failed { record: &record, origin: &origin, attempts: attempts.saturating_add(1) };
+    let is_dead =
+        attempts >= header.max_reconsume_times.unwrap_or(group.retry_max_times) || header.delay_level < 0;
+    let draft = match retry.filter(|_| !is_dead) {
+        // The message is a dead letter of this group already. Its consumer would receive each further copy.
+        None if is_redelivery || origin == dlq => return Ok(()),
+        None => {
+            if let Some(popped) = retry_topics::popped_attempts(context, &record, &header.group) {
+                // A receive withholds a message that has had all its attempts.
+                failed.attempts = popped.saturating_add(i32::from(popped <= group.retry_max_times));
+            }
+            stats.dead(&header.group, &origin);
+            context.ensure_topic(TopicConfig::new(dlq.clone(), 1, Perm::READ_WRITE)).await?;
+            failed.copy(context, Target { topic: dlq, queue_id: QueueId(0) }, None)?
+        }
+        Some((retry, _)) if !retry.perm.writable() => {
+            let topic = &retry.topic_name;
+            return Err(Error::NoPermission(format!("the topic[{topic}] sending message is forbidden")));
+        }
         // After an error the client would send the message to the retry topic itself.
-        return Ok(());
-    } else {
-        let level = match header.delay_level {
-            0 => FIRST_RETRY_LEVEL + record.reconsume_times,
-            level => level,
-        };
-        // The topic keeps its original queue count, even if the group's settings have changed.
-        let queue_id = QueueId(context.random.below(retry_queues.min(retry.read_queue_nums).max(1)));
-        copy(context, &record, Target { topic: retry.topic_name.clone(), queue_id }, Some(level))?
+        Some(_) if tombstones::voids(context, &origin, &record) => return Ok(()),
+        // One queue keeps the order of the dead letters. Without a delay, they count in the lag at once.
+        Some((retry, _)) if is_redelivery => {
+            check_reads_retries(clients, &header.group)?;
+            failed.copy(context, Target { topic: retry.topic_name.clone(), queue_id: QueueId(0) }, None)?
+        }
+        Some((retry, queues)) => {
+            let level = match header.delay_level {
+                0 => FIRST_RETRY_LEVEL.saturating_add(attempts),
+                level => level,
+            };
+            // The topic keeps its original queue count, even if the group's settings have changed.
+            let queue_id = QueueId(context.random.below(queues.min(retry.read_queue_nums).max(1)));
+            failed.copy(context, Target { topic: retry.topic_name.clone(), queue_id }, Some(level))?
+        }
     };
     stats.sent_back(&header.group, &origin);
     let (stored_in, put) = Put::of_broker(&draft, MessageType::Delay);
     idempotence.append(claim.as_ref(), draft).await?.committed().await?;
     stats.put(&stored_in, put);
     Ok(())
+}
+
+/// Returns whether a request for a dead letter comes from `redeliverDeadLetters`, and not from a consumer of the dead-letter
+/// topic, which names that topic and a limit.
+fn is_redelivery(header: &ConsumerSendMsgBackRequestHeader) -> bool {
+    header.max_reconsume_times == Some(i32::MAX)
+        && header.delay_level > 0
+        && header.origin_topic != Some(Topic::dlq_of(&header.group))
+}
+
+/// Rejects a redelivery to a group whose connected consumers would never receive it.
+fn check_reads_retries(clients: &Clients, group: &Group) -> Result<(), Error> {
+    let Some(consumers) = clients.consumers(group) else { return Ok(()) };
+    let kind = match (consumers.message_model, consumers.consume_type) {
+        (MessageModel::Broadcasting, _) => "broadcasting",
+        (_, ConsumeType::Actively) => "pull",
+        _ => return Ok(()),
+    };
+    let retry = Topic::retry_of(group);
+    if consumers.subscriptions.contains_key(&retry)
+        || !clients.sessions.find(|data| data.is_member_of(group)).is_empty()
+    {
+        return Ok(());
+    }
+    Err(Error::NoPermission(format!(
+        "the {kind} consumers of group {group} do not read {retry}; subscribe to it, or to {}",
+        Topic::dlq_of(group)
+    )))
 }
 
 /// Returns whether `stored` is a retry or dead-letter copy of `record` for `group`.
@@ -115,24 +172,33 @@ fn is_copy(stored: &Record<'_>, record: &Record<'_>, group: &Group) -> bool {
         && topics.iter().any(|topic| names.contains(&Some(topic.as_str())))
 }
 
-/// Returns the copy for a retry at `level`, or for the dead-letter topic.
-fn copy(context: &Context, record: &Record<'_>, target: Target, level: Option<i32>) -> Result<Draft, Error> {
-    let mut copy = Redelivery::new(record, target);
-    let properties = &mut copy.properties;
-    if properties.get(key::RETRY_TOPIC).is_none() {
-        properties.set(key::RETRY_TOPIC, record.topic);
+/// A message that a group has failed to consume.
+struct Failed<'a> {
+    record: &'a Record<'a>,
+    /// The topic that the group subscribes to.
+    origin: &'a Topic,
+    /// Includes this failure.
+    attempts: i32,
+}
+
+impl Failed<'_> {
+    /// Returns the copy for `target`, which waits at a delay level if there is one.
+    fn copy(&self, context: &Context, target: Target, level: Option<i32>) -> Result<Draft, Error> {
+        let mut copy = Redelivery::new(self.record, target);
+        let properties = &mut copy.properties;
+        properties.set(key::RETRY_TOPIC, self.origin.as_str());
+        if properties.get(key::ORIGIN_MESSAGE_ID).is_none() {
+            let id = OffsetMessageId { host: self.record.store_host, offset: self.record.physical_offset };
+            properties.set(key::ORIGIN_MESSAGE_ID, &id.to_string());
+        }
+        properties.set(key::WAIT, "false");
+        properties.remove(key::DELAY);
+        if let Some(level) = level {
+            properties.set(key::DELAY, &level.to_string());
+            delay::park_at_level(context, level, &mut copy.target, properties);
+        }
+        copy.message.store_host = context.address;
+        copy.message.reconsume_times = self.attempts;
+        copy.draft().map(Draft::using_retry_reserve)
     }
-    if properties.get(key::ORIGIN_MESSAGE_ID).is_none() {
-        let id = OffsetMessageId { host: record.store_host, offset: record.physical_offset };
-        properties.set(key::ORIGIN_MESSAGE_ID, &id.to_string());
-    }
-    properties.set(key::WAIT, "false");
-    properties.remove(key::DELAY);
-    if let Some(level) = level {
-        properties.set(key::DELAY, &level.to_string());
-        delay::park_at_level(context, level, &mut copy.target, properties);
-    }
-    copy.message.store_host = context.address;
-    copy.message.reconsume_times = record.reconsume_times.saturating_add(1);
-    copy.draft()
 }

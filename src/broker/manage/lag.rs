@@ -10,7 +10,7 @@ use super::admin::Admin;
 use crate::broker::clients::subscriptions;
 use crate::broker::cluster::follower_reads::{self, Rates};
 use crate::broker::consume::offsets::queue_id;
-use crate::broker::consume::pop::{Retry, normal_topic};
+use crate::broker::consume::pop::{Unacked, normal_topic, retry_topics};
 use crate::broker::context::{Context, blocking};
 use crate::broker::error::Error;
 use crate::model::{Group, MessageQueue, QueueId, QueueOffset, Topic, TopicConfig};
@@ -58,12 +58,12 @@ pub(crate) async fn of_group(
         follower_reads::rates(&admin.context, &admin.relay.replicas, Some(&header.consumer_group)).await;
     blocking(move || {
         let group = &header.consumer_group;
-        let mut all = ConsumeStats::default();
-        for topic in requested_topics(&admin, &header) {
+        let (mut all, unacked) = (ConsumeStats::default(), admin.pop.unacked(Some(group))?);
+        for topic in requested_topics(&admin, &header, &unacked) {
             // Include a light queue only on request, because tools look up a route for each topic in the response.
             let is_wanted = !topic.is_light() || header.topic.as_ref() == Some(&topic);
             let Some(config) = admin.context.topic(&topic).ok().filter(|_| is_wanted) else { continue };
-            let stats = consume_stats(&admin, group, &config, config.read_queue_nums, &rates);
+            let stats = consume_stats(&admin, group, &config, config.read_queue_nums, &rates, &unacked);
             all.consume_tps += stats.consume_tps;
             all.offset_table.extend(stats.offset_table);
         }
@@ -80,15 +80,18 @@ pub(crate) async fn of_all_groups(admin: Arc<Admin>, ordered_only: bool) -> Resu
             broker_addr: Some(admin.context.advertised.clone()),
             ..ConsumeStatsList::default()
         };
+        let unacked = admin.pop.unacked(None)?;
         for group in admin.context.metadata.groups().all() {
             let group = &group.group_name;
-            let topics = admin.context.metadata.offsets().topics_of(group).into_iter();
-            let stats: Vec<_> = topics
-                .filter_map(|topic| admin.context.topic(&topic).ok())
-                .filter(|config| config.order || !ordered_only)
-                .filter(|config| may_subscribe(&admin, group, &config.topic_name))
-                .map(|config| consume_stats(&admin, group, &config, config.write_queue_nums, &rates))
-                .collect();
+            let stats: Vec<_> =
+                reported_topics(&admin, group, admin.context.metadata.offsets().topics_of(group), &unacked)
+                    .into_iter()
+                    .filter_map(|topic| admin.context.topic(&topic).ok())
+                    .filter(|config| config.order || !ordered_only)
+                    .map(|config| {
+                        consume_stats(&admin, group, &config, config.write_queue_nums, &rates, &unacked)
+                    })
+                    .collect();
             for offsets in stats.iter().flat_map(|stats| stats.offset_table.values()) {
                 body.total_diff += offsets.broker_offset - offsets.consumer_offset;
                 body.total_inflight_diff += offsets.pull_offset - offsets.consumer_offset;
@@ -224,9 +227,9 @@ pub(crate) fn subscription_of(
 pub(crate) struct Lag {
     pub(crate) group: Group,
     pub(crate) topic: Topic,
-    /// Whether the figures describe the POP retry topic.
+    /// Whether the figures describe retry topics.
     pub(crate) is_retry: bool,
-    /// Uncommitted messages, including those that the group's filter excludes.
+    /// Uncommitted or unacknowledged messages, including those that the group's filter excludes.
     pub(crate) messages: u64,
     /// The age of the oldest uncommitted message.
     pub(crate) latency_ms: i64,
@@ -263,6 +266,11 @@ impl<'a> Queue<'a> {
         }
     }
 
+    /// Returns the offset from which the lag counts. POP commits an offset at delivery, so unacknowledged messages lower it.
+    fn done(&self, group: &Group, committed: QueueOffset, unacked: &Unacked) -> QueueOffset {
+        QueueOffset(committed.0.saturating_sub(unacked.of(group, self.topic, self.id)))
+    }
+
     /// Returns the store timestamp of a message, or -1 if it does not exist. Blocks on the disk.
     fn timestamp(&self, offset: QueueOffset) -> i64 {
         self.context.store().queue_timestamp(self.topic, self.id, offset).unwrap_or(-1)
@@ -271,61 +279,79 @@ impl<'a> Queue<'a> {
 
 /// Returns the lag of all online groups. Blocks on the disk.
 pub(crate) fn lags(admin: &Admin) -> Vec<Lag> {
-    let mut lags = Vec::new();
+    let context = &admin.context;
+    // The revive service logs a revive queue that it cannot read.
+    let unacked = admin.pop.unacked(None).unwrap_or_default();
+    let (mut lags, mut groups) = (Vec::new(), BTreeSet::new());
     for (group, topic) in subscriptions::all(&admin.clients) {
-        let Some(config) = admin.context.metadata.topics().get(&topic).filter(|_| !topic.is_retry()) else {
+        let Some(config) = context.metadata.topics().get(&topic).filter(|_| !topic.is_retry()) else {
             continue;
         };
-        lags.push(lag(admin, &group, &config));
-        if let Some(retry) = pop_retry_topic(admin, &group, &topic) {
-            lags.push(Lag { topic, is_retry: true, ..lag(admin, &group, &retry) });
+        lags.push(lag(admin, &group, &topic, &[config], &unacked));
+        let retries = retry_topics::of_topic(context, &topic, &group);
+        if !retries.is_empty() {
+            lags.push(lag(admin, &group, &topic, &retries, &unacked));
+        }
+        groups.insert(group);
+    }
+    for group in groups {
+        // Every remoting group has this topic, and most never use it.
+        let retry = Topic::retry_of(&group);
+        let is_used = !context.store().queues().ids(&retry).is_empty();
+        if let Some(config) = context.metadata.topics().get(&retry).filter(|_| is_used) {
+            lags.push(lag(admin, &group, &retry, &[config], &unacked));
         }
     }
     lags
 }
 
-/// Returns the POP retry topic of a group. As in Apache RocketMQ, a read-only V1 topic is used only if no other
-/// exists.
-fn pop_retry_topic(admin: &Admin, group: &Group, topic: &Topic) -> Option<Arc<TopicConfig>> {
-    let config = admin.context.config();
-    let written = Retry::written(config.enable_retry_topic_v2);
-    let read = config.retrieve_message_from_pop_retry_topic_v1.then_some(Retry::V1);
-    let mut retries = std::iter::once(written).chain(read);
-    retries.find_map(|retry| admin.context.metadata.topics().get(&retry.topic(topic, group)))
-}
-
-fn lag(admin: &Admin, group: &Group, config: &TopicConfig) -> Lag {
-    let topic = &config.topic_name;
-    let offsets = admin.context.metadata.offsets().of_topic(group, topic);
+/// Returns the total lag of a group in the topics `stored_in`, under the name of `topic`.
+fn lag(
+    admin: &Admin,
+    group: &Group,
+    topic: &Topic,
+    stored_in: &[Arc<TopicConfig>],
+    unacked: &Unacked,
+) -> Lag {
     let now_ms = admin.context.clock.now_ms();
     let mut lag = Lag {
         group: group.clone(),
         topic: topic.clone(),
-        is_retry: false,
+        is_retry: stored_in.iter().any(|config| config.topic_name.is_retry()),
         messages: 0,
         latency_ms: 0,
         inflight: 0,
         ready: 0,
         queueing_ms: 0,
     };
-    for id in 0..config.write_queue_nums {
-        let queue = Queue::new(&admin.context, topic, QueueId(id));
-        // A group without an offset starts at the end, unless its first pull specifies otherwise. It reads a retry
-        // topic from the start.
-        let first = if topic.is_retry() { queue.min } else { queue.max };
-        let committed = offsets.get(&queue.id).copied().unwrap_or(first);
-        let pulled = admin.stats.pulled(group, topic, queue.id).unwrap_or_default().max(committed);
-        let age_ms = |from: QueueOffset| match queue.timestamp(from.max(queue.min)) {
-            stored_ms if from < queue.max && stored_ms > 0 => (now_ms - stored_ms).max(0),
-            _ => 0,
-        };
-        lag.messages += queue.max.0.saturating_sub(committed.0);
-        lag.inflight += pulled.0 - committed.0;
-        lag.ready += queue.max.0.saturating_sub(pulled.0);
-        lag.latency_ms = lag.latency_ms.max(age_ms(committed));
-        lag.queueing_ms = lag.queueing_ms.max(age_ms(pulled));
+    for config in stored_in {
+        let topic = &config.topic_name;
+        let offsets = admin.context.metadata.offsets().of_topic(group, topic);
+        for id in 0..queue_count(admin, config, config.write_queue_nums) {
+            let queue = Queue::new(&admin.context, topic, QueueId(id));
+            // A group without an offset starts at the end, unless its first pull specifies otherwise. It reads a retry
+            // topic from the start.
+            let first = if topic.is_retry() { queue.min } else { queue.max };
+            let committed = offsets.get(&queue.id).copied().unwrap_or(first);
+            let pulled = admin.stats.pulled(group, topic, queue.id).unwrap_or_default().max(committed);
+            let done = queue.done(group, committed, unacked);
+            let age_ms = |from: QueueOffset| match queue.timestamp(from.max(queue.min)) {
+                stored_ms if from < queue.max && stored_ms > 0 => (now_ms - stored_ms).max(0),
+                _ => 0,
+            };
+            lag.messages += queue.max.0.saturating_sub(done.0);
+            lag.inflight += pulled.0 - done.0;
+            lag.ready += queue.max.0.saturating_sub(pulled.0);
+            lag.latency_ms = lag.latency_ms.max(age_ms(done));
+            lag.queueing_ms = lag.queueing_ms.max(age_ms(pulled));
+        }
     }
     lag
+}
+
+/// Returns how many queues to report. All queues of a retry topic are read, whatever its configuration.
+fn queue_count(admin: &Admin, config: &TopicConfig, configured: u32) -> u32 {
+    if config.topic_name.is_retry() { retry_topics::queue_count(&admin.context, config) } else { configured }
 }
 
 /// Returns the progress of a group in the first `queues` queues of a topic.
@@ -335,17 +361,18 @@ fn consume_stats(
     config: &TopicConfig,
     queues: u32,
     of_followers: &Rates,
+    unacked: &Unacked,
 ) -> ConsumeStats {
     let topic = &config.topic_name;
     let offsets = admin.context.metadata.offsets().of_topic(group, topic);
-    let offset_table = (0..queues).map(|id| {
+    let offset_table = (0..queue_count(admin, config, queues)).map(|id| {
         let queue = Queue::new(&admin.context, topic, QueueId(id));
         let committed = offsets.get(&queue.id).copied().unwrap_or_default();
         let pulled = admin.stats.pulled(group, topic, queue.id).unwrap_or_default();
         let last = committed.0.checked_sub(1).map(|last| queue.timestamp(QueueOffset(last)));
         let wrapper = OffsetWrapper {
             broker_offset: number(queue.max),
-            consumer_offset: number(committed),
+            consumer_offset: number(queue.done(group, committed, unacked)),
             last_timestamp: last.unwrap_or(0).max(0),
             pull_offset: number(pulled.max(committed)),
         };
@@ -358,9 +385,12 @@ fn consume_stats(
     }
 }
 
-/// Returns the topics to report. An explicit list is used as is; otherwise topics that an online group does not
-/// subscribe to are omitted.
-fn requested_topics(admin: &Admin, header: &GetConsumeStatsRequestHeader) -> BTreeSet<Topic> {
+/// Returns the topics to report. An explicit list is used as is.
+fn requested_topics(
+    admin: &Admin,
+    header: &GetConsumeStatsRequestHeader,
+    unacked: &Unacked,
+) -> BTreeSet<Topic> {
     let group = &header.consumer_group;
     let list = header.topic_list.as_deref().unwrap_or_default();
     let listed: BTreeSet<_> =
@@ -372,7 +402,23 @@ fn requested_topics(admin: &Admin, header: &GetConsumeStatsRequestHeader) -> BTr
         Some(topic) if !topic.as_str().trim().is_empty() => vec![topic.clone()],
         _ => admin.context.metadata.offsets().topics_of(group),
     };
-    topics.into_iter().filter(|topic| may_subscribe(admin, group, topic)).collect()
+    reported_topics(admin, group, topics, unacked)
+}
+
+/// Omits the topics that an online group does not subscribe to, and adds the retry topics in which messages are pending.
+fn reported_topics(admin: &Admin, group: &Group, topics: Vec<Topic>, unacked: &Unacked) -> BTreeSet<Topic> {
+    let context = &admin.context;
+    let is_pending = |retry: &Topic| {
+        !retry_topics::with_backlog(context, retry, group).is_empty()
+            || context.store().queues().ids(retry).into_iter().any(|id| unacked.of(group, retry, id) > 0)
+    };
+    let mut topics: BTreeSet<_> =
+        topics.into_iter().filter(|topic| may_subscribe(admin, group, topic)).collect();
+    let retries = topics.iter().flat_map(|topic| retry_topics::of_topic(context, topic, group));
+    let retries = retries.map(|retry| retry.topic_name.clone()).chain([Topic::retry_of(group)]);
+    let pending: Vec<_> = retries.filter(is_pending).collect();
+    topics.extend(pending);
+    topics
 }
 
 /// Returns whether a group is offline, has no subscriptions, or subscribes to this topic. A POP subscription

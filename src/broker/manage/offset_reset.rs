@@ -2,6 +2,7 @@
 //!
 //! Source: RocketMQ `AdminBrokerProcessor.resetOffset`, `Broker2Client.resetOffset`, `ConsumerOffsetManager`.
 
+use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,16 +28,25 @@ const PULL_WAIT: Duration = Duration::from_secs(2);
 
 /// Resets the offsets of a group. With `useServerSideResetOffset` they apply immediately, and each consumer learns its offset
 /// from its next pull. Otherwise the consumers are notified, in the encoding for `language`, and commit the offsets themselves.
+/// The offsets of a POP group exist only on the broker, so a forced reset of its topic always applies there.
 pub(crate) async fn reset(
     admin: Arc<Admin>,
     header: ResetOffsetRequestHeader,
     language: Language,
 ) -> Result<ResetOffsetBody, Error> {
-    if admin.context.config().use_server_side_reset_offset {
+    let is_popped = || header.is_force && admin.pop.is_popped(&header.group, &header.topic);
+    if admin.context.config().use_server_side_reset_offset
+        || is_popped() && !has_pull_consumers(&admin, &header)
+    {
         on_server(&admin, header).await
     } else {
         on_clients(&admin, header, language).await
     }
+}
+
+/// Returns whether a group has remoting consumers that are not in POP mode.
+fn has_pull_consumers(admin: &Admin, header: &ResetOffsetRequestHeader) -> bool {
+    admin.clients.consumers(&header.group).is_some() && !admin.pop.has_pop_mode(&header.group, &header.topic)
 }
 
 /// Copies the offsets of one group to another, for all topics if none is given. Apache RocketMQ requires a topic.
@@ -111,6 +121,8 @@ async fn on_server(admin: &Admin, header: ResetOffsetRequestHeader) -> Result<Re
     if let Some(id) = one {
         check_queue_id(&admin.context, group, &config, id)?;
     }
+    // Before the targets, so that a pop of a newer message does not make the reset look like a rewind.
+    let before = admin.context.metadata.offsets().of_topic(group, topic);
     let targets = match (one, header.offset.filter(|offset| *offset != -1)) {
         (Some(id), Some(offset)) => vec![(id, checked_offset(admin, topic, id, offset)?)],
         (Some(id), None) => offsets_of_time(admin, topic, vec![id], header.timestamp).await?,
@@ -122,12 +134,22 @@ async fn on_server(admin: &Admin, header: ResetOffsetRequestHeader) -> Result<Re
     let offsets = admin.context.metadata.offsets();
     let new = targets.iter().filter(|(id, _)| offsets.get(group, topic, *id).is_none());
     let admitted = admit_offsets(&admin.context, new.count())?;
+    let skipped = skipped_queues(&before, &targets, header.is_force);
+    let skip = admin.pop.begin_skip(group, topic, &skipped).await?;
     // Record the reset before committing it, so that a commit from an unaware consumer cannot undo it.
     targets.iter().for_each(|(id, offset)| admin.resets.put(topic, group, *id, *offset));
     let changes = targets.iter().map(|(id, offset)| put(group, topic, *id, *offset)).collect();
     admin.context.replication.change_all(permit, changes).await?;
     drop(admitted);
     targets.iter().for_each(|(id, _)| admin.holds.wake(topic, *id));
+    skip.discard_popped(permit).await?;
+    if !skipped.is_empty()
+        && (0..config.read_queue_nums).all(|id| skipped.binary_search(&QueueId(id)).is_ok())
+    {
+        skip.discard_retries(&admin.clients, permit).await?;
+    } else {
+        drop(skip);
+    }
     let pairs: Vec<_> = targets.iter().map(|(id, offset)| format!("{id}:{offset}")).collect();
     tracing::info!(
         %topic,
@@ -140,6 +162,20 @@ async fn on_server(admin: &Admin, header: ResetOffsetRequestHeader) -> Result<Re
         notify_remaining(admin, permit, &header, &targets).await;
     }
     Ok(reset_body(admin, topic, targets))
+}
+
+/// Returns the queues in which a reset skips all earlier messages, including those that await redelivery.
+///
+/// A reset that moves any offset back is a replay, and skips nothing. POP commits an offset at delivery, so a forced reset
+/// also skips in a queue whose offset stays.
+fn skipped_queues(
+    before: &BTreeMap<QueueId, QueueOffset>,
+    targets: &[(QueueId, QueueOffset)],
+    is_force: bool,
+) -> Vec<QueueId> {
+    let moves = || targets.iter().map(|(id, target)| target.cmp(before.get(id).unwrap_or(target)));
+    let skips = !moves().any(Ordering::is_lt) && (is_force || moves().any(Ordering::is_gt));
+    targets.iter().filter(|_| skips).map(|(id, _)| *id).collect()
 }
 
 /// Notifies the consumers that do not receive their new offsets by pulling. In a Raft group they may read from a

@@ -50,6 +50,10 @@ pub(super) fn spawn_tasks(broker: &Arc<Broker>, stopping: &watch::Receiver<bool>
             move |_, permit, stop| pop::run(Arc::clone(&pop), permit, stop)
         })),
         tokio::spawn(leadership::while_leading(Arc::clone(context), stopping.clone(), {
+            let (pop, clients) = (Arc::clone(&broker.pop), Arc::clone(&broker.clients));
+            move |_, permit, stop| pop::relocate::run(Arc::clone(&pop), Arc::clone(&clients), permit, stop)
+        })),
+        tokio::spawn(leadership::while_leading(Arc::clone(context), stopping.clone(), {
             let broker = Arc::clone(broker);
             move |_, _, stop| pending::hold::run(Arc::clone(&broker.deferred), popped(&broker), stop)
         })),

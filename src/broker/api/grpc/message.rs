@@ -1,7 +1,12 @@
 //! Converts a stored record to the message that a client receives. Source of the fields: RocketMQ `GrpcConverter`.
 
+use std::io::Write;
+
 use bytes::Bytes;
+use flate2::Compression;
+use flate2::write::GzEncoder;
 use md5::{Digest, Md5};
+use prost::Message as _;
 
 use super::outgoing::{BORN_HOST, CHECK_IMMUNITY, TRACE_CONTEXT, is_reserved};
 use crate::broker::consume::numbers::signed;
@@ -12,11 +17,15 @@ use crate::broker::error::Error;
 use crate::grpc::pb::{self, MessageType};
 use crate::message::{OffsetMessageId, Record, SysFlag, key};
 use crate::model::{Group, Topic};
+use crate::remoting::Language;
 
 /// The user property of a message whose body is still compressed. Its value is the reason.
 const DECOMPRESSION_ERROR: &str = "__DECOMPRESSION_ERROR";
 /// A response takes no further message once its bodies have this size.
 const RESPONSE_BYTES: usize = 16 << 20;
+/// gRPC's default limit for one message of a stream, less room for the fields of a delivery. Several SDKs keep that limit, and
+/// lose the whole response to a larger message.
+const MESSAGE_BYTES: usize = (4 << 20) - 1024;
 /// Properties that brokers add, besides the reserved ones.
 const INTERNAL: [&str; 5] =
     [key::ORIGIN_GROUP, key::TIMER_COPY_OF, CHECK_IMMUNITY, "TRANSACTION_CHECK_TIMES", "__transactionId__"];
@@ -88,7 +97,7 @@ pub(super) fn of_record(stored: &Bytes) -> Result<pb::Message, Error> {
     Ok(message)
 }
 
-/// Converts as many of the first records as fit into a response, and at least one.
+/// Converts as many of the first records as fit into a response, and at least one. A large message gets a response of its own.
 pub(super) async fn of_records(records: Vec<Bytes>) -> Result<Vec<pb::Message>, Error> {
     let is_compressed =
         |stored: &Bytes| Record::decode(stored).is_ok_and(|record| record.sys_flag.has(SysFlag::COMPRESSED));
@@ -97,15 +106,42 @@ pub(super) async fn of_records(records: Vec<Bytes>) -> Result<Vec<pb::Message>, 
         let (mut messages, mut bytes) = (Vec::with_capacity(records.len()), 0);
         for stored in &records {
             let message = of_record(stored)?;
+            let is_alone = is_large(&message);
+            if is_alone && !messages.is_empty() {
+                break;
+            }
             bytes += message.body.len();
             messages.push(message);
-            if bytes >= RESPONSE_BYTES {
+            if is_alone || bytes >= RESPONSE_BYTES {
                 break;
             }
         }
         Ok(messages)
     };
     if is_slow { blocking(convert).await } else { convert() }
+}
+
+/// Returns whether a message may exceed the limit of a client.
+pub(super) fn is_large(message: &pb::Message) -> bool {
+    message.encoded_len() > MESSAGE_BYTES
+}
+
+/// The Rust SDK ignores the encoding of a body, and the C++ SDK decodes only zlib.
+pub(super) fn decodes_gzip(language: Language) -> bool {
+    matches!(language, Language::Java | Language::Go | Language::Python | Language::Dotnet | Language::NodeJs)
+}
+
+/// Compresses the body with gzip, unless that saves nothing. Blocks on the CPU.
+pub(super) fn compressed(mut message: pb::Message) -> pb::Message {
+    let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
+    let body = encoder.write_all(&message.body).and_then(|()| encoder.finish());
+    if let Some(body) = body.ok().filter(|body| body.len() < message.body.len()) {
+        let system = message.system_properties.get_or_insert_default();
+        system.set_body_encoding(pb::Encoding::Gzip);
+        system.body_digest = Some(digest(&body));
+        message.body = body.into();
+    }
+    message
 }
 
 /// Returns whether a converted message has its stored body, because that could not be decompressed.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::BoxFuture;
 use tokio::runtime::Handle;
 
 use super::adapter::Adapter;
@@ -12,6 +12,7 @@ use super::consumer_request::Expression;
 use super::message;
 use super::receipt::Receipt;
 use crate::broker::consume::pop::{Delivery, PopStatus};
+use crate::broker::context::blocking;
 use crate::broker::error::Error;
 use crate::grpc::pb;
 use crate::remoting::header::{
@@ -130,32 +131,43 @@ impl Receive {
             })
             .await;
         }
+        if let [(message, _)] = &mut delivered[..]
+            && message::is_large(message)
+            && self.decodes_gzip()
+        {
+            let plain = std::mem::take(message);
+            *message = blocking(move || Ok(message::compressed(plain))).await?;
+        }
         Ok(Popped::Messages(delivered))
     }
 
-    /// Copies the messages at the ascending `indexes` to the dead-letter topic, and returns their receipts. A message that
-    /// cannot be copied stays, because later FIFO messages must not overtake it.
+    /// Returns whether all members of the group decode gzip.
+    fn decodes_gzip(&self) -> bool {
+        let Consumer { broker, group, .. } = &*self.consumer;
+        let members = broker.clients.sessions.find(|data| data.is_member_of(group));
+        !members.is_empty() && members.iter().all(|member| message::decodes_gzip(member.data.language))
+    }
+
+    /// Copies the messages at the ascending `indexes` to the dead-letter topic, in order, and returns their receipts. A message
+    /// that cannot be copied stays with all later ones, because they must not overtake it.
     async fn remove_dead_letters(
         &self,
         messages: &mut Vec<(pb::Message, Receipt)>,
         indexes: &[usize],
     ) -> Vec<Receipt> {
-        let (consumer, origin, mut copies) = (&self.consumer, self.consumer.origin(), Vec::new());
+        let (consumer, origin, mut removed) = (&self.consumer, self.consumer.origin(), Vec::new());
         for index in indexes {
-            copies.push(consumer.copy_to_dead_letters(&origin, &messages[*index].1));
-        }
-        let results = join_all(copies).await;
-        let mut removed = Vec::new();
-        for (index, result) in indexes.iter().zip(results).rev() {
-            match result {
-                Ok(()) => removed.push(messages.remove(*index).1),
-                Err(error) => tracing::warn!(
+            let index = index - removed.len();
+            if let Err(error) = consumer.copy_to_dead_letters(&origin, &messages[index].1).await {
+                tracing::warn!(
                     topic = %consumer.topic,
                     group = %consumer.group,
                     %error,
                     "cannot move a message to the dead-letter topic; delivering it instead"
-                ),
+                );
+                break;
             }
+            removed.push(messages.remove(index).1);
         }
         removed
     }

@@ -12,7 +12,7 @@ use crate::model::QueueOffset;
 use crate::remoting::body::LockBatchResponseBody;
 use crate::remoting::header::{
     GetEarliestMsgStoretimeResponseHeader, GetMaxOffsetRequestHeader, OffsetResponseHeader,
-    SearchOffsetRequestHeader,
+    PullMessageRequestHeader, SearchOffsetRequestHeader,
 };
 use crate::remoting::{Command, Language, ResponseCode};
 
@@ -21,7 +21,9 @@ pub(super) const OF_CONSUMER: &str = "quorateOfConsumer";
 
 pub(super) async fn pull(request: Request<'_>) -> Response {
     let misses_close = request.command.language == Language::Go;
-    request.broker.pulls.pull(&request.caller(), request.header()?, misses_close).await
+    let header: PullMessageRequestHeader = request.header()?;
+    request.broker.pop.note_pull(&header.consumer_group, &header.topic);
+    request.broker.pulls.pull(&request.caller(), header, misses_close).await
 }
 
 impl From<PullStatus> for ResponseCode {

@@ -26,7 +26,17 @@ pub(super) fn send_back(request: Request<'_>, permission: RecordPermission) -> R
     header.max_reconsume_times.take_if(|_| request.command.version < version::V3_4_9);
     let (broker, attempt) = (Arc::clone(request.broker), request.attempt()?);
     later(
-        async move { retry::send_back(&broker.deferred, &broker.idempotence, &permission, header, attempt).await },
+        async move {
+            retry::send_back(
+                &broker.deferred,
+                &broker.idempotence,
+                &broker.clients,
+                &permission,
+                header,
+                attempt,
+            )
+            .await
+        },
         success,
     )
 }

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use super::records::{CheckPoint, KEPT_TOPIC, Place, revive_topic};
+use super::records::{CheckPoint, KEPT_TOPIC, Place};
 use super::revive_queues::{Lane, look};
 use super::state::Pop;
 use crate::broker::consume::numbers::signed;
@@ -32,7 +32,7 @@ impl Pop {
     /// Returns the oldest position that an open check point depends on. Blocks on the disk.
     pub(crate) fn first_needed(&self) -> Result<Option<PhysicalOffset>, Error> {
         let context = &self.context;
-        let topic = revive_topic(&context.config().broker_cluster_name);
+        let topic = self.lanes.topic(context);
         let queues = context.metadata.topics().get(&topic).map_or(0, |config| config.read_queue_nums);
         let mut positions = Vec::new();
         for id in (0..queues).map(QueueId) {
@@ -77,7 +77,7 @@ pub(super) async fn carry_forward(
     }
     let config = deferred.context.config();
     let place = Place {
-        topic: &revive_topic(&config.broker_cluster_name),
+        topic: &lane.topic(&deferred.context),
         queue_id: lane.id,
         broker_name: &config.broker_name,
         host: deferred.context.address,
@@ -102,9 +102,8 @@ pub(super) async fn carry_forward(
 
 /// Returns open check points that are about to be deleted, or whose messages are.
 async fn endangered(deferred: &Arc<Deferred>, lane: &Arc<Lane>) -> Result<Vec<CheckPoint>, Error> {
-    let (reader, revive_id) = (Arc::clone(deferred), lane.id);
+    let (reader, revive, revive_id) = (Arc::clone(deferred), lane.topic(&deferred.context), lane.id);
     look(&deferred.context, lane, move |book| {
-        let revive = revive_topic(&reader.context.config().broker_cluster_name);
         let queues = reader.context.store().queues();
         book.to_carry(BATCH, (&revive, revive_id), queues, |topic, queue_id, offset| {
             // The hold reports a queue entry that cannot be read.

@@ -185,8 +185,8 @@ impl Book {
     }
 
     /// Returns each open checkpoint with the number of its unacknowledged messages.
-    pub(super) fn unacked_counts(&self) -> impl Iterator<Item = (&Identity, usize)> {
-        self.open.iter().map(|(identity, open)| (identity, open.unacked().count()))
+    pub(super) fn open_points(&self) -> impl Iterator<Item = (&CheckPoint, usize)> {
+        self.open.values().map(|open| (&open.point, open.unacked().count()))
     }
 
     /// Returns when the next check point is due.

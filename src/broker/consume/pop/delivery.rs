@@ -31,7 +31,9 @@ impl PopResult {
             let stored_in = if is_named { Retry::of(topic) } else { Retry::of(&Topic::new(record.topic)) };
             // A retry message that was rewritten to its origin topic carries its handle.
             let carried = record.properties().get(key::POP_CK).and_then(|text| Handle::parse(text).ok());
-            let handle = match carried.filter(|handle| handle.pop_time == header.pop_time) {
+            let carried = carried.filter(|handle| handle.pop_time == header.pop_time);
+            let is_rewritten = carried.is_some();
+            let handle = match carried {
                 Some(handle) => handle,
                 None => Handle {
                     start: lookup(&header.start_offset_info, stored_in, |name| name.parse() == Ok(queue_id))
@@ -50,7 +52,10 @@ impl PopResult {
                 numbers.is_some_and(|(queue, at)| queue.parse() == Ok(queue_id) && at.parse() == Ok(offset))
             };
             let counted = lookup::<i32>(&header.order_count_info, stored_in, is_message);
-            let reconsume_times = counted.filter(|count| *count > 0).unwrap_or(record.reconsume_times);
+            let reconsume_times = match counted.filter(|count| *count > 0 && !is_rewritten) {
+                Some(count) if is_named => count,
+                count => record.reconsume_times.saturating_add(count.unwrap_or(0)),
+            };
             let position = signed(record.physical_offset.0);
             Ok(Delivery { record: bytes, handle, position, reconsume_times })
         };

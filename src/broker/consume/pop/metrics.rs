@@ -1,10 +1,12 @@
-//! Prometheus metrics of POP consumption.
+//! The figures of POP consumption, for Prometheus and for the consumer lag.
 
 use std::collections::BTreeMap;
 
 use super::receipt::normal_topic;
 use super::state::Pop;
+use crate::broker::error::Error;
 use crate::metrics::{Labels, Metric, Page};
+use crate::model::{Group, QueueId, Topic};
 
 const HELD: Metric = Metric::gauge("rocketmq_pop_held_requests", "POP requests that wait for a message");
 const UNACKED: Metric = Metric::gauge(
@@ -18,7 +20,37 @@ const REVIVE_LATENCY: Metric = Metric::gauge(
     "Time by which the oldest redelivery of a revive queue is overdue",
 );
 
+/// The number of unacknowledged messages below the offset of a group in a queue. Ordered POP has none.
+#[derive(Debug, Default)]
+pub(crate) struct Unacked(BTreeMap<(Group, Topic, QueueId), u64>);
+
+impl Unacked {
+    pub(crate) fn of(&self, group: &Group, topic: &Topic, queue_id: QueueId) -> u64 {
+        self.0.get(&(group.clone(), topic.clone(), queue_id)).copied().unwrap_or(0)
+    }
+}
+
 impl Pop {
+    /// Counts the messages that will be redelivered unless they are acknowledged. Only a leader knows them. Blocks on the disk.
+    pub(crate) fn unacked(&self, only: Option<&Group>) -> Result<Unacked, Error> {
+        let (context, mut unacked) = (&self.context, Unacked::default());
+        if !context.leads() {
+            return Ok(unacked);
+        }
+        let revive = context.metadata.topics().get(&self.lanes.topic(context));
+        for id in (0..revive.map_or(0, |revive| revive.read_queue_nums)).map(QueueId) {
+            self.lanes.get(id).look(context, |book| {
+                for (point, count) in book.open_points() {
+                    if only.is_none_or(|group| *group == point.group) && !point.is_void(context) {
+                        let key = (point.group.clone(), point.topic.clone(), QueueId(point.queue_id));
+                        *unacked.0.entry(key).or_default() += count as u64;
+                    }
+                }
+            })?;
+        }
+        Ok(unacked)
+    }
+
     /// Adds the gauges. Only a master or leader tracks checkpoints; they are up to `reviveInterval` old. May block.
     pub(crate) fn collect(&self, labels: &Labels, page: &mut Page) {
         page.sample(&HELD, labels, self.holds.count() + self.notifications.count());
@@ -32,8 +64,8 @@ impl Pop {
             page.sample(&REVIVE_LAG, &labels, book.next().0.saturating_sub(book.progress().0));
             let overdue_ms = book.next_due().map_or(0, |due_ms| now_ms.saturating_sub(due_ms).max(0));
             page.sample(&REVIVE_LATENCY, &labels, overdue_ms);
-            for (identity, count) in book.unacked_counts() {
-                let key = (identity.group.clone(), normal_topic(&identity.topic, &identity.group));
+            for (point, count) in book.open_points() {
+                let key = (point.group.clone(), normal_topic(&point.topic, &point.group));
                 *unacked.entry(key).or_insert(0) += count;
             }
         });

@@ -14,6 +14,7 @@
 //!    (`revive_queues.rs`), and locks a queue while the group's new offset is in flight (`queue_locks.rs`). Both last until
 //!    the outcome is known, even if the client stops waiting (`in_flight.rs`).
 //! 6. Ordered POP (`order.rs`) has no checkpoints. The messages that a group holds are replicated metadata.
+//! 7. Every pop reads the retry topics of its group (`retry_topics.rs`), whatever the settings have become.
 //!
 //! Under any leader, exactly the unacknowledged messages are therefore redelivered. Outside a Raft group, offsets are saved
 //! every few seconds, so a crash causes duplicates, as in RocketMQ.
@@ -39,21 +40,26 @@ mod order;
 mod peek;
 mod queue_locks;
 mod read;
+mod readers;
 mod receipt;
 mod records;
+pub(crate) mod relocate;
 mod renew;
 mod response;
+pub(crate) mod retry_topics;
 mod revive;
 mod revive_queues;
 mod scan;
 mod serve;
+mod skip;
 mod state;
 mod take;
 mod validation;
 
 pub(crate) use delivery::Delivery;
 pub(crate) use long_polling::PopHolds;
-pub(crate) use receipt::{Handle, Retry, normal_topic};
+pub(crate) use metrics::Unacked;
+pub(crate) use receipt::{Handle, normal_topic};
 pub(crate) use response::{PopResult, PopStatus};
 pub(crate) use revive::run;
 pub(crate) use state::Pop;

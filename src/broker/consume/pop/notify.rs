@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::long_polling::Limits;
 use super::queue_locks::Key;
-use super::receipt::Retry;
+use super::retry_topics;
 use super::state::Pop;
 use super::validation::poll_deadline;
 use crate::broker::caller::Caller;
@@ -85,6 +85,7 @@ impl Pop {
 
     async fn notify(&self, request: &Request) -> Result<NotificationResponseHeader, Error> {
         let response = |has_msg, polling_full| NotificationResponseHeader { has_msg, polling_full };
+        let _popping = self.readers.pop(&request.group, &request.topic.topic_name, &self.context.clock);
         let mut hold = None;
         let mut waited = false;
         loop {
@@ -130,21 +131,9 @@ impl Pop {
                 return Ok(soonest);
             }
         }
-        if request.order {
-            // An ordered pop does not read the retry topic.
-            return Ok(soonest);
-        }
-        let config = self.context.config();
-        let written = Retry::written(config.enable_retry_topic_v2);
-        let from_v1 = written == Retry::V2 && config.retrieve_message_from_pop_retry_topic_v1;
-        for retry in std::iter::once(written).chain(from_v1.then_some(Retry::V1)) {
-            let retry = retry.topic(&topic.topic_name, group);
-            let queues = self.context.metadata.topics().get(&retry).map_or(0, |retry| retry.read_queue_nums);
-            for id in 0..queues {
-                let scanned = self.scan_queue(request, &retry, QueueId(id), &Filter::All).await?;
-                if scanned == Scanned::Message {
-                    return Ok(Scanned::Message);
-                }
+        for retry in retry_topics::of_topic(&self.context, &topic.topic_name, group) {
+            for id in (0..retry_topics::queue_count(&self.context, &retry)).map(QueueId) {
+                soonest = soonest.min(self.scan_queue(request, &retry.topic_name, id, &Filter::All).await?);
             }
         }
         Ok(soonest)
@@ -159,7 +148,7 @@ impl Pop {
     ) -> Result<Scanned, Error> {
         let key = Key { topic: topic.clone(), group: request.group.clone(), queue_id };
         if request.order {
-            let held = self.context.metadata.orders().get(&key.group, &request.topic.topic_name, queue_id);
+            let held = self.context.metadata.orders().get(&key.group, topic, queue_id);
             let by = (request.attempt_id.as_deref(), 0);
             let closed_until = |held| self.popped_ahead.closed_until(&key, &held, by, &self.context.clock);
             if let Some(until_ms) = held.and_then(closed_until) {

@@ -47,16 +47,22 @@ pub(super) fn popped(
     };
     if let Some(before) = before {
         let same_attempt = before.attempt_id.is_some() && before.attempt_id == info.attempt_id;
-        let again = all(before).filter(|offset| offsets.contains(offset));
         info.consumed_count = if same_attempt {
-            before.consumed_count.clone()
+            let counts = before.consumed_count.iter().filter(|(_, count)| **count >= 0);
+            counts.map(|(offset, count)| (*offset, *count)).collect()
         } else {
-            again
-                .map(|offset| (offset, before.consumed_count.get(&offset).map_or(1, |count| count + 1)))
-                .collect()
+            // A consumer that keeps the order stops at its first failure, so it has not tried the later messages.
+            let failed = unacked(before).find(|offset| offsets.contains(offset));
+            let count = |offset| (offset, before.consumed_count.get(&offset).map_or(1, |count| count + 1));
+            failed.map(count).into_iter().collect()
         };
     }
     info
+}
+
+/// Returns how often a held message has failed, or `None` if it has no count.
+pub(super) fn attempts(info: &OrderInfo, offset: i64) -> Option<i32> {
+    info.consumed_count.get(&offset).map(|count| (*count).max(0))
 }
 
 /// Adds how often the messages were popped before.

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use super::queue_locks::Key;
-use super::receipt::Retry;
 use super::response::{PopResult, PopStatus};
+use super::retry_topics;
 use super::state::Pop;
 use crate::broker::caller::Caller;
 use crate::broker::consume::numbers::{signed, unsigned};
@@ -12,6 +12,7 @@ use crate::broker::error::Error;
 use crate::filter::Filter;
 use crate::model::{QueueId, QueueOffset};
 use crate::remoting::header::{PeekMessageRequestHeader, PopMessageResponseHeader};
+use crate::store::RESPONSE_BYTES_MAX;
 
 impl Pop {
     /// Returns the messages that could be popped, without delivering them.
@@ -26,13 +27,10 @@ impl Pop {
         let count_max = usize::try_from(header.max_msg_nums).unwrap_or(0);
         let own = u32::try_from(header.queue_id).ok().map(QueueId);
         Ok(async move {
-            let config = pop.context.config();
             let random = pop.context.random.below(100);
-            let retry =
-                Retry::written(config.enable_retry_topic_v2).topic(&topic.topic_name, &group.group_name);
-            let retry = pop.context.metadata.topics().get(&retry);
+            let retry = retry_topics::of_topic(&pop.context, &topic.topic_name, &group.group_name);
             let of_retry = retry.iter().flat_map(|retry| {
-                let queues = retry.read_queue_nums;
+                let queues = retry_topics::queue_count(&pop.context, retry);
                 (0..queues).map(move |id| (retry.topic_name.clone(), QueueId((id + random) % queues)))
             });
             let of_topic = (0..topic.read_queue_nums).filter(|id| own.is_none_or(|own| own.0 == *id));
@@ -42,18 +40,21 @@ impl Pop {
                 true => of_retry.chain(of_topic).collect(),
                 false => of_topic.chain(of_retry).collect(),
             };
-            let (mut bodies, mut rest) = (Vec::new(), 0);
+            let (mut bodies, mut bytes, mut rest) = (Vec::new(), 0, 0);
             for (topic, queue_id) in queues {
                 let key = Key { topic, group: group.group_name.clone(), queue_id };
                 let (min, max) = pop.bounds(&key.topic, queue_id);
                 let offset = pop.offset(&key).unwrap_or(QueueOffset(unsigned(min)));
                 rest += (max - signed(offset.0)).max(0);
-                if bodies.len() >= count_max {
+                if bodies.len() >= count_max || bytes >= RESPONSE_BYTES_MAX {
                     continue;
                 }
                 let offset = QueueOffset(offset.0.clamp(unsigned(min), unsigned(max)));
                 let read = pop.read_at(&key, offset, count_max - bodies.len(), &Filter::All).await?;
-                bodies.extend(read.records);
+                bytes += read.bytes;
+                if bodies.is_empty() || bytes <= RESPONSE_BYTES_MAX {
+                    bodies.extend(read.records);
+                }
             }
             let status = if bodies.is_empty() { PopStatus::NoNewMessage } else { PopStatus::Found };
             Ok(PopResult::new(

@@ -11,6 +11,7 @@ use crate::broker::consume::numbers::unsigned;
 use crate::broker::context::Context;
 use crate::broker::context::tombstones::{self, Tombstone};
 use crate::message::{Message, Properties, Record, SysFlag, key};
+use crate::model::system_topic::REVIVE_PREFIX;
 use crate::model::{Group, QueueId, QueueOffset, Topic};
 use crate::remoting::json;
 use crate::store::{self, Draft};
@@ -27,8 +28,9 @@ const CHECK_POINT: &str = "ck";
 const ACK: &str = "ack";
 const BATCH_ACK: &str = "bAck";
 
+/// Returns the name of a new revive topic.
 pub(super) fn revive_topic(cluster: &str) -> Topic {
-    Topic::from(format!("rmq_sys_REVIVE_LOG_{cluster}"))
+    Topic::from(format!("{REVIVE_PREFIX}{cluster}"))
 }
 
 /// Identifies a pop. Two pops of a queue by a group differ in `start` or `pop_time`.

@@ -11,9 +11,9 @@ use tokio::task::JoinSet;
 
 use super::carry::carry_forward;
 use super::in_flight::Guarded;
-use super::queue_locks::Key;
-use super::receipt::{Retry, normal_topic};
+use super::receipt::normal_topic;
 use super::records::{CheckPoint, Identity, Place};
+use super::retry_topics;
 use super::revive_queues::{Kind, Lane, Running, look};
 use super::state::Pop;
 use crate::broker::consume::numbers::unsigned;
@@ -230,10 +230,10 @@ impl Reviving {
         }
         let retry = match topic.is_retry() {
             true => topic.clone(),
-            false => Retry::written(config.enable_retry_topic_v2).topic(topic, group),
+            false => retry_topics::written(context, topic, group),
         };
         context.ensure_topic(TopicConfig::new(retry.clone(), 1, Perm::READ_WRITE)).await?;
-        self.begin_offset(&retry, group).await?;
+        self.pop.begin_offset(self.permit, &retry, group).await?;
         let found = messages(&self.pop.deferred, point, unacked).await?;
         let close = |copies: Option<Draft>, closed: &[i64]| -> Result<Batch, Error> {
             let mut batch = Batch::of(copies, MessageType::Normal);
@@ -254,27 +254,6 @@ impl Reviving {
         }
         parts.push(close(copies, &closed)?);
         Ok(parts)
-    }
-
-    /// Commits the first offset of a group in its retry topic, because tools show only queues with an offset.
-    ///
-    /// Source: RocketMQ `PopReviveService.initPopRetryOffset`.
-    async fn begin_offset(&self, retry: &Topic, group: &Group) -> Result<(), Error> {
-        let (context, pop, queue_id) = (&self.pop.context, &self.pop, QueueId(0));
-        let key = Key { topic: retry.clone(), group: group.clone(), queue_id };
-        if pop.offset(&key).is_some() {
-            return Ok(());
-        }
-        // The lock keeps a pop from committing an offset meanwhile. A pop that holds it for long is about to commit one.
-        let Some(locked) = pop.locks.lock(&key, &normal_topic(retry, group)).await else { return Ok(()) };
-        if pop.offset(&key).is_none() {
-            let Key { topic, group, queue_id } = key;
-            let offset = QueueOffset(unsigned(pop.bounds(&topic, queue_id).0));
-            let command = MetadataCommand::CommitOffset { group, topic, queue_id, offset };
-            let pending = context.replication.change(self.permit, command)?;
-            Guarded::new(context, self.permit, locked, pending.committed()).committed().await?;
-        }
-        Ok(())
     }
 
     /// Appends old checkpoints again, so that a new leader has less to read.
@@ -348,11 +327,12 @@ async fn messages(
 fn copy(context: &Context, retry: &Topic, point: &CheckPoint, bytes: &[u8]) -> Result<Option<Draft>, Error> {
     let record = Record::decode(bytes).map_err(|error| Error::System(error.to_string()))?;
     let Some(mut copy) = Redelivery::to_destination(context, &record, Some(retry)) else { return Ok(None) };
-    if record.reconsume_times == 0 || copy.properties.get(key::FIRST_POP_TIME).is_none() {
+    let attempts = retry_topics::attempts(&point.topic, &record);
+    if attempts == 0 || copy.properties.get(key::FIRST_POP_TIME).is_none() {
         copy.properties.set(key::FIRST_POP_TIME, &point.pop_time.to_string());
     }
     copy.properties.set(key::ORIGIN_GROUP, point.group.as_str());
     (copy.message.born_host, copy.message.store_host) = (context.address, context.address);
-    copy.message.reconsume_times = record.reconsume_times.saturating_add(i32::from(!point.suspend));
+    copy.message.reconsume_times = attempts.saturating_add(i32::from(!point.suspend));
     copy.draft_or_original(&[]).map(Some)
 }

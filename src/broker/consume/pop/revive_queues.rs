@@ -12,7 +12,9 @@ use crate::broker::error::Error;
 use crate::env::lock;
 use crate::message::Record;
 use crate::metadata::REVIVE_GROUP;
+use crate::model::system_topic::REVIVE_PREFIX;
 use crate::model::{Group, QueueId, QueueOffset, Term, Topic};
+use crate::replication::LeaderPermit;
 use crate::store::{ReadLimits, ReadStatus};
 
 /// Records of one read.
@@ -22,11 +24,43 @@ const TURN: usize = 512;
 #[derive(Debug)]
 pub(super) struct Lane {
     pub(super) id: QueueId,
+    name: Arc<Name>,
     book: Mutex<Option<Book>>,
     underway: Mutex<Underway>,
     /// Held for reading while something is on its way that closes messages; for writing while a check point is put
     /// again, which has to carry along all that is acknowledged before it.
     pub(super) gate: RwLock<()>,
+}
+
+/// The name of the revive topic, and the leadership in which it was determined.
+#[derive(Debug, Default)]
+struct Name(Mutex<Option<(LeaderPermit, Topic)>>);
+
+impl Name {
+    /// The topic with the newest record keeps its role, so that its checkpoints survive a change of `brokerClusterName`.
+    fn get(&self, context: &Context) -> Topic {
+        let (permit, mut known) = (context.replication.permit().ok(), lock(&self.0));
+        if let Some((_, topic)) = known.as_ref().filter(|(since, _)| Some(*since) == permit) {
+            return topic.clone();
+        }
+        let queues = context.store().queues();
+        let newest = |topic: &Topic| {
+            let positions = queues.ids(topic).into_iter().filter_map(|id| {
+                let queue = queues.get(topic, id)?;
+                let last = QueueOffset(queue.max_offset().0.checked_sub(1)?);
+                Some(queue.entry(last).ok()??.position)
+            });
+            positions.max()
+        };
+        let mut used = queues.topics();
+        used.retain(|topic| topic.as_str().starts_with(REVIVE_PREFIX));
+        if used.len() > 1 {
+            used.sort_by_cached_key(newest);
+        }
+        let topic = used.pop().unwrap_or_else(|| revive_topic(&context.config().broker_cluster_name));
+        *known = permit.map(|permit| (permit, topic.clone()));
+        topic
+    }
 }
 
 /// What is done to the messages of open check points, until it is known how it ended.
@@ -68,8 +102,13 @@ pub(super) struct Running {
 }
 
 impl Lane {
-    fn new(id: QueueId) -> Self {
-        Self { id, book: Mutex::default(), underway: Mutex::default(), gate: RwLock::default() }
+    fn new(id: QueueId, name: Arc<Name>) -> Self {
+        Self { id, name, book: Mutex::default(), underway: Mutex::default(), gate: RwLock::default() }
+    }
+
+    /// Returns the revive topic.
+    pub(super) fn topic(&self, context: &Context) -> Topic {
+        self.name.get(context)
     }
 
     /// Begins something; `None` if it has to wait for what is on its way.
@@ -107,7 +146,7 @@ impl Lane {
 
     /// Reads the queue to its end, and looks into its book. May block on the disk.
     pub(super) fn look<T>(&self, context: &Context, look: impl FnOnce(&Book) -> T) -> Result<T, Error> {
-        let topic = revive_topic(&context.config().broker_cluster_name);
+        let topic = self.topic(context);
         let mut book = lock(&self.book);
         let book = book.get_or_insert_with(|| Book::new(progress(context, &topic, self.id)));
         read_on(context, &topic, self.id, book)?;
@@ -129,16 +168,25 @@ impl Drop for Running {
 
 /// All queues of the revive topic.
 #[derive(Debug, Default)]
-pub(super) struct Lanes(Mutex<HashMap<QueueId, Arc<Lane>>>);
+pub(super) struct Lanes {
+    all: Mutex<HashMap<QueueId, Arc<Lane>>>,
+    name: Arc<Name>,
+}
 
 impl Lanes {
     pub(super) fn get(&self, id: QueueId) -> Arc<Lane> {
-        Arc::clone(lock(&self.0).entry(id).or_insert_with(|| Arc::new(Lane::new(id))))
+        let new = || Arc::new(Lane::new(id, Arc::clone(&self.name)));
+        Arc::clone(lock(&self.all).entry(id).or_insert_with(new))
+    }
+
+    /// Returns the revive topic.
+    pub(super) fn topic(&self, context: &Context) -> Topic {
+        self.name.get(context)
     }
 
     /// Visits the books that exist, without reading their queues. Waits for a read in progress.
     pub(super) fn for_each_book(&self, mut visit: impl FnMut(QueueId, &Book)) {
-        let lanes: Vec<Arc<Lane>> = lock(&self.0).values().cloned().collect();
+        let lanes: Vec<Arc<Lane>> = lock(&self.all).values().cloned().collect();
         for lane in lanes {
             if let Some(book) = &*lock(&lane.book) {
                 visit(lane.id, book);
@@ -150,7 +198,7 @@ impl Lanes {
     ///
     /// Does not wait: who reads a long queue has its book for as long.
     pub(super) fn forget_books(&self) {
-        let lanes: Vec<Arc<Lane>> = lock(&self.0).values().cloned().collect();
+        let lanes: Vec<Arc<Lane>> = lock(&self.all).values().cloned().collect();
         tokio::task::spawn_blocking(move || {
             for lane in lanes {
                 *lock(&lane.book) = None;

@@ -8,13 +8,16 @@ use bytes::Bytes;
 use super::read::offsets_of;
 use super::receipt::{Handle, Infos, Retry};
 use super::state::Pop;
-use super::take::{Scan, Step, Taken};
+use super::take::{Room, Scan, Step, Taken};
 use super::validation::PopRequest;
+use super::{order, retry_topics};
 use crate::broker::consume::numbers::signed;
 use crate::broker::error::Error;
 use crate::broker::stats::Got;
 use crate::message::{EncodeError, Message, Properties, Record, encode_record, key, patch_record};
-use crate::model::{QueueId, Topic, TopicConfig};
+use crate::metadata::OrderInfo;
+use crate::model::{QueueId, Topic};
+use crate::store::RESPONSE_BYTES_MAX;
 
 /// The result of one scan of the queues.
 #[derive(Debug, Default)]
@@ -49,8 +52,10 @@ impl Pop {
         let mut popped = Popped::default();
         let mut taken: Vec<Taken> = Vec::new();
         let mut failed = None;
+        let mut is_full = false;
         for (topic, queue_id) in self.queues(request) {
-            let room = request.count_max - taken.iter().map(|taken| taken.read.records.len()).sum::<usize>();
+            let room = room(request, &taken, &topic);
+            let room = Room { count: if is_full { 0 } else { room.count }, ..room };
             let left_for = request.queue_id.filter(|_| topic == request.topic.topic_name);
             let rest = match self.take(request, &scan, topic, queue_id, room).await {
                 Ok(Step::Taken(one)) => {
@@ -59,6 +64,10 @@ impl Pop {
                     rest
                 }
                 Ok(Step::Nothing { rest }) => rest,
+                Ok(Step::TooLarge { rest }) => {
+                    is_full = true;
+                    rest
+                }
                 Ok(Step::Skipped { rest }) => {
                     popped.has_more = true;
                     rest
@@ -89,25 +98,24 @@ impl Pop {
         }
     }
 
-    /// Returns the queues in scan order. The retry topic comes first with a configured probability.
+    /// Returns the queues in scan order. The retry topics come first with a configured probability, and always for
+    /// ordered POP, because their messages are the older ones.
     fn queues(&self, request: &PopRequest) -> Vec<(Topic, QueueId)> {
         let config = self.context.config();
         let random = self.context.random.below(100);
         let by_priority = random < request.by_priority;
-        let retry_first = random
-            < if by_priority {
-                config.pop_from_retry_probability_for_priority
-            } else {
-                config.pop_from_retry_probability
-            };
-        let written = Retry::written(config.enable_retry_topic_v2);
-        let from_v1 = written == Retry::V2 && config.retrieve_message_from_pop_retry_topic_v1;
-        // A response draws from only one retry topic, because its offset fields cannot tell the two apart.
-        let retry = if from_v1 && random.is_multiple_of(2) { Retry::V1 } else { written };
-        let retry = retry.topic(&request.topic.topic_name, &request.group);
-        let retry = self.context.metadata.topics().get(&retry).filter(|_| !request.order);
-        let all = |topic: &TopicConfig| {
-            let (name, queues) = (topic.topic_name.clone(), topic.read_queue_nums);
+        let retry_first = request.order
+            || random
+                < if by_priority {
+                    config.pop_from_retry_probability_for_priority
+                } else {
+                    config.pop_from_retry_probability
+                };
+        let mut retries = retry_topics::of_topic(&self.context, &request.topic.topic_name, &request.group);
+        if random.is_multiple_of(2) {
+            retries.reverse();
+        }
+        let all = |name: &Topic, queues: u32| {
             let ascending = config.priority_order_asc;
             let queue = move |number: u32| match (by_priority, ascending) {
                 (false, _) => (number + random) % queues,
@@ -118,9 +126,12 @@ impl Pop {
         };
         let own = match request.queue_id {
             Some(id) => vec![(request.topic.topic_name.clone(), id)],
-            None => all(&request.topic),
+            None => all(&request.topic.topic_name, request.topic.read_queue_nums),
         };
-        let retry = retry.map(|topic| all(&topic)).unwrap_or_default();
+        let retry = retries
+            .iter()
+            .flat_map(|retry| all(&retry.topic_name, retry_topics::queue_count(&self.context, retry)))
+            .collect();
         if retry_first { [retry, own].concat() } else { [own, retry].concat() }
     }
 
@@ -132,17 +143,29 @@ impl Pop {
         taken: Taken,
         popped: &mut Popped,
     ) -> Result<(), Error> {
-        let Taken { locked, start, read, counts } = taken;
+        let Taken { locked, start, read, order, .. } = taken;
         let locked = locked.committed().await?;
         let key = locked.key().clone();
         popped.infos.add(&key.topic, key.queue_id.0, start, &offsets_of(&read)?);
-        if !counts.is_empty() {
-            let separator = if popped.infos.counts.is_empty() { "" } else { ";" };
-            popped.infos.counts.extend([separator, counts.as_str()]);
+        if let Some(info) = &order {
+            order::count(info, &mut popped.infos, &key.topic, key.queue_id.0);
         }
         let got =
             Got { queue_id: key.queue_id, count: read.records.len(), bytes: read.bytes, next: read.next };
         self.stats.got(&key.group, &key.topic, got);
+        if key.topic.is_dlq() {
+            // Clients compare the count with their own limit.
+            for bytes in &read.records {
+                let record = decode(bytes)?;
+                let reconsume_times = retry_topics::attempts(&key.topic, &record);
+                popped.bodies.push(encode(
+                    &record,
+                    Message { reconsume_times, ..record.to_message() },
+                    bytes,
+                )?);
+            }
+            return Ok(());
+        }
         let as_stored = self.context.config().pop_response_return_actual_retry_topic;
         if as_stored || Retry::of(&key.topic) == Retry::No || key.topic == request.topic.topic_name {
             popped.bodies.extend(read.records);
@@ -159,29 +182,60 @@ impl Pop {
                 queue_id: i32::try_from(key.queue_id.0).unwrap_or(i32::MAX),
                 offset: 0,
             };
-            popped.bodies.push(with_origin_topic(bytes, &request.topic.topic_name, handle)?);
+            popped.bodies.push(with_origin_topic(bytes, &request.topic.topic_name, handle, order.as_ref())?);
         }
         Ok(())
     }
 }
 
-/// Rewrites a retry message to the topic that the client knows, and adds its receipt handle.
+/// Returns how much a queue of `topic` may add to the response. The first queue may exceed the bytes with one message.
+fn room(request: &PopRequest, taken: &[Taken], topic: &Topic) -> Room {
+    let is_retry = |topic: &Topic| *topic != request.topic.topic_name;
+    // A response draws from only one retry topic, because older clients cannot tell the two apart in its offset fields.
+    let is_excluded =
+        is_retry(topic) && taken.iter().any(|taken| is_retry(&taken.topic) && taken.topic != *topic);
+    let count: usize = taken.iter().map(|taken| taken.read.records.len()).sum();
+    let bytes: u64 = taken.iter().map(|taken| taken.read.bytes).sum();
+    Room {
+        count: if is_excluded { 0 } else { request.count_max - count },
+        bytes: if taken.is_empty() { u64::MAX } else { RESPONSE_BYTES_MAX.saturating_sub(bytes) },
+    }
+}
+
+/// Rewrites a retry message to the topic that the client knows, and adds its receipt handle. Clients ignore the ordered
+/// count of a message that has a handle, so the message includes it.
 ///
 /// If the handle does not fit the properties, the message is unchanged and the client builds the handle, as with
 /// `popResponseReturnActualRetryTopic`.
-fn with_origin_topic(bytes: &Bytes, topic: &Topic, handle: Handle) -> Result<Bytes, Error> {
-    let record = Record::decode(bytes).map_err(|error| Error::System(error.to_string()))?;
+fn with_origin_topic(
+    bytes: &Bytes,
+    topic: &Topic,
+    handle: Handle,
+    order: Option<&OrderInfo>,
+) -> Result<Bytes, Error> {
+    let record = decode(bytes)?;
     let mut properties = Properties::new(record.properties);
     if properties.get(key::POP_CK).is_none() {
         let handle = Handle { offset: signed(record.queue_offset.0), ..handle };
         properties.set(key::POP_CK, &handle.to_string());
     }
+    let in_order = order.and_then(|info| order::attempts(info, signed(record.queue_offset.0)));
     let message = Message {
         topic: topic.as_str(),
-        prepared_transaction_offset: record.prepared_transaction_offset,
         properties: properties.as_str(),
+        reconsume_times: record.reconsume_times.saturating_add(in_order.unwrap_or(0)),
         ..record.to_message()
     };
+    encode(&record, message, bytes)
+}
+
+fn decode(bytes: &Bytes) -> Result<Record<'_>, Error> {
+    Record::decode(bytes).map_err(|error| Error::System(error.to_string()))
+}
+
+/// Encodes a message in the place of a record. Returns the stored `bytes` if its properties are too long.
+fn encode(record: &Record<'_>, message: Message<'_>, bytes: &Bytes) -> Result<Bytes, Error> {
+    let message = Message { prepared_transaction_offset: record.prepared_transaction_offset, ..message };
     let mut out = Vec::new();
     match encode_record(&message, &mut out) {
         Err(EncodeError::Properties(_)) => return Ok(bytes.clone()),
@@ -202,6 +256,6 @@ mod tests {
         encode_record(&Message::plain("%RETRY%G_T", 0, "m", &properties), &mut stored).unwrap();
         let stored = Bytes::from(stored);
         let handle = Handle::parse("0 1700000000000 60000 0 1 broker-a 0 0").unwrap();
-        assert_eq!(with_origin_topic(&stored, &Topic::new("T"), handle).unwrap(), stored);
+        assert_eq!(with_origin_topic(&stored, &Topic::new("T"), handle, None).unwrap(), stored);
     }
 }

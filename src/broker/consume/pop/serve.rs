@@ -43,6 +43,7 @@ impl Pop {
     }
 
     async fn serve(&self, request: &PopRequest) -> Result<PopResult, Error> {
+        let _popping = self.readers.pop(&request.group, &request.topic.topic_name, &self.context.clock);
         let mut hold = None;
         let mut waited = false;
         let seen = tombstones::count(&self.context);

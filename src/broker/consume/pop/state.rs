@@ -4,10 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
 
 use super::long_polling::PopHolds;
+use super::order;
 use super::queue_locks::{Key, QueueLocks};
+use super::readers::Readers;
 use super::receipt::normal_topic;
 use super::revive_queues::Lanes;
-use super::{order, records};
 use crate::broker::consume::offsets::resets::Resets;
 use crate::broker::context::Context;
 use crate::broker::deferred::state::Deferred;
@@ -28,6 +29,7 @@ pub(crate) struct Pop {
     pub(super) notifications: Arc<PopHolds>,
     pub(super) locks: QueueLocks,
     pub(super) lanes: Lanes,
+    pub(super) readers: Readers,
     pub(super) popped_ahead: order::PoppedAhead,
     /// Counts pops, to assign revive queues round robin.
     pub(super) pops: AtomicU32,
@@ -51,6 +53,7 @@ impl Pop {
             holds,
             notifications,
             lanes: Lanes::default(),
+            readers: Readers::default(),
             popped_ahead: order::PoppedAhead::default(),
             pops: AtomicU32::new(0),
         }
@@ -74,7 +77,7 @@ impl Pop {
     /// Returns the revive topic, and creates it if necessary.
     pub(super) async fn revive_topic(&self) -> Result<Arc<TopicConfig>, Error> {
         let config = self.context.config();
-        let topic = records::revive_topic(&config.broker_cluster_name);
+        let topic = self.lanes.topic(&self.context);
         let queues = config.revive_queue_num.max(1);
         self.context.ensure_topic(TopicConfig::new(topic, queues, Perm::READ_WRITE)).await
     }

@@ -4,17 +4,17 @@ use super::in_flight::{Guarded, committed};
 use super::order;
 use super::queue_locks::{Key, Locked};
 use super::read::offsets_of;
-use super::receipt::{Infos, ORDER_REVIVE_QID};
+use super::receipt::{ORDER_REVIVE_QID, normal_topic};
 use super::records::{CheckPoint, Place};
 use super::state::Pop;
 use super::validation::PopRequest;
-use crate::broker::consume::numbers::signed;
+use crate::broker::consume::numbers::{signed, unsigned};
 use crate::broker::consume::offsets::start::first_offset;
 use crate::broker::context::limits::check_offset;
 use crate::broker::context::tombstones;
 use crate::broker::error::Error;
 use crate::metadata::OrderInfo;
-use crate::model::{QueueId, QueueOffset, Topic};
+use crate::model::{Group, QueueId, QueueOffset, Topic};
 use crate::replication::LeaderPermit;
 use crate::store::{Read, ReadStatus};
 
@@ -38,8 +38,16 @@ pub(super) struct Taken {
     pub(super) locked: Guarded<Locked>,
     pub(super) start: u64,
     pub(super) read: Read,
-    /// Their previous delivery counts, for ordered POP.
-    pub(super) counts: String,
+    /// The new state of the queue, for ordered POP.
+    pub(super) order: Option<OrderInfo>,
+    pub(super) topic: Topic,
+}
+
+/// What a response can still take.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Room {
+    pub(super) count: usize,
+    pub(super) bytes: u64,
 }
 
 /// The result for one queue.
@@ -51,6 +59,10 @@ pub(super) enum Step {
     },
     /// The filter skipped all messages that were read, and `rest` messages follow.
     Skipped {
+        rest: i64,
+    },
+    /// The next messages exceed the remaining bytes of the response.
+    TooLarge {
         rest: i64,
     },
     /// Unacknowledged messages of an ordered POP block the queue.
@@ -66,7 +78,7 @@ impl Pop {
         scan: &Scan,
         topic: Topic,
         queue_id: QueueId,
-        room: usize,
+        room: Room,
     ) -> Result<Step, Error> {
         let key = Key { topic, group: request.group.clone(), queue_id };
         let (context, group) = (&self.context, &request.group);
@@ -82,7 +94,7 @@ impl Pop {
         };
         // While a reset is pending, acknowledgements of earlier pops do not move the offset. This pop applies the
         // reset.
-        if room > 0 {
+        if room.count > 0 {
             self.take_reset(scan, &key).await?;
         }
         let before = self.offset(&key);
@@ -101,10 +113,10 @@ impl Pop {
         if let Some(until_ms) = closed_until {
             return Ok(Step::Blocked { until_ms });
         }
-        if room == 0 {
+        if room.count == 0 {
             return Ok(Step::Nothing { rest: self.rest(&key) });
         }
-        let (start, read) = self.read(&key, offset, room, &request.filter).await?;
+        let (start, read) = self.read(&key, offset, room.count, &request.filter).await?;
         if read.records.is_empty() {
             // Messages that the filter skipped need not be read again.
             let moves = matches!(read.status, ReadStatus::NoMatchedMessage | ReadStatus::MessageWasRemoving);
@@ -119,7 +131,10 @@ impl Pop {
                 Step::Nothing { rest }
             });
         }
-        let mut counts = Infos::default();
+        if read.bytes > room.bytes {
+            return Ok(Step::TooLarge { rest: self.rest(&key) });
+        }
+        let mut order = None;
         let locked = if let Some((topic, revive_qid)) = &scan.revive {
             let distance = |offset: u64| i32::try_from(offset - start.0).unwrap_or(i32::MAX);
             let distances = offsets_of(&read)?.into_iter().map(distance).collect();
@@ -136,11 +151,11 @@ impl Pop {
             let offsets: Vec<i64> = offsets_of(&read)?.into_iter().map(signed).collect();
             let times = (scan.pop_time, request.invisible_time);
             let info = order::popped(held.as_ref(), request.attempt_id.as_deref(), times, &offsets);
-            order::count(&info, &mut counts, &key.topic, queue_id.0);
+            order = Some(info.clone());
             let pending = context.replication.change(scan.permit, key.put_order(Some(info), Some(start)))?;
             Guarded::new(context, scan.permit, locked, pending.committed())
         };
-        let taken = Taken { locked, start: start.0, read, counts: counts.counts };
+        let taken = Taken { locked, start: start.0, read, order, topic: key.topic };
         Ok(Step::Taken(Box::new(taken)))
     }
 
@@ -164,6 +179,29 @@ impl Pop {
         self.context.replication.change(scan.permit, put)?.committed().await?;
         // Only after the commit, because the request may be cancelled while it waits.
         self.resets.done(topic, group, *queue_id, offset);
+        Ok(())
+    }
+
+    /// Commits the first offset of a group in its retry topic, because tools show only queues with an offset.
+    ///
+    /// Source: RocketMQ `PopReviveService.initPopRetryOffset`.
+    pub(super) async fn begin_offset(
+        &self,
+        permit: LeaderPermit,
+        retry: &Topic,
+        group: &Group,
+    ) -> Result<(), Error> {
+        let key = Key { topic: retry.clone(), group: group.clone(), queue_id: QueueId(0) };
+        if self.offset(&key).is_some() {
+            return Ok(());
+        }
+        // The lock keeps a pop from committing an offset meanwhile. A pop that holds it for long is about to commit one.
+        let Some(locked) = self.locks.lock(&key, &normal_topic(retry, group)).await else { return Ok(()) };
+        if self.offset(&key).is_none() {
+            let offset = QueueOffset(unsigned(self.bounds(retry, key.queue_id).0));
+            let pending = self.context.replication.change(permit, key.commit(offset))?;
+            Guarded::new(&self.context, permit, locked, pending.committed()).committed().await?;
+        }
         Ok(())
     }
 

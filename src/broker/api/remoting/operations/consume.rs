@@ -67,7 +67,7 @@ by_header! {
         |header, origin| {
             let permission = origin.record_permission(RequestCode::ConsumerSendMsgBack);
             let (broker, attempt) = (origin.broker, origin.attempt()?);
-            retry::send_back(&broker.deferred, &broker.idempotence, &permission, header, attempt).await?.into()
+            retry::send_back(&broker.deferred, &broker.idempotence, &broker.clients, &permission, header, attempt).await?.into()
         },
         |_| ();
     GetSubscriptionGroupConfigRequestHeader: GetSubscriptiongroupConfig -> SubscriptionGroupConfig,

@@ -1,0 +1,82 @@
+//! The retry topics that each group currently reads, as far as the leader's requests show it.
+
+use std::collections::HashMap;
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
+
+use crate::env::{Clock, lock};
+use crate::model::{Group, Topic};
+
+/// How long after its last request a group still counts as a reader.
+pub(super) const RECENT: Duration = Duration::from_secs(3);
+/// How long a pop is remembered.
+pub(super) const REMEMBERED: Duration = Duration::from_secs(60);
+
+#[derive(Debug, Default)]
+pub(super) struct Readers {
+    pops: Mutex<HashMap<(Group, Topic), Pops>>,
+    /// The last pull of each group from `%RETRY%group`.
+    pulls: Mutex<HashMap<Group, Instant>>,
+}
+
+#[derive(Debug)]
+struct Pops {
+    in_flight: usize,
+    last: Instant,
+}
+
+/// A pop or a notification request that is in flight until this is dropped.
+#[derive(Debug)]
+pub(super) struct Popping<'a> {
+    readers: &'a Readers,
+    clock: &'a Clock,
+    key: (Group, Topic),
+}
+
+impl Readers {
+    pub(super) fn pop<'a>(&'a self, group: &Group, topic: &Topic, clock: &'a Clock) -> Popping<'a> {
+        let key = (group.clone(), topic.clone());
+        let new = Pops { in_flight: 0, last: clock.instant() };
+        lock(&self.pops).entry(key.clone()).or_insert(new).in_flight += 1;
+        Popping { readers: self, clock, key }
+    }
+
+    pub(super) fn pull(&self, group: &Group, clock: &Clock) {
+        lock(&self.pulls).insert(group.clone(), clock.instant());
+    }
+
+    /// Returns whether a group has popped a topic within a time of at most [`REMEMBERED`].
+    pub(super) fn has_popped(&self, group: &Group, topic: &Topic, within: Duration, clock: &Clock) -> bool {
+        lock(&self.pops)
+            .get(&(group.clone(), topic.clone()))
+            .is_some_and(|pops| pops.are_within(within, clock))
+    }
+
+    /// Returns each group with the topics that it has popped recently, and forgets old pops.
+    pub(super) fn popping(&self, clock: &Clock) -> Vec<(Group, Topic)> {
+        let mut all = lock(&self.pops);
+        all.retain(|_, pops| pops.are_within(REMEMBERED, clock));
+        all.iter().filter(|(_, pops)| pops.are_within(RECENT, clock)).map(|(key, _)| key.clone()).collect()
+    }
+
+    /// Returns the groups that have pulled their retries recently, and forgets the others.
+    pub(super) fn pulling(&self, clock: &Clock) -> Vec<Group> {
+        let mut all = lock(&self.pulls);
+        all.retain(|_, last| clock.elapsed(*last) < RECENT);
+        all.keys().cloned().collect()
+    }
+}
+
+impl Pops {
+    fn are_within(&self, within: Duration, clock: &Clock) -> bool {
+        self.in_flight > 0 || clock.elapsed(self.last) < within
+    }
+}
+
+impl Drop for Popping<'_> {
+    fn drop(&mut self) {
+        if let Some(pops) = lock(&self.readers.pops).get_mut(&self.key) {
+            *pops = Pops { in_flight: pops.in_flight - 1, last: self.clock.instant() };
+        }
+    }
+}

@@ -1,0 +1,147 @@
+//! Discards the popped messages and the retries that a forward offset reset skips.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::in_flight::{Guarded, committed};
+use super::queue_locks::{Key, Locked};
+use super::records::Place;
+use super::retry_topics;
+use super::revive_queues::{Kind, Lane, look};
+use super::state::Pop;
+use crate::broker::clients::registry::Clients;
+use crate::broker::consume::offsets::queue::bounds;
+use crate::broker::error::Error;
+use crate::model::{Group, QueueId, Topic};
+use crate::replication::LeaderPermit;
+
+/// How long to wait for the revivals of one revive queue that are in flight.
+const REVIVAL_WAIT: Duration = Duration::from_secs(3);
+const REVIVAL_POLL: Duration = Duration::from_millis(10);
+
+/// Queues from which a group cannot pop until this is dropped. Otherwise a message that follows the new offsets could be
+/// popped, and then discarded with the older ones.
+#[derive(Debug)]
+pub(crate) struct Skip<'a> {
+    pop: &'a Pop,
+    group: &'a Group,
+    topic: &'a Topic,
+    locked: Vec<Locked>,
+}
+
+impl Pop {
+    /// Locks the queues whose offsets are about to move forward.
+    pub(crate) async fn begin_skip<'a>(
+        &'a self,
+        group: &'a Group,
+        topic: &'a Topic,
+        ids: &[QueueId],
+    ) -> Result<Skip<'a>, Error> {
+        let mut skip = Skip { pop: self, group, topic, locked: Vec::new() };
+        for id in ids {
+            skip.lock(topic, *id).await?;
+        }
+        Ok(skip)
+    }
+}
+
+impl Skip<'_> {
+    /// Discards the unacknowledged messages of the locked queues. Call it after their new offsets are committed.
+    pub(crate) async fn discard_popped(&self, permit: LeaderPermit) -> Result<(), Error> {
+        if self.locked.is_empty() {
+            return Ok(());
+        }
+        let revive = self.pop.revive_topic().await?;
+        for id in (0..revive.read_queue_nums).map(QueueId) {
+            let (lane, started) = (self.pop.lanes.get(id), self.pop.context.clock.instant());
+            while !self.close_check_points(permit, &revive.topic_name, &lane).await? {
+                if self.pop.context.clock.elapsed(started) > REVIVAL_WAIT {
+                    return Err(self.busy());
+                }
+                tokio::time::sleep(REVIVAL_POLL).await;
+            }
+        }
+        Ok(())
+    }
+
+    /// Discards the retries of the topic. A retry does not name its original queue, so all queues must be locked.
+    pub(crate) async fn discard_retries(
+        mut self,
+        clients: &Clients,
+        permit: LeaderPermit,
+    ) -> Result<(), Error> {
+        let (pop, group, topic) = (self.pop, self.group, self.topic);
+        if !pop.is_popped(group, topic) {
+            return Ok(());
+        }
+        pop.gather(clients, permit, (group, topic)).await?;
+        let first = self.locked.len();
+        for retry in retry_topics::of_topic(&pop.context, topic, group) {
+            for id in (0..retry_topics::queue_count(&pop.context, &retry)).map(QueueId) {
+                self.lock(&retry.topic_name, id).await?;
+            }
+        }
+        // First, because a revival appends to the retry topic.
+        self.discard_popped(permit).await?;
+        let ends = self.locked[first..].iter().map(Locked::key).map(|key| {
+            pop.resets.take(&key.topic, group, key.queue_id);
+            key.put_order(None, Some(bounds(&pop.context, &key.topic, key.queue_id).1))
+        });
+        Ok(pop.context.replication.change_all(permit, ends.collect()).await?)
+    }
+
+    async fn lock(&mut self, topic: &Topic, queue_id: QueueId) -> Result<(), Error> {
+        let key = Key { topic: topic.clone(), group: self.group.clone(), queue_id };
+        let locked = self.pop.locks.lock(&key, self.topic).await.ok_or_else(|| self.busy())?;
+        self.locked.push(locked);
+        Ok(())
+    }
+
+    /// Acknowledges the checkpoints of the locked queues. Returns false if a request for one of them is in flight.
+    async fn close_check_points(
+        &self,
+        permit: LeaderPermit,
+        revive: &Topic,
+        lane: &Arc<Lane>,
+    ) -> Result<bool, Error> {
+        let (context, group) = (&self.pop.context, self.group.clone());
+        let keys = self.locked.iter().map(Locked::key);
+        let queues: BTreeSet<_> = keys.map(|key| (key.topic.clone(), key.queue_id.0)).collect();
+        let _gate = lane.gate.write().await;
+        // Before the read: a change of the invisible time that completes after it opens a checkpoint that the read lacks.
+        let busy = lane.busy();
+        let points = look(context, lane, move |book| {
+            let points = book.open_points().map(|(point, _)| point).filter(|point| point.group == group);
+            let points = points.filter(|point| queues.contains(&(point.topic.clone(), point.queue_id)));
+            points.cloned().collect::<Vec<_>>()
+        });
+        let points = points.await?;
+        let (config, now_ms) = (context.config(), context.clock.now_ms());
+        let (broker_name, host) = (&config.broker_name, context.address);
+        let place = Place { topic: revive, queue_id: lane.id, broker_name, host, now_ms };
+        let (mut in_flight, mut is_complete) = (Vec::new(), true);
+        for point in points {
+            let identity = point.identity();
+            let running = lane.begin(permit.term(), &identity, &[], Kind::Revive);
+            let Some(running) = running.filter(|_| !busy.contains(&identity)) else {
+                is_complete = false;
+                continue;
+            };
+            let draft = place.ack(&identity, &point.offsets(), point.invisible_time)?;
+            let pending = context.replication.append(permit, draft).await?;
+            in_flight.push(Guarded::new(context, permit, running, committed(pending)));
+        }
+        for entry in in_flight {
+            entry.committed().await?;
+        }
+        Ok(is_complete)
+    }
+
+    fn busy(&self) -> Error {
+        Error::Unavailable(format!(
+            "group {} has uncommitted POP requests on topic {}, so the reset may be incomplete; repeat it",
+            self.group, self.topic
+        ))
+    }
+}

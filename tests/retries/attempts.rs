@@ -1,0 +1,62 @@
+//! What counts as an attempt, and when a message becomes a dead letter.
+
+use quorate::remoting::RequestCode;
+
+use super::{attempts, fail_until, failing, send_back, start};
+use crate::grpc::consumer::{bodies, queue, receive, simple, try_receive, update_group};
+use crate::harness::grpc::pb;
+use crate::harness::{Pull, records, texts, wait};
+
+fn dead_letters_for(group: &str) -> pb::ReceiveMessageRequest {
+    pb::ReceiveMessageRequest { message_queue: queue("%DLQ%G", "broker-a", 0), ..simple(group) }
+}
+
+#[tokio::test]
+async fn a_poison_message_costs_its_fifo_batch_no_attempt() {
+    let (cluster, client, peer) = start().await;
+    peer.send_texts("T", &["poison", "b", "c"]).await;
+    for expected in [[1, 1, 1], [2, 1, 1]] {
+        assert_eq!(attempts(&receive(&client, &failing(simple("Fifo")), 3).await), expected);
+    }
+    let rest = receive(&client, &simple("Fifo"), 2).await;
+    assert_eq!(bodies(&rest), ["b", "c"]);
+    assert_eq!(attempts(&rest), [1, 1]);
+    let dead = peer.queue("%DLQ%Fifo", 0).await;
+    assert_eq!((texts(&dead), dead[0].reconsume_times), (vec!["poison".to_owned()], 2));
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn a_consumer_of_dead_letters_has_its_own_attempts() {
+    let (cluster, client, peer) = start().await;
+    peer.ok(update_group("Other", false, 1)).await;
+    peer.send_texts("T", &["a"]).await;
+    fail_until(&client, &peer, "G", 1).await;
+    for group in ["Other", "Fifo", "G"] {
+        for attempt in [1, 2] {
+            let received = receive(&client, &failing(dead_letters_for(group)), 1).await;
+            assert_eq!(
+                (bodies(&received), attempts(&received)),
+                (vec!["a".to_owned()], vec![attempt]),
+                "{group}"
+            );
+        }
+    }
+    wait("G to give up its own dead letter", async || {
+        assert!(try_receive(&client, &dead_letters_for("G")).await.is_err());
+        let (retry, fields) = ("%RETRY%G_%DLQ%G", [("consumerGroup", "G")]);
+        let stats: quorate::remoting::body::ConsumeStats =
+            peer.ok(crate::harness::request(RequestCode::GetConsumeStats, &fields)).await.json().unwrap();
+        let mut offsets = stats.offset_table.iter().filter(|(queue, _)| queue.topic.as_str() == retry);
+        offsets.any(|(_, offsets)| offsets.consumer_offset == 2).then_some(())
+    })
+    .await;
+    assert_eq!(peer.max_offset("%DLQ%G", 0).await, 1);
+
+    peer.ok(update_group("Puller", false, 1)).await;
+    peer.ok(send_back("Puller", &peer.queue("%DLQ%G", 0).await[0], "0")).await;
+    super::stored(&peer, "%RETRY%Puller", 1).await;
+    let retry = records(&peer.pull(&Pull { topic: "%RETRY%Puller", ..Pull::default() }).await);
+    assert_eq!((retry[0].reconsume_times, retry[0].property("RETRY_TOPIC")), (1, Some("%DLQ%G")));
+    cluster.stop().await;
+}
