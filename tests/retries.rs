@@ -113,6 +113,10 @@ fn send_back(group: &str, message: &Received, level: &str) -> Command {
     request(RequestCode::ConsumerSendMsgBack, &[("group", group), ("offset", &offset), ("delayLevel", level)])
 }
 
+/// Updates live settings. An update resets those that `start_on` has set without a file, so it repeats them.
 async fn configure(peer: &Peer, settings: &str) {
-    peer.ok(Command::request(RequestCode::UpdateBrokerConfig).with_body(settings.as_bytes().to_vec())).await;
+    let settings = format!(
+        "grpcClientConsumerMinLongPollingTimeoutMillis=0\nminInvisibleTimeMillsForRecv=1\nreviveInterval=20\n{settings}"
+    );
+    peer.ok(Command::request(RequestCode::UpdateBrokerConfig).with_body(settings.into_bytes())).await;
 }

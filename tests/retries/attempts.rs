@@ -1,10 +1,13 @@
 //! What counts as an attempt, and when a message becomes a dead letter.
 
-use quorate::remoting::RequestCode;
+use quorate::model::{Group, SubscriptionGroupConfig};
+use quorate::remoting::{Command, RequestCode};
 
-use super::{attempts, fail_until, failing, send_back, start};
-use crate::grpc::consumer::{bodies, queue, receive, simple, try_receive, update_group};
-use crate::harness::grpc::pb;
+use super::{attempts, configure, fail_until, failing, lag, send_back, start};
+use crate::grpc::consumer::{
+    ack, bodies, forward, handle, queue, receive, simple, try_receive, update_group,
+};
+use crate::harness::grpc::pb::{self, Code};
 use crate::harness::{Pull, records, texts, wait};
 
 fn dead_letters_for(group: &str) -> pb::ReceiveMessageRequest {
@@ -58,5 +61,32 @@ async fn a_consumer_of_dead_letters_has_its_own_attempts() {
     super::stored(&peer, "%RETRY%Puller", 1).await;
     let retry = records(&peer.pull(&Pull { topic: "%RETRY%Puller", ..Pull::default() }).await);
     assert_eq!((retry[0].reconsume_times, retry[0].property("RETRY_TOPIC")), (1, Some("%DLQ%G")));
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn a_dead_letter_is_not_acknowledged_before_it_is_stored() {
+    let (cluster, client, peer) = start().await;
+    peer.send_texts("T", &["a"]).await;
+    configure(&peer, "brokerPermission=4").await;
+    for group in ["G", "Fifo"] {
+        for attempt in 1..=3 {
+            assert_eq!(attempts(&receive(&client, &failing(simple(group)), 1).await), [attempt]);
+        }
+        let held = receive(&client, &simple(group), 1).await;
+        assert_ne!(forward(&client, group, handle(&held[0])).await, Code::Ok);
+        assert_eq!(lag(&peer, group).await, 1);
+        ack(&client, group, &held).await;
+    }
+    configure(&peer, "brokerPermission=6").await;
+
+    let config = SubscriptionGroupConfig {
+        retry_queue_nums: 0,
+        retry_max_times: 0,
+        ..SubscriptionGroupConfig::new(Group::new("NoRetries"))
+    };
+    peer.ok(Command::request(RequestCode::UpdateAndCreateSubscriptiongroup).with_json(&config)).await;
+    fail_until(&client, &peer, "NoRetries", 1).await;
+    assert_eq!(texts(&peer.queue("%DLQ%NoRetries", 0).await), ["a"]);
     cluster.stop().await;
 }
