@@ -563,6 +563,27 @@ async fn ordered_messages_wait_for_those_before_them() {
 }
 
 #[tokio::test]
+async fn a_message_that_was_acknowledged_out_of_order_is_not_delivered_again() {
+    let world = World::new(false).await;
+    for number in 0..7 {
+        world.put(&Message::plain("T", 0, &format!("m{number}"), "")).await;
+    }
+    let first = world.pop(6, 1_000, true, "*").await;
+    for index in [2, 4] {
+        assert_eq!(world.ack(&first[index]).await, Ok(()));
+    }
+    world.clock.jump_ms(1_000);
+    for (count, expected) in [(1, &["m0"][..]), (32, &["m1"]), (32, &["m3"]), (32, &["m5", "m6"])] {
+        let again = world.pop(count, 1_000, true, "*").await;
+        assert_eq!(again.iter().map(|popped| popped.body.as_str()).collect::<Vec<_>>(), expected);
+        for popped in &again {
+            assert_eq!(world.ack(popped).await, Ok(()));
+        }
+    }
+    world.context.replication.stop().await.unwrap();
+}
+
+#[tokio::test]
 async fn a_notification_in_order_comes_when_the_invisible_time_is_over() {
     let world = World::new(false).await;
     world.put(&Message::plain("T", 0, "m", "")).await;

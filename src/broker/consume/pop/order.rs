@@ -151,6 +151,40 @@ pub(super) fn acked(info: Option<&OrderInfo>, offset: i64, pop_time: i64) -> Ack
     Acked::Next(next.unwrap_or(offset), info)
 }
 
+/// Returns how many messages a pop from `start` may take before it reaches one that was acknowledged out of order.
+pub(super) fn room_before_acked(before: &OrderInfo, start: i64) -> Option<usize> {
+    unacked(before).next().filter(|first| *first == start)?;
+    all(before)
+        .zip(0u32..)
+        .skip_while(|(offset, _)| *offset < start)
+        .position(|(_, bit)| is_acked(before, bit))
+}
+
+/// Adds the rest of the previous delivery to a new one, up to its last acknowledged message, which must not be delivered
+/// again. The unacknowledged messages in between are visible, and follow in later pops.
+pub(super) fn keep_acked(before: &OrderInfo, info: &mut OrderInfo) {
+    let (Some(first), Some(last)) = (all(info).next(), all(info).last()) else { return };
+    let rest = all(before).zip(0u32..).filter(|(offset, _)| *offset > last);
+    let mut rest: Vec<_> = rest.map(|(offset, bit)| (offset, is_acked(before, bit))).collect();
+    rest.truncate(rest.iter().rposition(|(_, is_acked)| *is_acked).map_or(0, |at| at + 1));
+    // The offset may have been moved, and the bitmap has 63 bits.
+    if unacked(before).next() != Some(first) || info.offsets.len() + rest.len() > 63 {
+        return;
+    }
+    for (offset, is_acked) in rest {
+        if is_acked {
+            info.acked |= 1 << info.offsets.len();
+        } else {
+            info.next_visible_time.insert(offset, info.pop_time);
+        }
+        info.offsets.push(offset - first);
+    }
+}
+
+fn is_acked(info: &OrderInfo, bit: u32) -> bool {
+    bit < 63 && info.acked & 1 << bit != 0
+}
+
 /// Returns what a group holds after the invisible time of a message was changed; `None` if it does not hold the message.
 pub(super) fn changed(
     info: &OrderInfo,

@@ -116,7 +116,9 @@ impl Pop {
         if room.count == 0 {
             return Ok(Step::Nothing { rest: self.rest(&key) });
         }
-        let (start, read) = self.read(&key, offset, room.count, &request.filter).await?;
+        let before_acked = held.as_ref().and_then(|held| order::room_before_acked(held, signed(offset.0)));
+        let count = room.count.min(before_acked.unwrap_or(usize::MAX));
+        let (start, read) = self.read(&key, offset, count, &request.filter).await?;
         if read.records.is_empty() {
             // Messages that the filter skipped need not be read again.
             let moves = matches!(read.status, ReadStatus::NoMatchedMessage | ReadStatus::MessageWasRemoving);
@@ -150,7 +152,10 @@ impl Pop {
         } else {
             let offsets: Vec<i64> = offsets_of(&read)?.into_iter().map(signed).collect();
             let times = (scan.pop_time, request.invisible_time);
-            let info = order::popped(held.as_ref(), request.attempt_id.as_deref(), times, &offsets);
+            let mut info = order::popped(held.as_ref(), request.attempt_id.as_deref(), times, &offsets);
+            if let Some(held) = &held {
+                order::keep_acked(held, &mut info);
+            }
             order = Some(info.clone());
             let pending = context.replication.change(scan.permit, key.put_order(Some(info), Some(start)))?;
             Guarded::new(context, scan.permit, locked, pending.committed())
