@@ -19,6 +19,8 @@ use crate::store::{ReadLimits, ReadStatus};
 
 /// Records of one read.
 const TURN: usize = 512;
+/// The revive task reads each queue regularly, so this many unread records are in memory, and cheaper than a thread switch.
+const INLINE_RECORDS_MAX: u64 = 128;
 
 /// A queue of the revive topic.
 #[derive(Debug)]
@@ -151,6 +153,16 @@ impl Lane {
         let book = book.get_or_insert_with(|| Book::new(progress(context, &topic, self.id)));
         read_on(context, &topic, self.id, book)?;
         Ok(look(book))
+    }
+
+    /// Like [`Self::look`] without blocking. Returns `None` if the book is in use, or lacks more than the newest records.
+    pub(super) fn look_now<T>(&self, context: &Context, look: impl FnOnce(&Book) -> T) -> Option<T> {
+        let mut book = self.book.try_lock().ok()?;
+        let (book, topic) = (book.as_mut()?, self.topic(context));
+        let end = context.store().queues().get(&topic, self.id)?.max_offset();
+        (end <= book.next().plus(INLINE_RECORDS_MAX)).then_some(())?;
+        read_on(context, &topic, self.id, book).ok()?;
+        Some(look(book))
     }
 }
 

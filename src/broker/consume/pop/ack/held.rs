@@ -11,6 +11,7 @@ use tokio::sync::RwLockReadGuard;
 use tokio::time::{Instant, sleep};
 
 use crate::broker::consume::numbers::signed;
+use crate::broker::consume::pop::checkpoints::Book;
 use crate::broker::consume::pop::order::{self, Acked};
 use crate::broker::consume::pop::queue_locks::{Key, Locked};
 use crate::broker::consume::pop::receipt::normal_topic;
@@ -79,12 +80,18 @@ impl Pop {
             let gate = lane.gate.read().await;
             let permit = self.context.replication.permit()?;
             if let Some(running) = lane.begin(permit.term(), identity, offsets, Kind::Change) {
-                let (identity, mut held) = (identity.clone(), offsets.to_vec());
-                let state = look(&self.context, lane, move |book| {
-                    held.retain(|offset| book.is_open(&identity, *offset));
-                    (book.open(&identity).map(|(point, _)| point), held)
-                });
-                let (point, held) = state.await?;
+                let state = |book: &Book, identity: &Identity, offsets: &[i64]| {
+                    let held = offsets.iter().copied().filter(|offset| book.is_open(identity, *offset));
+                    (book.open(identity).map(|(point, _)| point), held.collect())
+                };
+                let (point, held) = match lane.look_now(&self.context, |book| state(book, identity, offsets))
+                {
+                    Some(state) => state,
+                    None => {
+                        let (identity, offsets) = (identity.clone(), offsets.to_vec());
+                        look(&self.context, lane, move |book| state(book, &identity, &offsets)).await?
+                    }
+                };
                 return Ok(Examined { gate, permit, running, point, held });
             }
             drop(gate);
