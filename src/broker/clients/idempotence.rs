@@ -68,7 +68,7 @@ impl Attempt {
 
 /// Returns whether every broker that can lead marks its sends. Release 0.1.0 does not.
 pub(crate) fn is_guaranteed(context: &Context) -> bool {
-    !context.is_in_group() || context.metadata.feature_level() >= FeatureLevel::V2
+    context.may_write(FeatureLevel::V2)
 }
 
 pub(crate) enum Claimed {

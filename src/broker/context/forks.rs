@@ -10,7 +10,7 @@ use super::handles::Context;
 use super::tombstone_table::{CONFIRMED, reader_hash};
 use super::tombstones::{draft, refreshed};
 use crate::broker::error::Error;
-use crate::model::{Group, QueueId, QueueOffset, Topic};
+use crate::model::{FeatureLevel, Group, QueueId, QueueOffset, Topic};
 
 /// Beyond this many retained confirmations, a client that reconnects is moved back like an unknown one.
 const CONFIRMATIONS_MAX: usize = 1 << 18;
@@ -55,7 +55,8 @@ pub(crate) fn has_confirmed(context: &Context, reader: &Reader) -> bool {
 
 /// Appends a confirmation in the background. If it is lost, the client may receive messages again after it reconnects.
 pub(crate) fn confirm(context: &Arc<Context>, (group, topic, queue_id): &Reader, client_id: &str, seen: u64) {
-    if refreshed(context).is_some_and(|loaded| loaded.confirmations.len() >= CONFIRMATIONS_MAX) {
+    let is_full = refreshed(context).is_some_and(|loaded| loaded.confirmations.len() >= CONFIRMATIONS_MAX);
+    if is_full || !context.may_write(FeatureLevel::V3) {
         return;
     }
     let (context, body) = (Arc::clone(context), format!("{group} {topic} {queue_id} {client_id}"));

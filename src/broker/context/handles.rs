@@ -15,6 +15,7 @@ use crate::config::{BrokerConfig, Loaded};
 use crate::env::{Clock, Disk, Random, memory_bytes};
 use crate::message::UniqueIds;
 use crate::metadata::{Metadata, MetadataCommand};
+use crate::model::FeatureLevel;
 use crate::remoting::ClientSecurity;
 use crate::replication::{Replication, Role, Slave, Slaves};
 use crate::store::Store;
@@ -142,6 +143,11 @@ impl Context {
     /// Returns whether this broker is a replica of a Raft group.
     pub(crate) fn is_in_group(&self) -> bool {
         self.follower_id.is_some()
+    }
+
+    /// Returns whether this broker may write the records of a feature level. Only a Raft group has a level to finalize.
+    pub(crate) fn may_write(&self, level: FeatureLevel) -> bool {
+        !self.is_in_group() || self.metadata.feature_level() >= level
     }
 
     /// Returns whether this broker is the slave of a master.

@@ -30,7 +30,7 @@ pub(crate) struct Tombstone {
 /// What consumers may remember of a topic and of its earlier incarnations: the body of a tombstone.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Remains {
-    /// The highest offset that each queue has had. `None` in the tombstones of release 0.2.0.
+    /// The highest offset that each queue has had. `None` below feature level 3.
     pub(super) ends: Option<BTreeMap<QueueId, QueueOffset>>,
     /// The groups that had an offset.
     pub(super) groups: BTreeSet<Group>,
@@ -40,13 +40,18 @@ pub(super) struct Remains {
 
 impl Remains {
     /// Encodes the lines `ends:QUEUE=END,...`, `group:GROUP` and `GROUP QUEUE OFFSET`. Omits the last two kinds from `bytes_max` on.
+    /// Without `ends`, it encodes only the last kind.
     pub(super) fn encode(&self, bytes_max: u64) -> String {
-        let mut body = String::from("ends:");
-        for (queue_id, end) in self.ends.iter().flatten() {
-            write!(body, "{queue_id}={end},").expect("writing to a string cannot fail");
+        let mut body = String::new();
+        if let Some(ends) = &self.ends {
+            body.push_str("ends:");
+            for (queue_id, end) in ends {
+                write!(body, "{queue_id}={end},").expect("writing to a string cannot fail");
+            }
+            body.push('\n');
         }
-        body.push('\n');
-        let groups = self.groups.iter().map(|group| format!("group:{group}\n"));
+        let groups =
+            self.groups.iter().filter(|_| self.ends.is_some()).map(|group| format!("group:{group}\n"));
         let offsets =
             self.offsets.iter().map(|(group, queue_id, offset)| format!("{group} {queue_id} {offset}\n"));
         for line in groups.chain(offsets) {

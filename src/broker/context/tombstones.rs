@@ -17,7 +17,7 @@ use crate::broker::error::Error;
 use crate::env::lock;
 use crate::message::{Message, Properties, PropertiesRef, Record, SysFlag, key};
 use crate::metadata::MetadataCommand;
-use crate::model::{PhysicalOffset, QueueId, QueueOffset, Topic, system_topic};
+use crate::model::{FeatureLevel, PhysicalOffset, QueueId, QueueOffset, Topic, system_topic};
 use crate::store::{Arrival, Draft, ReadLimits};
 
 pub(crate) use super::tombstone_table::Tombstone;
@@ -128,6 +128,12 @@ async fn delete_and_mark(context: &Arc<Context>, topic: &Topic) -> Result<Physic
         if context.store().queues().ids(topic).is_empty() {
             break;
         }
+    }
+    if !context.may_write(FeatureLevel::V3) {
+        if topic.is_light() {
+            return Ok(PhysicalOffset(0));
+        }
+        remains.ends = None;
     }
     let body = remains.encode(BODY_BYTES_MAX.min(context.store().config().segment_bytes / 4));
     let draft = draft(context, (property, topic.as_str()), &body)?;

@@ -22,7 +22,7 @@ use crate::broker::stats::MessageType;
 use crate::config::BrokerConfig;
 use crate::message::{Properties, Record, SysFlag, key};
 use crate::metadata::MetadataCommand;
-use crate::model::{PhysicalOffset, QueueId, QueueOffset, Topic, system_topic};
+use crate::model::{FeatureLevel, PhysicalOffset, QueueId, QueueOffset, Topic, system_topic};
 use crate::replication::{self, LeaderPermit};
 use crate::store::{Draft, ReadLimits, ReadStatus};
 
@@ -252,7 +252,8 @@ async fn overtake(
     lanes: &mut Lanes,
     progress: QueueOffset,
 ) -> Result<(), Error> {
-    let Some(from) = lanes.next_step(progress) else { return Ok(()) };
+    let from = lanes.next_step(progress).filter(|_| deferred.context.may_write(FeatureLevel::V3));
+    let Some(from) = from else { return Ok(()) };
     let (context, topic) = (Arc::clone(&deferred.context), Topic::new(system_topic::SCHEDULE));
     let read =
         blocking(move || Ok(context.read_own(&topic, QueueId(level.number - 1), from, SEARCH)?)).await?;

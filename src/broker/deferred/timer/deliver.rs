@@ -19,7 +19,7 @@ use crate::broker::error::Error;
 use crate::broker::stats::MessageType;
 use crate::message::{Record, key};
 use crate::metadata::MetadataCommand;
-use crate::model::{QueueId, Topic, system_topic};
+use crate::model::{FeatureLevel, QueueId, Topic, system_topic};
 use crate::replication::{self, LeaderPermit};
 use crate::store::Draft;
 
@@ -31,7 +31,8 @@ impl Task {
     pub(super) async fn overtake(&mut self, permit: LeaderPermit, due_until_ms: i64) -> Result<(), Error> {
         let (deferred, clock) = (&self.deferred, &self.deferred.context.clock);
         let has_backlog = deferred.timers.wheel().due_with_topics(due_until_ms).nth(self.count_max).is_some();
-        if !has_backlog || self.searched.is_some_and(|(at, pause)| clock.elapsed(at) < pause) {
+        let is_pausing = self.searched.is_some_and(|(at, pause)| clock.elapsed(at) < pause);
+        if !has_backlog || is_pausing || !deferred.context.may_write(FeatureLevel::V3) {
             return Ok(());
         }
         let (owner, count_max, uncertain_until_ms) =
