@@ -5,7 +5,7 @@ pub(crate) mod consumer;
 pub(crate) mod handles;
 mod http2;
 mod ordered_routes;
-mod produce;
+pub(crate) mod produce;
 pub(crate) mod producer;
 mod server;
 mod sessions;

@@ -4,6 +4,7 @@ use quorate::env::Disk;
 use quorate::remoting::{Command, RequestCode};
 
 use crate::grpc::consumer::{queue, receive, simple};
+use crate::grpc::produce::start_another;
 use crate::harness::grpc::pb::{self, Code};
 use crate::harness::grpc::{code, resource};
 use crate::harness::{Outgoing, Peer, Pop, Pull, TestCluster, offset, popped, queue_request, update_topic};
@@ -50,10 +51,8 @@ async fn a_group_that_has_polled_an_empty_topic_receives_all_messages_of_old_and
     for queue_id in 0..2 {
         fill(&peer, queue_id).await;
     }
-    // The new queue disappears and returns.
-    for queues in [1, 2] {
-        peer.ok(update_topic("T", queues, "")).await;
-    }
+    let removal = peer.call(update_topic("T", 1, "")).await;
+    assert!(removal.remark.unwrap().contains("has not consumed 3 messages of queue 1"));
     cluster.stop_broker().await;
     cluster.start_broker().await;
     let peer = cluster.peer();
@@ -115,5 +114,33 @@ async fn grpc_consumers_start_a_new_queue_at_its_first_message() {
     let start = client.get_offset(get).await.unwrap().into_inner();
     assert_eq!((code(&start.status), start.offset), (Code::Ok, 0));
     assert_eq!(receive(&client, &simple("G"), 3).await.len(), 3);
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn a_group_receives_the_first_messages_of_a_broker_group_that_joins_its_topic() {
+    let (cluster, peer) = start(1).await;
+    assert_eq!(pop(&peer, "G", -1).await, 0);
+    let (other, _, joined) = start_another(&cluster, |config| {
+        (config.broker_name, config.access_message_in_memory_max_ratio) = ("broker-b".into(), 0);
+    })
+    .await;
+    joined.ok(update_topic("T", 2, "")).await;
+    for queue_id in 0..2 {
+        fill(&joined, queue_id).await;
+    }
+    assert_eq!(query(&joined, "New", 1).await, Err(QUERY_NOT_FOUND));
+    assert_eq!(query(&joined, "G", 1).await, Ok(0));
+    assert_eq!(pop(&joined, "G", -1).await, 6);
+    other.stop().await.unwrap();
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn a_message_for_a_queue_that_is_not_readable_goes_to_one_that_is() {
+    let (cluster, peer) = start(2).await;
+    peer.ok(update_topic("T", 2, "").with_field("writeQueueNums", "4")).await;
+    assert_eq!(peer.send(&Outgoing { queue_id: 3, ..Outgoing::default() }).await.queue_id, 1);
+    assert_eq!(peer.queue("T", 1).await.len(), 1);
     cluster.stop().await;
 }

@@ -26,7 +26,7 @@ async fn start(queues: u32, attributes: &str, change: impl FnOnce(&mut BrokerCon
 }
 
 /// Starts another broker at the cluster's name server. Returns it with a gRPC client and a remoting client.
-pub(super) async fn start_another(
+pub(crate) async fn start_another(
     cluster: &TestCluster,
     change: impl FnOnce(&mut BrokerConfig),
 ) -> (broker::Running, Client, Peer) {

@@ -11,4 +11,5 @@ pub(crate) mod remote_groups;
 pub(crate) mod route_cache;
 pub(crate) mod routes;
 pub(crate) mod slave;
+pub(crate) mod subscribers;
 pub(crate) mod timer_checkpoint;

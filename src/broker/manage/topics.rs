@@ -7,7 +7,9 @@ use std::sync::Arc;
 
 use super::admin::Admin;
 use super::paging::Page;
+use super::queue_removal;
 use crate::broker::caller::Caller;
+use crate::broker::cluster::subscribers;
 use crate::broker::context::Context;
 use crate::broker::context::attributes;
 use crate::broker::context::limits::{admit_topics, check_config};
@@ -48,7 +50,12 @@ pub(crate) async fn update(admin: Arc<Admin>, caller: Caller, wanted: Vec<TopicC
     let context = &admin.context;
     let wanted = wanted.into_iter().map(|config| check(context, config)).collect::<Result<Vec<_>, _>>()?;
     let new = wanted.iter().filter(|config| context.metadata.topics().get(&config.topic_name).is_none());
-    let admitted = admit_topics(context, new.count())?;
+    let new: Vec<Topic> = new.map(|config| config.topic_name.clone()).collect();
+    let admitted = admit_topics(context, new.len())?;
+    let known =
+        |config: &TopicConfig| Some((context.metadata.topics().get(&config.topic_name)?, config.clone()));
+    let updates: Vec<_> = wanted.iter().filter_map(known).collect();
+    updates.iter().try_for_each(|(before, after)| queue_removal::check(context, before, after))?;
     let mut changes = Vec::new();
     for config in wanted {
         let known = context.metadata.topics().get(&config.topic_name);
@@ -64,7 +71,17 @@ pub(crate) async fn update(admin: Arc<Admin>, caller: Caller, wanted: Vec<TopicC
         context.replication.change_all(context.replication.permit()?, changes).await?;
         drop(admitted);
         drop(creating);
+        subscribers::adopt(context, new).await?;
         context.announcer.topics_changed_and_known().await;
+    }
+    // Sends that were in flight may have reached a removed queue.
+    if let Err(error) =
+        updates.iter().try_for_each(|(before, after)| queue_removal::check(context, before, after))
+    {
+        let reverts = updates.iter().map(|(before, _)| MetadataCommand::PutTopic(TopicConfig::clone(before)));
+        context.replication.change_all(context.replication.permit()?, reverts.collect()).await?;
+        context.announcer.topics_changed_and_known().await;
+        return Err(error);
     }
     Ok(())
 }

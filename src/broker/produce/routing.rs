@@ -61,13 +61,18 @@ pub(super) fn choose_queue(
 ) -> Result<QueueId, Error> {
     let queues = topic.read_queue_nums.max(topic.write_queue_nums);
     match u32::try_from(header.queue_id) {
-        Ok(id) if id < queues => Ok(QueueId(id)),
+        Ok(id) if id < queues => Ok(readable(topic, id)),
         Ok(id) => Err(Error::InvalidParameter(format!(
             "request queueId[{id}] is illegal, topic[{}] has {} read queues and {} write queues",
             topic.topic_name, topic.read_queue_nums, topic.write_queue_nums
         ))),
-        Err(_) => Ok(QueueId(context.random.below(topic.write_queue_nums))),
+        Err(_) => Ok(readable(topic, context.random.below(topic.write_queue_nums))),
     }
+}
+
+/// Replaces a queue that no consumer reads, which exists if `writeQueueNums` exceeds `readQueueNums`.
+fn readable(topic: &TopicConfig, id: u32) -> QueueId {
+    QueueId(id.checked_rem(topic.read_queue_nums).unwrap_or(id))
 }
 
 /// Returns the queue for a normal message with a priority, whatever the topic's type. Removes the priority from other
@@ -80,7 +85,9 @@ pub(super) fn queue_of_priority(
     let priority: i32 = properties.get(key::PRIORITY)?.parse().ok()?;
     let priority = u32::try_from(priority).ok()?;
     if message_type == MessageType::Normal {
-        return Some(QueueId(priority.min(topic.write_queue_nums.saturating_sub(1))));
+        return Some(QueueId(
+            priority.min(topic.write_queue_nums.min(topic.read_queue_nums).saturating_sub(1)),
+        ));
     }
     properties.remove(key::PRIORITY);
     None
