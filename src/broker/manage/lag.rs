@@ -9,7 +9,7 @@ use std::sync::Arc;
 use super::admin::Admin;
 use crate::broker::clients::subscriptions;
 use crate::broker::cluster::follower_reads::{self, Rates};
-use crate::broker::consume::offsets::queue_id;
+use crate::broker::consume::offsets::{queue_id, start};
 use crate::broker::consume::pop::{Unacked, normal_topic, retry_topics};
 use crate::broker::context::{Context, blocking};
 use crate::broker::error::Error;
@@ -329,10 +329,10 @@ fn lag(
         let offsets = admin.context.metadata.offsets().of_topic(group, topic);
         for id in 0..queue_count(admin, config, config.write_queue_nums) {
             let queue = Queue::new(&admin.context, topic, QueueId(id));
-            // A group without an offset starts at the end, unless its first pull specifies otherwise. It reads a retry
-            // topic from the start.
-            let first = if topic.is_retry() { queue.min } else { queue.max };
-            let committed = offsets.get(&queue.id).copied().unwrap_or(first);
+            // A new group starts at the end, unless its first pull specifies otherwise. It reads a retry topic from the start.
+            let chosen = if topic.is_retry() { queue.min } else { queue.max };
+            let first = || start::known(&admin.context, group, topic, queue.id).unwrap_or(chosen);
+            let committed = offsets.get(&queue.id).copied().unwrap_or_else(first);
             let pulled = admin.stats.pulled(group, topic, queue.id).unwrap_or_default().max(committed);
             let done = queue.done(group, committed, unacked);
             let age_ms = |from: QueueOffset| match queue.timestamp(from.max(queue.min)) {
