@@ -168,7 +168,8 @@ async fn read(caller: &Caller, address: &str, workload: Workload, key: u64) -> O
 
 fn offset_request(code: RequestCode, key: u64) -> Command {
     Command::request(code)
-        .with_field("consumerGroup", format!("Registers{key}"))
+        // Only a system group may commit a value beyond the end of its queue.
+        .with_field("consumerGroup", format!("CID_RMQ_SYS_REGISTERS{key}"))
         .with_field("topic", "Offsets")
         .with_field("queueId", "0")
 }
