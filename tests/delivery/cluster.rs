@@ -298,7 +298,12 @@ impl Cluster {
         for id in 1..self.replicas.len() {
             let peer =
                 [("peerId", &*id.to_string()), ("peerAddress", &self.replicas[id].address(Replica::RAFT))];
-            self.ask(request(RequestCode::RaftAddPeer, &peer)).await?;
+            let add = request(RequestCode::RaftAddPeer, &peer);
+            // An attempt with an unknown outcome may have added it, which `settle` shows below.
+            if let Err(Failure::Unknown(_)) = self.ask(add.clone()).await {
+                self.find_leader().await;
+                let _ = self.ask(add).await;
+            }
         }
         self.settle().await;
         for (key, value) in self.settings.clone() {

@@ -173,11 +173,15 @@ impl World {
 
     pub(super) async fn lag(&mut self, group: usize) -> Option<i64> {
         let progress = self.cluster.mqadmin(&format!("consumerProgress -g G{group}")).await;
-        self.trace.note(format!(
-            "lag of G{group}: {:?}",
-            progress.as_ref().map(|progress| progress["diffTotal"].as_i64())
-        ));
-        progress.ok().map(|progress| progress["diffTotal"].as_i64().unwrap())
+        let lag = progress.map(|progress| {
+            // A group that has read its own dead letters also lags in their topic.
+            let is_dead = |row: &&Value| row["topic"].as_str().unwrap().starts_with("%DLQ%");
+            let dead = progress["queues"].as_array().unwrap().iter().filter(is_dead);
+            progress["diffTotal"].as_i64().unwrap()
+                - dead.map(|row| row["diff"].as_i64().unwrap()).sum::<i64>()
+        });
+        self.trace.note(format!("lag of G{group}: {lag:?}"));
+        lag.ok()
     }
 
     /// A command that fails claims nothing.

@@ -20,7 +20,13 @@ async fn dead_letters_are_redelivered_to_grpc_consumers_in_order() {
     for group in ["G", "Fifo"] {
         fail_until(&client, &peer, group, 6).await;
         let dlq = format!("%DLQ%{group}");
-        assert_eq!(texts(&peer.queue(&dlq, 0).await), sent);
+        let dead = texts(&peer.queue(&dlq, 0).await);
+        let mut sorted = dead.clone();
+        // The retries of an unordered group return in any order.
+        if group == "G" {
+            sorted.sort();
+        }
+        assert_eq!(sorted, sent);
         let listed = mqadmin(&cluster, &dlq, &format!("listDeadLetters -g {group}")).await;
         let row: Vec<_> = listed.lines().nth(1).unwrap().split_whitespace().collect();
         assert_eq!((row[1], row[5]), ("T", "2"), "the topic and the attempts: {listed}");
@@ -28,7 +34,7 @@ async fn dead_letters_are_redelivered_to_grpc_consumers_in_order() {
         let redeliver = format!("redeliverDeadLetters -g {group} --all");
         assert!(mqadmin(&cluster, &dlq, &redeliver).await.starts_with("Redelivered 6 "));
         let received = receive(&client, &simple(group), 6).await;
-        assert_eq!(bodies(&received), sent);
+        assert_eq!(bodies(&received), dead);
         assert_eq!(lag(&peer, group).await, 6);
         ack(&client, group, &received[1..]).await;
         change(&client, group, handle(&received[0]), 0).await.unwrap();
