@@ -63,6 +63,11 @@ async fn the_stores_of_a_raft_group_at_format_version_2_open_whole() {
     open_group("format2-raft", 2).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn the_stores_of_a_raft_group_at_format_version_3_open_whole() {
+    open_group("format3-raft", 3).await;
+}
+
 async fn open_group(fixture: &str, feature_level: u32) {
     let folder = tempfile::tempdir().unwrap();
     let manifest = Manifest::unpack(fixture, folder.path());
