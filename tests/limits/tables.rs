@@ -171,7 +171,9 @@ async fn offsets_need_a_queue_that_exists_or_existed() {
     let peer = cluster.peer();
     peer.ok(update_topic("T", 2_000, "")).await;
     peer.send(&Outgoing { queue_id: 1_500, ..Outgoing::default() }).await;
-    assert_eq!(peer.commit("G", "T", 1_600, 0).await.code, 0);
+    for (queue_id, offset) in [(1_500, 1), (1_600, 0)] {
+        assert_eq!(peer.commit("G", "T", queue_id, offset).await.code, 0);
+    }
     peer.ok(update_topic("T", 1, "")).await;
     for queue_id in [7, 1_500, 1_600] {
         assert_eq!(peer.commit("G", "T", queue_id, 0).await.code, 0, "{queue_id}");
