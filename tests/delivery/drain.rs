@@ -16,11 +16,22 @@ impl World {
             if !self.consumers[group].settings.is_enabled {
                 self.set_group(group, GroupChange::Enabled(true)).await;
             }
+            // A redelivery needs a retry queue.
+            if self.consumers[group].settings.retry_queues == 0 {
+                self.set_group(group, GroupChange::RetryQueues(1)).await;
+            }
             let (consumer, mut scene) = self.consumer(group, 0);
             consumer.finish_held(&mut scene).await?;
         }
         if self.cluster.are_disks_full() {
-            self.consume_until_none(Ledger::owed_backlog, "while the disks are full").await?;
+            let backlogs: Vec<_> =
+                (0..self.consumers.len()).map(|group| self.ledger.owed_backlog(group)).collect();
+            let left = |ledger: &Ledger, group: usize| {
+                let mut owed = ledger.owed(group);
+                owed.retain(|id| backlogs[group].contains(id) && !ledger.owed_dead(group).contains(id));
+                owed
+            };
+            self.consume_until_none(left, "while the disks are full").await?;
             self.trace.heading("The disks have space again".into());
             self.cluster.fill_disks(false);
             self.tick().await;
@@ -50,7 +61,7 @@ impl World {
         Ok(())
     }
 
-    async fn consume_until_none(&mut self, owed: fn(&Ledger, usize) -> Vec<Id>, when: &str) -> Checked {
+    async fn consume_until_none(&mut self, owed: impl Fn(&Ledger, usize) -> Vec<Id>, when: &str) -> Checked {
         let groups = 0..self.consumers.len();
         let total = |ledger: &Ledger| groups.clone().map(|group| owed(ledger, group).len()).sum::<usize>();
         let (mut least, mut progressed) = (usize::MAX, 0);

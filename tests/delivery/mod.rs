@@ -57,7 +57,7 @@ fn assert_pass(scripts: &[(String, Script)]) {
     let reports = in_parallel(scripts, |(name, script)| {
         let report = world::run(script, Patience::FULL);
         if let Some(violation) = &report.violation {
-            println!("{name}: {violation}");
+            eprintln!("{name}: {violation}");
             if let Some(folder) = env::var_os("QUORATE_LOGS") {
                 let path = Path::new(&folder).join(format!("delivery-{}.log", name.replace(' ', "-")));
                 Disk::real().replace(&path, describe(script, &report).as_bytes()).unwrap();
@@ -67,7 +67,7 @@ fn assert_pass(scripts: &[(String, Script)]) {
     });
     let (accepted, consumed) =
         reports.iter().fold((0, 0), |sum, report| (sum.0 + report.accepted, sum.1 + report.consumed));
-    println!("{} scripts, {accepted} accepted messages, {consumed} consumed deliveries", scripts.len());
+    eprintln!("{} scripts, {accepted} accepted messages, {consumed} consumed deliveries", scripts.len());
     let mut failures = scripts.iter().zip(reports).filter(|(_, report)| report.violation.is_some());
     let Some(((name, script), report)) = failures.next() else { return };
     let (script, report) = shrink::shrink(script.clone(), report);
@@ -87,7 +87,7 @@ fn seeds_deliver_every_accepted_message() {
     }
     let first = rounds("QUORATE_DELIVERY_FIRST_SEED", 0, fastrand::usize(..1 << 40));
     let seeds = first..first + rounds("QUORATE_DELIVERY_SEEDS", 12, 300);
-    println!("seeds {seeds:?}");
+    eprintln!("seeds {seeds:?}");
     assert_pass(
         &seeds.map(|seed| (format!("seed {seed}"), Script::of_seed(seed as u64))).collect::<Vec<_>>(),
     );
