@@ -23,6 +23,7 @@ mod harness;
 mod health;
 mod http;
 mod idempotence;
+mod isolation;
 mod kill;
 mod light_queues;
 mod limits;

@@ -1,0 +1,1 @@
+//! What one user or connection cannot do to another on a shared cluster.
