@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 
 use crate::model::Term;
+use crate::model::shares::Holder;
 
 /// The client on whose behalf an operation runs.
 #[derive(Debug, Clone, Copy)]
@@ -11,6 +12,8 @@ pub(crate) struct Caller {
     pub(crate) address: SocketAddr,
     /// Identifies the connection that delivered the request. Unique within the process.
     pub(crate) connection_id: u64,
+    /// Who is charged for what the request makes the broker keep: the client's user, or else its connection.
+    pub(crate) holder: Holder,
     /// The term in which another replica forwarded the request.
     pub(crate) forwarded_in: Option<Term>,
     /// False if the client does not wait for the result.

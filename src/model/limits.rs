@@ -106,6 +106,8 @@ pub(crate) struct Key {
 pub(crate) struct Exceeded {
     limit: Limit,
     value: usize,
+    /// Whether `value` is what one holder would have, which is more than its fair share (`shares.rs`).
+    is_share: bool,
 }
 
 impl Limit {
@@ -119,7 +121,11 @@ impl Limit {
 
     /// Checks the value that the request would result in.
     pub(crate) fn check(self, value: usize) -> Result<(), Exceeded> {
-        if value <= self.max { Ok(()) } else { Err(Exceeded { limit: self, value }) }
+        if value <= self.max { Ok(()) } else { Err(Exceeded { limit: self, value, is_share: false }) }
+    }
+
+    pub(super) fn share_exceeded(self, value: usize) -> Exceeded {
+        Exceeded { limit: self, value, is_share: true }
     }
 
     /// Checks the length of a text in bytes.
@@ -152,7 +158,9 @@ impl Key {
 impl fmt::Display for Exceeded {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Limit { what, max, key } = self.limit;
-        write!(f, "{what} ({}) exceeds the limit of {max}", self.value)?;
+        let (whose, share) =
+            if self.is_share { (" for this user or connection", "its fair share of ") } else { ("", "") };
+        write!(f, "{what}{whose} ({}) exceeds {share}the limit of {max}", self.value)?;
         key.map_or(Ok(()), |key| write!(f, "; raise {key} to allow more"))
     }
 }

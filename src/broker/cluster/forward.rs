@@ -22,6 +22,7 @@ use crate::broker::context::role::{becomes, changed};
 use crate::broker::error::Error;
 use crate::config::BrokerConfig;
 use crate::model::Term;
+use crate::model::shares::Holder;
 use crate::remoting::header::idempotence::REPLAY_MS;
 use crate::remoting::{
     Answer, CallError, Client, ClientSecurity, Command, Connection, RequestCode, ResponseCode,
@@ -36,6 +37,8 @@ const FORWARDED: &str = "quorateForwarded";
 const WAIT_MS: &str = "quorateWaitMs";
 /// In a forwarded request: the address of the client.
 const CLIENT: &str = "quorateClient";
+/// In an admitted request: the user whose signature a replica has verified.
+pub(crate) const USER: &str = "quorateUser";
 /// In the response to a forwarded request: it had no effect, because the replica is not the leader.
 const NOT_LEADER: &str = "quorateNotLeader";
 
@@ -418,7 +421,12 @@ pub(crate) fn client_of(request: &Command) -> Option<SocketAddr> {
 pub(crate) fn caller_of(connection: &Connection, request: &Command) -> Caller {
     let forwarded_in = forwarded_in(request);
     let client = forwarded_in.and_then(|_| client_of(request));
+    let holder = match (request.ext_fields.get(USER), client) {
+        (user, Some(client)) => Holder::remote(user, client),
+        (user, None) => user.map_or(Holder::connection(connection.id()), Holder::user),
+    };
     Caller {
+        holder,
         address: client.unwrap_or_else(|| connection.peer()),
         connection_id: connection.id(),
         forwarded_in,

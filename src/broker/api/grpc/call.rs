@@ -13,6 +13,7 @@ use crate::broker::error::Error;
 use crate::broker::state::Broker;
 use crate::grpc::{Metadata, Method, Peer, Status};
 use crate::model::limits;
+use crate::model::shares::Holder;
 
 /// A call whose credentials have been verified. `service.rs` checks its permissions before a handler sees it.
 #[derive(Debug, Clone)]
@@ -42,6 +43,10 @@ impl Call {
         limits::CLIENT_ID.check_len(metadata.client_id())?;
         let caller = Caller {
             address: peer.address(),
+            holder: requester
+                .principal
+                .name()
+                .map_or(Holder::connection(peer.connection().id()), Holder::user),
             connection_id: peer.connection().id(),
             forwarded_in: None,
             awaits_response: true,

@@ -6,15 +6,12 @@
 use super::permission::Need;
 use crate::audit::{PendingChange, Stage, Subject};
 use crate::auth::{Denied, Principal};
-use crate::broker::cluster::forward;
+use crate::broker::cluster::forward::{self, USER};
 use crate::broker::context::Context;
 use crate::broker::context::requester::{RecordPermission, Requester};
 use crate::remoting::header::idempotence::{REPLAY_MS, SEND_ID};
 use crate::remoting::signature::{self, CREDENTIAL_FIELDS};
 use crate::remoting::{Answer, Command, Connection, RequestCode};
-
-/// The user whose signature a replica has verified.
-const USER: &str = "quorateUser";
 
 /// Checks a request against the conditions of its row. Returns the entry for the audit log if it is administrative.
 pub(super) fn admit(
