@@ -284,7 +284,7 @@ mod tests {
 
     #[test]
     fn what_is_published_stays_and_each_run_counts_once() {
-        let page = std::fs::read_to_string(Path::new("..").join(PAGE)).unwrap();
+        let page = std::fs::read_to_string("src/table_fixture.txt").unwrap();
         let published = page.split_once(BEGIN).unwrap().1.split_once(END).unwrap().0;
         let tables = Tables::parse(published).unwrap();
         assert!(tables.rows.contains_key("nightly-classic-disks"));
