@@ -1,8 +1,8 @@
 //! Offset commits that are not yet in the log.
 //!
 //! A commit that was delayed at a paused or partitioned replica must not undo commits that were acknowledged meanwhile.
-//! Each commit therefore carries the offset that it found on arrival, and may rewind only from that offset. An
-//! in-flight commit counts as current, because it is applied first.
+//! Each commit therefore carries the offset that it found on arrival. It may rewind only from that offset, and may not
+//! follow a rewind that it did not know. An in-flight commit counts as current, because it is applied first.
 //!
 //! A follower buffers the offsets that pulls carry and forwards them shortly afterwards. Only consumers with an
 //! outdated route send them: the others know that they pull from a slave.
@@ -31,7 +31,8 @@ impl Found {
 
     /// Returns whether `offset` would undo a commit that was unknown on arrival. `now` is the current offset.
     pub(crate) fn is_overtaken(self, offset: QueueOffset, now: Self) -> bool {
-        now.0.is_some_and(|now| offset < now) && self != now
+        let is_rewound = now.0 < self.0 && now.0 != Some(offset);
+        is_rewound || (now.0.is_some_and(|now| offset < now) && self != now)
     }
 }
 
@@ -211,10 +212,14 @@ mod tests {
         assert!(Found(None).is_overtaken(QueueOffset(8), at(20)));
         // A deliberate rewind: the sender knew the current offset.
         assert!(!at(20).is_overtaken(QueueOffset(8), at(20)));
-        // Advancing is always allowed.
+        // An operator has rewound the group, or deleted its offsets.
+        assert!(at(20).is_overtaken(QueueOffset(20), at(0)));
+        assert!(at(20).is_overtaken(QueueOffset(21), Found(None)));
+        assert!(!at(20).is_overtaken(QueueOffset(0), at(0)));
+        // It may advance beyond commits that it did not know.
         assert!(!at(7).is_overtaken(QueueOffset(21), at(20)));
         assert!(!at(7).is_overtaken(QueueOffset(20), at(20)));
-        assert!(!at(7).is_overtaken(QueueOffset(8), Found(None)));
+        assert!(!Found(None).is_overtaken(QueueOffset(8), Found(None)));
     }
 
     /// A commit that was forwarded twice can arrive between the proposal of a newer one and its application.

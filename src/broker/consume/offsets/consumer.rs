@@ -166,7 +166,7 @@ impl ConsumerOffsets {
             NotProposed::Refused(error) => error.into(),
             NotProposed::Overtaken => Error::Unavailable(format!(
                 "commitOffset[{offset}] is stale: the group has since committed a newer offset; commit again \
-                 to rewind"
+                 to replace it"
             )),
         })?;
         let Some(change) = change else { return Ok(Commit::Accepted.into()) };
