@@ -17,7 +17,7 @@ use crate::broker::error::Error;
 use crate::env::lock;
 use crate::message::{Message, Properties, PropertiesRef, Record, SysFlag, key};
 use crate::metadata::MetadataCommand;
-use crate::model::{FeatureLevel, PhysicalOffset, QueueId, QueueOffset, Topic, system_topic};
+use crate::model::{FeatureLevel, Group, PhysicalOffset, QueueId, QueueOffset, Topic, system_topic};
 use crate::store::{Arrival, Draft, ReadLimits};
 
 pub(crate) use super::tombstone_table::Tombstone;
@@ -39,6 +39,13 @@ pub(crate) fn count(context: &Context) -> u64 {
 /// Returns the newest tombstone of a topic. After [`load`], it reads only records that were just written.
 pub(crate) fn newest(context: &Context, topic: &Topic) -> Option<Arc<Tombstone>> {
     refreshed(context)?.by_topic.get(topic).cloned()
+}
+
+/// Returns the topics to which a group subscribed when they were last deleted.
+pub(crate) fn subscribed_by(context: &Context, group: &Group) -> Vec<Topic> {
+    let Some(loaded) = refreshed(context) else { return Vec::new() };
+    let subscribed = loaded.by_topic.iter().filter(|(_, tombstone)| tombstone.had_subscriber(group));
+    subscribed.map(|(topic, _)| topic.clone()).collect()
 }
 
 /// Reads the retained tombstones, so that no request has to wait for the disk.

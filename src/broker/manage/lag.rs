@@ -84,7 +84,7 @@ pub(crate) async fn of_all_groups(admin: Arc<Admin>, ordered_only: bool) -> Resu
         for group in admin.context.metadata.groups().all() {
             let group = &group.group_name;
             let stats: Vec<_> =
-                reported_topics(&admin, group, admin.context.metadata.offsets().topics_of(group), &unacked)
+                reported_topics(&admin, group, start::subscribed_topics(&admin.context, group), &unacked)
                     .into_iter()
                     .filter_map(|topic| admin.context.topic(&topic).ok())
                     .filter(|config| config.order || !ordered_only)
@@ -288,7 +288,7 @@ pub(crate) fn lags(admin: &Admin) -> Vec<Lag> {
             continue;
         };
         lags.push(lag(admin, &group, &topic, &[config], &unacked));
-        let retries = retry_topics::of_topic(context, &topic, &group);
+        let retries = retry_topics::in_use(context, &topic, &group);
         if !retries.is_empty() {
             lags.push(lag(admin, &group, &topic, &retries, &unacked));
         }
@@ -400,7 +400,7 @@ fn requested_topics(
     }
     let topics = match &header.topic {
         Some(topic) if !topic.as_str().trim().is_empty() => vec![topic.clone()],
-        _ => admin.context.metadata.offsets().topics_of(group),
+        _ => start::subscribed_topics(&admin.context, group),
     };
     reported_topics(admin, group, topics, unacked)
 }
@@ -414,7 +414,7 @@ fn reported_topics(admin: &Admin, group: &Group, topics: Vec<Topic>, unacked: &U
     };
     let mut topics: BTreeSet<_> =
         topics.into_iter().filter(|topic| may_subscribe(admin, group, topic)).collect();
-    let retries = topics.iter().flat_map(|topic| retry_topics::of_topic(context, topic, group));
+    let retries = topics.iter().flat_map(|topic| retry_topics::in_use(context, topic, group));
     let retries = retries.map(|retry| retry.topic_name.clone()).chain([Topic::retry_of(group)]);
     let pending: Vec<_> = retries.filter(is_pending).collect();
     topics.extend(pending);

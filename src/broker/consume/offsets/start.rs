@@ -35,6 +35,13 @@ pub(crate) fn known(
     subscribes.then(|| bounds(context, topic, queue_id).0)
 }
 
+/// Returns the topics to which a group subscribes. A topic may occur twice, and may not exist.
+pub(crate) fn subscribed_topics(context: &Context, group: &Group) -> Vec<Topic> {
+    let mut topics = context.metadata.offsets().topics_of(group);
+    topics.extend(tombstones::subscribed_by(context, group).into_iter().filter(|topic| !topic.is_retry()));
+    topics
+}
+
 /// Returns where POP starts, and commits the start of every queue of the topic in which the group has no offset.
 pub(crate) async fn first_offset(
     context: &Arc<Context>,

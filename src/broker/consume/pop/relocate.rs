@@ -141,12 +141,10 @@ impl Pop {
         }
         for (group, topics) in &pulling {
             for topic in topics.iter().filter(|topic| !topic.is_retry()) {
-                for retry in retry_topics::of_topic(context, topic, group) {
+                for retry in retry_topics::in_use(context, topic, group) {
                     // A push consumer in POP mode also pulls `%RETRY%group`, and pauses its pops while it is busy.
                     let silence = if self.has_pop_mode(group, topic) { REMEMBERED } else { RECENT };
-                    // Without an offset, a topic with the V1 name may belong to another group.
-                    if context.metadata.offsets().get(group, &retry.topic_name, QueueId(0)).is_some()
-                        && context.clock.elapsed(since) >= silence
+                    if context.clock.elapsed(since) >= silence
                         && !self.readers.has_popped(group, topic, silence, &context.clock)
                     {
                         stranded.extend(self.backlog(&retry.topic_name, group, topic));

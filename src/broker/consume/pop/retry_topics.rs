@@ -5,7 +5,7 @@
 //! | `%RETRY%group` | Send-back requests, which include the redelivery of dead letters | Pulls of remoting consumers |
 //! | `%RETRY%group_topic`, `%RETRY%group+topic` | Revival, under the name that `enableRetryTopicV2` selects | Every pop of the topic |
 //!
-//! Settings choose only where a new retry is written. Pops, notifications, peeks, the lag and offset resets all use
+//! Settings choose only where a new retry is written. Pops, notifications, peeks and offset resets all use
 //! [`of_topic`]. `relocate.rs` moves retries from a row that the group no longer reads to the other one.
 
 use std::sync::Arc;
@@ -30,6 +30,14 @@ pub(crate) fn of_topic(context: &Context, topic: &Topic, group: &Group) -> Vec<A
     let existing = |retry: Retry| context.metadata.topics().get(&retry.topic(topic, group));
     let v1 = existing(Retry::V1).filter(|retry| reads_v1(&retry.topic_name));
     v1.into_iter().chain(existing(Retry::V2)).collect()
+}
+
+/// Returns those of [`of_topic`] in which the group has an offset, which precedes its first retry. Any other holds the retries of
+/// a deleted group, or of another group with the same V1 name.
+pub(crate) fn in_use(context: &Context, topic: &Topic, group: &Group) -> Vec<Arc<TopicConfig>> {
+    let mut retries = of_topic(context, topic, group);
+    retries.retain(|retry| context.metadata.offsets().get(group, &retry.topic_name, QueueId(0)).is_some());
+    retries
 }
 
 /// Returns the POP retry topic that receives new retries.
