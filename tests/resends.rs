@@ -45,6 +45,28 @@ async fn a_transaction_that_is_repeated_after_a_rollback_is_delivered() {
 }
 
 #[tokio::test]
+async fn a_transaction_that_overtakes_the_rollback_of_its_predecessor_is_delivered() {
+    for restarts in [false, true] {
+        let mut cluster = start(true).await;
+        cluster.peer().ok(update_topic("Tx", 1, "")).await;
+        let first = Half::of_answer(&cluster.peer().ok(Half::request("Tx", "m", &[])).await, "m");
+        let second = Half::of_answer(&cluster.peer().ok(Half::request("Tx", "m", &[])).await, "m");
+        if restarts {
+            cluster.stop_broker().await;
+            cluster.start_broker().await;
+        }
+        let mut socket = cluster.socket().await;
+        socket.send_oneway(1, first.end(ROLLBACK)).await;
+        // The rollback of another transaction shows that the first was processed.
+        let other = Half::of_answer(&socket.ask(2, Half::request("Tx", "n", &[])).await.0, "n");
+        assert_eq!(socket.ask(3, other.end(ROLLBACK)).await.0.code, 0);
+        assert_eq!(socket.ask(4, second.end(COMMIT)).await.0.code, 0);
+        assert_eq!(cluster.peer().max_offset("Tx", 0).await, 1);
+        cluster.stop().await;
+    }
+}
+
+#[tokio::test]
 async fn a_send_that_follows_other_content_with_its_id_is_stored() {
     let message = |body: &'static str| Outgoing {
         body: body.as_bytes(),

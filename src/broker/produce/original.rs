@@ -35,7 +35,7 @@ pub(super) async fn stands(
         return Ok(false);
     }
     // Precedes the search, which then finds the commit of a transaction that has ended.
-    let has_ended = record.topic == system_topic::TRANS_HALF && !transactions.can_commit(record).await?;
+    let has_ended = record.topic == system_topic::TRANS_HALF && !transactions.share(record).await?;
     let Some(later) = with_same_key(context, topic, record).await? else { return Ok(false) };
     let later = || later.iter().filter_map(|bytes| Record::decode(bytes).ok());
     let mark =

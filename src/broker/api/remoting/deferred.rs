@@ -12,8 +12,13 @@ use crate::remoting::version;
 
 pub(super) fn end_transaction(request: Request<'_>, permission: RecordPermission) -> Response {
     let verifies_message = request.command.ext_fields.is_true(VERIFY_MESSAGE);
-    let ended =
-        transaction::end(&request.broker.transactions, permission, request.header()?, verifies_message)?;
+    let ended = transaction::end(
+        &request.broker.transactions,
+        &request.caller(),
+        permission,
+        request.header()?,
+        verifies_message,
+    )?;
     Ok(ended.map(success))
 }
 

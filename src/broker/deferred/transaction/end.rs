@@ -8,6 +8,7 @@ use tokio::time::Instant;
 use super::history::behind;
 use super::records;
 use super::tracker::{BUSY_TIMEOUT, Rollback, Transactions};
+use crate::broker::caller::Caller;
 use crate::broker::context::Context;
 use crate::broker::context::requester::RecordPermission;
 use crate::broker::deferred::delay;
@@ -27,6 +28,7 @@ use crate::remoting::header::{EndTransactionRequestHeader, ResumeCheckHalfMessag
 /// message is an `InvalidParameter`. Remoting clients do not send these fields reliably.
 pub(crate) fn end(
     transactions: &Arc<Transactions>,
+    caller: &Caller,
     permission: RecordPermission,
     header: EndTransactionRequestHeader,
     verifies_message: bool,
@@ -41,7 +43,11 @@ pub(crate) fn end(
     let transactions = Arc::clone(transactions);
     let position = PhysicalOffset(u64::try_from(header.commit_log_offset).unwrap_or(u64::MAX));
     // Before the next request of the connection, which may send the message again.
-    let rollback = (!commit).then(|| Rollback::of(&transactions, position));
+    let is_awaited = caller.awaits_response || header.from_transaction_check;
+    let rollback = (!commit).then(|| Rollback::of(&transactions, position, is_awaited));
+    if let Some(None) = rollback {
+        return Ok(Outcome::Ready(()));
+    }
     Ok(Outcome::pending(async move {
         let _rollback = rollback;
         let context = transactions.context();

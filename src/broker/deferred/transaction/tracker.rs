@@ -55,6 +55,19 @@ pub(crate) struct Transactions {
 struct Leadership {
     term: Term,
     table: Table,
+    /// The end of the log when the table was created. An earlier leader may have shared the half messages before it.
+    since: PhysicalOffset,
+    /// The half messages that stand for a repeated send too, each with its queue offset.
+    shared: HashMap<PhysicalOffset, QueueOffset>,
+}
+
+impl Leadership {
+    fn share(&mut self, half: &Record<'_>) {
+        if self.shared.len() > 2 * self.table.len() {
+            self.shared.retain(|_, offset| self.table.newest_of(*offset).is_some());
+        }
+        self.shared.insert(half.physical_offset, half.queue_offset);
+    }
 }
 
 /// Exclusive access to a transaction: nobody else ends or copies it.
@@ -82,9 +95,22 @@ impl Drop for Taken {
 pub(super) struct Rollback(Arc<Transactions>, PhysicalOffset);
 
 impl Rollback {
-    pub(super) fn of(transactions: &Arc<Transactions>, half: PhysicalOffset) -> Self {
+    /// Returns `None` if the transaction check must decide instead: a repeated send may have overtaken a rollback that its producer
+    /// did not await, and its transaction would be rolled back too.
+    pub(super) fn of(
+        transactions: &Arc<Transactions>,
+        half: PhysicalOffset,
+        is_awaited: bool,
+    ) -> Option<Self> {
+        let (context, leadership) = (transactions.context(), transactions.lock());
+        if !is_awaited && context.config().enable_idempotent_send {
+            let current = leadership.as_ref().filter(|known| known.term == context.role().borrow().term())?;
+            if half < current.since || current.shared.contains_key(&half) {
+                return None;
+            }
+        }
         *lock(&transactions.rollbacks).entry(half).or_default() += 1;
-        Self(Arc::clone(transactions), half)
+        Some(Self(Arc::clone(transactions), half))
     }
 }
 
@@ -128,18 +154,21 @@ impl Transactions {
         (self.committed.load(Ordering::Relaxed), self.rolled_back.load(Ordering::Relaxed))
     }
 
-    /// Returns whether the transaction of a half message is open, and no rollback of it has arrived. Producers do not wait for the
-    /// response to a rollback.
-    pub(crate) async fn can_commit(&self, half: &Record<'_>) -> Result<bool, Error> {
-        if lock(&self.rollbacks).contains_key(&half.physical_offset) {
-            return Ok(false);
-        }
+    /// Lets a repeated send use the transaction of a half message. Returns false if that has ended, or its rollback has arrived.
+    pub(crate) async fn share(&self, half: &Record<'_>) -> Result<bool, Error> {
         let permit = self.context().replication.permit()?;
         tokio::time::timeout(BUSY_TIMEOUT, self.catch_up(permit)).await.map_err(|_| {
             Error::Unavailable("the open transactions are not loaded yet; retry the send".into())
         })??;
-        let is_open = self.with(permit, |table| table.newest_of(half.queue_offset).is_some());
-        is_open.ok_or_else(|| replication::Error::NotLeader.into())
+        let mut leadership = self.lock();
+        let current = leadership.as_mut().filter(|known| known.term == permit.term());
+        let current = current.ok_or(replication::Error::NotLeader)?;
+        let is_open = current.table.newest_of(half.queue_offset).is_some()
+            && !lock(&self.rollbacks).contains_key(&half.physical_offset);
+        if is_open {
+            current.share(half);
+        }
+        Ok(is_open)
     }
 
     /// Drops the table of an earlier term. That of the current term stays: transactions whose end is in flight would appear open.
@@ -184,8 +213,9 @@ impl Transactions {
         if self.context().replication.permit()? != permit {
             return Err(replication::Error::NotLeader.into());
         }
-        *leadership =
-            Some(Leadership { term: permit.term(), table: Table::new(committed_progress(self.context())) });
+        let (table, since) =
+            (Table::new(committed_progress(self.context())), self.context().store().log().written());
+        *leadership = Some(Leadership { term: permit.term(), table, since, shared: HashMap::new() });
         Ok(())
     }
 

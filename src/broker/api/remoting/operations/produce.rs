@@ -111,7 +111,7 @@ impl Operation for EndTransaction {
 
     async fn execute(&self, origin: &Origin<'_>) -> Result<Outcome<()>, Error> {
         let permission = origin.record_permission(self.code());
-        transaction::end(&origin.broker.transactions, permission, self.0.clone(), true)
+        transaction::end(&origin.broker.transactions, &origin.caller, permission, self.0.clone(), true)
     }
 
     fn encode(&self, request: Command) -> Command {
