@@ -6,6 +6,9 @@ use quorate::remoting::body::MessageModel;
 use quorate::remoting::{Command, RequestCode};
 
 use crate::consumers::send_back;
+use crate::grpc::consumer::{pull, queue};
+use crate::grpc::produce::start_another;
+use crate::harness::grpc::{Headers, code, pb, resource};
 use crate::harness::{
     ChildProcess, Consumer, Java, Outgoing, Peer, Pop, Pull, SUBSCRIPTION, SUSPEND, TestCluster, next_begin,
     records, request, texts, update_topic, wait,
@@ -163,6 +166,35 @@ async fn a_connected_consumer_starts_over_in_a_recreated_topic() {
     let sought = newcomer.pull(&Pull { offset: 25, ..Pull::default() }).await;
     assert_eq!(texts(&records(&sought)), new[25..], "it never saw the old topic");
     assert_starts_over(&consumer, &new).await;
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn each_grpc_pull_consumer_starts_over_although_another_broker_forwards_its_calls() {
+    let cluster = TestCluster::start().await.registered().await;
+    let (other, first, _) = start_another(&cluster, |config| config.broker_name = "broker-b".into()).await;
+    let second = Headers::of("client-3").connect(&format!("127.0.0.1:{}", other.config().grpc_server_port));
+    let peer = cluster.peer();
+    peer.ok(update_topic("T", 1, "")).await;
+    fill(&peer, "old", 6).await;
+    for client in [&first, &second] {
+        assert_eq!(pull(client, 2, 0).await.2, Some(4));
+    }
+    recreate(&peer).await;
+    fill(&peer, "new", 6).await;
+    for client in [&first, &second] {
+        let commit = async |offset| {
+            let (group, message_queue) = (resource("G"), queue("T", "broker-a", 0));
+            let request = pb::UpdateOffsetRequest { group, message_queue, offset };
+            code(&client.clone().update_offset(request).await.unwrap().into_inner().status)
+        };
+        assert_eq!(commit(4).await, pb::Code::BadRequest);
+        assert_eq!(pull(client, 4, 0).await, (pb::Code::IllegalOffset, vec![], Some(0)));
+        assert_eq!(pull(client, 0, 0).await.2, Some(2));
+        assert_eq!(commit(2).await, pb::Code::Ok);
+        assert_eq!(commit(0).await, pb::Code::Ok);
+    }
+    other.stop().await.unwrap();
     cluster.stop().await;
 }
 

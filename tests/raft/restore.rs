@@ -25,6 +25,7 @@ async fn consumers_that_were_ahead_of_the_backup_receive_every_later_message() {
         TestCluster::start_with(|config| config.mapped_file_size_commit_log = 1 << 20, Disk::real()).await;
     fill(&backup.peer(), "old", 10).await;
     backup.peer().commit("G", "T", 0, 8).await;
+    backup.peer().commit("Other", "T", 0, 8).await;
     backup.stop_broker().await;
     let (store, address) = (group.replicas[0].store.clone(), group.replicas[0].raft_address.to_string());
     let done = promote(&backup.config.store_path_root_dir, &store, &address, &[]);
@@ -46,6 +47,9 @@ async fn consumers_that_were_ahead_of_the_backup_receive_every_later_message() {
     assert_eq!(texts(&records(&again))[2..], new);
     assert_eq!(consumer.commit("G", "T", 0, 25).await.code, 0);
     assert_eq!(consumer.commit("G", "T", 0, 41).await.code, INVALID_PARAMETER);
+
+    // This one had sent message 8 back, and the restore has lost its retry.
+    assert_eq!(moved_to(&Peer::new(address), "Other", 9).await, Some(8));
 
     let first = broadcaster(&address.to_string(), "first").await;
     assert_eq!(moved_to(&first, "B", 25).await, Some(10));

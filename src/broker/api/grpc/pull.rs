@@ -10,14 +10,16 @@ use super::consumer_request::{Expression, check_batch_size, millis};
 use super::message;
 use super::topic::{self, Freshness};
 use crate::broker::api::remoting::leader::Operation;
-use crate::broker::api::remoting::operations::consume::split_records;
+use crate::broker::api::remoting::operations::consume::{CommitOffset, split_records};
+use crate::broker::consume::numbers::queue_id;
+use crate::broker::consume::offsets::cursors::Puller;
 use crate::broker::consume::pull::response::PullResult;
 use crate::broker::consume::pull::verdict::PullStatus;
 use crate::broker::error::Error;
 use crate::grpc::Status;
 use crate::grpc::pb::pull_message_response::Content;
 use crate::grpc::pb::{self, Code, QueryOffsetPolicy};
-use crate::model::Topic;
+use crate::model::{QueueOffset, Topic};
 use crate::remoting::header::{
     GetMaxOffsetRequestHeader, GetMinOffsetRequestHeader, PullMessageRequestHeader,
     QueryConsumerOffsetRequestHeader, SearchOffsetRequestHeader, UpdateConsumerOffsetRequestHeader,
@@ -128,13 +130,19 @@ pub(super) async fn update_offset(
         Consumer::of(call, request.group.as_ref(), queue.topic.as_ref())?;
     check_offset(request.offset)?;
     let group = group_of(call, &topic, &queue).await?;
+    let is_checked = group == call.context().config().broker_name && !call.context().is_slave();
+    if is_checked {
+        let (broker, offset) = (&call.broker, QueueOffset(request.offset.unsigned_abs()));
+        let key = (consumer_group.clone(), topic.clone(), queue_id(queue.id)?);
+        broker.offsets.cursors.check_commit(&broker.clients, Puller::of(&call.caller), &key, offset)?;
+    }
     let header = UpdateConsumerOffsetRequestHeader {
         consumer_group,
         topic,
         queue_id: queue.id,
         commit_offset: request.offset,
     };
-    call.origin().run(&group, &header).await?;
+    call.origin().run(&group, &CommitOffset { header, is_checked }).await?;
     Ok(pb::UpdateOffsetResponse { status: Status::ok() })
 }
 

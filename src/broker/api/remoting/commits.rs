@@ -4,10 +4,12 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
+use super::consume::OF_CONSUMER;
 use super::request::Request;
 use crate::broker::cluster::forward::forwarded_in;
 use crate::broker::consume::numbers::{queue_id, signed};
 use crate::broker::consume::offsets::commits::{Found, Key, Waiting};
+use crate::broker::consume::offsets::cursors::Puller;
 use crate::broker::state::Broker;
 use crate::model::QueueOffset;
 use crate::remoting::header::{QueryConsumerOffsetRequestHeader, UpdateConsumerOffsetRequestHeader};
@@ -49,7 +51,9 @@ pub(super) fn intercept(request: Request<'_>) -> Option<Command> {
     }
     let (key, offset) = as_commit(request.command)?;
     let offset = QueueOffset(u64::try_from(offset).ok()?);
-    cursors.check_commit(&request.broker.clients, &request.caller(), &key, offset).err().map(Command::from)
+    let (caller, is_unjudged) = (request.caller(), request.command.ext_fields.get(OF_CONSUMER).is_some());
+    let puller = if is_unjudged { Puller::of(&caller) } else { Puller::direct(&caller)? };
+    cursors.check_commit(&request.broker.clients, puller, &key, offset).err().map(Command::from)
 }
 
 /// Adds the found offset to a commit, unless the forwarding replica has added it.

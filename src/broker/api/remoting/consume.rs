@@ -16,7 +16,8 @@ use crate::remoting::header::{
 };
 use crate::remoting::{Command, Language, ResponseCode};
 
-/// The ext field of a forwarded GetOffset call, which returns the start of a subscriber but never guesses offset 0.
+/// The ext field of a forwarded GetOffset call, which returns the start of a subscriber but never guesses offset 0. On a
+/// forwarded UpdateOffset call, it asks the leader to check that the offset is not stale.
 pub(super) const OF_CONSUMER: &str = "quorateOfConsumer";
 
 pub(super) async fn pull(request: Request<'_>) -> Response {

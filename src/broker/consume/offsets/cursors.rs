@@ -1,7 +1,8 @@
 //! Decides whether a consumer's offset belongs to this log.
 //!
 //! After a *fork* (`context/forks.rs`), a queue reuses offsets that consumers may have received before it. An offset on the wire does
-//! not name its origin, so an offset that a fork reuses is stale unless one of these proves otherwise:
+//! not name its origin. An offset that a fork reuses is therefore stale, and so is one above the group's, because the consumer's
+//! retries and dead letters in between are lost. Each of these proves otherwise:
 //!
 //! - The connection has pulled a valid offset or queried the group's offset since the fork. That is its *cursor*.
 //! - The log has a confirmation that the client has done so on any connection.
@@ -11,7 +12,8 @@
 //! A stale pull is moved to the group's offset or to the fork, and a stale commit is rejected. A wrong verdict repeats messages. It
 //! never skips one.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
+use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -52,7 +54,7 @@ struct History {
 
 #[derive(Debug, Default)]
 struct Table {
-    by_connection: HashMap<u64, History>,
+    by_connection: BTreeMap<Puller, History>,
     count: usize,
 }
 
@@ -68,12 +70,30 @@ pub(crate) enum Pulled {
     Move(QueueOffset),
 }
 
-/// The sender of a pull.
-#[derive(Debug, Clone, Copy)]
+/// The connection of a consumer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Puller {
-    pub(crate) connection_id: u64,
-    /// The connection is that of another broker, which forwards gRPC pulls.
-    pub(crate) is_forwarded: bool,
+    connection_id: u64,
+    /// The client, if the connection is that of another broker, which forwards gRPC pulls.
+    forwarded_for: Option<SocketAddr>,
+}
+
+impl Puller {
+    pub(crate) fn of(caller: &Caller) -> Self {
+        Self {
+            connection_id: caller.connection_id,
+            forwarded_for: caller.forwarded_in.map(|_| caller.address),
+        }
+    }
+
+    /// Returns `None` for a forwarded request, which the forwarding replica has recorded and judged.
+    pub(crate) fn direct(caller: &Caller) -> Option<Self> {
+        Some(Self::of(caller)).filter(|puller| !puller.is_forwarded())
+    }
+
+    fn is_forwarded(self) -> bool {
+        self.forwarded_for.is_some()
+    }
 }
 
 /// What heartbeats say about a connection.
@@ -83,9 +103,9 @@ struct Member {
 }
 
 impl Member {
-    fn of(clients: &Clients, connection: u64, key: &Key) -> Self {
+    fn of(clients: &Clients, puller: Puller, key: &Key) -> Self {
         let group = clients.consumers(&key.0);
-        let client = group.as_ref().and_then(|group| group.members.get(&connection));
+        let client = group.as_ref().and_then(|group| group.members.get(&puller.connection_id));
         Self {
             client_id: client.map(|client| client.client_id.clone()),
             broadcasts: group.as_ref().is_some_and(|group| group.message_model == MessageModel::Broadcasting),
@@ -105,11 +125,14 @@ impl Cursors {
         Self { context, table: Mutex::default() }
     }
 
-    /// Forgets a connection.
-    pub(crate) fn closed(&self, connection: u64) {
-        let mut table = lock(&self.table);
-        let history = table.by_connection.remove(&connection).unwrap_or_default();
-        table.count -= history.cursors.len() + history.issued.len();
+    /// Forgets a connection, with the clients for which it has forwarded pulls.
+    pub(crate) fn closed(&self, connection_id: u64) {
+        let (mut table, first) = (lock(&self.table), Puller { connection_id, forwarded_for: None });
+        let pullers = table.by_connection.range(first..).map(|(puller, _)| *puller);
+        for puller in pullers.take_while(|puller| puller.connection_id == connection_id).collect::<Vec<_>>() {
+            let history = table.by_connection.remove(&puller).unwrap_or_default();
+            table.count -= history.cursors.len() + history.issued.len();
+        }
     }
 
     /// Repeats the requests for confirmations, which the former leader may have lost.
@@ -128,21 +151,25 @@ impl Cursors {
         offset: QueueOffset,
         was_held: bool,
     ) -> Pulled {
-        let (context, connection) = (&self.context, puller.connection_id);
+        let context = &self.context;
         // Precedes the lookup of the forks, so that it counts none that the verdict ignores.
         let count = tombstones::count(context);
         let forks = self.forks(&key);
-        let mut cursor = self.get(connection, &key);
+        // A forwarding connection outlives its clients, so their cursors are kept only where they matter.
+        if forks.is_empty() && puller.is_forwarded() {
+            return Pulled::Valid;
+        }
+        let mut cursor = self.get(puller, &key);
         let mut verdict = Pulled::Valid;
         let mut is_valid = true;
         if let Some(newest) = forks.iter().map(|fork| fork.number).max() {
-            let member = Member::of(clients, connection, &key);
-            if let Some(restart) = self.restart(&forks, connection, &member, &key, offset) {
+            let member = Member::of(clients, puller, &key);
+            if let Some(restart) = self.restart(&forks, puller, &member, &key, offset) {
                 let waits = !context.leads()
-                    || (!puller.is_forwarded && self.awaits_name(&member, &key, &mut cursor));
+                    || (!puller.is_forwarded() && self.awaits_name(&member, &key, &mut cursor));
                 verdict = if waits { Pulled::Repeat } else { Pulled::Move(restart) };
                 // The forwarding broker serves the next pull by itself, so this connection would never show the move.
-                is_valid = puller.is_forwarded && !waits;
+                is_valid = puller.is_forwarded() && !waits;
             } else if let Some(client_id) = member.client_id.filter(|_| cursor.confirmed <= newest) {
                 cursor.confirmed = count.max(newest + 1);
                 if forks::confirmed(context, &key, &client_id).is_none_or(|seen| seen <= newest) {
@@ -165,7 +192,7 @@ impl Cursors {
             verdict = Pulled::Start;
         }
         // A held pull can outlive its connection, and nothing would then remove the cursor.
-        self.set(connection, !was_held, key, cursor);
+        self.set(puller, !was_held, key, cursor);
         verdict
     }
 
@@ -173,7 +200,7 @@ impl Cursors {
     pub(crate) fn queried(&self, caller: &Caller, key: Key) {
         let context = &self.context;
         let exists = context.topic(&key.1).is_ok_and(|topic| key.2.0 < topic.read_queue_nums);
-        if let Some(connection) = direct_connection(caller).filter(|_| exists && key.0.check().is_ok()) {
+        if let Some(connection) = Puller::direct(caller).filter(|_| exists && key.0.check().is_ok()) {
             let cursor = Cursor {
                 seen: Some(tombstones::count(context)),
                 chooses_start: self.committed(&key).is_none() && !is_system_group(&key.0),
@@ -191,7 +218,7 @@ impl Cursors {
         queue_id: QueueId,
     ) -> impl FnOnce(QueueOffset) + Send + use<> {
         let count = tombstones::count(&self.context);
-        let connection = direct_connection(caller).filter(|_| count > 0);
+        let connection = Puller::direct(caller).filter(|_| count > 0);
         if let Some(connection) = connection {
             lock(&self.table).by_connection.entry(connection).or_default();
         }
@@ -211,13 +238,14 @@ impl Cursors {
     pub(crate) fn check_commit(
         &self,
         clients: &Clients,
-        caller: &Caller,
+        connection: Puller,
         key: &Key,
         offset: QueueOffset,
     ) -> Result<(), Error> {
         let forks = self.forks(key);
-        let is_judged = !forks.is_empty() && self.context.topic(&key.1).is_ok();
-        let Some(connection) = direct_connection(caller).filter(|_| is_judged) else { return Ok(()) };
+        if forks.is_empty() || self.context.topic(&key.1).is_err() {
+            return Ok(());
+        }
         match self.restart(&forks, connection, &Member::of(clients, connection, key), key, offset) {
             None => Ok(()),
             Some(restart) => Err(Error::InvalidParameter(format!(
@@ -237,15 +265,18 @@ impl Cursors {
     fn restart(
         &self,
         forks: &[Fork],
-        connection: u64,
+        connection: Puller,
         member: &Member,
         key: &Key,
         offset: QueueOffset,
     ) -> Option<QueueOffset> {
         let by_cursor = self.get(connection, key).seen;
+        let committed = self.committed(key).filter(|_| !member.broadcasts);
         let reused_by = |seen: Option<u64>| {
             // A cursor from before a fork shows that the offset is old, however large it is.
-            let reuses = |fork: &&Fork| offset > fork.shared && (by_cursor.is_some() || offset <= fork.reach);
+            let reuses = |fork: &&Fork| {
+                offset > committed.unwrap_or(fork.shared) && (by_cursor.is_some() || offset <= fork.reach)
+            };
             let unseen = forks.iter().filter(|fork| fork.number >= seen.unwrap_or(0));
             unseen.filter(reuses).map(|fork| fork.shared).min()
         };
@@ -255,8 +286,7 @@ impl Cursors {
             .and_then(|history| history.issued.get(&(key.1.clone(), key.2)).copied());
         let by_request = issued.filter(|(issued, _)| *issued == offset).map(|(_, seen)| seen);
         let shared = reused_by(by_cursor.max(by_client).max(by_request))?;
-        let restart = self.committed(key).filter(|_| !member.broadcasts).unwrap_or(shared);
-        (offset > restart).then_some(restart)
+        Some(committed.unwrap_or(shared))
     }
 
     /// Returns whether the connection may yet turn out to be that of a confirmed client. A broadcasting consumer that was moved
@@ -274,14 +304,14 @@ impl Cursors {
         self.context.metadata.offsets().get(&key.0, &key.1, key.2)
     }
 
-    fn get(&self, connection: u64, key: &Key) -> Cursor {
+    fn get(&self, connection: Puller, key: &Key) -> Cursor {
         let table = lock(&self.table);
         let cursor = table.by_connection.get(&connection).and_then(|history| history.cursors.get(key));
         cursor.copied().unwrap_or_default()
     }
 
     /// With `is_open`, the connection is delivering a request, so that `closed` is still to come.
-    fn set(&self, connection: u64, is_open: bool, key: Key, cursor: Cursor) {
+    fn set(&self, connection: Puller, is_open: bool, key: Key, cursor: Cursor) {
         let Table { by_connection, count } = &mut *lock(&self.table);
         if is_open {
             by_connection.entry(connection).or_default();
@@ -292,9 +322,4 @@ impl Cursors {
             *count += usize::from(cursors.insert(key, cursor).is_none());
         }
     }
-}
-
-/// A forwarded request arrives on another replica's connection, and that replica has judged it.
-fn direct_connection(caller: &Caller) -> Option<u64> {
-    caller.forwarded_in.is_none().then_some(caller.connection_id)
 }

@@ -22,8 +22,7 @@ impl Pulls {
         misses_close: bool,
     ) -> Result<Outcome<T>, Error> {
         let offset = header.queue_offset;
-        let puller =
-            Puller { connection_id: caller.connection_id, is_forwarded: caller.forwarded_in.is_some() };
+        let puller = Puller::of(caller);
         let request = PullRequest { header, puller, misses_close };
         self.leaving.pulled();
         let Some(pull) = self.validate(&request).await? else { return Ok(redirect(offset)) };

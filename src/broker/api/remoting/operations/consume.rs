@@ -15,7 +15,7 @@ use crate::broker::error::Error;
 use crate::broker::manage::groups;
 use crate::broker::outcome::Outcome;
 use crate::message;
-use crate::model::{QueueOffset, SubscriptionGroupConfig};
+use crate::model::SubscriptionGroupConfig;
 use crate::remoting::body::BatchAckMessageRequestBody;
 use crate::remoting::header::{
     AckMessageRequestHeader, ChangeInvisibleTimeRequestHeader, ChangeInvisibleTimeResponseHeader,
@@ -73,15 +73,6 @@ by_header! {
     GetSubscriptionGroupConfigRequestHeader: GetSubscriptiongroupConfig -> SubscriptionGroupConfig,
         |header, origin| Outcome::pending(groups::get(origin.broker.admin(), header.group)),
         |response| response.json()?;
-    UpdateConsumerOffsetRequestHeader: UpdateConsumerOffset -> (),
-        |header, origin| {
-            let Origin { broker, caller, .. } = origin;
-            let key = (header.consumer_group.clone(), header.topic.clone(), queue_id(header.queue_id)?);
-            let offset = QueueOffset(u64::try_from(header.commit_offset).unwrap_or(0));
-            broker.offsets.cursors.check_commit(&broker.clients, caller, &key, offset)?;
-            broker.offsets.commit(caller, header, None).await?.map(drop)
-        },
-        |_| ();
     GetMinOffsetRequestHeader: GetMinOffset -> i64,
         |header, origin| signed(queue::min(&origin.broker.context, &header)?.0).into(),
         |response| response.header::<OffsetResponseHeader>()?.offset;
@@ -97,6 +88,34 @@ by_header! {
             signed(queue::search(&origin.broker.context, header)?.await.inspect(|found| issued(*found))?.0).into()
         },
         |response| response.header::<OffsetResponseHeader>()?.offset;
+}
+
+/// Commits an offset.
+pub(crate) struct CommitOffset {
+    pub(crate) header: UpdateConsumerOffsetRequestHeader,
+    /// Whether this replica has checked that the offset is not stale. It cannot for another group, whose leader then does.
+    pub(crate) is_checked: bool,
+}
+
+impl Operation for CommitOffset {
+    type Output = ();
+
+    fn code(&self) -> RequestCode {
+        RequestCode::UpdateConsumerOffset
+    }
+
+    async fn execute(&self, origin: &Origin<'_>) -> Result<Outcome<()>, Error> {
+        Ok(origin.broker.offsets.commit(&origin.caller, self.header.clone(), None).await?.map(drop))
+    }
+
+    fn encode(&self, request: Command) -> Command {
+        let request = request.with_header(&self.header);
+        if self.is_checked { request } else { request.with_field(OF_CONSUMER, "true") }
+    }
+
+    fn decode(&self, _: Command) -> Result<(), Error> {
+        Ok(())
+    }
 }
 
 impl Operation for QueryConsumerOffsetRequestHeader {
