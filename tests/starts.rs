@@ -7,7 +7,9 @@ use crate::grpc::consumer::{queue, receive, simple};
 use crate::grpc::produce::start_another;
 use crate::harness::grpc::pb::{self, Code};
 use crate::harness::grpc::{code, resource};
-use crate::harness::{Outgoing, Peer, Pop, Pull, TestCluster, offset, popped, queue_request, update_topic};
+use crate::harness::{
+    Outgoing, Peer, Pop, Pull, TestCluster, offset, popped, queue_request, update_topic, wait,
+};
 use crate::recreated;
 
 const QUERY_NOT_FOUND: i32 = 22;
@@ -132,6 +134,24 @@ async fn a_group_receives_the_first_messages_of_a_broker_group_that_joins_its_to
     assert_eq!(query(&joined, "New", 1).await, Err(QUERY_NOT_FOUND));
     assert_eq!(query(&joined, "G", 1).await, Ok(0));
     assert_eq!(pop(&joined, "G", -1).await, 6);
+    other.stop().await.unwrap();
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn a_group_receives_the_first_messages_of_a_topic_that_a_send_creates_at_another_broker_group() {
+    let (cluster, peer) = start(1).await;
+    assert_eq!(pop(&peer, "G", -1).await, 0);
+    let (other, _, joined) = start_another(&cluster, |config| {
+        (config.broker_name, config.access_message_in_memory_max_ratio) = ("broker-b".into(), 0);
+    })
+    .await;
+    fill(&joined, 0).await;
+    let committed = queue_request(RequestCode::QueryConsumerOffset, "T", 0)
+        .with_field("consumerGroup", "G")
+        .with_field("setZeroIfNotFound", "false");
+    wait("the group's offset", async || (joined.call(committed.clone()).await.code == 0).then_some(())).await;
+    assert_eq!(pop(&joined, "G", -1).await, 3);
     other.stop().await.unwrap();
     cluster.stop().await;
 }

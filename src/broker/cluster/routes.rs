@@ -1,6 +1,6 @@
 //! Queries the name servers for the route of a topic and the members of a group.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::stream::FuturesOrdered;
@@ -62,6 +62,18 @@ pub(super) async fn members(
         }
     }
     members
+}
+
+/// Returns the names of the other broker groups that any name server knows.
+pub(super) async fn other_groups(client: &Client, config: &BrokerConfig) -> BTreeSet<String> {
+    let mut calls = call_all(client, config, Command::request(RequestCode::GetBrokerClusterInfo));
+    let mut names = BTreeSet::new();
+    while let Some((response, _)) = calls.next().await {
+        let cluster = response.ok().and_then(|response| response.json::<ClusterInfo>().ok());
+        names.extend(cluster.into_iter().flat_map(|cluster| cluster.broker_addr_table.into_keys()));
+    }
+    names.remove(&config.broker_name);
+    names
 }
 
 /// Sends a request to all name servers, and yields each response with its server's address.

@@ -9,6 +9,7 @@ use tokio::task::JoinHandle;
 use super::leadership;
 use crate::broker::api::remoting::commits;
 use crate::broker::clients::{heartbeat, session_sync};
+use crate::broker::cluster::subscribers;
 use crate::broker::consume::pop;
 use crate::broker::context::Context;
 use crate::broker::deferred::{delay, pending, timer, transaction};
@@ -56,6 +57,9 @@ pub(super) fn spawn_tasks(broker: &Arc<Broker>, stopping: &watch::Receiver<bool>
         tokio::spawn(leadership::while_leading(Arc::clone(context), stopping.clone(), {
             let broker = Arc::clone(broker);
             move |_, _, stop| pending::hold::run(Arc::clone(&broker.deferred), popped(&broker), stop)
+        })),
+        tokio::spawn(leadership::while_leading(Arc::clone(context), stopping.clone(), |context, _, stop| {
+            subscribers::run(context, stop)
         })),
         tokio::spawn(sample_stats(Arc::clone(broker), stopping.clone())),
     ];
