@@ -96,9 +96,11 @@ impl GrpcConsumer {
             body.clear();
             GzDecoder::new(&message.body[..]).read_to_end(&mut body).unwrap();
         }
+        // The fifth field of the handle tells the retry topics from the topic. Each has its own order.
+        let retry = system.receipt_handle().split(' ').nth(4).unwrap();
         Delivery {
             id: system.keys[0].parse().unwrap(),
-            queue: Queue { topic: self.topic.clone(), id: system.queue_id },
+            queue: Queue { topic: format!("{} {retry}", self.topic), id: system.queue_id },
             retries: system.delivery_attempt() - 1,
             body,
             receipt: Receipt::Handle(system.receipt_handle.unwrap()),

@@ -156,6 +156,8 @@ impl Ledger {
             Err(Failure::Rejected(_)) => return,
             Err(Failure::Unknown(_)) if !is_stored => self.messages[id].fate = Fate::Uncertain,
             Ok(()) if is_original && repeat == Repeat::Deduplicated => return,
+            // The original may be in a queue that the operator has not removed.
+            Ok(()) if fate == Fate::Accepted && repeat == Repeat::Deduplicated => {}
             Ok(()) if !is_original || repeat == Repeat::Superseded => self.publish(id, due_ms, fate),
             _ => {}
         }
@@ -225,11 +227,11 @@ impl Ledger {
 
     pub(super) fn delivered(&mut self, group: usize, delivery: &Delivery) -> Checked {
         let (id, account) = (delivery.id, &mut self.accounts[group]);
-        let claim = &mut account.claims[id];
+        let (is_dead, claim) = (account.is_dead(id), &mut account.claims[id]);
         if let (Fate::Void(reason), _) | (_, Some(reason)) = (self.messages[id].fate, claim.closed) {
             return Rule::Effect.broken(format!("G{group} received m{id}, although {reason}"));
         }
-        if !claim.is_unmetered && delivery.retries > claim.tries + account.lost_receives {
+        if !claim.is_unmetered && !is_dead && delivery.retries > claim.tries + account.lost_receives {
             let (attempt, tries) = (delivery.retries + 1, claim.tries);
             return Rule::Attempts
                 .broken(format!("G{group} received m{id} as attempt {attempt} after {tries} tries"));
@@ -263,6 +265,8 @@ impl Ledger {
 
     /// `is_binding`: the protocol promises that a successful acknowledgement ends the deliveries.
     pub(super) fn acknowledged(&mut self, group: usize, id: Id, outcome: &Outcome, is_binding: bool) {
+        // The application stops, but the broker may take the next message of an ordered queue for the one that failed.
+        self.accounts[group].lost_receives += i32::from(matches!(outcome, Err(Failure::Unknown(_))));
         let claim = &mut self.accounts[group].claims[id];
         match outcome {
             // The application rolls its work back, and relies on another delivery.
@@ -312,6 +316,10 @@ impl Ledger {
         self.owed_where(group, |account, id| {
             account.claims[id].ready_ms.max(account.hidden_ms) < now_ms && !account.is_dead(id)
         })
+    }
+
+    pub(super) fn is_deferred(&self, id: Id) -> bool {
+        self.messages[id].due_ms != 0
     }
 
     /// Returns the messages that have waited in their queue since their send.

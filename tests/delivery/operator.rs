@@ -193,7 +193,9 @@ impl World {
         {
             return Ok(());
         }
-        let ready = self.ledger.owed_ready(group, self.cluster.now_ms());
+        let mut ready = self.ledger.owed_ready(group, self.cluster.now_ms());
+        // A timer message counts once it is in its queue, which a full disk postpones.
+        ready.retain(|id| !(self.cluster.are_disks_full() && self.ledger.is_deferred(*id)));
         for _ in 0..self.patience.0 {
             if ready.is_empty() || self.lag(group).await != Some(0) {
                 return Ok(());

@@ -4,13 +4,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use quorate::env::{Disk, Faults};
+use quorate::remoting::RequestCode;
 use quorate::remoting::body::MessageModel;
 
 use super::{
     fail_until, lag, mqadmin, pop_all, popped_texts, send_back, start, start_on, stored, try_mqadmin,
 };
 use crate::grpc::consumer::{ack, assert_empty, bodies, change, handle, receive, simple};
-use crate::harness::{Consumer, Outgoing, Pop, texts, wait};
+use crate::harness::{Consumer, Outgoing, Pop, request, texts, wait};
 
 #[tokio::test]
 async fn dead_letters_are_redelivered_to_grpc_consumers_in_order() {
@@ -33,6 +34,21 @@ async fn dead_letters_are_redelivered_to_grpc_consumers_in_order() {
 
         let redeliver = format!("redeliverDeadLetters -g {group} --all");
         assert!(mqadmin(&cluster, &dlq, &redeliver).await.starts_with("Redelivered 6 "));
+        if group == "Fifo" {
+            // A receive would block the queue after the first of several moves. A notification takes nothing.
+            let fields = [
+                ("consumerGroup", group),
+                ("topic", "T"),
+                ("queueId", "-1"),
+                ("pollTime", "0"),
+                ("bornTime", "0"),
+            ];
+            wait("the retries", async || {
+                peer.ok(request(RequestCode::Notification, &fields)).await;
+                (peer.max_offset("%RETRY%Fifo_T", 0).await == 6).then_some(())
+            })
+            .await;
+        }
         let received = receive(&client, &simple(group), 6).await;
         assert_eq!(bodies(&received), dead);
         assert_eq!(lag(&peer, group).await, 6);
