@@ -2,7 +2,7 @@
 
 mod budgets;
 pub(crate) mod cases;
-mod cluster;
+pub(crate) mod cluster;
 mod grpc;
 mod matrix;
 mod namesrv;

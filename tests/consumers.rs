@@ -166,6 +166,7 @@ async fn only_a_change_of_topics_is_notified_and_broadcast_groups_are_left_alone
 async fn a_queue_is_locked_by_one_member_at_a_time() {
     let cluster = TestCluster::start().await;
     let peer = cluster.peer();
+    peer.ok(crate::harness::update_topic("T", 3, "")).await;
     let ask = async |code, client: &str, queues: &[i32]| {
         let answer = peer
             .ok(Command::request(code).with_json(&LockBatchRequestBody {

@@ -1,1 +1,5 @@
 //! What one user or connection cannot do to another on a shared cluster.
+
+mod filters;
+mod rights;
+mod shares;

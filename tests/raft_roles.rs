@@ -205,6 +205,7 @@ async fn every_replica_takes_what_only_the_leader_can_do() {
 #[tokio::test]
 async fn a_lock_is_given_once_whichever_replica_is_asked() {
     let group = Group::start(&[]).await;
+    group.peer(group.leader().await).send_texts("T", &["x"]).await;
     let lock = |client_id: &str| {
         Command::request(RequestCode::LockBatchMq).with_json(&LockBatchRequestBody {
             client_id: client_id.into(),

@@ -42,6 +42,15 @@ impl Principal {
         }
     }
 
+    /// Returns the secret that verified the signature.
+    pub(crate) fn secret(&self) -> Option<&Secret> {
+        match self {
+            Self::Internal(user) | Self::User(user) => Some(&user.password),
+            Self::Account(account) => Some(&account.secret_key),
+            Self::Anonymous | Self::Whitelisted => None,
+        }
+    }
+
     pub(crate) fn is_internal(&self) -> bool {
         matches!(self, Self::Internal(_))
     }
@@ -136,6 +145,11 @@ impl AccessControl {
     /// Returns whether a denied request is logged and served instead of rejected.
     pub(crate) fn is_audit_only(&self) -> bool {
         self.is_audit_only
+    }
+
+    /// Returns whether a denied request is rejected.
+    pub(crate) fn is_enforced(&self) -> bool {
+        self.is_enabled() && !self.is_audit_only
     }
 
     /// Returns whether a request code is in `authenticationWhitelist`.

@@ -5,6 +5,7 @@
 
 mod access_control;
 mod change;
+pub(crate) mod changes;
 mod configured;
 pub(crate) mod credentials_file;
 mod denied;

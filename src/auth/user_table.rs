@@ -98,12 +98,14 @@ impl UserTable {
     /// For `metadata` alone.
     pub(crate) fn apply(&self, change: &Change) {
         Arc::make_mut(&mut self.write()).apply(change);
+        super::changes::announce();
     }
 
     /// For `metadata` alone.
     pub(crate) fn replace(&self, saved: SavedUsers) {
         let users = Arc::new(Users::new(saved));
         *self.write() = users;
+        super::changes::announce();
     }
 
     pub(super) fn read(&self) -> RwLockReadGuard<'_, Arc<Users>> {

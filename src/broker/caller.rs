@@ -14,6 +14,8 @@ pub(crate) struct Caller {
     pub(crate) connection_id: u64,
     /// Who is charged for what the request makes the broker keep: the client's user, or else its connection.
     pub(crate) holder: Holder,
+    /// The memory of the request's remoting header.
+    pub(crate) header_bytes: usize,
     /// The term in which another replica forwarded the request.
     pub(crate) forwarded_in: Option<Term>,
     /// False if the client does not wait for the result.

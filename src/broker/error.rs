@@ -131,13 +131,22 @@ impl Error {
     ///
     /// Also logs it, at most every 10 s per process: many clients ignore the response to a commit or heartbeat.
     pub(crate) fn full(exceeded: Exceeded) -> Self {
+        Self::Unavailable(Self::logged(exceeded))
+    }
+
+    /// Like [`Self::full`], for a budget that frees itself as requests complete.
+    pub(crate) fn busy(exceeded: Exceeded) -> Self {
+        Self::Busy(Self::logged(exceeded))
+    }
+
+    fn logged(exceeded: Exceeded) -> String {
         static WARNED: Mutex<Option<Instant>> = Mutex::new(None);
         let mut warned = WARNED.lock().unwrap_or_else(PoisonError::into_inner);
         if warned.is_none_or(|at| at.elapsed() >= Duration::from_secs(10)) {
             *warned = Some(Instant::now());
             tracing::warn!("rejecting requests: {exceeded}");
         }
-        Self::Unavailable(exceeded.to_string())
+        exceeded.to_string()
     }
 
     /// Returns whether the request had no effect because this replica is not the leader, so that it can be forwarded.

@@ -500,6 +500,12 @@ settings! {
         /// Maximum number of long-polling pulls on the broker. Further empty pulls return after
         /// `shortPollingTimeMills`.
         held_pulls_max: usize = 100_000,
+        /// Memory that waiting pulls, POP requests and notification requests may take with their filters, in
+        /// bytes. Further ones are rejected with `SYSTEM_BUSY`. 0 means a quarter of the process's memory limit.
+        held_request_bytes_max: usize = 0,
+        /// Maximum time for which a pull, POP or notification request is held, in milliseconds. A request
+        /// that asks for more gets an empty response after this time.
+        long_polling_time_max_ms: u32 = 60_000,
         /// Capacity of the queue of messages waiting to be appended to the log, in bytes. See
         /// `waitTimeMillsInSendQueue`.
         proposal_queue_bytes: usize = 64 * 1024 * 1024,
@@ -609,6 +615,7 @@ impl BrokerConfig {
             ("requestsInFlightMax", self.requests_in_flight_max as u64),
             ("proposalQueueBytes", self.proposal_queue_bytes as u64),
             ("inputBytesMax", self.input_bytes_max as u64),
+            ("longPollingTimeMaxMs", self.long_polling_time_max_ms.into()),
             ("topicsMax", self.topics_max as u64),
             ("consumerGroupsMax", self.consumer_groups_max as u64),
             ("consumerOffsetsMax", self.consumer_offsets_max as u64),
@@ -729,7 +736,7 @@ impl Settings for BrokerConfig {
     #[rustfmt::skip]
     const OF_REPLICA: &'static [&'static str] = &[
         "accessMessageInMemoryMaxRatio", "diskMaxUsedSpaceRatio", "diskSpaceCleanForciblyRatio",
-        "diskSpaceWarningLevelRatio", "haMasterAddress", "namesrvAddr",
+        "diskSpaceWarningLevelRatio", "haMasterAddress", "heldRequestBytesMax", "namesrvAddr",
     ];
     const BLACK_LIST: &'static [&'static str] = &["brokerConfigPath", "configBlackList", "rocketmqHome"];
 

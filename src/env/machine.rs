@@ -7,6 +7,12 @@ pub fn memory_bytes() -> u64 {
     super::cgroup::memory_limit().map_or(ram, |limit| limit.min(ram))
 }
 
+/// Returns how much this process can allocate: [`memory_bytes`], or `RLIMIT_DATA` if that is lower.
+pub(crate) fn heap_bytes() -> u64 {
+    let limit = rustix::process::getrlimit(rustix::process::Resource::Data).current;
+    memory_bytes().min(limit.unwrap_or(u64::MAX))
+}
+
 /// Lets this process open as many files as the machine's owner allows (the hard limit), as Java does at its start.
 pub fn raise_file_limit() {
     use rustix::process::{Resource, getrlimit, setrlimit};

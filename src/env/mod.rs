@@ -34,6 +34,7 @@ pub use known_bad::KnownBad;
 pub(crate) use log_destination::announce_boot;
 pub use logging::{LogOnce, start_logging};
 pub(crate) use logging::{LogOptions, report_error};
+pub(crate) use machine::heap_bytes;
 pub use machine::{memory_bytes, raise_file_limit};
 pub use mmap::Map;
 pub(crate) use mmap::prefetch;

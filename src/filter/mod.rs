@@ -10,6 +10,9 @@ use std::sync::Arc;
 
 use crate::message::{PropertiesRef, java_hash};
 
+/// The most memory that a byte of an SQL92 expression compiles to: one node with its allocation.
+const SQL_BYTES_PER_BYTE: usize = 48;
+
 /// What a subscription wants.
 #[derive(Debug, Clone)]
 pub enum Filter {
@@ -44,6 +47,17 @@ impl Filter {
             Some("SQL92") => Ok(Self::Sql(Arc::new(Sql::compile(expression)?))),
             other => Err(Error::Type(other.unwrap_or_default().to_owned())),
         }
+    }
+
+    /// Returns an upper bound for the memory of an expression and of its compiled filter.
+    pub(crate) fn bytes_max(expression_type: Option<&str>, expression: Option<&str>) -> usize {
+        let length = expression.map_or(0, str::len);
+        length
+            + if is_by_tags(expression_type) {
+                2 * length
+            } else {
+                SQL_BYTES_PER_BYTE * length.min(sql::LENGTH_MAX)
+            }
     }
 
     /// Reads `A || B`.

@@ -25,6 +25,7 @@ use super::pb::{self, Code};
 use super::{Method, Status};
 use crate::message::compression::{DecompressError, inflate};
 use crate::model::limits;
+use crate::model::shares::Holder;
 use crate::remoting::budget::{InputBudget, Reservation};
 use crate::remoting::pacing::Pacer;
 
@@ -57,6 +58,11 @@ impl Reader {
     pub(crate) fn new(body: Incoming, method: Method, peer: &Peer) -> Self {
         let (send_bytes_max, budget) = (peer.request_bytes_max, peer.budget);
         Self { body, chunk: Bytes::new(), method, send_bytes_max, budget, reservation: None }
+    }
+
+    /// Counts the request in the input share of `holder`.
+    pub(crate) fn charge_to(&mut self, holder: Holder) {
+        self.budget = self.budget.charged_to(holder);
     }
 
     /// Reads and decodes the only message of a request. Its memory stays reserved until the reader is dropped.

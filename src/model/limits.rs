@@ -33,8 +33,13 @@ pub(crate) const ACKS_PER_REQUEST: Limit =
 pub(crate) const GRPC_REQUEST: Limit = Limit::fixed("the size of the gRPC request in bytes", 1 << 20);
 pub(crate) const GRPC_FIELDS: Limit =
     Limit::fixed("the number of messages or entries in the gRPC request", 65_536);
+pub(crate) const FORWARDED_HEADER: Limit =
+    Limit::fixed("the encoded size of the header to forward to the leader in bytes", 1 << 20);
 
 // A broker's tables.
+pub(crate) const FORWARDING: Limit =
+    Limit::fixed("the size of the requests that wait for the leader in bytes", 64 << 20);
+pub(crate) const RENEWALS: Limit = Limit::fixed("the number of renewed deliveries", 50_000);
 pub(crate) const SESSION: Limit =
     Limit::fixed("the size of the gRPC client's topics and subscriptions in bytes", 1 << 20);
 pub(crate) const TOPIC_CONFIG: Limit = Limit::fixed("the size of the topic configuration in bytes", 4 << 10);
@@ -78,6 +83,12 @@ pub(crate) const UNAUTHENTICATED_INPUT: Key =
 pub(crate) const UNAUTHENTICATED_FRAME: Key =
     Key::new("the size of a connection's first request in bytes", "maxMessageSize");
 pub(crate) const GRPC_SEND: Key = Key::new("the size of the send request in bytes", "maxMessageSize");
+pub(crate) const FORWARDED_FRAME: Key =
+    Key::new("the size of the request to forward to the leader in bytes", "maxMessageSize");
+pub(crate) const CONNECTIONS: Key = Key::new("the number of connections", "connectionsMax");
+pub(crate) const HELD_BYTES: Key = Key::new("the memory of held requests in bytes", "heldRequestBytesMax");
+pub(crate) const HELD_PULLS: Key = Key::new("the number of held pulls", "heldPullsMax");
+pub(crate) const HELD_POPS: Key = Key::new("the number of held POP requests", "maxPopPollingSize");
 pub(crate) const TOPICS: Key = Key::new("the number of topics", "topicsMax");
 pub(crate) const CONSUMER_GROUPS: Key = Key::new("the number of consumer groups", "consumerGroupsMax");
 pub(crate) const CONSUMER_OFFSETS: Key = Key::new("the number of consumer offsets", "consumerOffsetsMax");

@@ -155,13 +155,18 @@ impl Share {
         accounts.add(self.holder, self.amount);
         checked
     }
+
+    /// Gives everything back before the drop.
+    pub(crate) fn release(&mut self) {
+        if self.amount > 0 {
+            self.shares.lock().remove(self.holder, std::mem::take(&mut self.amount));
+        }
+    }
 }
 
 impl Drop for Share {
     fn drop(&mut self) {
-        if self.amount > 0 {
-            self.shares.lock().remove(self.holder, self.amount);
-        }
+        self.release();
     }
 }
 

@@ -9,6 +9,7 @@ use super::budget::InputBudget;
 use super::connection::{Connection, Limits};
 use crate::config::Networks;
 use crate::model::limits::{self, Limit};
+use crate::model::shares::{Holder, Shares};
 
 /// The share of `inputBytesMax` that unauthenticated connections get in addition.
 const INPUT_DIVISOR: usize = 8;
@@ -31,6 +32,7 @@ pub(crate) struct Admission {
 pub(crate) struct AnonymousBudget {
     pub(super) frame: Limit,
     pub(super) input: InputBudget,
+    /// `connectionsMax`, if they get only a part of it.
     connections_max: Option<usize>,
 }
 
@@ -53,7 +55,7 @@ impl AnonymousBudget {
 
     /// Also limits their number, on a server that has nothing to offer to anonymous clients.
     pub(crate) fn with_share_of(self, connections_max: usize) -> Self {
-        Self { connections_max: Some(CONNECTIONS_MIN.max(connections_max / CONNECTIONS_DIVISOR)), ..self }
+        Self { connections_max: Some(connections_max), ..self }
     }
 }
 
@@ -64,21 +66,32 @@ pub(super) struct Gate {
     /// One that has not authenticated is closed when it drops out. Rejecting the newest instead would let idle anonymous
     /// connections lock clients out.
     newest: VecDeque<Connection>,
+    /// The connections of each user.
+    places: Shares,
 }
 
 impl Gate {
     pub(super) fn new(admission: Option<Admission>) -> Self {
-        Self { admission, newest: VecDeque::new() }
+        Self { admission, ..Self::default() }
+    }
+
+    /// Closes the oldest connection that has no user, or whose user has too many. Returns false if there is none.
+    pub(super) fn make_room(&mut self) -> bool {
+        let oldest =
+            self.newest.iter().find(|connection| connection.is_expendable() && !connection.is_closed());
+        oldest.map(Connection::close).is_some()
     }
 
     /// Returns the limits of a connection that has sent nothing yet.
     pub(super) fn admit(&mut self, connection: &Connection, limits: Limits) -> Limits {
         let Some(Admission { proxies, budget }) = &self.admission else { return limits };
         if let Some(max) = budget.and_then(|budget| budget.connections_max) {
+            let place = self.places.charge(Holder::connection(connection.id()), 1);
+            connection.set_place(place, limits::CONNECTIONS.at(max));
             self.newest.push_back(connection.clone());
-            if self.newest.len() > max
+            if self.newest.len() > CONNECTIONS_MIN.max(max / CONNECTIONS_DIVISOR)
                 && let Some(oldest) = self.newest.pop_front()
-                && !oldest.is_authenticated()
+                && oldest.is_expendable()
             {
                 oldest.close();
             }

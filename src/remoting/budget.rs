@@ -1,16 +1,18 @@
 //! The process-wide memory budget for input: large request frames and decoded registrations.
 //!
-//! All servers of a process count into one pool, and each compares the total with its own `inputBytesMax`.
+//! All servers of a process count into one pool, and each compares the total with its own `inputBytesMax`. Each
+//! user or connection gets a fair share of it.
 
 use std::pin::pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
 use crate::model::limits::{self, Exceeded, Limit};
+use crate::model::shares::{Holder, Share, Shares};
 
 /// How long a reservation waits for space. Stalled frames give way within this time, and clients wait 3 s.
 const WAIT: Duration = Duration::from_secs(1);
@@ -21,33 +23,22 @@ pub(crate) const PROGRESS_BYTES: usize = 64 << 10;
 pub(crate) const YIELD_AFTER: Duration = Duration::from_millis(500);
 
 /// Global because memory belongs to the process, however many brokers and name servers run in it.
-static PROCESS: Pool = Pool::new();
+static PROCESS: LazyLock<Pool> = LazyLock::new(Pool::default);
 /// For connections that have not authenticated.
-static UNAUTHENTICATED: Pool = Pool::new();
+static UNAUTHENTICATED: LazyLock<Pool> = LazyLock::new(Pool::default);
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Pool {
-    used: AtomicUsize,
+    used: Shares,
     /// Bytes that reservations are waiting for.
     wanted: AtomicUsize,
     released: Notify,
     warned: Mutex<Option<Instant>>,
 }
 
-impl Pool {
-    const fn new() -> Self {
-        Self {
-            used: AtomicUsize::new(0),
-            wanted: AtomicUsize::new(0),
-            released: Notify::const_new(),
-            warned: Mutex::new(None),
-        }
-    }
-}
-
 /// Returns the bytes of the large requests that this process is receiving or executing.
 pub(crate) fn pending_bytes() -> usize {
-    PROCESS.used.load(Ordering::Relaxed)
+    PROCESS.used.total()
 }
 
 /// A server's view of the pool.
@@ -55,55 +46,54 @@ pub(crate) fn pending_bytes() -> usize {
 pub(crate) struct InputBudget {
     pool: &'static Pool,
     limit: Limit,
+    holder: Holder,
 }
 
 /// Bytes taken from the budget until this is dropped.
 #[derive(Debug)]
 pub(crate) struct Reservation {
     budget: InputBudget,
-    bytes: usize,
+    share: Mutex<Share>,
 }
 
 impl InputBudget {
     /// Returns the budget of this process, limited to `bytes_max`.
     pub(crate) fn of_process(bytes_max: usize) -> Self {
-        Self { pool: &PROCESS, limit: limits::INPUT.at(bytes_max) }
+        Self { pool: &PROCESS, limit: limits::INPUT.at(bytes_max), holder: Holder::SERVER }
     }
 
     /// Returns the separate budget of unauthenticated connections, limited to `bytes_max`.
     pub(super) fn of_unauthenticated(bytes_max: usize) -> Self {
-        Self { pool: &UNAUTHENTICATED, limit: limits::UNAUTHENTICATED_INPUT.at(bytes_max) }
+        Self {
+            pool: &UNAUTHENTICATED,
+            limit: limits::UNAUTHENTICATED_INPUT.at(bytes_max),
+            holder: Holder::SERVER,
+        }
+    }
+
+    /// Returns the same budget, whose reservations count in the share of `holder`.
+    pub(crate) fn charged_to(self, holder: Holder) -> Self {
+        Self { holder, ..self }
     }
 
     /// Returns an empty reservation.
     pub(crate) fn reservation(self) -> Reservation {
-        Reservation { budget: self, bytes: 0 }
+        Reservation { budget: self, share: Mutex::new(self.pool.used.charge(self.holder, 0)) }
     }
 
     /// Fails if waiting reservations do not fit until some bytes are released.
     pub(crate) fn check_uncontended(self) -> Result<(), Exceeded> {
-        let (used, wanted) = (self.pool.used.load(Ordering::SeqCst), self.pool.wanted.load(Ordering::SeqCst));
+        let (used, wanted) = (self.pool.used.total(), self.pool.wanted.load(Ordering::SeqCst));
         self.limit.check_added(used, wanted).inspect_err(|exceeded| self.warn(exceeded))
     }
 
-    fn try_take(self, bytes: usize) -> Result<(), Exceeded> {
-        let mut used = self.pool.used.load(Ordering::SeqCst);
-        loop {
-            self.limit.check_added(used, bytes)?;
-            match self.pool.used.compare_exchange(used, used + bytes, Ordering::SeqCst, Ordering::SeqCst) {
-                Ok(_) => return Ok(()),
-                Err(now) => used = now,
-            }
-        }
-    }
-
-    async fn wait_and_take(self, bytes: usize) -> Result<(), Exceeded> {
+    async fn wait_and_take(self, share: &mut Share, bytes: usize) -> Result<(), Exceeded> {
         let deadline = Instant::now() + WAIT;
-        let _waiting = Waiting::new(self.pool, bytes);
+        let _waiting = Waiting::new(self.pool, share.needed_to_grow(bytes));
         loop {
             let mut released = pin!(self.pool.released.notified());
             released.as_mut().enable();
-            let taken = self.try_take(bytes);
+            let taken = share.grow(bytes, self.limit);
             if taken.is_ok() || Instant::now() >= deadline {
                 return taken;
             }
@@ -123,26 +113,34 @@ impl InputBudget {
 impl Reservation {
     /// Returns the number of reserved bytes.
     pub(crate) fn bytes(&self) -> usize {
-        self.bytes
+        self.share().amount()
     }
 
     /// Reserves `bytes` more. Waits up to a second for space, unless the total can never fit.
     pub(crate) async fn grow(&mut self, bytes: usize) -> Result<(), Exceeded> {
-        let budget = self.budget;
+        let (budget, share) = (self.budget, self.share.get_mut().unwrap_or_else(PoisonError::into_inner));
         let warn = |exceeded: &Exceeded| budget.warn(exceeded);
-        if budget.try_take(bytes).is_err() {
-            budget.limit.check_added(self.bytes, bytes).inspect_err(warn)?;
-            budget.wait_and_take(bytes).await.inspect_err(warn)?;
+        if share.grow(bytes, budget.limit).is_err() {
+            budget.limit.check_added(share.amount(), bytes).inspect_err(warn)?;
+            budget.wait_and_take(share, bytes).await.inspect_err(warn)?;
         }
-        self.bytes += bytes;
         Ok(())
+    }
+
+    /// Charges the user of a frame, who is known only after it has been read.
+    pub(super) fn transfer(&self, holder: Holder) -> Result<(), Exceeded> {
+        self.share().transfer(holder, self.budget.limit).inspect_err(|exceeded| self.budget.warn(exceeded))
+    }
+
+    fn share(&self) -> MutexGuard<'_, Share> {
+        self.share.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Drop for Reservation {
     fn drop(&mut self) {
         let pool = self.budget.pool;
-        pool.used.fetch_sub(self.bytes, Ordering::SeqCst);
+        self.share().release();
         if pool.wanted.load(Ordering::SeqCst) > 0 {
             pool.released.notify_waiters();
         }
@@ -173,7 +171,11 @@ mod tests {
     use super::*;
 
     fn budget(bytes_max: usize) -> InputBudget {
-        InputBudget { pool: Box::leak(Box::new(Pool::new())), limit: limits::INPUT.at(bytes_max) }
+        InputBudget {
+            pool: Box::leak(Box::new(Pool::default())),
+            limit: limits::INPUT.at(bytes_max),
+            holder: Holder::SERVER,
+        }
     }
 
     #[tokio::test(start_paused = true)]

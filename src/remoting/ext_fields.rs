@@ -103,6 +103,11 @@ impl ExtFields {
         self.entries.len()
     }
 
+    /// Returns the memory that the fields take.
+    pub(crate) fn bytes(&self) -> usize {
+        self.text.capacity() + self.entries.capacity() * size_of::<Entry>()
+    }
+
     /// True if there is no field.
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()

@@ -126,7 +126,9 @@ impl Server {
                 biased;
                 _ = &mut shutdown => break,
                 Some(done) = connections.join_next_with_id() => {
-                    open.remove(&done.as_ref().map_or_else(JoinError::id, |(id, ())| *id));
+                    if let Some((_, connection)) = open.remove(&done.as_ref().map_or_else(JoinError::id, |(id, ())| *id)) {
+                        connection.close();
+                    }
                     report(done.map(drop));
                 }
                 _ = rebalance.tick(), if !open.is_empty() => {
@@ -139,7 +141,7 @@ impl Server {
                     }
                 }
                 (socket, peer) = listener.accept() => {
-                    let was_full = std::mem::replace(&mut full, connections.len() >= config.connections_max);
+                    let was_full = std::mem::replace(&mut full, connections.len() >= config.connections_max && !gate.make_room());
                     let descriptor = socket.as_raw_fd();
                     if full && !was_full {
                         warn!(%peer, connections = connections.len(), "connection limit reached; rejecting new connections; raise connectionsMax to allow more");

@@ -29,6 +29,14 @@ const UNIQUE_KEY_QUERY: &str = "_UNIQUE_KEY_QUERY";
 /// The length of 20 bytes in Base64.
 const SIGNATURE_BYTES: usize = 28;
 
+/// The name under which a request was admitted, and the secret that verified its signature. An address in a white
+/// list of ACL 1.0 needs neither.
+#[derive(Debug, Default)]
+pub(crate) struct Signer {
+    pub(crate) name: Option<String>,
+    pub(crate) secret: Option<Secret>,
+}
+
 /// A password or secret key. `Debug` hides it, and comparisons take constant time.
 #[derive(Clone)]
 pub struct Secret(Arc<Keyed>);

@@ -12,25 +12,25 @@ use tempfile::TempDir;
 
 use crate::harness::*;
 
-pub(super) const ADMIN: &str = "admin";
-pub(super) const INNER: &str = "inner";
+pub(crate) const ADMIN: &str = "admin";
+pub(crate) const INNER: &str = "inner";
 
 /// Every password starts with this.
-pub(super) const PASSWORD_PREFIX: &str = "hunter2-";
+pub(crate) const PASSWORD_PREFIX: &str = "hunter2-";
 
-pub(super) const CREDENTIALS: [&str; 2] = [
+pub(crate) const CREDENTIALS: [&str; 2] = [
     r#"initAuthenticationUser={"username":"admin","password":"hunter2-admin"}"#,
     r#"innerClientAuthenticationCredentials={"accessKey":"inner","secretKey":"hunter2-inner"}"#,
 ];
-pub(super) const ENFORCING: [&str; 2] = ["authenticationEnabled=true", "authorizationEnabled=true"];
+pub(crate) const ENFORCING: [&str; 2] = ["authenticationEnabled=true", "authorizationEnabled=true"];
 
-pub(super) fn signed(user: &str, mut request: Command) -> Command {
+pub(crate) fn signed(user: &str, mut request: Command) -> Command {
     sign(&mut request, &Credentials::new(user, format!("{PASSWORD_PREFIX}{user}")));
     request
 }
 
 /// Returns whether access control rejected a request. Operations use code 16 for other errors too.
-pub(super) fn is_denied(response: &Command) -> bool {
+pub(crate) fn is_denied(response: &Command) -> bool {
     let reasons = [
         "username cannot be null",
         "check signature failed",
@@ -43,7 +43,7 @@ pub(super) fn is_denied(response: &Command) -> bool {
 }
 
 /// Sends a request, and repeats it while the group has no leader.
-pub(super) async fn call(peer: &Peer, request: Command) -> Command {
+pub(crate) async fn call(peer: &Peer, request: Command) -> Command {
     wait("a response other than SERVICE_NOT_AVAILABLE", async || {
         Some(peer.call(request.clone()).await).filter(|response| response.code != 14)
     })
@@ -51,7 +51,7 @@ pub(super) async fn call(peer: &Peer, request: Command) -> Command {
 }
 
 /// Sends a request that must succeed.
-pub(super) async fn ok(peer: &Peer, user: &str, request: Command) -> Command {
+pub(crate) async fn ok(peer: &Peer, user: &str, request: Command) -> Command {
     let code = request.code;
     let response = call(peer, signed(user, request)).await;
     assert_eq!(response.code, 0, "{user} sends {code}: {:?}", response.remark);
@@ -59,61 +59,61 @@ pub(super) async fn ok(peer: &Peer, user: &str, request: Command) -> Command {
 }
 
 /// Sends a message as the administrator. Returns its offset message ID and its position.
-pub(super) async fn store(peer: &Peer, message: Outgoing<'_>) -> (String, String) {
+pub(crate) async fn store(peer: &Peer, message: Outgoing<'_>) -> (String, String) {
     let id = ok(peer, ADMIN, message.v2()).await.ext_fields.get("msgId").unwrap().to_owned();
     let position = u64::from_str_radix(&id[id.len() - 16..], 16).unwrap();
     (id, position.to_string())
 }
 
 /// The properties of a half message of the producer group `P`.
-pub(super) const HALF: &[(&str, &str)] = &[("TRAN_MSG", "true"), ("PGROUP", "P")];
+pub(crate) const HALF: &[(&str, &str)] = &[("TRAN_MSG", "true"), ("PGROUP", "P")];
 
 /// Returns a policy entry that allows actions, separated by spaces, on a resource.
-pub(super) fn allow(resource: &str, actions: &str) -> Value {
+pub(crate) fn allow(resource: &str, actions: &str) -> Value {
     json!({ "resource": resource, "actions": actions.split(' ').collect::<Vec<_>>(), "decision": "Allow" })
 }
 
-pub(super) fn create_user(name: &str) -> Command {
+pub(crate) fn create_user(name: &str) -> Command {
     let user = json!({ "username": name, "password": format!("{PASSWORD_PREFIX}{name}") });
     request(RequestCode::AuthCreateUser, &[("username", name)]).with_body(user.to_string())
 }
 
-pub(super) fn create_acl(name: &str, entries: &[Value]) -> Command {
+pub(crate) fn create_acl(name: &str, entries: &[Value]) -> Command {
     let subject = format!("User:{name}");
     let acl = json!({ "subject": subject, "policies": [{ "policyType": "Custom", "entries": entries }] });
     request(RequestCode::AuthCreateAcl, &[("subject", &subject)]).with_body(acl.to_string())
 }
 
-pub(super) async fn add_user(peer: &Peer, name: &str, entries: &[Value]) {
+pub(crate) async fn add_user(peer: &Peer, name: &str, entries: &[Value]) {
     ok(peer, ADMIN, create_user(name)).await;
     if !entries.is_empty() {
         ok(peer, ADMIN, create_acl(name, entries)).await;
     }
 }
 
-pub(super) struct Member {
-    pub(super) port: u16,
+pub(crate) struct Member {
+    pub(crate) port: u16,
     raft_port: u16,
-    pub(super) grpc_port: u16,
-    pub(super) http: SocketAddr,
-    pub(super) process: Option<ChildProcess>,
+    pub(crate) grpc_port: u16,
+    pub(crate) http: SocketAddr,
+    pub(crate) process: Option<ChildProcess>,
 }
 
 /// A name server, and a single broker or the replicas of a Raft group.
-pub(super) struct Cluster {
-    pub(super) members: Vec<Member>,
-    pub(super) namesrv: SocketAddr,
+pub(crate) struct Cluster {
+    pub(crate) members: Vec<Member>,
+    pub(crate) namesrv: SocketAddr,
     _namesrv: ChildProcess,
-    pub(super) folder: TempDir,
+    pub(crate) folder: TempDir,
 }
 
 impl Cluster {
     /// Starts `size` brokers that enforce access control.
-    pub(super) async fn secured(size: usize, settings: &[&str]) -> Self {
+    pub(crate) async fn secured(size: usize, settings: &[&str]) -> Self {
         Self::start(size, &[&CREDENTIALS[..], &ENFORCING, settings].concat()).await
     }
 
-    pub(super) async fn start(size: usize, settings: &[&str]) -> Self {
+    pub(crate) async fn start(size: usize, settings: &[&str]) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let (process, namesrv) = start_namesrv(folder.path());
         let member = |_| Member {
@@ -132,7 +132,7 @@ impl Cluster {
         cluster
     }
 
-    pub(super) fn spawn(&mut self, id: usize, settings: &[&str]) {
+    pub(crate) fn spawn(&mut self, id: usize, settings: &[&str]) {
         let mut all = vec![
             "mappedFileSizeCommitLog=16777216".to_owned(),
             "mappedFileSizeConsumeQueue=20000".to_owned(),
@@ -165,7 +165,7 @@ impl Cluster {
         self.members[id].process = Some(ChildProcess::start(&format!("n{id}"), &mut process));
     }
 
-    pub(super) async fn ready(&mut self, id: usize) {
+    pub(crate) async fn ready(&mut self, id: usize) {
         let member = &mut self.members[id];
         member.process.as_mut().unwrap().wait_for_line("boot success", PATIENCE);
         wait("a ready broker", async || {
@@ -174,16 +174,16 @@ impl Cluster {
         .await;
     }
 
-    pub(super) fn address(&self, id: usize) -> String {
+    pub(crate) fn address(&self, id: usize) -> String {
         format!("127.0.0.1:{}", self.members[id].port)
     }
 
-    pub(super) fn peer(&self, id: usize) -> Peer {
+    pub(crate) fn peer(&self, id: usize) -> Peer {
         Peer::new(self.address(id))
     }
 
     /// Returns the leader and a follower.
-    pub(super) async fn leader_and_follower(&self) -> [usize; 2] {
+    pub(crate) async fn leader_and_follower(&self) -> [usize; 2] {
         let leader = wait("a leader", async || {
             let status = ok(&self.peer(0), ADMIN, Command::request(RequestCode::GetRaftStatus)).await;
             status.json::<RaftStatus>().unwrap().leader_id
@@ -193,7 +193,7 @@ impl Cluster {
     }
 
     /// Waits until all replicas have applied what is committed now, which a user that is created last shows.
-    pub(super) async fn settle(&self, marker: &str) {
+    pub(crate) async fn settle(&self, marker: &str) {
         add_user(&self.peer(0), marker, &[]).await;
         for id in 0..self.members.len() {
             let (peer, request) =
@@ -203,12 +203,12 @@ impl Cluster {
         }
     }
 
-    pub(super) fn audit_path(&self, id: usize) -> PathBuf {
+    pub(crate) fn audit_path(&self, id: usize) -> PathBuf {
         self.folder.path().join(format!("audit-{id}.log"))
     }
 
     /// Waits for an event in a broker's audit log that has all these values.
-    pub(super) async fn audit_event(&self, id: usize, wanted: &Value) -> Value {
+    pub(crate) async fn audit_event(&self, id: usize, wanted: &Value) -> Value {
         wait(&format!("the audit event {wanted}"), async || {
             let text = String::from_utf8(Disk::real().read(&self.audit_path(id)).unwrap()).unwrap();
             let mut events = text.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
@@ -217,7 +217,7 @@ impl Cluster {
         .await
     }
 
-    pub(super) async fn metrics(&self, id: usize) -> String {
+    pub(crate) async fn metrics(&self, id: usize) -> String {
         crate::http::get(self.members[id].http, "/metrics").await.1
     }
 }

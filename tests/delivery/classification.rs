@@ -53,7 +53,8 @@ const OTHER_SETTINGS: &[(&str, &str)] = &[
     (
         "they only reject a request, which then has no effect: tests/limits.rs",
         "clientStateBytesMax consumerGroupsMax consumerOffsetsMax enableLmqQuota enableMixedMessageType \
-         enablePropertyFilter maxLmqConsumeQueueNum maxPopPollingSize minInvisibleTimeMillsForRecv popPollingSize \
+         enablePropertyFilter heldRequestBytesMax longPollingTimeMaxMs \
+         maxLmqConsumeQueueNum maxPopPollingSize minInvisibleTimeMillsForRecv popPollingSize \
          queueLocksMax startAcceptSendRequestTimeStamp timerCongestNumEachSlot topicsMax \
          validateSystemTopicWhenUpdateTopic",
     ),

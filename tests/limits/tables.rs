@@ -36,7 +36,7 @@ fn locks(code: RequestCode, client_id: &str, ids: std::ops::Range<i32>) -> Comma
     Command::request(code).with_json(&LockBatchRequestBody {
         client_id: client_id.into(),
         consumer_group: Group::new("G"),
-        mq_set: ids.map(|id| message_queue("Absent", id)).collect(),
+        mq_set: ids.map(|id| message_queue("T", id)).collect(),
         only_this_broker: false,
     })
 }
@@ -104,6 +104,7 @@ async fn oversized_requests_are_rejected_with_the_limit() {
 async fn locks_are_renewed_and_released_at_the_limit() {
     let cluster = start(|config| config.queue_locks_max = 3).await;
     let peer = cluster.peer();
+    peer.ok(update_topic("T", 5, "")).await;
     let lock = |ids| locks(RequestCode::LockBatchMq, "c", ids);
     let granted =
         async |ids| peer.ok(lock(ids)).await.json::<LockBatchResponseBody>().unwrap().lock_ok_mq_set.len();

@@ -20,6 +20,11 @@ fn request(code: RequestCode, client_id: &str, queues: &[i32]) -> Command {
     })
 }
 
+async fn create_topic(peer: &Peer) {
+    let request = crate::harness::update_topic("T", 3, "");
+    wait("the topic", async || (peer.call(request.clone()).await.code == 0).then_some(())).await;
+}
+
 /// Returns which of these queues a member gets, whoever leads.
 async fn lock(peer: &Peer, client_id: &str, queues: &[i32]) -> Vec<i32> {
     let answer = wait("an answer of the leader", async || {
@@ -37,6 +42,7 @@ async fn queues_keep_their_holders_though_leaders_are_killed() {
     let mut group = RaftGroup::start(&[]).await;
     let mut leader = group.healthy().await;
     let peer = Peer::new(group.replicas[leader].address);
+    create_topic(&peer).await;
     assert_eq!(lock(&peer, "a", &[0, 1, 2]).await, [0, 1, 2]);
     peer.ok(request(RequestCode::UnlockBatchMq, "a", &[1])).await;
     assert_eq!(lock(&peer, "b", &[0, 1, 2]).await, [1]);
@@ -60,6 +66,7 @@ async fn a_lock_that_no_majority_confirms_is_refused_soon() {
     let mut group = RaftGroup::start(&[]).await;
     let leader = group.healthy().await;
     let peer = Peer::new(group.replicas[leader].address);
+    create_topic(&peer).await;
     assert_eq!(lock(&peer, "a", &[0]).await, [0]);
     let gone = [(leader + 1) % 3, (leader + 2) % 3];
     for replica in gone {

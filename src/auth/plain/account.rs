@@ -34,7 +34,7 @@ pub(super) struct Permissions {
 pub(crate) struct Account {
     pub(crate) access_key: String,
     pub(crate) is_admin: bool,
-    pub(super) secret_key: Secret,
+    pub(in crate::auth) secret_key: Secret,
     /// Requests from these addresses skip the signature and permission checks.
     pub(super) whitelist: Addresses,
     pub(super) topics: Permissions,

@@ -171,6 +171,7 @@ impl AclFiles {
         }
         let replaced =
             std::mem::replace(&mut *self.rules.write().unwrap_or_else(PoisonError::into_inner), merged);
+        crate::auth::changes::announce();
         drop(replaced);
         errors
     }

@@ -14,19 +14,19 @@ use crate::broker::error::Error;
 use crate::config::BrokerConfig;
 use crate::env::Clock;
 use crate::filter::{self, Filter};
-use crate::model::limits::{Charge, Exceeded, Limit, Usage};
+use crate::model::limits::{Exceeded, Limit};
+use crate::model::shares::{Holder, Share, Shares};
 use crate::model::{Group, Topic};
 use crate::remoting::Language;
 use crate::remoting::body::{
     ConsumeFromWhere, ConsumeType, ConsumerConnection, ConsumerData, MessageModel, SubscriptionData,
 };
+use crate::remoting::signature::Signer;
 
 /// The estimated memory of a membership or subscription without its texts.
 const ENTRY_BYTES: usize = 256;
 /// The estimated memory of a tag or tag hash in a set, without its text.
 const TAG_BYTES: usize = 48;
-/// The estimated memory of a compiled SQL92 expression per byte of its text.
-const SQL_BYTES_PER_BYTE: usize = 16;
 /// The producer group that every Java client registers, also one that only consumes.
 const INNER_PRODUCER: &str = "CLIENT_INNER_PRODUCER";
 
@@ -35,6 +35,8 @@ const INNER_PRODUCER: &str = "CLIENT_INNER_PRODUCER";
 pub(crate) struct Client {
     pub(crate) client_id: String,
     pub(crate) channel: Channel,
+    /// Who signed the request that registered it.
+    pub(super) signer: Arc<Signer>,
     pub(crate) language: Language,
     pub(crate) version: i32,
     /// The time of the last heartbeat, in milliseconds since 1970.
@@ -44,11 +46,11 @@ pub(crate) struct Client {
     /// Equal for consumers with equivalent subscriptions. `None` if they need not match.
     pub(crate) subscription_hash: Option<u64>,
     /// Its share of `clientStateBytesMax`, set when it is registered.
-    pub(crate) _charge: Option<Arc<Charge>>,
+    pub(crate) _charge: Option<Arc<Share>>,
 }
 
 impl Client {
-    /// Returns a client that was seen just now.
+    /// Returns the client whose request the broker is handling on `channel`.
     pub(crate) fn new(
         client_id: String,
         channel: Channel,
@@ -56,7 +58,21 @@ impl Client {
         clock: &Clock,
     ) -> Self {
         let (seen_ms, seen) = (clock.now_ms(), clock.instant());
-        Self { client_id, channel, language, version, seen_ms, seen, subscription_hash: None, _charge: None }
+        Self {
+            client_id,
+            signer: channel.0.signer(),
+            channel,
+            language,
+            version,
+            seen_ms,
+            seen,
+            subscription_hash: None,
+            _charge: None,
+        }
+    }
+
+    fn holder(&self) -> Holder {
+        self.signer.name.as_deref().map_or(Holder::connection(self.channel.id()), Holder::user)
     }
 }
 
@@ -71,12 +87,20 @@ pub(crate) struct ConsumerGroup {
     pub(crate) members: HashMap<u64, Client>,
 }
 
+impl ConsumerGroup {
+    /// Returns whether the group has this version of a subscription, or a newer one.
+    fn has_current(&self, subscription: &SubscriptionData) -> bool {
+        let known = self.subscriptions.get(&subscription.topic);
+        known.is_some_and(|known| known.data.sub_version >= subscription.sub_version)
+    }
+}
+
 #[derive(Debug, Clone)]
 pub(crate) struct Subscription {
     pub(crate) data: SubscriptionData,
     pub(crate) filter: Result<Filter, filter::Error>,
     /// Its share of `clientStateBytesMax`.
-    _charge: Arc<Charge>,
+    _charge: Arc<Share>,
 }
 
 /// A group whose members must rebalance.
@@ -93,7 +117,7 @@ pub(crate) struct Clients {
     pub(crate) sessions: Sessions,
     pub(crate) direct_producers: DirectProducers,
     /// The estimated memory of the table and the sessions, in bytes.
-    usage: Arc<Usage>,
+    usage: Shares,
     clock: Clock,
     started: Instant,
 }
@@ -104,7 +128,7 @@ struct Table {
     /// For request-reply.
     producers_by_id: HashMap<String, Client>,
     /// The client IDs that each connection has registered. A stock client registers one.
-    producer_ids: HashMap<u64, HashMap<String, Arc<Charge>>>,
+    producer_ids: HashMap<u64, HashMap<String, Arc<Share>>>,
     /// By connection: senders of requests whose heartbeat has not arrived on it.
     requesters: HashMap<u64, Client>,
     /// Shared, so that a pull can read a group without holding the lock.
@@ -113,8 +137,8 @@ struct Table {
 
 impl Clients {
     pub(crate) fn new(clock: Clock) -> Self {
-        let usage = Arc::default();
-        let sessions = Sessions::new(Arc::clone(&usage), clock.clone());
+        let usage = Shares::default();
+        let sessions = Sessions::new(usage.clone(), clock.clone());
         Self {
             table: Mutex::default(),
             sessions,
@@ -154,7 +178,7 @@ impl Clients {
         let (table, id) = (self.lock(), client.channel.id());
         let is_known = table.producers.get(group).is_some_and(|clients| clients.contains_key(&id))
             && table.producer_ids.get(&id).is_some_and(|ids| ids.contains_key(&client.client_id));
-        limit.check_added(self.usage.total(), if is_known { 0 } else { member_bytes(group, client) })
+        self.usage.check(client.holder(), if is_known { 0 } else { member_bytes(group, client) }, limit)
     }
 
     /// Checks that registering a consumer fits `limit`. A renewal always does.
@@ -175,11 +199,11 @@ impl Clients {
                 added += subscription_bytes(subscription).saturating_sub(replaced);
             }
         }
-        limit.check_added(self.usage.total(), added)
+        self.usage.check(client.holder(), added, limit)
     }
 
     pub(crate) fn register_producer(&self, group: &Group, mut client: Client) {
-        let charge = Arc::new(self.usage.charge(member_bytes(group, &client)));
+        let charge = Arc::new(self.usage.charge(client.holder(), member_bytes(group, &client)));
         client._charge = Some(Arc::clone(&charge));
         let mut table = self.lock();
         table.producer_ids.entry(client.channel.id()).or_default().insert(client.client_id.clone(), charge);
@@ -205,7 +229,7 @@ impl Clients {
     /// Returns a group as another replica describes it.
     pub(crate) fn without_members(&self, group: ConsumerConnection) -> ConsumerGroup {
         let subscription = |data: SubscriptionData| {
-            let charge = Arc::new(self.usage.charge(subscription_bytes(&data)));
+            let charge = Arc::new(self.usage.charge(Holder::SERVER, subscription_bytes(&data)));
             Subscription { filter: filter_of(&data), data, _charge: charge }
         };
         let subscriptions = group.subscription_table.into_iter();
@@ -223,9 +247,18 @@ impl Clients {
     /// The newest subscription of a topic takes precedence, and topics that the heartbeat omits are removed. Returns
     /// the group if a member joined or its set of topics changed.
     pub(crate) fn register_consumer(&self, data: &ConsumerData, mut client: Client) -> Option<Changed> {
-        client._charge = Some(Arc::new(self.usage.charge(member_bytes(&data.group_name, &client))));
+        let holder = client.holder();
+        client._charge = Some(Arc::new(self.usage.charge(holder, member_bytes(&data.group_name, &client))));
         client.subscription_hash = subscription_hash(data);
         let wanted: HashSet<&Topic> = data.subscription_data_set.iter().map(|s| &s.topic).collect();
+        // Compiling can take long, and every pull needs the lock.
+        let known = self.consumers(&data.group_name);
+        let compile_if_new = |subscription: &SubscriptionData| {
+            let is_known = known.as_ref().is_some_and(|group| group.has_current(subscription));
+            (!is_known).then(|| filter_of(subscription))
+        };
+        let filters: Vec<_> = data.subscription_data_set.iter().map(compile_if_new).collect();
+        drop(known);
         let mut table = self.lock();
         let entry = table.consumers.entry(data.group_name.clone()).or_insert_with(|| {
             Arc::new(ConsumerGroup {
@@ -242,18 +275,17 @@ impl Clients {
         group.consume_from_where = data.consume_from_where;
         let joined = group.members.insert(client.channel.id(), client).is_none();
         let mut topics_changed = false;
-        for subscription in &data.subscription_data_set {
+        for (subscription, filter) in data.subscription_data_set.iter().zip(filters) {
             let topic = &subscription.topic;
-            let known = group.subscriptions.get(topic);
-            if known.is_some_and(|known| known.data.sub_version >= subscription.sub_version) {
+            if group.has_current(subscription) {
                 continue;
             }
-            topics_changed |= known.is_none();
-            let filter = filter_of(subscription);
+            topics_changed |= !group.subscriptions.contains_key(topic);
+            let filter = filter.unwrap_or_else(|| filter_of(subscription));
             if let Err(error) = &filter {
                 tracing::warn!(group = %data.group_name, %topic, %error, "invalid subscription filter");
             }
-            let charge = Arc::new(self.usage.charge(subscription_bytes(subscription)));
+            let charge = Arc::new(self.usage.charge(holder, subscription_bytes(subscription)));
             let subscription = Subscription { data: subscription.clone(), filter, _charge: charge };
             group.subscriptions.insert(topic.clone(), subscription);
         }
@@ -296,7 +328,7 @@ impl Clients {
     /// Removes the clients whose last heartbeat is older than `limit`, and closes their connections.
     pub(crate) fn expire(&self, limit: Duration) -> Vec<Changed> {
         self.sessions.expire(limit);
-        self.remove_where(|client| {
+        self.remove_where(|client, _| {
             let expired = self.clock.elapsed(client.seen) > limit;
             if expired {
                 tracing::warn!(
@@ -355,18 +387,25 @@ impl Clients {
         self.consumers(group)?.members.values().find(|member| member.client_id == client_id).cloned()
     }
 
-    fn remove_where(&self, mut gone: impl FnMut(&Client) -> bool) -> Vec<Changed> {
+    /// Removes the clients that have lost their rights. For a consumer, `is_revoked` also gets its group.
+    pub(super) fn revoke(&self, is_revoked: impl Fn(&Client, Option<&Group>) -> bool) -> Vec<Changed> {
+        self.lock().requesters.retain(|_, client| !is_revoked(client, None));
+        self.remove_where(is_revoked)
+    }
+
+    fn remove_where(&self, gone: impl Fn(&Client, Option<&Group>) -> bool) -> Vec<Changed> {
         let mut table = self.lock();
         for clients in table.producers.values_mut() {
-            clients.retain(|_, client| !gone(client));
+            clients.retain(|_, client| !gone(client, None));
         }
         table.producers.retain(|_, clients| !clients.is_empty());
-        table.producers_by_id.retain(|_, client| !gone(client));
+        table.producers_by_id.retain(|_, client| !gone(client, None));
         let leaving: Vec<_> = table
             .consumers
             .iter()
             .flat_map(|(name, group)| {
-                let ids: Vec<_> = group.members.iter().filter(|(_, c)| gone(c)).map(|(id, _)| *id).collect();
+                let ids: Vec<_> =
+                    group.members.iter().filter(|(_, c)| gone(c, Some(name))).map(|(id, _)| *id).collect();
                 ids.into_iter().map(|id| (name.clone(), id))
             })
             .collect();
@@ -422,17 +461,14 @@ fn member_bytes(group: &Group, client: &Client) -> usize {
 }
 
 fn subscription_bytes(data: &SubscriptionData) -> usize {
-    let (kind, expression) =
-        (data.expression_type.as_deref(), data.sub_string.as_deref().unwrap_or_default());
-    let compiled = expression.len() * if filter::is_by_tags(kind) { 2 } else { SQL_BYTES_PER_BYTE };
+    let kind = data.expression_type.as_deref();
     let tags = data.tags_set.iter().map(String::len).sum::<usize>()
         + TAG_BYTES * (data.tags_set.len() + data.code_set.len());
     // An unknown expression type is also kept in the error.
     ENTRY_BYTES
         + data.topic.as_str().len()
         + 2 * kind.map_or(0, str::len)
-        + expression.len()
-        + compiled
+        + Filter::bytes_max(kind, data.sub_string.as_deref())
         + tags
 }
 
@@ -487,6 +523,7 @@ mod tests {
         let address = listener.local_addr().unwrap().to_string();
         Client {
             client_id: "C".into(),
+            signer: Arc::default(),
             channel: Channel(remote.connect(&address, Duration::from_secs(5)).await.unwrap()),
             language: Language::Java,
             version: 0,

@@ -6,7 +6,6 @@
 //!
 //! A gRPC client can be connected to any group. Its commands go to the broker that has announced its session.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,11 +16,12 @@ use futures_util::stream::FuturesUnordered;
 use serde::{Deserialize, Serialize};
 
 use super::channel::{CALL_TIMEOUT, Channel, ReplyPush, TransactionCheck};
-use super::registry::Clients;
+use super::registry::{Changed, Clients};
 use super::sessions::{Session, SessionCommand, SessionKey};
-use crate::auth::Action;
+use crate::auth::{Action, Principal, Resource};
 use crate::broker::context::Context;
 use crate::broker::context::requester::{Requester, topic_of};
+use crate::broker::context::rights::reauthenticate;
 use crate::broker::error::Error;
 use crate::broker::outcome::Outcome;
 use crate::message::{Record, key};
@@ -81,21 +81,42 @@ impl Relay {
         producers.retain(|client| {
             let channel = &client.channel;
             let is_open = self.context.access.skips_authentication(RequestCode::HeartBeat.number());
-            !channel.is_closed()
-                && (is_open || self.may_send(channel.0.user().as_deref(), channel.peer(), topic_of(record)))
+            let requester = || {
+                let anonymous = |_| Requester { principal: Principal::Anonymous, source: channel.peer() };
+                reauthenticate(&self.context, &client.signer, channel.peer()).unwrap_or_else(anonymous)
+            };
+            !channel.is_closed() && (is_open || self.may_send(requester, topic_of(record)))
         });
         let count = u32::try_from(producers.len()).unwrap_or(u32::MAX);
         (count > 0).then(|| producers.swap_remove(self.context.random.below(count) as usize).channel)
     }
 
     /// Every user can join any producer group, and a check contains the message.
-    fn may_send(&self, user: Option<&str>, source: SocketAddr, topic: &str) -> bool {
+    fn may_send(&self, requester: impl FnOnce() -> Requester, topic: &str) -> bool {
         let context = &self.context;
-        let requester = || Requester::verified(context, user, source);
-        !context.access.is_enabled()
-            || context.access.is_audit_only()
+        !context.access.is_enforced()
             || context.access.skips_authorization(RequestCode::EndTransaction.number())
             || requester().authorize_topic(context, topic, None, &[Action::Pub]).is_ok()
+    }
+
+    /// Unregisters the remoting clients whose user has lost its credentials or its consumer group, so that they get no
+    /// further request from the broker and no queue.
+    pub(crate) fn remove_revoked(&self) -> Vec<Changed> {
+        let context = &self.context;
+        if !context.access.is_enforced() {
+            return Vec::new();
+        }
+        let is_exempt = context.access.skips_authorization(RequestCode::HeartBeat.number());
+        self.clients.revoke(|client, group| {
+            let check = || {
+                let requester = reauthenticate(context, &client.signer, client.channel.peer())?;
+                group.filter(|_| !is_exempt).map_or(Ok(()), |group| {
+                    requester.authorize(context, Resource::Group(group.as_str()), &[Action::Sub])
+                })
+            };
+            // A white list has admitted a client without a name.
+            client.signer.name.is_some() && check().is_err()
+        })
     }
 
     /// Returns a producer for the record in the body of a check.
@@ -128,7 +149,9 @@ impl Relay {
         let mut producers =
             self.clients.sessions.find(|data| data.has_stream && data.published.contains(topic));
         producers.retain(|Session { data, .. }| {
-            is_open || self.may_send(data.key.user.as_deref(), data.address, topic.as_str())
+            // The broker that has the stream ends it if the password has changed.
+            let requester = || Requester::verified(&self.context, data.key.user.as_deref(), data.address);
+            is_open || self.may_send(requester, topic.as_str())
         });
         for _ in 0..producers.len().min(CHECKED_SESSIONS_MAX) {
             let count = u32::try_from(producers.len()).unwrap_or(u32::MAX);

@@ -15,7 +15,8 @@ use tokio::sync::{mpsc, oneshot, watch};
 use super::channel::{CALL_TIMEOUT, Channel};
 use crate::broker::error::Error;
 use crate::env::{Clock, lock};
-use crate::model::limits::{self, Charge, Exceeded, Limit, Usage};
+use crate::model::limits::{self, Exceeded, Limit};
+use crate::model::shares::{Holder, Share, Shares};
 use crate::model::{Group, Topic};
 use crate::remoting::Language;
 use crate::remoting::body::{ConsumerData, SubscriptionData};
@@ -116,7 +117,7 @@ pub(crate) struct Sessions {
     announced: Mutex<HashMap<u64, Home>>,
     changes: watch::Sender<()>,
     /// Shared with the remoting clients.
-    usage: Arc<Usage>,
+    usage: Shares,
     clock: Clock,
 }
 
@@ -130,7 +131,7 @@ struct Local {
     seen: Instant,
     seen_ms: i64,
     alive: watch::Sender<()>,
-    _charge: Charge,
+    _charge: Share,
 }
 
 #[derive(Debug)]
@@ -139,7 +140,7 @@ struct Home {
     channel: Channel,
     seen: Instant,
     seen_ms: i64,
-    sessions: HashMap<SessionKey, (Arc<SessionData>, Charge)>,
+    sessions: HashMap<SessionKey, (Arc<SessionData>, Share)>,
 }
 
 impl SessionData {
@@ -189,7 +190,7 @@ impl Liveness {
 }
 
 impl Sessions {
-    pub(super) fn new(usage: Arc<Usage>, clock: Clock) -> Self {
+    pub(super) fn new(usage: Shares, clock: Clock) -> Self {
         let (local, announced) = Default::default();
         Self { local, announced, changes: watch::Sender::new(()), usage, clock }
     }
@@ -400,11 +401,12 @@ impl Sessions {
     }
 
     /// Charges for `data`, which replaces `known` bytes.
-    fn charge(&self, known: usize, data: &SessionData, limit: Limit) -> Result<Charge, Exceeded> {
+    fn charge(&self, known: usize, data: &SessionData, limit: Limit) -> Result<Share, Exceeded> {
         let bytes = data.bytes();
         limits::SESSION.check(bytes)?;
-        limit.check_added(self.usage.total(), bytes.saturating_sub(known))?;
-        Ok(self.usage.charge(bytes))
+        let holder = Holder::remote(data.key.user.as_deref(), data.address);
+        self.usage.check(holder, bytes.saturating_sub(known), limit)?;
+        Ok(self.usage.charge(holder, bytes))
     }
 }
 
@@ -442,7 +444,7 @@ mod tests {
 
     #[test]
     fn a_session_expires_only_without_a_stream() {
-        let (sessions, data) = (Sessions::new(Arc::default(), Clock::system()), producer("a"));
+        let (sessions, data) = (Sessions::new(Shares::default(), Clock::system()), producer("a"));
         let liveness = open(&sessions, &data, usize::MAX).unwrap();
         let (stream, _deliveries) = mpsc::channel(1);
         sessions.attach(&data.key, &stream);
@@ -459,7 +461,7 @@ mod tests {
 
     #[test]
     fn a_full_table_renews_known_sessions_and_rejects_new_ones() {
-        let (sessions, known) = (Sessions::new(Arc::default(), Clock::system()), producer("a"));
+        let (sessions, known) = (Sessions::new(Shares::default(), Clock::system()), producer("a"));
         open(&sessions, &known, known.bytes()).unwrap();
         assert!(open(&sessions, &producer("b"), known.bytes()).is_err());
         assert!(open(&sessions, &known, 0).is_ok());
@@ -469,7 +471,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_client_at_two_brokers_is_found_where_its_stream_is() {
-        let (sessions, data) = (Sessions::new(Arc::default(), Clock::system()), producer("a"));
+        let (sessions, data) = (Sessions::new(Shares::default(), Clock::system()), producer("a"));
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let (client, address) = (Client::new(ClientConfig::default()), listener.local_addr().unwrap());
         let connection = client.connect(&address.to_string(), Duration::from_secs(5)).await.unwrap();

@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::task::Poll;
 use std::time::Duration;
 
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::late_refusal::{REFUSED_AFTER, refused_after};
@@ -22,10 +22,11 @@ use crate::broker::context::role::{becomes, changed};
 use crate::broker::error::Error;
 use crate::config::BrokerConfig;
 use crate::model::Term;
-use crate::model::shares::Holder;
+use crate::model::limits::{self, Limit};
+use crate::model::shares::{Holder, Share, Shares};
 use crate::remoting::header::idempotence::REPLAY_MS;
 use crate::remoting::{
-    Answer, CallError, Client, ClientSecurity, Command, Connection, RequestCode, ResponseCode,
+    Answer, CallError, Client, ClientSecurity, Command, Connection, RequestCode, ResponseCode, ServerConfig,
 };
 use crate::replication::{self, Role};
 use order::Order;
@@ -49,8 +50,12 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// How long to wait for a replaced leader's response. After a transfer it arrives within a round trip and a sync. A paused or
 /// partitioned leader never responds, so this time adds to every such failover.
 const DEPOSED_WAIT: Duration = Duration::from_millis(100);
-/// The limit on waiting requests. Each counts as its size in KiB plus one.
-const ROOM_KIB: usize = 64 << 10;
+/// The least that a waiting request counts, which bounds their number.
+const REQUEST_BYTES_MIN: usize = 1 << 10;
+/// Covers the length fields, the fixed part of a header, and the signature with the longest user name.
+const ENVELOPE_BYTES: usize = 4 << 10;
+/// JSON escapes make a text at most this many times as long.
+const ESCAPE_FACTOR: usize = 6;
 /// A send fails this much before `forwardTimeout`, so that a client with the same timeout can still retry elsewhere.
 const GIVE_UP_EARLIER: Duration = Duration::from_millis(500);
 /// The minimum timeout of requests that store no message.
@@ -67,7 +72,9 @@ pub(crate) struct Forward {
     /// This replica's remoting address.
     own: String,
     lanes: [Client; LANES],
-    room: Arc<Semaphore>,
+    room: Shares,
+    /// The leader closes a connection that carries a larger frame.
+    frame_limit: Limit,
     pub(crate) order: Order,
     /// When a client's request was last forwarded.
     used: Mutex<Option<Instant>>,
@@ -103,7 +110,7 @@ pub(crate) struct Waiting {
     wait: Duration,
     /// For error messages: what determines `wait`.
     limit: &'static str,
-    _room: OwnedSemaphorePermit,
+    _room: Share,
 }
 
 /// The next step for a waiting request.
@@ -135,10 +142,17 @@ impl Forward {
             role,
             own,
             lanes: std::array::from_fn(|_| security.client()),
-            room: Arc::new(Semaphore::new(ROOM_KIB)),
+            room: Shares::default(),
+            frame_limit: limits::FORWARDED_FRAME.at(ServerConfig::default().frame_bytes_max),
             order: Order::default(),
             used: Mutex::default(),
         }
+    }
+
+    /// Assumes that the leader has the `maxMessageSize` of `config`.
+    pub(crate) fn with_frame_limit(self, config: &BrokerConfig) -> Self {
+        let bytes_max = self.frame_limit.max().max(config.max_message_size as usize + (1 << 20));
+        Self { frame_limit: limits::FORWARDED_FRAME.at(bytes_max), ..self }
     }
 
     /// Returns whether a client's request was forwarded within `time`.
@@ -155,7 +169,7 @@ impl Forward {
         arrived: Instant,
         config: &BrokerConfig,
     ) -> Result<Waiting, Error> {
-        let room = self.reserve(&request)?;
+        let room = self.reserve(caller, &request)?;
         let is_late = refused_after(&request).is_some();
         let own_wait = Duration::from_millis(config.raft_leader_wait_ms);
         let own_wait = match request.request_code() {
@@ -199,7 +213,7 @@ impl Forward {
         deadline: Instant,
     ) -> Result<Waiting, Error> {
         Ok(Waiting {
-            _room: self.reserve(&request)?,
+            _room: self.reserve(caller, &request)?,
             client: caller.address,
             request: Arc::new(request),
             lane: lane_of(caller),
@@ -212,12 +226,32 @@ impl Forward {
         })
     }
 
-    fn reserve(&self, request: &Command) -> Result<OwnedSemaphorePermit, Error> {
-        let kib = u32::try_from(request.body.len() >> 10).unwrap_or(u32::MAX).saturating_add(1);
-        Arc::clone(&self.room).try_acquire_many_owned(kib).map_err(|_| {
-            Error::Unavailable(
-                "too many requests are waiting to be forwarded to the leader; retry later".into(),
-            )
+    fn reserve(&self, caller: &Caller, request: &Command) -> Result<Share, Error> {
+        let bytes = REQUEST_BYTES_MIN.max(header_bytes(request) + request.body.len());
+        self.room.take(caller.holder, bytes, limits::FORWARDING).map_err(|exceeded| {
+            Error::Unavailable(format!(
+                "too many requests are waiting to be forwarded to the leader: {exceeded}; retry later"
+            ))
+        })
+    }
+
+    /// Rejects a request for which the leader would close the connection, which other clients share.
+    fn check_size(&self, Waiting { request, effect, .. }: &Waiting) -> Result<(), Error> {
+        let check = |header_bytes: usize| {
+            limits::FORWARDED_HEADER.check(header_bytes)?;
+            self.frame_limit.check(ENVELOPE_BYTES + header_bytes + request.body.len())
+        };
+        let checked = check(ESCAPE_FACTOR * header_bytes(request)).or_else(|_| {
+            // The encoder drops the fields of a header that no frame can hold.
+            limits::FORWARDED_HEADER
+                .check(request.ext_fields.iter().map(|(key, value)| key.len() + value.len()).sum())?;
+            let mut head = Vec::new();
+            request.encode_head(&mut head);
+            check(head.len())
+        });
+        checked.map_err(|exceeded| match effect {
+            Effect::Store | Effect::Replayable => Error::MessageIllegal(exceeded.to_string()),
+            Effect::Change | Effect::Repeatable => exceeded.into(),
         })
     }
 
@@ -275,6 +309,7 @@ impl Forward {
                     done => return done,
                 },
                 Step::Forward { leader, term } => {
+                    self.check_size(&waiting)?;
                     match self.forward(&waiting, ticket, &leader, term, &mut role).await {
                         Forwarded::Answered(answer) => return Ok(answer.into()),
                         Forwarded::NotDone => {}
@@ -427,6 +462,7 @@ pub(crate) fn caller_of(connection: &Connection, request: &Command) -> Caller {
     };
     Caller {
         holder,
+        header_bytes: request.ext_fields.bytes(),
         address: client.unwrap_or_else(|| connection.peer()),
         connection_id: connection.id(),
         forwarded_in,
@@ -446,6 +482,10 @@ pub(crate) async fn begun(answer: impl Future<Output = Command> + Send + 'static
 async fn poll_once<F: Future>(mut future: Pin<&mut F>) -> Poll<F::Output> {
     // If tokio's task budget ran out before the request is sent, the next request would overtake it.
     tokio::task::unconstrained(poll_fn(|context| Poll::Ready(future.as_mut().poll(context)))).await
+}
+
+fn header_bytes(request: &Command) -> usize {
+    request.ext_fields.bytes() + request.remark.as_ref().map_or(0, String::len)
 }
 
 fn lane_of(caller: &Caller) -> usize {

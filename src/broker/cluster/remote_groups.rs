@@ -156,7 +156,8 @@ impl RemoteGroups {
         let (role, watched) = watch::channel(Role::Follower { term: Term(0), leader: None });
         let view = View { members, reports: BTreeMap::new(), leaderless_since: None, used: Instant::now() };
         let group = Arc::new(RemoteGroup {
-            forward: Forward::new(watched, String::new(), &self.context.outgoing),
+            forward: Forward::new(watched, String::new(), &self.context.outgoing)
+                .with_frame_limit(&self.context.config()),
             name: name.to_owned(),
             role,
             view: Mutex::new(view),

@@ -17,7 +17,8 @@ use crate::broker::outcome::Outcome;
 use crate::env::Clock;
 use crate::metadata::{MetadataCommand, QueueLocks};
 use crate::model::limits::{self, Exceeded, Limit};
-use crate::model::{Group, MessageQueue, Term};
+use crate::model::shares::{Holder, Share, Shares};
+use crate::model::{Group, MessageQueue, QueueId, Term};
 use crate::remoting::body::LockBatchRequestBody;
 use crate::replication::{LeaderPermit, PendingChange};
 
@@ -38,8 +39,8 @@ struct Table {
     /// The term in which the table is valid.
     term: Option<Term>,
     groups: HashMap<Group, HashMap<MessageQueue, Lock>>,
-    /// The number of locks of all groups.
-    count: usize,
+    /// Counts the locks of all groups.
+    places: Shares,
 }
 
 #[derive(Debug)]
@@ -48,6 +49,7 @@ struct Lock {
     renewed_ms: i64,
     /// The holder is replicated, or was until the topic or the group was deleted.
     committed: bool,
+    _place: Share,
 }
 
 impl Lock {
@@ -60,6 +62,7 @@ impl Lock {
 pub(crate) fn lock(
     context: &Arc<Context>,
     locks: &Arc<Locks>,
+    holder: Holder,
     body: LockBatchRequestBody,
 ) -> Result<Outcome<Vec<MessageQueue>>, Error> {
     let LockBatchRequestBody { consumer_group: group, client_id, mut mq_set, .. } = body;
@@ -67,7 +70,8 @@ pub(crate) fn lock(
     let limit = limits::QUEUE_LOCKS.at(context.config().queue_locks_max);
     let permit = context.replication.permit()?;
     let mut table = locks.of_term(context, permit);
-    if let Err(exceeded) = table.admit(&group, &mut mq_set, limit) {
+    mq_set.retain(|queue| table.contains(&group, queue) || exists(context, queue));
+    if let Err(exceeded) = table.admit((&group, holder), &mut mq_set, limit) {
         let error = Error::full(exceeded);
         // Renewals still succeed, or their holders would lose their queues.
         if mq_set.is_empty() {
@@ -76,7 +80,7 @@ pub(crate) fn lock(
     }
     let known = context.metadata.queue_locks();
     let is_known = |queue: &MessageQueue| known.holds(&group, &client_id, queue);
-    let (locked, new) = table.lock(&group, &client_id, mq_set, locks.now_ms(), is_known);
+    let (locked, new) = table.lock((&group, holder), &client_id, mq_set, locks.now_ms(), is_known);
     let change = propose(context, permit, &group, &client_id, &new, true)?;
     drop(table);
     let Some(change) = change else { return Ok(locked.into()) };
@@ -88,7 +92,15 @@ pub(crate) fn lock(
     }))
 }
 
-/// The queues need not exist: consumers lock queues of other brokers, and of topics that have shrunk.
+/// Returns whether this broker has the queue. A topic that has shrunk keeps those with messages.
+fn exists(context: &Context, queue: &MessageQueue) -> bool {
+    let (Ok(topic), Ok(id)) = (context.topic(&queue.topic), u32::try_from(queue.queue_id)) else {
+        return false;
+    };
+    id < topic.read_queue_nums.max(topic.write_queue_nums)
+        || context.store().queues().get(&queue.topic, QueueId(id)).is_some()
+}
+
 fn check_lengths(group: &Group, client_id: &str, queues: &[MessageQueue]) -> Result<(), Exceeded> {
     limits::GROUP_NAME.check_len(group.as_str())?;
     limits::CLIENT_ID.check_len(client_id)?;
@@ -184,26 +196,37 @@ impl Locks {
 impl Table {
     fn taken_over(term: Term, committed: &QueueLocks, now_ms: i64) -> Self {
         let mut groups: HashMap<Group, HashMap<MessageQueue, Lock>> = HashMap::new();
+        let places = Shares::default();
         for (group, client_id, queue) in committed.all() {
-            let lock = Lock { client_id, renewed_ms: now_ms, committed: true };
+            // The first renewal charges the lock to its user.
+            let _place = places.charge(Holder::SERVER, 1);
+            let lock = Lock { client_id, renewed_ms: now_ms, committed: true, _place };
             groups.entry(group).or_default().insert(queue, lock);
         }
-        Self { term: Some(term), count: groups.values().map(HashMap::len).sum(), groups }
+        Self { term: Some(term), places, groups }
     }
 
-    /// Checks that the new locks among `queues` fit `limit`. If they do not, removes them from `queues`.
-    fn admit(&self, group: &Group, queues: &mut Vec<MessageQueue>, limit: Limit) -> Result<(), Exceeded> {
-        let of_group = self.groups.get(group);
-        let exists = |queue: &MessageQueue| of_group.is_some_and(|locks| locks.contains_key(queue));
+    fn contains(&self, group: &Group, queue: &MessageQueue) -> bool {
+        self.groups.get(group).is_some_and(|locks| locks.contains_key(queue))
+    }
+
+    /// Checks that the new locks among `queues` fit the share of `holder`. If they do not, removes them from `queues`.
+    fn admit(
+        &self,
+        (group, holder): (&Group, Holder),
+        queues: &mut Vec<MessageQueue>,
+        limit: Limit,
+    ) -> Result<(), Exceeded> {
+        let exists = |queue: &MessageQueue| self.contains(group, queue);
         let new = queues.iter().filter(|queue| !exists(queue)).count();
-        limit.check_added(self.count, new).inspect_err(|_| queues.retain(exists))
+        self.places.check(holder, new, limit).inspect_err(|_| queues.retain(exists))
     }
 
     /// Locks the queues that are free or the client's own. Returns them, and those whose holder must be committed.
     /// `is_known` tells whether the metadata names the client as the holder.
     fn lock(
         &mut self,
-        group: &Group,
+        (group, holder): (&Group, Holder),
         client_id: &str,
         queues: Vec<MessageQueue>,
         now_ms: i64,
@@ -225,8 +248,13 @@ impl Table {
             if !committed {
                 new.push(queue.clone());
             }
-            let lock = Lock { client_id: client_id.into(), renewed_ms: now_ms, committed };
-            self.count += usize::from(of_group.insert(queue.clone(), lock).is_none());
+            let lock = Lock {
+                client_id: client_id.into(),
+                renewed_ms: now_ms,
+                committed,
+                _place: self.places.charge(holder, 1),
+            };
+            of_group.insert(queue.clone(), lock);
             locked.push(queue);
         }
         (locked, new)
@@ -250,7 +278,6 @@ impl Table {
             own && of_group.remove(queue).is_some()
         };
         let unlocked: Vec<_> = queues.into_iter().filter(is_own).collect();
-        self.count -= unlocked.len();
         if of_group.is_empty() {
             self.groups.remove(group);
         }
@@ -269,7 +296,6 @@ impl Table {
             });
         }
         self.groups.retain(|_, locks| !locks.is_empty());
-        self.count = self.groups.values().map(HashMap::len).sum();
         expired
     }
 }
@@ -295,22 +321,28 @@ mod tests {
             (LOCK_MS, "c1", &[1], &[1]),
             (LOCK_MS + 1, "c2", &[0, 1], &[0]),
         ] {
-            let (found, _) = table.lock(&group, client_id, queues(wanted), now_ms, |_| true);
+            let (found, _) =
+                table.lock((&group, Holder::SERVER), client_id, queues(wanted), now_ms, |_| true);
             assert_eq!(found, queues(locked), "{now_ms}");
         }
         assert_eq!(table.unlock(&group, "c1", queues(&[0, 1])), queues(&[1]));
-        assert_eq!(table.lock(&group, "c2", queues(&[1]), LOCK_MS + 1, |_| true).0, queues(&[1]));
+        assert_eq!(
+            table.lock((&group, Holder::SERVER), "c2", queues(&[1]), LOCK_MS + 1, |_| true).0,
+            queues(&[1])
+        );
         assert!(table.expire(LOCK_MS).is_empty());
         let mut expired = table.expire(10 * LOCK_MS).into_values().flatten().collect::<Vec<_>>();
         expired.sort();
-        assert_eq!((expired, table.groups.len(), table.count), (queues(&[0, 1, 2]), 0, 0));
+        assert_eq!((expired, table.groups.len(), table.places.total()), (queues(&[0, 1, 2]), 0, 0));
     }
 
     #[test]
     fn only_a_new_holder_is_committed() {
         let group = Group::new("g");
         let mut table = Table::default();
-        let new = |table: &mut Table, now_ms| table.lock(&group, "c", queues(&[0, 1]), now_ms, |_| true).1;
+        let new = |table: &mut Table, now_ms| {
+            table.lock((&group, Holder::SERVER), "c", queues(&[0, 1]), now_ms, |_| true).1
+        };
         assert_eq!(new(&mut table, 0), queues(&[0, 1]));
         // The first commit is in flight or has failed.
         assert_eq!(new(&mut table, 1), queues(&[0, 1]));
@@ -322,9 +354,10 @@ mod tests {
     fn what_a_deletion_took_from_the_replicas_is_committed_again() {
         let group = Group::new("g");
         let mut table = Table::default();
-        table.lock(&group, "c", queues(&[0, 1]), 0, |_| false);
+        table.lock((&group, Holder::SERVER), "c", queues(&[0, 1]), 0, |_| false);
         table.committed(&group, "c", &queues(&[0, 1]));
-        let renewed = table.lock(&group, "c", queues(&[0, 1]), 20_000, |queue| queue.queue_id == 0);
+        let renewed =
+            table.lock((&group, Holder::SERVER), "c", queues(&[0, 1]), 20_000, |queue| queue.queue_id == 0);
         assert_eq!(renewed, (queues(&[0, 1]), queues(&[1])));
     }
 }

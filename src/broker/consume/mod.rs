@@ -7,3 +7,4 @@ pub(crate) mod offsets;
 pub(crate) mod pop;
 pub(crate) mod pull;
 pub(crate) mod retry;
+mod wakeups;

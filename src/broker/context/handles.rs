@@ -7,6 +7,7 @@ use tokio::sync::watch;
 
 use super::announcer::Announcer;
 use super::delivery_clock::DeliveryClock;
+use super::polls::Polls;
 use super::tombstone_table::Deletions;
 use crate::audit::AuditLog;
 use crate::auth::AccessControl;
@@ -47,6 +48,7 @@ pub(crate) struct Context {
     pub(crate) unique_ids: UniqueIds,
     /// The memory available to the process.
     pub(crate) memory_bytes: u64,
+    pub(crate) polls: Polls,
     /// The tombstones of deleted topics.
     pub(crate) deletions: Deletions,
     /// The address in stored records: `advertisedAddress`, or `brokerIP1` and the port, resolved locally.
@@ -90,6 +92,7 @@ impl Context {
             unique_ids: UniqueIds::new(address.ip(), std::process::id(), clock.clone()),
             memory_bytes: memory_bytes(),
             delivery_clock: DeliveryClock::new(&clock),
+            polls: Polls::new(),
             deletions: Deletions::default(),
             clock,
             disk,

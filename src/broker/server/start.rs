@@ -166,7 +166,8 @@ pub(super) async fn start_reporting(
         stats,
         pulls: Arc::new(pulls),
         offsets,
-        forward: Forward::new(context.role(), own_peer_address, &context.outgoing),
+        forward: Forward::new(context.role(), own_peer_address, &context.outgoing)
+            .with_frame_limit(&context.config()),
         remote_groups: RemoteGroups::new(Arc::clone(&context)),
         routes: Arc::new(RouteCache::new(Arc::clone(&context))),
         deferred,

@@ -7,6 +7,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use super::leadership;
+use crate::auth::changes;
 use crate::broker::api::remoting::commits;
 use crate::broker::clients::{heartbeat, session_sync};
 use crate::broker::cluster::subscribers;
@@ -87,14 +88,18 @@ pub(super) fn spawn_tasks(broker: &Arc<Broker>, stopping: &watch::Receiver<bool>
     tasks
 }
 
+/// Removes silent clients, and those that have lost their rights.
 async fn expire_clients(broker: Arc<Broker>, mut stop: watch::Receiver<bool>) {
+    let mut seen = changes::count();
     loop {
         tokio::select! {
             _ = stop.wait_for(|stop| *stop) => return,
             () = tokio::time::sleep(EXPIRY_INTERVAL) => {}
+            () = changes::after(seen), if broker.context.access.is_enforced() => {}
         }
+        seen = changes::count();
         let limit = Duration::from_millis(broker.context.config().channel_expired_timeout);
-        for changed in broker.clients.expire(limit) {
+        for changed in broker.clients.expire(limit).into_iter().chain(broker.relay.remove_revoked()) {
             heartbeat::notify(&broker.context, &changed);
         }
         broker.locks.expire(&broker.context);

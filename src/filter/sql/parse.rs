@@ -132,6 +132,7 @@ impl<'a> Parser<'a> {
             depth = depth.max(made.depth);
             parts.push(made.node);
         }
+        parts.shrink_to_fit();
         self.made(make(parts), depth)
     }
 

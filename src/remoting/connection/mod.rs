@@ -5,6 +5,7 @@
 //! vectored write: what is asked and answered together costs one wake-up and two system calls. Everybody else only puts frames
 //! into the outbox, which never blocks.
 
+mod account;
 mod outbox;
 pub(crate) mod proxy;
 mod reader;
@@ -27,6 +28,7 @@ use super::admission::AnonymousBudget;
 use super::budget::InputBudget;
 use super::command::{Command, SerializeType};
 use super::signature::{self, Credentials};
+use account::Account;
 use outbox::Outbox;
 
 pub(super) use reader::{Socket, drive};
@@ -143,8 +145,7 @@ struct Shared {
     is_tls: AtomicBool,
     is_authenticated: AtomicBool,
     has_sent: AtomicBool,
-    /// Who signed the last heartbeat.
-    user: Mutex<Option<String>>,
+    account: Mutex<Account>,
     /// Signs the requests that this end sends.
     credentials: OnceLock<Credentials>,
     /// Why the server rejected this end's certificate.
@@ -184,7 +185,7 @@ impl Connection {
             is_tls: AtomicBool::new(false),
             is_authenticated: AtomicBool::new(false),
             has_sent: AtomicBool::new(false),
-            user: Mutex::new(None),
+            account: Mutex::default(),
             credentials: OnceLock::new(),
             rejection: OnceLock::new(),
             outbound_bytes_max,
@@ -240,15 +241,6 @@ impl Connection {
     /// Records that the peer has sent a message. Returns true the first time.
     pub(crate) fn mark_sender(&self) -> bool {
         !self.0.has_sent.swap(true, Ordering::Relaxed)
-    }
-
-    /// Records the user whose permissions apply to the requests that the server sends over this connection.
-    pub(crate) fn set_user(&self, user: Option<&str>) {
-        *lock(&self.0.user) = user.map(str::to_owned);
-    }
-
-    pub(crate) fn user(&self) -> Option<String> {
-        lock(&self.0.user).clone()
     }
 
     pub(super) fn sign_with(&self, credentials: Credentials) {
@@ -310,6 +302,7 @@ impl Connection {
     /// Closes the connection at once; what is queued is lost.
     pub fn close(&self) {
         self.outbox().close();
+        self.release_place();
         let waiting = lock(&self.0.pending).take();
         drop(waiting);
         self.0.closing.notify_waiters();

@@ -58,6 +58,6 @@ pub(super) fn is_exempt(context: &Context, requester: &Requester, method: Method
 }
 
 /// Apache RocketMQ uses this code for both stages.
-fn unauthorized(denied: Denied) -> Status {
+pub(super) fn unauthorized(denied: Denied) -> Status {
     Status::new(Code::Unauthorized, denied.to_string())
 }

@@ -48,9 +48,13 @@ impl Call {
                 .name()
                 .map_or(Holder::connection(peer.connection().id()), Holder::user),
             connection_id: peer.connection().id(),
+            header_bytes: 0,
             forwarded_in: None,
             awaits_response: true,
         };
+        if broker.context.access.is_enabled() {
+            peer.connection().charge_to(caller.holder, false).map_err(Error::busy)?;
+        }
         let deadline = metadata.timeout().and_then(|timeout| Instant::now().checked_add(timeout));
         Ok(Self { broker, adapter, method, metadata, peer, caller, deadline, requester })
     }

@@ -10,11 +10,13 @@ use futures_util::future::join_all;
 use tokio::time::Instant;
 
 use super::receipt::{self, Receipt};
+use crate::auth::Denied;
 use crate::broker::api::remoting::leader::Origin;
 use crate::broker::api::remoting::operations::consume::{CheckAck, Renew};
 use crate::broker::caller::Caller;
 use crate::broker::consume::pop::Handle;
 use crate::broker::context::requester::Requester;
+use crate::broker::context::rights::Rights;
 use crate::broker::error::Error;
 use crate::broker::state::Broker;
 use crate::grpc::Status;
@@ -37,6 +39,8 @@ pub(super) struct Consumer {
     pub(super) topic: Topic,
     pub(super) caller: Caller,
     pub(super) requester: Option<Requester>,
+    /// What its long poll and its renewals depend on, if access control is enforced.
+    pub(super) rights: Option<Rights>,
 }
 
 impl Consumer {
@@ -49,6 +53,14 @@ impl Consumer {
             deadline: Instant::now() + LEADER_WAIT,
             send_id: None,
             replay_ms: None,
+        }
+    }
+
+    /// Runs `work` until it completes or the user loses its rights.
+    pub(super) async fn while_permitted<F: Future + Unpin>(&self, work: F) -> Result<F::Output, Denied> {
+        match &self.rights {
+            Some(rights) => rights.guard(&self.broker.context, work).await,
+            None => Ok(work.await),
         }
     }
 
@@ -119,6 +131,9 @@ impl Consumer {
 
     /// Sets the invisible time of all unacknowledged messages of the handle's delivery.
     pub(super) async fn renew(&self, handle: &Handle, invisible_ms: i64) -> Result<(), Error> {
+        if let Some(rights) = &self.rights {
+            rights.check(&self.broker.context).map_err(revoked)?;
+        }
         self.origin().run(&handle.broker_name, &Renew(self.change(handle, invisible_ms, false))).await
     }
 
@@ -208,6 +223,10 @@ pub(super) fn is_permanent(error: &Error) -> bool {
             | Error::Replication(_)
             | Error::System(_)
     )
+}
+
+pub(super) fn revoked(denied: Denied) -> Error {
+    Error::NoPermission(denied.to_string())
 }
 
 /// Converts the error of an operation on a receipt handle.

@@ -5,11 +5,16 @@ use std::sync::Arc;
 use super::call::Call;
 use super::consumer::Consumer;
 use super::{session, topic};
+use crate::audit::Subject;
 use crate::broker::api::remoting::leader::Origin;
+use crate::broker::context::polls::request_bytes;
+use crate::broker::context::rights::Rights;
 use crate::filter::Filter;
 use crate::grpc::Status;
 use crate::grpc::pb::{self, Code};
 use crate::model::limits;
+use crate::model::shares::Share;
+use crate::remoting::signature::Signer;
 
 impl Consumer {
     /// Validates the names of a request.
@@ -21,7 +26,19 @@ impl Consumer {
         let topic = topic::named(topic)?;
         let group = session::group_named(group.map_or("", |group| group.name.as_str()))?;
         let Origin { caller, requester, .. } = call.origin();
-        Ok(Self { broker: Arc::clone(&call.broker), group, topic, caller, requester })
+        let (access, method) = (&call.context().access, call.method);
+        let rights = (method.is_long_polling() && access.is_enforced()).then(|| Rights {
+            signer: Arc::new(Signer {
+                name: call.metadata.access_key().map(str::to_owned),
+                secret: call.requester.principal.secret().cloned(),
+            }),
+            subject: Subject { request: method.request_code(), user: None, source: call.requester.source },
+            topic: topic.clone(),
+            group: group.clone(),
+            skips_authentication: access.skips_authentication_of(method.name()),
+            skips_authorization: access.skips_authorization_of(method.name()),
+        });
+        Ok(Self { broker: Arc::clone(&call.broker), group, topic, caller, requester, rights })
     }
 }
 
@@ -30,24 +47,30 @@ impl Consumer {
 pub(super) struct Expression {
     pub(super) kind: &'static str,
     pub(super) text: String,
-    filter: Filter,
+    has_tags: bool,
+    /// Covers the call while it waits. The broker that compiles the filter reserves for that.
+    _memory: Share,
 }
 
 impl Expression {
-    pub(super) fn of(expression: Option<pb::FilterExpression>) -> Result<Self, Status> {
+    pub(super) fn of(call: &Call, expression: Option<pb::FilterExpression>) -> Result<Self, Status> {
         let illegal = |reason: String| Status::new(Code::IllegalFilterExpression, reason);
         let expression = expression.unwrap_or_default();
         let kind = if expression.r#type() == pb::FilterType::Sql { "SQL92" } else { "TAG" };
         let text = expression.expression;
         limits::EXPRESSION.check_len(&text).map_err(|exceeded| illegal(exceeded.to_string()))?;
+        let (context, bytes) = (call.context(), request_bytes(&call.caller, None, Some(&text)));
+        let _memory = context.polls.reserve(context, call.caller.holder, bytes)?;
         let filter = Filter::compile(Some(kind), Some(&text))
             .map_err(|error| illegal(format!("invalid filter expression: {error}")))?;
-        Ok(Self { kind, text, filter })
+        Ok(Self { kind, text, has_tags: matches!(filter, Filter::Tags(_)), _memory })
     }
 
     /// Compares the tag itself. The store compares only hashes, and gRPC clients do not filter.
     pub(super) fn matches_tag(&self, message: &pb::Message) -> bool {
-        let Filter::Tags(_) = self.filter else { return true };
+        if !self.has_tags {
+            return true;
+        }
         let tag = message.system_properties.as_ref().and_then(|system| system.tag.as_deref());
         tag.is_some_and(|tag| self.text.split("||").any(|wanted| wanted.trim() == tag))
     }

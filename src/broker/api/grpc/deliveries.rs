@@ -16,10 +16,9 @@ use crate::broker::consume::pop::Handle;
 use crate::config::BrokerConfig;
 use crate::env::lock;
 use crate::grpc::Peer;
-use crate::model::{Group, Topic};
+use crate::model::shares::{Holder, Share, Shares};
+use crate::model::{Group, Topic, limits};
 
-/// Further deliveries are not renewed. Each takes less than 1 KiB.
-const DELIVERIES_MAX: usize = 50_000;
 /// A consumer that holds a message for longer is taken to be stuck. Source: RocketMQ `renewMaxTimeMillis`.
 const RENEWED_FOR: Duration = Duration::from_secs(3 * 3600);
 /// The remaining invisible time after the session of a client has ended. Its last acknowledgements may follow.
@@ -31,7 +30,8 @@ pub(super) struct Deliveries(Mutex<Table>);
 #[derive(Debug, Default)]
 struct Table {
     clients: HashMap<SessionKey, Client>,
-    deliveries: usize,
+    /// Counts the deliveries. Each takes less than 1 KiB.
+    places: Shares,
     has_task: bool,
 }
 
@@ -62,6 +62,7 @@ struct Delivery {
     is_in_flight: bool,
     /// When its invisible time ends, once that was shortened because the client is offline.
     shortened_to: Option<Instant>,
+    _place: Share,
 }
 
 /// A renewal to perform.
@@ -82,9 +83,9 @@ impl Key {
 }
 
 impl Deliveries {
-    /// Returns the invisible time of a delivery that will be renewed, or `None` if the table is full.
-    pub(super) fn invisible_ms(&self, config: &BrokerConfig) -> Option<i64> {
-        let has_room = lock(&self.0).deliveries < DELIVERIES_MAX;
+    /// Returns the invisible time of a delivery that will be renewed, or `None` if the share of `holder` is full.
+    pub(super) fn invisible_ms(&self, config: &BrokerConfig, holder: Holder) -> Option<i64> {
+        let has_room = lock(&self.0).places.check(holder, 1, limits::RENEWALS).is_ok();
         has_room.then(|| i64::try_from(step(config).as_millis()).unwrap_or(i64::MAX))
     }
 
@@ -106,9 +107,17 @@ impl Deliveries {
         (client.peer, client.session) = (Arc::clone(peer), session);
         for Receipt { handle, .. } in receipts {
             let delivery = client.deliveries.entry(Key::of(consumer, handle)).or_insert_with(|| {
-                table.deliveries += 1;
+                let _place = table.places.charge(consumer.caller.holder, 1);
                 let (consumer, offsets) = (Arc::clone(consumer), Vec::new());
-                Delivery { consumer, offsets, since: now, due, is_in_flight: false, shortened_to: None }
+                Delivery {
+                    consumer,
+                    offsets,
+                    since: now,
+                    due,
+                    is_in_flight: false,
+                    shortened_to: None,
+                    _place,
+                }
             });
             delivery.offsets.push(handle.offset);
         }
@@ -130,7 +139,6 @@ impl Deliveries {
         delivery.offsets.retain(|offset| *offset != handle.offset);
         if delivery.offsets.is_empty() {
             client.deliveries.remove(&key);
-            table.deliveries -= 1;
         }
     }
 
@@ -167,8 +175,7 @@ impl Deliveries {
             });
         }
         table.clients.retain(|_, client| !client.deliveries.is_empty());
-        table.deliveries = table.clients.values().map(|client| client.deliveries.len()).sum();
-        table.has_task = table.deliveries > 0;
+        table.has_task = !table.clients.is_empty();
         table.has_task.then_some(due)
     }
 
@@ -183,7 +190,6 @@ impl Deliveries {
             Outcome::Failed => (delivery.due, delivery.shortened_to) = (Instant::now(), None),
             Outcome::Gone => {
                 client.deliveries.remove(&renewal.key);
-                table.deliveries -= 1;
             }
         }
     }

@@ -1,5 +1,6 @@
 //! One pop of a receive: takes messages from a broker group, and sorts out those that the client must not get.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -7,7 +8,7 @@ use futures_util::future::BoxFuture;
 use tokio::runtime::Handle;
 
 use super::adapter::Adapter;
-use super::consumer::Consumer;
+use super::consumer::{Consumer, revoked};
 use super::consumer_request::Expression;
 use super::message;
 use super::receipt::Receipt;
@@ -94,7 +95,9 @@ impl Receive {
             order: self.attempt_id.is_some(),
             attempt_id: self.attempt_id.clone(),
         };
-        let result = consumer.origin().run(group, &header).await?;
+        // An abandoned pop continues in the background, where it must not take messages after a revocation either.
+        let origin = consumer.origin();
+        let result = consumer.while_permitted(pin!(origin.run(group, &header))).await.map_err(revoked)??;
         if result.is_shutting_down() {
             return Err(Error::Unavailable(result.remark));
         }

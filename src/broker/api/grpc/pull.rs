@@ -1,9 +1,11 @@
 //! PullMessage, UpdateOffset, GetOffset and QueryOffset. Apache RocketMQ's proxy does not implement them.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use tokio::time::{Instant, timeout_at};
 
+use super::access::unauthorized;
 use super::call::Call;
 use super::consumer::{Consumer, is_permanent};
 use super::consumer_request::{Expression, check_batch_size, millis};
@@ -38,7 +40,7 @@ pub(super) async fn pull_message(
 ) -> Result<Vec<pb::PullMessageResponse>, Status> {
     let queue = request.message_queue.unwrap_or_default();
     let consumer = Consumer::of(call, request.group.as_ref(), queue.topic.as_ref())?;
-    let expression = Expression::of(request.filter_expression)?;
+    let expression = Expression::of(call, request.filter_expression)?;
     check_offset(request.offset)?;
     check_batch_size(request.batch_size)?;
     let group = group_of(call, &consumer.topic, &queue).await?;
@@ -57,7 +59,8 @@ pub(super) async fn pull_message(
         &expression.text,
     );
     header.expression_type = Some(expression.kind.to_owned());
-    let result = poll_queue(&consumer, &group, header, end).await?;
+    let poll = pin!(poll_queue(&consumer, &group, header, end));
+    let result = consumer.while_permitted(poll).await.map_err(unauthorized)??;
 
     let mut records = Vec::new();
     for joined in &result.records {

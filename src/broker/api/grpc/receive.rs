@@ -3,6 +3,7 @@
 //! A long poll consists of short pops, so it continues at the next leader, and an abandoned pop ends soon. With several
 //! groups it waits for notifications instead, and pops from one group at a time: it could not return the messages of two.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,6 +11,7 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
+use super::access::unauthorized;
 use super::call::Call;
 use super::consumer::{Consumer, is_permanent};
 use super::consumer_request::{Expression, check_batch_size, invisible_ms, millis};
@@ -57,7 +59,7 @@ pub(super) async fn receive_message(
     let min_invisible = (config.min_invisible_time_mills_for_recv, "minInvisibleTimeMillsForRecv");
     let asked_ms =
         if is_push { None } else { Some(invisible_ms(request.invisible_duration, min_invisible)?) };
-    let expression = Expression::of(request.filter_expression.clone())?;
+    let expression = Expression::of(call, request.filter_expression.clone())?;
     check_batch_size(request.batch_size)?;
     let attempt_id = request.attempt_id.take().filter(|id| !id.is_empty());
     limits::ATTEMPT_ID.check_len(attempt_id.as_deref().unwrap_or_default())?;
@@ -88,7 +90,8 @@ pub(super) async fn receive_message(
     }
 
     let group = group_config(call, &consumer.group, &groups).await?;
-    let renewal_ms = is_push.then(|| call.adapter.deliveries.invisible_ms(&config)).flatten();
+    let renewal_ms =
+        is_push.then(|| call.adapter.deliveries.invisible_ms(&config, call.caller.holder)).flatten();
     let new_attempt_id = || format!("{:032x}", call.context().random.next_u128());
     let receive = Arc::new(Receive {
         // A message would circle in a dead-letter topic, and a group without retry queues stores no dead letters.
@@ -103,7 +106,8 @@ pub(super) async fn receive_message(
         attempt_id: group.consume_message_orderly.then(|| attempt_id.unwrap_or_else(new_attempt_id)),
         attempts_max: group.retry_max_times.max(0).saturating_add(1),
     });
-    let messages = Poll { call, receive: &receive, groups: &groups, end }.run().await?;
+    let poll = Poll { call, receive: &receive, groups: &groups, end };
+    let messages = receive.consumer.while_permitted(pin!(poll.run())).await.map_err(unauthorized)??;
     if renewal_ms.is_some() {
         renewal::track(call, session, &receive.consumer, messages.iter().map(|(_, receipt)| receipt));
     }

@@ -102,6 +102,9 @@ async fn respond(
     let timer = stats.requests.is_enabled().then(|| (Arc::clone(stats), Instant::now()));
     let mut reader = Reader::new(body, method, &peer);
     let call = Call::admit(adapter, peer, method, Metadata(head.headers));
+    if let Ok(call) = &call {
+        reader.charge_to(call.caller.holder);
+    }
     if method == Method::Telemetry {
         return telemetry(call, reader);
     }

@@ -6,7 +6,8 @@ use tokio::sync::mpsc;
 
 use super::call::Call;
 use super::commands::Commands;
-use super::{session, settings};
+use super::{message, permission, session, settings};
+use crate::auth::changes;
 use crate::broker::clients::sessions::{Delivery, SessionKey};
 use crate::grpc::Status;
 use crate::grpc::pb::telemetry_command::Command;
@@ -25,6 +26,8 @@ struct Telemetry {
     commands: Commands,
     /// The session that the stream is attached to, after the first Settings.
     key: Option<SessionKey>,
+    /// The number of changes to the access rules at the last check.
+    checked: u64,
 }
 
 /// Serves a stream until the client ends it. An error in the result ends it too.
@@ -33,8 +36,15 @@ pub(super) fn open(
     incoming: Incoming,
 ) -> impl Stream<Item = Result<TelemetryCommand, Status>> + Send + 'static {
     let (sender, deliveries) = mpsc::channel(QUEUED_MAX);
-    let telemetry =
-        Telemetry { call, incoming, sender, deliveries, commands: Commands::default(), key: None };
+    let telemetry = Telemetry {
+        call,
+        incoming,
+        sender,
+        deliveries,
+        commands: Commands::default(),
+        key: None,
+        checked: u64::MAX,
+    };
     stream::unfold(Some(telemetry), |telemetry| async move {
         let mut telemetry = telemetry?;
         let outgoing = telemetry.next().await.transpose()?;
@@ -51,6 +61,8 @@ impl Telemetry {
     async fn next(&mut self) -> Result<Option<Command>, Status> {
         loop {
             let outgoing = tokio::select! {
+                biased;
+                () = changes::after(self.checked) => self.check_rights().map(|()| None)?,
                 incoming = self.incoming.next() => match incoming.transpose()? {
                     Some(incoming) => self.receive(incoming).await?,
                     None => return Ok(None),
@@ -61,6 +73,20 @@ impl Telemetry {
                 return Ok(outgoing);
             }
         }
+    }
+
+    /// Fails if the user can no longer authenticate, or has lost its consumer group. Each transaction check is authorized
+    /// for its topic when it is sent.
+    fn check_rights(&mut self) -> Result<(), Status> {
+        self.checked = changes::count();
+        if !self.call.context().access.is_enforced() {
+            return Ok(());
+        }
+        self.call.reauthenticate()?;
+        let session = self.key.as_ref().and_then(|key| self.call.broker.clients.sessions.get(key));
+        let consumer = session.as_ref().and_then(|session| session.consumer.as_ref());
+        let group = consumer.map(|consumer| message::resource(consumer.group_name.as_str()));
+        permission::check(&self.call, &pb::HeartbeatRequest { group, ..Default::default() })
     }
 
     async fn receive(&mut self, incoming: TelemetryCommand) -> Result<Option<Command>, Status> {

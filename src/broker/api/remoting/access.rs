@@ -141,9 +141,7 @@ impl Check<'_> {
         }
         // Some requests are passed on to clients, who could replay a signature.
         request.ext_fields.retain(|key| !CREDENTIAL_FIELDS.contains(&key));
-        if code == RequestCode::HeartBeat {
-            connection.set_user(user(request));
-        }
+        connection.set_signer(user(request), identity.as_ref().ok().and_then(Principal::secret));
         if client.is_some() && context.access.is_audit_only() {
             // The forwarding replica has logged any denial.
             return Ok(());

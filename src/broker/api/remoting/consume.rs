@@ -97,7 +97,12 @@ pub(super) fn get_earliest_msg_storetime(request: Request<'_>) -> Response {
 }
 
 pub(super) fn lock_batch_mq(request: Request<'_>) -> Response {
-    let locked = locks::lock(request.context(), &request.broker.locks, request.command.json()?)?;
+    let locked = locks::lock(
+        request.context(),
+        &request.broker.locks,
+        request.caller().holder,
+        request.command.json()?,
+    )?;
     Ok(locked.map(|lock_ok_mq_set| json(LockBatchResponseBody { lock_ok_mq_set })))
 }
 

@@ -9,11 +9,12 @@ use super::lease::Lease;
 use super::request::{Request, body_text};
 use super::requesters;
 use super::table::{self, ServedBy};
-use super::{access, commits};
+use super::{access, commits, long_polls};
 use crate::auth::Denied;
 use crate::broker::clients::idempotence;
 use crate::broker::cluster::forward::{self, Effect, Ticket};
 use crate::broker::cluster::late_refusal;
+use crate::broker::context::rights::Rights;
 use crate::broker::error::Error;
 use crate::broker::manage::settings;
 use crate::broker::outcome::Outcome;
@@ -31,10 +32,53 @@ pub(crate) async fn dispatch(broker: &Arc<Broker>, connection: &Connection, mut 
         return Answer::Now(Error::UnknownRequest(request.code).into());
     };
     let Some(needs) = table::permission(code) else { return Answer::Now(not_served(broker, code).into()) };
-    match access::admit(&broker.context, connection, (code, needs), &mut request) {
-        Ok(change) => access::audited(route(broker, connection, code, request).await, change),
-        Err(denied) => reject(broker, code, &request, &denied),
+    let change = match access::admit(&broker.context, connection, (code, needs), &mut request) {
+        Ok(change) => change,
+        Err(denied) => {
+            // Apache RocketMQ uses SYSTEM_ERROR under ACL 1.0, but only NO_PERMISSION is delayed.
+            let is_delayed = late_refusal::refused_after(&request).is_some();
+            let error = if is_delayed { Error::NoPermission(denied.to_string()) } else { denial(&denied) };
+            return reject(broker, code, &request, error);
+        }
+    };
+    if let Err(error) = charge(broker, connection, &request) {
+        return access::audited(reject(broker, code, &request, error), change);
     }
+    let rights = long_polls::prepare(&broker.context, connection, code, &mut request);
+    let answer = route(broker, connection, code, request).await;
+    access::audited(while_permitted(broker, code, rights, answer), change)
+}
+
+/// Counts the request and its connection in the shares of its user.
+fn charge(broker: &Broker, connection: &Connection, request: &Command) -> Result<(), Error> {
+    let is_forwarded = forward::forwarded_in(request).is_some();
+    if !is_forwarded && !broker.context.access.is_enabled() {
+        return Ok(());
+    }
+    connection.charge_to(forward::caller_of(connection, request).holder, is_forwarded).map_err(Error::busy)
+}
+
+/// Ends a held request with a denial if its user loses its rights.
+fn while_permitted(
+    broker: &Arc<Broker>,
+    code: RequestCode,
+    rights: Option<Rights>,
+    answer: Answer,
+) -> Answer {
+    match (rights, answer) {
+        (Some(rights), Answer::Later(answer)) => {
+            let broker = Arc::clone(broker);
+            Answer::later(async move {
+                let answer = rights.guard(&broker.context, answer).await;
+                answer.unwrap_or_else(|denied| refused(&broker, code, denial(&denied)))
+            })
+        }
+        (_, answer) => answer,
+    }
+}
+
+fn denial(denied: &Denied) -> Error {
+    if denied.is_v1() { Error::System(denied.to_string()) } else { Error::NoPermission(denied.to_string()) }
 }
 
 fn not_served(broker: &Broker, code: RequestCode) -> Error {
@@ -47,14 +91,12 @@ fn not_served(broker: &Broker, code: RequestCode) -> Error {
     }
 }
 
-/// Responds to a denied request. A client that would take the response for success, or for a new group, times out first.
-fn reject(broker: &Broker, code: RequestCode, request: &Command, denied: &Denied) -> Answer {
-    let refused_after = late_refusal::refused_after(request);
-    // Apache RocketMQ uses SYSTEM_ERROR under ACL 1.0, but only NO_PERMISSION is delayed.
-    let error = if denied.is_v1() && refused_after.is_none() { Error::System } else { Error::NoPermission };
-    let answer = Answer::Now(refused(broker, code, error(denied.to_string())));
+/// Responds to a request that is not executed. A client that would take the response for success, or for a new group, times
+/// out first.
+fn reject(broker: &Broker, code: RequestCode, request: &Command, error: Error) -> Answer {
+    let answer = Answer::Now(refused(broker, code, error));
     // For a forwarded request, the forwarding replica delays it.
-    match refused_after.filter(|_| forward::forwarded_in(request).is_none()) {
+    match late_refusal::refused_after(request).filter(|_| forward::forwarded_in(request).is_none()) {
         Some(after) => late_refusal::refused_late(answer, after),
         None => answer,
     }

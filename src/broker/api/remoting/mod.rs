@@ -9,6 +9,7 @@ mod dispatch;
 pub(crate) mod leader;
 mod lease;
 mod limits;
+mod long_polls;
 mod manage;
 mod monitor;
 pub(crate) mod operations;

@@ -271,7 +271,7 @@ async fn what_must_not_be_refused_waits_for_longer_than_a_send() {
         let mut follower = Follower::start(nobody_leads(6));
         follower.config.raft_leader_wait_ms = 0;
         let elect = async {
-            while follower.forward.room.available_permits() == ROOM_KIB {
+            while follower.forward.room.total() == 0 {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
             follower.role.send_replace(leader.leads_in(7));

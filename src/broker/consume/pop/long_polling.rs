@@ -1,15 +1,18 @@
 //! Pops and notification requests that are held until a message arrives. Source: RocketMQ `PopLongPollingService`.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::oneshot;
 
 use super::receipt::Retry;
+use crate::broker::consume::wakeups::{EXAMINED_MAX, Wakeups};
 use crate::broker::context::tombstones;
 use crate::config::BrokerConfig;
 use crate::filter::Filter;
+use crate::model::limits::HELD_POPS;
+use crate::model::shares::{Holder, Share, Shares};
 use crate::model::{Group, QueueId, Topic};
 use crate::store::Arrival;
 
@@ -21,6 +24,8 @@ pub(super) const SHUTTING_DOWN: &str = "the broker is shutting down";
 pub(crate) struct PopHolds {
     table: Mutex<Table>,
     count: AtomicUsize,
+    places: Shares,
+    wakeups: Wakeups,
     /// Whether a message wakes all requests of a group, or only one.
     all: bool,
 }
@@ -28,18 +33,19 @@ pub(crate) struct PopHolds {
 #[derive(Debug, Default)]
 struct Table {
     next_id: u64,
-    by_topic: HashMap<Topic, HashMap<Group, VecDeque<Waiter>>>,
+    by_topic: HashMap<Topic, HashMap<Group, Waiters>>,
     /// The broker is shutting down and holds no more requests.
     closed: bool,
     /// For each retry topic: the origin topic, the group and the number of its held requests.
     retries: HashMap<Topic, (Topic, Group, usize)>,
 }
 
+/// The queue that a request waits for, or `None` for any, and a number that gives the order of arrival.
+type Place = (Option<QueueId>, u64);
+type Waiters = BTreeMap<Place, Waiter>;
+
 #[derive(Debug)]
 struct Waiter {
-    id: u64,
-    /// `None` waits for any queue.
-    queue_id: Option<QueueId>,
     filter: Filter,
     wake: oneshot::Sender<()>,
 }
@@ -58,8 +64,9 @@ pub(super) struct PopHold {
     holds: Arc<PopHolds>,
     topic: Topic,
     group: Group,
-    id: u64,
+    place: Place,
     woken: oneshot::Receiver<()>,
+    _share: Share,
 }
 
 impl Limits {
@@ -71,7 +78,13 @@ impl Limits {
 
 impl PopHolds {
     pub(crate) fn one_for_a_message() -> Self {
-        Self { table: Mutex::default(), count: AtomicUsize::new(0), all: false }
+        Self {
+            table: Mutex::default(),
+            count: AtomicUsize::new(0),
+            places: Shares::default(),
+            wakeups: Wakeups::new(),
+            all: false,
+        }
     }
 
     pub(crate) fn all_for_a_message() -> Self {
@@ -86,6 +99,7 @@ impl PopHolds {
     /// Holds a request, or describes the limit that prevents it. The caller must scan the queues again afterwards.
     pub(super) fn hold(
         self: &Arc<Self>,
+        holder: Holder,
         topic: &Topic,
         group: &Group,
         queue_id: Option<QueueId>,
@@ -104,9 +118,11 @@ impl PopHolds {
                 limits.all
             ));
         }
-        let id = table.next_id;
+        let _share =
+            self.places.take(holder, 1, HELD_POPS.at(limits.all)).map_err(|exceeded| exceeded.to_string())?;
+        let place = (queue_id, table.next_id);
         let waiters = table.by_topic.entry(topic.clone()).or_default().entry(group.clone()).or_default();
-        let held = waiters.iter().filter(|waiter| waiter.queue_id == queue_id).count();
+        let held = of_queue(waiters, queue_id).count();
         if held > limits.each {
             return Err(format!(
                 "{held} POP requests of group {group} are pending on topic {topic} and popPollingSize is \
@@ -114,17 +130,24 @@ impl PopHolds {
                 limits.each
             ));
         }
-        waiters.push_back(Waiter { id, queue_id, filter, wake });
+        waiters.insert(place, Waiter { filter, wake });
         table.next_id += 1;
         for retry in [Retry::V1, Retry::V2] {
             let known = table.retries.entry(retry.topic(topic, group));
             known.or_insert_with(|| (topic.clone(), group.clone(), 0)).2 += 1;
         }
         self.count.fetch_add(1, Ordering::SeqCst);
-        Ok(PopHold { holds: Arc::clone(self), topic: topic.clone(), group: group.clone(), id, woken })
+        Ok(PopHold {
+            holds: Arc::clone(self),
+            topic: topic.clone(),
+            group: group.clone(),
+            place,
+            woken,
+            _share,
+        })
     }
 
-    /// Wakes the requests that wait for this message.
+    /// Wakes the requests that may want this message.
     pub(crate) fn arrived(&self, arrival: Arrival<'_>) {
         if self.count.load(Ordering::SeqCst) == 0 {
             return;
@@ -135,16 +158,18 @@ impl PopHolds {
         }
         let mut table = self.lock();
         let table = &mut *table;
+        let mut budget = EXAMINED_MAX;
         if let Some((topic, group, _)) = table.retries.get(arrival.topic)
             && let Some(waiters) = table.by_topic.get_mut(topic).and_then(|groups| groups.get_mut(group))
+            && self.wake(waiters, None, |_| true, &mut budget).is_none()
         {
-            self.wake(waiters, |_| true);
+            self.wakeups.drop_later(std::mem::take(waiters).into_values());
         }
-        for waiters in table.by_topic.get_mut(arrival.topic).into_iter().flat_map(HashMap::values_mut) {
-            self.wake(waiters, |waiter| {
-                waiter.queue_id.is_none_or(|id| id == arrival.queue_id)
-                    && waiter.filter.wants(arrival.tags_code, arrival.properties)
-            });
+        let Some(groups) = table.by_topic.get_mut(arrival.topic) else { return };
+        let may_want = |waiter: &Waiter| waiter.filter.wants_code(arrival.tags_code);
+        let wake = |waiters| self.wake(waiters, Some(arrival.queue_id), may_want, &mut budget);
+        if groups.values_mut().try_for_each(wake).is_none() {
+            self.wakeups.drop_later(std::mem::take(groups).into_values().flatten());
         }
     }
 
@@ -153,20 +178,17 @@ impl PopHolds {
         if self.count.load(Ordering::SeqCst) == 0 {
             return;
         }
-        let mut table = self.lock();
-        if let Some(waiters) = table.by_topic.get_mut(topic).and_then(|groups| groups.get_mut(group)) {
-            self.wake(waiters, |waiter| {
-                queue_id.is_none() || waiter.queue_id.is_none() || waiter.queue_id == queue_id
-            });
+        let (mut table, mut budget) = (self.lock(), EXAMINED_MAX);
+        if let Some(waiters) = table.by_topic.get_mut(topic).and_then(|groups| groups.get_mut(group))
+            && self.wake(waiters, queue_id, |_| true, &mut budget).is_none()
+        {
+            self.wakeups.drop_later(std::mem::take(waiters).into_values());
         }
     }
 
     pub(crate) fn wake_all(&self) {
         let mut table = self.lock();
-        for waiter in table.by_topic.values_mut().flat_map(HashMap::values_mut).flat_map(|all| all.drain(..))
-        {
-            let _ = waiter.wake.send(());
-        }
+        table.by_topic.clear();
     }
 
     /// Wakes all requests and holds no new ones.
@@ -179,19 +201,38 @@ impl PopHolds {
     pub(super) fn held(&self, topic: &Topic, group: &Group, queue_id: Option<QueueId>) -> usize {
         let table = self.lock();
         let waiters = table.by_topic.get(topic).and_then(|groups| groups.get(group));
-        waiters.map_or(0, |all| all.iter().filter(|waiter| waiter.queue_id == queue_id).count())
+        waiters.map_or(0, |all| of_queue(all, queue_id).count())
     }
 
-    fn wake(&self, waiters: &mut VecDeque<Waiter>, wanted: impl Fn(&Waiter) -> bool) {
-        let mut at = 0;
-        while let Some(waiter) = waiters.get(at) {
-            if !wanted(waiter) {
-                at += 1;
-                continue;
-            }
-            let woken = waiters.remove(at).is_some_and(|waiter| waiter.wake.send(()).is_ok());
-            if woken && !self.all {
-                return;
+    /// Wakes the oldest wanted request for a queue, or all of them. Returns `None` if it would have to examine more requests
+    /// than `budget`.
+    fn wake(
+        &self,
+        waiters: &mut Waiters,
+        queue_id: Option<QueueId>,
+        is_wanted: impl Fn(&Waiter) -> bool,
+        budget: &mut usize,
+    ) -> Option<()> {
+        loop {
+            *budget = budget.checked_sub(1)?;
+            let mut first_wanted = |queue_id| {
+                for (place, waiter) in of_queue(waiters, queue_id) {
+                    if is_wanted(waiter) {
+                        return Some(Some(*place));
+                    }
+                    *budget = budget.checked_sub(1)?;
+                }
+                Some(None)
+            };
+            let oldest = match queue_id {
+                Some(_) => {
+                    first_wanted(None)?.into_iter().chain(first_wanted(queue_id)?).min_by_key(|(_, id)| *id)
+                }
+                None => waiters.keys().next().copied(),
+            };
+            let Some(waiter) = oldest.and_then(|place| waiters.remove(&place)) else { return Some(()) };
+            if waiter.wake.send(()).is_ok() && !self.all {
+                return Some(());
             }
         }
     }
@@ -200,7 +241,7 @@ impl PopHolds {
         let mut table = self.lock();
         if let Some(groups) = table.by_topic.get_mut(&hold.topic) {
             if let Some(waiters) = groups.get_mut(&hold.group) {
-                waiters.retain(|waiter| waiter.id != hold.id);
+                waiters.remove(&hold.place);
                 if waiters.is_empty() {
                     groups.remove(&hold.group);
                 }
@@ -226,6 +267,10 @@ impl PopHolds {
     }
 }
 
+fn of_queue(waiters: &Waiters, queue_id: Option<QueueId>) -> impl Iterator<Item = (&Place, &Waiter)> {
+    waiters.range((queue_id, 0)..=(queue_id, u64::MAX))
+}
+
 impl PopHold {
     /// Waits until a message may be available.
     pub(super) async fn woken(&mut self) {
@@ -238,6 +283,10 @@ impl Drop for PopHold {
     fn drop(&mut self) {
         let holds = Arc::clone(&self.holds);
         holds.release(self);
+        // A request that ends without having seen its wake-up passes it on.
+        if self.woken.try_recv().is_ok() && !holds.all {
+            holds.wake_one(&self.topic, &self.group, self.place.0);
+        }
     }
 }
 
@@ -265,7 +314,9 @@ mod tests {
         let topic = Topic::new("T");
         let hold = |group: &str, queue_id: Option<u32>, tag: &str| {
             let filter = Filter::tags(tag).unwrap();
-            holds.hold(&topic, &Group::new(group), queue_id.map(QueueId), filter, LIMITS).unwrap()
+            holds
+                .hold(Holder::SERVER, &topic, &Group::new(group), queue_id.map(QueueId), filter, LIMITS)
+                .unwrap()
         };
         let mut first = hold("G", None, "A");
         let mut second = hold("G", Some(1), "A");
@@ -290,7 +341,9 @@ mod tests {
     async fn a_free_queue_wakes_who_waits_for_it() {
         let holds = Arc::new(PopHolds::one_for_a_message());
         let (topic, group) = (Topic::new("T"), Group::new("G"));
-        let hold = |id: u32| holds.hold(&topic, &group, Some(QueueId(id)), Filter::All, LIMITS).unwrap();
+        let hold = |id: u32| {
+            holds.hold(Holder::SERVER, &topic, &group, Some(QueueId(id)), Filter::All, LIMITS).unwrap()
+        };
         let (mut first, mut second) = (hold(0), hold(1));
         holds.wake_one(&topic, &group, Some(QueueId(1)));
         second.woken().await;
@@ -305,7 +358,7 @@ mod tests {
         let holds = Arc::new(PopHolds::one_for_a_message());
         let (topic, group) = (Topic::new("T"), Group::new("G"));
         let limits = Limits { all: 2, each: 0 };
-        let hold = |queue_id| holds.hold(&topic, &group, queue_id, Filter::All, limits);
+        let hold = |queue_id| holds.hold(Holder::SERVER, &topic, &group, queue_id, Filter::All, limits);
         let one = hold(None).unwrap();
         assert!(
             hold(None)

@@ -48,6 +48,7 @@ const QUEUES: u32 = 2;
 const REVIVE_QUEUES: u32 = 2;
 const SEGMENT_BYTES: u64 = 16 << 20;
 const CALLER: &Caller = &Caller {
+    header_bytes: 0,
     holder: crate::model::shares::Holder::SERVER,
     address: SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 1),
     connection_id: 1,

@@ -11,8 +11,10 @@ use super::validation::poll_deadline;
 use crate::broker::caller::Caller;
 use crate::broker::consume::numbers::{signed, unsigned};
 use crate::broker::context::blocking;
+use crate::broker::context::polls::request_bytes;
 use crate::broker::error::Error;
 use crate::filter::Filter;
+use crate::model::shares::{Holder, Share};
 use crate::model::{Group, QueueId, QueueOffset, Topic, TopicConfig};
 use crate::remoting::header::{
     NotificationRequestHeader, NotificationResponseHeader, PollingInfoRequestHeader,
@@ -43,6 +45,8 @@ struct Request {
     attempt_id: Option<String>,
     filter: Filter,
     until_ms: i64,
+    holder: Holder,
+    _memory: Share,
 }
 
 impl Pop {
@@ -55,6 +59,8 @@ impl Pop {
         let (pop, now_ms) = (Arc::clone(self), self.context.clock.now_ms());
         let (topic, group) =
             pop.check("peeking", &header.topic, &header.consumer_group, header.queue_id).await?;
+        let bytes = request_bytes(caller, header.exp_type.as_deref(), header.exp.as_deref());
+        let _memory = self.context.polls.reserve(&self.context, caller.holder, bytes)?;
         let filter = match (header.exp_type.as_deref(), header.exp.as_deref()) {
             (None | Some(""), _) | (_, None | Some("")) => Filter::All,
             (kind, expression) => Filter::compile(kind, expression)?,
@@ -66,7 +72,9 @@ impl Pop {
             order: header.order,
             attempt_id: header.attempt_id,
             filter,
-            until_ms: poll_deadline(caller, header.born_time, header.poll_time, now_ms),
+            until_ms: poll_deadline(&self.context, caller, header.born_time, header.poll_time, now_ms),
+            holder: caller.holder,
+            _memory,
         };
         Ok(async move { pop.notify(&request).await })
     }
@@ -94,7 +102,10 @@ impl Pop {
                 Err(_) if waited => return Ok(response(false, false)),
                 permit => permit?,
             };
-            let open_ms = match self.scan_topics(request).await? {
+            // As in Apache RocketMQ, an SQL92 filter applies only to the messages that arrive while the request is held.
+            let filter =
+                if request.filter.sql().is_none() || waited { &request.filter } else { &Filter::All };
+            let open_ms = match self.scan_topics(request, filter).await? {
                 Scanned::Message => return Ok(response(true, false)),
                 Scanned::Nothing => i64::MAX,
                 Scanned::Blocked(until_ms) => until_ms,
@@ -107,7 +118,10 @@ impl Pop {
             let Some(mut held) = hold.take() else {
                 let limits = Limits::of(&self.context.config());
                 let (topic, filter) = (&request.topic.topic_name, request.filter.clone());
-                hold = self.notifications.hold(topic, &request.group, request.queue_id, filter, limits).ok();
+                hold = self
+                    .notifications
+                    .hold(request.holder, topic, &request.group, request.queue_id, filter, limits)
+                    .ok();
                 if hold.is_none() {
                     return Ok(response(false, true));
                 }
@@ -121,8 +135,8 @@ impl Pop {
         }
     }
 
-    async fn scan_topics(&self, request: &Request) -> Result<Scanned, Error> {
-        let Request { topic, group, filter, .. } = request;
+    async fn scan_topics(&self, request: &Request, filter: &Filter) -> Result<Scanned, Error> {
+        let Request { topic, group, .. } = request;
         let ids = request.queue_id.map_or(0..topic.read_queue_nums, |id| id.0..id.0 + 1);
         let mut soonest = Scanned::Nothing;
         for id in ids {
@@ -155,19 +169,21 @@ impl Pop {
                 return Ok(Scanned::Blocked(until_ms));
             }
         }
-        let has_message = self.has_message(&key, filter).await?;
+        let has_message = self.has_message(&key, filter, request.holder).await?;
         Ok(if has_message { Scanned::Message } else { Scanned::Nothing })
     }
 
-    async fn has_message(&self, key: &Key, filter: &Filter) -> Result<bool, Error> {
+    async fn has_message(&self, key: &Key, filter: &Filter, holder: Holder) -> Result<bool, Error> {
         let (topic, queue_id) = (&key.topic, key.queue_id);
         let (min, max) = self.bounds(topic, queue_id);
         // Messages may have expired since the offset was committed.
         let offset = self.offset(key).unwrap_or_default().max(QueueOffset(unsigned(min)));
         let rest = max - signed(offset.0);
-        let Filter::Tags(_) = filter else { return Ok(rest > 0) };
-        if rest >= FILTERED_MAX {
-            return Ok(true);
+        if matches!(filter, Filter::All) || !(1..FILTERED_MAX).contains(&rest) {
+            return Ok(rest > 0);
+        }
+        if filter.sql().is_some() {
+            return Ok(self.read_at(key, offset, 1, filter, holder).await?.count > 0);
         }
         let Some(queue) = self.context.store().queues().get(topic, queue_id) else { return Ok(false) };
         let mut next = offset;

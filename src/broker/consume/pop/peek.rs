@@ -10,6 +10,7 @@ use crate::broker::caller::Caller;
 use crate::broker::consume::numbers::{signed, unsigned};
 use crate::broker::error::Error;
 use crate::filter::Filter;
+use crate::model::shares::Holder;
 use crate::model::{QueueId, QueueOffset};
 use crate::remoting::header::{PeekMessageRequestHeader, PopMessageResponseHeader};
 use crate::store::RESPONSE_BYTES_MAX;
@@ -50,7 +51,8 @@ impl Pop {
                     continue;
                 }
                 let offset = QueueOffset(offset.0.clamp(unsigned(min), unsigned(max)));
-                let read = pop.read_at(&key, offset, count_max - bodies.len(), &Filter::All).await?;
+                let read =
+                    pop.read_at(&key, offset, count_max - bodies.len(), &Filter::All, Holder::SERVER).await?;
                 bytes += read.bytes;
                 if bodies.is_empty() || bytes <= RESPONSE_BYTES_MAX {
                     bodies.extend(read.records);

@@ -9,10 +9,10 @@ use super::state::Pop;
 use crate::broker::consume::numbers::signed;
 use crate::broker::consume::offsets::queue::bounds;
 use crate::broker::consume::pull::read::limits;
-use crate::broker::context::blocking;
 use crate::broker::error::Error;
 use crate::filter::Filter;
 use crate::message::Record;
+use crate::model::shares::Holder;
 use crate::model::{QueueId, QueueOffset, Topic};
 use crate::store::{Read, ReadStatus};
 
@@ -40,8 +40,9 @@ impl Pop {
         offset: QueueOffset,
         count_max: usize,
         filter: &Filter,
+        holder: Holder,
     ) -> Result<(QueueOffset, Read), Error> {
-        let read = self.read_at(key, offset, count_max, filter).await?;
+        let read = self.read_at(key, offset, count_max, filter, holder).await?;
         if !matches!(read.status, ReadStatus::OffsetTooSmall | ReadStatus::OffsetOverflowBadly) {
             return Ok((offset, read));
         }
@@ -55,7 +56,7 @@ impl Pop {
             "consumer offset was outside the queue's range and was corrected"
         );
         let offset = read.next;
-        Ok((offset, self.read_at(key, offset, count_max, filter).await?))
+        Ok((offset, self.read_at(key, offset, count_max, filter, holder).await?))
     }
 
     pub(super) async fn read_at(
@@ -64,6 +65,7 @@ impl Pop {
         offset: QueueOffset,
         count_max: usize,
         filter: &Filter,
+        holder: Holder,
     ) -> Result<Read, Error> {
         let limits = limits(&self.context, count_max);
         let store = Arc::clone(self.context.store());
@@ -71,7 +73,9 @@ impl Pop {
             return Ok(read);
         }
         let (key, filter) = (key.clone(), filter.clone());
-        blocking(move || Ok(store.read_into_memory(&key.topic, key.queue_id, offset, limits, &filter)?)).await
+        let is_sql = filter.sql().is_some();
+        let read = move || Ok(store.read_into_memory(&key.topic, key.queue_id, offset, limits, &filter)?);
+        self.context.polls.read(holder, is_sql, read).await
     }
 }
 

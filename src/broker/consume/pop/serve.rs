@@ -37,8 +37,8 @@ impl Pop {
             );
             return Ok(PopResult::timeout(remark).into());
         }
-        let until_ms = poll_deadline(caller, header.born_time, header.poll_time, now_ms);
-        let (pop, request) = (Arc::clone(self), self.check_pop(header, until_ms).await?);
+        let until_ms = poll_deadline(&self.context, caller, header.born_time, header.poll_time, now_ms);
+        let (pop, request) = (Arc::clone(self), self.check_pop(caller, header, until_ms).await?);
         Ok(Outcome::pending(async move { pop.serve(&request).await }))
     }
 
@@ -72,8 +72,14 @@ impl Pop {
             let Some(mut held) = hold.take() else {
                 let limits = Limits::of(&self.context.config());
                 let topic = &request.topic.topic_name;
-                match self.holds.hold(topic, &request.group, request.queue_id, request.filter.clone(), limits)
-                {
+                match self.holds.hold(
+                    request.holder,
+                    topic,
+                    &request.group,
+                    request.queue_id,
+                    request.filter.clone(),
+                    limits,
+                ) {
                     Ok(held) => hold = Some(held),
                     Err(remark) => {
                         return Ok(PopResult {

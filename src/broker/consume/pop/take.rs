@@ -118,7 +118,7 @@ impl Pop {
         }
         let before_acked = held.as_ref().and_then(|held| order::room_before_acked(held, signed(offset.0)));
         let count = room.count.min(before_acked.unwrap_or(usize::MAX));
-        let (start, read) = self.read(&key, offset, count, &request.filter).await?;
+        let (start, read) = self.read(&key, offset, count, &request.filter, request.holder).await?;
         if read.records.is_empty() {
             // Messages that the filter skipped need not be read again.
             let moves = matches!(read.status, ReadStatus::NoMatchedMessage | ReadStatus::MessageWasRemoving);

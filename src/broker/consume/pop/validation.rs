@@ -5,10 +5,12 @@ use std::sync::Arc;
 use super::records::MESSAGES_MAX;
 use super::state::Pop;
 use crate::broker::caller::Caller;
-use crate::broker::context::attributes;
 use crate::broker::context::limits::check_offset;
+use crate::broker::context::polls::request_bytes;
+use crate::broker::context::{Context, attributes};
 use crate::broker::error::Error;
 use crate::filter::Filter;
+use crate::model::shares::{Holder, Share};
 use crate::model::{Group, Perm, QueueId, SubscriptionGroupConfig, Topic, TopicConfig};
 use crate::remoting::header::PopMessageRequestHeader;
 
@@ -35,6 +37,8 @@ pub(super) struct PopRequest {
     pub(super) filter: Filter,
     /// The end of long polling.
     pub(super) until_ms: i64,
+    pub(super) holder: Holder,
+    _memory: Share,
 }
 
 /// The highest offset that a request may name.
@@ -49,6 +53,7 @@ pub(super) enum Most {
 impl Pop {
     pub(super) async fn check_pop(
         &self,
+        caller: &Caller,
         header: PopMessageRequestHeader,
         until_ms: i64,
     ) -> Result<PopRequest, Error> {
@@ -72,6 +77,8 @@ impl Pop {
         {
             return Err(error);
         }
+        let bytes = request_bytes(caller, header.exp_type.as_deref(), header.exp.as_deref());
+        let _memory = self.context.polls.reserve(&self.context, caller.holder, bytes)?;
         let filter = match header.exp.as_deref() {
             None | Some("") => Filter::All,
             expression => Filter::compile(header.exp_type.as_deref(), expression)?,
@@ -88,6 +95,8 @@ impl Pop {
             topic,
             filter,
             until_ms,
+            holder: caller.holder,
+            _memory,
         })
     }
 
@@ -163,13 +172,16 @@ impl Pop {
 }
 
 /// Returns when long polling ends. A client whose clock is ahead is held no longer than its poll time.
-pub(super) fn poll_deadline(caller: &Caller, born_ms: i64, poll_ms: i64, now_ms: i64) -> i64 {
+pub(super) fn poll_deadline(
+    context: &Context,
+    caller: &Caller,
+    born_ms: i64,
+    poll_ms: i64,
+    now_ms: i64,
+) -> i64 {
     let start_ms = if born_ms == 0 { now_ms } else { born_ms.min(now_ms) };
-    start_ms.saturating_add(if caller.forwarded_in.is_some() {
-        poll_ms.min(FORWARDED_POLL_MS)
-    } else {
-        poll_ms
-    })
+    let poll_ms = if caller.forwarded_in.is_some() { poll_ms.min(FORWARDED_POLL_MS) } else { poll_ms };
+    start_ms.saturating_add(poll_ms).min(now_ms + i64::from(context.config().long_polling_time_max_ms))
 }
 
 /// Returns the percentage of pops that follow queue priorities: 100 for a priority topic, unless the group overrides

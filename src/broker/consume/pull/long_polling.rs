@@ -1,13 +1,17 @@
 //! Pulls that are held until a message arrives. Source: RocketMQ `PullRequestHoldService`.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use tokio::sync::oneshot;
 
+use crate::broker::consume::wakeups::{EXAMINED_MAX, Wakeups};
 use crate::broker::context::tombstones;
+use crate::env::lock;
 use crate::filter::Filter;
+use crate::model::limits::{self, Limit};
+use crate::model::shares::{Holder, Share, Shares};
 use crate::model::{QueueId, QueueOffset, Topic};
 use crate::store::Arrival;
 
@@ -16,20 +20,24 @@ pub(crate) struct Holds {
     table: Mutex<Table>,
     /// Lets an arrival skip the lock when no pull is held.
     count: AtomicUsize,
-    max: usize,
+    places: Shares,
+    limit: Limit,
+    wakeups: Wakeups,
 }
 
 #[derive(Debug, Default)]
 struct Table {
-    by_queue: HashMap<(Topic, QueueId), Vec<Held>>,
+    by_queue: HashMap<(Topic, QueueId), BTreeMap<u64, Held>>,
     next_id: u64,
+    /// Counts the wake-ups that no message caused. A pull that is applying its filter is not in the table to get them.
+    interruptions: u64,
 }
 
 #[derive(Debug)]
 struct Held {
-    id: u64,
     offset: QueueOffset,
     filter: Filter,
+    /// A value makes the pull respond. Dropping the sender makes it apply its filter.
     wake: oneshot::Sender<()>,
 }
 
@@ -39,51 +47,61 @@ pub(crate) struct Hold {
     holds: Arc<Holds>,
     key: (Topic, QueueId),
     id: u64,
+    interruptions: u64,
     woken: oneshot::Receiver<()>,
+    _place: Share,
 }
 
 impl Holds {
     pub(crate) fn new(max: usize) -> Self {
-        Self { table: Mutex::default(), count: AtomicUsize::new(0), max }
+        Self {
+            table: Mutex::default(),
+            count: AtomicUsize::new(0),
+            places: Shares::default(),
+            limit: limits::HELD_PULLS.at(max),
+            wakeups: Wakeups::new(),
+        }
     }
 
-    /// Holds a pull for messages from `offset`, or returns `None` at the limit. The caller must check the queue again
-    /// afterwards, because an earlier arrival wakes nothing.
+    /// Holds a pull for messages from `offset`, or returns `None` if the share of `holder` is full. The caller must check
+    /// the queue again afterwards, because an earlier arrival wakes nothing.
     pub(crate) fn hold(
         self: &Arc<Self>,
-        topic: &Topic,
-        queue_id: QueueId,
+        holder: Holder,
+        key: (Topic, QueueId),
         offset: QueueOffset,
         filter: Filter,
     ) -> Option<Hold> {
+        let _place = self.places.take(holder, 1, self.limit).ok()?;
         let (wake, woken) = oneshot::channel();
-        let mut table = self.lock();
-        if self.count.load(Ordering::Relaxed) >= self.max {
-            return None;
-        }
-        let id = table.next_id;
+        let mut table = lock(&self.table);
+        let (id, interruptions) = (table.next_id, table.interruptions);
         table.next_id += 1;
-        let key = (topic.clone(), queue_id);
-        table.by_queue.entry(key.clone()).or_default().push(Held { id, offset, filter, wake });
+        table.by_queue.entry(key.clone()).or_default().insert(id, Held { offset, filter, wake });
         self.count.fetch_add(1, Ordering::SeqCst);
-        Some(Hold { holds: Arc::clone(self), key, id, woken })
+        Some(Hold { holds: Arc::clone(self), key, id, interruptions, woken, _place })
     }
 
-    /// Wakes the pulls that wait for this message, or for the topic whose deletion it announces.
+    /// Wakes the pulls that may want this message, or that wait for the topic whose deletion it announces.
     pub(crate) fn arrived(&self, arrival: Arrival<'_>) {
         if self.count.load(Ordering::SeqCst) == 0 {
             return;
         }
-        let mut table = self.lock();
+        let mut table = lock(&self.table);
         if let Some(deleted) = tombstones::announced_by(arrival) {
+            table.interruptions += 1;
             let ended = table.by_queue.extract_if(|(topic, _), _| topic.as_str() == deleted);
-            self.notify(ended.flat_map(|(_, held)| held));
+            respond(ended.flat_map(|(_, held)| held));
         }
         let key = (arrival.topic.clone(), arrival.queue_id);
         let Some(held) = table.by_queue.get_mut(&key) else { return };
-        self.notify(held.extract_if(.., |one| {
-            one.offset <= arrival.queue_offset && one.filter.wants(arrival.tags_code, arrival.properties)
-        }));
+        if held.len() > EXAMINED_MAX {
+            self.wakeups.drop_later(std::mem::take(held).into_values());
+        }
+        let may_want = |_: &u64, one: &mut Held| {
+            one.offset <= arrival.queue_offset && one.filter.wants_code(arrival.tags_code)
+        };
+        respond(held.extract_if(.., may_want).filter(|(_, one)| one.filter.sql().is_none()));
         if held.is_empty() {
             table.by_queue.remove(&key);
         }
@@ -91,48 +109,50 @@ impl Holds {
 
     /// Wakes the pulls of one queue.
     pub(crate) fn wake(&self, topic: &Topic, queue_id: QueueId) {
-        self.notify(self.lock().by_queue.remove(&(topic.clone(), queue_id)).into_iter().flatten());
+        let mut table = lock(&self.table);
+        table.interruptions += 1;
+        respond(table.by_queue.remove(&(topic.clone(), queue_id)).into_iter().flatten());
     }
 
     pub(crate) fn wake_all(&self) {
-        self.notify(self.lock().by_queue.drain().flat_map(|(_, held)| held));
+        let mut table = lock(&self.table);
+        table.interruptions += 1;
+        respond(table.by_queue.drain().flat_map(|(_, held)| held));
     }
+}
 
-    fn notify(&self, removed: impl Iterator<Item = Held>) {
-        for held in removed {
-            self.count.fetch_sub(1, Ordering::SeqCst);
-            // The pull may just have timed out. It reads again anyway.
-            let _ = held.wake.send(());
-        }
-    }
-
-    fn release(&self, key: &(Topic, QueueId), id: u64) {
-        let mut table = self.lock();
-        let Some(held) = table.by_queue.get_mut(key) else { return };
-        let before = held.len();
-        held.retain(|one| one.id != id);
-        self.count.fetch_sub(before - held.len(), Ordering::SeqCst);
-        if held.is_empty() {
-            table.by_queue.remove(key);
-        }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Table> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+fn respond(removed: impl Iterator<Item = (u64, Held)>) {
+    for (_, held) in removed {
+        // The pull may just have timed out. It reads again anyway.
+        let _ = held.wake.send(());
     }
 }
 
 impl Hold {
-    /// Waits for a matching message.
-    pub(crate) async fn woken(&mut self) {
-        // A dropped sender also counts as a wake-up.
-        let _ = (&mut self.woken).await;
+    /// Waits for a wake-up. Returns false if a message has arrived that the pull's filter has yet to see.
+    pub(crate) async fn woken(&mut self) -> bool {
+        (&mut self.woken).await.is_ok()
+    }
+
+    /// Holds a woken pull again. Returns false if it has to respond instead.
+    pub(crate) fn renew(&mut self, offset: QueueOffset, filter: Filter) -> bool {
+        let (wake, woken) = oneshot::channel();
+        let mut table = lock(&self.holds.table);
+        table.by_queue.entry(self.key.clone()).or_default().insert(self.id, Held { offset, filter, wake });
+        self.woken = woken;
+        table.interruptions == self.interruptions
     }
 }
 
 impl Drop for Hold {
     fn drop(&mut self) {
-        self.holds.release(&self.key, self.id);
+        self.holds.count.fetch_sub(1, Ordering::SeqCst);
+        let mut table = lock(&self.holds.table);
+        let Some(held) = table.by_queue.get_mut(&self.key) else { return };
+        held.remove(&self.id);
+        if held.is_empty() {
+            table.by_queue.remove(&self.key);
+        }
     }
 }
 
@@ -157,24 +177,28 @@ mod tests {
         let holds = Arc::new(Holds::new(2));
         let topic = Topic::new("T");
         let tags = Filter::tags("A").unwrap();
-        let mut wanted = holds.hold(&topic, QueueId(0), QueueOffset(5), tags.clone()).unwrap();
+        let mut wanted =
+            holds.hold(Holder::SERVER, (topic.clone(), QueueId(0)), QueueOffset(5), tags.clone()).unwrap();
         arrive(&holds, &Topic::new("U"), 5, "A");
         arrive(&holds, &topic, 4, "A");
         arrive(&holds, &topic, 5, "B");
         assert!(wanted.woken.try_recv().is_err());
         arrive(&holds, &topic, 6, "A");
-        wanted.woken().await;
-        assert_eq!(holds.count.load(Ordering::SeqCst), 0);
+        assert!(wanted.woken().await);
+        assert!(lock(&holds.table).by_queue.is_empty());
     }
 
     #[tokio::test]
     async fn places_are_bounded_and_given_back() {
         let holds = Arc::new(Holds::new(1));
         let topic = Topic::new("T");
-        let first = holds.hold(&topic, QueueId(0), QueueOffset(0), Filter::All);
-        assert!(holds.hold(&topic, QueueId(0), QueueOffset(0), Filter::All).is_none());
+        let first = holds.hold(Holder::SERVER, (topic.clone(), QueueId(0)), QueueOffset(0), Filter::All);
+        assert!(
+            holds.hold(Holder::SERVER, (topic.clone(), QueueId(0)), QueueOffset(0), Filter::All).is_none()
+        );
         drop(first);
-        let mut second = holds.hold(&topic, QueueId(0), QueueOffset(0), Filter::All).unwrap();
+        let mut second =
+            holds.hold(Holder::SERVER, (topic.clone(), QueueId(0)), QueueOffset(0), Filter::All).unwrap();
         holds.wake_all();
         second.woken().await;
     }

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use super::state::Pulls;
 use super::validation::Pull;
+use crate::broker::context::Context;
 use crate::broker::context::ha::Ha;
-use crate::broker::context::{Context, blocking};
 use crate::broker::error::Error;
 use crate::store::{self, Read, ReadLimits, ReadStatus, Store};
 
@@ -45,16 +45,17 @@ impl Pull {
         if let Some(observed) = self.read_at_once(pulls)? {
             return Ok((self, observed));
         }
-        let pulls = Arc::clone(pulls);
-        blocking(move || {
+        let (polls, pulls) = (&pulls.context.polls, Arc::clone(pulls));
+        let (holder, is_sql) = (self.holder, self.filter.sql().is_some());
+        let read = move || {
             let observed = self.observe(&pulls, |store, limits| {
                 let read =
                     store.read_into_memory(&self.topic, self.queue_id, self.offset, limits, &self.filter);
                 read.map(Some)
             })?;
             Ok((self, observed.expect("a read that may block finds something out")))
-        })
-        .await
+        };
+        polls.read(holder, is_sql, read).await
     }
 
     fn observe(

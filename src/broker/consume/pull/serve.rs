@@ -23,9 +23,9 @@ impl Pulls {
     ) -> Result<Outcome<T>, Error> {
         let offset = header.queue_offset;
         let puller = Puller::of(caller);
-        let request = PullRequest { header, puller, misses_close };
+        let request = PullRequest { header, caller: *caller, puller, compiled: None, misses_close };
         self.leaving.pulled();
-        let Some(pull) = self.validate(&request).await? else { return Ok(redirect(offset)) };
+        let Some(mut pull) = self.validate(&request).await? else { return Ok(redirect(offset)) };
         if let Some(outcome) = self.if_stale(&request, &pull, false) {
             return Ok(outcome);
         }
@@ -42,6 +42,7 @@ impl Pulls {
         if !barrier && let Some(observed) = pull.read_at_once(self)? {
             return Ok(pulls.respond_or_hold(request, pull, observed));
         }
+        pull.reserve(&self.context)?;
         Ok(Outcome::pending(async move {
             if barrier && !pulls.catches_up().await {
                 // After an error, the consumer would retry at the same replica.

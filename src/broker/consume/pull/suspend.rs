@@ -3,13 +3,19 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::time::{Instant, timeout_at};
+
+use super::long_polling::Hold;
 use super::read::Observed;
 use super::response::{PullResult, redirect};
 use super::state::Pulls;
 use super::validation::{FLAG_SUSPEND, Pull, PullRequest};
 use super::verdict::verdict;
 use crate::broker::consume::numbers::unsigned;
+use crate::broker::error::Error;
 use crate::broker::outcome::Outcome;
+use crate::filter::Filter;
+use crate::store::ReadStatus;
 
 /// The longest hold during shutdown. Held pulls hide the consumers that do not know the new leader.
 const LEAVING_HOLD: Duration = Duration::from_secs(1);
@@ -17,8 +23,8 @@ const LEAVING_HOLD: Duration = Duration::from_secs(1);
 impl Pulls {
     pub(super) fn respond_or_hold<T: From<PullResult> + Send + 'static>(
         self: Arc<Self>,
-        request: PullRequest,
-        pull: Pull,
+        mut request: PullRequest,
+        mut pull: Pull,
         observed: Observed,
     ) -> Outcome<T> {
         if let Some(result) = self.if_reset(&pull, &observed.read) {
@@ -27,24 +33,30 @@ impl Pulls {
         if !verdict(&observed, pull.offset).is_empty() || request.header.sys_flag & FLAG_SUSPEND == 0 {
             return self.respond(&pull, observed);
         }
+        if let Err(error) = pull.reserve(&self.context) {
+            return Outcome::pending(async { Err(error) });
+        }
+        request.compiled = Some(pull.filter.clone());
         let config = self.context.config();
         let wait = if config.long_polling_enable {
-            Duration::from_millis(unsigned(request.header.suspend_timeout_millis))
+            Duration::from_millis(
+                unsigned(request.header.suspend_timeout_millis).min(config.long_polling_time_max_ms.into()),
+            )
         } else {
             Duration::from_millis(config.short_polling_time_mills)
         };
         let wait = if self.leaving.has_begun() { wait.min(LEAVING_HOLD) } else { wait };
-        let hold = self.holds.hold(&pull.topic, pull.queue_id, pull.offset, pull.filter.clone());
+        let hold = self.holds.hold(
+            pull.holder,
+            (pull.topic.clone(), pull.queue_id),
+            pull.offset,
+            pull.filter.clone(),
+        );
         let pause = wait.min(Duration::from_millis(config.short_polling_time_mills));
         Outcome::pending(async move {
-            // A message may have arrived between the read and the hold.
-            let arrived = self.context.store().queues().get(&pull.topic, pull.queue_id);
-            let has_arrived = arrived.is_some_and(|queue| queue.max_offset() > pull.offset);
-            if has_arrived {
-                drop(hold);
-            } else if let Some(mut hold) = hold {
-                let _ = tokio::time::timeout(wait, hold.woken()).await;
-            } else {
+            if let Some(hold) = hold {
+                self.wait(&pull, hold, Instant::now() + wait).await?;
+            } else if !self.has_arrived(&pull) {
                 // Too many pulls are held. Clients retry at once, so the response is delayed.
                 tokio::time::sleep(pause).await;
             }
@@ -61,5 +73,31 @@ impl Pulls {
                 None => self.respond(&pull, observed).settled().await,
             }
         })
+    }
+
+    fn has_arrived(&self, pull: &Pull) -> bool {
+        let queue = self.context.store().queues().get(&pull.topic, pull.queue_id);
+        queue.is_some_and(|queue| queue.max_offset() > pull.offset)
+    }
+
+    /// Waits until the pull has to respond. Applies the filter to the messages that the store's listener has not tested.
+    async fn wait(self: &Arc<Self>, pull: &Pull, mut hold: Hold, until: Instant) -> Result<(), Error> {
+        // A message may have arrived between the read and the hold.
+        let (mut from, mut has_arrived) = (pull.offset, self.has_arrived(pull));
+        while (std::mem::take(&mut has_arrived) || timeout_at(until, hold.woken()).await == Ok(false))
+            && !matches!(pull.filter, Filter::All)
+            && Instant::now() < until
+            && hold.renew(from, pull.filter.clone())
+        {
+            // Boxed because the future is large and only some filters need it.
+            let (_, Observed { read, .. }) = Box::pin(pull.first_from(from).read(self)).await?;
+            let is_unwanted =
+                matches!(read.status, ReadStatus::NoMatchedMessage | ReadStatus::OffsetOverflowOne);
+            if !is_unwanted || read.next < read.max {
+                break;
+            }
+            from = read.next;
+        }
+        Ok(())
     }
 }

@@ -3,13 +3,16 @@
 use std::sync::Arc;
 
 use super::state::Pulls;
+use crate::broker::caller::Caller;
 use crate::broker::clients::registry::{ConsumerGroup, check_expression_type};
 use crate::broker::consume::numbers::unsigned;
 use crate::broker::consume::offsets::cursors::Puller;
-use crate::broker::context::{is_system_group, lite_topics};
+use crate::broker::context::polls::request_bytes;
+use crate::broker::context::{Context, is_system_group, lite_topics};
 use crate::broker::error::Error;
 use crate::config::BrokerConfig;
 use crate::filter::{self, Filter};
+use crate::model::shares::{Holder, Share};
 use crate::model::{Perm, QueueId, QueueOffset, SubscriptionGroupConfig, Topic};
 use crate::remoting::body::MessageModel;
 use crate::remoting::header::PullMessageRequestHeader;
@@ -25,7 +28,10 @@ const FLAG_CLASS_FILTER: i32 = 0x8;
 #[derive(Debug)]
 pub(super) struct PullRequest {
     pub(super) header: PullMessageRequestHeader,
+    pub(super) caller: Caller,
     pub(super) puller: Puller,
+    /// The filter of the header, once the pull is held.
+    pub(super) compiled: Option<Filter>,
     /// The client does not notice that its connection closes.
     pub(super) misses_close: bool,
 }
@@ -40,6 +46,25 @@ pub(super) struct Pull {
     pub(super) count_max: usize,
     pub(super) filter: Filter,
     pub(super) topic_sys_flag: i32,
+    pub(super) holder: Holder,
+    /// The memory that it takes if it waits.
+    bytes: usize,
+    memory: Option<Arc<Share>>,
+}
+
+impl Pull {
+    /// Reserves the memory of a pull that is about to wait. One that is served at once needs none.
+    pub(super) fn reserve(&mut self, context: &Context) -> Result<(), Error> {
+        if self.memory.is_none() {
+            self.memory = Some(Arc::new(context.polls.reserve(context, self.holder, self.bytes)?));
+        }
+        Ok(())
+    }
+
+    /// Returns the pull of the first wanted message from `offset`.
+    pub(super) fn first_from(&self, offset: QueueOffset) -> Self {
+        Self { offset, count_max: 1, ..self.clone() }
+    }
 }
 
 impl Pulls {
@@ -50,7 +75,7 @@ impl Pulls {
         if request.misses_close && self.leaving.is_closing() {
             return Err(Error::Unavailable("the broker is shutting down; retry the pull".into()));
         }
-        match self.check(&request.header).await {
+        match self.check(request).await {
             // The leader may know what a follower does not, if the topic, the group or this process is new.
             Err(
                 Error::TopicNotExist(_)
@@ -63,7 +88,8 @@ impl Pulls {
         }
     }
 
-    async fn check(&self, header: &PullMessageRequestHeader) -> Result<Pull, Error> {
+    async fn check(&self, request: &PullRequest) -> Result<Pull, Error> {
+        let PullRequest { header, caller, compiled, .. } = request;
         lite_topics::refuse(header.lite_topic.as_deref())?;
         let config = self.context.config();
         if config.broker_permission & Perm::READ.0.unsigned_abs() == 0 {
@@ -92,10 +118,12 @@ impl Pulls {
         if header.sys_flag & FLAG_CLASS_FILTER != 0 {
             return Err(Error::NotBuilt("a class filter".into()));
         }
-        let filter = if header.sys_flag & FLAG_SUBSCRIPTION != 0 {
+        let (filter, bytes) = if header.sys_flag & FLAG_SUBSCRIPTION != 0 {
             let kind = header.expression_type.as_deref();
             check_expression_type(&config, kind)?;
-            Filter::compile(kind, header.subscription.as_deref())?
+            let expression = header.subscription.as_deref();
+            let filter = compiled.clone().map_or_else(|| Filter::compile(kind, expression), Ok)?;
+            (filter, request_bytes(caller, kind, expression))
         } else {
             let name = &header.consumer_group;
             let consumers = match self.clients.consumers(name) {
@@ -103,7 +131,7 @@ impl Pulls {
                 None => Box::pin(self.peer_subscriptions.get(&self.context, &self.clients, name)).await,
                 known => known,
             };
-            self.filter_of_heartbeat(consumers, header, &group, &config)?
+            self.filter_of_heartbeat(consumers, request, &group, &config)?
         };
         // With this setting, heartbeats do not register pull consumers.
         let is_rejected = || config.reject_pull_consumer_enable && !is_system_group(&header.consumer_group);
@@ -122,16 +150,20 @@ impl Pulls {
             count_max: usize::try_from(header.max_msg_nums).unwrap_or(0),
             filter,
             topic_sys_flag: topic.topic_sys_flag,
+            holder: caller.holder,
+            bytes,
+            memory: None,
         })
     }
 
+    /// Also returns the memory of the pull. That includes the filter, which outlives a changed subscription.
     fn filter_of_heartbeat(
         &self,
         consumers: Option<Arc<ConsumerGroup>>,
-        header: &PullMessageRequestHeader,
+        PullRequest { header, caller, .. }: &PullRequest,
         group: &SubscriptionGroupConfig,
         config: &BrokerConfig,
-    ) -> Result<Filter, Error> {
+    ) -> Result<(Filter, usize), Error> {
         let unknown = || {
             Error::SubscriptionNotExist("the consumer's group info not exist; send a heartbeat first".into())
         };
@@ -162,10 +194,11 @@ impl Pulls {
         }
         let kind = subscription.data.expression_type.as_deref();
         check_expression_type(config, kind)?;
-        subscription.filter.clone().map_err(|error| match kind {
+        let filter = subscription.filter.clone().map_err(|error| match kind {
             kind if filter::is_by_tags(kind) => Error::SubscriptionParse(error),
             _ => Error::FilterNotExist(error),
-        })
+        })?;
+        Ok((filter, request_bytes(caller, kind, subscription.data.sub_string.as_deref())))
     }
 }
 

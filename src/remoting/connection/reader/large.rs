@@ -12,7 +12,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tokio::time::{Instant, timeout};
 
 use super::{End, READ_BYTES_MAX, Reader};
-use crate::model::limits::Exceeded;
+use crate::model::limits::{self, Exceeded};
 use crate::remoting::budget::{InputBudget, PROGRESS_BYTES, Reservation, YIELD_AFTER};
 use crate::remoting::connection::{Asked, Service};
 use crate::remoting::pacing::Pacer;
@@ -55,7 +55,7 @@ impl<S: Service> Reader<'_, S> {
     ) -> Result<Option<(Command, Option<Arc<Reservation>>)>, End> {
         let anonymous = self.anonymous_budget();
         let budget = anonymous.map_or(budget, |anonymous| anonymous.input);
-        let mut reservation = budget.reservation();
+        let mut reservation = budget.charged_to(self.connection.holder()).reservation();
         let mut admitted = anonymous.map_or(Ok(()), |anonymous| anonymous.frame.check(total));
         if admitted.is_ok() {
             admitted = reservation.grow(total).await;
@@ -74,6 +74,9 @@ impl<S: Service> Reader<'_, S> {
             self.buf = BytesMut::new();
         }
         let reservation = Arc::new(reservation);
+        if !command.is_response() {
+            self.connection.set_input(Arc::downgrade(&reservation));
+        }
         let body = command.body.to_bytes();
         let for_header = (total - body.len() > SMALL_FRAME_BYTES).then(|| Arc::clone(&reservation));
         command.body = Bytes::from_owner(ReservedBody { body, _reservation: reservation }).into();
@@ -131,10 +134,14 @@ impl<S: Service> Reader<'_, S> {
         exceeded: Exceeded,
         mut drain: Pin<&mut impl Future<Output = ()>>,
     ) -> Result<(), End> {
+        // Closing such a connection would fail the requests of other users.
+        let is_shared = self.connection.carries_forwarded();
+        let header_bytes_max =
+            if is_shared { 2 * limits::FORWARDED_HEADER.max() } else { REJECTED_HEADER_BYTES_MAX };
         let head_bytes = loop {
             if let Some(&[.., high, middle, low]) = self.buf.first_chunk::<PREFIX_BYTES>() {
                 let header_bytes = usize::from(high) << 16 | usize::from(middle) << 8 | usize::from(low);
-                if header_bytes > REJECTED_HEADER_BYTES_MAX.min(total - PREFIX_BYTES) {
+                if header_bytes > header_bytes_max.min(total - PREFIX_BYTES) {
                     return Err(End::OverBudget(exceeded));
                 }
                 if PREFIX_BYTES + header_bytes <= self.buf.len() {

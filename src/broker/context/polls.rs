@@ -1,0 +1,93 @@
+//! The memory and the CPU that pulls, POP requests and notification requests share.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, Weak};
+
+use tokio::sync::Semaphore;
+
+use super::handles::Context;
+use super::records::blocking;
+use crate::broker::caller::Caller;
+use crate::broker::error::Error;
+use crate::env::{heap_bytes, lock};
+use crate::filter::Filter;
+use crate::model::limits;
+use crate::model::shares::{Holder, Share, Shares};
+
+/// The estimated memory of a waiting request, without its header and its filter.
+const REQUEST_BYTES: usize = 4 << 10;
+/// By default, waiting requests get this fraction of the process's memory.
+const MEMORY_DIVISOR: u64 = 4;
+
+#[derive(Debug)]
+pub(crate) struct Polls {
+    memory: Shares,
+    default_bytes_max: usize,
+    /// The threads that evaluate SQL92 filters: one per core. More would starve the runtime's threads.
+    threads: Arc<Semaphore>,
+    /// Each holder gets half of them.
+    threads_of: Mutex<HashMap<Holder, Weak<Semaphore>>>,
+    threads_each: usize,
+}
+
+impl Polls {
+    pub(crate) fn new() -> Self {
+        let threads = std::thread::available_parallelism().map_or(1, usize::from).max(2);
+        Self {
+            memory: Shares::default(),
+            default_bytes_max: usize::try_from(heap_bytes() / MEMORY_DIVISOR).unwrap_or(usize::MAX),
+            threads: Arc::new(Semaphore::new(threads)),
+            threads_of: Mutex::default(),
+            threads_each: threads / 2,
+        }
+    }
+
+    /// Reserves memory that [`request_bytes`] has estimated.
+    pub(crate) fn reserve(&self, context: &Context, holder: Holder, bytes: usize) -> Result<Share, Error> {
+        let bytes_max = match context.config().held_request_bytes_max {
+            0 => self.default_bytes_max,
+            configured => configured,
+        };
+        self.memory.take(holder, bytes, limits::HELD_BYTES.at(bytes_max)).map_err(Error::busy)
+    }
+
+    /// Runs a read on a blocking thread. One that evaluates SQL92 first waits for a thread of its holder's share.
+    pub(crate) async fn read<T: Send + 'static>(
+        &self,
+        holder: Holder,
+        is_sql: bool,
+        read: impl FnOnce() -> Result<T, Error> + Send + 'static,
+    ) -> Result<T, Error> {
+        if !is_sql {
+            return blocking(read).await;
+        }
+        let own = self.threads_of(holder).acquire_owned().await;
+        let permits = (own, Arc::clone(&self.threads).acquire_owned().await);
+        blocking(move || {
+            // The thread continues if the request is cancelled.
+            let _permits = permits;
+            read()
+        })
+        .await
+    }
+
+    fn threads_of(&self, holder: Holder) -> Arc<Semaphore> {
+        let mut holders = lock(&self.threads_of);
+        holders.get(&holder).and_then(Weak::upgrade).unwrap_or_else(|| {
+            holders.retain(|_, threads| threads.strong_count() > 0);
+            let threads = Arc::new(Semaphore::new(self.threads_each));
+            holders.insert(holder, Arc::downgrade(&threads));
+            threads
+        })
+    }
+}
+
+/// Returns the most memory that a request with this filter takes while it waits.
+pub(crate) fn request_bytes(
+    caller: &Caller,
+    expression_type: Option<&str>,
+    expression: Option<&str>,
+) -> usize {
+    // The header exists as it arrived and decoded.
+    REQUEST_BYTES + 2 * caller.header_bytes + Filter::bytes_max(expression_type, expression)
+}
