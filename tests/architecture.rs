@@ -80,9 +80,9 @@ const CRATES: [(&str, &[&str]); 3] = [
 ];
 
 /// The parts of `src/broker`, lowest first. Each may use only those before it.
-const BROKER_LAYERS: [&str; 14] = [
-    "error", "outcome", "caller", "context", "stats", "cluster", "clients", "deferred", "consume", "produce",
-    "manage", "state", "api", "server",
+const BROKER_LAYERS: [&str; 15] = [
+    "error", "outcome", "caller", "throttle", "context", "stats", "cluster", "clients", "deferred",
+    "consume", "produce", "manage", "state", "api", "server",
 ];
 
 /// The modules of `src/broker` that may see frames and connections: the adapter, and the clients for other processes.

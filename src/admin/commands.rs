@@ -6,7 +6,7 @@ use super::output::Output;
 use super::session::Session;
 use super::{
     allocate, cleanup, cold_data, completion, consumer_status, dlq, export, group_config, message, offset,
-    order_conf, print, producer, query_cq, send_latency, stats, trace,
+    order_conf, print, producer, query_cq, quota, send_latency, stats, trace,
 };
 
 /// Generates the subcommand enum and its dispatch from one list.
@@ -89,10 +89,16 @@ commands! {
     DeleteExpiredCommitLog(cleanup::DeleteExpiredCommitLog),
     /// Show the cold-read thresholds of brokers
     GetColdDataFlowCtrInfo(cold_data::GetColdDataFlowCtrInfo),
-    /// Set the cold-read threshold of a consumer group; Quorate stores it but does not enforce it
+    /// Set the cold-read threshold of a consumer group; applies if coldDataFlowControlEnable is true
     UpdateColdDataFlowCtrGroupConfig(cold_data::UpdateColdDataFlowCtrGroupConfig),
     /// Remove the cold-read threshold of a consumer group
     RemoveColdDataFlowCtrGroupConfig(cold_data::RemoveColdDataFlowCtrGroupConfig),
+    /// Limit the send or consume rate of a user, topic or consumer group
+    UpdateQuota(quota::UpdateQuota),
+    /// List quotas, and who is throttled
+    ListQuota(quota::ListQuota),
+    /// Delete the quota of a user, topic or consumer group
+    DeleteQuota(quota::DeleteQuota),
     /// Print a shell completion script for mqadmin
     Completion(completion::Completion),
 }

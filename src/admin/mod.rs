@@ -41,6 +41,8 @@ mod progress;
 mod promote;
 mod query_cq;
 mod queue;
+mod quota;
+mod quotas;
 mod raft;
 mod record;
 mod replicas;

@@ -102,6 +102,14 @@ pub(crate) enum Error {
     /// Too much to do.
     #[error("{0}")]
     Busy(String),
+    /// A quota rejected the request, which had no effect.
+    #[error("{reason}")]
+    Throttled {
+        /// Names the quota.
+        reason: String,
+        /// How long the adapter holds the response back.
+        delay: Duration,
+    },
     /// Not now, or not known whether; every client tries again, elsewhere if it can.
     #[error("{0}")]
     Unavailable(String),

@@ -16,6 +16,7 @@ mod produce;
 mod server;
 mod state;
 mod stats;
+mod throttle;
 
 pub use server::endpoints::Endpoints;
 pub use server::error::StartError;

@@ -18,7 +18,6 @@ use super::context::Context;
 use super::deferred::state::Deferred;
 use super::deferred::transaction::Transactions;
 use super::manage::admin::Admin;
-use super::manage::cold_data::ColdThresholds;
 use super::manage::settings::Settings;
 use super::stats::Stats;
 
@@ -40,7 +39,6 @@ pub(crate) struct Broker {
     pub(crate) routes: Arc<RouteCache>,
     pub(crate) deferred: Arc<Deferred>,
     pub(crate) transactions: Arc<Transactions>,
-    pub(crate) cold: ColdThresholds,
     pub(crate) idempotence: Arc<Idempotence>,
     pub(crate) relay: Arc<Relay>,
 }

@@ -313,6 +313,12 @@ settings! {
         /// Size of the CommitLog tail that is assumed to be in the page cache, in percent of the machine's
         /// memory. Older messages are treated as being on disk.
         access_message_in_memory_max_ratio: u32 = 40,
+        /// Whether consumers wait when they read messages from disk faster than the cold-read thresholds allow.
+        cold_data_flow_control_enable: bool = false,
+        /// Cold-read threshold of each consumer group that has none of its own, in bytes per second.
+        cg_cold_read_threshold: u64 = 3 << 20,
+        /// Cold-read threshold of all consumer groups together, in bytes per second.
+        global_cold_read_threshold: u64 = 100 << 20,
         /// Maximum number of results of a query by unique key. Queries by other keys return at most this
         /// number or 64, whichever is larger.
         default_query_max_num: u32 = 32,

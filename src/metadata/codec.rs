@@ -14,7 +14,8 @@ use super::modes::SavedModes;
 use super::orders::SavedOrders;
 use super::settings::SavedSettings;
 use super::{
-    Metadata, MetadataCommand, TimerClaim, TimerProgress, groups, locks, modes, offsets, orders, topics,
+    Metadata, MetadataCommand, QuotaTable, TimerClaim, TimerProgress, groups, locks, modes, offsets, orders,
+    topics,
 };
 use crate::auth::{SavedUsers, UserChange, Users};
 use crate::env::{from_binary, to_binary};
@@ -45,6 +46,8 @@ enum Wire {
     // Feature level 2.
     SetFeatureLevel { level: u32, incarnation: String },
     ChangeUser(Vec<u8>),
+    // Feature level 3.
+    ChangeQuota(Vec<u8>),
 }
 
 /// Encodes changes in their order.
@@ -124,6 +127,7 @@ fn to_wire(command: &MetadataCommand) -> Wire {
             Wire::SetFeatureLevel { level: *level, incarnation: incarnation.clone() }
         }
         MetadataCommand::ChangeUser(change) => Wire::ChangeUser(change.encode()),
+        MetadataCommand::ChangeQuota(change) => Wire::ChangeQuota(json::to_vec(change)),
     }
 }
 
@@ -186,6 +190,9 @@ fn from_wire(wire: Wire) -> Result<MetadataCommand, String> {
             MetadataCommand::SetFeatureLevel { level, incarnation }
         }
         Wire::ChangeUser(text) => MetadataCommand::ChangeUser(Box::new(UserChange::decode(&text)?)),
+        Wire::ChangeQuota(text) => {
+            MetadataCommand::ChangeQuota(json::from_slice(&text).map_err(|error| error.to_string())?)
+        }
     })
 }
 
@@ -203,6 +210,9 @@ struct SettingsAndMore {
     /// Feature level 2.
     #[serde(skip_serializing_if = "SavedUsers::is_empty")]
     users: SavedUsers,
+    /// Feature level 3.
+    #[serde(skip_serializing_if = "QuotaTable::is_empty")]
+    quotas: QuotaTable,
 }
 
 /// All tables as bytes.
@@ -261,8 +271,9 @@ pub(crate) struct MetadataView {
     modes: modes::Table,
     locks: locks::Table,
     users: Arc<Users>,
+    quotas: Arc<QuotaTable>,
     delay: Vec<u8>,
-    /// Without orders, modes, locks and users.
+    /// Without orders, modes, locks, users and quotas.
     small: SettingsAndMore,
 }
 
@@ -301,6 +312,7 @@ impl MetadataView {
             message_request_mode: self.modes.saved(),
             queue_locks: self.locks.saved(),
             users: self.users.saved(),
+            quotas: QuotaTable::clone(&self.quotas),
             ..self.small.clone()
         });
         (image, EncodedTables(encoded))
@@ -325,6 +337,7 @@ impl Metadata {
             modes: self.request_modes.view(),
             locks: self.queue_locks.view(),
             users: self.users().view(),
+            quotas: self.quotas.view(),
             delay: json::to_vec(&self.delays()),
             small: SettingsAndMore {
                 config_table: self.settings.all(),
@@ -350,6 +363,7 @@ impl Metadata {
         self.request_modes.replace(more.message_request_mode);
         self.queue_locks.replace(more.queue_locks);
         self.users.replace(more.users);
+        self.quotas.replace(more.quotas);
         self.features.replace(more.features);
         Ok(())
     }
@@ -436,6 +450,12 @@ mod tests {
             },
             MetadataCommand::SetFeatureLevel { level: 2, incarnation: "0a".into() },
             crate::metadata::users::tests::create("alice"),
+            MetadataCommand::ChangeQuota(
+                json::from_str(
+                    r#"{"kind":"topic","name":"T","rates":{"sendRate":5,"consumeRate":"unlimited"}}"#,
+                )
+                .unwrap(),
+            ),
         ]
     }
 

@@ -15,10 +15,11 @@ enum Table {
     Groups,
     Modes,
     Users,
+    Quotas,
 }
 
 impl Table {
-    const ALL: [Self; 4] = [Self::Topics, Self::Groups, Self::Modes, Self::Users];
+    const ALL: [Self; 5] = [Self::Topics, Self::Groups, Self::Modes, Self::Users, Self::Quotas];
 
     /// Returns the table in whose journal a command can be recorded.
     fn of(command: &MetadataCommand) -> Option<Self> {
@@ -28,6 +29,7 @@ impl Table {
             Command::PutGroup(_) | Command::MakeGroup(_) | Command::SetReadable { .. } => Some(Self::Groups),
             Command::PutRequestMode(_) => Some(Self::Modes),
             Command::ChangeUser(change) if !change.is_deletion() => Some(Self::Users),
+            Command::ChangeQuota(change) if !change.removes_a_rate() => Some(Self::Quotas),
             _ => None,
         }
     }
@@ -39,6 +41,7 @@ pub(super) struct Journals {
     pub(super) groups: Journal,
     pub(super) modes: Journal,
     pub(super) users: Journal,
+    pub(super) quotas: Journal,
 }
 
 impl Files {
@@ -83,6 +86,7 @@ impl Metadata {
             Table::Groups => &self.journals.groups,
             Table::Modes => &self.journals.modes,
             Table::Users => &self.journals.users,
+            Table::Quotas => &self.journals.quotas,
         }
     }
 
@@ -92,12 +96,14 @@ impl Metadata {
             Table::Groups => self.groups.dirty(),
             Table::Modes => self.request_modes.dirty(),
             Table::Users => self.users.dirty(),
+            Table::Quotas => self.quotas.dirty(),
         };
         self.journal(table).rewrite(dirty, || match table {
             Table::Topics => to_vec_styled(&self.topics.snapshot(), Style::Pretty),
             Table::Groups => to_vec_styled(&self.groups.snapshot(), Style::Pretty),
             Table::Modes => to_vec_styled(&self.request_modes.snapshot(), Style::Pretty),
             Table::Users => to_vec_styled(&self.users().view().saved(), Style::Pretty),
+            Table::Quotas => to_vec_styled(&*self.quotas.view(), Style::Pretty),
         })
     }
 }

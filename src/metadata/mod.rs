@@ -12,6 +12,7 @@ mod locks;
 mod modes;
 mod offsets;
 mod orders;
+mod quotas;
 mod settings;
 mod shared_map;
 mod timers;
@@ -34,11 +35,13 @@ pub use locks::QueueLocks;
 pub use modes::RequestModes;
 pub use offsets::{DelayOffsets, OffsetTable, Offsets, offset_table};
 pub use orders::{OrderInfo, Orders};
+pub(crate) use quotas::{QuotaTable, Quotas};
 pub use settings::Settings;
 pub use timers::{TimerClaim, TimerProgress, Timers};
 pub use topics::Topics;
 
 pub use crate::auth::UserChange;
+pub use crate::model::quota::QuotaChange;
 
 /// Entry points for `tests/fuzz`. Not part of the interface.
 #[doc(hidden)]
@@ -182,6 +185,8 @@ pub enum MetadataCommand {
     },
     /// Changes a user or its ACL.
     ChangeUser(Box<UserChange>),
+    /// Sets or removes rates of a quota.
+    ChangeQuota(Box<QuotaChange>),
 }
 
 impl MetadataCommand {
@@ -204,6 +209,7 @@ impl MetadataCommand {
             | Self::PutLocks { .. } => FeatureLevel::V1,
             Self::SetFeatureLevel { level, .. } => FeatureLevel(*level).max(FeatureLevel::V2),
             Self::ChangeUser(_) => FeatureLevel::V2,
+            Self::ChangeQuota(_) => FeatureLevel::V3,
         }
     }
 
@@ -235,6 +241,7 @@ pub struct Metadata {
     request_modes: RequestModes,
     queue_locks: QueueLocks,
     users: users::StoredUsers,
+    quotas: Quotas,
     features: features::Features,
     files: Files,
     journals: Journals,
@@ -275,6 +282,7 @@ impl Metadata {
         let (groups, groups_journal) = files.read_journaled(GROUPS, &mut replay)?;
         let (modes, modes_journal) = files.read_journaled(MODES, &mut replay)?;
         let (users, users_journal) = files.read_journaled(USERS, &mut replay)?;
+        let (quotas, quotas_journal) = files.read_journaled(QUOTAS, &mut replay)?;
         let (topics, offsets) = (Topics::new(topics), Offsets::new(files.read_offsets()?));
         let spared = offsets.topics().into_iter().filter(|topic| topics.get(topic).is_none()).collect();
         let tables = Self {
@@ -289,6 +297,7 @@ impl Metadata {
             request_modes: RequestModes::new(modes),
             queue_locks: QueueLocks::default(),
             users: users::StoredUsers::new(users),
+            quotas: Quotas::new(quotas),
             features: features::Features::standalone(),
             files,
             journals: Journals {
@@ -296,6 +305,7 @@ impl Metadata {
                 groups: groups_journal,
                 modes: modes_journal,
                 users: users_journal,
+                quotas: quotas_journal,
             },
             has_lmq_file: false,
             saving: Mutex::new(()),
@@ -370,6 +380,11 @@ impl Metadata {
     /// Returns the users of ACL 2.0.
     pub(crate) fn users(&self) -> &UserTable {
         self.users.table()
+    }
+
+    /// Returns the quotas.
+    pub(crate) fn quotas(&self) -> &Quotas {
+        &self.quotas
     }
 
     /// Returns the committed feature level of the Raft group. Outside a group it is the highest one.
@@ -462,6 +477,7 @@ impl Metadata {
                 self.features.raise(*level, incarnation)
             }
             MetadataCommand::ChangeUser(change) => self.users.apply(change),
+            MetadataCommand::ChangeQuota(change) => self.quotas.apply(change),
         }
     }
 
@@ -565,6 +581,8 @@ const ORDERS: &str = "consumerOrderInfo.json";
 const MODES: &str = "messageRequestMode.json";
 /// Apache RocketMQ keeps its users in RocksDB and ignores this file.
 const USERS: &str = "users.json";
+/// Apache RocketMQ and older releases ignore this file.
+const QUOTAS: &str = "quotas.json";
 
 #[derive(Debug)]
 struct Files {

@@ -47,6 +47,7 @@ pub(crate) const GROUP_CONFIG: Limit = Limit::fixed("the size of the group confi
 pub(crate) const RETRY_QUEUES: Limit = Limit::fixed("retryQueueNums", 65_535);
 pub(crate) const REQUEST_MODES: Limit = Limit::fixed("the number of message request modes", 500_000);
 pub(crate) const READ_PERMISSIONS: Limit = Limit::fixed("the number of group read permissions", 500_000);
+pub(crate) const QUOTAS: Limit = Limit::fixed("the number of quotas", 10_000);
 pub(crate) const COLD_THRESHOLDS: Limit = Limit::fixed("the number of cold read thresholds", 100_000);
 /// Offsets are also accepted for these queues of a smaller topic: it may have shrunk, or a slave may not
 /// know yet that it has grown.

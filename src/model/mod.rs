@@ -11,6 +11,7 @@ pub(crate) mod limits;
 mod name;
 mod number;
 mod number_map;
+pub(crate) mod quota;
 pub(crate) mod shares;
 mod topic;
 

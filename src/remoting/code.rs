@@ -215,6 +215,8 @@ codes! {
         GetTopicSummaries = 30007 "GET_TOPIC_SUMMARIES",
         AnnounceSessions = 30008 "ANNOUNCE_SESSIONS",
         RelayToSession = 30009 "RELAY_TO_SESSION",
+        UpdateQuota = 30010 "UPDATE_QUOTA",
+        GetQuotas = 30011 "GET_QUOTAS",
         PopMessage = 200050 "POP_MESSAGE",
         AckMessage = 200051 "ACK_MESSAGE",
         PeekMessage = 200052 "PEEK_MESSAGE",

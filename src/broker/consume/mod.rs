@@ -1,6 +1,7 @@
 //! Consumption: pull, POP, offsets, queue locks, assignment and retries.
 
 pub(crate) mod assignment;
+mod cold;
 pub(crate) mod locks;
 pub(crate) mod numbers;
 pub(crate) mod offsets;

@@ -12,6 +12,7 @@ use super::tombstone_table::Deletions;
 use crate::audit::AuditLog;
 use crate::auth::AccessControl;
 use crate::broker::error::Error;
+use crate::broker::throttle::state::Throttle;
 use crate::config::{BrokerConfig, Loaded};
 use crate::env::{Clock, Disk, Random, memory_bytes};
 use crate::message::UniqueIds;
@@ -29,6 +30,8 @@ pub(crate) struct Context {
     /// Decides who may do what.
     pub(crate) access: AccessControl,
     pub(crate) audit: AuditLog,
+    /// Enforces quotas and cold-read thresholds.
+    pub(crate) throttle: Throttle,
     /// Held from the validation of a user change to its commit.
     pub(crate) user_changes: tokio::sync::Mutex<()>,
     /// Held while POP chooses and commits the first offsets of a group.
@@ -73,7 +76,9 @@ impl Context {
         if access.is_enabled() {
             replication.store().distrust_positions();
         }
+        let internal_user = access.internal_credentials().map(|credentials| credentials.access_key);
         Self {
+            throttle: Throttle::new(Arc::clone(&metadata), internal_user, &config),
             follower_id: follower_id(&config),
             audit: AuditLog::new(&config.audit_log_path, access.is_audit_only(), &disk, &clock),
             access: access.with_users(metadata.users().clone()),
@@ -113,6 +118,7 @@ impl Context {
     }
 
     pub(crate) fn set_config(&self, config: Loaded<BrokerConfig>) {
+        self.throttle.cold.configure(&config);
         *self.config.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(config);
     }
 

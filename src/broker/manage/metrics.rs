@@ -187,6 +187,7 @@ pub(crate) fn collect(admin: &Admin, page: &mut Page) {
     add_lags(admin, &labels, page);
     add_store(context, &labels, page);
     context.audit.collect(&labels, page);
+    context.throttle.collect(&labels, page);
     match &context.ha {
         Ha::Master(slaves) => {
             let end = context.store().log().committed().0;

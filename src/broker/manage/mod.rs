@@ -14,6 +14,7 @@ pub(crate) mod offset_reset;
 pub(crate) mod paging;
 pub(crate) mod query;
 mod queue_removal;
+pub(crate) mod quotas;
 pub(crate) mod raft;
 pub(crate) mod runtime_info;
 pub(crate) mod settings;

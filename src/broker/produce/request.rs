@@ -1,5 +1,7 @@
 //! The request of a send.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 
 use crate::broker::clients::idempotence::Attempt;
@@ -16,6 +18,8 @@ pub(crate) struct SendRequest {
     pub(crate) client_version: i32,
     /// Set if a gateway may replay the send.
     pub(crate) attempt: Option<Attempt>,
+    /// The user whose quota is charged. Set only if there are quotas.
+    pub(crate) payer: Option<Arc<str>>,
 }
 
 impl SendRequest {

@@ -24,7 +24,7 @@ pub(crate) async fn send_reply(
     context: &Arc<Context>,
     relay: &Arc<Relay>,
     caller: &Caller,
-    SendRequest { header, body, .. }: SendRequest,
+    SendRequest { header, body, payer, .. }: SendRequest,
 ) -> Result<impl Future<Output = Result<SendResult, Error>> + use<>, Error> {
     routing::check_started(context, &context.config())?;
     let (topic, _) = routing::find_or_create_topic(context, &header).await?;
@@ -38,6 +38,8 @@ pub(crate) async fn send_reply(
         stores.then(|| encoder.single(&target, SysFlag(header.sys_flag), &body, &properties)).transpose()?;
     // Precedes the push, because a request that fails with `NotLeader` is executed again at the leader.
     let permit = context.replication.permit()?;
+    let size = (1, draft.as_ref().map_or(body.len(), |draft| draft.len()));
+    let pace = context.throttle.admit_send((caller, payer.as_deref()), &target.topic, size)?;
 
     let now_ms = context.clock.now_ms();
     properties.set(key::PUSH_REPLY_TIME, &now_ms.to_string());
@@ -67,6 +69,7 @@ pub(crate) async fn send_reply(
         let stored = store.await;
         pushed.map_err(Error::System)?;
         let receipt = Receipt { queue_id, unique_key: None, recall_handle: None };
-        Ok(receipt.result(context.config(), SendStatus::Ok, context.address, stored.as_ref()))
+        let result = receipt.result(context.config(), SendStatus::Ok, context.address, stored.as_ref());
+        Ok(SendResult { pace, ..result })
     })
 }

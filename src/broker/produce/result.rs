@@ -4,6 +4,7 @@ use std::fmt::Write as _;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use crate::broker::throttle::send::Pace;
 use crate::config::{BrokerConfig, Loaded};
 use crate::message::OffsetMessageId;
 use crate::model::QueueId;
@@ -36,6 +37,7 @@ pub(crate) struct SendResult {
     pub(crate) header: SendMessageResponseHeader,
     /// The configuration that applied to the send. Responses include its region and trace settings.
     pub(crate) config: Arc<Loaded<BrokerConfig>>,
+    pub(crate) pace: Pace,
 }
 
 /// What the producer learns about its message besides the position.
@@ -64,7 +66,7 @@ impl Receipt {
             batch_uniq_id: None,
             recall_handle: self.recall_handle,
         };
-        SendResult { status, header, config }
+        SendResult { status, header, config, pace: Pace::default() }
     }
 }
 

@@ -5,6 +5,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures_util::TryFutureExt;
 use futures_util::future::Either;
 
 use super::duplicate;
@@ -82,6 +83,8 @@ pub(crate) async fn send(
         let (draft, recall_handle) = single(deferred, &encoder, &config, &mut target, body, properties)?;
         (draft, Receipt { queue_id, unique_key: Some(unique_key), recall_handle })
     };
+    let sender = (caller, request.payer.as_deref());
+    let pace = context.throttle.admit_send(sender, &topic.topic_name, (draft.count(), draft.len()))?;
     let started = context.clock.instant();
     let put = Put {
         queue_id: target.queue_id,
@@ -95,7 +98,7 @@ pub(crate) async fn send(
     let (context, stats) = (Arc::clone(context), Arc::clone(stats));
     let commit =
         Commit { context, config, stats, stored_in: target.topic, put, receipt, started, waits, announced };
-    Ok(Either::Right(commit.finish(pending, claim)))
+    Ok(Either::Right(commit.finish(pending, claim).map_ok(move |result| SendResult { pace, ..result })))
 }
 
 /// Redirects a retry to the dead-letter topic if it has exceeded its attempts or the group consumes in order. Returns

@@ -36,7 +36,6 @@ use crate::broker::context::{Context, announcer, peer_address};
 use crate::broker::deferred::pending;
 use crate::broker::deferred::state::Deferred;
 use crate::broker::deferred::transaction::Transactions;
-use crate::broker::manage::cold_data::ColdThresholds;
 use crate::broker::manage::settings::{self, Settings};
 use crate::broker::manage::{system_topics, topics};
 use crate::broker::state::Broker;
@@ -171,7 +170,6 @@ pub(super) async fn start_reporting(
         remote_groups: RemoteGroups::new(Arc::clone(&context)),
         routes: Arc::new(RouteCache::new(Arc::clone(&context))),
         deferred,
-        cold: ColdThresholds::default(),
     });
 
     if !context.is_in_group() && context.leads() {

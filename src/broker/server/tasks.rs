@@ -103,6 +103,7 @@ async fn expire_clients(broker: Arc<Broker>, mut stop: watch::Receiver<bool>) {
             heartbeat::notify(&broker.context, &changed);
         }
         broker.locks.expire(&broker.context);
+        broker.context.throttle.drop_idle_buckets();
     }
 }
 

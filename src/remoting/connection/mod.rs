@@ -162,6 +162,8 @@ struct Shared {
     turn: tokio::sync::Mutex<()>,
     /// Answers that are to come later.
     under_way: AtomicUsize,
+    /// Those of them that do not count toward the limit of requests in flight.
+    released: AtomicUsize,
     /// Wakes everybody who waits for the end.
     closing: Notify,
     /// Calls that wait for an answer, by opaque; `None` once closed.
@@ -195,6 +197,7 @@ impl Connection {
             has_room: Notify::new(),
             turn: tokio::sync::Mutex::default(),
             under_way: AtomicUsize::new(0),
+            released: AtomicUsize::new(0),
             closing: Notify::new(),
             pending: Mutex::new(Some(HashMap::new())),
             opaque: AtomicI32::new(0),
@@ -398,6 +401,24 @@ impl Connection {
     /// Returns how many requests will be answered later.
     fn under_way(&self) -> usize {
         self.0.under_way.load(Ordering::Acquire)
+    }
+
+    /// Returns how many of them count toward the limit of requests in flight.
+    fn slots_used(&self) -> usize {
+        self.under_way().saturating_sub(self.0.released.load(Ordering::Acquire))
+    }
+
+    /// Lets the connection read one more request while the result lives. For a response that is only being delayed.
+    pub(crate) fn release_slot(&self) -> impl Drop + Send + '_ {
+        struct Released<'a>(&'a AtomicUsize);
+        impl Drop for Released<'_> {
+            fn drop(&mut self) {
+                self.0.fetch_sub(1, Ordering::Release);
+            }
+        }
+        self.0.released.fetch_add(1, Ordering::Release);
+        self.0.drained.notify_one();
+        Released(&self.0.released)
     }
 
     /// True if several calls or answers are under way.

@@ -381,7 +381,7 @@ impl<S: Service> Reader<'_, S> {
             Some(_) => (AnonymousBudget::INFLIGHT_MAX, AnonymousBudget::OUTBOUND_BYTES_MAX),
             None => (self.limits.inflight_max, self.limits.outbound_bytes_max / 2),
         };
-        while self.connection.under_way() >= inflight_max
+        while self.connection.slots_used() >= inflight_max
             || self.connection.outbox().bytes() > outbound_bytes_max
         {
             tokio::select! {

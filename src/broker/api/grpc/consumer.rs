@@ -219,6 +219,7 @@ pub(super) fn is_permanent(error: &Error) -> bool {
         error,
         Error::Unavailable(_)
             | Error::Busy(_)
+            | Error::Throttled { .. }
             | Error::NotLeading(_)
             | Error::Replication(_)
             | Error::System(_)

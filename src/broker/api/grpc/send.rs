@@ -1,6 +1,9 @@
 //! SendMessage and RecallMessage.
 
 use std::mem::take;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep_until};
 
 use super::call::Call;
 use super::outgoing::{self, Outgoing};
@@ -87,9 +90,25 @@ pub(super) async fn send_message(
             Err(Error::Unavailable(reason)) if group.outage.is_some() => {
                 return Err(Error::Unavailable(pinned(&reason)).into());
             }
+            Err(error @ Error::Throttled { delay, .. }) => {
+                drop(send);
+                pace(delay, origin.deadline).await;
+                return Err(error.into());
+            }
             Err(error) => return Err(error.into()),
-            Ok((status, stored)) => return Ok(response(&group.name, status, stored, messages)),
+            Ok((status, stored, delay)) => {
+                drop(send);
+                pace(delay, origin.deadline).await;
+                return Ok(response(&group.name, status, stored, messages));
+            }
         }
+    }
+}
+
+/// Delays the response to a throttled send, but not until the client times out and sends the message again.
+async fn pace(delay: Duration, deadline: Instant) {
+    if !delay.is_zero() {
+        sleep_until(deadline.min(Instant::now() + delay)).await;
     }
 }
 

@@ -24,7 +24,7 @@ pub(super) async fn pull(request: Request<'_>) -> Response {
     let misses_close = request.command.language == Language::Go;
     let header: PullMessageRequestHeader = request.header()?;
     request.broker.pop.note_pull(&header.consumer_group, &header.topic);
-    request.broker.pulls.pull(&request.caller(), header, misses_close).await
+    request.broker.pulls.pull(&request.caller(), header, misses_close, request.reader()).await
 }
 
 impl From<PullStatus> for ResponseCode {

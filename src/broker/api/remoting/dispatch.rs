@@ -312,7 +312,7 @@ fn with_fields(broker: &Broker, code: RequestCode, answer: Command) -> Command {
     super::produce::with_fields(&broker.context.config(), answer)
 }
 
-fn is_send_or_reply(code: RequestCode) -> bool {
+pub(super) fn is_send_or_reply(code: RequestCode) -> bool {
     matches!(
         code,
         RequestCode::SendMessage

@@ -18,6 +18,7 @@ use crate::broker::context::requester::{RecordPermission, Requester};
 use crate::broker::error::Error;
 use crate::broker::outcome::Outcome;
 use crate::broker::state::Broker;
+use crate::broker::throttle::read::Reader;
 use crate::remoting::header::idempotence::{REPLAY_MS, SEND_ID};
 use crate::remoting::{Command, RequestCode, ResponseCode};
 
@@ -129,6 +130,15 @@ impl Origin<'_> {
             }
             _ => RecordPermission::UNRESTRICTED,
         }
+    }
+
+    /// Returns the user whose quota a send is charged to.
+    pub(super) fn payer(&self) -> Option<Arc<str>> {
+        self.broker.context.throttle.payer(|| self.user())
+    }
+
+    pub(super) fn reader(&self) -> Option<Reader> {
+        self.broker.context.throttle.reader(|| self.user())
     }
 
     /// Returns the name under which the leader authorizes a forwarded request.

@@ -16,7 +16,7 @@ pub(super) fn check_request(request: &Command) -> Result<(), Exceeded> {
             | Code::SendReplyMessage
             | Code::SendReplyMessageV2,
         ) => return Ok(()),
-        Some(Code::UpdateBrokerConfig | Code::UpdateColdDataFlowCtrConfig) => {
+        Some(Code::UpdateBrokerConfig | Code::UpdateColdDataFlowCtrConfig | Code::UpdateQuota) => {
             limits::CONFIG_UPDATE.check(request.body.len())?;
         }
         _ => {}

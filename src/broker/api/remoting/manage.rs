@@ -126,16 +126,16 @@ pub(super) fn get_broker_config(request: Request<'_>) -> Response {
 }
 
 pub(super) fn update_cold_data_flow_ctr_config(request: Request<'_>) -> Response {
-    now(success(cold_data::update(&request.broker.cold, &body_text(request.command))?))
+    now(success(cold_data::update(request.context(), &body_text(request.command))?))
 }
 
 pub(super) fn remove_cold_data_flow_ctr_config(request: Request<'_>) -> Response {
-    cold_data::remove(&request.broker.cold, &body_text(request.command));
+    cold_data::remove(request.context(), &body_text(request.command));
     now(success(()))
 }
 
 pub(super) fn get_cold_data_flow_ctr_info(request: Request<'_>) -> Response {
-    now(json(cold_data::info(&request.broker.cold)))
+    now(json(cold_data::info(request.context())))
 }
 
 pub(super) fn get_raft_status(request: Request<'_>) -> Response {

@@ -16,6 +16,7 @@ pub(crate) mod operations;
 mod permission;
 mod pop;
 mod produce;
+mod quotas;
 mod request;
 mod requesters;
 mod response;

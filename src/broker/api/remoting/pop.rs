@@ -11,7 +11,7 @@ pub(super) const RENEW: &str = "quorateRenew";
 pub(super) const CHECK_OFFSET: &str = "quorateCheckOffset";
 
 pub(super) async fn pop(request: Request<'_>) -> Response {
-    Ok(request.broker.pop.pop(&request.caller(), request.header()?).await?.map(messages))
+    Ok(request.broker.pop.pop(&request.caller(), request.header()?, request.reader()).await?.map(messages))
 }
 
 pub(super) fn ack(request: Request<'_>) -> Response {
@@ -34,7 +34,7 @@ pub(super) fn change_invisible_time(request: Request<'_>) -> Response {
 }
 
 pub(super) async fn peek(request: Request<'_>) -> Response {
-    later(request.broker.pop.peek(&request.caller(), request.header()?).await?, messages)
+    later(request.broker.pop.peek(request.header()?, request.reader()).await?, messages)
 }
 
 pub(super) async fn notification(request: Request<'_>) -> Response {

@@ -1,6 +1,7 @@
 //! Sends and request-reply.
 
 use super::request::{Request, Response, later};
+use super::response::with_delay;
 use crate::broker::error::Error;
 use crate::broker::produce::request::SendRequest;
 use crate::broker::produce::result::{SendResult, SendStatus};
@@ -36,6 +37,7 @@ fn decode(request: Request<'_>) -> Result<SendRequest, Error> {
         body: command.body.to_bytes(),
         client_version: command.version,
         attempt: request.attempt()?,
+        payer: request.payer(),
     })
 }
 
@@ -46,7 +48,8 @@ fn encode(result: SendResult) -> Command {
         SendStatus::FlushSlaveTimeout => ResponseCode::FlushSlaveTimeout,
         SendStatus::SlaveNotAvailable => ResponseCode::SlaveNotAvailable,
     };
-    with_fields(&result.config, Command::response(code).with_header(&result.header))
+    let response = Command::response(code).with_header(&result.header);
+    with_fields(&result.config, with_delay(response, result.pace.delay()))
 }
 
 /// Adds the fields that clients read from every response to a send.

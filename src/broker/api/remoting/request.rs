@@ -16,6 +16,7 @@ use crate::broker::error::Error;
 use crate::broker::manage::admin::Admin;
 use crate::broker::outcome::Outcome;
 use crate::broker::state::Broker;
+use crate::broker::throttle::read::Reader;
 use crate::remoting::header::idempotence::{REPLAY_MS, SEND_ID};
 use crate::remoting::{Command, Connection, ResponseCode};
 
@@ -45,6 +46,15 @@ impl<'a> Request<'a> {
 
     pub(super) fn requester(self) -> Requester {
         access::requester(self.context(), self.connection, self.command)
+    }
+
+    /// Returns the user whose quota a send is charged to.
+    pub(super) fn payer(self) -> Option<Arc<str>> {
+        self.context().throttle.payer(|| access::user(self.command))
+    }
+
+    pub(super) fn reader(self) -> Option<Reader> {
+        self.context().throttle.reader(|| access::user(self.command))
     }
 
     /// Decodes the fields by which a gateway identifies a send.

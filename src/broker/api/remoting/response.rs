@@ -1,9 +1,15 @@
 //! Maps errors to response codes and remarks.
 
+use std::time::Duration;
+
 use crate::broker::error::Error;
+use crate::broker::throttle::send::DELAY_MAX;
 use crate::model::{Group, Topic};
 use crate::remoting::{Command, ResponseCode};
 use crate::{config, replication, store};
+
+/// In the response to a throttled send: for how many milliseconds the replica that the client reached must hold it back.
+const DELAY_MS: &str = "quorateDelayMs";
 
 impl Error {
     /// Returns the code for the wire. Source: RocketMQ's processors, as named beside each handler.
@@ -58,6 +64,7 @@ impl Error {
             Self::ConsumerNotOnline(_) => ResponseCode::ConsumerNotOnline,
             Self::ClientTimeout(_) => ResponseCode::ConsumeMsgTimeout,
             Self::Busy(_) => ResponseCode::SystemBusy,
+            Self::Throttled { .. } => ResponseCode::FlowControl,
             Self::Unavailable(_) => ResponseCode::ServiceNotAvailable,
         }
     }
@@ -70,13 +77,31 @@ impl From<Error> for Command {
             Error::PullForbidden { forbidden_type, .. } => {
                 response.with_field("forbiddenType", forbidden_type.to_string())
             }
+            Error::Throttled { delay, .. } => with_delay(response, delay),
             _ => response,
         }
     }
 }
 
+pub(super) fn with_delay(response: Command, delay: Duration) -> Command {
+    if delay.is_zero() {
+        return response;
+    }
+    response.with_field(DELAY_MS, delay.as_nanos().div_ceil(1_000_000).to_string())
+}
+
+/// Removes the delay from a response.
+pub(super) fn take_delay(response: &mut Command) -> Duration {
+    let Some(ms) = response.ext_fields.get(DELAY_MS).and_then(|ms| ms.parse().ok()) else {
+        return Duration::ZERO;
+    };
+    response.ext_fields.remove(DELAY_MS);
+    Duration::from_millis(ms).min(DELAY_MAX)
+}
+
 /// Converts another broker's error response to `request` back into an error.
-pub(super) fn error_of(request: &Command, response: Command) -> Error {
+pub(super) fn error_of(request: &Command, mut response: Command) -> Error {
+    let delay = take_delay(&mut response);
     let field = |names: [&str; 2]| names.into_iter().find_map(|name| request.ext_fields.get(name));
     let code = response.response_code();
     let remark = response.remark.unwrap_or_else(|| format!("the leader returned code {}", response.code));
@@ -87,6 +112,7 @@ pub(super) fn error_of(request: &Command, response: Command) -> Error {
         }
         (Some(ResponseCode::ServiceNotAvailable), ..) => Error::Unavailable(remark),
         (Some(ResponseCode::SystemBusy), ..) => Error::Busy(remark),
+        (Some(ResponseCode::FlowControl), ..) => Error::Throttled { reason: remark, delay },
         (Some(ResponseCode::NoPermission), ..) => Error::NoPermission(remark),
         (Some(ResponseCode::InvalidParameter), ..) => Error::InvalidParameter(remark),
         (Some(ResponseCode::MessageIllegal), ..) => Error::MessageIllegal(remark),
@@ -124,7 +150,7 @@ mod tests {
                 Error::Replication(replication::Error::Busy {
                     queued_bytes: 1,
                     limit_bytes: 1,
-                    waited: std::time::Duration::ZERO,
+                    waited: Duration::ZERO,
                 }),
                 2,
             ),
@@ -148,6 +174,7 @@ mod tests {
             (Error::ConsumerNotOnline(text()), 206),
             (Error::ClientTimeout(text()), 207),
             (Error::Busy(text()), 2),
+            (Error::Throttled { reason: text(), delay: Duration::ZERO }, 215),
             (Error::Unavailable(text()), 14),
         ] {
             assert_eq!(error.code().number(), number, "{error:?}");

@@ -2,9 +2,11 @@
 
 use std::sync::Arc;
 
-use super::dispatch::dispatch;
+use super::dispatch::{dispatch, is_send_or_reply};
 use super::limits::check_request;
+use super::quotas::paced;
 use crate::broker::clients::heartbeat;
+use crate::broker::cluster::forward::forwarded_in;
 use crate::broker::error::Error;
 use crate::broker::state::Broker;
 use crate::remoting::{Answer, Command, Connection, Service};
@@ -34,8 +36,12 @@ impl Service for BrokerService {
         if let Err(exceeded) = check_request(&request) {
             return Answer::Now(Error::from(exceeded).into());
         }
+        let is_paced = self.broker.context.throttle.has_quotas()
+            && request.request_code().is_some_and(is_send_or_reply)
+            && forwarded_in(&request).is_none();
         let timer = self.broker.stats.requests.start(&request);
-        timer.until(dispatch(&self.broker, connection, request).await)
+        let answer = timer.until(dispatch(&self.broker, connection, request).await);
+        if is_paced { paced(answer, connection) } else { answer }
     }
 
     fn remedy_for_grpc_client(&self) -> String {

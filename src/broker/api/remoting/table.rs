@@ -14,7 +14,7 @@ use super::permission::{
     self as names, CREATE, CREATE_OR_UPDATE, DELETE, GET, PUB, SUB, SUB_OR_GET, SUB_OR_UPDATE, UPDATE,
 };
 use super::request::{Request, Response};
-use super::{clients, consume, deferred, manage, monitor, pop, produce, users};
+use super::{clients, consume, deferred, manage, monitor, pop, produce, quotas, users};
 use crate::broker::cluster::forward::Effect::{self, Change, Repeatable, Store};
 use crate::broker::error::Error;
 use crate::remoting::RequestCode;
@@ -174,6 +174,8 @@ requests! {
     UpdateColdDataFlowCtrConfig => AnyReplica, [OnCluster(UPDATE)], manage::update_cold_data_flow_ctr_config(request);
     RemoveColdDataFlowCtrConfig => AnyReplica, [OnCluster(UPDATE)], manage::remove_cold_data_flow_ctr_config(request);
     GetColdDataFlowCtrInfo => AnyReplica, [OnCluster(GET)], manage::get_cold_data_flow_ctr_info(request);
+    UpdateQuota => Leader(Change), [OnCluster(UPDATE)], quotas::update_quota(request);
+    GetQuotas => AnyReplica, [UnlessListedSlave, OnCluster(GET)], quotas::get_quotas(request);
     AuthCreateUser => Leader(Change), [OnCluster(UPDATE)], users::create_user(request);
     AuthUpdateUser => Leader(Change), [OnCluster(UPDATE)], users::update_user(request);
     AuthDeleteUser => Leader(Change), [OnCluster(UPDATE)], users::delete_user(request);

@@ -4,6 +4,7 @@ mod absent;
 mod master;
 pub(crate) mod offsets;
 mod progress;
+mod quotas;
 mod requests;
 mod sync;
 mod tables;

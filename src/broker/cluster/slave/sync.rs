@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use super::master::{Master, copied_from, no_master};
 use super::offsets::Consumed;
 use super::progress::{self, Progress};
-use super::{tables, users};
+use super::{quotas, tables, users};
 use crate::broker::context::Context;
 use crate::broker::context::ha::Ha;
 use crate::env::lock;
@@ -35,6 +35,7 @@ const FAILURES_TO_ASK: u32 = 5;
 struct Reported {
     lost_topics: Vec<Topic>,
     user_error: Option<String>,
+    quota_error: Option<String>,
 }
 
 pub(crate) async fn run(
@@ -143,6 +144,7 @@ async fn follow(
     }
     let address = &master.address;
     users::copy(context, client, address, &mut reported.user_error).await;
+    quotas::copy(context, client, address, &mut reported.quota_error).await;
     tables::copy(context, slave, client, address, &mut reported.lost_topics).await?;
     let known =
         |group: &Group, topic: &Topic, queue_id| context.metadata.offsets().get(group, topic, queue_id);

@@ -39,6 +39,7 @@ mod notify;
 mod order;
 mod peek;
 mod queue_locks;
+mod quota;
 mod read;
 mod readers;
 mod receipt;

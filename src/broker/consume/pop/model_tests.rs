@@ -226,7 +226,7 @@ fn leader(context: &Arc<Context>) -> Arc<Pop> {
 
 /// Pops; an error is the code of a refusal.
 async fn ask(pop: &Arc<Pop>, wanted: PopMessageRequestHeader) -> Result<Vec<Popped>, i32> {
-    let answer = settled(pop.pop(CALLER, wanted).await.map(Outcome::settled)).await?;
+    let answer = settled(pop.pop(CALLER, wanted, None).await.map(Outcome::settled)).await?;
     if answer.status == PopStatus::PollingTimeout {
         return Ok(Vec::new());
     }

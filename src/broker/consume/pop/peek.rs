@@ -3,12 +3,13 @@
 use std::sync::Arc;
 
 use super::queue_locks::Key;
+use super::quota::{granted, spend};
 use super::response::{PopResult, PopStatus};
 use super::retry_topics;
 use super::state::Pop;
-use crate::broker::caller::Caller;
 use crate::broker::consume::numbers::{signed, unsigned};
 use crate::broker::error::Error;
+use crate::broker::throttle::read::Reader;
 use crate::filter::Filter;
 use crate::model::shares::Holder;
 use crate::model::{QueueId, QueueOffset};
@@ -19,8 +20,8 @@ impl Pop {
     /// Returns the messages that could be popped, without delivering them.
     pub(crate) async fn peek(
         self: &Arc<Self>,
-        _caller: &Caller,
         header: PeekMessageRequestHeader,
+        reader: Option<Reader>,
     ) -> Result<impl Future<Output = Result<PopResult, Error>> + use<>, Error> {
         let pop = Arc::clone(self);
         let (topic, group) =
@@ -28,6 +29,11 @@ impl Pop {
         let count_max = usize::try_from(header.max_msg_nums).unwrap_or(0);
         let own = u32::try_from(header.queue_id).ok().map(QueueId);
         Ok(async move {
+            let grant = match reader.and_then(|reader| pop.meter(&reader, &group.group_name, &topic, own)) {
+                Some(meter) => Some(meter.reserve_or_reject(count_max).await?),
+                None => None,
+            };
+            let count_max = granted(grant.as_ref(), count_max);
             let random = pop.context.random.below(100);
             let retry = retry_topics::of_topic(&pop.context, &topic.topic_name, &group.group_name);
             let of_retry = retry.iter().flat_map(|retry| {
@@ -58,6 +64,7 @@ impl Pop {
                     bodies.extend(read.records);
                 }
             }
+            spend(grant, &bodies);
             let status = if bodies.is_empty() { PopStatus::NoNewMessage } else { PopStatus::Found };
             Ok(PopResult::new(
                 status,

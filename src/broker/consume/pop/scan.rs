@@ -35,8 +35,8 @@ pub(super) struct Popped {
 }
 
 impl Pop {
-    /// Scans the queues and delivers what they have.
-    pub(super) async fn scan(&self, request: &PopRequest) -> Result<(Scan, Popped), Error> {
+    /// Scans the queues and delivers up to `count_max` messages.
+    pub(super) async fn scan(&self, request: &PopRequest, count_max: usize) -> Result<(Scan, Popped), Error> {
         let permit = self.context.replication.permit()?;
         let revive = if request.order {
             None
@@ -54,7 +54,7 @@ impl Pop {
         let mut failed = None;
         let mut is_full = false;
         for (topic, queue_id) in self.queues(request) {
-            let room = room(request, &taken, &topic);
+            let room = room(request, count_max, &taken, &topic);
             let room = Room { count: if is_full { 0 } else { room.count }, ..room };
             let left_for = request.queue_id.filter(|_| topic == request.topic.topic_name);
             let rest = match self.take(request, &scan, topic, queue_id, room).await {
@@ -189,7 +189,7 @@ impl Pop {
 }
 
 /// Returns how much a queue of `topic` may add to the response. The first queue may exceed the bytes with one message.
-fn room(request: &PopRequest, taken: &[Taken], topic: &Topic) -> Room {
+fn room(request: &PopRequest, count_max: usize, taken: &[Taken], topic: &Topic) -> Room {
     let is_retry = |topic: &Topic| *topic != request.topic.topic_name;
     // A response draws from only one retry topic, because older clients cannot tell the two apart in its offset fields.
     let is_excluded =
@@ -197,7 +197,7 @@ fn room(request: &PopRequest, taken: &[Taken], topic: &Topic) -> Room {
     let count: usize = taken.iter().map(|taken| taken.read.records.len()).sum();
     let bytes: u64 = taken.iter().map(|taken| taken.read.bytes).sum();
     Room {
-        count: if is_excluded { 0 } else { request.count_max - count },
+        count: if is_excluded { 0 } else { count_max - count },
         bytes: if taken.is_empty() { u64::MAX } else { RESPONSE_BYTES_MAX.saturating_sub(bytes) },
     }
 }

@@ -14,6 +14,7 @@ use crate::broker::consume::numbers::unsigned;
 use crate::broker::context::tombstones;
 use crate::broker::error::Error;
 use crate::broker::outcome::Outcome;
+use crate::broker::throttle::read::Reader;
 use crate::remoting::header::{PopMessageRequestHeader, PopMessageResponseHeader};
 
 /// A request that arrives this long after its poll time has been abandoned by its client.
@@ -25,6 +26,7 @@ impl Pop {
         self: &Arc<Self>,
         caller: &Caller,
         header: PopMessageRequestHeader,
+        reader: Option<Reader>,
     ) -> Result<Outcome<PopResult>, Error> {
         let now_ms = self.context.clock.now_ms();
         let late_ms = if header.born_time == 0 { 0 } else { now_ms.saturating_sub(header.born_time) };
@@ -38,23 +40,31 @@ impl Pop {
             return Ok(PopResult::timeout(remark).into());
         }
         let until_ms = poll_deadline(&self.context, caller, header.born_time, header.poll_time, now_ms);
+        let quota =
+            reader.map(|reader| (reader, Duration::from_millis(unsigned(until_ms.saturating_sub(now_ms)))));
         let (pop, request) = (Arc::clone(self), self.check_pop(caller, header, until_ms).await?);
-        Ok(Outcome::pending(async move { pop.serve(&request).await }))
+        Ok(Outcome::pending(async move { pop.serve(&request, quota).await }))
     }
 
-    async fn serve(&self, request: &PopRequest) -> Result<PopResult, Error> {
+    async fn serve(
+        &self,
+        request: &PopRequest,
+        quota: Option<(Reader, Duration)>,
+    ) -> Result<PopResult, Error> {
         let _popping = self.readers.pop(&request.group, &request.topic.topic_name, &self.context.clock);
         let mut hold = None;
         let mut waited = false;
         let seen = tombstones::count(&self.context);
         loop {
-            let (scan, popped) = match self.scan(request).await {
+            let (scan, popped) = match self.scan_within_quota(request, quota.as_ref()).await {
                 // It is too late to forward the request. Nothing was delivered, and the client's retry finds the new
                 // leader.
                 Err(error) if waited && error.is_not_leader() => {
                     return Ok(PopResult::timeout("the leader changed while the POP request was pending"));
                 }
-                scanned => scanned?,
+                Err(error) => return Err(error),
+                Ok(None) => return Ok(PopResult::timeout("a quota allows no more messages at the moment")),
+                Ok(Some(scanned)) => scanned,
             };
             if !popped.bodies.is_empty() {
                 for queue_id in &popped.left_for {

@@ -5,9 +5,12 @@ use std::time::Duration;
 
 use super::state::Pulls;
 use super::validation::Pull;
+use crate::broker::consume::cold::cold_distance;
+use crate::broker::consume::offsets::queue::bounds;
 use crate::broker::context::Context;
 use crate::broker::context::ha::Ha;
 use crate::broker::error::Error;
+use crate::broker::throttle::read::Meter;
 use crate::store::{self, Read, ReadLimits, ReadStatus, Store};
 
 /// The result of a read, and the state of this replica at that time.
@@ -33,15 +36,52 @@ impl Pulls {
 }
 
 impl Pull {
-    /// Reads unless that would block on the disk.
+    /// Reads unless that would block on the disk or a quota applies.
     pub(super) fn read_at_once(&self, pulls: &Pulls) -> Result<Option<Observed>, Error> {
+        if self.quota.is_some() {
+            return Ok(None);
+        }
         self.observe(pulls, |store, limits| {
             store.read_at_once(&self.topic, self.queue_id, self.offset, limits, &self.filter)
         })
     }
 
-    /// Reads, on a blocking thread if necessary.
+    /// Reads as much as the quotas allow. Finds nothing if they allow nothing in time.
     pub(super) async fn read(self, pulls: &Arc<Pulls>) -> Result<(Self, Observed), Error> {
+        match &self.quota {
+            // Boxed because the future is large and most pulls have no quota.
+            Some((meter, hold)) => {
+                let observed = Box::pin(self.read_metered(pulls, meter, *hold)).await?;
+                Ok((self, observed))
+            }
+            None => self.read_unmetered(pulls).await,
+        }
+    }
+
+    async fn read_metered(
+        &self,
+        pulls: &Arc<Pulls>,
+        meter: &Meter,
+        hold: Option<Duration>,
+    ) -> Result<Observed, Error> {
+        let (min, max) = bounds(&pulls.context, &self.topic, self.queue_id);
+        let wanted = limits(&pulls.context, self.count_max).count_max;
+        let grant = match hold {
+            _ if !(min..max).contains(&self.offset) => Some(meter.on_credit()),
+            Some(hold) => meter.reserve(wanted, hold).await,
+            None => Some(meter.reserve_or_reject(wanted).await?),
+        };
+        let Some(grant) = grant else {
+            let read = Read::nothing(ReadStatus::OffsetOverflowOne, self.offset, min, max);
+            return Ok(Observed { read, led: pulls.context.leads(), confirmed: false, replicates: None });
+        };
+        let (_, observed) = self.granted(grant.count).read_unmetered(pulls).await?;
+        grant.spend(observed.read.count, observed.read.bytes);
+        Ok(observed)
+    }
+
+    /// Reads, on a blocking thread if necessary.
+    async fn read_unmetered(self, pulls: &Arc<Pulls>) -> Result<(Self, Observed), Error> {
         if let Some(observed) = self.read_at_once(pulls)? {
             return Ok((self, observed));
         }
@@ -77,13 +117,12 @@ impl Pull {
 /// Returns the limits of a read for `count_wanted` messages.
 pub(crate) fn limits(context: &Context, count_wanted: usize) -> ReadLimits {
     let config = context.config();
-    let ratio = u64::from(config.access_message_in_memory_max_ratio);
     ReadLimits {
         count_max: count_wanted.min(config.max_transfer_count_on_message_in_memory as usize),
         bytes_max: u64::from(config.max_transfer_bytes_on_message_in_memory),
         cold_count_max: config.max_transfer_count_on_message_in_disk as usize,
         cold_bytes_max: u64::from(config.max_transfer_bytes_on_message_in_disk),
-        cold_distance: context.memory_bytes / 100 * ratio,
+        cold_distance: cold_distance(context, config.access_message_in_memory_max_ratio),
         joined: false,
     }
 }

@@ -9,6 +9,7 @@ use crate::broker::caller::Caller;
 use crate::broker::consume::offsets::cursors::Puller;
 use crate::broker::error::Error;
 use crate::broker::outcome::Outcome;
+use crate::broker::throttle::read::Reader;
 use crate::model::QueueOffset;
 use crate::remoting::header::PullMessageRequestHeader;
 
@@ -20,10 +21,11 @@ impl Pulls {
         caller: &Caller,
         header: PullMessageRequestHeader,
         misses_close: bool,
+        reader: Option<Reader>,
     ) -> Result<Outcome<T>, Error> {
         let offset = header.queue_offset;
         let puller = Puller::of(caller);
-        let request = PullRequest { header, caller: *caller, puller, compiled: None, misses_close };
+        let request = PullRequest { header, caller: *caller, puller, compiled: None, misses_close, reader };
         self.leaving.pulled();
         let Some(mut pull) = self.validate(&request).await? else { return Ok(redirect(offset)) };
         if let Some(outcome) = self.if_stale(&request, &pull, false) {

@@ -1,15 +1,18 @@
 //! Validation of pull requests.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::state::Pulls;
 use crate::broker::caller::Caller;
 use crate::broker::clients::registry::{ConsumerGroup, check_expression_type};
+use crate::broker::consume::cold::is_cold;
 use crate::broker::consume::numbers::unsigned;
 use crate::broker::consume::offsets::cursors::Puller;
 use crate::broker::context::polls::request_bytes;
 use crate::broker::context::{Context, is_system_group, lite_topics};
 use crate::broker::error::Error;
+use crate::broker::throttle::read::{Meter, Reader};
 use crate::config::BrokerConfig;
 use crate::filter::{self, Filter};
 use crate::model::shares::{Holder, Share};
@@ -34,6 +37,7 @@ pub(super) struct PullRequest {
     pub(super) compiled: Option<Filter>,
     /// The client does not notice that its connection closes.
     pub(super) misses_close: bool,
+    pub(super) reader: Option<Reader>,
 }
 
 /// A validated pull.
@@ -46,6 +50,8 @@ pub(super) struct Pull {
     pub(super) count_max: usize,
     pub(super) filter: Filter,
     pub(super) topic_sys_flag: i32,
+    /// The quotas that apply, and for how long the request may be held.
+    pub(super) quota: Option<(Meter, Option<Duration>)>,
     pub(super) holder: Holder,
     /// The memory that it takes if it waits.
     bytes: usize,
@@ -61,9 +67,14 @@ impl Pull {
         Ok(())
     }
 
-    /// Returns the pull of the first wanted message from `offset`.
+    /// Returns the pull for the messages that its quotas have granted.
+    pub(super) fn granted(&self, count_max: usize) -> Self {
+        Self { count_max, quota: None, ..self.clone() }
+    }
+
+    /// Returns the pull of the first wanted message from `offset`. It delivers nothing, so no quota applies.
     pub(super) fn first_from(&self, offset: QueueOffset) -> Self {
-        Self { offset, count_max: 1, ..self.clone() }
+        Self { offset, count_max: 1, quota: None, ..self.clone() }
     }
 }
 
@@ -84,8 +95,20 @@ impl Pulls {
                 | Error::SubscriptionNotExist(_)
                 | Error::SubscriptionNotLatest,
             ) if !self.context.leads() => Ok(None),
-            checked => checked.map(Some),
+            checked => checked.map(|pull| Some(Pull { quota: self.quota(request, &pull), ..pull })),
         }
+    }
+
+    fn quota(
+        &self,
+        PullRequest { header, reader, .. }: &PullRequest,
+        pull: &Pull,
+    ) -> Option<(Meter, Option<Duration>)> {
+        let is_cold = || is_cold(&self.context, &pull.topic, pull.queue_id, pull.offset);
+        let meter =
+            self.context.throttle.meter(reader.as_ref()?, (&pull.group.group_name, &pull.topic), is_cold)?;
+        let hold = Duration::from_millis(unsigned(header.suspend_timeout_millis));
+        Some((meter, (header.sys_flag & FLAG_SUSPEND != 0).then_some(hold)))
     }
 
     async fn check(&self, request: &PullRequest) -> Result<Pull, Error> {
@@ -153,6 +176,7 @@ impl Pulls {
             holder: caller.holder,
             bytes,
             memory: None,
+            quota: None,
         })
     }
 

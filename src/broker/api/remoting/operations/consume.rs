@@ -146,7 +146,7 @@ impl Operation for PopMessageRequestHeader {
     }
 
     async fn execute(&self, origin: &Origin<'_>) -> Result<Outcome<PopResult>, Error> {
-        origin.broker.pop.pop(&origin.caller, self.clone()).await
+        origin.broker.pop.pop(&origin.caller, self.clone(), origin.reader()).await
     }
 
     fn encode(&self, request: Command) -> Command {
@@ -253,7 +253,7 @@ impl Operation for PullMessageRequestHeader {
     }
 
     async fn execute(&self, origin: &Origin<'_>) -> Result<Outcome<PullResult>, Error> {
-        origin.broker.pulls.pull(&origin.caller, self.clone(), false).await
+        origin.broker.pulls.pull(&origin.caller, self.clone(), false, origin.reader()).await
     }
 
     fn encode(&self, request: Command) -> Command {

@@ -1,8 +1,11 @@
 //! Sends, recalls and the ends of transactions.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 
 use crate::broker::api::remoting::leader::{Operation, Origin};
+use crate::broker::api::remoting::response::take_delay;
 use crate::broker::deferred::{timer, transaction};
 use crate::broker::error::Error;
 use crate::broker::outcome::Outcome;
@@ -20,7 +23,7 @@ pub(crate) struct SendMessage(SendRequest);
 
 impl SendMessage {
     pub(crate) fn new(header: SendMessageHeader, body: Bytes) -> Self {
-        Self(SendRequest { header, body, client_version: version::CURRENT, attempt: None })
+        Self(SendRequest { header, body, client_version: version::CURRENT, attempt: None, payer: None })
     }
 
     pub(crate) fn header_mut(&mut self) -> &mut SendMessageHeader {
@@ -29,7 +32,8 @@ impl SendMessage {
 }
 
 impl Operation for SendMessage {
-    type Output = (SendStatus, SendMessageResponseHeader);
+    /// Includes the delay that a quota imposes on the response.
+    type Output = (SendStatus, SendMessageResponseHeader, Duration);
 
     fn code(&self) -> RequestCode {
         if self.0.header.batch == Some(true) {
@@ -41,8 +45,9 @@ impl Operation for SendMessage {
 
     async fn execute(&self, origin: &Origin<'_>) -> Result<Outcome<Self::Output>, Error> {
         let Origin { broker, caller, .. } = origin;
+        let (attempt, payer) = (origin.attempt()?, origin.payer());
         let identified =
-            origin.attempt()?.map(|attempt| SendRequest { attempt: Some(attempt), ..self.0.clone() });
+            (attempt.is_some() || payer.is_some()).then(|| SendRequest { attempt, payer, ..self.0.clone() });
         let request = identified.as_ref().unwrap_or(&self.0);
         let commit = send::send(
             &broker.deferred,
@@ -53,7 +58,9 @@ impl Operation for SendMessage {
             request,
         )
         .await?;
-        Ok(Outcome::pending(async move { commit.await.map(|result| (result.status, result.header)) }))
+        Ok(Outcome::pending(async move {
+            commit.await.map(|result| (result.status, result.header, result.pace.delay()))
+        }))
     }
 
     fn encode(&self, request: Command) -> Command {
@@ -64,8 +71,9 @@ impl Operation for SendMessage {
         send_status(code).is_some()
     }
 
-    fn decode(&self, response: Command) -> Result<Self::Output, Error> {
-        Ok((response.response_code().and_then(send_status).unwrap_or(SendStatus::Ok), response.header()?))
+    fn decode(&self, mut response: Command) -> Result<Self::Output, Error> {
+        let status = response.response_code().and_then(send_status).unwrap_or(SendStatus::Ok);
+        Ok((status, response.header()?, take_delay(&mut response)))
     }
 }
 

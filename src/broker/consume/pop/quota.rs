@@ -1,0 +1,68 @@
+//! Applies quotas and cold-read thresholds to pops and peeks. They wait before they take messages, because a delay afterwards would use
+//! up the invisible time.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::queue_locks::Key;
+use super::scan::Popped;
+use super::state::Pop;
+use super::take::Scan;
+use super::validation::PopRequest;
+use crate::broker::consume::cold::is_cold;
+use crate::broker::error::Error;
+use crate::broker::throttle::read::{Grant, Meter, Reader};
+use crate::model::{Group, QueueId, TopicConfig};
+
+impl Pop {
+    /// Scans for as many messages as the quotas allow. Returns `None` if they allow none in time. `hold` is the poll time.
+    pub(super) async fn scan_within_quota(
+        &self,
+        request: &PopRequest,
+        quota: Option<&(Reader, Duration)>,
+    ) -> Result<Option<(Scan, Popped)>, Error> {
+        let metered = quota.and_then(|(reader, hold)| {
+            Some((self.meter(reader, &request.group, &request.topic, request.queue_id)?, *hold))
+        });
+        let mut grant = None;
+        if let Some((meter, hold)) = metered {
+            // Boxed because the future is large and most pops have no quota.
+            grant = Box::pin(meter.reserve(request.count_max, hold)).await;
+            if grant.is_none() {
+                // This pop may have been woken for a message that another user's pop can take.
+                self.holds.wake_one(&request.topic.topic_name, &request.group, request.queue_id);
+                return Ok(None);
+            }
+        }
+        let (scan, popped) = self.scan(request, granted(grant.as_ref(), request.count_max)).await?;
+        spend(grant, &popped.bodies);
+        Ok(Some((scan, popped)))
+    }
+
+    /// A read counts as cold if the group's next message in any of its queues is.
+    pub(super) fn meter(
+        &self,
+        reader: &Reader,
+        group: &Group,
+        topic: &TopicConfig,
+        only: Option<QueueId>,
+    ) -> Option<Meter> {
+        let is_cold = |queue_id: QueueId| {
+            let key = Key { topic: topic.topic_name.clone(), group: group.clone(), queue_id };
+            is_cold(&self.context, &key.topic, queue_id, self.offset(&key).unwrap_or_default())
+        };
+        let mut queues = only.map_or(0..topic.read_queue_nums, |id| id.0..id.0 + 1).map(QueueId);
+        self.context.throttle.meter(reader, (group, &topic.topic_name), || queues.any(is_cold))
+    }
+}
+
+pub(super) fn granted(grant: Option<&Grant>, wanted: usize) -> usize {
+    grant.map_or(wanted, |grant| grant.count.min(wanted))
+}
+
+pub(super) fn spend(grant: Option<Grant>, records: &[Bytes]) {
+    if let Some(grant) = grant {
+        grant.spend(records.len(), records.iter().map(|record| record.len() as u64).sum());
+    }
+}

@@ -1,0 +1,10 @@
+//! Enforces quotas and cold-read thresholds with token buckets. Buckets are in memory, and each replica has its own.
+//!
+//! A send is appended at once and its response is delayed (`send.rs`). A read waits before it takes messages (`read.rs`).
+
+mod bucket;
+pub(crate) mod cold;
+mod metrics;
+pub(crate) mod read;
+pub(crate) mod send;
+pub(crate) mod state;
