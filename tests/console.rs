@@ -374,6 +374,19 @@ async fn as_admin(cluster: &TestCluster, mut request: Command) {
     cluster.peer().ok(request).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn quotas_are_listed_with_the_most_throttled_first() {
+    let cluster = TestCluster::start().await.registered().await;
+    let console = Console::start(&cluster, &[]);
+    cluster.peer().ok(crate::quotas::update_quota("topic", "*", json!({ "sendByteRate": 1 }))).await;
+    cluster.peer().ok(Outgoing::default().v2()).await;
+    let quotas = console.client().get("/api/quotas?sort=throttled").await;
+    assert_eq!(quotas.column("name"), json!(["T", "*"]));
+    assert_eq!(quotas.column("rates"), json!([{}, { "sendByteRate": 1 }]));
+    assert_eq!(quotas.column("throttled")[0][0]["delayed"], 1);
+    cluster.stop().await;
+}
+
 /// Starts a cluster with the users `admin` and `alice`, who may only send to topic `Mine`.
 async fn secured_cluster() -> TestCluster {
     let cluster = TestCluster::start_with(secured, Disk::real()).await.registered().await;
@@ -386,7 +399,7 @@ async fn secured_cluster() -> TestCluster {
     cluster
 }
 
-const QUERIES: [&str; 9] = [
+const QUERIES: [&str; 10] = [
     "/api/cluster",
     "/api/topics",
     "/api/topic?name=Other",
@@ -395,6 +408,7 @@ const QUERIES: [&str; 9] = [
     "/api/messages?topic=Other",
     "/api/messages?topic=Other&key=k",
     "/api/dead-letters",
+    "/api/quotas",
     "/api/users",
 ];
 

@@ -33,6 +33,7 @@ mod network;
 mod pending;
 mod pop;
 mod pull;
+mod quotas;
 mod raft;
 mod raft_admin;
 mod raft_roles;

@@ -154,6 +154,16 @@ groups:
           summary: "{{ $labels.node_id }} is more than a minute late in redelivering POP messages"
           description: "Check the broker's log and disk space."
 
+      # A delay is the purpose of a quota, so only failed requests raise this alert.
+      - alert: QuorateQuotaExceeded
+        expr: |
+          sum by (cluster, kind, name, activity) (rate(rocketmq_quota_throttled_requests_total{outcome!="delayed"}[2m])) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A quota rejects {{ $labels.activity }} requests of the {{ $labels.kind }} {{ $labels.name }}"
+          description: "Check mqadmin listQuota. Reduce the client's concurrency, or raise the quota."
+
       - alert: QuorateGatewayNoLeader
         expr: rocketmq_gateway_leader_available == 0
         for: 1m

@@ -222,6 +222,7 @@ class EmptyAndFailing(ConsoleTest):
             ("messages", "Choose a topic"),
             ("dead-letters", "No groups with dead letters"),
             ("dead-letters?name=absent", "No dead letters"),
+            ("quotas", "No quotas"),
             ("users", "No users"),
             ("topic?name=absent", "Not found"),
             ("constructor", "Page not found"),

@@ -16,7 +16,7 @@ use crate::harness::{
     message_queue, request, source_path, start_broker, start_namesrv, texts, wait,
 };
 use crate::transactions::{COMMIT, Half, producer, question};
-use crate::users;
+use crate::{quotas, users};
 
 /// The stores date from 2020, so everything pending in them is due, and must not count as expired.
 const SETTINGS: [&str; 3] =
@@ -111,7 +111,13 @@ async fn open_group(fixture: &str, feature_level: u32) {
         (code == 0, remark.contains("mqadmin finalizeUpgrade")),
         (feature_level > 1, feature_level == 1)
     );
-    assert_pending_messages_are_delivered(&leader.unwrap()).await;
+    assert_pending_messages_are_delivered(leader.as_ref().unwrap()).await;
+    let quota = quotas::update_quota("topic", "Orders", serde_json::json!({ "sendRate": 500 }));
+    let response = Peer::new(leader.unwrap()).call(quota).await;
+    assert_eq!(
+        (response.code == 0, response.remark.unwrap_or_default().contains("quotas need feature level 3")),
+        (feature_level >= 3, feature_level < 3)
+    );
 }
 
 #[test]
@@ -182,6 +188,9 @@ struct Manifest {
     groups: BTreeMap<String, i32>,
     /// Group, topic, queue and offset.
     consumer_offsets: Vec<(String, String, i32, i64)>,
+    /// As `GET_QUOTAS` lists them.
+    #[serde(default)]
+    quotas: Vec<serde_json::Value>,
     messages: Vec<Message>,
 }
 
@@ -232,6 +241,10 @@ impl Manifest {
     }
 
     async fn assert_served_by(&self, peer: &Peer) {
+        assert_eq!(
+            quotas::body(&peer.ok(quotas::get_quotas()).await)["quotas"],
+            serde_json::json!(self.quotas)
+        );
         for (topic, queues) in &self.topics {
             let response = peer.ok(request(RequestCode::GetTopicConfig, &[("topic", topic)])).await;
             assert_eq!(response.json::<TopicConfig>().unwrap().read_queue_nums, queues.cast_unsigned());

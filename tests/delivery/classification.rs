@@ -63,6 +63,10 @@ const OTHER_SETTINGS: &[(&str, &str)] = &[
         "defaultMessageRequestMode defaultPopShareQueueNum grpcRouteListsReplicas notifyConsumerIdsChangedEnable \
          serverLoadBalancerEnable useServerSideResetOffset",
     ),
+    (
+        "they only slow reads down: tests/quotas",
+        "cgColdReadThreshold coldDataFlowControlEnable globalColdReadThreshold",
+    ),
     ("master-slave mode: tests/slaves.rs", "haMasterAddress inSyncReplicas slaveTimeout"),
     (
         "they do not decide what is delivered",
@@ -95,7 +99,7 @@ const OTHER_REQUESTS: &[(&str, &str)] = &[
          GET_ALL_DELAY_OFFSET GET_ALL_MESSAGE_REQUEST_MODE GET_ALL_PRODUCER_INFO GET_ALL_SUBSCRIPTIONGROUP_CONFIG \
          GET_ALL_TOPIC_CONFIG GET_BROKER_CONFIG GET_BROKER_CONSUME_STATS GET_BROKER_HA_STATUS GET_BROKER_RUNTIME_INFO \
          GET_COLD_DATA_FLOW_CTR_INFO GET_CONSUMER_CONNECTION_LIST GET_CONSUMER_LIST_BY_GROUP GET_CONSUMER_RUNNING_INFO \
-         GET_EARLIEST_MSG_STORETIME GET_PRODUCER_CONNECTION_LIST GET_SUBSCRIPTIONGROUP_CONFIG \
+         GET_EARLIEST_MSG_STORETIME GET_PRODUCER_CONNECTION_LIST GET_QUOTAS GET_SUBSCRIPTIONGROUP_CONFIG \
          GET_SYSTEM_TOPIC_LIST_FROM_BROKER GET_TIMER_CHECK_POINT GET_TIMER_METRICS GET_TOPIC_STATS_INFO \
          GET_TOPIC_SUMMARIES INVOKE_BROKER_TO_GET_CONSUMER_STATUS NOTIFICATION PEEK_MESSAGE POLLING_INFO \
          QUERY_ASSIGNMENT QUERY_CONSUME_QUEUE QUERY_CONSUME_TIME_SPAN QUERY_CORRECTION_OFFSET \
@@ -122,9 +126,10 @@ const OTHER_REQUESTS: &[(&str, &str)] = &[
         "CLONE_GROUP_OFFSET RESUME_CHECK_HALF_MESSAGE",
     ),
     (
-        "they have no effect on messages",
-        "REMOVE_COLD_DATA_FLOW_CTR_CONFIG UPDATE_COLD_DATA_FLOW_CTR_CONFIG SyncLiteSubscription",
+        "they delay requests, or reject them before they have an effect: tests/quotas",
+        "REMOVE_COLD_DATA_FLOW_CTR_CONFIG UPDATE_COLD_DATA_FLOW_CTR_CONFIG UPDATE_QUOTA",
     ),
+    ("it has no effect on messages", "SyncLiteSubscription"),
 ];
 
 /// Keeps [`MODELLED_REQUESTS`] complete.

@@ -80,6 +80,10 @@ impl Monitored {
     async fn work(&self) {
         let peer = &self.consumer;
         peer.call(Outgoing::default().v2()).await;
+        peer.call(crate::quotas::update_quota("topic", "Throttled", json!({ "sendByteRate": 1 }))).await;
+        // A one-way send is dropped without a delay.
+        let mut socket = crate::harness::Socket::open(&peer.address).await;
+        socket.send_oneway(1, Outgoing { topic: "Throttled", ..Outgoing::default() }.v2()).await;
         peer.call(Consumer::default().heartbeat()).await;
         let pulled = peer.pull(&Pull { count: 1, ..Pull::default() }).await;
         if pulled.code == 0 {

@@ -19,7 +19,7 @@ use super::call::Call;
 use super::error::{Error, Result};
 use super::guard::{self, Guard};
 use super::identity::{Identities, Identity, SESSION_LIFETIME};
-use super::{assets, cluster, dead_letters, groups, messages, topics, users};
+use super::{assets, cluster, dead_letters, groups, messages, quotas, topics, users};
 
 const BODY_BYTES_MAX: usize = 1 << 20;
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -64,6 +64,7 @@ pub(super) fn router(
         .route("/api/dead-letters", query(dead_letters::list))
         .route("/api/dead-letters/messages", query(dead_letters::of_group))
         .route("/api/dead-letters/redeliver", action(dead_letters::redeliver))
+        .route("/api/quotas", query(quotas::list))
         .route("/api/users", query(users::list))
         .method_not_allowed_fallback(async || {
             Error::new(StatusCode::METHOD_NOT_ALLOWED, "method not allowed")

@@ -28,6 +28,7 @@ const FILES: &[(&str, &str)] = files![
     "pages/dead-letters.js",
     "pages/groups.js",
     "pages/messages.js",
+    "pages/quotas.js",
     "pages/sign-in.js",
     "pages/topics.js",
     "pages/users.js",

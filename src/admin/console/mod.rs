@@ -15,6 +15,7 @@ mod guard;
 mod identity;
 mod listing;
 mod messages;
+mod quotas;
 mod topics;
 mod users;
 

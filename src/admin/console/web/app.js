@@ -7,6 +7,7 @@ import { clusterPage } from "./pages/cluster.js";
 import { deadLettersPage } from "./pages/dead-letters.js";
 import { groupPage, groupsPage } from "./pages/groups.js";
 import { messagesPage } from "./pages/messages.js";
+import { quotasPage } from "./pages/quotas.js";
 import { signInPage } from "./pages/sign-in.js";
 import { topicPage, topicsPage } from "./pages/topics.js";
 import { usersPage } from "./pages/users.js";
@@ -23,6 +24,7 @@ const SECTIONS = [
   { title: "Consumer groups", pages: { groups: groupsPage, group: groupPage } },
   { title: "Messages", pages: { messages: messagesPage } },
   { title: "Dead letters", pages: { "dead-letters": deadLettersPage } },
+  { title: "Quotas", pages: { quotas: quotasPage } },
   { title: "Users", pages: { users: usersPage } },
 ];
 const RECONNECT_MS = 2000;

@@ -10,7 +10,7 @@ const SEARCH_DELAY_MS = 150;
 const REFRESH_MS = 5000;
 
 /**
- * @template {"topics" | "groups" | "dead-letters" | "users"} P
+ * @template {"topics" | "groups" | "dead-letters" | "quotas" | "users"} P
  * @param {import("./types").Visit} visit
  * @param {object} options
  * @param {P} options.path The name of both the page and the API route.

@@ -111,6 +111,22 @@ export interface Messages {
   next?: string | null;
 }
 
+export type QuotaRate = number | "unlimited" | undefined;
+
+export interface QuotaRow {
+  name: string;
+  kind: "user" | "topic" | "group";
+  brokerName: string;
+  rates: Record<"sendRate" | "sendByteRate" | "consumeRate" | "consumeByteRate", QuotaRate>;
+  throttled: {
+    activity: "send" | "consume" | "coldRead";
+    delayed: number;
+    rejected: number;
+    dropped: number;
+    lastAgoMs: number;
+  }[];
+}
+
 export interface User {
   name: string;
   type: string | null;
@@ -132,6 +148,7 @@ export interface Queries {
   messages: Messages;
   "dead-letters": List<{ name: string; messages: number | null; sendRate: number | null }>;
   "dead-letters/messages": Messages;
+  quotas: List<QuotaRow>;
   users: List<User>;
 }
 
