@@ -9,7 +9,7 @@ tests:
       - {series: 'up{job="quorate-broker"}', values: 1x30}
       - {series: 'rocketmq_namesrv_master_available{cluster="c",broker_name="a"}', values: 1x30}
       - {series: 'rocketmq_raft_quorum_available{cluster="c",node_id="a",replica="n0"}', values: 1x30}
-      - {series: 'rocketmq_raft_unfit{cluster="c",node_id="a",replica="n0",cause="stalled"}', values: 0x29 1}
+      - {series: 'rocketmq_raft_unfit{cluster="c",node_id="a",replica="n0",cause="stalled"}', values: 0x28 1 0}
       - {series: 'rocketmq_raft_leader_changes_total{cluster="c",node_id="a"}', values: 1x20 4x10}
       - {series: 'rocketmq_raft_replication_lag_entries{cluster="c",node_id="a"}', values: 50x30}
       - {series: 'rocketmq_slave_copies{cluster="c",node_id="a"}', values: 1x30}
