@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
-use super::resource::{Action, Pattern, Precedence, Resource, named};
+use super::resource::{Action, Pattern, Precedence, Resource, ResourceType, named};
 use crate::config::parse_network;
 use crate::model::limits::{self, Exceeded};
 use crate::remoting::body::{PolicyEntryInfo, PolicyInfo};
@@ -176,6 +176,23 @@ impl Acl {
             PolicyType::Default => &mut self.default,
         };
         policy.0.retain(|entry| entry.pattern != *pattern);
+    }
+
+    /// Rejects entries that look like a protection but can never apply. Stored ones are not checked, so they still load.
+    pub(crate) fn check_effective(&self) -> Result<(), String> {
+        self.entries().try_for_each(|Entry { pattern, decision, .. }| {
+            let (Pattern::Literal(kind, name) | Pattern::Prefix(kind, name)) = pattern else { return Ok(()) };
+            let remedy = match (kind, Resource::of_topic(name), decision) {
+                (ResourceType::Namespace, ..) => {
+                    "brokers do not separate namespaces; use prefixes such as Topic:team* and Group:team*"
+                }
+                (ResourceType::Topic, Resource::Group(_), Decision::Deny) => {
+                    "a retry topic counts as its consumer group; deny Group:NAME instead"
+                }
+                _ => return Ok(()),
+            };
+            Err(format!("the resource {pattern} matches no request, because {remedy}"))
+        })
     }
 
     pub(super) fn check_limits(&self) -> Result<(), Exceeded> {

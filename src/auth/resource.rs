@@ -52,7 +52,7 @@ named! {
 named! {
     ResourceType, "resource type" {
         Cluster = "Cluster",
-        /// Valid in a policy, but no request needs it.
+        /// No request needs it. Only stored policies can have it.
         Namespace = "Namespace",
         Topic = "Topic",
         Group = "Group",

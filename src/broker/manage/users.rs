@@ -57,6 +57,7 @@ pub(crate) fn acl_merge(header: AclRequestHeader, body: &AclInfo) -> Result<Chan
     if acl.is_empty() {
         return Err(Error::NoPermission("The policy entries is empty.".into()));
     }
+    acl.check_effective().map_err(Error::NoPermission)?;
     Ok(Change::MergeAcl { name, acl })
 }
 
