@@ -58,6 +58,14 @@ pub(crate) enum Error {
     /// What is asked for cannot be done to what it names.
     #[error("{0}")]
     IllegalOperation(String),
+    /// Access control rejected the request of this user.
+    #[error("{remark}")]
+    Denied {
+        /// The reason.
+        remark: String,
+        /// The client expects the response code of ACL 1.0.
+        is_v1: bool,
+    },
     /// Not allowed by a permission.
     #[error("{0}")]
     NoPermission(String),

@@ -3,6 +3,7 @@
 //! Bytes <-> values only; nothing here opens a file or knows a queue.
 
 mod batch;
+mod broker_owned;
 pub(crate) mod compression;
 mod id;
 mod properties;

@@ -20,6 +20,8 @@ pub mod key {
     pub const TIMER_DELAY_MS: &str = "TIMER_DELAY_MS";
     /// Time of delivery, milliseconds since 1970.
     pub const TIMER_DELIVER_MS: &str = "TIMER_DELIVER_MS";
+    /// The properties that request a delivery time, in order of precedence.
+    pub(crate) const TIMER_REQUESTS: [&str; 3] = [TIMER_DELAY_SEC, TIMER_DELAY_MS, TIMER_DELIVER_MS];
     /// When the wheel gives a timer message out, milliseconds since 1970.
     pub const TIMER_OUT_MS: &str = "TIMER_OUT_MS";
     /// When a timer message was put into the wheel.
@@ -50,6 +52,10 @@ pub mod key {
     pub(crate) const GRPC_BORN_HOST: &str = "__BORNHOST";
     /// `true` on half messages.
     pub const TRAN_MSG: &str = "TRAN_MSG";
+    /// How often the producer was asked for the outcome of a transaction.
+    pub(crate) const TRANSACTION_CHECK_TIMES: &str = "TRANSACTION_CHECK_TIMES";
+    /// Set by Apache RocketMQ on the copies of a half message that must not be checked yet.
+    pub(crate) const TRAN_PREPARED_QUEUE_OFFSET: &str = "TRAN_PREPARED_QUEUE_OFFSET";
     /// The producer group.
     pub const PGROUP: &str = "PGROUP";
     /// The broker's cluster.
@@ -186,11 +192,15 @@ impl<'a> Properties<'a> {
 
     /// Removes a property, if it is there.
     pub fn remove(&mut self, name: &str) {
-        if self.get(name).is_none() {
-            return;
+        if self.get(name).is_some() {
+            self.retain(|other, _| other != name);
         }
+    }
+
+    /// Keeps the properties for whose name and value `keeps` holds.
+    pub(super) fn retain(&mut self, keeps: impl Fn(&str, &str) -> bool) {
         let mut kept = String::with_capacity(self.0.len());
-        for (n, value) in PropertiesRef(&self.0).iter().filter(|(n, _)| *n != name) {
+        for (n, value) in PropertiesRef(&self.0).iter().filter(|(name, value)| keeps(name, value)) {
             kept.push_str(n);
             kept.push(VALUE);
             kept.push_str(value);

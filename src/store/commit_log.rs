@@ -25,6 +25,7 @@ pub struct CommitLog {
     written: AtomicU64,
     flushed: AtomicU64,
     committed: AtomicU64,
+    truncations: AtomicU64,
     /// Held while syncing, so that two threads do not sync the same bytes. True once a sync failed: the kernel says so once, and the
     /// next one would succeed without the bytes.
     flushing: Mutex<bool>,
@@ -101,6 +102,7 @@ impl CommitLog {
             written: AtomicU64::new(0),
             flushed: AtomicU64::new(0),
             committed: AtomicU64::new(0),
+            truncations: AtomicU64::new(0),
             flushing: Mutex::new(false),
             awaited: AtomicBool::new(false),
             committing: (Mutex::new(()), Condvar::new()),
@@ -145,6 +147,12 @@ impl CommitLog {
         for position in [&self.committed, &self.flushed, &self.written] {
             position.fetch_min(to.0, Ordering::AcqRel);
         }
+        self.truncations.fetch_add(1, Ordering::AcqRel);
+    }
+
+    /// Returns how often committed records were discarded, so that others may start at different positions.
+    pub(super) fn truncations(&self) -> u64 {
+        self.truncations.load(Ordering::Acquire)
     }
 
     /// Forgets all segments; the log goes on at `base`.
@@ -154,6 +162,7 @@ impl CommitLog {
         for position in [&self.written, &self.flushed, &self.committed] {
             position.store(base.0, Ordering::Release);
         }
+        self.truncations.fetch_add(1, Ordering::AcqRel);
         segments
     }
 

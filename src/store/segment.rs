@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::error::lost;
 use super::{Error, Result};
 use crate::env::{Disk, File, Map};
-use crate::message::{BLANK_MAGIC, BLANK_MIN};
+use crate::message::{BLANK_MAGIC, BLANK_MIN, MAGIC_V1, MAGIC_V2};
 use crate::model::PhysicalOffset;
 
 /// Hardly any record is longer.
@@ -110,6 +110,12 @@ impl Segment {
         self.map
             .load(at..at.saturating_add(len).min(self.map.len()))
             .map_err(|error| Error::io("read segment", self.path(), error))
+    }
+
+    /// Returns whether the bytes at `position` have the magic number of a record. Loads nothing else.
+    pub(super) fn claims_record(&self, position: PhysicalOffset) -> bool {
+        let is_magic = |bytes: &[u8]| [MAGIC_V1, MAGIC_V2].iter().any(|magic| magic.to_be_bytes() == bytes);
+        self.load(position, 8).is_ok() && self.tail(position).get(4..8).is_some_and(is_magic)
     }
 
     /// Like [`Segment::tail`], for who looks at the record that begins there; nothing if the disk cannot read that.

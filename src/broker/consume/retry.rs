@@ -11,13 +11,13 @@ use crate::broker::context::limits::ensure_client_topic;
 use crate::broker::context::requester::RecordPermission;
 use crate::broker::context::{Context, tombstones};
 use crate::broker::deferred::delay;
-use crate::broker::deferred::redelivery::{Redelivery, record_at};
+use crate::broker::deferred::redelivery::Redelivery;
 use crate::broker::deferred::state::Deferred;
 use crate::broker::deferred::target::Target;
 use crate::broker::error::Error;
 use crate::broker::stats::{MessageType, Put};
-use crate::message::{OffsetMessageId, Record, key};
-use crate::model::{Group, Perm, PhysicalOffset, QueueId, Topic, TopicConfig};
+use crate::message::{OffsetMessageId, Properties, Record, key};
+use crate::model::{Group, Perm, PhysicalOffset, QueueId, Topic, TopicConfig, system_topic};
 use crate::remoting::body::{ConsumeType, MessageModel};
 use crate::remoting::header::ConsumerSendMsgBackRequestHeader;
 use crate::replication;
@@ -71,7 +71,7 @@ async fn store(
     };
     let missing = || Error::System(format!("look message by offset failed, {}", header.offset));
     let position = PhysicalOffset(u64::try_from(header.offset).map_err(|_| missing())?);
-    let bytes = record_at(context, position).await?.ok_or_else(missing)?;
+    let bytes = context.copy_record(position).await?.ok_or_else(missing)?;
     let record = Record::decode(&bytes).map_err(|error| Error::System(error.to_string()))?;
     permission.check(context, &record)?;
     let claim = match attempt {
@@ -92,6 +92,8 @@ async fn store(
             retry_topics::attempts(&Topic::new(record.topic), &record),
         ),
     };
+    // A consumer can store any name in `RETRY_TOPIC`, and each would be a new metric label.
+    let counted = context.topic(&origin).map_or_else(|_| Topic::retry_of(&header.group), |_| origin.clone());
     let mut failed = Failed { record: &record, origin: &origin, attempts: attempts.saturating_add(1) };
     let is_dead =
         attempts >= header.max_reconsume_times.unwrap_or(group.retry_max_times) || header.delay_level < 0;
@@ -103,7 +105,7 @@ async fn store(
                 // A receive withholds a message that has had all its attempts.
                 failed.attempts = popped.saturating_add(i32::from(popped <= group.retry_max_times));
             }
-            stats.dead(&header.group, &origin);
+            stats.dead(&header.group, &counted);
             context.ensure_topic(TopicConfig::new(dlq.clone(), 1, Perm::READ_WRITE)).await?;
             failed.copy(context, Target { topic: dlq, queue_id: QueueId(0) }, None)?
         }
@@ -128,7 +130,7 @@ async fn store(
             failed.copy(context, Target { topic: retry.topic_name.clone(), queue_id }, Some(level))?
         }
     };
-    stats.sent_back(&header.group, &origin);
+    stats.sent_back(&header.group, &counted);
     let (stored_in, put) = Put::of_broker(&draft, MessageType::Delay);
     idempotence.append(claim.as_ref(), draft).await?.committed().await?;
     stats.put(&stored_in, put);
@@ -185,6 +187,10 @@ impl Failed<'_> {
     /// Returns the copy for `target`, which waits at a delay level if there is one.
     fn copy(&self, context: &Context, target: Target, level: Option<i32>) -> Result<Draft, Error> {
         let mut copy = Redelivery::new(self.record, target);
+        if system_topic::is_system(self.record.topic) {
+            // A client can name a pending message too.
+            copy.properties = Properties::of_client(self.record.properties);
+        }
         let properties = &mut copy.properties;
         properties.set(key::RETRY_TOPIC, self.origin.as_str());
         if properties.get(key::ORIGIN_MESSAGE_ID).is_none() {

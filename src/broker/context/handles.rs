@@ -8,6 +8,7 @@ use tokio::sync::watch;
 use super::announcer::Announcer;
 use super::delivery_clock::DeliveryClock;
 use super::polls::Polls;
+use super::reads::CopyBudget;
 use super::tombstone_table::Deletions;
 use crate::audit::AuditLog;
 use crate::auth::AccessControl;
@@ -54,6 +55,7 @@ pub(crate) struct Context {
     pub(crate) polls: Polls,
     /// The tombstones of deleted topics.
     pub(crate) deletions: Deletions,
+    pub(super) copies: CopyBudget,
     /// The address in stored records: `advertisedAddress`, or `brokerIP1` and the port, resolved locally.
     pub(crate) address: SocketAddr,
     /// The same address unresolved, because a host name can resolve differently elsewhere.
@@ -73,9 +75,6 @@ impl Context {
         announcer: Announcer,
         (clock, disk): (Clock, Disk),
     ) -> Self {
-        if access.is_enabled() {
-            replication.store().distrust_positions();
-        }
         let internal_user = access.internal_credentials().map(|credentials| credentials.access_key);
         Self {
             throttle: Throttle::new(Arc::clone(&metadata), internal_user, &config),
@@ -85,6 +84,7 @@ impl Context {
             user_changes: tokio::sync::Mutex::default(),
             first_offsets: tokio::sync::Mutex::default(),
             master_address: Mutex::default(),
+            copies: CopyBudget::default(),
             metadata,
             role: replication.role(),
             replication,

@@ -10,6 +10,7 @@ mod handles;
 pub(crate) mod limits;
 pub(crate) mod lite_topics;
 pub(crate) mod polls;
+pub(crate) mod reads;
 mod records;
 pub(crate) mod requester;
 pub(crate) mod rights;
@@ -21,5 +22,5 @@ mod topics;
 
 pub(crate) use groups::is_system_group;
 pub(crate) use handles::{Context, peer_address};
-pub(crate) use records::blocking;
+pub(crate) use reads::blocking;
 pub(crate) use topics::unit_flag;

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, Weak};
 use tokio::sync::Semaphore;
 
 use super::handles::Context;
-use super::records::blocking;
+use super::reads::{blocking, blocking_for_all};
 use crate::broker::caller::Caller;
 use crate::broker::error::Error;
 use crate::env::{heap_bytes, lock};
@@ -63,7 +63,7 @@ impl Polls {
         }
         let own = self.threads_of(holder).acquire_owned().await;
         let permits = (own, Arc::clone(&self.threads).acquire_owned().await);
-        blocking(move || {
+        blocking_for_all(move || {
             // The thread continues if the request is cancelled.
             let _permits = permits;
             read()

@@ -93,13 +93,3 @@ impl Context {
         Ok(draft)
     }
 }
-
-/// Runs disk I/O on a blocking thread.
-pub(crate) async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, Error> + Send + 'static,
-) -> Result<T, Error> {
-    match tokio::task::spawn_blocking(work).await {
-        Ok(result) => result,
-        Err(error) => Err(Error::System(format!("a read thread failed: {error}"))),
-    }
-}

@@ -40,12 +40,11 @@ impl Requester {
         group: Option<&str>,
         actions: &[Action],
     ) -> Result<(), Denied> {
-        match Resource::of_topic(topic) {
-            Resource::Group(name) => {
+        match resource_of(context, topic, group) {
+            resource @ Resource::Group(_) => {
                 // A consumer sends to its own retry topic.
                 let actions: &[_] = if actions == [Action::Pub] { &[Action::Sub] } else { actions };
-                let owner = if topic.contains('+') { name } else { retry_owner(context, name, group) };
-                self.authorize(context, Resource::Group(owner), actions)
+                self.authorize(context, resource, actions)
             }
             // No pattern such as `Topic:*` may expose the messages of topics that are denied.
             _ if is_internal(topic) && actions != [Action::Get] => {
@@ -90,11 +89,11 @@ impl RecordPermission {
             return Ok(());
         }
         let subject = Subject { user: requester.principal.name(), ..*subject };
-        // Also under ACL 1.0, whose code a forwarding replica could not tell from other errors.
+        // Also under ACL 1.0, whose code the forwarding replica of an older release could not tell from other errors.
         context
             .audit
             .deny(Stage::Authorization, subject, denied)
-            .map_err(|denied| Error::NoPermission(denied.to_string()))
+            .map_err(|denied| Error::Denied { remark: denied.to_string(), is_v1: false })
     }
 }
 
@@ -127,6 +126,22 @@ fn is_internal(topic: &str) -> bool {
     use system_topic::{PREFIX, RAFT_LOG, SCHEDULE, TRANS_CHECK_MAX, TRANS_HALF, TRANS_OP_HALF};
     matches!(topic, SCHEDULE | TRANS_HALF | TRANS_OP_HALF | TRANS_CHECK_MAX | RAFT_LOG)
         || topic.strip_prefix(PREFIX).is_some_and(|name| !name.starts_with("TRACE_DATA_"))
+}
+
+/// Returns the resource that guards a topic. `group` is the consumer group that the request names.
+fn resource_of<'a>(context: &Context, topic: &'a str, group: Option<&str>) -> Resource<'a> {
+    match Resource::of_topic(topic) {
+        Resource::Group(name) if !topic.contains('+') => Resource::Group(retry_owner(context, name, group)),
+        resource => resource,
+    }
+}
+
+/// Returns the group that a send to a retry topic acts on, which is the one that it was authorized for.
+pub(crate) fn retry_group(context: &Context, topic: &Topic) -> Option<Group> {
+    match resource_of(context, topic.as_str(), None) {
+        Resource::Group(name) => Some(Group::new(name)),
+        _ => None,
+    }
 }
 
 /// Returns the group that owns `%RETRY%name`.

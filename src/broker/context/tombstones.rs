@@ -11,7 +11,7 @@ use std::sync::{Arc, MutexGuard};
 
 use super::ha;
 use super::handles::Context;
-use super::records::blocking;
+use super::reads::blocking;
 use super::tombstone_table::{LIGHT_QUEUE, Loaded, Remains};
 use crate::broker::error::Error;
 use crate::env::lock;

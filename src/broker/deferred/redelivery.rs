@@ -5,26 +5,18 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
-
 use super::destination;
 use super::state::Deferred;
 use super::target::Target;
-use crate::broker::context::{Context, blocking};
+use crate::broker::context::Context;
 use crate::broker::error::Error;
 use crate::broker::stats::{MessageType, Put};
 use crate::message::{EncodeError, Message, Properties, Record};
 use crate::metadata::MetadataCommand;
-use crate::model::{PhysicalOffset, QueueId, Topic};
+use crate::model::{QueueId, Topic};
 use crate::replication::LeaderPermit;
 use crate::store::{Appended, Draft};
 use crate::{replication, store};
-
-/// Reads the record that a client names by its position.
-pub(crate) async fn record_at(context: &Context, position: PhysicalOffset) -> Result<Option<Bytes>, Error> {
-    let store = Arc::clone(context.store());
-    blocking(move || Ok(store.record_at(position)?)).await
-}
 
 /// The next copy of a stored record.
 pub(crate) struct Redelivery<'a> {

@@ -47,7 +47,7 @@ impl Encoder<'_> {
         }
         let mut draft: Option<Draft> = None;
         for one in &messages {
-            let properties = Properties::new(one.properties).terminated();
+            let properties = Properties::of_client(one.properties).terminated();
             check_message(&target.topic, properties.as_str())?;
             let message = self.message(target, one.flag, one.body, properties.as_str());
             match &mut draft {
@@ -79,7 +79,7 @@ impl Encoder<'_> {
     }
 }
 
-fn check_message(topic: &Topic, properties: &str) -> Result<(), Error> {
+pub(super) fn check_message(topic: &Topic, properties: &str) -> Result<(), Error> {
     if topic.as_str().len() > TOPIC_BYTES_MAX && !topic.is_retry() && !topic.is_dlq() {
         return Err(Error::MessageIllegal(format!(
             "message topic length {} is greater than {TOPIC_BYTES_MAX}",

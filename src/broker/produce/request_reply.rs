@@ -1,15 +1,16 @@
 //! Request-reply: delivers a consumer's reply to the producer that sent the request.
 //!
-//! The result reports whether the requester accepted the reply. Storing it (`storeReplyMessageEnable`) has no effect on that.
+//! The result reports whether the requester accepted the reply. Only then is it stored (`storeReplyMessageEnable`),
+//! and a failure to store it does not change the result.
 //!
 //! Source: RocketMQ `ReplyMessageProcessor`.
 
 use std::sync::Arc;
 
-use super::records::Encoder;
+use super::records::{Encoder, check_message};
 use super::request::SendRequest;
 use super::result::{Receipt, SendResult, SendStatus};
-use super::routing;
+use super::{routing, send};
 use crate::broker::caller::Caller;
 use crate::broker::clients::channel::ReplyPush;
 use crate::broker::clients::relay::Relay;
@@ -24,13 +25,23 @@ pub(crate) async fn send_reply(
     context: &Arc<Context>,
     relay: &Arc<Relay>,
     caller: &Caller,
-    SendRequest { header, body, payer, .. }: SendRequest,
+    request: SendRequest,
 ) -> Result<impl Future<Output = Result<SendResult, Error>> + use<>, Error> {
+    send::check_not_empty(&request.body)?;
     routing::check_started(context, &context.config())?;
+    send::check_body(&context.config(), &request)?;
+    let SendRequest { header, body, payer, .. } = request;
+    if !SysFlag(header.sys_flag).is_queued() {
+        return Err(Error::MessageIllegal(format!(
+            "sysFlag {} marks the reply as transactional; send it without a transaction",
+            header.sys_flag
+        )));
+    }
     let (topic, _) = routing::find_or_create_topic(context, &header).await?;
     let queue_id = routing::choose_queue(context, &header, &topic)?;
     let target = Target { topic: topic.topic_name.clone(), queue_id };
-    let mut properties = Properties::new(header.properties.as_deref().unwrap_or_default());
+    let mut properties = Properties::of_client(header.properties.as_deref().unwrap_or_default()).terminated();
+    check_message(&target.topic, properties.as_str())?;
     let requester = properties.get(key::REPLY_TO_CLIENT).map(str::to_owned);
     let encoder = Encoder { context, header: &header, born_host: caller.address };
     let stores = context.config().store_reply_message_enable;
@@ -65,9 +76,9 @@ pub(crate) async fn send_reply(
             Some(id) => relay.push_reply(&id, ReplyPush::new(&push, body)).await,
             None => Err(format!("reply message properties[{}] is null", key::REPLY_TO_CLIENT)),
         };
+        pushed.map_err(Error::System)?;
         let store = async { context.replication.append(permit, draft?).await.ok()?.committed().await.ok() };
         let stored = store.await;
-        pushed.map_err(Error::System)?;
         let receipt = Receipt { queue_id, unique_key: None, recall_handle: None };
         let result = receipt.result(context.config(), SendStatus::Ok, context.address, stored.as_ref());
         Ok(SendResult { pace, ..result })

@@ -5,12 +5,13 @@
 use std::sync::Arc;
 
 use crate::broker::context::limits::ensure_client_topic;
+use crate::broker::context::requester::retry_group;
 use crate::broker::context::{Context, unit_flag};
 use crate::broker::error::Error;
 use crate::broker::stats::MessageType;
 use crate::config::BrokerConfig;
 use crate::message::{Properties, key};
-use crate::model::{Perm, QueueId, TopicConfig, system_topic};
+use crate::model::{Perm, QueueId, Topic, TopicConfig, system_topic};
 use crate::remoting::header::SendMessageHeader;
 
 pub(super) fn check_started(context: &Context, config: &BrokerConfig) -> Result<(), Error> {
@@ -45,7 +46,11 @@ pub(super) async fn find_or_create_topic(
         return Ok((config, None));
     }
     let topic_sys_flag = if header.unit_mode == Some(true) { unit_flag(topic) } else { 0 };
-    let created = if topic.is_retry() {
+    let created = if let Some(group) = retry_group(context, topic) {
+        // Only the broker creates the retry topics of POP. Each would be the stem of further names that the group owns.
+        if *topic != Topic::retry_of(&group) {
+            return Err(Error::TopicNotExist(topic.clone()));
+        }
         let retry = TopicConfig::new(topic.clone(), 1, Perm::READ_WRITE);
         ensure_client_topic(context, TopicConfig { topic_sys_flag, ..retry }).await?
     } else {

@@ -17,6 +17,7 @@ use crate::broker::caller::Caller;
 use crate::broker::clients::idempotence::{Claim, Claimed, Idempotence};
 use crate::broker::consume::locks::Locks;
 use crate::broker::context::announcer::KNOWN_WITHIN;
+use crate::broker::context::requester::retry_group;
 use crate::broker::context::{Context, ha};
 use crate::broker::deferred::state::Deferred;
 use crate::broker::deferred::target::Target;
@@ -41,10 +42,7 @@ pub(crate) async fn send(
     request: &SendRequest,
 ) -> Result<impl Future<Output = Result<SendResult, Error>> + use<>, Error> {
     let (Deferred { context, stats, .. }, SendRequest { header, body, .. }) = (deferred, request);
-    if body.is_empty() {
-        // Apache RocketMQ rejects it too. If the store moved back to it, such a message would block its delay level.
-        return Err(Error::System("the message body is empty; send at least one byte".into()));
-    }
+    check_not_empty(body)?;
     let config = context.config();
     let mut claim = None;
     // Precedes validation, whose result may have changed since the first attempt. Boxed because the future is large.
@@ -64,7 +62,7 @@ pub(crate) async fn send(
     let is_dead =
         target.topic.is_retry() && redirect_to_dlq(context, locks, stats, request, &mut target).await?;
     check_body(&config, request)?;
-    let properties = Properties::new(request.properties().0);
+    let properties = Properties::of_client(request.properties().0);
     let message_type = MessageType::of(&properties);
     let waits = request.waits(context);
     let encoder = Encoder { context, header, born_host: caller.address };
@@ -110,7 +108,7 @@ async fn redirect_to_dlq(
     request: &SendRequest,
     target: &mut Target,
 ) -> Result<bool, Error> {
-    let Some(group) = target.topic.retry_group() else { return Ok(false) };
+    let Some(group) = retry_group(context, &target.topic) else { return Ok(false) };
     let group_config = context.group(&group).await?;
     let retries_max = match request.header.max_reconsume_times {
         Some(times) if request.client_version >= version::V3_4_9 => times,
@@ -126,7 +124,15 @@ async fn redirect_to_dlq(
     Ok(is_dead)
 }
 
-fn check_body(config: &BrokerConfig, request: &SendRequest) -> Result<(), Error> {
+/// Apache RocketMQ rejects an empty body too. If the store moved back to it, such a message would block its delay level.
+pub(super) fn check_not_empty(body: &[u8]) -> Result<(), Error> {
+    if body.is_empty() {
+        return Err(Error::System("the message body is empty; send at least one byte".into()));
+    }
+    Ok(())
+}
+
+pub(super) fn check_body(config: &BrokerConfig, request: &SendRequest) -> Result<(), Error> {
     let (bytes, max) = (request.body.len(), config.max_message_size);
     if bytes > max as usize {
         return Err(Error::MessageIllegal(format!(
@@ -149,7 +155,6 @@ fn set_broker_properties(
     is_dead: bool,
     properties: &mut Properties<'_>,
 ) -> String {
-    properties.remove(key::POP_CK);
     if is_dead {
         // Otherwise the message would be delayed again when an operator resends it.
         properties.remove(key::DELAY);

@@ -6,6 +6,7 @@
 
 mod checksums;
 mod index_check;
+mod positions;
 mod queue_ends;
 mod queue_repair;
 mod records;
@@ -42,8 +43,7 @@ pub(super) struct Integrity {
     truncated: OnceLock<(LogIndex, Term)>,
     /// Recovery truncated data that may have been acknowledged.
     tail_cut: AtomicBool,
-    /// Set by [`Store::distrust_positions`].
-    distrusts_positions: AtomicBool,
+    landmarks: Mutex<positions::Landmarks>,
 }
 
 impl Integrity {
@@ -55,7 +55,7 @@ impl Integrity {
             rebuilt: AtomicU64::new(0),
             truncated: OnceLock::new(),
             tail_cut: AtomicBool::new(false),
-            distrusts_positions: AtomicBool::new(false),
+            landmarks: Mutex::default(),
         }
     }
 }

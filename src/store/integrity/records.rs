@@ -1,7 +1,6 @@
 //! Verified access to records and Raft entries by position.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 
@@ -22,43 +21,7 @@ const SEARCHES_MAX: usize = 8;
 pub(crate) struct VerifiedEnd(Option<PhysicalOffset>);
 
 impl Store {
-    /// Returns a verified copy of the message at `position`. Blocks on the disk.
-    ///
-    /// The position can come from a client. `None` means that no retained, committed message starts there. The record of a Raft
-    /// entry is not a message: its metadata changes can hold passwords.
-    pub(crate) fn record_at(&self, position: PhysicalOffset) -> Result<Option<Bytes>> {
-        let Some(bytes) = self.any_record_at(position)? else { return Ok(None) };
-        let is_message = match Record::decode(&bytes) {
-            Ok(record) if record.topic == system_topic::RAFT_LOG => false,
-            // The checksums of a Raft log already identify where its records start.
-            Ok(record) if !self.entries && self.integrity.distrusts_positions.load(Ordering::Relaxed) => {
-                self.is_queued(&record)?
-            }
-            decoded => decoded.is_ok(),
-        };
-        Ok(is_message.then_some(bytes))
-    }
-
-    /// Makes [`Store::record_at`] return only messages that their ConsumeQueue points to, which excludes those of deleted topics.
-    ///
-    /// A producer can send a body that looks like a record. Its topic could be any, and its length could cover later records.
-    pub(crate) fn distrust_positions(&self) {
-        self.integrity.distrusts_positions.store(true, Ordering::Relaxed);
-    }
-
-    fn is_queued(&self, record: &Record<'_>) -> Result<bool> {
-        let queue = self.queues.get(&Topic::new(record.topic), QueueId(record.queue_id));
-        let offset = record.queue_offset;
-        match queue.filter(|queue| (queue.min_offset()..queue.max_offset()).contains(&offset)) {
-            Some(queue) => {
-                Ok(self.record_start(&queue, QueueId(record.queue_id), offset)?
-                    == Some(record.physical_offset))
-            }
-            None => Ok(false),
-        }
-    }
-
-    /// Returns a verified copy of whatever record is at `position`.
+    /// Returns a verified copy of whatever record is at `position`, which must not come from a client.
     pub(super) fn any_record_at(&self, position: PhysicalOffset) -> Result<Option<Bytes>> {
         // The copy is verified, because the mapped bytes can change while the caller uses them.
         let copy = self.log.bytes_of(position).map(|bytes| Bytes::copy_from_slice(&bytes));
@@ -66,6 +29,17 @@ impl Store {
         match copy {
             Some(bytes) if self.intact(&mut checksums, position, &bytes).is_some() => Ok(Some(bytes)),
             _ if self.entries => self.record_from_entry(position),
+            copy => self.report_corrupt(position, copy),
+        }
+    }
+
+    /// Reports the bytes at `position` that failed verification, unless they are no record at all.
+    pub(super) fn report_corrupt(
+        &self,
+        position: PhysicalOffset,
+        bytes: Option<Bytes>,
+    ) -> Result<Option<Bytes>> {
+        match bytes {
             Some(bytes) if Record::decode(&bytes).is_ok_and(|record| record.physical_offset == position) => {
                 let reason =
                     if let Scanned::End(error) = scan(&bytes, position) { error } else { RecordError::Torn };
@@ -252,7 +226,10 @@ pub(super) fn copy_entry(
 }
 
 /// Brings the entry at `position` into memory. Verifies only its entry record.
-fn load_entry(segment: &Segment, position: PhysicalOffset) -> std::result::Result<&[u8], Unusable> {
+pub(super) fn load_entry(
+    segment: &Segment,
+    position: PhysicalOffset,
+) -> std::result::Result<&[u8], Unusable> {
     segment.load(position, size_of::<u32>())?;
     let len = decode_head(segment.readable_record(position), position)?.len();
     segment.load(position, len)?;

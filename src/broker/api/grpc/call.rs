@@ -11,6 +11,7 @@ use crate::broker::context::Context;
 use crate::broker::context::requester::Requester;
 use crate::broker::error::Error;
 use crate::broker::state::Broker;
+use crate::grpc::pb::Code;
 use crate::grpc::{Metadata, Method, Peer, Status};
 use crate::model::limits;
 use crate::model::shares::Holder;
@@ -77,6 +78,9 @@ impl Call {
 
 impl From<Error> for Status {
     fn from(error: Error) -> Self {
-        Self::of_response(error.code().number(), error.to_string())
+        match error {
+            Error::Denied { remark, .. } => Self::new(Code::Unauthorized, remark),
+            error => Self::of_response(error.code().number(), error.to_string()),
+        }
     }
 }

@@ -14,6 +14,7 @@ use super::adapter::Adapter;
 use super::call::Call;
 use super::permission::{self, Permission};
 use super::{ack, pull, receive, session, telemetry};
+use crate::broker::context::reads;
 use crate::broker::manage::health;
 use crate::grpc::frame::{self, Reader};
 use crate::grpc::listener::Handler;
@@ -101,6 +102,7 @@ async fn respond(
     let stats = &adapter.broker.stats;
     let timer = stats.requests.is_enabled().then(|| (Arc::clone(stats), Instant::now()));
     let mut reader = Reader::new(body, method, &peer);
+    let client = peer.address();
     let call = Call::admit(adapter, peer, method, Metadata(head.headers));
     if let Ok(call) = &call {
         reader.charge_to(call.caller.holder);
@@ -109,8 +111,8 @@ async fn respond(
         return telemetry(call, reader);
     }
     let result = match call {
-        Ok(call) if method.is_long_polling() => long_poll(&call, &mut reader).await,
-        Ok(call) => dispatch(&call, &mut reader).await,
+        Ok(call) if method.is_long_polling() => reads::of_client(client, long_poll(&call, &mut reader)).await,
+        Ok(call) => reads::of_client(client, dispatch(&call, &mut reader)).await,
         Err(status) => Err(status),
     };
     let (code, response) = match result {

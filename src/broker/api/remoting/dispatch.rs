@@ -14,6 +14,7 @@ use crate::auth::Denied;
 use crate::broker::clients::idempotence;
 use crate::broker::cluster::forward::{self, Effect, Ticket};
 use crate::broker::cluster::late_refusal;
+use crate::broker::context::reads;
 use crate::broker::context::rights::Rights;
 use crate::broker::error::Error;
 use crate::broker::manage::settings;
@@ -37,7 +38,7 @@ pub(crate) async fn dispatch(broker: &Arc<Broker>, connection: &Connection, mut 
         Err(denied) => {
             // Apache RocketMQ uses SYSTEM_ERROR under ACL 1.0, but only NO_PERMISSION is delayed.
             let is_delayed = late_refusal::refused_after(&request).is_some();
-            let error = if is_delayed { Error::NoPermission(denied.to_string()) } else { denial(&denied) };
+            let error = Error::Denied { remark: denied.to_string(), is_v1: denied.is_v1() && !is_delayed };
             return reject(broker, code, &request, error);
         }
     };
@@ -45,7 +46,12 @@ pub(crate) async fn dispatch(broker: &Arc<Broker>, connection: &Connection, mut 
         return access::audited(reject(broker, code, &request, error), change);
     }
     let rights = long_polls::prepare(&broker.context, connection, code, &mut request);
-    let answer = route(broker, connection, code, request).await;
+    // A send reads nothing while it waits for its commit.
+    let reader = (!table::is_send(code)).then(|| forward::caller_of(connection, &request).address);
+    let answer = match (route(broker, connection, code, request).await, reader) {
+        (Answer::Later(answer), Some(client)) => Answer::later(reads::of_client(client, answer)),
+        (answer, _) => answer,
+    };
     access::audited(while_permitted(broker, code, rights, answer), change)
 }
 
@@ -78,7 +84,7 @@ fn while_permitted(
 }
 
 fn denial(denied: &Denied) -> Error {
-    if denied.is_v1() { Error::System(denied.to_string()) } else { Error::NoPermission(denied.to_string()) }
+    Error::Denied { remark: denied.to_string(), is_v1: denied.is_v1() }
 }
 
 fn not_served(broker: &Broker, code: RequestCode) -> Error {

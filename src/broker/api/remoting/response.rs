@@ -10,6 +10,8 @@ use crate::{config, replication, store};
 
 /// In the response to a throttled send: for how many milliseconds the replica that the client reached must hold it back.
 const DELAY_MS: &str = "quorateDelayMs";
+/// Marks a response of access control. Other errors have the same codes, but another gRPC status.
+const DENIED: &str = "quorateDenied";
 
 impl Error {
     /// Returns the code for the wire. Source: RocketMQ's processors, as named beside each handler.
@@ -51,7 +53,10 @@ impl Error {
             Self::Name(_) | Self::InvalidParameter(_) => ResponseCode::InvalidParameter,
             Self::MessageIllegal(_) => ResponseCode::MessageIllegal,
             Self::TooManyLightQueues(_) => ResponseCode::LmqQuotaExceeded,
-            Self::NoPermission(_) | Self::PullForbidden { .. } => ResponseCode::NoPermission,
+            Self::Denied { is_v1: true, .. } => ResponseCode::SystemError,
+            Self::Denied { .. } | Self::NoPermission(_) | Self::PullForbidden { .. } => {
+                ResponseCode::NoPermission
+            }
             Self::TopicNotExist(_) => ResponseCode::TopicNotExist,
             Self::GroupNotExist(_) => ResponseCode::SubscriptionGroupNotExist,
             Self::SubscriptionNotExist(_) => ResponseCode::SubscriptionNotExist,
@@ -78,6 +83,7 @@ impl From<Error> for Command {
                 response.with_field("forbiddenType", forbidden_type.to_string())
             }
             Error::Throttled { delay, .. } => with_delay(response, delay),
+            Error::Denied { .. } => response.with_field(DENIED, "true"),
             _ => response,
         }
     }
@@ -103,9 +109,10 @@ pub(super) fn take_delay(response: &mut Command) -> Duration {
 pub(super) fn error_of(request: &Command, mut response: Command) -> Error {
     let delay = take_delay(&mut response);
     let field = |names: [&str; 2]| names.into_iter().find_map(|name| request.ext_fields.get(name));
-    let code = response.response_code();
+    let (code, is_denied) = (response.response_code(), response.ext_fields.is_true(DENIED));
     let remark = response.remark.unwrap_or_else(|| format!("the leader returned code {}", response.code));
     match (code, field(["topic", "b"]), field(["consumerGroup", "group"])) {
+        _ if is_denied => Error::Denied { remark, is_v1: code == Some(ResponseCode::SystemError) },
         (Some(ResponseCode::TopicNotExist), Some(topic), _) => Error::TopicNotExist(Topic::new(topic)),
         (Some(ResponseCode::SubscriptionGroupNotExist), _, Some(group)) => {
             Error::GroupNotExist(Group::new(group))

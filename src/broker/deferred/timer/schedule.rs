@@ -10,14 +10,14 @@ use crate::config::BrokerConfig;
 use crate::message::{Properties, Record, key};
 use crate::model::{QueueId, Topic, system_topic};
 
-/// What a producer may set, in the order in which they count.
-const WANTED: [&str; 3] = [key::TIMER_DELAY_SEC, key::TIMER_DELAY_MS, key::TIMER_DELIVER_MS];
 /// The widest slot that Apache RocketMQ supports. It bounds how long one record can hold up the records behind it.
 const SLOT_MS_MAX: i64 = 1000;
+/// A topic's reserve is `timerCongestNumEachSlot` divided by this.
+const RESERVE_DIVISOR: u64 = 8;
 
 /// Removes what asks for a time, from a message that goes by a delay level.
 pub(crate) fn remove_timer_properties(properties: &mut Properties<'_>) {
-    WANTED.into_iter().for_each(|name| properties.remove(name));
+    key::TIMER_REQUESTS.into_iter().for_each(|name| properties.remove(name));
 }
 
 /// Sends a message that is for a time to come into the wheel. One for a time that is gone stays where it is.
@@ -26,7 +26,6 @@ pub(crate) fn park(
     target: &mut Target,
     properties: &mut Properties<'_>,
 ) -> Result<(), Error> {
-    properties.remove(ORIGIN);
     if !wants_timer(target, properties) {
         return Ok(());
     }
@@ -37,7 +36,7 @@ pub(crate) fn park(
     let Some(due_ms) = due_ms(&config, properties, deferred.context.delivery_now_ms())? else {
         return Ok(());
     };
-    check_congestion(deferred, due_ms)?;
+    check_congestion(deferred, &target.topic, due_ms)?;
     enter(due_ms, target, properties);
     Ok(())
 }
@@ -49,6 +48,10 @@ pub(crate) fn park_accepted(context: &Context, target: &mut Target, properties: 
         && let Ok(deliver_ms) = deliver_ms(properties, now_ms)
         && deliver_ms > now_ms
     {
+        // Older releases and Apache RocketMQ stored half messages with whatever their producers had set.
+        [ORIGIN, key::TIMER_COPY_OF, key::TIMER_ROLL_TIMES]
+            .into_iter()
+            .for_each(|name| properties.remove(name));
         enter(step_before(deliver_ms, precision_ms(&context.config())), target, properties);
     }
 }
@@ -56,12 +59,10 @@ pub(crate) fn park_accepted(context: &Context, target: &mut Target, properties: 
 fn wants_timer(target: &Target, properties: &Properties<'_>) -> bool {
     let is_in_wheel =
         target.topic.as_str() == system_topic::TIMER || properties.get(key::TIMER_OUT_MS).is_some();
-    !is_in_wheel && WANTED.into_iter().any(|name| properties.get(name).is_some())
+    !is_in_wheel && key::TIMER_REQUESTS.into_iter().any(|name| properties.get(name).is_some())
 }
 
 fn enter(due_ms: i64, target: &mut Target, properties: &mut Properties<'_>) {
-    // Only the broker says that.
-    properties.remove(key::TIMER_COPY_OF);
     properties.set(key::TIMER_OUT_MS, &due_ms.to_string());
     target.wait_in(Target { topic: Topic::new(system_topic::TIMER), queue_id: QueueId(0) }, properties);
 }
@@ -128,10 +129,13 @@ pub(super) fn precision_ms(config: &BrokerConfig) -> i64 {
 
 /// Refuses a message for a time for which too many wait: all above twice `timerCongestNumEachSlot`, and the more often
 /// the fewer there are between that and the limit itself, which is how Java draws.
-fn check_congestion(deferred: &Deferred, due_ms: i64) -> Result<(), Error> {
+///
+/// Each topic can use a reserve in any case, so that one topic's burst does not lock out the others.
+fn check_congestion(deferred: &Deferred, topic: &Topic, due_ms: i64) -> Result<(), Error> {
     let limit = u64::from(deferred.context.config().timer_congest_num_each_slot);
     let waiting = deferred.timers.count_at(due_ms) as u64;
-    if waiting <= limit {
+    let reserve = usize::try_from(limit / RESERVE_DIVISOR).unwrap_or(usize::MAX);
+    if waiting <= limit || !deferred.timers.wheel().has_more_than(reserve, topic.as_str(), due_ms) {
         return Ok(());
     }
     let draw = || u64::from(deferred.context.random.below(1000));

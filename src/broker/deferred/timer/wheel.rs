@@ -39,7 +39,7 @@ pub(super) enum Entry {
     Recall {
         /// When it would have been.
         due_ms: i64,
-        /// As in `TIMER_DEL_UNIQKEY`.
+        /// `topic+unique key`, or only the key if the record names no topic.
         key: String,
     },
 }
@@ -49,7 +49,10 @@ impl Entry {
     pub(super) fn of(properties: PropertiesRef<'_>) -> Option<Self> {
         let due_ms = properties.get(key::TIMER_OUT_MS)?.parse().ok()?;
         if let Some(key) = properties.get(key::TIMER_DEL_UNIQKEY) {
-            return Some(Self::Recall { due_ms, key: key.to_owned() });
+            // The sender was authorized for this topic only.
+            let scope = properties.get(key::REAL_TOPIC).map(|topic| format!("{topic}+")).unwrap_or_default();
+            let key = if key.starts_with(&scope) { key.to_owned() } else { scope + key };
+            return Some(Self::Recall { due_ms, key });
         }
         let times = roll_times(properties);
         let unique_key = properties.get(key::UNIQ_KEY).filter(|_| times > 0);
@@ -238,6 +241,13 @@ impl Wheel {
     /// Returns how many wait for a time.
     pub(super) fn count_at(&self, due_ms: i64) -> usize {
         self.slots.get(&due_ms).map_or(0, |slot| slot.offsets.len())
+    }
+
+    /// Returns whether more than `count` messages of a topic are due at `due_ms`.
+    pub(super) fn has_more_than(&self, count: usize, topic: &str, due_ms: i64) -> bool {
+        let hash = topic_hash(topic);
+        let slot = self.slots.get(&due_ms);
+        slot.is_some_and(|slot| slot.topics.iter().filter(|other| **other == hash).nth(count).is_some())
     }
 
     /// Returns the time of the next one.

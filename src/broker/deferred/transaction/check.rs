@@ -2,7 +2,7 @@
 //!
 //! Source: RocketMQ `TransactionalMessageServiceImpl.check`, `TransactionalMessageCheckService`.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -137,12 +137,16 @@ async fn round(transactions: &Arc<Transactions>, permit: LeaderPermit, rest: Dur
     let limits = limits(context, rest);
     transactions.catch_up(permit).await?;
     let now_ms = context.delivery_now_ms();
-    let needy: Vec<(QueueOffset, Need)> = transactions
-        .with(permit, |table| {
-            table.idle().filter_map(|(offset, half)| Some((offset, need(&half, now_ms, limits)?))).collect()
-        })
-        .unwrap_or_default();
-    serve(transactions, permit, needy).await
+    // The topics take turns, so that the backlog of one does not delay the checks of another.
+    let mut turns: HashMap<u32, usize> = HashMap::new();
+    let with_turn = |(offset, half): (QueueOffset, Half)| {
+        let need = need(&half, now_ms, limits)?;
+        Some((*turns.entry(half.topic).and_modify(|turn| *turn += 1).or_default(), offset, need))
+    };
+    let mut needy: Vec<_> =
+        transactions.with(permit, |table| table.idle().filter_map(with_turn).collect()).unwrap_or_default();
+    needy.sort_unstable_by_key(|(turn, offset, _)| (*turn, *offset));
+    serve(transactions, permit, needy.into_iter().map(|(_, offset, need)| (offset, need)).collect()).await
 }
 
 /// Gives each transaction what it needs, and commits the progress.
@@ -379,6 +383,7 @@ mod tests {
             immunity_ms: None,
             checks: 0,
             fingerprint: 0,
+            topic: 0,
             is_apache_copy: false,
         }
     }

@@ -12,7 +12,7 @@ use crate::broker::caller::Caller;
 use crate::broker::context::Context;
 use crate::broker::context::requester::RecordPermission;
 use crate::broker::deferred::delay;
-use crate::broker::deferred::redelivery::{Batch, Redelivery, record_at};
+use crate::broker::deferred::redelivery::{Batch, Redelivery};
 use crate::broker::error::Error;
 use crate::broker::outcome::Outcome;
 use crate::broker::stats::MessageType;
@@ -52,7 +52,7 @@ pub(crate) fn end(
         let _rollback = rollback;
         let context = transactions.context();
         let until = Instant::now() + BUSY_TIMEOUT;
-        let original = record_at(context, position).await?;
+        let original = context.copy_record(position).await?;
         let is_deleted = original.is_none() && position < context.store().log().min();
         let copy = match is_deleted {
             true => transactions.copy_of(permit, header.tran_state_table_offset).await?,
@@ -132,7 +132,7 @@ pub(crate) fn resume(
         let no_half =
             || Error::System(format!("msgId[{text}] is not the offset message ID of a half message"));
         let position = OffsetMessageId::parse(&text).ok_or_else(no_half)?.offset;
-        let bytes = record_at(context, position).await?.ok_or_else(no_half)?;
+        let bytes = context.copy_record(position).await?.ok_or_else(no_half)?;
         let record = Record::decode(&bytes).map_err(|error| Error::System(error.to_string()))?;
         permission.check(context, &record)?;
         match record.topic {

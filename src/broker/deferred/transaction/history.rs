@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use super::records;
 use super::table::Half;
-use crate::broker::context::{Context, blocking};
+use crate::broker::context::Context;
+use crate::broker::context::reads::blocking_for_all;
+use crate::broker::context::requester::topic_of;
 use crate::broker::error::Error;
 use crate::message::{Record, key};
 use crate::model::{PhysicalOffset, QueueOffset, Topic, system_topic};
@@ -34,9 +36,10 @@ pub(super) async fn behind(context: &Arc<Context>, half: &Record<'_>) -> Result<
     // A resent message has the same unique key, but its own transaction.
     let (born_ms, body_crc) = (half.born_timestamp, half.body_crc);
     let context = Arc::clone(context);
-    blocking(move || {
+    blocking_for_all(move || {
         let is_same = |record: &Record<'_>| {
             record.physical_offset > position
+                && topic_of(record) == real.as_str()
                 && (record.born_timestamp, record.body_crc) == (born_ms, body_crc)
                 && record.properties().get(key::UNIQ_KEY) == Some(unique_key.as_str())
         };
@@ -49,7 +52,7 @@ pub(super) async fn behind(context: &Arc<Context>, half: &Record<'_>) -> Result<
             Ok(same.map(|record| (record.physical_offset, records::read_half(&record).first)).max())
         };
         // A committed message with a delay is in a system topic first.
-        for topic in [real, Topic::new(system_topic::SCHEDULE), Topic::new(system_topic::TIMER)] {
+        for topic in [real.clone(), Topic::new(system_topic::SCHEDULE), Topic::new(system_topic::TIMER)] {
             if newest(&topic)?.is_some() {
                 return Ok(Behind::default());
             }

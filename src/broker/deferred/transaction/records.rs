@@ -11,22 +11,22 @@ use super::table::Half;
 use crate::broker::deferred::redelivery::Redelivery;
 use crate::broker::deferred::target::Target;
 use crate::broker::error::Error;
+use crate::message::key::{
+    TRAN_PREPARED_QUEUE_OFFSET as PREPARED_OFFSET, TRANSACTION_CHECK_TIMES as CHECK_TIMES,
+};
 use crate::message::{
-    Message, PROPERTIES_MAX, Properties, PropertiesRef, Record, SysFlag, encode_record, key, patch_record,
+    Message, PROPERTIES_MAX, Properties, PropertiesRef, Record, SysFlag, crc32, encode_record, key,
+    patch_record,
 };
 use crate::model::{PhysicalOffset, QueueId, QueueOffset, Topic, system_topic};
 use crate::store::{Appended, Draft};
 
 /// The transaction's id, which is the message's unique key.
 const TRANSACTION_ID: &str = "__transactionId__";
-/// How often the producer was asked.
-const CHECK_TIMES: &str = "TRANSACTION_CHECK_TIMES";
 /// For how many seconds after its birth the producer must not be asked.
 const IMMUNITY: &str = "CHECK_IMMUNITY_TIME_IN_SECONDS";
 /// Ours: the queue offset of the half message that a record is a copy of. Never reaches a client.
 const FIRST_COPY: &str = "QUORATE_HALF_OFFSET";
-/// Set by Apache RocketMQ on the copies of a half message that must not be checked yet.
-const PREPARED_OFFSET: &str = "TRAN_PREPARED_QUEUE_OFFSET";
 /// The most bytes that a copy adds to the properties: both with their separators and the largest numbers.
 const COPY_ADDS: usize = FIRST_COPY.len() + CHECK_TIMES.len() + 2 * (2 + 20);
 /// Tag of op records.
@@ -48,9 +48,6 @@ pub(crate) fn park(target: &mut Target, properties: &mut Properties<'_>) -> Resu
     if let Some(unique_key) = properties.get(key::UNIQ_KEY).map(str::to_owned) {
         properties.set(TRANSACTION_ID, &unique_key);
     }
-    for name in [FIRST_COPY, CHECK_TIMES, PREPARED_OFFSET] {
-        properties.remove(name);
-    }
     target.wait_in(Target { topic: half_topic(), queue_id: QUEUE }, properties);
     let len = properties.as_str().len();
     if len + COPY_ADDS > PROPERTIES_MAX {
@@ -69,6 +66,7 @@ pub(super) fn read_half(record: &Record<'_>) -> Half {
     let has = |name| properties.get(name).is_some();
     Half {
         fingerprint: fingerprint(record),
+        topic: crc32(properties.get(key::REAL_TOPIC).unwrap_or_default().as_bytes()),
         is_apache_copy: !has(FIRST_COPY) && (has(CHECK_TIMES) || has(PREPARED_OFFSET)),
         position: record.physical_offset,
         first: number(FIRST_COPY).map_or(record.queue_offset, QueueOffset),

@@ -25,6 +25,8 @@ pub(super) struct Half {
     pub(super) checks: u32,
     /// Equal for all records of one transaction.
     pub(super) fingerprint: u64,
+    /// A hash of its destination topic.
+    pub(super) topic: u32,
     /// Apache RocketMQ appended it as a copy, so `first` is its own offset.
     pub(super) is_apache_copy: bool,
 }

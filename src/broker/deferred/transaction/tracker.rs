@@ -13,6 +13,7 @@ use super::history::{READ, behind};
 use super::records;
 use super::table::{Half, Progress, Table, Take};
 use crate::broker::clients::relay::Relay;
+use crate::broker::context::reads::blocking_for_all;
 use crate::broker::context::{Context, blocking};
 use crate::broker::deferred::pending;
 use crate::broker::deferred::redelivery::Batch;
@@ -360,7 +361,7 @@ async fn read<T: Send + 'static>(
         return Ok(None);
     }
     let context = Arc::clone(context);
-    blocking(move || {
+    blocking_for_all(move || {
         let read = context.read_own(&topic, records::QUEUE, from, READ)?;
         match read.status {
             ReadStatus::Found => {}

@@ -1,0 +1,147 @@
+//! Bounds the disk reads of each client connection, and the memory of the records that requests copy.
+//!
+//! A response needs no copy: it holds slices of the mapped log ([`crate::store::Store::record_at`]).
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::ops::ControlFlow;
+use std::sync::{Arc, Mutex, Weak};
+
+use bytes::Bytes;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use super::handles::Context;
+use crate::broker::error::Error;
+use crate::env::lock;
+use crate::model::PhysicalOffset;
+
+/// The blocking threads that one client connection may use at a time.
+const READS_MAX: usize = 16;
+/// Its requests that may look up a record or wait for the memory to copy it.
+const COPIES_MAX: usize = 8;
+/// The total size of the copied records. A request also holds the record that it derives from its copy.
+const COPIED_BYTES_MAX: u32 = 32 << 20;
+
+tokio::task_local! {
+    /// The client whose request is being polled.
+    static CLIENT: SocketAddr;
+}
+
+/// The clients that have reads in flight. Global because the blocking threads belong to the process.
+static LANES: Mutex<BTreeMap<SocketAddr, Weak<Lane>>> = Mutex::new(BTreeMap::new());
+
+struct Lane {
+    client: SocketAddr,
+    reads: Arc<Semaphore>,
+    /// Separate, because a request that holds memory may need another read before it releases it.
+    copies: Arc<Semaphore>,
+}
+
+impl Drop for Lane {
+    fn drop(&mut self) {
+        let mut lanes = lock(&LANES);
+        if lanes.get(&self.client).is_some_and(|lane| lane.strong_count() == 0) {
+            lanes.remove(&self.client);
+        }
+    }
+}
+
+/// One of a client's concurrent reads.
+struct Slot {
+    _permit: OwnedSemaphorePermit,
+    _lane: Arc<Lane>,
+}
+
+/// Waits until the current client may start another read. The broker's own tasks have no limit.
+async fn slot(kind: fn(&Lane) -> &Arc<Semaphore>) -> Option<Slot> {
+    let client = CLIENT.try_with(|client| *client).ok()?;
+    let lane = {
+        let mut lanes = lock(&LANES);
+        lanes.get(&client).and_then(Weak::upgrade).unwrap_or_else(|| {
+            let [reads, copies] = [READS_MAX, COPIES_MAX].map(|permits| Arc::new(Semaphore::new(permits)));
+            let lane = Arc::new(Lane { client, reads, copies });
+            lanes.insert(client, Arc::downgrade(&lane));
+            lane
+        })
+    };
+    Some(Slot { _permit: Arc::clone(kind(&lane)).acquire_owned().await.ok()?, _lane: lane })
+}
+
+/// Counts the disk reads of `request` against the limit of a client connection.
+pub(crate) fn of_client<F: Future>(client: SocketAddr, request: F) -> impl Future<Output = F::Output> {
+    CLIENT.scope(client, request)
+}
+
+/// Runs disk I/O on a blocking thread, within the limit of the current client.
+pub(crate) async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, Error> + Send + 'static,
+) -> Result<T, Error> {
+    let slot = slot(|lane| &lane.reads).await;
+    blocking_for_all(move || {
+        let _slot = slot;
+        work()
+    })
+    .await
+}
+
+/// Like [`blocking`], for work that other clients wait for. It must not queue behind the reads of one of them.
+pub(crate) async fn blocking_for_all<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, Error> + Send + 'static,
+) -> Result<T, Error> {
+    match tokio::task::spawn_blocking(work).await {
+        Ok(result) => result,
+        Err(error) => Err(Error::System(format!("a read thread failed: {error}"))),
+    }
+}
+
+/// The memory for copied records. Requests get it in order of arrival, and a client has at most [`COPIES_MAX`] waiting.
+#[derive(Debug)]
+pub(super) struct CopyBudget(Arc<Semaphore>);
+
+impl Default for CopyBudget {
+    fn default() -> Self {
+        Self(Arc::new(Semaphore::new(COPIED_BYTES_MAX as usize)))
+    }
+}
+
+/// A copy of a record. Its memory stays reserved until it is dropped.
+struct Reserved {
+    record: Bytes,
+    _memory: OwnedSemaphorePermit,
+}
+
+impl AsRef<[u8]> for Reserved {
+    fn as_ref(&self) -> &[u8] {
+        &self.record
+    }
+}
+
+impl Context {
+    /// Returns a verified copy of the record that a client names by its position. Waits for the memory first.
+    ///
+    /// Keep the copy until what is derived from it is committed, and do not request another one meanwhile.
+    pub(crate) async fn copy_record(&self, position: PhysicalOffset) -> Result<Option<Bytes>, Error> {
+        let _slot = slot(|lane| &lane.copies).await;
+        let share = |found: &Bytes| u32::try_from(found.len()).unwrap_or(u32::MAX).min(COPIED_BYTES_MAX);
+        let store = Arc::clone(self.store());
+        let copy = move |found: &Bytes, memory| {
+            Ok(store.copy_of(found)?.map(|record| Bytes::from_owner(Reserved { record, _memory: memory })))
+        };
+        let (store, budget, copy_at_once) =
+            (Arc::clone(self.store()), Arc::clone(&self.copies.0), copy.clone());
+        let read = blocking_for_all(move || {
+            let Some(found) = store.record_at(position)? else { return Ok(ControlFlow::Break(None)) };
+            match budget.try_acquire_many_owned(share(&found)) {
+                Ok(memory) => copy_at_once(&found, memory).map(ControlFlow::Break),
+                Err(_) => Ok(ControlFlow::Continue(found)),
+            }
+        });
+        let found = match read.await? {
+            ControlFlow::Break(copied) => return Ok(copied),
+            ControlFlow::Continue(found) => found,
+        };
+        let memory = Arc::clone(&self.copies.0).acquire_many_owned(share(&found)).await;
+        let memory = memory.expect("the semaphore is never closed");
+        blocking_for_all(move || copy(&found, memory)).await
+    }
+}
