@@ -10,7 +10,7 @@ use crate::harness::{Outgoing, Peer, TestCluster, texts, update_topic, wait};
 const BURST: usize = 2000;
 const HOUR_MS: i64 = 3_600_000;
 
-async fn restart(cluster: &mut TestCluster, clock: &Clock) -> Peer {
+pub(crate) async fn restart(cluster: &mut TestCluster, clock: &Clock) -> Peer {
     cluster.stop_broker().await;
     let config = Loaded::of(cluster.config.clone());
     cluster.broker = Some(broker::start(config, Disk::real(), clock.clone()).await.unwrap());

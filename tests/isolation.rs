@@ -3,3 +3,8 @@
 mod filters;
 mod rights;
 mod shares;
+mod names;
+mod offsets;
+mod pending;
+mod properties;
+mod reads;
