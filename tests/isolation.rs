@@ -1,10 +1,10 @@
 //! What one user or connection cannot do to another on a shared cluster.
 
 mod filters;
-mod rights;
-mod shares;
 mod names;
 mod offsets;
 mod pending;
 mod properties;
 mod reads;
+mod rights;
+mod shares;
