@@ -509,6 +509,9 @@ settings! {
         /// Memory that waiting pulls, POP requests and notification requests may take with their filters, in
         /// bytes. Further ones are rejected with `SYSTEM_BUSY`. 0 means a quarter of the process's memory limit.
         held_request_bytes_max: usize = 0,
+        /// Maximum number of open transactions. No topic can take all of them. Further half messages are rejected
+        /// with `SERVICE_NOT_AVAILABLE`. 0 means one per 2 KiB of the process's memory limit.
+        open_transactions_max: usize = 0,
         /// Maximum time for which a pull, POP or notification request is held, in milliseconds. A request
         /// that asks for more gets an empty response after this time.
         long_polling_time_max_ms: u32 = 60_000,
@@ -743,6 +746,7 @@ impl Settings for BrokerConfig {
     const OF_REPLICA: &'static [&'static str] = &[
         "accessMessageInMemoryMaxRatio", "diskMaxUsedSpaceRatio", "diskSpaceCleanForciblyRatio",
         "diskSpaceWarningLevelRatio", "haMasterAddress", "heldRequestBytesMax", "namesrvAddr",
+        "openTransactionsMax",
     ];
     const BLACK_LIST: &'static [&'static str] = &["brokerConfigPath", "configBlackList", "rocketmqHome"];
 

@@ -88,6 +88,7 @@ pub(crate) const FORWARDED_FRAME: Key =
     Key::new("the size of the request to forward to the leader in bytes", "maxMessageSize");
 pub(crate) const CONNECTIONS: Key = Key::new("the number of connections", "connectionsMax");
 pub(crate) const HELD_BYTES: Key = Key::new("the memory of held requests in bytes", "heldRequestBytesMax");
+pub(crate) const OPEN_TRANSACTIONS: Key = Key::new("the number of open transactions", "openTransactionsMax");
 pub(crate) const HELD_PULLS: Key = Key::new("the number of held pulls", "heldPullsMax");
 pub(crate) const HELD_POPS: Key = Key::new("the number of held POP requests", "maxPopPollingSize");
 pub(crate) const TOPICS: Key = Key::new("the number of topics", "topicsMax");

@@ -30,6 +30,11 @@ impl Holder {
         Self::hashed(name)
     }
 
+    /// Returns the holder of stored items, which record their topic but not their user.
+    pub(crate) fn topic(name: &str) -> Self {
+        Self::hashed(("topic", name))
+    }
+
     /// Returns the holder of a client that is connected to another broker.
     pub(crate) fn remote(user: Option<&str>, address: SocketAddr) -> Self {
         user.map_or_else(|| Self::hashed(address), Self::user)
@@ -110,6 +115,11 @@ impl Shares {
     pub(crate) fn charge(&self, holder: Holder, amount: usize) -> Share {
         self.lock().add(holder, amount);
         Share { shares: self.clone(), holder, amount }
+    }
+
+    /// Returns what one holder has.
+    pub(crate) fn held_by(&self, holder: Holder) -> usize {
+        self.lock().held_by(holder)
     }
 
     /// Returns what all holders have.

@@ -54,7 +54,7 @@ const OTHER_SETTINGS: &[(&str, &str)] = &[
         "they only reject a request, which then has no effect: tests/limits.rs",
         "clientStateBytesMax consumerGroupsMax consumerOffsetsMax enableLmqQuota enableMixedMessageType \
          enablePropertyFilter heldRequestBytesMax longPollingTimeMaxMs \
-         maxLmqConsumeQueueNum maxPopPollingSize minInvisibleTimeMillsForRecv popPollingSize \
+         maxLmqConsumeQueueNum maxPopPollingSize minInvisibleTimeMillsForRecv openTransactionsMax popPollingSize \
          queueLocksMax startAcceptSendRequestTimeStamp timerCongestNumEachSlot topicsMax \
          validateSystemTopicWhenUpdateTopic",
     ),

@@ -7,7 +7,7 @@ use quorate::remoting::body::RaftStatus;
 use quorate::remoting::{Command, RequestCode};
 
 use crate::harness::*;
-use crate::transactions::{Half, producer, question};
+use crate::transactions::{COMMIT, Half, producer, question};
 
 const BURST: usize = 3000;
 
@@ -172,5 +172,29 @@ async fn a_transaction_is_checked_before_the_backlog_of_another_topic() {
         ahead += 1;
     }
     assert!(ahead < BACKLOG / 2, "{ahead} checks came first");
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn one_topic_cannot_take_all_open_transactions() {
+    let small = |config: &mut BrokerConfig| {
+        (config.open_transactions_max, config.transaction_check_interval) = (32, 3_600_000);
+    };
+    let cluster = TestCluster::start_with(small, Disk::real()).await;
+    let (peer, mut open) = (cluster.peer(), Vec::new());
+    let rejection = wait("the limit", async || {
+        let key = open.len().to_string();
+        let response = peer.call(Half::request("A", &key, &[])).await;
+        open.extend((response.code == 0).then(|| Half::of_answer(&response, &key)));
+        (response.code != 0).then_some(response)
+    })
+    .await;
+    assert!(rejection.code == 14 && rejection.remark.unwrap().contains("openTransactionsMax"));
+    assert!(open.len() >= 30, "{}", open.len());
+    Half::send(&peer, "B", "other", &[]).await;
+    for half in open {
+        peer.ok(half.end(COMMIT)).await;
+    }
+    Half::send(&peer, "A", "again", &[]).await;
     cluster.stop().await;
 }

@@ -78,7 +78,8 @@ pub(crate) async fn send(
         target.queue_id =
             routing::queue_of_priority(&topic, message_type, &mut properties).unwrap_or(target.queue_id);
         let queue_id = target.queue_id;
-        let (draft, recall_handle) = single(deferred, &encoder, &config, &mut target, body, properties)?;
+        let (draft, recall_handle) =
+            single(deferred, transactions, &encoder, &config, &mut target, body, properties)?;
         (draft, Receipt { queue_id, unique_key: Some(unique_key), recall_handle })
     };
     let sender = (caller, request.payer.as_deref());
@@ -175,6 +176,7 @@ fn set_broker_properties(
 /// delayed or timer message.
 fn single(
     deferred: &Deferred,
+    transactions: &Transactions,
     encoder: &Encoder<'_>,
     config: &BrokerConfig,
     target: &mut Target,
@@ -185,6 +187,7 @@ fn single(
     let sys_flag = SysFlag(header.sys_flag);
     if transaction::is_half(&properties, sys_flag, header.reconsume_times.unwrap_or(0))? {
         transaction::check_allowed(context)?;
+        transactions.check_share(&target.topic)?;
         delay::check(deferred, target, &properties)?;
         transaction::park(target, &mut properties)?;
         let sys_flag = sys_flag.with(SysFlag::TRANSACTION_ROLLBACK, false);

@@ -227,7 +227,7 @@ pub(super) fn is_permanent(error: &Error) -> bool {
 }
 
 pub(super) fn revoked(denied: Denied) -> Error {
-    Error::NoPermission(denied.to_string())
+    Error::Denied { remark: denied.to_string(), is_v1: denied.is_v1() }
 }
 
 /// Converts the error of an operation on a receipt handle.

@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
+use md5::{Digest, Md5};
+
 use crate::message::{PropertiesRef, key};
 use crate::metadata::{TimerClaim, TimerProgress};
 use crate::model::QueueOffset;
@@ -69,6 +71,11 @@ fn topic_hash(topic: &str) -> u32 {
     (hasher.finish() >> 32) as u32
 }
 
+/// A key can have 32 KiB, and stays in memory until its time.
+fn digest(key: &str) -> u128 {
+    u128::from_be_bytes(Md5::digest(key).into())
+}
+
 fn roll_times(properties: PropertiesRef<'_>) -> u32 {
     properties.get(key::TIMER_ROLL_TIMES).and_then(|times| times.parse().ok()).unwrap_or(0)
 }
@@ -80,8 +87,8 @@ struct Slot {
     offsets: VecDeque<QueueOffset>,
     /// The hashes of their topics, in the same order.
     topics: VecDeque<u32>,
-    /// The offset of the last recall, by the key that it names.
-    recalled: BTreeMap<String, QueueOffset>,
+    /// The offset of the last recall, by the digest of the key that it names.
+    recalled: BTreeMap<u128, QueueOffset>,
     /// How often the newest copy of a message was rolled, by unique key.
     rolled: BTreeMap<String, u32>,
 }
@@ -278,7 +285,7 @@ impl Wheel {
             // A recall stands behind its message: where none waits, it comes too late.
             Entry::Recall { due_ms, key } => {
                 if let Some(slot) = self.slots.get_mut(&due_ms) {
-                    slot.recalled.insert(key, offset);
+                    slot.recalled.insert(digest(&key), offset);
                 }
             }
             Entry::Message { .. } => {}
@@ -320,7 +327,9 @@ impl Wheel {
         let topic = properties.get(key::REAL_TOPIC).unwrap_or_default();
         // A message that is sent again after its recall is a new one. Only Apache RocketMQ's copies can follow their recall.
         let is_recalled = |key: &str| {
-            slot.recalled.get(key).is_some_and(|recall| timer.offset < *recall || roll_times(properties) > 0)
+            slot.recalled
+                .get(&digest(key))
+                .is_some_and(|recall| timer.offset < *recall || roll_times(properties) > 0)
         };
         !slot.recalled.is_empty()
             && (is_recalled(unique_key) || is_recalled(&format!("{topic}+{unique_key}")))

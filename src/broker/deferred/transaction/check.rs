@@ -22,6 +22,7 @@ use crate::broker::error::Error;
 use crate::env::LogOnce;
 use crate::message::{OffsetMessageId, Record, key};
 use crate::metadata::MetadataCommand;
+use crate::model::shares::Holder;
 use crate::model::{Group, Perm, QueueOffset, Topic, TopicConfig, system_topic};
 use crate::remoting::header::CheckTransactionStateRequestHeader;
 use crate::replication::LeaderPermit;
@@ -86,9 +87,11 @@ async fn run_carrying(
     }
 }
 
-/// Copies the half records that retention is waiting for, and commits the progress that releases them.
+/// Updates the count of open transactions, copies the half records that retention is waiting for, and commits the progress
+/// that releases them.
 async fn carry_forward(transactions: &Arc<Transactions>, permit: LeaderPermit) -> Result<(), Error> {
     let context = transactions.context();
+    transactions.recount(permit).await?;
     let Some(below) = transactions.deferred.pending.carry_below() else { return Ok(()) };
     let reader = Arc::clone(context);
     if blocking(move || first_needed(&reader)).await?.is_none_or(|first| first >= below) {
@@ -138,7 +141,7 @@ async fn round(transactions: &Arc<Transactions>, permit: LeaderPermit, rest: Dur
     transactions.catch_up(permit).await?;
     let now_ms = context.delivery_now_ms();
     // The topics take turns, so that the backlog of one does not delay the checks of another.
-    let mut turns: HashMap<u32, usize> = HashMap::new();
+    let mut turns: HashMap<Holder, usize> = HashMap::new();
     let with_turn = |(offset, half): (QueueOffset, Half)| {
         let need = need(&half, now_ms, limits)?;
         Some((*turns.entry(half.topic).and_modify(|turn| *turn += 1).or_default(), offset, need))
@@ -383,7 +386,7 @@ mod tests {
             immunity_ms: None,
             checks: 0,
             fingerprint: 0,
-            topic: 0,
+            topic: Holder::SERVER,
             is_apache_copy: false,
         }
     }

@@ -16,6 +16,7 @@
 mod check;
 mod end;
 mod history;
+mod limit;
 mod prepare;
 mod records;
 mod table;

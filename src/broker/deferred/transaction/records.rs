@@ -15,9 +15,9 @@ use crate::message::key::{
     TRAN_PREPARED_QUEUE_OFFSET as PREPARED_OFFSET, TRANSACTION_CHECK_TIMES as CHECK_TIMES,
 };
 use crate::message::{
-    Message, PROPERTIES_MAX, Properties, PropertiesRef, Record, SysFlag, crc32, encode_record, key,
-    patch_record,
+    Message, PROPERTIES_MAX, Properties, PropertiesRef, Record, SysFlag, encode_record, key, patch_record,
 };
+use crate::model::shares::Holder;
 use crate::model::{PhysicalOffset, QueueId, QueueOffset, Topic, system_topic};
 use crate::store::{Appended, Draft};
 
@@ -66,7 +66,7 @@ pub(super) fn read_half(record: &Record<'_>) -> Half {
     let has = |name| properties.get(name).is_some();
     Half {
         fingerprint: fingerprint(record),
-        topic: crc32(properties.get(key::REAL_TOPIC).unwrap_or_default().as_bytes()),
+        topic: Holder::topic(properties.get(key::REAL_TOPIC).unwrap_or_default()),
         is_apache_copy: !has(FIRST_COPY) && (has(CHECK_TIMES) || has(PREPARED_OFFSET)),
         position: record.physical_offset,
         first: number(FIRST_COPY).map_or(record.queue_offset, QueueOffset),

@@ -8,6 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
 
+use crate::model::shares::{Holder, Share, Shares};
 use crate::model::{PhysicalOffset, QueueOffset};
 
 /// What is kept of a half record.
@@ -25,8 +26,8 @@ pub(super) struct Half {
     pub(super) checks: u32,
     /// Equal for all records of one transaction.
     pub(super) fingerprint: u64,
-    /// A hash of its destination topic.
-    pub(super) topic: u32,
+    /// Its destination topic.
+    pub(super) topic: Holder,
     /// Apache RocketMQ appended it as a copy, so `first` is its own offset.
     pub(super) is_apache_copy: bool,
 }
@@ -38,6 +39,7 @@ struct Open {
     former: Vec<QueueOffset>,
     /// Somebody is about to end or to copy it.
     taken: bool,
+    _share: Share,
 }
 
 /// What became of an attempt to take a transaction.
@@ -66,6 +68,8 @@ pub(super) struct Table {
     ops_read: QueueOffset,
     /// By the offset of the newest record.
     open: BTreeMap<QueueOffset, Open>,
+    /// How many of them each topic has.
+    pub(super) shares: Shares,
     /// From the offsets of former records to that of the newest.
     newest: HashMap<QueueOffset, QueueOffset>,
     /// From the fingerprints of open transactions to the offset of the newest record.
@@ -92,6 +96,7 @@ impl Table {
             halves_read: from.halves,
             ops_read: from.ops,
             open: BTreeMap::new(),
+            shares: Shares::default(),
             newest: HashMap::new(),
             by_fingerprint: HashMap::new(),
             ended_spans: Vec::new(),
@@ -133,7 +138,8 @@ impl Table {
         }
         self.by_fingerprint.insert(half.fingerprint, offset);
         self.newest.extend(former.iter().map(|former| (*former, offset)));
-        self.open.insert(offset, Open { half, former, taken: false });
+        self.open
+            .insert(offset, Open { half, former, taken: false, _share: self.shares.charge(half.topic, 1) });
     }
 
     /// Goes on behind records that are not there any more.

@@ -37,7 +37,7 @@ impl Log {
             immunity_ms: None,
             checks: 0,
             fingerprint: transaction as u64,
-            topic: 0,
+            topic: crate::model::shares::Holder::SERVER,
             is_apache_copy: false,
         });
         self.owner.push(transaction);
