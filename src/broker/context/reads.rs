@@ -17,7 +17,7 @@ use crate::model::PhysicalOffset;
 
 /// The blocking threads that one client connection may use at a time.
 const READS_MAX: usize = 16;
-/// Its requests that may look up a record or wait for the memory to copy it.
+/// Its requests that may look up a record, wait for the memory to copy it, or hold the leader's copy.
 const COPIES_MAX: usize = 8;
 /// The total size of the copied records. A request also holds the record that it derives from its copy.
 const COPIED_BYTES_MAX: u32 = 32 << 20;
@@ -54,7 +54,10 @@ struct Slot {
 
 /// Waits until the current client may start another read. The broker's own tasks have no limit.
 async fn slot(kind: fn(&Lane) -> &Arc<Semaphore>) -> Option<Slot> {
-    let client = CLIENT.try_with(|client| *client).ok()?;
+    slot_of(CLIENT.try_with(|client| *client).ok()?, kind).await
+}
+
+async fn slot_of(client: SocketAddr, kind: fn(&Lane) -> &Arc<Semaphore>) -> Option<Slot> {
     let lane = {
         let mut lanes = lock(&LANES);
         lanes.get(&client).and_then(Weak::upgrade).unwrap_or_else(|| {
@@ -104,16 +107,23 @@ impl Default for CopyBudget {
     }
 }
 
-/// A copy of a record. Its memory stays reserved until it is dropped.
-struct Reserved {
-    record: Bytes,
-    _memory: OwnedSemaphorePermit,
+/// Copied records, whose reservation lasts until they are dropped.
+struct Reserved<R> {
+    records: Bytes,
+    _reservation: R,
 }
 
-impl AsRef<[u8]> for Reserved {
+impl<R> AsRef<[u8]> for Reserved<R> {
     fn as_ref(&self) -> &[u8] {
-        &self.record
+        &self.records
     }
+}
+
+/// Waits until a client may have another response that the leader reads, and that arrives here as a copy. The result ties the
+/// reservation to the response's body.
+pub(crate) async fn reserve_forwarded(client: SocketAddr) -> impl FnOnce(Bytes) -> Bytes + Send {
+    let slot = slot_of(client, |lane| &lane.copies).await;
+    |records| Bytes::from_owner(Reserved { records, _reservation: slot })
 }
 
 impl Context {
@@ -125,7 +135,9 @@ impl Context {
         let share = |found: &Bytes| u32::try_from(found.len()).unwrap_or(u32::MAX).min(COPIED_BYTES_MAX);
         let store = Arc::clone(self.store());
         let copy = move |found: &Bytes, memory| {
-            Ok(store.copy_of(found)?.map(|record| Bytes::from_owner(Reserved { record, _memory: memory })))
+            Ok(store
+                .copy_of(found)?
+                .map(|records| Bytes::from_owner(Reserved { records, _reservation: memory })))
         };
         let (store, budget, copy_at_once) =
             (Arc::clone(self.store()), Arc::clone(&self.copies.0), copy.clone());

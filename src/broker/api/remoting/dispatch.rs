@@ -130,6 +130,14 @@ async fn route(broker: &Arc<Broker>, connection: &Connection, code: RequestCode,
     let is_lock =
         matches!(code, RequestCode::LockBatchMq | RequestCode::UnlockBatchMq) && !request.is_oneway();
     let answer = match table::served_by(code) {
+        Some(ServedBy::Leader(effect))
+            if code == RequestCode::PeekMessage
+                && broker.context.is_in_group()
+                && !broker.context.leads() =>
+        {
+            // Boxed because the future is large and rarely needed.
+            Box::pin(peek_at_leader(broker, connection, (code, effect), request)).await
+        }
         Some(ServedBy::Leader(effect)) if broker.context.is_in_group() => {
             at_leader(broker, connection, (code, effect), request).await
         }
@@ -230,6 +238,25 @@ async fn at_leader(
         ticket,
     ))
     .await
+}
+
+/// Forwards a peek. Each one can return the same large messages, so the connection reads no further request while too many
+/// responses are unwritten.
+async fn peek_at_leader(
+    broker: &Arc<Broker>,
+    connection: &Connection,
+    row: (RequestCode, Effect),
+    request: Command,
+) -> Answer {
+    let reserved = reads::reserve_forwarded(forward::caller_of(connection, &request).address).await;
+    match at_leader(broker, connection, row, request).await {
+        Answer::Later(answer) => Answer::later(async move {
+            let response = answer.await;
+            let body = reserved(response.body.to_bytes());
+            response.with_body(body)
+        }),
+        answer => answer,
+    }
 }
 
 /// Updates replicated settings at the leader, and responds when this replica has applied them too.
