@@ -1,7 +1,8 @@
 //! The HTTP server for metrics, health probes and the console.
 
-use std::collections::VecDeque;
 use std::convert::Infallible;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -19,8 +20,10 @@ use tokio::time::timeout;
 use crate::net::{Listener, descriptors};
 use crate::tls::Acceptor;
 
-/// Connections per port; further ones are closed at once. Probes and scrapers need only a few.
+/// Connections per port. Probes and scrapers need only a few.
 const CONNECTIONS_MAX: usize = 64;
+/// Limits the size of a request's head, which any client can make the server buffer.
+const BUFFER_BYTES_MAX: usize = 64 << 10;
 /// Timeout for receiving a request, which also limits idle time.
 const HEADER_WAIT: Duration = Duration::from_secs(75);
 
@@ -50,8 +53,9 @@ pub(crate) async fn serve<F>(
     serve_service(listener, tls, CONNECTIONS_MAX, service, stop).await;
 }
 
-/// Passes all requests to `service` until `stop` is true. Closes connections beyond `connections_max` at once.
+/// Passes all requests to `service` until `stop` is true, each with the client's `SocketAddr` as an extension.
 ///
+/// A connection beyond `connections_max` replaces the one that was used least recently, so idle or stalled ones lock nobody out.
 /// Probes must succeed while clients hold all other descriptors, so a few connections may use the reserve.
 pub(crate) async fn serve_service<S, B>(
     listener: impl Into<Listener>,
@@ -67,34 +71,47 @@ pub(crate) async fn serve_service<S, B>(
 {
     let mut listener = listener.into();
     let mut connections = JoinSet::new();
-    let mut oldest_first: VecDeque<AbortHandle> = VecDeque::new();
+    // Each task with the number of connections that had been accepted when its latest request began.
+    let mut open: Vec<(AbortHandle, Arc<AtomicU64>)> = Vec::new();
+    let accepted = Arc::new(AtomicU64::new(0));
     loop {
-        let (socket, _) = tokio::select! {
+        let (socket, peer) = tokio::select! {
             _ = stop.wait_for(|stop| *stop) => break,
             Some(_) = connections.join_next() => continue,
-            accepted = listener.accept_essential() => accepted,
+            connection = listener.accept_essential() => connection,
         };
-        oldest_first.retain(|task| !task.is_finished());
-        if descriptors::is_reserved(&socket) {
-            let excess = (oldest_first.len() + 1).saturating_sub(descriptors::STRANGERS_MAX);
-            oldest_first.drain(..excess).for_each(|task| task.abort());
+        open.retain(|(task, _)| !task.is_finished());
+        let max =
+            if descriptors::is_reserved(&socket) { descriptors::STRANGERS_MAX } else { connections_max };
+        if open.len() >= max {
+            open.sort_by_cached_key(|(_, used)| used.load(Ordering::Relaxed));
+            open.drain(..=open.len() - max).for_each(|(task, _)| task.abort());
             // An aborted task closes its socket only when it is scheduled.
             tokio::task::yield_now().await;
         }
-        if oldest_first.len() < connections_max {
-            let (service, tls) = (service.clone(), tls.clone());
-            oldest_first.push_back(connections.spawn(async move {
-                let Ok(Ok(socket)) = timeout(HEADER_WAIT, tls.accept(socket)).await else { return };
-                let served = http1::Builder::new()
-                    .timer(TokioTimer::new())
-                    .header_read_timeout(HEADER_WAIT)
-                    .serve_connection(TokioIo::new(socket), service)
-                    .await;
-                if let Err(error) = served {
-                    tracing::debug!(%error, "HTTP connection closed");
-                }
-            }));
-        }
+        let used = Arc::new(AtomicU64::new(accepted.fetch_add(1, Ordering::Relaxed)));
+        let service = service_fn({
+            let (service, used, accepted) = (service.clone(), Arc::clone(&used), Arc::clone(&accepted));
+            move |mut request: Request<Incoming>| {
+                used.store(accepted.load(Ordering::Relaxed), Ordering::Relaxed);
+                request.extensions_mut().insert(peer);
+                service.call(request)
+            }
+        });
+        let tls = tls.clone();
+        let task = connections.spawn(async move {
+            let Ok(Ok(socket)) = timeout(HEADER_WAIT, tls.accept(socket)).await else { return };
+            let served = http1::Builder::new()
+                .timer(TokioTimer::new())
+                .header_read_timeout(HEADER_WAIT)
+                .max_buf_size(BUFFER_BYTES_MAX)
+                .serve_connection(TokioIo::new(socket), service)
+                .await;
+            if let Err(error) = served {
+                tracing::debug!(%error, "HTTP connection closed");
+            }
+        });
+        open.push((task, used));
     }
     connections.shutdown().await;
 }

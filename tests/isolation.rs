@@ -8,3 +8,4 @@ mod properties;
 mod reads;
 mod rights;
 mod shares;
+mod strangers;

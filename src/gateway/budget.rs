@@ -3,6 +3,8 @@
 //! Each connection has a small allowance of its own, so one slow peer cannot stop the others. Anything beyond it comes from a pool:
 //!
 //! - Connections that wait for the pool are served in their order of arrival.
+//! - A connection takes at most about half of the pool. A frame that is larger than half takes nothing from it, and waits for the one
+//!   slot that the pool has for such frames.
 //! - A share, which is a broker group or a gRPC connection, leaves as much of the pool free as it holds.
 //! - A connection that makes no progress gives its memory up when another one waits. Brokers apply the same rule to their input.
 
@@ -38,6 +40,8 @@ pub(super) struct Pool {
 #[derive(Debug, Default)]
 struct State {
     used: usize,
+    /// The size of the frame in the slot for oversized ones, or 0.
+    oversized: usize,
     /// What each share holds.
     shares: BTreeMap<u64, usize>,
     /// By place.
@@ -67,6 +71,7 @@ pub(super) struct Account {
     share: Arc<Share>,
     connection: u64,
     bytes_max: usize,
+    allowance: usize,
     /// The used part of the allowance.
     own: AtomicUsize,
     pooled: AtomicUsize,
@@ -94,7 +99,18 @@ impl Pool {
     }
 
     pub(super) fn used(&self) -> usize {
-        lock(&self.state).used
+        let state = lock(&self.state);
+        state.used + state.oversized
+    }
+
+    /// Returns the most that one connection may take.
+    fn half(&self) -> usize {
+        self.bytes_max / 2
+    }
+
+    /// A share or account that holds no more than this is not capped. Long polls may keep it from ever being empty.
+    fn little(&self) -> usize {
+        self.bytes_max / 16
     }
 
     fn next(&self) -> u64 {
@@ -109,9 +125,42 @@ impl Pool {
         }
         let place = account.place.load(Ordering::Relaxed);
         let place = if state.queue.remove(&place).is_some() { place } else { self.next() };
-        // Earlier waiters count as if they had their memory.
+        let is_oversized = bytes > self.half();
+        let mut earlier = state
+            .queue
+            .range(..place)
+            .map(|(_, waiter)| waiter)
+            .filter(|waiter| now < waiter.expires && (waiter.bytes > self.half()) == is_oversized);
+        let (must_wait, is_capped) = match is_oversized {
+            true => (state.oversized > 0 || earlier.next().is_some(), false),
+            false => self.lacks_room(&state, share, bytes, earlier),
+        };
+        if must_wait {
+            let (connection, expires) = (account.connection, now + PLACE_EXPIRY);
+            state.queue.insert(place, Waiter { share, connection, bytes, is_capped, expires });
+            account.place.store(place, Ordering::Relaxed);
+            return false;
+        }
+        if is_oversized {
+            state.oversized = bytes;
+        } else {
+            state.used += bytes;
+            state.shares.entry(share).and_modify(|held| *held += bytes);
+        }
+        true
+    }
+
+    /// Returns whether a frame must wait, and whether the size of its share is the reason. The `earlier` waiters count as if they had
+    /// their memory.
+    fn lacks_room<'a>(
+        &self,
+        state: &State,
+        share: u64,
+        bytes: usize,
+        earlier: impl Iterator<Item = &'a Waiter>,
+    ) -> (bool, bool) {
         let (mut used, mut held) = (state.used, state.shares[&share]);
-        for (_, waiter) in state.queue.range(..place).filter(|(_, waiter)| now < waiter.expires) {
+        for waiter in earlier {
             if used > self.bytes_max {
                 break;
             }
@@ -122,25 +171,25 @@ impl Pool {
                 used += waiter.bytes;
             }
         }
-        // A pool or share that is almost empty admits a frame of any size. Long polls may keep it from ever being empty.
-        let (little, free) = (self.bytes_max / 16, self.bytes_max.saturating_sub(used));
-        let is_capped = state.shares.len() > 1 && held > little && held + bytes > free;
-        if is_capped || (used > little && bytes > free) {
-            let (connection, expires) = (account.connection, now + PLACE_EXPIRY);
-            state.queue.insert(place, Waiter { share, connection, bytes, is_capped, expires });
-            account.place.store(place, Ordering::Relaxed);
-            return false;
-        }
-        state.used += bytes;
-        state.shares.entry(share).and_modify(|held| *held += bytes);
-        true
+        let free = self.bytes_max.saturating_sub(used);
+        let is_capped = state.shares.len() > 1 && held > self.little() && held + bytes > free;
+        (is_capped || bytes > free, is_capped)
     }
 }
 
 impl Share {
     /// Returns the account of a new connection.
     pub(super) fn account(self: &Arc<Self>, bytes_max: usize) -> Arc<Account> {
-        Account::new(Arc::clone(self), self.pool.next(), bytes_max)
+        self.account_with_allowance(bytes_max, ALLOWANCE_BYTES)
+    }
+
+    /// Like [`Share::account`], for a connection that may hold `allowance` bytes without the pool.
+    pub(super) fn account_with_allowance(
+        self: &Arc<Self>,
+        bytes_max: usize,
+        allowance: usize,
+    ) -> Arc<Account> {
+        Account::new(Arc::clone(self), self.pool.next(), bytes_max, allowance)
     }
 }
 
@@ -151,21 +200,22 @@ impl Drop for Share {
 }
 
 impl Account {
-    fn new(share: Arc<Share>, connection: u64, bytes_max: usize) -> Arc<Self> {
+    fn new(share: Arc<Share>, connection: u64, bytes_max: usize, allowance: usize) -> Arc<Self> {
         let (own, pooled, place) = Default::default();
-        Arc::new(Self { share, connection, bytes_max, own, pooled, place })
+        Arc::new(Self { share, connection, bytes_max, allowance, own, pooled, place })
     }
 
     /// Returns another account of the same connection, with the same limit.
     pub(super) fn sibling(&self) -> Arc<Self> {
-        Self::new(Arc::clone(&self.share), self.connection, self.bytes_max)
+        Self::new(Arc::clone(&self.share), self.connection, self.bytes_max, self.allowance)
     }
 
     /// Returns `None` if the frame must wait. An account below its limit admits a frame of any size.
     pub(super) fn charge(self: &Arc<Self>, bytes: usize) -> Option<Charge> {
         let (own, pooled) = (self.own.load(Ordering::Relaxed), self.pooled.load(Ordering::Relaxed));
-        let is_pooled = own + bytes > ALLOWANCE_BYTES;
-        if own + pooled >= self.bytes_max || (is_pooled && !self.share.pool.take(self, bytes)) {
+        let (pool, is_pooled) = (&self.share.pool, own + bytes > self.allowance);
+        let exceeds_half = bytes <= pool.half() && pooled > pool.little() && pooled + bytes > pool.half();
+        if own + pooled >= self.bytes_max || (is_pooled && (exceeds_half || !pool.take(self, bytes))) {
             return None;
         }
         self.counter(is_pooled).fetch_add(bytes, Ordering::Relaxed);
@@ -212,8 +262,12 @@ impl Drop for Charge {
         if self.is_pooled {
             let share = &self.account.share;
             let mut state = lock(&share.pool.state);
-            state.used -= self.bytes;
-            state.shares.entry(share.id).and_modify(|held| *held -= self.bytes);
+            if self.bytes > share.pool.half() {
+                state.oversized = 0;
+            } else {
+                state.used -= self.bytes;
+                state.shares.entry(share.id).and_modify(|held| *held -= self.bytes);
+            }
         }
     }
 }
@@ -242,11 +296,11 @@ mod tests {
     async fn a_full_pool_delays_large_frames_in_their_order_but_not_small_ones() {
         let share = Pool::new(2 * MIB).share();
         let (first, second) = (share.account(8 * MIB), share.account(8 * MIB));
-        let large = first.charge(3 * MIB).expect("an empty pool admits any frame");
+        let large = first.charge(3 * MIB).expect("the free slot admits any frame");
         assert!(second.charge(2 * MIB).is_none());
         assert!(first.charge(1000).is_some() && second.charge(1000).is_some());
         drop(large);
-        assert!(first.charge(MIB).is_none(), "the other connection has waited longer");
+        assert!(first.charge(2 * MIB).is_none(), "the other connection has waited longer");
         assert!(second.charge(2 * MIB).is_some());
         tokio::time::advance(PLACE_EXPIRY).await;
         assert!(second.charge(2 * MIB).is_some(), "a connection that no longer waits has no place");
@@ -273,6 +327,16 @@ mod tests {
         assert!(other.charge(MIB).is_none());
         assert!(holder.must_yield(now - YIELD_AFTER, now));
         assert!(!holder.must_yield(now, now) && !other.must_yield(now - YIELD_AFTER, now));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn one_connection_leaves_half_of_the_pool_whatever_its_frames() {
+        let share = Pool::new(8 * MIB).share();
+        let (greedy, other) = (share.account(usize::MAX), share.account(usize::MAX));
+        let held: Vec<_> =
+            [MIB; 8].into_iter().chain([64 * MIB; 2]).filter_map(|bytes| greedy.charge(bytes)).collect();
+        assert_eq!(held.len(), 5);
+        assert!(other.charge(4 * MIB).is_some());
     }
 
     #[test]

@@ -13,6 +13,7 @@ use super::counters::Counters;
 use super::name_servers::NameServers;
 use super::request::SendIds;
 use super::security::Security;
+use super::strangers::Strangers;
 use super::view::GrpcTarget;
 use crate::env::{Clock, Random};
 
@@ -37,6 +38,8 @@ pub(super) struct Context {
     /// Separate pools, so that requests cannot take the memory that their responses need.
     pub(super) request_pool: Arc<Pool>,
     pub(super) response_pool: Arc<Pool>,
+    /// `None` if the gateway has no credentials, so that its brokers serve anyone.
+    pub(super) strangers: Option<Strangers>,
     /// One permit for each session.
     pub(super) sessions: Arc<Semaphore>,
     pub(super) grpc_targets: watch::Sender<GrpcTargets>,
@@ -59,6 +62,9 @@ impl Context {
             leader_wait: limits.leader_wait,
             advertised,
             name_servers: NameServers::new(name_servers, &security),
+            strangers: security
+                .has_credentials()
+                .then(|| Strangers::new(limits.buffer_bytes / 2, limits.connections_max)),
             security,
             request_pool: Pool::new(limits.buffer_bytes / 2),
             response_pool: Pool::new(limits.buffer_bytes / 2),

@@ -59,7 +59,12 @@ pub(super) fn metrics(context: &Context, directory: &Directory) -> String {
     {
         page.sample(&metric, &none, counter.get());
     }
-    page.sample(&BUFFER_BYTES, &none, context.request_pool.used() + context.response_pool.used());
+    let of_strangers = context.strangers.as_ref().map_or(0, |strangers| strangers.pool.used());
+    page.sample(
+        &BUFFER_BYTES,
+        &none,
+        context.request_pool.used() + context.response_pool.used() + of_strangers,
+    );
     page.sample(&GRPC_CONNECTIONS, &none, context.grpc_connections.load(Ordering::Relaxed));
     for group in directory.groups() {
         let labels = none.and("broker_name", &group.name);

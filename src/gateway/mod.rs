@@ -25,6 +25,7 @@ mod routes;
 mod security;
 mod session;
 mod socket;
+mod strangers;
 mod view;
 
 pub use process::run_main;

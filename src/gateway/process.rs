@@ -119,9 +119,11 @@ async fn run(options: Options) -> Result<(), String> {
         inflight_max: 64,
         ..ServerConfig::default()
     };
+    // Lookups need no credentials, so only brokers authenticate on this port, and the others get three times the usual share.
+    let admission = security.admission(&config, 3 * config.connections_max);
     let server = Server::bind(&options.listen, config).await;
     let server = server.map_err(|error| format!("cannot listen on {}: {error}", options.listen))?;
-    let server = server.with_tls(security.acceptor.clone());
+    let server = server.with_tls(security.acceptor.clone()).with_admission(admission);
     let address = server.local_addr();
     let first = address.port().saturating_add(2);
     let range = options.ports.clone().unwrap_or(first..=first.saturating_add(DEFAULT_PORTS - 1));
@@ -189,6 +191,7 @@ async fn listen_for_grpc(
         drain: DRAIN_TIMEOUT,
         ..defaults
     };
+    let admission = security.admission(&config, config.connections_max);
     let bound =
         match options.grpc_port.is_none() && (range.contains(&port) || options.pin.iter().any(is_pinned)) {
             true => Err("it belongs to --ports or --pin".to_owned()),
@@ -197,10 +200,9 @@ async fn listen_for_grpc(
             }
         };
     match bound {
-        Ok(server) => Ok(Some(Listener::new(
-            server.with_admission(security.admission()),
-            security.grpc_acceptor.clone(),
-        ))),
+        Ok(server) => {
+            Ok(Some(Listener::new(server.with_admission(admission), security.grpc_acceptor.clone())))
+        }
         Err(error) if options.grpc_port.is_some() => {
             Err(format!("cannot listen on --grpc-port {port}: {error}"))
         }

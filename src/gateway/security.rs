@@ -14,9 +14,9 @@ use tracing::warn;
 use crate::auth::credentials_file::CredentialsFile;
 use crate::config::{JvmOptions, Networks, Origin, TlsConfig, parse_network};
 use crate::env::{Disk, LogOnce, lock};
-use crate::remoting::admission::Admission;
+use crate::remoting::admission::{Admission, AnonymousBudget};
 use crate::remoting::signature::{self, Credentials};
-use crate::remoting::{CallError, Client, ClientSecurity, Command, RequestCode, ResponseCode};
+use crate::remoting::{CallError, Client, ClientSecurity, Command, RequestCode, ResponseCode, ServerConfig};
 use crate::tls::{Acceptor, Connector, Stream};
 
 /// The remarks with which ACL 1.0 rejects a request. Its response code is that of any other error.
@@ -125,9 +125,19 @@ impl Security {
         self.proxies.as_ref().is_none_or(|proxies| proxies.contains(peer))
     }
 
-    /// Returns the rule of [`Security::trusts_proxy`] in the form that a server applies.
-    pub(super) fn admission(&self) -> Option<Admission> {
-        self.proxies.clone().map(|proxies| Admission { proxies, budget: None })
+    /// A gateway needs credentials for brokers that require authentication.
+    pub(super) fn has_credentials(&self) -> bool {
+        self.credentials.is_some()
+    }
+
+    /// Returns the rule of [`Security::trusts_proxy`] and the limits of unauthenticated connections, for a server. Their number is a
+    /// share of `connections`.
+    pub(super) fn admission(&self, server: &ServerConfig, connections: usize) -> Option<Admission> {
+        let budget =
+            AnonymousBudget::new(server.frame_bytes_max, server.input_bytes_max).with_share_of(connections);
+        self.proxies
+            .clone()
+            .map(|proxies| Admission { proxies, budget: self.has_credentials().then_some(budget) })
     }
 
     /// Returns the cause and the remedy if a probe failed because of the gateway's credentials or TLS settings.

@@ -89,6 +89,11 @@ impl Socket {
         Self { input, ..Self::new(stream, account) }
     }
 
+    /// Charges further frames to another account.
+    pub(super) fn set_account(&mut self, account: Arc<Account>) {
+        self.account = account;
+    }
+
     /// True if the last read waits for memory. Nothing wakes the task for that, so the caller must poll again.
     pub(super) fn is_throttled(&self) -> bool {
         self.is_throttled

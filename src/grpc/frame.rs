@@ -17,7 +17,7 @@ use hyper::{HeaderMap, Response};
 use prost::Message;
 use prost::encoding::{DecodeContext, decode_key, skip_field};
 use tokio::task::spawn_blocking;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 use tonic::body::Body;
 
 use super::listener::Peer;
@@ -26,15 +26,13 @@ use super::{Method, Status};
 use crate::message::compression::{DecompressError, inflate};
 use crate::model::limits;
 use crate::model::shares::Holder;
-use crate::remoting::budget::{InputBudget, Reservation};
+use crate::remoting::budget::{InputBudget, PROGRESS_BYTES, Reservation, YIELD_AFTER};
 use crate::remoting::pacing::Pacer;
 
 /// A compression flag and a length.
 const PREFIX_BYTES: usize = 5;
 /// Smaller messages do not count towards `inputBytesMax`, as in remoting.
 const LARGE_BYTES: usize = 16 << 10;
-/// A large message that makes no progress for this long gives way to others that wait for memory.
-const STALL: Duration = Duration::from_millis(500);
 /// How long a request that has begun may make no progress.
 pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(30);
 /// Bounds on discarding the rest of a rejected request.
@@ -56,7 +54,7 @@ pub(crate) struct Reader {
 
 impl Reader {
     pub(crate) fn new(body: Incoming, method: Method, peer: &Peer) -> Self {
-        let (send_bytes_max, budget) = (peer.request_bytes_max, peer.budget);
+        let (send_bytes_max, budget) = (peer.request_bytes_max, peer.budget());
         Self { body, chunk: Bytes::new(), method, send_bytes_max, budget, reservation: None }
     }
 
@@ -169,8 +167,11 @@ impl Reader {
         if length <= self.chunk.len() {
             return Ok(self.chunk.split_to(length));
         }
-        let (mut bytes, mut stalled) = (BytesMut::with_capacity(length), Duration::ZERO);
-        let mut pacer = Pacer::default();
+        // Without a reservation, only what has arrived takes memory.
+        let mut bytes = BytesMut::with_capacity(if self.reservation.is_some() { length } else { 0 });
+        let (mut pacer, mut stalled) = (Pacer::default(), Duration::ZERO);
+        // Single bytes are no progress, or they would keep a reservation forever.
+        let (mut milestone, mut due) = (0, Instant::now());
         loop {
             let part = self.chunk.len().min(length - bytes.len());
             bytes.put(self.chunk.split_to(part));
@@ -178,15 +179,19 @@ impl Reader {
                 return Ok(bytes.freeze());
             }
             pacer.after(part).await;
-            match timeout(STALL, self.fill()).await {
-                Ok(Ok(true)) => stalled = Duration::ZERO,
+            if bytes.len() >= milestone {
+                (milestone, due, stalled) =
+                    (bytes.len() + PROGRESS_BYTES, Instant::now() + YIELD_AFTER, Duration::ZERO);
+            }
+            match timeout_at(due, self.fill()).await {
+                Ok(Ok(true)) => {}
                 Ok(Ok(false)) => {
                     return Err(Status::new(Code::BadRequest, "the request ends within a message"));
                 }
                 Ok(Err(error)) => return Err(error),
                 Err(_) if stalled >= READ_TIMEOUT => return Err(timed_out()),
                 Err(_) => {
-                    stalled += STALL;
+                    (due, stalled) = (Instant::now() + YIELD_AFTER, stalled + YIELD_AFTER);
                     if self.reservation.is_some() {
                         self.budget.check_uncontended().map_err(busy)?;
                     }

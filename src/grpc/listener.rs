@@ -20,12 +20,14 @@ use hyper::service::service_fn;
 use hyper::{Request, Response};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::io::AsyncReadExt;
+use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 use tonic::body::Body;
 use tracing::{debug, warn};
 
 use super::calls::{Calls, Executor};
 use super::pb::Code;
+use super::probation::{Ledger, Metered, Probation};
 use super::{Method, Status, gate};
 use crate::remoting::budget::InputBudget;
 use crate::remoting::server::Accepted;
@@ -35,7 +37,7 @@ use crate::tls::{Acceptor, Stream};
 /// A message of the default maximum size needs no window update.
 const STREAM_WINDOW_BYTES: u32 = 5 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
-const FRAME_BYTES_MAX: u32 = 256 << 10;
+pub(super) const FRAME_BYTES_MAX: u32 = 256 << 10;
 /// While the server is paused, calls time out and are retried, so it can find more cancelled calls than may be in flight.
 const CANCELLED_CALLS_MIN: usize = 8192;
 /// Pings detect a dead client, whose Telemetry stream would otherwise stay open.
@@ -51,7 +53,9 @@ const UNSENT_OVERSHOOT: usize = 4;
 pub(crate) struct Peer {
     connection: Connection,
     pub(super) request_bytes_max: usize,
-    pub(super) budget: InputBudget,
+    budget: InputBudget,
+    /// Replaces `budget` until the connection has authenticated.
+    anonymous_budget: Option<InputBudget>,
     /// Whether a call has begun since the last idle check.
     is_used: AtomicBool,
     /// The size of the responses that have not been written to the socket.
@@ -86,6 +90,11 @@ impl Peer {
     /// Returns the client's address, also behind a trusted proxy.
     pub(crate) fn address(&self) -> SocketAddr {
         self.connection.peer()
+    }
+
+    /// Returns the budget for a large request that begins now.
+    pub(super) fn budget(&self) -> InputBudget {
+        self.anonymous_budget.filter(|_| !self.connection.is_authenticated()).unwrap_or(self.budget)
     }
 
     /// Fails while the client is too far behind in reading its responses to be given more messages.
@@ -153,13 +162,20 @@ impl Listener {
     /// Serves until `shutdown` resolves. Then sends GOAWAY, and returns when the calls in flight have ended or timed out. The
     /// handler must end its long polls and streams.
     pub(crate) async fn serve<H: Handler>(self, handler: Arc<H>, shutdown: impl Future) {
-        let config = Arc::new(self.0.config().clone());
-        let run = move |accepted| drive(accepted, Arc::clone(&handler), Arc::clone(&config));
+        let (config, ledger) = (Arc::new(self.0.config().clone()), Arc::new(Ledger::default()));
+        let run =
+            move |accepted| drive(accepted, Arc::clone(&handler), Arc::clone(&config), Arc::clone(&ledger));
         self.0.accept_each(run, shutdown).await;
     }
 }
 
-async fn drive<H: Handler>(accepted: Accepted, handler: Arc<H>, config: Arc<ServerConfig>) {
+async fn drive<H: Handler>(
+    accepted: Accepted,
+    handler: Arc<H>,
+    config: Arc<ServerConfig>,
+    ledger: Arc<Ledger>,
+) {
+    let anonymous_budget = accepted.anonymous_input();
     let (connection, mut stopping) = (accepted.connection().clone(), pin!(accepted.stopping()));
     let established = tokio::select! {
         established = timeout(config.idle, first_input(accepted)) => established,
@@ -175,6 +191,7 @@ async fn drive<H: Handler>(accepted: Accepted, handler: Arc<H>, config: Arc<Serv
         connection,
         request_bytes_max: config.frame_bytes_max,
         budget: InputBudget::of_process(config.input_bytes_max),
+        anonymous_budget,
         is_used: AtomicBool::new(false),
         unsent: AtomicUsize::new(0),
         unsent_max: config.outbound_bytes_max,
@@ -189,7 +206,10 @@ async fn drive<H: Handler>(accepted: Accepted, handler: Arc<H>, config: Arc<Serv
         response.map(Ok::<_, Infallible>)
     });
     let (reading, writing) = tokio::io::split(stream);
-    let socket = tokio::io::join(Cursor::new(input).chain(reading), writing);
+    let must_reconnect = Arc::new(Notify::new());
+    let probation = anonymous_budget
+        .map(|_| Probation::new(ledger, peer.connection.clone(), Arc::clone(&must_reconnect)));
+    let socket = tokio::io::join(Metered::new(Cursor::new(input).chain(reading), probation), writing);
     let mut calls = Calls::default();
     let serving = builder(&config, calls.executor()).serve_connection(TokioIo::new(socket), service);
     let mut serving = pin!(serving);
@@ -202,11 +222,15 @@ async fn drive<H: Handler>(accepted: Accepted, handler: Arc<H>, config: Arc<Serv
         }
         () = peer.connection.closed() => false,
         () = stopping => true,
+        () = must_reconnect.notified() => true,
         () = idle(&peer, config.idle) => true,
     };
     if is_open {
         serving.as_mut().graceful_shutdown();
-        let _ = timeout(config.drain, with_calls(serving, &mut calls)).await;
+        tokio::select! {
+            _ = timeout(config.drain, with_calls(serving, &mut calls)) => {}
+            () = peer.connection.closed() => {}
+        }
     }
     drop(calls);
     peer.connection.close();

@@ -9,6 +9,7 @@ pub(crate) mod listener;
 pub(crate) mod metadata;
 mod method;
 pub(crate) mod metrics;
+mod probation;
 mod status;
 
 /// The types, the client and the server that `build.rs` generates from `proto/messaging.proto`.

@@ -31,7 +31,7 @@ pub(crate) struct Admission {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct AnonymousBudget {
     pub(super) frame: Limit,
-    pub(super) input: InputBudget,
+    pub(crate) input: InputBudget,
     /// `connectionsMax`, if they get only a part of it.
     connections_max: Option<usize>,
 }
@@ -57,6 +57,11 @@ impl AnonymousBudget {
     pub(crate) fn with_share_of(self, connections_max: usize) -> Self {
         Self { connections_max: Some(connections_max), ..self }
     }
+}
+
+/// Returns how many of a server's connections may be unauthenticated.
+pub(crate) fn share_of_connections(connections_max: usize) -> usize {
+    CONNECTIONS_MIN.max(connections_max / CONNECTIONS_DIVISOR)
 }
 
 /// Applies a server's rules to new connections.
@@ -89,7 +94,7 @@ impl Gate {
             let place = self.places.charge(Holder::connection(connection.id()), 1);
             connection.set_place(place, limits::CONNECTIONS.at(max));
             self.newest.push_back(connection.clone());
-            if self.newest.len() > CONNECTIONS_MIN.max(max / CONNECTIONS_DIVISOR)
+            if self.newest.len() > share_of_connections(max)
                 && let Some(oldest) = self.newest.pop_front()
                 && oldest.is_expendable()
             {

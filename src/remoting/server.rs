@@ -203,6 +203,11 @@ impl Accepted {
         &self.connection
     }
 
+    /// Returns the budget for large requests until the connection has authenticated, on a server that limits such connections.
+    pub(crate) fn anonymous_input(&self) -> Option<InputBudget> {
+        self.limits.anonymous.map(|budget| budget.input)
+    }
+
     /// Resolves when the server shuts down.
     pub(crate) fn stopping(&self) -> impl Future<Output = ()> + Send + use<> {
         let mut stopped = self.stopped.clone();

@@ -45,6 +45,21 @@ async fn a_group_that_does_not_respond_leaves_memory_for_another() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn one_connection_cannot_take_the_whole_buffer() {
+    let mut group = MockGroup::start_with(true, &["--buffer-mib", "8", "--leader-wait-ms", "30000"]).await;
+    let (mut greedy, mut other) = (group.connect(0).await, group.connect(0).await);
+    greedy.send(1, send(&"x".repeat(6 << 20))).await;
+    let _held = group.replicas[0].expect(SendMessageV2).await;
+    other.send(1, send(&"x".repeat(1_000_000))).await;
+    let call = tokio::select! {
+        call = group.replicas[0].expect(SendMessageV2) => call,
+        ended = greedy.receive() => panic!("the other connection had to wait for {ended:?}"),
+    };
+    call.succeed();
+    assert_eq!(response(&mut other).await, (1, 0));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_request_that_has_timed_out_holds_no_memory() {
     let http = format!("127.0.0.1:{}", free_port());
     let mut group = MockGroup::start_with(true, &["--http", &http]).await;
@@ -75,7 +90,7 @@ async fn a_client_that_stalls_gives_its_memory_to_one_that_waits() {
     let mut paused = group.connect(0).await;
     paused.write(&send(&"x".repeat(4 << 20)).to_bytes()[..1000]).await;
     buffered(&http, |bytes| bytes > 4 << 20).await;
-    healthy.send(2, send(&"x".repeat(500_000))).await;
+    healthy.send(2, send(&"x".repeat(600_000))).await;
     group.replicas[0].expect(SendMessageV2).await;
     assert_eq!(paused.receive().await, None);
 }

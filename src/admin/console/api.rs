@@ -1,5 +1,6 @@
 //! The routes of the JSON API, and the session cookie. docs/console.md describes each route.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,7 +9,7 @@ use axum::http::header::{COOKIE, ORIGIN, SET_COOKIE};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, get, post};
-use axum::{Json, Router, middleware};
+use axum::{Extension, Json, Router, middleware};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -19,15 +20,19 @@ use super::call::Call;
 use super::error::{Error, Result};
 use super::guard::{self, Guard};
 use super::identity::{Identities, Identity, SESSION_LIFETIME};
+use super::sign_in_queue::SignInQueue;
 use super::{assets, cluster, dead_letters, groups, messages, quotas, topics, users};
 
 const BODY_BYTES_MAX: usize = 1 << 20;
+/// Anyone may send this body.
+const SIGN_IN_BYTES_MAX: usize = 16 << 10;
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Each operation occupies a thread. Further requests wait.
 const CONCURRENT_OPERATIONS_MAX: usize = 64;
 
 pub(super) struct Api {
     identities: Identities,
+    sign_ins: SignInQueue,
     name_servers: Vec<String>,
     /// Contains the port, because browsers share cookies between all ports of a host.
     cookie_name: String,
@@ -45,6 +50,7 @@ pub(super) fn router(
 ) -> Router {
     let api = Api {
         identities,
+        sign_ins: SignInQueue::new(),
         name_servers,
         cookie_name: format!("quorate_session_{port}"),
         is_tls: guard.is_tls,
@@ -52,7 +58,10 @@ pub(super) fn router(
         stop,
     };
     Router::new()
-        .route("/api/session", get(session).post(sign_in).delete(sign_out))
+        .route(
+            "/api/session",
+            get(session).post(sign_in).delete(sign_out).layer(DefaultBodyLimit::max(SIGN_IN_BYTES_MAX)),
+        )
         .route("/api/cluster", query(cluster::status))
         .route("/api/cluster/transfer-leader", action(cluster::transfer_leader))
         .route("/api/topics", query(topics::list).merge(action(topics::create)))
@@ -182,7 +191,11 @@ struct SignIn {
     password: String,
 }
 
-async fn sign_in(State(api): State<Arc<Api>>, request: Request) -> Result<Response> {
+async fn sign_in(
+    State(api): State<Arc<Api>>,
+    Extension(client): Extension<SocketAddr>,
+    request: Request,
+) -> Result<Response> {
     const FIELD_BYTES_MAX: usize = 1024;
     let headers = request.headers().clone();
     let SignIn { user, password } = json_body(request).await?;
@@ -190,8 +203,11 @@ async fn sign_in(State(api): State<Arc<Api>>, request: Request) -> Result<Respon
         return Err(Error::bad_request(format!("user and password must have 1 to {FIELD_BYTES_MAX} bytes")));
     }
     let description = api.describe_session(Some(&user));
+    // Before `run`, so that waiting sign-ins occupy no thread.
+    let turn = api.sign_ins.wait(client.ip()).await?;
     let shared = Arc::clone(&api);
-    let token = api.run(move || async move { shared.identities.sign_in(&user, &password).await }).await?;
+    let token =
+        api.run(move || async move { shared.identities.sign_in(&user, &password, turn).await }).await?;
     if let Some(previous) = api.token(&headers) {
         api.identities.sign_out(previous);
     }

@@ -13,11 +13,11 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use futures_util::future::join_all;
 use sha2::{Digest, Sha256};
-use tokio::sync::Semaphore;
 
 use super::cache::Cached;
 use super::error::{Error, Result};
 use super::groups::GroupTable;
+use super::sign_in_queue::Turn;
 use super::topics::TopicTable;
 use crate::admin::session::{CALL_TIMEOUT, Session};
 use crate::env::{Clock, lock};
@@ -31,8 +31,7 @@ const SESSIONS_PER_USER_MAX: usize = 8;
 const VERIFY_INTERVAL: Duration = Duration::from_secs(10);
 /// The timeout of a repeated verification. It is short, because the previous result applies if no broker responds.
 const REVERIFY_TIMEOUT: Duration = Duration::from_secs(1);
-/// These two limit password guessing to 8 attempts per second.
-const CONCURRENT_SIGN_INS_MAX: usize = 4;
+/// A failed sign-in keeps its turn for this long, which limits the rate of password guessing.
 const FAILED_SIGN_IN_DELAY: Duration = Duration::from_millis(500);
 
 pub(super) struct Identity {
@@ -124,7 +123,6 @@ struct SignIn {
 pub(super) struct Identities {
     anonymous: Arc<Identity>,
     sign_ins: Mutex<BTreeMap<TokenHash, SignIn>>,
-    signing_in: Semaphore,
     clock: Clock,
 }
 
@@ -134,7 +132,6 @@ impl Identities {
         Self {
             anonymous: Arc::new(Identity::new(None, session, BTreeSet::new())),
             sign_ins: Mutex::default(),
-            signing_in: Semaphore::new(CONCURRENT_SIGN_INS_MAX),
             clock,
         }
     }
@@ -156,13 +153,7 @@ impl Identities {
     }
 
     /// Verifies a password with the brokers, and returns the token of a new session.
-    pub(super) async fn sign_in(&self, user: &str, password: &str) -> Result<String> {
-        let Ok(_permit) = self.signing_in.try_acquire() else {
-            return Err(Error::new(
-                StatusCode::TOO_MANY_REQUESTS,
-                "too many sign-in attempts; retry shortly",
-            ));
-        };
+    pub(super) async fn sign_in(&self, user: &str, password: &str, _turn: Turn) -> Result<String> {
         let results = probe(&self.anonymous.session, None, CALL_TIMEOUT).await?;
         let secured: BTreeSet<_> =
             results.into_iter().filter(|(_, accepted)| !accepted).map(|(name, _)| name).collect();

@@ -16,6 +16,7 @@ mod identity;
 mod listing;
 mod messages;
 mod quotas;
+mod sign_in_queue;
 mod topics;
 mod users;
 

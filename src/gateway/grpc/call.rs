@@ -15,7 +15,6 @@ use hyper::body::Frame;
 use hyper::header::HeaderValue;
 use hyper::http::response::Parts;
 use hyper::{HeaderMap, Response};
-use prost::Message;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 use tonic::body::Body;
 
@@ -25,7 +24,7 @@ use crate::gateway::replicas::FAST_INTERVAL;
 use crate::gateway::request::{ATTEMPTS_MAX, LONG_POLL_MAX};
 use crate::grpc::frame::{self, READ_TIMEOUT, Reader};
 use crate::grpc::metadata::{REPLAY_MS, SEND_ID};
-use crate::grpc::pb::{self, Code};
+use crate::grpc::pb::Code;
 use crate::grpc::{Method, Status};
 use crate::remoting::header::idempotence::REPLAY_WINDOW;
 
@@ -83,7 +82,7 @@ async fn read_request(client: &Client, mut reader: Reader) -> Result<Bytes, Stat
             return Err(Status::new(Code::RequestTimeout, reason));
         }
     };
-    match timeout(client.context.leader_wait, client.requests.wait_for(CALL_BYTES + message.len())).await {
+    match timeout(client.context.leader_wait, client.requests().wait_for(CALL_BYTES + message.len())).await {
         Ok(charge) => Ok(charge.attach(link::with_prefix(&message))),
         Err(_) => {
             let reason =
@@ -154,6 +153,7 @@ impl Call {
                     return Ok(no_message());
                 }
                 Ok(held) => {
+                    client.note_response(|| held.code());
                     let is_server_error = matches!(
                         held.code(),
                         Some(Code::InternalError | Code::InternalServerError | Code::ProxyTimeout)
@@ -268,10 +268,9 @@ enum Rest {
 }
 
 impl Held {
-    /// Returns the status code of a short response. All response types have their status in field 1.
+    /// Returns the status code of a short response.
     fn code(&self) -> Option<Code> {
-        let (message, _) = link::first_message(self.chunks.first()?)?;
-        Some(pb::HeartbeatResponse::decode(message).ok()?.status?.code())
+        link::code(link::first_message(self.chunks.first()?)?.0)
     }
 
     fn into_response(self, client: Arc<Client>, route: Route) -> Response<Body> {

@@ -20,8 +20,11 @@ use crate::gateway::directory::Directory;
 use crate::gateway::group::Group;
 use crate::gateway::replicas::{BYPASS_AFTER, UNREACHABLE_AFTER};
 use crate::gateway::session::{RECONNECT_PAUSE, REQUEST_BYTES_MAX, RESPONSE_BYTES_MAX};
+use crate::gateway::strangers::Strangers;
 use crate::gateway::view::GrpcTarget;
 use crate::grpc::Peer;
+use crate::grpc::pb::Code;
+use crate::remoting::Connection;
 
 /// The pause between attempts to connect to an avoided replica.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
@@ -35,7 +38,10 @@ pub(super) struct Client {
     directory: Arc<Directory>,
     /// The client's address, and whether it uses TLS.
     peer: (SocketAddr, bool),
-    pub(super) requests: Arc<Account>,
+    connection: Connection,
+    requests: Arc<Account>,
+    /// Replaces `requests` until the connection has authenticated.
+    stranger_requests: Option<Arc<Account>>,
     /// Responses that are buffered until they are complete.
     pub(super) held: Arc<Account>,
     /// Responses that only wait for the client. Held ones cannot take their memory, so waiting for it cannot deadlock.
@@ -80,6 +86,8 @@ impl Client {
         Self {
             peer: (peer.address(), peer.connection().is_tls()),
             requests: context.request_pool.share().account(REQUEST_BYTES_MAX),
+            stranger_requests: context.strangers.as_ref().map(Strangers::account),
+            connection: peer.connection().clone(),
             backlog: Backlog::new(peer.connection().clone(), [Arc::clone(&held), Arc::clone(&streamed)]),
             held,
             streamed,
@@ -87,6 +95,21 @@ impl Client {
             outages: Mutex::default(),
             context,
             directory,
+        }
+    }
+
+    /// Returns the account for a request.
+    pub(super) fn requests(&self) -> &Arc<Account> {
+        self.stranger_requests
+            .as_ref()
+            .filter(|_| !self.connection.is_authenticated())
+            .unwrap_or(&self.requests)
+    }
+
+    /// Lifts the limits of a stranger if a broker returns this code only to a call that has passed authentication.
+    pub(super) fn note_response(&self, code: impl FnOnce() -> Option<Code>) {
+        if !self.connection.is_authenticated() && matches!(code(), Some(Code::Ok | Code::MessageNotFound)) {
+            self.connection.mark_authenticated();
         }
     }
 

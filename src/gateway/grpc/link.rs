@@ -10,6 +10,7 @@ use h2::client::{Builder, ResponseFuture, SendRequest};
 use h2::{Ping, PingPong, RecvStream, SendStream};
 use hyper::header::CONTENT_LENGTH;
 use hyper::{Request, Uri};
+use prost::Message;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
@@ -18,6 +19,7 @@ use tracing::debug;
 use crate::gateway::context::Context;
 use crate::gateway::link::connect;
 use crate::grpc::Metadata;
+use crate::grpc::pb::{self, Code};
 
 /// A compression flag and a length precede each message.
 const PREFIX_BYTES: usize = 5;
@@ -144,6 +146,11 @@ pub(super) fn with_prefix(message: &[u8]) -> Bytes {
     bytes.put_u32(u32::try_from(message.len()).expect("its length came from a prefix"));
     bytes.put_slice(message);
     bytes.into()
+}
+
+/// Returns the status code of a response message. All response types have their status in field 1.
+pub(super) fn code(message: &[u8]) -> Option<Code> {
+    Some(pb::HeartbeatResponse::decode(message).ok()?.status?.code())
 }
 
 /// Returns the first message in `bytes` if it is complete, and its length with the prefix.

@@ -24,6 +24,7 @@ use crate::env::lock;
 use crate::grpc::frame::Reader;
 use crate::grpc::listener::Handler;
 use crate::grpc::{Metadata, Method, Peer};
+use crate::model::shares::Holder;
 use client::Client;
 use link::Head;
 
@@ -64,7 +65,8 @@ impl Handler for Relay {
         let client = self.client(&peer);
         async move {
             let (parts, body) = request.into_parts();
-            let reader = Reader::new(body, method, &peer);
+            let mut reader = Reader::new(body, method, &peer);
+            reader.charge_to(Holder::connection(peer.connection().id()));
             let head = Head::new(&parts.uri, Metadata(parts.headers));
             match method {
                 Method::Telemetry => telemetry::relay(client, peer, head, reader),

@@ -47,10 +47,15 @@ impl Service for Routes {
                 .clone()
         });
         let (routes, local) = (self.clone(), connection.local().ip());
+        let broker = (request.request_code() == Some(RegisterBroker)).then(|| connection.clone());
         Answer::later(async move {
-            routes.respond(request, registrant, is_tls, local).await.unwrap_or_else(|error| {
+            let response = routes.respond(request, registrant, is_tls, local).await.unwrap_or_else(|error| {
                 Command::response(ResponseCode::SystemError).with_remark(format!("gateway: {error}"))
-            })
+            });
+            if let Some(broker) = broker.filter(|_| is_success(&response)) {
+                broker.mark_authenticated();
+            }
+            response
         })
     }
 

@@ -9,10 +9,10 @@ mod requests;
 mod timeouts;
 
 use std::collections::BTreeMap;
-use std::future::poll_fn;
+use std::future::{pending, poll_fn};
 use std::io;
 use std::net::SocketAddr;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{self, Poll};
 use std::time::Duration;
@@ -30,6 +30,7 @@ use super::link::Link;
 use super::replicas::FAST_INTERVAL;
 use super::request::Request;
 use super::socket::{Frame, Socket};
+use super::strangers::Strangers;
 use super::view::{Target, View};
 use crate::remoting::proxy;
 
@@ -60,17 +61,30 @@ pub(super) struct Endpoint {
 pub(super) async fn run(context: Arc<Context>, endpoint: Endpoint, stream: TcpStream, peer: SocketAddr) {
     let Endpoint { group, id, lookup_port } = endpoint;
     let local = stream.local_addr().ok();
+    let stranger = context.strangers.as_ref().map(Strangers::admit);
+    let mut displaced = pin!(async {
+        match stranger {
+            Some(stranger) => stranger.displaced().await,
+            None => pending().await,
+        }
+    });
     let accepted = tokio::select! {
         biased;
+        () = displaced.as_mut() => return,
         accepted = timeout(IDLE_TIMEOUT, proxy::accept(stream, &context.security.acceptor)) => accepted,
         () = context.stopped() => return,
     };
     let Ok(Ok((stream, mut input))) = accepted else { return };
     let header = proxy::take(&mut input).filter(|_| context.security.trusts_proxy(peer.ip()));
     let mut changes = group.subscribe();
+    let requests = match &context.strangers {
+        Some(strangers) => strangers.account(),
+        None => group.request_memory.account(REQUEST_BYTES_MAX),
+    };
     let mut session = Session {
+        is_stranger: context.strangers.is_some(),
         is_tls: stream.is_tls(),
-        client: Some(Socket::with_input(stream, input, group.request_memory.account(REQUEST_BYTES_MAX))),
+        client: Some(Socket::with_input(stream, input, requests)),
         peer: header.and_then(|header| proxy::client(&header)).unwrap_or(peer),
         responses: group.response_memory.account(RESPONSE_BYTES_MAX),
         store_host: local.and_then(|local| context.advertised.socket_address(local.ip(), lookup_port)),
@@ -94,7 +108,8 @@ pub(super) async fn run(context: Arc<Context>, endpoint: Endpoint, stream: TcpSt
     };
     session.follow(&mut changes);
     let mut stopping = context.stopping.subscribe();
-    loop {
+    let mut is_displaced = false;
+    while !(is_displaced && session.is_stranger) {
         if *stopping.borrow_and_update() {
             session.drain();
         }
@@ -102,6 +117,7 @@ pub(super) async fn run(context: Arc<Context>, endpoint: Endpoint, stream: TcpSt
             biased;
             Ok(()) = changes.changed() => session.follow(&mut changes),
             Ok(()) = stopping.changed() => {}
+            () = displaced.as_mut(), if !is_displaced => is_displaced = true,
             () = poll_fn(|task| session.poll(task)) => return,
         }
     }
@@ -116,6 +132,8 @@ struct Session {
     peer: SocketAddr,
     /// Whether the client uses TLS.
     is_tls: bool,
+    /// Whether the limits of [`Strangers`] still apply.
+    is_stranger: bool,
     store_host: Option<SocketAddr>,
     responses: Arc<Account>,
     view: View,
@@ -247,7 +265,11 @@ impl Session {
                 true
             });
         }
-        let flushed = self.client.as_mut().map_or(Ok(false), |client| client.flush(task));
+        let mut flushed = self.client.as_mut().map_or(Ok(false), |client| client.flush(task));
+        // A stranger gets only short errors, so it has ignored many if the kernel's buffers are full.
+        if self.is_stranger && self.client.as_ref().is_some_and(|client| client.blocked_since().is_some()) {
+            flushed = Err(io::Error::other("it has not authenticated and does not read"));
+        }
         has_progress
             | flushed.unwrap_or_else(|error| {
                 self.lose_client(&error.to_string());

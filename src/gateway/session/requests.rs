@@ -4,11 +4,12 @@ use std::mem::take;
 
 use tokio::time::Instant;
 
-use super::{Parked, Session};
+use super::{Parked, REQUEST_BYTES_MAX, Session};
 use crate::gateway::advertised::replace_store_host;
 use crate::gateway::heartbeats::SUPPORTS_V2;
 use crate::gateway::request::{Request, Written};
 use crate::gateway::socket::{Frame, Socket};
+use crate::gateway::strangers::proves_authentication;
 use crate::gateway::view::Role;
 use crate::remoting::{RequestCode, ResponseCode};
 
@@ -83,6 +84,12 @@ impl Session {
 
     pub(super) fn receive(&mut self, link: usize, response: Frame) {
         let Some(request) = self.links[link].take(response.command.opaque) else { return };
+        if self.is_stranger && proves_authentication(&response.command) {
+            self.is_stranger = false;
+            if let Some(client) = &mut self.client {
+                client.set_account(self.group.request_memory.account(REQUEST_BYTES_MAX));
+            }
+        }
         let may_be_failover = response.command.response_code() == Some(ResponseCode::ServiceNotAvailable)
             && self.view.is_raft()
             && self.view.expects_leader;

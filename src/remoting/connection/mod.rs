@@ -237,7 +237,7 @@ impl Connection {
         self.0.is_authenticated.store(true, Ordering::Relaxed);
     }
 
-    pub(super) fn is_authenticated(&self) -> bool {
+    pub(crate) fn is_authenticated(&self) -> bool {
         self.0.is_authenticated.load(Ordering::Relaxed)
     }
 

@@ -101,9 +101,10 @@ async fn respond(
     let (head, body) = request.into_parts();
     let stats = &adapter.broker.stats;
     let timer = stats.requests.is_enabled().then(|| (Arc::clone(stats), Instant::now()));
+    let call = Call::admit(adapter, Arc::clone(&peer), method, Metadata(head.headers));
+    // After the authentication, which selects the reader's budget.
     let mut reader = Reader::new(body, method, &peer);
     let client = peer.address();
-    let call = Call::admit(adapter, peer, method, Metadata(head.headers));
     if let Ok(call) = &call {
         reader.charge_to(call.caller.holder);
     }
