@@ -18,7 +18,7 @@ const FILE_KEY: &str = "tls.config.file";
 const USE_TLS: &str = "useTLS";
 const SWITCHES: [&str; 2] = ["tls.server.mode", "tls.enable"];
 
-const KEYS: [&str; 22] = [
+const KEYS: [&str; 23] = [
     "tls.ciphers",
     "tls.client.authServer",
     "tls.client.certPath",
@@ -29,6 +29,7 @@ const KEYS: [&str; 22] = [
     "tls.client.verifyHostname",
     "tls.config.file",
     "tls.enable",
+    "tls.ha.mode",
     "tls.handshakeTimeoutMs",
     "tls.http.mode",
     "tls.http.need.client.auth",
@@ -89,6 +90,10 @@ pub(crate) struct TlsConfig {
     /// HTTP ports have their own mode, because probes and scrapers are configured apart from clients.
     pub(crate) http_mode: TlsMode,
     pub(crate) http_client_auth: ClientAuth,
+    /// The mode of the HA port, for a master and for a slave. It is separate because Apache RocketMQ cannot encrypt that port.
+    pub(crate) ha_mode: TlsMode,
+    /// Where `tls.ha.mode=enforcing` is set.
+    pub(super) ha_enforced_at: Option<Origin>,
     /// `None` selects a generated certificate.
     pub(crate) server_identity: Option<KeyFiles>,
     /// The certificate in `rmq-proxy.json`, which replaces `server_identity` on the gRPC port.
@@ -262,6 +267,8 @@ impl Items {
         self.flag("tls.test.mode.enable")?;
         let mode = self.mode("tls.server.mode")?.unwrap_or_default();
         let http_default = if mode == TlsMode::Disabled { mode } else { TlsMode::Permissive };
+        let ha_mode = self.mode("tls.ha.mode")?.unwrap_or_default();
+        let ha_enforced = self.0.get("tls.ha.mode").filter(|_| ha_mode == TlsMode::Enforcing);
         let client_trust = self.path("tls.client.trustCertPath");
         let shown = self.0.iter().map(|(key, (value, _))| {
             ((*key).to_owned(), if key.ends_with("Password") { "******".into() } else { value.clone() })
@@ -271,6 +278,8 @@ impl Items {
             client_auth: self.client_auth("tls.server.need.client.auth")?,
             http_mode: self.mode("tls.http.mode")?.unwrap_or(http_default),
             http_client_auth: self.client_auth("tls.http.need.client.auth")?,
+            ha_mode,
+            ha_enforced_at: ha_enforced.map(|(_, origin)| origin.clone()),
             server_identity: self.identity("server")?,
             grpc_identity: None,
             server_trust: self.path("tls.server.trustCertPath"),

@@ -9,6 +9,8 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::net::{TcpStream, tcp};
 use tokio_rustls::TlsStream;
 
+use super::Blocking;
+
 /// Ciphertext per system call. rustls itself reads only 4 KiB at a time.
 const READ_BYTES: usize = 64 << 10;
 
@@ -63,6 +65,26 @@ impl Stream {
             TlsStream::Client(tls) => tls.get_ref().1.export_keying_material([0; 32], LABEL, Some(&[])).ok(),
             TlsStream::Server(tls) => tls.get_ref().1.export_keying_material([0; 32], LABEL, Some(&[])).ok(),
         }
+    }
+
+    /// Converts a stream whose output has been flushed, for use outside the runtime.
+    pub(crate) fn into_blocking(self) -> io::Result<Blocking> {
+        let session = match self {
+            Self::Plain(socket) => return Blocking::new(socket, None),
+            Self::Tls(session) => *session,
+        };
+        let (Transport { socket, input }, state) = match (session.error, session.tls) {
+            (Some(error), _) => return Err(error),
+            (None, TlsStream::Client(tls)) => {
+                let (transport, state) = tls.into_inner();
+                (transport, rustls::Connection::from(state))
+            }
+            (None, TlsStream::Server(tls)) => {
+                let (transport, state) = tls.into_inner();
+                (transport, rustls::Connection::from(state))
+            }
+        };
+        Blocking::new(socket, Some((state, input)))
     }
 
     /// Splits the stream. Plaintext halves take no lock.

@@ -29,6 +29,7 @@ pub(super) fn peer_auth(config: &Loaded<BrokerConfig>) -> io::Result<Option<Arc<
         secrets,
         enforces: !config.auth_audit_only,
         encrypts: config.tls().is_client_enabled(),
+        ha_mode: config.tls().ha_mode,
         is_listed: Box::new(move |address| listed.contains(address)),
         report: Box::new(move |denial: Denial| report(&audit, &denial)),
     };
@@ -38,6 +39,9 @@ pub(super) fn peer_auth(config: &Loaded<BrokerConfig>) -> io::Result<Option<Arc<
 fn report(audit: &AuditLog, denial: &Denial) {
     let (port, remedy) = match denial.port {
         Port::Raft => ("RAFT_CONNECTION", "configure the same secret on all replicas"),
+        Port::Ha if denial.reason == Denial::PLAINTEXT => {
+            ("HA_CONNECTION", "set it on the slave too; Apache RocketMQ cannot encrypt this port")
+        }
         Port::Ha => {
             ("HA_CONNECTION", "configure the same secret on the slave, or list it in haAllowedSlaves")
         }

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::io::{self, IoSlice, Read, Write};
-use std::net::{IpAddr, Shutdown, SocketAddr, TcpStream};
+use std::net::{IpAddr, Shutdown, SocketAddr};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
@@ -22,6 +22,7 @@ use crate::model::PhysicalOffset;
 use crate::net::{Listener, descriptors};
 use crate::replication::peer_auth::{self, PeerAuth, Port};
 use crate::store::Store;
+use crate::tls::{Blocking, Stream};
 
 /// Slaves beyond this are not served.
 const SLAVES_MAX: usize = 64;
@@ -101,7 +102,7 @@ pub struct SlaveStatus {
 #[derive(Debug)]
 struct Connection {
     address: SocketAddr,
-    socket: TcpStream,
+    link: Blocking,
     /// [`NOTHING`] before the first report.
     acked: AtomicU64,
     /// Whether `acked` is what it has. Its first report only says from where on it wants the log, which it may do to compare.
@@ -283,9 +284,7 @@ impl Slaves {
             // An Apache RocketMQ slave may be silent for a heartbeat interval before its first report.
             let mut admitted = std::pin::pin!(auth.incoming(listener, Port::Ha, self.settings.housekeeping));
             while let Some((link, address)) = admitted.next().await {
-                if let Err(error) =
-                    peer_auth::into_socket(link).and_then(|socket| self.admit(socket, address))
-                {
+                if let Err(error) = self.admit(link, address) {
                     tracing::warn!(peer = %address, %error, "cannot serve a slave");
                 }
             }
@@ -298,21 +297,20 @@ impl Slaves {
                 descriptors::warn_of_shortage();
                 continue;
             }
-            if let Err(error) = self.admit(socket, address) {
+            if let Err(error) = self.admit(Stream::Plain(socket), address) {
                 tracing::warn!(peer = %address, %error, "cannot serve a slave");
             }
         }
     }
 
-    fn admit(self: &Arc<Self>, socket: tokio::net::TcpStream, address: SocketAddr) -> io::Result<()> {
-        let socket = socket.into_std()?;
-        socket.set_nonblocking(false)?;
-        let housekeeping = self.settings.housekeeping;
+    fn admit(self: &Arc<Self>, link: Stream, address: SocketAddr) -> io::Result<()> {
+        let link = link.into_blocking()?;
+        let (socket, housekeeping) = (link.socket(), self.settings.housekeeping);
         socket.set_read_timeout(Some(housekeeping))?;
         socket.set_write_timeout(Some(housekeeping))?;
         let connection = Arc::new(Connection {
             address,
-            socket,
+            link,
             acked: AtomicU64::new(NOTHING),
             compared: AtomicBool::new(false),
             sent: AtomicU64::new(0),
@@ -357,7 +355,7 @@ impl Slaves {
         else {
             return Ok(());
         };
-        if first.0.to_be_bytes() == peer_auth::MAGIC {
+        if [peer_auth::MAGIC, peer_auth::TLS_PREFACE].contains(&first.0.to_be_bytes()) {
             return Err("the slave offers a cluster secret, but this broker has none".into());
         }
         let (first, compares) = (PhysicalOffset(first.0 & !COMPARES), first.0 & COMPARES > 0);
@@ -383,7 +381,7 @@ impl Slaves {
                  has been deleted. Restart the slave with an empty store"
             ));
         }
-        tracing::info!(peer = %slave.address, phy_offset = %from, "replicating to a slave");
+        tracing::info!(peer = %slave.address, phy_offset = %from, tls = slave.link.is_tls(), "replicating to a slave");
         slave.sent.store(from.0, Ordering::Release);
         slave.acked.store(first.0, Ordering::Release);
         self.release();
@@ -521,7 +519,7 @@ impl Connection {
     /// Waits for the slave's next word. `None` when it closes the connection.
     fn report(&self) -> io::Result<Option<PhysicalOffset>> {
         let mut bytes = [0; REPORT_BYTES];
-        match (&self.socket).read_exact(&mut bytes) {
+        match (&self.link).read_exact(&mut bytes) {
             Ok(()) => Ok(Some(PhysicalOffset(u64::from_be_bytes(bytes)))),
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(None),
             Err(error) => Err(error),
@@ -535,7 +533,7 @@ impl Connection {
         let mut parts = [IoSlice::new(&header), IoSlice::new(body)];
         let mut parts = &mut parts[..];
         while !parts.is_empty() {
-            match (&self.socket).write_vectored(parts) {
+            match (&self.link).write_vectored(parts) {
                 Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
                 Ok(written) => IoSlice::advance_slices(&mut parts, written),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
@@ -547,7 +545,7 @@ impl Connection {
 
     fn close(&self) {
         // It may be closed already.
-        let _ = self.socket.shutdown(Shutdown::Both);
+        let _ = self.link.socket().shutdown(Shutdown::Both);
         self.closed.store(true, Ordering::Release);
     }
 

@@ -23,8 +23,9 @@ use super::{COMPARES, HEADER_BYTES, HaSettings, Rate, acknowledged, revoke};
 use crate::metadata::{Metadata, MetadataCommand};
 use crate::model::{PhysicalOffset, Topic};
 use crate::net;
-use crate::replication::peer_auth::{self, PeerAuth, Port};
+use crate::replication::peer_auth::{PeerAuth, Port};
 use crate::store::{self, Mirror, Opened, Store, Threads};
+use crate::tls::{Blocking, Stream};
 
 /// Most bytes that a slave gives up because its master does not have them.
 const CUT_MAX: u64 = 64 << 20;
@@ -332,10 +333,10 @@ impl Copier {
 
     /// Copies over one connection, until it ends.
     fn copy(&mut self) -> End {
-        match self.connect().and_then(|(master, from, socket)| {
-            let ended = self.receive(&master, from, &socket);
+        match self.connect().and_then(|(master, from, link)| {
+            let ended = self.receive(&master, from, &link);
             // The master learns of it at once.
-            let _ = socket.shutdown(Shutdown::Both);
+            let _ = link.socket().shutdown(Shutdown::Both);
             ended
         }) {
             Ok(never) => match never {},
@@ -343,38 +344,42 @@ impl Copier {
         }
     }
 
-    fn connect(&mut self) -> Result<(MasterLog, PhysicalOffset, TcpStream), End> {
+    fn connect(&mut self) -> Result<(MasterLog, PhysicalOffset, Blocking), End> {
         self.in_step = false;
         // The next master may have another log.
         self.shared.removals().clear();
         let master = (self.find)().map_err(End::Later)?;
         self.mirror.forget_part()?;
         let from = self.begin(&master)?;
-        let socket = self
-            .open_socket(&master)
+        let link = self
+            .open_link(&master)
             .map_err(|error| End::Later(format!("cannot connect to {}: {error}", master.address)))?;
+        let socket = link.socket();
         socket.set_read_timeout(Some(self.settings.heartbeat))?;
         socket.set_write_timeout(Some(self.settings.housekeeping))?;
         *self.shared.socket.lock().unwrap_or_else(PoisonError::into_inner) = Some(socket.try_clone()?);
         if self.is_stopping() {
             return Err(End::Again);
         }
-        Ok((master, from, socket))
+        Ok((master, from, link))
     }
 
-    fn open_socket(&self, master: &MasterLog) -> io::Result<TcpStream> {
+    fn open_link(&self, master: &MasterLog) -> io::Result<Blocking> {
         let connect = async {
             // An Apache RocketMQ master would take the handshake for offset reports, and acknowledge messages that were not copied.
-            match self.auth.as_ref().filter(|_| master.knows_who_compares) {
-                Some(auth) => {
-                    peer_auth::into_socket(auth.connect(&master.address, Port::Ha, CONNECT_TIMEOUT).await?)
+            match &self.auth {
+                Some(auth) if master.knows_who_compares => {
+                    return auth.connect(&master.address, Port::Ha, CONNECT_TIMEOUT).await;
                 }
-                None => net::connect(&master.address, CONNECT_TIMEOUT).await,
+                Some(auth) => {
+                    auth.check_plaintext(Port::Ha, "an Apache RocketMQ master does not support it")?
+                }
+                None => {}
             }
+            net::connect(&master.address, CONNECT_TIMEOUT).await.map(Stream::Plain)
         };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let socket = runtime.block_on(connect)?.into_std()?;
-        socket.set_nonblocking(false).map(|()| socket)
+        runtime.block_on(connect)?.into_blocking()
     }
 
     /// Decides from where on the log is wanted.
@@ -418,7 +423,7 @@ impl Copier {
         &mut self,
         master: &MasterLog,
         from: PhysicalOffset,
-        mut socket: &TcpStream,
+        mut socket: &Blocking,
     ) -> Result<std::convert::Infallible, End> {
         // Apache's masters take 0 for an empty slave, which gets their last segment only.
         let is_last = master.end.0 < self.mirror.store().config().segment_bytes;
@@ -626,7 +631,7 @@ impl Copier {
         Err(End::Again)
     }
 
-    fn report(&self, mut socket: &TcpStream, position: PhysicalOffset) -> Result<(), End> {
+    fn report(&self, mut socket: &Blocking, position: PhysicalOffset) -> Result<(), End> {
         socket.write_all(&position.0.to_be_bytes())?;
         self.shared.status().reported_ms = self.mirror.store().clock().now_ms();
         Ok(())

@@ -1,6 +1,6 @@
 //! Admission to the Raft port and the HA port, which give access to the whole log.
 //!
-//! Peers prove the cluster secret to each other before their own protocol starts; see `handshake`. A Raft connection may run over
+//! Peers prove the cluster secret to each other before their own protocol starts; see `handshake`. A connection may run over
 //! TLS. The proof is bound to the TLS session, so the secret authenticates the session and no certificate is verified: an expired
 //! certificate cannot cost a group its quorum.
 //!
@@ -11,8 +11,12 @@
 //! | enforces | is admitted | is rejected, unless it is a listed slave |
 //!
 //! The middle row works with both other rows, so a group is secured by two rolling restarts.
+//!
+//! Release 0.2.0 has no TLS on the HA port. A slave therefore announces TLS with [`TLS_PREFACE`], on which such a master closes the
+//! connection without reporting a denial, and the slave reconnects in plaintext. `tls.ha.mode=enforcing` forbids that.
 
 mod admission;
+pub(super) mod fuzz;
 mod handshake;
 #[cfg(test)]
 mod tests;
@@ -23,19 +27,23 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use futures_util::Stream;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, join};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 pub(super) use self::admission::admitted;
 pub(super) use self::handshake::MAGIC;
 use self::handshake::{Channel, Key, SECRETS_MAX, Verdict};
-use crate::config::TlsConfig;
+use crate::config::{TlsConfig, TlsMode};
 use crate::env::Disk;
 use crate::net::{self, Listener};
 use crate::tls::{self, Acceptor, Connector};
 
 /// How long a client waits for the server's part of the handshakes.
 const OFFER_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Precedes the TLS handshake on the HA port. As a slave's first report, it would be beyond any log.
+pub(super) const TLS_PREFACE: [u8; 8] = *b"QUORTLS1";
 
 /// The port that a connection is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -44,7 +52,7 @@ pub(crate) enum Port {
     Ha,
 }
 
-/// A peer that did not prove the cluster secret.
+/// A peer that did not prove the cluster secret, or did not encrypt although it must.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Denial {
     pub(crate) port: Port,
@@ -52,13 +60,19 @@ pub(crate) struct Denial {
     pub(crate) reason: &'static str,
 }
 
+impl Denial {
+    pub(crate) const PLAINTEXT: &str = "the slave does not use TLS, and tls.ha.mode=enforcing";
+}
+
 /// How a broker protects its ports.
 pub(crate) struct PeerPolicy<'a> {
     /// All are offered, and any is accepted.
     pub(crate) secrets: Vec<&'a str>,
     pub(crate) enforces: bool,
-    /// Whether outgoing Raft connections use TLS. Incoming ones always may.
+    /// Whether outgoing connections use TLS. Incoming ones always may.
     pub(crate) encrypts: bool,
+    /// Overrides `encrypts` in both directions on the HA port, unless it is permissive.
+    pub(crate) ha_mode: TlsMode,
     /// Whether a slave at this address needs no secret.
     pub(crate) is_listed: Box<dyn Fn(IpAddr) -> bool + Send + Sync>,
     pub(crate) report: Box<dyn Fn(Denial) + Send + Sync>,
@@ -69,8 +83,9 @@ pub(crate) struct PeerAuth {
     keys: Vec<Key>,
     enforces: bool,
     acceptor: Acceptor,
-    /// Set if outgoing Raft connections use TLS.
-    connector: Option<Connector>,
+    connector: Connector,
+    encrypts: bool,
+    ha_mode: TlsMode,
     is_listed: Box<dyn Fn(IpAddr) -> bool + Send + Sync>,
     report: Box<dyn Fn(Denial) + Send + Sync>,
 }
@@ -86,7 +101,7 @@ pub(super) type Link = tls::Stream;
 
 impl PeerAuth {
     pub(crate) fn new(policy: PeerPolicy<'_>) -> io::Result<Arc<Self>> {
-        let PeerPolicy { secrets, enforces, encrypts, is_listed, report } = policy;
+        let PeerPolicy { secrets, enforces, encrypts, ha_mode, is_listed, report } = policy;
         if secrets.len() > SECRETS_MAX {
             let count = secrets.len();
             return Err(io::Error::other(format!(
@@ -98,9 +113,25 @@ impl PeerAuth {
         let (config, disk) =
             (TlsConfig { protocols: vec!["TLSv1.3".into()], ..TlsConfig::default() }, Disk::real());
         let acceptor = Acceptor::new(&config, &disk).map_err(io::Error::other)?;
-        let connector =
-            encrypts.then(|| Connector::new(&config, &disk)).transpose().map_err(io::Error::other)?;
-        Ok(Arc::new(Self { keys, enforces, acceptor, connector, is_listed, report }))
+        let connector = Connector::new(&config, &disk).map_err(io::Error::other)?;
+        Ok(Arc::new(Self { keys, enforces, acceptor, connector, encrypts, ha_mode, is_listed, report }))
+    }
+
+    /// Returns whether an outgoing connection tries TLS.
+    fn encrypts(&self, port: Port) -> bool {
+        match (port, self.ha_mode) {
+            (Port::Raft, _) | (Port::Ha, TlsMode::Permissive) => self.encrypts,
+            (Port::Ha, mode) => mode == TlsMode::Enforcing,
+        }
+    }
+
+    /// Fails if a connection must not be plaintext. `cause` tells why it would be.
+    pub(super) fn check_plaintext(&self, port: Port, cause: &str) -> io::Result<()> {
+        if port == Port::Ha && self.ha_mode == TlsMode::Enforcing {
+            let reason = format!("tls.ha.mode=enforcing requires TLS, but {cause}");
+            return Err(io::Error::new(io::ErrorKind::PermissionDenied, reason));
+        }
+        Ok(())
     }
 
     /// Opens a connection. `limit` applies to each TCP connection attempt.
@@ -112,17 +143,33 @@ impl PeerAuth {
         };
         let socket = open().await?;
         if self.keys.is_empty() {
-            return Ok(Link::Plain(socket));
+            return self
+                .check_plaintext(port, "this broker has no cluster secret")
+                .map(|()| Link::Plain(socket));
         }
-        let offered = timeout(OFFER_TIMEOUT, self.offer(address, socket, port)).await.map_err(|_| {
+        let offer = async {
+            let link = match self.start_tls(address, socket, port).await {
+                Err(error) if port == Port::Ha => {
+                    let cause = format!("the master does not accept it, or is restarting ({error})");
+                    self.check_plaintext(port, &cause)?;
+                    Ok(Link::Plain(open().await?))
+                }
+                link => link,
+            };
+            io::Result::Ok(match link {
+                Ok(link) => self.offer(link, port).await,
+                Err(error) => Err(error),
+            })
+        };
+        let offered = timeout(OFFER_TIMEOUT, offer).await.map_err(|_| {
             let reason = format!("no response to the authentication handshake within {OFFER_TIMEOUT:?}");
             io::Error::new(io::ErrorKind::TimedOut, reason)
-        })?;
+        })??;
         let denied = |reason: String| {
             net::reached_wrong_server(address);
             Err(io::Error::new(io::ErrorKind::PermissionDenied, reason))
         };
-        match offered {
+        let link = match offered {
             Ok((link, Verdict::Proven)) => Ok(link),
             Ok((link, Verdict::Unproven)) if !self.enforces => Ok(link),
             Ok(_) => {
@@ -133,14 +180,30 @@ impl PeerAuth {
             )),
             // A peer without a secret closes a connection that starts with the handshake.
             Err(_) => open().await.map(Link::Plain),
+        }?;
+        if port == Port::Ha && self.encrypts(port) && !link.is_tls() {
+            self.check_plaintext(port, "the master closed the encrypted connection")?;
+            tracing::warn!(
+                master = address,
+                "replicating in plaintext, because the master does not accept TLS on its HA port; upgrade it, give it the \
+                 cluster secret, and check its tls.ha.mode"
+            );
         }
+        Ok(link)
     }
 
-    async fn offer(&self, address: &str, socket: TcpStream, port: Port) -> io::Result<(Link, Verdict)> {
-        let mut link = match &self.connector {
-            Some(connector) if port == Port::Raft => connector.connect(address, socket).await?,
-            _ => Link::Plain(socket),
-        };
+    /// Starts TLS on an outgoing connection, if the port uses it.
+    async fn start_tls(&self, address: &str, mut socket: TcpStream, port: Port) -> io::Result<Link> {
+        if !self.encrypts(port) {
+            return Ok(Link::Plain(socket));
+        }
+        if port == Port::Ha {
+            socket.write_all(&TLS_PREFACE).await?;
+        }
+        self.connector.connect(address, socket).await
+    }
+
+    async fn offer(&self, mut link: Link, port: Port) -> io::Result<(Link, Verdict)> {
         let binding = binding(&link)?;
         let verdict = handshake::offer(&mut link, &self.keys, Channel { port, binding: &binding }).await?;
         Ok((link, verdict))
@@ -160,21 +223,39 @@ impl PeerAuth {
     }
 
     /// Returns the connection if the peer is admitted.
-    async fn admit(&self, socket: TcpStream, peer: SocketAddr, port: Port) -> io::Result<Option<Link>> {
+    async fn admit(&self, mut socket: TcpStream, peer: SocketAddr, port: Port) -> io::Result<Option<Link>> {
         let mut first = [0];
         if socket.peek(&mut first).await? == 0 {
             return Ok(None);
         }
         let is_listed = port == Port::Ha && (self.is_listed)(peer.ip());
         let tolerates = is_listed || !self.enforces;
+        // The start of the handshake, if it had to be read to tell it from the preface.
+        let mut read_ahead = Vec::new();
+        if port == Port::Ha && first[0] == MAGIC[0] {
+            read_ahead.extend(socket.read_u64().await?.to_be_bytes());
+        }
         let mut link = match port {
-            Port::Raft => self.acceptor.accept(socket).await?,
-            Port::Ha => Link::Plain(socket),
+            Port::Ha if read_ahead != TLS_PREFACE => Link::Plain(socket),
+            Port::Ha if self.ha_mode == TlsMode::Disabled => return Ok(None),
+            Port::Ha | Port::Raft => {
+                read_ahead.clear();
+                self.acceptor.accept(socket).await?
+            }
         };
+        if !link.is_tls() && self.check_plaintext(port, "").is_err() {
+            (self.report)(Denial { port, peer, reason: Denial::PLAINTEXT });
+            return Ok(None);
+        }
         let reason = if first[0] == MAGIC[0] || link.is_tls() {
             let binding = binding(&link)?;
-            if handshake::check(&mut link, &self.keys, Channel { port, binding: &binding }, tolerates).await?
-            {
+            let is_proven = {
+                let (reading, writing) = link.split();
+                let mut stream = join(read_ahead.as_slice().chain(reading), writing);
+                handshake::check(&mut stream, &self.keys, Channel { port, binding: &binding }, tolerates)
+                    .await?
+            };
+            if is_proven {
                 return Ok(Some(link));
             }
             "the peer has another cluster secret"
@@ -192,13 +273,5 @@ fn binding(link: &Link) -> io::Result<Vec<u8>> {
     match link.channel_binding() {
         None if link.is_tls() => Err(io::Error::other("the TLS session has no channel binding")),
         binding => Ok(binding.map(Vec::from).unwrap_or_default()),
-    }
-}
-
-/// Returns the socket of an HA connection, which is never encrypted.
-pub(super) fn into_socket(link: Link) -> io::Result<TcpStream> {
-    match link {
-        Link::Plain(socket) => Ok(socket),
-        Link::Tls(_) => Err(io::Error::other("the HA protocol does not support TLS")),
     }
 }

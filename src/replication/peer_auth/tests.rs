@@ -16,7 +16,14 @@ type Denials = Arc<Mutex<Vec<Denial>>>;
 
 fn policy(secret: &str, enforces: bool) -> PeerPolicy<'_> {
     let (is_listed, report) = (Box::new(|_| false), Box::new(|_| {}));
-    PeerPolicy { secrets: vec![secret], enforces, encrypts: false, is_listed, report }
+    PeerPolicy {
+        secrets: vec![secret],
+        enforces,
+        encrypts: false,
+        ha_mode: TlsMode::Permissive,
+        is_listed,
+        report,
+    }
 }
 
 /// Echoes the first byte of each admitted connection.

@@ -4,11 +4,20 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::*;
+use crate::config::TlsMode;
 use crate::replication::PeerPolicy;
 
 fn auth(secret: &str, enforces: bool, lists_all: bool) -> Option<Arc<PeerAuth>> {
     let (is_listed, report) = (Box::new(move |_| lists_all), Box::new(|_| {}));
-    PeerAuth::new(PeerPolicy { secrets: vec![secret], enforces, encrypts: true, is_listed, report }).ok()
+    PeerAuth::new(PeerPolicy {
+        secrets: vec![secret],
+        enforces,
+        encrypts: true,
+        ha_mode: TlsMode::Permissive,
+        is_listed,
+        report,
+    })
+    .ok()
 }
 
 fn follow(folder: &Path, master: MasterLog, auth: Option<Arc<PeerAuth>>) -> Arc<Slave> {
