@@ -9,7 +9,9 @@ use serde::{Serialize, forward_to_deserialize_any};
 
 use super::known_keys::KNOWN_KEYS;
 use super::proxy::ProxyConfig;
-use super::{Error, JvmOptions, Origin, TlsConfig, apache, mistakes, properties, raft, system_properties};
+use super::{
+    Error, JvmOptions, Origin, TlsConfig, apache, mistakes, properties, protection, raft, system_properties,
+};
 use crate::env::Disk;
 use crate::fields::{self, Booleans};
 
@@ -201,7 +203,7 @@ pub(crate) fn load_with_proxy<T: Settings>(
     if let Some(home) = &environment.rocketmq_home {
         set("rocketmqHome", home, Origin::Environment("ROCKETMQ_HOME"));
     }
-    let of_jvm = system_properties::settings(&sources.environment.jvm_options, &mut warnings);
+    let of_jvm = system_properties::settings(&sources.environment.jvm_options, &mut warnings)?;
     for setting in &of_jvm {
         set(setting.key, &setting.value, setting.origin.clone());
     }
@@ -237,9 +239,22 @@ pub(crate) fn load_with_proxy<T: Settings>(
     for (key, (value, origin)) in &proxy.items {
         match items.get(key).filter(|item| !matches!(item.origin, Origin::Environment(_))) {
             None => drop(items.insert(key.clone(), Item { value: value.clone(), origin: origin.clone() })),
+            Some(item)
+                if protection::resembled(key).is_some()
+                    && protection::is_on(value)
+                    && !protection::is_on(&item.value) =>
+            {
+                let reason = format!(
+                    "{key}={} contradicts {origin}, which enables that protection; remove one of them",
+                    item.value
+                );
+                return Err(Error::Syntax { origin: item.origin.clone(), reason });
+            }
             Some(item) if item.value != *value && *origin != Origin::Default => warnings.push(format!(
-                "{}: {key}={} takes precedence over {value} ({origin}); remove one of them",
-                item.origin, item.value
+                "{}: {key}={} takes precedence over {} ({origin}); remove one of them",
+                item.origin,
+                super::masked(key, &item.value),
+                super::masked(key, value)
             )),
             Some(_) => {}
         }
@@ -252,6 +267,7 @@ pub(crate) fn load_with_proxy<T: Settings>(
     let mut tls = TlsConfig::load(&environment.jvm_options, tls_items, disk)?;
     tls.grpc_identity.clone_from(&proxy.identity);
     warnings.extend(tls.warnings.iter().cloned());
+    check_protections::<T>(&items)?;
     warnings.extend(unknown_keys::<T>(&items));
     // In Apache RocketMQ, the properties for disk usage take precedence over the file.
     for system_properties::Setting { property, key, value, origin } in of_jvm {
@@ -267,6 +283,7 @@ pub(crate) fn load_with_proxy<T: Settings>(
     warnings.extend(review::<T>(&mut items));
     warnings.extend(apply_user_home::<T>(&items, &mut environment, disk)?);
     let values: T = build(&items, &environment)?;
+    check_ha_encryption::<T>(&items, &tls)?;
     warnings.extend(mistakes_in(&values, &items, &items));
     warnings.extend(values.risks());
     let file = sources.file.clone();
@@ -343,6 +360,7 @@ impl<T: Settings> Loaded<T> {
             let origin = Origin::Update(item.line());
             updated.insert(item.key, Item { value: item.value, origin });
         }
+        check_protections::<T>(&updated)?;
         let mut warnings = unknown_keys::<T>(&updated);
         warnings.extend(review::<T>(&mut updated));
         let named = updated.clone();
@@ -586,6 +604,49 @@ fn refused(items: &BTreeMap<String, Item>, key: &str, value: Option<String>, rea
         value: super::masked(key, &value).to_owned(),
         reason,
     }
+}
+
+/// Rejects a key without effect that would switch a protection on.
+fn check_protections<T: Settings>(items: &BTreeMap<String, Item>) -> Result<(), Error> {
+    for (key, Item { value, origin }) in items.iter().filter(|(key, _)| !is_field::<T>(key)) {
+        match key.as_str() {
+            // Only a name server lacks these keys. With authentication, only its Super users can change anything.
+            "aclEnable" | "authorizationEnabled" => {
+                if protection::is_on(value) && !is_on(items, "authenticationEnabled") {
+                    let reason = "a name server ignores this key; set authenticationEnabled=true to protect it, or \
+                                  remove the key";
+                    return Err(refused(items, key, None, reason.into()));
+                }
+            }
+            // A name server has no port that the secret would protect.
+            "clusterSecret" => {}
+            _ if is_known(key) => {}
+            _ => protection::check_ignored(key, value, origin)?,
+        }
+    }
+    Ok(())
+}
+
+/// Rejects `tls.ha.mode=enforcing` on a broker without a secret, which authenticates the TLS sessions of the HA port.
+fn check_ha_encryption<T: Settings>(items: &BTreeMap<String, Item>, tls: &TlsConfig) -> Result<(), Error> {
+    let is_set =
+        |key: &str| items.get(key).is_some_and(|item| !item.value.trim_matches([' ', ',']).is_empty());
+    let authenticates = is_on(items, "authenticationEnabled") || is_on(items, "aclEnable");
+    let has_secret =
+        is_set("clusterSecret") || (authenticates && is_set("innerClientAuthenticationCredentials"));
+    match &tls.ha_enforced_at {
+        Some(origin) if is_field::<T>("clusterSecret") && !has_secret => Err(Error::Syntax {
+            origin: origin.clone(),
+            reason:
+                "tls.ha.mode=enforcing needs a secret that the master and its slaves share; set clusterSecret"
+                    .into(),
+        }),
+        _ => Ok(()),
+    }
+}
+
+fn is_on(items: &BTreeMap<String, Item>, key: &str) -> bool {
+    items.get(key).is_some_and(|item| protection::is_on(&item.value))
 }
 
 /// Keys with which RocketMQ keeps what is open elsewhere than in the log.

@@ -163,8 +163,11 @@ pub(super) fn in_broker(
 
 /// Separates a server's `key=value` arguments from the others, which Apache RocketMQ ignores. Returns a warning for each of those.
 pub(crate) fn split_arguments(arguments: &[String]) -> (Vec<String>, Vec<String>) {
-    let is_setting =
-        |argument: &String| argument.split_once('=').is_some_and(|(key, _)| !key.trim().is_empty());
+    let is_setting = |argument: &String| match argument.split_once('=') {
+        Some((key, _)) => !key.trim().is_empty(),
+        // Loading then rejects it.
+        None => argument.split([':', ' ']).next().and_then(super::protection::resembled).is_some(),
+    };
     let (settings, others): (Vec<_>, Vec<_>) = arguments.iter().cloned().partition(is_setting);
     let warning = |argument: String| {
         let extension = Path::new(&argument).extension().unwrap_or_default();

@@ -15,6 +15,7 @@ mod machine;
 mod mistakes;
 mod namesrv;
 pub mod properties;
+mod protection;
 mod proxy;
 mod raft;
 mod secrets;
@@ -38,6 +39,7 @@ pub(crate) use proxy::ProxyConfig;
 pub use raft::RaftPeer;
 pub(crate) use secrets::masked;
 pub(crate) use security::{Networks, is_security_key, list_items, parse_network};
+pub(crate) use system_properties::{ACL_FILE, PROXY_FILE};
 pub(crate) use tls::{ClientAuth, KeyFiles, TlsConfig, TlsMode};
 
 /// Declares a settings struct whose fields carry their defaults, so that key, meaning, unit and default

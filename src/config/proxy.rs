@@ -1,7 +1,7 @@
 //! `rmq-proxy.json`, the configuration of Apache RocketMQ's gRPC proxy, which `mqbroker --enable-proxy` reads.
 //!
 //! The broker has no separate proxy. A key in the file sets the broker key of the same name, unless the broker's own
-//! configuration sets it.
+//! configuration sets it. Access control that the file enables therefore applies to all ports of the broker.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use serde_json::Value;
 
 use super::load::is_field;
-use super::{BrokerConfig, Error, KeyFiles, Origin};
+use super::{BrokerConfig, Error, KeyFiles, Origin, protection};
 use crate::env::Disk;
 
 const PORT_KEY: &str = "grpcServerPort";
@@ -27,6 +27,16 @@ const SHARED_KEYS: &[&str] = &[
     "minInvisibleTimeMillsForRecv", "namesrvAddr", "renewAheadTimeMillis", "renewMaxTimeMillis", "renewSchedulePeriodMillis",
     "useEndpointPortFromRequest", "userPropertyMaxNum",
 ];
+/// The switches of access control. The proxy's key for ACL 1.0 is `enableACL`.
+const SWITCHES: [&str; 3] = ["aclEnable", "authenticationEnabled", "authorizationEnabled"];
+/// The other keys of access control, which apply if the file enables it. The white lists are not among them, because they would open
+/// the broker's other ports too. Source: RocketMQ `AuthConfig`.
+#[rustfmt::skip]
+const ACCESS_KEYS: &[&str] = &[
+    "authenticationMetadataProvider", "authenticationProvider", "authenticationStrategy", "authorizationMetadataProvider",
+    "authorizationProvider", "authorizationStrategy", "initAuthenticationUser", "innerClientAuthenticationCredentials",
+    "migrateAuthFromV1Enabled",
+];
 /// Keys that this module evaluates, or that are true of every broker.
 #[rustfmt::skip]
 const OWN_KEYS: &[&str] = &[
@@ -35,14 +45,15 @@ const OWN_KEYS: &[&str] = &[
 /// The proxy's other keys, or their beginnings. They tune its threads, caches, clients and exporters.
 #[rustfmt::skip]
 const IGNORED_KEYS: &[&str] = &[
-    "aclCache", "channelExpired", "consumerProcessor", "contextExpired", "detect", "enableAclRpcHook", "enableBatchAck",
-    "enableGrpcEpoll", "enablePrintJstack", "enableProxyClient", "enableRemotingLocal", "grpcBoss", "grpcClientIdle",
-    "grpcClientManager", "grpcConsumerThread", "grpcMax", "grpcProducerThread", "grpcRouteThread", "grpcServerPermit",
-    "grpcShutdown", "grpcThread", "grpcTransactionThread", "grpcWorker", "heartbeatSyncer", "local", "lockTimeout", "maxLite",
-    "maxMessageSize", "maxRenew", "maxSyncLite", "messageDelayLevel", "metadataThread", "metric", "namesrvDomain", "print",
-    "producerProcessor", "proxy", "regionId", "remoting", "renew", "returnHandle", "rocketmqMQClientNum", "sendLatency",
-    "startDetector", "subscriptionGroupConfigCache", "tlsCertWatch", "topicConfigCache", "topicRouteService", "traceOn",
-    "transaction", "useDelayLevel", "userCache",
+    "aclCache", "authConfigPath", "authenticationWhitelist", "authorizationWhitelist", "channelExpired", "clusterName",
+    "configName", "consumerProcessor", "contextExpired", "detect", "enableAclRpcHook", "enableBatchAck", "enableGrpcEpoll",
+    "enablePrintJstack", "enableProxyClient", "enableRemotingLocal", "grpcBoss", "grpcClientIdle", "grpcClientManager",
+    "grpcConsumerThread", "grpcMax", "grpcProducerThread", "grpcRouteThread", "grpcServerPermit", "grpcShutdown", "grpcThread",
+    "grpcTransactionThread", "grpcWorker", "heartbeatSyncer", "local", "lockTimeout", "maxLite", "maxMessageSize", "maxRenew",
+    "maxSyncLite", "messageDelayLevel", "metadataThread", "metric", "namesrvDomain", "print", "producerProcessor", "proxy",
+    "regionId", "remoting", "renew", "returnHandle", "rocketmqMQClientNum", "sendLatency", "startDetector", "statefulAuth",
+    "subscriptionGroupConfigCache", "tlsCertWatch", "topicConfigCache", "topicRouteService", "traceOn", "transaction",
+    "useDelayLevel", "userCache",
 ];
 
 /// The settings that `--enable-proxy` adds to a broker's.
@@ -64,10 +75,15 @@ impl ProxyConfig {
         let existing = |name: &str| {
             Some(in_home(name)).filter(|path| home.is_some() && disk.exists(path).unwrap_or(true))
         };
-        let all = match file.map(Path::to_owned).or_else(|| existing("conf/rmq-proxy.json")) {
+        let mut all = match file.map(Path::to_owned).or_else(|| existing("conf/rmq-proxy.json")) {
             Some(path) => read(&path, disk)?,
             None => BTreeMap::new(),
         };
+        if let Some(item) = all.remove("enableACL").filter(|(value, _)| protection::is_on(value)) {
+            all.insert("aclEnable".into(), item);
+        }
+        all.retain(|key, (value, _)| !SWITCHES.contains(&key.as_str()) || protection::is_on(value));
+        let controls_access = SWITCHES.iter().any(|key| all.contains_key(*key));
         let text = |key: &str| all.get(key).map(|(value, _)| value.as_str());
         let path = |key: &str| text(key).map(PathBuf::from);
         let has_certificate = text("tlsCertPath").is_some() || text("tlsTestModeEnable") == Some("false");
@@ -83,8 +99,12 @@ impl ProxyConfig {
         config.items.insert(PORT_KEY.into(), (DEFAULT_PORT.to_string(), Origin::Default));
         let (mut unknown, mut ignored) = (Vec::new(), Vec::new());
         for (key, item) in all.into_iter().filter(|(key, _)| !OWN_KEYS.contains(&key.as_str())) {
-            let is_shared = SHARED_KEYS.contains(&key.as_str());
-            if is_shared && is_field::<BrokerConfig>(&key) {
+            let is_access = SWITCHES.contains(&key.as_str()) || ACCESS_KEYS.contains(&key.as_str());
+            let is_shared = is_access || SHARED_KEYS.contains(&key.as_str());
+            if !is_shared {
+                protection::check_ignored(&key, &item.0, &item.1)?;
+            }
+            if is_shared && is_field::<BrokerConfig>(&key) && (controls_access || !is_access) {
                 config.items.insert(key, item);
             } else if is_shared || IGNORED_KEYS.iter().any(|start| key.starts_with(start)) {
                 ignored.push(format!("{key} ({})", item.1));
@@ -96,6 +116,10 @@ impl ProxyConfig {
         {
             config.warnings.extend((!keys.is_empty()).then(|| format!("{what}: {}", keys.join(", "))));
         }
+        config.warnings.extend(controls_access.then(|| {
+            "the proxy's file enables access control, which applies to the broker's remoting ports too"
+                .to_owned()
+        }));
         Ok(config)
     }
 

@@ -91,6 +91,11 @@ pub(super) fn check(config: &BrokerConfig) -> Result<(), Refused> {
             "requires authenticationEnabled=true, because a client could otherwise claim to be any user";
         return Err(Refused::Value("authorizationEnabled", reason.into()));
     }
+    if config.acl_enable && config.authentication_enabled && !config.authorization_enabled {
+        let reason = "authenticationEnabled=true replaces ACL 1.0, so no permission would be checked; set \
+                      authorizationEnabled=true, or remove one of the two keys";
+        return Err(Refused::Value("aclEnable", reason.into()));
+    }
     let lacks_credentials = config.inner_client_authentication_credentials.trim().is_empty();
     if config.authenticates() && config.enable_dleger_commit_log && lacks_credentials {
         let key = if config.authentication_enabled { "authenticationEnabled" } else { "aclEnable" };

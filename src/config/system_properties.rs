@@ -4,12 +4,15 @@ use std::path::Path;
 
 use super::address::{is_host_and_port, split_list};
 use super::apache::holds_data;
-use super::{Error, JvmOptions, Origin};
+use super::{Error, JvmOptions, Origin, protection};
 use crate::env::Disk;
 
 const NAMESRV_ADDR: &str = "rocketmq.namesrv.addr";
 const USER_HOME: &str = "user.home";
 pub(super) const ZONE: &str = "rocketmq.zone";
+/// The alternatives to `-pc`, and to `conf/plain_acl.yml`.
+pub(crate) const PROXY_FILE: &str = "com.rocketmq.proxy.configPath";
+pub(crate) const ACL_FILE: &str = "rocketmq.acl.plain.file";
 
 /// A system property that sets a configuration key.
 pub(super) struct Setting<'a> {
@@ -20,16 +23,27 @@ pub(super) struct Setting<'a> {
 }
 
 /// Returns the settings among the options, and adds a warning for each other option that affects Apache RocketMQ.
-pub(super) fn settings<'a>(options: &'a JvmOptions, warnings: &mut Vec<String>) -> Vec<Setting<'a>> {
+pub(super) fn settings<'a>(
+    options: &'a JvmOptions,
+    warnings: &mut Vec<String>,
+) -> Result<Vec<Setting<'a>>, Error> {
     let mut settings = Vec::new();
     for (property, value, origin) in options.iter() {
+        // `TlsConfig` applies or rejects these.
+        if !property.starts_with("tls.") {
+            protection::check_ignored(
+                &format!("-D{property}"),
+                if value.is_empty() { "true" } else { value },
+                &origin,
+            )?;
+        }
         match setting(property, value) {
             Ok(Some((key, value))) => settings.push(Setting { property, key, value, origin }),
             Ok(None) => {}
             Err(remedy) => warnings.push(format!("{origin}: -D{property} is ignored; {remedy}")),
         }
     }
-    settings
+    Ok(settings)
 }
 
 /// Returns the key and value that a property sets, or the remedy if it is ignored.
@@ -48,7 +62,7 @@ fn setting(property: &str, value: &str) -> Result<Option<(&'static str, String)>
         "rocketmq.broker.diskSpaceCleanForciblyRatio" => ("diskSpaceCleanForciblyRatio", percent()?),
         USER_HOME if !Path::new(value).is_absolute() => return Err("write an absolute path without quotes"),
         "user.timezone" => return Err("set the environment variable TZ instead"),
-        ZONE => return Ok(None),
+        ZONE | PROXY_FILE | ACL_FILE => return Ok(None),
         _ if ["rocketmq.", "com.rocketmq."].iter().any(|prefix| property.starts_with(prefix)) => {
             return Err("Quorate has no such setting, so remove it");
         }

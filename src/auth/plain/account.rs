@@ -52,7 +52,7 @@ impl Account {
             _ if self.is_admin || includes([Action::Get, Action::List]) => return Ok(()),
             _ => return Err(self.needs_admin()),
         };
-        if self.is_admin && self.topics.by_name.is_empty() && self.groups.by_name.is_empty() {
+        if self.is_admin && !self.lists_permissions() {
             return Ok(());
         }
         let granted = permissions.by_name.get(name).unwrap_or(&permissions.default);
@@ -60,6 +60,11 @@ impl Account {
             return Ok(());
         }
         Err(Denied::v1(format_args!("No default permission for {kind}:{name}")))
+    }
+
+    /// Listed permissions restrict an administrator too, as in Apache RocketMQ before 5.1.1.
+    pub(super) fn lists_permissions(&self) -> bool {
+        !self.topics.by_name.is_empty() || !self.groups.by_name.is_empty()
     }
 
     pub(crate) fn needs_admin(&self) -> Denied {

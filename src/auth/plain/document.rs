@@ -47,6 +47,12 @@ impl Document {
         }
         for node in sequence(&fields, "accounts")? {
             let account = document.account(node)?;
+            if account.is_admin && account.lists_permissions() {
+                document.warnings.push(node.problem(
+                    "this administrator can publish and subscribe only as its permissions allow, whereas Apache RocketMQ \
+                     5.1.1 and later allow it everything; remove topicPerms and groupPerms to allow everything",
+                ));
+            }
             if document.accounts.contains_key(&account.access_key) {
                 document
                     .warnings

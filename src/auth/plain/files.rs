@@ -10,7 +10,7 @@ use super::document::Document;
 use crate::auth::access_control::Principal;
 use crate::auth::denied::Denied;
 use crate::auth::user::User;
-use crate::config::{BrokerConfig, JvmOptions, Loaded};
+use crate::config::{ACL_FILE, BrokerConfig, JvmOptions, Loaded};
 use crate::env::{Disk, lock};
 use crate::model::limits;
 use crate::remoting::signature::Secret;
@@ -189,7 +189,7 @@ impl Location {
         )?);
         // Apache RocketMQ takes this path as relative to its home, even with a leading slash.
         let options = JvmOptions::of_process();
-        let default_file = options.get("rocketmq.acl.plain.file").unwrap_or("conf/plain_acl.yml");
+        let default_file = options.get(ACL_FILE).unwrap_or("conf/plain_acl.yml");
         Ok(Self {
             directory: home.join("conf/acl"),
             default_file: home.join(default_file.trim_start_matches('/')),

@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 use std::path::PathBuf;
 
-use crate::config::{self, Environment, ProxyConfig};
+use crate::config::{self, Environment, JvmOptions, PROXY_FILE, ProxyConfig};
 use crate::env::Disk;
 
 /// The line that scripts and test containers for Apache RocketMQ's proxy wait for.
@@ -29,7 +29,11 @@ impl ProxyOptions {
         }
         let home = std::env::var("RMQ_PROXY_HOME").ok().filter(|home| !home.is_empty());
         let home = home.or_else(|| Environment::of_process().rocketmq_home).map(PathBuf::from);
-        ProxyConfig::load(self.proxy_config_path.as_deref(), home.as_deref(), &Disk::real())
+        let file = self
+            .proxy_config_path
+            .clone()
+            .or_else(|| JvmOptions::of_process().get(PROXY_FILE).map(PathBuf::from));
+        ProxyConfig::load(file.as_deref(), home.as_deref(), &Disk::real())
     }
 }
 
