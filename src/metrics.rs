@@ -16,6 +16,12 @@ pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 pub(crate) const BUILD_INFO: Metric =
     Metric::gauge("rocketmq_build_info", "Always 1; the label holds the version");
 
+/// The end of the validity period of a server's certificates.
+pub(crate) const CERTIFICATE_EXPIRY: Metric = Metric::gauge(
+    "rocketmq_tls_certificate_expiry_timestamp_seconds",
+    "When the certificate in a file expires, in seconds since 1970; for a trust file, its last CA",
+);
+
 /// Name, meaning and kind of a metric.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Metric {

@@ -8,7 +8,7 @@ use super::context::Context;
 use super::counters::Counters;
 use super::directory::Directory;
 use crate::http::{HttpResponse, PLAIN, respond};
-use crate::metrics::{CONTENT_TYPE, Labels, Metric, Page};
+use crate::metrics::{CERTIFICATE_EXPIRY, CONTENT_TYPE, Labels, Metric, Page};
 
 const CONNECTIONS: Metric =
     Metric::gauge("rocketmq_gateway_connections", "Open client connections to a group.");
@@ -66,6 +66,9 @@ pub(super) fn metrics(context: &Context, directory: &Directory) -> String {
         context.request_pool.used() + context.response_pool.used() + of_strangers,
     );
     page.sample(&GRPC_CONNECTIONS, &none, context.grpc_connections.load(Ordering::Relaxed));
+    for validity in crate::tls::validities() {
+        page.sample(&CERTIFICATE_EXPIRY, &none.and("file", &validity.file), validity.not_after_ms / 1000);
+    }
     for group in directory.groups() {
         let labels = none.and("broker_name", &group.name);
         page.sample(&CONNECTIONS, &labels, group.sessions());

@@ -17,6 +17,7 @@ use tracing::{debug, error, warn};
 use super::provider::provider;
 use super::reload::Reloading;
 use super::stream::{Stream, Transport};
+use super::trust::{ClientVerifier, Trust};
 use super::{Error, certificate, pem};
 use crate::config::{ClientAuth, TlsConfig, TlsMode};
 use crate::env::{Disk, lock};
@@ -151,20 +152,20 @@ fn server_config(
         (_, Some(path)) => Some(path.clone()),
         (_, None) => return Err(Error("client certificates require tls.server.trustCertPath".into())),
     };
-    let paths = identity.iter().flat_map(|files| [&files.certificate, &files.key]).chain(&trust);
-    Reloading::new(paths.cloned().collect(), disk, move |files| {
+    Reloading::new(identity.clone(), trust.clone(), disk, move |files| {
         let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_safe_default_protocol_versions()?;
         let builder = match &trust {
             None => builder.with_no_client_auth(),
             Some(path) => {
-                let roots = pem::roots(files, path)?;
+                let trust = Trust::read(files, path)?;
+                let roots = Arc::clone(&trust.roots);
                 let mut verifier = WebPkiClientVerifier::builder_with_provider(roots, Arc::clone(&provider));
                 if client_auth == ClientAuth::Optional {
                     verifier = verifier.allow_unauthenticated();
                 }
-                let verifier = verifier.build().map_err(|error| Error(format!("{path:?}: {error}")))?;
-                builder.with_client_cert_verifier(verifier)
+                let by_issuer = verifier.build().map_err(|error| Error(format!("{path:?}: {error}")))?;
+                builder.with_client_cert_verifier(Arc::new(ClientVerifier { trust, by_issuer }))
             }
         };
         let mut server = match &identity {

@@ -11,9 +11,7 @@ use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_na
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
-use rustls::{
-    AlertDescription, CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme,
-};
+use rustls::{AlertDescription, CertificateError, ClientConfig, DigitallySignedStruct, SignatureScheme};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
@@ -21,6 +19,7 @@ use tokio_rustls::TlsConnector;
 use super::provider::provider;
 use super::reload::Reloading;
 use super::stream::{Stream, Transport};
+use super::trust::Trust;
 use super::{Error, pem};
 use crate::config::TlsConfig;
 use crate::env::Disk;
@@ -55,10 +54,9 @@ impl Connector {
         let (provider, identity) = (provider(config)?, config.client_identity.clone());
         let trust = config.verifies_server.then(|| trust_file(config, disk)).transpose()?;
         let verifies_hostname = config.verifies_hostname;
-        let paths = identity.iter().flat_map(|files| [&files.certificate, &files.key]).chain(&trust);
-        let client = Reloading::new(paths.cloned().collect(), disk, move |files| {
+        let client = Reloading::new(identity.clone(), trust.clone(), disk, move |files| {
             let verifier = Verifier {
-                roots: trust.as_ref().map(|path| pem::roots(files, path)).transpose()?,
+                trust: trust.as_ref().map(|path| Trust::read(files, path)).transpose()?,
                 verifies_hostname,
                 algorithms: provider.signature_verification_algorithms,
             };
@@ -122,14 +120,18 @@ fn is_rejection(error: &rustls::Error) -> bool {
 }
 
 fn explain(error: &io::Error) -> io::Error {
-    use CertificateError::{NotValidForName, NotValidForNameContext};
+    use CertificateError::{Expired, ExpiredContext, NotValidForName, NotValidForNameContext};
     let remedy = match cause(error) {
         Some(rustls::Error::InvalidCertificate(NotValidForName | NotValidForNameContext { .. })) => {
             "add the address to the server's certificate, or set tls.client.serverName or \
              tls.client.verifyHostname=false"
         }
+        Some(rustls::Error::InvalidCertificate(Expired | ExpiredContext { .. })) => {
+            "renew the server's certificate, or correct this host's clock"
+        }
         Some(rustls::Error::InvalidCertificate(_)) => {
-            "the server needs a valid X.509 v3 certificate from a CA in tls.client.trustCertPath"
+            "the server needs a valid X.509 v3 certificate from a CA in tls.client.trustCertPath; if it is self-signed or \
+             has basicConstraints=CA:TRUE, add the certificate itself to that file"
         }
         Some(cause) if is_rejection(cause) => {
             "the server requires a client certificate that it trusts; check tls.client.certPath"
@@ -154,7 +156,7 @@ fn trust_file(config: &TlsConfig, disk: &Disk) -> Result<PathBuf, Error> {
 #[derive(Debug)]
 struct Verifier {
     /// `None` accepts any server, like a Java client by default.
-    roots: Option<Arc<RootCertStore>>,
+    trust: Option<Trust>,
     verifies_hostname: bool,
     algorithms: WebPkiSupportedAlgorithms,
 }
@@ -168,9 +170,12 @@ impl ServerCertVerifier for Verifier {
         _ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        if let Some(roots) = &self.roots {
-            let leaf = ParsedCertificate::try_from(leaf)?;
-            verify_server_cert_signed_by_trust_anchor(&leaf, roots, intermediates, now, self.algorithms.all)?;
+        if let Some(trust) = &self.trust {
+            let (is_listed, leaf) = (trust.lists(leaf, now)?, ParsedCertificate::try_from(leaf)?);
+            if !is_listed {
+                let (roots, algorithms) = (&trust.roots, self.algorithms.all);
+                verify_server_cert_signed_by_trust_anchor(&leaf, roots, intermediates, now, algorithms)?;
+            }
             if self.verifies_hostname {
                 verify_server_name(&leaf, name)?;
             }
@@ -185,7 +190,7 @@ impl ServerCertVerifier for Verifier {
         leaf: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        match self.roots {
+        match self.trust {
             Some(_) => verify_tls12_signature(message, leaf, signature, &self.algorithms),
             None => Ok(HandshakeSignatureValid::assertion()),
         }
@@ -197,7 +202,7 @@ impl ServerCertVerifier for Verifier {
         leaf: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        match self.roots {
+        match self.trust {
             Some(_) => verify_tls13_signature(message, leaf, signature, &self.algorithms),
             None => Ok(HandshakeSignatureValid::assertion()),
         }

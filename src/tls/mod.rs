@@ -2,18 +2,23 @@
 //! for plaintext and TLS. The settings are `config::TlsConfig`.
 
 mod acceptor;
+mod blocking;
 mod certificate;
 mod connector;
+mod expiry;
 mod pem;
 mod provider;
 mod reload;
 mod stream;
 #[cfg(test)]
 mod tests;
+mod trust;
 
 pub(crate) use acceptor::Acceptor;
+pub(crate) use blocking::Blocking;
 pub(crate) use certificate::Authority;
 pub(crate) use connector::{Connector, rejection};
+pub(crate) use expiry::{Validity, validities};
 pub(crate) use stream::{ReadHalf, Stream};
 
 /// A certificate, key or setting that cannot be used. The text names the file or key.

@@ -4,7 +4,6 @@ use std::path::Path;
 use std::sync::Arc;
 
 use pkcs8::EncryptedPrivateKeyInfoRef;
-use rustls::RootCertStore;
 use rustls::crypto::ring::sign::any_supported_type;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
@@ -34,17 +33,7 @@ pub(super) fn identity(files: &Files, paths: &KeyFiles) -> Result<Arc<SingleCert
     Ok(Arc::new(CertifiedKey::new(chain, key).into()))
 }
 
-/// Returns the CAs in a file.
-pub(super) fn roots(files: &Files, path: &Path) -> Result<Arc<RootCertStore>, Error> {
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(certificates(files, path)?);
-    if roots.is_empty() {
-        return Err(Error(format!("{path:?} contains no valid CA certificate")));
-    }
-    Ok(Arc::new(roots))
-}
-
-fn certificates(files: &Files, path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
+pub(super) fn certificates(files: &Files, path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
     match CertificateDer::pem_slice_iter(files.get(path)?).collect::<Result<Vec<_>, _>>() {
         Ok(chain) if !chain.is_empty() => Ok(chain),
         Ok(_) => Err(Error(format!("{path:?} contains no PEM certificate"))),

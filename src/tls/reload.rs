@@ -9,10 +9,13 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout};
 use tracing::{info, warn};
 
-use super::Error;
+use super::expiry::{self, Source, Validity};
+use super::{Error, pem};
+use crate::config::KeyFiles;
 use crate::env::{Disk, Reload, lock, reload_on_hangup};
 
 /// Apache RocketMQ polls at the same interval.
@@ -43,6 +46,7 @@ type Build<T> = Box<dyn Fn(&Files) -> Result<T, Error> + Send + Sync>;
 /// The last configuration that could be built from a set of files.
 pub(super) struct Reloading<T> {
     paths: Vec<PathBuf>,
+    certificates: Certificates,
     disk: Disk,
     build: Build<T>,
     state: Mutex<State<T>>,
@@ -50,40 +54,72 @@ pub(super) struct Reloading<T> {
     seen: Mutex<Files>,
 }
 
+/// The files of a configuration that can expire.
+struct Certificates {
+    chain: Option<PathBuf>,
+    trust: Option<PathBuf>,
+}
+
+impl Certificates {
+    fn validities(&self, files: &Files) -> Vec<Validity> {
+        let of_file = |path: &PathBuf| -> Vec<_> {
+            let all = pem::certificates(files, path).unwrap_or_default();
+            all.iter().map(|certificate| Validity::of(path, certificate)).collect()
+        };
+        let leaf = self.chain.iter().filter_map(|path| of_file(path).into_iter().next()?);
+        let last_ca =
+            self.trust.iter().flat_map(of_file).flatten().max_by_key(|validity| validity.not_after_ms);
+        leaf.chain(last_ca).collect()
+    }
+}
+
 struct State<T> {
     current: Arc<T>,
+    validities: Vec<Validity>,
     /// `None` while a check is running.
     checked: Option<Instant>,
 }
 
 impl<T: Send + Sync + 'static> Reloading<T> {
     pub(super) fn new(
-        paths: Vec<PathBuf>,
+        identity: Option<KeyFiles>,
+        trust: Option<PathBuf>,
         disk: &Disk,
         build: impl Fn(&Files) -> Result<T, Error> + Send + Sync + 'static,
     ) -> Result<Arc<Self>, Error> {
+        let paths = identity.iter().flat_map(|files| [&files.certificate, &files.key]).chain(&trust);
+        let paths: Vec<_> = paths.cloned().collect();
+        let certificates = Certificates { chain: identity.map(|files| files.certificate), trust };
         let files = Files::read(paths.iter().cloned(), disk);
-        let state = Mutex::new(State { current: Arc::new(build(&files)?), checked: Some(Instant::now()) });
+        let (current, validities) = (Arc::new(build(&files)?), certificates.validities(&files));
+        validities.iter().for_each(Validity::warn_if_near);
+        let state = Mutex::new(State { current, validities, checked: Some(Instant::now()) });
         let this = Arc::new(Self {
             paths,
+            certificates,
             disk: disk.clone(),
             build: Box::new(build),
             state,
             seen: Mutex::new(files),
         });
         reload_on_hangup(&this);
+        expiry::register(&this);
         Ok(this)
     }
 
     /// Returns the configuration for a new handshake.
     pub(super) async fn current(self: &Arc<Self>) -> Arc<T> {
-        let is_due = !self.paths.is_empty()
-            && lock(&self.state).checked.take_if(|checked| checked.elapsed() >= CHECK_INTERVAL).is_some();
-        if is_due {
+        if self.claim_check() {
             let this = Arc::clone(self);
             let _ = timeout(CHECK_WAIT, tokio::task::spawn_blocking(move || this.check())).await;
         }
         Arc::clone(&lock(&self.state).current)
+    }
+
+    /// Returns whether a check is due, which the caller must then run.
+    fn claim_check(&self) -> bool {
+        !self.paths.is_empty()
+            && lock(&self.state).checked.take_if(|checked| checked.elapsed() >= CHECK_INTERVAL).is_some()
     }
 
     fn check(&self) {
@@ -93,14 +129,32 @@ impl<T: Send + Sync + 'static> Reloading<T> {
         if *seen != files {
             match (self.build)(&files) {
                 Ok(new) => {
-                    lock(&self.state).current = Arc::new(new);
+                    let validities = self.certificates.validities(&files);
+                    let mut state = lock(&self.state);
+                    (state.current, state.validities) = (Arc::new(new), validities);
+                    drop(state);
                     info!(files = ?self.paths, "reloaded TLS certificates");
                 }
                 Err(error) => warn!(%error, "cannot reload TLS certificates; keeping the previous ones"),
             }
             *seen = files;
         }
+        let validities = lock(&self.state).validities.clone();
+        validities.iter().for_each(Validity::warn_if_near);
         lock(&self.state).checked = Some(Instant::now());
+    }
+}
+
+impl<T: Send + Sync + 'static> Source for Reloading<T> {
+    /// Starts a check for the next caller, because a port without handshakes would never notice a renewal.
+    fn validities(self: Arc<Self>) -> Vec<Validity> {
+        let validities = lock(&self.state).validities.clone();
+        if let Ok(runtime) = Handle::try_current()
+            && self.claim_check()
+        {
+            drop(runtime.spawn_blocking(move || self.check()));
+        }
+        validities
     }
 }
 

@@ -22,7 +22,7 @@ use crate::remoting::body::{DIAGNOSTICS, KvTable};
 use crate::remoting::{Command, RequestCode};
 use rules::{Broker, Runtime};
 
-const CHECKS: [&str; 12] = [
+const CHECKS: [&str; 13] = [
     REACHABILITY,
     ROUTES,
     QUORUM,
@@ -32,6 +32,7 @@ const CHECKS: [&str; 12] = [
     rules::DISKS,
     rules::FSYNC,
     rules::LIMITS,
+    rules::CERTIFICATES,
     settings::SETTINGS,
     rules::SUBSCRIPTIONS,
     FITNESS,
@@ -119,6 +120,7 @@ fn diagnose(survey: &Survey, scope: &Scope, runtimes: &BTreeMap<String, Result<R
         findings.extend(rules::corruption(broker));
         findings.extend(rules::fsync(broker));
         findings.extend(rules::limits(broker));
+        findings.extend(rules::certificates(broker));
     }
     findings.extend(settings::mismatches(&survey.groups));
     findings.extend(rules::subscriptions(&brokers));

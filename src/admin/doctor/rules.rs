@@ -13,6 +13,7 @@ pub(super) const CLOCKS: &str = "clocks";
 pub(super) const DISKS: &str = "disks";
 pub(super) const FSYNC: &str = "fsync";
 pub(super) const LIMITS: &str = "limits";
+pub(super) const CERTIFICATES: &str = "certificates";
 pub(super) const SUBSCRIPTIONS: &str = "subscriptions";
 
 /// Half of the default `timerPrecisionMs`.
@@ -219,6 +220,16 @@ pub(super) fn limits(broker: &Broker<'_>) -> Vec<Finding> {
         Some(severity.finding(LIMITS, &broker.name, problem, remedy))
     };
     limits.iter().filter_map(finding).collect()
+}
+
+pub(super) fn certificates(broker: &Broker<'_>) -> Vec<Finding> {
+    let Some(Diagnostics { certificates, now_ms, .. }) = broker.diagnostics() else { return Vec::new() };
+    let remedy = "Replace the certificate and its key. The broker reloads them without a restart.";
+    let findings = certificates.iter().filter_map(|validity| {
+        let severity = if validity.has_expired(*now_ms) { Error } else { Warning };
+        Some(severity.finding(CERTIFICATES, &broker.name, validity.problem(*now_ms)?, remedy))
+    });
+    findings.collect()
 }
 
 /// Reports each consumer group once, although its clients send heartbeats to all brokers.

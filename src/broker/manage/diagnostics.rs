@@ -36,6 +36,7 @@ fn collect(admin: &Admin) -> Diagnostics {
         sync_p99_ms: (syncs.quantile_floor(0.99) * 1000.0).round() as u64,
         corrupt_records: store.damages().len() as u64,
         limits: limits(admin),
+        certificates: crate::tls::validities(),
         subscription_conflicts: subscription_conflicts(&admin.clients),
     }
 }

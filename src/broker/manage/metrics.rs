@@ -14,7 +14,7 @@ use crate::broker::deferred::pending;
 use crate::broker::deferred::state::Deferred;
 use crate::broker::deferred::timer;
 use crate::config::BrokerConfig;
-use crate::metrics::{BUILD_INFO, Labels, Metric, Page};
+use crate::metrics::{BUILD_INFO, CERTIFICATE_EXPIRY, Labels, Metric, Page};
 use crate::model::{Group, PhysicalOffset, Topic, system_topic};
 use crate::remoting::body::ConsumeType;
 use crate::remoting::{Language, version};
@@ -237,6 +237,9 @@ pub(crate) fn labels(config: &BrokerConfig) -> Labels {
 
 fn add_broker(context: &Context, labels: &Labels, page: &mut Page) {
     page.sample(&BUILD_INFO, &labels.and("version", env!("CARGO_PKG_VERSION")), 1);
+    for validity in crate::tls::validities() {
+        page.sample(&CERTIFICATE_EXPIRY, &labels.and("file", &validity.file), validity.not_after_ms / 1000);
+    }
     page.sample(&BROKER_PERMISSION, labels, context.config().broker_permission);
     page.sample(&TOPIC_NUMBER, labels, context.metadata.topics().all().len());
     page.sample(&GROUP_NUMBER, labels, context.metadata.groups().all().len());

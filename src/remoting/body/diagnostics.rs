@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::tls::Validity;
+
 /// The request field of GET_BROKER_RUNTIME_INFO that selects [`Diagnostics`], and the key of its JSON text in the response.
 pub(crate) const DIAGNOSTICS: &str = "diagnostics";
 
@@ -19,6 +21,7 @@ pub(crate) struct Diagnostics {
     pub(crate) corrupt_records: u64,
     pub(crate) limits: Vec<LimitUsage>,
     pub(crate) subscription_conflicts: Vec<SubscriptionConflict>,
+    pub(crate) certificates: Vec<Validity>,
 }
 
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
