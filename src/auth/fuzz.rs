@@ -1,13 +1,43 @@
 //! Entry points for `tests/fuzz`. They panic if a property is violated.
 
+use std::path::Path;
+
+use super::credentials_file::CredentialsFile;
 use super::plain::check_any_file;
 use super::{Acl, Change, User, UserChange, UserUpdate};
+use crate::config::TlsConfig;
 use crate::remoting::body::{AclInfo, UserInfo};
 use crate::remoting::json;
 
 /// An ACL 1.0 file is rejected with a line, or its accounts can be migrated.
 pub fn acl_file(data: &[u8]) {
     check_any_file(data).iter().for_each(check_stored_form);
+}
+
+/// A credentials file is rejected without being quoted, or it yields complete credentials and only TLS keys.
+pub fn credentials_file(data: &[u8]) {
+    let path = Path::new("/conf/tools.yml");
+    match CredentialsFile::parse(path, data) {
+        Ok(CredentialsFile { credentials, tls }) => {
+            assert!(tls.iter().all(|(key, ..)| TlsConfig::has_key(key)));
+            let texts = credentials.iter().flat_map(|it| [it.access_key.as_str(), it.secret_key.expose()]);
+            assert!(texts.map(str::len).all(|length| length > 0));
+        }
+        Err(error) => {
+            let text = format!("{error:#}").replace(|character: char| character.is_ascii_digit(), "");
+            let fixed = [
+                " is not valid UTF-",
+                ":: expected YAML lines of the form `key: value`",
+                ":: unknown key; expected accessKey, secretKey or a tls.* key",
+                " must set both accessKey and secretKey, or neither",
+            ];
+            let reason = text.strip_prefix("/conf/tools.yml");
+            assert!(
+                reason.is_some_and(|reason| fixed.contains(&reason)),
+                "the error may quote a secret: {text}"
+            );
+        }
+    }
 }
 
 /// A user or an ACL that a request can set survives being stored.

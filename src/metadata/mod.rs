@@ -46,7 +46,7 @@ pub use crate::model::quota::QuotaChange;
 /// Entry points for `tests/fuzz`. Not part of the interface.
 #[doc(hidden)]
 pub mod fuzz {
-    pub use crate::auth::fuzz::{acl_file, user};
+    pub use crate::auth::fuzz::{acl_file, credentials_file, user};
 }
 
 use self::journal::Fingerprint;

@@ -26,6 +26,7 @@ mod writing_tests;
 /// Doors for `tests/fuzz`: what reads bytes in here and is not public. No part of the interface.
 #[doc(hidden)]
 pub mod fuzz {
+    pub use super::peer_auth::fuzz::handshake;
     pub use super::raft::fuzz::{commands, entry, file, message};
 }
 

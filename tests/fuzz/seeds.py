@@ -194,6 +194,18 @@ def config():
     put("config", "wrong", b"messageDelayLevel=1x 99999999999999999999d\nlistenPort=-1\ndLegerPeers=n0-a:1;n1-b;;\n")
 
 
+def secrets():
+    put("jvm_options", "usual", b"-server -Xmx8g -Dtls.enable=true -Duser.home=/data\0 -Dtls.enable=false -Dflag")
+    put("jvm_options", "odd", "-D -D= -Da==b\t-Da='x y'\n-D-D\u00e9=\u3000-Db\0-Da".encode())
+    put("credentials_file", "usual", b"# tools\naccessKey: admin\nsecretKey: '00123'\ntls.client.trustCertPath: ca.pem\n")
+    put("credentials_file", "flow", b'\xef\xbb\xbf---\n{accessKey: &a "u\\n", secretKey: !!str s, useTLS: true}\n...\n')
+    put("credentials_file", "block", b"accessKey: >-\n  u\nsecretKey: |\n  s\n---\nsecretKey: *a\n? [x]\n")
+    hello = b"QUORAUT1" + bytes(range(32))
+    put("handshake", "client", b"\x00" + hello + b"\x02" + bytes(range(64)))
+    put("handshake", "server", b"\x03" + hello + b"\x00" + bytes(range(32)))
+    put("handshake", "many-proofs", b"\x05" + hello + b"\x05" + bytes(160))
+
+
 def stores():
     t = lambda body, queue=0, offset=8, **more: record(body, "T", queue, offset, **more)
     put("store", "nothing-checkpoint", b"\x00")
@@ -297,6 +309,7 @@ remoting()
 registration()
 messages()
 config()
+secrets()
 filters()
 stores()
 raft()

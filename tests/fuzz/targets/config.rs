@@ -1,9 +1,9 @@
 //! Configuration files of the broker and of the name server, and updates of settings.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate::config::properties::{decode, escape, parse, rewrite};
-use quorate::config::{BrokerConfig, Loaded, NamesrvConfig, Settings, update_items};
+use quorate::config::{BrokerConfig, JvmOptions, Loaded, NamesrvConfig, Settings, update_items};
 
 pub(super) fn config(data: &[u8]) {
     let text = decode(data);
@@ -28,6 +28,30 @@ pub(super) fn config(data: &[u8]) {
     }
     settings::<BrokerConfig>(&text);
     settings::<NamesrvConfig>(&text);
+}
+
+/// The values of `JAVA_OPT` and `JAVA_OPT_EXT`, separated by a zero byte.
+pub(super) fn jvm_options(data: &[u8]) {
+    let text = String::from_utf8_lossy(data);
+    let (first, second) = text.split_once('\0').unwrap_or((&text, ""));
+    let (options, joined) = (JvmOptions::parse(first, second), format!("{first} {second}"));
+    let (mut keys, mut masked) = (BTreeSet::new(), String::new());
+    for option in joined.split(char::is_whitespace).rev().filter_map(|word| word.strip_prefix("-D")) {
+        let key = option.split('=').next().expect("a split has a first part");
+        if keys.insert(key) {
+            assert_eq!(
+                options.get(key),
+                Some(option.get(key.len() + 1..).unwrap_or("")),
+                "the last option applies"
+            );
+            masked += &format!(" -D{key}=hidden");
+        }
+    }
+    assert_eq!(
+        format!("{options:?}"),
+        format!("{:?}", JvmOptions::parse(&masked, "")),
+        "only the keys are shown"
+    );
 }
 
 /// Takes an update over; what it becomes can be written to a file and read from it.

@@ -14,7 +14,7 @@ mod store;
 pub(crate) type Target = (&'static str, fn(&[u8]));
 
 /// All targets.
-pub(crate) const TARGETS: [Target; 18] = [
+pub(crate) const TARGETS: [Target; 21] = [
     ("frame", remoting::frame),
     ("header", remoting::header),
     ("body", remoting::body),
@@ -24,11 +24,14 @@ pub(crate) const TARGETS: [Target; 18] = [
     ("properties", message::properties),
     ("sql92", filter::sql92),
     ("config", config::config),
+    ("jvm_options", config::jvm_options),
+    ("credentials_file", auth::credentials_file),
     ("acl_file", auth::acl_file),
     ("user", auth::user),
     ("store", store::store),
     ("entries", store::entries),
     ("derived", store::derived),
+    ("handshake", raft::handshake),
     ("raft_message", raft::message),
     ("raft_entry", raft::entry),
     ("raft_file", raft::file),

@@ -6,6 +6,10 @@ pub(super) fn message(data: &[u8]) {
     fuzz::message(data);
 }
 
+pub(super) fn handshake(data: &[u8]) {
+    fuzz::handshake(data);
+}
+
 pub(super) fn entry(data: &[u8]) {
     fuzz::entry(data);
 }
