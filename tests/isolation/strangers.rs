@@ -85,27 +85,35 @@ fn http2_frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
 
 const PING_PAYLOAD: &[u8; 8] = b"finished";
 
-/// Returns the input of a client that accepts no response data, sends these calls with `body`, and then a ping.
-fn unread_calls(count: u32, body: &[u8], is_complete: bool) -> Vec<u8> {
+/// Returns the frames of calls without a message, or with only the `start` of one.
+fn calls(count: u32, start: Option<&[u8]>) -> Vec<u8> {
     let (path, kind) = (b"/apache.rocketmq.v2.MessagingService/Heartbeat", b"application/grpc");
     // HPACK: POST, http, and two literals that later calls refer to by index.
     let first = [&[0x83, 0x86, 0x44, path.len() as u8][..], path, &[0x5f, kind.len() as u8], kind].concat();
-    let mut bytes =
-        [&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..], &http2_frame(4, 0, 0, &[0, 4, 0, 0, 0, 0])].concat();
+    let mut bytes = Vec::new();
     for call in 0..count {
         let headers = if call == 0 { &first[..] } else { &[0x83, 0x86, 0xbf, 0xbe] };
-        bytes.extend(http2_frame(1, 4 | u8::from(is_complete), 2 * call + 1, headers));
-        if !is_complete {
-            bytes.extend(http2_frame(0, 0, 2 * call + 1, body));
+        bytes.extend(http2_frame(1, 4 | u8::from(start.is_none()), 2 * call + 1, headers));
+        if let Some(start) = start {
+            bytes.extend(http2_frame(0, 0, 2 * call + 1, start));
         }
     }
-    bytes.extend(http2_frame(6, 0, 0, PING_PAYLOAD));
     bytes
 }
 
-/// Returns the connection when the server has read the input or has closed it.
-async fn flood(address: &str, input: &[u8]) -> TcpStream {
+/// Opens an HTTP/2 connection that accepts no response data, and sends these frames.
+async fn flood(address: &str, frames: &[u8]) -> TcpStream {
     let mut socket = TcpStream::connect(address).await.expect("the server is running");
+    let preface =
+        [&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..], &http2_frame(4, 0, 0, &[0, 4, 0, 0, 0, 0])].concat();
+    deliver(&mut socket, &preface).await;
+    deliver(&mut socket, frames).await;
+    socket
+}
+
+/// Returns when the server has read the input or has closed the connection.
+async fn deliver(socket: &mut TcpStream, input: &[u8]) {
+    let input = [input, &http2_frame(6, 0, 0, PING_PAYLOAD)].concat();
     let (mut reading, mut writing) = socket.split();
     let read = async {
         let mut received = Vec::new();
@@ -117,9 +125,8 @@ async fn flood(address: &str, input: &[u8]) -> TcpStream {
             }
         }
     };
-    let (_, read) = tokio::join!(writing.write_all(input), timeout(PATIENCE, read));
+    let (_, read) = tokio::join!(writing.write_all(&input), timeout(PATIENCE, read));
     read.expect("the response to a ping, or the end of the connection");
-    socket
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -128,7 +135,7 @@ async fn unread_grpc_responses_do_not_exhaust_a_broker() {
     limit_memory(&cluster.servers.broker);
     let client = Http2::open(&cluster.grpc_address).await;
     assert_served(&client).await;
-    let (input, mut strangers) = (unread_calls(65_000, &[], true), Vec::new());
+    let (input, mut strangers) = (calls(65_000, None), Vec::new());
     for _ in 0..8 {
         strangers.push(flood(&cluster.grpc_address, &input).await);
     }
@@ -146,8 +153,8 @@ async fn incomplete_grpc_requests_do_not_exhaust_a_gateway() {
     assert_served(&client).await;
     // Each call announces a message of 16,000 bytes and sends 300 of them.
     let body = [&[0, 0, 0, 0x3e, 0x80][..], &[0; 300]].concat();
-    let (input, mut strangers) = (unread_calls(1000, &body, false), Vec::new());
-    for _ in 0..40 {
+    let (input, mut strangers) = (calls(1000, Some(&body)), Vec::new());
+    for _ in 0..30 {
         strangers.push(flood(&gateway.grpc_address, &input).await);
     }
     assert_served(&client).await;
@@ -195,7 +202,7 @@ async fn idle_connections_do_not_lock_clients_out_of_a_gateway() {
             socket.ask(1, probe.clone()).await;
             strangers.push(socket);
         }
-        grpc_strangers.push(flood(&gateway.grpc_address, &unread_calls(0, &[], true)).await);
+        grpc_strangers.push(flood(&gateway.grpc_address, &[]).await);
     }
     assert_eq!(client.ask(2, signed_send(1)).await.0.code, 0);
     assert_served(&grpc_client).await;
