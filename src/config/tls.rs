@@ -93,7 +93,7 @@ pub(crate) struct TlsConfig {
     /// The mode of the HA port, for a master and for a slave. It is separate because Apache RocketMQ cannot encrypt that port.
     pub(crate) ha_mode: TlsMode,
     /// Where `tls.ha.mode=enforcing` is set.
-    pub(super) ha_enforced_at: Option<Origin>,
+    pub(crate) ha_enforced_at: Option<Origin>,
     /// `None` selects a generated certificate.
     pub(crate) server_identity: Option<KeyFiles>,
     /// The certificate in `rmq-proxy.json`, which replaces `server_identity` on the gRPC port.
