@@ -1,6 +1,5 @@
 """Formats result rows as the marked sections of docs/performance.md. A section includes its method, so that the two always agree."""
 
-import math
 import textwrap
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
@@ -14,11 +13,6 @@ from .parts import BATCH_THREADS, CLIENT_WARMUP_S, COLD_SEND_RATE, FLUSH
 LOADS = {"window1024": "1,024 in flight", "sync64": "64 connections"}
 MEASURES = {"msgs_per_s": "Throughput, msg/s", "mib_per_s": "Throughput, MiB/s", "p50_ms": "p50 latency, ms", "p99_ms": "p99 latency, ms",
             "cpu_us": "Broker CPU per message, µs", "rss_mib": "Memory, MiB"}
-# Machines, and cores per machine.
-CLUSTERS = [(3, 2), (3, 4), (3, 8), (3, 16), (9, 16)]
-UTILIZATION = 0.6
-REPLICAS = 3
-RECORD_BYTES = 1.2 * 1024
 
 Rows = Sequence[Row]
 
@@ -124,29 +118,12 @@ def latency(rows: Rows) -> list[str]:
             paragraph("A dash means that at least one run had failed requests or reached less than 95 % of the rate."), origin(rows)]
 
 
-def capacity(machines: int, cores: int, cpu_us: float) -> float:
-    """Returns the messages per second at which a cluster reaches the target CPU utilization."""
-    return machines * cores * UTILIZATION * 1e6 / cpu_us
-
-
 def sizing(rows: Rows) -> list[str]:
     found = {load: select(rows, side="subject", load=f"fsync, {load}") for load in ("sync64", "window1024")}
     costs = [[LOADS[load], figure(middle(runs, "cpu_us")), figure(middle(runs, "busiest_cpu_us")),
               figure(middle(runs, "disk_bytes") / 1024) if middle(runs, "disk_bytes") else "-"] for load, runs in found.items()]
-    lines = []
-    for machines, cores in CLUSTERS:
-        single, pipelined = (capacity(machines, cores, middle(runs, "cpu_us")) for runs in found.values())
-        per_machine = pipelined / machines
-        disk_bytes = max(middle(found["window1024"], "disk_bytes"), RECORD_BYTES)
-        lines.append([f"{machines} machines of {cores} cores", figure(single), figure(pipelined),
-                      math.ceil(pipelined / middle(found["window1024"], "msgs_per_s")), figure(per_machine * REPLICAS * disk_bytes / 2**20),
-                      figure(per_machine * REPLICAS * RECORD_BYTES * 8 / 1e9)])
     return [paragraph("The measured cost of a 1 KiB message in a Raft group of three with `SYNC_FLUSH`:"),
-            table(["Load", "CPU of all replicas, µs", "CPU of the leader, µs", "Disk writes per replica, KiB"], costs), origin(rows),
-            paragraph(f"**Calculated, not measured:** the send rate at {UTILIZATION * 100:.0f} % CPU utilization. The last three columns "
-                      "are for the pipelined rate. The number of groups assumes that no group exceeds its measured throughput."),
-            table(["Cluster", "One send per connection, msg/s", "Pipelined, msg/s", "Groups", "Disk writes per machine, MiB/s",
-                   "Inbound traffic per machine, Gbit/s"], lines)]
+            table(["Load", "CPU of all replicas, µs", "CPU of the leader, µs", "Disk writes per replica, KiB"], costs), origin(rows)]
 
 
 SECTIONS: dict[str, Callable[[Rows], list[str]]] = {
