@@ -3,12 +3,13 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, Weak};
 
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::handles::Context;
 use super::reads::{blocking, blocking_for_all};
 use crate::broker::caller::Caller;
 use crate::broker::error::Error;
+use crate::config::BrokerConfig;
 use crate::env::{heap_bytes, lock};
 use crate::filter::Filter;
 use crate::model::limits;
@@ -30,6 +31,12 @@ pub(crate) struct Polls {
     threads_each: usize,
 }
 
+/// The right to evaluate SQL92 on a blocking thread. Move it there, because the thread outlives a cancelled request.
+#[derive(Debug)]
+pub(crate) struct FilterThread {
+    _permits: [OwnedSemaphorePermit; 2],
+}
+
 impl Polls {
     pub(crate) fn new() -> Self {
         let threads = std::thread::available_parallelism().map_or(1, usize::from).max(2);
@@ -43,32 +50,24 @@ impl Polls {
     }
 
     /// Reserves memory that [`request_bytes`] has estimated.
-    pub(crate) fn reserve(&self, context: &Context, holder: Holder, bytes: usize) -> Result<Share, Error> {
-        let bytes_max = match context.config().held_request_bytes_max {
+    pub(crate) fn reserve(
+        &self,
+        config: &BrokerConfig,
+        holder: Holder,
+        bytes: usize,
+    ) -> Result<Share, Error> {
+        let bytes_max = match config.held_request_bytes_max {
             0 => self.default_bytes_max,
             configured => configured,
         };
         self.memory.take(holder, bytes, limits::HELD_BYTES.at(bytes_max)).map_err(Error::busy)
     }
 
-    /// Runs a read on a blocking thread. One that evaluates SQL92 first waits for a thread of its holder's share.
-    pub(crate) async fn read<T: Send + 'static>(
-        &self,
-        holder: Holder,
-        is_sql: bool,
-        read: impl FnOnce() -> Result<T, Error> + Send + 'static,
-    ) -> Result<T, Error> {
-        if !is_sql {
-            return blocking(read).await;
-        }
-        let own = self.threads_of(holder).acquire_owned().await;
-        let permits = (own, Arc::clone(&self.threads).acquire_owned().await);
-        blocking_for_all(move || {
-            // The thread continues if the request is cancelled.
-            let _permits = permits;
-            read()
-        })
-        .await
+    /// Waits for a thread of the holder's share. Returns `None` at once for a filter that needs none.
+    pub(crate) async fn thread_for(&self, holder: Holder, filter: &Filter) -> Option<FilterThread> {
+        filter.sql()?;
+        let own = self.threads_of(holder).acquire_owned().await.ok()?;
+        Some(FilterThread { _permits: [own, Arc::clone(&self.threads).acquire_owned().await.ok()?] })
     }
 
     fn threads_of(&self, holder: Holder) -> Arc<Semaphore> {

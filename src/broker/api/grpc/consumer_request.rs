@@ -60,7 +60,7 @@ impl Expression {
         let text = expression.expression;
         limits::EXPRESSION.check_len(&text).map_err(|exceeded| illegal(exceeded.to_string()))?;
         let (context, bytes) = (call.context(), request_bytes(&call.caller, None, Some(&text)));
-        let _memory = context.polls.reserve(context, call.caller.holder, bytes)?;
+        let _memory = context.polls.reserve(&context.config(), call.caller.holder, bytes)?;
         let filter = Filter::compile(Some(kind), Some(&text))
             .map_err(|error| illegal(format!("invalid filter expression: {error}")))?;
         Ok(Self { kind, text, has_tags: matches!(filter, Filter::Tags(_)), _memory })

@@ -60,7 +60,7 @@ impl Pop {
         let (topic, group) =
             pop.check("peeking", &header.topic, &header.consumer_group, header.queue_id).await?;
         let bytes = request_bytes(caller, header.exp_type.as_deref(), header.exp.as_deref());
-        let _memory = self.context.polls.reserve(&self.context, caller.holder, bytes)?;
+        let _memory = self.context.polls.reserve(&self.context.config(), caller.holder, bytes)?;
         let filter = match (header.exp_type.as_deref(), header.exp.as_deref()) {
             (None | Some(""), _) | (_, None | Some("")) => Filter::All,
             (kind, expression) => Filter::compile(kind, expression)?,

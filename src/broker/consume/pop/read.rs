@@ -9,6 +9,7 @@ use super::state::Pop;
 use crate::broker::consume::numbers::signed;
 use crate::broker::consume::offsets::queue::bounds;
 use crate::broker::consume::pull::read::limits;
+use crate::broker::context::blocking;
 use crate::broker::error::Error;
 use crate::filter::Filter;
 use crate::message::Record;
@@ -73,9 +74,12 @@ impl Pop {
             return Ok(read);
         }
         let (key, filter) = (key.clone(), filter.clone());
-        let is_sql = filter.sql().is_some();
-        let read = move || Ok(store.read_into_memory(&key.topic, key.queue_id, offset, limits, &filter)?);
-        self.context.polls.read(holder, is_sql, read).await
+        let thread = self.context.polls.thread_for(holder, &filter).await;
+        blocking(move || {
+            let _thread = thread;
+            Ok(store.read_into_memory(&key.topic, key.queue_id, offset, limits, &filter)?)
+        })
+        .await
     }
 }
 

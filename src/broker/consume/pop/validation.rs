@@ -78,7 +78,7 @@ impl Pop {
             return Err(error);
         }
         let bytes = request_bytes(caller, header.exp_type.as_deref(), header.exp.as_deref());
-        let _memory = self.context.polls.reserve(&self.context, caller.holder, bytes)?;
+        let _memory = self.context.polls.reserve(&self.context.config(), caller.holder, bytes)?;
         let filter = match header.exp.as_deref() {
             None | Some("") => Filter::All,
             expression => Filter::compile(header.exp_type.as_deref(), expression)?,

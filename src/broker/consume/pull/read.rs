@@ -7,8 +7,8 @@ use super::state::Pulls;
 use super::validation::Pull;
 use crate::broker::consume::cold::cold_distance;
 use crate::broker::consume::offsets::queue::bounds;
-use crate::broker::context::Context;
 use crate::broker::context::ha::Ha;
+use crate::broker::context::{Context, blocking};
 use crate::broker::error::Error;
 use crate::broker::throttle::read::Meter;
 use crate::store::{self, Read, ReadLimits, ReadStatus, Store};
@@ -85,17 +85,18 @@ impl Pull {
         if let Some(observed) = self.read_at_once(pulls)? {
             return Ok((self, observed));
         }
-        let (polls, pulls) = (&pulls.context.polls, Arc::clone(pulls));
-        let (holder, is_sql) = (self.holder, self.filter.sql().is_some());
-        let read = move || {
+        let thread = pulls.context.polls.thread_for(self.holder, &self.filter).await;
+        let pulls = Arc::clone(pulls);
+        blocking(move || {
+            let _thread = thread;
             let observed = self.observe(&pulls, |store, limits| {
                 let read =
                     store.read_into_memory(&self.topic, self.queue_id, self.offset, limits, &self.filter);
                 read.map(Some)
             })?;
             Ok((self, observed.expect("a read that may block finds something out")))
-        };
-        polls.read(holder, is_sql, read).await
+        })
+        .await
     }
 
     fn observe(

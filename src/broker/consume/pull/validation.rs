@@ -62,7 +62,8 @@ impl Pull {
     /// Reserves the memory of a pull that is about to wait. One that is served at once needs none.
     pub(super) fn reserve(&mut self, context: &Context) -> Result<(), Error> {
         if self.memory.is_none() {
-            self.memory = Some(Arc::new(context.polls.reserve(context, self.holder, self.bytes)?));
+            self.memory =
+                Some(Arc::new(context.polls.reserve(&context.config(), self.holder, self.bytes)?));
         }
         Ok(())
     }
