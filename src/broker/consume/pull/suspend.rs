@@ -11,7 +11,6 @@ use super::response::{PullResult, redirect};
 use super::state::Pulls;
 use super::validation::{FLAG_SUSPEND, Pull, PullRequest};
 use super::verdict::verdict;
-use crate::broker::consume::numbers::unsigned;
 use crate::broker::error::Error;
 use crate::broker::outcome::Outcome;
 use crate::filter::Filter;
@@ -39,9 +38,7 @@ impl Pulls {
         request.compiled = Some(pull.filter.clone());
         let config = self.context.config();
         let wait = if config.long_polling_enable {
-            Duration::from_millis(
-                unsigned(request.header.suspend_timeout_millis).min(config.long_polling_time_max_ms.into()),
-            )
+            self.longest_hold(&request.header)
         } else {
             Duration::from_millis(config.short_polling_time_mills)
         };

@@ -100,6 +100,12 @@ impl Pulls {
         }
     }
 
+    /// Returns for how long a pull that may be held waits at most.
+    pub(super) fn longest_hold(&self, header: &PullMessageRequestHeader) -> Duration {
+        let max_ms = u64::from(self.context.config().long_polling_time_max_ms);
+        Duration::from_millis(unsigned(header.suspend_timeout_millis).min(max_ms))
+    }
+
     fn quota(
         &self,
         PullRequest { header, reader, .. }: &PullRequest,
@@ -108,7 +114,7 @@ impl Pulls {
         let is_cold = || is_cold(&self.context, &pull.topic, pull.queue_id, pull.offset);
         let meter =
             self.context.throttle.meter(reader.as_ref()?, (&pull.group.group_name, &pull.topic), is_cold)?;
-        let hold = Duration::from_millis(unsigned(header.suspend_timeout_millis));
+        let hold = self.longest_hold(header);
         Some((meter, (header.sys_flag & FLAG_SUSPEND != 0).then_some(hold)))
     }
 
