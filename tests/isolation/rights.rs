@@ -5,9 +5,8 @@ use quorate::env::Disk;
 use quorate::remoting::{Command, RequestCode};
 use serde_json::json;
 
-use super::shares::{held_pull, pipeline, pop, send};
+use super::shares::{held_pull, pipeline, pop, route, send, start_gateway};
 use crate::access::cluster::*;
-use crate::gateway::Gateway;
 use crate::harness::grpc::{Headers, pb, resource};
 use crate::harness::http2::{Http2, framed, status};
 use crate::harness::*;
@@ -74,17 +73,11 @@ async fn long_polls_end_at_the_leader_at_a_follower_and_through_the_gateway() {
     let cluster = Cluster::secured(3, &[]).await;
     let [leader, follower] = cluster.leader_and_follower().await;
     let peer = cluster.peer(leader);
-    let file = cluster.folder.path().join("gateway.yml");
-    let credentials = format!("accessKey: {INNER}\nsecretKey: {PASSWORD_PREFIX}{INNER}\n");
-    Disk::real().replace(&file, credentials.as_bytes()).unwrap();
-    let gateway =
-        Gateway::start(&cluster.namesrv.to_string(), &["--credentials-file", file.to_str().unwrap()]);
+    let gateway = start_gateway(&cluster);
     for number in 0..4 {
         let name = &format!("team{number}");
         add_team(&cluster, name).await;
-        let route = request(RequestCode::GetRouteinfoByTopic, &[("topic", name)]);
-        let lookup = Peer::new(&gateway.address);
-        wait("a route", async || (lookup.call(route.clone()).await.code == 0).then_some(())).await;
+        let relayed = route(&gateway, name).await;
         let notification =
             Command { code: RequestCode::Notification.number(), ..pop(name, 60_000).request() };
         let requests = [held_pull(name).request(), pop(name, 60_000).request(), notification];
@@ -96,7 +89,7 @@ async fn long_polls_end_at_the_leader_at_a_follower_and_through_the_gateway() {
         }
         wait_for_member(&peer, name, true).await;
         let mut sockets = Vec::new();
-        for address in [cluster.address(leader), gateway.route(name, "broker-a").await[&0].clone()] {
+        for address in [cluster.address(leader), relayed] {
             let (socket, early) = pipeline(&address, name, requests.clone()).await;
             assert_eq!(early, []);
             sockets.push(socket);

@@ -3,12 +3,14 @@
 use std::ops::Range;
 use std::process::Command as Process;
 
+use quorate::env::Disk;
 use quorate::model::Group;
 use quorate::remoting::body::{LockBatchRequestBody, LockBatchResponseBody};
 use quorate::remoting::{Command, RequestCode};
 use serde_json::json;
 
 use crate::access::cluster::*;
+use crate::gateway::Gateway;
 use crate::harness::*;
 
 const BUSY: i32 = 2;
@@ -30,6 +32,21 @@ pub(super) async fn two_teams(size: usize, settings: &[&str]) -> Cluster {
     }
     cluster.settle("settled").await;
     cluster
+}
+
+pub(super) fn start_gateway(cluster: &Cluster) -> Gateway {
+    let file = cluster.folder.path().join("gateway.yml");
+    let credentials = format!("accessKey: {INNER}\nsecretKey: {PASSWORD_PREFIX}{INNER}\n");
+    Disk::real().replace(&file, credentials.as_bytes()).unwrap();
+    Gateway::start(&cluster.namesrv.to_string(), &["--credentials-file", file.to_str().unwrap()])
+}
+
+/// Returns the gateway's address for the leader, once the topic has a route.
+pub(super) async fn route(gateway: &Gateway, topic: &str) -> String {
+    let (peer, lookup) =
+        (Peer::new(&gateway.address), request(RequestCode::GetRouteinfoByTopic, &[("topic", topic)]));
+    wait("a route", async || (peer.call(lookup.clone()).await.code == 0).then_some(())).await;
+    gateway.route(topic, "broker-a").await[&0].clone()
 }
 
 pub(super) fn pop(name: &str, poll_ms: i64) -> Pop<'_> {
@@ -140,7 +157,7 @@ async fn held_requests_leave_places_and_input_for_another_user() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_user_without_grants_leaves_client_state_and_connections_for_another() {
+async fn client_state_and_connections_remain_for_another_user() {
     let cluster = two_teams(1, &["clientStateBytesMax=100000", "connectionsMax=64"]).await;
     let (address, peer) = (cluster.address(0), cluster.peer(0));
     add_user(&peer, "nobody", &[]).await;
@@ -149,22 +166,25 @@ async fn a_user_without_grants_leaves_client_state_and_connections_for_another()
     let heartbeat = signed("nobody", Command::request(RequestCode::HeartBeat).with_body(heartbeat));
     assert_over_share(&peer.call(heartbeat).await, UNAVAILABLE, "clientStateBytesMax");
 
+    let gateway = start_gateway(&cluster);
+    let addresses = [address.clone(), route(&gateway, "b").await];
     let mut sockets = Vec::new();
     let rejection = loop {
-        let mut socket = Socket::open(&address).await;
-        let (response, _) =
-            socket.ask(1, signed("nobody", Command::request(RequestCode::UnregisterClient))).await;
+        let mut socket = Socket::open(&addresses[sockets.len() % 2]).await;
+        let (response, _) = socket.ask(1, signed("a", send("a", 1))).await;
         sockets.push(socket);
         if response.code != 0 {
             break response;
         }
     };
     assert_over_share(&rejection, BUSY, "connectionsMax");
+    assert!(sockets.len() <= 62, "connections through the gateway count too");
     for _ in 0..10 {
         sockets.push(Socket::open(&address).await);
     }
     let consumer = Consumer { group: "b", subscriptions: &[("b", "*", 1)], ..Consumer::default() };
     ok(&cluster.peer(0), "b", consumer.heartbeat()).await;
+    ok(&Peer::new(&addresses[1]), "b", send("b", 1)).await;
 }
 
 #[tokio::test]

@@ -21,10 +21,8 @@ pub(super) struct Account {
     /// The reservation of the latest request, if that is large.
     input: Weak<Reservation>,
     /// Its part of `connectionsMax`.
-    place: Option<Share>,
-    /// The limit of `place`, until a user has been charged for it.
-    unclaimed: Option<Limit>,
-    /// The user that tried to claim the place has too many connections.
+    place: Option<(Share, Limit)>,
+    /// The user of the latest request has too many connections.
     is_surplus: bool,
 }
 
@@ -54,13 +52,11 @@ impl Connection {
             account.carries_forwarded = true;
         } else {
             account.holder = Some(holder);
-            if let (Some(place), Some(limit)) = (&mut account.place, account.unclaimed)
-                && holder != Holder::connection(self.id())
-            {
-                let claimed = place.transfer(holder, limit);
+            // The user can change: a gateway signs the first request on a client's connection itself.
+            if let Some((place, limit)) = &mut account.place {
+                let claimed = place.transfer(holder, *limit);
                 account.is_surplus = claimed.is_err();
                 claimed?;
-                account.unclaimed = None;
             }
         }
         std::mem::take(&mut account.input).upgrade().map_or(Ok(()), |input| input.transfer(holder))
@@ -75,8 +71,7 @@ impl Connection {
     }
 
     pub(in crate::remoting) fn set_place(&self, place: Share, limit: Limit) {
-        let account = &mut *lock(&self.0.account);
-        (account.place, account.unclaimed) = (Some(place), Some(limit));
+        lock(&self.0.account).place = Some((place, limit));
     }
 
     pub(super) fn release_place(&self) {
