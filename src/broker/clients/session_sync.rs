@@ -238,6 +238,7 @@ impl Link {
         if !announced.is_empty() {
             (removing, updating) = next_part(&mut removed, &mut wanted);
         }
+        let mut rejection = None;
         loop {
             let updated = updating.iter().map(|data| SessionData::clone(data)).collect();
             let announcement = Announcement { home: self.home.clone(), updated, removed: removing };
@@ -246,14 +247,17 @@ impl Link {
             let is_accepted = response.response_code() == Some(ResponseCode::Success);
             announced
                 .extend(updating.into_iter().map(|data| (data.key.clone(), is_accepted.then_some(data))));
-            if !is_accepted {
-                return Ok(Some(response));
+            match response.response_code() {
+                Some(ResponseCode::Success) => {}
+                // One user's sessions exceed its share. The receiver has applied the rest, and later parts may fit too.
+                Some(ResponseCode::ServiceNotAvailable) => rejection = rejection.or(Some(response)),
+                _ => return Ok(Some(response)),
             }
             for key in &announcement.removed {
                 announced.remove(key);
             }
             if removed.is_empty() && wanted.is_empty() {
-                return Ok(None);
+                return Ok(rejection);
             }
             (removing, updating) = next_part(&mut removed, &mut wanted);
         }
