@@ -5,8 +5,6 @@ use std::sync::{Arc, Mutex, Weak};
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::handles::Context;
-use super::reads::{blocking, blocking_for_all};
 use crate::broker::caller::Caller;
 use crate::broker::error::Error;
 use crate::config::BrokerConfig;
@@ -31,7 +29,7 @@ pub(crate) struct Polls {
     threads_each: usize,
 }
 
-/// The right to evaluate SQL92 on a blocking thread. Move it there, because the thread outlives a cancelled request.
+/// The right to evaluate SQL92 on a blocking thread.
 #[derive(Debug)]
 pub(crate) struct FilterThread {
     _permits: [OwnedSemaphorePermit; 2],

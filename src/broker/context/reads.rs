@@ -11,6 +11,7 @@ use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::handles::Context;
+use super::polls::FilterThread;
 use crate::broker::error::Error;
 use crate::env::lock;
 use crate::model::PhysicalOffset;
@@ -95,6 +96,19 @@ pub(crate) async fn blocking_for_all<T: Send + 'static>(
         Ok(result) => result,
         Err(error) => Err(Error::System(format!("a read thread failed: {error}"))),
     }
+}
+
+/// Runs a read that applies a filter. Other clients may wait for `thread`, which lasts even if the request is cancelled.
+pub(crate) async fn blocking_with<T: Send + 'static>(
+    thread: Option<FilterThread>,
+    read: impl FnOnce() -> Result<T, Error> + Send + 'static,
+) -> Result<T, Error> {
+    let Some(thread) = thread else { return blocking(read).await };
+    blocking_for_all(move || {
+        let _thread = thread;
+        read()
+    })
+    .await
 }
 
 /// The memory for copied records. Requests get it in order of arrival, and a client has at most [`COPIES_MAX`] waiting.

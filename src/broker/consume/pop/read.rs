@@ -9,7 +9,7 @@ use super::state::Pop;
 use crate::broker::consume::numbers::signed;
 use crate::broker::consume::offsets::queue::bounds;
 use crate::broker::consume::pull::read::limits;
-use crate::broker::context::blocking;
+use crate::broker::context::reads::blocking_with;
 use crate::broker::error::Error;
 use crate::filter::Filter;
 use crate::message::Record;
@@ -75,8 +75,7 @@ impl Pop {
         }
         let (key, filter) = (key.clone(), filter.clone());
         let thread = self.context.polls.thread_for(holder, &filter).await;
-        blocking(move || {
-            let _thread = thread;
+        blocking_with(thread, move || {
             Ok(store.read_into_memory(&key.topic, key.queue_id, offset, limits, &filter)?)
         })
         .await

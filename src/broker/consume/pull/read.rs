@@ -7,8 +7,9 @@ use super::state::Pulls;
 use super::validation::Pull;
 use crate::broker::consume::cold::cold_distance;
 use crate::broker::consume::offsets::queue::bounds;
+use crate::broker::context::Context;
 use crate::broker::context::ha::Ha;
-use crate::broker::context::{Context, blocking};
+use crate::broker::context::reads::blocking_with;
 use crate::broker::error::Error;
 use crate::broker::throttle::read::Meter;
 use crate::store::{self, Read, ReadLimits, ReadStatus, Store};
@@ -87,8 +88,7 @@ impl Pull {
         }
         let thread = pulls.context.polls.thread_for(self.holder, &self.filter).await;
         let pulls = Arc::clone(pulls);
-        blocking(move || {
-            let _thread = thread;
+        blocking_with(thread, move || {
             let observed = self.observe(&pulls, |store, limits| {
                 let read =
                     store.read_into_memory(&self.topic, self.queue_id, self.offset, limits, &self.filter);
