@@ -141,7 +141,8 @@ pub(super) const CASES: &[Case] = &[
     case(&[225], Grants(&[(Group, "Create Update")]), |_| body(json!({ "groupConfigList": [{ "groupName": "G" }] }))),
 
     case(&[26, 28, 43, 45, 60, 61, 204, 305, 315, 317, 328, 402, 907, 2003, 30001, 30007, 30011], GET_CLUSTER, |_| fields("")),
-    case(&[25, 306, 316, 329, 2001, 2002, 30002, 30003, 30004, 30005, 30006, 30010], UPDATE_CLUSTER, |_| fields("")),
+    case(&[25, 306, 316, 329, 2001, 2002, 30002, 30003, 30004, 30005, 30006], UPDATE_CLUSTER, |_| fields("")),
+    case(&[30010], UPDATE_CLUSTER, |_| body(json!({ "kind": "topic", "name": "T", "rates": { "sendRate": "default" } }))),
 
     case(&[3001, 3002], UPDATE_CLUSTER, |_| create_user("someone")),
     case(&[3006, 3007], UPDATE_CLUSTER, |_| create_acl("someone", &[allow("Topic:other", "Pub")])),
