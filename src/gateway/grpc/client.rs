@@ -106,9 +106,9 @@ impl Client {
             .unwrap_or(&self.requests)
     }
 
-    /// Lifts the limits of a stranger if a broker returns this code only to a call that has passed authentication.
+    /// Lifts the limits of a stranger unless the broker has denied the call. A broker authenticates a call before anything else.
     pub(super) fn note_response(&self, code: impl FnOnce() -> Option<Code>) {
-        if !self.connection.is_authenticated() && matches!(code(), Some(Code::Ok | Code::MessageNotFound)) {
+        if !self.connection.is_authenticated() && code().is_some_and(|code| code != Code::Unauthorized) {
             self.connection.mark_authenticated();
         }
     }
