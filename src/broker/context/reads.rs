@@ -1,6 +1,6 @@
 //! Bounds the disk reads of each client connection, and the memory of the records that requests copy.
 //!
-//! A response needs no copy: it holds slices of the mapped log ([`crate::store::Store::record_at`]).
+//! A response needs no copy: it holds slices of the mapped log ([`Store::record_at`]).
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -10,11 +10,11 @@ use std::sync::{Arc, Mutex, Weak};
 use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::handles::Context;
 use super::polls::FilterThread;
 use crate::broker::error::Error;
 use crate::env::lock;
 use crate::model::PhysicalOffset;
+use crate::store::Store;
 
 /// The blocking threads that one client connection may use at a time.
 const READS_MAX: usize = 16;
@@ -140,21 +140,22 @@ pub(crate) async fn reserve_forwarded(client: SocketAddr) -> impl FnOnce(Bytes) 
     |records| Bytes::from_owner(Reserved { records, _reservation: slot })
 }
 
-impl Context {
-    /// Returns a verified copy of the record that a client names by its position. Waits for the memory first.
-    ///
-    /// Keep the copy until what is derived from it is committed, and do not request another one meanwhile.
-    pub(crate) async fn copy_record(&self, position: PhysicalOffset) -> Result<Option<Bytes>, Error> {
+impl CopyBudget {
+    /// Waits for the memory, and returns a verified copy of the message at `position`.
+    pub(super) async fn copy(
+        &self,
+        store: &Arc<Store>,
+        position: PhysicalOffset,
+    ) -> Result<Option<Bytes>, Error> {
         let _slot = slot(|lane| &lane.copies).await;
         let share = |found: &Bytes| u32::try_from(found.len()).unwrap_or(u32::MAX).min(COPIED_BYTES_MAX);
-        let store = Arc::clone(self.store());
+        let source = Arc::clone(store);
         let copy = move |found: &Bytes, memory| {
-            Ok(store
+            Ok(source
                 .copy_of(found)?
                 .map(|records| Bytes::from_owner(Reserved { records, _reservation: memory })))
         };
-        let (store, budget, copy_at_once) =
-            (Arc::clone(self.store()), Arc::clone(&self.copies.0), copy.clone());
+        let (store, budget, copy_at_once) = (Arc::clone(store), Arc::clone(&self.0), copy.clone());
         let read = blocking_for_all(move || {
             let Some(found) = store.record_at(position)? else { return Ok(ControlFlow::Break(None)) };
             match budget.try_acquire_many_owned(share(&found)) {
@@ -166,7 +167,7 @@ impl Context {
             ControlFlow::Break(copied) => return Ok(copied),
             ControlFlow::Continue(found) => found,
         };
-        let memory = Arc::clone(&self.copies.0).acquire_many_owned(share(&found)).await;
+        let memory = Arc::clone(&self.0).acquire_many_owned(share(&found)).await;
         let memory = memory.expect("the semaphore is never closed");
         blocking_for_all(move || copy(&found, memory)).await
     }

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::handles::Context;
 use crate::broker::error::Error;
 use crate::message::{Message, Record, key};
-use crate::model::{QueueId, QueueOffset, Topic};
+use crate::model::{PhysicalOffset, QueueId, QueueOffset, Topic};
 use crate::store::{self, Draft, IndexQuery, LIGHT_QUEUE, Read, ReadLimits, ReadStatus};
 
 impl Context {
@@ -43,6 +43,13 @@ impl Context {
         // A read of a deleted record returns the next one.
         let is_it = |bytes: &Bytes| Record::decode(bytes).map_or(true, |record| record.queue_offset == at);
         Ok(read.records.into_iter().next().filter(is_it))
+    }
+
+    /// Returns a verified copy of the record that a client names by its position. Waits for the memory first.
+    ///
+    /// Keep the copy until what is derived from it is committed, and do not request another one meanwhile.
+    pub(crate) async fn copy_record(&self, position: PhysicalOffset) -> Result<Option<Bytes>, Error> {
+        self.copies.copy(self.store(), position).await
     }
 
     /// Returns the indexed messages with a unique key that were stored at or after `since_ms`. Blocks on the disk.
