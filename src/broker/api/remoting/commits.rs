@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
-use super::consume::OF_CONSUMER;
 use super::request::Request;
 use crate::broker::cluster::forward::forwarded_in;
 use crate::broker::consume::numbers::{queue_id, signed};
@@ -17,6 +16,9 @@ use crate::remoting::{Command, RequestCode};
 
 /// The ext field of a commit that holds its [`Found`] offset, or -1.
 const FOUND: &str = "quorateFoundOffset";
+/// The ext field of a forwarded GetOffset call, which returns the start of a subscriber but never guesses offset 0. On a
+/// forwarded UpdateOffset call, it asks the leader to check that the offset is not stale.
+pub(super) const OF_CONSUMER: &str = "quorateOfConsumer";
 
 pub(super) fn found(commit: &Command) -> Option<Found> {
     let found: i64 = commit.ext_fields.get(FOUND)?.parse().ok()?;

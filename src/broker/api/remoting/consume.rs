@@ -1,6 +1,6 @@
 //! Pulls, offsets, queue locks and assignment.
 
-use super::commits;
+use super::commits::{self, OF_CONSUMER};
 use super::request::{Request, Response, header, json, later, now, success};
 use crate::broker::consume::numbers::{queue_id, signed};
 use crate::broker::consume::offsets::consumer::Commit;
@@ -15,10 +15,6 @@ use crate::remoting::header::{
     PullMessageRequestHeader, SearchOffsetRequestHeader,
 };
 use crate::remoting::{Command, Language, ResponseCode};
-
-/// The ext field of a forwarded GetOffset call, which returns the start of a subscriber but never guesses offset 0. On a
-/// forwarded UpdateOffset call, it asks the leader to check that the offset is not stale.
-pub(super) const OF_CONSUMER: &str = "quorateOfConsumer";
 
 pub(super) async fn pull(request: Request<'_>) -> Response {
     let misses_close = request.command.language == Language::Go;

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::broker::api::remoting::consume::OF_CONSUMER;
+use crate::broker::api::remoting::commits::OF_CONSUMER;
 use crate::broker::api::remoting::leader::{Operation, Origin};
 use crate::broker::api::remoting::pop::{CHECK_OFFSET, RENEW};
 use crate::broker::consume::numbers::{queue_id, signed};
