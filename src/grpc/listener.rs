@@ -25,6 +25,7 @@ use tokio::time::{sleep, timeout};
 use tonic::body::Body;
 use tracing::{debug, warn};
 
+use super::backlog::{Backlog, Backlogs, CALL_BYTES, Charge};
 use super::calls::{Calls, Executor};
 use super::pb::Code;
 use super::probation::{Ledger, Metered, Probation};
@@ -43,7 +44,7 @@ const CANCELLED_CALLS_MIN: usize = 8192;
 /// Pings detect a dead client, whose Telemetry stream would otherwise stay open.
 const PING_INTERVAL: Duration = Duration::from_secs(30);
 const PING_TIMEOUT: Duration = Duration::from_secs(30);
-/// Smaller responses are bounded by the number of concurrent calls.
+/// Smaller responses count as a part of their call.
 const UNMETERED_BYTES_MAX: usize = 1 << 10;
 /// Long polls that have passed [`Peer::check_backlog`] may all complete at once.
 const UNSENT_OVERSHOOT: usize = 4;
@@ -61,12 +62,14 @@ pub(crate) struct Peer {
     /// The size of the responses that have not been written to the socket.
     unsent: AtomicUsize,
     unsent_max: usize,
+    backlog: Arc<Backlog>,
 }
 
 /// A response that counts in [`Peer::unsent`] until it has been written.
 struct Unsent {
     peer: Arc<Peer>,
     bytes: Bytes,
+    _charge: Charge,
 }
 
 impl AsRef<[u8]> for Unsent {
@@ -118,7 +121,7 @@ impl Peer {
             warn!(peer = %self.address(), "closing a connection: the peer is not reading from it");
             self.connection.close();
         }
-        Bytes::from_owner(Unsent { peer: Arc::clone(self), bytes })
+        Bytes::from_owner(Unsent { peer: Arc::clone(self), _charge: self.backlog.charge(bytes.len()), bytes })
     }
 }
 
@@ -163,8 +166,11 @@ impl Listener {
     /// handler must end its long polls and streams.
     pub(crate) async fn serve<H: Handler>(self, handler: Arc<H>, shutdown: impl Future) {
         let (config, ledger) = (Arc::new(self.0.config().clone()), Arc::new(Ledger::default()));
-        let run =
-            move |accepted| drive(accepted, Arc::clone(&handler), Arc::clone(&config), Arc::clone(&ledger));
+        let backlogs = Backlogs::new();
+        let run = move |accepted: Accepted| {
+            let backlog = backlogs.open(accepted.connection().clone());
+            drive(accepted, Arc::clone(&handler), Arc::clone(&config), Arc::clone(&ledger), backlog)
+        };
         self.0.accept_each(run, shutdown).await;
     }
 }
@@ -174,6 +180,7 @@ async fn drive<H: Handler>(
     handler: Arc<H>,
     config: Arc<ServerConfig>,
     ledger: Arc<Ledger>,
+    backlog: Arc<Backlog>,
 ) {
     let anonymous_budget = accepted.anonymous_input();
     let (connection, mut stopping) = (accepted.connection().clone(), pin!(accepted.stopping()));
@@ -195,15 +202,16 @@ async fn drive<H: Handler>(
         is_used: AtomicBool::new(false),
         unsent: AtomicUsize::new(0),
         unsent_max: config.outbound_bytes_max,
+        backlog,
     });
     let service = service_fn(|request: Request<Incoming>| {
         peer.is_used.store(true, Ordering::Relaxed);
-        let handler = Arc::clone(&handler);
+        let (handler, charge) = (Arc::clone(&handler), peer.backlog.charge(CALL_BYTES));
         let response = match gate::method_of(&request) {
             Some(method) => handler.call(Arc::clone(&peer), method, request).left_future(),
             None => Box::pin(async move { gate::respond(request, handler.is_ready()).await }).right_future(),
         };
-        response.map(Ok::<_, Infallible>)
+        response.map(|response| Ok::<_, Infallible>(response.map(|body| charge.until_written(body))))
     });
     let (reading, writing) = tokio::io::split(stream);
     let must_reconnect = Arc::new(Notify::new());

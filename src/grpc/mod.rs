@@ -2,6 +2,7 @@
 //!
 //! The broker and the gateway share this module. It holds no broker state.
 
+mod backlog;
 mod calls;
 pub(crate) mod frame;
 mod gate;

@@ -15,7 +15,10 @@ use tokio::time::timeout;
 use crate::gateway::Gateway;
 use crate::harness::grpc::{Headers, pb};
 use crate::harness::http2::Http2;
-use crate::harness::{ChildProcess, Outgoing, PATIENCE, Peer, Processes, Socket, free_port, request, wait};
+use crate::harness::{
+    ChildProcess, Outgoing, PATIENCE, Peer, Processes, Socket, broker_port, broker_process, free_port,
+    request, start_namesrv, wait,
+};
 use crate::http::get;
 
 const MIB: usize = 1 << 20;
@@ -142,6 +145,30 @@ async fn unread_grpc_responses_do_not_exhaust_a_broker() {
     assert_served(&client).await;
     assert_served(&Http2::open(&cluster.grpc_address).await).await;
     assert_eq!(cluster.servers.broker.ended(), None);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn open_grpc_calls_do_not_exhaust_a_broker_without_authentication() {
+    let (folder, grpc_port) = (tempfile::tempdir().unwrap(), free_port());
+    let (_namesrv, namesrv) = start_namesrv(folder.path());
+    let setting = format!("grpcServerPort={grpc_port}");
+    let broker = broker_process(namesrv, broker_port(), &folder.path().join("store"), &[&setting]);
+    let mut shell = Process::new("sh");
+    shell
+        .args(["-c", r#"ulimit -d 524288 && exec "$0" "$@""#])
+        .arg(broker.get_program())
+        .args(broker.get_args());
+    let mut broker = ChildProcess::start("mqbroker", &mut shell);
+    broker.wait_for_line("boot success", PATIENCE);
+    let address = format!("127.0.0.1:{grpc_port}");
+    let (client, mut floods) = (Http2::open(&address).await, Vec::new());
+    for start in [None, Some(&[0][..])] {
+        for _ in 0..12 {
+            floods.push(flood(&address, &calls(20_000, start)).await);
+        }
+        assert_eq!(client.probe(&Headers::of("c")).await.unwrap(), pb::Code::Unsupported);
+    }
+    assert_eq!(broker.ended(), None);
 }
 
 #[tokio::test(flavor = "multi_thread")]
