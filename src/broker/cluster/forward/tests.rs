@@ -401,8 +401,8 @@ async fn what_waits_is_bounded() {
     let follower = Follower::start(nobody_leads(6));
     let replica = Replica::start(Behaviour::Silence).await;
     let connection = follower.client.connect(&replica.address, Duration::from_secs(5)).await.unwrap();
-    let take = |bytes: usize| {
-        let request = send().with_body(vec![0; bytes]);
+    let take = |user: &str, bytes: usize| {
+        let request = send().with_field(USER, user).with_body(vec![0; bytes]);
         follower.forward.take(
             Effect::Store,
             &caller_of(&connection, &request),
@@ -411,11 +411,13 @@ async fn what_waits_is_bounded() {
             &follower.config,
         )
     };
-    let taken: Vec<Waiting> = (0..15).map(|_| take(4 << 20).unwrap()).collect();
-    assert_eq!(take(4 << 20).unwrap_err().code(), ResponseCode::ServiceNotAvailable);
-    assert!(take(0).is_ok());
+    let taken: Vec<Waiting> = (0..15).map(|_| take("a", 4 << 20).unwrap()).collect();
+    for (user, bytes) in [("a", 4 << 20), ("a", 0), ("b", 4 << 20)] {
+        assert_eq!(take(user, bytes).unwrap_err().code(), ResponseCode::ServiceNotAvailable);
+    }
+    assert!(take("b", 0).is_ok());
     drop(taken);
-    assert!(take(4 << 20).is_ok());
+    assert!(take("a", 4 << 20).is_ok());
 }
 
 #[tokio::test]

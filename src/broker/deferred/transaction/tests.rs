@@ -228,7 +228,7 @@ fn apache_copies_are_recognized_by_their_properties() {
 
 fn sent(properties: &str) -> Vec<u8> {
     let mut target = Target { topic: Topic::new("Orders"), queue_id: QueueId(3) };
-    let mut properties = Properties::new(properties);
+    let mut properties = Properties::of_client(properties);
     park(&mut target, &mut properties).unwrap();
     assert_eq!((target.topic.as_str(), target.queue_id), (system_topic::TRANS_HALF, QueueId(0)));
     let mut bytes = Vec::new();
