@@ -18,7 +18,7 @@ use tempfile::TempDir;
 
 use super::outcome::{Connections, Failure, Outcome};
 use super::script::{Replicas, Script, Topology};
-use crate::harness::{port_with_room, request, wait};
+use crate::harness::{is_free, port_with_room, request, wait};
 
 pub(super) const BROKER: &str = "broker-a";
 /// Every delay and invisible time. It is much longer than a run, so only the script makes them expire.
@@ -52,12 +52,13 @@ pub(super) struct Cluster {
 }
 
 struct Replica {
-    /// The first of its six ports.
+    /// The first of its ports.
     ports: u16,
     running: Option<broker::Running>,
 }
 
 impl Replica {
+    const PORTS: u16 = 6;
     const CLIENT: u16 = 2;
     const RAFT: u16 = 4;
     const GRPC: u16 = 5;
@@ -85,7 +86,9 @@ impl Cluster {
             folder,
             faults: Arc::default(),
             segment_bytes: if script.has_large_messages() { 8 << 20 } else { 256 << 10 },
-            replicas: (0..count).map(|_| Replica { ports: port_with_room(6), running: None }).collect(),
+            replicas: (0..count)
+                .map(|_| Replica { ports: port_with_room(Replica::PORTS), running: None })
+                .collect(),
             leader: 0,
             connections: Connections::new(),
         };
@@ -142,6 +145,7 @@ impl Cluster {
         let peers = peers.collect::<Vec<_>>().join(";");
         for id in 0..self.replicas.len() {
             let Replica { ports, running: None } = self.replicas[id] else { continue };
+            wait("free ports", async || (ports..ports + Replica::PORTS).all(is_free).then_some(())).await;
             let (client, grpc, namesrv) =
                 (ports + Replica::CLIENT, ports + Replica::GRPC, self.namesrv.addr());
             let mut line = format!("{SETTINGS} {} listenPort={client}", self.file_sizes());

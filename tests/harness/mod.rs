@@ -13,7 +13,7 @@ mod socket;
 mod test_tier;
 
 use std::io::{BufRead, BufReader, Read};
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command as Process, Stdio};
@@ -220,12 +220,21 @@ pub(crate) fn port_with_room(count: u16) -> u16 {
         let next = NEXT_PORT.fetch_add(u32::from(count), Ordering::Relaxed);
         let first = PORTS.start + begin.wrapping_add(next) % all;
         let Ok(first) = u16::try_from(first) else { continue };
-        let is_free = |port: u16| TcpListener::bind(("127.0.0.1", port)).is_ok();
         if u32::from(first + count) <= PORTS.end && (first..first + count).all(is_free) {
             return first;
         }
     }
     panic!("no {count} free ports in a row");
+}
+
+/// Returns whether a server can listen on a port.
+///
+/// A child that another thread is starting has copies of all sockets until it executes its program. A stopped server's port can
+/// therefore stay in use for a moment, and this probe must not listen.
+pub(crate) fn is_free(port: u16) -> bool {
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    socket.set_reuseaddr(true).unwrap();
+    socket.bind(([127, 0, 0, 1], port).into()).is_ok()
 }
 
 /// How long a test waits for what has to come. On a busy machine a broker of Apache's alone may take half a minute to start.
