@@ -9,6 +9,7 @@ impl World {
     pub(super) async fn drain(&mut self) -> Checked {
         self.trace.heading("The operator lifts the restrictions, and the consumers succeed".into());
         self.make_readable().await?;
+        self.set_quota("unlimited".into(), "unlimited".into()).await?;
         if self.topic.perm != 6 {
             self.set_topic_perm(6).await?;
         }

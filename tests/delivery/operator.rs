@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use quorate::model::{Group, SubscriptionGroupConfig, Topic};
 use quorate::remoting::body::{MessageRequestMode, SetMessageRequestModeRequestBody};
 use quorate::remoting::{Command, RequestCode};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::consumer::{Client, GroupSettings};
 use super::grpc_consumer::GrpcConsumer;
@@ -14,6 +14,7 @@ use super::outcome::{Checked, Outcome, Rule};
 use super::script::{GroupChange, Style};
 use super::world::{TOPIC, World};
 use crate::harness::{self, queue_request, request, update_topic};
+use crate::quotas::update_quota;
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct TopicSettings {
@@ -86,6 +87,11 @@ impl World {
 
     pub(super) async fn set_topic_perm(&mut self, perm: u32) -> Checked {
         required("change the permission", self.update_topic(TopicSettings { perm, ..self.topic }).await)
+    }
+
+    pub(super) async fn set_quota(&mut self, send: Value, consume: Value) -> Checked {
+        let request = update_quota("topic", TOPIC, json!({ "sendRate": send, "consumeRate": consume }));
+        required("set a quota", self.cluster.operate(0, request).await).map(drop)
     }
 
     /// The broker may reject the change.

@@ -161,6 +161,11 @@ pub(super) enum Step {
         write: u32,
     },
     SetTopicPerm(u32),
+    /// Limits the topic to these messages per second.
+    SetQuota {
+        send: u32,
+        consume: u32,
+    },
     SetGroup {
         group: usize,
         change: GroupChange,
@@ -247,6 +252,7 @@ const OPTIONAL_ACTIONS: &[Action] = &[
     |draw| vec![Step::ReadDeadLetters { group: draw.group(), as_owner: draw.rng.bool(), at: draw.at() }],
     Draw::set_queues,
     |draw| vec![Step::SetTopicPerm(one_of(&mut draw.rng, &[2, 4, 6, 6]))],
+    Draw::set_quota,
     Draw::set_group,
     |draw| vec![Step::SwitchMode { group: draw.group() }],
     Draw::set_broker,
@@ -361,6 +367,12 @@ impl Draw {
     fn set_queues(&mut self) -> Vec<Step> {
         let read = one_of(&mut self.rng, &[1, 2, 3, 4]);
         vec![Step::SetQueues { read, write: one_of(&mut self.rng, &[read, read, read, 1, 4]) }]
+    }
+
+    /// Throttling takes real time, so few seeds use it.
+    fn set_quota(&mut self) -> Vec<Step> {
+        let (send, consume) = (one_of(&mut self.rng, &[2, 20, 20]), one_of(&mut self.rng, &[2, 20]));
+        Vec::from_iter((self.rng.u8(..4) == 0).then_some(Step::SetQuota { send, consume }))
     }
 
     fn set_group(&mut self) -> Vec<Step> {

@@ -155,6 +155,7 @@ impl World {
             }
             Step::SetQueues { read, write } => self.set_queues(read, write).await,
             Step::SetTopicPerm(perm) => self.set_topic_perm(perm).await?,
+            Step::SetQuota { send, consume } => self.set_quota(send.into(), consume.into()).await?,
             Step::SetGroup { group, change } => self.set_group(group, change).await,
             Step::SwitchMode { group } => self.switch_mode(group).await?,
             Step::SetBroker(ref key, ref value) => self.set_broker(key, value).await?,
