@@ -272,12 +272,15 @@ impl World {
         {
             return Ok(());
         }
-        let pending = self.ledger.letters(group).iter().filter(|letter| !letter.is_redelivered).count();
+        let pending = self.ledger.letters(group).iter().filter(|letter| !letter.is_redelivered);
+        // A message that has failed again after a rewind has two dead letters, and one copy may serve both.
+        let (messages, pending) =
+            (pending.clone().map(|letter| letter.id).collect::<BTreeSet<_>>().len(), pending.count());
         let printed = self.cluster.mqadmin(&format!("redeliverDeadLetters -g G{group} --all")).await;
         self.trace.note(format!("redelivery to G{group}: {:?}", printed.as_ref().map(Value::to_string)));
         let listed = self.relist_dead_letters(group).await?;
         match printed.map(|printed| printed["redelivered"].as_u64().unwrap() as usize) {
-            Ok(printed) if printed != pending || printed != listed => Rule::Output.broken(format!(
+            Ok(printed) if listed != pending || !(messages..=pending).contains(&printed) => Rule::Output.broken(format!(
                 "redeliverDeadLetters printed {printed} for {pending} dead letters, and listDeadLetters shows {listed}"
             )),
             _ => Ok(()),
