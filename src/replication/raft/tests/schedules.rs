@@ -18,8 +18,9 @@ use crate::metadata::MetadataCommand;
 use crate::model::{Group, Perm, QueueId, QueueOffset, Topic, TopicConfig};
 use crate::replication::{Error, FlushMode, Role};
 
-/// Schedules that run at the same time: most of their time is waiting.
-const AT_ONCE: usize = 10;
+/// Schedules that run at the same time. They mostly wait, but share two threads, on which more of them miss their election
+/// timeouts when the machine is busy.
+const AT_ONCE: usize = 3;
 /// Topics whose messages stay, and one that is made and deleted again and again.
 const TOPICS: [&str; 4] = ["A", "B", "C", "Gone"];
 
