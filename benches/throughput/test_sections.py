@@ -42,10 +42,10 @@ class Sections(unittest.TestCase):
         text = sections.sections(rows)["latency"]
         self.assertIn("| 1,000 | - | - | 1.00 (1.00 to 1.00) | 2.50 (2.00 to 3.00) |\n| 2,000 | - | - | - | - |", text)
 
-    def test_sizing_is_calculated_from_the_cost_with_fsync(self) -> None:
+    def test_sizing_shows_the_cost_with_fsync(self) -> None:
         rows = [row for load, cpu_us in [("fsync, sync64", 120), ("fsync, window1024", 30), ("page cache, sync64", 1), ("page cache, window1024", 1)]
                 for row in pairs("nats", (1, 50_000), load=load, cpu_us=cpu_us, busiest_cpu_us=10, disk_bytes=2048)]
-        self.assertIn("| 3 machines of 4 cores | 60,000 | 240,000 | 5 | 469 | 2.36 |", sections.sections(rows)["sizing"])
+        self.assertIn("| 64 connections | 120 | 10.0 | 2.00 |\n| 1,024 in flight | 30.0 | 10.0 | 2.00 |", sections.sections(rows)["sizing"])
 
     def test_only_sections_with_results_are_replaced_by_the_latest_run(self) -> None:
         rows = latest(pairs("kafka", (1, 7)) + pairs("kafka", (1, 3), run=2))
