@@ -1,7 +1,6 @@
 //! One user cannot fill a table or a budget that another needs.
 
 use std::ops::Range;
-use std::process::Command as Process;
 
 use quorate::env::Disk;
 use quorate::model::Group;
@@ -210,13 +209,7 @@ async fn small_requests_with_large_filters_fit_in_512_mib() {
     let (folder, port) = (tempfile::tempdir().unwrap(), broker_port());
     let (_namesrv, namesrv) = start_namesrv(folder.path());
     let broker = broker_process(namesrv, port, &folder.path().join("store"), &["enablePropertyFilter=true"]);
-    let mut shell = Process::new("sh");
-    shell
-        .args(["-c", r#"ulimit -d 524288 && exec "$0" "$@""#])
-        .arg(broker.get_program())
-        .args(broker.get_args());
-    let mut broker = ChildProcess::start("mqbroker", &mut shell);
-    broker.wait_for_line("boot success", PATIENCE);
+    let _broker = super::start_in_512_mib(&broker);
     let peer = Peer::new(format!("127.0.0.1:{port}"));
     for name in ["a", "b"] {
         peer.ok(update_topic(name, 4, "")).await;

@@ -153,13 +153,7 @@ async fn open_grpc_calls_do_not_exhaust_a_broker_without_authentication() {
     let (_namesrv, namesrv) = start_namesrv(folder.path());
     let setting = format!("grpcServerPort={grpc_port}");
     let broker = broker_process(namesrv, broker_port(), &folder.path().join("store"), &[&setting]);
-    let mut shell = Process::new("sh");
-    shell
-        .args(["-c", r#"ulimit -d 524288 && exec "$0" "$@""#])
-        .arg(broker.get_program())
-        .args(broker.get_args());
-    let mut broker = ChildProcess::start("mqbroker", &mut shell);
-    broker.wait_for_line("boot success", PATIENCE);
+    let mut broker = super::start_in_512_mib(&broker);
     let address = format!("127.0.0.1:{grpc_port}");
     let (client, mut floods) = (Http2::open(&address).await, Vec::new());
     for start in [None, Some(&[0][..])] {
