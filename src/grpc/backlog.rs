@@ -15,8 +15,8 @@ use tracing::warn;
 use crate::env::{heap_bytes, lock};
 use crate::remoting::Connection;
 
-/// An estimate of the memory of an open call, without its messages.
-pub(super) const CALL_BYTES: usize = 4 << 10;
+/// An estimate of the memory of an open call, with a margin for what the allocator retains.
+pub(super) const CALL_BYTES: usize = 16 << 10;
 /// The share of the process's memory that one port may take.
 const MEMORY_DIVISOR: u64 = 4;
 
@@ -87,6 +87,11 @@ impl Backlog {
             self.port.make_room();
         }
         Charge { backlog: Arc::clone(self), bytes }
+    }
+
+    /// Returns how many calls the connection may open. The library allocates all that have arrived before the first is charged.
+    pub(super) fn calls_max(&self) -> usize {
+        self.port.max / 2 / CALL_BYTES
     }
 
     fn bytes(&self) -> usize {

@@ -219,7 +219,8 @@ async fn drive<H: Handler>(
         .map(|_| Probation::new(ledger, peer.connection.clone(), Arc::clone(&must_reconnect)));
     let socket = tokio::io::join(Metered::new(Cursor::new(input).chain(reading), probation), writing);
     let mut calls = Calls::default();
-    let serving = builder(&config, calls.executor()).serve_connection(TokioIo::new(socket), service);
+    let serving = builder(&config, peer.backlog.calls_max(), calls.executor())
+        .serve_connection(TokioIo::new(socket), service);
     let mut serving = pin!(serving);
     let is_open = tokio::select! {
         result = with_calls(serving.as_mut(), &mut calls) => {
@@ -276,7 +277,7 @@ async fn first_input(accepted: Accepted) -> io::Result<(Stream, BytesMut)> {
     Ok((stream, input))
 }
 
-fn builder(config: &ServerConfig, executor: Executor) -> http2::Builder<Executor> {
+fn builder(config: &ServerConfig, calls_max: usize, executor: Executor) -> http2::Builder<Executor> {
     let mut builder = http2::Builder::new(executor);
     builder
         .timer(TokioTimer::new())
@@ -284,7 +285,7 @@ fn builder(config: &ServerConfig, executor: Executor) -> http2::Builder<Executor
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .max_frame_size(FRAME_BYTES_MAX)
-        .max_concurrent_streams(u32::try_from(config.inflight_max).unwrap_or(u32::MAX))
+        .max_concurrent_streams(u32::try_from(config.inflight_max.min(calls_max)).unwrap_or(u32::MAX))
         .max_pending_accept_reset_streams(config.inflight_max.max(CANCELLED_CALLS_MIN))
         .keep_alive_interval(PING_INTERVAL)
         .keep_alive_timeout(PING_TIMEOUT);
