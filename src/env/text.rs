@@ -5,6 +5,8 @@
 use std::borrow::Cow;
 
 const MARK: char = '\u{feff}';
+/// Stands for a malformed sequence. Unicode reserves this noncharacter for internal use.
+const MALFORMED: &str = "\u{fdd0}";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Encoding {
@@ -91,16 +93,21 @@ fn utf32(bytes: &[u8], code_point: fn([u8; 4]) -> u32) -> String {
     bytes.chunks(4).map(|unit| character(unit).unwrap_or(char::REPLACEMENT_CHARACTER)).collect()
 }
 
-/// Decodes a file, with `\n` for every line end. Malformed sequences become U+FFFD, so a comment may have any encoding; check
+/// Decodes a file, with `\n` for every line end. Malformed sequences become a marker, so a comment may have any encoding; check
 /// values with [`is_malformed`].
 pub(crate) fn decode_text(bytes: &[u8]) -> Cow<'_, str> {
-    let text = TextFormat::detect(bytes).decode(bytes);
+    let format = TextFormat::detect(bytes);
+    let mut text = format.decode(bytes);
+    // Valid UTF-8 can contain U+FFFD itself, for example in a password.
+    if text.contains(char::REPLACEMENT_CHARACTER) && (format.is_wide() || str::from_utf8(bytes).is_err()) {
+        text = Cow::Owned(text.replace(char::REPLACEMENT_CHARACTER, MALFORMED));
+    }
     if text.contains('\r') { Cow::Owned(text.replace("\r\n", "\n").replace('\r', "\n")) } else { text }
 }
 
 /// Returns whether a part of a decoded text had bytes that are invalid in the file's encoding.
 pub(crate) fn is_malformed(text: &str) -> bool {
-    text.contains(char::REPLACEMENT_CHARACTER)
+    text.contains(MALFORMED)
 }
 
 /// Replaces the comments and trailing commas of a JSON text with spaces, so that lines and columns stay as they are.
@@ -157,6 +164,7 @@ mod tests {
         }
         assert_eq!(decode_text("\u{feff}a\n\u{feff}b".as_bytes()), "a\nb");
         assert!(is_malformed(&decode_text(b"caf\xe9")));
+        assert!(!is_malformed(&decode_text("caf\u{fffd}".as_bytes())));
     }
 
     #[test]
