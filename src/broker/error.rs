@@ -122,6 +122,9 @@ pub(crate) enum Error {
     /// Not now, or not known whether; every client tries again, elsewhere if it can.
     #[error("{0}")]
     Unavailable(String),
+    /// The broker group is draining. The request had no effect, and another group may accept it.
+    #[error("{0}")]
+    Draining(String),
     /// Everything else.
     #[error("{0}")]
     System(String),

@@ -1,6 +1,7 @@
 //! The state of all features of a broker.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::clients::idempotence::Idempotence;
 use super::clients::registry::Clients;
@@ -20,6 +21,9 @@ use super::deferred::transaction::Transactions;
 use super::manage::admin::Admin;
 use super::manage::settings::Settings;
 use super::stats::Stats;
+
+/// How long no client may have used an old route before a replica is idle, or stops.
+pub(crate) const OLD_ROUTES_QUIET: Duration = Duration::from_secs(2);
 
 /// The features of one broker. Adapters pass them to operations.
 #[derive(Debug)]
@@ -44,6 +48,26 @@ pub(crate) struct Broker {
 }
 
 impl Broker {
+    /// Returns why clients would notice the stop of this replica, which is in maintenance.
+    pub(crate) fn busy_with_clients(&self) -> Option<&'static str> {
+        let pulls = &self.pulls.leaving;
+        if self.context.leads() {
+            Some("it is the leader")
+        } else if pulls.is_known_as_leader()
+            && (self.forward.is_used_within(OLD_ROUTES_QUIET) || self.has_routed_producer())
+        {
+            Some("clients have not refreshed their routes since it was the leader")
+        } else {
+            pulls.is_used_within(OLD_ROUTES_QUIET).then_some("consumers still pull from it")
+        }
+    }
+
+    /// Returns whether a producer may have this replica's address as the leader's. Nothing tells when it has refreshed its route,
+    /// because it keeps its idle connection. Behind a load balancer, its route stays valid.
+    pub(crate) fn has_routed_producer(&self) -> bool {
+        self.context.config().advertised_leader_address.is_empty() && self.clients.has_direct_producer()
+    }
+
     pub(crate) fn admin(&self) -> Arc<Admin> {
         Arc::new(Admin {
             context: Arc::clone(&self.context),

@@ -389,7 +389,8 @@ settings! {
         /// ID of this replica in `dLegerPeers`, such as `n0`. Required in a Raft group.
         #[serde(rename = "dLegerSelfId", deserialize_with = "blank_is_none")]
         dleger_self_id: Option<String> = None,
-        /// Preferred leaders in order of preference, such as `n0;n1`. If unset, any member may lead.
+        /// Preferred leaders in order of preference, such as `n0;n1`. If unset, any member may lead. A list that
+        /// `mqadmin setPreferredLeaders` or `balanceLeaders` has set takes precedence.
         #[serde(deserialize_with = "blank_is_none")]
         preferred_leader_id: Option<String> = None,
         /// DLedger's name for `preferredLeaderId`. If both are set, they must be equal.

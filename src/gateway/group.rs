@@ -245,6 +245,7 @@ impl Group {
             return Outcome::Gone;
         }
         let raft = RaftReport {
+            is_in_maintenance: status.is_in_maintenance(),
             broker_id: status.id.cast_signed().saturating_add(1),
             term: status.term,
             is_leader: status.state == "LEADER",

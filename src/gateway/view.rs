@@ -43,6 +43,8 @@ pub(super) struct GrpcTarget {
 pub(super) enum Standing {
     Leader,
     Follower,
+    /// It works, but may stop at any time.
+    FollowerInMaintenance,
     /// It is unfit, or it has been silent or without a majority for some time.
     SuspectLeader,
     /// It is silent, or it knows no leader.

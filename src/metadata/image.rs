@@ -164,7 +164,7 @@ impl Metadata {
             quotas: self.quotas.view(),
             delay: json::to_vec(&self.delays()),
             small: SettingsAndMore {
-                config_table: self.settings.all(),
+                config_table: self.settings.snapshot().config_table,
                 features: self.features.snapshot(),
                 ..SettingsAndMore::default()
             },
@@ -214,6 +214,7 @@ mod tests {
     use crate::env::Disk;
     use crate::metadata::tests::commands;
     use crate::metadata::{MetadataCommand, decode_commands, encode_commands};
+    use crate::model::placement::Placement;
     use crate::model::{Group, Perm, QueueId, QueueOffset, SubscriptionGroupConfig, Topic, TopicConfig};
 
     #[test]
@@ -254,6 +255,19 @@ mod tests {
         assert!(older.restore(&newer.image()).unwrap_err().contains("written by a newer release"));
         assert_eq!(older.image(), before);
         assert!(decode_commands(&encode_commands(&[raise])).is_err());
+    }
+
+    #[test]
+    fn the_placement_is_in_the_image_but_is_no_configuration_key() {
+        let (one, two) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let open = |folder: &tempfile::TempDir| Metadata::open(folder.path(), Disk::real()).unwrap();
+        let (one, two) = (open(&one), open(&two));
+        let placement = Placement { maintenance: vec![1], ..Placement::default() };
+        let command = MetadataCommand::put_placement(&placement);
+        assert_eq!(command.feature_level(), FeatureLevel::V3);
+        one.apply(&command, 5);
+        two.restore(&one.image()).unwrap();
+        assert_eq!((&*two.settings().placement(), two.settings().all().len()), (&placement, 0));
     }
 
     #[test]

@@ -2,17 +2,24 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{OnceLock, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, OnceLock, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use serde::{Deserialize, Serialize};
 
 use super::dirty::Dirty;
 use crate::env::{read_lock, write_lock};
+use crate::model::Drain;
+use crate::model::placement::{PLACEMENT_KEY, Placement};
 
-/// Settings by key, as they were updated at run time. What they mean is not known here.
+/// Holds the group's [`Drain`], or an empty text. It is no configuration key, and needs feature level 3.
+pub(super) const DRAIN: &str = "quorate.drain";
+
+/// Settings by key, as they were updated at run time. What they mean is not known here, except for the placement.
 #[derive(Debug)]
 pub struct Settings {
     table: RwLock<BTreeMap<String, String>>,
+    /// The decoded entry of `table`, which pulls and elections read.
+    placement: RwLock<Arc<Placement>>,
     dirty: Dirty,
     listener: OnceLock<Listener>,
 }
@@ -35,12 +42,29 @@ impl fmt::Debug for Listener {
 
 impl Settings {
     pub(super) fn new(saved: SavedSettings) -> Self {
-        Self { table: RwLock::new(saved.config_table), dirty: Dirty::default(), listener: OnceLock::new() }
+        let placement = RwLock::new(placement_in(&saved.config_table));
+        Self {
+            table: RwLock::new(saved.config_table),
+            placement,
+            dirty: Dirty::default(),
+            listener: OnceLock::new(),
+        }
     }
 
-    /// Returns all settings.
+    /// Returns all configuration keys.
     pub fn all(&self) -> BTreeMap<String, String> {
-        self.read().clone()
+        let mut all = self.read().clone();
+        all.remove(DRAIN);
+        all.remove(PLACEMENT_KEY);
+        all
+    }
+
+    pub(crate) fn drain(&self) -> Option<Drain> {
+        Drain::decode(self.read().get(DRAIN)?)
+    }
+
+    pub(crate) fn placement(&self) -> Arc<Placement> {
+        Arc::clone(&read_lock(&self.placement))
     }
 
     /// Has `listener` called after each change; of several listeners the first one counts.
@@ -60,7 +84,7 @@ impl Settings {
     }
 
     pub(super) fn snapshot(&self) -> SavedSettings {
-        SavedSettings { config_table: self.all() }
+        SavedSettings { config_table: self.read().clone() }
     }
 
     pub(super) fn changed(&self) -> Option<SavedSettings> {
@@ -72,6 +96,8 @@ impl Settings {
     }
 
     fn changed_now(&self) {
+        let placement = placement_in(&self.read());
+        *write_lock(&self.placement) = placement;
         self.dirty.mark();
         if let Some(Listener(listener)) = self.listener.get() {
             listener();
@@ -85,4 +111,8 @@ impl Settings {
     fn write(&self) -> RwLockWriteGuard<'_, BTreeMap<String, String>> {
         write_lock(&self.table)
     }
+}
+
+fn placement_in(table: &BTreeMap<String, String>) -> Arc<Placement> {
+    Arc::new(table.get(PLACEMENT_KEY).and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default())
 }

@@ -5,17 +5,20 @@
 use std::time::Duration;
 
 mod data_version;
+mod drain;
 mod feature_level;
 mod group;
 pub(crate) mod limits;
 mod name;
 mod number;
 mod number_map;
+pub(crate) mod placement;
 pub(crate) mod quota;
 pub(crate) mod shares;
 mod topic;
 
 pub use data_version::DataVersion;
+pub(crate) use drain::Drain;
 pub(crate) use feature_level::FeatureLevel;
 pub use group::{
     CustomizedRetryPolicy, ExponentialRetryPolicy, GroupRetryPolicy, SimpleSubscriptionData,

@@ -135,6 +135,11 @@ impl Topic {
         Some(Group::new(name.split_once('+').map_or(name, |(group, _)| group)))
     }
 
+    /// Returns the group whose dead-letter topic this is.
+    pub(crate) fn dlq_group(&self) -> Option<Group> {
+        self.0.strip_prefix(Self::DLQ_PREFIX).map(Group::new)
+    }
+
     /// True for `%RETRY%` topics.
     pub fn is_retry(&self) -> bool {
         self.0.starts_with(Self::RETRY_PREFIX)

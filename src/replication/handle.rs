@@ -13,6 +13,7 @@ use super::{
 use crate::env::{Clock, Disk, spawn_blocking};
 use crate::metadata::{Metadata, MetadataCommand, OffsetTable};
 use crate::metrics::Histogram;
+use crate::model::placement::Preference;
 use crate::model::{QueueOffset, Term};
 use crate::store::{Draft, Listener, Opened, Store, StoreConfig};
 
@@ -283,11 +284,36 @@ impl Replication {
         self.group().is_ok_and(|group| group.contact.may_lack_clients())
     }
 
-    /// Tells the group where clients reach this replica, if not at its `client_address`.
-    pub(crate) fn advertise(&self, address: &str) {
+    /// Tells the group where clients reach this replica, if not at its `client_address`, and its zone. Either can be empty.
+    pub(crate) fn advertise(&self, address: &str, zone: &str) {
         if let Ok(group) = self.group() {
-            group.addresses.advertise(address);
+            group.addresses.advertise(address, zone);
         }
+    }
+
+    /// Returns the zone that a replica has reported.
+    pub(crate) fn zone_of(&self, id: u64) -> Option<String> {
+        self.group().ok()?.addresses.zone(id)
+    }
+
+    /// Returns the replicas that have reported a zone.
+    pub(crate) fn replicas_in(&self, zone: &str) -> Vec<u64> {
+        self.group().map(|group| group.addresses.in_zone(zone)).unwrap_or_default()
+    }
+
+    pub(crate) fn is_in_maintenance(&self, id: u64) -> bool {
+        self.group().is_ok_and(|group| group.context.is_in_maintenance(id))
+    }
+
+    /// Starts or ends the maintenance of members. They step down after this returns.
+    pub(crate) async fn set_maintenance(&self, ids: &[u64], enabled: bool) -> Result<(), Error> {
+        let placer = &self.group()?.placer;
+        if enabled { placer.start_maintenance(ids).await } else { placer.end_maintenance(ids).await }
+    }
+
+    /// Replaces the group's preferred leaders.
+    pub(crate) async fn set_preference(&self, preference: Preference) -> Result<(), Error> {
+        self.group()?.placer.set_preference(preference).await
     }
 
     /// Returns whether an append is proposed at once. This outlasts the lease, which appends do not need.
@@ -307,7 +333,13 @@ impl Replication {
 
     /// Takes a replica out of the group.
     pub async fn remove_peer(&self, id: u64) -> Result<(), Error> {
-        self.group()?.members.remove_peer(id).await
+        let group = self.group()?;
+        group.members.remove_peer(id).await?;
+        // A later member with this id must not start in maintenance.
+        if let Err(error) = group.placer.end_maintenance(&[id]).await {
+            tracing::warn!(%error, peer = id, "cannot end the maintenance of a removed member");
+        }
+        Ok(())
     }
 
     /// Hands leadership to a replica, or to the one that is best suited, and waits until it leads.

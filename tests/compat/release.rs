@@ -109,9 +109,15 @@ async fn open_group(fixture: &str, feature_level: u32) {
     );
     assert_pending_messages_are_delivered(leader.as_ref().unwrap()).await;
     let quota = quotas::update_quota("topic", "Orders", serde_json::json!({ "sendRate": 500 }));
-    let response = Peer::new(leader.unwrap()).call(quota).await;
+    let leader = Peer::new(leader.unwrap());
+    let response = leader.call(quota).await;
     assert_eq!(
         (response.code == 0, response.remark.unwrap_or_default().contains("quotas need feature level 3")),
+        (feature_level >= 3, feature_level < 3)
+    );
+    let response = leader.call(request(RequestCode::UpdateDrain, &[("draining", "true")])).await;
+    assert_eq!(
+        (response.code == 0, response.remark.unwrap_or_default().contains("a drain needs feature level 3")),
         (feature_level >= 3, feature_level < 3)
     );
 }

@@ -41,6 +41,8 @@ pub(crate) struct Replica {
     pub(crate) http: SocketAddr,
     pub(crate) store: PathBuf,
     pub(crate) settings: Vec<String>,
+    /// `ROCKETMQ_ZONE`.
+    pub(crate) zone: Option<&'static str>,
     process: Option<ChildProcess>,
     /// What the processes before this one printed.
     printed: String,
@@ -92,6 +94,7 @@ impl ProcessCluster {
             http: SocketAddr::from((host, free_port())),
             store: self.folder.path().join(format!("n{id}")),
             settings: Vec::new(),
+            zone: None,
             process: None,
             printed: String::new(),
         });
@@ -124,12 +127,13 @@ impl ProcessCluster {
         if self.file(replica).exists() {
             process.arg("-c").arg(self.file(replica));
         }
-        let Replica { address, store, settings, .. } = &self.replicas[replica];
+        let Replica { address, store, settings, zone, .. } = &self.replicas[replica];
         process
             .args(broker_arguments(self.namesrv_addr, *address, store))
             .args(settings)
             .args(&self.settings);
         process.env("HOME", self.folder.path()).env("JAVA_OPT_EXT", &self.java_opt);
+        process.envs(zone.map(|zone| ("ROCKETMQ_ZONE", zone)));
         process
     }
 

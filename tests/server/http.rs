@@ -73,6 +73,7 @@ async fn metrics_count_what_is_sent_and_pulled() {
         ("rocketmq_storage_forced_deletions_total", &[], 0.0),
         ("rocketmq_storage_dispatch_behind_bytes", &["cluster=\"DefaultCluster\""], 0.0),
         ("rocketmq_broker_permission", &[], 6.0),
+        ("rocketmq_broker_draining", &[], 0.0),
     ] {
         assert_eq!(sample(&page, name, labels), value, "{name} {labels:?}");
     }

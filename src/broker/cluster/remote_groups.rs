@@ -111,17 +111,23 @@ impl RemoteGroups {
     }
 
     /// Returns the host and the gRPC port of each member that responds and has one, in the order of their broker IDs.
+    /// Members in maintenance are omitted, unless there is no other.
     pub(crate) async fn grpc_addresses(&self, members: &BTreeMap<i64, String>) -> Vec<(String, u16)> {
         let mut probes = Vec::new();
         for address in members.values() {
             probes.push(async move {
                 let request = Command::request(RequestCode::GetBrokerRuntimeInfo);
                 let response = self.client.call(address, request, LIVENESS_TIMEOUT).await.ok()?;
-                let port: u16 = response.json::<KvTable>().ok()?.table.get("grpcServerPort")?.parse().ok()?;
-                Some((address.rsplit_once(':')?.0.trim_matches(['[', ']']).to_owned(), port))
+                let KvTable { table } = response.json().ok()?;
+                let port: u16 = table.get("grpcServerPort")?.parse().ok()?;
+                let host = address.rsplit_once(':')?.0.trim_matches(['[', ']']).to_owned();
+                Some(((host, port), table.contains_key("raftMaintenance")))
             });
         }
-        join_all(probes).await.into_iter().flatten().collect()
+        let live: Vec<_> = join_all(probes).await.into_iter().flatten().collect();
+        let has_other = live.iter().any(|(_, is_in_maintenance)| !is_in_maintenance);
+        let listed = live.into_iter().filter(|(_, is_in_maintenance)| !(has_other && *is_in_maintenance));
+        listed.map(|(address, _)| address).collect()
     }
 
     /// Stops polling and closes all connections.

@@ -169,6 +169,15 @@ impl Context {
         self.follower_id
     }
 
+    /// Returns whether the Raft member that registers `broker_id` as a follower is in maintenance.
+    pub(crate) fn is_member_in_maintenance(&self, broker_id: i64) -> bool {
+        broker_id > 0 && self.replication.is_in_maintenance((broker_id - 1).unsigned_abs())
+    }
+
+    pub(crate) fn is_in_maintenance(&self) -> bool {
+        self.follower_id.is_some_and(|broker_id| self.is_member_in_maintenance(broker_id))
+    }
+
     /// Returns the known remoting addresses of the other replicas.
     pub(crate) fn other_replicas(&self) -> Vec<String> {
         let Some(status) = self.replication.status() else { return Vec::new() };

@@ -3,6 +3,7 @@
 pub(crate) mod announcer;
 pub(crate) mod attributes;
 mod delivery_clock;
+mod drain;
 pub(crate) mod forks;
 mod groups;
 pub(crate) mod ha;

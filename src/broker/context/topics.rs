@@ -45,6 +45,7 @@ impl Context {
     ) -> Result<Arc<TopicConfig>, Error> {
         let (topic, template) = (&header.topic, &header.default_topic);
         let not_exist = || Error::TopicNotExist(topic.clone());
+        self.check_may_create(topic)?;
         let config = self.config();
         let allowed = template.as_str() != system_topic::AUTO_CREATE || config.auto_create_topic_enable;
         let template = match self.metadata.topics().get(template) {

@@ -22,6 +22,7 @@ use crate::replication::{GroupStatus, ReplicaState, UnfitCause};
 use crate::store::RecoveryProgress;
 
 const BROKER_PERMISSION: Metric = Metric::gauge("rocketmq_broker_permission", "Broker permission");
+const DRAINING: Metric = Metric::gauge("rocketmq_broker_draining", "1 while the broker group is draining");
 const TOPIC_NUMBER: Metric = Metric::gauge("rocketmq_topic_number", "Active topic number");
 const GROUP_NUMBER: Metric =
     Metric::gauge("rocketmq_consumer_group_number", "Active subscription group number");
@@ -133,6 +134,8 @@ const SLAVE_COPIES: Metric =
 const RAFT_ROLE: Metric = Metric::gauge("rocketmq_raft_role", "1 for the current role of the replica");
 const RAFT_UNFIT: Metric =
     Metric::gauge("rocketmq_raft_unfit", "1 for the cause that makes the replica unfit to lead");
+const RAFT_MAINTENANCE: Metric =
+    Metric::gauge("rocketmq_raft_maintenance", "1 while the replica is in maintenance");
 const RAFT_TERM: Metric = Metric::gauge("rocketmq_raft_term", "Current Raft term of the replica");
 const RAFT_FIRST: Metric =
     Metric::gauge("rocketmq_raft_log_first_index", "Index of the first retained entry");
@@ -206,6 +209,8 @@ pub(crate) fn collect(admin: &Admin, page: &mut Page) {
     }
     if let Some(status) = context.replication.status() {
         add_group(&status, context.replication.unfit().map(|unfit| unfit.cause), &labels, page);
+        let replica = labels.and("replica", format_args!("n{}", status.id));
+        page.sample(&RAFT_MAINTENANCE, &replica, u8::from(context.is_in_maintenance()));
     }
 }
 
@@ -241,6 +246,7 @@ fn add_broker(context: &Context, labels: &Labels, page: &mut Page) {
         page.sample(&CERTIFICATE_EXPIRY, &labels.and("file", &validity.file), validity.not_after_ms / 1000);
     }
     page.sample(&BROKER_PERMISSION, labels, context.config().broker_permission);
+    page.sample(&DRAINING, labels, u8::from(context.drain().is_some()));
     page.sample(&TOPIC_NUMBER, labels, context.metadata.topics().all().len());
     page.sample(&GROUP_NUMBER, labels, context.metadata.groups().all().len());
 }

@@ -7,23 +7,31 @@ use crate::broker::error::Error;
 use crate::config::is_host_and_port;
 use crate::env::spawn;
 use crate::model::FeatureLevel;
+use crate::model::placement::Preference;
 use crate::remoting::body::{RaftMember, RaftStatus};
+use crate::remoting::header::RaftSetMaintenanceRequestHeader;
 use crate::replication::{self, Replication, Role};
 
-pub(crate) fn status(context: &Context) -> Result<RaftStatus, Error> {
+/// `busy` is what a replica in maintenance still does for clients.
+pub(crate) fn status(context: &Context, busy: Option<&str>) -> Result<RaftStatus, Error> {
     let status = context.replication.status().ok_or(replication::Error::NoGroup)?;
     let unfit_members = context.replication.unfit_members();
+    let placement = context.metadata.settings().placement();
     let members = status.members.into_iter().map(|member| RaftMember {
+        client_address: member.client_address,
         id: member.id,
         lag: member.lag,
+        maintenance: placement.maintenance.contains(&member.id),
         matched_index: member.matched_index.map(|index| index.0),
         raft_address: member.raft_address,
         unfit: unfit_members.get(&member.id).map(|unfit| unfit.reason.clone()),
         voter: member.voter,
+        zone: context.replication.zone_of(member.id),
     });
     let unfit = unfit_members.get(&status.id).cloned();
     Ok(RaftStatus {
         applied_index: status.applied_index.0,
+        busy: busy.map(str::to_owned),
         committed_index: status.committed_index.0,
         feature_level: Some(context.metadata.feature_level().0),
         first_index: status.first_index.0,
@@ -37,6 +45,7 @@ pub(crate) fn status(context: &Context) -> Result<RaftStatus, Error> {
         log_min: status.log_min.0,
         members: members.collect(),
         outside_reason: status.outside_reason,
+        preferred_leaders: Some(placement.preference.to_string()).filter(|list| !list.is_empty()),
         quorum_age_ms: status.quorum_age_ms,
         snapshot_index: status.snapshot_index.map(|index| index.0),
         state: status.state.name().to_owned(),
@@ -92,6 +101,24 @@ pub(crate) fn finalize_upgrade(
     dry_run: bool,
 ) -> impl Future<Output = Result<(), Error>> + use<> {
     in_task(context, async move |group: Replication| group.finalize_upgrade(dry_run).await)
+}
+
+/// Completes when the change is committed. A leader among the members steps down afterwards.
+pub(crate) fn set_maintenance(
+    context: &Context,
+    header: &RaftSetMaintenanceRequestHeader,
+) -> Result<impl Future<Output = Result<(), Error>> + use<>, Error> {
+    let (ids, enabled) = (header.ids().map_err(Error::InvalidParameter)?, header.enabled);
+    Ok(in_task(context, async move |group: Replication| group.set_maintenance(&ids, enabled).await))
+}
+
+/// Completes when the change is committed. Leadership moves afterwards.
+pub(crate) fn set_preferred_leaders(
+    context: &Context,
+    list: &str,
+) -> Result<impl Future<Output = Result<(), Error>> + use<>, Error> {
+    let preference: Preference = list.parse().map_err(Error::InvalidParameter)?;
+    Ok(in_task(context, async move |group: Replication| group.set_preference(preference).await))
 }
 
 /// Runs a leader operation in its own task, so that it continues if the client disconnects. An interrupted membership change

@@ -39,6 +39,9 @@ fn table(deferred: &Deferred, stats: &Stats) -> Result<KvTable, Error> {
     if let Some(port) = context.config().grpc_port() {
         table.put("grpcServerPort", port);
     }
+    if context.is_in_maintenance() {
+        table.put("raftMaintenance", true);
+    }
     Ok(KvTable { table: table.0 })
 }
 

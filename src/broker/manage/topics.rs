@@ -51,6 +51,7 @@ pub(crate) async fn update(admin: Arc<Admin>, caller: Caller, wanted: Vec<TopicC
     let wanted = wanted.into_iter().map(|config| check(context, config)).collect::<Result<Vec<_>, _>>()?;
     let new = wanted.iter().filter(|config| context.metadata.topics().get(&config.topic_name).is_none());
     let new: Vec<Topic> = new.map(|config| config.topic_name.clone()).collect();
+    new.iter().try_for_each(|topic| context.check_may_create(topic))?;
     let admitted = admit_topics(context, new.len())?;
     let known =
         |config: &TopicConfig| Some((context.metadata.topics().get(&config.topic_name)?, config.clone()));

@@ -56,6 +56,7 @@ pub(crate) async fn send(
         }
     }
     routing::check_started(context, &config)?;
+    context.check_open(&header.topic)?;
     let (topic, announced) = routing::find_or_create_topic(context, header).await?;
     let mut target =
         Target { queue_id: routing::choose_queue(context, header, &topic)?, topic: topic.topic_name.clone() };

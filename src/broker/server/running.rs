@@ -9,7 +9,7 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use crate::broker::context::ha::Ha;
-use crate::broker::state::Broker;
+use crate::broker::state::{Broker, OLD_ROUTES_QUIET};
 use crate::config::{BrokerConfig, Loaded};
 use crate::replication::{self, Role};
 
@@ -17,8 +17,6 @@ use crate::replication::{self, Role};
 const TRANSFER_SETTLES: Duration = Duration::from_millis(300);
 /// Timeout of the leadership transfer at shutdown.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long no client may have used an old route before a replica stops.
-const OLD_ROUTES_QUIET: Duration = Duration::from_secs(2);
 const OLD_ROUTES_POLL: Duration = Duration::from_millis(50);
 /// Time for consumers to send their next pull, whose response redirects them.
 const PULLS_AGAIN: Duration = Duration::from_millis(100);
@@ -124,8 +122,6 @@ impl Running {
         let begun = Instant::now();
         let until = begun + Duration::from_millis(context.config().raft_leave_wait_ms);
         let has_led = was_leader || self.broker.pulls.leaving.is_known_as_leader();
-        // Behind a load balancer, a producer's route stays valid.
-        let is_in_routes = context.config().advertised_leader_address.is_empty();
         let is_needed = || {
             let role = context.role();
             let has_leader = matches!(&*role.borrow(), Role::Follower { leader: Some(_), .. });
@@ -133,12 +129,8 @@ impl Running {
             let is_pulled = has_led && pulls.is_used_within(OLD_ROUTES_QUIET);
             // A producer may have the route without being connected yet.
             let is_early = has_led && begun.elapsed() < OLD_ROUTES_QUIET;
-            // Nothing tells when a producer has refreshed its route, because it keeps its idle connection.
-            let has_producer = || {
-                is_in_routes
-                    && (was_leader || pulls.is_known_as_leader())
-                    && self.broker.clients.has_direct_producer()
-            };
+            let has_producer =
+                || (was_leader || pulls.is_known_as_leader()) && self.broker.has_routed_producer();
             has_leader
                 && (is_early || is_pulled || forward.is_used_within(OLD_ROUTES_QUIET) || has_producer())
         };

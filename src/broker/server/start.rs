@@ -39,7 +39,7 @@ use crate::broker::manage::settings::{self, Settings};
 use crate::broker::manage::system_topics;
 use crate::broker::state::Broker;
 use crate::broker::stats::Stats;
-use crate::config::{BrokerConfig, BrokerRole, Loaded};
+use crate::config::{BrokerConfig, BrokerRole, Environment, Loaded};
 use crate::env::{Clock, Disk, spawn};
 use crate::grpc;
 use crate::remoting::Server;
@@ -112,7 +112,7 @@ pub(super) async fn start_reporting(
     let (announcer, rounds) = announcer::announcer();
     let outside = (clock.clone(), disk);
     let own_peer_address = peer_address(&config, address);
-    log.0.advertise(&config.advertised_address);
+    log.0.advertise(&config.advertised_address, &Environment::of_process().zone.unwrap_or_default());
     let store_host = advertised.unwrap_or(address);
     let context = Arc::new(
         Context::new(config, (metadata, access), log, store_host, announcer, outside).with_outgoing(outgoing),

@@ -273,6 +273,9 @@ impl Replicas {
             {
                 Standing::SuspectFollower
             }
+            false if replica.raft().is_some_and(|raft| raft.is_in_maintenance) => {
+                Standing::FollowerInMaintenance
+            }
             false => Standing::Follower,
         };
         let (term, is_idempotent) = (self.term, report.is_idempotent);

@@ -51,7 +51,9 @@ impl Relay {
             .filter(|(address, _, reported)| {
                 is_relay(address) || since.is_some_and(|since| *reported >= Some(since + RELAY_AFTER))
             })
-            .max_by_key(|(address, raft, _)| (!raft.is_unfit, raft.term, is_relay(address)));
+            .max_by_key(|(address, raft, _)| {
+                (!raft.is_unfit, raft.term, !raft.is_in_maintenance, is_relay(address))
+            });
         let Some((address, raft, reported)) = best else {
             // During an election the relay holds requests, as a former leader does.
             if reaches_leader || replica(&self.address).is_none_or(|relay| relay.has_failed) {

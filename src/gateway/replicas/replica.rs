@@ -25,6 +25,7 @@ pub(crate) struct RaftReport {
     pub(crate) term: u64,
     pub(crate) is_leader: bool,
     pub(crate) is_unfit: bool,
+    pub(crate) is_in_maintenance: bool,
     pub(crate) quorum_age: Duration,
     pub(crate) leader_address: Option<String>,
 }

@@ -12,11 +12,13 @@ enum State {
     Sees(u64, Option<&'static str>),
     /// Like `Sees`, but it is unfit and does not lead.
     Unfit(u64, Option<&'static str>),
+    /// Like `Sees`, but it is in maintenance.
+    Maintained(u64, Option<&'static str>),
     Dead,
     Silent,
     TimesOut,
 }
-use State::{Dead, Sees, Silent, TimesOut, Unfit};
+use State::{Dead, Maintained, Sees, Silent, TimesOut, Unfit};
 
 impl World {
     fn led_by_a() -> Self {
@@ -42,19 +44,22 @@ impl World {
                     Silent => continue,
                     Dead => Outcome::Gone,
                     TimesOut => Outcome::Timeout,
-                    Sees(term, leader) | Unfit(term, leader) => Outcome::Report(Report {
-                        is_quorate: true,
-                        is_idempotent: true,
-                        grpc_port: Some(8081),
-                        raft: Some(RaftReport {
-                            broker_id: i64::from(at) + 1,
-                            term,
-                            is_leader: leader == Some(&address) && !is_unfit,
-                            is_unfit,
-                            quorum_age: Duration::ZERO,
-                            leader_address: leader.map(str::to_owned),
-                        }),
-                    }),
+                    Sees(term, leader) | Unfit(term, leader) | Maintained(term, leader) => {
+                        Outcome::Report(Report {
+                            is_quorate: true,
+                            is_idempotent: true,
+                            grpc_port: Some(8081),
+                            raft: Some(RaftReport {
+                                broker_id: i64::from(at) + 1,
+                                term,
+                                is_leader: leader == Some(&address) && !is_unfit,
+                                is_unfit,
+                                is_in_maintenance: matches!(state, Maintained(..)),
+                                quorum_age: Duration::ZERO,
+                                leader_address: leader.map(str::to_owned),
+                            }),
+                        })
+                    }
                 };
                 self.replicas.finish_probe(&address, outcome, self.now);
             }
@@ -66,6 +71,19 @@ impl World {
 fn targets(view: &View) -> String {
     let targets = (0..4).map(|id| view.target(id).unwrap());
     targets.map(|target| format!("{} {:?}", target.address, target.role)).collect::<Vec<_>>().join(", ")
+}
+
+#[test]
+fn a_follower_in_maintenance_stands_in_only_if_no_other_can() {
+    let (maintained, follower) = (Maintained(1, Some("a")), Sees(1, Some("a")));
+    for (others, relay) in
+        [([maintained, follower], "c"), ([follower, maintained], "b"), ([maintained, Dead], "b")]
+    {
+        let (view, _) = World::led_by_a().run(3000, [Silent, others[0], others[1]]);
+        let grpc = view.grpc.iter().min_by_key(|target| target.standing).unwrap();
+        assert_eq!(grpc.address, format!("{relay}:8081"));
+        assert_eq!(view.leader.unwrap().address, relay);
+    }
 }
 
 #[test]

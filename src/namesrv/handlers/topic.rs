@@ -12,13 +12,11 @@ use crate::namesrv::routes::{RouteTable, UnitFilter};
 use crate::remoting::body::TopicRouteData;
 use crate::remoting::header::{
     DeleteTopicFromNamesrvRequestHeader, GetRouteInfoRequestHeader, GetTopicsByClusterRequestHeader,
-    RegisterTopicRequestHeader,
+    RegisterTopicRequestHeader, ZONE_NAME,
 };
 use crate::remoting::json::{Style, to_vec_styled};
 use crate::remoting::{Command, version};
 
-/// The field in which clients name their zone.
-const ZONE_NAME: &str = "__ZONE_NAME";
 /// The field in which clients ask for brokers of their zone only.
 const ZONE_MODE: &str = "__ZONE_MODE";
 

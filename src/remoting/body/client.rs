@@ -377,6 +377,13 @@ pub struct SetMessageRequestModeRequestBody {
     pub topic: Topic,
 }
 
+/// The response to `GET_ALL_MESSAGE_REQUEST_MODE`.
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct RequestModes {
+    pub(crate) message_request_mode_map: BTreeMap<Topic, BTreeMap<Group, SetMessageRequestModeRequestBody>>,
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -10,6 +10,8 @@ use serde::{Deserialize, Serialize};
 pub struct RaftStatus {
     /// Last entry that is applied: visible to readers.
     pub applied_index: u64,
+    /// What it still does for clients, if it is in maintenance and not idle.
+    pub busy: Option<String>,
     /// Last entry that it knows to be committed.
     pub committed_index: u64,
     /// The committed feature level of the group. Absent from release 0.1.0, which means level 1.
@@ -36,6 +38,8 @@ pub struct RaftStatus {
     pub members: Vec<RaftMember>,
     /// Why it does not take part, if it does not.
     pub outside_reason: Option<String>,
+    /// The group's preferred leaders, such as `n1;zone:east`. Absent if the replicas use `preferredLeaderIds`.
+    pub preferred_leaders: Option<String>,
     /// Milliseconds since a majority last answered. From a leader only.
     pub quorum_age_ms: Option<u64>,
     /// Last entry of its snapshot.
@@ -58,10 +62,14 @@ pub struct RaftStatus {
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct RaftMember {
+    /// Where the other members reach its client port, if it has reported that.
+    pub client_address: Option<String>,
     /// Its number.
     pub id: u64,
     /// Entries that it lacks. From the leader only.
     pub lag: Option<u64>,
+    /// Whether it is in maintenance.
+    pub maintenance: bool,
     /// Last entry that it is known to have. From the leader only.
     pub matched_index: Option<u64>,
     /// Where the other members reach it.
@@ -70,6 +78,15 @@ pub struct RaftMember {
     pub unfit: Option<String>,
     /// False for a learner.
     pub voter: bool,
+    /// Its zone, if it has reported one.
+    pub zone: Option<String>,
+}
+
+impl RaftStatus {
+    /// Returns whether the replica that reports is in maintenance.
+    pub(crate) fn is_in_maintenance(&self) -> bool {
+        self.members.iter().any(|member| member.id == self.id && member.maintenance)
+    }
 }
 
 #[cfg(test)]

@@ -19,6 +19,40 @@ pub struct TopicStatsTable {
     pub topic_put_tps: f64,
 }
 
+/// The request field of GET_CONSUME_STATS and GET_BROKER_CONSUME_STATS that selects [`GroupProgress`] and
+/// [`GroupProgressList`]. A broker that ignores it returns the same documents without their optional members.
+pub(crate) const LAG_AGES: &str = "lagAges";
+/// The request field of GET_TOPIC_SUMMARIES that selects [`TopicSummary::redelivered`].
+pub(crate) const REDELIVERIES: &str = "redeliveries";
+
+/// [`ConsumeStats`] with the age of the lag.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct GroupProgress {
+    pub(crate) consume_tps: f64,
+    pub(crate) offset_table: BTreeMap<MessageQueue, OffsetWrapper>,
+    /// The age in milliseconds of the oldest unconsumed message of each queue that has one.
+    pub(crate) lag_ages: Option<BTreeMap<MessageQueue, i64>>,
+}
+
+/// The progress in [`ConsumeStatsList`], with a summary of each group.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct GroupProgressList {
+    pub(crate) consume_stats_list: Vec<BTreeMap<Group, Vec<ConsumeStats>>>,
+    pub(crate) summaries: Option<Vec<GroupSummary>>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct GroupSummary {
+    pub(crate) group: Group,
+    /// The number of connected consumers of both protocols.
+    pub(crate) clients: usize,
+    /// The age of the oldest unconsumed message, or 0.
+    pub(crate) lag_age_ms: i64,
+}
+
 /// The response to GET_TOPIC_SUMMARIES.
 #[derive(Debug, Default, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -35,6 +69,12 @@ pub(crate) struct TopicSummary {
     pub(crate) messages: u64,
     /// Messages per second over the last minute.
     pub(crate) put_tps: f64,
+    /// For a dead-letter topic, how many of the examined messages were redelivered.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) redelivered: Option<u64>,
+    /// Set if the broker has not examined the oldest dead letters.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_partial: bool,
 }
 
 /// Bounds of a queue.

@@ -6,6 +6,7 @@
 mod admin;
 mod auth;
 mod client;
+mod drain;
 mod ha;
 pub(crate) mod idempotence;
 mod namesrv;
@@ -20,6 +21,7 @@ mod transaction;
 pub use admin::*;
 pub(crate) use auth::*;
 pub use client::*;
+pub(crate) use drain::*;
 pub use ha::*;
 pub use namesrv::*;
 pub use offset::*;

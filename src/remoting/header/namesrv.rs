@@ -4,6 +4,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::Topic;
 
+/// The ext field in which clients name their zone, in route lookups and in pulls.
+pub(crate) const ZONE_NAME: &str = "__ZONE_NAME";
+
 /// PUT_KV_CONFIG (100).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]

@@ -47,3 +47,33 @@ pub(crate) struct RaftFinalizeUpgradeRequestHeader {
     /// Only checks that all members support the new level.
     pub(crate) dry_run: bool,
 }
+
+/// RAFT_SET_MAINTENANCE (30050).
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct RaftSetMaintenanceRequestHeader {
+    /// The members' numbers, separated by commas.
+    peer_ids: String,
+    /// Starts their maintenance, or ends it.
+    pub(crate) enabled: bool,
+}
+
+impl RaftSetMaintenanceRequestHeader {
+    pub(crate) fn new(ids: &[u64], enabled: bool) -> Self {
+        Self { peer_ids: ids.iter().map(u64::to_string).collect::<Vec<_>>().join(","), enabled }
+    }
+
+    pub(crate) fn ids(&self) -> Result<Vec<u64>, String> {
+        let ids: Result<Vec<u64>, _> = self.peer_ids.split(',').map(str::parse).collect();
+        ids.map_err(|_| "peerIds: expected numbers that are separated by commas".to_owned())
+    }
+}
+
+/// RAFT_SET_PREFERRED_LEADERS (30051).
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct RaftSetPreferredLeadersRequestHeader {
+    /// Such as `n1;zone:east`. If it is empty, each replica uses its own `preferredLeaderIds`.
+    #[serde(default)]
+    pub(crate) preferred_leaders: String,
+}

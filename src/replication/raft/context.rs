@@ -15,6 +15,7 @@ use super::transport::{Connections, LeaseAck};
 use super::types::Membership;
 use crate::env::lock;
 use crate::model::Term;
+use crate::model::placement::Placement;
 use crate::replication::{Error, GroupSettings, Role};
 
 /// The timeout of Hello and of other short requests to a replica.
@@ -143,6 +144,14 @@ impl Context {
     /// Returns whether a replica is a voter in the applied membership.
     pub(crate) fn is_voter(&self, id: u64) -> bool {
         self.shared.membership().voter_ids().any(|voter| voter == id)
+    }
+
+    pub(crate) fn placement(&self) -> Arc<Placement> {
+        self.shared.metadata.settings().placement()
+    }
+
+    pub(crate) fn is_in_maintenance(&self, id: u64) -> bool {
+        self.placement().maintenance.contains(&id)
     }
 
     /// Returns the ids of the other members, and of those in `dLegerPeers`.

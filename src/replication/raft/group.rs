@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use super::context::Context;
 use super::election::{EarlyElection, ElectionTimer};
 use super::fitness::Fitness;
-use super::leadership::{Followers, Lease, RolePublisher, Transfer};
+use super::leadership::{Followers, Lease, Placer, RolePublisher, Transfer};
 use super::membership::{Features, Join, Members};
 use super::peers::{Addresses, Contact, LogStart};
 use super::proposer::Proposer;
@@ -62,6 +62,7 @@ pub(crate) struct Group {
     pub(crate) role: RolePublisher,
     pub(crate) lease: Arc<Lease>,
     pub(crate) transfer: Arc<Transfer>,
+    pub(crate) placer: Placer,
     purger: Purger,
     pub(crate) features: Arc<Features>,
     pub(crate) members: Members,
@@ -114,8 +115,13 @@ impl Group {
         let addresses = Arc::new(Addresses::new(ctx()));
         let log_start = Arc::new(LogStart::new(ctx(), required_start));
         let proposer = Arc::new(Proposer::new(ctx(), limits));
-        let early_election =
-            Arc::new(EarlyElection::new(ctx(), fitness.clone(), log_start.clone(), restrictions.clone()));
+        let early_election = Arc::new(EarlyElection::new(
+            ctx(),
+            fitness.clone(),
+            addresses.clone(),
+            log_start.clone(),
+            restrictions.clone(),
+        ));
         let election_timer = ElectionTimer::new(
             ctx(),
             fitness.clone(),
@@ -125,7 +131,13 @@ impl Group {
         );
         let role = RolePublisher::new(ctx(), contact.clone(), addresses.clone(), log_start.clone(), role);
         let lease = Arc::new(Lease::new(ctx()));
-        let followers = Arc::new(Followers::new(ctx(), fitness.clone(), contact.clone(), log_start.clone()));
+        let followers = Arc::new(Followers::new(
+            ctx(),
+            fitness.clone(),
+            contact.clone(),
+            addresses.clone(),
+            log_start.clone(),
+        ));
         let transfer = Arc::new(Transfer::new(
             ctx(),
             fitness.clone(),
@@ -134,6 +146,8 @@ impl Group {
             lease.clone(),
             followers.clone(),
         ));
+        let placer =
+            Placer::new(ctx(), fitness.clone(), addresses.clone(), proposer.clone(), followers.clone());
         let purger = Purger::new(ctx(), log_start.clone());
         let features = Arc::new(Features::new(ctx(), proposer.clone(), replica.identity));
         let members = Members::new(ctx(), followers, features.clone());
@@ -151,6 +165,7 @@ impl Group {
             role,
             lease,
             transfer,
+            placer,
             purger,
             features,
             members,
@@ -222,7 +237,7 @@ impl Group {
             |group| Box::pin(group.restrictions.resolve_tail_cut(&group.context, group.started())),
             |group| Box::pin(group.proposer.expire_uncommitted()),
             |group| Box::pin(group.fitness.run(group.started())),
-            |group| Box::pin(group.transfer.while_unfit(group.started())),
+            |group| Box::pin(group.transfer.watch(group.started())),
             |group| Box::pin(group.election_timer.run(group.started(), &group.early_election)),
             |group| Box::pin(group.early_election.run(group.started())),
             |group| Box::pin(group.proposer.run(group.started())),

@@ -62,6 +62,7 @@ impl Local for Service {
             vacancy: self.early_election.vacancy(),
             fitness: Some(self.fitness.report()),
             advertised_address: self.addresses.advertised(context.id()).unwrap_or_default(),
+            zone: self.addresses.zone(context.id()).unwrap_or_default(),
         }
     }
 

@@ -142,7 +142,10 @@ pub(super) const CASES: &[Case] = &[
 
     case(&[26, 28, 43, 45, 60, 61, 204, 305, 315, 317, 328, 402, 907, 2003, 30001, 30007, 30011], GET_CLUSTER, |_| fields("")),
     case(&[25, 306, 316, 329, 2001, 2002, 30002, 30003, 30004, 30005, 30006], UPDATE_CLUSTER, |_| fields("")),
+    case(&[30050, 30051], UPDATE_CLUSTER, |_| fields("peerIds=99 enabled=false")),
     case(&[30010], UPDATE_CLUSTER, |_| body(json!({ "kind": "topic", "name": "T", "rates": { "sendRate": "default" } }))),
+    case(&[30040], UPDATE_CLUSTER, |_| fields("draining=false")),
+    case(&[30041, 30042, 30043], GET_CLUSTER, |_| fields("")),
 
     case(&[3001, 3002], UPDATE_CLUSTER, |_| create_user("someone")),
     case(&[3006, 3007], UPDATE_CLUSTER, |_| create_acl("someone", &[allow("Topic:other", "Pub")])),

@@ -85,8 +85,8 @@ pub(super) async fn send_message(
             header.default_topic = Topic::new(system_topic::AUTO_CREATE);
         }
         match origin.run(&group.name, &send).await {
-            // The topic or the queue is gone, and nothing was stored.
-            Err(Error::TopicNotExist(_) | Error::InvalidParameter(_)) if is_cached => {}
+            // The topic or the queue is gone, or the group is draining. Nothing was stored.
+            Err(Error::TopicNotExist(_) | Error::InvalidParameter(_) | Error::Draining(_)) if is_cached => {}
             Err(Error::Unavailable(reason)) if group.outage.is_some() => {
                 return Err(Error::Unavailable(pinned(&reason)).into());
             }

@@ -253,7 +253,7 @@ impl Operation for PullMessageRequestHeader {
     }
 
     async fn execute(&self, origin: &Origin<'_>) -> Result<Outcome<PullResult>, Error> {
-        origin.broker.pulls.pull(&origin.caller, self.clone(), false, origin.reader()).await
+        origin.broker.pulls.pull(&origin.caller, self.clone(), false, origin.reader(), None).await
     }
 
     fn encode(&self, request: Command) -> Command {

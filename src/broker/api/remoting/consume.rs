@@ -12,7 +12,7 @@ use crate::model::QueueOffset;
 use crate::remoting::body::LockBatchResponseBody;
 use crate::remoting::header::{
     GetEarliestMsgStoretimeResponseHeader, GetMaxOffsetRequestHeader, OffsetResponseHeader,
-    PullMessageRequestHeader, SearchOffsetRequestHeader,
+    PullMessageRequestHeader, SearchOffsetRequestHeader, ZONE_NAME,
 };
 use crate::remoting::{Command, Language, ResponseCode};
 
@@ -20,7 +20,8 @@ pub(super) async fn pull(request: Request<'_>) -> Response {
     let misses_close = request.command.language == Language::Go;
     let header: PullMessageRequestHeader = request.header()?;
     request.broker.pop.note_pull(&header.consumer_group, &header.topic);
-    request.broker.pulls.pull(&request.caller(), header, misses_close, request.reader()).await
+    let zone = request.command.ext_fields.get(ZONE_NAME);
+    request.broker.pulls.pull(&request.caller(), header, misses_close, request.reader(), zone).await
 }
 
 impl From<PullStatus> for ResponseCode {

@@ -11,14 +11,15 @@ use crate::broker::manage::{
 };
 use crate::model::TopicConfig;
 use crate::remoting;
-use crate::remoting::body::{CreateTopicListRequestBody, SubscriptionGroupList};
+use crate::remoting::body::{CreateTopicListRequestBody, REDELIVERIES, SubscriptionGroupList};
 use crate::remoting::header::idempotence::IDEMPOTENT_SENDS;
 use crate::remoting::header::{
     DeleteTopicRequestHeader, GRPC_PORT, GetAllSubscriptionGroupRequestHeader,
     GetAllSubscriptionGroupResponseHeader, GetAllTopicConfigRequestHeader, GetAllTopicConfigResponseHeader,
     GetBrokerConfigResponseHeader, GetSubscriptionGroupConfigRequestHeader, GetTopicConfigRequestHeader,
     QueryTopicsByConsumerRequestHeader, RaftAcceptLossRequestHeader, RaftAddPeerRequestHeader,
-    RaftFinalizeUpgradeRequestHeader, RaftPeerRequestHeader, RaftTransferLeaderRequestHeader,
+    RaftFinalizeUpgradeRequestHeader, RaftPeerRequestHeader, RaftSetPreferredLeadersRequestHeader,
+    RaftTransferLeaderRequestHeader,
 };
 
 pub(super) fn update_topic(request: Request<'_>) -> Response {
@@ -56,7 +57,7 @@ pub(super) fn get_all_topic_config(request: Request<'_>) -> Response {
 }
 
 pub(super) fn get_topic_summaries(request: Request<'_>) -> Response {
-    later(topic_summaries::all(request.admin()), json)
+    later(topic_summaries::all(request.admin(), request.command.ext_fields.is_true(REDELIVERIES)), json)
 }
 
 pub(super) fn get_system_topics(request: Request<'_>) -> Response {
@@ -151,7 +152,8 @@ pub(super) fn get_cold_data_flow_ctr_info(request: Request<'_>) -> Response {
 }
 
 pub(super) fn get_raft_status(request: Request<'_>) -> Response {
-    let mut response = raft::status(request.context()).map_or_else(Into::into, json);
+    let busy = request.context().is_in_maintenance().then(|| request.broker.busy_with_clients()).flatten();
+    let mut response = raft::status(request.context(), busy).map_or_else(Into::into, json);
     if let Some(port) = request.context().config().grpc_port() {
         response = response.with_field(GRPC_PORT, port.to_string());
     }
@@ -181,6 +183,15 @@ pub(super) fn raft_rejoin(request: Request<'_>) -> Response {
         return later(raft::accept_loss(request.context(), peer_id), success);
     }
     later(raft::rejoin(request.context(), peer_id), success)
+}
+
+pub(super) fn raft_set_maintenance(request: Request<'_>) -> Response {
+    later(raft::set_maintenance(request.context(), &request.header()?)?, success)
+}
+
+pub(super) fn raft_set_preferred_leaders(request: Request<'_>) -> Response {
+    let RaftSetPreferredLeadersRequestHeader { preferred_leaders } = request.header()?;
+    later(raft::set_preferred_leaders(request.context(), &preferred_leaders)?, success)
 }
 
 pub(super) fn raft_finalize_upgrade(request: Request<'_>) -> Response {

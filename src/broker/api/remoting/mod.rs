@@ -6,6 +6,7 @@ pub(crate) mod commits;
 mod consume;
 mod deferred;
 mod dispatch;
+mod drain;
 pub(super) mod lease;
 pub(super) mod limits;
 mod long_polls;

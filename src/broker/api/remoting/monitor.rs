@@ -4,9 +4,9 @@ use super::request::{self, Request, Response, json, later, now, success};
 use crate::broker::cluster::follower_reads;
 use crate::broker::context::requester::RecordPermission;
 use crate::broker::error::Error;
-use crate::broker::manage::{connections, diagnostics, ha_status, lag, query, runtime_info};
+use crate::broker::manage::{connections, diagnostics, ha_status, lag, lag_ages, query, runtime_info};
 use crate::remoting::Command;
-use crate::remoting::body::DIAGNOSTICS;
+use crate::remoting::body::{DIAGNOSTICS, LAG_AGES};
 use crate::remoting::header::{
     GetConsumeStatsInBrokerHeader, GetConsumerConnectionListRequestHeader,
     GetProducerConnectionListRequestHeader, GetTopicStatsInfoRequestHeader, QueryConsumeQueueRequestHeader,
@@ -37,11 +37,17 @@ pub(super) fn get_topic_stats_info(request: Request<'_>) -> Response {
 }
 
 pub(super) fn get_consume_stats(request: Request<'_>) -> Response {
+    if request.command.ext_fields.is_true(LAG_AGES) {
+        return later(lag_ages::of_group(request.admin(), request.header()?), json);
+    }
     later(lag::of_group(request.admin(), request.header()?), json)
 }
 
 pub(super) fn get_broker_consume_stats(request: Request<'_>) -> Response {
     let GetConsumeStatsInBrokerHeader { is_order } = request.header()?;
+    if request.command.ext_fields.is_true(LAG_AGES) {
+        return later(lag_ages::of_all_groups(request.admin(), is_order), json);
+    }
     later(lag::of_all_groups(request.admin(), is_order), json)
 }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 use crate::broker::error::Error;
 use crate::broker::throttle::send::DELAY_MAX;
 use crate::model::{Group, Topic};
+use crate::remoting::header::DRAINING;
 use crate::remoting::{Command, ResponseCode};
 use crate::{config, replication, store};
 
@@ -70,7 +71,7 @@ impl Error {
             Self::ClientTimeout(_) => ResponseCode::ConsumeMsgTimeout,
             Self::Busy(_) => ResponseCode::SystemBusy,
             Self::Throttled { .. } => ResponseCode::FlowControl,
-            Self::Unavailable(_) => ResponseCode::ServiceNotAvailable,
+            Self::Unavailable(_) | Self::Draining(_) => ResponseCode::ServiceNotAvailable,
         }
     }
 }
@@ -84,6 +85,7 @@ impl From<Error> for Command {
             }
             Error::Throttled { delay, .. } => with_delay(response, delay),
             Error::Denied { .. } => response.with_field(DENIED, "true"),
+            Error::Draining(_) => response.with_field(DRAINING, "true"),
             _ => response,
         }
     }
@@ -110,9 +112,11 @@ pub(crate) fn error_of(request: &Command, mut response: Command) -> Error {
     let delay = take_delay(&mut response);
     let field = |names: [&str; 2]| names.into_iter().find_map(|name| request.ext_fields.get(name));
     let (code, is_denied) = (response.response_code(), response.ext_fields.is_true(DENIED));
+    let is_draining = response.ext_fields.is_true(DRAINING);
     let remark = response.remark.unwrap_or_else(|| format!("the leader returned code {}", response.code));
     match (code, field(["topic", "b"]), field(["consumerGroup", "group"])) {
         _ if is_denied => Error::Denied { remark, is_v1: code == Some(ResponseCode::SystemError) },
+        _ if is_draining => Error::Draining(remark),
         (Some(ResponseCode::TopicNotExist), Some(topic), _) => Error::TopicNotExist(Topic::new(topic)),
         (Some(ResponseCode::SubscriptionGroupNotExist), _, Some(group)) => {
             Error::GroupNotExist(Group::new(group))

@@ -14,7 +14,7 @@ use super::permission::{
     self as names, CREATE, CREATE_OR_UPDATE, DELETE, GET, PUB, SUB, SUB_OR_GET, SUB_OR_UPDATE, UPDATE,
 };
 use super::request::{Request, Response};
-use super::{clients, consume, deferred, manage, monitor, pop, produce, quotas, users};
+use super::{clients, consume, deferred, drain, manage, monitor, pop, produce, quotas, users};
 use crate::broker::cluster::forward::Effect::{self, Change, Repeatable, Store};
 use crate::broker::error::Error;
 use crate::remoting::RequestCode;
@@ -176,6 +176,10 @@ requests! {
     GetColdDataFlowCtrInfo => AnyReplica, [OnCluster(GET)], manage::get_cold_data_flow_ctr_info(request);
     UpdateQuota => Leader(Change), [OnCluster(UPDATE)], quotas::update_quota(request);
     GetQuotas => AnyReplica, [UnlessListedSlave, OnCluster(GET)], quotas::get_quotas(request);
+    UpdateDrain => Leader(Change), [OnCluster(UPDATE)], drain::update_drain(request);
+    GetGroupState => Leader(Repeatable), [UnlessListedSlave, OnCluster(GET)], drain::get_group_state(request);
+    GetDrainReport => Leader(Repeatable), [OnCluster(GET)], drain::get_drain_report(request);
+    GetPendingMessages => Leader(Repeatable), [OnCluster(GET)], drain::get_pending_messages(request);
     AuthCreateUser => Leader(Change), [OnCluster(UPDATE)], users::create_user(request);
     AuthUpdateUser => Leader(Change), [OnCluster(UPDATE)], users::update_user(request);
     AuthDeleteUser => Leader(Change), [OnCluster(UPDATE)], users::delete_user(request);
@@ -191,6 +195,8 @@ requests! {
     RaftTransferLeader => AnyReplica, [OnCluster(UPDATE)], manage::raft_transfer_leader(request);
     RaftRejoin => AnyReplica, [OnCluster(UPDATE)], manage::raft_rejoin(request);
     RaftFinalizeUpgrade => AnyReplica, [OnCluster(UPDATE)], manage::raft_finalize_upgrade(request);
+    RaftSetMaintenance => AnyReplica, [OnCluster(UPDATE)], manage::raft_set_maintenance(request);
+    RaftSetPreferredLeaders => AnyReplica, [OnCluster(UPDATE)], manage::raft_set_preferred_leaders(request);
 }
 
 /// Returns whether a request stores a producer's message or batch.

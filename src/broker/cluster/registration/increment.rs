@@ -12,10 +12,10 @@ use std::sync::Arc;
 use tokio::time::Instant;
 
 use super::identity::Identity;
-use super::request::{broker_perm, registered_perm};
+use super::request::registered_perm;
 use crate::config::{BrokerConfig, Loaded};
 use crate::metadata::Topics;
-use crate::model::{Topic, TopicConfig};
+use crate::model::{Perm, Topic, TopicConfig};
 use crate::remoting::body::{QueueData, TopicRouteData};
 use crate::remoting::header::RegisterTopicRequestHeader;
 use crate::remoting::{Command, Connection, RequestCode, ResponseCode};
@@ -30,6 +30,8 @@ const TOPICS_PER_REQUEST: usize = 32;
 pub(super) struct Origin {
     pub(super) identity: Identity,
     pub(super) config: Arc<Loaded<BrokerConfig>>,
+    /// Restricts the permissions of all topics.
+    pub(super) perm: Perm,
     /// See [`Topics::revision`].
     pub(super) revision: u64,
 }
@@ -65,8 +67,8 @@ impl Baseline {
 
     /// Returns what brings the name server to `origin`, or `None` if a full registration is necessary or cheaper.
     pub(super) fn increment(self, topics: &Topics, origin: &Origin, now: Instant) -> Option<Increment> {
-        let is_same_broker =
-            self.origin.identity == origin.identity && Arc::ptr_eq(&self.origin.config, &origin.config);
+        let is_same_broker = (self.origin.identity, self.origin.perm) == (origin.identity, origin.perm)
+            && Arc::ptr_eq(&self.origin.config, &origin.config);
         if !is_same_broker || now >= self.full_due || self.connection.is_closed() {
             return None;
         }
@@ -94,7 +96,7 @@ impl Increment {
         let Self { baseline, changed } = self;
         for topic in &changed {
             let left = deadline.saturating_duration_since(Instant::now());
-            let request = request(&baseline.origin.config, topic);
+            let request = request(&baseline.origin, topic);
             let response = baseline
                 .connection
                 .request_or_close(request, left)
@@ -110,10 +112,10 @@ impl Increment {
     }
 }
 
-fn request(config: &BrokerConfig, topic: &TopicConfig) -> Command {
+fn request(origin: &Origin, topic: &TopicConfig) -> Command {
     let queues = QueueData {
-        broker_name: config.broker_name.clone(),
-        perm: registered_perm(topic.perm, broker_perm(config)),
+        broker_name: origin.config.broker_name.clone(),
+        perm: registered_perm(topic.perm, origin.perm.0),
         read_queue_nums: topic.read_queue_nums,
         topic_sys_flag: topic.topic_sys_flag,
         write_queue_nums: topic.write_queue_nums,

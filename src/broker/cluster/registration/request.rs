@@ -18,10 +18,6 @@ use crate::remoting::{Client, Command, RequestCode, json};
 const PLAIN_BYTES_MAX: usize = 8 << 20;
 const UNREGISTER_TIMEOUT: Duration = Duration::from_secs(3);
 
-pub(super) fn broker_perm(config: &BrokerConfig) -> i32 {
-    i32::try_from(config.broker_permission).unwrap_or(Perm::READ_WRITE.0)
-}
-
 /// The broker's permission restricts that of its topics.
 pub(super) fn registered_perm(topic: Perm, broker_perm: i32) -> Perm {
     if broker_perm & Perm::READ_WRITE.0 == Perm::READ_WRITE.0 { topic } else { Perm(topic.0 & broker_perm) }
@@ -54,7 +50,7 @@ pub(super) fn register(
 fn register_as(context: &Context, config: &BrokerConfig, identity: Identity) -> Command {
     let Identity { broker_id, term } = identity;
     let topics = context.metadata.topics().snapshot();
-    let broker_perm = broker_perm(config);
+    let broker_perm = context.route_perm().0;
     let topic_config_table = topics
         .topic_config_table
         .into_iter()

@@ -83,7 +83,8 @@ pub(crate) async fn run(
             let mut request = None;
             // Read before the topics are: a change in between is sent twice.
             let revision = context.metadata.topics().revision();
-            let origin = Origin { identity, config: Arc::clone(&config), revision };
+            let origin =
+                Origin { identity, config: Arc::clone(&config), perm: context.route_perm(), revision };
             for (address, server) in servers.iter_mut().filter(|(_, server)| server.is_due(now)) {
                 let timeout = Duration::from_millis(config.register_broker_timeout_mills);
                 let timeout = if server.urgent { timeout.min(URGENT_TIMEOUT) } else { timeout };

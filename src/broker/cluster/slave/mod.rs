@@ -1,6 +1,7 @@
 //! What a slave does besides copying the log: it finds its master and copies the master's metadata.
 
 mod absent;
+mod drain;
 mod master;
 pub(crate) mod offsets;
 mod progress;

@@ -2,25 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use serde::Deserialize;
-
 use super::absent;
 use super::requests::{answer, ask_in_parts};
 use crate::broker::context::Context;
 use crate::env::spawn_blocking;
 use crate::metadata::{MetadataCommand, is_readable};
-use crate::model::{Group, Topic};
-use crate::remoting::body::{
-    SetMessageRequestModeRequestBody, SubscriptionGroupWrapper, TopicConfigSerializeWrapper,
-};
+use crate::model::Topic;
+use crate::remoting::body::{RequestModes, SubscriptionGroupWrapper, TopicConfigSerializeWrapper};
 use crate::remoting::{Client, RequestCode};
 use crate::replication::Slave;
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-struct RequestModes {
-    message_request_mode_map: BTreeMap<Topic, BTreeMap<Group, SetMessageRequestModeRequestBody>>,
-}
 
 /// `reported_lost` holds the topics that the master lacked last time without having deleted them.
 pub(super) async fn copy(

@@ -2,6 +2,7 @@
 //!
 //! Source of the rules: RocketMQ `PullMessageProcessor`: readers of what is probably no longer in memory go to a slave,
 //! so that they do not push out of the master's memory what the others read. Here a setting sends all readers there.
+//! A client that names its zone reads from a replica in that zone, if there is one.
 
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -40,6 +41,10 @@ pub(crate) struct Choice<'a> {
     pub(crate) found: bool,
     /// Spreads queues over followers, each queue always to the same one.
     pub(crate) spread: usize,
+    /// The replicas in the client's zone, by their numbers as followers.
+    pub(crate) nearby: &'a [i64],
+    /// This replica is one of them.
+    pub(crate) is_near: bool,
 }
 
 /// Where a pull came to.
@@ -69,11 +74,19 @@ impl Followers {
         let unfit = context.replication.unfit_members();
         // These causes can also stop a follower from applying entries.
         let is_stuck = |id: u64| unfit.get(&id).is_some_and(|unfit| unfit.cause >= UnfitCause::StorageFull);
-        followers.retain(|broker_id| !is_stuck((broker_id - 1).unsigned_abs()));
+        followers.retain(|broker_id| {
+            !is_stuck((broker_id - 1).unsigned_abs()) && !context.is_member_in_maintenance(*broker_id)
+        });
         let followers: Arc<[i64]> = followers.into();
         *known = Some((now, Arc::clone(&followers)));
         followers
     }
+}
+
+/// Returns the replicas in a zone by their numbers as followers, if there are any.
+pub(crate) fn in_zone(context: &Context, zone: &str) -> Option<Arc<[i64]>> {
+    let ids = context.replication.replicas_in(zone);
+    (!ids.is_empty()).then(|| ids.into_iter().map(|id| id.cast_signed().saturating_add(1)).collect())
 }
 
 /// Returns a number that is the same for all pulls from a queue.
@@ -85,6 +98,10 @@ pub(crate) fn spread(topic: &Topic, queue_id: QueueId) -> usize {
 /// Chooses a replica; `followers` are only looked at where they matter.
 pub(crate) fn choose(choice: &Choice<'_>, followers: impl FnOnce() -> Arc<[i64]>) -> i64 {
     let slow_to = choice.group.which_broker_when_consume_slowly;
+    let one_of = |replicas: &[i64]| replicas.get(choice.spread.checked_rem(replicas.len())?).copied();
+    let nearby_one = |followers: &[i64]| {
+        one_of(&Vec::from_iter(followers.iter().copied().filter(|id| choice.nearby.contains(id))))
+    };
     match choice.place {
         Place::Alone => match (choice.slave_read, choice.cold) {
             (true, true) => slow_to,
@@ -93,20 +110,25 @@ pub(crate) fn choose(choice: &Choice<'_>, followers: impl FnOnce() -> Arc<[i64]>
         },
         Place::Leader if choice.all_from_followers || (choice.slave_read && choice.cold) => {
             let followers = followers();
-            match followers.len() {
-                0 => LEADER,
-                // Every group has the default, also where the leader has that number itself.
-                _ if slow_to != SLOW_DEFAULT && followers.contains(&slow_to) => slow_to,
-                count => followers.get(choice.spread % count).copied().unwrap_or(LEADER),
+            // Every group has the default, also where the leader has that number itself.
+            if slow_to != SLOW_DEFAULT && followers.contains(&slow_to) {
+                return slow_to;
             }
+            nearby_one(&followers).or_else(|| one_of(&followers)).unwrap_or(LEADER)
         }
-        Place::Leader if choice.slave_read => choice.group.broker_id,
+        Place::Leader if choice.slave_read => match choice.group.broker_id {
+            LEADER if !choice.is_near && !choice.nearby.is_empty() => {
+                nearby_one(&followers()).unwrap_or(LEADER)
+            }
+            named => named,
+        },
         Place::Leader => LEADER,
         Place::Follower(id) => {
+            let keeps_all = choice.all_from_followers || (choice.slave_read && choice.is_near);
             let stays = match choice.found {
-                true => choice.all_from_followers || (choice.cold && choice.slave_read),
+                true => keeps_all || (choice.cold && choice.slave_read),
                 // One that no leader sends anything would never have more.
-                false => choice.all_from_followers && followers().contains(&id),
+                false => keeps_all && followers().contains(&id),
             };
             if stays { id } else { LEADER }
         }
@@ -160,8 +182,47 @@ mod tests {
             (lost, [true, true, false, false], 0),
         ] {
             let group = SubscriptionGroupConfig::new(Group::new("g"));
-            let choice =
-                Choice { place, slave_read, all_from_followers: all, group: &group, cold, found, spread: 4 };
+            let choice = Choice {
+                place,
+                slave_read,
+                all_from_followers: all,
+                group: &group,
+                cold,
+                found,
+                spread: 4,
+                nearby: &[],
+                is_near: false,
+            };
+            assert_eq!(choose(&choice, || Arc::from([2, 3])), expected, "{choice:?}");
+        }
+    }
+
+    #[test]
+    fn a_client_reads_in_its_zone() {
+        let group = SubscriptionGroupConfig::new(Group::new("g"));
+        // The leader is 1, the followers 2 and 3 take readers, and 4 does not.
+        for (own, nearby, slave_read, cold, expected) in [
+            (1, &[3][..], true, false, 3),
+            (1, &[3], false, false, 0),
+            (1, &[4], true, false, 0),
+            (1, &[1, 3], true, false, 0),
+            (1, &[1, 3], true, true, 3),
+            (1, &[1], true, true, 2),
+            (3, &[3], true, false, 3),
+            (2, &[3], true, false, 0),
+            (4, &[4], true, false, 0),
+        ] {
+            let choice = Choice {
+                place: if own == 1 { Place::Leader } else { Place::Follower(own) },
+                slave_read,
+                all_from_followers: false,
+                group: &group,
+                cold,
+                found: cold,
+                spread: 4,
+                nearby,
+                is_near: nearby.contains(&own),
+            };
             assert_eq!(choose(&choice, || Arc::from([2, 3])), expected, "{choice:?}");
         }
     }
@@ -224,6 +285,8 @@ mod tests {
                 cold: true,
                 found: true,
                 spread,
+                nearby: &[],
+                is_near: false,
             };
             choose(&choice, || followers.into())
         };

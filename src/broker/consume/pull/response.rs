@@ -146,6 +146,7 @@ impl Pulls {
         // Only a consumer that would be redirected needs a slave.
         let is_sent = read.cold || pull.group.broker_id != replica_selection::LEADER;
         let lacks_slave = || matches!(&self.context.ha, Ha::Master(slaves) if !slaves.has_one_in_sync());
+        let nearby = pull.nearby.as_deref().unwrap_or_default();
         let choice = Choice {
             place,
             slave_read: config.slave_read_enable && !(place == Place::Alone && is_sent && lacks_slave()),
@@ -154,11 +155,16 @@ impl Pulls {
             cold: read.cold,
             found: read.status == ReadStatus::Found,
             spread: replica_selection::spread(&pull.topic, pull.queue_id),
+            nearby,
+            is_near: self.context.follower_id().is_some_and(|id| nearby.contains(&id)),
         };
-        let suggested = match self.leaving.has_begun() {
+        let chosen = match self.sheds_consumers() {
             true => replica_selection::LEADER,
             false => replica_selection::choose(&choice, || self.followers.of(&self.context)),
         };
+        // A consumer group can name a replica itself.
+        let suggested =
+            if self.context.is_member_in_maintenance(chosen) { replica_selection::LEADER } else { chosen };
         PullMessageResponseHeader {
             suggest_which_broker_id: suggested,
             next_begin_offset: signed(next.0),

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::replica_selection;
 use super::response::{PullResult, redirect};
 use super::state::Pulls;
 use super::validation::PullRequest;
@@ -15,18 +16,23 @@ use crate::remoting::header::PullMessageRequestHeader;
 
 impl Pulls {
     /// Returns messages, or holds the request until there are some. The adapter chooses `T`, so that a held pull is boxed
-    /// only once. `misses_close` marks a client that does not notice that its connection closes.
+    /// only once. `misses_close` marks a client that does not notice that its connection closes. `zone` is the client's.
     pub(crate) async fn pull<T: From<PullResult> + Send + 'static>(
         self: &Arc<Self>,
         caller: &Caller,
         header: PullMessageRequestHeader,
         misses_close: bool,
         reader: Option<Reader>,
+        zone: Option<&str>,
     ) -> Result<Outcome<T>, Error> {
         let offset = header.queue_offset;
         let puller = Puller::of(caller);
-        let request = PullRequest { header, caller: *caller, puller, compiled: None, misses_close, reader };
-        self.leaving.pulled();
+        let nearby = zone.and_then(|zone| replica_selection::in_zone(&self.context, zone));
+        let request =
+            PullRequest { header, caller: *caller, puller, compiled: None, misses_close, reader, nearby };
+        if self.sheds_consumers() {
+            self.leaving.pulled();
+        }
         let Some(mut pull) = self.validate(&request).await? else { return Ok(redirect(offset)) };
         if let Some(outcome) = self.if_stale(&request, &pull, false) {
             return Ok(outcome);

@@ -1,4 +1,4 @@
-//! Redirection of consumers during shutdown.
+//! Redirection of consumers during shutdown and maintenance.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use crate::env::lock;
 use crate::model::CLIENTS_COME;
 
-/// Tracks the consumers that still pull from a broker that is shutting down.
+/// Tracks the consumers that still pull from a broker that is shutting down or in maintenance.
 #[derive(Debug, Default)]
 pub(crate) struct Leaving {
     begun: AtomicBool,
@@ -49,9 +49,7 @@ impl Leaving {
     }
 
     pub(super) fn pulled(&self) {
-        if self.has_begun() {
-            *lock(&self.last_pull) = Some(Instant::now());
-        }
+        *lock(&self.last_pull) = Some(Instant::now());
     }
 
     /// Returns whether a pull arrived within `time`.

@@ -42,4 +42,9 @@ impl Pulls {
             leaving: Leaving::default(),
         }
     }
+
+    /// Returns whether this broker redirects all its consumers to the leader.
+    pub(super) fn sheds_consumers(&self) -> bool {
+        self.leaving.has_begun() || (self.context.is_in_maintenance() && !self.context.leads())
+    }
 }

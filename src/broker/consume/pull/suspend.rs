@@ -16,7 +16,7 @@ use crate::broker::outcome::Outcome;
 use crate::filter::Filter;
 use crate::store::ReadStatus;
 
-/// The longest hold during shutdown. Held pulls hide the consumers that do not know the new leader.
+/// The longest hold during shutdown and maintenance. Held pulls hide the consumers that do not know the new leader.
 const LEAVING_HOLD: Duration = Duration::from_secs(1);
 
 impl Pulls {
@@ -42,7 +42,7 @@ impl Pulls {
         } else {
             Duration::from_millis(config.short_polling_time_mills)
         };
-        let wait = if self.leaving.has_begun() { wait.min(LEAVING_HOLD) } else { wait };
+        let wait = if self.sheds_consumers() { wait.min(LEAVING_HOLD) } else { wait };
         let hold = self.holds.hold(
             pull.holder,
             (pull.topic.clone(), pull.queue_id),

@@ -38,6 +38,8 @@ pub(super) struct PullRequest {
     /// The client does not notice that its connection closes.
     pub(super) misses_close: bool,
     pub(super) reader: Option<Reader>,
+    /// The replicas in the client's zone, by their broker ids as followers.
+    pub(super) nearby: Option<Arc<[i64]>>,
 }
 
 /// A validated pull.
@@ -53,6 +55,7 @@ pub(super) struct Pull {
     /// The quotas that apply, and for how long the request may be held.
     pub(super) quota: Option<(Meter, Option<Duration>)>,
     pub(super) holder: Holder,
+    pub(super) nearby: Option<Arc<[i64]>>,
     /// The memory that it takes if it waits.
     bytes: usize,
     memory: Option<Arc<Share>>,
@@ -181,6 +184,7 @@ impl Pulls {
             filter,
             topic_sys_flag: topic.topic_sys_flag,
             holder: caller.holder,
+            nearby: request.nearby.clone(),
             bytes,
             memory: None,
             quota: None,

@@ -12,6 +12,7 @@ use crate::broker::context::Context;
 use crate::broker::deferred::state::Deferred;
 use crate::broker::error::Error;
 use crate::model::{DataVersion, QueueOffset};
+use crate::remoting::body::PendingCount;
 
 /// Timer statistics. Source: RocketMQ `TimerMessageStore.getDequeueBehind` and related methods.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -50,6 +51,15 @@ pub(crate) fn figures(deferred: &Deferred) -> Figures {
         enqueue_tps: deferred.timers.enqueued.per_second(),
         dequeue_tps: deferred.timers.dequeued.per_second(),
     }
+}
+
+/// Counts the pending messages, including those that are not loaded yet. Also returns the offsets of the next `limit`.
+pub(crate) fn waiting(deferred: &Deferred, limit: usize) -> (PendingCount, Vec<QueueOffset>) {
+    let end = queue_end(&deferred.context);
+    let wheel = deferred.timers.wheel();
+    let count = wheel.count() as u64 + end.0.saturating_sub(wheel.loaded().0);
+    let next = wheel.due(i64::MAX, limit).into_iter().map(|timer| timer.offset).collect();
+    (PendingCount { count, latest_due_ms: wheel.last_due() }, next)
 }
 
 /// Returns the progress that a promoted slave resumes from, and the offset of the first pending message. An Apache RocketMQ slave

@@ -262,6 +262,11 @@ impl Wheel {
         self.slots.first_key_value().map(|(due_ms, _)| *due_ms)
     }
 
+    /// Returns the time of the last one.
+    pub(super) fn last_due(&self) -> Option<i64> {
+        self.slots.last_key_value().map(|(due_ms, _)| *due_ms)
+    }
+
     /// Puts a record in. Records come in the order of their queue; one that was already read is left alone.
     pub(super) fn add(&mut self, offset: QueueOffset, entry: Entry) {
         if offset < self.loaded {

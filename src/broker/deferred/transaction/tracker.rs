@@ -150,6 +150,16 @@ impl Transactions {
         self.lock().as_ref().map(|leadership| leadership.table.len())
     }
 
+    /// Reads the queues to their ends. Returns the number of open transactions, and the half records of the oldest `limit`.
+    pub(crate) async fn oldest(&self, limit: usize) -> Result<(usize, Vec<QueueOffset>), Error> {
+        let permit = self.context().replication.permit()?;
+        self.catch_up(permit).await?;
+        let oldest = |table: &mut Table| -> (usize, Vec<QueueOffset>) {
+            (table.len(), table.idle().take(limit).map(|(offset, _)| offset).collect())
+        };
+        Ok(self.with(permit, oldest).ok_or(replication::Error::NotLeader)?)
+    }
+
     /// Returns how many transactions this process committed and rolled back.
     pub(crate) fn ended(&self) -> (u64, u64) {
         (self.committed.load(Ordering::Relaxed), self.rolled_back.load(Ordering::Relaxed))

@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::replication::raft::context::Context;
 use crate::replication::raft::fitness::Fitness;
-use crate::replication::raft::peers::LogStart;
+use crate::replication::raft::peers::{Addresses, LogStart};
 use crate::replication::raft::recovery::Restrictions;
 use crate::replication::raft::storage::Raft;
 use crate::replication::raft::transport::{LeaseGrant, wire};
@@ -31,6 +31,7 @@ const RETRY: Duration = Duration::from_millis(10);
 pub(crate) struct EarlyElection {
     context: Arc<Context>,
     fitness: Arc<Fitness>,
+    addresses: Arc<Addresses>,
     log_start: Arc<LogStart>,
     restrictions: Arc<Restrictions>,
     grant: LeaseGrant,
@@ -42,11 +43,12 @@ impl EarlyElection {
     pub(crate) fn new(
         context: Arc<Context>,
         fitness: Arc<Fitness>,
+        addresses: Arc<Addresses>,
         log_start: Arc<LogStart>,
         restrictions: Arc<Restrictions>,
     ) -> Self {
         let grant = LeaseGrant::new(context.settings.election_max());
-        Self { context, fitness, log_start, restrictions, grant, term: AtomicU64::new(0) }
+        Self { context, fitness, addresses, log_start, restrictions, grant, term: AtomicU64::new(0) }
     }
 
     pub(crate) fn grant(&self) -> &LeaseGrant {
@@ -154,13 +156,12 @@ impl EarlyElection {
             .get_joint_config()
             .iter()
             .all(|voters| voters.iter().filter(|id| reports.contains_key(*id)).count() > voters.len() / 2);
-        has_majority && best(&reports, &self.context.settings.preferred_leaders) == Some(own_id)
+        has_majority && best(&reports, &|id| self.addresses.preference(id)) == Some(own_id)
     }
 }
 
 /// Returns the replica with the longest log. Among equals: an eligible one, the most preferred, the lowest id.
-fn best(reports: &BTreeMap<u64, wire::Vacancy>, preferred: &[u64]) -> Option<u64> {
-    let rank = |id: u64| preferred.iter().position(|preferred| *preferred == id).unwrap_or(preferred.len());
+fn best(reports: &BTreeMap<u64, wire::Vacancy>, rank: &dyn Fn(u64) -> usize) -> Option<u64> {
     let best = reports.iter().max_by_key(|(id, report)| {
         (report.last_log_id.map(LogId::from), report.eligible, Reverse((rank(**id), **id)))
     });
@@ -179,7 +180,7 @@ mod tests {
                 last_log_id: Some(log_id(term, index).into()),
                 eligible,
             });
-            best(&(1..).zip(reports).collect(), preferred)
+            best(&(1..).zip(reports).collect(), &|id| usize::from(!preferred.contains(&id)))
         };
         assert_eq!(best_of([(3, 9, true), (3, 9, true)], &[]), Some(1));
         assert_eq!(best_of([(3, 9, true), (3, 9, true)], &[2]), Some(2));

@@ -25,8 +25,8 @@ use crate::replication::raft::storage::Raft;
 const DELAY_FACTOR: u32 = 4;
 /// Bounds the extension, so that an overloaded group still replaces a dead leader before clients give up.
 const PATIENCE_MAX: Duration = Duration::from_millis(2500);
-/// An unfit replica lets a fitter one campaign first for this many times `raftElectionTimeoutMaxMs`. It cannot wait forever,
-/// because it may have entries that the other lacks.
+/// A replica that is unfit or in maintenance lets a better one campaign first for this many times `raftElectionTimeoutMaxMs`.
+/// It cannot wait forever, because it may have entries that the other lacks.
 const UNFIT_TIMEOUTS: u32 = 4;
 /// How long a leader without a majority keeps sending all heartbeats, unless `raftElectionTimeoutMaxMs` is longer.
 const QUORUM_GRACE: Duration = Duration::from_millis(1500);

@@ -3,6 +3,8 @@
 //! The verdict combines the replica's progress (`progress.rs`), the state of its store, and the broker's probes of the name
 //! servers and the other members. Hello carries it to the other voters. It only chooses among replicas that Raft's rules allow
 //! to lead, and it is always relative: a fault that all replicas share moves nothing and delays no election.
+//!
+//! Maintenance is not a fault, so it is not part of the verdict. It decides only between equally fit replicas.
 
 mod progress;
 
@@ -241,11 +243,28 @@ impl Fitness {
         others.chain(self.unfit().map(|unfit| (self.context.id(), unfit))).collect()
     }
 
-    /// Returns whether this replica is unfit and a voter other than `leader` would lead better.
+    /// Returns whether this replica is in maintenance, and a voter that is not would lead at least as well.
+    pub(crate) fn can_relieve(&self, id: u64, report: &FitnessReport) -> bool {
+        self.context.is_in_maintenance(self.context.id())
+            && !self.context.is_in_maintenance(id)
+            && self.is_no_worse(report)
+    }
+
+    /// Returns whether a replica would lead at least as well as this one.
+    pub(crate) fn is_no_worse(&self, report: &FitnessReport) -> bool {
+        let cause = report.unfit_cause();
+        cause != Some(UnfitCause::Stalled) && cause <= self.unfit_cause()
+    }
+
+    /// Returns whether this replica is unfit or in maintenance, and a voter other than `leader` should lead instead.
     pub(crate) fn defers_to_fitter(&self, leader: u64) -> bool {
-        let Some(cause) = self.unfit_cause() else { return false };
-        let (state, now) = (lock(&self.state), Instant::now());
-        state.reports(now).any(|(id, report)| id != leader && state.is_fitter(id, report, cause, now))
+        let cause = self.unfit_cause();
+        if cause.is_none() && !self.context.is_in_maintenance(self.context.id()) {
+            return false;
+        }
+        self.reports().iter().filter(|(id, _)| **id != leader).any(|(id, report)| {
+            cause.is_some_and(|cause| self.is_fitter(*id, report, cause)) || self.can_relieve(*id, report)
+        })
     }
 
     pub(crate) fn report(&self) -> FitnessReport {

@@ -1,5 +1,6 @@
 //! The leader's view of its followers: how far they have replicated, and which of them could succeed it.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +13,7 @@ use crate::model::CLIENTS_COME;
 use crate::replication::Error;
 use crate::replication::raft::context::{Context, current_term};
 use crate::replication::raft::fitness::Fitness;
-use crate::replication::raft::peers::{Contact, LogStart};
+use crate::replication::raft::peers::{Addresses, Contact, LogStart};
 use crate::replication::raft::storage::Raft;
 use crate::replication::raft::transport::wire::{FitnessReport, HelloResponse};
 
@@ -30,6 +31,7 @@ pub(crate) struct Followers {
     context: Arc<Context>,
     fitness: Arc<Fitness>,
     contact: Arc<Contact>,
+    addresses: Arc<Addresses>,
     log_start: Arc<LogStart>,
 }
 
@@ -38,9 +40,10 @@ impl Followers {
         context: Arc<Context>,
         fitness: Arc<Fitness>,
         contact: Arc<Contact>,
+        addresses: Arc<Addresses>,
         log_start: Arc<LogStart>,
     ) -> Self {
-        Self { context, fitness, contact, log_start }
+        Self { context, fitness, contact, addresses, log_start }
     }
 
     /// Returns this leader's last index, and the match index of each follower that responded within an election timeout.
@@ -81,22 +84,28 @@ impl Followers {
     pub(super) fn candidates(&self, raft: &Raft) -> Vec<u64> {
         let settings = &self.context.settings;
         let voters: BTreeSet<u64> = self.context.shared.membership().voter_ids().collect();
-        let list = &settings.preferred_leaders;
-        let preference =
-            |id: u64| list.iter().position(|preferred| *preferred == id).map_or(0, |at| list.len() - at);
         let lag_max = TRANSFER_LAG_MAX.max(2 * settings.in_flight_max as u64);
         let (last, matched) = self.matched(raft);
         let mut candidates: Vec<_> = matched
             .into_iter()
             .filter(|(id, matched)| voters.contains(id) && matched + lag_max > last)
             .filter(|(id, _)| !self.is_incomplete(*id))
-            .map(|(id, matched)| (matched, preference(id), id))
+            .map(|(id, matched)| (matched, Reverse(self.addresses.preference(id)), id))
             .collect();
         candidates.sort_unstable_by(|a, b| b.cmp(a));
         candidates.into_iter().map(|(_, _, id)| id).collect()
     }
 
-    /// Returns the candidates that respond and that `accepts`. The fittest come first, then those that know the clients.
+    /// Returns the candidates that this leader prefers to itself, the most preferred first.
+    pub(super) fn preferred(&self, raft: &Raft) -> Vec<u64> {
+        let (mut better, own) = (self.candidates(raft), self.addresses.preference(self.context.id()));
+        better.retain(|id| self.addresses.preference(*id) < own && !self.context.is_in_maintenance(*id));
+        better.sort_by_cached_key(|id| self.addresses.preference(*id));
+        better
+    }
+
+    /// Returns the candidates that respond and that `accepts`. The fittest come first, then those that are not in maintenance,
+    /// then those that know the clients.
     pub(super) async fn successors(
         &self,
         raft: &Raft,
@@ -106,7 +115,9 @@ impl Followers {
         let hellos = join_all(candidates.iter().map(|id| self.hello(*id))).await;
         let ranked = candidates.into_iter().zip(hellos).filter_map(|(id, hello)| {
             let report = FitnessReport::of(hello.as_ref()?);
-            accepts(id, &report).then_some((id, (report.unfit_cause(), !self.knows_clients(&hello?))))
+            let rank =
+                (report.unfit_cause(), self.context.is_in_maintenance(id), !self.knows_clients(&hello?));
+            accepts(id, &report).then_some((id, rank))
         });
         let mut ranked: Vec<_> = ranked.collect();
         ranked.sort_by_key(|(_, rank)| *rank);

@@ -1,11 +1,13 @@
-//! The published role, the leader's lease, and leadership transfers.
+//! The published role, the leader's lease, leadership transfers, and changes of the placement.
 
 mod followers;
 mod lease;
+mod placement;
 mod role;
 mod transfer;
 
 pub(crate) use self::followers::Followers;
 pub(crate) use self::lease::Lease;
+pub(crate) use self::placement::Placer;
 pub(crate) use self::role::RolePublisher;
 pub(crate) use self::transfer::Transfer;

@@ -1,4 +1,5 @@
-//! Leadership transfers: at an operator's request, at shutdown, from an unfit or incomplete leader, and to a preferred one.
+//! Leadership transfers: at an operator's request, at shutdown, from a leader that is unfit, incomplete or in maintenance, and to a
+//! preferred one.
 //!
 //! A transfer needs neither this replica's disk nor a new connection: the voters respond on open connections, and the successor
 //! collects its votes from the others. The leader gives up its lease first.
@@ -30,7 +31,7 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 const OFFSETS_TIMEOUT: Duration = Duration::from_millis(500);
 /// Time between an unfit leader's searches for a successor.
 const STEP_DOWN_INTERVAL: Duration = Duration::from_millis(250);
-/// How long a relieved replica's place in `preferredLeaderIds` is ignored.
+/// How long a relieved replica's place among the preferred leaders is ignored, unless they are set again.
 const RELIEVED: Duration = Duration::from_secs(600);
 
 pub(crate) struct Transfer {
@@ -40,8 +41,8 @@ pub(crate) struct Transfer {
     proposer: Arc<Proposer>,
     lease: Arc<Lease>,
     followers: Arc<Followers>,
-    /// When an operator or a stall last took the leadership from this replica.
-    relieved_at: Mutex<Option<Instant>>,
+    /// When an operator or a stall last took the leadership from this replica, and the revision of the preference then.
+    relieved_at: Mutex<Option<(Instant, u64)>>,
     is_leaving: AtomicBool,
 }
 
@@ -68,11 +69,13 @@ impl Transfer {
     }
 
     pub(crate) fn is_relieved(&self) -> bool {
-        lock(&self.relieved_at).is_some_and(|at| at.elapsed() < RELIEVED)
+        let current = self.context.placement().preference_revision;
+        lock(&self.relieved_at).is_some_and(|(at, revision)| at.elapsed() < RELIEVED && revision == current)
     }
 
     pub(crate) fn set_relieved(&self, is_relieved: bool) {
-        *lock(&self.relieved_at) = is_relieved.then(Instant::now);
+        let revision = self.context.placement().preference_revision;
+        *lock(&self.relieved_at) = is_relieved.then(|| (Instant::now(), revision));
     }
 
     /// Transfers leadership to `to`, and returns the new leader. Another replica is elected if `to` does not take over in time.
@@ -121,6 +124,11 @@ impl Transfer {
                      mqadmin rejoin"
                 )));
             }
+            Some(id) if context.is_in_maintenance(id) => {
+                return Err(Error::Group(format!(
+                    "n{id} is in maintenance; choose another replica, or run mqadmin endMaintenance"
+                )));
+            }
             Some(id) if context.is_voter(id) => {
                 let ready = timeout(REQUESTED_TIMEOUT, self.ready(raft, id)).await;
                 ready.unwrap_or_else(|_| Err(self.not_ready(raft, id)))?;
@@ -130,7 +138,11 @@ impl Transfer {
                 return Err(Error::Group(format!("n{id} is not a voter in {}", context.settings.group)));
             }
             None => {
-                let successors = self.followers.successors(raft, |_, report| self.is_no_worse(report)).await;
+                // A member in maintenance would return the leadership at once, unless this replica stops.
+                let successors = self.followers.successors(raft, |id, report| {
+                    self.fitness.is_no_worse(report) && (self.is_leaving() || !context.is_in_maintenance(id))
+                });
+                let successors = successors.await;
                 let none = || Error::Group("no up-to-date replica is reachable and fit to lead".into());
                 *successors.first().ok_or_else(none)?
             }
@@ -145,17 +157,15 @@ impl Transfer {
         Ok(())
     }
 
-    /// Returns whether a replica would lead at least as well as this one.
-    fn is_no_worse(&self, report: &FitnessReport) -> bool {
-        let cause = report.unfit_cause();
-        cause != Some(UnfitCause::Stalled) && cause <= self.fitness.unfit_cause()
-    }
-
     /// Waits until a replica has caught up and does not report that it is unfit.
     async fn ready(&self, raft: &Raft, id: u64) -> Result<(), Error> {
         loop {
             self.followers.caught_up(raft, id).await?;
-            if self.followers.hello(id).await.is_none_or(|hello| self.is_no_worse(&FitnessReport::of(&hello)))
+            if self
+                .followers
+                .hello(id)
+                .await
+                .is_none_or(|hello| self.fitness.is_no_worse(&FitnessReport::of(&hello)))
             {
                 return Ok(());
             }
@@ -164,7 +174,8 @@ impl Transfer {
     }
 
     fn not_ready(&self, raft: &Raft, id: u64) -> Error {
-        let Some(report) = self.fitness.reports().remove(&id).filter(|report| !self.is_no_worse(report))
+        let Some(report) =
+            self.fitness.reports().remove(&id).filter(|report| !self.fitness.is_no_worse(report))
         else {
             return Error::Group(format!("n{id} is unreachable or has not caught up; check raftStatus"));
         };
@@ -186,18 +197,22 @@ impl Transfer {
         }
     }
 
-    /// Steps down whenever this leader is unfit and another voter is fitter, until the replica stops.
-    pub(crate) async fn while_unfit(&self, raft: &Raft) {
+    /// Steps down whenever this leader is unfit or in maintenance and another voter should lead, until the replica stops.
+    pub(crate) async fn watch(&self, raft: &Raft) {
         let watch = async {
             loop {
                 // Not the published role: a leader that cannot apply its first entry never publishes one.
-                match self.fitness.unfit().filter(|_| self.contact.leader() == Some(self.context.id())) {
-                    Some(unfit) => {
-                        self.step_down(raft, unfit).await;
-                        sleep(STEP_DOWN_INTERVAL).await;
-                    }
-                    None => sleep(SAMPLE_INTERVAL).await,
+                let leads = || self.contact.leader() == Some(self.context.id());
+                let mut pause = SAMPLE_INTERVAL;
+                if let Some(unfit) = self.fitness.unfit().filter(|_| leads()) {
+                    self.step_down(raft, unfit).await;
+                    pause = STEP_DOWN_INTERVAL;
                 }
+                if self.context.is_in_maintenance(self.context.id()) && leads() {
+                    self.step_down_for_maintenance(raft).await;
+                    pause = STEP_DOWN_INTERVAL;
+                }
+                sleep(pause).await;
             }
         };
         self.context.until_stopped::<()>(watch).await;
@@ -225,18 +240,27 @@ impl Transfer {
         }
     }
 
+    async fn step_down_for_maintenance(&self, raft: &Raft) {
+        let successors =
+            self.followers.successors(raft, |id, report| self.fitness.can_relieve(id, report)).await;
+        let Some(&successor) = successors.first() else { return };
+        tracing::info!(successor, "this replica is in maintenance; transferring leadership");
+        if let Err(error) = self.transfer(raft, successor, AUTOMATIC_TIMEOUT).await {
+            tracing::warn!(%error, "this replica is in maintenance, and the leadership transfer failed; will retry");
+        }
+    }
+
     /// Transfers leadership to a more preferred replica that has caught up. Returns whether it tried.
     pub(crate) async fn to_preferred(&self, raft: &Raft) -> bool {
-        if !self.context.is_leader() {
+        // A leader in maintenance is stepping down already.
+        if !self.context.is_leader() || self.context.is_in_maintenance(self.context.id()) {
             return false;
         }
-        let list = &self.context.settings.preferred_leaders;
-        let own = list.iter().position(|id| *id == self.context.id()).unwrap_or(list.len());
         // The newest reports tell which replicas are not worth asking, so that an unfit one does not hide the next.
-        let (candidates, reports) = (self.followers.candidates(raft), self.fitness.reports());
+        let (preferred, reports) = (self.followers.preferred(raft), self.fitness.reports());
         let is_fit = |report: &FitnessReport| report.unfit_cause().is_none();
-        let is_candidate = |id: &u64| candidates.contains(id) && reports.get(id).is_none_or(is_fit);
-        let Some(better) = list[..own].iter().copied().find(is_candidate) else { return false };
+        let is_candidate = |id: &u64| reports.get(id).is_none_or(is_fit);
+        let Some(better) = preferred.into_iter().find(is_candidate) else { return false };
         let Some(hello) = self.followers.hello(better).await else { return false };
         if !is_fit(&FitnessReport::of(&hello)) || hello.relieved || !self.followers.knows_clients(&hello) {
             return false;

@@ -1,4 +1,4 @@
-//! Where clients reach the other replicas, and members whose Raft address has changed.
+//! Where clients reach the other replicas, their zones, and members whose Raft address has changed.
 //!
 //! The membership stores the address at which a member joined, but the identity of its store is what makes it that
 //! member. If the store no longer responds at the known address, it is looked for at the others: the one in the
@@ -30,11 +30,18 @@ pub(crate) struct Addresses {
     client: watch::Sender<HashMap<u64, String>>,
     /// The `advertisedAddress` of each replica, including this one; empty if it has none.
     advertised: Mutex<HashMap<u64, String>>,
+    /// The zone of each replica, likewise.
+    zones: Mutex<HashMap<u64, String>>,
 }
 
 impl Addresses {
     pub(crate) fn new(context: Arc<Context>) -> Self {
-        Self { context, client: watch::Sender::default(), advertised: Mutex::default() }
+        Self {
+            context,
+            client: watch::Sender::default(),
+            advertised: Mutex::default(),
+            zones: Mutex::default(),
+        }
     }
 
     pub(crate) fn client_address(&self, id: u64) -> Option<String> {
@@ -53,9 +60,31 @@ impl Addresses {
         lock(&self.advertised).get(&id).filter(|address| !address.is_empty()).cloned()
     }
 
-    /// Sets this replica's `advertisedAddress`.
-    pub(crate) fn advertise(&self, address: &str) {
+    pub(crate) fn zone(&self, id: u64) -> Option<String> {
+        lock(&self.zones).get(&id).filter(|zone| !zone.is_empty()).cloned()
+    }
+
+    /// Returns the replicas that are known to be in a zone.
+    pub(crate) fn in_zone(&self, zone: &str) -> Vec<u64> {
+        let zones = lock(&self.zones);
+        let matching =
+            zones.iter().filter(|(_, known)| !known.is_empty() && known.eq_ignore_ascii_case(zone));
+        matching.map(|(id, _)| *id).collect()
+    }
+
+    /// Returns a replica's rank as a preferred leader; 0 is the best. The group's list takes precedence over this replica's file.
+    pub(crate) fn preference(&self, id: u64) -> usize {
+        let (placement, file) = (self.context.placement(), &self.context.settings.preferred_leaders);
+        if placement.preference.0.is_empty() {
+            return file.iter().position(|preferred| *preferred == id).unwrap_or(file.len());
+        }
+        placement.preference.rank(id, self.zone(id).as_deref())
+    }
+
+    /// Sets this replica's `advertisedAddress` and zone.
+    pub(crate) fn advertise(&self, address: &str, zone: &str) {
         lock(&self.advertised).insert(self.context.id(), address.to_owned());
+        lock(&self.zones).insert(self.context.id(), zone.to_owned());
     }
 
     /// Takes this replica's Raft address from its configuration, and logs if it joined with another one.
@@ -115,6 +144,7 @@ impl Addresses {
     async fn poll(&self, id: u64) -> bool {
         let Some(hello) = self.locate(id).await else { return false };
         lock(&self.advertised).insert(id, hello.advertised_address.clone());
+        lock(&self.zones).insert(id, hello.zone.clone());
         let address = &hello.client_address;
         if !address.is_empty()
             && self

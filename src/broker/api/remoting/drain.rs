@@ -1,0 +1,24 @@
+//! The drain of a broker group, and its pending messages.
+
+use std::sync::Arc;
+
+use super::request::{Request, Response, json, later, now, success};
+use crate::broker::manage::{drain, pending};
+use crate::remoting::header::GetPendingMessagesRequestHeader;
+
+pub(super) fn update_drain(request: Request<'_>) -> Response {
+    later(drain::update(Arc::clone(request.context()), request.header()?), success)
+}
+
+pub(super) fn get_group_state(request: Request<'_>) -> Response {
+    now(json(drain::group_state(request.context(), &request.broker.locks)))
+}
+
+pub(super) fn get_drain_report(request: Request<'_>) -> Response {
+    later(drain::report(request.admin(), request.header()?), json)
+}
+
+pub(super) fn get_pending_messages(request: Request<'_>) -> Response {
+    let GetPendingMessagesRequestHeader { max_num } = request.header()?;
+    later(pending::get(request.admin(), max_num as usize), json)
+}

@@ -1,0 +1,182 @@
+//! Starts and cancels the drain of a broker group, and reports the messages that remain in it.
+//!
+//! The drain is an entry of the replicated settings. `context/drain.rs` has its effects.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use super::admin::Admin;
+use super::{pending, topics};
+use crate::broker::consume::locks::Locks;
+use crate::broker::consume::offsets::queue::bounds;
+use crate::broker::consume::pop::Unacked;
+use crate::broker::context::requester::retry_group;
+use crate::broker::context::{Context, blocking, is_system_group, tombstones};
+use crate::broker::error::Error;
+use crate::config::list_items;
+use crate::metadata::MetadataCommand;
+use crate::model::{Drain, FeatureLevel, Group, QueueId, Topic, system_topic};
+use crate::remoting::body::{Backlog, BacklogKind, DrainReport, GroupState, MessageModel};
+use crate::remoting::header::{GetDrainReportRequestHeader, UpdateDrainRequestHeader};
+
+/// Bounds the size of a report.
+const BACKLOGS_MAX: usize = 1_000;
+
+/// Completes when the name servers have the new routes.
+pub(crate) async fn update(context: Arc<Context>, request: UpdateDrainRequestHeader) -> Result<(), Error> {
+    if context.is_slave() {
+        return Err(Error::NotLeading("a slave copies its master's drain; send this to the master".into()));
+    }
+    if request.draining != context.drain().is_some() {
+        if !context.may_write(FeatureLevel::V3) {
+            return Err(Error::IllegalOperation(format!(
+                "a drain needs feature level 3, but this group is at level {}; upgrade all replicas, then run \
+                 mqadmin finalizeUpgrade",
+                context.metadata.feature_level()
+            )));
+        }
+        let (since_ms, grace_seconds) =
+            (context.clock.now_ms(), request.grace_seconds.unwrap_or(Drain::GRACE_SECONDS));
+        let drain = Drain { since_ms, closes_ms: since_ms + i64::from(grace_seconds) * 1000 };
+        context.change(MetadataCommand::set_drain(request.draining.then_some(drain))).await?;
+        match request.draining {
+            true => tracing::info!(grace_seconds, "the group is draining"),
+            false => tracing::info!("the drain was cancelled"),
+        }
+    }
+    context.announcer.topics_changed_and_known().await;
+    Ok(())
+}
+
+pub(crate) fn group_state(context: &Context, locks: &Locks) -> GroupState {
+    let metadata = &context.metadata;
+    let orderly: BTreeSet<Group> = (metadata.groups().all().iter())
+        .filter(|config| config.consume_message_orderly || locks.is_locked(context, &config.group_name))
+        .map(|config| config.group_name.clone())
+        .collect();
+    let candidates = if orderly.is_empty() { Vec::new() } else { metadata.topics().all() };
+    let is_read_in_order =
+        |topic: &Topic| metadata.offsets().groups_of(topic).iter().any(|group| orderly.contains(group));
+    GroupState {
+        drain: context.drain(),
+        shared_keys: metadata.settings().all().into_keys().collect(),
+        inner_user: context.access.internal_credentials().map(|credentials| credentials.access_key),
+        consumed_in_order: (candidates.iter().map(|config| config.topic_name.clone()))
+            .filter(is_read_in_order)
+            .collect(),
+    }
+}
+
+/// A message can move on while its places are counted, and so be missed. `stored` then differs in the next report.
+pub(crate) async fn report(
+    admin: Arc<Admin>,
+    request: GetDrainReportRequestHeader,
+) -> Result<DrainReport, Error> {
+    let context = &admin.context;
+    let (drain, accepts_sends, now_ms) = (context.drain(), !context.is_closed(), context.clock.now_ms());
+    let stored = stored(context);
+    let pending = pending::get(Arc::clone(&admin), 0).await?.counts;
+    blocking(move || {
+        let mut backlogs = backlogs(&admin)?;
+        exclude(&mut backlogs, &request);
+        let omitted = backlogs.iter().skip(BACKLOGS_MAX).filter(|backlog| !backlog.excluded).count() as u64;
+        backlogs.truncate(BACKLOGS_MAX);
+        // A follower does not know the unacknowledged messages.
+        admin.context.replication.permit()?;
+        Ok(DrainReport { drain, accepts_sends, now_ms, stored, pending, backlogs, omitted })
+    })
+    .await
+}
+
+fn stored(context: &Context) -> u64 {
+    let queues = context.store().queues().all().into_iter();
+    let of_messages = queues.filter(|(topic, ..)| topic.as_str() != system_topic::RAFT_LOG);
+    of_messages.map(|(_, _, queue)| queue.max_offset().0).sum()
+}
+
+/// Marks the backlogs that the operator gives up, and moves them to the end.
+fn exclude(backlogs: &mut [Backlog], request: &GetDrainReportRequestHeader) {
+    let groups: BTreeSet<&str> = list_items(request.excluded_groups.as_deref().unwrap_or_default()).collect();
+    let topics: BTreeSet<&str> = list_items(request.excluded_topics.as_deref().unwrap_or_default()).collect();
+    for backlog in &mut *backlogs {
+        backlog.excluded = topics.contains(backlog.topic.as_str())
+            || backlog.group.as_ref().is_some_and(|group| groups.contains(group.as_str()));
+    }
+    backlogs.sort_by_key(|backlog| backlog.excluded);
+}
+
+/// Returns the backlogs of all topics that have messages, sorted by topic. Blocks on the disk.
+fn backlogs(admin: &Admin) -> Result<Vec<Backlog>, Error> {
+    let (context, config) = (&admin.context, admin.context.config());
+    let (unacked, mut broadcasting) = (admin.pop.unacked(None)?, broadcasting(admin));
+    let (mut backlogs, mut names) = (Vec::new(), context.store().queues().topics());
+    names.sort();
+    for topic in names {
+        // An operator can resume a discarded transaction.
+        let is_internal =
+            topics::is_system(&config, &topic) && topic.as_str() != system_topic::TRANS_CHECK_MAX;
+        let Some(known) = context.topic(&topic).ok().filter(|_| !is_internal) else { continue };
+        let mut queues = context.store().queues().ids(&topic);
+        queues.retain(|id| topic.is_retry() || id.0 < known.read_queue_nums);
+        let mut add = |kind, group, messages: u64| {
+            if messages > 0 {
+                backlogs.push(Backlog { kind, topic: topic.clone(), group, messages, excluded: false });
+            }
+        };
+        let ranges = queues.iter().map(|id| bounds(context, &topic, *id));
+        let retained: u64 = ranges.map(|(min, max)| max.0.saturating_sub(min.0)).sum();
+        let (readers, listeners) =
+            (readers(context, &topic), broadcasting.remove(&topic).unwrap_or_default());
+        if readers.is_empty() && listeners.is_empty() {
+            match topic.dlq_group() {
+                Some(owner) => add(BacklogKind::DeadLetters, Some(owner), retained),
+                None => add(BacklogKind::Unread, None, retained),
+            }
+        }
+        for group in readers {
+            let lag = lag(context, &group, (&topic, &queues), &unacked);
+            add(if topic.is_retry() { BacklogKind::Retries } else { BacklogKind::Lag }, Some(group), lag);
+        }
+        for group in listeners {
+            add(BacklogKind::Broadcast, Some(group), retained);
+        }
+    }
+    Ok(backlogs)
+}
+
+/// Returns the groups that are owed the messages of a topic, whether or not they are online.
+fn readers(context: &Context, topic: &Topic) -> BTreeSet<Group> {
+    let mut groups: BTreeSet<Group> = context.metadata.offsets().groups_of(topic).into_iter().collect();
+    if let Some(tombstone) = tombstones::newest(context, topic) {
+        let all = context.metadata.groups().all().into_iter().map(|config| config.group_name.clone());
+        groups.extend(all.filter(|group| tombstone.had_subscriber(group)));
+    }
+    groups.retain(|group| !is_system_group(group));
+    if groups.is_empty() {
+        groups.extend(retry_group(context, topic).filter(|_| topic.is_retry()));
+    }
+    groups
+}
+
+/// Returns the connected broadcasting groups by topic.
+fn broadcasting(admin: &Admin) -> BTreeMap<Topic, BTreeSet<Group>> {
+    let mut by_topic: BTreeMap<Topic, BTreeSet<Group>> = BTreeMap::new();
+    for (name, group) in admin.clients.all_consumers() {
+        if group.message_model == MessageModel::Broadcasting {
+            for topic in group.subscriptions.keys() {
+                by_topic.entry(topic.clone()).or_default().insert(name.clone());
+            }
+        }
+    }
+    by_topic
+}
+
+fn lag(context: &Context, group: &Group, (topic, queues): (&Topic, &[QueueId]), unacked: &Unacked) -> u64 {
+    let offsets = context.metadata.offsets().of_topic(group, topic);
+    let of_queue = |id: &QueueId| {
+        let (min, max) = bounds(context, topic, *id);
+        let next = offsets.get(id).copied().unwrap_or_default().max(min);
+        max.0.saturating_sub(next.0) + unacked.of(group, topic, *id)
+    };
+    queues.iter().map(of_queue).sum()
+}
