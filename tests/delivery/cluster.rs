@@ -108,12 +108,14 @@ impl Cluster {
         self.connections.call(&address, request).await.ok()?.json().ok()
     }
 
-    /// Waits until the name server lists a leader.
+    /// Waits until the name server lists a leader that is not in maintenance.
     async fn find_leader(&mut self) {
         self.leader = wait("a registered leader", async || {
             let address = self.servers.members().await.remove(&0)?;
             let id = (0..self.servers.replicas.len()).find(|id| self.servers.address(*id) == address)?;
-            (!self.is_raft() || self.status(id).await?.state == "LEADER").then_some(id)
+            let leads =
+                |status: RaftStatus| status.state == "LEADER" && in_maintenance(&status) != Some(status.id);
+            (!self.is_raft() || leads(self.status(id).await?)).then_some(id)
         })
         .await;
     }
@@ -192,6 +194,15 @@ impl Cluster {
         outcome.map(drop)
     }
 
+    pub(super) async fn toggle_maintenance(&mut self, at: usize) -> Outcome {
+        let current =
+            in_maintenance(&wait("the leader's status", async || self.status(self.leader).await).await);
+        let id = current.unwrap_or(self.replica(at) as u64).to_string();
+        let fields =
+            [("peerIds", id.as_str()), ("enabled", if current.is_some() { "false" } else { "true" })];
+        self.operate(0, request(RequestCode::RaftSetMaintenance, &fields)).await.map(drop)
+    }
+
     pub(super) async fn restart(&mut self, which: Replicas) {
         let (leader, follower) = (self.leader, self.replica(1));
         let chosen = |id: usize| match which {
@@ -253,4 +264,8 @@ impl Cluster {
         }
         Ok(())
     }
+}
+
+fn in_maintenance(status: &RaftStatus) -> Option<u64> {
+    status.members.iter().find(|member| member.maintenance).map(|member| member.id)
 }

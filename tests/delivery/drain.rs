@@ -38,10 +38,12 @@ impl World {
             self.tick().await;
         }
         self.producer.end_transactions(&self.cluster, &mut self.ledger, true, 0, &mut self.trace).await;
+        self.check_drained().await?;
         self.wait().await;
         for group in 0..self.consumers.len() {
             self.check_lag(group).await?;
         }
+        self.check_drained().await?;
         self.consume_until_none(Ledger::owed, "in the end").await?;
         self.trace.heading("Nothing is owed any more".into());
         self.wait().await;

@@ -14,6 +14,7 @@ mod operator;
 mod outcome;
 mod producer;
 mod remoting_consumer;
+mod retirement;
 mod script;
 mod shrink;
 mod world;

@@ -339,6 +339,9 @@ fn dead_letter(row: &Value) -> Checked<DeadLetter> {
 /// Deletion and restore.
 impl World {
     pub(super) async fn recreate_topic(&mut self) -> Checked {
+        if self.is_draining {
+            self.set_draining(false).await?;
+        }
         let delete = request(RequestCode::DeleteTopicInBroker, &[("topic", TOPIC)]);
         required("delete the topic", self.cluster.operate(0, delete).await)?;
         required("create the topic", self.update_topic(self.topic).await)?;
@@ -381,6 +384,7 @@ impl World {
     pub(super) async fn restore(&mut self) -> Checked {
         let Some(backup) = self.backup.take() else { return Ok(()) };
         required("restore", self.cluster.restore().await)?;
+        self.is_draining = false;
         self.producer.forget();
         self.ledger.restored(&backup.ledger);
         self.topic = backup.topic;

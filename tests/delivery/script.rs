@@ -188,9 +188,16 @@ pub(super) enum Step {
     RecreateGroup {
         group: usize,
     },
+    /// Starts or cancels the drain of the broker group.
+    SetDraining(bool),
+    CheckDrained,
     Backup,
     Restore,
     TransferLeader,
+    /// Ends the maintenance of a replica if there is one, and otherwise starts that of the replica `at`.
+    ToggleMaintenance {
+        at: usize,
+    },
     Restart(Replicas),
     FillDisks(bool),
 }
@@ -253,6 +260,7 @@ const OPTIONAL_ACTIONS: &[Action] = &[
     Draw::set_queues,
     |draw| vec![Step::SetTopicPerm(one_of(&mut draw.rng, &[2, 4, 6, 6]))],
     Draw::set_quota,
+    |draw| vec![Step::SetDraining(draw.rng.u8(..3) > 0), Step::CheckDrained],
     Draw::set_group,
     |draw| vec![Step::SwitchMode { group: draw.group() }],
     Draw::set_broker,
@@ -264,6 +272,7 @@ const OPTIONAL_ACTIONS: &[Action] = &[
     |draw| Vec::from_iter(draw.rng.bool().then(|| Step::RecreateGroup { group: draw.group() })),
     |draw| vec![if std::mem::replace(&mut draw.has_backup, true) { Step::Restore } else { Step::Backup }],
     |_| vec![Step::TransferLeader],
+    |draw| vec![Step::ToggleMaintenance { at: draw.at() }],
     |draw| vec![Step::Restart(one_of(&mut draw.rng, &[Replicas::Leader, Replicas::Follower, Replicas::All]))],
     |draw| vec![Step::FillDisks(draw.rng.bool())],
 ];

@@ -58,6 +58,7 @@ pub(super) struct World {
     pub(super) consumers: Vec<Consumer>,
     pub(super) topic: TopicSettings,
     pub(super) backup: Option<Backup>,
+    pub(super) is_draining: bool,
     pub(super) patience: Patience,
     pub(super) trace: Trace,
     /// How many steps were started.
@@ -79,6 +80,7 @@ pub(super) fn run(script: &Script, patience: Patience) -> Report {
                 .collect(),
             topic: TopicSettings { read: script.queues, write: script.queues, perm: 6 },
             backup: None,
+            is_draining: false,
             patience,
             trace: Trace::default(),
             steps: 0,
@@ -164,12 +166,17 @@ impl World {
             Step::Redeliver { group } => self.redeliver(group).await?,
             Step::RecreateTopic => self.recreate_topic().await?,
             Step::RecreateGroup { group } => self.recreate_group(group).await?,
+            Step::SetDraining(is_draining) => self.set_draining(is_draining).await?,
+            Step::CheckDrained => self.check_drained().await?,
             Step::Backup => self.back_up().await,
             Step::Restore => self.restore().await?,
             Step::TransferLeader if cluster.is_raft() => {
                 trace.note(format!("{:?}", cluster.transfer_leader().await))
             }
-            Step::TransferLeader => {}
+            Step::ToggleMaintenance { at } if cluster.is_raft() => {
+                trace.note(format!("{:?}", cluster.toggle_maintenance(at).await))
+            }
+            Step::TransferLeader | Step::ToggleMaintenance { .. } => {}
             Step::Restart(replicas) => cluster.restart(replicas).await,
             Step::FillDisks(is_full) => {
                 cluster.fill_disks(is_full);

@@ -143,7 +143,7 @@ def test_install(cluster: Cluster) -> None:
 
 def test_rejected_upgrades(cluster: Cluster) -> None:
     servers = [pod for pod in cluster.pods.values() if pod.spec["restartPolicy"] == "Always"]
-    upgrade(ONE_GROUP, "groups no longer lists broker-b")
+    upgrade(ONE_GROUP, "mqadmin drainGroup -g broker-b")
     upgrade("--set broker.storage.size=200Gi", "--cascade=orphan")
     upgrade("--set auth.secretName=", "auth cannot go from enforcing to disabled")
     upgrade("--set broker.config.fileReservedTime=48h", "pre-upgrade hooks failed")

@@ -16,6 +16,8 @@ async fn a_broker_without_a_group_says_how_to_make_one() {
         Command::request(RequestCode::RaftTransferLeader),
         peer(RequestCode::RaftRejoin),
         Command::request(RequestCode::RaftFinalizeUpgrade),
+        request(RequestCode::RaftSetMaintenance, &[("peerIds", "3"), ("enabled", "true")]),
+        Command::request(RequestCode::RaftSetPreferredLeaders),
     ] {
         let code = request.code;
         let answer = cluster.call(request).await;

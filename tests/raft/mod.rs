@@ -31,6 +31,7 @@ mod monitoring;
 mod mqadmin;
 mod namesrv;
 mod operations;
+mod placement;
 mod pop;
 mod promote;
 mod restore;

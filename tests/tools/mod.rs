@@ -5,5 +5,6 @@ mod bench;
 mod command_line;
 mod console;
 mod demo;
+mod groups;
 mod health;
 mod up;

@@ -7,6 +7,7 @@ use anyhow::{Result, bail};
 use serde_json::json;
 use tokio::time::Instant;
 
+use super::time::timestamp_s;
 use crate::admin::client::Session;
 use crate::admin::ops::doctor::{self, Diagnosis};
 use crate::admin::ops::health::finding::{Finding, Severity};
@@ -77,9 +78,19 @@ impl Report {
     fn print(&self, out: &mut Output<'_>) -> Result<()> {
         const WIDTHS: &[usize] = &[20, 12, 12, 8];
         out.titles(WIDTHS, "#Group|#State|#Mode|#Brokers|#Leader")?;
-        for GroupReport { group, state, mode, leader, brokers } in &self.groups {
+        for GroupReport { group, state, mode, leader, brokers, .. } in &self.groups {
             let leader = leader.as_deref().unwrap_or("-");
             out.row(WIDTHS, &[group, &state.name(), &mode.unwrap_or("-"), brokers, &leader])?;
+        }
+        for GroupReport { group, drain, .. } in &self.groups {
+            if let Some(drain) = drain {
+                out.line(format_args!("{group} has been draining since {}", timestamp_s(drain.since_ms)))?;
+            }
+        }
+        for GroupReport { group, maintenance, .. } in &self.groups {
+            maintenance
+                .iter()
+                .try_for_each(|id| out.line(format_args!("{group}: n{id} is in maintenance")))?;
         }
         for finding in &self.findings {
             finding.print(out)?;
@@ -122,7 +133,7 @@ impl Doctor {
 }
 
 impl Finding {
-    fn print(&self, out: &mut Output<'_>) -> io::Result<()> {
+    pub(super) fn print(&self, out: &mut Output<'_>) -> io::Result<()> {
         let Self { severity, check, subject, problem, remedy } = self;
         let severity = match severity {
             Severity::Warning => "WARNING",

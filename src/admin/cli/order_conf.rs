@@ -4,8 +4,8 @@ use anyhow::{Result, bail};
 use serde_json::json;
 
 use super::namesrv::put_kv;
-use super::topic::{ORDER_NAMESPACE, order_conf};
 use crate::admin::client::Session;
+use crate::admin::ops::order::{ORDER_NAMESPACE, order_conf};
 use crate::admin::program::Output;
 use crate::remoting::header::KvConfigRequestHeader;
 use crate::remoting::{Command, RequestCode};

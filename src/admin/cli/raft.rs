@@ -135,6 +135,12 @@ fn print_remarks(group: &RaftGroup, out: &mut Output<'_>) -> Result<()> {
         }
     }
     let Some(leader) = group.leader() else { return Ok(()) };
+    for member in leader.members.iter().filter(|member| member.maintenance) {
+        remark(member.id, "is in maintenance")?;
+    }
+    if let Some(list) = &leader.preferred_leaders {
+        out.line(format_args!("{}: the preferred leaders are {list}", group.group))?;
+    }
     for member in leader.members.iter().filter(|member| member.id != leader.id) {
         if !member.voter || member.lag.is_some_and(|lag| lag >= LAG_WORTH_A_LINE) {
             out.line(format_args!("{}: {}", group.group, progress(leader, member)))?;

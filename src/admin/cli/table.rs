@@ -7,8 +7,9 @@ use super::offline::{convert, promote};
 use super::parser::{self, Row, Running, Subject};
 use super::{
     acl, allocate, broker, cleanup, cluster, cold_data, completion, connection, consumer_status,
-    dead_letters, export, group, group_config, ha, health, message, namesrv, offset, order_conf, print,
-    producer, query_cq, quota, raft, send, send_latency, stats, topic, trace, upgrade, user,
+    dead_letters, drain, export, group, group_config, ha, health, leaders, maintenance, message, namesrv,
+    offset, order_conf, print, producer, query_cq, quota, raft, send, send_latency, stats, sync, topic,
+    trace, upgrade, user,
 };
 use crate::admin::client::Session;
 use crate::admin::program::Output;
@@ -73,6 +74,10 @@ commands! {
         raftStatus => raft::RaftStatusOf::run,
         /// Transfer the leadership of a Raft group to another replica
         transferLeader => raft::TransferLeader::run,
+        /// Set the replicas or zones that should lead a Raft group
+        setPreferredLeaders => leaders::SetPreferredLeaders::run,
+        /// Spread the leaders of all Raft groups evenly over hosts or zones
+        balanceLeaders => leaders::BalanceLeaders::run,
         /// Add a replica to a Raft group
         addPeer => raft::AddPeer::run,
         /// Remove a replica from a Raft group
@@ -81,6 +86,22 @@ commands! {
         rejoin => raft::Rejoin::run,
         /// Raise the feature level of a Raft group after all replicas are upgraded; rules out a rollback
         finalizeUpgrade => upgrade::FinalizeUpgrade::run,
+    }
+    "Broker group commands" {
+        /// Copy the topics, consumer groups, users, ACLs, quotas and shared settings of one broker group to another
+        syncGroup => sync::SyncGroup::run,
+        /// Move the producers of a broker group to the others, and show or wait until it can be stopped
+        drainGroup => drain::DrainGroup::run,
+    }
+    "Maintenance commands" {
+        /// Check that the cluster stays available if all servers on a host stop now
+        canStop => maintenance::CanStop::run,
+        /// Move leaders and readers away from the Raft replicas on a host
+        startMaintenance => maintenance::StartMaintenance::run,
+        /// Let the Raft replicas on a host lead and serve readers again
+        endMaintenance => maintenance::OnHost::end_maintenance,
+        /// List the Raft replicas that are in maintenance
+        listMaintenance => maintenance::ListMaintenance::run,
     }
     "Consumer group commands" {
         /// Create or update a consumer group

@@ -11,19 +11,19 @@ use super::namesrv::put_kv;
 use super::options::Where;
 use super::time::timestamp;
 use crate::admin::client::{Session, is_refused, route_of};
-use crate::admin::ops::broker::settings;
+use crate::admin::ops::broker::{group_state, settings};
+use crate::admin::ops::order::{ORDER_NAMESPACE, order_conf};
 use crate::admin::ops::topic::{self, put_topic};
 use crate::admin::program::{Output, front};
 use crate::model::{Group, MessageQueue, Perm, Topic, TopicConfig};
 use crate::remoting::body::{
     ClusterInfo, CreateTopicListRequestBody, TopicOffset, TopicRouteData, TopicStatsTable,
 };
-use crate::remoting::header::{GetKvConfigResponseHeader, KvConfigRequestHeader};
 use crate::remoting::json::{self, Style};
 use crate::remoting::{Command, RequestCode, ResponseCode};
 
-/// Namespace of the key-value table in which the order of ordered topics is kept.
-pub(super) const ORDER_NAMESPACE: &str = "ORDER_TOPIC_CONFIG";
+/// The queue count without -r and -w, as in Apache RocketMQ.
+const DEFAULT_QUEUES: u32 = 8;
 
 /// Options of `updateTopic`.
 #[derive(Debug, clap::Args)]
@@ -36,12 +36,12 @@ pub(super) struct UpdateTopic {
     /// Attribute changes, comma-separated: +key=value sets one, -key removes one
     #[arg(short = 'a', long = "attributes", allow_hyphen_values = true)]
     attributes: Option<String>,
-    /// Number of read queues per broker group
-    #[arg(short = 'r', long = "readQueueNums", default_value_t = 8)]
-    read_queue_nums: u32,
-    /// Number of write queues per broker group
-    #[arg(short = 'w', long = "writeQueueNums", default_value_t = 8)]
-    write_queue_nums: u32,
+    /// Number of read queues per broker group; also applies to an existing topic [default: 8]
+    #[arg(short = 'r', long = "readQueueNums")]
+    read_queue_nums: Option<u32>,
+    /// Number of write queues per broker group; also applies to an existing topic [default: 8]
+    #[arg(short = 'w', long = "writeQueueNums")]
+    write_queue_nums: Option<u32>,
     /// Permission: 2 (write), 4 (read) or 6 (read and write)
     #[arg(short = 'p', long = "perm", default_value_t = 6)]
     perm: i32,
@@ -60,7 +60,15 @@ impl UpdateTopic {
     pub(super) async fn run(self, session: &Session, out: &mut Output<'_>) -> Result<()> {
         let config = self.config()?;
         let masters = self.target.masters(session, out).await?;
+        let before = match self.read_queue_nums.and(self.write_queue_nums) {
+            Some(_) => None,
+            // A new topic has no route.
+            None => session.route(&config.topic_name).await.ok(),
+        };
         let updated = topic::update(session, &masters, &config, out).await?;
+        if let Some(before) = before {
+            self.warn_of_resize(&before, &updated, out);
+        }
         let put_order = self.order && !updated.is_empty();
         if put_order && self.target.broker.is_some() {
             self.put_order(session, out).await?;
@@ -84,18 +92,35 @@ impl UpdateTopic {
             attributes: parse_attributes(self.attributes.as_deref().unwrap_or_default())?,
             order: self.order,
             perm: Perm(self.perm),
-            read_queue_nums: self.read_queue_nums,
+            read_queue_nums: self.read_queue_nums.unwrap_or(DEFAULT_QUEUES),
             topic_name: Topic::new(self.topic.trim()),
             topic_sys_flag: i32::from(self.unit) * UNIT + i32::from(self.has_unit_sub) * UNIT_SUB,
-            write_queue_nums: self.write_queue_nums,
+            write_queue_nums: self.write_queue_nums.unwrap_or(DEFAULT_QUEUES),
             ..TopicConfig::default()
         })
+    }
+
+    /// Names the groups whose queue counts an omitted option has changed.
+    fn warn_of_resize(&self, before: &TopicRouteData, updated: &[String], out: &mut Output<'_>) {
+        for group in &before.broker_datas {
+            let is_updated = group.broker_addrs.values().any(|address| updated.contains(address));
+            let Some(queues) = queues_of(before, &group.broker_name).filter(|_| is_updated) else { continue };
+            let (read, write) = (queues.read_queue_nums, queues.write_queue_nums);
+            let is_resized = |option: Option<u32>, count: u32| option.is_none() && count != DEFAULT_QUEUES;
+            if is_resized(self.read_queue_nums, read) || is_resized(self.write_queue_nums, write) {
+                out.notice(format_args!(
+                    "the topic had {read} read and {write} write queues in {}, but an omitted -r or -w means \
+                     {DEFAULT_QUEUES}; pass both to keep the counts, or copy topics with syncGroup",
+                    group.broker_name
+                ));
+            }
+        }
     }
 
     /// Notes the order of the queues, which is `broker:queues;broker:queues`, at the name servers.
     async fn put_order(&self, session: &Session, out: &mut Output<'_>) -> Result<()> {
         let topic = self.topic.trim();
-        let queues = self.write_queue_nums;
+        let queues = self.write_queue_nums.unwrap_or(DEFAULT_QUEUES);
         let (what, order) = match (&self.target.broker, &self.target.cluster) {
             (Some(address), _) => {
                 let (broker, _) = identity(session, &session.cluster_info().await?, address.trim()).await?;
@@ -105,8 +130,12 @@ impl UpdateTopic {
             }
             (None, cluster) => {
                 let groups = session.groups_of(cluster.as_deref().unwrap_or_default().trim()).await?;
-                let order: Vec<_> =
-                    groups.iter().map(|group| format!("{}:{queues}", group.broker_name)).collect();
+                let mut order = Vec::new();
+                for group in &groups {
+                    if !group_state(session, group).await.is_ok_and(|state| state.drain.is_some()) {
+                        order.push(format!("{}:{queues}", group.broker_name));
+                    }
+                }
                 ("cluster", order.join(";"))
             }
         };
@@ -142,17 +171,6 @@ impl UpdateTopicList {
             out.line(format_args!("create {count} topics to {address} success."))?;
         }
         out.json(&json!({ "topics": count, "updated": updated }))
-    }
-}
-
-/// Returns the queue layout that the name servers hold for an ordered topic.
-pub(super) async fn order_conf(session: &Session, topic: &str) -> Result<Option<String>> {
-    let header = KvConfigRequestHeader { namespace: ORDER_NAMESPACE.into(), key: topic.into() };
-    let request = Command::request(RequestCode::GetKvConfig).with_header(&header);
-    match session.ask_name_server(request).await {
-        Ok((_, answer)) => Ok(answer.header::<GetKvConfigResponseHeader>()?.value),
-        Err(error) if is_refused(&error, ResponseCode::QueryNotFound) => Ok(None),
-        Err(error) => Err(error),
     }
 }
 

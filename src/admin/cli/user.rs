@@ -9,6 +9,7 @@ use anyhow::{Context as _, Result, anyhow, ensure};
 use super::options::Where;
 use crate::admin::client::{Session, only};
 use crate::admin::ops::access::{self, Change, Entry, Filter, MASK};
+use crate::admin::ops::broker::group_state;
 use crate::admin::program::Output;
 use crate::env::{Disk, decode_text, is_malformed};
 use crate::remoting::body::UserInfo;
@@ -196,6 +197,11 @@ impl Transfer {
         let mut entries: Vec<T> = Vec::new();
         if names.is_empty() {
             entries = access::list(session, &only(from), Filter::default()).await?;
+            // Each broker takes its inner user from its configuration.
+            for address in [from, to] {
+                let inner = group_state(session, &only(address)).await?.inner_user;
+                entries.retain(|entry| inner.as_deref() != Some(entry.name()));
+            }
         }
         for name in names {
             match access::get(session, &only(from), name.trim()).await? {
@@ -223,7 +229,7 @@ impl Transfer {
 pub(super) struct CopyUser {
     #[command(flatten)]
     transfer: Transfer,
-    /// User names, separated by commas [default: all users]
+    /// User names, separated by commas [default: all but the inner user]
     #[arg(short = 'u', long, value_delimiter = ',')]
     usernames: Vec<String>,
 }

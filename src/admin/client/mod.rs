@@ -12,5 +12,5 @@ pub(crate) use leader::{
 pub(crate) use problems::Problems;
 pub(crate) use replicas::{Replicas, master, only};
 pub(crate) use session::{
-    CALL_TIMEOUT, Refused, Session, accept, body, is_refused, list_or_none, preferred, route_of,
+    CALL_TIMEOUT, Refused, Session, accept, body, is_refused, list_or_none, preferred, route_of, some_names,
 };

@@ -149,6 +149,18 @@ impl Session {
         }
     }
 
+    /// Returns the registered brokers of the group with this `brokerName`.
+    pub(crate) async fn group_named(&self, name: &str) -> Result<BrokerData> {
+        let mut groups = self.cluster_info().await?.broker_addr_table;
+        groups.remove(name).ok_or_else(|| {
+            let known: Vec<_> = groups.keys().map(String::as_str).collect();
+            anyhow!(
+                "unknown group \"{name}\" (known: {}); check that its brokers are running",
+                list_or_none(&known)
+            )
+        })
+    }
+
     /// Asks for the masters and slaves of a cluster.
     pub(crate) async fn members(&self, cluster: &str) -> Result<Vec<String>> {
         let groups = self.groups_of(cluster).await?;
@@ -208,6 +220,15 @@ pub(crate) fn route_of(topic: &Topic, named: Option<&String>) -> Topic {
 /// Joins names with commas for an error message, or returns `none` if there are no names.
 pub(crate) fn list_or_none(names: &[&str]) -> String {
     if names.is_empty() { "none".into() } else { names.join(", ") }
+}
+
+/// Joins the first few of many names for a message, and counts the others.
+pub(crate) fn some_names(names: &[&str]) -> String {
+    const SHOWN_MAX: usize = 10;
+    match names.split_at_checked(SHOWN_MAX) {
+        Some((first, others @ [_, ..])) => format!("{} and {} more", first.join(", "), others.len()),
+        _ => names.join(", "),
+    }
 }
 
 /// Returns the master's address, or that of the slave with the smallest id.

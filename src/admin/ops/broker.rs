@@ -4,14 +4,30 @@ use std::collections::BTreeMap;
 
 use anyhow::{Result, anyhow};
 
-use crate::admin::client::{Problems, Session, master, only};
+use crate::admin::client::{Problems, Session, is_refused, master, only};
 use crate::config::{BrokerConfig, Settings, is_shared, properties};
-use crate::remoting::body::KvTable;
-use crate::remoting::{Command, RequestCode};
+use crate::remoting::body::{BrokerData, GroupState, KvTable};
+use crate::remoting::{Command, RequestCode, ResponseCode};
 
 /// Returns a broker's runtime statistics.
 pub(crate) async fn runtime_info(session: &Session, address: &str) -> Result<KvTable> {
     session.read(address, Command::request(RequestCode::GetBrokerRuntimeInfo)).await
+}
+
+/// Returns the state of a broker group, which is empty for Apache RocketMQ and older releases.
+pub(crate) async fn group_state(session: &Session, brokers: &BrokerData) -> Result<GroupState> {
+    match session.read_group(brokers, &Command::request(RequestCode::GetGroupState)).await {
+        Err(error) if is_refused(&error, ResponseCode::RequestCodeNotSupported) => Ok(GroupState::default()),
+        state => state,
+    }
+}
+
+/// Adds the remedy to the error of a broker that does not know a request.
+pub(super) fn needs_upgrade(error: anyhow::Error, action: &str) -> anyhow::Error {
+    if is_refused(&error, ResponseCode::RequestCodeNotSupported) {
+        return error.context(format!("the broker cannot {action}; upgrade it"));
+    }
+    error
 }
 
 /// Returns the configuration of a broker (`GetBrokerConfig`) or of a name server (`GetNamesrvConfig`).

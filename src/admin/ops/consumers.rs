@@ -3,13 +3,18 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context, Result};
+use futures_util::{StreamExt, stream};
 
 use super::running_info::RunningInfo;
-use crate::admin::client::{CALL_TIMEOUT, Session, accept, only};
+use crate::admin::client::{CALL_TIMEOUT, Session, accept, body, only};
 use crate::model::{Group, MessageQueue, Topic};
-use crate::remoting::body::{BrokerData, ConsumeStats, ConsumerConnection, TopicRouteData};
+use crate::remoting::body::{
+    BrokerData, ConsumeStats, ConsumerConnection, GroupProgress, LAG_AGES, TopicRouteData,
+};
 use crate::remoting::header::{GetConsumeStatsRequestHeader, GetConsumerConnectionListRequestHeader};
 use crate::remoting::{Command, RequestCode};
+
+const CONCURRENT_CLIENTS_MAX: usize = 32;
 
 /// Returns the clients and subscriptions of a group, and the broker that reported them. Without `broker`, it queries
 /// the brokers of the group's retry topic.
@@ -19,7 +24,7 @@ pub(crate) async fn connections(
     broker: Option<&str>,
 ) -> Result<(String, ConsumerConnection)> {
     match broker {
-        Some(address) => Ok((address.to_owned(), connections_in(session, &only(address), group).await?)),
+        Some(address) => connections_in(session, &only(address), group).await,
         None => session.ask_any(&Topic::retry_of(group), &connections_request(group)).await,
     }
 }
@@ -29,8 +34,10 @@ pub(crate) async fn connections_in(
     session: &Session,
     brokers: &BrokerData,
     group: &Group,
-) -> Result<ConsumerConnection> {
-    session.read_group(brokers, &connections_request(group)).await
+) -> Result<(String, ConsumerConnection)> {
+    let (address, response) = session.ask_group(brokers, &connections_request(group)).await?;
+    let consumers = body(&address, &response)?;
+    Ok((address, consumers))
 }
 
 fn connections_request(group: &Group) -> Command {
@@ -66,14 +73,32 @@ pub(crate) async fn consume_stats_in(
     group: &Group,
     topic: Option<&Topic>,
 ) -> Result<ConsumeStats> {
+    let GroupProgress { consume_tps, offset_table, .. } =
+        read_progress(session, brokers, &progress_request(group, topic)).await?;
+    Ok(ConsumeStats { consume_tps, offset_table })
+}
+
+/// Returns a group's offsets in one broker group, with the age of its lag if the broker reports that.
+pub(crate) async fn progress_in(
+    session: &Session,
+    brokers: &BrokerData,
+    group: &Group,
+) -> Result<GroupProgress> {
+    read_progress(session, brokers, &progress_request(group, None).with_field(LAG_AGES, "true")).await
+}
+
+fn progress_request(group: &Group, topic: Option<&Topic>) -> Command {
     let header = GetConsumeStatsRequestHeader {
         consumer_group: group.clone(),
         topic: topic.cloned(),
         topic_list: None,
     };
-    let request = Command::request(RequestCode::GetConsumeStats).with_header(&header);
+    Command::request(RequestCode::GetConsumeStats).with_header(&header)
+}
+
+async fn read_progress(session: &Session, brokers: &BrokerData, request: &Command) -> Result<GroupProgress> {
     // Brokers look at every queue of the group: Java waits three times as long too.
-    let (address, response) = session.call_group(brokers, &request, CALL_TIMEOUT * 3).await?;
+    let (address, response) = session.call_group(brokers, request, CALL_TIMEOUT * 3).await?;
     accept(&address, response)?.json().context("decode the consumer statistics")
 }
 
@@ -106,13 +131,25 @@ pub(crate) async fn clients_of_queues(
     group: &Group,
 ) -> Result<BTreeMap<MessageQueue, String>> {
     let (address, consumers) = connections(session, group, None).await?;
+    let ids = consumers.connection_set.into_iter().map(|client| (client.client_id, address.clone()));
     let mut clients = BTreeMap::new();
-    for client in consumers.connection_set {
-        // A client that does not answer has no queues in the table.
-        let Ok(info) = RunningInfo::of(session, &address, group, &client.client_id, false).await else {
-            continue;
-        };
-        clients.extend(info.mq_table.into_keys().map(|queue| (queue, client.client_id.clone())));
+    for (id, info) in running_infos(session, group, ids.collect()).await {
+        // A client that does not respond has no queues in the table.
+        let Ok(info) = info else { continue };
+        clients.extend(info.mq_table.into_keys().map(|queue| (queue, id.clone())));
     }
     Ok(clients)
+}
+
+/// Requests the state of several clients concurrently. `clients` maps their IDs to a broker that they are connected to.
+pub(crate) async fn running_infos(
+    session: &Session,
+    group: &Group,
+    clients: BTreeMap<String, String>,
+) -> Vec<(String, Result<RunningInfo>)> {
+    let query = |(id, address): (String, String)| async move {
+        let info = RunningInfo::of(session, &address, group, &id, false).await;
+        (id, info)
+    };
+    stream::iter(clients).map(query).buffered(CONCURRENT_CLIENTS_MAX).collect().await
 }

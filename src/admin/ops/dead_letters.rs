@@ -126,6 +126,24 @@ async fn list_from(
     Ok(())
 }
 
+/// Returns whether all dead letters of a consumer group in one broker group have been redelivered.
+pub(crate) async fn are_redelivered(session: &Session, group: &Group, broker_name: &str) -> Result<bool> {
+    let (mut sources, _) = select(session, group, &Selection::Time { begin: None, end: None }).await?;
+    sources.retain(|source| source.queue.name.broker_name == broker_name);
+    // A queue that cannot be read is absent.
+    let is_readable = !sources.is_empty();
+    for mut source in sources {
+        while let Some(batch) = source.next(session).await? {
+            for letter in &batch {
+                if !has_copy(session, &source.queue.brokers, group, letter).await? {
+                    return Ok(false);
+                }
+            }
+        }
+    }
+    Ok(is_readable)
+}
+
 /// Returns the topic that a group consumed a dead letter from. Apache RocketMQ records its POP retry topic instead.
 fn origin_topic<'a>(letter: &'a Stored, group: &Group) -> &'a str {
     let named = letter.property(key::RETRY_TOPIC).unwrap_or_default();

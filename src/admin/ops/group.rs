@@ -45,7 +45,7 @@ pub(crate) async fn delete(
     let header = DeleteSubscriptionGroupRequestHeader { group_name: group.clone(), clean_offset };
     let request = Command::request(RequestCode::DeleteSubscriptiongroup).with_header(&header);
     let deleted = session.ask_all(masters, &request, problems).await;
-    if let Some(cluster) = cluster {
+    if let Some(cluster) = cluster.filter(|_| !deleted.is_empty()) {
         for topic in [Topic::retry_of(group), Topic::dlq_of(group)] {
             topic::delete(session, cluster, masters, &topic, problems).await?;
         }

@@ -5,17 +5,25 @@
 
 pub(crate) mod access;
 pub(crate) mod broker;
+pub(crate) mod catalog;
 pub(crate) mod consumers;
 pub(crate) mod dead_letters;
 pub(crate) mod doctor;
+pub(crate) mod drain;
 pub(crate) mod group;
 pub(crate) mod health;
+mod host;
+pub(crate) mod leaders;
+pub(crate) mod maintenance;
 pub(crate) mod message;
 pub(crate) mod offset_reset;
+pub(crate) mod order;
+pub(crate) mod pending;
 pub(crate) mod queue;
 pub(crate) mod quota;
 pub(crate) mod raft;
 pub(crate) mod record;
 pub(crate) mod running_info;
 pub(crate) mod send;
+pub(crate) mod sync;
 pub(crate) mod topic;

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 
 use anyhow::{Result, bail};
 use futures_util::future::try_join_all;
+use serde::Serialize;
 
 use super::broker::settings;
-use super::consumers::connections;
+use super::consumers::{connections, consume_stats_in};
 use super::queue::Queue;
 use crate::admin::client::{Session, is_refused, master, only};
 use crate::model::{Group, MessageQueue, Topic};
@@ -45,7 +46,43 @@ pub(crate) struct ResetOffsets {
     pub(crate) failures: Vec<anyhow::Error>,
 }
 
+/// What a reset would do in one queue.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Move {
+    #[serde(flatten)]
+    pub(crate) queue: MessageQueue,
+    /// The first retained message that the group has not consumed.
+    pub(crate) from: i64,
+    pub(crate) to: i64,
+}
+
 impl Reset {
+    /// Returns what [`Self::apply`] would do now, and changes nothing. Fails unless every queue can be read.
+    pub(crate) async fn preview(&self, session: &Session) -> Result<Vec<Move>> {
+        const CONCURRENT_QUEUES_MAX: usize = 16;
+        let route = session.route(&self.topic).await?;
+        let mut moves = Vec::new();
+        for brokers in &route.broker_datas {
+            let data = route.queue_datas.iter().find(|data| data.broker_name == brokers.broker_name);
+            let ids = 0..data.map_or(0, |data| data.read_queue_nums).cast_signed();
+            let queues: Vec<_> = ids.map(|id| Queue::new(brokers, &self.topic, id)).collect();
+            let stats = consume_stats_in(session, brokers, &self.group, Some(&self.topic)).await?;
+            let of_queue = async |queue: &Queue| -> Result<Move> {
+                let first = queue.bounds(session, None, None).await?.0;
+                let committed =
+                    stats.offset_table.get(&queue.name).map_or(0, |offsets| offsets.consumer_offset);
+                let (from, target) = (committed.max(first), self.target(session, queue).await?);
+                let to = if self.may_skip { target } else { target.min(from) };
+                Ok(Move { queue: queue.name.clone(), from, to })
+            };
+            for batch in queues.chunks(CONCURRENT_QUEUES_MAX) {
+                moves.extend(try_join_all(batch.iter().map(&of_queue)).await?);
+            }
+        }
+        Ok(moves)
+    }
+
     /// Resets all queues of the topic, whether the group is online or not. `route_of` is the topic itself, or the
     /// parent topic or cluster of a light message queue.
     pub(crate) async fn apply(&self, session: &Session, route_of: &Topic) -> Result<ResetOffsets> {

@@ -13,6 +13,7 @@ use crate::admin::client::{
     CALL_TIMEOUT, LEADER, LEADER_PATIENCE, LEADER_PAUSE, LEADER_WAIT, Problems, RaftTarget, Session,
     is_no_group, status_of, statuses_of,
 };
+use crate::model::FeatureLevel;
 use crate::remoting::body::{BrokerData, ClusterInfo, RaftMember, RaftStatus};
 use crate::remoting::header::RaftTransferLeaderRequestHeader;
 use crate::remoting::{Command, RequestCode};
@@ -200,6 +201,18 @@ pub(crate) async fn transfer_leader(
         }
         tokio::time::sleep(LEADER_PAUSE).await;
     }
+}
+
+/// Fails if a group cannot store maintenance or preferred leaders yet.
+pub(super) fn require_placement(status: &RaftStatus) -> Result<(), String> {
+    let (level, needed, group) = (status.feature_level.unwrap_or(1), FeatureLevel::V3.0, &status.group);
+    if level >= needed {
+        return Ok(());
+    }
+    Err(format!(
+        "{group} is at feature level {level}, but level {needed} is required; upgrade all replicas, then run \
+         mqadmin finalizeUpgrade -g {group}"
+    ))
 }
 
 /// Reads `n3` or `3`.

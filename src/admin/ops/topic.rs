@@ -4,14 +4,17 @@ use std::collections::BTreeMap;
 
 use anyhow::Result;
 
-use crate::admin::client::{Problems, Session};
+use crate::admin::client::{CALL_TIMEOUT, Problems, Session, accept};
 use crate::model::{Group, Topic, TopicConfig, system_topic};
-use crate::remoting::body::{BrokerData, GroupList, TopicConfigSerializeWrapper, TopicStatsTable};
+use crate::remoting::body::{BrokerData, GroupList, TopicConfigSerializeWrapper, TopicList, TopicStatsTable};
 use crate::remoting::header::{
-    CreateTopicRequestHeader, DeleteTopicFromNamesrvRequestHeader, DeleteTopicRequestHeader,
+    CreateTopicRequestHeader, DRAINING, DeleteTopicFromNamesrvRequestHeader, DeleteTopicRequestHeader,
     GetTopicStatsInfoRequestHeader, QueryTopicConsumeByWhoRequestHeader,
 };
 use crate::remoting::{Command, RequestCode};
+
+/// The attribute that says which kind of messages a topic accepts.
+pub(crate) const MESSAGE_TYPE: &str = "message.type";
 
 /// Returns the configuration of every topic of a broker group, with its attributes.
 pub(crate) async fn configs(session: &Session, brokers: &BrokerData) -> Result<BTreeMap<Topic, TopicConfig>> {
@@ -19,10 +22,31 @@ pub(crate) async fn configs(session: &Session, brokers: &BrokerData) -> Result<B
     Ok(session.read_group::<TopicConfigSerializeWrapper>(brokers, &request).await?.topic_config_table)
 }
 
+/// Like [`configs`], without system, retry and dead-letter topics.
+pub(crate) async fn user_topics(
+    session: &Session,
+    brokers: &BrokerData,
+) -> Result<BTreeMap<Topic, TopicConfig>> {
+    let request = Command::request(RequestCode::GetSystemTopicListFromBroker);
+    let system: TopicList = session.read_group(brokers, &request).await?;
+    let mut topics = configs(session, brokers).await?;
+    topics.retain(|topic, _| {
+        let is_system = system.topic_list.contains(topic) || system_topic::is_system(topic.as_str());
+        !(is_system || topic.is_retry() || topic.is_dlq())
+    });
+    Ok(topics)
+}
+
 /// Returns the offsets of a topic's queues in a broker group, and its send rate.
 pub(crate) async fn stats(session: &Session, brokers: &BrokerData, topic: &Topic) -> Result<TopicStatsTable> {
     let header = GetTopicStatsInfoRequestHeader { topic: topic.clone() };
     session.read_group(brokers, &Command::request(RequestCode::GetTopicStatsInfo).with_header(&header)).await
+}
+
+/// Returns the configuration of one topic in a broker group.
+pub(crate) async fn config(session: &Session, brokers: &BrokerData, topic: &Topic) -> Result<TopicConfig> {
+    let request = Command::request(RequestCode::GetTopicConfig).with_field("topic", topic.as_str());
+    session.read_group(brokers, &request).await
 }
 
 /// Returns the consumer groups that read a topic in a broker group.
@@ -36,7 +60,7 @@ pub(crate) async fn consumer_groups(
     Ok(session.read_group::<GroupList>(brokers, &request).await?.group_list)
 }
 
-/// Creates or updates a topic, and returns the masters that accepted it.
+/// Creates or updates a topic, and returns the masters that accepted it. A draining group is skipped if another one accepts it.
 ///
 /// The attributes of `config` are changes: `+message.type` sets the message type, and `-key` removes an attribute.
 pub(crate) async fn update(
@@ -45,7 +69,26 @@ pub(crate) async fn update(
     config: &TopicConfig,
     problems: &mut Problems,
 ) -> Result<Vec<String>> {
-    Ok(session.ask_all(masters, &put_request(config)?, problems).await)
+    let (request, mut updated, mut draining) = (put_request(config)?, Vec::new(), Vec::new());
+    for address in masters {
+        let response = session.call(address, request.clone(), CALL_TIMEOUT).await;
+        let is_draining = response.as_ref().is_ok_and(|response| response.ext_fields.is_true(DRAINING));
+        match response.and_then(|response| accept(address, response)) {
+            Ok(response) => {
+                response.warnings().for_each(|warning| problems.notice(format_args!("{address}: {warning}")));
+                updated.push(address.clone());
+            }
+            Err(error) if is_draining => draining.push((address, error)),
+            Err(error) => problems.problem(&error),
+        }
+    }
+    for (address, error) in draining {
+        match updated.is_empty() {
+            true => problems.problem(&error),
+            false => problems.notice(format_args!("skipped {address}, because its group is draining")),
+        }
+    }
+    Ok(updated)
 }
 
 /// Like [`update`], on one broker.
@@ -85,7 +128,11 @@ pub(crate) async fn delete(
 ) -> Result<bool> {
     let header = DeleteTopicRequestHeader { topic: topic.clone() };
     let request = Command::request(RequestCode::DeleteTopicInBroker).with_header(&header);
-    session.ask_all(masters, &request, problems).await;
+    let deleted = session.ask_all(masters, &request, problems).await;
+    // Name servers check no permission, so a deletion that the brokers rejected must not reach them.
+    if deleted.is_empty() && problems.first_rejection_code().is_some() {
+        return Ok(false);
+    }
     let is_deleted_from_brokers = problems.all_well();
     // Even after a failure: a producer that still finds a route could recreate the topic on the other groups.
     let header =

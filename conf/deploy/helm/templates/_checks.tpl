@@ -84,7 +84,7 @@ size={{ .size }} className={{ .className }}
   {{- $set := .metadata.name }}
   {{- $group := trimPrefix (printf "%s-" $.Release.Name) $set }}
   {{- if not (has $group $kept) }}
-    {{- fail (printf "groups no longer lists %s, whose messages would become unreachable; drain it, then add it to retiredGroups" $group) }}
+    {{- fail (printf "groups no longer lists %s, whose messages would become unreachable; run `mqadmin drainGroup -g %s --wait`, then add it to retiredGroups" $group $group) }}
   {{- end }}
 
   {{- $section := eq $group "namesrv" | ternary "nameServer" "broker" }}

@@ -1,5 +1,7 @@
 //! Runs the health checks, and looks for risks that do not affect clients yet.
 
+mod drift;
+mod placement;
 mod rules;
 mod settings;
 #[cfg(test)]
@@ -20,7 +22,7 @@ use crate::env::Clock;
 use crate::remoting::body::{DIAGNOSTICS, KvTable};
 use crate::remoting::{Command, RequestCode};
 
-const CHECKS: [&str; 13] = [
+const CHECKS: [&str; 15] = [
     REACHABILITY,
     ROUTES,
     QUORUM,
@@ -34,6 +36,8 @@ const CHECKS: [&str; 13] = [
     settings::SETTINGS,
     rules::SUBSCRIPTIONS,
     FITNESS,
+    drift::DRIFT,
+    placement::PLACEMENT,
 ];
 
 /// The result of [`examine`].
@@ -54,7 +58,9 @@ pub(crate) async fn examine(session: &Session, scope: &Scope) -> Result<Diagnosi
     let queries =
         members.map(async |member| (member.address.clone(), runtime(session, &member.address).await));
     let runtimes: BTreeMap<_, _> = join_all(queries).await.into_iter().collect();
-    let findings = diagnose(&survey, scope, &runtimes);
+    let mut findings = diagnose(&survey, scope, &runtimes);
+    findings.extend(drift::find(session, &survey.groups).await);
+    findings.sort_by_key(|finding| Reverse(finding.severity));
     let has_diagnostics = runtimes.values().flatten().any(|runtime| runtime.diagnostics.is_some());
     let passed = CHECKS.into_iter().filter(|check| findings.iter().all(|finding| finding.check != *check));
     let passed = has_diagnostics.then(|| passed.collect());
@@ -72,7 +78,7 @@ async fn runtime(session: &Session, address: &str) -> Result<Runtime> {
     Ok(Runtime { table, diagnostics, sent_ms, received_ms })
 }
 
-/// Returns all findings, the most severe first. `runtimes` is keyed by broker address.
+/// Returns the findings that need no further request. `runtimes` is keyed by broker address.
 fn diagnose(survey: &Survey, scope: &Scope, runtimes: &BTreeMap<String, Result<Runtime>>) -> Vec<Finding> {
     let mut findings = health::of_cluster(survey, scope);
     let mut brokers = Vec::new();
@@ -80,6 +86,9 @@ fn diagnose(survey: &Survey, scope: &Scope, runtimes: &BTreeMap<String, Result<R
         findings.extend(health::of_group(survey, group, scope));
         findings.extend(rules::fault_tolerance(group));
         findings.extend(rules::feature_level(group));
+        findings.extend(drift::draining(group));
+        findings.extend(placement::zones(group));
+        findings.extend(placement::maintenance(group));
         for member in &group.members {
             let name = health::subject(group, member);
             match runtimes.get(&member.address) {
@@ -106,6 +115,5 @@ fn diagnose(survey: &Survey, scope: &Scope, runtimes: &BTreeMap<String, Result<R
     findings.extend(settings::mismatches(&survey.groups));
     findings.extend(rules::unsupported_features(&brokers));
     findings.extend(rules::subscriptions(&brokers));
-    findings.sort_by_key(|finding| Reverse(finding.severity));
     findings
 }

@@ -2,6 +2,7 @@
 
 pub(crate) mod finding;
 pub(crate) mod rules;
+pub(super) mod stop;
 pub(crate) mod survey;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -12,6 +13,7 @@ use serde::Serialize;
 use self::finding::{Finding, Severity};
 use self::survey::{Scope, Survey};
 use crate::admin::client::Session;
+use crate::model::Drain;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
@@ -38,6 +40,11 @@ pub(crate) struct GroupReport {
     pub(crate) leader: Option<String>,
     /// The number of brokers that responded.
     pub(crate) brokers: usize,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) drain: Option<Drain>,
+    /// The ids of the members in maintenance. They do not affect the state.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) maintenance: Vec<u64>,
 }
 
 /// Surveys the cluster once, and reports its state.
@@ -81,6 +88,12 @@ impl Report {
                 mode,
                 leader: group.leader().map(|leader| leader.address.clone()),
                 brokers: group.members.len(),
+                drain: group.drain,
+                maintenance: rules::raft_members(group)
+                    .iter()
+                    .filter(|member| member.maintenance)
+                    .map(|member| member.id)
+                    .collect(),
             });
             findings.extend(own);
         }

@@ -1,10 +1,10 @@
 //! Decides whether a cluster is healthy: every server responds, every broker is routed, and every replica and slave is
-//! up to date. Only then is it safe to stop the next server.
+//! up to date. Whether a server may stop is another question (`stop.rs`).
 
 use super::finding::Finding;
 use super::finding::Severity::{Critical, Error};
 use super::survey::{BrokerGroup, Member, Scope, Survey};
-use crate::remoting::body::{ClusterInfo, RaftStatus};
+use crate::remoting::body::{ClusterInfo, RaftMember, RaftStatus};
 use crate::replication::UnfitCause;
 
 pub(crate) const REACHABILITY: &str = "reachability";
@@ -75,6 +75,11 @@ pub(crate) fn newest_status(group: &BrokerGroup) -> Option<&RaftStatus> {
     of_leader.or_else(|| group.replicas().map(|(_, status)| status).max_by_key(|status| status.term))
 }
 
+/// Returns the members of a Raft group, including those that did not respond.
+pub(crate) fn raft_members(group: &BrokerGroup) -> &[RaftMember] {
+    newest_status(group).map_or(&[][..], |status| &status.members)
+}
+
 fn leadership(group: &BrokerGroup) -> Option<Finding> {
     if group.members.is_empty() {
         return Some(Critical.finding(QUORUM, &group.name, "no broker reported its state", CHECK_SERVER));
@@ -115,7 +120,7 @@ fn voting_restriction(group: &BrokerGroup, member: &Member, status: &RaftStatus)
 
 /// Reports the members of a Raft group that did not respond.
 fn membership(group: &BrokerGroup) -> Vec<Finding> {
-    let members = newest_status(group).map_or(&[][..], |status| &status.members);
+    let members = raft_members(group);
     let absent = members.iter().filter(|member| group.replicas().all(|(_, status)| status.id != member.id));
     absent
         .map(|member| {
@@ -142,7 +147,7 @@ fn membership(group: &BrokerGroup) -> Vec<Finding> {
         .collect()
 }
 
-fn replication(group: &BrokerGroup, leader: &Member, member: &Member) -> Option<Finding> {
+pub(super) fn replication(group: &BrokerGroup, leader: &Member, member: &Member) -> Option<Finding> {
     if member.address == leader.address {
         return None;
     }
@@ -194,16 +199,21 @@ fn of_slave(member: &Member, master: &Member) -> Option<(String, &'static str)> 
     (lag > 0).then(|| (format!("the slave is {lag} bytes behind"), WAIT_FOR_CATCH_UP))
 }
 
+/// Returns how many slaves must acknowledge each send.
+pub(super) fn slaves_for_sends(master: &Member) -> usize {
+    match master.raft.is_none() && master.has_setting("brokerRole", "SYNC_MASTER") {
+        true => master.setting::<usize>("inSyncReplicas").unwrap_or(2).saturating_sub(1),
+        false => 0,
+    }
+}
+
 /// Uses the master's count, because a stopped slave is not registered.
 fn slave_count(group: &BrokerGroup, master: &Member, expected: usize) -> Option<Finding> {
     let registered = group.members.iter().filter(|member| member.is_slave()).count();
     let in_sync =
         master.ha.as_ref().map_or(registered, |ha| usize::try_from(ha.in_sync_slave_nums).unwrap_or(0));
     let is_classic = master.raft.is_none();
-    let for_sends = match is_classic && master.has_setting("brokerRole", "SYNC_MASTER") {
-        true => master.setting::<usize>("inSyncReplicas").unwrap_or(2).saturating_sub(1),
-        false => 0,
-    };
+    let for_sends = slaves_for_sends(master);
     let required = for_sends.max(registered).max(if is_classic { expected } else { 0 });
     let severity = if in_sync < for_sends { Critical } else { Error };
     (in_sync < required).then(|| {

@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 use std::str::FromStr;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, bail};
 use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
-use crate::admin::client::{Session, is_refused};
-use crate::admin::ops::broker::settings;
+use crate::admin::client::{Session, is_refused, only};
+use crate::admin::ops::broker::{group_state, settings};
+use crate::model::Drain;
 use crate::remoting::body::{ClusterInfo, HaRuntimeInfo, RaftStatus};
 use crate::remoting::{Command, RequestCode, ResponseCode};
 
@@ -44,6 +45,8 @@ pub(crate) struct BrokerGroup {
     pub(crate) members: Vec<Member>,
     /// The addresses that did not report their state, with the errors.
     pub(crate) failed: Vec<(String, String)>,
+    /// As the leader reports it.
+    pub(crate) drain: Option<Drain>,
 }
 
 /// A broker that reported its state.
@@ -76,6 +79,19 @@ impl Survey {
         self.name_servers
             .iter()
             .filter_map(|(address, routes)| Some((address.as_str(), routes.as_ref().ok()?)))
+    }
+
+    /// Fails if no name server responded, so that an empty survey is not taken for an empty cluster.
+    pub(crate) fn require_routes(&self) -> Result<()> {
+        let errors: Vec<&str> = self
+            .name_servers
+            .iter()
+            .filter_map(|(_, routes)| Some(routes.as_ref().err()?.as_str()))
+            .collect();
+        if errors.len() == self.name_servers.len() {
+            bail!("no name server responded: {}", errors.join("; "));
+        }
+        Ok(())
     }
 
     /// Returns the groups in scope with their addresses. An address that is registered only under ID 0 comes last.
@@ -119,10 +135,14 @@ impl BrokerGroup {
         }
         self.members.sort_by_key(|member| (member.replica_id(), member.is_slave(), member.address.clone()));
         self.await_catch_up(session).await;
+        // A drain does not affect the health, and a leader that fails now is reported by the next survey.
+        if let Some(leader) = self.leader().map(|leader| only(&leader.address)) {
+            self.drain = group_state(session, &leader).await.ok().and_then(|state| state.drain);
+        }
         self
     }
 
-    async fn query_members(&mut self, session: &Session, addresses: &[String]) {
+    pub(crate) async fn query_members(&mut self, session: &Session, addresses: &[String]) {
         let members = join_all(addresses.iter().map(|address| Member::query(session, address))).await;
         for (address, member) in addresses.iter().cloned().zip(members) {
             match member {

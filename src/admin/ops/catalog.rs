@@ -1,0 +1,247 @@
+//! The metadata that the broker groups of a cluster should share, and its differences. `syncGroup` removes them, and `doctor`
+//! reports them.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Context as _, Result};
+use serde::Serialize;
+
+use super::access::{self, Entry, Filter};
+use super::broker::{group_state, settings};
+use super::order::is_ordered;
+use super::{quota, topic};
+use crate::admin::client::{Session, is_refused, master, only};
+use crate::config::{BrokerConfig, is_shared};
+use crate::metadata::is_readable;
+use crate::model::quota::Quota;
+use crate::model::{Group, SubscriptionGroupConfig, Topic, TopicConfig};
+use crate::remoting::body::{
+    AclInfo, BrokerData, GroupState, RequestModes, SetMessageRequestModeRequestBody,
+    SubscriptionGroupWrapper, UserInfo,
+};
+use crate::remoting::{Command, RequestCode, ResponseCode};
+
+/// Replicated keys that describe one group, and not the cluster.
+const KEYS_OF_GROUP: [&str; 5] = [
+    "brokerPermission",
+    "preferredLeaderId",
+    "preferredLeaderIds",
+    "regionId",
+    "startAcceptSendRequestTimeStamp",
+];
+
+/// In the order in which they are copied: each needs only the ones before it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) enum Kind {
+    Setting,
+    User,
+    Acl,
+    Quota,
+    ConsumerGroup,
+    Topic,
+    ReadBan,
+    ConsumeMode,
+}
+
+impl Kind {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Setting => "setting",
+            Self::User => "user",
+            Self::Acl => "ACL",
+            Self::Quota => "quota",
+            Self::ConsumerGroup => "consumer group",
+            Self::Topic => "topic",
+            Self::ReadBan => "read ban",
+            Self::ConsumeMode => "consume mode",
+        }
+    }
+}
+
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) enum Item {
+    /// The value.
+    Setting(String),
+    User(UserInfo),
+    Acl(AclInfo),
+    Quota(Quota),
+    ConsumerGroup(Box<SubscriptionGroupConfig>),
+    Topic(TopicConfig),
+    /// The group may not read the topic.
+    ReadBan(Group, Topic),
+    ConsumeMode(SetMessageRequestModeRequestBody),
+}
+
+/// The metadata of one broker group, without what every broker creates itself.
+#[derive(Debug)]
+pub(crate) struct Catalog {
+    pub(crate) name: String,
+    pub(crate) master: String,
+    pub(crate) state: GroupState,
+    items: BTreeMap<(Kind, String), Item>,
+    /// All keys, including those that come from the config file.
+    config: BTreeMap<String, String>,
+}
+
+/// An item that one group has, and another lacks or has with other values.
+#[derive(Debug, Clone, Serialize)]
+pub(crate) struct Difference {
+    pub(crate) kind: Kind,
+    pub(crate) name: String,
+    pub(crate) missing: bool,
+    #[serde(skip)]
+    pub(crate) wanted: Item,
+    #[serde(skip)]
+    pub(crate) found: Option<Item>,
+}
+
+impl Catalog {
+    pub(crate) async fn read(session: &Session, brokers: &BrokerData) -> Result<Self> {
+        let name = &brokers.broker_name;
+        let read = Box::pin(Self::read_master(session, name, master(brokers)?)).await;
+        read.with_context(|| format!("read the metadata of {name}"))
+    }
+
+    async fn read_master(session: &Session, name: &str, address: &str) -> Result<Self> {
+        let master = only(address);
+        let mut catalog = Self {
+            name: name.to_owned(),
+            master: address.to_owned(),
+            // First, because a follower forwards it: the group has a leader.
+            state: group_state(session, &master).await?,
+            items: BTreeMap::new(),
+            config: settings(session, address, RequestCode::GetBrokerConfig).await?,
+        };
+        for key in catalog.state.shared_keys.clone() {
+            let is_copied = is_shared::<BrokerConfig>(&key) && !KEYS_OF_GROUP.contains(&key.as_str());
+            if let Some(value) = catalog.config.get(&key).filter(|_| is_copied).cloned() {
+                catalog.add(Kind::Setting, key, Item::Setting(value));
+            }
+        }
+        for user in or_default(access::list::<UserInfo>(session, &master, Filter::default()).await)? {
+            if !catalog.is_inner(user.name()) {
+                catalog.add(Kind::User, user.name().to_owned(), Item::User(user));
+            }
+        }
+        for acl in or_default(access::list::<AclInfo>(session, &master, Filter::default()).await)? {
+            catalog.add(Kind::Acl, acl.name().to_owned(), Item::Acl(acl));
+        }
+        for quota in or_default(quota::of_group(session, &master).await.map(|all| all.quotas))? {
+            catalog.add(Kind::Quota, format!("{} {}", quota.kind.name(), quota.name), Item::Quota(quota));
+        }
+        for (name, config) in topic::user_topics(session, &master).await? {
+            catalog.add(Kind::Topic, name.to_string(), Item::Topic(config));
+        }
+        let groups = Command::request(RequestCode::GetAllSubscriptiongroupConfig);
+        let modes = Command::request(RequestCode::GetAllMessageRequestMode);
+        let groups = session.read(address, groups).await?;
+        catalog.add_groups(groups, or_default(session.read(address, modes).await)?);
+        Ok(catalog)
+    }
+
+    /// Omits the entries that have outlasted their topic or group.
+    fn add_groups(&mut self, groups: SubscriptionGroupWrapper, modes: RequestModes) {
+        for (name, config) in groups.subscription_group_table {
+            if !name.is_built_in() {
+                self.add(Kind::ConsumerGroup, name.to_string(), Item::ConsumerGroup(Box::new(config)));
+            }
+        }
+        for (group, topics) in &groups.forbidden_table {
+            for topic in topics.keys() {
+                if !is_readable(&groups.forbidden_table, group, topic) && self.has_both(group, topic) {
+                    let ban = Item::ReadBan(group.clone(), topic.clone());
+                    self.add(Kind::ReadBan, format!("{group} on {topic}"), ban);
+                }
+            }
+        }
+        for mode in modes.message_request_mode_map.into_values().flat_map(BTreeMap::into_values) {
+            if self.has_both(&mode.consumer_group, &mode.topic) {
+                let name = format!("{} on {}", mode.consumer_group, mode.topic);
+                self.add(Kind::ConsumeMode, name, Item::ConsumeMode(mode));
+            }
+        }
+    }
+
+    fn add(&mut self, kind: Kind, name: String, item: Item) {
+        self.items.insert((kind, name), item);
+    }
+
+    fn is_inner(&self, user: &str) -> bool {
+        self.state.inner_user.as_deref() == Some(user)
+    }
+
+    pub(crate) fn has(&self, kind: Kind, name: &str) -> bool {
+        self.items.contains_key(&(kind, name.to_owned()))
+    }
+
+    fn has_both(&self, group: &Group, topic: &Topic) -> bool {
+        self.has(Kind::ConsumerGroup, group.as_str()) && self.has(Kind::Topic, topic.as_str())
+    }
+
+    pub(crate) fn size(&self) -> usize {
+        self.items.len()
+    }
+
+    /// Returns the items of this group that `other` lacks or has with other values, in the order of [`Kind`].
+    pub(crate) fn differences(&self, other: &Self) -> Vec<Difference> {
+        let mut differences = Vec::new();
+        for (key @ (kind, name), wanted) in &self.items {
+            let found = match kind {
+                Kind::Setting => other.config.get(name).cloned().map(Item::Setting),
+                Kind::User if other.is_inner(name) => continue,
+                _ => other.items.get(key).cloned(),
+            };
+            if found.as_ref() != Some(wanted) {
+                let (kind, name, missing) = (*kind, name.clone(), found.is_none());
+                differences.push(Difference { kind, name, missing, wanted: wanted.clone(), found });
+            }
+        }
+        differences
+    }
+
+    /// Returns the ordered topics whose writable queues in `other` change if it adopts these differences.
+    pub(crate) fn reordered(&self, other: &Self, differences: &[Difference]) -> Vec<Topic> {
+        let reordered = |difference: &Difference| {
+            let (wanted, found) = difference.topics()?;
+            let is_ordered =
+                is_ordered(wanted, &self.state) || found.is_some_and(|found| is_ordered(found, &other.state));
+            (is_ordered && writable_queues(wanted) != found.map_or(0, writable_queues))
+                .then(|| wanted.topic_name.clone())
+        };
+        differences.iter().filter_map(reordered).collect()
+    }
+}
+
+impl Difference {
+    /// Returns both configurations, if this is the difference of a topic.
+    pub(crate) fn topics(&self) -> Option<(&TopicConfig, Option<&TopicConfig>)> {
+        match (&self.wanted, &self.found) {
+            (Item::Topic(wanted), Some(Item::Topic(found))) => Some((wanted, Some(found))),
+            (Item::Topic(wanted), _) => Some((wanted, None)),
+            _ => None,
+        }
+    }
+
+    /// Returns the topic that this item is, or belongs to.
+    pub(crate) fn topic(&self) -> Option<&Topic> {
+        match &self.wanted {
+            Item::Topic(config) => Some(&config.topic_name),
+            Item::ReadBan(_, topic) => Some(topic),
+            Item::ConsumeMode(mode) => Some(&mode.topic),
+            _ => None,
+        }
+    }
+}
+
+pub(crate) fn writable_queues(config: &TopicConfig) -> u32 {
+    if config.perm.writable() { config.write_queue_nums } else { 0 }
+}
+
+/// Apache RocketMQ and older releases lack some tables.
+fn or_default<T: Default>(result: Result<T>) -> Result<T> {
+    match result {
+        Err(error) if is_refused(&error, ResponseCode::RequestCodeNotSupported) => Ok(T::default()),
+        other => other,
+    }
+}

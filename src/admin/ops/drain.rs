@@ -1,0 +1,188 @@
+//! Drains a broker group: moves its producers to the other groups, and tells when it can be stopped.
+
+use std::time::Duration;
+
+use anyhow::{Result, bail};
+use serde::Serialize;
+
+use super::broker::{group_state, needs_upgrade};
+use super::catalog::writable_queues;
+use super::{dead_letters, order, topic};
+use crate::admin::client::{Session, accept, body, some_names};
+use crate::model::{Topic, TopicConfig};
+use crate::remoting::body::{Backlog, BacklogKind, BrokerData, DrainReport, GroupState};
+use crate::remoting::header::{GetDrainReportRequestHeader, UpdateDrainRequestHeader};
+use crate::remoting::{Command, RequestCode};
+
+/// The broker waits for the name servers, or visits every queue.
+const TIMEOUT: Duration = Duration::from_secs(15);
+/// For how long an empty group must store nothing. This outlasts the sends and redeliveries that were in flight.
+const QUIET: Duration = Duration::from_secs(1);
+
+/// How a drain starts.
+#[derive(Debug, Default, Clone, Copy)]
+pub(crate) struct Start {
+    /// For how long producers with an old route can still send. `None` is 60 s.
+    pub(crate) grace_seconds: Option<u32>,
+    /// Accepts that the keys of ordered topics move to other queues.
+    pub(crate) allow_reorder: bool,
+    /// Accepts that some topics have no writable queue afterwards.
+    pub(crate) force: bool,
+}
+
+/// The consumer groups and topics whose remaining messages the operator gives up.
+#[derive(Debug, Default, Clone)]
+pub(crate) struct Excluded {
+    pub(crate) groups: Vec<String>,
+    pub(crate) topics: Vec<String>,
+}
+
+#[derive(Debug, Clone, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Status {
+    pub(crate) group: String,
+    /// The group is draining, accepts no sends, and has nothing left but what is excluded.
+    pub(crate) can_stop: bool,
+    #[serde(flatten)]
+    pub(crate) report: DrainReport,
+}
+
+/// Starts a drain, unless the group is draining.
+pub(crate) async fn start(session: &Session, group: &str, options: Start) -> Result<()> {
+    let brokers = session.group_named(group).await?;
+    let (state, writable) = writable_topics(session, &brokers).await?;
+    let ordered = ordered(&writable, &state);
+    if state.drain.is_none() {
+        if !options.force {
+            check_other_groups(session, group, &writable).await?;
+        }
+        check_order(&ordered, options.allow_reorder)?;
+    }
+    update(
+        session,
+        &brokers,
+        UpdateDrainRequestHeader { draining: true, grace_seconds: options.grace_seconds },
+    )
+    .await?;
+    for config in ordered {
+        order::set_queues(session, &config.topic_name, group, 0).await?;
+    }
+    Ok(())
+}
+
+/// Makes a draining group writable again. Returns false if it was not draining.
+pub(crate) async fn cancel(session: &Session, group: &str, allow_reorder: bool) -> Result<bool> {
+    let brokers = session.group_named(group).await?;
+    let (state, writable) = writable_topics(session, &brokers).await?;
+    if state.drain.is_none() {
+        return Ok(false);
+    }
+    let ordered = ordered(&writable, &state);
+    check_order(&ordered, allow_reorder)?;
+    update(session, &brokers, UpdateDrainRequestHeader { draining: false, grace_seconds: None }).await?;
+    for config in ordered {
+        order::set_queues(session, &config.topic_name, group, writable_queues(config)).await?;
+    }
+    Ok(true)
+}
+
+/// Returns what remains in a group, whether or not it is draining. Takes a second if the group appears to be empty.
+pub(crate) async fn status(session: &Session, group: &str, excluded: &Excluded) -> Result<Status> {
+    let brokers = session.group_named(group).await?;
+    let mut report = read_report(session, &brokers, excluded).await?;
+    let mut can_stop = is_empty(session, group, &mut report).await?;
+    if can_stop {
+        let stored = report.stored;
+        tokio::time::sleep(QUIET).await;
+        report = read_report(session, &brokers, excluded).await?;
+        can_stop = is_empty(session, group, &mut report).await? && report.stored == stored;
+    }
+    Ok(Status { group: group.to_owned(), can_stop, report })
+}
+
+/// Also removes the dead letters from the report if they have all been redelivered. That takes a query for each, so it waits
+/// until nothing else remains.
+async fn is_empty(session: &Session, group: &str, report: &mut DrainReport) -> Result<bool> {
+    let has_pending = report.pending.named().iter().any(|(_, pending)| pending.count > 0);
+    let is_live = |backlog: &Backlog| !backlog.excluded && backlog.kind != BacklogKind::DeadLetters;
+    if report.accepts_sends || has_pending || report.omitted > 0 || report.backlogs.iter().any(is_live) {
+        return Ok(false);
+    }
+    for backlog in std::mem::take(&mut report.backlogs) {
+        let is_done = match &backlog.group {
+            Some(owner) if !backlog.excluded => dead_letters::are_redelivered(session, owner, group).await?,
+            _ => false,
+        };
+        if !is_done {
+            report.backlogs.push(backlog);
+        }
+    }
+    Ok(report.backlogs.iter().all(|backlog| backlog.excluded))
+}
+
+async fn read_report(session: &Session, brokers: &BrokerData, excluded: &Excluded) -> Result<DrainReport> {
+    let header = GetDrainReportRequestHeader {
+        excluded_groups: Some(excluded.groups.join(",")),
+        excluded_topics: Some(excluded.topics.join(",")),
+    };
+    let request = Command::request(RequestCode::GetDrainReport).with_header(&header);
+    let (address, response) = ask(session, brokers, &request).await?;
+    body(&address, &response)
+}
+
+async fn update(session: &Session, brokers: &BrokerData, header: UpdateDrainRequestHeader) -> Result<()> {
+    ask(session, brokers, &Command::request(RequestCode::UpdateDrain).with_header(&header)).await.map(drop)
+}
+
+async fn ask(session: &Session, brokers: &BrokerData, request: &Command) -> Result<(String, Command)> {
+    let (address, response) = session.call_group(brokers, request, TIMEOUT).await?;
+    let response = accept(&address, response).map_err(|error| needs_upgrade(error, "drain"))?;
+    Ok((address, response))
+}
+
+/// Returns a group's state, and the topics that are writable in it unless it drains.
+async fn writable_topics(session: &Session, brokers: &BrokerData) -> Result<(GroupState, Vec<TopicConfig>)> {
+    let state = group_state(session, brokers).await?;
+    let topics = topic::user_topics(session, brokers).await?.into_values();
+    Ok((state, topics.filter(|config| config.perm.writable()).collect()))
+}
+
+fn ordered<'a>(topics: &'a [TopicConfig], state: &GroupState) -> Vec<&'a TopicConfig> {
+    topics.iter().filter(|config| order::is_ordered(config, state)).collect()
+}
+
+fn check_order(ordered: &[&TopicConfig], allow_reorder: bool) -> Result<()> {
+    if ordered.is_empty() || allow_reorder {
+        return Ok(());
+    }
+    let names: Vec<Topic> = ordered.iter().map(|config| config.topic_name.clone()).collect();
+    Err(order::reordering(&names, "pass --allowReorder"))
+}
+
+/// Fails unless the route of each topic has writable queues in another group that has a master.
+async fn check_other_groups(session: &Session, group: &str, topics: &[TopicConfig]) -> Result<()> {
+    let mut stranded = Vec::new();
+    for TopicConfig { topic_name, .. } in topics {
+        let route = session.route(topic_name).await?;
+        let has_master = |name: &str| {
+            route
+                .broker_datas
+                .iter()
+                .any(|data| data.broker_name == name && data.broker_addrs.contains_key(&0))
+        };
+        let mut others = route.queue_datas.iter().filter(|queues| queues.broker_name != group);
+        let is_pinned =
+            route.order_topic_conf.as_deref().is_some_and(|layout| order::has_only(layout, group));
+        if is_pinned || !others.any(|queues| queues.perm.writable() && has_master(&queues.broker_name)) {
+            stranded.push(topic_name.as_str());
+        }
+    }
+    if !stranded.is_empty() {
+        bail!(
+            "no other group accepts sends to these topics: {}. Copy them with mqadmin syncGroup -g OTHER --from \
+             {group} --onlyMissing, or pass --force to let their producers fail",
+            some_names(&stranded)
+        );
+    }
+    Ok(())
+}

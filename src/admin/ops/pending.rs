@@ -1,0 +1,16 @@
+//! The pending timer messages, delayed messages and open transactions of a broker group.
+
+use anyhow::Result;
+
+use super::broker::needs_upgrade;
+use crate::admin::client::Session;
+use crate::remoting::body::{BrokerData, Pending};
+use crate::remoting::header::GetPendingMessagesRequestHeader;
+use crate::remoting::{Command, RequestCode};
+
+/// Returns the counts, and up to `limit` messages of each kind. Brokers list at most 200.
+pub(crate) async fn of_group(session: &Session, brokers: &BrokerData, limit: u32) -> Result<Pending> {
+    let header = GetPendingMessagesRequestHeader { max_num: limit };
+    let request = Command::request(RequestCode::GetPendingMessages).with_header(&header);
+    session.read_group(brokers, &request).await.map_err(|error| needs_upgrade(error, "list pending messages"))
+}
