@@ -9,12 +9,13 @@ import socket
 import struct
 import subprocess
 import tempfile
+import threading
 import time
 import uuid
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any, BinaryIO, TypeVar
 
 QUORATE = os.environ["QUORATE"]
 TIMEOUT_S = 90
@@ -41,6 +42,17 @@ def free_ports(count: int) -> int:
             return first
         except OSError:
             continue
+
+
+def frame(code: int, fields: dict[str, Any], body: bytes, opaque: int = 1, flag: int = 0) -> bytes:
+    texts = {name: str(value) for name, value in fields.items()}
+    header = json.dumps({"code": code, "language": "JAVA", "version": 475, "opaque": opaque, "flag": flag, "extFields": texts}).encode()
+    return struct.pack(">II", 4 + len(header) + len(body), len(header)) + header + body
+
+
+def read_header(reader: BinaryIO) -> dict[str, Any]:
+    length, header_length = struct.unpack(">II", reader.read(8))
+    return dict(json.loads(reader.read(length - 4)[:header_length]))
 
 
 class Process:
@@ -107,17 +119,39 @@ class Cluster:
 
     def call(self, code: int, fields: dict[str, Any], body: bytes = b"") -> dict[str, str]:
         """Sends one remoting request to the first broker, and returns the fields of the response."""
-        texts = {name: str(value) for name, value in fields.items()}
-        header = json.dumps({"code": code, "language": "JAVA", "version": 475, "opaque": 1, "flag": 0, "extFields": texts}).encode()
         with socket.create_connection(("127.0.0.1", self.broker_port), TIMEOUT_S) as connection, connection.makefile("rb") as reader:
-            connection.sendall(struct.pack(">II", 4 + len(header) + len(body), len(header)) + header + body)
-            _, header_length = struct.unpack(">II", reader.read(8))
-            response = json.loads(reader.read(header_length))
+            connection.sendall(frame(code, fields, body))
+            response = read_header(reader)
         if response["code"] != 0:
             raise RuntimeError(f"request {code} failed: {response}")
         return dict(response.get("extFields", {}))
 
-    def send(self, topic: str, body: bytes, queue: int = 0, **properties: str) -> str:
+    @contextmanager
+    def consumer(self, client: str, group: str, topic: str, queues: list[int]) -> Iterator[None]:
+        """Connects a consumer that reports these queues as its own, and reads nothing."""
+        subscriptions = [{"topic": topic, "subString": "*"}]
+        data = {"groupName": group, "consumeType": "CONSUME_PASSIVELY", "messageModel": "CLUSTERING", "subscriptionDataSet": subscriptions}
+        table = {json.dumps({"topic": topic, "brokerName": "broker-a", "queueId": queue}): {"droped": False} for queue in queues}
+        info = json.dumps({"mqTable": table, "subscriptionSet": subscriptions}).encode()
+        with socket.create_connection(("127.0.0.1", self.broker_port), TIMEOUT_S) as connection, connection.makefile("rb") as reader:
+
+            def respond() -> None:
+                # The end of the connection is a short read.
+                with suppress(struct.error):
+                    while True:
+                        if (request := read_header(reader))["code"] == 307:
+                            connection.sendall(frame(0, {}, info, request["opaque"], flag=1))
+
+            connection.sendall(frame(34, {}, json.dumps({"clientID": client, "consumerDataSet": [data]}).encode()))
+            responder = threading.Thread(target=respond)
+            responder.start()
+            try:
+                yield
+            finally:
+                connection.shutdown(socket.SHUT_RDWR)
+                responder.join()
+
+    def send(self, topic: str, body: bytes, queue: int = 0, sys_flag: int = 0, **properties: str) -> str:
         """Sends a message, and returns its offset ID."""
         encoded = "".join(f"{name}\x01{value}\x02" for name, value in {"UNIQ_KEY": uuid.uuid4().hex.upper(), **properties}.items())
         fields = {
@@ -126,7 +160,7 @@ class Cluster:
             "defaultTopic": "TBW102",
             "defaultTopicQueueNums": 4,
             "queueId": queue,
-            "sysFlag": 0,
+            "sysFlag": sys_flag,
             "bornTimestamp": int(time.time() * 1000),
             "flag": 0,
             "properties": encoded,

@@ -21,6 +21,7 @@ class ConsoleTest(unittest.TestCase):
     """One browser and one cluster per class, and one page per test."""
 
     up_arguments: tuple[str, ...] = ("--replicas", "1")
+    locale = "en-US"
     browser: Browser
     cluster: Cluster
 
@@ -36,7 +37,7 @@ class ConsoleTest(unittest.TestCase):
         cleanup.callback(cls.browser.close)
 
     def setUp(self) -> None:
-        self.page = self.browser.new_page(viewport={"width": 1280, "height": 720})
+        self.page = self.browser.new_page(viewport={"width": 1280, "height": 720}, locale=self.locale)
         self.page.set_default_timeout(TIMEOUT_S * 1000)
         self.addCleanup(self.page.close)
         self.origin = self.cluster.url
@@ -70,6 +71,11 @@ class ConsoleTest(unittest.TestCase):
 
     def sees(self, text: str) -> None:
         expect(self.page.get_by_text(text).first).to_be_visible()
+
+    def sign_in(self, user: str, password: str) -> None:
+        self.page.get_by_label("User name").fill(user)
+        self.page.get_by_label("Password").fill(password)
+        self.page.keyboard.press("Enter")
 
     def rows(self) -> Locator:
         return self.page.locator("tbody tr")
@@ -178,6 +184,7 @@ class Operations(ConsoleTest):
         for answer, offset in [("Cancel", 3), ("Reset", 0)]:
             self.click("Reset offsets")
             self.page.get_by_label("Continue at").select_option("earliest")
+            expect(self.figure("Messages repeated")).to_have_text("3")
             self.screenshot("reset")
             self.click(answer)
             expect(self.page.get_by_role("dialog")).to_have_count(0)
@@ -198,6 +205,8 @@ class Operations(ConsoleTest):
         self.click("Redeliver all")
         self.click("Redeliver")
         self.sees("Redelivered 1 message, skipped 1")
+        self.open("dead-letters")
+        expect(self.rows().first.locator("td")).to_contain_text(["shipping", "0", "2"])
 
     def test_the_theme_follows_the_system_and_can_be_switched(self) -> None:
         self.page.emulate_media(color_scheme="dark")
@@ -222,6 +231,7 @@ class EmptyAndFailing(ConsoleTest):
             ("messages", "Choose a topic"),
             ("dead-letters", "No groups with dead letters"),
             ("dead-letters?name=absent", "No dead letters"),
+            ("pending", "Nothing is pending"),
             ("quotas", "No quotas"),
             ("users", "No users"),
             ("topic?name=absent", "Not found"),
@@ -274,11 +284,6 @@ class ManyTopics(ConsoleTest):
 
 class Secured(ConsoleTest):
     up_arguments = ("--replicas", "1", "--secure")
-
-    def sign_in(self, user: str, password: str) -> None:
-        self.page.get_by_label("User name").fill(user)
-        self.page.get_by_label("Password").fill(password)
-        self.page.keyboard.press("Enter")
 
     def test_users_sign_in_and_see_only_what_they_may(self) -> None:
         cluster = ("-c", "DefaultCluster")

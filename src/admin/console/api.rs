@@ -1,14 +1,14 @@
-//! The routes of the JSON API, and the session cookie. docs/console.md describes each route.
+//! Serves the routes of the JSON API, and the session cookie.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::extract::{DefaultBodyLimit, FromRequest, Query, Request, State};
+use axum::extract::{DefaultBodyLimit, FromRequest, Request, State};
 use axum::http::header::{COOKIE, ORIGIN, SET_COOKIE};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
-use axum::routing::{MethodRouter, get, post};
+use axum::routing::{get, post};
 use axum::{Extension, Json, Router, middleware};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -16,12 +16,13 @@ use serde_json::{Value, json};
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, watch};
 
+use super::assets;
 use super::call::Call;
 use super::error::{Error, Result};
 use super::guard::{self, Guard};
 use super::identity::{Identities, Identity, SESSION_LIFETIME};
+use super::routes::{ACTIONS, Input, QUERIES, Route};
 use super::sign_in_queue::SignInQueue;
-use super::{assets, cluster, dead_letters, groups, messages, quotas, topics, users};
 use crate::env::spawn_blocking;
 
 const BODY_BYTES_MAX: usize = 1 << 20;
@@ -38,6 +39,7 @@ pub(super) struct Api {
     /// Contains the port, because browsers share cookies between all ports of a host.
     cookie_name: String,
     is_tls: bool,
+    is_read_only: bool,
     operations: Arc<Semaphore>,
     stop: watch::Receiver<bool>,
 }
@@ -55,27 +57,24 @@ pub(super) fn router(
         name_servers,
         cookie_name: format!("quorate_session_{port}"),
         is_tls: guard.is_tls,
+        is_read_only: guard.is_read_only,
         operations: Arc::new(Semaphore::new(CONCURRENT_OPERATIONS_MAX)),
         stop,
     };
-    Router::new()
+    let mut router = Router::new();
+    for route in QUERIES {
+        let handler = move |State(api): State<Arc<Api>>, request: Request| query(api, route, request);
+        router = router.route(route.path, get(handler));
+    }
+    for route in ACTIONS {
+        let handler = move |State(api): State<Arc<Api>>, request: Request| action(api, route, request);
+        router = router.route(route.path, post(handler));
+    }
+    router
         .route(
             "/api/session",
             get(session).post(sign_in).delete(sign_out).layer(DefaultBodyLimit::max(SIGN_IN_BYTES_MAX)),
         )
-        .route("/api/cluster", query(cluster::status))
-        .route("/api/cluster/transfer-leader", action(cluster::transfer_leader))
-        .route("/api/topics", query(topics::list).merge(action(topics::create)))
-        .route("/api/topic", query(topics::detail))
-        .route("/api/groups", query(groups::list))
-        .route("/api/group", query(groups::detail))
-        .route("/api/group/reset-offsets", action(groups::reset_offsets))
-        .route("/api/messages", query(messages::search).merge(action(messages::send)))
-        .route("/api/dead-letters", query(dead_letters::list))
-        .route("/api/dead-letters/messages", query(dead_letters::of_group))
-        .route("/api/dead-letters/redeliver", action(dead_letters::redeliver))
-        .route("/api/quotas", query(quotas::list))
-        .route("/api/users", query(users::list))
         .method_not_allowed_fallback(async || {
             Error::new(StatusCode::METHOD_NOT_ALLOWED, "method not allowed")
         })
@@ -85,41 +84,38 @@ pub(super) fn router(
         .with_state(Arc::new(api))
 }
 
-/// An operation of the API with its parameters. It returns a JSON object.
-trait Operation<P>: AsyncFn(&mut Call, P) -> Result<Value> + Copy + Send + Sync + 'static {}
-
-impl<P, F: AsyncFn(&mut Call, P) -> Result<Value> + Copy + Send + Sync + 'static> Operation<P> for F {}
-
-/// Serves GET requests with an operation that takes the query parameters.
-fn query<P: DeserializeOwned + Send + 'static>(operation: impl Operation<P>) -> MethodRouter<Arc<Api>> {
-    get(move |State(api): State<Arc<Api>>, request: Request| async move {
-        let identity = api.identify(request.headers().clone()).await?;
-        let Query(parameters) = Query::<P>::try_from_uri(request.uri())?;
-        api.run(move || execute(identity, operation, parameters)).await.map(Json)
-    })
+async fn query(api: Arc<Api>, route: &'static Route, request: Request) -> Result<Json<Value>> {
+    let (headers, input) = (request.headers().clone(), Input::Query(request.uri().clone()));
+    let identity = api.identify(headers).await?;
+    api.run(move || execute(identity, route, input)).await.map(Json)
 }
 
-/// Serves POST requests with an operation that takes the JSON body and changes the cluster.
-fn action<P: DeserializeOwned + Send + 'static>(operation: impl Operation<P>) -> MethodRouter<Arc<Api>> {
-    post(move |State(api): State<Arc<Api>>, request: Request| async move {
-        let identity = api.identify(request.headers().clone()).await?;
-        let path = request.uri().path().to_owned();
-        let parameters: P = json_body(request).await?;
-        let work = move || async move {
-            let result = execute(Arc::clone(&identity), operation, parameters).await;
-            tracing::info!(user = ?identity.user.as_deref().unwrap_or(""), path, ok = result.is_ok(), "console action");
-            // A failed action may have been applied in part.
-            identity.topics.clear().await;
-            identity.groups.clear().await;
-            result
-        };
-        api.run(work).await.map(Json)
-    })
+async fn action(api: Arc<Api>, route: &'static Route, request: Request) -> Result<Json<Value>> {
+    let headers = request.headers().clone();
+    let identity = api.identify(headers).await?;
+    let input = Input::Body(json_body(request).await?);
+    if api.is_read_only {
+        return Err(Error::new(
+            StatusCode::FORBIDDEN,
+            "this console is read-only (--read-only); use mqadmin",
+        ));
+    }
+    let work = move || async move {
+        let result = execute(Arc::clone(&identity), route, input).await;
+        let user = identity.user.as_deref().unwrap_or("");
+        tracing::info!(?user, path = route.path, ok = result.is_ok(), "console action");
+        // A failed action may have been applied in part.
+        identity.topics.clear().await;
+        identity.groups.clear().await;
+        identity.redeliveries.clear().await;
+        result
+    };
+    api.run(work).await.map(Json)
 }
 
-async fn execute<P>(identity: Arc<Identity>, operation: impl Operation<P>, parameters: P) -> Result<Value> {
+async fn execute(identity: Arc<Identity>, route: &'static Route, input: Input) -> Result<Value> {
     let mut call = Call { identity, warnings: Vec::new() };
-    let mut response = operation(&mut call, parameters).await?;
+    let mut response = (route.operation)(&mut call, input).await?;
     if let Some(fields) = response.as_object_mut() {
         fields.insert("warnings".into(), call.warnings.into());
     }
@@ -177,7 +173,12 @@ impl Api {
     }
 
     fn describe_session(&self, user: Option<&str>) -> Json<Value> {
-        Json(json!({ "user": user, "nameServers": self.name_servers, "version": env!("CARGO_PKG_VERSION") }))
+        Json(json!({
+            "user": user,
+            "nameServers": self.name_servers,
+            "readOnly": self.is_read_only,
+            "version": env!("CARGO_PKG_VERSION"),
+        }))
     }
 }
 

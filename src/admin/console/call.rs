@@ -1,20 +1,27 @@
 //! What an API operation works with: the caller's identity, and the warnings that its response will carry.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use axum::http::StatusCode;
 use futures_util::future::join_all;
+use serde::Deserialize;
+use serde_json::{Value, json};
 
 use super::error::{Error, Result};
 use super::identity::Identity;
 use crate::admin::client::{Problems, Refused, Session};
 use crate::remoting::body::BrokerData;
+use crate::remoting::{Command, RequestCode};
 
 pub(super) struct Call {
     pub(super) identity: Arc<Identity>,
     /// Failures that make the response incomplete.
     pub(super) warnings: Vec<String>,
 }
+
+#[derive(Debug, Deserialize)]
+pub(super) struct NoParameters {}
 
 /// The responses of several broker groups.
 pub(super) struct Responses<T> {
@@ -26,6 +33,51 @@ pub(super) struct Responses<T> {
 impl Call {
     pub(super) fn session(&self) -> Session {
         self.identity.session.clone()
+    }
+
+    /// Returns the response to an action that the brokers at the addresses `done` have accepted.
+    pub(super) fn conclude(&mut self, done: &[String], mut problems: Problems) -> Result<Value> {
+        if let Some(mut error) = failure(&problems) {
+            if !done.is_empty() {
+                error.message = format!("{} (applied on {})", error.message, done.join(", "));
+            }
+            return Err(error);
+        }
+        self.warnings.extend(problems.take_complaints());
+        Ok(json!({ "brokers": done }))
+    }
+}
+
+/// Returns the broker groups of a cluster. Its name is required if the name server knows several.
+pub(super) async fn groups_of_cluster(session: &Session, cluster: Option<&str>) -> Result<Vec<BrokerData>> {
+    let mut groups = session.broker_groups(None).await?;
+    let clusters: BTreeSet<_> = groups.iter().map(|group| group.cluster.clone()).collect();
+    if !cluster.map_or(clusters.len() == 1, |cluster| clusters.contains(cluster)) {
+        let known = Vec::from_iter(clusters).join(", ");
+        return Err(Error::bad_request(format!("cluster must be one of: {known}")));
+    }
+    groups.retain(|group| cluster.is_none_or(|cluster| cluster == group.cluster));
+    Ok(groups)
+}
+
+/// Returns the master of each group, in order. Fails if one has none, so that a change does not make the groups differ.
+pub(super) fn masters(groups: &[BrokerData]) -> Result<Vec<String>> {
+    let master = |group: &BrokerData| {
+        group.broker_addrs.get(&0).cloned().ok_or_else(|| {
+            let name = &group.broker_name;
+            Error::unavailable(format!("group {name} has no master, so nothing was changed; retry later"))
+        })
+    };
+    groups.iter().map(master).collect()
+}
+
+/// Fails if the brokers deny `Get` on the cluster. A survey would report that as a failure of every broker.
+pub(super) async fn require_cluster_access(session: &Session) -> Result<()> {
+    let request = Command::request(RequestCode::GetBrokerConfig);
+    let probe = async |group: &BrokerData| session.ask_group(group, &request).await.map(drop);
+    match query_groups(&session.broker_groups(None).await?, probe).await {
+        Err(error) if error.status == StatusCode::FORBIDDEN => Err(error),
+        _ => Ok(()),
     }
 }
 

@@ -1,6 +1,6 @@
 //! The state of all broker groups and their replicas, and leadership transfer.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use axum::http::StatusCode;
@@ -8,7 +8,7 @@ use futures_util::future::{join, join_all};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::call::Call;
+use super::call::{Call, NoParameters};
 use super::error::{Error, Result};
 use crate::admin::client::{RaftTarget, Session};
 use crate::admin::ops::broker::runtime_info;
@@ -48,6 +48,7 @@ struct Replica {
     reason: Option<String>,
     /// Why the replica cannot lead or vote.
     warning: Option<String>,
+    maintenance: bool,
     #[serde(flatten)]
     load: Load,
 }
@@ -80,8 +81,11 @@ impl Load {
 /// The load of each broker, by address.
 type Loads = BTreeMap<String, Result<Load>>;
 
-#[derive(Debug, Deserialize)]
-pub(super) struct NoParameters {}
+pub(super) async fn names(call: &mut Call, _: NoParameters) -> Result<Value> {
+    let groups = call.session().broker_groups(None).await?;
+    let names: BTreeSet<_> = groups.into_iter().map(|group| group.cluster).collect();
+    Ok(json!({ "names": names }))
+}
 
 pub(super) async fn status(call: &mut Call, _: NoParameters) -> Result<Value> {
     let session = call.session();
@@ -140,6 +144,7 @@ fn raft_group(group: &BrokerData, raft: &RaftGroup, loads: &Loads) -> BrokerGrou
             lag: replica.lag,
             reason: status.outside_reason.clone(),
             warning: unfit.or_else(|| Some(format!("Cannot vote: {}", status.voting_restriction.as_ref()?))),
+            maintenance: status.is_in_maintenance(),
             load: load.cloned().unwrap_or_default(),
         };
         replicas.insert(status.id, row);

@@ -1,7 +1,9 @@
 //! The consumer groups that have dead letters, the dead letters of one group, and their redelivery.
 
+use std::time::Duration;
+
 use axum::http::StatusCode;
-use futures_util::future::try_join_all;
+use futures_util::future::{join_all, try_join_all};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -9,11 +11,17 @@ use super::call::{Call, incomplete};
 use super::error::{Error, Result};
 use super::listing::{Listing, Row, SortKey};
 use super::messages::{self, Search};
+use super::tables::{RedeliveryTable, TopicRow};
 use super::topics;
+use crate::admin::client::{Session, is_refused};
 use crate::admin::ops::dead_letters::{self, Selection, has_copy};
 use crate::model::{Group, Topic};
+use crate::remoting::body::{REDELIVERIES, TopicSummaryTable};
+use crate::remoting::{Command, RequestCode, ResponseCode};
 
 const IDS_MAX: usize = 1000;
+/// How long the list reuses the counts of redeliveries, for which brokers read dead letters.
+const REDELIVERIES_AGE_MAX: Duration = Duration::from_secs(15);
 
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -22,12 +30,17 @@ struct GroupRow {
     /// Includes the redelivered ones, which stay until they expire.
     messages: Option<u64>,
     send_rate: Option<f64>,
+    /// The dead letters that were not redelivered. Absent if a broker does not count them.
+    waiting: Option<u64>,
+    /// Whether `waiting` includes old dead letters that a broker has not examined.
+    waiting_is_upper_bound: bool,
 }
 
 impl Row for GroupRow {
     const SORT_KEYS: &'static [SortKey<Self>] = &[
         ("messages", |row| row.messages.unwrap_or(0) as f64),
         ("sendRate", |row| row.send_rate.unwrap_or(0.0)),
+        ("waiting", |row| row.waiting.or(row.messages).unwrap_or(0) as f64),
     ];
 
     fn name(&self) -> &str {
@@ -38,11 +51,49 @@ impl Row for GroupRow {
 pub(super) async fn list(call: &mut Call, listing: Listing) -> Result<Value> {
     let prefix = Topic::dlq_of(&Group::new(""));
     let table = topics::table(call).await?;
+    let counts =
+        call.identity.redeliveries.get(REDELIVERIES_AGE_MAX, load_counts(&call.identity.session)).await?;
+    call.warnings.extend(counts.warnings.iter().cloned());
     let rows = table.rows.iter().filter_map(|topic| {
         let name = topic.name.as_str().strip_prefix(prefix.as_str())?.to_owned();
-        Some(GroupRow { name, messages: topic.messages, send_rate: topic.send_rate })
+        let waiting = waiting(topic, &counts);
+        Some(GroupRow {
+            name,
+            messages: topic.messages,
+            send_rate: topic.send_rate,
+            waiting: waiting.map(|(count, _)| count),
+            waiting_is_upper_bound: waiting.is_some_and(|(_, is_upper_bound)| is_upper_bound),
+        })
     });
     listing.page(&rows.collect::<Vec<_>>())
+}
+
+async fn load_counts(session: &Session) -> Result<RedeliveryTable> {
+    let request = Command::request(RequestCode::GetTopicSummaries).with_field(REDELIVERIES, "true");
+    let groups = session.broker_groups(None).await?;
+    let responses =
+        join_all(groups.iter().map(|group| session.read_group::<TopicSummaryTable>(group, &request)));
+    let mut table = RedeliveryTable::default();
+    for (group, response) in groups.iter().zip(responses.await) {
+        let name = &group.broker_name;
+        match response {
+            Ok(summaries) => drop(table.by_group.insert(name.clone(), summaries)),
+            Err(error) if is_refused(&error, ResponseCode::RequestCodeNotSupported) => {}
+            Err(error) => table.warnings.push(format!("{name}: cannot count redeliveries: {error:#}")),
+        }
+    }
+    Ok(table)
+}
+
+/// Returns the number of dead letters that were not redelivered, and whether it is only an upper bound.
+fn waiting(topic: &TopicRow, counts: &RedeliveryTable) -> Option<(u64, bool)> {
+    let (mut waiting, mut is_upper_bound) = (topic.messages?, false);
+    for broker_name in &topic.broker_names {
+        let Some(summary) = counts.by_group.get(broker_name)?.topics.get(&topic.name) else { continue };
+        waiting = waiting.saturating_sub(summary.redelivered?);
+        is_upper_bound |= summary.is_partial;
+    }
+    Some((waiting, is_upper_bound))
 }
 
 #[derive(Debug, Deserialize)]
@@ -56,8 +107,7 @@ pub(super) struct OfGroup {
 /// Returns a page of dead letters, newest first, and whether each was redelivered.
 pub(super) async fn of_group(call: &mut Call, OfGroup { group, limit, cursor }: OfGroup) -> Result<Value> {
     let session = call.session();
-    let search =
-        Search { topic: Topic::dlq_of(&group), id: None, key: None, from: None, to: None, limit, cursor };
+    let search = Search { limit, cursor, ..Search::all(Topic::dlq_of(&group)) };
     let mut page = match messages::by_time(&session, &search).await {
         Err(error) if error.status == StatusCode::NOT_FOUND => Default::default(),
         page => page?,

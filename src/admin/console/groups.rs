@@ -1,4 +1,4 @@
-//! Consumer groups with their lag, the queues and clients of one group, and offset resets.
+//! Consumer groups with their lag, the queues, clients and subscriptions of one group, and offset resets.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,10 +12,10 @@ use super::error::{Error, Result};
 use super::listing::Listing;
 use super::tables::{GroupRow, GroupTable, Progress};
 use crate::admin::client::{Session, is_refused};
-use crate::admin::ops::consumers::{connections_in, consume_stats_in};
+use crate::admin::ops::consumers::{connections_in, progress_in, running_infos};
 use crate::admin::ops::offset_reset::{Position, Reset};
 use crate::model::{Group, Topic};
-use crate::remoting::body::{BrokerData, ConsumeStats, ConsumeStatsList};
+use crate::remoting::body::{BrokerData, ConsumeStats, ConsumerConnection, GroupProgressList, LAG_AGES};
 use crate::remoting::header::GetConsumeStatsInBrokerHeader;
 use crate::remoting::{Command, RequestCode, ResponseCode, version};
 
@@ -31,67 +31,131 @@ pub(super) async fn list(call: &mut Call, listing: Listing) -> Result<Value> {
 /// Reads the progress of all consumer groups with one request per broker group.
 async fn load_table(session: &Session) -> Result<GroupTable> {
     let request = Command::request(RequestCode::GetBrokerConsumeStats)
-        .with_header(&GetConsumeStatsInBrokerHeader { is_order: false });
-    let read = async |group: &BrokerData| session.read_group::<ConsumeStatsList>(group, &request).await;
+        .with_header(&GetConsumeStatsInBrokerHeader { is_order: false })
+        .with_field(LAG_AGES, "true");
+    let read = async |group: &BrokerData| session.read_group::<GroupProgressList>(group, &request).await;
     let responses = query_groups(&session.broker_groups(None).await?, read).await?;
-    let mut by_name: BTreeMap<Group, Vec<ConsumeStats>> = BTreeMap::new();
-    for (name, stats) in responses.by_group.into_values().flat_map(|list| list.consume_stats_list).flatten() {
-        by_name.entry(name).or_default().extend(stats);
+    let has_summaries = responses.by_group.values().all(|list| list.summaries.is_some());
+    let mut rows: BTreeMap<Group, GroupRow> = BTreeMap::new();
+    for list in responses.by_group.into_values() {
+        for (name, stats) in list.consume_stats_list.into_iter().flatten() {
+            let row = rows.entry(name).or_insert_with_key(|name| GroupRow {
+                name: name.clone(),
+                system: name.is_built_in(),
+                topics: Default::default(),
+                progress: Progress::default(),
+                clients: has_summaries.then_some(0),
+                lag_age_ms: has_summaries.then_some(0),
+            });
+            let queues = stats.iter().flat_map(|stats| stats.offset_table.keys());
+            row.topics.extend(queues.map(|queue| queue.topic.clone()).filter(|topic| !topic.is_retry()));
+            let progress = Progress::of(&stats);
+            row.progress.lag += progress.lag;
+            row.progress.consume_rate += progress.consume_rate;
+        }
+        for summary in list.summaries.into_iter().flatten() {
+            let Some(row) = rows.get_mut(&summary.group) else { continue };
+            row.clients = row.clients.map(|clients| clients.max(summary.clients));
+            row.lag_age_ms = row.lag_age_ms.map(|age| age.max(summary.lag_age_ms));
+        }
     }
-    let rows = by_name.into_iter().map(|(name, stats)| {
-        let queues = stats.iter().flat_map(|stats| stats.offset_table.keys());
-        let topics = queues.map(|queue| queue.topic.clone()).filter(|topic| !topic.is_retry()).collect();
-        GroupRow { system: name.is_built_in(), name, topics, progress: Progress::of(&stats) }
-    });
-    Ok(GroupTable { rows: rows.collect(), warnings: responses.warnings })
+    Ok(GroupTable { rows: rows.into_values().collect(), warnings: responses.warnings })
 }
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Named {
-    name: Group,
+    pub(super) name: Group,
 }
 
 pub(super) async fn detail(call: &mut Call, Named { name }: Named) -> Result<Value> {
     let session = call.session();
     let brokers = session.broker_groups(None).await?;
     let responses = query_groups(&brokers, async |group: &BrokerData| {
-        let stats = consume_stats_in(&session, group, &name, None);
-        let consumers = connections_in(&session, group, &name);
-        let (stats, consumers) = join(stats, consumers).await;
-        let clients = match consumers {
-            Ok(consumers) => consumers.connection_set,
-            Err(error) if is_refused(&error, ResponseCode::ConsumerNotOnline) => Vec::new(),
-            Err(error) => return Err(error),
-        };
-        Ok((stats?, clients))
+        let (progress, consumers) =
+            join(progress_in(&session, group, &name), consumers(&session, group, &name)).await;
+        let consumers = consumers?;
+        Ok((progress?, consumers))
     })
     .await?;
     call.warnings.extend(responses.warnings);
-    let progress = Progress::of(responses.by_group.values().map(|(stats, _)| stats));
-    let (mut queues, mut clients) = (BTreeMap::new(), BTreeMap::new());
-    for (stats, connections) in responses.by_group.into_values() {
-        for (queue, offsets) in stats.offset_table {
+    let (mut queues, mut clients, mut subscriptions) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+    let (mut all, mut oldest_ms) = (Vec::new(), Some(0));
+    for (progress, consumers) in responses.by_group.into_values() {
+        let ages = progress.lag_ages.as_ref();
+        oldest_ms = oldest_ms.zip(ages).map(|(oldest, ages)| ages.values().copied().fold(oldest, i64::max));
+        for (queue, offsets) in &progress.offset_table {
             let row = json!({
                 "topic": queue.topic, "brokerName": queue.broker_name, "queueId": queue.queue_id,
                 "maxOffset": offsets.broker_offset, "consumerOffset": offsets.consumer_offset,
                 "lag": (offsets.broker_offset - offsets.consumer_offset).max(0),
                 "lastConsumedStoredAt": offsets.last_timestamp,
+                "lagAgeMs": ages.map(|ages| ages.get(queue).copied().unwrap_or(0)),
             });
-            queues.insert((queue.topic.is_retry(), queue.topic, queue.broker_name, queue.queue_id), row);
+            queues.insert((queue.topic.is_retry(), queue.topic.clone(), queue.clone()), row);
         }
-        for client in connections {
+        all.push(ConsumeStats { consume_tps: progress.consume_tps, offset_table: progress.offset_table });
+        let Some((_, consumers)) = consumers else { continue };
+        for client in consumers.connection_set {
             let row = json!({
                 "id": client.client_id, "address": client.client_addr, "language": client.language,
                 "version": version::name(client.version),
             });
             clients.insert(client.client_id, row);
         }
+        for (topic, data) in consumers.subscription_table.into_iter().filter(|(topic, _)| !topic.is_retry()) {
+            subscriptions.insert(topic.to_string(), json!({ "topic": topic, "expression": data.sub_string }));
+        }
     }
+    let progress = Progress::of(&all);
     Ok(json!({
-        "name": name, "lag": progress.lag, "consumeRate": progress.consume_rate,
+        "name": name, "lag": progress.lag, "lagAgeMs": oldest_ms, "consumeRate": progress.consume_rate,
         "queues": Vec::from_iter(queues.into_values()), "clients": Vec::from_iter(clients.into_values()),
+        "subscriptions": Vec::from_iter(subscriptions.into_values()),
     }))
+}
+
+/// Returns the clients of a consumer group in one broker group, and the broker that reported them.
+async fn consumers(
+    session: &Session,
+    brokers: &BrokerData,
+    name: &Group,
+) -> anyhow::Result<Option<(String, ConsumerConnection)>> {
+    match connections_in(session, brokers, name).await {
+        Err(error) if is_refused(&error, ResponseCode::ConsumerNotOnline) => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+/// Returns the queues of each client, as the client reports them. It is no part of [`detail`], because a client that
+/// does not respond delays it.
+pub(super) async fn readers(call: &mut Call, Named { name }: Named) -> Result<Value> {
+    let session = call.session();
+    let brokers = session.broker_groups(None).await?;
+    let responses =
+        query_groups(&brokers, async |group: &BrokerData| consumers(&session, group, &name).await).await?;
+    call.warnings.extend(responses.warnings);
+    let mut clients = BTreeMap::new();
+    for (address, consumers) in responses.by_group.into_values().flatten() {
+        clients
+            .extend(consumers.connection_set.into_iter().map(|client| (client.client_id, address.clone())));
+    }
+    let readers = running_infos(&session, &name, clients).await.into_iter().map(|(id, info)| match info {
+        Ok(info) => {
+            // A gRPC or POP consumer has no queues of its own. It shares all queues of its topics.
+            let is_grpc = info.properties.get("protocol").is_some_and(|protocol| protocol == "gRPC");
+            let pops = |topic: &Topic| {
+                is_grpc
+                    || info.mq_pop_table.iter().any(|(queue, state)| queue.topic == *topic && !state.droped)
+            };
+            let shared: Vec<_> =
+                info.subscription_set.iter().map(|data| &data.topic).filter(|t| pops(t)).collect();
+            let queues: Vec<_> = info.assigned().collect();
+            json!({ "id": id, "queues": queues, "sharedTopics": shared, "error": null })
+        }
+        Err(error) => json!({ "id": id, "queues": [], "sharedTopics": [], "error": format!("{error:#}") }),
+    });
+    Ok(json!({ "readers": Vec::from_iter(readers) }))
 }
 
 #[derive(Debug, Deserialize)]
@@ -103,21 +167,37 @@ pub(super) struct ResetRequest {
     to: Value,
 }
 
-pub(super) async fn reset_offsets(
-    call: &mut Call,
-    ResetRequest { group, topic, to }: ResetRequest,
-) -> Result<Value> {
-    let position = match (to.as_str(), to.as_i64()) {
-        (Some("earliest"), _) => Position::Time(0),
-        (Some("latest"), _) => Position::End,
-        (_, Some(time @ 0..)) => Position::Time(time),
-        _ => {
-            return Err(Error::bad_request(
-                "to must be \"earliest\", \"latest\" or a time in Unix milliseconds",
-            ));
-        }
-    };
-    let reset = Reset { group, topic, position, may_skip: true };
+impl ResetRequest {
+    fn reset(self) -> Result<Reset> {
+        let Self { group, topic, to } = self;
+        let position = match (to.as_str(), to.as_i64()) {
+            (Some("earliest"), _) => Position::Time(0),
+            (Some("latest"), _) => Position::End,
+            (_, Some(time @ 0..)) => Position::Time(time),
+            _ => {
+                return Err(Error::bad_request(
+                    "to must be \"earliest\", \"latest\" or a time in Unix milliseconds",
+                ));
+            }
+        };
+        Ok(Reset { group, topic, position, may_skip: true })
+    }
+}
+
+/// Returns how many messages a reset would skip and repeat.
+pub(super) async fn preview_reset(call: &mut Call, mut request: ResetRequest) -> Result<Value> {
+    // A query parameter is always text.
+    if let Some(time) = request.to.as_str().and_then(|text| text.parse::<i64>().ok()) {
+        request.to = time.into();
+    }
+    let moves = request.reset()?.preview(&call.session()).await?;
+    let skipped: i64 = moves.iter().map(|one| (one.to - one.from).max(0)).sum();
+    let repeated: i64 = moves.iter().map(|one| (one.from - one.to).max(0)).sum();
+    Ok(json!({ "skipped": skipped, "repeated": repeated, "queues": moves }))
+}
+
+pub(super) async fn reset_offsets(call: &mut Call, request: ResetRequest) -> Result<Value> {
+    let reset = request.reset()?;
     let result = reset.apply(&call.session(), &reset.topic).await?;
     incomplete(&result.failures, format!("reset {} queues", result.offsets.len()))?;
     let queues = result.offsets.into_iter().map(|(queue, offset)| {

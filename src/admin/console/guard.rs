@@ -35,6 +35,8 @@ pub(super) struct Guard {
     /// Accepted host names besides `localhost`. IP addresses are always accepted, because they cannot be rebound.
     pub(super) host_names: Vec<String>,
     pub(super) is_tls: bool,
+    /// The API rejects all actions.
+    pub(super) is_read_only: bool,
 }
 
 pub(super) async fn protect(State(guard): State<Arc<Guard>>, request: Request, next: Next) -> Response {

@@ -17,7 +17,7 @@ use sha2::{Digest, Sha256};
 use super::cache::Cached;
 use super::error::{Error, Result};
 use super::sign_in_queue::Turn;
-use super::tables::{GroupTable, TopicTable};
+use super::tables::{GroupTable, RedeliveryTable, TopicTable};
 use crate::admin::client::{CALL_TIMEOUT, Session};
 use crate::env::{Clock, lock};
 use crate::remoting::signature::Credentials;
@@ -39,6 +39,7 @@ pub(super) struct Identity {
     pub(super) session: Session,
     pub(super) topics: Cached<TopicTable>,
     pub(super) groups: Cached<GroupTable>,
+    pub(super) redeliveries: Cached<RedeliveryTable>,
     /// The broker groups that required authentication at sign-in. Only they can confirm a password.
     secured_groups: BTreeSet<String>,
     verified: Cached<bool>,
@@ -47,8 +48,17 @@ pub(super) struct Identity {
 
 impl Identity {
     fn new(user: Option<String>, session: Session, secured_groups: BTreeSet<String>) -> Self {
-        let (topics, groups, verified) = Default::default();
-        Self { user, session, topics, groups, secured_groups, verified, last_result: Mutex::new(None) }
+        let (topics, groups, redeliveries, verified) = Default::default();
+        Self {
+            user,
+            session,
+            topics,
+            groups,
+            redeliveries,
+            secured_groups,
+            verified,
+            last_result: Mutex::new(None),
+        }
     }
 
     /// Returns whether the brokers accept this identity. While none responds, the previous result applies.

@@ -1,4 +1,4 @@
-//! Message search by ID, key and time, and sending.
+//! Message search by ID, key and time, with filters by tag and content, and sending.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -17,8 +17,9 @@ use crate::admin::ops::message::{Query, UNIQUE_MAX, view};
 use crate::admin::ops::queue::Queue;
 use crate::admin::ops::record::Stored;
 use crate::admin::ops::send::{Outgoing, choose, queues_of_route};
+use crate::env::Clock;
 use crate::message::{OffsetMessageId, key};
-use crate::model::Topic;
+use crate::model::{Topic, system_topic};
 use crate::remoting::ResponseCode;
 use crate::remoting::body::BrokerData;
 
@@ -28,6 +29,11 @@ const LIMIT_MAX: usize = 200;
 const LISTED_BODY_BYTES_MAX: usize = 1024;
 const BODY_BYTES_MAX: usize = 4 << 20;
 const CONCURRENT_QUEUES_MAX: usize = 16;
+/// One page of a filtered search ends after this many messages or body bytes, whether they matched or not.
+const SCANNED_MAX: usize = 10_000;
+const SCANNED_BYTES_MAX: usize = 64 << 20;
+/// The number of messages that a filtered search reads from a queue at a time.
+const SCAN_BATCH_MAX: usize = 32;
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -41,9 +47,40 @@ pub(super) struct Search {
     pub(super) limit: Option<usize>,
     /// The `next` value of the previous page of a search by time.
     pub(super) cursor: Option<String>,
+    pub(super) tag: Option<String>,
+    /// Text that the body must contain, in the same case.
+    pub(super) contains: Option<String>,
 }
 
 impl Search {
+    pub(super) fn all(topic: Topic) -> Self {
+        let (id, key, from, to, limit, cursor, tag, contains) = Default::default();
+        Self { topic, id, key, from, to, limit, cursor, tag, contains }
+    }
+
+    /// Returns the index query for the ID or the key.
+    fn query(&self, limit: usize) -> Query<'_> {
+        Query {
+            topic: &self.topic,
+            route_of: &self.topic,
+            key: self.id.as_deref().or(self.key.as_deref()).unwrap_or_default().trim(),
+            unique: self.id.is_some(),
+            max: i32::try_from(limit).unwrap_or(UNIQUE_MAX),
+            from: self.from.unwrap_or(0),
+            to: self.to.map_or(i64::MAX, |to| to.saturating_sub(1)),
+        }
+    }
+
+    fn is_filtered(&self) -> bool {
+        self.tag.is_some() || self.contains.is_some()
+    }
+
+    fn accepts(&self, message: &Stored) -> bool {
+        let contains = |text: &str| memchr::memmem::find(&message.bytes, text.as_bytes()).is_some();
+        self.tag.as_deref().is_none_or(|tag| message.property(key::TAGS) == Some(tag))
+            && self.contains.as_deref().is_none_or(contains)
+    }
+
     fn limit(&self) -> Result<usize> {
         match self.limit.unwrap_or(LIMIT_DEFAULT) {
             limit @ 1..=LIMIT_MAX => Ok(limit),
@@ -62,20 +99,35 @@ pub(super) struct Message {
     /// Set for dead letters.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) redelivered: Option<bool>,
+    /// Set for a timer or delayed message that is not due yet.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    due_at: Option<i64>,
     /// The group that stores it. Set by a search by time.
     #[serde(skip)]
     pub(super) brokers: Option<BrokerData>,
+    /// Whether the whole body and the tag pass the filters.
+    #[serde(skip)]
+    is_match: bool,
 }
 
 impl Message {
-    fn new(mut stored: Stored, bytes_max: usize) -> Self {
+    fn new(mut stored: Stored, search: &Search, bytes_max: usize) -> Self {
+        let is_match = search.accepts(&stored);
         let bytes = std::mem::take(&mut stored.bytes);
         let body_truncated = bytes.len() > bytes_max;
         if body_truncated {
             stored.body = stored.body.map(|text| text[..text.floor_char_boundary(bytes_max)].to_owned());
             stored.body_base64 = stored.body_base64.map(|_| STANDARD.encode(&bytes[..bytes_max]));
         }
-        Self { stored, body_bytes: bytes.len(), body_truncated, redelivered: None, brokers: None }
+        Self {
+            stored,
+            body_bytes: bytes.len(),
+            body_truncated,
+            redelivered: None,
+            due_at: None,
+            brokers: None,
+            is_match,
+        }
     }
 }
 
@@ -88,30 +140,50 @@ pub(super) async fn search(call: &mut Call, search: Search) -> Result<Value> {
     let (found, bytes_max) = match (search.id.as_deref(), search.key.as_deref()) {
         (Some(_), Some(_)) => return Err(Error::bad_request("use either id or key, not both")),
         (Some(id), None) => (by_id(call, &search, id.trim()).await?, BODY_BYTES_MAX),
-        (None, Some(key)) => (by_key(call, &search, key.trim(), false, limit).await?, LISTED_BODY_BYTES_MAX),
+        (None, Some(_)) => (by_key(call, &search, limit).await?, LISTED_BODY_BYTES_MAX),
         (None, None) => return Ok(json!(by_time(&call.session(), &search).await?)),
     };
-    let items: Vec<_> =
-        found.into_iter().rev().take(limit).map(|stored| Message::new(stored, bytes_max)).collect();
-    Ok(json!({ "items": items }))
+    let messages = found.into_iter().rev().map(|stored| Message::new(stored, &search, bytes_max));
+    let items: Vec<_> = messages.filter(|message| message.is_match).take(limit).collect();
+    let pending =
+        if search.id.is_none() || items.is_empty() { pending(call, &search).await } else { Vec::new() };
+    Ok(json!({ "items": items, "pending": pending }))
 }
 
-async fn by_key(
-    call: &mut Call,
-    search: &Search,
-    key: &str,
-    unique: bool,
-    limit: usize,
-) -> Result<Vec<Stored>> {
-    let query = Query {
-        topic: &search.topic,
-        route_of: &search.topic,
-        key,
-        unique,
-        max: i32::try_from(limit).unwrap_or(UNIQUE_MAX),
-        from: search.from.unwrap_or(0),
-        to: search.to.map_or(i64::MAX, |to| to.saturating_sub(1)),
-    };
+/// Finds the timer and delayed messages that are not due yet. They are indexed under a system topic, so a user who may
+/// not read that finds none.
+async fn pending(call: &Call, search: &Search) -> Vec<Message> {
+    let (session, now_ms) = (call.session(), Clock::system().now_ms());
+    let mut messages: Vec<Message> = Vec::new();
+    for (name, due_key) in
+        [(system_topic::TIMER, key::TIMER_OUT_MS), (system_topic::SCHEDULE, key::TIMER_DELIVER_MS)]
+    {
+        let topic = Topic::new(name);
+        let query = Query { topic: &topic, ..search.query(LIMIT_MAX) };
+        let found = query.run(&session, None, &mut Problems::default()).await.unwrap_or_default();
+        for stored in found.into_iter().rev().map(|found| found.message) {
+            let due_at = stored.property(due_key).and_then(|text| text.parse::<i64>().ok());
+            // A broker stores a distant timer message again from time to time.
+            if waits_for(&stored, &search.topic)
+                && due_at.is_some_and(|due_ms| due_ms > now_ms)
+                && search.accepts(&stored)
+                && messages.iter().all(|known| known.stored.msg_id != stored.msg_id)
+            {
+                messages.push(Message { due_at, ..Message::new(stored, search, LISTED_BODY_BYTES_MAX) });
+            }
+        }
+    }
+    messages
+}
+
+/// Returns whether a record is the form in which a message of `topic` waits for its time or its transaction.
+fn waits_for(stored: &Stored, topic: &Topic) -> bool {
+    [system_topic::TIMER, system_topic::SCHEDULE, system_topic::TRANS_HALF].contains(&stored.topic.as_str())
+        && stored.property(key::REAL_TOPIC) == Some(topic.as_str())
+}
+
+async fn by_key(call: &mut Call, search: &Search, limit: usize) -> Result<Vec<Stored>> {
+    let query = search.query(limit);
     let mut problems = Problems::default();
     let found = query.run(&call.session(), None, &mut problems).await?;
     match failure(&problems) {
@@ -134,13 +206,13 @@ async fn by_id(call: &mut Call, search: &Search, id: &str) -> Result<Vec<Stored>
             // A unique ID decodes to an arbitrary offset, so a failure is expected. The query below reports real ones.
             if let Ok(found) = view(&session, Some(topic), group, position).await
                 && found.message.offset_msg_id.eq_ignore_ascii_case(id)
-                && found.message.topic == topic.as_str()
+                && (found.message.topic == topic.as_str() || waits_for(&found.message, topic))
             {
                 return Ok(vec![found.message]);
             }
         }
     }
-    by_key(call, search, id, true, LIMIT_MAX).await
+    by_key(call, search, LIMIT_MAX).await
 }
 
 /// The messages of one queue that match a time range, read backwards.
@@ -154,14 +226,16 @@ struct QueueScan {
 
 impl QueueScan {
     /// Reads up to `count` more messages if the buffer is empty.
-    async fn fill(&mut self, session: &Session, count: i64) -> Result<()> {
+    async fn fill(&mut self, session: &Session, search: &Search, count: i64) -> Result<()> {
         while self.buffer.is_empty() && !self.unread.is_empty() {
             let (start, end) = (self.unread.start.max(self.unread.end - count), self.unread.end);
             let mut at = start;
             while at < end {
                 let pulled = self.queue.pull(session, at, end, "*").await?;
-                let messages =
-                    pulled.messages.into_iter().map(|stored| Message::new(stored, LISTED_BODY_BYTES_MAX));
+                let messages = pulled
+                    .messages
+                    .into_iter()
+                    .map(|stored| Message::new(stored, search, LISTED_BODY_BYTES_MAX));
                 self.buffer.extend(messages);
                 if pulled.next <= at {
                     break;
@@ -194,6 +268,8 @@ impl QueueScan {
 pub(super) struct Page {
     /// The number of messages in the time range.
     total: i64,
+    /// The number of messages that this page has examined, including those that the filters excluded.
+    scanned: usize,
     pub(super) items: Vec<Message>,
     next: Option<String>,
 }
@@ -208,7 +284,11 @@ pub(super) async fn by_time(session: &Session, search: &Search) -> Result<Page> 
         let message = format!("topic {} has no readable queue; check its permission", search.topic);
         return Err(Error::new(StatusCode::CONFLICT, message));
     }
-    let batch = i64::try_from(limit.div_ceil(queues.len())).unwrap_or(1);
+    let batch = match search.is_filtered() {
+        true => SCANNED_MAX.div_ceil(queues.len()).min(SCAN_BATCH_MAX),
+        false => limit.div_ceil(queues.len()),
+    };
+    let batch = i64::try_from(batch).unwrap_or(1);
     let open = async |queue: Queue| -> Result<(i64, QueueScan)> {
         let (first, mut end) = queue.bounds(session, search.from, search.to).await?;
         let matching = (end - first).max(0);
@@ -217,7 +297,7 @@ pub(super) async fn by_time(session: &Session, search: &Search) -> Result<Page> 
             end = end.min(cursor.get(&(name.broker_name.clone(), name.queue_id)).copied().unwrap_or(first));
         }
         let mut scan = QueueScan { queue, unread: first..end, buffer: Vec::new() };
-        scan.fill(session, batch).await?;
+        scan.fill(session, search, batch).await?;
         Ok((matching, scan))
     };
     let mut opened = stream::iter(queues).map(open).buffered(CONCURRENT_QUEUES_MAX);
@@ -228,12 +308,18 @@ pub(super) async fn by_time(session: &Session, search: &Search) -> Result<Page> 
         page.total += matching;
         scans.push(scan);
     }
+    let mut scanned_bytes = 0;
     while page.items.len() < limit
+        && (!search.is_filtered() || page.scanned < SCANNED_MAX && scanned_bytes < SCANNED_BYTES_MAX)
         && let Some(scan) = scans.iter_mut().max_by_key(|scan| scan.newest())
         && let Some(message) = scan.buffer.pop()
     {
-        page.items.push(Message { brokers: Some(scan.queue.brokers.clone()), ..message });
-        scan.fill(session, batch).await?;
+        page.scanned += 1;
+        scanned_bytes += message.body_bytes;
+        if message.is_match {
+            page.items.push(Message { brokers: Some(scan.queue.brokers.clone()), ..message });
+        }
+        scan.fill(session, search, batch).await?;
     }
     let remaining: Vec<_> = scans.iter().filter_map(QueueScan::cursor).collect();
     page.next = (!remaining.is_empty()).then(|| remaining.join(","));

@@ -1,7 +1,7 @@
 //! `quorate console`: a web console and a JSON API. It is an ordinary client of the name servers and brokers.
 //!
-//! A request passes `guard` (Host and Origin), then `api` (routes and the session cookie), which finds the caller in
-//! `identity` and runs one operation. `web/` holds the pages, which use only the API.
+//! A request passes `guard` (Host and Origin), then `api` (the session cookie), which finds the caller in
+//! `identity` and runs one operation of `routes`. `web/` holds the pages, which use only the API.
 
 mod api;
 mod assets;
@@ -9,15 +9,20 @@ mod cache;
 mod call;
 mod cluster;
 mod dead_letters;
+mod doctor;
 mod error;
+mod group_config;
 mod groups;
 mod guard;
 mod identity;
 mod listing;
+mod maintenance;
 mod messages;
 mod quotas;
+mod routes;
 mod sign_in_queue;
 mod tables;
+mod topic_config;
 mod topics;
 mod users;
 
@@ -68,6 +73,9 @@ struct Options {
     /// PEM private key of --https-cert
     #[arg(long, value_name = "FILE", requires = "https_cert")]
     https_key: Option<PathBuf>,
+    /// Reject every action, so that visitors can only view the cluster and its messages
+    #[arg(long)]
+    read_only: bool,
     #[command(flatten)]
     access: AccessOptions,
 }
@@ -99,7 +107,7 @@ async fn run(options: Options) -> Result<()> {
              use --https-cert and --https-key"
         );
     }
-    let settings = Settings { host_names: options.host_names, https };
+    let settings = Settings { host_names: options.host_names, https, is_read_only: options.read_only };
     let console = Console::start(listener, &session, settings)?;
     say(&format!("Quorate console is at {}", console.url()))?;
     crate::env::notify_ready();
@@ -118,6 +126,7 @@ pub(super) async fn listen_locally(preferred_port: u16) -> Result<TcpListener> {
 pub(super) struct Settings {
     host_names: Vec<String>,
     https: Option<KeyFiles>,
+    is_read_only: bool,
 }
 
 /// A running console. Dropping it stops the server.
@@ -130,7 +139,7 @@ pub(super) struct Console {
 impl Console {
     /// Serves the cluster that `session` reaches. The console does not use the credentials of `session`.
     pub(super) fn start(listener: TcpListener, session: &Session, settings: Settings) -> Result<Self> {
-        let Settings { host_names, https } = settings;
+        let Settings { host_names, https, is_read_only } = settings;
         let name_servers = session.name_servers()?.to_vec();
         let is_tls = https.is_some();
         let http_mode = if is_tls { TlsMode::Enforcing } else { TlsMode::Disabled };
@@ -141,7 +150,7 @@ impl Console {
         let anonymous = ClientSecurity { credentials: None, ..session.security().clone() };
         let (identities, guard) = (
             Identities::new(session.with_security(anonymous), Clock::system()),
-            Guard { host_names, is_tls },
+            Guard { host_names, is_tls, is_read_only },
         );
         let router = api::router(identities, name_servers, address.port(), guard, stopped.clone());
         let service = TowerToHyperService::new(router);

@@ -1,15 +1,16 @@
-//! The quotas of each broker group, and who is throttled.
+//! The quotas of each broker group, who is throttled, and changes of quotas.
 
 use std::collections::BTreeMap;
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::call::{Call, query_groups};
-use super::error::Result;
+use super::call::{Call, groups_of_cluster, masters, query_groups};
+use super::error::{Error, Result};
 use super::listing::{Listing, Row, SortKey};
+use crate::admin::client::Problems;
 use crate::admin::ops::quota;
-use crate::model::quota::{Kind, Rates};
+use crate::model::quota::{Kind, Measure, QuotaChange, Rates, Setting};
 use crate::remoting::body::{BrokerData, Throttled};
 
 /// A user, topic or consumer group that has a quota or was throttled in one broker group.
@@ -54,4 +55,42 @@ pub(super) async fn list(call: &mut Call, listing: Listing) -> Result<Value> {
         }
     }
     listing.page(&rows)
+}
+
+/// Each rate is a number, `"unlimited"`, or `"default"` to remove it. An absent rate keeps its value.
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub(super) struct Update {
+    kind: Kind,
+    name: String,
+    send_rate: Option<Value>,
+    send_byte_rate: Option<Value>,
+    consume_rate: Option<Value>,
+    consume_byte_rate: Option<Value>,
+    cluster: Option<String>,
+}
+
+pub(super) async fn update(call: &mut Call, update: Update) -> Result<Value> {
+    let values = [update.send_rate, update.send_byte_rate, update.consume_rate, update.consume_byte_rate];
+    let mut change = QuotaChange { kind: update.kind, name: update.name, rates: BTreeMap::new() };
+    for (measure, value) in Measure::ALL.into_iter().zip(values) {
+        let Some(value) = value else { continue };
+        let setting = value.as_str().map_or_else(|| value.to_string(), str::to_owned).parse::<Setting>();
+        let invalid =
+            |expected: &str| Error::bad_request(format!("{} is {value}; {expected}", measure.name()));
+        change.rates.insert(measure, setting.map_err(invalid)?);
+    }
+    if change.rates.is_empty() {
+        return Err(Error::bad_request("give at least one rate"));
+    }
+    let session = call.session();
+    let (mut done, mut problems) = (Vec::new(), Problems::default());
+    for address in masters(&groups_of_cluster(&session, update.cluster.as_deref()).await?)? {
+        let Some(warning) = problems.or_problem(quota::change(&session, &address, &change).await) else {
+            continue;
+        };
+        call.warnings.extend(warning.map(|warning| format!("{address}: {warning}")));
+        done.push(address);
+    }
+    call.conclude(&done, problems)
 }

@@ -1,12 +1,12 @@
 //! The lists of topics and consumer groups, which each identity caches.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
 use super::listing::{Row, SortKey};
 use crate::model::{Group, Perm, Topic};
-use crate::remoting::body::ConsumeStats;
+use crate::remoting::body::{ConsumeStats, TopicSummaryTable};
 
 pub(super) struct TopicTable {
     pub(super) rows: Vec<TopicRow>,
@@ -21,6 +21,8 @@ pub(super) struct TopicRow {
     pub(super) broker_names: Vec<String>,
     pub(super) queues: u32,
     pub(super) perm: Perm,
+    /// The attribute `message.type` in the first broker group.
+    pub(super) message_type: Option<String>,
     /// Absent, like the rate, if a broker does not support GET_TOPIC_SUMMARIES.
     pub(super) messages: Option<u64>,
     pub(super) send_rate: Option<f64>,
@@ -39,6 +41,13 @@ impl Row for TopicRow {
     fn is_system(&self) -> bool {
         self.system
     }
+}
+
+/// The topic summaries with redelivery counts, by broker group.
+#[derive(Default)]
+pub(super) struct RedeliveryTable {
+    pub(super) by_group: BTreeMap<String, TopicSummaryTable>,
+    pub(super) warnings: Vec<String>,
 }
 
 /// The sum of a group's progress over several queues.
@@ -68,6 +77,7 @@ pub(super) struct GroupTable {
 }
 
 #[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
 pub(super) struct GroupRow {
     pub(super) name: Group,
     pub(super) system: bool,
@@ -75,11 +85,17 @@ pub(super) struct GroupRow {
     pub(super) topics: BTreeSet<Topic>,
     #[serde(flatten)]
     pub(super) progress: Progress,
+    /// The highest count in one broker group. Absent, like the age, if a broker does not report it.
+    pub(super) clients: Option<usize>,
+    pub(super) lag_age_ms: Option<i64>,
 }
 
 impl Row for GroupRow {
-    const SORT_KEYS: &'static [SortKey<Self>] =
-        &[("lag", |row| row.progress.lag as f64), ("consumeRate", |row| row.progress.consume_rate)];
+    const SORT_KEYS: &'static [SortKey<Self>] = &[
+        ("lag", |row| row.progress.lag as f64),
+        ("consumeRate", |row| row.progress.consume_rate),
+        ("lagAgeMs", |row| row.lag_age_ms.unwrap_or(0) as f64),
+    ];
 
     fn name(&self) -> &str {
         self.name.as_str()

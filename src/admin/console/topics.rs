@@ -1,29 +1,27 @@
-//! The list of topics, the queues and consumers of one topic, and topic creation.
+//! The list of topics, and the queues and consumers of one topic.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::http::StatusCode;
 use futures_util::future::join;
 use futures_util::{StreamExt, stream};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::call::{Call, query_groups};
-use super::error::{Error, Result};
+use super::error::Result;
 use super::listing::Listing;
 use super::tables::{Progress, TopicRow, TopicTable};
-use crate::admin::client::{Session, is_refused, master};
+use crate::admin::client::{Session, is_refused};
 use crate::admin::ops::consumers::consume_stats_in;
-use crate::admin::ops::topic::{self, put_topic};
-use crate::model::{Group, Perm, Topic, TopicConfig, system_topic};
+use crate::admin::ops::topic::{self, MESSAGE_TYPE};
+use crate::model::{Group, Perm, Topic, system_topic};
 use crate::remoting::body::{BrokerData, TopicSummaryTable};
 use crate::remoting::{Command, RequestCode, ResponseCode};
 
 /// How long searches and page changes reuse the list.
 const TABLE_AGE_MAX: Duration = Duration::from_secs(4);
-const QUEUES_MAX: u32 = 1024;
 /// The details of a topic need one request per consumer group.
 const GROUPS_SHOWN_MAX: usize = 100;
 const CONCURRENT_GROUPS_MAX: usize = 8;
@@ -71,6 +69,7 @@ async fn load_table(session: &Session) -> Result<TopicTable> {
                 broker_names: Vec::new(),
                 queues: 0,
                 perm: Perm(0),
+                message_type: config.attributes.get(MESSAGE_TYPE).cloned(),
                 messages: Some(0),
                 send_rate: Some(0.0),
             });
@@ -96,7 +95,7 @@ fn topics_of_brokers(groups: &[BrokerData]) -> BTreeSet<String> {
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Named {
-    name: Topic,
+    pub(super) name: Topic,
 }
 
 pub(super) async fn detail(call: &mut Call, Named { name }: Named) -> Result<Value> {
@@ -139,56 +138,4 @@ async fn consumer(session: &Session, brokers: &[BrokerData], group: &Group, topi
         "name": group, "lag": progress.map(|progress| progress.lag),
         "consumeRate": progress.map(|progress| progress.consume_rate),
     })
-}
-
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct NewTopic {
-    name: Topic,
-    /// Per broker group.
-    queues: u32,
-    /// Required if the name server knows several clusters.
-    cluster: Option<String>,
-}
-
-/// Creates a topic on each group of a cluster that lacks it. An existing topic is never changed, because fewer queues
-/// would hide messages.
-pub(super) async fn create(call: &mut Call, NewTopic { name, queues, cluster }: NewTopic) -> Result<Value> {
-    name.check()?;
-    if !(1..=QUEUES_MAX).contains(&queues) {
-        return Err(Error::bad_request(format!("queues is {queues}; use 1 to {QUEUES_MAX}")));
-    }
-    let session = call.session();
-    let mut groups = groups_of_cluster(&session, cluster.as_deref()).await?;
-    let existing = match session.route(&name).await {
-        Ok(route) => route.queue_datas,
-        Err(error) if is_refused(&error, ResponseCode::TopicNotExist) => Vec::new(),
-        Err(error) => return Err(error.into()),
-    };
-    groups.retain(|group| existing.iter().all(|queues| queues.broker_name != group.broker_name));
-    if groups.is_empty() {
-        let message = format!("topic {name} already exists; use mqadmin updateTopic to change it");
-        return Err(Error::new(StatusCode::CONFLICT, message));
-    }
-    let config = TopicConfig::new(name, queues, Perm::READ_WRITE);
-    let created =
-        query_groups(&groups, async |group: &BrokerData| put_topic(&session, master(group)?, &config).await)
-            .await?;
-    let broker_names: Vec<_> = created.by_group.into_keys().collect();
-    if !created.warnings.is_empty() {
-        let (done, failed) = (broker_names.join(", "), created.warnings.join("; "));
-        return Err(Error::of_call(None, format!("created only on {done}; repeat the request. {failed}")));
-    }
-    Ok(json!({ "name": config.topic_name, "brokerNames": broker_names }))
-}
-
-async fn groups_of_cluster(session: &Session, cluster: Option<&str>) -> Result<Vec<BrokerData>> {
-    let mut groups = session.broker_groups(None).await?;
-    let clusters: BTreeSet<_> = groups.iter().map(|group| group.cluster.clone()).collect();
-    if !cluster.map_or(clusters.len() == 1, |cluster| clusters.contains(cluster)) {
-        let known = Vec::from_iter(clusters).join(", ");
-        return Err(Error::bad_request(format!("cluster must be one of: {known}")));
-    }
-    groups.retain(|group| cluster.is_none_or(|cluster| cluster == group.cluster));
-    Ok(groups)
 }

@@ -1,6 +1,7 @@
 // The client of the JSON API. The response types are in types.d.ts.
 
 import { queryString } from "./dom.js";
+import { t } from "./i18n.js";
 
 export class ApiError extends Error {
   /**
@@ -29,9 +30,11 @@ export function get(path, parameters = {}) {
  * @param {object} body
  * @returns {Promise<import("./types").Actions[P]>}
  */
-export function post(path, body) {
+export async function post(path, body) {
   const headers = { "Content-Type": "application/json" };
-  return request(path, "", { method: "POST", headers, body: JSON.stringify(body) });
+  const response = await request(path, "", { method: "POST", headers, body: JSON.stringify(body) });
+  for (const detail of response.warnings ?? []) dispatchEvent(new CustomEvent("warning", { detail }));
+  return response;
 }
 
 export function signOut() {
@@ -45,15 +48,15 @@ export function signOut() {
  */
 async function request(path, query, options) {
   const response = await fetch(`api/${path}${query}`, options).catch(() => {
-    const outcome = options.method ? " The action may have been applied." : "";
-    throw new ApiError(0, `The console does not respond. Check that it is running.${outcome}`);
+    const outcome = options.method ? t(" The action may have been applied.") : "";
+    throw new ApiError(0, t("The console does not respond. Check that it is running.") + outcome);
   });
   const body = await response.json().catch(() => null);
   if (response.ok && body) return body;
   if (response.status === 401 && path !== "session") dispatchEvent(new Event("signedout"));
   throw new ApiError(
     response.status,
-    body?.error ?? `Unexpected response with HTTP status ${response.status}`,
+    body?.error ?? t("Unexpected response with HTTP status {status}", { status: response.status }),
   );
 }
 

@@ -1,12 +1,17 @@
-// The entry point: the session, the navigation, the color theme and the keyboard shortcuts.
+// The entry point: the session, the navigation, the color theme, the language and the keyboard shortcuts.
 
 import { ApiError, describe, get, signOut } from "./api.js";
 import { toast } from "./dialog.js";
 import { button, empty, fill, h, href } from "./dom.js";
+import { language, languageButton, t } from "./i18n.js";
 import { clusterPage } from "./pages/cluster.js";
 import { deadLettersPage } from "./pages/dead-letters.js";
+import { doctorPage } from "./pages/doctor.js";
+import { drainPage } from "./pages/drain.js";
 import { groupPage, groupsPage } from "./pages/groups.js";
+import { maintenancePage } from "./pages/maintenance.js";
 import { messagesPage } from "./pages/messages.js";
+import { pendingPage } from "./pages/pending.js";
 import { quotasPage } from "./pages/quotas.js";
 import { signInPage } from "./pages/sign-in.js";
 import { topicPage, topicsPage } from "./pages/topics.js";
@@ -19,13 +24,16 @@ import { usersPage } from "./pages/users.js";
  * @type {{ title: string, pages: Record<string, Page> }[]}
  */
 const SECTIONS = [
-  { title: "Cluster", pages: { cluster: clusterPage } },
-  { title: "Topics", pages: { topics: topicsPage, topic: topicPage } },
-  { title: "Consumer groups", pages: { groups: groupsPage, group: groupPage } },
-  { title: "Messages", pages: { messages: messagesPage } },
-  { title: "Dead letters", pages: { "dead-letters": deadLettersPage } },
-  { title: "Quotas", pages: { quotas: quotasPage } },
-  { title: "Users", pages: { users: usersPage } },
+  { title: t("Cluster"), pages: { cluster: clusterPage } },
+  { title: t("Topics"), pages: { topics: topicsPage, topic: topicPage } },
+  { title: t("Consumer groups"), pages: { groups: groupsPage, group: groupPage } },
+  { title: t("Messages"), pages: { messages: messagesPage } },
+  { title: t("Pending messages"), pages: { pending: pendingPage } },
+  { title: t("Dead letters"), pages: { "dead-letters": deadLettersPage } },
+  { title: t("Quotas"), pages: { quotas: quotasPage } },
+  { title: t("Users"), pages: { users: usersPage } },
+  { title: t("Doctor"), pages: { doctor: doctorPage } },
+  { title: t("Maintenance"), pages: { maintenance: maintenancePage, drain: drainPage } },
 ];
 const RECONNECT_MS = 2000;
 
@@ -39,6 +47,7 @@ let visit = new AbortController();
 async function start() {
   try {
     session = await get("session");
+    document.body.classList.toggle("read-only", session.readOnly);
     showAccount();
     showPage();
   } catch (error) {
@@ -49,9 +58,9 @@ async function start() {
       return;
     }
     const reason = [
-      h("strong", {}, "Cannot reach the cluster"),
+      h("strong", {}, t("Cannot reach the cluster")),
       h("p", {}, describe(error)),
-      h("p", {}, "Retrying…"),
+      h("p", {}, t("Retrying…")),
     ];
     if (main.textContent !== reason.map((part) => part.textContent).join("")) {
       fill(main, h("div", { class: "notice bad", role: "alert" }, h("div", {}, ...reason)));
@@ -77,8 +86,8 @@ function showPage() {
     signal: visit.signal,
     session,
   });
-  fill(main, ...(content ?? [empty("Page not found", "Choose a page from the navigation.")]));
-  document.title = `${main.querySelector("h1")?.textContent ?? "Not found"} · Quorate`;
+  fill(main, ...(content ?? [empty(t("Page not found"), t("Choose a page from the navigation."))]));
+  document.title = `${main.querySelector("h1")?.textContent ?? t("Not found")} · Quorate`;
   main.focus({ preventScroll: true });
   scrollTo(0, 0);
 }
@@ -88,14 +97,20 @@ function showAccount() {
   const leave = () => signOut().then(restart, (error) => toast(describe(error)));
   fill(
     account,
-    h("div", {}, session.user === null ? "Authentication is off" : `Signed in as ${session.user}`),
+    h(
+      "div",
+      {},
+      session.user === null ? t("Authentication is off") : t("Signed in as {user}", { user: session.user }),
+    ),
+    session.readOnly && h("div", {}, t("This console is read-only.")),
     h(
       "div",
       { class: "actions" },
-      button("Switch theme", switchTheme),
-      session.user !== null && button("Sign out", leave),
+      button(t("Switch theme"), switchTheme),
+      languageButton(),
+      session.user !== null && button(t("Sign out"), leave),
     ),
-    h("div", {}, `Version ${session.version}`),
+    h("div", {}, t("Version {version}", { version: session.version })),
   );
 }
 
@@ -124,8 +139,12 @@ function focusSearch(event) {
 
 const theme = localStorage.getItem("theme");
 if (theme) document.documentElement.dataset.theme = theme;
+document.documentElement.lang = language === "zh" ? "zh-CN" : "en";
+document.title = t("Quorate console");
+navigation.setAttribute("aria-label", t("Pages"));
+addEventListener("warning", (event) => toast(/** @type {CustomEvent<string>} */ (event).detail));
 addEventListener("hashchange", showPage);
 addEventListener("signedout", restart);
 addEventListener("keydown", focusSearch);
-fill(main, h("div", { class: "loading", role: "status" }, "Connecting…"));
+fill(main, h("div", { class: "loading", role: "status" }, t("Connecting…")));
 start();

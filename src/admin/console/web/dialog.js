@@ -2,6 +2,7 @@
 
 import { describe } from "./api.js";
 import { button, fill, h } from "./dom.js";
+import { t } from "./i18n.js";
 
 const TOAST_MS = 8000;
 
@@ -33,8 +34,12 @@ export function openDialog(title, content, style) {
  */
 export function confirmAction({ title, effect, fields = [], confirm, isDisruptive, run }) {
   const failure = h("div", { class: "stack" });
-  const cancel = button("Cancel", () => dialog.close());
+  const cancel = button(t("Cancel"), () => dialog.close());
   const submit = h("button", { class: isDisruptive ? "danger" : "primary" }, confirm);
+  if (document.body.classList.contains("read-only")) {
+    submit.disabled = true;
+    fill(failure, h("div", { class: "notice" }, t("This console is read-only.")));
+  }
   const controls = h(
     "fieldset",
     { class: "stack" },
@@ -46,13 +51,13 @@ export function confirmAction({ title, effect, fields = [], confirm, isDisruptiv
   form.addEventListener("submit", async (event) => {
     event.preventDefault();
     controls.disabled = true;
-    submit.textContent = "Working…";
+    submit.textContent = t("Working…");
     fill(failure);
     try {
       toast(await run());
       dialog.close();
     } catch (error) {
-      if (!dialog.open) toast(`${title} failed: ${describe(error)}`);
+      if (!dialog.open) toast(t("{title} failed: {reason}", { title, reason: describe(error) }));
       fill(failure, h("div", { class: "notice bad", role: "alert" }, describe(error)));
       controls.disabled = false;
       submit.textContent = confirm;

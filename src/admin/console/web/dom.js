@@ -1,6 +1,7 @@
 // Builds elements. Strings always become text nodes, so no name or message is ever parsed as markup.
 
 /** @typedef {Node | string | null | undefined | false} Child */
+/** @typedef {"good" | "warn" | "bad" | "plain"} Tone */
 /** @typedef {Record<string, string | number | boolean | undefined | ((event: Event) => void)>} Attributes */
 
 /**
@@ -123,8 +124,18 @@ export function button(label, click, attributes = {}) {
 }
 
 /**
+ * Returns the actions of a table row.
+ * @param {unknown} data Everything that their listeners depend on.
+ * @param {([label: string, click: () => void] | false)[]} actions
+ */
+export function rowActions(data, actions) {
+  const buttons = actions.map((action) => action && button(...action, { class: "link" }));
+  return h("span", { class: "row-actions", "data-key": JSON.stringify(data) }, ...buttons);
+}
+
+/**
  * @param {string} text
- * @param {"good" | "warn" | "bad" | "plain"} tone
+ * @param {Tone} tone
  */
 export function badge(text, tone = "plain") {
   return h("span", { class: `badge ${tone}` }, text);

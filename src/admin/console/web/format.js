@@ -1,5 +1,7 @@
 // Formats numbers and times. An unknown value is a dash.
 
+import { t } from "./i18n.js";
+
 /** @typedef {number | null | undefined} Figure */
 
 export const UNKNOWN = "–";
@@ -10,11 +12,16 @@ export function count(value) {
 }
 
 /**
- * @param {number} value
- * @param {string} noun
+ * Formats milliseconds in the two largest units.
+ * @param {Figure} ms
  */
-export function counted(value, noun) {
-  return `${count(value)} ${noun}${value === 1 ? "" : "s"}`;
+export function duration(ms) {
+  if (typeof ms !== "number") return UNKNOWN;
+  const whole = (/** @type {number} */ seconds) => Math.floor(ms / 1000 / seconds);
+  const parts = { s: whole(1) % 60, m: whole(60) % 60, h: whole(3600) % 24, d: whole(86_400) };
+  if (parts.d) return t("{d} d {h} h", parts);
+  if (parts.h) return t("{h} h {m} min", parts);
+  return parts.m ? t("{m} min {s} s", parts) : t("{s} s", parts);
 }
 
 /** @param {Figure} value */
@@ -57,8 +64,10 @@ export function time(ms) {
  * @param {string[]} all
  */
 export function names(all, shown = 3) {
-  const rest = all.length > shown ? ` and ${count(all.length - shown)} more` : "";
-  return all.slice(0, shown).join(", ") + rest || UNKNOWN;
+  const first = all.slice(0, shown).join(", ");
+  return all.length > shown
+    ? t("{first} and {count} more", { first, count: count(all.length - shown) })
+    : first || UNKNOWN;
 }
 
 /** @param {Figure[]} values */

@@ -2,6 +2,7 @@
 
 import { get } from "./api.js";
 import { empty, field, h, href } from "./dom.js";
+import { t } from "./i18n.js";
 import { panel } from "./panel.js";
 import { pager, table } from "./table.js";
 
@@ -14,17 +15,13 @@ const REFRESH_MS = 5000;
  * @param {import("./types").Visit} visit
  * @param {object} options
  * @param {P} options.path The name of both the page and the API route.
- * @param {string} options.noun The plural of what is listed.
- * @param {string} options.hint What to do if there are none.
+ * @param {{ search: string, none: string, hint: string, system?: string }} options.texts The label of the search
+ *   field, the title and hint of an empty list, and the label of the checkbox for system items, if there are any.
  * @param {import("./table.js").Column<import("./types").Queries[P]["items"][number]>[]} options.columns
  * @param {string} [options.sort] The initial order.
- * @param {boolean} [options.hasSystemItems]
- * @param {string} [options.detailPage] Lets a user who may not list the items open one by name.
+ * @param {{ page: string, label: string }} [options.detail] Lets a user who may not list the items open one by name.
  */
-export function list(
-  { parameters, signal },
-  { path, noun, hint, columns, sort = "name", hasSystemItems, detailPage },
-) {
+export function list({ parameters, signal }, { path, texts, columns, sort = "name", detail }) {
   const state = {
     search: parameters.get("search") ?? "",
     sort: parameters.get("sort") ?? sort,
@@ -52,13 +49,13 @@ export function list(
     signal,
     load,
     intervalMs: REFRESH_MS,
-    whenDenied: () => detailPage && openByName(detailPage),
+    whenDenied: () => detail && openByName(detail),
     render({ items, offset, total }) {
       if (total === 0) {
         return [
           state.search
-            ? empty("No matches", `No name contains “${state.search}”.`)
-            : empty(`No ${noun}`, hint),
+            ? empty(t("No matches"), t("No name contains “{text}”.", { text: state.search }))
+            : empty(texts.none, texts.hint),
         ];
       }
       const page = { offset, total, shown: items.length, hasNext: offset + items.length < total };
@@ -74,7 +71,7 @@ export function list(
   });
 
   let typing = 0;
-  const label = `Search ${noun}`;
+  const label = texts.search;
   const search = h("input", { type: "search", placeholder: label, "aria-label": label, value: state.search });
   search.addEventListener("input", () => {
     clearTimeout(typing);
@@ -86,22 +83,17 @@ export function list(
     "div",
     { class: "toolbar" },
     search,
-    hasSystemItems && h("label", {}, system, `Show system ${noun}`),
+    texts.system !== undefined && h("label", {}, system, texts.system),
   );
   return { element: h("div", { class: "stack" }, toolbar, results.element), refresh: results.refresh };
 }
 
-/** @param {string} page */
-function openByName(page) {
+/** @param {{ page: string, label: string }} detail */
+function openByName({ page, label }) {
   const name = h("input", { required: true });
   const submit = (/** @type {Event} */ event) => {
     event.preventDefault();
     location.hash = href(page, { name: name.value.trim() });
   };
-  return h(
-    "form",
-    { class: "card toolbar padded", submit },
-    field(`Open a ${page} by name`, name),
-    h("button", {}, "Open"),
-  );
+  return h("form", { class: "card toolbar padded", submit }, field(label, name), h("button", {}, t("Open")));
 }

@@ -1,31 +1,39 @@
 // The table of messages, and the dialog that shows one message.
 
 import { describe, get } from "./api.js";
+import { bodyViews } from "./body-view.js";
 import { openDialog } from "./dialog.js";
 import { button, fill, h } from "./dom.js";
 import { bytes, count, dateTime, UNKNOWN } from "./format.js";
+import { t } from "./i18n.js";
 import { pager } from "./table.js";
 
 /** @typedef {import("./types").Message} Message */
 
+const PENDING_TOPICS = ["rmq_sys_wheel_timer", "SCHEDULE_TOPIC_XXXX", "RMQ_SYS_TRANS_HALF_TOPIC"];
+
 /** @type {import("./table.js").Column<Message>} */
 export const storedColumn = {
-  title: "Stored",
+  title: t("Stored"),
   class: "nowrap",
   cell: (message) =>
     button(dateTime(message.storeTimestamp), () => showMessage(message), {
       class: "link",
       "data-key": message.offsetMsgId,
-      title: "Show this message",
+      title: t("Show this message"),
     }),
 };
 
 /** @type {import("./table.js").Column<Message>[]} */
 export const contentColumns = [
-  { title: "Tag", class: "clip", cell: (message) => message.properties.TAGS ?? UNKNOWN },
-  { title: "Keys", class: "clip", cell: (message) => message.properties.KEYS ?? UNKNOWN },
-  { title: "Body", class: "clip wide mono", cell: (message) => message.body?.slice(0, 200) ?? "(binary)" },
-  { title: "Size", class: "number", cell: (message) => bytes(message.bodyBytes) },
+  { title: t("Tag"), class: "clip", cell: (message) => message.properties.TAGS ?? UNKNOWN },
+  { title: t("Keys"), class: "clip", cell: (message) => message.properties.KEYS ?? UNKNOWN },
+  {
+    title: t("Body"),
+    class: "clip wide mono",
+    cell: (message) => message.body?.slice(0, 200) ?? t("(binary)"),
+  },
+  { title: t("Size"), class: "number", cell: (message) => bytes(message.bodyBytes) },
 ];
 
 /** The position in a search that the server paginates with cursors. */
@@ -42,48 +50,64 @@ export class Cursors {
   /**
    * @param {import("./types").Messages} page
    * @param {() => void} reload
+   * @param {boolean} [isFiltered] Then a page covers more messages than it shows.
    */
-  pager({ items, total, next }, reload) {
+  pager({ items, total = items.length, scanned = items.length, next }, reload, isFiltered) {
     const offset = this.#pages.at(-1)?.offset ?? 0;
-    this.#next = next ? { cursor: next, offset: offset + items.length } : undefined;
-    return pager(
-      { offset, shown: items.length, total: total ?? items.length, hasNext: Boolean(next) },
-      (step) => {
-        if (step < 0) this.#pages.pop();
-        else if (this.#next) this.#pages.push(this.#next);
-        this.#next = undefined;
-        reload();
-      },
-    );
+    this.#next = next ? { cursor: next, offset: offset + scanned } : undefined;
+    const figures = {
+      count: count(items.length),
+      first: count(offset + 1),
+      last: count(offset + scanned),
+      total: count(total),
+    };
+    const summary = isFiltered
+      ? t("Matches in messages {first}–{last} of {total}: {count}", figures)
+      : undefined;
+    return pager({ offset, shown: items.length, total, hasNext: Boolean(next), summary }, (step) => {
+      if (step < 0) this.#pages.pop();
+      else if (this.#next) this.#pages.push(this.#next);
+      this.#next = undefined;
+      reload();
+    });
   }
 }
 
 /** @param {Message} message */
-function showMessage(message) {
+export function showMessage(message) {
   const body = h("div", { class: "stack" });
   showBody(body, message, true);
   const content = h(
     "div",
     { class: "stack" },
     facts([
-      ["Topic", message.topic],
-      ["Message ID", message.msgId],
-      ["Offset ID", message.offsetMsgId],
-      ["Position", `queue ${message.queueId}, offset ${message.queueOffset}`],
-      ["Sent", `${dateTime(message.bornTimestamp)} from ${message.bornHost}`],
-      ["Stored", `${dateTime(message.storeTimestamp)} on ${message.storeHost}`],
-      ["Retries", count(message.reconsumeTimes)],
+      [t("Topic"), topicOf(message)],
+      [t("Message ID"), message.msgId],
+      [t("Offset ID"), message.offsetMsgId],
+      [
+        t("Position"),
+        t("queue {queue}, offset {offset}", { queue: message.queueId, offset: message.queueOffset }),
+      ],
+      [
+        t("Sent at"),
+        t("{time} from {host}", { time: dateTime(message.bornTimestamp), host: message.bornHost }),
+      ],
+      [
+        t("Stored"),
+        t("{time} on {host}", { time: dateTime(message.storeTimestamp), host: message.storeHost }),
+      ],
+      [t("Retries"), count(message.reconsumeTimes)],
     ]),
     body,
-    h("h3", {}, "Properties"),
+    h("h3", {}, t("Properties")),
     facts(Object.entries(message.properties)),
     h(
       "div",
       { class: "actions" },
-      button("Close", () => dialog.close()),
+      button(t("Close"), () => dialog.close()),
     ),
   );
-  const dialog = openDialog("Message", content, "wide");
+  const dialog = openDialog(t("Message"), content, "wide");
   dialog.scrollTop = 0;
 }
 
@@ -95,26 +119,46 @@ function showMessage(message) {
 function showBody(parent, message, canLoadMore) {
   async function loadMore() {
     try {
-      const [whole] = (await get("messages", { topic: message.topic, id: message.offsetMsgId })).items;
-      if (!whole) throw new Error("The message is no longer stored.");
+      const [whole] = (await get("messages", { topic: topicOf(message), id: message.offsetMsgId })).items;
+      if (!whole) throw new Error(t("The message is no longer stored."));
       showBody(parent, whole, false);
+      parent.querySelector("button")?.focus();
     } catch (error) {
       parent.append(h("div", { class: "notice bad", role: "alert" }, describe(error)));
     }
   }
-  const encoding = message.body === undefined ? ", binary, shown as Base64" : "";
+  const text = h("pre", { tabindex: 0 });
+  const choices = bodyViews(message).map((view) => {
+    const choice = button(view.label, () => {
+      for (const other of choices) other.setAttribute("aria-pressed", String(other === choice));
+      text.classList.toggle("unwrapped", view.label === t("Hex"));
+      fill(text, view.text());
+    });
+    return choice;
+  });
+  choices[0]?.click();
   fill(
     parent,
-    h("h3", {}, `Body (${bytes(message.bodyBytes)}${encoding})`),
-    h("pre", { tabindex: 0 }, message.body ?? message.bodyBase64),
+    h(
+      "div",
+      { class: "page-header" },
+      h("h3", {}, t("Body ({size})", { size: bytes(message.bodyBytes) })),
+      h("div", { class: "actions views", role: "group", "aria-label": t("View") }, ...choices),
+    ),
+    text,
     message.bodyTruncated &&
       h(
         "p",
         { class: "muted" },
-        "The body is truncated. ",
-        canLoadMore && button("Load more", loadMore, { class: "link" }),
+        t("The body is truncated. "),
+        canLoadMore && button(t("Load more"), loadMore, { class: "link" }),
       ),
   );
+}
+
+/** A pending message is stored in a system topic, and names its destination. @param {Message} message */
+function topicOf({ topic, properties }) {
+  return (PENDING_TOPICS.includes(topic) && properties.REAL_TOPIC) || topic;
 }
 
 /** @param {[string, string][]} entries */

@@ -3,11 +3,17 @@
 import { ApiError, describe } from "./api.js";
 import { button, h, patch } from "./dom.js";
 import { time } from "./format.js";
+import { t } from "./i18n.js";
 
 /** @typedef {import("./dom.js").Child} Child */
 
 /** @type {Record<number, string>} */
-const TITLES = { 0: "Connection lost", 400: "Invalid request", 403: "Permission denied", 404: "Not found" };
+const TITLES = {
+  0: t("Connection lost"),
+  400: t("Invalid request"),
+  403: t("Permission denied"),
+  404: t("Not found"),
+};
 
 /**
  * @template {import("./types").Warnings} T
@@ -20,7 +26,7 @@ const TITLES = { 0: "Connection lost", 400: "Invalid request", 403: "Permission 
  */
 export function panel({ signal, load, render, intervalMs, whenDenied }) {
   const notices = h("div", { class: "stack" });
-  const content = h("div", { class: "stack" }, h("div", { class: "loading", role: "status" }, "Loading…"));
+  const content = h("div", { class: "stack" }, h("div", { class: "loading", role: "status" }, t("Loading…")));
   const element = h("div", { class: "stack" }, notices, content);
   let latest = 0;
   let timer = 0;
@@ -63,11 +69,11 @@ export function panel({ signal, load, render, intervalMs, whenDenied }) {
       h(
         "div",
         {},
-        h("strong", {}, TITLES[status] ?? "The request failed"),
+        h("strong", {}, TITLES[status] ?? t("The request failed")),
         h("p", {}, message),
-        loadedAt > 0 && h("p", {}, `Showing data from ${time(loadedAt)}.`),
+        loadedAt > 0 && h("p", {}, t("Showing data from {time}.", { time: time(loadedAt) })),
       ),
-      button("Retry", refresh),
+      button(t("Retry"), refresh),
     );
   }
 

@@ -2,13 +2,14 @@
 
 import { button, h } from "./dom.js";
 import { count } from "./format.js";
+import { t } from "./i18n.js";
 
 /**
  * @template Row
  * @typedef {object} Column
  * @property {string} title
  * @property {(row: Row) => import("./dom.js").Child} cell
- * @property {string} [class] `number`, `mono`, `nowrap` or `clip`.
+ * @property {string} [class] `number`, `mono`, `nowrap`, `roomy` or `clip`.
  * @property {string} [sort] The `sort` parameter of the API that orders by this column.
  */
 
@@ -43,16 +44,17 @@ export function table(rows, columns, sorting) {
 }
 
 /**
- * @param {{ offset: number, shown: number, total: number, hasNext: boolean }} page
+ * @param {{ offset: number, shown: number, total: number, hasNext: boolean, summary?: string }} page
  * @param {(step: 1 | -1) => void} turn
  */
-export function pager({ offset, shown, total, hasNext }, turn) {
+export function pager({ offset, shown, total, hasNext, summary }, turn) {
+  const range = { first: count(offset + 1), last: count(offset + shown), total: count(total) };
   const isPaged = offset > 0 || hasNext;
   return h(
     "div",
     { class: "pager" },
-    h("span", { class: "muted" }, `${count(offset + 1)}–${count(offset + shown)} of ${count(total)}`),
-    isPaged && button("Previous", () => turn(-1), { disabled: offset === 0 }),
-    isPaged && button("Next", () => turn(1), { disabled: !hasNext }),
+    h("span", { class: "muted" }, summary ?? t("{first}–{last} of {total}", range)),
+    isPaged && button(t("Previous"), () => turn(-1), { disabled: offset === 0 }),
+    isPaged && button(t("Next"), () => turn(1), { disabled: !hasNext }),
   );
 }

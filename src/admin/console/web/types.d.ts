@@ -13,6 +13,7 @@ export interface List<Row> {
 export interface Session {
   user: string | null;
   nameServers: string[];
+  readOnly: boolean;
   version: string;
 }
 
@@ -25,6 +26,7 @@ export interface Replica {
   lag: number | null;
   reason: string | null;
   warning: string | null;
+  maintenance: boolean;
   sendRate: number | null;
   consumeRate: number | null;
   diskUsedRatio: number | null;
@@ -46,6 +48,7 @@ export interface TopicRow {
   brokerNames: string[];
   queues: number;
   perm: number;
+  messageType: string | null;
   messages: number | null;
   sendRate: number | null;
 }
@@ -63,16 +66,70 @@ export interface Topic {
   groups: { name: string; lag: number | null; consumeRate: number | null }[];
 }
 
+export interface TopicConfig {
+  brokerName: string;
+  cluster: string;
+  readQueues: number;
+  writeQueues: number;
+  perm: number;
+  order: boolean;
+  messageType: string | null;
+  attributes: Record<string, string>;
+}
+
+export interface GroupConfig {
+  brokerName: string;
+  cluster: string;
+  consumeEnable: boolean;
+  consumeMessageOrderly: boolean;
+  consumeBroadcastEnable: boolean;
+  retryMaxTimes: number;
+  retryQueueNums: number;
+}
+
+export interface Queue {
+  topic: string;
+  brokerName: string;
+  queueId: number;
+}
+
+export interface Reader {
+  id: string;
+  queues: Queue[];
+  sharedTopics: string[];
+  error: string | null;
+}
+
+export interface Finding {
+  severity: "warning" | "error" | "critical";
+  check: string;
+  subject: string;
+  problem: string;
+  remedy: string;
+}
+
+export interface DeadLetterRow {
+  name: string;
+  messages: number | null;
+  sendRate: number | null;
+  waiting: number | null;
+  waitingIsUpperBound: boolean;
+}
+
 export interface GroupRow {
   name: string;
   topics: string[];
   lag: number;
+  lagAgeMs: number | null;
+  clients: number | null;
   consumeRate: number;
 }
 
 export interface Group {
   name: string;
   lag: number;
+  lagAgeMs: number | null;
+  subscriptions: { topic: string; expression: string | null }[];
   consumeRate: number;
   queues: {
     topic: string;
@@ -81,6 +138,7 @@ export interface Group {
     maxOffset: number;
     consumerOffset: number;
     lag: number;
+    lagAgeMs: number | null;
     lastConsumedStoredAt: number;
   }[];
   clients: { id: string; address: string; language: string; version: string }[];
@@ -103,11 +161,14 @@ export interface Message {
   bodyBytes: number;
   bodyTruncated: boolean;
   redelivered?: boolean;
+  dueAt?: number;
 }
 
 export interface Messages {
   items: Message[];
   total?: number;
+  scanned?: number;
+  pending?: Message[];
   next?: string | null;
 }
 
@@ -138,21 +199,95 @@ export interface User {
   }[];
 }
 
+export interface Server {
+  group: string | null;
+  id: number | null;
+  address: string;
+  role: string;
+  maintenance: boolean;
+  busy: string | null;
+}
+
+export interface HostStatus {
+  host: string;
+  mayStop: boolean;
+  servers: Server[];
+  findings: Finding[];
+}
+
+export type Drain = { sinceMs: number; closesMs: number } | null;
+
+export type PendingCounts = Record<
+  "timers" | "delayed" | "transactions",
+  { count: number; latestDueMs: number | null }
+>;
+
+export interface PendingMessage {
+  kind: "timer" | "delayed" | "transaction";
+  topic: string;
+  msgId: string | null;
+  offsetMsgId: string;
+  bornMs: number;
+  dueMs: number | null;
+  producerGroup: string | null;
+  checks: number;
+}
+
+export interface DrainStatus {
+  drain: Drain;
+  canStop: boolean;
+  acceptsSends: boolean;
+  pending: PendingCounts;
+  backlogs: {
+    kind: "lag" | "retries" | "broadcast" | "deadLetters" | "unread";
+    topic: string;
+    group: string | null;
+    messages: number;
+    excluded: boolean;
+  }[];
+  omitted: number;
+}
+
 export interface Queries {
+  maintenance: { replicas: Server[]; groups: { brokerName: string; cluster: string; drain: Drain }[] };
+  "maintenance/host": HostStatus;
+  drain: DrainStatus;
+  pending: { groups: { brokerName: string; counts: PendingCounts; messages: PendingMessage[] }[] };
   session: Session;
   cluster: { groups: BrokerGroup[] };
+  clusters: { names: string[] };
+  doctor: { brokers: number; findings: Finding[]; passed: string[] | null };
   topics: List<TopicRow>;
   topic: Topic;
+  "topic/config": { configs: TopicConfig[] };
   groups: List<GroupRow>;
   group: Group;
+  "group/config": { configs: GroupConfig[] };
+  "group/readers": { readers: Reader[] };
+  "group/reset-preview": { skipped: number; repeated: number };
   messages: Messages;
-  "dead-letters": List<{ name: string; messages: number | null; sendRate: number | null }>;
+  "dead-letters": List<DeadLetterRow>;
   "dead-letters/messages": Messages;
   quotas: List<QuotaRow>;
   users: List<User>;
 }
 
-export interface Actions {
+/** The actions that return the addresses of the brokers that accepted them. */
+type Changes = Record<
+  | `topic/${"update" | "delete"}`
+  | "groups"
+  | `group/${"update" | "delete"}`
+  | "quotas"
+  | "users"
+  | `user/${"update" | "delete" | "grant" | "revoke"}`,
+  { brokers: string[] }
+>;
+
+export interface Actions extends Changes {
+  "maintenance/start": HostStatus;
+  "maintenance/end": HostStatus;
+  "drain/start": object;
+  "drain/cancel": { wasDraining: boolean };
   session: Session;
   "cluster/transfer-leader": { leaderId: number; term: number };
   topics: { name: string; brokerNames: string[] };

@@ -5,26 +5,28 @@ import { chart, record } from "../chart.js";
 import { confirmAction } from "../dialog.js";
 import { badge, button, card, empty, field, h, pageHeader, select, tiles } from "../dom.js";
 import { bytes, count, dateTime, percent, rate, sum, time } from "../format.js";
+import { t } from "../i18n.js";
 import { panel } from "../panel.js";
 import { table } from "../table.js";
 
 /** @typedef {import("../types").BrokerGroup} BrokerGroup */
 /** @typedef {import("../types").Replica} Replica */
-/** @typedef {"good" | "warn" | "bad" | "plain"} Tone */
+/** @typedef {import("../dom.js").Tone} Tone */
 
 const EVENTS_MAX = 50;
 
 /** @type {Record<string, [string, Tone]>} */
 const ROLES = {
-  LEADER: ["Leader", "good"],
-  MASTER: ["Master", "good"],
-  FOLLOWER: ["Follower", "plain"],
-  SLAVE: ["Slave", "plain"],
-  LEARNER: ["Learner", "plain"],
-  CANDIDATE: ["Candidate", "warn"],
-  LEADER_NOT_READY: ["Elected", "warn"],
-  OUTSIDE: ["Not participating", "warn"],
-  UNREACHABLE: ["Unreachable", "bad"],
+  LEADER: [t("Leader"), "good"],
+  MASTER: [t("Master"), "good"],
+  FOLLOWER: [t("Follower"), "plain"],
+  SLAVE: [t("Slave"), "plain"],
+  LEARNER: [t("Learner"), "plain"],
+  CANDIDATE: [t("Candidate"), "warn"],
+  LEADER_NOT_READY: [t("Elected"), "warn"],
+  OUTSIDE: [t("Not participating"), "warn"],
+  NAME_SERVER: [t("Name server"), "plain"],
+  UNREACHABLE: [t("Unreachable"), "bad"],
 };
 
 /** @type {{ at: number, text: string, tone: Tone }[]} */
@@ -42,7 +44,7 @@ export function clusterPage({ signal, session }) {
       if (previous) noteChanges(previous, groups);
       previous = groups;
       if (groups.length === 0) {
-        return [empty("No brokers", "No broker is registered with the name server."), eventsCard()];
+        return [empty(t("No brokers"), t("No broker is registered with the name server.")), eventsCard()];
       }
       const replicas = groups.flatMap((group) => group.replicas);
       const leaders = groups.flatMap((group) =>
@@ -52,25 +54,39 @@ export function clusterPage({ signal, session }) {
       const consumed = sum(replicas.map((replica) => replica.consumeRate));
       return [
         tiles([
-          ["Groups with a leader", `${leaders.length} of ${groups.length}`],
-          ["Reachable replicas", `${replicas.filter(isReachable).length} of ${replicas.length}`],
-          ["Sent (msg/s)", rate(sent)],
-          ["Consumed (msg/s)", rate(consumed)],
+          [
+            t("Groups with a leader"),
+            t("{count} of {total}", { count: leaders.length, total: groups.length }),
+          ],
+          [
+            t("Reachable replicas"),
+            t("{count} of {total}", { count: replicas.filter(isReachable).length, total: replicas.length }),
+          ],
+          [t("Sent (msg/s)"), rate(sent)],
+          [t("Consumed (msg/s)"), rate(consumed)],
         ]),
         ...groups.map(groupCard),
         h(
           "div",
           { class: "columns" },
-          chart("Throughput (msg/s)", ["Sent", "Consumed"], record("cluster", [sent, consumed])),
+          chart(t("Throughput (msg/s)"), [t("Sent"), t("Consumed")], record("cluster", [sent, consumed])),
           eventsCard(),
         ),
       ];
     },
   });
   return [
-    pageHeader("Cluster", `Live status from name server ${session.nameServers.join(", ")}`),
+    pageHeader(
+      t("Cluster"),
+      t("Live status from name server {addresses}", { addresses: session.nameServers.join(", ") }),
+    ),
     status.element,
   ];
+}
+
+/** @param {string} role */
+export function roleBadge(role) {
+  return badge(...(ROLES[role] ?? [role, "warn"]));
 }
 
 /** @param {Replica} replica */
@@ -80,9 +96,9 @@ function isReachable(replica) {
 
 /** @param {BrokerGroup} group */
 function health(group) {
-  if (group.leader === null) return badge(group.isRaft ? "No leader" : "No master", "bad");
+  if (group.leader === null) return badge(group.isRaft ? t("No leader") : t("No master"), "bad");
   const isComplete = group.replicas.every((replica) => isReachable(replica) && replica.role !== "OUTSIDE");
-  return isComplete ? badge("Healthy", "good") : badge("Degraded", "warn");
+  return isComplete ? badge(t("Healthy"), "good") : badge(t("Degraded"), "warn");
 }
 
 /** @param {BrokerGroup} group */
@@ -91,7 +107,8 @@ function groupCard(group) {
     h(
       "span",
       { title: replica.reason ?? undefined },
-      badge(...(ROLES[replica.role] ?? [replica.role, "warn"])),
+      roleBadge(replica.role),
+      replica.maintenance && h("p", {}, badge(t("In maintenance"), "warn")),
       replica.role === "OUTSIDE" && h("p", { class: "muted" }, replica.reason),
       replica.warning !== null && h("p", { class: "muted" }, replica.warning),
     );
@@ -100,12 +117,14 @@ function groupCard(group) {
   /** @type {import("../table.js").Column<Replica>[]} */
   const progress = group.isRaft
     ? [
-        { title: "Term", class: "number", cell: (replica) => count(replica.term) },
-        { title: "Committed", class: "number", cell: (replica) => count(replica.committedIndex) },
-        { title: "Lag (entries)", class: "number", cell: (replica) => count(replica.lag) },
+        { title: t("Term"), class: "number", cell: (replica) => count(replica.term) },
+        { title: t("Committed"), class: "number", cell: (replica) => count(replica.committedIndex) },
+        { title: t("Lag (entries)"), class: "number", cell: (replica) => count(replica.lag) },
       ]
-    : [{ title: "Lag", class: "number", cell: (replica) => bytes(replica.lag) }];
-  const summary = group.isRaft ? ` · leader ${group.leader ?? "none"} · term ${group.term}` : "";
+    : [{ title: t("Lag (bytes)"), class: "number", cell: (replica) => bytes(replica.lag) }];
+  const summary = group.isRaft
+    ? t(" · leader {leader} · term {term}", { leader: group.leader ?? t("none"), term: count(group.term) })
+    : "";
   return h(
     "section",
     { class: "card", "aria-label": group.name },
@@ -115,18 +134,18 @@ function groupCard(group) {
       h("h2", {}, group.name, " ", health(group), " ", h("small", {}, group.cluster + summary)),
       group.isRaft &&
         group.replicas.length > 1 &&
-        button("Transfer leadership", () => transferLeadership(group.name), {
+        button(t("Transfer leadership"), () => transferLeadership(group.name), {
           "data-key": group.name,
           disabled: group.leader === null,
         }),
     ),
     table(group.replicas, [
-      { title: group.isRaft ? "Replica" : "Broker ID", cell: (replica) => h("b", {}, replica.name) },
-      { title: "Role", class: "role", cell: role },
-      { title: "Address", class: "mono nowrap", cell: address },
+      { title: group.isRaft ? t("Replica") : t("Broker ID"), cell: (replica) => h("b", {}, replica.name) },
+      { title: t("Role"), class: "role", cell: role },
+      { title: t("Address"), class: "mono nowrap", cell: address },
       ...progress,
-      { title: "Disk used", class: "number", cell: (replica) => percent(replica.diskUsedRatio) },
-      { title: "Started", class: "number", cell: (replica) => dateTime(replica.startedAt) },
+      { title: t("Disk used"), class: "number", cell: (replica) => percent(replica.diskUsedRatio) },
+      { title: t("Started"), class: "number", cell: (replica) => dateTime(replica.startedAt) },
     ]),
   );
 }
@@ -134,10 +153,10 @@ function groupCard(group) {
 function eventsCard() {
   const items = events.map(({ at, text, tone }) => h("li", { class: tone }, h("time", {}, time(at)), text));
   return card(
-    "Events",
+    t("Events"),
     items.length > 0
       ? h("ol", { class: "events" }, ...items)
-      : empty("No changes yet", "Elections and failures appear here while this page is open."),
+      : empty(t("No changes yet"), t("Elections and failures appear here while this page is open.")),
   );
 }
 
@@ -149,25 +168,34 @@ function noteChanges(before, after) {
   const note = (/** @type {string} */ text, /** @type {Tone} */ tone) =>
     events.unshift({ at: Date.now(), text, tone });
   for (const { name } of before) {
-    if (!after.some((group) => group.name === name)) note(`${name} is no longer registered`, "bad");
+    if (!after.some((group) => group.name === name))
+      note(t("{name} is no longer registered", { name }), "bad");
   }
   for (const group of after) {
     const old = before.find(({ name }) => name === group.name);
     if (!old) {
-      note(`${group.name} registered`, "good");
+      note(t("{name} registered", { name: group.name }), "good");
       continue;
     }
     const [wasUp, isUp] = [old, group].map(
       ({ replicas }) => new Set(replicas.filter(isReachable).map(({ name }) => name)),
     );
     for (const name of wasUp ?? [])
-      if (!isUp?.has(name)) note(`${name} of ${group.name} is unreachable`, "bad");
+      if (!isUp?.has(name)) note(t("{name} of {group} is unreachable", { name, group: group.name }), "bad");
     for (const name of isUp ?? [])
-      if (!wasUp?.has(name)) note(`${name} of ${group.name} is reachable`, "good");
+      if (!wasUp?.has(name)) note(t("{name} of {group} is reachable", { name, group: group.name }), "good");
     if (!group.isRaft || (group.leader === old.leader && (group.leader === null || group.term === old.term)))
       continue;
-    if (group.leader === null) note(`${group.name} has no leader`, "warn");
-    else note(`${group.leader} leads ${group.name} in term ${group.term}`, "good");
+    if (group.leader === null) note(t("{name} has no leader", { name: group.name }), "warn");
+    else
+      note(
+        t("{leader} leads {group} in term {term}", {
+          leader: group.leader,
+          group: group.name,
+          term: String(group.term),
+        }),
+        "good",
+      );
   }
   events.splice(EVENTS_MAX);
 }
@@ -177,21 +205,25 @@ function transferLeadership(brokerName) {
   const replicas = previous?.find((group) => group.name === brokerName)?.replicas ?? [];
   const followers = replicas.filter((replica) => replica.role === "FOLLOWER");
   const target = select([
-    ["", "Chosen by the current leader"],
+    ["", t("Chosen by the current leader")],
     ...followers.map(({ name, address }) => /** @type {[string, string]} */ ([name, `${name} (${address})`])),
   ]);
   confirmAction({
-    title: `Transfer leadership of ${brokerName}`,
-    effect: "Sends to this group pause briefly. No acknowledged message is lost.",
-    fields: [field("New leader", target)],
-    confirm: "Transfer",
+    title: t("Transfer leadership of {brokerName}", { brokerName }),
+    effect: t("Sends to this group pause briefly. No acknowledged message is lost."),
+    fields: [field(t("New leader"), target)],
+    confirm: t("Transfer"),
     isDisruptive: true,
     async run() {
       const { leaderId, term } = await post("cluster/transfer-leader", {
         brokerName,
         to: target.value || null,
       });
-      return `Transferred leadership of ${brokerName} to n${leaderId} (term ${term})`;
+      return t("Transferred leadership of {brokerName} to n{leaderId} (term {term})", {
+        brokerName,
+        leaderId,
+        term,
+      });
     },
   });
 }

@@ -3,13 +3,14 @@
 import { get, post } from "../api.js";
 import { confirmAction } from "../dialog.js";
 import { badge, button, empty, h, link, pageHeader } from "../dom.js";
-import { count, counted, rate, UNKNOWN } from "../format.js";
+import { count, rate, UNKNOWN } from "../format.js";
+import { t } from "../i18n.js";
 import { list } from "../list.js";
 import { Cursors, contentColumns, storedColumn } from "../message-view.js";
 import { panel } from "../panel.js";
 import { table } from "../table.js";
 
-const ORIGIN = "A message becomes a dead letter when a group has exhausted its retries.";
+const ORIGIN = t("A message becomes a dead letter when a group has exhausted its retries.");
 
 /** @param {import("../types").Visit} visit */
 export function deadLettersPage(visit) {
@@ -17,20 +18,30 @@ export function deadLettersPage(visit) {
   if (group) return groupDeadLetters(group, visit.signal);
   const groups = list(visit, {
     path: "dead-letters",
-    noun: "groups with dead letters",
-    hint: ORIGIN,
-    sort: "messages",
-    detailPage: "group",
+    texts: {
+      search: t("Search groups with dead letters"),
+      none: t("No groups with dead letters"),
+      hint: ORIGIN,
+    },
+    sort: "waiting",
+    detail: { page: "dead-letters", label: t("Open a group by name") },
     columns: [
-      { title: "Consumer group", sort: "name", cell: (row) => link("dead-letters", row.name) },
-      { title: "Dead letters", class: "number", sort: "messages", cell: (row) => count(row.messages) },
-      { title: "New (msg/s)", class: "number", sort: "sendRate", cell: (row) => rate(row.sendRate) },
+      { title: t("Consumer group"), sort: "name", cell: (row) => link("dead-letters", row.name) },
+      { title: t("Not redelivered"), class: "number", sort: "waiting", cell: waiting },
+      { title: t("Stored in total"), class: "number", sort: "messages", cell: (row) => count(row.messages) },
+      { title: t("New (msg/s)"), class: "number", sort: "sendRate", cell: (row) => rate(row.sendRate) },
     ],
   });
   return [
-    pageHeader("Dead letters", "Dead letters stay until they expire, also after a redelivery."),
+    pageHeader(t("Dead letters"), t("Dead letters stay until they expire, also after a redelivery.")),
     groups.element,
   ];
+}
+
+/** @param {import("../types").DeadLetterRow} row */
+function waiting({ waiting, waitingIsUpperBound }) {
+  if (waitingIsUpperBound) return t("at most {count}", { count: count(waiting) });
+  return waiting === null ? UNKNOWN : badge(count(waiting), waiting > 0 ? "warn" : "good");
 }
 
 /**
@@ -39,31 +50,42 @@ export function deadLettersPage(visit) {
  */
 function groupDeadLetters(group, signal) {
   /**
-   * @param {string} what
+   * @param {string} title
    * @param {{ all: true } | { ids: string[] }} selection
    */
-  function redeliver(what, selection) {
+  function redeliver(title, selection) {
     confirmAction({
-      title: `Redeliver ${what}`,
-      effect: `Only ${group} receives a redelivery. Dead letters that were already redelivered are skipped.`,
-      confirm: "Redeliver",
+      title,
+      effect: t(
+        "Only {group} receives a redelivery. Dead letters that were already redelivered are skipped.",
+        { group },
+      ),
+      confirm: t("Redeliver"),
       isDisruptive: true,
       async run() {
         const result = await post("dead-letters/redeliver", { group, ...selection }).finally(letters.refresh);
-        const skipped = result.alreadyRedelivered ? `, skipped ${count(result.alreadyRedelivered)}` : "";
-        const discarded = result.discarded ? `, the broker discarded ${count(result.discarded)}` : "";
-        return `Redelivered ${counted(result.redelivered, "message")}${skipped}${discarded}`;
+        const skipped = result.alreadyRedelivered
+          ? t(", skipped {count}", { count: count(result.alreadyRedelivered) })
+          : "";
+        const discarded = result.discarded
+          ? t(", the broker discarded {count}", { count: count(result.discarded) })
+          : "";
+        const done =
+          result.redelivered === 1
+            ? t("Redelivered 1 message")
+            : t("Redelivered {count} messages", { count: count(result.redelivered) });
+        return done + skipped + discarded;
       },
     });
   }
   const action = (/** @type {import("../types").Message} */ { redelivered, offsetMsgId }) =>
     redelivered
-      ? badge("Redelivered", "good")
-      : button("Redeliver", () => redeliver("this message", { ids: [offsetMsgId] }), {
+      ? badge(t("Redelivered"), "good")
+      : button(t("Redeliver"), () => redeliver(t("Redeliver this message"), { ids: [offsetMsgId] }), {
           class: "link",
           "data-key": offsetMsgId,
         });
-  const all = button("Redeliver all", () => redeliver("all dead letters", { all: true }), {
+  const all = button(t("Redeliver all"), () => redeliver(t("Redeliver all dead letters"), { all: true }), {
     class: "primary",
     disabled: true,
   });
@@ -74,16 +96,19 @@ function groupDeadLetters(group, signal) {
     /** @returns {import("../dom.js").Child[]} */
     render(page) {
       all.disabled = page.items.length === 0;
-      if (all.disabled) return [empty("No dead letters", ORIGIN)];
+      if (all.disabled) return [empty(t("No dead letters"), ORIGIN)];
       const rows = table(page.items, [
         storedColumn,
-        { title: "Topic", class: "clip", cell: (message) => message.properties.RETRY_TOPIC ?? UNKNOWN },
+        { title: t("Topic"), class: "clip", cell: (message) => message.properties.RETRY_TOPIC ?? UNKNOWN },
         ...contentColumns,
-        { title: "Redelivery", class: "number", cell: action },
+        { title: t("Redelivery"), class: "number", cell: action },
       ]);
       return [h("div", { class: "card" }, rows, cursors.pager(page, letters.reload))];
     },
   });
-  const subtitle = h("span", {}, "Consumer group ", link("group", group));
-  return [pageHeader("Dead letters", subtitle, button("Refresh", letters.reload), all), letters.element];
+  const subtitle = h("span", {}, t("Consumer group"), " ", link("group", group));
+  return [
+    pageHeader(t("Dead letters"), subtitle, button(t("Refresh"), letters.reload), all),
+    letters.element,
+  ];
 }

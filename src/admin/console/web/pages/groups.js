@@ -1,39 +1,61 @@
-// The list of consumer groups, the page of one group, and offset resets.
+// The list of consumer groups, and the page of one group.
 
-import { get, post } from "../api.js";
+import { describe, get } from "../api.js";
 import { chart, record } from "../chart.js";
-import { confirmAction } from "../dialog.js";
-import { button, card, empty, field, h, href, link, pageHeader, select, tiles } from "../dom.js";
-import { count, counted, dateTime, names, rate } from "../format.js";
+import { badge, button, card, empty, h, href, link, pageHeader, tiles } from "../dom.js";
+import { count, dateTime, duration, names, rate, UNKNOWN } from "../format.js";
+import { t } from "../i18n.js";
 import { list } from "../list.js";
 import { panel } from "../panel.js";
 import { table } from "../table.js";
+import { configureGroup, createGroup, deleteGroup, resetOffsets } from "./group-config.js";
+
+/** @typedef {import("../types").Group} Group */
+/** @typedef {import("../types").Reader} Reader */
+
+/** Each client has to report its queues, so they are refreshed less often than the lag. */
+const READERS_REFRESH_MS = 10_000;
 
 /** @param {import("../types").Visit} visit */
 export function groupsPage(visit) {
   const groups = list(visit, {
     path: "groups",
-    noun: "consumer groups",
-    hint: "A group appears when its first consumer connects.",
+    texts: {
+      search: t("Search consumer groups"),
+      none: t("No consumer groups"),
+      hint: t("Create a group, or connect a consumer."),
+      system: t("Show system consumer groups"),
+    },
     sort: "lag",
-    hasSystemItems: true,
-    detailPage: "group",
+    detail: { page: "group", label: t("Open a group by name") },
     columns: [
-      { title: "Group", sort: "name", cell: (group) => link("group", group.name) },
-      { title: "Topics", cell: (group) => names(group.topics) },
-      { title: "Lag", class: "number", sort: "lag", cell: (group) => count(group.lag) },
+      { title: t("Group"), sort: "name", cell: (group) => link("group", group.name) },
+      { title: t("Topics"), cell: (group) => names(group.topics) },
+      { title: t("Lag"), class: "number", sort: "lag", cell: (group) => count(group.lag) },
+      { title: t("Age of lag"), class: "number", sort: "lagAgeMs", cell: lagAge },
       {
-        title: "Consumed (msg/s)",
+        title: t("Clients"),
+        class: "number",
+        cell: ({ clients, lag }) => (clients === 0 && lag > 0 ? badge(t("Offline"), "bad") : count(clients)),
+      },
+      {
+        title: t("Consumed (msg/s)"),
         class: "number",
         sort: "consumeRate",
         cell: (group) => rate(group.consumeRate),
       },
     ],
   });
-  return [
-    pageHeader("Consumer groups", "Lag is the number of messages after a group's committed offsets."),
-    groups.element,
-  ];
+  const create = button(t("Create consumer group"), () => createGroup(groups.refresh), { class: "primary" });
+  const subtitle = t(
+    "Lag is the number of messages after a group's committed offsets. Its age is that of the oldest.",
+  );
+  return [pageHeader(t("Consumer groups"), subtitle, create), groups.element];
+}
+
+/** @param {{ lag: number, lagAgeMs: number | null }} progress */
+function lagAge({ lag, lagAgeMs }) {
+  return lag > 0 ? duration(lagAgeMs) : UNKNOWN;
 }
 
 /** @param {import("../types").Visit} visit */
@@ -41,7 +63,22 @@ export function groupPage({ parameters, signal }) {
   const name = parameters.get("name") ?? "";
   /** @type {string[]} */
   let topics = [];
-  const reset = button("Reset offsets", () => resetOffsets(name, topics, details.refresh), {
+  /** @type {Reader[]} */
+  let readers = [];
+  let readersDueAt = 0;
+
+  /** Runs in the background, because a client that does not respond delays it. @param {Group["clients"]} clients */
+  async function loadReaders(clients) {
+    readersDueAt = Infinity;
+    readers = await get("group/readers", { name }).then(
+      (response) => response.readers,
+      (error) => clients.map(({ id }) => ({ id, queues: [], sharedTopics: [], error: describe(error) })),
+    );
+    readersDueAt = Date.now() + READERS_REFRESH_MS;
+    if (!signal.aborted) details.refresh();
+  }
+
+  const reset = button(t("Reset offsets"), () => resetOffsets(name, topics, details.refresh), {
     class: "primary",
     disabled: true,
   });
@@ -49,83 +86,101 @@ export function groupPage({ parameters, signal }) {
     signal,
     intervalMs: 2000,
     load: () => get("group", { name }),
-    render({ lag, consumeRate, queues, clients }) {
+    render(group) {
+      const { lag, consumeRate, queues, clients, subscriptions } = group;
       topics = [...new Set(queues.map((queue) => queue.topic))];
       reset.disabled = topics.length === 0;
+      if (clients.length > 0 && Date.now() >= readersDueAt) loadReaders(clients);
+      const connected = readers.filter((reader) => clients.some((client) => client.id === reader.id));
       return [
         tiles([
-          ["Lag", count(lag)],
-          ["Consumed (msg/s)", rate(consumeRate)],
-          ["Connected clients", count(clients.length)],
-          ["Queues", count(queues.length)],
+          [t("Lag"), count(lag)],
+          [t("Age of lag"), lagAge(group)],
+          [t("Consumed (msg/s)"), rate(consumeRate)],
+          [t("Connected clients"), count(clients.length)],
+          [t("Queues"), count(queues.length)],
         ]),
-        chart("Lag (messages)", ["Lag"], record(`group ${name}`, [lag])),
-        card(
-          "Queues",
-          queues.length === 0
-            ? empty("No offsets", "The group does not exist, or has not committed an offset yet.")
-            : table(queues, [
-                { title: "Topic", cell: (queue) => link("topic", queue.topic) },
-                { title: "Broker group", cell: (queue) => queue.brokerName },
-                { title: "Queue", class: "number", cell: (queue) => String(queue.queueId) },
-                { title: "Committed", class: "number", cell: (queue) => count(queue.consumerOffset) },
-                { title: "Max offset", class: "number", cell: (queue) => count(queue.maxOffset) },
-                { title: "Lag", class: "number", cell: (queue) => count(queue.lag) },
-                {
-                  title: "Consumed up to",
-                  class: "number",
-                  cell: (queue) => dateTime(queue.lastConsumedStoredAt),
-                },
-              ]),
-        ),
-        card(
-          "Clients",
-          clients.length === 0
-            ? empty("No clients", "No consumer of this group is connected.")
-            : table(clients, [
-                { title: "Client ID", cell: (client) => client.id },
-                { title: "Address", class: "mono", cell: (client) => client.address },
-                { title: "Language", cell: (client) => client.language },
-                { title: "Version", cell: (client) => client.version },
-              ]),
-        ),
+        chart(t("Lag (messages)"), [t("Lag")], record(`group ${name}`, [lag])),
+        queuesCard(queues, connected),
+        clientsCard(clients, connected),
+        subscriptions.length > 0 &&
+          card(
+            t("Subscriptions"),
+            table(subscriptions, [
+              { title: t("Topic"), cell: ({ topic }) => link("topic", topic) },
+              { title: t("Filter"), class: "mono", cell: ({ expression }) => expression ?? "*" },
+            ]),
+          ),
       ];
     },
   });
-  const deadLetters = h("a", { class: "button", href: href("dead-letters", { name }) }, "Dead letters");
-  return [pageHeader(name, "Consumer group", deadLetters, reset), details.element];
+  const actions = [
+    h("a", { class: "button", href: href("dead-letters", { name }) }, t("Dead letters")),
+    button(t("Configure"), () => configureGroup(name, signal)),
+    button(t("Delete"), () => deleteGroup(name, signal), { class: "destructive" }),
+    reset,
+  ];
+  return [pageHeader(name, t("Consumer group"), ...actions), details.element];
 }
 
 /**
- * @param {string} group
- * @param {string[]} topics
- * @param {() => void} done
+ * @param {Group["queues"]} queues
+ * @param {Reader[]} readers
  */
-function resetOffsets(group, topics, done) {
-  const topic = select(topics.map((name) => [name, name]));
-  const position = select([
-    ["time", "A point in time"],
-    ["earliest", "The oldest message (consume everything again)"],
-    ["latest", "The end (skip all unconsumed messages)"],
-  ]);
-  const time = h("input", { type: "datetime-local", step: 1, required: true });
-  const timeField = field("Time", time);
-  position.addEventListener("change", () => {
-    time.disabled = position.value !== "time";
-    timeField.hidden = time.disabled;
-  });
-  confirmAction({
-    title: `Reset offsets of ${group}`,
-    effect:
-      "The group continues at the new position in every queue of the topic. It repeats or skips the messages in between.",
-    fields: [field("Topic", topic), field("Continue at", position), timeField],
-    confirm: "Reset",
-    isDisruptive: true,
-    async run() {
-      const to = position.value === "time" ? new Date(time.value).getTime() : position.value;
-      const { queues } = await post("group/reset-offsets", { group, topic: topic.value, to });
-      done();
-      return `Reset ${group} in ${counted(queues.length, "queue")} of ${topic.value}`;
-    },
-  });
+function queuesCard(queues, readers) {
+  const key = (/** @type {import("../types").Queue} */ queue) =>
+    `${queue.topic} ${queue.brokerName} ${queue.queueId}`;
+  /** @type {Map<string, string[]>} */
+  const owners = new Map();
+  for (const { id, queues } of readers)
+    for (const queue of queues) owners.set(key(queue), [...(owners.get(key(queue)) ?? []), id]);
+  const shared = new Set(readers.flatMap((reader) => reader.sharedTopics));
+  const readBy = (/** @type {import("../types").Queue} */ queue) =>
+    shared.has(queue.topic) && !owners.has(key(queue))
+      ? t("Shared (POP)")
+      : names(owners.get(key(queue)) ?? []);
+  return card(
+    t("Queues"),
+    queues.length === 0
+      ? empty(t("No offsets"), t("The group does not exist, or has not committed an offset yet."))
+      : table(queues, [
+          { title: t("Topic"), cell: (queue) => link("topic", queue.topic) },
+          { title: t("Broker group"), cell: (queue) => queue.brokerName },
+          { title: t("Queue"), class: "number", cell: (queue) => String(queue.queueId) },
+          { title: t("Read by"), class: "roomy", cell: readBy },
+          { title: t("Committed"), class: "number", cell: (queue) => count(queue.consumerOffset) },
+          { title: t("Max offset"), class: "number", cell: (queue) => count(queue.maxOffset) },
+          { title: t("Lag"), class: "number", cell: (queue) => count(queue.lag) },
+          { title: t("Age of lag"), class: "number", cell: lagAge },
+          {
+            title: t("Consumed up to"),
+            class: "number",
+            cell: (queue) => dateTime(queue.lastConsumedStoredAt),
+          },
+        ]),
+  );
+}
+
+/**
+ * @param {Group["clients"]} clients
+ * @param {Reader[]} readers
+ */
+function clientsCard(clients, readers) {
+  const queues = (/** @type {{ id: string }} */ client) => {
+    const reader = readers.find(({ id }) => id === client.id);
+    if (reader?.error) return h("span", { title: reader.error }, badge(t("Not reported"), "warn"));
+    return reader?.sharedTopics.length ? t("Shared (POP)") : count(reader?.queues.length);
+  };
+  return card(
+    t("Clients"),
+    clients.length === 0
+      ? empty(t("No clients"), t("No consumer of this group is connected."))
+      : table(clients, [
+          { title: t("Client ID"), class: "roomy", cell: (client) => client.id },
+          { title: t("Address"), class: "mono nowrap", cell: (client) => client.address },
+          { title: t("Language"), cell: (client) => client.language },
+          { title: t("Version"), cell: (client) => client.version },
+          { title: t("Queues"), class: "number", cell: queues },
+        ]),
+  );
 }

@@ -1,9 +1,10 @@
-// Message search by time, key and ID, and sending.
+// Message search by time, key and ID, with filters by tag and content, and sending.
 
 import { get, post } from "../api.js";
 import { confirmAction } from "../dialog.js";
-import { button, empty, field, fill, h, href, pageHeader, select } from "../dom.js";
+import { button, card, empty, field, fill, h, href, pageHeader, select } from "../dom.js";
 import { count, dateTime } from "../format.js";
+import { t } from "../i18n.js";
 import { Cursors, contentColumns, storedColumn } from "../message-view.js";
 import { panel } from "../panel.js";
 import { table } from "../table.js";
@@ -26,20 +27,23 @@ export function messagesPage({ parameters, signal }) {
   });
   const mode = select(
     [
-      ["time", "Time"],
-      ["key", "Key"],
-      ["id", "Message ID"],
+      ["time", t("Time")],
+      ["key", t("Key")],
+      ["id", t("Message ID")],
     ],
     ["id", "key"].find((name) => parameters.has(name)),
   );
   const key = h("input", { required: true, value: parameters.get("key") ?? "" });
   const id = h("input", { required: true, class: "id", value: parameters.get("id") ?? "" });
   const [from, to] = [timeInput("from"), timeInput("to")];
+  const tag = h("input", { class: "short", value: parameters.get("tag") ?? "" });
+  const contains = h("input", { value: parameters.get("contains") ?? "" });
   const criteria = h("div", { class: "contents" });
   function showCriteria() {
-    const range = [field("From", from), field("Before", to)];
-    if (mode.value === "id") fill(criteria, field("Message ID", id));
-    else fill(criteria, mode.value === "key" && field("Key", key), ...range);
+    const range = [field(t("From"), from), field(t("Before"), to)];
+    const filters = [field(t("Tag"), tag), field(t("Body contains"), contains)];
+    if (mode.value === "id") fill(criteria, field(t("Message ID"), id));
+    else fill(criteria, mode.value === "key" && field(t("Key"), key), ...range, ...filters);
   }
   mode.addEventListener("change", showCriteria);
   showCriteria();
@@ -47,7 +51,7 @@ export function messagesPage({ parameters, signal }) {
   const results = h(
     "div",
     {},
-    empty("Choose a topic", "Without a time range, the search returns its newest messages."),
+    empty(t("Choose a topic"), t("Without a time range, the search returns its newest messages.")),
   );
   let searching = new AbortController();
   function search() {
@@ -60,6 +64,8 @@ export function messagesPage({ parameters, signal }) {
       key: used(key),
       from: instant(from),
       to: instant(to),
+      tag: used(tag),
+      contains: criteria.contains(contains) && contains.value,
     };
     history.replaceState(null, "", href("messages", query));
     searching.abort();
@@ -69,11 +75,11 @@ export function messagesPage({ parameters, signal }) {
   const form = h(
     "form",
     { class: "card padded toolbar" },
-    field("Topic", topic),
+    field(t("Topic"), topic),
     topicSuggestions(topic),
-    field("Search by", mode),
+    field(t("Search by"), mode),
     criteria,
-    h("button", { class: "primary" }, "Search"),
+    h("button", { class: "primary" }, t("Search")),
   );
   form.addEventListener("submit", (event) => {
     event.preventDefault();
@@ -81,11 +87,11 @@ export function messagesPage({ parameters, signal }) {
   });
   if (topic.value) search();
 
-  const send = button("Send message", () =>
+  const send = button(t("Send message"), () =>
     sendMessage(topic.value.trim(), (name) => name === topic.value.trim() && !signal.aborted && search()),
   );
   return [
-    pageHeader("Messages", "Reading a message here changes no consumer's offset.", send),
+    pageHeader(t("Messages"), t("Reading a message here changes no consumer's offset."), send),
     form,
     results,
   ];
@@ -102,23 +108,40 @@ function searchResults(query, signal) {
     load: () => get("messages", { ...query, cursor: cursors.current, limit: query.key && KEY_MATCHES_MAX }),
     /** @returns {import("../dom.js").Child[]} */
     render(page) {
+      const isFiltered = page.scanned !== undefined && Boolean(query.tag || query.contains);
+      const controls = cursors.pager(page, results.reload, isFiltered);
+      if (page.items.length === 0 && (page.next || cursors.current)) {
+        const hint = page.next
+          ? t("Continue with the next page to search older messages.")
+          : t("There are no older messages.");
+        return [h("div", { class: "card padded-top" }, empty(t("No matches on this page"), hint), controls)];
+      }
+      const due = {
+        title: t("Due"),
+        class: "number",
+        cell: (/** @type {import("../types").Message} */ message) => dateTime(message.dueAt),
+      };
+      const pending = page.pending?.length
+        ? card(t("Not due yet"), table(page.pending, [storedColumn, ...contentColumns, due]))
+        : null;
       if (page.items.length === 0)
-        return [empty("No messages found", "Check the topic and the search criteria.")];
+        return [pending ?? empty(t("No messages found"), t("Check the topic and the search criteria."))];
       const rows = table(page.items, [
         storedColumn,
         ...contentColumns,
-        { title: "Queue", class: "number", cell: (message) => String(message.queueId) },
-        { title: "Offset", class: "number", cell: (message) => count(message.queueOffset) },
+        { title: t("Queue"), class: "number", cell: (message) => String(message.queueId) },
+        { title: t("Offset"), class: "number", cell: (message) => count(message.queueOffset) },
       ]);
       const mayHaveMore = Boolean(query.key) && page.items.length >= KEY_MATCHES_MAX;
       return [
+        pending,
         mayHaveMore &&
           h(
             "div",
             { class: "notice warn" },
-            "Only the newest matches are shown. Narrow the time range for older ones.",
+            t("Only the newest matches are shown. Narrow the time range for older ones."),
           ),
-        h("div", { class: "card" }, rows, cursors.pager(page, results.reload)),
+        h("div", { class: "card" }, rows, controls),
       ];
     },
   });
@@ -157,8 +180,8 @@ function topicSuggestions(input) {
  */
 export function sendMessage(name, done) {
   const topic = h("input", { required: true, value: name, spellcheck: "false" });
-  const tag = h("input", { placeholder: "Optional" });
-  const keys = h("input", { placeholder: "Optional, separated by spaces" });
+  const tag = h("input", { placeholder: t("Optional") });
+  const keys = h("input", { placeholder: t("Optional, separated by spaces") });
   const body = h("textarea", {
     required: true,
     rows: 6,
@@ -167,15 +190,17 @@ export function sendMessage(name, done) {
     autofocus: name !== "",
   });
   confirmAction({
-    title: "Send message",
-    effect: "Every consumer group that subscribes to the topic receives this message.",
-    fields: [field("Topic", topic), field("Tag", tag), field("Keys", keys), field("Body", body)],
-    confirm: "Send",
+    title: t("Send message"),
+    effect: t("Every consumer group that subscribes to the topic receives this message."),
+    fields: [field(t("Topic"), topic), field(t("Tag"), tag), field(t("Keys"), keys), field(t("Body"), body)],
+    confirm: t("Send"),
     async run() {
       const message = { topic: topic.value.trim(), tag: tag.value, keys: keys.value, body: body.value };
       const { msgId, sendStatus } = await post("messages", message);
       done(message.topic);
-      return sendStatus === "SEND_OK" ? `Sent ${msgId}` : `Sent ${msgId} with status ${sendStatus}`;
+      return sendStatus === "SEND_OK"
+        ? t("Sent {msgId}", { msgId })
+        : t("Sent {msgId} with status {sendStatus}", { msgId, sendStatus });
     },
   });
 }

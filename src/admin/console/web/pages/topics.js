@@ -1,38 +1,40 @@
-// The list of topics, the page of one topic, and topic creation.
+// The list of topics, and the page of one topic.
 
-import { get, post } from "../api.js";
+import { get } from "../api.js";
 import { chart, record, sparkline } from "../chart.js";
-import { confirmAction } from "../dialog.js";
-import { badge, button, card, empty, field, h, href, link, pageHeader, tiles } from "../dom.js";
+import { badge, button, card, empty, h, href, link, pageHeader, tiles } from "../dom.js";
 import { count, dateTime, names, rate, sum } from "../format.js";
+import { t } from "../i18n.js";
 import { list } from "../list.js";
 import { panel } from "../panel.js";
 import { table } from "../table.js";
 import { sendMessage } from "./messages.js";
-
-/** By the read (4) and write (2) bits of `perm`. @type {Record<number, string>} */
-const ACCESS = { 0: "None", 2: "Write only", 4: "Read only", 6: "Read and write" };
+import { ACCESS, configCard, configureTopic, createTopic, deleteTopic, typeName } from "./topic-config.js";
 
 /** @param {import("../types").Visit} visit */
 export function topicsPage(visit) {
   const topics = list(visit, {
     path: "topics",
-    noun: "topics",
-    hint: "Create a topic, or send a message with a producer.",
-    hasSystemItems: true,
-    detailPage: "topic",
+    texts: {
+      search: t("Search topics"),
+      none: t("No topics"),
+      hint: t("Create a topic, or send a message with a producer."),
+      system: t("Show system topics"),
+    },
+    detail: { page: "topic", label: t("Open a topic by name") },
     columns: [
       {
-        title: "Topic",
+        title: t("Topic"),
         sort: "name",
-        cell: (row) => h("span", {}, link("topic", row.name), " ", row.system && badge("System")),
+        cell: (row) => h("span", {}, link("topic", row.name), " ", row.system && badge(t("System"))),
       },
-      { title: "Broker groups", cell: (row) => names(row.brokerNames) },
-      { title: "Access", class: "nowrap", cell: (row) => ACCESS[row.perm & 6] },
-      { title: "Queues", class: "number", cell: (row) => count(row.queues) },
-      { title: "Messages", class: "number", sort: "messages", cell: (row) => count(row.messages) },
+      { title: t("Message type"), class: "nowrap", cell: (row) => typeName(row.messageType) },
+      { title: t("Broker groups"), cell: (row) => names(row.brokerNames) },
+      { title: t("Access"), class: "nowrap", cell: (row) => ACCESS[row.perm & 6] },
+      { title: t("Queues"), class: "number", cell: (row) => count(row.queues) },
+      { title: t("Messages"), class: "number", sort: "messages", cell: (row) => count(row.messages) },
       {
-        title: "Sent (msg/s)",
+        title: t("Sent (msg/s)"),
         class: "number",
         sort: "sendRate",
         cell: (row) =>
@@ -40,74 +42,73 @@ export function topicsPage(visit) {
       },
     ],
   });
-  const create = button("Create topic", () => createTopic(topics.refresh), { class: "primary" });
-  return [pageHeader("Topics", "Rates are averages over the last minute.", create), topics.element];
+  const create = button(t("Create topic"), () => createTopic(topics.refresh), { class: "primary" });
+  return [pageHeader(t("Topics"), t("Rates are averages over the last minute."), create), topics.element];
 }
 
 /** @param {import("../types").Visit} visit */
 export function topicPage({ parameters, signal }) {
   const name = parameters.get("name") ?? "";
+  /** @type {import("../types").TopicConfig[]} */
+  let configs = [];
+  const configure = button(t("Configure"), () => configureTopic(name, configs, details.refresh), {
+    disabled: true,
+  });
   const details = panel({
     signal,
     intervalMs: 2000,
-    load: () => get("topic", { name }),
-    render({ sendRate, queues, groups }) {
+    async load() {
+      // Apache RocketMQ 4 does not return the configuration of one topic.
+      const [topic, config] = await Promise.all([
+        get("topic", { name }),
+        get("topic/config", { name }).catch(() => null),
+      ]);
+      return { ...topic, config };
+    },
+    render({ sendRate, queues, groups, config }) {
+      configs = config?.configs ?? [];
+      configure.disabled = configs.length === 0;
       const consumeRate = sum(groups.map((group) => group.consumeRate));
       return [
         tiles([
-          ["Stored messages", count(sum(queues.map((queue) => queue.maxOffset - queue.minOffset)))],
-          ["Queues", count(queues.length)],
-          ["Consumer groups", count(groups.length)],
-          ["Total lag", count(sum(groups.map((group) => group.lag)))],
+          [t("Stored messages"), count(sum(queues.map((queue) => queue.maxOffset - queue.minOffset)))],
+          [t("Queues"), count(queues.length)],
+          [t("Consumer groups"), count(groups.length)],
+          [t("Total lag"), count(sum(groups.map((group) => group.lag)))],
         ]),
-        chart("Throughput (msg/s)", ["Sent", "Consumed"], record(`topic ${name}`, [sendRate, consumeRate])),
-        card(
-          "Consumer groups",
-          groups.length === 0
-            ? empty("No consumers", "No group subscribes to this topic or has offsets in it.")
-            : table(groups, [
-                { title: "Group", cell: (group) => link("group", group.name) },
-                { title: "Lag", class: "number", cell: (group) => count(group.lag) },
-                { title: "Consumed (msg/s)", class: "number", cell: (group) => rate(group.consumeRate) },
-              ]),
+        chart(
+          t("Throughput (msg/s)"),
+          [t("Sent"), t("Consumed")],
+          record(`topic ${name}`, [sendRate, consumeRate]),
         ),
         card(
-          "Queues",
+          t("Consumer groups"),
+          groups.length === 0
+            ? empty(t("No consumers"), t("No group subscribes to this topic or has offsets in it."))
+            : table(groups, [
+                { title: t("Group"), cell: (group) => link("group", group.name) },
+                { title: t("Lag"), class: "number", cell: (group) => count(group.lag) },
+                { title: t("Consumed (msg/s)"), class: "number", cell: (group) => rate(group.consumeRate) },
+              ]),
+        ),
+        configs.length > 0 && configCard(configs),
+        card(
+          t("Queues"),
           table(queues, [
-            { title: "Broker group", cell: (queue) => queue.brokerName },
-            { title: "Queue", class: "number", cell: (queue) => String(queue.queueId) },
-            { title: "Min offset", class: "number", cell: (queue) => count(queue.minOffset) },
-            { title: "Max offset", class: "number", cell: (queue) => count(queue.maxOffset) },
-            { title: "Last message", class: "number", cell: (queue) => dateTime(queue.lastStoredAt) },
+            { title: t("Broker group"), cell: (queue) => queue.brokerName },
+            { title: t("Queue"), class: "number", cell: (queue) => String(queue.queueId) },
+            { title: t("Min offset"), class: "number", cell: (queue) => count(queue.minOffset) },
+            { title: t("Max offset"), class: "number", cell: (queue) => count(queue.maxOffset) },
+            { title: t("Last message"), class: "number", cell: (queue) => dateTime(queue.lastStoredAt) },
           ]),
         ),
       ];
     },
   });
-  const browse = h("a", { class: "button", href: href("messages", { topic: name }) }, "Browse messages");
-  const send = button("Send message", () => sendMessage(name, details.refresh), { class: "primary" });
-  return [pageHeader(name, "Topic", browse, send), details.element];
-}
-
-/** @param {() => void} done */
-function createTopic(done) {
-  const name = h("input", { required: true, maxlength: 127, spellcheck: "false" });
-  const queues = h("input", { required: true, type: "number", min: 1, max: 1024, value: 8 });
-  const cluster = h("input", { placeholder: "Needed only if there are several" });
-  confirmAction({
-    title: "Create topic",
-    effect: "The topic is created on every broker group of the cluster.",
-    fields: [field("Name", name), field("Queues per broker group", queues), field("Cluster", cluster)],
-    confirm: "Create",
-    async run() {
-      const topic = {
-        name: name.value.trim(),
-        queues: queues.valueAsNumber,
-        cluster: cluster.value.trim() || null,
-      };
-      const { brokerNames } = await post("topics", topic);
-      done();
-      return `Created ${topic.name} on ${names(brokerNames)}`;
-    },
+  const browse = h("a", { class: "button", href: href("messages", { topic: name }) }, t("Browse messages"));
+  const send = button(t("Send message"), () => sendMessage(name, details.refresh), { class: "primary" });
+  const remove = button(t("Delete"), () => deleteTopic(name, configs[0]?.cluster, signal), {
+    class: "destructive",
   });
+  return [pageHeader(name, t("Topic"), browse, configure, remove, send), details.element];
 }

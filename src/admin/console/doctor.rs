@@ -1,0 +1,15 @@
+//! The findings of `doctor`.
+
+use serde_json::{Value, json};
+
+use super::call::{Call, NoParameters, require_cluster_access};
+use super::error::Result;
+use crate::admin::ops::doctor::{Diagnosis, examine};
+use crate::admin::ops::health::survey::Scope;
+
+pub(super) async fn findings(call: &mut Call, _: NoParameters) -> Result<Value> {
+    let session = call.session();
+    require_cluster_access(&session).await?;
+    let Diagnosis { brokers, findings, passed, .. } = examine(&session, &Scope::default()).await?;
+    Ok(json!({ "brokers": brokers, "findings": findings, "passed": passed }))
+}

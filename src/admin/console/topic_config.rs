@@ -1,0 +1,194 @@
+//! Creates, configures and deletes topics.
+
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::call::{Call, groups_of_cluster, masters, query_groups};
+use super::error::{Error, Result};
+use super::topics::Named;
+use crate::admin::client::{Problems, is_refused, master};
+use crate::admin::ops::broker::group_state;
+use crate::admin::ops::order::is_ordered;
+use crate::admin::ops::topic::{self, MESSAGE_TYPE};
+use crate::model::{Perm, Topic, TopicConfig};
+use crate::remoting::ResponseCode;
+use crate::remoting::body::{BrokerData, GroupState};
+
+const QUEUES_MAX: u32 = 1024;
+const MESSAGE_TYPES: [&str; 7] =
+    ["UNSPECIFIED", "NORMAL", "FIFO", "DELAY", "TRANSACTION", "PRIORITY", "MIXED"];
+
+/// Returns the configuration of a topic in each of its broker groups.
+pub(super) async fn get(call: &mut Call, Named { name }: Named) -> Result<Value> {
+    let session = call.session();
+    let brokers = session.route(&name).await?.broker_datas;
+    let mut responses =
+        query_groups(&brokers, async |group: &BrokerData| topic::config(&session, group, &name).await)
+            .await?;
+    call.warnings.append(&mut responses.warnings);
+    let configs = brokers.iter().filter_map(|group| {
+        let config = responses.by_group.get(&group.broker_name)?;
+        Some(json!({
+            "brokerName": group.broker_name, "cluster": group.cluster, "readQueues": config.read_queue_nums,
+            "writeQueues": config.write_queue_nums, "perm": config.perm, "order": config.order,
+            "messageType": config.attributes.get(MESSAGE_TYPE), "attributes": config.attributes,
+        }))
+    });
+    Ok(json!({ "name": name, "configs": Vec::from_iter(configs) }))
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub(super) struct NewTopic {
+    name: Topic,
+    /// Per broker group.
+    queues: u32,
+    message_type: Option<String>,
+    cluster: Option<String>,
+}
+
+/// Creates a topic on each group of a cluster that lacks it. An existing topic is never changed, because fewer queues
+/// would hide messages.
+pub(super) async fn create(call: &mut Call, new: NewTopic) -> Result<Value> {
+    let NewTopic { name, queues, message_type, cluster } = new;
+    name.check()?;
+    check_queues("queues", queues)?;
+    let mut config = TopicConfig::new(name.clone(), queues, Perm::READ_WRITE);
+    set_message_type(&mut config, message_type.as_deref())?;
+    let session = call.session();
+    let mut groups = groups_of_cluster(&session, cluster.as_deref()).await?;
+    let existing = match session.route(&name).await {
+        Ok(route) => route.queue_datas,
+        Err(error) if is_refused(&error, ResponseCode::TopicNotExist) => Vec::new(),
+        Err(error) => return Err(error.into()),
+    };
+    groups.retain(|group| existing.iter().all(|queues| queues.broker_name != group.broker_name));
+    if groups.is_empty() {
+        return Err(Error::conflict(format!("topic {name} already exists; configure it instead")));
+    }
+    let mut problems = Problems::default();
+    let addresses: Vec<_> =
+        groups.iter().filter_map(|group| problems.or_problem(master(group)).map(str::to_owned)).collect();
+    let done = topic::update(&session, &addresses, &config, &mut problems).await?;
+    call.conclude(&done, problems)?;
+    groups.retain(|group| group.broker_addrs.get(&0).is_some_and(|address| done.contains(address)));
+    let broker_names: Vec<_> = groups.iter().map(|group| &group.broker_name).collect();
+    Ok(json!({ "name": name, "brokerNames": broker_names }))
+}
+
+/// Absent fields keep their value in each broker group.
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub(super) struct Update {
+    name: Topic,
+    read_queues: Option<u32>,
+    write_queues: Option<u32>,
+    perm: Option<i32>,
+    message_type: Option<String>,
+    /// Allows a change that moves the keys of an ordered topic to other queues.
+    #[serde(default)]
+    reorder: bool,
+    cluster: Option<String>,
+}
+
+impl Update {
+    /// Returns the request that applies the update to the configuration in one broker group.
+    fn applied_to(&self, current: &TopicConfig, state: &GroupState) -> Result<TopicConfig> {
+        let name = &self.name;
+        // The attributes of a request are changes.
+        let mut config = TopicConfig { attributes: Default::default(), ..current.clone() };
+        set_message_type(&mut config, self.message_type.as_deref())?;
+        match self.perm {
+            Some(perm @ (0 | 2 | 4 | 6)) => {
+                config.perm = Perm(current.perm.without(Perm::READ_WRITE).0 | perm)
+            }
+            Some(perm) => return Err(Error::bad_request(format!("perm is {perm}; use 0, 2, 4 or 6"))),
+            None => {}
+        }
+        if let Some(queues) = self.read_queues {
+            config.read_queue_nums = check_queues("readQueues", queues)?;
+        }
+        if let Some(queues) = self.write_queues {
+            config.write_queue_nums = check_queues("writeQueues", queues)?;
+        }
+        let (reads, writes) = (config.read_queue_nums, config.write_queue_nums);
+        if writes > reads && self.read_queues.or(self.write_queues).is_some() {
+            return Err(Error::bad_request(format!(
+                "{writes} write queues exceed {reads} read queues, so consumers would miss messages"
+            )));
+        }
+        if writes != current.write_queue_nums && current.order {
+            return Err(Error::conflict(format!(
+                "the name servers store the queue order of topic {name}; use mqadmin updateTopic -o true"
+            )));
+        }
+        if writes != current.write_queue_nums && is_ordered(current, state) && !self.reorder {
+            return Err(Error::conflict(format!(
+                "a new number of write queues can reorder the messages of ordered topic {name}; pause its producers \
+                 until the lag is 0, and then allow the reordering"
+            )));
+        }
+        Ok(config)
+    }
+}
+
+/// Changes a topic in the groups of a cluster that have it. Validates the change for all of them first.
+pub(super) async fn update(call: &mut Call, update: Update) -> Result<Value> {
+    let (session, name) = (call.session(), &update.name);
+    let mut groups = groups_of_cluster(&session, update.cluster.as_deref()).await?;
+    let hosts = session.route(name).await?.broker_datas;
+    groups.retain(|group| hosts.iter().any(|host| host.broker_name == group.broker_name));
+    if groups.is_empty() {
+        return Err(Error::not_found(format!("topic {name} does not exist in this cluster")));
+    }
+    let mut changes = Vec::new();
+    for (group, address) in groups.iter().zip(masters(&groups)?) {
+        let current = topic::config(&session, group, name).await?;
+        // Without `Get` on the cluster, only the topic's own attributes show that it is ordered.
+        let state = match update.write_queues {
+            Some(_) => group_state(&session, group).await.unwrap_or_default(),
+            None => GroupState::default(),
+        };
+        changes.push((address, update.applied_to(&current, &state)?));
+    }
+    let (mut done, mut problems) = (Vec::new(), Problems::default());
+    for (address, config) in changes {
+        done.extend(topic::update(&session, &[address], &config, &mut problems).await?);
+    }
+    call.conclude(&done, problems)
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Deletion {
+    name: Topic,
+    cluster: Option<String>,
+}
+
+/// Succeeds for an absent topic, so that a deletion that failed in part can be repeated.
+pub(super) async fn delete(call: &mut Call, Deletion { name, cluster }: Deletion) -> Result<Value> {
+    let session = call.session();
+    let groups = groups_of_cluster(&session, cluster.as_deref()).await?;
+    let cluster = groups.first().map_or("", |group| group.cluster.as_str());
+    let (masters, mut problems) = (masters(&groups)?, Problems::default());
+    let is_deleted = topic::delete(&session, cluster, &masters, &name, &mut problems).await?;
+    let done = if is_deleted { masters } else { Vec::new() };
+    call.conclude(&done, problems)
+}
+
+fn check_queues(field: &str, queues: u32) -> Result<u32> {
+    match queues {
+        1..=QUEUES_MAX => Ok(queues),
+        _ => Err(Error::bad_request(format!("{field} is {queues}; use 1 to {QUEUES_MAX}"))),
+    }
+}
+
+fn set_message_type(config: &mut TopicConfig, message_type: Option<&str>) -> Result<()> {
+    let Some(name) = message_type else { return Ok(()) };
+    if !MESSAGE_TYPES.contains(&name) {
+        let known = MESSAGE_TYPES.join(", ");
+        return Err(Error::bad_request(format!("unknown messageType \"{name}\" (known: {known})")));
+    }
+    config.attributes.insert(format!("+{MESSAGE_TYPE}"), name.to_owned());
+    Ok(())
+}
