@@ -210,9 +210,16 @@ class Maintenance(TaskTest):
 class Chinese(TaskTest):
     locale = "zh-CN"
 
+    def setUp(self) -> None:
+        super().setUp()
+        # Gives doctor something to report.
+        self.cluster.create_topics(["left", "right"])
+        for topic in ["left", "right"]:
+            self.enterContext(self.cluster.consumer(f"{topic}@1", "conflicting", topic, [0]))
+
     def test_the_language_follows_the_browser_and_can_be_switched(self) -> None:
         self.open("doctor")
-        expect(self.card("发现的问题")).to_contain_text("broker-a")
+        expect(self.card("发现的问题")).to_contain_text("conflicting")
         expect(self.page.locator("html")).to_have_attribute("lang", "zh-CN")
         self.page.get_by_role("button", name="English").click()
         expect(self.card("Findings")).to_contain_text("Remedy")
