@@ -13,6 +13,7 @@ pub mod metrics;
 pub mod model;
 
 // Layer 1: bytes <-> values.
+mod bucket;
 pub mod config;
 pub mod filter;
 mod grpc;
@@ -31,7 +32,10 @@ pub mod store;
 // Layer 3: turns an append into a committed append; knows who leads.
 pub mod replication;
 
-// Layer 4: what clients and operators ask for.
+// Layer 4: copies of the committed log in a bucket.
+mod archive;
+
+// Layer 5: what clients and operators ask for.
 pub mod admin;
 pub mod broker;
 pub mod gateway;

@@ -4,12 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 /// Each module with all others that it uses.
-const EDGES: [(&str, &[&str]); 21] = [
+const EDGES: [(&str, &[&str]); 23] = [
     ("model", &["env"]),
     ("env", &[]),
     ("fields", &[]),
     ("metrics", &[]),
     ("config", &["env", "fields"]),
+    ("bucket", &["config", "env"]),
     ("message", &["env", "model"]),
     ("filter", &["message"]),
     ("net", &["env"]),
@@ -25,9 +26,11 @@ const EDGES: [(&str, &[&str]); 21] = [
         "replication",
         &["config", "env", "filter", "message", "metadata", "metrics", "model", "net", "store", "tls"],
     ),
+    ("archive", &["bucket", "config", "env", "model", "replication", "store"]),
     (
         "broker",
         &[
+            "archive",
             "audit",
             "auth",
             "config",
@@ -54,7 +57,9 @@ const EDGES: [(&str, &[&str]); 21] = [
     (
         "admin",
         &[
+            "archive",
             "auth",
+            "bucket",
             "config",
             "env",
             "http",
@@ -85,7 +90,8 @@ const ABSENT: [(&str, &[&str]); 9] = [
 ];
 
 /// Crates that only some modules may know, with what their use looks like.
-const CRATES: [(&str, &[&str]); 3] = [
+const CRATES: [(&str, &[&str]); 4] = [
+    ("use object_store", &["bucket"]),
     ("use openraft", &["replication"]),
     ("use tonic", &["broker", "gateway", "grpc", "replication"]),
     ("bincode::", &["env"]),
@@ -117,8 +123,11 @@ const LAYERS: &[(&str, &[&str])] = &[
             "retention",
             "membership",
             "status",
+            "export",
             "service",
             "group",
+            "new_store",
+            "restore",
             "promote",
             "fuzz",
         ],

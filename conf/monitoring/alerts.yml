@@ -49,6 +49,22 @@ groups:
           summary: "Replica {{ $labels.peer }} of {{ $labels.node_id }} lacks more than 10,000 entries"
           description: "Check the replica's process, disk and network."
 
+      - alert: QuorateStandbyDisconnected
+        expr: rocketmq_raft_standby_connected == 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "The standby {{ $labels.peer }} of {{ $labels.node_id }} does not copy the log"
+          description: "Start it, or check the Raft port between the sites."
+
+      - alert: QuorateArchiveLagging
+        expr: max by (cluster, node_id) (rocketmq_archive_lag_seconds) > 60
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "The archive of {{ $labels.node_id }} is more than a minute behind"
+          description: "mqadmin raftStatus shows the last error. Check archiveUrl, the bucket and its credentials."
+
       - alert: QuorateSlaveNotReplicating
         expr: rocketmq_slave_copies == 0
         for: 2m

@@ -570,6 +570,23 @@ settings! {
         /// Make a follower catch up with the leader's commit position before each pull, so that the pull sees
         /// every acknowledged message.
         raft_linearizable_follower_read: bool = false,
+        /// Where the leader of a Raft group archives its log: `s3://BUCKET/PREFIX`, or a directory that all replicas share.
+        /// Empty: nowhere.
+        archive_url: String = String::new(),
+        /// Interval between uploads to the archive, in milliseconds.
+        archive_interval_ms: u64 = 3_000,
+        /// Hours for which every point in the archive stays restorable. 0 expires nothing.
+        archive_reserved_time: u64 = 168,
+        /// URL of an S3-compatible service. If empty: `AWS_ENDPOINT_URL`, or else Amazon S3.
+        object_store_endpoint: String = String::new(),
+        /// Region of the bucket. If empty: `AWS_REGION`, or else `us-east-1`.
+        object_store_region: String = String::new(),
+        /// Access key for the bucket. If both keys are empty: `AWS_ACCESS_KEY_ID`.
+        object_store_access_key: String = String::new(),
+        /// Secret key for the bucket. If both keys are empty: `AWS_SECRET_ACCESS_KEY`.
+        object_store_secret_key: String = String::new(),
+        /// Without keys, get credentials from the cloud's instance metadata, container or web identity service.
+        object_store_use_instance_role: bool = false,
     }
 }
 

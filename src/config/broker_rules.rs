@@ -29,6 +29,7 @@ impl BrokerConfig {
             ("flushIntervalCommitLog", self.flush_interval_commit_log),
             ("cleanResourceInterval", self.clean_resource_interval),
             ("transactionCheckInterval", self.transaction_check_interval),
+            ("archiveIntervalMs", self.archive_interval_ms),
             ("timerPrecisionMs", self.timer_precision_ms),
             ("haTransferBatchSize", self.ha_transfer_batch_size.into()),
             ("defaultTopicQueueNums", self.default_topic_queue_nums.into()),
@@ -139,7 +140,7 @@ impl Settings for BrokerConfig {
     ];
     #[rustfmt::skip]
     const AT_START: &'static [&'static str] = &[
-        "advertisedAddress", "advertisedLeaderAddress",
+        "advertisedAddress", "advertisedLeaderAddress", "archiveIntervalMs",
         "bindAddress", "brokerClusterName", "brokerIP1", "brokerIP2", "brokerId", "brokerName", "brokerRole",
         "cleanResourceInterval", "configManagerVersion", "connectionsMax", "dLegerGroup", "dLegerPeers",
         "dLegerSelfId", "duplicationEnable", "enableControllerMode", "enableDLegerCommitLog", "enableLmq",

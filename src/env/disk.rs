@@ -2,7 +2,7 @@
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, ErrorKind, Write};
-use std::os::unix::fs::{FileExt, OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -290,6 +290,14 @@ impl Disk {
         }
         self.make_folder_unsynced(path)?;
         unsynced.iter().filter_map(|folder| folder.parent()).try_for_each(|parent| self.sync_folder(parent))
+    }
+
+    /// Creates a folder that only its owner can enter, durably, unless it exists. Its parent must exist.
+    pub(crate) fn make_private_folder(&self, path: &Path) -> io::Result<()> {
+        match fs::DirBuilder::new().mode(0o700).create(path) {
+            Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
+            created => created.and_then(|()| self.sync_folder(path.parent().unwrap_or(path))),
+        }
     }
 
     /// Makes a folder and its parents, not durably: the folders that they are in have to be synced.

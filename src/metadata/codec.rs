@@ -36,6 +36,7 @@ enum Wire {
     ChangeUser(Vec<u8>),
     // Feature level 3.
     ChangeQuota(Vec<u8>),
+    Refound { incarnation: String },
 }
 
 /// Encodes changes in their order.
@@ -116,6 +117,7 @@ fn to_wire(command: &MetadataCommand) -> Wire {
         }
         MetadataCommand::ChangeUser(change) => Wire::ChangeUser(change.encode()),
         MetadataCommand::ChangeQuota(change) => Wire::ChangeQuota(json::to_vec(change)),
+        MetadataCommand::Refound { incarnation } => Wire::Refound { incarnation: incarnation.clone() },
     }
 }
 
@@ -178,6 +180,7 @@ fn from_wire(wire: Wire) -> Result<MetadataCommand, String> {
             MetadataCommand::SetFeatureLevel { level, incarnation }
         }
         Wire::ChangeUser(text) => MetadataCommand::ChangeUser(Box::new(UserChange::decode(&text)?)),
+        Wire::Refound { incarnation } => MetadataCommand::Refound { incarnation },
         Wire::ChangeQuota(text) => {
             MetadataCommand::ChangeQuota(json::from_slice(&text).map_err(|error| error.to_string())?)
         }

@@ -106,6 +106,11 @@ pub enum MetadataCommand {
     ChangeUser(Box<UserChange>),
     /// Sets or removes rates of a quota.
     ChangeQuota(Box<QuotaChange>),
+    /// Makes a copy of a Raft group's log a new group, at feature level 3 or higher. It drops the placement of the old members.
+    Refound {
+        /// Replaces the group's incarnation.
+        incarnation: String,
+    },
 }
 
 impl MetadataCommand {
@@ -141,7 +146,7 @@ impl MetadataCommand {
             | Self::PutLocks { .. } => FeatureLevel::V1,
             Self::SetFeatureLevel { level, .. } => FeatureLevel(*level).max(FeatureLevel::V2),
             Self::ChangeUser(_) => FeatureLevel::V2,
-            Self::ChangeQuota(_) => FeatureLevel::V3,
+            Self::ChangeQuota(_) | Self::Refound { .. } => FeatureLevel::V3,
         }
     }
 

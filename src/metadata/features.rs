@@ -38,6 +38,12 @@ impl Features {
         features.incarnation.get_or_insert_with(|| incarnation.to_owned());
     }
 
+    pub(super) fn refound(&self, incarnation: &str) {
+        let mut features = self.lock();
+        features.level = features.level.max(FeatureLevel::V3.0);
+        features.incarnation = Some(incarnation.to_owned());
+    }
+
     pub(super) fn snapshot(&self) -> Option<SavedFeatures> {
         Some(self.lock().clone()).filter(|features| features.level > FeatureLevel::V1.0)
     }

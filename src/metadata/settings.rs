@@ -83,6 +83,11 @@ impl Settings {
         self.changed_now();
     }
 
+    pub(super) fn clear_placement(&self) {
+        self.write().remove(PLACEMENT_KEY);
+        self.changed_now();
+    }
+
     pub(super) fn snapshot(&self) -> SavedSettings {
         SavedSettings { config_table: self.read().clone() }
     }

@@ -262,6 +262,10 @@ impl Metadata {
             }
             MetadataCommand::ChangeUser(change) => self.users.apply(change),
             MetadataCommand::ChangeQuota(change) => self.quotas.apply(change),
+            MetadataCommand::Refound { incarnation } => {
+                self.features.refound(incarnation);
+                self.settings.clear_placement();
+            }
         }
     }
 

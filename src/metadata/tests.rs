@@ -84,6 +84,7 @@ pub(super) fn commands() -> Vec<MetadataCommand> {
             json::from_str(r#"{"kind":"topic","name":"T","rates":{"sendRate":5,"consumeRate":"unlimited"}}"#)
                 .unwrap(),
         ),
+        MetadataCommand::Refound { incarnation: "0b".into() },
     ]
 }
 

@@ -11,7 +11,7 @@ impl FeatureLevel {
     pub(crate) const V1: Self = Self(1);
     /// Adds the level itself, and incarnations of groups and topics.
     pub(crate) const V2: Self = Self(2);
-    /// Adds quotas, the drain, placement, the updates file, the forks of queues, and the progress of timer and delayed messages that overtake a burst.
+    /// Adds quotas, the drain, placement, standbys, refounding, the updates file, the forks of queues, and the progress of timer and delayed messages that overtake a burst.
     pub(crate) const V3: Self = Self(3);
     /// The highest level that this release supports.
     pub(crate) const HIGHEST: Self = Self::V3;

@@ -14,6 +14,7 @@ mod number;
 mod number_map;
 pub(crate) mod placement;
 pub(crate) mod quota;
+mod recovery;
 pub(crate) mod shares;
 mod topic;
 
@@ -27,6 +28,7 @@ pub use group::{
 pub use name::{Group, NameError, Topic};
 pub use number::{LogIndex, PhysicalOffset, QueueId, QueueOffset, Term};
 pub(crate) use number_map::NumberMap;
+pub(crate) use recovery::{LogExtent, Takeover};
 pub use topic::{MessageQueue, Perm, TopicConfig, system_topic};
 
 /// After so long all clients have sent a heartbeat to a broker that was started: they do so every 30 s. Source: RocketMQ

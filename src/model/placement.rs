@@ -1,4 +1,4 @@
-//! Which members of a Raft group should lead: the preferred leaders, and the members in maintenance.
+//! Which members of a Raft group should lead: the preferred leaders, the members in maintenance, and the standbys.
 
 use std::fmt;
 use std::str::FromStr;
@@ -17,6 +17,8 @@ const PREFERRED_MAX: usize = 16;
 pub(crate) struct Placement {
     /// The ids of the members in maintenance.
     pub(crate) maintenance: Vec<u64>,
+    /// The ids of the learners that are never promoted by themselves.
+    pub(crate) standbys: Vec<u64>,
     /// If this is empty, each replica uses its own `preferredLeaderIds`.
     pub(crate) preference: Preference,
     /// Counts the times that the preference was set.

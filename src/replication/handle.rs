@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use tokio::sync::watch;
 
 use super::{
@@ -14,7 +15,7 @@ use crate::env::{Clock, Disk, spawn_blocking};
 use crate::metadata::{Metadata, MetadataCommand, OffsetTable};
 use crate::metrics::Histogram;
 use crate::model::placement::Preference;
-use crate::model::{QueueOffset, Term};
+use crate::model::{LogExtent, QueueOffset, Takeover, Term};
 use crate::store::{Draft, Listener, Opened, Store, StoreConfig};
 
 /// As many changes of one caller are under way at a time; the queues for them have room for more.
@@ -328,18 +329,47 @@ impl Replication {
 
     /// Makes another replica a member: a learner first, then a voter. `address` is its Raft port.
     pub async fn add_peer(&self, id: u64, address: &str) -> Result<(), Error> {
-        self.group()?.members.add_peer(id, address).await
+        self.group()?.members.add_peer(id, address, false).await
+    }
+
+    /// Adds a replica that copies the log, but never votes or serves a route.
+    pub(crate) async fn add_standby(&self, id: u64, address: &str) -> Result<(), Error> {
+        self.group()?.members.add_peer(id, address, true).await
+    }
+
+    /// Makes members standbys, or voters.
+    pub(crate) async fn set_standbys(&self, ids: &[u64], enabled: bool) -> Result<(), Error> {
+        let members = &self.group()?.members;
+        if enabled { members.make_standbys(ids).await } else { members.make_voters(ids).await }
+    }
+
+    pub(crate) fn is_standby(&self, id: u64) -> bool {
+        self.group().is_ok_and(|group| group.context.is_standby(id))
+    }
+
+    /// Makes this replica a new group of one, and fences the other members.
+    pub(crate) async fn promote_by_force(&self) -> Result<Takeover, Error> {
+        self.group()?.forced_promotion.run().await
+    }
+
+    /// Returns the committed part of a Raft log.
+    pub(crate) fn log_extent(&self) -> Result<LogExtent, Error> {
+        raft::export::extent(&self.group()?.context)
+    }
+
+    /// Returns committed entries from `first` on: at least one, at most up to `last`, and all of one segment.
+    pub(crate) async fn read_entries(&self, first: u64, last: u64) -> Result<Bytes, Error> {
+        raft::export::entries(&self.group()?.context, first, last).await
+    }
+
+    /// Returns the snapshot at the start of a segment, or nothing if there is none.
+    pub(crate) async fn read_snapshot(&self, position: u64) -> Result<Bytes, Error> {
+        raft::export::snapshot(&self.group()?.context, position).await
     }
 
     /// Takes a replica out of the group.
     pub async fn remove_peer(&self, id: u64) -> Result<(), Error> {
-        let group = self.group()?;
-        group.members.remove_peer(id).await?;
-        // A later member with this id must not start in maintenance.
-        if let Err(error) = group.placer.end_maintenance(&[id]).await {
-            tracing::warn!(%error, peer = id, "cannot end the maintenance of a removed member");
-        }
-        Ok(())
+        self.group()?.members.remove_peer(id).await
     }
 
     /// Hands leadership to a replica, or to the one that is best suited, and waits until it leads.

@@ -37,6 +37,7 @@ pub(crate) use peer_auth::{Denial, PeerAuth, PeerPolicy, Port};
 pub use pending::{PendingAppend, PendingChange};
 pub use queue::QueueLimits;
 pub use raft::{Founder, Promotion};
+pub(crate) use raft::{Restoration, RestoreTarget, snapshot_end};
 pub use role::Role;
 pub use settings::{FlushMode, GroupSettings, Peer};
 pub use status::{GroupStatus, MemberStatus, ReplicaState};

@@ -122,7 +122,11 @@ const OTHER_REQUESTS: &[(&str, &str)] = &[
         "retention, which may delete messages: tests/durability/pending.rs, tests/server/broker_admin/mod.rs",
         "CLEAN_EXPIRED_CONSUMEQUEUE CLEAN_UNUSED_TOPIC DELETE_EXPIRED_COMMITLOG",
     ),
-    ("membership and feature levels: the chaos suite", "RAFT_FINALIZE_UPGRADE RAFT_REJOIN RAFT_REMOVE_PEER"),
+    (
+        "membership, feature levels and backups: the chaos suite",
+        "RAFT_FINALIZE_UPGRADE RAFT_REJOIN RAFT_REMOVE_PEER RAFT_ADD_STANDBY RAFT_SET_STANDBYS RAFT_PROMOTE_BY_FORCE \
+         RAFT_GET_LOG_EXTENT RAFT_READ_LOG",
+    ),
     (
         "repairs whose effect the operator chooses: tests/server/broker_admin/mod.rs, tests/produce/transactions.rs",
         "CLONE_GROUP_OFFSET RESUME_CHECK_HALF_MESSAGE",

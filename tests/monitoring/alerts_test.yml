@@ -12,6 +12,8 @@ tests:
       - {series: 'rocketmq_raft_unfit{cluster="c",node_id="a",replica="n0",cause="stalled"}', values: 0x28 1 0}
       - {series: 'rocketmq_raft_leader_changes_total{cluster="c",node_id="a"}', values: 1x20 4x10}
       - {series: 'rocketmq_raft_replication_lag_entries{cluster="c",node_id="a"}', values: 50x30}
+      - {series: 'rocketmq_raft_standby_connected{cluster="c",node_id="a",peer="n3"}', values: 1x30}
+      - {series: 'rocketmq_archive_lag_seconds{cluster="c",node_id="a"}', values: 3x30}
       - {series: 'rocketmq_slave_copies{cluster="c",node_id="a"}', values: 1x30}
       - {series: 'rocketmq_slave_lag_bytes{cluster="c",node_id="a"}', values: 4096x30}
       - {series: 'rocketmq_storage_full{cluster="c",node_id="a"}', values: 0x30}
@@ -45,6 +47,8 @@ tests:
       - {series: 'rocketmq_raft_unfit{cluster="c",node_id="a",replica="n0",cause="stalled"}', values: 1x30}
       - {series: 'rocketmq_raft_leader_changes_total{cluster="c",node_id="a"}', values: 0+1x30}
       - {series: 'rocketmq_raft_replication_lag_entries{cluster="c",node_id="a"}', values: 20000x30}
+      - {series: 'rocketmq_raft_standby_connected{cluster="c",node_id="a",peer="n3"}', values: 0x30}
+      - {series: 'rocketmq_archive_lag_seconds{cluster="c",node_id="a"}', values: 300x30}
       - {series: 'rocketmq_slave_copies{cluster="c",node_id="a"}', values: 0x30}
       - {series: 'rocketmq_slave_lag_bytes{cluster="c",node_id="a"}', values: 300000000x30}
       - {series: 'rocketmq_storage_full{cluster="c",node_id="a"}', values: 1x30}
@@ -75,6 +79,8 @@ tests:
           - {labels: '{alertname="QuorateRaftReplicaUnfit"}', value: 1}
           - {labels: '{alertname="QuorateRaftFrequentElections"}', value: 1}
           - {labels: '{alertname="QuorateRaftFollowerLagging"}', value: 1}
+          - {labels: '{alertname="QuorateStandbyDisconnected"}', value: 1}
+          - {labels: '{alertname="QuorateArchiveLagging"}', value: 1}
           - {labels: '{alertname="QuorateSlaveNotReplicating"}', value: 1}
           - {labels: '{alertname="QuorateSlaveLagging"}', value: 1}
           - {labels: '{alertname="QuorateStorageFull"}', value: 1}

@@ -125,7 +125,8 @@ impl RaftGroup {
             let follows = |status: &RaftStatus| {
                 status.leader_id == Some(leading.id)
                     && status.term == leading.term
-                    && matches!(status.state.as_str(), "LEADER" | "FOLLOWER")
+                    && (matches!(status.state.as_str(), "LEADER" | "FOLLOWER")
+                        || leading.members.iter().any(|member| member.id == status.id && member.standby))
             };
             (statuses.len() == running && statuses.iter().all(|(_, status)| follows(status)))
                 .then_some(*leader)

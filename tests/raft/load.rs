@@ -125,6 +125,23 @@ impl Ledger {
         (0..SENDERS).map(|sender| self.of(sender).iter().filter(|sent| sent.place.is_none()).count()).sum()
     }
 
+    /// Returns the ledger of a log that was cut at `position`. The messages from there on count as given up.
+    pub(crate) fn before(&self, position: u64) -> Self {
+        let cut = |sent: Sent| Sent { place: sent.place.filter(|place| place.1 < position), ..sent };
+        let messages =
+            std::array::from_fn(|sender| Mutex::new(self.of(sender).into_iter().map(cut).collect()));
+        Self { messages, acks: Mutex::new(self.acks.lock().unwrap().clone()), ..Self::default() }
+    }
+
+    /// Returns the position of the last acknowledged message.
+    pub(crate) fn last_position(&self) -> u64 {
+        (0..SENDERS)
+            .flat_map(|sender| self.of(sender))
+            .filter_map(|sent| Some(sent.place?.1))
+            .max()
+            .unwrap_or(0)
+    }
+
     /// Returns what a sender did.
     pub(crate) fn of(&self, sender: usize) -> Vec<Sent> {
         self.messages[sender].lock().unwrap().clone()

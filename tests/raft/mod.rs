@@ -7,7 +7,9 @@
 
 mod addresses;
 mod admin;
+mod backup;
 mod cluster_secret;
+mod commands;
 mod consumers;
 mod disk;
 mod dledger;
@@ -38,6 +40,7 @@ mod restore;
 mod retries;
 mod roles;
 mod settings;
+mod standby;
 mod timers;
 mod transactions;
 mod users;

@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 
 use super::beside_others;
 use super::group::RaftGroup;
+use super::standby::add_standby;
 use crate::consume::consumers::send_back;
 use crate::gateway::Gateway;
 use crate::harness::http::{get, sample};
@@ -28,7 +29,7 @@ const EXPORTING: [&str; 6] = [
     "transactionCheckInterval=1000",
 ];
 
-/// A name server, a Raft group, a master with a slave and a gateway, all of which serve metrics.
+/// A name server, a Raft group with a standby and an archive, a master with a slave and a gateway, all of which serve metrics.
 struct Monitored {
     group: RaftGroup,
     _servers: Vec<ChildProcess>,
@@ -50,7 +51,9 @@ impl Monitored {
         let mut servers = vec![ChildProcess::start("mqnamesrv", &mut process)];
         servers[0].wait_for_line("boot success", PATIENCE);
         group.register_at(namesrv);
+        group.settings.push(format!("archiveUrl={}", folder.display()));
         group.start_all().await;
+        add_standby(&mut group).await;
         let ports = [broker_port(), broker_port()];
         let master = format!("haMasterAddress=127.0.0.1:{}", ports[0] + 1);
         for (name, role, port) in

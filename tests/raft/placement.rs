@@ -3,29 +3,12 @@
 use quorate::remoting::{Command, RequestCode};
 
 use super::beside_others;
+use super::commands::{exits, prints};
 use super::failover::{assert_clean, finish};
 use super::group::{GROUP, RaftGroup};
 use super::load::Load;
 use crate::harness::http::{get, sample};
 use crate::harness::{PATIENCE, Pull, request, wait};
-
-/// Returns the exit code of a command, and all that it printed.
-fn mqadmin(group: &RaftGroup, line: &str) -> (Option<i32>, String) {
-    let output = tokio::task::block_in_place(|| group.mqadmin(line));
-    (output.status.code(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
-}
-
-#[track_caller]
-fn exits(group: &RaftGroup, line: &str, code: i32, text: &str) {
-    let (found, printed) = mqadmin(group, line);
-    assert!(found == Some(code) && printed.contains(text), "{line}: {found:?}\n{printed}");
-}
-
-/// For output that depends on registrations or on the replicas' polls of each other.
-async fn prints(group: &RaftGroup, line: &str, text: &str) {
-    wait(&format!("{line} prints {text:?}"), async || mqadmin(group, line).1.contains(text).then_some(()))
-        .await;
-}
 
 async fn leads(group: &RaftGroup, replica: usize) {
     wait(&format!("n{replica} leads"), async || (group.healthy().await == replica).then_some(())).await;

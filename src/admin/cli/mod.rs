@@ -5,6 +5,7 @@
 
 mod acl;
 mod allocate;
+mod backup;
 mod broker;
 mod charset;
 mod cleanup;
@@ -44,6 +45,7 @@ mod run;
 mod running_info;
 mod send;
 mod send_latency;
+mod standby;
 mod stats;
 mod sync;
 mod table;

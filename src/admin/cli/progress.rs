@@ -1,6 +1,14 @@
 //! Progress bars for long work. They are drawn on standard error, and only if it is a terminal.
 
+use std::io::{self, IsTerminal, Write};
+use std::time::Duration;
+
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+
+use crate::env::Clock;
+
+/// Between two lines about the progress.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Returns a bar that counts items. It disappears when it is dropped.
 pub(super) fn items(label: &'static str, total: usize) -> ProgressBar {
@@ -16,4 +24,19 @@ fn bar(label: &'static str, total: u64, template: &str) -> ProgressBar {
     let style =
         ProgressStyle::with_template(template).expect("the templates are valid").progress_chars("=> ");
     ProgressBar::new(total).with_style(style).with_message(label).with_finish(ProgressFinish::AndClear)
+}
+
+/// Returns a function that reports the bytes read: as a progress bar on a terminal, and otherwise as log lines.
+pub(super) fn log(total: u64) -> impl FnMut(u64) {
+    let bar = io::stderr().is_terminal().then(|| bytes("reading the log", total));
+    let clock = Clock::system();
+    let mut told = None;
+    move |read| {
+        if let Some(bar) = &bar {
+            bar.set_position(read);
+        } else if told.is_none_or(|told| clock.elapsed(told) >= PROGRESS_INTERVAL) {
+            told = Some(clock.instant());
+            let _ = writeln!(io::stderr(), "read {} of {} MiB", read >> 20, total >> 20);
+        }
+    }
 }

@@ -14,6 +14,7 @@ use crate::remoting::body::{BrokerData, RaftMember, RaftStatus};
 use crate::remoting::header::{RaftAcceptLossRequestHeader, RaftAddPeerRequestHeader, RaftPeerRequestHeader};
 use crate::remoting::{Command, RequestCode};
 
+const STANDBY: &str = "STANDBY";
 /// The lag, in entries, from which a voter is reported. Fewer can be in flight at any moment.
 const LAG_WORTH_A_LINE: u64 = 1000;
 /// Silence of the majority that is worth a line, in milliseconds.
@@ -91,17 +92,19 @@ fn print_groups(groups: &[RaftGroup], out: &mut Output<'_>) -> Result<()> {
     )?;
     let known = |number: Option<u64>| number.map_or_else(|| "-".to_owned(), |number| number.to_string());
     let name = |id: Option<u64>| id.map_or_else(|| "-".to_owned(), |id| format!("n{id}"));
-    for RaftGroup { group, replicas, unreachable } in groups {
+    for RaftGroup { group, replicas, unreachable, standbys } in groups {
         for Replica { address, lag, status } in replicas {
             let (id, leader) = (name(Some(status.id)), name(status.leader_id));
-            let role: &[&dyn Display] = &[group, &id, &status.state, &status.term, &leader];
+            let state = if status.is_standby() { STANDBY } else { &status.state };
+            let role: &[&dyn Display] = &[group, &id, &state, &status.term, &leader];
             let indexes: &[&dyn Display] =
                 &[&status.first_index, &status.last_index, &status.committed_index, &status.applied_index];
             let rest: &[&dyn Display] = &[&status.log_min, &status.log_end, &known(*lag), address];
             out.row(WIDTHS, &[role, indexes, rest].concat())?;
         }
-        for member in unreachable {
-            let role: &[&dyn Display] = &[group, &name(Some(member.id)), &"UNREACHABLE"];
+        for member in unreachable.iter().chain(standbys) {
+            let state = if member.standby { STANDBY } else { "UNREACHABLE" };
+            let role: &[&dyn Display] = &[group, &name(Some(member.id)), &state];
             let unknown: &[&dyn Display] = &[&"-" as &dyn Display; 8];
             let rest: &[&dyn Display] = &[&known(member.lag), &member.raft_address];
             out.row(WIDTHS, &[role, unknown, rest].concat())?;
@@ -141,6 +144,14 @@ fn print_remarks(group: &RaftGroup, out: &mut Output<'_>) -> Result<()> {
     if let Some(list) = &leader.preferred_leaders {
         out.line(format_args!("{}: the preferred leaders are {list}", group.group))?;
     }
+    if let Some(lag_ms) = leader.archive_lag_ms {
+        let cause = leader.archive_error.as_ref().map(|error| format!(": {error}")).unwrap_or_default();
+        out.line(format_args!(
+            "{}: the archive is {:.1} s behind{cause}",
+            group.group,
+            lag_ms as f64 / 1000.0
+        ))?;
+    }
     for member in leader.members.iter().filter(|member| member.id != leader.id) {
         if !member.voter || member.lag.is_some_and(|lag| lag >= LAG_WORTH_A_LINE) {
             out.line(format_args!("{}: {}", group.group, progress(leader, member)))?;
@@ -151,7 +162,14 @@ fn print_remarks(group: &RaftGroup, out: &mut Output<'_>) -> Result<()> {
 
 /// Says how far a replica is that copies its leader's log.
 fn progress(leader: &RaftStatus, member: &RaftMember) -> String {
-    let role = if member.voter { "" } else { " (learner)" };
+    let role = match member {
+        RaftMember { standby: true, .. } => " (standby)",
+        RaftMember { voter: false, .. } => " (learner)",
+        _ => "",
+    };
+    if member.standby && !member.is_copying() {
+        return format!("n{}{role} does not respond", member.id);
+    }
     let Some(matched) = member.matched_index else {
         return format!("n{}{role} has not replicated any entries yet", member.id);
     };
@@ -243,16 +261,24 @@ pub(super) struct AddPeer {
     /// Seconds to wait for the replica to catch up
     #[arg(short = 'w', long = "timeout", default_value_t = 600)]
     timeout: u64,
+    /// Add a standby, which copies the log but delays no commit and serves no route
+    #[arg(long)]
+    standby: bool,
 }
 
 impl AddPeer {
     pub(super) async fn run(self, session: &Session, out: &mut Output<'_>) -> Result<()> {
         let peer_address = self.address.trim().to_owned();
         let header = RaftAddPeerRequestHeader { peer_id: self.id, peer_address: peer_address.clone() };
-        let request = Command::request(RequestCode::RaftAddPeer).with_header(&header);
+        let (code, role) = if self.standby {
+            (RequestCode::RaftAddStandby, "standby")
+        } else {
+            (RequestCode::RaftAddPeer, "voter")
+        };
+        let request = Command::request(code).with_header(&header);
         let within = Duration::from_secs(self.timeout);
         let (leader, status) = self.target.ask_with_progress(session, &request, within, self.id, out).await?;
-        out.line(format_args!("n{} at {peer_address} is a voter of {}.", self.id, status.group))?;
+        out.line(format_args!("n{} at {peer_address} is a {role} of {}.", self.id, status.group))?;
         out.json(&json!({
             "group": status.group, "peerId": self.id, "peerAddress": peer_address, "leader": leader
         }))
@@ -349,7 +375,9 @@ impl Rejoin {
         }
         let within = Duration::from_secs(self.timeout);
         let (leader, status) = self.target.ask_with_progress(session, &request, within, self.id, out).await?;
-        out.line(format_args!("n{} is a voter of {} again.", self.id, status.group))?;
+        let is_standby = status.members.iter().any(|member| member.id == self.id && member.standby);
+        let role = if is_standby { "standby" } else { "voter" };
+        out.line(format_args!("n{} is a {role} of {} again.", self.id, status.group))?;
         out.json(&json!({ "group": status.group, "peerId": self.id, "leader": leader }))
     }
 }

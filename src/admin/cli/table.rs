@@ -3,13 +3,13 @@
 use anyhow::Result;
 use clap::{ArgMatches, FromArgMatches};
 
-use super::offline::{convert, promote};
+use super::offline::{convert, promote, restore};
 use super::parser::{self, Row, Running, Subject};
 use super::{
-    acl, allocate, broker, cleanup, cluster, cold_data, completion, connection, consumer_status,
+    acl, allocate, backup, broker, cleanup, cluster, cold_data, completion, connection, consumer_status,
     dead_letters, drain, export, group, group_config, ha, health, leaders, maintenance, message, namesrv,
-    offset, order_conf, print, producer, query_cq, quota, raft, send, send_latency, stats, sync, topic,
-    trace, upgrade, user,
+    offset, order_conf, print, producer, query_cq, quota, raft, send, send_latency, standby, stats, sync,
+    topic, trace, upgrade, user,
 };
 use crate::admin::client::Session;
 use crate::admin::program::Output;
@@ -86,6 +86,14 @@ commands! {
         rejoin => raft::Rejoin::run,
         /// Raise the feature level of a Raft group after all replicas are upgraded; rules out a rollback
         finalizeUpgrade => upgrade::FinalizeUpgrade::run,
+    }
+    "Backup and recovery commands" {
+        /// Copy the log of a running Raft group to a directory or a bucket, or verify such a copy
+        backup => backup::Backup::run,
+        /// Create a store from a backup or an archive, as of any point in it
+        restore => restore::RestoreStore::run,
+        /// Move a Raft group to its standbys, or start a new group from one replica after a disaster
+        promoteStandby => standby::PromoteStandby::run,
     }
     "Broker group commands" {
         /// Copy the topics, consumer groups, users, ACLs, quotas and shared settings of one broker group to another

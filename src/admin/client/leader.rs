@@ -82,8 +82,8 @@ impl RaftTarget<'_> {
                 };
                 bail!(
                     "no leader after {} s: {seen}. An election requires a majority of the members; check \
-                     mqadmin raftStatus. If the majority is permanently lost, use promoteToRaft to create a \
-                     new group from a surviving store",
+                     mqadmin raftStatus. If the majority is permanently lost, run promoteStandby --force on a \
+                     surviving replica",
                     LEADER_WAIT.as_secs()
                 );
             }

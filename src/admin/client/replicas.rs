@@ -75,7 +75,9 @@ impl Session {
             match response.map(|response| accept(address, response).ok()?.json::<RaftStatus>().ok()) {
                 Ok(Some(status)) => {
                     replicas.is_raft = true;
-                    members.extend(status.members.iter().map(|member| member.id));
+                    members.extend(
+                        status.members.iter().filter(|member| !member.standby).map(|member| member.id),
+                    );
                     if responded.insert(status.id) {
                         replicas.addresses.push(address.clone());
                     }

@@ -161,6 +161,17 @@ fn raft_group(group: &BrokerData, raft: &RaftGroup, loads: &Loads) -> BrokerGrou
         };
         replicas.insert(member.id, row);
     }
+    for member in &raft.standbys {
+        let row = Replica {
+            name: format!("n{}", member.id),
+            address: member.client_address.clone().unwrap_or_else(|| member.raft_address.clone()),
+            role: "STANDBY".into(),
+            lag: member.lag,
+            warning: (!member.is_copying()).then(|| "It does not respond to the leader".into()),
+            ..Replica::default()
+        };
+        replicas.insert(member.id, row);
+    }
     BrokerGroup {
         name: group.broker_name.clone(),
         cluster: group.cluster.clone(),

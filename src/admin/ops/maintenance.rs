@@ -16,7 +16,7 @@ use super::host::Host;
 use super::raft::require_placement;
 use crate::admin::client::{LEADER, LEADER_PAUSE, RaftTarget, Session};
 use crate::remoting::body::RaftMember;
-use crate::remoting::header::RaftSetMaintenanceRequestHeader;
+use crate::remoting::header::RaftMembersRequestHeader;
 use crate::remoting::{Command, RequestCode};
 
 /// The leader contacts the other voters and commits one entry.
@@ -163,7 +163,7 @@ fn changes<'a>(survey: &'a Survey, host: &Host, enabled: bool) -> Vec<(&'a Broke
 }
 
 async fn set(session: &Session, group: &BrokerGroup, ids: &[u64], enabled: bool) -> Result<()> {
-    let header = RaftSetMaintenanceRequestHeader::new(ids, enabled);
+    let header = RaftMembersRequestHeader::new(ids, enabled);
     let request = Command::request(RequestCode::RaftSetMaintenance).with_header(&header);
     let target = RaftTarget { group: Some(&group.name), broker: None };
     target.ask(session, &request, TIMEOUT, None).await.with_context(|| group.name.clone())?;

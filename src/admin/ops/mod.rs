@@ -4,6 +4,7 @@
 //! records them in the caller's `Problems`.
 
 pub(crate) mod access;
+pub(crate) mod backup;
 pub(crate) mod broker;
 pub(crate) mod catalog;
 pub(crate) mod consumers;
@@ -25,5 +26,6 @@ pub(crate) mod raft;
 pub(crate) mod record;
 pub(crate) mod running_info;
 pub(crate) mod send;
+pub(crate) mod standby;
 pub(crate) mod sync;
 pub(crate) mod topic;

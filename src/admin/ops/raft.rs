@@ -34,6 +34,8 @@ pub(crate) struct RaftGroup {
     pub(crate) group: String,
     pub(crate) replicas: Vec<Replica>,
     pub(crate) unreachable: Vec<RaftMember>,
+    /// The standbys that were not asked, because they do not register.
+    pub(crate) standbys: Vec<RaftMember>,
 }
 
 /// Returns the status of each broker group that runs Raft. A broker that does not respond is a problem.
@@ -120,9 +122,9 @@ impl RaftGroup {
             .map_or_else(BTreeMap::new, |leader| leader.members.iter().map(|m| (m.id, m.lag)).collect());
         // The leader knows the members best; else the replica with the newest term does.
         let members = leader.or_else(|| answers.iter().map(|(_, status)| status).max_by_key(|s| s.term));
-        let unreachable = members.map_or_else(Vec::new, |known| {
+        let (standbys, unreachable) = members.map_or_else(Default::default, |known| {
             let is_silent = |member: &&RaftMember| answers.iter().all(|(_, status)| status.id != member.id);
-            known.members.iter().filter(is_silent).cloned().collect()
+            known.members.iter().filter(is_silent).cloned().partition(|member| member.standby)
         });
         let lag_of = |status: &RaftStatus| match status.state.as_str() {
             LEADER => Some(0),
@@ -140,7 +142,7 @@ impl RaftGroup {
         replicas.reverse();
         replicas.sort_by_key(|replica| replica.status.id);
         replicas.dedup_by_key(|replica| replica.status.id);
-        Self { group: group.to_owned(), replicas, unreachable }
+        Self { group: group.to_owned(), replicas, unreachable, standbys }
     }
 
     pub(crate) fn leader(&self) -> Option<&RaftStatus> {

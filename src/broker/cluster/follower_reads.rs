@@ -70,7 +70,10 @@ fn add(first: BrokerStatsItem, second: BrokerStatsItem) -> BrokerStatsItem {
 /// Returns the successful responses of the followers. Only a leader knows when they last responded, so other replicas ask nobody.
 async fn ask<T: DeserializeOwned>(context: &Context, replicas: &Client, name: &str, key: &str) -> Vec<T> {
     let Some(status) = context.replication.status() else { return Vec::new() };
-    let followers = status.members.iter().filter(|member| member.id != status.id);
+    let followers = status
+        .members
+        .iter()
+        .filter(|member| member.id != status.id && !context.replication.is_standby(member.id));
     let responsive = followers.filter(|member| member.heard_ms.is_some_and(|ms| ms <= SILENCE_MAX_MS));
     let header = ViewBrokerStatsDataRequestHeader { stats_name: name.to_owned(), stats_key: key.to_owned() };
     let request = Command::request(RequestCode::ViewBrokerStatsData)

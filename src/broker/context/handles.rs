@@ -10,6 +10,7 @@ use super::delivery_clock::DeliveryClock;
 use super::polls::Polls;
 use super::reads::CopyBudget;
 use super::tombstone_table::Deletions;
+use crate::archive::{ArchiveSettings, ArchiveStatus, Archiver};
 use crate::audit::AuditLog;
 use crate::auth::AccessControl;
 use crate::broker::error::Error;
@@ -64,6 +65,10 @@ pub(crate) struct Context {
     pub(crate) announcer: Announcer,
     /// The credentials and TLS settings of every client for other brokers and name servers.
     pub(crate) outgoing: ClientSecurity,
+    /// Present if `archiveUrl` is set.
+    pub(crate) archiver: Option<Archiver>,
+    /// The group's incarnation before this process was promoted by force. Name servers expire it anyway within 2 minutes.
+    pub(crate) superseded_incarnation: Arc<Mutex<Option<String>>>,
 }
 
 impl Context {
@@ -104,12 +109,23 @@ impl Context {
             address,
             announcer,
             outgoing: ClientSecurity::default(),
+            archiver: None,
+            superseded_incarnation: Arc::default(),
             config: RwLock::new(Arc::new(config)),
         }
     }
 
     pub(crate) fn with_outgoing(self, outgoing: ClientSecurity) -> Self {
         Self { outgoing, ..self }
+    }
+
+    pub(crate) fn with_archive(self, settings: Option<ArchiveSettings>) -> Self {
+        Self { archiver: settings.map(|settings| Archiver::new(settings, self.clock.clone())), ..self }
+    }
+
+    /// Returns how far the log is archived, if this replica leads and archives it.
+    pub(crate) fn archive_status(&self) -> Option<ArchiveStatus> {
+        self.archiver.as_ref().filter(|_| self.leads())?.status()
     }
 
     /// Returns the current configuration.
@@ -178,10 +194,22 @@ impl Context {
         self.follower_id.is_some_and(|broker_id| self.is_member_in_maintenance(broker_id))
     }
 
-    /// Returns the known remoting addresses of the other replicas.
+    /// Returns whether the Raft member that would register `broker_id` as a follower is a standby.
+    pub(crate) fn is_member_standby(&self, broker_id: i64) -> bool {
+        broker_id > 0 && self.replication.is_standby((broker_id - 1).unsigned_abs())
+    }
+
+    pub(crate) fn is_standby(&self) -> bool {
+        self.follower_id.is_some_and(|broker_id| self.is_member_standby(broker_id))
+    }
+
+    /// Returns the known remoting addresses of the other replicas that can have clients.
     pub(crate) fn other_replicas(&self) -> Vec<String> {
         let Some(status) = self.replication.status() else { return Vec::new() };
-        let others = status.members.into_iter().filter(|member| member.id != status.id);
+        let others = status
+            .members
+            .into_iter()
+            .filter(|member| member.id != status.id && !self.replication.is_standby(member.id));
         others.filter_map(|member| member.client_address).collect()
     }
 

@@ -49,6 +49,13 @@ async fn role(context: &Context) -> Result<String, String> {
         return of_slave(&slave.status());
     }
     let Some(status) = context.replication.status() else { return Ok("master".into()) };
+    if context.is_standby() {
+        let term = status.term;
+        return status
+            .leader
+            .map(|_| format!("standby in term {term}"))
+            .ok_or(format!("standby in term {term}, no known leader"));
+    }
     let serves = of_replica(&status)?;
     if serves == Serves::Reads {
         // Only the leader knows the current commit index; a follower's own view may be stale.

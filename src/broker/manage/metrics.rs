@@ -136,6 +136,16 @@ const RAFT_UNFIT: Metric =
     Metric::gauge("rocketmq_raft_unfit", "1 for the cause that makes the replica unfit to lead");
 const RAFT_MAINTENANCE: Metric =
     Metric::gauge("rocketmq_raft_maintenance", "1 while the replica is in maintenance");
+const RAFT_STANDBY: Metric =
+    Metric::gauge("rocketmq_raft_standby_connected", "1 while a standby responds to the leader, 0 otherwise");
+const ARCHIVE_LAG: Metric = Metric::gauge(
+    "rocketmq_archive_lag_seconds",
+    "Recovery point: what was committed longer ago is archived; from the leader",
+);
+const ARCHIVE_FAILURES: Metric = Metric::counter(
+    "rocketmq_archive_failures_total",
+    "Failed attempts to upload to the archive or to expire it",
+);
 const RAFT_TERM: Metric = Metric::gauge("rocketmq_raft_term", "Current Raft term of the replica");
 const RAFT_FIRST: Metric =
     Metric::gauge("rocketmq_raft_log_first_index", "Index of the first retained entry");
@@ -211,6 +221,20 @@ pub(crate) fn collect(admin: &Admin, page: &mut Page) {
         add_group(&status, context.replication.unfit().map(|unfit| unfit.cause), &labels, page);
         let replica = labels.and("replica", format_args!("n{}", status.id));
         page.sample(&RAFT_MAINTENANCE, &replica, u8::from(context.is_in_maintenance()));
+        let members = super::raft::status(context, None).map(|status| status.members).unwrap_or_default();
+        for standby in members.iter().filter(|member| member.standby && context.leads()) {
+            page.sample(
+                &RAFT_STANDBY,
+                &replica.and("peer", format_args!("n{}", standby.id)),
+                u8::from(standby.is_copying()),
+            );
+        }
+        if let Some(archiver) = &context.archiver {
+            page.sample(&ARCHIVE_FAILURES, &replica, archiver.failures());
+        }
+        if let Some(archive) = context.archive_status() {
+            page.sample(&ARCHIVE_LAG, &replica, archive.lag_ms as f64 / 1000.0);
+        }
     }
 }
 

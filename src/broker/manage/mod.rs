@@ -1,6 +1,7 @@
 //! Administration and monitoring: topics, groups, settings, membership, queries, lag, health and metrics.
 
 pub(crate) mod admin;
+pub(crate) mod backup;
 pub(crate) mod cleanup;
 pub(crate) mod cold_data;
 pub(crate) mod connections;

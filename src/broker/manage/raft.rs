@@ -1,15 +1,15 @@
 //! Status, membership and leadership of the broker's Raft group. Apache RocketMQ has no equivalent operations.
 //!
-//! Every replica reports its own status. All other operations but `accept_loss` require the leader.
+//! Every replica reports its own status. All other operations but `accept_loss` and `promote_by_force` require the leader.
 
 use crate::broker::context::Context;
 use crate::broker::error::Error;
 use crate::config::is_host_and_port;
-use crate::env::spawn;
-use crate::model::FeatureLevel;
+use crate::env::{lock, spawn};
 use crate::model::placement::Preference;
+use crate::model::{FeatureLevel, Takeover};
 use crate::remoting::body::{RaftMember, RaftStatus};
-use crate::remoting::header::RaftSetMaintenanceRequestHeader;
+use crate::remoting::header::RaftMembersRequestHeader;
 use crate::replication::{self, Replication, Role};
 
 /// `busy` is what a replica in maintenance still does for clients.
@@ -24,13 +24,19 @@ pub(crate) fn status(context: &Context, busy: Option<&str>) -> Result<RaftStatus
         maintenance: placement.maintenance.contains(&member.id),
         matched_index: member.matched_index.map(|index| index.0),
         raft_address: member.raft_address,
+        silent_ms: member.heard_ms.filter(|_| context.replication.is_standby(member.id)),
+        standby: context.replication.is_standby(member.id),
         unfit: unfit_members.get(&member.id).map(|unfit| unfit.reason.clone()),
         voter: member.voter,
         zone: context.replication.zone_of(member.id),
     });
     let unfit = unfit_members.get(&status.id).cloned();
+    let archive = context.archive_status();
     Ok(RaftStatus {
         applied_index: status.applied_index.0,
+        archive_lag_ms: archive.as_ref().map(|archive| archive.lag_ms),
+        archived_index: archive.as_ref().and_then(|archive| archive.index),
+        archive_error: archive.and_then(|archive| archive.error),
         busy: busy.map(str::to_owned),
         committed_index: status.committed_index.0,
         feature_level: Some(context.metadata.feature_level().0),
@@ -57,17 +63,21 @@ pub(crate) fn status(context: &Context, busy: Option<&str>) -> Result<RaftStatus
     })
 }
 
-/// Completes when the new replica is a voter, which may take as long as copying the log.
+/// Completes when the new replica has caught up, which may take as long as copying the log.
 pub(crate) fn add_peer(
     context: &Context,
     id: u64,
     address: String,
+    is_standby: bool,
 ) -> Result<impl Future<Output = Result<(), Error>> + use<>, Error> {
     if !is_host_and_port(&address) {
         return Err(Error::InvalidParameter(format!("peerAddress={address}: expected host:port")));
     }
-    tracing::info!(peer = id, address, "received a request to add a replica");
-    Ok(in_task(context, async move |group: Replication| group.add_peer(id, &address).await))
+    tracing::info!(peer = id, address, is_standby, "received a request to add a replica");
+    Ok(in_task(context, async move |group: Replication| match is_standby {
+        true => group.add_standby(id, &address).await,
+        false => group.add_peer(id, &address).await,
+    }))
 }
 
 pub(crate) fn remove_peer(context: &Context, id: u64) -> impl Future<Output = Result<(), Error>> + use<> {
@@ -106,10 +116,27 @@ pub(crate) fn finalize_upgrade(
 /// Completes when the change is committed. A leader among the members steps down afterwards.
 pub(crate) fn set_maintenance(
     context: &Context,
-    header: &RaftSetMaintenanceRequestHeader,
+    header: &RaftMembersRequestHeader,
 ) -> Result<impl Future<Output = Result<(), Error>> + use<>, Error> {
     let (ids, enabled) = (header.ids().map_err(Error::InvalidParameter)?, header.enabled);
     Ok(in_task(context, async move |group: Replication| group.set_maintenance(&ids, enabled).await))
+}
+
+/// Completes when the members are standbys, or voters.
+pub(crate) fn set_standbys(
+    context: &Context,
+    header: &RaftMembersRequestHeader,
+) -> Result<impl Future<Output = Result<(), Error>> + use<>, Error> {
+    let (ids, enabled) = (header.ids().map_err(Error::InvalidParameter)?, header.enabled);
+    Ok(in_task(context, async move |group: Replication| group.set_standbys(&ids, enabled).await))
+}
+
+/// Completes when this replica leads a new group of one.
+pub(crate) fn promote_by_force(context: &Context) -> impl Future<Output = Result<Takeover, Error>> + use<> {
+    let (before, superseded) = (context.metadata.group_incarnation(), context.superseded_incarnation.clone());
+    in_task(context, async move |group: Replication| {
+        group.promote_by_force().await.inspect(|_| *lock(&superseded) = before)
+    })
 }
 
 /// Completes when the change is committed. Leadership moves afterwards.
@@ -123,16 +150,19 @@ pub(crate) fn set_preferred_leaders(
 
 /// Runs a leader operation in its own task, so that it continues if the client disconnects. An interrupted membership change
 /// would leave a learner behind.
-fn in_task<W, F>(context: &Context, work: W) -> impl Future<Output = Result<(), Error>> + use<W, F>
+fn in_task<T: Send + 'static, W, F>(
+    context: &Context,
+    work: W,
+) -> impl Future<Output = Result<T, Error>> + use<T, W, F>
 where
     W: FnOnce(Replication) -> F,
-    F: Future<Output = Result<(), replication::Error>> + Send + 'static,
+    F: Future<Output = Result<T, replication::Error>> + Send + 'static,
 {
     let group = context.replication.clone();
     let task = spawn(work(group.clone()));
     async move {
         match task.await {
-            Ok(Ok(())) => Ok(()),
+            Ok(Ok(done)) => Ok(done),
             Ok(Err(replication::Error::NotLeader)) => Err(not_leading(&group)),
             Ok(Err(error)) => {
                 tracing::warn!(%error, "Raft group operation failed");

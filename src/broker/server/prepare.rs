@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::error::{StartError, log_failed, tls_failed};
 use super::peer_auth::peer_auth;
 use super::raft_settings::dledger_log;
+use crate::archive::ArchiveSettings;
 use crate::audit::AuditLog;
 use crate::auth::AccessControl;
 use crate::config::{BrokerConfig, Loaded};
@@ -22,6 +23,7 @@ pub(super) struct Prepared {
     pub(super) grpc_acceptor: Acceptor,
     pub(super) outgoing: ClientSecurity,
     pub(super) peer_auth: Option<Arc<PeerAuth>>,
+    pub(super) archive: Option<ArchiveSettings>,
 }
 
 impl Prepared {
@@ -43,6 +45,8 @@ impl Prepared {
                 tls: Connector::if_enabled(config.tls(), disk).map_err(tls_failed)?,
             },
             peer_auth: peer_auth(config).map_err(log_failed)?,
+            archive: ArchiveSettings::of(config)
+                .map_err(|error| StartError::Unsupported(error.to_string()))?,
             access,
         })
     }

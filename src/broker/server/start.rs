@@ -57,7 +57,8 @@ pub(super) async fn start_reporting(
     clock: Clock,
     recovery: Arc<RecoveryProgress>,
 ) -> Result<Running, StartError> {
-    let Prepared { access, acceptor, grpc_acceptor, outgoing, peer_auth } = Prepared::load(&config, &disk)?;
+    let Prepared { access, acceptor, grpc_acceptor, outgoing, peer_auth, archive } =
+        Prepared::load(&config, &disk)?;
     let disk = protect_store(&config, &access, disk)?;
     conflicts::check(&outgoing, &config, look_up(&config.broker_ip1, config.listen_port).await?).await?;
     let advertised = look_up_advertised(&config).await;
@@ -115,7 +116,9 @@ pub(super) async fn start_reporting(
     log.0.advertise(&config.advertised_address, &Environment::of_process().zone.unwrap_or_default());
     let store_host = advertised.unwrap_or(address);
     let context = Arc::new(
-        Context::new(config, (metadata, access), log, store_host, announcer, outside).with_outgoing(outgoing),
+        Context::new(config, (metadata, access), log, store_host, announcer, outside)
+            .with_outgoing(outgoing)
+            .with_archive(archive),
     );
     if context.leads() {
         // In a Raft group, the first leader creates them.

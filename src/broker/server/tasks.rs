@@ -79,9 +79,20 @@ pub(super) fn spawn_tasks(broker: &Arc<Broker>, stopping: &watch::Receiver<bool>
             spawn(commits::run(Arc::clone(broker), stopping.clone())),
             spawn(settings::run(Arc::clone(context), Arc::clone(&broker.settings), stopping.clone())),
             spawn(leadership::while_leading(Arc::clone(context), stopping.clone(), system_topics::keep)),
+            spawn(leadership::while_leading(Arc::clone(context), stopping.clone(), |context, _, stop| {
+                archive(context, stop)
+            })),
         ]);
     }
     tasks
+}
+
+async fn archive(context: Arc<Context>, mut stop: watch::Receiver<bool>) {
+    let Some(archiver) = &context.archiver else { return };
+    tokio::select! {
+        _ = stop.wait_for(|stop| *stop) => {}
+        () = archiver.run(&context.replication) => {}
+    }
 }
 
 /// Removes silent clients, and those that have lost their rights.

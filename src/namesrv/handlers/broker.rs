@@ -11,8 +11,8 @@ use crate::remoting::body::{
 use crate::remoting::header::{
     AddWritePermOfBrokerResponseHeader, BrokerHeartbeatRequestHeader, BrokerNameRequestHeader,
     GROUP_INCARNATION, GetBrokerMemberGroupRequestHeader, QueryDataVersionRequestHeader,
-    QueryDataVersionResponseHeader, RegisterBrokerRequestHeader, UnregisterBrokerRequestHeader,
-    WipeWritePermOfBrokerResponseHeader,
+    QueryDataVersionResponseHeader, RegisterBrokerRequestHeader, SUPERSEDED_INCARNATION,
+    UnregisterBrokerRequestHeader, WipeWritePermOfBrokerResponseHeader,
 };
 use crate::remoting::{Command, json, version};
 
@@ -64,6 +64,7 @@ pub(in crate::namesrv) fn registration(
         ha_address: header.ha_server_addr,
         zone_name: header.zone_name,
         incarnation: request.ext_fields.get(GROUP_INCARNATION).map(str::to_owned),
+        superseded: request.ext_fields.get(SUPERSEDED_INCARNATION).map(str::to_owned),
         silence_ms: header.heartbeat_timeout_millis,
         enable_acting_master: header.enable_acting_master,
         table,

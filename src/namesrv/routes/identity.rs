@@ -9,6 +9,20 @@ use crate::env::KnownBad;
 const WARNING_INTERVAL_MS: i64 = 60_000;
 
 impl RouteTable {
+    /// Removes the members of the group that a forced promotion has replaced. A lost site closes no connection.
+    pub(super) fn remove_superseded(&mut self, registration: &Registration) {
+        let Registration { broker_name, superseded: superseded @ Some(_), .. } = registration else { return };
+        let members =
+            self.live_members(broker_name).into_iter().filter(|(.., life)| life.incarnation == *superseded);
+        let members = members.map(|(_, address, cluster, _)| Member {
+            cluster: cluster.to_owned(),
+            address: address.to_owned(),
+        });
+        for member in Vec::from_iter(members) {
+            self.unregister(broker_name, &member);
+        }
+    }
+
     /// Returns and logs why a registration must not be routed.
     pub(super) fn refusal(&mut self, registration: &Registration) -> Option<String> {
         let Registration { member, broker_name, broker_id, now_ms, .. } = registration;

@@ -20,6 +20,8 @@ pub(in crate::namesrv) struct Registration {
     pub(in crate::namesrv) zone_name: Option<String>,
     /// Of its Raft group.
     pub(in crate::namesrv) incarnation: Option<String>,
+    /// The incarnation that its forced promotion has ended.
+    pub(in crate::namesrv) superseded: Option<String>,
     /// How long it may be silent, in milliseconds.
     pub(in crate::namesrv) silence_ms: Option<i64>,
     /// `None` for brokers older than 5.0, whose slaves register no topics.
@@ -65,6 +67,7 @@ impl RouteTable {
     pub(in crate::namesrv) fn register(&mut self, registration: Registration) -> Result<Registered, Refused> {
         let Registration { member, broker_name, broker_id, .. } = &registration;
         let broker_id = *broker_id;
+        self.remove_superseded(&registration);
         if let Some(reason) = self.refusal(&registration) {
             if !self.is_routed(broker_name, &member.address) {
                 self.lives.remove(member);

@@ -23,6 +23,7 @@ fn registration(broker_id: i64, address: &str, topics: &[&str]) -> Registration 
         ha_address: Some(format!("{address}-ha")),
         zone_name: None,
         incarnation: None,
+        superseded: None,
         silence_ms: None,
         enable_acting_master: Some(false),
         table,
@@ -126,6 +127,21 @@ fn follower_of_an_older_term_does_not_take_the_id_of_another_one() {
 fn replica(broker_id: i64, address: &str, term: i64, incarnation: Option<&str>) -> Registration {
     let registration = with_version(registration(broker_id, address, &["T", "U"]), term, 1);
     Registration { incarnation: incarnation.map(str::to_owned), ..registration }
+}
+
+#[test]
+fn a_forced_promotion_takes_the_route_from_its_own_predecessor_only() {
+    let mut table = RouteTable::default();
+    table.register(replica(0, "a", 6, Some("old"))).unwrap();
+    table.register(replica(2, "b", 6, Some("old"))).unwrap();
+    for (superseded, expected) in [("other", "0=a 2=b"), ("old", "0=x")] {
+        table
+            .register(Registration { superseded: Some(superseded.into()), ..replica(0, "x", 8, Some("new")) })
+            .unwrap();
+        assert_eq!(group(&table), expected);
+    }
+    assert!(table.register(replica(0, "a", 9, Some("old"))).unwrap().ignored.is_some());
+    assert_ne!(perms(&table, "T"), "");
 }
 
 #[test]

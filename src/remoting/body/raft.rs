@@ -10,6 +10,12 @@ use serde::{Deserialize, Serialize};
 pub struct RaftStatus {
     /// Last entry that is applied: visible to readers.
     pub applied_index: u64,
+    /// Why its last upload to the archive failed. From a leader only.
+    pub archive_error: Option<String>,
+    /// The recovery point: what was committed longer ago is archived. From a leader with `archiveUrl` only.
+    pub archive_lag_ms: Option<u64>,
+    /// The newest archived entry. From a leader only.
+    pub archived_index: Option<u64>,
     /// What it still does for clients, if it is in maintenance and not idle.
     pub busy: Option<String>,
     /// Last entry that it knows to be committed.
@@ -74,6 +80,10 @@ pub struct RaftMember {
     pub matched_index: Option<u64>,
     /// Where the other members reach it.
     pub raft_address: String,
+    /// Milliseconds since a standby last responded. From the leader only, and absent if it has not responded in this term.
+    pub silent_ms: Option<u64>,
+    /// Whether it is a standby.
+    pub standby: bool,
     /// Why it is unfit to lead, if it has reported that. Tools may be unable to ask it.
     pub unfit: Option<String>,
     /// False for a learner.
@@ -82,7 +92,20 @@ pub struct RaftMember {
     pub zone: Option<String>,
 }
 
+impl RaftMember {
+    /// Returns whether the leader that reports this standby has heard from it recently.
+    pub(crate) fn is_copying(&self) -> bool {
+        const SILENCE_MAX_MS: u64 = 10_000;
+        self.silent_ms.is_some_and(|ms| ms < SILENCE_MAX_MS)
+    }
+}
+
 impl RaftStatus {
+    /// Returns whether the replica that reports is a standby.
+    pub(crate) fn is_standby(&self) -> bool {
+        self.members.iter().any(|member| member.id == self.id && member.standby)
+    }
+
     /// Returns whether the replica that reports is in maintenance.
     pub(crate) fn is_in_maintenance(&self) -> bool {
         self.members.iter().any(|member| member.id == self.id && member.maintenance)

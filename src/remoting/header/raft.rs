@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 /// A gateway thus learns it from its probes.
 pub(crate) const GRPC_PORT: &str = "quorateGrpcPort";
 
-/// RAFT_ADD_PEER (30002).
+/// RAFT_ADD_PEER (30002) and RAFT_ADD_STANDBY (30052).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct RaftAddPeerRequestHeader {
@@ -48,17 +48,17 @@ pub(crate) struct RaftFinalizeUpgradeRequestHeader {
     pub(crate) dry_run: bool,
 }
 
-/// RAFT_SET_MAINTENANCE (30050).
+/// RAFT_SET_MAINTENANCE (30050) and RAFT_SET_STANDBYS (30053).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct RaftSetMaintenanceRequestHeader {
+pub(crate) struct RaftMembersRequestHeader {
     /// The members' numbers, separated by commas.
     peer_ids: String,
-    /// Starts their maintenance, or ends it.
+    /// Starts their maintenance, or ends it; makes them standbys, or voters.
     pub(crate) enabled: bool,
 }
 
-impl RaftSetMaintenanceRequestHeader {
+impl RaftMembersRequestHeader {
     pub(crate) fn new(ids: &[u64], enabled: bool) -> Self {
         Self { peer_ids: ids.iter().map(u64::to_string).collect::<Vec<_>>().join(","), enabled }
     }
@@ -67,6 +67,26 @@ impl RaftSetMaintenanceRequestHeader {
         let ids: Result<Vec<u64>, _> = self.peer_ids.split(',').map(str::parse).collect();
         ids.map_err(|_| "peerIds: expected numbers that are separated by commas".to_owned())
     }
+}
+
+/// RAFT_READ_LOG (30056). The response's body is a part of the result, which can exceed a frame.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct RaftReadLogRequestHeader {
+    /// Reads the snapshot at this position instead of entries.
+    pub(crate) snapshot: Option<u64>,
+    pub(crate) first_index: u64,
+    pub(crate) last_index: u64,
+    /// Bytes of the result that the caller has already.
+    pub(crate) skip: usize,
+}
+
+/// The response to RAFT_READ_LOG (30056).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct RaftReadLogResponseHeader {
+    /// Bytes of the whole result.
+    pub(crate) total: usize,
 }
 
 /// RAFT_SET_PREFERRED_LEADERS (30051).

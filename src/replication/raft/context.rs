@@ -141,6 +141,14 @@ impl Context {
         }
     }
 
+    /// Fails unless a replica is in the applied membership.
+    pub(crate) fn check_member(&self, id: u64) -> Result<(), Error> {
+        match self.shared.membership().get_node(&id) {
+            Some(_) => Ok(()),
+            None => Err(Error::Group(format!("n{id} is not a member of {}", self.settings.group))),
+        }
+    }
+
     /// Returns whether a replica is a voter in the applied membership.
     pub(crate) fn is_voter(&self, id: u64) -> bool {
         self.shared.membership().voter_ids().any(|voter| voter == id)
@@ -152,6 +160,11 @@ impl Context {
 
     pub(crate) fn is_in_maintenance(&self, id: u64) -> bool {
         self.placement().maintenance.contains(&id)
+    }
+
+    /// Returns whether a replica is meant to be a standby, and does not vote.
+    pub(crate) fn is_standby(&self, id: u64) -> bool {
+        self.placement().standbys.contains(&id) && !self.is_voter(id)
     }
 
     /// Returns the ids of the other members, and of those in `dLegerPeers`.

@@ -15,8 +15,8 @@ use super::context::Context;
 use super::election::{EarlyElection, ElectionTimer};
 use super::fitness::Fitness;
 use super::leadership::{Followers, Lease, Placer, RolePublisher, Transfer};
-use super::membership::{Features, Join, Members};
-use super::peers::{Addresses, Contact, LogStart};
+use super::membership::{Features, ForcedPromotion, Join, Members};
+use super::peers::{Addresses, Contact, Fence, LogStart};
 use super::proposer::Proposer;
 use super::recovery::{Restrictions, scrub_and_repair};
 use super::retention::{Purger, Surveyor};
@@ -53,6 +53,7 @@ pub(crate) struct Group {
     pub(crate) context: Arc<Context>,
     pub(crate) fitness: Arc<Fitness>,
     pub(crate) contact: Arc<Contact>,
+    fence: Arc<Fence>,
     pub(crate) addresses: Arc<Addresses>,
     pub(super) log_start: Arc<LogStart>,
     pub(crate) restrictions: Arc<Restrictions>,
@@ -62,10 +63,11 @@ pub(crate) struct Group {
     pub(crate) role: RolePublisher,
     pub(crate) lease: Arc<Lease>,
     pub(crate) transfer: Arc<Transfer>,
-    pub(crate) placer: Placer,
+    pub(crate) placer: Arc<Placer>,
     purger: Purger,
     pub(crate) features: Arc<Features>,
     pub(crate) members: Members,
+    pub(crate) forced_promotion: ForcedPromotion,
     pub(super) join: Arc<Join>,
     tasks: Mutex<Vec<JoinHandle<()>>>,
     maintenance: Mutex<Option<Threads>>,
@@ -112,7 +114,8 @@ impl Group {
         let ctx = || context.clone();
         let fitness = Arc::new(Fitness::new(ctx()));
         let contact = Arc::new(Contact::new(ctx()));
-        let addresses = Arc::new(Addresses::new(ctx()));
+        let fence = Arc::new(Fence::open(ctx(), replica.identity).map_err(failed)?);
+        let addresses = Arc::new(Addresses::new(ctx(), fence.clone()));
         let log_start = Arc::new(LogStart::new(ctx(), required_start));
         let proposer = Arc::new(Proposer::new(ctx(), limits));
         let early_election = Arc::new(EarlyElection::new(
@@ -146,16 +149,29 @@ impl Group {
             lease.clone(),
             followers.clone(),
         ));
-        let placer =
-            Placer::new(ctx(), fitness.clone(), addresses.clone(), proposer.clone(), followers.clone());
+        let placer = Arc::new(Placer::new(
+            ctx(),
+            fitness.clone(),
+            addresses.clone(),
+            proposer.clone(),
+            followers.clone(),
+        ));
         let purger = Purger::new(ctx(), log_start.clone());
         let features = Arc::new(Features::new(ctx(), proposer.clone(), replica.identity));
-        let members = Members::new(ctx(), followers, features.clone());
+        let members = Members::new(ctx(), followers, placer.clone(), features.clone());
+        let forced_promotion = ForcedPromotion::new(
+            ctx(),
+            contact.clone(),
+            fence.clone(),
+            restrictions.clone(),
+            replica.identity,
+        );
         let join = Arc::new(Join::new(ctx(), restrictions.clone(), features.clone(), replica));
         let group = Arc::new(Self {
             context,
             fitness,
             contact,
+            fence,
             addresses,
             log_start,
             restrictions,
@@ -169,6 +185,7 @@ impl Group {
             purger,
             features,
             members,
+            forced_promotion,
             join,
             tasks: Mutex::default(),
             maintenance: Mutex::new(Some(maintenance)),
@@ -203,6 +220,7 @@ impl Group {
             context: self.context.clone(),
             fitness: self.fitness.clone(),
             contact: self.contact.clone(),
+            fence: self.fence.clone(),
             addresses: self.addresses.clone(),
             log_start: self.log_start.clone(),
             restrictions: self.restrictions.clone(),

@@ -5,15 +5,18 @@
 
 mod context;
 mod election;
+pub(super) mod export;
 mod fitness;
 pub(super) mod fuzz;
 mod group;
 mod leadership;
 mod membership;
+mod new_store;
 mod peers;
 mod promote;
 mod proposer;
 mod recovery;
+mod restore;
 mod retention;
 mod service;
 mod status;
@@ -25,4 +28,5 @@ mod types;
 
 pub(super) use group::{Group, Start};
 pub use promote::{Founder, Promotion};
+pub(crate) use restore::{Restoration, RestoreTarget, snapshot_end};
 pub(super) use transport::Sockets;

@@ -5,7 +5,6 @@
 //! of the first segment, and entries.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,16 +13,15 @@ use tokio::sync::mpsc;
 
 use super::group::{Group, Start};
 use super::membership::set_level;
+use super::new_store::{NewStore, failed};
 use super::storage::{Files, ReplicaFile, StateImage};
 use super::transport::Sockets;
 use super::types::{Member, Membership, StoredMembership, log_id};
-use crate::env::{Clock, Disk, Lock, NewFolder, Random, spawn_blocking};
+use crate::env::{Clock, Disk, Random, spawn_blocking};
 use crate::metadata::{Metadata, MetadataImage};
 use crate::model::{FeatureLevel, LogIndex, PhysicalOffset, QueueId, QueueOffset, Topic, system_topic};
 use crate::replication::{Error, FlushMode, GroupSettings, Peer, PendingAppend, QueueLimits, Role};
-use crate::store::{
-    Draft, Export, Exported, Listener, QueueSeed, RestorePoint, Retention, StoreConfig, room_for,
-};
+use crate::store::{Draft, Export, Exported, Listener, QueueSeed, RestorePoint, StoreConfig};
 
 /// Bytes of messages in one entry, as `raftEntryBytesMax` is by default.
 const ENTRY_BYTES: usize = 512 << 10;
@@ -37,8 +35,6 @@ const PATIENCE: Duration = Duration::from_secs(600);
 const LOOK: Duration = Duration::from_millis(50);
 /// Bytes of the queue entry and the index entries of a message, at most two keys.
 const DERIVED_BYTES: u64 = 60;
-/// Stands in an unfinished store.
-const MARK: &str = "unfinished";
 
 /// Who the first member is.
 #[derive(Debug, Clone)]
@@ -97,30 +93,18 @@ impl Promotion {
     /// Returns how many bytes there may be before a broker deletes old messages for want of room, when what an earlier call left
     /// unfinished is gone. `to` may be absent.
     pub fn room(&self, to: &Path) -> Result<u64, Error> {
-        let folder = NewFolder::plan(to, &self.disk).map_err(failed("create", to))?;
-        let percent = self.config.retention.forced_percent;
-        Ok(room_for(&folder, &self.disk, self.config.segment_bytes, percent)?)
+        NewStore::room(to, &self.config, &self.disk)
     }
 
     /// Makes the store of the first member in `to`, which must be empty or absent. It gets its name when all is durable.
     ///
     /// `progress` is told how many bytes of the log are read.
     pub async fn run(&self, to: &Path, founder: &Founder, progress: impl FnMut(u64)) -> Result<(), Error> {
-        let folder = NewFolder::plan(to, &self.disk).map_err(failed("create", to))?;
-        let (needed, room) = (self.bytes_needed(), self.room(to)?);
-        if needed > room {
-            return Err(Error::Full(format!(
-                "{}: {} MiB are needed, but only {} MiB are available below diskSpaceCleanForciblyRatio",
-                to.display(),
-                needed >> 20,
-                room >> 20
-            )));
-        }
-        let partial = folder.partial();
-        let lock = self.begin(partial)?;
+        let directory = NewStore::create(to, self.bytes_needed(), &self.config, &self.disk)?;
+        let partial = directory.path();
         self.export.copy_tables(partial)?;
         self.prepare(partial, founder).map_err(failed("prepare", partial))?;
-        let group = self.start(partial, founder).await?;
+        let group = self.start(directory.config(&self.config), founder).await?;
         let copied = async {
             self.copy(&group, progress).await?;
             mark_restore_point(&group).await
@@ -129,48 +113,12 @@ impl Promotion {
         let stopped = group.stop().await;
         drop(group);
         copied.and(stopped)?;
-
-        // What takes long comes first: without its mark it would be in the way of the next call, should this one be interrupted.
-        let synced = self.disk.sync_file_system(partial);
-        let unmarked = synced.and_then(|()| self.disk.remove(&partial.join(MARK)));
-        unmarked.and_then(|()| folder.finish()).map_err(failed("finish", partial))?;
-        drop(lock);
-        Ok(())
+        directory.finish()
     }
 
     /// Leaves the old store as it was found. Blocks.
     pub fn close(&self) -> Result<(), Error> {
         Ok(self.export.close()?)
-    }
-
-    /// Makes the folder of the unfinished store, and empties it if one was left there.
-    fn begin(&self, folder: &Path) -> Result<Lock, Error> {
-        let failed = failed("prepare", folder);
-        let (disk, mark) = (&self.disk, folder.join(MARK));
-        let there = disk.list(folder).map_err(&failed)?;
-        if !there.is_empty() && !there.contains(&mark) {
-            let reason = format!(
-                "{} is needed as a working directory but contains other files; move it elsewhere",
-                folder.display()
-            );
-            return Err(Error::Refused(reason));
-        }
-        disk.make_folder(folder).map_err(&failed)?;
-        let lock = disk.lock(&mark).map_err(|error| match error.kind() {
-            ErrorKind::WouldBlock => {
-                Error::Refused(format!("another process is already creating {}", folder.display()))
-            }
-            _ => failed(error),
-        })?;
-        for path in there.iter().filter(|path| **path != mark) {
-            match disk.remove_folder(path) {
-                Err(error) if error.kind() == ErrorKind::NotADirectory => {
-                    disk.remove(path).map_err(&failed)?
-                }
-                other => other.map_err(&failed)?,
-            }
-        }
-        Ok(lock)
     }
 
     /// Writes the snapshot that the group begins with, to be installed at its start.
@@ -198,21 +146,7 @@ impl Promotion {
     }
 
     /// Starts the group of one, and waits until it leads.
-    async fn start(&self, folder: &Path, founder: &Founder) -> Result<Arc<Group>, Error> {
-        let config = StoreConfig {
-            root: folder.to_owned(),
-            commit_log: folder.join("commitlog"),
-            // By bytes only: the clock jumps.
-            checkpoint_interval_ms: u64::MAX,
-            retention: Retention {
-                delete_hours: Vec::new(),
-                used_max_percent: u64::MAX,
-                forced_percent: u64::MAX,
-                warning_percent: u64::MAX,
-                ..Retention::default()
-            },
-            ..self.config.clone()
-        };
+    async fn start(&self, config: StoreConfig, founder: &Founder) -> Result<Arc<Group>, Error> {
         let settings = GroupSettings {
             group: founder.group.clone(),
             id: founder.id,
@@ -229,7 +163,7 @@ impl Promotion {
             in_flight_max: IN_FLIGHT,
             offset_commit_interval_ms: 1000,
         };
-        let metadata = Metadata::open(&folder.join("config"), self.disk.clone())?;
+        let metadata = Metadata::open(&config.root.join("config"), self.disk.clone())?;
         let start = Start {
             store: config,
             listener: Listener::new(|_| {}),
@@ -326,10 +260,6 @@ fn by_topic(seeds: Vec<QueueSeed>) -> Vec<(Topic, Vec<u64>)> {
         offsets[number] = offset.0;
     }
     queues.into_iter().collect()
-}
-
-fn failed<'a>(action: &'a str, path: &'a Path) -> impl Fn(std::io::Error) -> Error + 'a {
-    move |error| Error::Failed(format!("cannot {action} {}: {error}", path.display()))
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use super::election::EarlyElection;
 use super::fitness::Fitness;
 use super::leadership::{Lease, Transfer};
 use super::membership::{Features, Join};
-use super::peers::{Addresses, Contact, Leader, LogStart};
+use super::peers::{Addresses, Contact, Fence, Leader, LogStart};
 use super::recovery::Restrictions;
 use super::storage::Raft;
 use super::transport::wire::HelloResponse;
@@ -24,6 +24,7 @@ pub(super) struct Service {
     pub(super) context: Arc<Context>,
     pub(super) fitness: Arc<Fitness>,
     pub(super) contact: Arc<Contact>,
+    pub(super) fence: Arc<Fence>,
     pub(super) addresses: Arc<Addresses>,
     pub(super) log_start: Arc<LogStart>,
     pub(super) restrictions: Arc<Restrictions>,
@@ -63,7 +64,12 @@ impl Local for Service {
             fitness: Some(self.fitness.report()),
             advertised_address: self.addresses.advertised(context.id()).unwrap_or_default(),
             zone: self.addresses.zone(context.id()).unwrap_or_default(),
+            fenced: self.fence.report(),
         }
+    }
+
+    fn is_fenced(&self, identity: &[u8]) -> bool {
+        self.fence.excludes(identity)
     }
 
     fn raft(&self) -> Option<Raft> {

@@ -6,7 +6,7 @@ use serde_json::json;
 use super::cluster::{allow, create_acl, create_user};
 use crate::harness::*;
 use On::{AllGroups, AllTopics, Cluster, Group, Record, Topic};
-use Rule::{Grants, Peer};
+use Rule::{Grants, Peer, Super};
 
 /// The requests that a name server with authentication rejects unless they are signed.
 pub(crate) const NAMESRV_WRITES: [i32; 11] = [100, 102, 103, 104, 205, 216, 217, 318, 322, 327, 904];
@@ -40,6 +40,7 @@ pub(super) enum Rule {
     /// One of the actions, which spaces separate, on each resource.
     Grants(&'static [(On, &'static str)]),
     Peer,
+    Super,
 }
 
 /// Records of the topic `R`, by offset message ID and position.
@@ -142,7 +143,10 @@ pub(super) const CASES: &[Case] = &[
 
     case(&[26, 28, 43, 45, 60, 61, 204, 305, 315, 317, 328, 402, 907, 2003, 30001, 30007, 30011], GET_CLUSTER, |_| fields("")),
     case(&[25, 306, 316, 329, 2001, 2002, 30002, 30003, 30004, 30005, 30006], UPDATE_CLUSTER, |_| fields("")),
-    case(&[30050, 30051], UPDATE_CLUSTER, |_| fields("peerIds=99 enabled=false")),
+    case(&[30050, 30051, 30053], UPDATE_CLUSTER, |_| fields("peerIds=99 enabled=false")),
+    // Both fail after the check: the address is empty, and the group has a leader.
+    case(&[30052, 30054], UPDATE_CLUSTER, |_| fields("")),
+    case(&[30055, 30056], Super, |_| fields("firstIndex=1 lastIndex=1 skip=0")),
     case(&[30010], UPDATE_CLUSTER, |_| body(json!({ "kind": "topic", "name": "T", "rates": { "sendRate": "default" } }))),
     case(&[30040], UPDATE_CLUSTER, |_| fields("draining=false")),
     case(&[30041, 30042, 30043], GET_CLUSTER, |_| fields("")),
@@ -172,5 +176,6 @@ pub(crate) fn permission(code: i32) -> Option<String> {
     Some(match CASES.iter().find(|case| case.codes.contains(&code))?.rule {
         Grants(grants) => grants.iter().map(grant).collect::<Vec<_>>().join("; "),
         Peer => "another replica".into(),
+        Super => "a Super user".into(),
     })
 }

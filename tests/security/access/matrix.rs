@@ -53,7 +53,7 @@ async fn every_request_needs_exactly_its_permission_on_leader_and_follower() {
             vec![(NOBODY.to_owned(), false), (ADMIN.to_owned(), is_for_admin), (INNER.to_owned(), true)];
         let policies = match case.rule {
             Rule::Grants(grants) => policies(grants),
-            Rule::Peer => vec![(vec![allow("*", "All")], false)],
+            Rule::Peer | Rule::Super => vec![(vec![allow("*", "All")], false)],
         };
         for (entries, suffices) in policies {
             let (key, new) = (format!("{entries:?}"), format!("user{}", names.len()));

@@ -1,22 +1,17 @@
 //! `convertDledger`: makes an ordinary store of one that Apache's DLedger mode wrote. `checkStore`: says what is in a store, and who
 //! opens it. Both work on files and ask no server.
 
-use std::io::{self, IsTerminal, Write};
 use std::path::PathBuf;
-use std::time::Duration;
 
 use anyhow::{Result, anyhow};
 use serde_json::json;
 
 use super::features;
-use crate::admin::cli::time;
+use crate::admin::cli::{progress, time};
 use crate::admin::client::Session;
 use crate::admin::program::Output;
-use crate::env::{Clock, Disk, spawn_blocking};
+use crate::env::{Disk, spawn_blocking};
 use crate::store::{Converted, DledgerStore};
-
-/// Between two lines about the progress.
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Options of `convertDledger`.
 #[derive(Debug, clap::Args)]
@@ -41,7 +36,7 @@ impl ConvertDledger {
         features::check(&self.from, out)?;
         let work = move || {
             let store = DledgerStore::open(&self.from, &self.logs, Disk::real())?;
-            let mut progress = progress(store.bytes());
+            let mut progress = progress::log(store.bytes());
             let converted = match &self.to {
                 Some(to) if !self.dry_run => store.convert(to, &mut progress)?,
                 to => {
@@ -78,7 +73,7 @@ impl CheckStore {
         }
         let work = move || {
             let store = DledgerStore::open(&self.from, &self.logs, Disk::real())?;
-            let found = store.examine(&mut progress(store.bytes()))?;
+            let found = store.examine(&mut progress::log(store.bytes()))?;
             let opens_in = match store.check_queues() {
                 Ok(()) => opens_in(&found, store.was_closed()?).to_owned(),
                 Err(reason) => format!("Apache RocketMQ only: {reason}"),
@@ -105,22 +100,6 @@ fn opens_in(found: &Converted, closed: bool) -> &'static str {
         }
         (None, true) => "Apache RocketMQ and Quorate",
         (None, false) => "Apache RocketMQ and Quorate, after recovery: it was not closed",
-    }
-}
-
-/// Returns a function that reports the bytes read: as a progress bar on a terminal, and otherwise as log lines.
-pub(super) fn progress(total: u64) -> impl FnMut(u64) {
-    let bar =
-        io::stderr().is_terminal().then(|| crate::admin::cli::progress::bytes("reading the log", total));
-    let clock = Clock::system();
-    let mut told = None;
-    move |read| {
-        if let Some(bar) = &bar {
-            bar.set_position(read);
-        } else if told.is_none_or(|told| clock.elapsed(told) >= PROGRESS_INTERVAL) {
-            told = Some(clock.instant());
-            let _ = writeln!(io::stderr(), "read {} of {} MiB", read >> 20, total >> 20);
-        }
     }
 }
 

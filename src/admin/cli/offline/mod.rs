@@ -1,5 +1,6 @@
-//! Commands that work on the files of a stopped broker and contact no server.
+//! Commands that work on the files of a stopped broker and contact no broker.
 
 pub(super) mod convert;
 mod features;
 pub(super) mod promote;
+pub(super) mod restore;

@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use anyhow::{Result, anyhow};
 use serde_json::json;
 
-use super::convert::progress;
 use super::features;
+use crate::admin::cli::progress;
 use crate::admin::client::Session;
 use crate::admin::ops::raft::peer_id;
 use crate::admin::program::Output;
@@ -74,7 +74,7 @@ impl PromoteToRaft {
                 .next()
                 .ok_or_else(|| anyhow!("dLegerPeers lists no member"))?;
             let founder = Founder { group: self.group.clone(), id: peer.id, address: peer.address };
-            promotion.run(&self.to, &founder, progress(found.log_bytes)).await?;
+            promotion.run(&self.to, &founder, progress::log(found.log_bytes)).await?;
         }
         let Exported { messages, topics, log_bytes } = found;
         let mut line = |name: &str, value: String| out.line(format_args!("{name:<24}: {value}"));
@@ -122,7 +122,7 @@ impl PromoteToRaft {
 }
 
 /// Returns what the files of a store do not say by themselves.
-fn store_config(config: &BrokerConfig) -> StoreConfig {
+pub(super) fn store_config(config: &BrokerConfig) -> StoreConfig {
     StoreConfig {
         commit_log: config.store_path_commit_log.clone(),
         index: config.message_index_enable,

@@ -191,6 +191,7 @@ export const zh = {
   "Last message": "最新消息时间",
   Leader: "Leader",
   Learner: "Learner",
+  Standby: "备用副本",
   "Let sends fail if no other broker group has the topic": "其他 Broker 组没有该主题时，允许发送失败",
   "List (list all)": "List（列出）",
   "Live status from name server {addresses}": "来自 NameServer {addresses} 的实时状态",

@@ -69,7 +69,9 @@ pub(super) fn fault_tolerance(group: &BrokerGroup) -> Option<Finding> {
 }
 
 pub(super) fn feature_level(group: &BrokerGroup) -> Option<Finding> {
-    let status = newest_status(group).filter(|status| status.members.len() == group.replicas().count())?;
+    let status = newest_status(group).filter(|status| {
+        status.members.iter().filter(|member| !member.standby).count() == group.replicas().count()
+    })?;
     let supported = group.replicas().map(|(_, status)| status.supported_feature_level.unwrap_or(1)).min()?;
     let level = status.feature_level.unwrap_or(1);
     (level < supported).then(|| {

@@ -2,7 +2,7 @@
 //! up to date. Whether a server may stop is another question (`stop.rs`).
 
 use super::finding::Finding;
-use super::finding::Severity::{Critical, Error};
+use super::finding::Severity::{Critical, Error, Warning};
 use super::survey::{BrokerGroup, Member, Scope, Survey};
 use crate::remoting::body::{ClusterInfo, RaftMember, RaftStatus};
 use crate::replication::UnfitCause;
@@ -12,6 +12,10 @@ pub(crate) const QUORUM: &str = "quorum";
 pub(crate) const REPLICATION: &str = "replication";
 pub(crate) const FITNESS: &str = "fitness";
 pub(crate) const ROUTES: &str = "routes";
+
+/// The thresholds of the corresponding alerts.
+const STANDBY_LAG_MAX: u64 = 10_000;
+const ARCHIVE_LAG_MAX_MS: u64 = 60_000;
 
 const CHECK_SERVER: &str = "Start the server, or check the network, the TLS options and the credentials.";
 const CHECK_NAMESRV_ADDR: &str = "Start the brokers, and check their namesrvAddr.";
@@ -55,6 +59,7 @@ pub(crate) fn of_group(survey: &Survey, group: &BrokerGroup, scope: &Scope) -> V
     }
     if let Some(leader) = group.leader() {
         findings.extend(group.members.iter().filter_map(|member| replication(group, leader, member)));
+        findings.extend(leader.raft.iter().flat_map(remote_copies));
         findings.extend(slave_count(group, leader, scope.slaves));
         findings.extend(survey.routes().filter_map(|(server, routes)| route(group, leader, server, routes)));
     }
@@ -91,7 +96,7 @@ fn leadership(group: &BrokerGroup) -> Option<Finding> {
             &group.name,
             "the group has no leader",
             "Start a majority of the replicas, and check their Raft ports. If a majority has lost its data, see \
-             \"Recover from a lost majority\" in docs/operations.md.",
+             \"Recover from a lost site or majority\" in docs/standby.md.",
         )),
         (None, None) => Some(Critical.finding(
             QUORUM,
@@ -121,7 +126,9 @@ fn voting_restriction(group: &BrokerGroup, member: &Member, status: &RaftStatus)
 /// Reports the members of a Raft group that did not respond.
 fn membership(group: &BrokerGroup) -> Vec<Finding> {
     let members = raft_members(group);
-    let absent = members.iter().filter(|member| group.replicas().all(|(_, status)| status.id != member.id));
+    let absent = members
+        .iter()
+        .filter(|member| !member.standby && group.replicas().all(|(_, status)| status.id != member.id));
     absent
         .map(|member| {
             let (name, id) = (&group.name, member.id);
@@ -147,6 +154,43 @@ fn membership(group: &BrokerGroup) -> Vec<Finding> {
         .collect()
 }
 
+/// Reports a standby or an archive that has fallen behind. The group itself is healthy without them.
+fn remote_copies(leader: &RaftStatus) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for standby in leader.members.iter().filter(|member| member.standby) {
+        let (subject, lag) = (format!("{} n{}", leader.group, standby.id), standby.lag.unwrap_or(0));
+        if !standby.is_copying() {
+            let problem = format!("the standby does not respond, and is {lag} entries behind");
+            findings.push(Warning.finding(
+                REPLICATION,
+                subject,
+                problem,
+                "Start it, or check the Raft port between the sites.",
+            ));
+        } else if lag >= STANDBY_LAG_MAX {
+            findings.push(Warning.finding(
+                REPLICATION,
+                subject,
+                format!("the standby is {lag} entries behind"),
+                WAIT_FOR_CATCH_UP,
+            ));
+        }
+    }
+    if let Some(lag_ms) =
+        leader.archive_lag_ms.filter(|ms| *ms >= ARCHIVE_LAG_MAX_MS || leader.archive_error.is_some())
+    {
+        let cause = leader.archive_error.as_ref().map(|error| format!(": {error}")).unwrap_or_default();
+        let problem = format!("the archive is {} s behind{cause}", lag_ms / 1000);
+        findings.push(Warning.finding(
+            REPLICATION,
+            &leader.group,
+            problem,
+            "Check archiveUrl, the bucket and its credentials.",
+        ));
+    }
+    findings
+}
+
 pub(super) fn replication(group: &BrokerGroup, leader: &Member, member: &Member) -> Option<Finding> {
     if member.address == leader.address {
         return None;
@@ -162,6 +206,9 @@ fn of_replica(own: &RaftStatus, leader: &RaftStatus, lag: u64) -> Option<(String
     let Some(member) = leader.members.iter().find(|member| member.id == own.id) else {
         return Some(("the replica is not a member".into(), "Stop it, or add it with mqadmin addPeer."));
     };
+    if member.standby {
+        return None;
+    }
     if let Some(reason) = &own.outside_reason {
         let remedy = "If it has lost its store, run mqadmin rejoin.";
         return Some((format!("the replica is not participating: {reason}"), remedy));

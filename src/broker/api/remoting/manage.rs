@@ -7,7 +7,7 @@ use crate::broker::clients::idempotence;
 use crate::broker::context::attributes;
 use crate::broker::manage::paging::Page;
 use crate::broker::manage::{
-    cleanup, cold_data, groups, offset_reset, raft, settings, topic_summaries, topics,
+    backup, cleanup, cold_data, groups, offset_reset, raft, settings, topic_summaries, topics,
 };
 use crate::model::TopicConfig;
 use crate::remoting;
@@ -18,8 +18,8 @@ use crate::remoting::header::{
     GetAllSubscriptionGroupResponseHeader, GetAllTopicConfigRequestHeader, GetAllTopicConfigResponseHeader,
     GetBrokerConfigResponseHeader, GetSubscriptionGroupConfigRequestHeader, GetTopicConfigRequestHeader,
     QueryTopicsByConsumerRequestHeader, RaftAcceptLossRequestHeader, RaftAddPeerRequestHeader,
-    RaftFinalizeUpgradeRequestHeader, RaftPeerRequestHeader, RaftSetPreferredLeadersRequestHeader,
-    RaftTransferLeaderRequestHeader,
+    RaftFinalizeUpgradeRequestHeader, RaftPeerRequestHeader, RaftReadLogResponseHeader,
+    RaftSetPreferredLeadersRequestHeader, RaftTransferLeaderRequestHeader,
 };
 
 pub(super) fn update_topic(request: Request<'_>) -> Response {
@@ -161,9 +161,9 @@ pub(super) fn get_raft_status(request: Request<'_>) -> Response {
     now(if deduplicates { response.with_field(IDEMPOTENT_SENDS, "true") } else { response })
 }
 
-pub(super) fn raft_add_peer(request: Request<'_>) -> Response {
+pub(super) fn raft_add_peer(request: Request<'_>, is_standby: bool) -> Response {
     let RaftAddPeerRequestHeader { peer_id, peer_address } = request.header()?;
-    later(raft::add_peer(request.context(), peer_id, peer_address)?, success)
+    later(raft::add_peer(request.context(), peer_id, peer_address, is_standby)?, success)
 }
 
 pub(super) fn raft_remove_peer(request: Request<'_>) -> Response {
@@ -187,6 +187,24 @@ pub(super) fn raft_rejoin(request: Request<'_>) -> Response {
 
 pub(super) fn raft_set_maintenance(request: Request<'_>) -> Response {
     later(raft::set_maintenance(request.context(), &request.header()?)?, success)
+}
+
+pub(super) fn raft_set_standbys(request: Request<'_>) -> Response {
+    later(raft::set_standbys(request.context(), &request.header()?)?, success)
+}
+
+pub(super) fn raft_promote_by_force(request: Request<'_>) -> Response {
+    later(raft::promote_by_force(request.context()), json)
+}
+
+pub(super) fn raft_get_log_extent(request: Request<'_>) -> Response {
+    later(backup::extent(request.context().replication.clone()), json)
+}
+
+pub(super) fn raft_read_log(request: Request<'_>) -> Response {
+    later(backup::read(request.context().replication.clone(), request.header()?), |(page, total)| {
+        request::header(RaftReadLogResponseHeader { total }).with_body(page)
+    })
 }
 
 pub(super) fn raft_set_preferred_leaders(request: Request<'_>) -> Response {

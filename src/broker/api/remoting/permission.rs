@@ -35,6 +35,8 @@ pub(crate) enum Need {
     Peer,
     /// Exempts the addresses in `haAllowedSlaves` from the other conditions. Apache RocketMQ 4 slaves do not sign requests.
     UnlessListedSlave,
+    /// A Super user, because the request exposes all messages and passwords.
+    Super,
     OnCluster(Actions),
     /// The topic in the header field `topic`.
     OnTopic(Actions),
@@ -90,6 +92,7 @@ impl Need {
         };
         match self {
             Self::Peer | Self::UnlessListedSlave | Self::OnRecord(_) => Ok(()),
+            Self::Super => context.access.authorize_super(&requester.principal),
             Self::OnCluster(actions) => requester.authorize(
                 context,
                 Resource::Cluster(&context.config().broker_cluster_name),

@@ -8,7 +8,7 @@
 use super::access::record_permission;
 use super::permission::Need::{
     self, ListGroups, ListTopics, OnCluster, OnEach, OnGroup, OnOptionalGroup, OnOptionalTopic, OnRecord,
-    OnTopic, Peer, Publish, QueueOffsets, Reply, UnlessListedSlave,
+    OnTopic, Peer, Publish, QueueOffsets, Reply, Super, UnlessListedSlave,
 };
 use super::permission::{
     self as names, CREATE, CREATE_OR_UPDATE, DELETE, GET, PUB, SUB, SUB_OR_GET, SUB_OR_UPDATE, UPDATE,
@@ -190,13 +190,18 @@ requests! {
     AuthGetAcl => AnyReplica, [OnCluster(GET)], users::get_acl(request);
     AuthListAcl => AnyReplica, [OnCluster(GET)], users::list_acls(request);
     GetRaftStatus => AnyReplica, [OnCluster(GET)], manage::get_raft_status(request);
-    RaftAddPeer => AnyReplica, [OnCluster(UPDATE)], manage::raft_add_peer(request);
+    RaftAddPeer => AnyReplica, [OnCluster(UPDATE)], manage::raft_add_peer(request, false);
     RaftRemovePeer => AnyReplica, [OnCluster(UPDATE)], manage::raft_remove_peer(request);
     RaftTransferLeader => AnyReplica, [OnCluster(UPDATE)], manage::raft_transfer_leader(request);
     RaftRejoin => AnyReplica, [OnCluster(UPDATE)], manage::raft_rejoin(request);
     RaftFinalizeUpgrade => AnyReplica, [OnCluster(UPDATE)], manage::raft_finalize_upgrade(request);
     RaftSetMaintenance => AnyReplica, [OnCluster(UPDATE)], manage::raft_set_maintenance(request);
     RaftSetPreferredLeaders => AnyReplica, [OnCluster(UPDATE)], manage::raft_set_preferred_leaders(request);
+    RaftAddStandby => AnyReplica, [OnCluster(UPDATE)], manage::raft_add_peer(request, true);
+    RaftSetStandbys => AnyReplica, [OnCluster(UPDATE)], manage::raft_set_standbys(request);
+    RaftPromoteByForce => AnyReplica, [OnCluster(UPDATE)], manage::raft_promote_by_force(request);
+    RaftGetLogExtent => AnyReplica, [Super], manage::raft_get_log_extent(request);
+    RaftReadLog => AnyReplica, [Super], manage::raft_read_log(request);
 }
 
 /// Returns whether a request stores a producer's message or batch.

@@ -7,10 +7,11 @@ use futures_util::future::join_all;
 use super::identity::Identity;
 use crate::broker::context::Context;
 use crate::config::{BrokerConfig, Environment};
+use crate::env::lock;
 use crate::model::{DataVersion, Perm, TopicConfig};
 use crate::remoting::body::{RegisterBrokerBody, TopicConfigAndMappingSerializeWrapper};
 use crate::remoting::header::{
-    GROUP_INCARNATION, RegisterBrokerRequestHeader, UnregisterBrokerRequestHeader,
+    GROUP_INCARNATION, RegisterBrokerRequestHeader, SUPERSEDED_INCARNATION, UnregisterBrokerRequestHeader,
 };
 use crate::remoting::{Client, Command, RequestCode, json};
 
@@ -87,10 +88,12 @@ fn register_as(context: &Context, config: &BrokerConfig, identity: Identity) -> 
             zone_name: Environment::of_process().zone,
         },
     );
-    match context.metadata.group_incarnation() {
-        Some(incarnation) => request.with_field(GROUP_INCARNATION, incarnation),
-        None => request,
-    }
+    let incarnations = [
+        (GROUP_INCARNATION, context.metadata.group_incarnation()),
+        (SUPERSEDED_INCARNATION, lock(&context.superseded_incarnation).clone()),
+    ];
+    let known = incarnations.into_iter().filter_map(|(field, incarnation)| Some((field, incarnation?)));
+    known.fold(request, |request, (field, incarnation)| request.with_field(field, incarnation))
 }
 
 /// Returns the body and whether it is compressed. Older name servers do not understand all of a compressed body, so

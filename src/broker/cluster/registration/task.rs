@@ -29,8 +29,11 @@ use crate::remoting::Client;
 /// failed silently.
 const URGENT_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// How often a replica checks whether it has become a standby or a voter.
+const STANDBY_POLL: Duration = Duration::from_secs(1);
+
 /// Registers as soon as the role is known, every `registerNameServerPeriod`, and whenever the role or the topics
-/// change. Unregisters at shutdown.
+/// change. Unregisters at shutdown, and when the replica becomes a standby.
 pub(crate) async fn run(
     context: Arc<Context>,
     client: Client,
@@ -70,7 +73,15 @@ pub(crate) async fn run(
             }
             identity(&role, term, ids, led, now - role_since)
         };
-        if let Some(identity) = identity {
+        let is_standby = context.is_standby();
+        if is_standby && registered.take().is_some() {
+            calls.shutdown().await;
+            losses.shutdown().await;
+            let addresses = Vec::from_iter(std::mem::take(&mut servers).into_keys());
+            request::unregister(&context, &client, context.follower_id().unwrap_or_default(), &addresses)
+                .await;
+        }
+        if let Some(identity) = identity.filter(|_| !is_standby) {
             if registered != Some(identity) {
                 servers.values_mut().for_each(|server| server.role_changed(now));
                 registered = Some(identity);
@@ -114,6 +125,8 @@ pub(crate) async fn run(
         }
         let next = servers.values().filter(|server| server.call.is_none()).map(|server| server.due).min();
         let next = match identity {
+            _ if is_standby => now + STANDBY_POLL,
+            Some(_) if context.is_in_group() => next.unwrap_or(now + STANDBY_POLL).min(now + STANDBY_POLL),
             Some(_) => next.unwrap_or(now + period(&config)),
             None if now < role_since + HANDED_OVER => role_since + HANDED_OVER,
             None => role_since + LEADERLESS,

@@ -75,7 +75,9 @@ impl Followers {
         // These causes can also stop a follower from applying entries.
         let is_stuck = |id: u64| unfit.get(&id).is_some_and(|unfit| unfit.cause >= UnfitCause::StorageFull);
         followers.retain(|broker_id| {
-            !is_stuck((broker_id - 1).unsigned_abs()) && !context.is_member_in_maintenance(*broker_id)
+            !is_stuck((broker_id - 1).unsigned_abs())
+                && !context.is_member_in_maintenance(*broker_id)
+                && !context.is_member_standby(*broker_id)
         });
         let followers: Arc<[i64]> = followers.into();
         *known = Some((now, Arc::clone(&followers)));

@@ -1,4 +1,4 @@
-//! Changes of the group's placement: the members in maintenance, and the preferred leaders.
+//! Changes of the group's placement: the members in maintenance, the preferred leaders, and the standbys.
 //!
 //! The leader checks and commits one change at a time, so two operators cannot together take the majority.
 
@@ -48,7 +48,7 @@ impl Placer {
     pub(crate) async fn start_maintenance(&self, ids: &[u64]) -> Result<(), Error> {
         let _changing = self.changing.lock().await;
         let (term, mut placement) = self.current()?;
-        ids.iter().try_for_each(|id| self.check_member(*id))?;
+        ids.iter().try_for_each(|id| self.context.check_member(*id))?;
         let added: BTreeSet<u64> =
             ids.iter().copied().filter(|id| !placement.maintenance.contains(id)).collect();
         if added.is_empty() {
@@ -75,12 +75,24 @@ impl Placer {
         Ok(())
     }
 
+    /// Marks replicas as standbys, or removes the mark. It does not change the membership.
+    pub(crate) async fn mark_standbys(&self, ids: &[u64], is_standby: bool) -> Result<(), Error> {
+        let _changing = self.changing.lock().await;
+        let (term, mut placement) = self.current()?;
+        if ids.iter().all(|id| placement.standbys.contains(id) == is_standby) {
+            return Ok(());
+        }
+        placement.standbys.retain(|id| !ids.contains(id));
+        placement.standbys.extend(ids.iter().filter(|_| is_standby));
+        self.commit(term, &placement).await
+    }
+
     pub(crate) async fn set_preference(&self, preference: Preference) -> Result<(), Error> {
         let _changing = self.changing.lock().await;
         let (term, mut placement) = self.current()?;
         for preferred in &preference.0 {
             match preferred {
-                Preferred::Member(id) => self.check_member(*id)?,
+                Preferred::Member(id) => self.context.check_member(*id)?,
                 Preferred::Zone(zone) => self.check_zone(zone)?,
             }
         }
@@ -101,13 +113,6 @@ impl Placer {
 
     async fn commit(&self, term: Term, placement: &Placement) -> Result<(), Error> {
         self.proposer.change(term, MetadataCommand::put_placement(placement))?.committed().await
-    }
-
-    fn check_member(&self, id: u64) -> Result<(), Error> {
-        match self.context.shared.membership().get_node(&id) {
-            Some(_) => Ok(()),
-            None => Err(Error::Group(format!("n{id} is not a member of {}", self.context.settings.group))),
-        }
     }
 
     fn check_zone(&self, zone: &str) -> Result<(), Error> {

@@ -1,4 +1,4 @@
-//! Membership changes: `addPeer`, `removePeer`, `rejoin`, and the completion of an interrupted change.
+//! Membership changes: `addPeer`, `removePeer`, `rejoin`, standbys, and the completion of an interrupted change.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use super::features::{Features, check_support};
 use crate::env::UnderWay;
 use crate::replication::Error;
 use crate::replication::raft::context::{Context, current_term};
-use crate::replication::raft::leadership::Followers;
+use crate::replication::raft::leadership::{Followers, Placer};
 use crate::replication::raft::storage::Raft;
 use crate::replication::raft::transport::wire;
 use crate::replication::raft::types::{Member, Types};
@@ -22,22 +22,30 @@ use crate::replication::raft::types::{Member, Types};
 const UNREACHABLE_AFTER: Duration = Duration::from_secs(3);
 /// How long adding a member may take, including the copy of the log.
 const ADD_TIMEOUT: Duration = Duration::from_secs(3600);
+/// How long a standby may take to catch up before its promotion.
+const STANDBY_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long one attempt to complete an interrupted change may take.
 const COMPLETION_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) struct Members {
     context: Arc<Context>,
     followers: Arc<Followers>,
+    placer: Arc<Placer>,
     features: Arc<Features>,
     changes_in_flight: AtomicUsize,
 }
 
 impl Members {
-    pub(crate) fn new(context: Arc<Context>, followers: Arc<Followers>, features: Arc<Features>) -> Self {
-        Self { context, followers, features, changes_in_flight: AtomicUsize::new(0) }
+    pub(crate) fn new(
+        context: Arc<Context>,
+        followers: Arc<Followers>,
+        placer: Arc<Placer>,
+        features: Arc<Features>,
+    ) -> Self {
+        Self { context, followers, placer, features, changes_in_flight: AtomicUsize::new(0) }
     }
 
-    pub(crate) async fn add_peer(&self, id: u64, address: &str) -> Result<(), Error> {
+    pub(crate) async fn add_peer(&self, id: u64, address: &str, is_standby: bool) -> Result<(), Error> {
         let raft = self.context.leading()?;
         // A learner that did not catch up in time may be added again.
         if self.context.is_voter(id) {
@@ -45,15 +53,54 @@ impl Members {
                 "n{id} is already a member; run removePeer first, or use rejoin"
             )));
         }
+        // First, so that a later leader does not promote it either.
+        self.placer.mark_standbys(&[id], is_standby).await?;
         self.add(raft, id, address).await
+    }
+
+    /// Makes members voters once they have caught up.
+    pub(crate) async fn make_voters(&self, ids: &[u64]) -> Result<(), Error> {
+        let (raft, _in_flight) = (self.context.leading()?, UnderWay::begin(&self.changes_in_flight));
+        let learners: BTreeSet<u64> = ids.iter().copied().filter(|id| !self.context.is_voter(*id)).collect();
+        for &id in &learners {
+            self.context.check_member(id)?;
+            let lags = |_| {
+                Error::Group(format!("n{id} is unreachable or has not caught up; check mqadmin raftStatus"))
+            };
+            timeout(STANDBY_TIMEOUT, self.followers.caught_up(raft, id)).await.map_err(lags)??;
+        }
+        self.placer.mark_standbys(ids, false).await?;
+        if !learners.is_empty() {
+            tracing::info!(?learners, "promoting standbys to voters");
+            raft.change_membership(ChangeMembers::AddVoterIds(learners), false).await.map_err(not_changed)?;
+        }
+        Ok(())
+    }
+
+    /// Makes members standbys.
+    pub(crate) async fn make_standbys(&self, ids: &[u64]) -> Result<(), Error> {
+        let (raft, _in_flight) = (self.context.leading()?, UnderWay::begin(&self.changes_in_flight));
+        ids.iter().try_for_each(|id| self.context.check_member(*id))?;
+        if ids.contains(&self.context.id()) {
+            return Err(Error::Group(format!(
+                "n{} is the leader; run transferLeader first",
+                self.context.id()
+            )));
+        }
+        self.await_majority_without(raft, ids).await?;
+        self.placer.mark_standbys(ids, true).await?;
+        let voters: BTreeSet<u64> = ids.iter().copied().filter(|id| self.context.is_voter(*id)).collect();
+        if !voters.is_empty() {
+            tracing::info!(?voters, "demoting voters to standbys");
+            raft.change_membership(ChangeMembers::RemoveVoters(voters), true).await.map_err(not_changed)?;
+        }
+        Ok(())
     }
 
     pub(crate) async fn remove_peer(&self, id: u64) -> Result<(), Error> {
         let (context, raft) = (&self.context, self.context.leading()?);
         let membership = context.shared.membership();
-        if membership.get_node(&id).is_none() {
-            return Err(Error::Group(format!("n{id} is not a member of {}", context.settings.group)));
-        }
+        self.context.check_member(id)?;
         if membership.voter_ids().eq([id]) {
             return Err(Error::Group(format!("n{id} is the only voter; add another replica first")));
         }
@@ -61,16 +108,16 @@ impl Members {
             return Err(Error::Group(format!("n{id} is the leader; run transferLeader first")));
         }
         if membership.voter_ids().any(|voter| voter == id) {
-            // A new leader may not have had responses from all followers yet.
-            let deadline = Instant::now() + UNREACHABLE_AFTER;
-            let mut acks = context.connections.acks();
-            while let Err(error) = self.check_majority_without(raft, id) {
-                if !matches!(timeout_at(deadline, acks.changed()).await, Ok(Ok(()))) {
-                    return Err(error);
-                }
-            }
+            self.await_majority_without(raft, &[id]).await?;
         }
-        self.remove(raft, id).await
+        self.remove(raft, id).await?;
+        // A later member with this id must not inherit its placement.
+        if let Err(error) =
+            self.placer.end_maintenance(&[id]).await.and(self.placer.mark_standbys(&[id], false).await)
+        {
+            tracing::warn!(%error, peer = id, "cannot clear the placement of a removed member");
+        }
+        Ok(())
     }
 
     pub(crate) async fn rejoin(&self, id: u64) -> Result<(), Error> {
@@ -102,8 +149,9 @@ impl Members {
         }
         let membership = self.context.shared.membership();
         let voters: BTreeSet<u64> = membership.voter_ids().collect();
-        let caught_up =
-            matched.into_iter().filter(|(id, matched)| !voters.contains(id) && *matched >= target);
+        let caught_up = matched.into_iter().filter(|(id, matched)| {
+            !voters.contains(id) && !self.context.is_standby(*id) && *matched >= target
+        });
         let learners: BTreeSet<u64> = caught_up.map(|(id, _)| id).collect();
         if learners.is_empty() && membership.get_joint_config().len() == 1 {
             return;
@@ -121,18 +169,31 @@ impl Members {
         id != self.context.id() && acked_at.get(&id).is_none_or(|at| at.elapsed() > UNREACHABLE_AFTER)
     }
 
+    async fn await_majority_without(&self, raft: &Raft, ids: &[u64]) -> Result<(), Error> {
+        // A new leader may not have had responses from all followers yet.
+        let deadline = Instant::now() + UNREACHABLE_AFTER;
+        let mut acks = self.context.connections.acks();
+        while let Err(error) = self.check_majority_without(raft, ids) {
+            if !matches!(timeout_at(deadline, acks.changed()).await, Ok(Ok(()))) {
+                return Err(error);
+            }
+        }
+        Ok(())
+    }
+
     /// Fails if the remaining voters lack a quorum. Without a leader, the unreachable ones could not be replaced.
-    fn check_majority_without(&self, raft: &Raft, id: u64) -> Result<(), Error> {
+    fn check_majority_without(&self, raft: &Raft, ids: &[u64]) -> Result<(), Error> {
         let left: Vec<u64> =
-            self.context.shared.membership().voter_ids().filter(|voter| *voter != id).collect();
+            self.context.shared.membership().voter_ids().filter(|voter| !ids.contains(voter)).collect();
         let unreachable = left.iter().filter(|voter| self.is_unreachable(raft, **voter));
         let unreachable: Vec<String> = unreachable.map(|voter| format!("n{voter}")).collect();
         if left.len() - unreachable.len() > left.len() / 2 {
             return Ok(());
         }
         Err(Error::Group(format!(
-            "removing n{id} would leave the group without a quorum (unreachable: {}); restore or remove \
+            "removing {} would leave the group without a quorum (unreachable: {}); restore or remove \
              the unreachable replicas first",
+            Vec::from_iter(ids.iter().map(|id| format!("n{id}"))).join(", "),
             unreachable.join(", ")
         )))
     }
@@ -153,7 +214,7 @@ impl Members {
             .map_err(|error| Error::Group(format!("n{id} at {address}: {error}")))
     }
 
-    /// Adds a learner, waits until it has caught up, and promotes it to a voter.
+    /// Adds a learner, waits until it has caught up, and promotes it to a voter unless it is a standby.
     async fn add(&self, raft: &Raft, id: u64, address: &str) -> Result<(), Error> {
         let _in_flight = UnderWay::begin(&self.changes_in_flight);
         let admission = self.features.admission().await;
@@ -168,13 +229,15 @@ impl Members {
             raft.add_learner(id, member, false).await.map_err(not_changed)?;
             drop(admission);
             self.followers.caught_up(raft, id).await?;
-            let voters = ChangeMembers::AddVoterIds(BTreeSet::from([id]));
-            raft.change_membership(voters, false).await.map_err(not_changed)?;
+            if !self.context.is_standby(id) {
+                let voters = ChangeMembers::AddVoterIds(BTreeSet::from([id]));
+                raft.change_membership(voters, false).await.map_err(not_changed)?;
+            }
             Ok(())
         };
         timeout(ADD_TIMEOUT, add).await.unwrap_or_else(|_| {
             Err(Error::Group(format!(
-                "n{id} did not catch up in time; it becomes a voter when it has caught up"
+                "n{id} did not catch up in time; it continues, and needs no further command"
             )))
         })
     }

@@ -1,9 +1,13 @@
-//! Joining a group, changing its members, and its feature level.
+//! Joining a group, changing its members, its feature level, and founding a new group from its log.
 
 mod features;
 mod join;
 mod members;
+mod refound;
+mod takeover;
 
 pub(crate) use self::features::{Features, set_level};
 pub(crate) use self::join::Join;
 pub(crate) use self::members::Members;
+pub(crate) use self::refound::refounding;
+pub(crate) use self::takeover::ForcedPromotion;

@@ -14,6 +14,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::contact::Contact;
+use super::fence::Fence;
 use crate::env::lock;
 use crate::replication::raft::context::Context;
 use crate::replication::raft::storage::Raft;
@@ -27,6 +28,7 @@ const PARTITIONED: Duration = Duration::from_secs(30);
 
 pub(crate) struct Addresses {
     context: Arc<Context>,
+    fence: Arc<Fence>,
     client: watch::Sender<HashMap<u64, String>>,
     /// The `advertisedAddress` of each replica, including this one; empty if it has none.
     advertised: Mutex<HashMap<u64, String>>,
@@ -35,9 +37,10 @@ pub(crate) struct Addresses {
 }
 
 impl Addresses {
-    pub(crate) fn new(context: Arc<Context>) -> Self {
+    pub(crate) fn new(context: Arc<Context>, fence: Arc<Fence>) -> Self {
         Self {
             context,
+            fence,
             client: watch::Sender::default(),
             advertised: Mutex::default(),
             zones: Mutex::default(),
@@ -143,6 +146,7 @@ impl Addresses {
     /// Returns whether the replica responded.
     async fn poll(&self, id: u64) -> bool {
         let Some(hello) = self.locate(id).await else { return false };
+        self.fence.observe(id, &hello).await;
         lock(&self.advertised).insert(id, hello.advertised_address.clone());
         lock(&self.zones).insert(id, hello.zone.clone());
         let address = &hello.client_address;

@@ -2,6 +2,7 @@
 //!
 //! An append is recorded before it reaches openraft's task, which may be blocked on the disk.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -37,6 +38,7 @@ pub(crate) struct Contact {
     in_touch: Mutex<Instant>,
     /// When this replica last noticed that it had been partitioned or paused.
     interrupted_at: Mutex<Option<Instant>>,
+    furthest_log: AtomicU64,
 }
 
 struct Appends {
@@ -46,9 +48,9 @@ struct Appends {
 
 impl Contact {
     pub(crate) fn new(context: Arc<Context>) -> Self {
-        let (newest, interrupted_at) = Default::default();
+        let (newest, interrupted_at, furthest_log) = Default::default();
         let appends = Mutex::new(Appends { last: Instant::now(), gaps: Peak::new(GAP_MEMORY) });
-        Self { context, newest, appends, in_touch: Mutex::new(Instant::now()), interrupted_at }
+        Self { context, newest, appends, in_touch: Mutex::new(Instant::now()), interrupted_at, furthest_log }
     }
 
     pub(crate) fn record_append(&self, leader: Leader) {
@@ -64,6 +66,16 @@ impl Contact {
         if !is_new {
             appends.gaps.record(gap, now);
         }
+    }
+
+    /// Records the last index of a voter's log.
+    pub(crate) fn record_log(&self, index: u64) {
+        self.furthest_log.fetch_max(index, Ordering::Relaxed);
+    }
+
+    /// Returns the highest last index that a voter has reported.
+    pub(crate) fn furthest_log(&self) -> u64 {
+        self.furthest_log.load(Ordering::Relaxed)
     }
 
     /// Returns when the last append arrived, or else when this replica started.

@@ -2,8 +2,10 @@
 
 mod addresses;
 mod contact;
+mod fence;
 mod log_start;
 
 pub(crate) use self::addresses::Addresses;
 pub(crate) use self::contact::{Contact, Leader, QUORUM_LOST};
+pub(crate) use self::fence::Fence;
 pub(crate) use self::log_start::LogStart;

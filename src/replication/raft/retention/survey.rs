@@ -168,6 +168,7 @@ impl<'a> Surveyor<'a> {
         let hello = self.context.hello(id, &address).await.ok().filter(|hello| hello.is_from(member));
         self.fitness.surveyed(id, hello.as_ref());
         let hello = hello?;
+        self.contact.record_log(hello.log.and_then(|log| log.last).map_or(0, |last| last.index));
         let response = match hello.retention {
             Some(report) => Response::Report { report, is_full: hello.full },
             None => Response::Legacy { start: self.log_start.estimate_legacy(id, &address).await? },

@@ -15,7 +15,10 @@
 //! | `install` | a snapshot that is being installed | a crash in between: begun again at the start |
 //! | `start` | the position below which no leader needs the log; overwritten in place | a restarted leader that takes its log for incomplete |
 //! | `barrier` | entries that this replica had once and lost | voting for a leader that lacks them |
+//! | `excluded` | the stores of the group that this replica left in a forced promotion, from feature level 3 | following the old site's leader |
+//! | `fenced` | text: why this store must not serve again, from feature level 3 | an old site that accepts writes after a restart |
 
+use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
@@ -42,6 +45,7 @@ const IMAGE: &[u8; 8] = b"QUORIMG2";
 const IMAGE_3: &[u8; 8] = b"QUORIMG3";
 const DELETED: &[u8; 8] = b"QUORDEL1";
 const START: &[u8; 8] = b"QUORSTA1";
+const EXCLUDED: &[u8; 8] = b"QUOREXC1";
 const BARRIER: &[u8; 8] = b"QUORBAR2";
 /// Without a term.
 const BARRIER_1: &[u8; 8] = b"QUORBAR1";
@@ -406,6 +410,25 @@ impl Files {
 
     pub(crate) fn remove_barrier(&self) -> io::Result<()> {
         self.remove("barrier")
+    }
+
+    pub(crate) fn excluded(&self) -> io::Result<BTreeSet<u128>> {
+        Ok(self.read("excluded", EXCLUDED)?.unwrap_or_default())
+    }
+
+    pub(crate) fn save_excluded(&self, identities: &BTreeSet<u128>) -> io::Result<()> {
+        self.save("excluded", EXCLUDED, identities)
+    }
+
+    /// Returns why this store must not serve again, if it is fenced.
+    pub(crate) fn fenced(&self) -> io::Result<Option<String>> {
+        Ok(self
+            .read_bytes(&self.folder.join("fenced"))?
+            .map(|text| String::from_utf8_lossy(&text).into_owned()))
+    }
+
+    pub(crate) fn save_fenced(&self, reason: &str) -> io::Result<()> {
+        self.disk.replace_without_backup(&self.folder.join("fenced"), reason.as_bytes())
     }
 
     fn snapshot_path(&self, base: PhysicalOffset) -> PathBuf {

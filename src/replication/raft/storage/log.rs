@@ -130,7 +130,7 @@ impl Log {
         last.max(self.purged())
     }
 
-    fn append_one(&self, entry: Entry) -> io::Result<()> {
+    pub(crate) fn append_one(&self, entry: Entry) -> io::Result<()> {
         let index = LogIndex(entry.log_id.index());
         let term = Term(term_of(&entry.log_id));
         let new = |kind, command, drafts| NewEntry { index, term, kind, command, forgotten: &[], drafts };

@@ -36,7 +36,7 @@ use crate::store::{Check, Committer, ConsumeQueue, EntryHead, EntryLog, Store, d
 const FULL_WAIT: Duration = Duration::from_millis(200);
 /// Bytes of entries that another replica gets at once.
 const FETCH_BYTES: usize = 32 << 20;
-/// Entries that are read at once during [`Machine::replay`].
+/// Entries that are read at once by [`Machine::apply_through`].
 const REPLAY_BATCH: u64 = 64;
 /// A periodic image of larger tables waits until the log has grown by their size. Until then, reapplying the log after a
 /// crash costs no more than writing the image would.
@@ -136,6 +136,13 @@ impl Shared {
     /// Returns the last applied entry.
     pub(crate) fn applied(&self) -> Option<LogId> {
         self.lock().last
+    }
+
+    /// Returns the last applied entry, where it ends, and the group's incarnation at that entry.
+    pub(crate) fn last_applied(&self) -> Option<(LogId, PhysicalOffset, Option<String>)> {
+        let _whole_entries = lock(&self.applying);
+        let applied = self.lock();
+        Some((applied.last?, applied.end, self.metadata.group_incarnation()))
     }
 
     /// Returns where the segment begins that is being applied.
@@ -301,8 +308,13 @@ impl Machine {
     /// openraft would do this while it starts, but the log must not shrink under it then, and applying may wait for the disk space
     /// that only a deletion frees.
     pub(crate) async fn replay(&mut self) -> io::Result<()> {
+        let Some(committed) = self.log.clone().read_committed().await? else { return Ok(()) };
+        self.apply_through(committed).await
+    }
+
+    /// Applies the log up to `committed`, without openraft.
+    pub(crate) async fn apply_through(&mut self, committed: LogId) -> io::Result<()> {
         let mut log = self.log.clone();
-        let Some(committed) = log.read_committed().await? else { return Ok(()) };
         loop {
             let next = self.shared.applied().map_or(0, |applied| applied.index() + 1);
             let entries =
@@ -359,7 +371,9 @@ impl Machine {
             }
         }
         // A start takes the format version and the settings from what the last image left.
-        if commands.iter().any(|command| matches!(command, MetadataCommand::SetFeatureLevel { .. })) {
+        if commands.iter().any(|command| {
+            matches!(command, MetadataCommand::SetFeatureLevel { .. } | MetadataCommand::Refound { .. })
+        }) {
             self.save_image().await;
         } else if commands.iter().any(|command| matches!(command, MetadataCommand::PutSettings(_))) {
             self.shared.submit_image();

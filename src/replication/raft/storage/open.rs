@@ -34,6 +34,9 @@ pub(crate) fn open(
 ) -> io::Result<Opened> {
     disk.make_folder(&config.root)?;
     let files = Files::open(config.root.join("raft"), disk.clone())?;
+    if let Some(reason) = files.fenced()? {
+        return Err(io::Error::other(format!("{}: {reason}", config.root.display())));
+    }
     let replica = match files.replica()? {
         Some(replica) if replica.group == group && replica.id == id => replica,
         Some(other) => {

@@ -61,6 +61,11 @@ pub(crate) trait Local: Send + Sync + 'static {
     /// Returns the lease that this replica has granted to leaders.
     fn lease_grant(&self) -> &LeaseGrant;
 
+    /// Returns whether a store belongs to the group that this replica left in a forced promotion.
+    fn is_fenced(&self, _identity: &[u8]) -> bool {
+        false
+    }
+
     /// Returns why this replica may not vote for one whose log ends with that entry, if it may not.
     fn vote_refusal(&self, _last: Option<LogId>) -> Option<String> {
         None
@@ -196,6 +201,14 @@ impl Service {
                 self.rejections.log(status);
             }
         })?;
+        if let Some(target) = target.filter(|target| self.local.is_fenced(&target.from_identity)) {
+            let status = Status::failed_precondition(format!(
+                "the store of n{} is fenced, because n{} was promoted by force",
+                target.from, self.replica.id
+            ));
+            self.rejections.log(&status);
+            return Err(status);
+        }
         raft.ok_or_else(|| {
             Status::unavailable(format!(
                 "replica {} has not joined group {:?} yet",

@@ -22,6 +22,7 @@ const ROLES = {
   FOLLOWER: [t("Follower"), "plain"],
   SLAVE: [t("Slave"), "plain"],
   LEARNER: [t("Learner"), "plain"],
+  STANDBY: [t("Standby"), "plain"],
   CANDIDATE: [t("Candidate"), "warn"],
   LEADER_NOT_READY: [t("Elected"), "warn"],
   OUTSIDE: [t("Not participating"), "warn"],

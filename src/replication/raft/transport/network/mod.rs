@@ -59,7 +59,14 @@ pub(crate) struct Replica {
 impl Replica {
     /// Returns what a request to the replica `to` says about its ends.
     pub(crate) fn target(&self, to: u64) -> wire::Target {
-        wire::Target { group: self.group.clone(), from: self.id, to, to_identity: Bytes::new() }
+        let from_identity = wire::identity_to_bytes(self.identity);
+        wire::Target {
+            group: self.group.clone(),
+            from: self.id,
+            to,
+            to_identity: Bytes::new(),
+            from_identity,
+        }
     }
 
     /// Refuses a request that is meant for another replica.

@@ -1,0 +1,82 @@
+//! `backup`.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result};
+use serde_json::json;
+
+use super::progress;
+use crate::admin::client::{RaftTarget, Session};
+use crate::admin::ops::backup::backup;
+use crate::admin::program::Output;
+use crate::archive::History;
+use crate::bucket::{Access, Bucket, Location};
+use crate::config::{BrokerConfig, Environment, Loaded, Sources, load};
+use crate::env::Disk;
+
+/// Options of `backup`.
+#[derive(Debug, clap::Args)]
+pub(super) struct Backup {
+    /// Raft group name (its brokerName); required unless -b or --verify is given
+    #[arg(short = 'g', long = "groupName", required_unless_present_any = ["broker", "verify"])]
+    group: Option<String>,
+    /// Read this replica (HOST:PORT) instead of a follower that the name server lists
+    #[arg(short = 'b', long = "brokerAddr", conflicts_with = "verify")]
+    broker: Option<String>,
+    /// Directory or s3://BUCKET/PREFIX. Only what an earlier backup there lacks is copied
+    #[arg(long = "to", alias = "from", value_name = "DIR|URL")]
+    to: Location,
+    /// Copy nothing, but read and check the backup; needs no broker
+    #[arg(long)]
+    verify: bool,
+    /// Broker config file with objectStore* keys [default: $AWS_ACCESS_KEY_ID, $AWS_SECRET_ACCESS_KEY, $AWS_ENDPOINT_URL, $AWS_REGION]
+    #[arg(short = 'c', long = "configFile", value_name = "FILE")]
+    config: Option<PathBuf>,
+}
+
+impl Backup {
+    pub(super) async fn run(self, session: &Session, out: &mut Output<'_>) -> Result<()> {
+        let (group, broker) = (self.group.as_deref().map(str::trim), self.broker.as_deref().map(str::trim));
+        if let (Location::Directory(path), false) = (&self.to, self.verify) {
+            Disk::real().make_folder(path).with_context(|| format!("cannot create {}", path.display()))?;
+        }
+        let bucket = Bucket::open(&self.to, &Access::of(&*broker_config(self.config.as_deref())?)).await?;
+        if self.verify {
+            return verify(&bucket, group, out).await;
+        }
+        let progress = |total| Box::new(progress::log(total)) as Box<dyn FnMut(u64) + Send>;
+        let done = backup(session, RaftTarget { group, broker }, &bucket, &progress, out).await?;
+        out.line(format_args!(
+            "Copied {} bytes from {}. {bucket} holds {} up to {}.",
+            done.copied_bytes, done.source, done.group, done.newest
+        ))?;
+        out.json(&done)
+    }
+}
+
+async fn verify(bucket: &Bucket, group: Option<&str>, out: &mut Output<'_>) -> Result<()> {
+    let mut results = Vec::new();
+    for history in History::all(bucket, group).await? {
+        let verified = history.verify(&mut progress::log(history.bytes())).await;
+        let History { group, incarnation, .. } = &history;
+        let (is_intact, newest) = (out.or_problem(verified).is_some(), history.newest());
+        if let Some(newest) = newest.filter(|_| is_intact) {
+            out.line(format_args!(
+                "{group}, incarnation {incarnation}: {} bytes are intact, up to {newest}.",
+                history.bytes()
+            ))?;
+        }
+        results.push(json!({ "group": group, "incarnation": incarnation, "intact": is_intact, "bytes": history.bytes(), "newest": newest }));
+    }
+    out.json(&results)
+}
+
+/// Loads a broker's file, or the defaults.
+pub(super) fn broker_config(file: Option<&Path>) -> Result<Loaded<BrokerConfig>> {
+    let sources = Sources {
+        file: file.map(Path::to_owned),
+        environment: Environment::of_process(),
+        ..Sources::default()
+    };
+    Ok(load(&sources, &Disk::real())?)
+}

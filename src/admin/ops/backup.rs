@@ -1,0 +1,142 @@
+//! Copies the log of a running Raft group to a bucket.
+
+use std::time::Duration;
+
+use anyhow::{Result, anyhow, bail, ensure};
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use serde::Serialize;
+
+use crate::admin::client::{
+    CALL_TIMEOUT, LEADER, Problems, RaftTarget, Session, accept, is_refused, statuses_of,
+};
+use crate::archive::{Point, Resume, Source, Upload};
+use crate::bucket::Bucket;
+use crate::model::LogExtent;
+use crate::remoting::header::{RaftReadLogRequestHeader, RaftReadLogResponseHeader};
+use crate::remoting::{Command, RequestCode, ResponseCode};
+
+/// One read can wait for a cold disk.
+const READ_TIMEOUT: Duration = Duration::from_secs(60);
+/// A follower that lacks more bytes than this may not catch up before the backup reads it.
+const FOLLOWER_LAG_MAX: u64 = 64 << 20;
+/// Each attempt continues the previous one, at the next replica.
+const ATTEMPTS_MAX: usize = 3;
+
+/// Returns the function that receives the bytes copied so far, given the bytes to copy.
+pub(crate) type Progress<'a> = &'a dyn Fn(u64) -> Box<dyn FnMut(u64) + Send>;
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Backup {
+    pub(crate) group: String,
+    /// The replica that was read.
+    pub(crate) source: String,
+    pub(crate) copied_bytes: u64,
+    pub(crate) newest: Point,
+}
+
+/// Copies what the bucket lacks, up to everything that was acknowledged before the call. It prefers a follower as the source.
+pub(crate) async fn backup(
+    session: &Session,
+    target: RaftTarget<'_>,
+    bucket: &Bucket,
+    progress: Progress<'_>,
+    problems: &mut Problems,
+) -> Result<Backup> {
+    let sources = sources(session, target).await?;
+    let mut attempts = sources.iter().cycle().take(ATTEMPTS_MAX).peekable();
+    while let Some(address) = attempts.next() {
+        match copy(&Replica { session, address }, bucket, progress, problems).await {
+            Err(error) if attempts.peek().is_some() && !is_refused(&error, ResponseCode::NoPermission) => {
+                problems.notice(format_args!("{error:#}; trying again"));
+            }
+            result => return result,
+        }
+    }
+    bail!("the group has no registered replica")
+}
+
+/// Returns the replicas that respond: first the followers that have applied the most, then the leader.
+async fn sources(session: &Session, target: RaftTarget<'_>) -> Result<Vec<String>> {
+    let (mut statuses, mut failure) = (Vec::new(), None);
+    for (address, status) in statuses_of(session, &target.addresses(session).await?, CALL_TIMEOUT).await {
+        match status {
+            Ok(status) => statuses.push((address, status)),
+            Err(error) => failure = Some(error),
+        }
+    }
+    target.check_name(&statuses)?;
+    if let Some(error) = failure.filter(|_| statuses.is_empty()) {
+        return Err(error);
+    }
+    let leader_end = statuses.iter().map(|(_, status)| status.log_end).max().unwrap_or(0);
+    statuses.sort_by_key(|(_, status)| {
+        let follows = status.state == "FOLLOWER"
+            && status.leader_id.is_some()
+            && leader_end - status.log_end < FOLLOWER_LAG_MAX;
+        (!follows, status.state != LEADER, status.log_min, u64::MAX - status.applied_index)
+    });
+    Ok(statuses.into_iter().map(|(address, _)| address).collect())
+}
+
+async fn copy(
+    replica: &Replica<'_>,
+    bucket: &Bucket,
+    progress: Progress<'_>,
+    problems: &mut Problems,
+) -> Result<Backup> {
+    let extent: LogExtent =
+        replica.session.read(replica.address, Command::request(RequestCode::RaftGetLogExtent)).await?;
+    let upload = Upload::plan(bucket, replica, &extent, Resume::FromListing).await?;
+    if let Some(point) = upload.gap_after {
+        problems.notice(format_args!(
+            "the backup has a gap after {point}, because retention has deleted the next entries; back up more often than fileReservedTime"
+        ));
+    }
+    let (mut report, mut copied_bytes) = (progress(upload.bytes()), 0);
+    let mut advance = |_, copied| {
+        copied_bytes = copied;
+        report(copied);
+    };
+    let newest =
+        upload.run(&mut advance).await?.ok_or_else(|| anyhow!("{} has an empty log", replica.address))?;
+    Ok(Backup { group: extent.group.clone(), source: replica.address.to_owned(), copied_bytes, newest })
+}
+
+struct Replica<'a> {
+    session: &'a Session,
+    address: &'a str,
+}
+
+impl Replica<'_> {
+    async fn read(&self, header: RaftReadLogRequestHeader) -> Result<Bytes> {
+        let (mut pages, mut skip) = (Vec::new(), 0);
+        loop {
+            let request = Command::request(RequestCode::RaftReadLog)
+                .with_header(&RaftReadLogRequestHeader { skip, ..header });
+            let response =
+                accept(self.address, self.session.call(self.address, request, READ_TIMEOUT).await?)?;
+            let (RaftReadLogResponseHeader { total }, page) = (response.header()?, response.body.to_bytes());
+            if skip == 0 && page.len() == total {
+                return Ok(page);
+            }
+            ensure!(!page.is_empty(), "{} returned {skip} of {total} bytes", self.address);
+            skip += page.len();
+            pages.push(page);
+            if skip >= total {
+                return Ok(pages.concat().into());
+            }
+        }
+    }
+}
+
+impl Source for Replica<'_> {
+    fn entries(&self, first_index: u64, last_index: u64) -> BoxFuture<'_, Result<Bytes>> {
+        Box::pin(self.read(RaftReadLogRequestHeader { first_index, last_index, ..Default::default() }))
+    }
+
+    fn snapshot(&self, position: u64) -> BoxFuture<'_, Result<Bytes>> {
+        Box::pin(self.read(RaftReadLogRequestHeader { snapshot: Some(position), ..Default::default() }))
+    }
+}

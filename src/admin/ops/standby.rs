@@ -1,0 +1,89 @@
+//! Moves a Raft group to its standbys.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail};
+use serde::Serialize;
+
+use super::raft::{Leader, transfer_leader};
+use crate::admin::client::{RaftTarget, Session, accept, body, status_of};
+use crate::model::Takeover;
+use crate::remoting::header::RaftMembersRequestHeader;
+use crate::remoting::{Command, RequestCode};
+
+/// The result of a planned switch.
+#[derive(Debug, Serialize)]
+pub(crate) struct Switch {
+    pub(crate) voters: Vec<u64>,
+    /// The former voters.
+    pub(crate) standbys: Vec<u64>,
+    #[serde(flatten)]
+    pub(crate) leader: Leader,
+}
+
+/// Makes `ids` the only voters, and the other voters standbys. Without `ids`, it takes all standbys.
+///
+/// Each step is an ordinary Raft operation, so nothing is lost, and an interrupted switch can be repeated with the same `ids`.
+pub(crate) async fn switch(
+    session: &Session,
+    target: RaftTarget<'_>,
+    ids: &[u64],
+    within: Duration,
+) -> Result<Switch> {
+    let (_, status) = target.leader(session).await?;
+    let standbys = status.members.iter().filter(|member| member.standby).map(|member| member.id);
+    let voters: Vec<u64> = if ids.is_empty() { standbys.collect() } else { ids.to_vec() };
+    let Some(&first) = voters.first() else {
+        bail!("{} has no standby; add one with mqadmin addPeer --standby", status.group);
+    };
+    let former = status.members.iter().filter(|member| member.voter && !voters.contains(&member.id));
+    let former: Vec<u64> = former.map(|member| member.id).collect();
+    let set = |ids: &[u64], is_standby| {
+        Command::request(RequestCode::RaftSetStandbys)
+            .with_header(&RaftMembersRequestHeader::new(ids, is_standby))
+    };
+
+    target.ask(session, &set(&voters, false), within, None).await?;
+    let complete = async {
+        // Other name servers may list the new site, so it is reached through the members' own addresses.
+        let (old_leader, status) = target.leader(session).await?;
+        let successor = if voters.contains(&status.id) { status.id } else { first };
+        let at_old = RaftTarget { broker: Some(&old_leader), ..target };
+        let leader = transfer_leader(session, at_old, Some(successor), within).await?;
+        if !former.is_empty() {
+            let at_new = RaftTarget { broker: Some(&leader.leader), ..target };
+            at_new.ask(session, &set(&former, true), within, None).await?;
+        }
+        anyhow::Ok(leader)
+    };
+    let list = Vec::from_iter(voters.iter().map(|id| format!("n{id}"))).join(",");
+    let leader =
+        complete.await.with_context(|| format!("both sites vote now; complete the switch with -i {list}"))?;
+    Ok(Switch { voters, standbys: former, leader })
+}
+
+/// The result of a forced promotion.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Promoted {
+    pub(crate) group: String,
+    pub(crate) peer_id: u64,
+    #[serde(flatten)]
+    pub(crate) takeover: Takeover,
+}
+
+/// Makes the replica at `address` a new group of one. `group` guards against a wrong address.
+pub(crate) async fn promote_by_force(
+    session: &Session,
+    group: Option<&str>,
+    address: &str,
+    within: Duration,
+) -> Result<Promoted> {
+    let status = status_of(session, address).await?;
+    let (peer_id, name) = (status.id, status.group.clone());
+    RaftTarget { group, broker: Some(address) }.check_name(&[(address.to_owned(), status)])?;
+    let response = session.call(address, Command::request(RequestCode::RaftPromoteByForce), within).await;
+    let response =
+        response.context("the promotion may still be in progress (check mqadmin raftStatus -b)")?;
+    Ok(Promoted { group: name, peer_id, takeover: body(address, &accept(address, response)?)? })
+}

@@ -1,0 +1,207 @@
+//! The leader's continuous archive. It only reads the committed log, so neither a send nor retention ever waits for the bucket.
+
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use anyhow::{Result, anyhow, ensure};
+use tokio::sync::OnceCell;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::history::{History, Point, Until};
+use super::upload::{Resume, Upload, incarnation_of};
+use crate::bucket::{Access, Bucket, Location};
+use crate::config::BrokerConfig;
+use crate::env::{Clock, lock};
+use crate::replication::Replication;
+
+/// Time between two listings of the archive, which expire old objects and find missing ones.
+const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(3600);
+const MAINTENANCE_RETRY: Duration = Duration::from_secs(30);
+
+pub(crate) struct ArchiveSettings {
+    location: Location,
+    access: Access,
+    interval: Duration,
+    /// How far back points stay restorable. `None` expires nothing.
+    keep: Option<Duration>,
+}
+
+impl ArchiveSettings {
+    /// Returns `None` without `archiveUrl`. It checks the settings, but not the bucket, which must not delay a start.
+    pub(crate) fn of(config: &BrokerConfig) -> Result<Option<Self>> {
+        if config.archive_url.is_empty() {
+            return Ok(None);
+        }
+        ensure!(
+            config.enable_dleger_commit_log,
+            "archiveUrl requires a Raft group (enableDLegerCommitLog=true)"
+        );
+        let location = config.archive_url.parse().map_err(|reason| anyhow!("archiveUrl: {reason}"))?;
+        let (access, hours) = (Access::of(config), config.archive_reserved_time);
+        access.check(&location)?;
+        let keep = (hours > 0).then(|| Duration::from_secs(hours.saturating_mul(3600)));
+        Ok(Some(Self { location, access, interval: Duration::from_millis(config.archive_interval_ms), keep }))
+    }
+}
+
+/// How far the leader has archived its log.
+#[derive(Debug, Clone)]
+pub(crate) struct ArchiveStatus {
+    /// The newest archived entry. `None` until this leader has reached the bucket.
+    pub(crate) index: Option<u64>,
+    /// The recovery point: what was committed longer ago is archived.
+    pub(crate) lag_ms: u64,
+    /// Why the last attempt failed, if it did.
+    pub(crate) error: Option<String>,
+}
+
+struct Progress {
+    index: Option<u64>,
+    /// Everything that was committed before this time is archived.
+    complete_at_ms: i64,
+    error: Option<String>,
+}
+
+pub(crate) struct Archiver {
+    settings: ArchiveSettings,
+    clock: Clock,
+    bucket: OnceCell<Bucket>,
+    /// Of the current or the last leadership.
+    progress: Mutex<Option<Progress>>,
+    /// Set when a listing has shown that the newest entry cannot be restored.
+    needs_repair: AtomicBool,
+    failures: AtomicU64,
+}
+
+impl std::fmt::Debug for Archiver {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Archiver").field("location", &self.settings.location).finish_non_exhaustive()
+    }
+}
+
+impl Archiver {
+    pub(crate) fn new(settings: ArchiveSettings, clock: Clock) -> Self {
+        let (bucket, progress, needs_repair, failures) = Default::default();
+        Self { settings, clock, bucket, progress, needs_repair, failures }
+    }
+
+    /// Is meaningful only while this replica leads.
+    pub(crate) fn status(&self) -> Option<ArchiveStatus> {
+        lock(&self.progress).as_ref().map(|progress| ArchiveStatus {
+            index: progress.index,
+            lag_ms: (self.clock.now_ms() - progress.complete_at_ms).try_into().unwrap_or(0),
+            error: progress.error.clone(),
+        })
+    }
+
+    pub(crate) fn failures(&self) -> u64 {
+        self.failures.load(Ordering::Relaxed)
+    }
+
+    /// Archives the log until the future is dropped, which must happen when the leadership ends.
+    pub(crate) async fn run(&self, log: &Replication) {
+        *lock(&self.progress) =
+            Some(Progress { index: None, complete_at_ms: self.clock.now_ms(), error: None });
+        tokio::join!(self.upload_periodically(log), self.maintain_periodically(log));
+    }
+
+    async fn upload_periodically(&self, log: &Replication) {
+        let location = &self.settings.location;
+        loop {
+            let next = Instant::now() + self.settings.interval;
+            let error = self.upload(log).await.err().map(|error| format!("{error:#}"));
+            self.failures.fetch_add(u64::from(error.is_some()), Ordering::Relaxed);
+            let mut had_failed = false;
+            self.update(|progress| {
+                had_failed = std::mem::replace(&mut progress.error, error.clone()).is_some()
+            });
+            match error {
+                Some(error) if !had_failed => {
+                    tracing::warn!(%location, error, "cannot archive the log; will retry")
+                }
+                None if had_failed => tracing::info!(%location, "the archive is up to date again"),
+                _ => {}
+            }
+            sleep_until(next).await;
+        }
+    }
+
+    async fn upload(&self, log: &Replication) -> Result<()> {
+        let (now_ms, extent) = (self.clock.now_ms(), log.log_extent()?);
+        let needs_repair = self.needs_repair.load(Ordering::Relaxed);
+        let is_current = lock(&self.progress)
+            .as_ref()
+            .is_some_and(|progress| progress.index == Some(extent.last_index) && progress.error.is_none());
+        if needs_repair || !is_current {
+            let resume = if needs_repair { Resume::FromListing } else { Resume::FromManifest };
+            let upload = Upload::plan(self.bucket().await?, log, &extent, resume).await?;
+            if let Some(point) = upload.gap_after {
+                tracing::error!(
+                    "the archive has a gap after {point}, because retention deleted entries that were not archived; \
+                     continuing at entry {}",
+                    extent.first_index
+                );
+            }
+            let mut is_first = true;
+            let mut advance = |point: Point, _| {
+                // A backlog can be older than this leadership.
+                let is_first = std::mem::take(&mut is_first);
+                self.update(|progress| {
+                    let known_ms =
+                        if is_first && progress.index.is_none() { i64::MIN } else { progress.complete_at_ms };
+                    progress.complete_at_ms = known_ms.max(point.time_ms);
+                });
+            };
+            upload.run(&mut advance).await?;
+            self.needs_repair.fetch_and(!needs_repair, Ordering::Relaxed);
+        }
+        self.update(|progress| (progress.index, progress.complete_at_ms) = (Some(extent.last_index), now_ms));
+        Ok(())
+    }
+
+    async fn maintain_periodically(&self, log: &Replication) {
+        loop {
+            // The uploads report a bucket that cannot be reached.
+            while self.status().is_none_or(|status| status.index.is_none() || status.error.is_some()) {
+                sleep(self.settings.interval).await;
+            }
+            let Err(error) = self.maintain(log).await else {
+                sleep(MAINTENANCE_INTERVAL).await;
+                continue;
+            };
+            self.failures.fetch_add(1, Ordering::Relaxed);
+            tracing::warn!(error = format!("{error:#}"), "cannot expire archived objects; will retry");
+            sleep(MAINTENANCE_RETRY).await;
+        }
+    }
+
+    async fn maintain(&self, log: &Replication) -> Result<()> {
+        let extent = log.log_extent()?;
+        let history = History::load(self.bucket().await?, &extent.group, incarnation_of(&extent)).await?;
+        if let Err(error) = history.resolve(Until::Newest).await {
+            tracing::warn!(
+                error = format!("{error:#}"),
+                "the archive is incomplete; uploading the missing entries again"
+            );
+            self.needs_repair.store(true, Ordering::Relaxed);
+        } else if let Some(keep) = self.settings.keep {
+            let expired = history.catalog.expired(keep.as_millis().try_into().unwrap_or(i64::MAX));
+            if !expired.is_empty() {
+                history.bucket.delete(&expired).await?;
+                tracing::info!(objects = expired.len(), "deleted expired objects from the archive");
+            }
+        }
+        Ok(())
+    }
+
+    async fn bucket(&self) -> Result<&Bucket> {
+        self.bucket.get_or_try_init(|| Bucket::open(&self.settings.location, &self.settings.access)).await
+    }
+
+    fn update(&self, change: impl FnOnce(&mut Progress)) {
+        if let Some(progress) = &mut *lock(&self.progress) {
+            change(progress);
+        }
+    }
+}

@@ -1,0 +1,289 @@
+//! Reads and verifies the archive of one incarnation of a group.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use bytes::Bytes;
+use futures_util::stream::BoxStream;
+use futures_util::{StreamExt, stream};
+use serde::Serialize;
+
+use super::catalog::{Catalog, Stored};
+use super::format::{Chunk, Entry, LOG, MANIFEST, SNAPSHOTS, decode_manifest, snapshot_key};
+use crate::bucket::Bucket;
+use crate::env::{spawn, spawn_blocking};
+use crate::replication::snapshot_end;
+
+/// Downloads in flight. Each holds one chunk in memory.
+const DOWNLOADS: usize = 4;
+
+/// An entry, and when it was stored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Point {
+    pub(crate) index: u64,
+    pub(crate) time_ms: i64,
+}
+
+impl Point {
+    fn last_of(chunk: &Chunk) -> Self {
+        Self { index: chunk.last, time_ms: chunk.time_ms }
+    }
+}
+
+impl std::fmt::Display for Point {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let time = jiff::Timestamp::from_millisecond(self.time_ms).unwrap_or_default();
+        write!(f, "entry {} ({time:.3})", self.index)
+    }
+}
+
+/// The last entry of a restore.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Until {
+    Newest,
+    Index(u64),
+    /// The entry before the first one that was stored after this time.
+    TimeMs(i64),
+}
+
+/// An entry that deletes a topic.
+#[derive(Debug, Clone, Serialize)]
+pub(crate) struct Deletion {
+    pub(crate) topic: String,
+    #[serde(flatten)]
+    pub(crate) point: Point,
+}
+
+pub(crate) struct History {
+    pub(crate) group: String,
+    pub(crate) incarnation: String,
+    pub(super) bucket: Bucket,
+    pub(super) catalog: Catalog,
+    /// The newest chunk according to the manifest, unless that is missing or corrupt.
+    completed: Option<Chunk>,
+}
+
+impl History {
+    /// Lists the histories in a bucket, of one group or of all. The newest history of a group comes last.
+    pub(crate) async fn all(root: &Bucket, group: Option<&str>) -> Result<Vec<Self>> {
+        let (mut histories, groups) = (Vec::new(), root.folders().await?);
+        // Only root can read lost+found, and it exists if the directory is a volume of its own.
+        for name in
+            groups.iter().filter(|name| *name != "lost+found" && group.is_none_or(|group| group == *name))
+        {
+            for incarnation in root.folder(name)?.folders().await? {
+                let history = Self::load(root, name, &incarnation).await?;
+                histories.extend(
+                    (history.completed.is_some() || !history.catalog.runs.is_empty()).then_some(history),
+                );
+            }
+        }
+        if histories.is_empty() {
+            let of = group.map(|group| format!(" of {group}")).unwrap_or_default();
+            bail!("{root} holds no backup{of}; give the location that backup --to or archiveUrl names");
+        }
+        histories.sort_by_key(|history| (history.group.clone(), history.newest().map(|point| point.time_ms)));
+        Ok(histories)
+    }
+
+    pub(super) async fn load(root: &Bucket, group: &str, incarnation: &str) -> Result<Self> {
+        let bucket = root.folder(group)?.folder(incarnation)?;
+        // First, so that the listing has everything that the manifest names.
+        let completed = read_manifest(&bucket).await?;
+        let (chunks, snapshots) = (bucket.list(LOG).await?, bucket.list(SNAPSHOTS).await?);
+        let catalog = Catalog::new(&chunks, &snapshots, completed.map_or(u64::MAX, |chunk| chunk.last));
+        Ok(Self { group: group.into(), incarnation: incarnation.into(), bucket, catalog, completed })
+    }
+
+    /// Returns the last entry that can be restored, as far as the listing tells.
+    pub(crate) fn newest(&self) -> Option<Point> {
+        self.catalog.restorable().next().map(|stored| Point::last_of(&stored.chunk))
+    }
+
+    /// Returns the first and the last point of each range that can be restored.
+    pub(crate) async fn ranges(&self) -> Result<Vec<(Point, Point)>> {
+        let mut ranges = Vec::new();
+        for run in &self.catalog.runs {
+            let (Some(first), [stored, ..]) = (run.first_restorable(), run.restorable()) else { continue };
+            let entries = download(self.bucket.clone(), stored.chunk).await?;
+            let time_ms = entries.iter().find(|entry| entry.index == first).map_or(0, |entry| entry.time_ms);
+            ranges.push((Point { index: first, time_ms }, Point::last_of(run.newest())));
+        }
+        Ok(ranges)
+    }
+
+    /// Returns the topic deletions, oldest first. It reads only the chunks that have one.
+    pub(crate) async fn deletions(&self) -> Result<Vec<Deletion>> {
+        let mut deletions = BTreeMap::new();
+        let chunks = self.catalog.runs.iter().flat_map(|run| &run.chunks);
+        for stored in chunks.filter(|stored| stored.chunk.deletions > 0) {
+            for entry in download(self.bucket.clone(), stored.chunk).await? {
+                let point = Point { index: entry.index, time_ms: entry.time_ms };
+                deletions.extend(entry.deleted_topics.into_iter().map(|topic| ((point.index, topic), point)));
+            }
+        }
+        Ok(deletions.into_iter().map(|((_, topic), point)| Deletion { topic, point }).collect())
+    }
+
+    /// Returns the bytes that [`Self::verify`] reads.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.catalog.runs.iter().flat_map(|run| &run.chunks).map(|stored| stored.bytes).sum()
+    }
+
+    /// Reads every object, and fails at the first that is missing or corrupt. `progress` receives the bytes read so far.
+    pub(crate) async fn verify(&self, progress: &mut dyn FnMut(u64)) -> Result<()> {
+        let mut read = 0;
+        for (number, run) in self.catalog.runs.iter().enumerate() {
+            if number > 0 && !run.is_self_contained() {
+                let from = self.catalog.runs[number - 1].newest().last + 1;
+                let reason =
+                    anyhow!("{} lacks the entries {from} to {}, or a snapshot", self.bucket, run.first() - 1);
+                return Err(self.with_last_point(reason, from));
+            }
+            let mut reader = Reader::new(self, &run.chunks);
+            for stored in &run.chunks {
+                let position = stored.chunk.position;
+                if self.catalog.snapshots.contains(&position) {
+                    reader.snapshot(&stored.chunk).await?;
+                }
+                reader.next().await?;
+                read += stored.bytes;
+                progress(read);
+            }
+        }
+        self.resolve(Until::Newest).await.map(drop)
+    }
+
+    /// Returns the index of the last entry to restore, if the listing has all objects for it.
+    pub(super) async fn resolve(&self, until: Until) -> Result<u64> {
+        let index = match until {
+            Until::Index(index) => index,
+            Until::Newest => self.newest_index()?,
+            Until::TimeMs(time_ms) => self.index_at(time_ms).await?,
+        };
+        if self.catalog.plan(index).is_some() {
+            return Ok(index);
+        }
+        let runs = &self.catalog.runs;
+        let end = runs.last().map(|run| run.newest().last).max(self.completed.map(|chunk| chunk.last));
+        let reason = match end {
+            Some(end) if index > end => anyhow!("{} ends at entry {end}, before entry {index}", self.bucket),
+            _ => anyhow!("{} lacks objects that entry {index} needs", self.bucket),
+        };
+        Err(self.with_last_point(reason, index))
+    }
+
+    fn newest_index(&self) -> Result<u64> {
+        let Some(completed) = self.completed else {
+            let reason =
+                anyhow!("{}/{MANIFEST} is missing or corrupt, so the newest entry is unknown", self.bucket);
+            return Err(self.with_last_point(reason, u64::MAX));
+        };
+        Ok(self.catalog.runs.last().map_or(0, |run| run.newest().last).max(completed.last))
+    }
+
+    async fn index_at(&self, time_ms: i64) -> Result<u64> {
+        let mut chunks = self.catalog.runs.iter().flat_map(|run| &run.chunks);
+        let Some(Stored { chunk, .. }) = chunks.find(|stored| stored.chunk.time_ms > time_ms) else {
+            return self.newest_index();
+        };
+        let entries = download(self.bucket.clone(), *chunk).await;
+        let entries = entries.map_err(|error| self.with_last_point(error, chunk.first))?;
+        let later =
+            entries.iter().find(|entry| entry.time_ms > time_ms).map_or(chunk.last, |entry| entry.index);
+        later
+            .checked_sub(1)
+            .with_context(|| format!("{} starts after that time; see restore --list", self.bucket))
+    }
+
+    /// Adds the last point before entry `index` that can be restored.
+    fn with_last_point(&self, error: anyhow::Error, index: u64) -> anyhow::Error {
+        self.with_last_point_where(error, |chunk| chunk.last < index)
+    }
+
+    fn with_last_point_where(
+        &self,
+        error: anyhow::Error,
+        is_intact: impl Fn(&Chunk) -> bool,
+    ) -> anyhow::Error {
+        match self.catalog.restorable().find(|stored| is_intact(&stored.chunk)) {
+            Some(Stored { chunk, .. }) => anyhow!(
+                "{error:#}. The last restorable point before that is {}; use --until {}",
+                Point::last_of(chunk),
+                chunk.last
+            ),
+            None => anyhow!("{error:#}. No earlier point is restorable; see restore --list"),
+        }
+    }
+}
+
+/// Reads consecutive chunks ahead, and checks that they form one log.
+pub(super) struct Reader<'a> {
+    history: &'a History,
+    chunks: &'a [Stored],
+    downloads: BoxStream<'static, Result<Vec<Entry>>>,
+    /// The CRC of the entry that the next chunk must follow.
+    previous_crc: Option<u32>,
+}
+
+impl<'a> Reader<'a> {
+    pub(super) fn new(history: &'a History, chunks: &'a [Stored]) -> Self {
+        let (bucket, names) =
+            (history.bucket.clone(), Vec::from_iter(chunks.iter().map(|stored| stored.chunk)));
+        // Tasks, so that the downloads continue while the caller works.
+        let tasks = stream::iter(names).map(move |chunk| spawn(download(bucket.clone(), chunk)));
+        let downloads = tasks.buffered(DOWNLOADS).map(|joined| joined?).boxed();
+        Self { history, chunks, downloads, previous_crc: None }
+    }
+
+    /// Returns the snapshot that precedes `chunk`, which is the next one.
+    pub(super) async fn snapshot(&mut self, chunk: &Chunk) -> Result<Bytes> {
+        let (bucket, key) = (&self.history.bucket, snapshot_key(chunk.position));
+        let read = async {
+            let bytes = bucket.get(&key).await?.with_context(|| format!("{bucket}/{key} is missing"))?;
+            let (position, crc) =
+                snapshot_end(&bytes).with_context(|| format!("{bucket}/{key} is corrupt"))?;
+            let fits =
+                position.0 == chunk.position && self.previous_crc.is_none_or(|previous| previous == crc);
+            ensure!(fits, "{bucket}/{key} belongs to another log");
+            Ok((bytes, crc))
+        };
+        let is_intact = |other: &Chunk| other.log_start < chunk.position;
+        let (bytes, crc) =
+            read.await.map_err(|error| self.history.with_last_point_where(error, is_intact))?;
+        self.previous_crc = Some(crc);
+        Ok(bytes)
+    }
+
+    /// Returns the entries of the next chunk, without those that the chunk after it repeats.
+    pub(super) async fn next(&mut self) -> Result<Option<Vec<Entry>>> {
+        let (Some((Stored { chunk, .. }, rest)), Some(entries)) =
+            (self.chunks.split_first(), self.downloads.next().await)
+        else {
+            return Ok(None);
+        };
+        self.chunks = rest;
+        let checked = entries.and_then(|entries| {
+            let follows = self.previous_crc.is_none_or(|crc| crc == entries[0].previous_crc);
+            ensure!(follows, "{}/{} belongs to another log", self.history.bucket, chunk.key());
+            Ok(entries)
+        });
+        let mut entries = checked.map_err(|error| self.history.with_last_point(error, chunk.first))?;
+        entries.retain(|entry| rest.first().is_none_or(|next| entry.index < next.chunk.first));
+        self.previous_crc = entries.last().map(|entry| entry.crc);
+        Ok(Some(entries))
+    }
+}
+
+pub(super) async fn read_manifest(bucket: &Bucket) -> Result<Option<Chunk>> {
+    let Some(bytes) = bucket.get(MANIFEST).await? else { return Ok(None) };
+    decode_manifest(&bytes).with_context(|| format!("cannot use {bucket}"))
+}
+
+async fn download(bucket: Bucket, chunk: Chunk) -> Result<Vec<Entry>> {
+    let key = chunk.key();
+    let bytes = bucket.get(&key).await?.with_context(|| format!("{bucket}/{key} is missing"))?;
+    let entries = spawn_blocking(move || chunk.entries(bytes)).await?;
+    entries.with_context(|| format!("{bucket}/{key} is truncated or corrupt"))
+}

@@ -1,0 +1,182 @@
+//! Copies the entries that an archive lacks from a replica. It keeps no state, so any replica can continue after any failure.
+
+use anyhow::{Context as _, Result, bail};
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use futures_util::{StreamExt, TryStreamExt, stream};
+
+use super::format::{Chunk, MANIFEST, NO_INCARNATION, decode_entries, encode_manifest, snapshot_key};
+use super::history::{History, Point, read_manifest};
+use crate::bucket::Bucket;
+use crate::model::LogExtent;
+use crate::replication::Replication;
+
+/// Uploads in flight. Each holds one chunk in memory.
+const UPLOADS: usize = 4;
+/// A long copy writes the manifest after so many chunks, so that an interruption loses little.
+const MANIFEST_INTERVAL: usize = 64;
+
+/// A replica whose committed log is read.
+pub(crate) trait Source: Sync {
+    /// Returns the entries from `first` on: at least one, at most up to `last`, and all of one segment.
+    fn entries(&self, first: u64, last: u64) -> BoxFuture<'_, Result<Bytes>>;
+
+    /// Returns the snapshot at the start of a segment, or nothing if there is none.
+    fn snapshot(&self, position: u64) -> BoxFuture<'_, Result<Bytes>>;
+}
+
+impl Source for Replication {
+    fn entries(&self, first: u64, last: u64) -> BoxFuture<'_, Result<Bytes>> {
+        Box::pin(async move { Ok(self.read_entries(first, last).await?) })
+    }
+
+    fn snapshot(&self, position: u64) -> BoxFuture<'_, Result<Bytes>> {
+        Box::pin(async move { Ok(self.read_snapshot(position).await?) })
+    }
+}
+
+/// How an upload finds the entry at which it continues.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Resume {
+    /// It trusts the manifest, which costs one request.
+    FromManifest,
+    /// It lists the archive, and so also replaces missing objects.
+    FromListing,
+}
+
+pub(crate) struct Upload<'a> {
+    source: &'a dyn Source,
+    extent: &'a LogExtent,
+    bucket: Bucket,
+    /// The chunk that the upload continues. Without one, it starts at the start of the source's log.
+    previous: Option<Chunk>,
+    /// The newest archived entry, if the source has already deleted the entries after it.
+    pub(crate) gap_after: Option<Point>,
+}
+
+impl<'a> Upload<'a> {
+    pub(crate) async fn plan(
+        root: &Bucket,
+        source: &'a dyn Source,
+        extent: &'a LogExtent,
+        resume: Resume,
+    ) -> Result<Self> {
+        let (group, incarnation) = (root.folder(&extent.group)?, incarnation_of(extent));
+        // The log contains passwords.
+        group.create_private().await?;
+        let mut upload =
+            Self { source, extent, bucket: group.folder(incarnation)?, previous: None, gap_after: None };
+        if resume == Resume::FromManifest
+            && let Some(newest) = read_manifest(&upload.bucket).await?
+            && upload.continues(&newest).await?
+        {
+            return Ok(Self { previous: Some(newest), ..upload });
+        }
+        let history = History::load(root, &extent.group, incarnation).await?;
+        let mut differs = false;
+        for stored in history.catalog.restorable() {
+            if stored.chunk.last + 1 < extent.first_index {
+                break;
+            }
+            if upload.continues(&stored.chunk).await? {
+                return Ok(Self { previous: Some(stored.chunk), ..upload });
+            }
+            differs = true;
+        }
+        if differs && extent.incarnation.is_none() {
+            bail!("{} holds the log of another group with this name; choose another location", upload.bucket);
+        }
+        upload.gap_after = history.newest().filter(|_| !differs);
+        Ok(upload)
+    }
+
+    /// Returns whether the source's log contains the chunk's last entry, or may still receive it.
+    async fn continues(&self, chunk: &Chunk) -> Result<bool> {
+        let LogExtent { first_index, last_index, term, .. } = *self.extent;
+        if chunk.last > last_index {
+            // A replica that has applied a later term has every committed entry of the earlier ones.
+            return Ok(chunk.term >= term);
+        }
+        if chunk.last + 1 < first_index {
+            return Ok(false);
+        }
+        let index = chunk.last.max(first_index);
+        let entry = decode_entries(self.source.entries(index, index).await?)?.remove(0);
+        Ok(chunk.crc == if index == chunk.last { entry.crc } else { entry.previous_crc })
+    }
+
+    /// Returns about how many bytes there are to copy.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.extent.end.saturating_sub(self.previous.map_or(self.extent.start, |chunk| chunk.position))
+    }
+
+    /// Copies the entries up to the end of the extent. Whenever the archive has grown, `progress` receives its newest entry and the
+    /// bytes copied so far. Returns the newest entry.
+    pub(crate) async fn run(&self, progress: &mut (dyn FnMut(Point, u64) + Send)) -> Result<Option<Point>> {
+        let point = |chunk: Chunk| Point { index: chunk.last, time_ms: chunk.time_ms };
+        let chunks = stream::try_unfold(self.previous, |previous| self.read(previous));
+        let mut uploads =
+            chunks.map_ok(|(chunk, bytes)| self.put(chunk, bytes)).try_buffered(UPLOADS).boxed();
+        let (mut newest, mut copied, mut count) = (self.previous, 0, 0);
+        while let Some((chunk, bytes)) = uploads.try_next().await? {
+            (newest, copied, count) = (Some(chunk), copied + bytes, count + 1);
+            if count % MANIFEST_INTERVAL == 0 {
+                self.bucket.put(MANIFEST, encode_manifest(&chunk)).await?;
+            }
+            progress(point(chunk), copied);
+        }
+        // Also without new chunks, because the previous upload may have ended before its manifest.
+        if let Some(newest) = &newest {
+            self.bucket.put(MANIFEST, encode_manifest(newest)).await?;
+        }
+        Ok(newest.map(point))
+    }
+
+    /// Reads the chunk that follows `previous`.
+    async fn read(&self, previous: Option<Chunk>) -> Result<Option<((Chunk, Bytes), Option<Chunk>)>> {
+        let LogExtent { first_index, last_index, term, start, segment_bytes, .. } = *self.extent;
+        let first = previous.map_or(first_index, |previous| previous.last + 1);
+        if first > last_index {
+            return Ok(None);
+        }
+        let bytes = self.source.entries(first, last_index).await?;
+        let entries = decode_entries(bytes.clone())
+            .with_context(|| format!("the replica's entries from {first} on are corrupt"))?;
+        let (head, tail) = (&entries[0], &entries[entries.len() - 1]);
+        if head.index != first || previous.is_some_and(|previous| previous.crc != head.previous_crc) {
+            bail!("the replica's log changed during the copy, at entry {first}; retry");
+        }
+        let known_start = previous.map_or(start, |previous| previous.log_start);
+        let chunk = Chunk {
+            first,
+            last: tail.index,
+            term,
+            position: head.position,
+            segment_bytes,
+            // Earlier entries may need more than the replica retains now, such as a pending message that it has copied forward since.
+            log_start: if tail.index == last_index { known_start.max(start) } else { known_start },
+            time_ms: tail.time_ms,
+            crc: tail.crc,
+            deletions: entries.iter().map(|entry| entry.deleted_topics.len()).sum(),
+        };
+        Ok(Some(((chunk, bytes), Some(chunk))))
+    }
+
+    async fn put(&self, chunk: Chunk, bytes: Bytes) -> Result<(Chunk, u64)> {
+        if chunk.starts_segment() && chunk.position > 0 {
+            let snapshot = self.source.snapshot(chunk.position).await?;
+            if !snapshot.is_empty() {
+                self.bucket.put(&snapshot_key(chunk.position), snapshot).await?;
+            } else if chunk.position <= chunk.log_start {
+                bail!("the replica deleted the segment at {} during the copy; retry", chunk.position);
+            }
+        }
+        let len = bytes.len() as u64;
+        self.bucket.put(&chunk.key(), bytes).await?;
+        Ok((chunk, len))
+    }
+}
+
+pub(super) fn incarnation_of(extent: &LogExtent) -> &str {
+    extent.incarnation.as_deref().unwrap_or(NO_INCARNATION)
+}

@@ -1,0 +1,67 @@
+//! Keeps the members of a group apart from the group that a forced promotion has founded in its place.
+//!
+//! The promoted replica rejects the requests of their stores, and lists them in its Hello response. A replica that finds its own
+//! store there marks it and exits, so the old site stops accepting writes as soon as it reaches the new one.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::{Arc, Mutex};
+
+use bytes::Bytes;
+
+use crate::env::lock;
+use crate::replication::Error;
+use crate::replication::raft::context::Context;
+use crate::replication::raft::transport::wire::{self, HelloResponse};
+
+pub(crate) struct Fence {
+    context: Arc<Context>,
+    /// The identity of this replica's store.
+    identity: u128,
+    excluded: Mutex<BTreeSet<u128>>,
+}
+
+impl Fence {
+    pub(crate) fn open(context: Arc<Context>, identity: u128) -> io::Result<Self> {
+        let excluded = Mutex::new(context.shared.files.excluded()?);
+        Ok(Self { context, identity, excluded })
+    }
+
+    /// Rejects these stores from now on, also after a restart.
+    pub(crate) async fn exclude(&self, mut identities: BTreeSet<u128>) -> Result<(), Error> {
+        identities.extend(lock(&self.excluded).iter());
+        let saved = identities.clone();
+        let saving = self.context.blocking(move |shared| shared.files.save_excluded(&saved));
+        saving
+            .await
+            .map_err(|error| Error::Group(format!("cannot save the list of fenced stores: {error}")))?;
+        *lock(&self.excluded) = identities;
+        Ok(())
+    }
+
+    pub(crate) fn excludes(&self, identity: &[u8]) -> bool {
+        wire::identity_from_bytes(identity).is_ok_and(|identity| lock(&self.excluded).contains(&identity))
+    }
+
+    /// Returns this replica's part of a Hello response.
+    pub(crate) fn report(&self) -> Vec<Bytes> {
+        lock(&self.excluded).iter().copied().map(wire::identity_to_bytes).collect()
+    }
+
+    /// Stops this replica for good if member `id` has fenced it.
+    pub(crate) async fn observe(&self, id: u64, hello: &HelloResponse) {
+        if !hello.fenced.contains(&wire::identity_to_bytes(self.identity)) {
+            return;
+        }
+        let reason = format!(
+            "this store is fenced, because n{id} was promoted by force and leads a new incarnation of {}. The store may hold the \
+             only copy of some messages: move it aside, start the replica with an empty store and run mqadmin addPeer",
+            self.context.settings.group
+        );
+        let saved = reason.clone();
+        if let Err(error) = self.context.blocking(move |shared| shared.files.save_fenced(&saved)).await {
+            tracing::error!(%error, "cannot mark the store as fenced; do not start it again");
+        }
+        self.context.shared.store.poison(reason);
+    }
+}
