@@ -29,6 +29,11 @@ const NAMESRV_PORT: u16 = 9876;
 pub(crate) const GATEWAY_ADDRESS: &str = "127.0.0.1:9876";
 /// The default gRPC port of that gateway.
 pub(crate) const GATEWAY_GRPC_ADDRESS: &str = "127.0.0.1:9877";
+const BUCKET_PORT: u16 = 8333;
+/// Where a run with bucket faults archives its log.
+pub(crate) const ARCHIVE_URL: &str = "s3://quorate/archive";
+/// Installs and runs the S3 server.
+const SEAWEEDFS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/seaweedfs");
 /// Name servers of a run.
 pub(crate) const NAMESRVS: usize = 2;
 /// The size of a CommitLog segment.
@@ -80,6 +85,8 @@ pub(crate) struct Options {
     pub(crate) gray: bool,
     /// Brokers serve gRPC.
     pub(crate) grpc: bool,
+    /// The group archives its log in a bucket, and the spare replica is a standby.
+    pub(crate) recovery: bool,
     /// What is wrong on purpose with the servers: the value of `QUORATE_KNOWN_BAD`.
     pub(crate) known_bad: Option<String>,
 }
@@ -91,6 +98,7 @@ pub(crate) struct Cluster {
     brokers: Vec<Server>,
     namesrvs: Vec<Server>,
     gateways: Vec<Server>,
+    bucket: Server,
     /// One for each broker, if there are any.
     pub(crate) volumes: Vec<Volume>,
     pub(crate) net: Net,
@@ -247,10 +255,15 @@ impl Hosts {
         self.rust() + 2
     }
 
+    /// Where the S3 server runs.
+    pub(crate) fn bucket(&self) -> HostId {
+        self.rust() + 3
+    }
+
     fn names(&self) -> Vec<String> {
         let brokers = self.brokers().map(|id| format!("n{id}"));
         let namesrvs = (0..NAMESRVS).map(|id| format!("s{id}"));
-        brokers.chain(namesrvs).chain(["c0", "c1", "o"].map(String::from)).collect()
+        brokers.chain(namesrvs).chain(["c0", "c1", "o", "b0"].map(String::from)).collect()
     }
 }
 
@@ -258,6 +271,9 @@ impl Cluster {
     /// Makes hosts, disks and name servers, and moves this thread to the observer's host. Brokers are started later.
     pub(crate) fn prepare(folder: &Path, options: Options, seed: u64) -> Result<Self> {
         let hosts = Hosts { nodes: options.nodes };
+        if options.recovery {
+            ensure!(Command::new(SEAWEEDFS).arg("install").status()?.success(), "cannot install SeaweedFS");
+        }
         disk::isolate_mounts()?;
         if options.gray {
             disk::use_resolver(net::address(hosts.observer()), folder)?;
@@ -286,6 +302,7 @@ impl Cluster {
             gateways: client_hosts.enumerate().map(|(id, host)| server(format!("g{id}"), host)).collect(),
             brokers: hosts.brokers().map(|host| server(format!("n{host}"), host)).collect(),
             namesrvs: hosts.namesrvs().enumerate().map(|(id, host)| server(format!("s{id}"), host)).collect(),
+            bucket: server("b0".to_owned(), hosts.bucket()),
             placement: Placement::new(options.nodes),
             zone: Arc::default(),
             options,
@@ -374,13 +391,49 @@ impl Cluster {
         server.start(&mut command).await
     }
 
+    pub(crate) async fn start_bucket(&self) -> Result<()> {
+        let mut command = self.net.command(self.bucket.host, SEAWEEDFS);
+        command.arg(self.folder.join(&self.bucket.name));
+        self.bucket
+            .start(command.args([net::address(self.bucket.host).to_string(), BUCKET_PORT.to_string()]))
+            .await
+    }
+
+    fn bucket_variables(&self) -> [(&'static str, String); 3] {
+        [
+            ("AWS_ENDPOINT_URL", format!("http://{}:{BUCKET_PORT}", net::address(self.bucket.host))),
+            ("AWS_ACCESS_KEY_ID", "test".to_owned()),
+            ("AWS_SECRET_ACCESS_KEY", "test-secret".to_owned()),
+        ]
+    }
+
+    /// Runs a command that must succeed on the observer's host, and returns its JSON output. Spaces separate the arguments.
+    pub(crate) async fn mqadmin(&self, line: &str) -> Result<serde_json::Value> {
+        let mut command = self.net.command(self.hosts().observer(), self.options.programs.join("mqadmin"));
+        command.args(line.split(' ')).args(["-o", "json"]).env("NO_PROXY", "*");
+        command.envs(self.bucket_variables()).envs(security::admin_variables());
+        let output = tokio::process::Command::from(command).output().await?;
+        ensure!(output.status.success(), "mqadmin {line}: {}", String::from_utf8_lossy(&output.stderr));
+        Ok(serde_json::from_slice(&output.stdout)?)
+    }
+
+    /// Returns the settings of the store's files. They are small, so that faults meet their borders.
+    pub(crate) fn layout(&self) -> [String; 4] {
+        [
+            format!("mappedFileSizeCommitLog={SEGMENT_BYTES}"),
+            format!("mappedFileSizeConsumeQueue={QUEUE_FILE_BYTES}"),
+            "maxHashSlotNum=1000".to_owned(),
+            "maxIndexNum=4000".to_owned(),
+        ]
+    }
+
     /// Starts the gateways, if the run has any, and waits until they serve.
     pub(crate) async fn start_gateways(&self) -> Result<()> {
         for server in &self.gateways {
             let mut command = self.net.command(server.host, self.options.programs.join("quorate"));
             command.env("HOME", self.folder.join(&server.name));
             command.args(["gateway", "-n", &self.namesrv_addresses(), "--listen", GATEWAY_ADDRESS]);
-            command.envs(security::gateway_variables());
+            command.envs(security::admin_variables());
             server.start(&mut command).await?;
         }
         Ok(())
@@ -433,12 +486,9 @@ impl Cluster {
                 format!("storePathRootDir={}", self.store(node).display()),
             ])
             .args(self.part(node))
-            // Small files, so that faults meet their borders; long answers, for reading everything back.
-            .arg(format!("mappedFileSizeCommitLog={SEGMENT_BYTES}"))
-            .arg(format!("mappedFileSizeConsumeQueue={QUEUE_FILE_BYTES}"))
+            .args(self.layout())
             .args([
-                "maxHashSlotNum=1000",
-                "maxIndexNum=4000",
+                // Long responses, for reading everything back.
                 "maxTransferCountOnMessageInMemory=1000",
                 "maxTransferCountOnMessageInDisk=1000",
                 "maxTransferBytesOnMessageInMemory=1048576",
@@ -460,6 +510,10 @@ impl Cluster {
             .args(self.options.grpc.then(|| format!("grpcServerPort={GRPC_PORT}")))
             .args(security::broker_settings())
             .args(&self.options.settings);
+        if self.options.recovery {
+            command.envs(self.bucket_variables()).env("NO_PROXY", "*");
+            command.args([format!("archiveUrl={ARCHIVE_URL}"), "archiveIntervalMs=500".to_owned()]);
+        }
         if self.options.expiry {
             let hours: Vec<_> = (0..24).map(|hour| format!("{hour:02}")).collect();
             command.arg(format!("deleteWhen={}", hours.join(";")));

@@ -13,6 +13,7 @@ mod nemesis;
 mod net;
 mod pair;
 mod plan;
+mod recovery;
 mod report;
 mod run;
 mod scenarios;
@@ -52,7 +53,7 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Mode {
-    /// Run nine short scenarios (about 14 minutes)
+    /// Run ten short scenarios (about 16 minutes)
     Quick(Choice),
     /// Run every fault group with 3 and 5 replicas and in master-slave mode (about 5 hours)
     Nightly(Choice),

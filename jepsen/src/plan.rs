@@ -75,6 +75,11 @@ pub(crate) enum Kind {
     Promote,
     // Load.
     Segments,
+    // The way to the bucket. A run with one of these has an archive and a standby, and ends with restores and a promotion.
+    BucketDown,
+    BucketSlow,
+    /// Requests arrive, but their responses do not.
+    BucketLostResponse,
     // Only in gray failure runs.
     /// Idle client connections exceed a low open file limit.
     IdleConnections,
@@ -97,7 +102,7 @@ pub(crate) enum Kind {
 
 impl Kind {
     /// The faults of runs in which faults overlap.
-    pub(crate) const ALL: [Self; 49] = [
+    pub(crate) const ALL: [Self; 52] = [
         Self::Kill,
         Self::Stop,
         Self::Pause,
@@ -147,6 +152,9 @@ impl Kind {
         // Runs of their own.
         Self::GatewayKill,
         Self::LightLoss,
+        Self::BucketDown,
+        Self::BucketSlow,
+        Self::BucketLostResponse,
         // Of pairs only.
         Self::Promote,
     ];
@@ -198,6 +206,11 @@ impl Kind {
                 | Segments
                 | GatewayKill
         ) && !self.needs_log()
+            && !self.needs_bucket()
+    }
+
+    pub(crate) fn needs_bucket(self) -> bool {
+        matches!(self, Self::BucketDown | Self::BucketSlow | Self::BucketLostResponse)
     }
 
     /// Whether it is judged by the messages of the `log` workload.
@@ -247,7 +260,7 @@ impl Kind {
                 | Membership
                 | RollingRestart
                 | Segments
-        )
+        ) || self.needs_bucket()
     }
 
     /// Whether it needs five voters.
@@ -281,7 +294,7 @@ impl Kind {
                 | GatewayKill
                 | Segments
                 | Transfer
-        )
+        ) && !self.needs_bucket()
     }
 
     /// Whom it may hit, each as likely as it stands there often.

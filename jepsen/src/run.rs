@@ -22,6 +22,7 @@ use crate::cluster::{self, Cluster, NAMESRVS, Options, Setup, poll};
 use crate::history::{Histories, Kind as OpKind, Op, Stored, Value, Workload};
 use crate::nemesis::{HEALTH_LIMIT, Nemesis, Window};
 use crate::plan::{self, Fault, Kind};
+use crate::recovery::{self, Recovery};
 use crate::report::{self, Picture};
 use crate::stalls::{self, Stalls};
 use crate::sys;
@@ -181,6 +182,7 @@ pub(crate) fn run(spec: &Spec, plan: Option<Vec<Fault>>, folder: &Path, tools: &
                 gray: spec.is_gray(),
                 gateways: spec.is_gray() || plan.iter().any(|fault| fault.kind == Kind::GatewayKill),
                 grpc: spec.grpc_parts().next().is_some(),
+                recovery: plan.iter().any(|fault| fault.kind.needs_bucket()),
                 known_bad: spec.known_bad.clone(),
             };
             let cluster = Cluster::prepare(folder, options, spec.seed)?;
@@ -204,7 +206,7 @@ pub(crate) fn run(spec: &Spec, plan: Option<Vec<Fault>>, folder: &Path, tools: &
 fn remove_data(folder: &Path) {
     for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
         let name = entry.file_name().to_string_lossy().into_owned();
-        let is_server = name.starts_with(['n', 's', 'g']) && name[1..].parse::<u32>().is_ok();
+        let is_server = name.starts_with(['n', 's', 'g', 'b']) && name[1..].parse::<u32>().is_ok();
         if is_server {
             let _ = fs::remove_dir_all(entry.path());
         } else if name.ends_with(".clock") || name.ends_with(".img") || name.starts_with("fiu") {
@@ -301,11 +303,17 @@ async fn carry_out(
     for namesrv in 0..NAMESRVS {
         cluster.start_namesrv(namesrv).await?;
     }
+    if cluster.options.recovery {
+        cluster.start_bucket().await?;
+    }
     let started = (0..spec.nodes).map(|node| cluster.start_broker(node));
     futures_util::future::try_join_all(started).await?;
     cluster.healthy(HEALTH_LIMIT).await?;
     crate::security::create_user(&cluster).await?;
     make_topics(&cluster).await?;
+    if cluster.options.recovery {
+        recovery::add_standby(&cluster).await?;
+    }
     for request in spec.grpc_parts().flat_map(grpc::setup) {
         operate(&cluster, "the setup of a gRPC workload", &request).await?;
     }
@@ -505,6 +513,22 @@ async fn carry_out(
         findings.add("logs cannot be compared", error.to_string());
     }
 
+    // First, because a restore reuses terms.
+    let leaders = printed_leaders(&cluster);
+    let mut counts = BTreeMap::new();
+    if cluster.options.recovery && findings.0.is_empty() {
+        let (servers, ops) = (&context.servers, histories.of(Workload::Log));
+        let recovery = Recovery {
+            cluster: &cluster,
+            servers,
+            ops,
+            may_start_late: full_until.is_some(),
+            seed: spec.seed,
+        };
+        counts.insert("recovery", serde_json::to_value(recovery.check(&mut findings).await)?);
+    }
+    check_panics(&cluster, &mut findings);
+
     let (windows, wrong) = nemesis.result();
     wrong.into_iter().for_each(|text| findings.add("wrong", text));
     let samples = std::mem::take(&mut *samples.lock().unwrap_or_else(PoisonError::into_inner));
@@ -518,6 +542,8 @@ async fn carry_out(
         stalls,
         turns_from,
         has_leader,
+        leaders,
+        counts,
     };
     checked.conclude(findings, not_covered, windows, samples, replicas, (&drains, clocks_hold), (from, to))
 }
@@ -535,6 +561,10 @@ struct Checked<'a> {
     turns_from: Duration,
     /// Whether the group had a leader at the end. Otherwise its final state was not read.
     has_leader: bool,
+    /// Each term with a replica that reported to lead it.
+    leaders: Vec<(u64, usize)>,
+    /// What the checks before the conclusion have counted.
+    counts: BTreeMap<&'static str, serde_json::Value>,
 }
 
 impl Checked<'_> {
@@ -550,7 +580,7 @@ impl Checked<'_> {
         (from, to): (Duration, Duration),
     ) -> Result<Outcome> {
         let spec = self.spec;
-        let mut counts = BTreeMap::new();
+        let mut counts = self.counts.clone();
         let mut acknowledged = 0;
         let (mut recoveries, mut longest_stall) = (Vec::new(), 0.0);
         let (mut sends, mut gaps) = (Vec::new(), Vec::new());
@@ -618,10 +648,9 @@ impl Checked<'_> {
             };
             counts.insert(workload.name(), counted);
         }
-        let printed = self.printed_leaders(&mut findings)?;
         let ops = self.histories.of(Workload::Routes);
         let current = routes::without_stale(&samples, &windows);
-        let routes = routes::check(&printed, &current, self.turns_from, &ops, NAMESRVS, &mut findings);
+        let routes = routes::check(&self.leaders, &current, self.turns_from, &ops, NAMESRVS, &mut findings);
         routes::check_delays(&routes, &windows, &self.stalls, &mut findings);
         let leader_changes = routes.leader_changes;
         if spec.kinds == [Kind::LightLoss] && leader_changes > LIGHT_LOSS_CHANGES_MAX {
@@ -720,19 +749,22 @@ impl Checked<'_> {
             .extend(self.spec.kinds.iter().filter(|kind| !kinds.contains(kind)).copied().collect::<Vec<_>>());
         kinds
     }
+}
 
-    /// Reads the logs: who led, and whether anything panicked.
-    fn printed_leaders(&self, findings: &mut Findings) -> Result<Vec<(u64, usize)>> {
-        let mut leaders = Vec::new();
-        for (name, path) in self.cluster.logs() {
-            let text = String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into_owned();
-            for line in text.lines().filter(|line| line.contains("panicked")) {
-                findings.add("panic", format!("{name}: {line}"));
-            }
-            let Some(node) = name.strip_prefix('n').and_then(|number| number.parse().ok()) else { continue };
-            leaders.extend(text.lines().filter_map(leader_term).map(|term| (term, node)));
+/// Returns each term with a replica whose log says that it leads it.
+fn printed_leaders(cluster: &Cluster) -> Vec<(u64, usize)> {
+    let of = |node| {
+        let text = cluster::printed_since(cluster.broker_log(node), 0);
+        Vec::from_iter(text.lines().filter_map(leader_term).map(|term| (term, node)))
+    };
+    (0..cluster.brokers()).flat_map(of).collect()
+}
+
+fn check_panics(cluster: &Cluster, findings: &mut Findings) {
+    for (name, path) in cluster.logs() {
+        for line in cluster::printed_since(path, 0).lines().filter(|line| line.contains("panicked")) {
+            findings.add("panic", format!("{name}: {line}"));
         }
-        Ok(leaders)
     }
 }
 
@@ -917,15 +949,19 @@ fn all_due(ops: &[Op], from: Duration, delay: Duration) -> Option<Duration> {
     (begun * 2 == ops.len()).then_some(due)
 }
 
-/// Returns the end of each queue that the Java clients use. Whoever is asked, the leader says it.
-async fn queue_ends(cluster: &Cluster, (topic, queues): (&str, u32), within: Duration) -> Result<Vec<u64>> {
+/// Returns the end of each queue of a topic. Whichever replica is asked, the leader responds.
+pub(crate) async fn queue_ends(
+    cluster: &Cluster,
+    (topic, queues): (&str, u32),
+    within: Duration,
+) -> Result<Vec<u64>> {
     let mut ends = Vec::new();
     for queue in 0..queues {
         let request = Command::request(RequestCode::GetMaxOffset)
             .with_field("topic", topic)
             .with_field("queueId", queue.to_string());
         let asked = poll("the maximum offset of a queue", within, async || {
-            for node in 0..cluster.options.nodes {
+            for node in (0..cluster.brokers()).filter(|node| cluster.is_running(*node)) {
                 let address = cluster.broker_address(node);
                 if let Ok(answer) = cluster.ask(&address, request.clone(), within).await {
                     return answer.ext_fields.get("offset")?.parse().ok();
@@ -1074,7 +1110,8 @@ async fn settled(cluster: &Cluster, within: Duration) -> Result<u64> {
         return cluster.equal_logs(within).await;
     }
     poll("all replicas to apply the same log", within, async || {
-        let statuses = cluster.statuses().await;
+        let mut statuses = cluster.statuses().await;
+        statuses.retain(|(node, _)| *node < cluster.options.nodes);
         let (_, first) = statuses.first()?;
         let equal = |status: &quorate::remoting::body::RaftStatus| {
             status.applied_index == status.last_index

@@ -83,11 +83,22 @@ const SECURE: &[Kind] = &[
     Kind::Loss,
 ];
 
+/// Faults of the bucket, and faults that make another replica continue the archive.
+const RECOVERY: &[Kind] = &[
+    Kind::BucketDown,
+    Kind::BucketSlow,
+    Kind::BucketLostResponse,
+    Kind::Kill,
+    Kind::Pause,
+    Kind::Transfer,
+    Kind::LeaderMinority,
+    Kind::Segments,
+];
 /// One gray failure each of the disk, the network, DNS and the gateway.
 const GRAY_QUICK: &[Kind] = &[Kind::HungDisk, Kind::FromOutside, Kind::NoDnsKill, Kind::StalledConsumers];
 
 /// All but what is a run of its own, and what only pairs have.
-const EVERYTHING: &[Kind] = Kind::ALL.split_at(Kind::ALL.len() - 3).0;
+const EVERYTHING: &[Kind] = Kind::ALL.split_at(Kind::ALL.len() - 6).0;
 const FLAPPING: &[Kind] = &[Kind::LightLoss];
 
 /// The groups of a night, and how many seconds of it each gets.
@@ -105,6 +116,7 @@ const GROUPS: &[(&str, &[Kind], u64)] = &[
     ("flapping", FLAPPING, 600),
     ("everything", EVERYTHING, 1200),
     ("gateway", GATEWAY, 300),
+    ("recovery", RECOVERY, 300),
 ];
 
 /// Likewise for a master and its slave. Those with disks, which can lose their power, have `SYNC_FLUSH`.
@@ -157,8 +169,11 @@ fn spec(choice: &Choice, name: &str, kinds: &[Kind], seconds: u64, number: u64) 
     if is_pair {
         workloads = vec![Workload::Log, Workload::Routes];
     }
-    let kinds: Vec<_> = kinds.iter().copied().filter(|kind| choice.fits(*kind)).collect();
-    if kinds.iter().any(|kind| kind.needs_log()) && !workloads.contains(&Workload::Log) {
+    let mut kinds: Vec<_> = kinds.iter().copied().filter(|kind| choice.fits(*kind)).collect();
+    let has_standby = kinds.iter().any(|kind| kind.needs_bucket());
+    // Both use the spare replica.
+    kinds.retain(|kind| !has_standby || *kind != Kind::Membership);
+    if (has_standby || kinds.iter().any(|kind| kind.needs_log())) && !workloads.contains(&Workload::Log) {
         workloads.push(Workload::Log);
     }
     let syncs = is_pair && kinds.iter().any(|kind| kind.needs_disks());
@@ -251,9 +266,10 @@ pub(crate) fn quick(choice: &Choice) -> Vec<Spec> {
     let backlog = spec(choice, "quick-backlog", &kinds, 50, 5);
     let secure = spec(&Choice { secure: true, ..choice.clone() }, "quick", SECURE, 50, 7);
     let gray = gray_spec(choice, "quick-gray", GRAY_QUICK, 50, 8);
+    let recovery = spec(choice, "quick-recovery", RECOVERY, 50, 9);
     groups
         .chain(classic)
-        .chain([backlog, spec(choice, "quick-gateway", GATEWAY, 60, 6), secure, gray])
+        .chain([backlog, spec(choice, "quick-gateway", GATEWAY, 60, 6), secure, gray, recovery])
         .collect()
 }
 

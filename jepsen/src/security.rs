@@ -75,8 +75,8 @@ pub(crate) fn broker_settings() -> Vec<String> {
     [namesrv_settings(), if_enabled(own)].concat()
 }
 
-/// A gateway signs its own probes.
-pub(crate) fn gateway_variables() -> Vec<(&'static str, &'static str)> {
+/// Returns the credentials of mqadmin, and of a gateway, which signs its own probes.
+pub(crate) fn admin_variables() -> Vec<(&'static str, &'static str)> {
     let variables = [("ROCKETMQ_ACCESS_KEY", ADMIN.0), ("ROCKETMQ_SECRET_KEY", ADMIN.1)];
     variables.into_iter().filter(|_| is_enabled()).collect()
 }

@@ -1,6 +1,7 @@
 //! Says what is wrong with what clients saw.
 
 pub(crate) mod consumer;
+pub(crate) mod copy;
 pub(crate) mod grpc;
 pub(crate) mod identity;
 pub(crate) mod liveness;

@@ -355,6 +355,9 @@ impl Nemesis {
             | Kind::Duplicate
             | Kind::Reorder
             | Kind::SlowLink
+            | Kind::BucketDown
+            | Kind::BucketSlow
+            | Kind::BucketLostResponse
             | Kind::LightLoss => self.cut(fault, leader, random, active).await,
             Kind::FlipBit | Kind::Truncate | Kind::ZeroPage | Kind::DeleteIndex | Kind::Wipe => {
                 let _damaging = self.may_damage().await?;

@@ -40,7 +40,7 @@ pub(super) fn cuts(
         let rest = shuffled.iter().copied().filter(|node| *node != leader).take(count - 1);
         std::iter::once(leader).chain(rest).collect()
     };
-    let none = BTreeSet::new();
+    let (none, bucket) = (BTreeSet::new(), BTreeSet::from([hosts.bucket()]));
     Some(match kind {
         Kind::Halves => {
             let side: BTreeSet<HostId> = shuffled.iter().copied().take(minority.max(1)).collect();
@@ -174,6 +174,25 @@ pub(super) fn cuts(
                 impaired: one,
             }
         }
+        Kind::BucketDown => {
+            let (effect, how) =
+                if random.bool() { (Effect::Drop, "dropped") } else { (Effect::Refuse, "refused") };
+            Cuts {
+                rules: both(&all, &bucket, effect),
+                impaired: none,
+                text: format!("requests to the bucket {how}"),
+            }
+        }
+        Kind::BucketSlow => {
+            let bytes = random.u64(10_000..100_000);
+            let text = format!("{bytes} bytes/s between replicas and the bucket");
+            Cuts { rules: both(&all, &bucket, Effect::Slow { bytes }), impaired: none, text }
+        }
+        Kind::BucketLostResponse => Cuts {
+            rules: vec![Rule { from: bucket, to: all, effect: Effect::Drop }],
+            impaired: none,
+            text: "responses of the bucket dropped".into(),
+        },
         _ => return None,
     })
 }

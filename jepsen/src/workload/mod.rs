@@ -19,7 +19,7 @@ use crate::cluster::{Placement, Setup};
 use crate::history::Histories;
 
 /// What workloads know of the cluster.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Servers {
     pub(crate) setup: Setup,
     /// Which replica is at which of the addresses below.

@@ -1,0 +1,186 @@
+//! The end of a run with bucket faults: the archive is verified and restored, and the standby takes over.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::os::unix::fs::FileExt as _;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use serde::Serialize;
+use serde_json::Value;
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use crate::checker::Findings;
+use crate::checker::copy::{self, LogCopy};
+use crate::client::topic_request;
+use crate::cluster::{ARCHIVE_URL, Cluster, GROUP, QUEUE_FILE_BYTES, poll};
+use crate::history::{Histories, Op, Polled, Workload};
+use crate::nemesis::HEALTH_LIMIT;
+use crate::net::{Effect, Rule};
+use crate::run::queue_ends;
+use crate::workload::{Context, Servers, log};
+
+/// Restores of random entries. The newest entry is restored too.
+const RANDOM_RESTORES: usize = 5;
+/// How long the senders run before each step of the takeover.
+const STEP: Duration = Duration::from_secs(1);
+const PACE: Duration = Duration::from_millis(10);
+const QUEUE_ENTRY_BYTES: u64 = 20;
+const READ_FAILURES_MAX: u32 = 20;
+
+#[derive(Debug, Default, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) struct Counts {
+    restored_indexes: Vec<u64>,
+    /// Acknowledged messages after the position that the forced promotion reported.
+    lost_as_reported: usize,
+}
+
+/// Starts the spare replica, and adds it as a standby.
+pub(crate) async fn add_standby(cluster: &Cluster) -> Result<()> {
+    let (standby, voter) = (cluster.brokers() - 1, cluster.broker_address(0));
+    cluster.start_broker(standby).await?;
+    let add = format!("addPeer -b {voter} -i n{standby} -p {} --standby", cluster.raft_address(standby));
+    cluster.mqadmin(&add).await.map(drop)
+}
+
+/// Checks a group whose voters have stopped.
+pub(crate) struct Recovery<'a> {
+    pub(crate) cluster: &'a Cluster,
+    pub(crate) servers: &'a Servers,
+    /// The history of the `log` workload.
+    pub(crate) ops: Vec<Op>,
+    pub(crate) may_start_late: bool,
+    pub(crate) seed: u64,
+}
+
+impl Recovery<'_> {
+    pub(crate) async fn check(mut self, findings: &mut Findings) -> Counts {
+        let mut counts = Counts::default();
+        if let Err(error) = self.run(&mut counts, findings).await {
+            findings.add("recovery failed", format!("{error:#}"));
+        }
+        (0..self.cluster.brokers()).for_each(|node| self.cluster.kill_broker(node));
+        counts
+    }
+
+    async fn run(&mut self, counts: &mut Counts, findings: &mut Findings) -> Result<()> {
+        let (cluster, standby) = (self.cluster, self.cluster.brokers() - 1);
+        futures_util::future::try_join_all((0..standby).map(|node| cluster.start_broker(node))).await?;
+        let leader = cluster.healthy(HEALTH_LIMIT).await?;
+        let committed = cluster.status(leader).await.context("the leader does not respond")?.committed_index;
+        let archived = async || cluster.status(cluster.leader_now().await?).await?.archived_index;
+        poll("the archive to catch up", HEALTH_LIMIT, async || {
+            archived().await.filter(|index| *index >= committed)
+        })
+        .await?;
+        cluster.mqadmin(&format!("backup --verify --to {ARCHIVE_URL}")).await?;
+        let listed = cluster.mqadmin(&format!("restore --list --from {ARCHIVE_URL}")).await?;
+        let (incarnation, ranges) = (listed[0]["incarnation"].as_str(), listed[0]["ranges"].as_array());
+        let (incarnation, ranges) = incarnation.zip(ranges).context("the archive is empty")?;
+        let range = ranges.last().context("the archive has no restorable entry")?;
+        let (first, last) = (number(&range["first"]["index"])?, number(&range["last"]["index"])?);
+        ensure!(last >= committed && (first == 0 || self.may_start_late), "the archive has only {ranges:?}");
+
+        let end = self.take_over_under_load().await?;
+        let copy = self.read(format!("the promoted n{standby}"), end).await?;
+        counts.lost_as_reported = copy::check(&self.ops, &copy, findings);
+
+        // The voter's own index of its log tells where each entry ends.
+        let mut random = fastrand::Rng::with_seed(self.seed);
+        let known = (first..last).find(|index| self.position_of(index + 1).is_ok()).unwrap_or(last);
+        let indexes: Vec<u64> =
+            (0..RANDOM_RESTORES).map(|_| random.u64(known..=last)).chain([last]).collect();
+        for index in indexes {
+            cluster.kill_broker(standby);
+            let store = cluster.store(standby);
+            fs::remove_dir_all(&store)?;
+            let from = format!("--from {ARCHIVE_URL} --incarnation {incarnation} --until {index}");
+            fs::write(store.with_extension("conf"), cluster.layout().join("\n"))?;
+            let (to, file) = (store.display(), store.with_extension("conf"));
+            cluster.mqadmin(&format!("restore {from} --to {to} -i n{standby} -c {}", file.display())).await?;
+            cluster.start_broker(standby).await?;
+            let copy =
+                self.read(format!("the restore of entry {index}"), self.position_of(index + 1)?).await?;
+            copy::check(&self.ops, &copy, findings);
+            counts.restored_indexes.push(index);
+        }
+        Ok(())
+    }
+
+    /// Returns the end of the log that the forced promotion reported.
+    async fn take_over_under_load(&mut self) -> Result<u64> {
+        let ((stop, stopping), histories) = (watch::channel(false), Arc::new(Histories::new()));
+        // A gateway would follow the promoted standby, whose new messages are not part of the old history.
+        let servers = Arc::new(Servers { gateway: None, ..self.servers.clone() });
+        let context = Context { histories: Arc::clone(&histories), servers, stop: stopping, slowdown: 1 };
+        let senders = (0..log::QUEUES).map(|queue| log::send(context.clone(), queue, PACE));
+        let steps = async {
+            let end = self.take_over().await;
+            stop.send_replace(true);
+            end
+        };
+        let (_, end) = tokio::join!(futures_util::future::join_all(senders), steps);
+        self.ops.extend(histories.of(Workload::Log));
+        end
+    }
+
+    /// Switches to the standby and back. Then it isolates the standby and promotes it, while the voters still acknowledge sends.
+    async fn take_over(&self) -> Result<u64> {
+        let (cluster, standby) = (self.cluster, self.cluster.brokers() - 1);
+        let (address, voters) = (cluster.broker_address(standby), BTreeSet::from_iter(0..standby));
+        let all = Vec::from_iter(voters.iter().map(|node| format!("n{node}"))).join(",");
+        for ids in [format!("n{standby}"), all] {
+            sleep(STEP).await;
+            cluster.mqadmin(&format!("promoteStandby -g {GROUP} -b {address} -i {ids}")).await?;
+        }
+        sleep(STEP).await;
+        let sides =
+            [(voters.clone(), BTreeSet::from([standby])), (BTreeSet::from([standby]), voters.clone())];
+        let rules =
+            cluster.net.switch.add(sides.map(|(from, to)| Rule { from, to, effect: Effect::Drop }).to_vec());
+        sleep(STEP).await;
+        let promoted = cluster.mqadmin(&format!("promoteStandby --force -g {GROUP} -b {address}")).await?;
+        cluster.net.switch.remove(&rules);
+        for node in voters {
+            let what = format!("n{node} to exit, because it is fenced");
+            let status = poll(&what, HEALTH_LIMIT, async || cluster.broker_ended(node)).await?;
+            ensure!(!status.success(), "the fenced n{node} exited with success");
+        }
+        number(&promoted["logEnd"])
+    }
+
+    /// Reads the store of the spare replica, once it leads.
+    async fn read(&self, name: String, end: u64) -> Result<LogCopy> {
+        let address = self.cluster.broker_address(self.cluster.leader(HEALTH_LIMIT).await?);
+        // A restore of an early entry lacks the topic.
+        self.cluster
+            .operate(topic_request(log::TOPIC, log::QUEUES.into(), log::QUEUES.into()), HEALTH_LIMIT)
+            .await?;
+        let ends = queue_ends(self.cluster, (log::TOPIC, log::QUEUES), HEALTH_LIMIT).await?;
+        let stored = log::read_all(&address, log::TOPIC, &ends, READ_FAILURES_MAX)
+            .await
+            .map_err(anyhow::Error::msg)?;
+        let queues: Vec<Vec<Polled>> =
+            stored.iter().map(|queue| queue.iter().map(log::polled).collect()).collect();
+        Ok(LogCopy { name, queues, end, may_start_late: self.may_start_late })
+    }
+
+    /// Returns where an entry starts in the log of the first voter.
+    fn position_of(&self, index: u64) -> Result<u64> {
+        let at = index * QUEUE_ENTRY_BYTES;
+        let directory = self.cluster.store(0).join("consumequeue/RMQ_SYS_RAFT_LOG/0");
+        let path = directory.join(format!("{:020}", at - at % QUEUE_FILE_BYTES));
+        let mut position = [0; 8];
+        fs::File::open(&path)?.read_exact_at(&mut position, at % QUEUE_FILE_BYTES)?;
+        Some(u64::from_be_bytes(position))
+            .filter(|position| *position > 0)
+            .with_context(|| format!("n0 lacks entry {index}"))
+    }
+}
+
+fn number(value: &Value) -> Result<u64> {
+    value.as_u64().with_context(|| format!("mqadmin printed {value} instead of a number"))
+}
