@@ -11,14 +11,20 @@ const WARNING_INTERVAL_MS: i64 = 60_000;
 impl RouteTable {
     /// Removes the members of the group that a forced promotion has replaced. A lost site closes no connection.
     pub(super) fn remove_superseded(&mut self, registration: &Registration) {
-        let Registration { broker_name, superseded: superseded @ Some(_), .. } = registration else { return };
-        let members =
-            self.live_members(broker_name).into_iter().filter(|(.., life)| life.incarnation == *superseded);
-        let members = members.map(|(_, address, cluster, _)| Member {
-            cluster: cluster.to_owned(),
-            address: address.to_owned(),
-        });
-        for member in Vec::from_iter(members) {
+        let Registration { broker_name, superseded, .. } = registration;
+        let members = self.live_members(broker_name);
+        if superseded.is_none() || members.iter().all(|(.., life)| life.incarnation != *superseded) {
+            return;
+        }
+        // All of them, because a follower may have registered before it applied the incarnation.
+        let members: Vec<Member> = members
+            .into_iter()
+            .map(|(_, address, cluster, _)| Member {
+                cluster: cluster.to_owned(),
+                address: address.to_owned(),
+            })
+            .collect();
+        for member in members {
             self.unregister(broker_name, &member);
         }
     }

@@ -132,8 +132,8 @@ fn replica(broker_id: i64, address: &str, term: i64, incarnation: Option<&str>) 
 #[test]
 fn a_forced_promotion_takes_the_route_from_its_own_predecessor_only() {
     let mut table = RouteTable::default();
+    table.register(replica(2, "b", 1, None)).unwrap();
     table.register(replica(0, "a", 6, Some("old"))).unwrap();
-    table.register(replica(2, "b", 6, Some("old"))).unwrap();
     for (superseded, expected) in [("other", "0=a 2=b"), ("old", "0=x")] {
         table
             .register(Registration { superseded: Some(superseded.into()), ..replica(0, "x", 8, Some("new")) })
