@@ -1,18 +1,21 @@
 //! Objects in an S3-compatible bucket or in a directory.
 
 use std::fmt;
+use std::io::Write as _;
+use std::os::unix::fs::FileExt as _;
 use std::path::PathBuf;
 use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
+use memmap2::MmapMut;
 use object_store::aws::AmazonS3Builder;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
-use object_store::{ClientOptions, ObjectStore, ObjectStoreExt, RetryConfig};
+use object_store::{ClientOptions, GetResult, GetResultPayload, ObjectStore, ObjectStoreExt, RetryConfig};
 
 use crate::config::BrokerConfig;
 use crate::env::{Disk, spawn_blocking};
@@ -20,6 +23,8 @@ use crate::env::{Disk, spawn_blocking};
 /// Callers repeat a failed operation as a whole, so the client retries only briefly.
 const RETRIES_MAX: usize = 3;
 const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
+/// Objects of at least this many bytes are not read into the heap.
+const MAPPED_MIN: usize = 64 << 10;
 
 /// Where objects are kept.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -210,8 +215,10 @@ impl Bucket {
     /// Returns `None` if the object or the bucket does not exist.
     pub(crate) async fn get(&self, key: &str) -> Result<Option<Bytes>> {
         let path = self.path(key)?;
-        match async { self.store.get(&path).await?.bytes().await }.await {
-            Ok(bytes) => Ok(Some(bytes)),
+        match self.store.get(&path).await {
+            Ok(object) => {
+                content(object).await.map(Some).with_context(|| format!("cannot read {self}/{key}"))
+            }
             Err(object_store::Error::NotFound { .. }) => Ok(None),
             Err(error) => bail!("cannot read {self}/{key}: {error}"),
         }
@@ -257,6 +264,28 @@ impl Bucket {
     fn path(&self, key: &str) -> Result<Path> {
         Ok(Path::parse(format!("{}/{key}", self.prefix))?)
     }
+}
+
+/// Reads an object into a mapping of its own. The allocator would keep several freed buffers of this size for each thread.
+async fn content(object: GetResult) -> Result<Bytes> {
+    let len = usize::try_from(object.meta.size)?;
+    if len < MAPPED_MIN {
+        return Ok(object.bytes().await?);
+    }
+    let mut buffer = MmapMut::map_anon(len)?;
+    match object.payload {
+        GetResultPayload::File(file, _) => {
+            buffer = spawn_blocking(move || file.read_exact_at(&mut buffer, 0).map(|()| buffer)).await??;
+        }
+        GetResultPayload::Stream(mut parts) => {
+            let mut rest = &mut buffer[..];
+            while let Some(part) = parts.try_next().await? {
+                rest.write_all(&part).context("the response is longer than announced")?;
+            }
+            ensure!(rest.is_empty(), "the response is shorter than announced");
+        }
+    }
+    Ok(Bytes::from_owner(buffer))
 }
 
 impl fmt::Display for Bucket {
