@@ -69,6 +69,64 @@ async fn the_stores_of_a_raft_group_at_format_version_3_open_whole() {
     open_group("format3-raft", 3).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_of_archive_format_1_restores_whole() {
+    let mut cluster = ProcessCluster::new(&[]);
+    let unpacked = tempfile::tempdir().unwrap();
+    let manifest = Manifest::unpack("format3-raft", unpacked.path());
+    cluster.settings = manifest.settings(&[]).into_iter().map(str::to_owned).collect();
+    cluster.add_raft_replicas(0..1);
+    let (from, file) = (unpacked.path().join("backup"), cluster.file(0));
+    Disk::real().replace(&file, manifest.settings.join("\n").as_bytes()).unwrap();
+    let (from, to) = (from.display(), cluster.replicas[0].store.display());
+    for line in [
+        format!("backup --verify --to {from}"),
+        format!("restore --from {from} --to {to} -c {}", file.display()),
+    ] {
+        let output = cluster.mqadmin(&line);
+        assert!(output.status.success(), "{output:?}");
+    }
+    start_alone(&mut cluster, 0).await;
+    manifest.assert_served_by(&cluster.peer(0)).await;
+    assert_pending_messages_are_delivered(&cluster.address(0)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_stores_of_a_forced_promotion_keep_their_fence_placement_and_drain() {
+    let mut cluster = ProcessCluster::new(&[]);
+    let manifest = Manifest::unpack("format3-promoted", cluster.folder.path());
+    cluster.settings = manifest.settings(&[]).into_iter().map(str::to_owned).collect();
+    cluster.add_raft_replicas(0..3);
+    let with = |file| cluster.replicas.iter().position(|replica| replica.store.join(file).exists()).unwrap();
+    let (promoted, fenced) = (with("raft/excluded"), with("raft/fenced"));
+    let assert_fenced = async |cluster: &mut ProcessCluster| {
+        cluster.spawn(fenced);
+        let status = wait("the exit of the fenced replica", async || cluster.ended(fenced)).await;
+        assert!(!status.success() && cluster.process(fenced).output().contains("this store is fenced"));
+    };
+    assert_fenced(&mut cluster).await;
+
+    let status = start_alone(&mut cluster, promoted).await;
+    assert_eq!(status.preferred_leaders, Some(format!("n{promoted}")));
+    manifest.assert_served_by(&cluster.peer(promoted)).await;
+    let response =
+        cluster.peer(promoted).call(Outgoing { topic: "Orders", ..Outgoing::default() }.v2()).await;
+    assert!(response.remark.as_ref().is_some_and(|remark| remark.contains("drain")), "{response:?}");
+    Disk::real().remove(&cluster.replicas[fenced].store.join("raft/fenced")).unwrap();
+    assert_fenced(&mut cluster).await;
+}
+
+/// Starts the only member of a group, and waits until it leads.
+async fn start_alone(cluster: &mut ProcessCluster, replica: usize) -> RaftStatus {
+    cluster.restart(replica).await;
+    let peer = cluster.peer(replica);
+    wait("a leader", async || {
+        let status: RaftStatus = peer.ok(request(RequestCode::GetRaftStatus, &[])).await.json().unwrap();
+        (status.state == "LEADER").then_some(status)
+    })
+    .await
+}
+
 async fn open_group(fixture: &str, feature_level: u32) {
     let mut cluster = ProcessCluster::new(&[]);
     let manifest = Manifest::unpack(fixture, cluster.folder.path());
