@@ -107,9 +107,10 @@ mod tests {
 
     #[test]
     fn the_stored_form_is_stable() {
-        let stored = r#"{"maintenance":[2],"preference":[{"member":1},{"zone":"a"}],"preferenceRevision":3}"#;
+        let stored = r#"{"maintenance":[2],"standbys":[4],"preference":[{"member":1},{"zone":"a"}],"preferenceRevision":3}"#;
         let preference = "n1;zone:a".parse().unwrap();
-        let placement = Placement { maintenance: vec![2], preference, preference_revision: 3 };
+        let placement =
+            Placement { maintenance: vec![2], preference, preference_revision: 3, standbys: vec![4] };
         assert_eq!(serde_json::to_string(&placement).unwrap(), stored);
         assert_eq!(serde_json::from_str::<Placement>(stored).unwrap(), placement);
     }

@@ -187,7 +187,7 @@ async fn a_bad_object_is_an_error_that_names_the_last_restorable_point_and_leave
             for line in [&verify, &restore] {
                 exits(&group, line, 1, &format!("use --until {last_good}"));
             }
-            assert_eq!(disk.list(&parent).unwrap(), [Path::new(""); 0]);
+            assert_eq!(disk.list(&parent).unwrap(), Vec::<PathBuf>::new());
         }
         disk.replace(chunk, &intact).unwrap();
     }

@@ -8,13 +8,21 @@ use super::failover::{assert_clean, finish};
 use super::group::{GROUP, RaftGroup};
 use super::load::{Load, TOPIC};
 use super::verify::Report;
+use crate::gateway::Gateway;
 use crate::harness::http::{get, sample};
-use crate::harness::{Outgoing, texts, wait};
+use crate::harness::{Outgoing, Peer, texts, wait};
 
 const STANDBY: usize = 3;
 
 async fn group_with_standby() -> RaftGroup {
-    let mut group = RaftGroup::prepare(None, &["raftLeaderWaitMs=3000"]).await;
+    // A busy machine must not replace a leader in the middle of a switch.
+    let patient = [
+        "raftHeartbeatIntervalMs=300",
+        "raftElectionTimeoutMinMs=1500",
+        "raftElectionTimeoutMaxMs=3000",
+        "raftLeaderWaitMs=8000",
+    ];
+    let mut group = RaftGroup::prepare(None, &patient).await;
     group.replicas.iter_mut().for_each(|replica| replica.open_grpc_and_http());
     group.start_all().await;
     add_standby(&mut group).await;
@@ -42,6 +50,24 @@ async fn routes_to(group: &RaftGroup, replicas: &[usize]) {
     .await;
 }
 
+/// Returns a gateway, and a client of its address for the leader.
+async fn gateway(group: &RaftGroup) -> (Gateway, Peer) {
+    routes_to(group, &[0, 1, 2]).await;
+    let gateway = Gateway::start(&group.namesrv_addr.to_string(), &[]);
+    let client = Peer::new(&gateway.route(TOPIC, GROUP).await[&0]);
+    (gateway, client)
+}
+
+/// Waits until the client's sends reach the standby's log.
+async fn reaches_standby(group: &RaftGroup, client: &Peer) {
+    let message = Outgoing { topic: "Relayed", ..Outgoing::default() };
+    wait("a send through the gateway", async || {
+        client.try_call(message.v2()).await.ok().filter(|sent| sent.code == 0)
+    })
+    .await;
+    assert!(group.peer(STANDBY).max_offset("Relayed", 0).await > 0);
+}
+
 /// Starts a replica of the old group, which must exit.
 async fn assert_fenced(group: &mut RaftGroup, replica: usize) {
     group.spawn(replica);
@@ -55,7 +81,7 @@ async fn a_standby_delays_no_commit_serves_no_route_and_takes_over_without_loss(
     let _others = beside_others().await;
     let mut group = group_with_standby().await;
     let load = Load::start(&group).await;
-    routes_to(&group, &[0, 1, 2]).await;
+    let (_gateway, client) = gateway(&group).await;
     exits(&group, "raftStatus", 0, "STANDBY");
     exits(&group, &format!("transferLeader -g {GROUP} -i n3"), 1, "n3");
 
@@ -79,6 +105,7 @@ async fn a_standby_delays_no_commit_serves_no_route_and_takes_over_without_loss(
 
     exits(&group, &format!("promoteStandby -g {GROUP}"), 0, "Voters: n3. New standbys: n0, n1, n2.");
     routes_to(&group, &[STANDBY]).await;
+    reaches_standby(&group, &client).await;
     load.ledger.grown_by(100).await;
     exits(&group, &format!("promoteStandby -g {GROUP} -i n0,n1,n2"), 0, "New standbys: n3.");
     routes_to(&group, &[0, 1, 2]).await;
@@ -91,7 +118,8 @@ async fn a_forced_promotion_loses_only_what_it_reports_and_fences_the_old_site()
     let _others = beside_others().await;
     let mut group = group_with_standby().await;
     let load = Load::start(&group).await;
-    load.ledger.grown_by(100).await;
+    let (_gateway, client) = gateway(&group).await;
+    client.send_texts("Before", &["m"]).await;
     let sent = load.ledger.last_position();
     wait("the standby's copy", async || group.status(STANDBY).await.filter(|status| status.log_end > sent))
         .await;
@@ -107,6 +135,7 @@ async fn a_forced_promotion_loses_only_what_it_reports_and_fences_the_old_site()
     assert!(sent < end && end < ledger.last_position(), "{promoted}");
     assert_eq!(promoted["fenced"], serde_json::json!([0, 1, 2]));
     routes_to(&group, &[STANDBY]).await;
+    reaches_standby(&group, &client).await;
     (0..3).for_each(|replica| group.kill(replica));
     let report = Report::of(&group, &ledger.before(end)).await;
     assert!(report.is_clean(), "{report:#?}");

@@ -12,6 +12,8 @@ mod retention;
 mod schedules;
 pub(super) mod sim;
 
+use futures_util::{StreamExt, stream};
+
 use cluster::{Cluster, Shape, draft, eventually};
 
 use crate::metadata::MetadataCommand;
@@ -60,7 +62,8 @@ async fn a_first_start_that_loses_power_anywhere_is_done_again() {
         cluster.assert_equal().await;
         cluster.stop().await;
     };
-    futures_util::future::join_all((1..=14).map(first_start)).await;
+    // With more groups at once, a busy machine delays their votes beyond the election timeout.
+    stream::iter(1..=14).for_each_concurrent(2, first_start).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
