@@ -96,14 +96,15 @@ class Cluster(ABC):
     def restart(self, replica: int) -> None:
         """Kills a replica, unless it is dead, and starts it on its store."""
 
-    def create(self, topics: Sequence[str], groups: Sequence[str]) -> None:
-        """Creates topics with one queue each, and consumer groups."""
+    def create(self, topics: Sequence[str], groups: Sequence[str], queues: int = 1) -> None:
+        """Creates topics and consumer groups. A retry topic always has one queue."""
         leader = self.brokers[self.leader()]
         for group in groups:
             remoting.call(leader, remoting.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP, {"groupName": group})
         for topic in [*topics, *(f"%RETRY%{group}" for group in groups)]:
-            remoting.call(leader, remoting.UPDATE_AND_CREATE_TOPIC, topic=topic, defaultTopic="TBW102", readQueueNums=1, writeQueueNums=1,
-                          perm=6, topicFilterType="SINGLE_TAG", topicSysFlag=0, order="false")
+            count = queues if topic in topics else 1
+            remoting.call(leader, remoting.UPDATE_AND_CREATE_TOPIC, topic=topic, defaultTopic="TBW102", readQueueNums=count,
+                          writeQueueNums=count, perm=6, topicFilterType="SINGLE_TAG", topicSysFlag=0, order="false")
         wait_for("the routes", lambda: all(remoting.call(self.namesrv, remoting.GET_ROUTEINFO_BY_TOPIC, topic=topic) for topic in topics))
         # Apache RocketMQ's followers copy topics periodically.
         wait_for("every replica to have the topics", lambda: all(
@@ -119,14 +120,14 @@ class Quorate(Cluster):
     # The ports are those of conf/raft and conf/haproxy, shifted into a free block.
     FIRST_PORT = 10890
 
-    def __init__(self, setup: str, programs: Path, directory: Path, cleanup: ExitStack) -> None:
+    def __init__(self, setup: str, programs: Path, directory: Path, cleanup: ExitStack, settings: Sequence[str] = ()) -> None:
         self.programs, self.directory, self.cleanup = programs, directory, cleanup
         self.shift = free_ports() - self.FIRST_PORT
         self.brokers = [10911 + 10 * replica + self.shift for replica in REPLICAS]
         self.namesrv = self.real_namesrv = 10890 + self.shift
         self.haproxy = 10901 + self.shift
         self.has_gateway = setup == "gateway"
-        self.settings = [f"advertisedLeaderAddress=127.0.0.1:{self.haproxy}"] if setup == "haproxy" else []
+        self.settings = [*settings, *([f"advertisedLeaderAddress=127.0.0.1:{self.haproxy}"] if setup == "haproxy" else [])]
         self.boot("namesrv", programs / "mqnamesrv", "bindAddress=127.0.0.1", f"listenPort={self.namesrv}")
         self.replicas = [self.start(replica) for replica in REPLICAS]
         self.leader()
@@ -165,6 +166,7 @@ class Quorate(Cluster):
                          "bindAddress=127.0.0.1", "brokerIP1=127.0.0.1", f"listenPort={port}", f"healthPort={port + 3}",
                          f"storePathRootDir={self.directory}/n{replica}", "enableDLegerCommitLog=true", "dLegerGroup=broker-a",
                          f"dLegerPeers={peers}", f"dLegerSelfId=n{replica}", TRANSACTION_CHECKS, *self.settings,
+                         "metricsPromExporterHost=127.0.0.1", f"metricsPromExporterPort={port + 5}",
                          *([f"grpcServerPort={port + 4}"] if self.has_gateway else []))
 
     def leader(self) -> int:
@@ -216,8 +218,8 @@ class Apache(Cluster):
         if self.directory.exists():
             shutil.move(self.directory, self.logs)
 
-    def create(self, topics: Sequence[str], groups: Sequence[str]) -> None:
-        super().create(topics, groups)
+    def create(self, topics: Sequence[str], groups: Sequence[str], queues: int = 1) -> None:
+        super().create(topics, groups, queues)
         self.topics = topics
 
     def leader(self) -> int:

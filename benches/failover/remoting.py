@@ -89,15 +89,19 @@ def send(connection: socket.socket, topic: str, value: int) -> None:
              queueId=0, sysFlag=0, bornTimestamp=1, flag=0)
 
 
+def pull(connection: socket.socket, topic: str, offset: int) -> bytes:
+    """Returns up to 32 encoded records of queue 0."""
+    return exchange(connection, PULL_MESSAGE, consumerGroup="driver", topic=topic, queueId=0, queueOffset=offset, maxMsgNums=32,
+                    sysFlag=4, commitOffset=0, suspendTimeoutMillis=0, subscription="*", subVersion=0, expressionType="TAG").body
+
+
 def read_queue(port: int, topic: str, offset: int = 0) -> list[Record]:
     """Reads queue 0 of a topic from `offset` to its end."""
     records: list[Record] = []
     with connect(port) as connection:
         while True:
             try:
-                data = exchange(connection, PULL_MESSAGE, consumerGroup="driver", topic=topic, queueId=0,
-                                queueOffset=offset + len(records), maxMsgNums=32, sysFlag=4, commitOffset=0, suspendTimeoutMillis=0,
-                                subscription="*", subVersion=0, expressionType="TAG").body
+                data = pull(connection, topic, offset + len(records))
             except Rejected as error:
                 if error.code == PULL_NOT_FOUND:
                     return records
