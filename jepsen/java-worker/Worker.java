@@ -28,7 +28,8 @@ import org.apache.rocketmq.remoting.RPCHook;
 
 /**
  * A stock client as a worker of the chaos suite. {@code Worker ROLE NAMESRVS TOPIC}; a producer (produce, transact, delay) reads one
- * id a line and sends it as a body; a consumer (consume, retry, pop) prints what it gets; both print one JSON object a line.
+ * id a line and sends it as a body; a consumer (consume, retry, pop) prints what it gets, and reads the lines "suspend" and "resume";
+ * both print one JSON object a line.
  */
 public final class Worker {
     private static final PrintStream OUT = System.out;
@@ -207,8 +208,13 @@ public final class Worker {
         }
         print("{\"type\":\"ready\"}");
         // Ends when the driver does.
-        while (System.in.read() >= 0) {
-            continue;
+        BufferedReader in = new BufferedReader(new InputStreamReader(System.in, StandardCharsets.UTF_8));
+        for (String line = in.readLine(); line != null; line = in.readLine()) {
+            if (line.equals("suspend")) {
+                consumer.suspend();
+            } else if (consumer.isPause()) {
+                consumer.resume();
+            }
         }
         consumer.shutdown();
     }

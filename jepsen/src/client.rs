@@ -65,6 +65,18 @@ pub(crate) enum Pulled {
     Failed,
 }
 
+/// The response to a consumer's pull.
+#[derive(Debug)]
+pub(crate) struct PullResponse {
+    pub(crate) code: i32,
+    remark: String,
+    next: Option<u64>,
+    /// The minimum offset of the queue.
+    pub(crate) min: Option<u64>,
+    /// `None` if a message is malformed.
+    pub(crate) messages: Option<Vec<Message>>,
+}
+
 impl Caller {
     /// Makes a caller with connections of its own.
     pub(crate) fn new() -> Self {
@@ -164,7 +176,7 @@ impl Caller {
         }
     }
 
-    /// Pulls as a stock consumer does. Returns the messages and the offset at which the broker tells it to continue.
+    /// Pulls as a stock consumer does.
     pub(crate) async fn consume(
         &self,
         address: &str,
@@ -172,18 +184,26 @@ impl Caller {
         subscription: &str,
         offset: u64,
         within: Duration,
-    ) -> Result<(Vec<Message>, u64)> {
+    ) -> Result<PullResponse> {
         let answer =
             self.0.call(address, signed(pull_request(topic, queue, offset, subscription)), within).await?;
-        ensure!(
-            matches!(answer.code, 0 | 19..=21),
-            "code {}: {}",
-            answer.code,
-            answer.remark.unwrap_or_default()
-        );
-        let next = answer.ext_fields.get("nextBeginOffset").and_then(|text| text.parse::<u64>().ok());
-        let messages = records(&answer.body.to_bytes()).context("cannot decode the messages")?;
-        Ok((messages, next.context("the response has no nextBeginOffset")?))
+        let field = |name| answer.ext_fields.get(name).and_then(|text| text.parse::<u64>().ok());
+        Ok(PullResponse {
+            code: answer.code,
+            next: field("nextBeginOffset"),
+            min: field("minOffset"),
+            messages: records(&answer.body.to_bytes()),
+            remark: answer.remark.unwrap_or_default(),
+        })
+    }
+}
+
+impl PullResponse {
+    /// Returns the messages and the offset at which the broker tells the consumer to continue.
+    pub(crate) fn progress(&self) -> Result<(&[Message], u64)> {
+        ensure!(matches!(self.code, 0 | 19..=21), "code {}: {}", self.code, self.remark);
+        let messages = self.messages.as_deref().context("cannot decode the messages")?;
+        Ok((messages, self.next.context("the response has no nextBeginOffset")?))
     }
 }
 

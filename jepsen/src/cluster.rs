@@ -12,8 +12,10 @@ use anyhow::{Context as _, Result, bail, ensure};
 use quorate::remoting::body::RaftStatus;
 use quorate::remoting::{self, Client, ClientConfig, RequestCode, json};
 use rustix::process::{Pid, Signal, kill_process};
+use tokio::io::AsyncWriteExt as _;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::checker::identity;
 use crate::disk::{self, Volume};
 use crate::net::{self, HostId, Net, dns};
 use crate::pair::Roles;
@@ -32,6 +34,12 @@ pub(crate) const GATEWAY_GRPC_ADDRESS: &str = "127.0.0.1:9877";
 const BUCKET_PORT: u16 = 8333;
 /// Where a run with bucket faults archives its log.
 pub(crate) const ARCHIVE_URL: &str = "s3://quorate/archive";
+const BUCKET: &str = "quorate";
+/// The prefix of the tier's objects in the bucket.
+pub(crate) const TIER_PREFIX: &str = "tier";
+/// The access key and the secret key of the S3 server.
+const BUCKET_KEYS: (&str, &str) = ("test", "test-secret");
+const METRICS_PORT: u16 = 5557;
 /// Installs and runs the S3 server.
 const SEAWEEDFS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/seaweedfs");
 /// Name servers of a run.
@@ -45,6 +53,8 @@ const DISK_BYTES: u64 = 512 << 20;
 const GRAY_DISK_BYTES: u64 = 8 << 30;
 /// A replica that is alive answers within this.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(700);
+/// How long one attempt to transfer the leadership may take.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a server may take to start.
 const BOOT_LIMIT: Duration = Duration::from_secs(40);
 /// How long a server may take to end after SIGTERM.
@@ -87,8 +97,16 @@ pub(crate) struct Options {
     pub(crate) grpc: bool,
     /// The group archives its log in a bucket, and the spare replica is a standby.
     pub(crate) recovery: bool,
+    /// The group has a tier in the bucket, and deletes each local segment as soon as it is uploaded.
+    pub(crate) tier: bool,
     /// What is wrong on purpose with the servers: the value of `QUORATE_KNOWN_BAD`.
     pub(crate) known_bad: Option<String>,
+}
+
+impl Options {
+    pub(crate) fn has_bucket(&self) -> bool {
+        self.recovery || self.tier
+    }
 }
 
 /// A running cluster. Everything ends when it is dropped.
@@ -271,7 +289,7 @@ impl Cluster {
     /// Makes hosts, disks and name servers, and moves this thread to the observer's host. Brokers are started later.
     pub(crate) fn prepare(folder: &Path, options: Options, seed: u64) -> Result<Self> {
         let hosts = Hosts { nodes: options.nodes };
-        if options.recovery {
+        if options.has_bucket() {
             ensure!(Command::new(SEAWEEDFS).arg("install").status()?.success(), "cannot install SeaweedFS");
         }
         disk::isolate_mounts()?;
@@ -399,12 +417,69 @@ impl Cluster {
             .await
     }
 
+    fn bucket_endpoint(&self) -> String {
+        format!("http://{}:{BUCKET_PORT}", net::address(self.bucket.host))
+    }
+
     fn bucket_variables(&self) -> [(&'static str, String); 3] {
         [
-            ("AWS_ENDPOINT_URL", format!("http://{}:{BUCKET_PORT}", net::address(self.bucket.host))),
-            ("AWS_ACCESS_KEY_ID", "test".to_owned()),
-            ("AWS_SECRET_ACCESS_KEY", "test-secret".to_owned()),
+            ("AWS_ENDPOINT_URL", self.bucket_endpoint()),
+            ("AWS_ACCESS_KEY_ID", BUCKET_KEYS.0.to_owned()),
+            ("AWS_SECRET_ACCESS_KEY", BUCKET_KEYS.1.to_owned()),
         ]
+    }
+
+    fn tier_settings(&self) -> [String; 9] {
+        [
+            "tieredStorageLevel=NOT_IN_DISK".to_owned(),
+            format!("objectStoreBucket={BUCKET}/{TIER_PREFIX}"),
+            format!("objectStoreEndpoint={}", self.bucket_endpoint()),
+            format!("objectStoreAccessKey={}", BUCKET_KEYS.0),
+            format!("objectStoreSecretKey={}", BUCKET_KEYS.1),
+            // So that every read reaches the bucket.
+            "tieredStoreCacheBytes=1".to_owned(),
+            "fileReservedTime=0".to_owned(),
+            "metricsExporterType=PROM".to_owned(),
+            format!("metricsPromExporterPort={METRICS_PORT}"),
+        ]
+    }
+
+    /// Sends an HTTP request from the observer's host. Returns the body of a successful response.
+    async fn curl(&self, arguments: &[&str], body: Option<&[u8]>) -> Result<Vec<u8>> {
+        let mut command = tokio::process::Command::from(self.net.command(self.hosts().observer(), "curl"));
+        command.args(["--silent", "--show-error", "--fail", "--noproxy", "*", "--max-time", "5"]);
+        command.args(arguments).args(body.map(|_| ["--data-binary", "@-"]).into_iter().flatten());
+        let mut child =
+            command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
+        child.stdin.take().context("curl has no stdin pipe")?.write_all(body.unwrap_or_default()).await?;
+        let output = child.wait_with_output().await?;
+        ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr).trim());
+        Ok(output.stdout)
+    }
+
+    /// Sends a request to the bucket. `target` is a key or a query.
+    pub(crate) async fn s3(&self, method: &str, target: &str, body: Option<&[u8]>) -> Result<Vec<u8>> {
+        let url = format!("{}/{BUCKET}/{target}", self.bucket_endpoint());
+        let user = format!("{}:{}", BUCKET_KEYS.0, BUCKET_KEYS.1);
+        let signature = ["--aws-sigv4", "aws:amz:us-east-1:s3", "--user", &user];
+        let request = ["--header", "x-amz-content-sha256: UNSIGNED-PAYLOAD", "--request", method, &url];
+        self.curl(&[&signature[..], &request].concat(), body).await.with_context(|| format!("{method} {url}"))
+    }
+
+    /// Returns a replica's counter for one operation. Only a run with a tier exports metrics.
+    pub(crate) async fn metric(&self, node: usize, name: &str, operation: &str) -> Result<u64> {
+        let url = format!("http://{}:{METRICS_PORT}/metrics", self.ip(node));
+        let text = String::from_utf8(self.curl(&[&url], None).await.with_context(|| format!("GET {url}"))?)?;
+        let label = format!("operation=\"{operation}\"");
+        let line = text.lines().find(|line| line.starts_with(name) && line.contains(&label));
+        let value = line.and_then(|line| line.rsplit(' ').next()?.parse().ok());
+        value.with_context(|| format!("n{node} exports no counter {name}{{{label}}}"))
+    }
+
+    /// Returns the position before which no voter has a segment on its disk.
+    pub(crate) fn local_start(&self) -> u64 {
+        // A wiped store has no directory.
+        (0..self.options.nodes).filter_map(|node| identity::begin(&self.store(node)).ok()).min().unwrap_or(0)
     }
 
     /// Runs a command that must succeed on the observer's host, and returns its JSON output. Spaces separate the arguments.
@@ -514,7 +589,10 @@ impl Cluster {
             command.envs(self.bucket_variables()).env("NO_PROXY", "*");
             command.args([format!("archiveUrl={ARCHIVE_URL}"), "archiveIntervalMs=500".to_owned()]);
         }
-        if self.options.expiry {
+        if self.options.tier {
+            command.args(self.tier_settings()).env("NO_PROXY", "*");
+        }
+        if self.options.expiry || self.options.tier {
             let hours: Vec<_> = (0..24).map(|hour| format!("{hour:02}")).collect();
             command.arg(format!("deleteWhen={}", hours.join(";")));
         }
@@ -689,6 +767,21 @@ impl Cluster {
                 Err(error) => return Err(error.into()),
             }
         }
+    }
+
+    /// Transfers the leadership until a replica has it.
+    pub(crate) async fn make_leader(&self, node: usize, within: Duration) -> Result<()> {
+        let request = remoting::Command::request(RequestCode::RaftTransferLeader)
+            .with_field("peerId", node.to_string());
+        poll(&format!("n{node} to become leader"), within, async || {
+            if self.leader_now().await? == node {
+                return Some(());
+            }
+            // The next round shows the result.
+            let _ = self.operate(request.clone(), TRANSFER_TIMEOUT).await;
+            None
+        })
+        .await
     }
 
     /// Asks one server something.

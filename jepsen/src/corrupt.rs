@@ -9,7 +9,7 @@ use anyhow::{Context as _, Result, ensure};
 use quorate::message::Record;
 
 use crate::cluster::{QUEUE_FILE_BYTES, SEGMENT_BYTES};
-use crate::history::Stored;
+use crate::history::{Op, Stored, Value};
 use crate::workload::log;
 
 const ENTRY_BYTES: u64 = 20;
@@ -25,6 +25,15 @@ pub(crate) struct Victim {
 }
 
 impl Victim {
+    /// Returns the acknowledged messages in a history of the `log` workload.
+    pub(crate) fn acknowledged(ops: Vec<Op>) -> Vec<Self> {
+        let acknowledged = ops.into_iter().filter_map(|op| match op.value {
+            Value::Send { queue, id, stored: Some(stored) } => Some(Self { queue, id, stored }),
+            _ => None,
+        });
+        acknowledged.collect()
+    }
+
     /// Returns the start of the segment that holds the message.
     pub(crate) fn segment(&self) -> u64 {
         self.stored.position - self.stored.position % SEGMENT_BYTES

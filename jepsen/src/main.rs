@@ -21,6 +21,7 @@ mod security;
 mod stalls;
 mod sys;
 mod table;
+mod tier;
 mod workload;
 
 use std::path::PathBuf;
@@ -53,10 +54,10 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Mode {
-    /// Run ten short scenarios (about 16 minutes)
-    Quick(Choice),
+    /// Run eleven short scenarios (about 19 minutes)
+    Quick(Selection),
     /// Run every fault group with 3 and 5 replicas and in master-slave mode (about 5 hours)
-    Nightly(Choice),
+    Nightly(Selection),
     /// Check that a client of the gateway is served within 5 s under each gray failure (about 5 minutes)
     Gray {
         #[command(flatten)]
@@ -94,8 +95,8 @@ impl Mode {
     /// Whether there are only masters and slaves, whose workloads need neither Java nor Go.
     fn is_classic(&self) -> bool {
         match self {
-            Self::Quick(choice)
-            | Self::Nightly(choice)
+            Self::Quick(Selection { choice, .. })
+            | Self::Nightly(Selection { choice, .. })
             | Self::Soak { choice, .. }
             | Self::KnownBad { choice, .. } => choice.classic,
             Self::Gray { .. } | Self::Replay { .. } | Self::Table => false,
@@ -105,6 +106,29 @@ impl Mode {
     /// Whether a run can have Java or gRPC clients.
     fn needs_java(&self) -> bool {
         !self.is_classic() && !matches!(self, Self::Gray { choice, .. } if choice.only.is_empty())
+    }
+}
+
+#[derive(Args)]
+struct Selection {
+    #[command(flatten)]
+    choice: Choice,
+    /// Run only this scenario, for example quick-tier
+    #[arg(long, value_name = "NAME", conflicts_with = "nemesis")]
+    scenario: Option<String>,
+}
+
+impl Selection {
+    /// Returns the selected scenarios of a command.
+    fn of(&self, command: fn(&scenarios::Choice) -> Vec<Spec>) -> Result<Vec<Spec>> {
+        let choice = choice_of(&self.choice)?;
+        let specs = command(&choice);
+        let Some(name) = &self.scenario else { return Ok(specs) };
+        let spec = specs.iter().find(|spec| spec.name == *name).with_context(|| {
+            let known: Vec<_> = specs.iter().map(|spec| spec.name.as_str()).collect();
+            format!("--scenario: this command has no scenario {name:?} (known: {})", known.join(", "))
+        })?;
+        Ok(vec![Spec { seed: choice.seed, ..spec.clone() }])
     }
 }
 
@@ -146,8 +170,8 @@ fn main() -> Result<ExitCode> {
     std::fs::create_dir_all(&cli.results)?;
     let tools = tools(&cli.programs, &cli.command)?;
     let good = match cli.command {
-        Mode::Quick(choice) => run_all(scenarios::quick(&choice_of(&choice)?), &cli.results, &tools)?,
-        Mode::Nightly(choice) => run_all(scenarios::nightly(&choice_of(&choice)?), &cli.results, &tools)?,
+        Mode::Quick(selection) => run_all(selection.of(scenarios::quick)?, &cli.results, &tools)?,
+        Mode::Nightly(selection) => run_all(selection.of(scenarios::nightly)?, &cli.results, &tools)?,
         Mode::Gray { choice, minutes } => gray(&gray_choice_of(&choice)?, minutes, &cli.results, &tools)?,
         Mode::Soak { choice, minutes } => soak(&choice_of(&choice)?, minutes, &cli.results, &tools)?,
         Mode::Replay { run } => replay(&run, &cli.results, &tools)?,

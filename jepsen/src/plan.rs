@@ -75,11 +75,16 @@ pub(crate) enum Kind {
     Promote,
     // Load.
     Segments,
-    // The way to the bucket. A run with one of these has an archive and a standby, and ends with restores and a promotion.
+    // The bucket. A run with one of these has an archive and a standby, and ends with restores and a promotion, unless it is
+    // `tier_only`.
     BucketDown,
     BucketSlow,
     /// Requests arrive, but their responses do not.
     BucketLostResponse,
+    /// Objects of the tier are deleted, and later restored. A run with this fault or the next has a tier.
+    ObjectMissing,
+    /// Bits flip in objects of the tier, which are later restored.
+    ObjectCorrupt,
     // Only in gray failure runs.
     /// Idle client connections exceed a low open file limit.
     IdleConnections,
@@ -102,7 +107,7 @@ pub(crate) enum Kind {
 
 impl Kind {
     /// The faults of runs in which faults overlap.
-    pub(crate) const ALL: [Self; 52] = [
+    pub(crate) const ALL: [Self; 54] = [
         Self::Kill,
         Self::Stop,
         Self::Pause,
@@ -155,6 +160,8 @@ impl Kind {
         Self::BucketDown,
         Self::BucketSlow,
         Self::BucketLostResponse,
+        Self::ObjectMissing,
+        Self::ObjectCorrupt,
         // Of pairs only.
         Self::Promote,
     ];
@@ -210,7 +217,11 @@ impl Kind {
     }
 
     pub(crate) fn needs_bucket(self) -> bool {
-        matches!(self, Self::BucketDown | Self::BucketSlow | Self::BucketLostResponse)
+        matches!(self, Self::BucketDown | Self::BucketSlow | Self::BucketLostResponse) || self.needs_tier()
+    }
+
+    pub(crate) fn needs_tier(self) -> bool {
+        matches!(self, Self::ObjectMissing | Self::ObjectCorrupt)
     }
 
     /// Whether it is judged by the messages of the `log` workload.
@@ -330,6 +341,7 @@ impl Kind {
             CorruptRecord | CorruptQueue => (1_000, 2_000),
             // Long enough for a checkpoint and a deletion, or for an election.
             RetentionDisk | RetentionClock | StaleStore => (7_000, 10_000),
+            ObjectMissing | ObjectCorrupt => (3_000, 8_000),
             HungDisk => (3_000, 14_000),
             FromNamesrvs => (10_000, 14_000),
             Pause | IoError | SyncError | Halves | LeaderMinority | LeaderMajority => (2_000, 12_000),
@@ -399,6 +411,28 @@ pub(crate) fn draw(kinds: &[Kind], length_ms: u64, seed: u64) -> Vec<Fault> {
     faults
 }
 
+/// Draws the faults of a run with a tier. Each bucket fault first occurs alone, which shows whether sends depend on the bucket.
+/// The overlapping faults of [`draw`] follow.
+pub(crate) fn draw_tier(kinds: &[Kind], length_ms: u64, seed: u64) -> Vec<Fault> {
+    const ALONE_MS: u64 = 6_000;
+    const TURN_MS: u64 = ALONE_MS + 1_500;
+    let mut random = fastrand::Rng::with_seed(!seed);
+    let mut alone: Vec<_> = kinds.iter().copied().filter(|kind| kind.needs_bucket()).collect();
+    random.shuffle(&mut alone);
+    let shift_ms = alone.len() as u64 * TURN_MS;
+    let alone = alone.into_iter().zip(0..).map(|(kind, turn)| Fault {
+        at_ms: turn * TURN_MS,
+        for_ms: ALONE_MS,
+        kind,
+        target: Target::Any,
+        seed: random.u64(..),
+    });
+    let overlapping = draw(kinds, length_ms.saturating_sub(shift_ms), seed);
+    alone
+        .chain(overlapping.into_iter().map(|fault| Fault { at_ms: fault.at_ms + shift_ms, ..fault }))
+        .collect()
+}
+
 /// Draws gray failures: they hit the leader, do not overlap, and last at least twice the liveness deadline. Each kind has a
 /// turn, however short the time is. The start times are estimates, because each fault waits for a healthy group.
 pub(crate) fn draw_gray(kinds: &[Kind], length_ms: u64, seed: u64) -> Vec<Fault> {
@@ -462,6 +496,16 @@ mod tests {
         assert_ne!(one, draw(&Kind::ALL, 600_000, 8));
         let text = serde_json::to_string(&one).unwrap();
         assert_eq!(serde_json::from_str::<Vec<Fault>>(&text).unwrap(), one);
+    }
+
+    #[test]
+    fn a_tier_plan_starts_with_each_bucket_fault_alone() {
+        let faults = draw_tier(&[Kind::Kill, Kind::BucketDown, Kind::ObjectMissing], 0, 1);
+        assert_eq!(faults.len(), 5);
+        assert!(
+            faults[..2].iter().all(|fault| fault.kind.needs_bucket()) && faults[0].kind != faults[1].kind
+        );
+        assert!(faults[..3].windows(2).all(|pair| pair[0].at_ms + pair[0].for_ms < pair[1].at_ms));
     }
 
     #[test]

@@ -26,6 +26,7 @@ use crate::recovery::{self, Recovery};
 use crate::report::{self, Picture};
 use crate::stalls::{self, Stalls};
 use crate::sys;
+use crate::tier::Tier;
 use crate::workload::{
     Context, Servers, grpc, join, liveness, log, on_host, queue, register, routes as route_watch,
 };
@@ -68,9 +69,16 @@ pub(crate) struct Spec {
     pub(crate) known_bad: Option<String>,
     /// Settings of all brokers, `key=value`.
     pub(crate) settings: Vec<String>,
+    /// The bucket holds a tier but no archive, and the group has no standby.
+    #[serde(default)]
+    pub(crate) tier_only: bool,
 }
 
 impl Spec {
+    pub(crate) fn has_tier(&self) -> bool {
+        self.kinds.iter().any(|kind| kind.needs_tier())
+    }
+
     /// Whether the run injects gray failures and checks liveness.
     pub(crate) fn is_gray(&self) -> bool {
         self.workloads.contains(&Workload::Liveness)
@@ -162,7 +170,13 @@ pub(crate) struct Tools {
 /// Runs; everything goes into `folder`.
 pub(crate) fn run(spec: &Spec, plan: Option<Vec<Fault>>, folder: &Path, tools: &Tools) -> Result<Outcome> {
     fs::create_dir_all(folder)?;
-    let draw = if spec.is_gray() { plan::draw_gray } else { plan::draw };
+    let draw = if spec.is_gray() {
+        plan::draw_gray
+    } else if spec.has_tier() {
+        plan::draw_tier
+    } else {
+        plan::draw
+    };
     let plan = plan.unwrap_or_else(|| draw(&spec.kinds, spec.length_ms, spec.seed));
     fs::write(folder.join("spec.json"), serde_json::to_vec_pretty(spec)?)?;
     fs::write(folder.join("plan.json"), serde_json::to_vec_pretty(&plan)?)?;
@@ -182,7 +196,8 @@ pub(crate) fn run(spec: &Spec, plan: Option<Vec<Fault>>, folder: &Path, tools: &
                 gray: spec.is_gray(),
                 gateways: spec.is_gray() || plan.iter().any(|fault| fault.kind == Kind::GatewayKill),
                 grpc: spec.grpc_parts().next().is_some(),
-                recovery: plan.iter().any(|fault| fault.kind.needs_bucket()),
+                recovery: !spec.tier_only && plan.iter().any(|fault| fault.kind.needs_bucket()),
+                tier: spec.has_tier(),
                 known_bad: spec.known_bad.clone(),
             };
             let cluster = Cluster::prepare(folder, options, spec.seed)?;
@@ -303,7 +318,7 @@ async fn carry_out(
     for namesrv in 0..NAMESRVS {
         cluster.start_namesrv(namesrv).await?;
     }
-    if cluster.options.recovery {
+    if cluster.options.has_bucket() {
         cluster.start_bucket().await?;
     }
     let started = (0..spec.nodes).map(|node| cluster.start_broker(node));
@@ -340,6 +355,7 @@ async fn carry_out(
     let (stop_java, java_stopping) = watch::channel(false);
     let (ended, ending) = watch::channel(false);
     let (drained, draining) = watch::channel(false);
+    let (pause, paused) = watch::channel(cluster.options.tier);
     let context = Context {
         histories: Arc::clone(&histories),
         servers,
@@ -362,14 +378,15 @@ async fn carry_out(
             };
             workers.spawn(queue::produce(context.clone(), java.clone(), part, pace, draining.clone()));
             for _ in 0..part.consumers.1 {
-                workers.spawn(queue::consume(context.clone(), java.clone(), part, draining.clone()));
+                let (paused, draining) = (paused.clone(), draining.clone());
+                workers.spawn(queue::consume(context.clone(), java.clone(), part, paused, draining));
             }
         }
     }
     let grpc_clients = {
         let (context, ending, parts) = (context.clone(), ending.clone(), spec.grpc_parts().collect());
         let pace = Duration::from_millis(spec.pace_ms * 10);
-        on_host(namespace, async move || grpc::run(context, parts, pace, ending).await)
+        on_host(namespace, async move || grpc::run(context, parts, pace, paused, ending).await)
     };
     let cluster = Arc::new(cluster);
     let samples = Arc::new(Mutex::new(Vec::new()));
@@ -381,6 +398,8 @@ async fn carry_out(
     ));
 
     tokio::time::sleep(QUIET).await;
+    let mut tier =
+        if cluster.options.tier { Some(Tier::start(&cluster, &histories, pause).await?) } else { None };
     let disk = stalls::Watch::start(folder, Arc::clone(&histories));
     let from = histories.now();
     let nemesis = Arc::new(Nemesis::new(
@@ -390,6 +409,9 @@ async fn carry_out(
     ));
     nemesis.run(plan).await;
     nemesis.heal().await;
+    if let Some(tier) = &mut tier {
+        tier.pause().await;
+    }
     // A master and its slave each apply retention alone.
     let quorum = if spec.setup == Setup::Pair { 1 } else { spec.nodes / 2 + 1 };
     let full_until = checker::sent::full_until(&nemesis.result().0, quorum);
@@ -439,6 +461,9 @@ async fn carry_out(
     {
         findings.add("undecided", format!("{error:#}"));
     }
+    if let Some(tier) = &mut tier {
+        tier.resume(healthy.is_ok(), &mut findings).await;
+    }
     let clocks_hold = !plan.iter().any(|fault| fault.kind.needs_clocks());
     if has_leader && tools.java.is_some() {
         let judged = (clocks_hold, full_until);
@@ -470,7 +495,11 @@ async fn carry_out(
     // Without the ends nobody can say what is missing.
     for node in (0..spec.nodes).filter(|_| !ends.is_empty()) {
         let address = cluster.broker_address(node);
-        match log::read_all(&address, log::TOPIC, &ends, tries).await {
+        let stored = match &mut tier {
+            Some(tier) => tier.read_all(node, &ends, (limit, tries), &mut findings).await,
+            None => log::read_all(&address, log::TOPIC, &ends, tries).await.map_err(anyhow::Error::msg),
+        };
+        match stored {
             Ok(stored) => {
                 let ids = |message: client::Message| (message.offset, log::polled(&message).id);
                 replicas.push((
@@ -478,7 +507,7 @@ async fn carry_out(
                     stored.into_iter().map(|queue| queue.into_iter().map(ids).collect()).collect(),
                 ));
             }
-            Err(error) => findings.add("cannot be read", error),
+            Err(error) => findings.add("cannot be read", format!("{error:#}")),
         }
     }
     let mut drains = Drains { full_until, ..Drains::default() };
@@ -506,9 +535,11 @@ async fn carry_out(
         }
     }
     let stores: Vec<_> = (0..spec.nodes).map(|node| (node, cluster.store(node))).collect();
+    // With a tier, each replica deletes its segments at its own pace.
+    let deletes_until = full_until.or(tier.as_ref().map(|_| histories.now()));
     if !has_leader {
         not_covered.push("the final state was not checked, because the group has no leader".into());
-    } else if let Err(error) = checker::identity::check(&stores, end, full_until, &mut findings) {
+    } else if let Err(error) = checker::identity::check(&stores, end, deletes_until, &mut findings) {
         // A replica that was wiped and is not back has no log.
         findings.add("logs cannot be compared", error.to_string());
     }
@@ -531,6 +562,13 @@ async fn carry_out(
 
     let (windows, wrong) = nemesis.result();
     wrong.into_iter().for_each(|text| findings.add("wrong", text));
+    if let Some(tier) = tier {
+        let mut counted = tier.counts(&spec.workloads);
+        let sends = progress::acknowledged(&latencies(&histories.of(Workload::Log)));
+        counted.check_sends(&sends, (&windows, &stalls), &mut findings);
+        not_covered.extend(counted.not_covered());
+        counts.insert("tier", serde_json::to_value(counted)?);
+    }
     let samples = std::mem::take(&mut *samples.lock().unwrap_or_else(PoisonError::into_inner));
     let checked = Checked {
         spec,

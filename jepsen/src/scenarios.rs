@@ -94,11 +94,29 @@ const RECOVERY: &[Kind] = &[
     Kind::LeaderMinority,
     Kind::Segments,
 ];
+/// Faults of the bucket and its objects, and faults that make another replica continue the uploads or start without a log.
+const TIER: &[Kind] = &[
+    Kind::BucketDown,
+    Kind::BucketSlow,
+    Kind::BucketLostResponse,
+    Kind::ObjectMissing,
+    Kind::ObjectCorrupt,
+    Kind::Kill,
+    Kind::Kill,
+    Kind::Pause,
+    Kind::Wipe,
+    Kind::Transfer,
+    Kind::LeaderMinority,
+    Kind::Segments,
+];
+/// The default workloads of a run with a tier: each kind of consumer.
+const TIER_WORKLOADS: [Workload; 6] =
+    [Workload::Log, Workload::Queue, Workload::Routes, Workload::Pop, Workload::Grpc, Workload::GrpcFifo];
 /// One gray failure each of the disk, the network, DNS and the gateway.
 const GRAY_QUICK: &[Kind] = &[Kind::HungDisk, Kind::FromOutside, Kind::NoDnsKill, Kind::StalledConsumers];
 
 /// All but what is a run of its own, and what only pairs have.
-const EVERYTHING: &[Kind] = Kind::ALL.split_at(Kind::ALL.len() - 6).0;
+const EVERYTHING: &[Kind] = Kind::ALL.split_at(Kind::ALL.len() - 8).0;
 const FLAPPING: &[Kind] = &[Kind::LightLoss];
 
 /// The groups of a night, and how many seconds of it each gets.
@@ -117,6 +135,7 @@ const GROUPS: &[(&str, &[Kind], u64)] = &[
     ("everything", EVERYTHING, 1200),
     ("gateway", GATEWAY, 300),
     ("recovery", RECOVERY, 300),
+    ("tier", TIER, 300),
 ];
 
 /// Likewise for a master and its slave. Those with disks, which can lose their power, have `SYNC_FLUSH`.
@@ -158,7 +177,9 @@ const PAIR_DISKS: &[Kind] = &[
 fn spec(choice: &Choice, name: &str, kinds: &[Kind], seconds: u64, number: u64) -> Spec {
     let feature = Workload::FEATURES[number as usize % Workload::FEATURES.len()];
     let mut workloads = choice.workloads.clone();
-    if workloads.is_empty() {
+    if workloads.is_empty() && kinds.iter().any(|kind| kind.needs_tier()) {
+        workloads.extend(TIER_WORKLOADS);
+    } else if workloads.is_empty() {
         workloads.extend(Workload::BASE.into_iter().chain([feature]));
         // A clock fault can hide a FIFO queue for longer than a run waits.
         if feature == Workload::Transactions && !kinds.iter().any(|kind| kind.needs_clocks()) {
@@ -189,6 +210,7 @@ fn spec(choice: &Choice, name: &str, kinds: &[Kind], seconds: u64, number: u64) 
         kinds,
         pace_ms: choice.pace_ms,
         known_bad: None,
+        tier_only: false,
         settings: syncs.then(|| "flushDiskType=SYNC_FLUSH".to_owned()).into_iter().collect(),
     }
 }
@@ -267,9 +289,10 @@ pub(crate) fn quick(choice: &Choice) -> Vec<Spec> {
     let secure = spec(&Choice { secure: true, ..choice.clone() }, "quick", SECURE, 50, 7);
     let gray = gray_spec(choice, "quick-gray", GRAY_QUICK, 50, 8);
     let recovery = spec(choice, "quick-recovery", RECOVERY, 50, 9);
+    let tier = Spec { tier_only: true, ..spec(choice, "quick-tier", TIER, 90, 10) };
     groups
         .chain(classic)
-        .chain([backlog, spec(choice, "quick-gateway", GATEWAY, 60, 6), secure, gray, recovery])
+        .chain([backlog, spec(choice, "quick-gateway", GATEWAY, 60, 6), secure, gray, recovery, tier])
         .collect()
 }
 
@@ -461,6 +484,16 @@ mod tests {
             let runs = specs.iter().filter(|spec| spec.kinds.contains(&Kind::GatewayKill));
             assert_eq!(runs.map(|spec| spec.name.as_str()).collect::<Vec<_>>(), expected);
         }
+    }
+
+    #[test]
+    fn tier_runs_have_each_kind_of_consumer_and_the_nightly_ones_have_an_archive() {
+        let all = [quick(&choice()), nightly(&choice())].concat();
+        let runs: Vec<_> = all.iter().filter(|spec| spec.has_tier()).collect();
+        let names: Vec<_> = runs.iter().map(|spec| (spec.name.as_str(), spec.tier_only)).collect();
+        assert_eq!(names, [("quick-tier", true), ("nightly-tier", false), ("nightly-tier-5", false)]);
+        assert!(runs.iter().all(|spec| spec.workloads == TIER_WORKLOADS));
+        assert!(!EVERYTHING.iter().any(|kind| kind.needs_bucket() || *kind == Kind::GatewayKill));
     }
 
     #[test]

@@ -30,6 +30,15 @@ pub(crate) fn check(
         let queues = replicas.iter().filter_map(|(_, stored)| stored.get(queue as usize));
         queues.filter(|messages| messages.binary_search_by_key(&offset, |(at, _)| *at).is_ok()).count()
     };
+    for op in ops {
+        let Value::Text(text) = &op.value else { continue };
+        let example = format!("{} {text}", or_none(op.node.map(|node| format!("n{node}"))));
+        match op.f {
+            "moved" => findings.add("moved", example),
+            "malformed" => findings.add("damaged", example),
+            _ => {}
+        }
+    }
     let mut received = 0;
     for op in ops.iter().filter(|op| op.kind == Kind::Ok) {
         let Value::Consumed { queue, from, next, messages } = &op.value else { continue };
@@ -112,6 +121,17 @@ mod tests {
         assert_eq!(anomalies(&ALL[2..], &[2, 2, 0], Some(1)), NONE);
         assert_eq!(anomalies(&ALL[2..], &[2, 2, 0], None), ["skipped"]);
         assert_eq!(anomalies(&ALL[2..], &[2, 2, 0], Some(0)), ["skipped"], "sent after the pressure ended");
+    }
+
+    #[test]
+    fn a_read_of_the_tier_may_fail_but_not_move_the_consumer() {
+        for (f, expected) in [("consume", &[][..]), ("moved", &["moved"]), ("malformed", &["damaged"])] {
+            let (value, time) = (Value::Text(String::new()), Duration::ZERO);
+            let op = Op { index: 0, kind: Kind::Fail, process: Some(0), f, value, time, node: Some(0) };
+            let mut findings = Findings::default();
+            check(&[op], (&[], 3), None, &mut findings);
+            assert_eq!(findings.of_content(), expected);
+        }
     }
 
     #[test]

@@ -12,6 +12,7 @@ pub(crate) mod queue;
 pub(crate) mod register;
 pub(crate) mod routes;
 pub(crate) mod sent;
+pub(crate) mod tier;
 pub(crate) mod timers;
 pub(crate) mod transactions;
 
@@ -23,11 +24,13 @@ use serde::Serialize;
 const EXAMPLES: usize = 10;
 
 /// Anomalies that a slow machine can bring, too.
-const OF_TIME: [&str; 14] = [
+const OF_TIME: [&str; 16] = [
     "not served",
     "not reported",
     "no leader",
     "stalled",
+    "sends stopped",
+    "not tiered",
     "late route",
     "flapping",
     "not delivered",

@@ -4,7 +4,6 @@ use std::ops::Range;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use quorate::remoting::{Command, RequestCode};
 use tokio::time::sleep;
 
 use super::{ANSWER_LIMIT, Active, LEADER_WAIT, Nemesis};
@@ -12,7 +11,7 @@ use crate::checker::sent::full_until;
 use crate::client::Caller;
 use crate::cluster::{SEGMENT_BYTES, poll};
 use crate::corrupt::Victim;
-use crate::history::{Value, Workload};
+use crate::history::Workload;
 use crate::plan::{Fault, Kind};
 use crate::workload::consumer;
 
@@ -104,7 +103,7 @@ impl Nemesis {
         queues.sort_unstable();
         queues.dedup();
         ensure!(!queues.is_empty(), "no message was acknowledged recently");
-        self.make_leader(node).await?;
+        self.cluster.make_leader(node, TRANSFER_LIMIT).await?;
         for queue in queues {
             self.consume(node, queue, 0..1).await;
         }
@@ -142,33 +141,14 @@ impl Nemesis {
         let flipped = victim.flip_entry(&self.cluster.store(node), random);
         self.start(node).await;
         active.text += &format!(": {} of queue {} offset {}", flipped?, victim.queue, victim.stored.offset);
-        let leads = self.make_leader(node).await;
+        let leads = self.cluster.make_leader(node, TRANSFER_LIMIT).await;
         self.consume_around(node, &victim).await;
         leads
     }
 
-    async fn make_leader(&self, node: usize) -> Result<()> {
-        let request =
-            Command::request(RequestCode::RaftTransferLeader).with_field("peerId", node.to_string());
-        poll(&format!("n{node} to become leader"), TRANSFER_LIMIT, async || {
-            if self.cluster.leader_now().await? == node {
-                return Some(());
-            }
-            // The next round shows the result.
-            let _ = self.cluster.operate(request.clone(), ANSWER_LIMIT).await;
-            None
-        })
-        .await
-    }
-
     /// Returns messages of the `log` workload that were acknowledged recently.
     pub(super) fn recent_messages(&self) -> Vec<Victim> {
-        let ops = self.histories.latest(Workload::Log, RECENT_OPS);
-        let acknowledged = ops.into_iter().filter_map(|op| match op.value {
-            Value::Send { queue, id, stored: Some(stored) } => Some(Victim { queue, id, stored }),
-            _ => None,
-        });
-        acknowledged.collect()
+        Victim::acknowledged(self.histories.latest(Workload::Log, RECENT_OPS))
     }
 
     async fn consume_around(&self, node: usize, victim: &Victim) -> bool {

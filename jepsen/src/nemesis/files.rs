@@ -167,8 +167,9 @@ impl Nemesis {
         let other = (node + 1) % self.cluster.options.nodes;
         let (one, two) = (self.cluster.store(node), self.cluster.store(other));
         let limit = REPAIR_LIMIT + Duration::from_secs(log_end / SCRUB_RATE);
-        // Only where a disk can be full, or a segment can expire, do replicas delete segments.
-        let may_be_deleted = !self.cluster.volumes.is_empty() || self.cluster.options.expiry;
+        // Only where a disk can be full, or a segment can expire or move to the tier, do replicas delete segments.
+        let options = &self.cluster.options;
+        let may_be_deleted = !self.cluster.volumes.is_empty() || options.expiry || options.tier;
         let repaired = poll("the corrupt segment to match another replica's", limit, async || {
             let status = self.cluster.status(node).await?;
             let (here, there) = (status.applied_index, self.cluster.status(other).await?.applied_index);

@@ -6,6 +6,7 @@ mod files;
 mod gray;
 mod limits;
 mod network;
+mod objects;
 mod operations;
 mod pair;
 mod stale;
@@ -94,6 +95,8 @@ pub(crate) struct Nemesis {
     damaging: tokio::sync::Mutex<()>,
     /// Held by a fault that urges replicas to delete segments. Taken before `damaging`.
     pressing: tokio::sync::Mutex<()>,
+    /// Held while objects of the tier are missing or corrupt.
+    tampering: tokio::sync::Mutex<()>,
     /// Makes the `liveness` client pull large messages.
     pulls_large: Arc<AtomicBool>,
 }
@@ -148,6 +151,7 @@ impl Nemesis {
             state: Mutex::default(),
             damaging: tokio::sync::Mutex::default(),
             pressing: tokio::sync::Mutex::default(),
+            tampering: tokio::sync::Mutex::default(),
         }
     }
 
@@ -331,6 +335,7 @@ impl Nemesis {
             Kind::RetentionDisk | Kind::RetentionClock | Kind::CorruptRecord | Kind::CorruptQueue => {
                 self.hit_backlog(fault, random, active).await
             }
+            Kind::ObjectMissing | Kind::ObjectCorrupt => self.hit_objects(fault, random, active).await,
             Kind::StaleStore => self.stale_store(lasts, random, active).await,
             Kind::Promote => self.promote(fault.kind, lasts, false, random, active).await,
             Kind::Wipe if self.is_pair() && fault.target == Target::Leader => {

@@ -69,11 +69,12 @@ pub(crate) fn setup(part: Part) -> Vec<Command> {
     creations.into_iter().chain(offsets).collect()
 }
 
-/// Sends until the workloads stop. Consumes and responds to transaction checks until `ended`.
+/// Sends until the workloads stop. Consumes, unless `paused`, and responds to transaction checks until `ended`.
 pub(crate) async fn run(
     context: Context,
     parts: Vec<Part>,
     pace: Duration,
+    paused: watch::Receiver<bool>,
     mut ended: watch::Receiver<bool>,
 ) {
     let mut producers = Vec::new();
@@ -83,7 +84,9 @@ pub(crate) async fn run(
         if part.kind == pb::MessageType::Transaction {
             others.push(answer_checks(&context, part).boxed_local());
         } else {
-            others.extend((0..CONSUMERS).map(|number| consume(&context, part, number).boxed_local()));
+            others.extend(
+                (0..CONSUMERS).map(|number| consume(&context, part, number, paused.clone()).boxed_local()),
+            );
         }
     }
     let others = async {
@@ -189,10 +192,12 @@ async fn answer_checks(context: &Context, part: Part) {
     }
 }
 
-async fn consume(context: &Context, part: Part, number: usize) {
+async fn consume(context: &Context, part: Part, number: usize, mut paused: watch::Receiver<bool>) {
     let client = Client::new(context, &format!("{}-consumer-{number}", part.topic));
     let mut process = context.histories.process(part.workload);
     loop {
+        // Without a sender, nothing pauses the consumer.
+        let _ = paused.wait_for(|paused| !paused).await;
         let (mut server, node) = client.any();
         process.invoke("receive", Value::None, node);
         let Some(messages) = server.receive(part.topic, part.topic).await else {

@@ -194,18 +194,24 @@ async fn send(context: &Context, worker: &mut Worker, part: Part, pace: Duration
     }
 }
 
-/// Consumes with a stock push consumer until `drained` says that the run is over.
+/// Consumes with a stock push consumer, unless `paused`, until `drained` says that the run is over.
 pub(crate) async fn consume(
     context: Context,
     java: Java,
     part: Part,
+    mut paused: tokio::sync::watch::Receiver<bool>,
     mut drained: tokio::sync::watch::Receiver<bool>,
 ) -> Result<()> {
     let mut worker = java.start(part.consumers.0, part.topic)?;
     let histories = context.histories.clone();
     let mut process = histories.process(part.workload);
+    paused.mark_changed();
     loop {
         tokio::select! {
+            Ok(()) = paused.changed() => {
+                let command = if *paused.borrow_and_update() { "suspend\n" } else { "resume\n" };
+                worker.stdin.write_all(command.as_bytes()).await?;
+            }
             line = worker.lines.next_line() => {
                 let line = line?.context("the consumer exited unexpectedly")?;
                 if let Line::Got { id, times } = serde_json::from_str(&line).with_context(|| line.clone())? {
@@ -213,7 +219,7 @@ pub(crate) async fn consume(
                     process.end(Kind::Ok, "dequeue", Value::Delivery { id, times }, None);
                 }
             }
-            _ = drained.wait_for(|drained| *drained) => return Ok(()),
+            () = async { drop(drained.wait_for(|drained| *drained).await) } => return Ok(()),
         }
     }
 }
