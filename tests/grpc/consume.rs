@@ -382,6 +382,39 @@ async fn a_push_consumer_keeps_its_messages_until_it_goes_offline() {
     cluster.stop().await;
 }
 
+/// A broker cannot tell whether the last response on a closed connection has arrived.
+#[tokio::test]
+async fn the_messages_of_a_lost_response_return_although_the_client_reconnects() {
+    let (cluster, _client, peer) = start().await;
+    let run = async |group: &str| {
+        let connect = || Headers::of(group).connect(&cluster.grpc_addr());
+        let (broken, client) = (connect(), connect());
+        let _stream = Telemetry::open(&client, consumer_settings(group, "T", "*")).await;
+        receive(&broken, &push(group), 1).await;
+        drop(broken);
+        let again = receive(&client, &push(group), 1).await;
+        assert_eq!((bodies(&again), attempts(&again)), (vec!["lost".to_owned()], vec![2]), "{group}");
+    };
+    peer.send_texts("T", &["lost"]).await;
+    tokio::join!(run("G"), run("Fifo"));
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn an_acknowledgement_on_a_new_connection_keeps_the_rest_of_its_delivery() {
+    let (cluster, other, peer) = start().await;
+    peer.send_texts("T", &["acked", "held"]).await;
+    let connect = || Headers::of("G").connect(&cluster.grpc_addr());
+    let (broken, client) = (connect(), connect());
+    let held = receive(&broken, &push("G"), 2).await;
+    ack(&client, "G", &held[..1]).await;
+    drop(broken);
+    let beyond =
+        pb::ReceiveMessageRequest { long_polling_timeout: duration(RENEWAL_MS + 500), ..simple("G") };
+    assert_empty(&other, &beyond).await;
+    cluster.stop().await;
+}
+
 #[tokio::test]
 async fn a_pull_consumer_manages_its_own_offsets() {
     let (cluster, mut client, peer) = start().await;

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::consumer::Consumer;
 use super::receipt::Receipt;
-use crate::broker::clients::sessions::{Liveness, SessionKey, Sessions};
+use crate::broker::clients::sessions::{Liveness, SessionKey};
 use crate::broker::consume::pop::Handle;
 use crate::config::BrokerConfig;
 use crate::env::lock;
@@ -37,8 +37,6 @@ struct Table {
 
 #[derive(Debug)]
 struct Client {
-    /// The connection of its latest call.
-    peer: Arc<Peer>,
     session: Liveness,
     deliveries: HashMap<Key, Delivery>,
 }
@@ -55,12 +53,14 @@ struct Key {
 #[derive(Debug)]
 struct Delivery {
     consumer: Arc<Consumer>,
+    /// The connection that carried its response, or its latest acknowledgement.
+    peer: Arc<Peer>,
     /// The messages that are not known to be settled, in ascending order.
     offsets: Vec<i64>,
     since: Instant,
     due: Instant,
     is_in_flight: bool,
-    /// When its invisible time ends, once that was shortened because the client is offline.
+    /// When its invisible time ends, once that was shortened because its connection or session has ended.
     shortened_to: Option<Instant>,
     _place: Share,
 }
@@ -99,18 +99,18 @@ impl Deliveries {
         let now = Instant::now();
         let due = now + step(&consumer.broker.context.config()) / 3;
         let table = &mut *lock(&self.0);
-        let client = table.clients.entry(key).or_insert_with(|| Client {
-            peer: Arc::clone(peer),
-            session: session.clone(),
-            deliveries: HashMap::new(),
-        });
-        (client.peer, client.session) = (Arc::clone(peer), session);
+        let client = table
+            .clients
+            .entry(key)
+            .or_insert_with(|| Client { session: session.clone(), deliveries: HashMap::new() });
+        client.session = session;
         for Receipt { handle, .. } in receipts {
             let delivery = client.deliveries.entry(Key::of(consumer, handle)).or_insert_with(|| {
                 let _place = table.places.charge(consumer.caller.holder, 1);
                 let (consumer, offsets) = (Arc::clone(consumer), Vec::new());
                 Delivery {
                     consumer,
+                    peer: Arc::clone(peer),
                     offsets,
                     since: now,
                     due,
@@ -119,6 +119,8 @@ impl Deliveries {
                     _place,
                 }
             });
+            // A FIFO receive that is repeated with its attempt ID returns the same delivery.
+            delivery.peer = Arc::clone(peer);
             delivery.offsets.push(handle.offset);
         }
         !std::mem::replace(&mut table.has_task, true)
@@ -134,8 +136,8 @@ impl Deliveries {
         let key = Key::of(consumer, handle);
         let table = &mut *lock(&self.0);
         let Some(client) = table.clients.get_mut(client) else { return };
-        client.peer = Arc::clone(peer);
         let Some(delivery) = client.deliveries.get_mut(&key) else { return };
+        delivery.peer = Arc::clone(peer);
         delivery.offsets.retain(|offset| *offset != handle.offset);
         if delivery.offsets.is_empty() {
             client.deliveries.remove(&key);
@@ -143,21 +145,21 @@ impl Deliveries {
     }
 
     /// Returns the renewals that are due, or `None` if the table is empty and the task has to end.
-    pub(super) fn take_due(&self, step: Duration, sessions: &Sessions) -> Option<Vec<Renewal>> {
+    pub(super) fn take_due(&self, step: Duration) -> Option<Vec<Renewal>> {
         let (table, now, mut due) = (&mut *lock(&self.0), Instant::now(), Vec::new());
         for (session, client) in &mut table.clients {
-            // A client that has lost its connection may be reconnecting to another replica, and then still acknowledges.
-            let is_offline = client.peer.connection().is_closed()
-                && !sessions.get(session).is_some_and(|data| data.has_stream);
-            let grace = if client.session.has_ended() {
-                Some(TERMINATED_GRACE)
-            } else {
-                is_offline.then_some(step / 3)
-            };
+            let has_ended = client.session.has_ended();
             client.deliveries.retain(|key, delivery| {
                 if now - delivery.since > RENEWED_FOR || delivery.shortened_to.is_some_and(|end| end < now) {
                     return false;
                 }
+                // The response may have been lost with its connection, so a reconnect does not resume the renewals.
+                // A client that did receive it can still acknowledge during the grace period, at any replica.
+                let grace = if has_ended {
+                    Some(TERMINATED_GRACE)
+                } else {
+                    delivery.peer.connection().is_closed().then_some(step / 3)
+                };
                 let is_changed = grace.is_some() != delivery.shortened_to.is_some();
                 if !delivery.is_in_flight && (is_changed || (grace.is_none() && delivery.due <= now)) {
                     let offset = delivery.offsets.last().copied().unwrap_or(key.handle.start);

@@ -21,7 +21,7 @@ const SCANS_PER_STEP: u32 = 30;
 /// Further renewals wait, so that they do not crowd out forwarded requests.
 const IN_FLIGHT_MAX: usize = 256;
 
-/// Renews the messages of a response until they are settled, or until the client goes offline.
+/// Renews the messages of a response until they are settled, or until its connection or the session ends.
 pub(super) fn track<'a>(
     call: &Call,
     session: Liveness,
@@ -64,7 +64,7 @@ async fn run(adapter: &Adapter) {
             () = sleep_until(next_scan) => {
                 let step = step(&adapter.broker.context.config());
                 next_scan = Instant::now() + step / SCANS_PER_STEP;
-                let Some(due) = adapter.deliveries.take_due(step, &adapter.broker.clients.sessions) else { return };
+                let Some(due) = adapter.deliveries.take_due(step) else { return };
                 waiting.extend(due);
             }
         }
