@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::io::Write as _;
+use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 use std::path::PathBuf;
 use std::str::FromStr;
@@ -15,7 +16,9 @@ use memmap2::MmapMut;
 use object_store::aws::AmazonS3Builder;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
-use object_store::{ClientOptions, GetResult, GetResultPayload, ObjectStore, ObjectStoreExt, RetryConfig};
+use object_store::{
+    ClientOptions, GetOptions, GetResult, GetResultPayload, ObjectStore, ObjectStoreExt, RetryConfig,
+};
 
 use crate::config::BrokerConfig;
 use crate::env::{Disk, spawn_blocking};
@@ -214,8 +217,16 @@ impl Bucket {
 
     /// Returns `None` if the object or the bucket does not exist.
     pub(crate) async fn get(&self, key: &str) -> Result<Option<Bytes>> {
-        let path = self.path(key)?;
-        match self.store.get(&path).await {
+        self.get_with(key, GetOptions::new()).await
+    }
+
+    /// Like [`Bucket::get`], for a part of an object. The result is shorter if the object is.
+    pub(crate) async fn get_range(&self, key: &str, range: Range<u64>) -> Result<Option<Bytes>> {
+        self.get_with(key, GetOptions::new().with_range(Some(range))).await
+    }
+
+    async fn get_with(&self, key: &str, options: GetOptions) -> Result<Option<Bytes>> {
+        match self.store.get_opts(&self.path(key)?, options).await {
             Ok(object) => {
                 content(object).await.map(Some).with_context(|| format!("cannot read {self}/{key}"))
             }
@@ -268,14 +279,15 @@ impl Bucket {
 
 /// Reads an object into a mapping of its own. The allocator would keep several freed buffers of this size for each thread.
 async fn content(object: GetResult) -> Result<Bytes> {
-    let len = usize::try_from(object.meta.size)?;
+    let (start, len) = (object.range.start, usize::try_from(object.range.end - object.range.start)?);
     if len < MAPPED_MIN {
         return Ok(object.bytes().await?);
     }
     let mut buffer = MmapMut::map_anon(len)?;
     match object.payload {
         GetResultPayload::File(file, _) => {
-            buffer = spawn_blocking(move || file.read_exact_at(&mut buffer, 0).map(|()| buffer)).await??;
+            buffer =
+                spawn_blocking(move || file.read_exact_at(&mut buffer, start).map(|()| buffer)).await??;
         }
         GetResultPayload::Stream(mut parts) => {
             let mut rest = &mut buffer[..];

@@ -34,6 +34,7 @@ pub mod replication;
 
 // Layer 4: copies of the committed log in a bucket.
 mod archive;
+mod tier;
 
 // Layer 5: what clients and operators ask for.
 pub mod admin;

@@ -27,6 +27,7 @@ const EDGES: [(&str, &[&str]); 23] = [
         &["config", "env", "filter", "message", "metadata", "metrics", "model", "net", "store", "tls"],
     ),
     ("archive", &["bucket", "config", "env", "model", "replication", "store"]),
+    ("tier", &["bucket", "config", "env", "filter", "message", "metadata", "model", "store"]),
     (
         "broker",
         &[
@@ -46,6 +47,7 @@ const EDGES: [(&str, &[&str]); 23] = [
             "remoting",
             "replication",
             "store",
+            "tier",
             "tls",
         ],
     ),
@@ -104,7 +106,7 @@ const LAYERS: &[(&str, &[&str])] = &[
         "broker",
         &[
             "error", "outcome", "caller", "throttle", "context", "stats", "cluster", "clients", "deferred",
-            "consume", "produce", "manage", "state", "api", "server",
+            "consume", "produce", "history", "manage", "state", "api", "server",
         ],
     ),
     (

@@ -10,6 +10,7 @@ mod consume;
 mod context;
 mod deferred;
 mod error;
+mod history;
 mod manage;
 mod outcome;
 mod produce;

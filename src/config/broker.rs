@@ -577,6 +577,22 @@ settings! {
         archive_interval_ms: u64 = 3_000,
         /// Hours for which every point in the archive stays restorable. 0 expires nothing.
         archive_reserved_time: u64 = 168,
+        /// `NOT_IN_DISK` makes the leader of a Raft group upload full segments to the tier. `NOT_IN_MEM` and `FORCE` mean the same.
+        /// `DISABLE` stops the uploads. Empty: no tier.
+        tiered_storage_level: String = String::new(),
+        /// The tier as a directory that all replicas share.
+        tiered_store_file_path: String = String::new(),
+        /// The tier as a bucket: `NAME` or `NAME/PREFIX`. It takes precedence over `tieredStoreFilePath`.
+        object_store_bucket: String = String::new(),
+        /// Hours for which the tier keeps the messages of a topic without the attribute `reserve.time`.
+        tiered_store_file_reserved_time: u64 = 72,
+        /// Interval at which the leader expires tiered messages and deletes unused objects, in milliseconds.
+        tiered_store_delete_file_interval: u64 = 3_600_000,
+        /// How long an unused object of the tier is kept for restores, in milliseconds. With `archiveUrl`, at least
+        /// `archiveReservedTime` applies.
+        tiered_store_delete_file_delay: u64 = 86_400_000,
+        /// Memory for blocks and indexes that were read from the tier, in bytes.
+        tiered_store_cache_bytes: usize = 128 << 20,
         /// URL of an S3-compatible service. If empty: `AWS_ENDPOINT_URL`, or else Amazon S3.
         object_store_endpoint: String = String::new(),
         /// Region of the bucket. If empty: `AWS_REGION`, or else `us-east-1`.

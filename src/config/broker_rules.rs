@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use super::address::is_host_and_port;
 use super::broker::{BrokerConfig, BrokerRole, delay_ms};
 use super::schema::{Environment, Refused, Settings};
-use super::{Error, apache, listeners, machine, mistakes, raft, security};
+use super::{Error, TierLevel, apache, listeners, machine, mistakes, raft, security};
 
 impl BrokerConfig {
     fn check_numbers(&self) -> Result<(), Refused> {
@@ -22,6 +22,8 @@ impl BrokerConfig {
                 return Err(Refused::Value(key, "expected a number from 1 to 2147483647".into()));
             }
         }
+        TierLevel::parse(&self.tiered_storage_level)
+            .map_err(|reason| Refused::Value("tieredStorageLevel", reason.into()))?;
         let positive = [
             ("serverChannelMaxIdleTimeSeconds", self.server_channel_max_idle_time_seconds),
             ("registerNameServerPeriod", self.register_name_server_period),
@@ -30,6 +32,8 @@ impl BrokerConfig {
             ("cleanResourceInterval", self.clean_resource_interval),
             ("transactionCheckInterval", self.transaction_check_interval),
             ("archiveIntervalMs", self.archive_interval_ms),
+            ("tieredStoreDeleteFileInterval", self.tiered_store_delete_file_interval),
+            ("tieredStoreCacheBytes", self.tiered_store_cache_bytes as u64),
             ("timerPrecisionMs", self.timer_precision_ms),
             ("haTransferBatchSize", self.ha_transfer_batch_size.into()),
             ("defaultTopicQueueNums", self.default_topic_queue_nums.into()),
@@ -154,7 +158,7 @@ impl Settings for BrokerConfig {
         "raftElectionTimeoutMinMs", "raftEntriesInFlightMax", "raftEntryBytesMax", "raftHeartbeatIntervalMs",
         "raftOffsetCommitIntervalMs", "requestsInFlightMax", "reviveQueueNum",
         "serverChannelMaxIdleTimeSeconds", "storePathCommitLog", "storePathRootDir", "storeType",
-        "timerPrecisionMs", "timerWheelEnable", "waitTimeMillsInSendQueue",
+        "tieredStoreCacheBytes", "timerPrecisionMs", "timerWheelEnable", "waitTimeMillsInSendQueue",
     ];
     // What depends on a machine's disk and memory, and on where it is: a copy of a store must not register where the group did.
     #[rustfmt::skip]

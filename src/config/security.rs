@@ -9,12 +9,12 @@ use super::schema::Refused;
 
 /// Keys that are read at startup and cannot be updated at run time.
 #[rustfmt::skip]
-const SECURITY_KEYS: [&str; 26] = [
+const SECURITY_KEYS: [&str; 27] = [
     "aclEnable", "archiveReservedTime", "archiveUrl", "auditLogPath", "authAuditOnly", "authConfigPath", "authenticationEnabled", "authenticationMetadataProvider",
     "authenticationProvider", "authenticationStrategy", "authenticationWhitelist", "authorizationEnabled",
     "authorizationMetadataProvider", "authorizationProvider", "authorizationStrategy", "authorizationWhitelist", "clusterSecret",
     "haAllowedSlaves", "initAuthenticationUser", "innerClientAuthenticationCredentials", "migrateAuthFromV1Enabled",
-    "objectStoreAccessKey", "objectStoreEndpoint", "objectStoreRegion", "objectStoreUseInstanceRole", "trustedProxies",
+    "objectStoreAccessKey", "objectStoreBucket", "objectStoreEndpoint", "objectStoreRegion", "objectStoreUseInstanceRole", "trustedProxies",
 ];
 
 /// Returns whether a key is a security setting, a secret or a path, which only the config file and the command line can set.

@@ -1,8 +1,61 @@
-//! The keys of Apache RocketMQ's store plug-ins. Source: RocketMQ `tieredstore.MessageStoreConfig`.
+//! The keys of tiered storage and of Apache RocketMQ's store plug-ins. Source: RocketMQ `tieredstore.MessageStoreConfig`.
+
+use super::BrokerConfig;
 
 pub(crate) const PLUG_IN_KEY: &str = "messageStorePlugIn";
 const KEY_PREFIXES: [&str; 5] =
     ["commitLogRolling", "objectStore", "readAhead", "recordGetMessageResult", "tiered"];
+
+/// The meaning of `tieredStorageLevel`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum TierLevel {
+    Unset,
+    Disabled,
+    Enabled,
+}
+
+impl TierLevel {
+    pub(super) fn parse(text: &str) -> Result<Self, &'static str> {
+        let is_one_of = |names: &[&str]| names.iter().any(|name| name.eq_ignore_ascii_case(text.trim()));
+        match text.trim() {
+            "" => Ok(Self::Unset),
+            _ if is_one_of(&["DISABLE", "0"]) => Ok(Self::Disabled),
+            _ if is_one_of(&["NOT_IN_DISK", "NOT_IN_MEM", "FORCE", "1", "2", "3"]) => Ok(Self::Enabled),
+            _ => Err("expected DISABLE, NOT_IN_DISK, NOT_IN_MEM or FORCE"),
+        }
+    }
+}
+
+impl BrokerConfig {
+    pub(crate) fn tier_level(&self) -> TierLevel {
+        TierLevel::parse(&self.tiered_storage_level).unwrap_or(TierLevel::Unset)
+    }
+
+    /// Returns whether the settings make this broker upload while it leads.
+    pub(crate) fn has_tier(&self) -> bool {
+        self.tier_level() == TierLevel::Enabled && self.tier_problem().is_none()
+    }
+
+    /// Returns why `tieredStorageLevel` has no effect, and the remedy.
+    pub(crate) fn tier_problem(&self) -> Option<(&'static str, &'static str)> {
+        if self.tier_level() != TierLevel::Enabled {
+            None
+        } else if !self.enable_dleger_commit_log {
+            Some((
+                "tieredStorageLevel is ignored outside a Raft group: no message is uploaded, and all are deleted after \
+                 fileReservedTime",
+                "Convert the store with mqadmin promoteToRaft, or remove the key.",
+            ))
+        } else if self.object_store_bucket.is_empty() && self.tiered_store_file_path.is_empty() {
+            Some((
+                "tieredStorageLevel is set, but the tier has no location: no message is uploaded",
+                "Set objectStoreBucket or tieredStoreFilePath.",
+            ))
+        } else {
+            None
+        }
+    }
+}
 
 /// Returns whether a key configures tiered storage.
 pub(super) fn is_tier_key(key: &str) -> bool {
@@ -15,10 +68,10 @@ pub(crate) fn plug_in_problem(classes: &str) -> Option<(String, &'static str)> {
     if classes.to_ascii_lowercase().contains("tiered") {
         return Some((
             format!(
-                "{ignored}, because tiered storage is not supported: no message is uploaded, all are deleted after \
-                 fileReservedTime, and those that exist only in the tier are unreachable"
+                "{ignored}, because Apache RocketMQ's tier is not supported: messages that exist only there are unreachable, \
+                 and no message is uploaded unless tieredStorageLevel is set"
             ),
-            "Let consumers read the tiered messages on Apache RocketMQ, raise fileReservedTime, and remove the key.",
+            "Let consumers read the tiered messages on Apache RocketMQ, remove the key, and see docs/tiered-storage.md.",
         ));
     }
     (!classes.trim().is_empty())

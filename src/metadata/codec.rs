@@ -37,6 +37,7 @@ enum Wire {
     // Feature level 3.
     ChangeQuota(Vec<u8>),
     Refound { incarnation: String },
+    ChangeHistory(Vec<u8>),
 }
 
 /// Encodes changes in their order.
@@ -117,6 +118,7 @@ fn to_wire(command: &MetadataCommand) -> Wire {
         }
         MetadataCommand::ChangeUser(change) => Wire::ChangeUser(change.encode()),
         MetadataCommand::ChangeQuota(change) => Wire::ChangeQuota(json::to_vec(change)),
+        MetadataCommand::ChangeHistory(change) => Wire::ChangeHistory(json::to_vec(change)),
         MetadataCommand::Refound { incarnation } => Wire::Refound { incarnation: incarnation.clone() },
     }
 }
@@ -181,6 +183,9 @@ fn from_wire(wire: Wire) -> Result<MetadataCommand, String> {
         }
         Wire::ChangeUser(text) => MetadataCommand::ChangeUser(Box::new(UserChange::decode(&text)?)),
         Wire::Refound { incarnation } => MetadataCommand::Refound { incarnation },
+        Wire::ChangeHistory(text) => {
+            MetadataCommand::ChangeHistory(json::from_slice(&text).map_err(|error| error.to_string())?)
+        }
         Wire::ChangeQuota(text) => {
             MetadataCommand::ChangeQuota(json::from_slice(&text).map_err(|error| error.to_string())?)
         }

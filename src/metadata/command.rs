@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::settings::DRAIN;
-use super::{OrderInfo, TimerClaim};
+use super::{HistoryChange, OrderInfo, TimerClaim};
 use crate::auth::UserChange;
 use crate::model::placement::{PLACEMENT_KEY, Placement};
 use crate::model::quota::QuotaChange;
@@ -106,6 +106,8 @@ pub enum MetadataCommand {
     ChangeUser(Box<UserChange>),
     /// Sets or removes rates of a quota.
     ChangeQuota(Box<QuotaChange>),
+    /// Raises topic starts, or changes the manifest of the tier.
+    ChangeHistory(Box<HistoryChange>),
     /// Makes a copy of a Raft group's log a new group, at feature level 3 or higher. It drops the placement of the old members.
     Refound {
         /// Replaces the group's incarnation.
@@ -146,7 +148,7 @@ impl MetadataCommand {
             | Self::PutLocks { .. } => FeatureLevel::V1,
             Self::SetFeatureLevel { level, .. } => FeatureLevel(*level).max(FeatureLevel::V2),
             Self::ChangeUser(_) => FeatureLevel::V2,
-            Self::ChangeQuota(_) | Self::Refound { .. } => FeatureLevel::V3,
+            Self::ChangeQuota(_) | Self::ChangeHistory(_) | Self::Refound { .. } => FeatureLevel::V3,
         }
     }
 

@@ -28,6 +28,8 @@ pub(super) const MODES: &str = "messageRequestMode.json";
 pub(super) const USERS: &str = "users.json";
 /// Apache RocketMQ and older releases ignore this file.
 pub(super) const QUOTAS: &str = "quotas.json";
+/// Apache RocketMQ and older releases ignore this file.
+pub(super) const HISTORY: &str = "history.json";
 
 #[derive(Debug)]
 pub(super) struct Files {

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::dirty::Dirty;
 use super::features::SavedFeatures;
+use super::history::HistoryTable;
 use super::locks::SavedLocks;
 use super::modes::SavedModes;
 use super::orders::SavedOrders;
@@ -38,6 +39,9 @@ struct SettingsAndMore {
     /// Feature level 3.
     #[serde(skip_serializing_if = "QuotaTable::is_empty")]
     quotas: QuotaTable,
+    /// Feature level 3.
+    #[serde(skip_serializing_if = "HistoryTable::is_empty")]
+    history: HistoryTable,
 }
 
 /// All tables as bytes.
@@ -97,8 +101,9 @@ pub(crate) struct MetadataView {
     locks: locks::Table,
     users: Arc<Users>,
     quotas: Arc<QuotaTable>,
+    history: Arc<HistoryTable>,
     delay: Vec<u8>,
-    /// Without orders, modes, locks, users and quotas.
+    /// Without orders, modes, locks, users, quotas and the history.
     small: SettingsAndMore,
 }
 
@@ -138,6 +143,7 @@ impl MetadataView {
             queue_locks: self.locks.saved(),
             users: self.users.saved(),
             quotas: QuotaTable::clone(&self.quotas),
+            history: HistoryTable::clone(&self.history),
             ..self.small.clone()
         });
         (image, EncodedTables(encoded))
@@ -162,6 +168,7 @@ impl Metadata {
             locks: self.queue_locks.view(),
             users: self.users().view(),
             quotas: self.quotas.view(),
+            history: self.history.view(),
             delay: json::to_vec(&self.delays()),
             small: SettingsAndMore {
                 config_table: self.settings.snapshot().config_table,
@@ -188,6 +195,7 @@ impl Metadata {
         self.queue_locks.replace(more.queue_locks);
         self.users.replace(more.users);
         self.quotas.replace(more.quotas);
+        self.history.replace(more.history);
         self.features.replace(more.features);
         Ok(())
     }

@@ -7,7 +7,7 @@
 use serde::Serialize;
 
 use super::dirty::Dirty;
-use super::files::{DELAY, LMQ_OFFSETS, OFFSETS, ORDERS, SETTINGS, TIMERS};
+use super::files::{DELAY, HISTORY, LMQ_OFFSETS, OFFSETS, ORDERS, SETTINGS, TIMERS};
 use super::journal::Journal;
 use super::{Error, Metadata, MetadataCommand, offsets};
 use crate::env::lock;
@@ -90,7 +90,10 @@ impl Metadata {
     }
 
     fn changed_settings(&self) -> Vec<Changed<'_>> {
-        let changed = [Changed::of(SETTINGS, self.settings.changed(), self.settings.dirty())];
+        let changed = [
+            Changed::of(SETTINGS, self.settings.changed(), self.settings.dirty()),
+            Changed::of(HISTORY, self.history.changed(), self.history.dirty()),
+        ];
         changed.into_iter().flatten().collect()
     }
 

@@ -6,9 +6,10 @@ use std::sync::Mutex;
 
 use super::features::Features;
 use super::files::{
-    DELAY, Files, GROUPS, Journals, LMQ_OFFSETS, MODES, ORDERS, QUOTAS, SETTINGS, TIMERS, TOPICS, USERS,
-    refuse_rocksdb,
+    DELAY, Files, GROUPS, HISTORY, Journals, LMQ_OFFSETS, MODES, ORDERS, QUOTAS, SETTINGS, TIMERS, TOPICS,
+    USERS, refuse_rocksdb,
 };
+use super::history::History;
 use super::settings::SavedSettings;
 use super::users::StoredUsers;
 use super::{
@@ -36,6 +37,7 @@ pub struct Metadata {
     pub(super) queue_locks: QueueLocks,
     pub(super) users: StoredUsers,
     pub(super) quotas: Quotas,
+    pub(super) history: History,
     pub(super) features: Features,
     pub(super) files: Files,
     pub(super) journals: Journals,
@@ -77,6 +79,7 @@ impl Metadata {
             queue_locks: QueueLocks::default(),
             users: StoredUsers::new(users),
             quotas: Quotas::new(quotas),
+            history: History::new(files.read(HISTORY)?),
             features: Features::standalone(),
             files,
             journals: Journals {
@@ -112,8 +115,8 @@ impl Metadata {
     }
 
     /// Returns the features of Apache RocketMQ that these topics rely on and Quorate lacks. Blocks on the disk.
-    pub(crate) fn unsupported_features(&self) -> Vec<UnsupportedFeature> {
-        unsupported::find(&self.topics, &self.files.folder, &self.files.disk)
+    pub(crate) fn unsupported_features(&self, has_tier: bool) -> Vec<UnsupportedFeature> {
+        unsupported::find(&self.topics, has_tier, &self.files.folder, &self.files.disk)
     }
 
     /// Returns the topics.
@@ -171,6 +174,11 @@ impl Metadata {
         &self.quotas
     }
 
+    /// Returns the topic starts and the manifest of the tier.
+    pub(crate) fn history(&self) -> &History {
+        &self.history
+    }
+
     /// Returns the committed feature level of the Raft group. Outside a group it is the highest one.
     pub(crate) fn feature_level(&self) -> FeatureLevel {
         self.features.level()
@@ -215,6 +223,7 @@ impl Metadata {
                     // What was still committed while a topic of that name was being deleted.
                     self.offsets.remove_topic(name);
                     self.orders.remove_topic(name);
+                    self.history.remove_topic(name);
                 }
                 self.topics.put(config.clone(), now_ms);
             }
@@ -223,6 +232,7 @@ impl Metadata {
                 self.offsets.remove_topic(topic);
                 self.orders.remove_topic(topic);
                 self.queue_locks.remove_topic(topic);
+                self.history.remove_topic(topic);
             }
             MetadataCommand::MakeGroup(config) if self.groups.get(&config.group_name).is_some() => {}
             MetadataCommand::PutGroup(config) | MetadataCommand::MakeGroup(config) => {
@@ -262,6 +272,9 @@ impl Metadata {
             }
             MetadataCommand::ChangeUser(change) => self.users.apply(change),
             MetadataCommand::ChangeQuota(change) => self.quotas.apply(change),
+            MetadataCommand::ChangeHistory(change) => {
+                self.history.apply(change, |topic| self.topics.get(topic).is_some());
+            }
             MetadataCommand::Refound { incarnation } => {
                 self.features.refound(incarnation);
                 self.settings.clear_placement();
@@ -278,6 +291,7 @@ impl Metadata {
     /// Forgets how far queues were consumed that have begun again. For `replication` alone.
     pub(crate) fn forget_offsets(&self, queues: &[(Topic, QueueId)]) {
         queues.iter().for_each(|(topic, queue_id)| self.offsets.remove_queue(topic, *queue_id));
+        queues.iter().for_each(|(topic, _)| self.history.remove_topic(topic));
     }
 
     /// Takes progress back to the ends of the queues. For `replication` alone.
@@ -286,9 +300,15 @@ impl Metadata {
     /// What comes there next is new; with the old progress nobody would ever get it.
     pub(crate) fn limit_progress(&self, end_of: impl Fn(&Topic, QueueId) -> QueueOffset) {
         self.offsets.limit(&end_of);
+        self.history.limit(&end_of);
         let schedule = Topic::new(system_topic::SCHEDULE);
         self.delay.limit(|level| end_of(&schedule, QueueId(level.saturating_sub(1))));
         self.limit_timers(end_of(&Topic::new(system_topic::TIMER), QueueId(0)));
+    }
+
+    /// Forgets how far the log was uploaded, because its positions are about to change. For `replication` alone.
+    pub(crate) fn forget_tier(&self) {
+        self.history.replace(self.history.view().without_tier());
     }
 
     /// Takes the progress of timer messages back to the end of their queue. For `replication` alone.

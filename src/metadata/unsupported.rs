@@ -27,7 +27,7 @@ struct Tables {
     topic_metadata_table: BTreeMap<String, IgnoredAny>,
 }
 
-pub(super) fn find(topics: &Topics, folder: &Path, disk: &Disk) -> Vec<UnsupportedFeature> {
+pub(super) fn find(topics: &Topics, has_tier: bool, folder: &Path, disk: &Disk) -> Vec<UnsupportedFeature> {
     let mut found = Vec::new();
     for (name, feature, consequence, remedy) in [
         (
@@ -39,7 +39,7 @@ pub(super) fn find(topics: &Topics, folder: &Path, disk: &Disk) -> Vec<Unsupport
         ),
         (
             TIER_FILE,
-            "tiered storage is not supported",
+            "the tiered storage of Apache RocketMQ is not supported",
             "messages that exist only in the tier are unreachable, and consumers skip them",
             "Let their consumers read the tiered messages on Apache RocketMQ",
         ),
@@ -61,7 +61,7 @@ pub(super) fn find(topics: &Topics, folder: &Path, disk: &Disk) -> Vec<Unsupport
     }
     let mut by_attribute: BTreeMap<_, Vec<String>> = BTreeMap::new();
     for config in topics.all() {
-        for ignored in ignored_attributes(&config) {
+        for ignored in ignored_attributes(&config, has_tier) {
             by_attribute.entry(ignored).or_default().push(config.topic_name.to_string());
         }
     }
@@ -77,14 +77,17 @@ pub(super) fn find(topics: &Topics, folder: &Path, disk: &Disk) -> Vec<Unsupport
 }
 
 /// Returns the attributes of a topic that change its retention in Apache RocketMQ, each with a remedy.
-fn ignored_attributes(config: &TopicConfig) -> impl Iterator<Item = (&'static str, &'static str)> + use<> {
+fn ignored_attributes(
+    config: &TopicConfig,
+    has_tier: bool,
+) -> impl Iterator<Item = (&'static str, &'static str)> + use<> {
     let value = |key: &str| config.attributes.get(key).map_or("", String::as_str);
     let recreate = "Raise fileReservedTime, or move the messages to an ordinary topic and delete this one.";
     [
         (
-            value("reserve.time").parse::<i64>().is_ok_and(|hours| hours > 0),
+            !has_tier && value("reserve.time").parse::<i64>().is_ok_and(|hours| hours > 0),
             "reserve.time, which belongs to tiered storage,",
-            "Raise fileReservedTime if necessary, and remove the attribute with updateTopic -a -reserve.time.",
+            "Enable the tier (docs/tiered-storage.md), or remove the attribute with updateTopic -a -reserve.time.",
         ),
         (value("cleanup.policy") == "COMPACTION", "cleanup.policy=COMPACTION", recreate),
         (value("message.type") == "LITE", "message.type=LITE", recreate),

@@ -27,6 +27,7 @@ mod recovery_progress;
 mod retention;
 mod room;
 mod segment;
+mod segment_export;
 mod send_mark;
 mod send_window;
 mod state;

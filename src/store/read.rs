@@ -401,6 +401,9 @@ impl Collector<'_> {
                 if is_full(read, self.limits, u64::from(entry.size)) {
                     return Ok(true);
                 }
+                if read.status == ReadStatus::MessageWasRemoving && entry.position >= self.store.log.min() {
+                    return Ok(true);
+                }
                 let offset = read.next;
                 let is_wanted = self.filter.wants_code(entry.tags_code);
                 let needs_record = is_wanted || (is_from_file && self.doubts_code(offset, entry));
@@ -409,7 +412,10 @@ impl Collector<'_> {
                         return Ok(false);
                     }
                     match self.take_resolved(offset, read) {
-                        Ok(()) => {}
+                        Ok(true) => {}
+                        // Deleted messages are reported by a read of their own, because the tier may have them.
+                        Ok(false) if read.count > 0 => return Ok(true),
+                        Ok(false) => read.status = ReadStatus::MessageWasRemoving,
                         // Nobody can repair it, and this reader does not want it.
                         Err(Error::Damaged { .. }) if !is_wanted && !self.store.entries => {}
                         Err(error) if read.count == 0 => return Err(error),
@@ -487,15 +493,11 @@ impl Collector<'_> {
         true
     }
 
-    /// Like [`Collector::take`], but consults the log to find out what is corrupt. Blocks on the disk.
-    fn take_resolved(&mut self, offset: QueueOffset, read: &mut Read) -> Result<()> {
+    /// Like [`Collector::take`], but consults the log to find out what is corrupt. Returns false if the record has been
+    /// deleted. Blocks on the disk.
+    fn take_resolved(&mut self, offset: QueueOffset, read: &mut Read) -> Result<bool> {
         self.run.end(&self.log, read);
-        let Some((entry, bytes)) = self.store.resolve(self.place, offset)? else {
-            if read.count == 0 {
-                read.status = ReadStatus::MessageWasRemoving;
-            }
-            return Ok(());
-        };
+        let Some((entry, bytes)) = self.store.resolve(self.place, offset)? else { return Ok(false) };
         // The checksums of the following records may just have been written to a new file.
         self.checksums = self.store.integrity.checksums.reader();
         if Record::decode(&bytes).is_ok_and(|record| self.filter.wants(entry.tags_code, record.properties()))
@@ -503,7 +505,7 @@ impl Collector<'_> {
             read.count_record(bytes.len());
             read.records.push(bytes);
         }
-        Ok(())
+        Ok(true)
     }
 }
 

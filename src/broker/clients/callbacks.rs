@@ -11,8 +11,8 @@ use super::channel::ClientResponse;
 use super::registry::{Client, Clients};
 use super::relay::Relay;
 use super::sessions::{Session, SessionCommand};
+use crate::broker::context::Context;
 use crate::broker::context::requester::RecordPermission;
-use crate::broker::context::{Context, blocking};
 use crate::broker::error::Error;
 use crate::message::OffsetMessageId;
 use crate::model::Group;
@@ -91,9 +91,9 @@ pub(crate) fn consume_directly(
     let id = header.msg_id.unwrap_or_default();
     let invalid = || Error::InvalidParameter(format!("msgId[{id}] is not an offset message ID"));
     let position = OffsetMessageId::parse(&id).ok_or_else(invalid)?.offset;
-    let (store, context) = (Arc::clone(context.store()), Arc::clone(context));
+    let context = Arc::clone(context);
     Ok(async move {
-        let record = blocking(move || Ok(store.record_at(position)?)).await?;
+        let record = context.message_at(position).await?;
         let record =
             record.ok_or_else(|| Error::System(format!("can not find message by the offset, {position}")))?;
         permission.check_encoded(&context, &record)?;

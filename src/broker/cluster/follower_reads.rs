@@ -18,6 +18,8 @@ use crate::remoting::{Client, Command, RequestCode, ResponseCode};
 pub(crate) const LOCAL_ONLY: &str = "quorateLocalOnly";
 /// The name of the statistic that lists the nonzero consume rates of one group, or of all groups if the key is empty.
 pub(crate) const CONSUME_RATES: &str = "QUORATE_CONSUME_RATES";
+/// The name of the statistic that is a replica's ID and time.
+pub(crate) const CLOCK: &str = "QUORATE_CLOCK";
 /// Statistics of one consumer group. Broker-wide statistics describe one replica.
 const OF_GROUP: [&str; 4] = ["GROUP_GET_NUMS", "GROUP_GET_SIZE", "QUEUE_GET_NUMS", "QUEUE_GET_SIZE"];
 /// Tools wait 3 s or more for the leader's response.
@@ -68,7 +70,12 @@ fn add(first: BrokerStatsItem, second: BrokerStatsItem) -> BrokerStatsItem {
 }
 
 /// Returns the successful responses of the followers. Only a leader knows when they last responded, so other replicas ask nobody.
-async fn ask<T: DeserializeOwned>(context: &Context, replicas: &Client, name: &str, key: &str) -> Vec<T> {
+pub(crate) async fn ask<T: DeserializeOwned>(
+    context: &Context,
+    replicas: &Client,
+    name: &str,
+    key: &str,
+) -> Vec<T> {
     let Some(status) = context.replication.status() else { return Vec::new() };
     let followers = status
         .members

@@ -10,11 +10,11 @@ pub(super) fn cold_distance(context: &Context, in_memory_percent: u32) -> u64 {
 
 /// Returns whether the message at an offset counts as being on disk. Reads one ConsumeQueue entry.
 pub(super) fn is_cold(context: &Context, topic: &Topic, queue_id: QueueId, offset: QueueOffset) -> bool {
-    let store = context.store();
-    let entry = store
-        .queues()
-        .get(topic, queue_id)
-        .and_then(|queue| queue.entry(offset.max(queue.min_offset())).ok()?);
+    let (store, offset) = (context.store(), offset.max(context.bounds(topic, queue_id).0));
+    if context.is_only_tiered(topic, queue_id, offset) {
+        return true;
+    }
+    let entry = store.queues().get(topic, queue_id).and_then(|queue| queue.entry(offset).ok()?);
     let distance = cold_distance(context, context.config().access_message_in_memory_max_ratio);
     entry.is_some_and(|entry| store.log().committed().0.saturating_sub(entry.position.0) > distance)
 }

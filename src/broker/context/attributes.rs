@@ -11,6 +11,8 @@ pub(crate) type Attributes = BTreeMap<String, String>;
 
 /// The type of message that a topic takes.
 pub(crate) const MESSAGE_TYPE: &str = "message.type";
+/// The age at which the messages of a topic expire, if that is earlier than the group's retention. Feature level 3.
+pub(crate) const RETENTION_MS: &str = "retention.ms";
 /// How many of 100 pops of a group go by the priorities of a topic.
 pub(crate) const PRIORITY_FACTOR: &str = "priority.factor";
 
@@ -38,12 +40,13 @@ impl Attribute {
 }
 
 #[rustfmt::skip]
-pub(crate) const OF_TOPICS: [Attribute; 5] = [
+pub(crate) const OF_TOPICS: [Attribute; 6] = [
     Attribute::new("queue.type", false, Values::OneOf(&["BatchCQ", "SimpleCQ"])),
     Attribute::new("cleanup.policy", false, Values::OneOf(&["DELETE", "COMPACTION"])),
     Attribute::new(MESSAGE_TYPE, true, Values::OneOf(
         &["UNSPECIFIED", "NORMAL", "FIFO", "DELAY", "TRANSACTION", "PRIORITY", "LITE", "MIXED"])),
     Attribute::new("reserve.time", true, Values::Number { min: -1, max: i64::MAX }),
+    Attribute::new(RETENTION_MS, true, Values::Number { min: 1000, max: i64::MAX }),
     Attribute::new("lite.topic.expiration", true, Values::Number { min: -1, max: 30 * 24 * 60 }),
 ];
 
@@ -69,12 +72,11 @@ pub(crate) fn not_built(attributes: &Attributes) -> Option<String> {
     asked.map(|(key, value)| format!("{key}={value}"))
 }
 
-/// Returns a warning if `changes` set an attribute that is stored but has no effect.
+/// Returns a warning if `changes` set an attribute that has no effect without a tier.
 pub(crate) fn without_effect(changes: &Attributes) -> Option<String> {
     let hours = changes.get("+reserve.time")?.parse::<i64>().ok().filter(|hours| *hours > 0)?;
     Some(format!(
-        "reserve.time={hours} has no effect, because tiered storage is not supported; messages are deleted after \
-         fileReservedTime"
+        "reserve.time={hours} has no effect, because tiered storage is off; messages are deleted after fileReservedTime"
     ))
 }
 

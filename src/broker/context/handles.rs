@@ -23,6 +23,7 @@ use crate::model::FeatureLevel;
 use crate::remoting::ClientSecurity;
 use crate::replication::{Replication, Role, Slave, Slaves};
 use crate::store::Store;
+use crate::tier::{Tier, TierSettings};
 
 /// Shared by all operations of one broker.
 #[derive(Debug)]
@@ -67,6 +68,8 @@ pub(crate) struct Context {
     pub(crate) outgoing: ClientSecurity,
     /// Present if `archiveUrl` is set.
     pub(crate) archiver: Option<Archiver>,
+    /// Present if a replica of a Raft group has a location for the tier.
+    pub(crate) tier: Option<Tier>,
     /// The group's incarnation before this process was promoted by force. Name servers expire it anyway within 2 minutes.
     pub(crate) superseded_incarnation: Arc<Mutex<Option<String>>>,
 }
@@ -110,6 +113,7 @@ impl Context {
             announcer,
             outgoing: ClientSecurity::default(),
             archiver: None,
+            tier: None,
             superseded_incarnation: Arc::default(),
             config: RwLock::new(Arc::new(config)),
         }
@@ -121,6 +125,10 @@ impl Context {
 
     pub(crate) fn with_archive(self, settings: Option<ArchiveSettings>) -> Self {
         Self { archiver: settings.map(|settings| Archiver::new(settings, self.clock.clone())), ..self }
+    }
+
+    pub(crate) fn with_tier(self, settings: Option<TierSettings>) -> Self {
+        Self { tier: settings.map(Tier::new), ..self }
     }
 
     /// Returns how far the log is archived, if this replica leads and archives it.
@@ -173,6 +181,18 @@ impl Context {
     /// Returns whether this broker may write the records of a feature level. Only a Raft group has a level to finalize.
     pub(crate) fn may_write(&self, level: FeatureLevel) -> bool {
         !self.is_in_group() || self.metadata.feature_level() >= level
+    }
+
+    /// Fails unless [`Context::may_write`] holds. `subject` is a plural, such as "quotas".
+    pub(crate) fn require_level(&self, level: FeatureLevel, subject: &str) -> Result<(), Error> {
+        if self.may_write(level) {
+            return Ok(());
+        }
+        Err(Error::IllegalOperation(format!(
+            "{subject} need feature level {level}, but this group is at level {}; upgrade all replicas, then run mqadmin \
+             finalizeUpgrade",
+            self.metadata.feature_level()
+        )))
     }
 
     /// Returns whether this broker is the slave of a master.

@@ -148,7 +148,6 @@ impl CopyBudget {
         position: PhysicalOffset,
     ) -> Result<Option<Bytes>, Error> {
         let _slot = slot(|lane| &lane.copies).await;
-        let share = |found: &Bytes| u32::try_from(found.len()).unwrap_or(u32::MAX).min(COPIED_BYTES_MAX);
         let source = Arc::clone(store);
         let copy = move |found: &Bytes, memory| {
             Ok(source
@@ -171,4 +170,23 @@ impl CopyBudget {
         let memory = memory.expect("the semaphore is never closed");
         blocking_for_all(move || copy(&found, memory)).await
     }
+
+    /// Like [`CopyBudget::copy`], for a verified record that `fetch` finds outside the store.
+    pub(super) async fn copy_fetched(
+        &self,
+        fetch: impl Future<Output = Result<Option<Bytes>, Error>>,
+    ) -> Result<Option<Bytes>, Error> {
+        let _slot = slot(|lane| &lane.copies).await;
+        let Some(found) = fetch.await? else { return Ok(None) };
+        let memory = Arc::clone(&self.0).acquire_many_owned(share(&found)).await;
+        Ok(Some(Bytes::from_owner(Reserved {
+            records: Bytes::copy_from_slice(&found),
+            _reservation: memory,
+        })))
+    }
+}
+
+/// Returns the part of the budget that the copy of a record takes.
+fn share(record: &Bytes) -> u32 {
+    u32::try_from(record.len()).unwrap_or(u32::MAX).min(COPIED_BYTES_MAX)
 }

@@ -23,9 +23,7 @@ impl Context {
         match self.store().read_copies(topic, queue_id, from, limits) {
             Err(store::Error::Damaged { position, .. }) if !self.is_in_group() => {
                 tracing::error!(%topic, %queue_id, queue_offset = %from, phy_offset = %position, "skipping a corrupt record");
-                let queue = self.store().queues().get(topic, queue_id);
-                let (min, max) =
-                    queue.map(|queue| (queue.min_offset(), queue.max_offset())).unwrap_or_default();
+                let (min, max) = self.local_bounds(topic, queue_id);
                 Ok(Read::nothing(ReadStatus::MessageWasRemoving, from.plus(1), min, max))
             }
             read => read,
@@ -39,17 +37,17 @@ impl Context {
         queue_id: QueueId,
         at: QueueOffset,
     ) -> store::Result<Option<Bytes>> {
-        let read = self.read_own(topic, queue_id, at, ReadLimits::same(1, 1))?;
-        // A read of a deleted record returns the next one.
-        let is_it = |bytes: &Bytes| Record::decode(bytes).map_or(true, |record| record.queue_offset == at);
-        Ok(read.records.into_iter().next().filter(is_it))
+        Ok(self.read_own(topic, queue_id, at, ReadLimits::same(1, 1))?.records.pop())
     }
 
     /// Returns a verified copy of the record that a client names by its position. Waits for the memory first.
     ///
     /// Keep the copy until what is derived from it is committed, and do not request another one meanwhile.
     pub(crate) async fn copy_record(&self, position: PhysicalOffset) -> Result<Option<Bytes>, Error> {
-        self.copies.copy(self.store(), position).await
+        match self.copies.copy(self.store(), position).await? {
+            None => self.copies.copy_fetched(self.tiered_at(position)).await,
+            local => Ok(local),
+        }
     }
 
     /// Returns the indexed messages with a unique key that were stored at or after `since_ms`. Blocks on the disk.

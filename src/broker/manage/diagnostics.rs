@@ -12,6 +12,7 @@ use super::runtime_info;
 use crate::broker::clients::registry::Clients;
 use crate::broker::context::blocking;
 use crate::broker::error::Error;
+use crate::broker::history::uploads;
 use crate::config::{PLUG_IN_KEY, plug_in_problem};
 use crate::env::Disk;
 use crate::remoting::body::{
@@ -42,11 +43,19 @@ fn collect(admin: &Admin) -> Diagnostics {
         certificates: crate::tls::validities(),
         subscription_conflicts: subscription_conflicts(&admin.clients),
         unsupported_features: unsupported_features(admin),
+        tier: uploads::status(&admin.context),
     }
 }
 
 fn unsupported_features(admin: &Admin) -> Vec<UnsupportedFeature> {
-    let mut features = admin.context.metadata.unsupported_features();
+    let mut features = admin.context.metadata.unsupported_features(admin.context.config().has_tier());
+    if let Some((problem, remedy)) = admin.context.config().tier_problem() {
+        features.push(UnsupportedFeature {
+            problem: problem.into(),
+            remedy: remedy.into(),
+            prevents_conversion: false,
+        });
+    }
     if let Some((problem, remedy)) = admin.context.config().set_value(PLUG_IN_KEY).and_then(plug_in_problem) {
         features.push(UnsupportedFeature { problem, remedy: remedy.into(), prevents_conversion: false });
     }

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use super::admin::Admin;
 use super::{pending, topics};
 use crate::broker::consume::locks::Locks;
-use crate::broker::consume::offsets::queue::bounds;
 use crate::broker::consume::pop::Unacked;
 use crate::broker::context::requester::retry_group;
 use crate::broker::context::{Context, blocking, is_system_group, tombstones};
@@ -123,7 +122,7 @@ fn backlogs(admin: &Admin) -> Result<Vec<Backlog>, Error> {
                 backlogs.push(Backlog { kind, topic: topic.clone(), group, messages, excluded: false });
             }
         };
-        let ranges = queues.iter().map(|id| bounds(context, &topic, *id));
+        let ranges = queues.iter().map(|id| context.bounds(&topic, *id));
         let retained: u64 = ranges.map(|(min, max)| max.0.saturating_sub(min.0)).sum();
         let (readers, listeners) =
             (readers(context, &topic), broadcasting.remove(&topic).unwrap_or_default());
@@ -174,7 +173,7 @@ fn broadcasting(admin: &Admin) -> BTreeMap<Topic, BTreeSet<Group>> {
 fn lag(context: &Context, group: &Group, (topic, queues): (&Topic, &[QueueId]), unacked: &Unacked) -> u64 {
     let offsets = context.metadata.offsets().of_topic(group, topic);
     let of_queue = |id: &QueueId| {
-        let (min, max) = bounds(context, topic, *id);
+        let (min, max) = context.bounds(topic, *id);
         let next = offsets.get(id).copied().unwrap_or_default().max(min);
         max.0.saturating_sub(next.0) + unacked.of(group, topic, *id)
     };

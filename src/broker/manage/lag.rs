@@ -252,9 +252,7 @@ struct Queue<'a> {
 
 impl<'a> Queue<'a> {
     fn new(context: &'a Context, topic: &'a Topic, id: QueueId) -> Self {
-        let queue = context.store().queues().get(topic, id);
-        let (min, max) =
-            queue.map_or_else(Default::default, |queue| (queue.min_offset(), queue.max_offset()));
+        let (min, max) = context.bounds(topic, id);
         Self { context, topic, id, min, max }
     }
 
@@ -273,7 +271,7 @@ impl<'a> Queue<'a> {
 
     /// Returns the store timestamp of a message, or -1 if it does not exist. Blocks on the disk.
     fn timestamp(&self, offset: QueueOffset) -> i64 {
-        self.context.store().queue_timestamp(self.topic, self.id, offset).unwrap_or(-1)
+        self.context.reported_time(self.topic, self.id, offset).unwrap_or(-1)
     }
 }
 

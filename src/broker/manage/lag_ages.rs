@@ -49,10 +49,10 @@ fn age_ms(context: &Context, queue: &MessageQueue, offsets: &OffsetWrapper) -> O
     if offsets.consumer_offset >= offsets.broker_offset {
         return None;
     }
-    let (store, id) = (context.store(), QueueId(u32::try_from(queue.queue_id).ok()?));
+    let id = QueueId(u32::try_from(queue.queue_id).ok()?);
     let next = QueueOffset(u64::try_from(offsets.consumer_offset).ok()?);
-    let first = store.queues().get(&queue.topic, id)?.min_offset();
-    let stored_ms = store.queue_timestamp(&queue.topic, id, next.max(first))?;
+    let first = context.bounds(&queue.topic, id).0;
+    let stored_ms = context.reported_time(&queue.topic, id, next.max(first))?;
     Some(context.clock.now_ms().saturating_sub(stored_ms).max(0))
 }
 

@@ -13,6 +13,7 @@ use crate::broker::context::ha::Ha;
 use crate::broker::deferred::pending;
 use crate::broker::deferred::state::Deferred;
 use crate::broker::deferred::timer;
+use crate::broker::history;
 use crate::config::BrokerConfig;
 use crate::metrics::{BUILD_INFO, CERTIFICATE_EXPIRY, Labels, Metric, Page};
 use crate::model::{Group, PhysicalOffset, Topic, system_topic};
@@ -235,6 +236,7 @@ pub(crate) fn collect(admin: &Admin, page: &mut Page) {
         if let Some(archive) = context.archive_status() {
             page.sample(&ARCHIVE_LAG, &replica, archive.lag_ms as f64 / 1000.0);
         }
+        history::metrics::add(context, page, &replica);
     }
 }
 

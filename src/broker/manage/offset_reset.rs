@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use super::admin::Admin;
 use crate::broker::consume::offsets::queue_id;
+use crate::broker::context::Context;
 use crate::broker::context::limits::{admit_offsets, check_queue_id};
-use crate::broker::context::{Context, blocking};
 use crate::broker::error::Error;
 use crate::metadata::MetadataCommand;
 use crate::model::{Group, MessageQueue, QueueId, QueueOffset, Topic};
@@ -95,7 +95,7 @@ pub(crate) fn correction(
     let mut smallest: BTreeMap<i32, i64> = BTreeMap::new();
     for group in offsets.groups_of(topic).iter().filter(|group| !filtered.contains(group.as_str())) {
         for (id, offset) in offsets.of_topic(group, topic) {
-            let min = context.store().queues().get(topic, id).map_or(QueueOffset(0), |q| q.min_offset());
+            let min = context.bounds(topic, id).0;
             if offset >= min {
                 let entry = smallest.entry(number(id)).or_insert(i64::MAX);
                 *entry = (*entry).min(signed(offset));
@@ -256,8 +256,7 @@ async fn on_clients(
 
 /// Validates an explicit target offset.
 fn checked_offset(admin: &Admin, topic: &Topic, id: QueueId, offset: i64) -> Result<QueueOffset, Error> {
-    let queue = admin.context.store().queues().get(topic, id);
-    let (min, max) = queue.map_or_else(Default::default, |queue| (queue.min_offset(), queue.max_offset()));
+    let (min, max) = admin.context.bounds(topic, id);
     let wanted = u64::try_from(offset).ok().map(QueueOffset);
     wanted.filter(|wanted| (min..=max.plus(1)).contains(wanted)).ok_or_else(|| {
         Error::System(format!("Target offset {offset} not in consume queue range [{min}-{max}]"))
@@ -271,20 +270,14 @@ async fn offsets_of_time(
     ids: Vec<QueueId>,
     timestamp: i64,
 ) -> Result<Vec<(QueueId, QueueOffset)>, Error> {
-    let (context, topic) = (Arc::clone(&admin.context), topic.clone());
-    blocking(move || {
-        let store = context.store();
-        ids.into_iter()
-            .map(|id| match timestamp {
-                ..0 => {
-                    let queue = store.queues().get(&topic, id);
-                    Ok((id, queue.map_or(QueueOffset(0), |queue| queue.max_offset())))
-                }
-                _ => Ok((id, store.offset_by_time(&topic, id, timestamp, Boundary::Lower)?)),
-            })
-            .collect()
-    })
-    .await
+    let mut offsets = Vec::with_capacity(ids.len());
+    for id in ids {
+        offsets.push(match timestamp {
+            ..0 => (id, admin.context.bounds(topic, id).1),
+            _ => (id, admin.context.offset_by_time(topic, id, timestamp, Boundary::Lower).await?),
+        });
+    }
+    Ok(offsets)
 }
 
 fn reset_body(admin: &Admin, topic: &Topic, offsets: Vec<(QueueId, QueueOffset)>) -> ResetOffsetBody {

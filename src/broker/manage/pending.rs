@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use super::admin::Admin;
-use crate::broker::consume::offsets::queue::bounds;
 use crate::broker::context::{Context, blocking};
 use crate::broker::deferred::timer;
 use crate::broker::error::Error;
@@ -39,7 +38,7 @@ fn delayed(context: &Context, limit: usize) -> Result<(PendingCount, Vec<Pending
     let topic = Topic::new(system_topic::SCHEDULE);
     let (mut all, mut next) = (PendingCount::default(), Vec::new());
     for id in context.store().queues().ids(&topic) {
-        let (min, end) = bounds(context, &topic, id);
+        let (min, end) = context.bounds(&topic, id);
         let first = context.metadata.delay().get(id.0.saturating_add(1)).max(min);
         if first >= end {
             continue;

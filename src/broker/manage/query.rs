@@ -43,7 +43,8 @@ pub(crate) async fn by_key(
         let mut bytes = 0;
         for position in positions {
             let Some(found) = store.record_at(position)? else { continue };
-            let matches = Record::decode(&found).is_ok_and(|record| has_key(&record, &header, by_tag));
+            let matches = Record::decode(&found).is_ok_and(|record| has_key(&record, &header, by_tag))
+                && !admin.context.is_purged(&found);
             if matches && (records.is_empty() || bytes + found.len() <= RESPONSE_BYTES_MAX) {
                 bytes += found.len();
                 records.push(found);
@@ -80,16 +81,11 @@ pub(crate) async fn by_offset(
     permission: RecordPermission,
     offset: i64,
 ) -> Result<Bytes, Error> {
-    blocking(move || {
-        let position = u64::try_from(offset).ok().map(PhysicalOffset);
-        let record = position.map(|position| admin.context.store().record_at(position)).transpose()?;
-        let record = record
-            .flatten()
-            .ok_or_else(|| Error::System(format!("can not find message by the offset, {offset}")))?;
-        permission.check_encoded(&admin.context, &record)?;
-        Ok(record)
-    })
-    .await
+    let missing = || Error::System(format!("can not find message by the offset, {offset}"));
+    let position = PhysicalOffset(u64::try_from(offset).map_err(|_| missing())?);
+    let record = admin.context.message_at(position).await?.ok_or_else(missing)?;
+    permission.check_encoded(&admin.context, &record)?;
+    Ok(record)
 }
 
 #[cfg(test)]

@@ -23,13 +23,7 @@ pub(crate) async fn change(
     let added = change.rates.iter().filter(|(_, setting)| **setting != Setting::Default);
     let added: Vec<Measure> = added.map(|(measure, _)| *measure).collect();
     check(&change, &added)?;
-    if !context.may_write(FeatureLevel::V3) {
-        return Err(Error::IllegalOperation(format!(
-            "quotas need feature level 3, but this group is at level {}; upgrade all replicas, then run mqadmin \
-             finalizeUpgrade",
-            context.metadata.feature_level()
-        )));
-    }
+    context.require_level(FeatureLevel::V3, "quotas")?;
     let table = context.metadata.quotas().view();
     if !added.is_empty() && table.get(change.kind, &change.name).is_none() {
         limits::QUOTAS.check_added(table.len(), 1)?;

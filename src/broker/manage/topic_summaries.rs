@@ -15,13 +15,12 @@ const EXAMINED_MAX: u64 = 20_000;
 /// Visits every queue, and reads only memory unless it counts redeliveries. Omits topics without messages or traffic.
 pub(crate) async fn all(admin: Arc<Admin>, counts_redeliveries: bool) -> Result<TopicSummaryTable, Error> {
     blocking(move || {
-        let store = admin.context.store();
         let mut table = TopicSummaryTable::default();
         for config in admin.context.metadata.topics().all() {
             let topic = &config.topic_name;
             let messages = (0..config.read_queue_nums.max(config.write_queue_nums))
-                .filter_map(|id| store.queues().get(topic, QueueId(id)))
-                .map(|queue| queue.max_offset().0.saturating_sub(queue.min_offset().0))
+                .map(|id| admin.context.bounds(topic, QueueId(id)))
+                .map(|(min, max)| max.0 - min.0)
                 .sum();
             let put_tps = admin.stats.topic_put_tps(topic);
             let summary = TopicSummary { messages, put_tps, ..TopicSummary::default() };
@@ -51,7 +50,8 @@ fn count_redeliveries(context: &Context, table: &mut TopicSummaryTable) -> Resul
         let Some(queue) = queues.get(topic, QueueId(0)).filter(|_| !queues.ids(&retry).is_empty()) else {
             continue;
         };
-        let (first, end) = (queue.min_offset().0, queue.max_offset().0);
+        let (first, end) =
+            (queue.min_offset().max(context.bounds(topic, QueueId(0)).0).0, queue.max_offset().0);
         let examined = end.saturating_sub(first).min(budget / (count - done) as u64);
         budget -= examined;
         let mut redelivered = 0;

@@ -18,7 +18,7 @@ use crate::broker::error::Error;
 use crate::broker::outcome::Outcome;
 use crate::config::BrokerConfig;
 use crate::metadata::MetadataCommand;
-use crate::model::{Group, Perm, Topic, TopicConfig, limits, system_topic};
+use crate::model::{FeatureLevel, Group, Perm, Topic, TopicConfig, limits, system_topic};
 use crate::remoting::body::{TopicConfigAndMappingSerializeWrapper, TopicList};
 use crate::remoting::header::CreateTopicRequestHeader;
 
@@ -189,6 +189,9 @@ fn check(context: &Context, wanted: TopicConfig) -> Result<TopicConfig, Error> {
     let known = context.metadata.topics().get(&wanted.topic_name);
     let current = known.as_ref().map(|known| &known.attributes);
     let attributes = attributes::alter(&attributes::OF_TOPICS, current, &wanted.attributes)?;
+    if wanted.attributes.contains_key(&format!("+{}", attributes::RETENTION_MS)) {
+        context.require_level(FeatureLevel::V3, "topics with retention.ms")?;
+    }
     // A topic from an Apache RocketMQ store may keep its unsupported attribute while other settings change.
     if let Some(asked) = attributes::not_built(&attributes)
         && current.and_then(attributes::not_built).as_ref() != Some(&asked)

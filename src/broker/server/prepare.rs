@@ -14,6 +14,7 @@ use crate::metadata::Metadata;
 use crate::remoting::ClientSecurity;
 use crate::replication::PeerAuth;
 use crate::store::check_format;
+use crate::tier::TierSettings;
 use crate::tls::{Acceptor, Connector};
 
 /// What a broker loads before it binds a port.
@@ -24,6 +25,7 @@ pub(super) struct Prepared {
     pub(super) outgoing: ClientSecurity,
     pub(super) peer_auth: Option<Arc<PeerAuth>>,
     pub(super) archive: Option<ArchiveSettings>,
+    pub(super) tier: Option<TierSettings>,
 }
 
 impl Prepared {
@@ -47,6 +49,7 @@ impl Prepared {
             peer_auth: peer_auth(config).map_err(log_failed)?,
             archive: ArchiveSettings::of(config)
                 .map_err(|error| StartError::Unsupported(error.to_string()))?,
+            tier: TierSettings::of(config).map_err(|error| StartError::Unsupported(error.to_string()))?,
             access,
         })
     }
@@ -56,8 +59,11 @@ pub(super) fn load_metadata(config: &BrokerConfig, disk: Disk) -> Result<Metadat
     Ok(Metadata::open(&config.config_folder(), disk)?.with_lmq_file(config.enable_lmq))
 }
 
-pub(super) fn warn_of_unsupported_features(metadata: &Metadata) {
-    for feature in metadata.unsupported_features() {
+pub(super) fn warn_of_unsupported_features(config: &BrokerConfig, metadata: &Metadata) {
+    if let Some((problem, remedy)) = config.tier_problem() {
+        tracing::warn!("{problem}. {remedy}");
+    }
+    for feature in metadata.unsupported_features(config.has_tier()) {
         tracing::warn!("{feature}");
     }
 }
@@ -66,6 +72,6 @@ pub(super) fn warn_of_unsupported_features(metadata: &Metadata) {
 pub(super) fn check(config: &Loaded<BrokerConfig>) -> Result<(), StartError> {
     let disk = Disk::dry_run();
     Prepared::load(config, &disk)?;
-    warn_of_unsupported_features(&load_metadata(config, disk)?);
+    warn_of_unsupported_features(config, &load_metadata(config, disk)?);
     Ok(())
 }

@@ -57,7 +57,7 @@ pub(super) async fn start_reporting(
     clock: Clock,
     recovery: Arc<RecoveryProgress>,
 ) -> Result<Running, StartError> {
-    let Prepared { access, acceptor, grpc_acceptor, outgoing, peer_auth, archive } =
+    let Prepared { access, acceptor, grpc_acceptor, outgoing, peer_auth, archive, tier } =
         Prepared::load(&config, &disk)?;
     let disk = protect_store(&config, &access, disk)?;
     conflicts::check(&outgoing, &config, look_up(&config.broker_ip1, config.listen_port).await?).await?;
@@ -118,13 +118,14 @@ pub(super) async fn start_reporting(
     let context = Arc::new(
         Context::new(config, (metadata, access), log, store_host, announcer, outside)
             .with_outgoing(outgoing)
-            .with_archive(archive),
+            .with_archive(archive)
+            .with_tier(tier),
     );
     if context.leads() {
         // In a Raft group, the first leader creates them.
         system_topics::make(&context).await.map_err(log_failed)?;
     }
-    warn_of_unsupported_features(&context.metadata);
+    warn_of_unsupported_features(&context.config(), &context.metadata);
     crate::broker::context::tombstones::load(&context).await;
     let clients = Arc::new(Clients::new(clock.clone()));
     let resets = Arc::<Resets>::default();

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join3;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
@@ -14,11 +15,13 @@ use crate::broker::cluster::subscribers;
 use crate::broker::consume::pop;
 use crate::broker::context::Context;
 use crate::broker::deferred::{delay, pending, timer, transaction};
+use crate::broker::history::{expiry, starts, uploads};
 use crate::broker::manage::users::UserAdmin;
 use crate::broker::manage::{settings, system_topics};
 use crate::broker::state::Broker;
 use crate::broker::stats;
 use crate::env::{Reload, reload_on_hangup, spawn, spawn_blocking};
+use crate::replication::LeaderPermit;
 
 /// How often silent clients are expired. Source: RocketMQ `ClientHousekeepingService`.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(10);
@@ -57,7 +60,13 @@ pub(super) fn spawn_tasks(broker: &Arc<Broker>, stopping: &watch::Receiver<bool>
         })),
         spawn(leadership::while_leading(Arc::clone(context), stopping.clone(), {
             let broker = Arc::clone(broker);
-            move |_, _, stop| pending::hold::run(Arc::clone(&broker.deferred), popped(&broker), stop)
+            move |_, _, stop| {
+                pending::hold::run(Arc::clone(&broker.deferred), popped(&broker), uploads::hold, stop)
+            }
+        })),
+        spawn(leadership::while_leading(Arc::clone(context), stopping.clone(), {
+            let broker = Arc::clone(broker);
+            move |_, permit, stop| keep_history(Arc::clone(&broker), permit, stop)
         })),
         spawn(leadership::while_leading(Arc::clone(context), stopping.clone(), |context, _, stop| {
             subscribers::run(context, stop)
@@ -85,6 +94,19 @@ pub(super) fn spawn_tasks(broker: &Arc<Broker>, stopping: &watch::Receiver<bool>
         ]);
     }
     tasks
+}
+
+async fn keep_history(broker: Arc<Broker>, permit: LeaderPermit, mut stop: watch::Receiver<bool>) {
+    let (context, replicas) = (&broker.context, &broker.relay.replicas);
+    let services = join3(
+        starts::retain(context, replicas),
+        uploads::run(context, replicas, permit.term().0),
+        expiry::run(context, &broker.pop, replicas),
+    );
+    tokio::select! {
+        _ = stop.wait_for(|stop| *stop) => {}
+        _ = services => {}
+    }
 }
 
 async fn archive(context: Arc<Context>, mut stop: watch::Receiver<bool>) {

@@ -4,6 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::history::TierStatus;
 use crate::tls::Validity;
 
 /// The request field of GET_BROKER_RUNTIME_INFO that selects [`Diagnostics`], and the key of its JSON text in the response.
@@ -25,6 +26,7 @@ pub(crate) struct Diagnostics {
     pub(crate) subscription_conflicts: Vec<SubscriptionConflict>,
     pub(crate) certificates: Vec<Validity>,
     pub(crate) unsupported_features: Vec<UnsupportedFeature>,
+    pub(crate) tier: Option<TierStatus>,
 }
 
 /// A feature of Apache RocketMQ that a broker's settings or store rely on, and Quorate lacks.

@@ -64,6 +64,14 @@ impl Promotion {
         let export = Export::open(config.clone(), disk.clone())?;
         // A new group begins with what its files say, though the store may have been a group's before.
         let tables = Metadata::open(&folder, disk.clone())?.without_settings();
+        if !tables.history().view().runs().is_empty() {
+            return Err(Error::Group(
+                "this store has messages in a tier, which a conversion would lose because it changes log positions; use mqadmin \
+                 promoteStandby --force or mqadmin restore instead"
+                    .into(),
+            ));
+        }
+        tables.forget_tier();
         tables.limit_progress(|topic, queue_id| export.end_of(topic, queue_id));
         let identity = Random::from_machine().next_u128();
         tables.apply(&set_level(FeatureLevel::HIGHEST, identity), 0);

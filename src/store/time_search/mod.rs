@@ -36,6 +36,13 @@ impl Store {
         }))
     }
 
+    /// Returns the steps of the clock whose records are still in the log.
+    pub(super) fn confirmed_steps(&self) -> Vec<Step> {
+        let mut steps = self.clock_steps.all();
+        steps.retain(|step| self.store_timestamp(PhysicalOffset(step.position)) == Some(step.to_ms));
+        steps
+    }
+
     /// Returns the lowest timestamp that a record can have if it was written after one with `stored_ms`.
     pub(crate) fn earliest_timestamp_after(&self, stored_ms: i64) -> i64 {
         let steps = self.clock_steps.all();
@@ -63,8 +70,7 @@ impl<'a> Search<'a> {
         let now_ms = store.clock.now_ms();
         let is_for_now = limit_ms.abs_diff(now_ms) <= SKEW_MAX_MS.unsigned_abs();
         let last_ms = store.clock_steps.last_ms();
-        let mut steps = store.clock_steps.all();
-        steps.retain(|step| store.store_timestamp(PhysicalOffset(step.position)) == Some(step.to_ms));
+        let mut steps = store.confirmed_steps();
         for step in &mut steps {
             if let Some(last_ms) = last_ms {
                 // The clock may have been corrected since the last record, or only the caller's clock may be right.

@@ -11,7 +11,7 @@ use crate::metadata::Metadata;
 /// Warns about each feature. Fails if one prevents a conversion.
 pub(super) fn check(store: &Path, out: &mut Output<'_>) -> Result<()> {
     let features = match Metadata::open(&store.join("config"), Disk::dry_run()) {
-        Ok(metadata) => metadata.unsupported_features(),
+        Ok(metadata) => metadata.unsupported_features(false),
         Err(error) => {
             out.notice(format_args!("Quorate cannot load the store's metadata: {error}"));
             return Ok(());

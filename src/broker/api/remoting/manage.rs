@@ -33,7 +33,10 @@ pub(super) fn update_topic_list(request: Request<'_>) -> Response {
 }
 
 fn update_topics(request: Request<'_>, configs: Vec<TopicConfig>) -> Response {
-    let warning = configs.iter().find_map(|config| attributes::without_effect(&config.attributes));
+    let warning = configs
+        .iter()
+        .find_map(|config| attributes::without_effect(&config.attributes))
+        .filter(|_| !request.context().config().has_tier());
     later(topics::update(request.admin(), request.caller(), configs), move |()| {
         success(()).with_warnings(warning.as_slice())
     })

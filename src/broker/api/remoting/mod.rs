@@ -7,6 +7,7 @@ mod consume;
 mod deferred;
 mod dispatch;
 mod drain;
+mod history;
 pub(super) mod lease;
 pub(super) mod limits;
 mod long_polls;

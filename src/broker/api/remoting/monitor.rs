@@ -109,6 +109,13 @@ pub(super) fn view_broker_stats_data(request: Request<'_>) -> Response {
     if name == follower_reads::CONSUME_RATES {
         return later(lag::consume_rates(request.admin(), key), json);
     }
+    if name == follower_reads::CLOCK {
+        let context = request.context();
+        return now(json((
+            context.replication.status().map_or(0, |status| status.id),
+            context.delivery_now_ms(),
+        )));
+    }
     let is_local = request.command.ext_fields.get(follower_reads::LOCAL_ONLY).is_some();
     later(lag::statistic(request.admin(), name, key, is_local), json)
 }

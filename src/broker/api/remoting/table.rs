@@ -14,7 +14,7 @@ use super::permission::{
     self as names, CREATE, CREATE_OR_UPDATE, DELETE, GET, PUB, SUB, SUB_OR_GET, SUB_OR_UPDATE, UPDATE,
 };
 use super::request::{Request, Response};
-use super::{clients, consume, deferred, drain, manage, monitor, pop, produce, quotas, users};
+use super::{clients, consume, deferred, drain, history, manage, monitor, pop, produce, quotas, users};
 use crate::broker::cluster::forward::Effect::{self, Change, Repeatable, Store};
 use crate::broker::error::Error;
 use crate::remoting::RequestCode;
@@ -127,6 +127,9 @@ requests! {
     GetTopicConfig => Leader(Repeatable), [OnTopic(GET)], manage::get_topic_config(request);
     GetAllTopicConfig => AnyReplica, [UnlessListedSlave, ListTopics], manage::get_all_topic_config(request);
     GetSystemTopicListFromBroker => AnyReplica, [OnCluster(GET)], manage::get_system_topics(request);
+    PurgeTopic => Leader(Change), [OnTopic(DELETE)], history::purge_topic(request);
+    GetTopicSizes => AnyReplica, [OnCluster(GET)], history::get_topic_sizes(request);
+    GetTopicStarts => AnyReplica, [UnlessListedSlave, OnCluster(GET)], history::get_topic_starts(request);
     GetTopicSummaries => AnyReplica, [OnCluster(GET)], manage::get_topic_summaries(request);
     QueryTopicsByConsumer => Leader(Repeatable), [OnGroup("group", GET)], manage::query_topics_by_consumer(request);
     CleanExpiredConsumequeue => AnyReplica, [OnCluster(UPDATE)], manage::clean_expired_consume_queue(request);

@@ -7,6 +7,7 @@ pub(crate) mod offsets;
 mod progress;
 mod quotas;
 mod requests;
+mod starts;
 mod sync;
 mod tables;
 pub(crate) mod users;

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use super::master::{Master, copied_from, no_master};
 use super::offsets::Consumed;
 use super::progress::{self, Progress};
-use super::{drain, quotas, tables, users};
+use super::{drain, quotas, starts, tables, users};
 use crate::broker::context::Context;
 use crate::broker::context::ha::Ha;
 use crate::env::lock;
@@ -37,6 +37,7 @@ struct Reported {
     user_error: Option<String>,
     quota_error: Option<String>,
     drain_error: Option<String>,
+    start_error: Option<String>,
 }
 
 pub(crate) async fn run(
@@ -148,6 +149,7 @@ async fn follow(
     quotas::copy(context, client, address, &mut reported.quota_error).await;
     drain::copy(context, client, address, &mut reported.drain_error).await;
     tables::copy(context, slave, client, address, &mut reported.lost_topics).await?;
+    starts::copy(context, client, address, &mut reported.start_error).await;
     let known =
         |group: &Group, topic: &Topic, queue_id| context.metadata.offsets().get(group, topic, queue_id);
     consumed.give_back(client, address, known).await?;

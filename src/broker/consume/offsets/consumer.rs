@@ -7,7 +7,7 @@ use tokio::sync::watch;
 
 use super::commits::{Commits, Found, Key, NotProposed};
 use super::cursors::Cursors;
-use super::queue::{bounds, first_is_in_memory};
+use super::queue::first_is_in_memory;
 use super::resets::Resets;
 use super::start::Joining;
 use crate::broker::caller::Caller;
@@ -98,7 +98,7 @@ impl ConsumerOffsets {
         let not_found =
             || Error::QueryNotFound("Not found, V3_0_6_SNAPSHOT maybe this group consumer boot first".into());
         if header.set_zero_if_not_found == Some(false)
-            || bounds(context, &header.topic, queue_id).0 > QueueOffset(0)
+            || context.bounds(&header.topic, queue_id).0 > QueueOffset(0)
         {
             return Err(not_found());
         }
@@ -147,7 +147,7 @@ impl ConsumerOffsets {
                 Error::Unavailable("cannot confirm the end of the queue; retry the commit".into())
             })??;
             if self.is_beyond_end(&key, offset) {
-                let (_, end) = bounds(context, &key.1, queue_id);
+                let (_, end) = context.bounds(&key.1, queue_id);
                 return Err(Error::InvalidParameter(format!(
                     "commitOffset[{offset}] is beyond the end of queue {queue_id} of topic {}; commit at most {end}",
                     key.1
@@ -240,7 +240,7 @@ impl ConsumerOffsets {
 
     /// Such an offset would skip the next messages. System groups also use offsets for other purposes than consuming.
     fn is_beyond_end(&self, (group, topic, queue_id): &Key, offset: QueueOffset) -> bool {
-        offset > bounds(&self.context, topic, *queue_id).1 && !is_system_group(group)
+        offset > self.context.bounds(topic, *queue_id).1 && !is_system_group(group)
     }
 
     /// Returns whether the commit is done with, or `None` if this replica is not the leader.

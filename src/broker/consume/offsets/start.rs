@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use super::commits::Key;
-use super::queue::{bounds, first_is_in_memory};
+use super::queue::first_is_in_memory;
 use crate::broker::context::limits::admit_offsets;
 use crate::broker::context::{Context, blocking, tombstones};
 use crate::broker::error::Error;
@@ -32,7 +32,7 @@ pub(crate) fn known(
 ) -> Option<QueueOffset> {
     let subscribes = !context.metadata.offsets().of_topic(group, topic).is_empty()
         || tombstones::newest(context, topic).is_some_and(|tombstone| tombstone.had_subscriber(group));
-    subscribes.then(|| bounds(context, topic, queue_id).0)
+    subscribes.then(|| context.bounds(topic, queue_id).0)
 }
 
 /// Returns the topics to which a group subscribes. A topic may occur twice, and may not exist.
@@ -50,7 +50,7 @@ pub(crate) async fn first_offset(
     from_end: bool,
 ) -> Result<QueueOffset, Error> {
     if key.1.is_retry() {
-        return Ok(bounds(context, &key.1, key.2).0);
+        return Ok(context.bounds(&key.1, key.2).0);
     }
     // In a task, so that a cancelled request does not release the lock while its commits are in flight.
     let started = spawn(start_all(Arc::clone(context), permit, key, from_end));
@@ -99,7 +99,7 @@ fn chosen_by_pop(
     queue_id: QueueId,
     from_end: bool,
 ) -> Result<QueueOffset, Error> {
-    let (min, max) = bounds(context, topic, queue_id);
+    let (min, max) = context.bounds(topic, queue_id);
     let is_young = context.config().init_pop_offset_by_check_msg_in_mem && min == QueueOffset(0);
     if !from_end || (is_young && first_is_in_memory(context, topic, queue_id)?) {
         return Ok(min);
@@ -131,7 +131,7 @@ impl Joining {
             return start.filter(|_| !join.backlog.contains(queue_id));
         }
         if start.is_none() {
-            let has_messages = |id: &QueueId| bounds(context, topic, *id).1 > QueueOffset(0);
+            let has_messages = |id: &QueueId| context.bounds(topic, *id).1 > QueueOffset(0);
             let ids = context.store().queues().ids(topic);
             let backlog: BTreeSet<QueueId> = ids.into_iter().filter(has_messages).collect();
             table.retain(|_, join| is_current(join));

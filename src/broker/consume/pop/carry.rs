@@ -16,7 +16,8 @@ use crate::broker::deferred::redelivery::Redelivery;
 use crate::broker::deferred::state::Deferred;
 use crate::broker::error::Error;
 use crate::message::Record;
-use crate::model::{PhysicalOffset, QueueId};
+use crate::metadata::history::Starts;
+use crate::model::{PhysicalOffset, QueueId, Topic};
 use crate::replication::LeaderPermit;
 use crate::store::Draft;
 
@@ -46,6 +47,22 @@ impl Pop {
             }
         }
         Ok(positions.into_iter().min())
+    }
+
+    /// Returns whether an open check point needs a message of a topic below these offsets. Blocks on the disk.
+    pub(crate) fn needs_below(&self, topic: &Topic, starts: &Starts) -> Result<bool, Error> {
+        let context = &self.context;
+        let queues = context
+            .metadata
+            .topics()
+            .get(&self.lanes.topic(context))
+            .map_or(0, |config| config.read_queue_nums);
+        for id in (0..queues).map(QueueId) {
+            if self.lanes.get(id).look(context, |book| book.needs_below(topic, starts))? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 }
 
@@ -130,8 +147,10 @@ fn copy_messages(deferred: &Deferred, points: Vec<CheckPoint>) -> Result<Vec<Car
             }
             let (topic, queue_id, at) = point.source_of(offset);
             let Some(bytes) = deferred.context.own_record(&topic, queue_id, at)? else {
-                deferred.pending.report_dropped(Kind::Popped, 1, &pending::GONE);
-                point.acked |= 1 << bit;
+                if !deferred.context.metadata.history().view().is_tiered(&topic) {
+                    deferred.pending.report_dropped(Kind::Popped, 1, &pending::GONE);
+                    point.acked |= 1 << bit;
+                }
                 continue;
             };
             let record = Record::decode(&bytes).map_err(|error| Error::System(error.to_string()))?;

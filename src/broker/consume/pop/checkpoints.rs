@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::{Duration, Instant};
 
 use super::records::{CheckPoint, Entry, Identity};
+use crate::metadata::history::Starts;
 use crate::model::{QueueId, QueueOffset, Topic};
 use crate::store::ConsumeQueues;
 
@@ -225,6 +226,14 @@ impl Book {
             Some((topic.clone(), *queue_id, offset))
         };
         self.by_source.keys().filter_map(oldest).collect()
+    }
+
+    /// Returns whether an open check point needs a message of a topic below these offsets.
+    pub(super) fn needs_below(&self, topic: &Topic, starts: &Starts) -> bool {
+        starts.iter().any(|(id, start)| {
+            let oldest = self.by_source.get(&(topic.clone(), QueueId(*id))).and_then(BTreeSet::first);
+            oldest.is_some_and(|(offset, _)| offset.0 < *start)
+        })
     }
 
     /// Returns the check points whose own record in the queue `revive`, or whose oldest message, `is_endangered`.

@@ -182,6 +182,10 @@ impl Pop {
         if matches!(filter, Filter::All) || !(1..FILTERED_MAX).contains(&rest) {
             return Ok(rest > 0);
         }
+        if self.context.is_only_tiered(topic, queue_id, offset) {
+            // The POP that follows finds out, and passes what the filter rejects.
+            return Ok(true);
+        }
         if filter.sql().is_some() {
             return Ok(self.read_at(key, offset, 1, filter, holder).await?.count > 0);
         }

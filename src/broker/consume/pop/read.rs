@@ -1,15 +1,12 @@
 //! Reads messages and offsets for POP requests.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 
 use super::queue_locks::Key;
 use super::state::Pop;
 use crate::broker::consume::numbers::signed;
-use crate::broker::consume::offsets::queue::bounds;
 use crate::broker::consume::pull::read::limits;
-use crate::broker::context::reads::blocking_with;
+use crate::broker::context::queues::QueueRead;
 use crate::broker::error::Error;
 use crate::filter::Filter;
 use crate::message::Record;
@@ -19,7 +16,7 @@ use crate::store::{Read, ReadStatus};
 
 impl Pop {
     pub(super) fn bounds(&self, topic: &Topic, queue_id: QueueId) -> (i64, i64) {
-        let (min, max) = bounds(&self.context, topic, queue_id);
+        let (min, max) = self.context.bounds(topic, queue_id);
         (signed(min.0), signed(max.0))
     }
 
@@ -69,16 +66,11 @@ impl Pop {
         holder: Holder,
     ) -> Result<Read, Error> {
         let limits = limits(&self.context, count_max);
-        let store = Arc::clone(self.context.store());
-        if let Some(read) = store.read_at_once(&key.topic, key.queue_id, offset, limits, filter)? {
-            return Ok(read);
+        let wanted = QueueRead { topic: &key.topic, queue_id: key.queue_id, offset, limits, filter };
+        match self.context.read_at_once(wanted)? {
+            Some(read) => Ok(read),
+            None => self.context.read(wanted, holder).await,
         }
-        let (key, filter) = (key.clone(), filter.clone());
-        let thread = self.context.polls.thread_for(holder, &filter).await;
-        blocking_with(thread, move || {
-            Ok(store.read_into_memory(&key.topic, key.queue_id, offset, limits, &filter)?)
-        })
-        .await
     }
 }
 

@@ -19,7 +19,7 @@ use super::state::Pop;
 use crate::broker::clients::registry::Clients;
 use crate::broker::consume::numbers::unsigned;
 use crate::broker::context::limits::ensure_client_topic;
-use crate::broker::context::{blocking, tombstones};
+use crate::broker::context::tombstones;
 use crate::broker::deferred::redelivery::{Batch, Redelivery};
 use crate::broker::deferred::target::Target;
 use crate::broker::deferred::task::{Retries, pause};
@@ -175,9 +175,7 @@ impl Pop {
         let Some(locked) = self.locks.lock(key, topic).await else { return Ok(false) };
         let min = QueueOffset(unsigned(self.bounds(&key.topic, key.queue_id).0));
         let from = self.offset(key).unwrap_or_default().max(min);
-        let (context, source) = (Arc::clone(&self.context), key.clone());
-        let read =
-            blocking(move || Ok(context.read_own(&source.topic, source.queue_id, from, BATCH)?)).await?;
+        let read = self.context.read_retained(&key.topic, key.queue_id, from, BATCH).await?;
         if read.next <= from {
             return Ok(false);
         }

@@ -13,7 +13,6 @@ use std::sync::Arc;
 use super::order;
 use super::receipt::{Retry, normal_topic};
 use crate::broker::consume::numbers::signed;
-use crate::broker::consume::offsets::queue::bounds;
 use crate::broker::context::Context;
 use crate::message::{Record, key};
 use crate::model::{Group, QueueId, Topic, TopicConfig};
@@ -55,7 +54,7 @@ pub(crate) fn queue_count(context: &Context, retry: &TopicConfig) -> u32 {
 pub(crate) fn with_backlog(context: &Context, retry: &Topic, group: &Group) -> Vec<QueueId> {
     let mut ids = context.store().queues().ids(retry);
     ids.retain(|id| {
-        let (min, max) = bounds(context, retry, *id);
+        let (min, max) = context.bounds(retry, *id);
         context.metadata.offsets().get(group, retry, *id).unwrap_or_default().max(min) < max
     });
     ids

@@ -306,21 +306,21 @@ async fn messages(
     point: &CheckPoint,
     offsets: Vec<i64>,
 ) -> Result<Vec<(i64, Option<Bytes>)>, Error> {
-    let (deferred, point) = (Arc::clone(deferred), point.clone());
-    blocking(move || {
-        let mut found = Vec::with_capacity(offsets.len());
-        for offset in offsets {
-            let (topic, queue_id, at) = point.source_of(offset);
-            let bytes = deferred.context.own_record(&topic, queue_id, at)?;
-            if bytes.is_none() {
-                let reason = format_args!("{} ({topic}, queue {queue_id}, offset {at})", pending::GONE);
-                deferred.pending.report_dropped(pending::Kind::Popped, 1, &reason);
-            }
-            found.push((offset, bytes));
+    let (context, source) = (Arc::clone(&deferred.context), point.clone());
+    let read = move |offset| {
+        let (topic, queue_id, at) = source.source_of(offset);
+        Ok((offset, context.own_record(&topic, queue_id, at)?))
+    };
+    let mut found: Vec<_> = blocking(move || offsets.into_iter().map(read).collect()).await?;
+    for (offset, bytes) in found.iter_mut().filter(|(_, bytes)| bytes.is_none()) {
+        let (topic, queue_id, at) = point.source_of(*offset);
+        *bytes = deferred.context.retained_record(&topic, queue_id, at).await?;
+        if bytes.is_none() {
+            let reason = format_args!("{} ({topic}, queue {queue_id}, offset {at})", pending::GONE);
+            deferred.pending.report_dropped(pending::Kind::Popped, 1, &reason);
         }
-        Ok(found)
-    })
-    .await
+    }
+    Ok(found)
 }
 
 /// Returns the copy of a message for the retry topic of its group.

@@ -11,7 +11,6 @@ use super::retry_topics;
 use super::revive_queues::{Kind, Lane, look};
 use super::state::Pop;
 use crate::broker::clients::registry::Clients;
-use crate::broker::consume::offsets::queue::bounds;
 use crate::broker::error::Error;
 use crate::model::{Group, QueueId, Topic};
 use crate::replication::LeaderPermit;
@@ -86,7 +85,7 @@ impl Skip<'_> {
         self.discard_popped(permit).await?;
         let ends = self.locked[first..].iter().map(Locked::key).map(|key| {
             pop.resets.take(&key.topic, group, key.queue_id);
-            key.put_order(None, Some(bounds(&pop.context, &key.topic, key.queue_id).1))
+            key.put_order(None, Some(pop.context.bounds(&key.topic, key.queue_id).1))
         });
         Ok(pop.context.replication.change_all(permit, ends.collect()).await?)
     }

@@ -1,18 +1,17 @@
 //! Reads from the store for a pull.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::state::Pulls;
 use super::validation::Pull;
 use crate::broker::consume::cold::cold_distance;
-use crate::broker::consume::offsets::queue::bounds;
 use crate::broker::context::Context;
 use crate::broker::context::ha::Ha;
-use crate::broker::context::reads::blocking_with;
+use crate::broker::context::queues::QueueRead;
 use crate::broker::error::Error;
 use crate::broker::throttle::read::Meter;
-use crate::store::{self, Read, ReadLimits, ReadStatus, Store};
+use crate::store::{Read, ReadLimits, ReadStatus};
 
 /// The result of a read, and the state of this replica at that time.
 #[derive(Debug)]
@@ -42,9 +41,8 @@ impl Pull {
         if self.quota.is_some() {
             return Ok(None);
         }
-        self.observe(pulls, |store, limits| {
-            store.read_at_once(&self.topic, self.queue_id, self.offset, limits, &self.filter)
-        })
+        let start = Start::now(pulls);
+        Ok(pulls.context.read_at_once(self.wanted(pulls))?.map(|read| start.observed(pulls, read)))
     }
 
     /// Reads as much as the quotas allow. Finds nothing if they allow nothing in time.
@@ -65,7 +63,7 @@ impl Pull {
         meter: &Meter,
         hold: Option<Duration>,
     ) -> Result<Observed, Error> {
-        let (min, max) = bounds(&pulls.context, &self.topic, self.queue_id);
+        let (min, max) = pulls.context.bounds(&self.topic, self.queue_id);
         let wanted = limits(&pulls.context, self.count_max).count_max;
         let grant = match hold {
             _ if !(min..max).contains(&self.offset) => Some(meter.on_credit()),
@@ -81,37 +79,44 @@ impl Pull {
         Ok(observed)
     }
 
-    /// Reads, on a blocking thread if necessary.
+    /// Reads, on a blocking thread or from the tier if necessary.
     async fn read_unmetered(self, pulls: &Arc<Pulls>) -> Result<(Self, Observed), Error> {
         if let Some(observed) = self.read_at_once(pulls)? {
             return Ok((self, observed));
         }
-        let thread = pulls.context.polls.thread_for(self.holder, &self.filter).await;
-        let pulls = Arc::clone(pulls);
-        blocking_with(thread, move || {
-            let observed = self.observe(&pulls, |store, limits| {
-                let read =
-                    store.read_into_memory(&self.topic, self.queue_id, self.offset, limits, &self.filter);
-                read.map(Some)
-            })?;
-            Ok((self, observed.expect("a read that may block finds something out")))
-        })
-        .await
+        let start = Start::now(pulls);
+        let read = pulls.context.read(self.wanted(pulls), self.holder).await?;
+        Ok((self, start.observed(pulls, read)))
     }
 
-    fn observe(
-        &self,
-        pulls: &Pulls,
-        read: impl FnOnce(&Store, ReadLimits) -> store::Result<Option<Read>>,
-    ) -> Result<Option<Observed>, Error> {
+    fn wanted(&self, pulls: &Pulls) -> QueueRead<'_> {
+        let limits = ReadLimits { joined: true, ..limits(&pulls.context, self.count_max) };
+        QueueRead {
+            topic: &self.topic,
+            queue_id: self.queue_id,
+            offset: self.offset,
+            limits,
+            filter: &self.filter,
+        }
+    }
+}
+
+/// The state of this replica before a read.
+struct Start {
+    led: bool,
+    at: Instant,
+}
+
+impl Start {
+    fn now(pulls: &Pulls) -> Self {
+        Self { led: pulls.context.leads(), at: pulls.context.clock.instant() }
+    }
+
+    fn observed(self, pulls: &Pulls, read: Read) -> Observed {
         let context = &pulls.context;
-        let led = context.leads();
-        let started = context.clock.instant();
-        let limits = ReadLimits { joined: true, ..limits(context, self.count_max) };
-        let Some(read) = read(context.store(), limits)? else { return Ok(None) };
-        pulls.stats.read(read.status == ReadStatus::Found, context.clock.elapsed(started));
+        pulls.stats.read(read.status == ReadStatus::Found, context.clock.elapsed(self.at));
         let replicates = if let Ha::Slave(slave) = &context.ha { Some(slave.copies()) } else { None };
-        Ok(Some(Observed { read, led, confirmed: context.follower_id().is_none(), replicates }))
+        Observed { read, led: self.led, confirmed: context.follower_id().is_none(), replicates }
     }
 }
 

@@ -12,7 +12,6 @@ use super::validation::{Pull, PullRequest};
 use super::verdict::{AT_LEADER_PAUSE, PullStatus, Verdict, verdict};
 use crate::broker::consume::numbers::signed;
 use crate::broker::consume::offsets::cursors::Pulled;
-use crate::broker::consume::offsets::queue::bounds;
 use crate::broker::context::ha::Ha;
 use crate::broker::outcome::Outcome;
 use crate::broker::stats::Got;
@@ -83,8 +82,7 @@ impl Pulls {
     /// Responds to a pull from a negative offset.
     pub(super) fn below_min(&self, pull: &Pull) -> PullResult {
         let queue = self.context.store().queues().get(&pull.topic, pull.queue_id);
-        let (min, max) =
-            queue.as_ref().map(|queue| (queue.min_offset(), queue.max_offset())).unwrap_or_default();
+        let (min, max) = self.context.bounds(&pull.topic, pull.queue_id);
         let status = match queue {
             None => ReadStatus::NoMatchedLogicQueue,
             Some(_) if max == QueueOffset(0) => ReadStatus::NoMessageInQueue,
@@ -112,7 +110,7 @@ impl Pulls {
                 Pulled::Repeat => return Some(redirect(request.header.queue_offset)),
                 Pulled::Move(restart) => restart,
             };
-        let (min, max) = bounds(&self.context, &pull.topic, pull.queue_id);
+        let (min, max) = self.context.bounds(&pull.topic, pull.queue_id);
         let read = Read::nothing(ReadStatus::OffsetOverflowBadly, restart, min, max);
         let mut moved = self.moved(pull, &read, restart, "TOPIC_RECREATED");
         // The next pull shows the leader that the consumer has moved.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use super::policy::{Observed, Policy};
-use crate::broker::context::blocking;
+use crate::broker::context::{Context, blocking};
 use crate::broker::deferred::state::Deferred;
 use crate::broker::deferred::task::pause;
 use crate::broker::deferred::{delay, timer, transaction};
@@ -34,10 +34,11 @@ pub(crate) async fn start(deferred: Arc<Deferred>, popped: impl Fn() -> Needed +
     }
 }
 
-/// Updates the hold while this broker leads, until told to stop.
+/// Updates the hold while this broker leads, until told to stop. The log from `not_tiered` on is never given up.
 pub(crate) async fn run(
     deferred: Arc<Deferred>,
     popped: impl Fn() -> Needed + Clone + Send + 'static,
+    not_tiered: fn(&Context) -> Option<PhysicalOffset>,
     mut stop: watch::Receiver<bool>,
 ) {
     let (mut policy, mut failures) = (Policy::default(), LogOnce::default());
@@ -50,11 +51,13 @@ pub(crate) async fn run(
         });
         held = first.unwrap_or_default();
         let reader = Arc::clone(&deferred);
-        if let Ok(observed) = blocking(move || Ok(observe(&reader, held))).await {
+        if let Ok(mut observed) = blocking(move || Ok(observe(&reader, held))).await {
+            let limit = not_tiered(&deferred.context).unwrap_or(PhysicalOffset(u64::MAX));
+            observed.wanted = observed.wanted.min(limit.max(observed.start));
             let plan = policy.plan(&observed, deferred.context.clock.instant());
             let below = plan.carry_below.map_or(0, |below| below.0);
             deferred.pending.carry_below.store(below, Ordering::Relaxed);
-            deferred.context.store().hold_from(Some(plan.hold));
+            deferred.context.store().hold_from(Some(plan.hold.min(limit)));
         }
         if !pause(&mut stop, INTERVAL).await {
             return;

@@ -1,0 +1,24 @@
+//! Purges, and the sizes and starts of topics.
+
+use std::sync::Arc;
+
+use super::request::{Request, Response, json, later, now};
+use crate::broker::history::{sizes, starts};
+use crate::remoting::body::TopicStartTable;
+use crate::remoting::header::GetTopicSizesRequestHeader;
+
+pub(super) fn purge_topic(request: Request<'_>) -> Response {
+    later(starts::purge(Arc::clone(request.context()), request.header()?), json)
+}
+
+pub(super) fn get_topic_sizes(request: Request<'_>) -> Response {
+    let GetTopicSizesRequestHeader { topic } = request.header()?;
+    later(sizes::list(Arc::clone(request.context()), topic), json)
+}
+
+pub(super) fn get_topic_starts(request: Request<'_>) -> Response {
+    let table = request.context().metadata.history().view();
+    let starts =
+        table.topics.iter().map(|(topic, history)| (topic.clone(), history.starts.clone())).collect();
+    now(json(TopicStartTable { starts }))
+}

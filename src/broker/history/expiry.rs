@@ -1,0 +1,103 @@
+//! The leader's expiry of tiered messages, and the deletion of their objects.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+
+use super::clock::agreed_now_ms;
+use super::starts::Guarded;
+use super::uploads::folder;
+use crate::broker::consume::pop::Pop;
+use crate::broker::context::{Context, blocking};
+use crate::config::BrokerConfig;
+use crate::model::Topic;
+use crate::remoting::Client;
+use crate::tier::{Operation, Tier, reserve_time};
+
+/// The longest wait for the first round of a leadership, and for the round after a failure.
+const RETRY_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Runs until the future is dropped, which must happen when the leadership ends.
+pub(crate) async fn run(context: &Context, pop: &Arc<Pop>, replicas: &Client) {
+    let Some(tier) = &context.tier else { return };
+    let mut wait_max = RETRY_INTERVAL;
+    loop {
+        tokio::time::sleep(
+            Duration::from_millis(context.config().tiered_store_delete_file_interval).min(wait_max),
+        )
+        .await;
+        if context.metadata.history().view().end == 0 {
+            continue;
+        }
+        let released = release(context, tier, pop, replicas).await;
+        wait_max = match sweep(context, tier).await.and(released) {
+            Ok(()) => {
+                tier.recovered(Operation::Expire);
+                Duration::MAX
+            }
+            Err(error) => {
+                tier.failed(Operation::Expire, &error);
+                RETRY_INTERVAL
+            }
+        };
+    }
+}
+
+async fn release(context: &Context, tier: &Tier, pop: &Arc<Pop>, replicas: &Client) -> Result<()> {
+    let now_ms = agreed_now_ms(context, replicas).await.context("a majority has not reported its clocks")?;
+    let (mut guarded, mut result) = (Guarded::default(), Ok(()));
+    let topics = context.metadata.history().view();
+    for topic in topics.topics.keys().filter(|topic| topics.is_tiered(topic)) {
+        // A topic with a damaged index must not stop the others.
+        result = result.and(plan(context, tier, pop, (topic, now_ms), &mut guarded).await);
+    }
+    guarded.commit(context).await?;
+    result
+}
+
+async fn plan(
+    context: &Context,
+    tier: &Tier,
+    pop: &Arc<Pop>,
+    (topic, now_ms): (&Topic, i64),
+    guarded: &mut Guarded,
+) -> Result<()> {
+    guarded.watch(context, topic);
+    let Some(config) = context.metadata.topics().get(topic) else { return Ok(()) };
+    let reserved_ms = i64::try_from(reserve_time(&config, &context.config()).as_millis()).unwrap_or(i64::MAX);
+    let (table, local_start) = (context.metadata.history().view(), context.store().log().min().0);
+    let Some((release, starts)) =
+        tier.expired(&table, topic, now_ms.saturating_sub(reserved_ms), local_start).await?
+    else {
+        return Ok(());
+    };
+    let (pop, popped, below) = (Arc::clone(pop), topic.clone(), starts.clone());
+    if !blocking(move || pop.needs_below(&popped, &below)).await? {
+        guarded.change.starts.insert(topic.clone(), starts);
+        guarded.change.releases.insert(topic.clone(), release);
+    }
+    Ok(())
+}
+
+async fn sweep(context: &Context, tier: &Tier) -> Result<()> {
+    let (Some(folder), Some(delay)) = (folder(context), deletion_delay(&context.config())) else {
+        return Ok(());
+    };
+    let objects =
+        tier.sweep(&folder, &context.metadata.history().view(), delay, context.random.next_u128()).await?;
+    if objects > 0 {
+        tracing::info!(objects, "deleted unused objects from the tier");
+    }
+    Ok(())
+}
+
+/// Every restorable point of the archive needs its objects. `None` if the archive never expires.
+fn deletion_delay(config: &BrokerConfig) -> Option<Duration> {
+    let delay = Duration::from_millis(config.tiered_store_delete_file_delay);
+    match config.archive_reserved_time {
+        _ if config.archive_url.is_empty() => Some(delay),
+        0 => None,
+        hours => Some(delay.max(Duration::from_secs(hours.saturating_mul(3600)))),
+    }
+}

@@ -1,0 +1,8 @@
+//! How long topics keep their messages: purges, retention per topic, and the leader's work on the tier.
+
+mod clock;
+pub(crate) mod expiry;
+pub(crate) mod metrics;
+pub(crate) mod sizes;
+pub(crate) mod starts;
+pub(crate) mod uploads;

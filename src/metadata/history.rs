@@ -1,0 +1,283 @@
+//! Where each topic starts, and which segments of the log are in the tier.
+//!
+//! The size of the table depends on the number of queues and of leader changes, not on the length of the history. Every change only
+//! raises values, so it can be repeated after an unknown outcome.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, RwLock};
+
+use serde::{Deserialize, Serialize};
+
+use super::dirty::Dirty;
+use crate::env::{read_lock, write_lock};
+use crate::model::{QueueId, QueueOffset, Topic};
+
+/// The first offset that consumers may read, by queue ID.
+pub(crate) type Starts = BTreeMap<u32, u64>;
+
+/// history.json, and the same member of an image.
+#[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct HistoryTable {
+    pub(crate) topics: BTreeMap<Topic, TopicHistory>,
+    /// By position. The space between two runs is a gap.
+    runs: Vec<Run>,
+    /// The end of the newest uploaded segment, or 0.
+    pub(crate) end: u64,
+    /// The time of its newest message.
+    pub(crate) end_ms: i64,
+}
+
+#[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct TopicHistory {
+    pub(crate) starts: Starts,
+    /// The positions of the tiered segments that the topic needs.
+    from: u64,
+    to: u64,
+    /// The bytes of all its messages that were ever uploaded, and of those that have expired.
+    pub(crate) uploaded_bytes: u64,
+    released_bytes: u64,
+}
+
+/// Consecutive segments whose object keys differ only in the position.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Run {
+    /// `CLUSTER/BROKER/INCARNATION`. A restored group reads the objects of earlier incarnations.
+    pub(crate) folder: String,
+    pub(crate) term: u64,
+    /// Counts the failed uploads of the term, so that no key is written twice.
+    pub(crate) attempt: u32,
+    pub(crate) segment_bytes: u64,
+    pub(crate) from: u64,
+    pub(crate) to: u64,
+}
+
+/// A change of topic starts or of the tier's manifest.
+#[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct HistoryChange {
+    /// Topics whose entries are removed first. Only a slave uses it, to follow its master.
+    pub(crate) forgotten: Vec<Topic>,
+    pub(crate) starts: BTreeMap<Topic, Starts>,
+    pub(crate) upload: Option<Upload>,
+    pub(crate) releases: BTreeMap<Topic, Release>,
+}
+
+/// A segment whose objects are complete.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Upload {
+    pub(crate) run: Run,
+    pub(crate) end_ms: i64,
+    /// The topics that have messages in it.
+    pub(crate) topics: BTreeMap<Topic, UploadedTopic>,
+}
+
+#[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct UploadedTopic {
+    pub(crate) uploaded_bytes: u64,
+    /// The first offsets in the segment, if the topic has no earlier messages in the tier.
+    pub(crate) starts: Starts,
+}
+
+/// A topic no longer needs the segments below a position.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Release {
+    pub(crate) below: u64,
+    pub(crate) released_bytes: u64,
+}
+
+impl TopicHistory {
+    pub(crate) fn start(&self, queue_id: QueueId) -> QueueOffset {
+        QueueOffset(self.starts.get(&queue_id.0).copied().unwrap_or(0))
+    }
+
+    /// Returns the positions of the segments that can hold its messages in the tier.
+    pub(crate) fn tiered(&self) -> Range<u64> {
+        self.from..self.to
+    }
+
+    pub(crate) fn is_tiered(&self) -> bool {
+        self.from < self.to
+    }
+
+    pub(crate) fn tiered_bytes(&self) -> u64 {
+        self.uploaded_bytes.saturating_sub(self.released_bytes)
+    }
+
+    fn raise(&mut self, starts: &Starts) {
+        for (queue_id, offset) in starts.iter().filter(|(_, offset)| **offset > 0) {
+            let start = self.starts.entry(*queue_id).or_default();
+            *start = (*start).max(*offset);
+        }
+    }
+}
+
+impl HistoryTable {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.topics.is_empty() && self.end == 0
+    }
+
+    pub(crate) fn runs(&self) -> &[Run] {
+        &self.runs
+    }
+
+    pub(crate) fn is_tiered(&self, topic: &Topic) -> bool {
+        self.topics.get(topic).is_some_and(TopicHistory::is_tiered)
+    }
+
+    /// Returns the topic starts alone.
+    pub(super) fn without_tier(&self) -> Self {
+        let only_starts = |history: &TopicHistory| TopicHistory {
+            starts: history.starts.clone(),
+            ..TopicHistory::default()
+        };
+        Self {
+            topics: self
+                .topics
+                .iter()
+                .map(|(topic, history)| (topic.clone(), only_starts(history)))
+                .collect(),
+            ..Self::default()
+        }
+    }
+
+    /// Returns the change that gives this table the starts of another one.
+    pub(crate) fn change_to(&self, starts: BTreeMap<Topic, Starts>) -> HistoryChange {
+        let differs = |topic: &Topic| self.topics.get(topic).map(|own| &own.starts) != starts.get(topic);
+        let changed = starts.iter().filter(|(topic, _)| differs(topic));
+        HistoryChange {
+            forgotten: self.topics.keys().filter(|topic| differs(topic)).cloned().collect(),
+            starts: changed.map(|(topic, starts)| (topic.clone(), starts.clone())).collect(),
+            ..HistoryChange::default()
+        }
+    }
+
+    /// Ignores topics for which `exists` is false.
+    pub(crate) fn apply(&mut self, change: &HistoryChange, exists: impl Fn(&Topic) -> bool) {
+        for topic in &change.forgotten {
+            self.topics.remove(topic);
+        }
+        for (topic, starts) in change.starts.iter().filter(|(topic, _)| exists(topic)) {
+            self.topics.entry(topic.clone()).or_default().raise(starts);
+        }
+        if let Some(upload) = change.upload.as_ref().filter(|upload| upload.run.from >= self.end) {
+            self.add(upload, exists);
+        }
+        for (topic, release) in &change.releases {
+            if let Some(history) = self.topics.get_mut(topic) {
+                history.from = history.from.max(release.below).min(history.to);
+                history.released_bytes = history.released_bytes.max(release.released_bytes);
+            }
+        }
+        self.trim();
+    }
+
+    fn add(&mut self, Upload { run, end_ms, topics }: &Upload, exists: impl Fn(&Topic) -> bool) {
+        for (topic, uploaded) in topics.iter().filter(|(topic, _)| exists(topic)) {
+            let history = self.topics.entry(topic.clone()).or_default();
+            if !history.is_tiered() {
+                history.from = run.from;
+                history.raise(&uploaded.starts);
+            }
+            (history.to, history.uploaded_bytes) = (run.to, uploaded.uploaded_bytes);
+        }
+        match self.runs.last_mut() {
+            Some(last) if *run == (Run { from: last.to, to: run.to, ..last.clone() }) => last.to = run.to,
+            _ => self.runs.push(run.clone()),
+        }
+        (self.end, self.end_ms) = (run.to, *end_ms);
+    }
+
+    /// Removes the oldest segments if no topic needs them.
+    fn trim(&mut self) {
+        let needed = self.topics.values().filter(|history| history.is_tiered()).map(|history| history.from);
+        let from = needed.min().unwrap_or(self.end);
+        self.runs.retain(|run| run.to > from);
+        if let Some(first) = self.runs.first_mut() {
+            first.from = first.from.max(from);
+        }
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct History {
+    table: RwLock<Arc<HistoryTable>>,
+    /// Lets reads skip the lock.
+    is_empty: AtomicBool,
+    dirty: Dirty,
+}
+
+impl History {
+    pub(super) fn new(table: HistoryTable) -> Self {
+        Self {
+            is_empty: table.is_empty().into(),
+            table: RwLock::new(Arc::new(table)),
+            dirty: Dirty::default(),
+        }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.is_empty.load(Ordering::Acquire)
+    }
+
+    /// Returns the table at this moment.
+    pub(crate) fn view(&self) -> Arc<HistoryTable> {
+        Arc::clone(&read_lock(&self.table))
+    }
+
+    pub(super) fn apply(&self, change: &HistoryChange, exists: impl Fn(&Topic) -> bool) {
+        if *change != HistoryChange::default() {
+            self.update(|table| table.apply(change, exists));
+        }
+    }
+
+    pub(super) fn remove_topic(&self, topic: &Topic) {
+        if self.view().topics.contains_key(topic) {
+            self.update(|table| {
+                table.topics.remove(topic);
+                table.trim();
+            });
+        }
+    }
+
+    /// Lowers the starts to the ends of their queues, so that they hide no future message.
+    pub(super) fn limit(&self, end_of: impl Fn(&Topic, QueueId) -> QueueOffset) {
+        let mut table = HistoryTable::clone(&self.view());
+        for (topic, history) in &mut table.topics {
+            for (queue_id, start) in &mut history.starts {
+                *start = (*start).min(end_of(topic, QueueId(*queue_id)).0);
+            }
+        }
+        self.replace(table);
+    }
+
+    pub(super) fn replace(&self, saved: HistoryTable) {
+        // A broker that has never had a history gets no file.
+        if *self.view() != saved {
+            self.update(|table| *table = saved);
+        }
+    }
+
+    /// Returns the table if it has changed since the last call.
+    pub(super) fn changed(&self) -> Option<HistoryTable> {
+        self.dirty.take().then(|| HistoryTable::clone(&self.view()))
+    }
+
+    pub(super) fn dirty(&self) -> &Dirty {
+        &self.dirty
+    }
+
+    fn update(&self, change: impl FnOnce(&mut HistoryTable)) {
+        let mut table = write_lock(&self.table);
+        change(Arc::make_mut(&mut table));
+        self.is_empty.store(table.is_empty(), Ordering::Release);
+        self.dirty.mark();
+    }
+}

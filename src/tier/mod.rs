@@ -1,0 +1,25 @@
+//! The tier: the messages of full segments, regrouped by queue, in a bucket that all replicas of a Raft group share.
+//!
+//! The manifest (`metadata::history`) says which segments are in the tier. This module writes, reads and deletes their objects, and
+//! the broker commits the changes that it returns. docs/design/tier.md has the format and the reasons.
+
+mod cache;
+mod expiry;
+mod format;
+mod objects;
+mod pack;
+mod read;
+mod search;
+mod segments;
+mod settings;
+mod state;
+mod sweep;
+#[cfg(test)]
+mod tests;
+mod upload;
+
+pub(crate) use objects::Request;
+pub(crate) use read::Fetched;
+pub(crate) use settings::{TierSettings, reserve_time};
+pub(crate) use state::{Error, Operation, Tier};
+pub(crate) use upload::Uploader;

@@ -1,0 +1,42 @@
+//! Where the tier is, and how long it keeps a topic.
+
+use std::time::Duration;
+
+use anyhow::{Result, anyhow};
+
+use crate::bucket::{Access, Location};
+use crate::config::BrokerConfig;
+use crate::model::TopicConfig;
+
+/// The settings that apply at startup.
+pub(crate) struct TierSettings {
+    pub(super) location: Location,
+    pub(super) access: Access,
+    pub(super) cache_bytes: usize,
+}
+
+impl TierSettings {
+    /// Returns `None` without a location, and outside a Raft group. It does not contact the bucket, which must not delay a start.
+    pub(crate) fn of(config: &BrokerConfig) -> Result<Option<Self>> {
+        let location = match (config.object_store_bucket.as_str(), config.tiered_store_file_path.as_str()) {
+            _ if !config.enable_dleger_commit_log => return Ok(None),
+            ("", "") => return Ok(None),
+            ("", path) => Location::Directory(path.into()),
+            (bucket, _) => format!("s3://{}", bucket.trim_start_matches("s3://")).parse().map_err(|_| {
+                anyhow!(
+                    "objectStoreBucket: expected NAME or NAME/PREFIX; the endpoint is objectStoreEndpoint"
+                )
+            })?,
+        };
+        let access = Access::of(config);
+        access.check(&location)?;
+        Ok(Some(Self { location, access, cache_bytes: config.tiered_store_cache_bytes }))
+    }
+}
+
+/// Returns how long the tier keeps the messages of a topic. Source: RocketMQ `TieredMessageStore`, `FlatMessageFile`.
+pub(crate) fn reserve_time(topic: &TopicConfig, config: &BrokerConfig) -> Duration {
+    let own = topic.attributes.get("reserve.time").and_then(|hours| hours.parse().ok());
+    let hours: u64 = own.filter(|hours| *hours > 0).unwrap_or(config.tiered_store_file_reserved_time);
+    Duration::from_secs(hours.saturating_mul(3600))
+}

@@ -1,0 +1,190 @@
+//! [`Tier`]: the bucket, the caches in front of it, and the counters of one replica.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::Bytes;
+use hashlink::LruCache;
+use tokio::time::Instant;
+
+use super::cache::Cache;
+use super::format::Index;
+use super::objects::Objects;
+use super::segments::{INDEX, Segment};
+use super::settings::TierSettings;
+use crate::env::lock;
+use crate::model::{QueueId, Topic};
+
+/// Indexes get this fraction of the cache.
+const INDEX_DIVISOR: usize = 4;
+/// A decoded index takes about this many times its stored size.
+const INDEX_EXPANSION: usize = 2;
+const CURSORS_MAX: usize = 16_384;
+/// A failed read is reported for this long, and logged at most this often.
+const READ_ERROR_LIFETIME: Duration = Duration::from_secs(60);
+
+/// Why the tier cannot be read. Neither case means that the messages have expired.
+#[derive(Debug, Clone, thiserror::Error)]
+pub(crate) enum Error {
+    #[error("{0}")]
+    Unreachable(String),
+    /// One object is missing or corrupt. Others may be readable.
+    #[error("{0}")]
+    Damaged(String),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Operation {
+    Upload,
+    Read,
+    Expire,
+}
+
+impl Operation {
+    pub(crate) const ALL: [(Self, &str); 3] =
+        [(Self::Upload, "upload"), (Self::Read, "read"), (Self::Expire, "expire")];
+}
+
+pub(crate) struct Tier {
+    pub(crate) objects: Arc<Objects>,
+    indexes: Arc<Cache<Arc<Index>>>,
+    blocks: Arc<Cache<Bytes>>,
+    /// The position of the segment that a queue was last read from.
+    pub(super) cursors: Mutex<LruCache<(Topic, QueueId), u64>>,
+    failures: [AtomicU64; Operation::ALL.len()],
+    /// The current error of each operation, and since when.
+    errors: Mutex<[Option<(String, Instant)>; Operation::ALL.len()]>,
+    pub(super) gaps: AtomicU64,
+}
+
+impl std::fmt::Debug for Tier {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Tier").field("location", &self.objects.location).finish_non_exhaustive()
+    }
+}
+
+impl Tier {
+    pub(crate) fn new(settings: TierSettings) -> Self {
+        let index_bytes = settings.cache_bytes / INDEX_DIVISOR;
+        let (failures, errors, gaps) = Default::default();
+        Self {
+            indexes: Cache::new(index_bytes),
+            blocks: Cache::new(settings.cache_bytes - index_bytes),
+            objects: Arc::new(Objects::new(settings)),
+            cursors: Mutex::new(LruCache::new(CURSORS_MAX)),
+            failures,
+            errors,
+            gaps,
+        }
+    }
+
+    pub(crate) fn failures(&self, operation: Operation) -> u64 {
+        self.failures[operation as usize].load(Ordering::Relaxed)
+    }
+
+    /// Returns how often this process found that segments had been deleted before their upload.
+    pub(crate) fn gaps(&self) -> u64 {
+        self.gaps.load(Ordering::Relaxed)
+    }
+
+    /// Returns why an operation is failing.
+    pub(crate) fn error(&self, operation: Operation) -> Option<String> {
+        let (error, since) = lock(&self.errors)[operation as usize].clone()?;
+        (operation != Operation::Read || since.elapsed() < READ_ERROR_LIFETIME).then_some(error)
+    }
+
+    /// Counts a failure, and logs the first one of a series.
+    pub(crate) fn failed(&self, operation: Operation, error: &dyn std::fmt::Display) {
+        self.failures[operation as usize].fetch_add(1, Ordering::Relaxed);
+        if self.error(operation).is_none() {
+            let (error, location) = (format!("{error:#}"), &self.objects.location);
+            match operation {
+                Operation::Upload => {
+                    tracing::warn!(%location, error, "cannot upload to the tier; will retry")
+                }
+                Operation::Read => {
+                    tracing::warn!(%location, error, "cannot read from the tier; consumers will retry")
+                }
+                Operation::Expire => {
+                    tracing::warn!(%location, error, "cannot expire tiered messages; will retry")
+                }
+            }
+            lock(&self.errors)[operation as usize] = Some((error, Instant::now()));
+        }
+    }
+
+    /// Ends a series of failures.
+    pub(crate) fn recovered(&self, operation: Operation) {
+        lock(&self.errors)[operation as usize] = None;
+    }
+
+    pub(super) async fn index(&self, segment: Segment<'_>) -> Result<Arc<Index>, Error> {
+        self.indexes.get((segment.position, 0), || self.download_index(segment)).await
+    }
+
+    /// Returns the index if it is cached, and otherwise may start its download.
+    pub(super) fn prefetch_index(&self, segment: Segment<'_>) -> Option<Arc<Index>> {
+        self.indexes.prefetch((segment.position, 0), || self.download_index(segment))
+    }
+
+    /// Returns a verified block.
+    pub(super) async fn block(
+        &self,
+        segment: Segment<'_>,
+        index: &Index,
+        number: u32,
+    ) -> Result<Bytes, Error> {
+        self.blocks.get((segment.position, number), || self.download_block(segment, index, number)).await
+    }
+
+    pub(super) fn prefetch_block(&self, segment: Segment<'_>, index: &Index, number: u32) {
+        self.blocks.prefetch((segment.position, number), || self.download_block(segment, index, number));
+    }
+
+    pub(super) fn download_index(
+        &self,
+        segment: Segment<'_>,
+    ) -> impl Future<Output = Result<(Arc<Index>, usize), Error>> + use<> {
+        let (objects, key, position) = (Arc::clone(&self.objects), segment.key(INDEX), segment.position);
+        async move {
+            let bytes = found(&objects, &key, objects.get(&key, None).await)?;
+            let index = Index::decode(&bytes, position).map_err(|reason| corrupt(&objects, &key, &reason))?;
+            Ok((Arc::new(index), bytes.len() * INDEX_EXPANSION))
+        }
+    }
+
+    fn download_block(
+        &self,
+        segment: Segment<'_>,
+        index: &Index,
+        number: u32,
+    ) -> impl Future<Output = Result<(Bytes, usize), Error>> + use<> {
+        let (objects, block) = (Arc::clone(&self.objects), index.blocks[number as usize]);
+        let key = segment.key(block.pack);
+        async move {
+            let bytes = found(
+                &objects,
+                &key,
+                objects.get(&key, Some(block.at..block.at + u64::from(block.len))).await,
+            )?;
+            if bytes.len() != block.len as usize || crc32fast::hash(&bytes) != block.crc {
+                return Err(corrupt(
+                    &objects,
+                    &key,
+                    &format!("the checksum of the block at {} does not match", block.at),
+                ));
+            }
+            Ok((bytes, block.len as usize))
+        }
+    }
+}
+
+fn found(objects: &Objects, key: &str, response: anyhow::Result<Option<Bytes>>) -> Result<Bytes, Error> {
+    let bytes = response.map_err(|error| Error::Unreachable(format!("{error:#}")))?;
+    bytes.ok_or_else(|| Error::Damaged(format!("{}/{key} is missing", objects.location)))
+}
+
+fn corrupt(objects: &Objects, key: &str, reason: &str) -> Error {
+    Error::Damaged(format!("{}/{key} is corrupt: {reason}", objects.location))
+}

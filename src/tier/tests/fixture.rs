@@ -1,0 +1,193 @@
+//! A store, its tier in a directory, and a model of what was sent.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tempfile::TempDir;
+
+use crate::bucket::{Access, Location};
+use crate::env::{Clock, Disk};
+use crate::filter::Filter;
+use crate::message::Message;
+use crate::metadata::HistoryChange;
+use crate::metadata::history::{HistoryTable, Upload};
+use crate::model::{PhysicalOffset, QueueId, QueueOffset, Topic};
+use crate::store::{Draft, Listener, Opened, Read, ReadLimits, Store, StoreConfig};
+use crate::tier::{Error, Tier, TierSettings, Uploader};
+
+pub(super) const FOLDER: &str = "cluster/group/1";
+pub(super) const START_MS: i64 = 1_700_000_000_000;
+
+#[derive(Debug, Clone)]
+pub(super) struct Sent {
+    pub(super) record: Bytes,
+    pub(super) position: PhysicalOffset,
+    pub(super) time_ms: i64,
+}
+
+pub(super) struct Fixture {
+    root: TempDir,
+    pub(super) clock: Clock,
+    opened: Opened,
+    pub(super) tier: Arc<Tier>,
+    pub(super) table: HistoryTable,
+    pub(super) sent: BTreeMap<(Topic, QueueId), Vec<Sent>>,
+    term: u64,
+}
+
+impl Fixture {
+    pub(super) fn new(segment_bytes: u64) -> Self {
+        let (root, clock) = (tempfile::tempdir().unwrap(), Clock::manual(START_MS));
+        let mut config = StoreConfig::new(root.path().join("store"));
+        (config.segment_bytes, config.queue_file_entries) = (segment_bytes, 256);
+        (config.index_slots, config.index_entries) = (4, 1000);
+        let opened = Store::open(config, Disk::real(), clock.clone(), Listener::new(|_| {})).unwrap();
+        Disk::real().make_folder(&root.path().join("tier")).unwrap();
+        let (tier, table, sent) = (Self::tier_in(&root), HistoryTable::default(), BTreeMap::new());
+        Self { root, clock, opened, tier, table, sent, term: 0 }
+    }
+
+    fn tier_in(root: &TempDir) -> Arc<Tier> {
+        let location = Location::Directory(root.path().join("tier"));
+        Arc::new(Tier::new(TierSettings { location, access: Access::default(), cache_bytes: 8 << 20 }))
+    }
+
+    /// Continues as another replica, whose cache and counters are empty.
+    pub(super) fn change_replica(&mut self) {
+        self.tier = Self::tier_in(&self.root);
+    }
+
+    pub(super) fn store(&self) -> &Arc<Store> {
+        &self.opened.store
+    }
+
+    /// Appends a message a second after the last one.
+    pub(super) fn send(&mut self, topic: &str, queue_id: u32, tag: &str, len: usize) {
+        self.clock.jump_ms(1000);
+        let Opened { store, writer, committer } = &mut self.opened;
+        let (body, properties) = ("x".repeat(len), format!("TAGS\u{1}{tag}\u{2}"));
+        let draft = Draft::new(&Message::plain(topic, queue_id, &body, &properties)).unwrap();
+        let len = draft.len();
+        let appended = writer.append(&mut [draft]).remove(0).unwrap();
+        let record = store.written_slice(appended.position, len);
+        committer.commit(appended.position, &record).unwrap();
+        let (record, position, time_ms) =
+            (record.to_vec().into(), appended.position, appended.store_timestamp);
+        self.sent.entry((Topic::new(topic), QueueId(queue_id))).or_default().push(Sent {
+            record,
+            position,
+            time_ms,
+        });
+    }
+
+    pub(super) fn is_pending(&self) -> bool {
+        !Uploader::pending(self.store(), &self.table).is_empty()
+    }
+
+    /// Uploads a segment in a new term. The length of a topic's name is its class.
+    pub(super) async fn upload(&mut self) -> anyhow::Result<Upload> {
+        self.term += 1;
+        let classes =
+            self.sent.keys().map(|(topic, _)| (topic.clone(), topic.as_str().len() as u64)).collect();
+        let mut uploader = Uploader::new(&self.tier, Arc::clone(self.store()), self.term);
+        uploader.upload(FOLDER.into(), Arc::new(self.table.clone()), classes, self.clock.now_ms()).await
+    }
+
+    pub(super) fn commit(&mut self, upload: Upload) {
+        self.table.apply(&HistoryChange { upload: Some(upload), ..HistoryChange::default() }, |_| true);
+    }
+
+    /// Uploads all full segments, and deletes them locally.
+    pub(super) async fn move_to_tier(&mut self) {
+        while self.is_pending() {
+            let upload = self.upload().await.unwrap();
+            self.commit(upload);
+        }
+        self.delete_uploaded();
+    }
+
+    pub(super) fn delete_uploaded(&self) {
+        self.store().delete_below(PhysicalOffset(self.table.end)).unwrap();
+    }
+
+    pub(super) async fn expire(&mut self, topic: &Topic, oldest_ms: i64) -> Result<(), Error> {
+        let local_start = self.store().log().min().0;
+        if let Some((release, starts)) = self.tier.expired(&self.table, topic, oldest_ms, local_start).await?
+        {
+            let (starts, releases) = ([(topic.clone(), starts)].into(), [(topic.clone(), release)].into());
+            self.table.apply(&HistoryChange { starts, releases, ..HistoryChange::default() }, |_| true);
+        }
+        Ok(())
+    }
+
+    pub(super) async fn sweep(&self, delay: Duration) -> anyhow::Result<usize> {
+        // The directory's clock has a coarse resolution, and the newest manifest must be the newest file.
+        std::thread::sleep(Duration::from_millis(12));
+        self.tier.sweep(FOLDER, &self.table, delay, fastrand::u128(..)).await
+    }
+
+    pub(super) fn start(&self, (topic, queue_id): &(Topic, QueueId)) -> usize {
+        self.table.topics.get(topic).map_or(0, |history| usize::try_from(history.start(*queue_id).0).unwrap())
+    }
+
+    /// Returns the number of a queue's messages that were uploaded.
+    pub(super) fn end(&self, queue: &(Topic, QueueId)) -> usize {
+        self.sent[queue].partition_point(|sent| sent.position.0 < self.table.end)
+    }
+
+    pub(super) async fn read(
+        &self,
+        queue: &(Topic, QueueId),
+        offset: usize,
+        filter: &Filter,
+    ) -> Result<Read, Error> {
+        let fetched =
+            self.tier.queue(&self.table, &queue.0, queue.1).fetch(QueueOffset(offset as u64), filter).await?;
+        let bounds = (QueueOffset(0), QueueOffset(self.sent[queue].len() as u64));
+        Ok(fetched.expect("the offset is in the tier").into_read(
+            bounds,
+            ReadLimits::same(32, 256 << 10),
+            filter,
+        ))
+    }
+
+    /// Returns the tiered records of a queue that a filter wants.
+    pub(super) async fn read_all(
+        &self,
+        queue: &(Topic, QueueId),
+        filter: &Filter,
+    ) -> Result<Vec<Bytes>, Error> {
+        let (mut offset, mut records) = (self.start(queue), Vec::new());
+        while offset < self.end(queue) {
+            let read = self.read(queue, offset, filter).await?;
+            offset = usize::try_from(read.next.0).unwrap();
+            records.extend(read.records);
+        }
+        Ok(records)
+    }
+
+    pub(super) async fn assert_complete(&self) {
+        for (queue, sent) in &self.sent {
+            let expected = sent[..self.end(queue)].iter().skip(self.start(queue)).map(|sent| &sent.record);
+            assert!(self.read_all(queue, &Filter::All).await.unwrap().iter().eq(expected), "{queue:?}");
+        }
+    }
+
+    /// Returns the packs and indexes, sorted.
+    pub(super) fn objects(&self) -> Vec<PathBuf> {
+        let mut paths = Disk::real().list(&self.folder().join("data")).unwrap_or_default();
+        paths.sort();
+        paths
+    }
+
+    pub(super) fn folder(&self) -> PathBuf {
+        self.root.path().join("tier").join(FOLDER)
+    }
+}
+
+pub(super) fn queue(topic: &str, queue_id: u32) -> (Topic, QueueId) {
+    (Topic::new(topic), QueueId(queue_id))
+}
