@@ -8,7 +8,10 @@ use tokio::time::Instant;
 
 use super::beside_others;
 use super::group::RaftGroup;
-use crate::harness::{Consumer, Outgoing, Peer, Pull, property_string, records, texts, wait};
+use crate::grpc::consumer::update_group;
+use crate::harness::{
+    COMMIT, Consumer, Outgoing, Peer, Pull, SUBSCRIPTION, property_string, records, texts, wait,
+};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_next_leader_has_all_that_consumers_rely_on() {
@@ -66,6 +69,46 @@ async fn the_next_leader_has_all_that_consumers_rely_on() {
     let filtered = Pull { subscription: Some("n > 6"), expression_type: Some("SQL92"), ..Pull::default() };
     assert_eq!(texts(&records(&peer.pull(&filtered).await)), ["7", "8", "9"]);
     group.restart(first).await;
+    group.terminate_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_buffered_commit_does_not_undo_a_later_commit_or_reset() {
+    let _others = beside_others().await;
+    let mut group = RaftGroup::start(&[]).await;
+    let first = group.healthy().await;
+    let [leader, follower] = [first, (first + 1) % 3].map(|index| Peer::new(group.replicas[index].address));
+    leader.send_texts("T", &["a", "b", "c"]).await;
+    for name in ["Committed", "Reset", "Marker"] {
+        leader.ok(update_group(name, false, 16)).await;
+    }
+    group.settled().await;
+    let buffer = async |group, commit| {
+        follower.pull(&Pull { group, commit, sys_flag: SUBSCRIPTION | COMMIT, ..Pull::default() }).await;
+    };
+
+    buffer("Committed", 2).await;
+    assert_eq!(follower.commit("Committed", "T", 0, 3).await.code, 0);
+    assert_eq!(leader.commit("Committed", "T", 0, 1).await.code, 0);
+
+    buffer("Reset", 2).await;
+    let reset = Command::request(RequestCode::InvokeBrokerToResetOffset)
+        .with_field("topic", "T")
+        .with_field("group", "Reset")
+        .with_field("timestamp", "0")
+        .with_field("isForce", "true");
+    follower.ok(reset).await;
+    // The leader ignores commits only until this query.
+    assert_eq!(leader.committed("Reset", "T", 0).await, Ok(0));
+
+    // A flush has no order, so only the second marker shows that the first flush is complete.
+    for marker in [1, 2] {
+        buffer("Marker", marker).await;
+        wait("a flush", async || (leader.committed("Marker", "T", 0).await == Ok(marker)).then_some(()))
+            .await;
+    }
+    let offsets = (leader.committed("Committed", "T", 0).await, leader.committed("Reset", "T", 0).await);
+    assert_eq!(offsets, (Ok(1), Ok(0)));
     group.terminate_all().await;
 }
 

@@ -11,7 +11,9 @@ use crate::broker::consume::offsets::commits::{Found, Key, Waiting};
 use crate::broker::consume::offsets::cursors::Puller;
 use crate::broker::state::Broker;
 use crate::model::QueueOffset;
-use crate::remoting::header::{QueryConsumerOffsetRequestHeader, UpdateConsumerOffsetRequestHeader};
+use crate::remoting::header::{
+    QueryConsumerOffsetRequestHeader, ResetOffsetRequestHeader, UpdateConsumerOffsetRequestHeader,
+};
 use crate::remoting::{Command, RequestCode};
 
 /// The ext field of a commit that holds its [`Found`] offset, or -1.
@@ -56,6 +58,21 @@ pub(super) fn intercept(request: Request<'_>) -> Option<Command> {
     let (caller, is_unjudged) = (request.caller(), request.command.ext_fields.get(OF_CONSUMER).is_some());
     let puller = if is_unjudged { Puller::of(&caller) } else { Puller::direct(&caller)? };
     cursors.check_commit(&request.broker.clients, puller, &key, offset).err().map(Command::from)
+}
+
+/// Discards the buffered commits that a commit or a reset replaces. A later flush would overwrite its offset.
+pub(super) fn discard_replaced(broker: &Broker, command: &Command) {
+    let commits = &broker.offsets.commits;
+    if let Some((key, _)) = as_commit(command) {
+        commits.discard(&key);
+    } else if command.request_code() == Some(RequestCode::InvokeBrokerToResetOffset)
+        && let Ok(reset) = command.header::<ResetOffsetRequestHeader>()
+    {
+        match reset.queue_id.and_then(|id| queue_id(id).ok()) {
+            Some(id) => commits.discard(&(reset.group, reset.topic, id)),
+            None => commits.discard_topic(&reset.group, &reset.topic),
+        }
+    }
 }
 
 /// Adds the found offset to a commit, unless the forwarding replica has added it.

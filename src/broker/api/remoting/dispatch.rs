@@ -188,6 +188,7 @@ async fn at_leader(
     request: Command,
 ) -> Answer {
     let arrived = Instant::now();
+    commits::discard_replaced(broker, &request);
     let request = commits::marked(broker, request);
     // Clients commit one-way and query at once. Requests that wait for a leader resume in no particular order.
     if let Some(commit) = commits::ahead_of(broker, &request) {

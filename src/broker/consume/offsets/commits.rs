@@ -5,7 +5,8 @@
 //! follow a rewind that it did not know. An in-flight commit counts as current, because it is applied first.
 //!
 //! A follower buffers the offsets that pulls carry and forwards them shortly afterwards. Only consumers with an
-//! outdated route send them: the others know that they pull from a slave.
+//! outdated route send them: the others know that they pull from a slave. A later commit or reset that passes through
+//! the follower discards the buffered offset.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
@@ -137,17 +138,27 @@ impl Commits {
         }
     }
 
-    pub(super) fn take(&self) -> Table {
-        std::mem::take(&mut *lock(&self.buffered))
+    /// Discards the buffered commit of a queue, because a later commit or reset replaces it.
+    pub(crate) fn discard(&self, key: &Key) {
+        lock(&self.buffered).remove(key);
     }
 
-    /// Buffers unflushed commits again, unless newer ones have arrived.
-    pub(super) fn put_back(&self, commits: impl IntoIterator<Item = (Key, (QueueOffset, Found))>) {
+    /// Discards the buffered commits of a group in all queues of a topic.
+    pub(crate) fn discard_topic(&self, group: &Group, topic: &Topic) {
+        lock(&self.buffered).retain(|key, _| (&key.0, &key.1) != (group, topic));
+    }
+
+    /// Yields the buffered commits. Each stays in the buffer until its turn, so that it can still be discarded.
+    pub(super) fn unflushed(&self) -> impl Iterator<Item = (Key, (QueueOffset, Found))> {
+        let keys: Vec<Key> = lock(&self.buffered).keys().cloned().collect();
+        keys.into_iter().filter_map(|key| lock(&self.buffered).get(&key).map(|commit| (key, *commit)))
+    }
+
+    /// Removes a flushed commit, unless a newer one has replaced it.
+    pub(super) fn flushed(&self, key: &Key, commit: (QueueOffset, Found)) {
         let mut table = lock(&self.buffered);
-        for (key, commit) in commits {
-            if table.len() < QUEUES_MAX {
-                table.entry(key).or_insert(commit);
-            }
+        if table.get(key) == Some(&commit) {
+            table.remove(key);
         }
     }
 }
@@ -195,13 +206,24 @@ mod tests {
         commits.buffer(key(0), QueueOffset(5), found);
         commits.buffer(key(0), QueueOffset(7), found);
         commits.buffer(key(1), QueueOffset(1), found);
-        let taken = commits.take();
-        assert_eq!(taken.len(), 2);
+        let unflushed: Table = commits.unflushed().collect();
+        assert_eq!(unflushed, [(key(0), (QueueOffset(7), found)), (key(1), (QueueOffset(1), found))].into());
         commits.buffer(key(0), QueueOffset(9), found);
-        commits.put_back(taken);
-        let taken = commits.take();
-        assert_eq!(taken[&key(0)].0, QueueOffset(9));
-        assert_eq!(taken[&key(1)].0, QueueOffset(1));
+        unflushed.iter().for_each(|(key, commit)| commits.flushed(key, *commit));
+        assert_eq!(commits.unflushed().collect::<Vec<_>>(), [(key(0), (QueueOffset(9), found))]);
+    }
+
+    #[test]
+    fn a_commit_can_be_discarded_during_a_flush() {
+        let commits = Commits::default();
+        let key = |group, id| (Group::new(group), Topic::new("T"), QueueId(id));
+        for key in [key("g", 0), key("g", 1), key("h", 0), key("h", 1)] {
+            commits.buffer(key, QueueOffset(5), Found(None));
+        }
+        let flush = commits.unflushed();
+        commits.discard_topic(&Group::new("g"), &Topic::new("T"));
+        commits.discard(&key("h", 0));
+        assert_eq!(flush.map(|(key, _)| key).collect::<Vec<_>>(), [key("h", 1)]);
     }
 
     #[test]

@@ -224,16 +224,15 @@ impl ConsumerOffsets {
                 () = changed(&mut role) => false,
                 () = tokio::time::sleep(FLUSH_INTERVAL) => false,
             };
-            let mut buffered = self.commits.take().into_iter();
-            while let Some((key, (offset, found))) = buffered.next() {
+            for (key, (offset, found)) in self.commits.unflushed() {
                 let flushed = match self.flush_as_leader(&key, offset, found) {
                     Some(flushed) => flushed,
                     None => forward(key.clone(), offset, found).await,
                 };
                 if !flushed {
-                    self.commits.put_back(buffered.chain([(key, (offset, found))]));
                     break;
                 }
+                self.commits.flushed(&key, (offset, found));
             }
         }
     }
