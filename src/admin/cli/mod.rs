@@ -21,6 +21,7 @@ mod group;
 mod group_config;
 mod ha;
 mod health;
+mod history;
 mod inapplicable;
 mod java;
 mod json_input;

@@ -7,9 +7,9 @@ use super::offline::{convert, promote, restore};
 use super::parser::{self, Row, Running, Subject};
 use super::{
     acl, allocate, backup, broker, cleanup, cluster, cold_data, completion, connection, consumer_status,
-    dead_letters, drain, export, group, group_config, ha, health, leaders, maintenance, message, namesrv,
-    offset, order_conf, print, producer, query_cq, quota, raft, send, send_latency, standby, stats, sync,
-    topic, trace, upgrade, user,
+    dead_letters, drain, export, group, group_config, ha, health, history, leaders, maintenance, message,
+    namesrv, offset, order_conf, print, producer, query_cq, quota, raft, send, send_latency, standby, stats,
+    sync, topic, trace, upgrade, user,
 };
 use crate::admin::client::Session;
 use crate::admin::program::Output;
@@ -44,12 +44,16 @@ commands! {
         updateTopicPerm => topic::UpdateTopicPerm::run,
         /// Delete a topic from brokers and name servers
         deleteTopic => topic::DeleteTopic::run,
+        /// Delete the messages of a topic, or those stored before a time, and keep the topic
+        purgeTopic => history::PurgeTopic::run,
         /// List topics
         topicList => topic::TopicList::run,
         /// Show the route of a topic: its brokers and queues
         topicRoute => topic::TopicRoute::run,
         /// Show the minimum and maximum offset of each queue of a topic
         topicStatus => topic::TopicStatus::run,
+        /// Show the number of messages and the local and tiered size of topics
+        topicSize => history::ShowTopicSize::run,
         /// List the clusters that host a topic
         topicClusterList => topic::TopicClusterList::run,
         /// Show, set or delete the queue layout of an ordered topic on the name servers

@@ -13,6 +13,7 @@ pub(crate) mod doctor;
 pub(crate) mod drain;
 pub(crate) mod group;
 pub(crate) mod health;
+pub(crate) mod history;
 mod host;
 pub(crate) mod leaders;
 pub(crate) mod maintenance;

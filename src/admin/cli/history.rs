@@ -1,0 +1,118 @@
+//! `purgeTopic`, `topicSize`.
+
+use anyhow::{Result, bail};
+use serde::Serialize;
+use serde_json::json;
+
+use super::time;
+use crate::admin::client::{Session, master, only};
+use crate::admin::ops::history;
+use crate::admin::program::Output;
+use crate::model::Topic;
+use crate::remoting::body::{BrokerData, TopicSize};
+
+/// The broker groups that a command addresses.
+#[derive(Debug, clap::Args)]
+struct Scope {
+    /// Only the group of the broker at this address (HOST:PORT)
+    #[arg(short = 'b', long = "brokerAddr", conflicts_with = "cluster")]
+    broker: Option<String>,
+    /// Only the broker groups of this cluster [default: all clusters]
+    #[arg(short = 'c', long = "clusterName")]
+    cluster: Option<String>,
+}
+
+impl Scope {
+    /// Returns the groups in scope that host `topic`, sorted by name. With `-b`, the address serves as the name.
+    async fn groups(&self, session: &Session, topic: Option<&Topic>) -> Result<Vec<BrokerData>> {
+        if let Some(address) = self.broker.as_deref().map(str::trim) {
+            return Ok(vec![BrokerData { broker_name: address.to_owned(), ..only(address) }]);
+        }
+        let cluster = self.cluster.as_deref().map(str::trim);
+        let Some(topic) = topic else { return session.broker_groups(cluster).await };
+        let mut groups = session.route(topic).await?.broker_datas;
+        groups.retain(|group| cluster.is_none_or(|cluster| group.cluster == cluster));
+        if groups.is_empty() {
+            let scope = cluster.map(|cluster| format!(" of cluster \"{cluster}\"")).unwrap_or_default();
+            bail!("no broker group{scope} hosts topic {topic}; check mqadmin topicRoute");
+        }
+        groups.sort_by(|one, other| one.broker_name.cmp(&other.broker_name));
+        Ok(groups)
+    }
+}
+
+/// Options of `purgeTopic`.
+#[derive(Debug, clap::Args)]
+#[command(
+    after_help = "A purge cannot be undone. The topic and its offsets remain, and consumers skip the purged \
+                        messages. Local disk space is freed when their segments expire."
+)]
+pub(super) struct PurgeTopic {
+    /// Topic name
+    #[arg(short = 't', long)]
+    topic: String,
+    /// Purge only messages stored before this time: Unix milliseconds, or yyyy-MM-dd#HH:mm:ss:SSS in local time
+    /// [default: all stored messages]
+    #[arg(long, value_name = "TIME", value_parser = time::parse_option)]
+    before: Option<i64>,
+    #[command(flatten)]
+    scope: Scope,
+}
+
+impl PurgeTopic {
+    pub(super) async fn run(self, session: &Session, out: &mut Output<'_>) -> Result<()> {
+        let (topic, mut purged) = (Topic::new(self.topic.trim()), Vec::new());
+        for group in self.scope.groups(session, Some(&topic)).await? {
+            let Some(address) = out.or_problem(master(&group)) else { continue };
+            let result = history::purge(session, address, &topic, self.before).await;
+            purged.extend(out.or_problem(result).map(|messages| (group.broker_name, messages)));
+        }
+        // Printed last, so that a closed pipe cannot end the purge between two groups.
+        for (name, messages) in &purged {
+            out.line(format_args!("purged {messages} messages of topic {topic} from {name}"))?;
+        }
+        let groups =
+            purged.iter().map(|(name, messages)| json!({ "brokerName": name, "messages": messages }));
+        out.json(&json!({ "topic": topic, "before": self.before, "purged": Vec::from_iter(groups) }))
+    }
+}
+
+/// Options of `topicSize`.
+#[derive(Debug, clap::Args)]
+#[command(
+    after_help = "LocalBytes is estimated from a sample, for one replica. A message that is uploaded and \
+                        still local counts in both LocalBytes and TieredBytes."
+)]
+pub(super) struct ShowTopicSize {
+    /// Topic name [default: all topics that have messages]
+    #[arg(short = 't', long)]
+    topic: Option<String>,
+    #[command(flatten)]
+    scope: Scope,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Row {
+    broker_name: String,
+    #[serde(flatten)]
+    size: TopicSize,
+}
+
+impl ShowTopicSize {
+    pub(super) async fn run(self, session: &Session, out: &mut Output<'_>) -> Result<()> {
+        const WIDTHS: [usize; 5] = [22, 32, 14, 14, 16];
+        let (topic, mut rows) = (self.topic.map(|name| Topic::new(name.trim())), Vec::new());
+        for group in self.scope.groups(session, topic.as_ref()).await? {
+            let sizes = out.or_problem(history::sizes(session, &group, topic.as_ref()).await);
+            let row = |size| Row { broker_name: group.broker_name.clone(), size };
+            rows.extend(sizes.into_iter().flatten().map(row));
+        }
+        out.titles(&WIDTHS, "#Broker Name|#Topic|#Messages|#LocalMessages|#LocalBytes|#TieredBytes")?;
+        for Row { broker_name, size } in &rows {
+            let TopicSize { topic, messages, local_messages, local_bytes, tiered_bytes } = size;
+            out.row(&WIDTHS, &[broker_name, topic, messages, local_messages, local_bytes, tiered_bytes])?;
+        }
+        out.json(&rows)
+    }
+}

@@ -1,0 +1,50 @@
+//! Purges topics and reads their sizes, for `mqadmin` and the console.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+
+use crate::admin::client::{Session, accept, body, is_refused};
+use crate::model::Topic;
+use crate::remoting::body::{BrokerData, Purged, TopicSize, TopicSizeList};
+use crate::remoting::header::{GetTopicSizesRequestHeader, PurgeTopicRequestHeader};
+use crate::remoting::{Command, RequestCode, ResponseCode};
+
+/// A purge by time searches every queue, which can require reads from the tier.
+const PURGE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Purges the messages that the group of the broker at `address` stored before a time, or all. Returns their number.
+pub(crate) async fn purge(
+    session: &Session,
+    address: &str,
+    topic: &Topic,
+    before_ms: Option<i64>,
+) -> Result<u64> {
+    let header = PurgeTopicRequestHeader { topic: topic.clone(), before_timestamp: before_ms };
+    let request = Command::request(RequestCode::PurgeTopic).with_header(&header);
+    let response = session.call(address, request, PURGE_TIMEOUT).await;
+    let response = response.context("the purge is not confirmed (check mqadmin topicSize)")?;
+    let response = accept(address, response).map_err(|error| explain(error, "purge topics"))?;
+    Ok(body::<Purged>(address, &response)?.messages)
+}
+
+/// Returns the size of one topic in a broker group, or of all its topics that have messages.
+pub(crate) async fn sizes(
+    session: &Session,
+    group: &BrokerData,
+    topic: Option<&Topic>,
+) -> Result<Vec<TopicSize>> {
+    let header = GetTopicSizesRequestHeader { topic: topic.cloned() };
+    let request = Command::request(RequestCode::GetTopicSizes).with_header(&header);
+    let list = session.read_group::<TopicSizeList>(group, &request).await;
+    Ok(list.map_err(|error| explain(error, "report topic sizes"))?.topics)
+}
+
+fn explain(error: anyhow::Error, operation: &str) -> anyhow::Error {
+    if is_refused(&error, ResponseCode::RequestCodeNotSupported) {
+        return error.context(format!(
+            "the broker is Apache RocketMQ or an older Quorate release and cannot {operation}; upgrade it"
+        ));
+    }
+    error
+}
