@@ -6,6 +6,7 @@ mod rules;
 mod settings;
 #[cfg(test)]
 mod tests;
+mod tier;
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -22,7 +23,7 @@ use crate::env::Clock;
 use crate::remoting::body::{DIAGNOSTICS, KvTable};
 use crate::remoting::{Command, RequestCode};
 
-const CHECKS: [&str; 15] = [
+const CHECKS: [&str; 16] = [
     REACHABILITY,
     ROUTES,
     QUORUM,
@@ -38,6 +39,7 @@ const CHECKS: [&str; 15] = [
     FITNESS,
     drift::DRIFT,
     placement::PLACEMENT,
+    tier::TIER,
 ];
 
 /// The result of [`examine`].
@@ -111,6 +113,7 @@ fn diagnose(survey: &Survey, scope: &Scope, runtimes: &BTreeMap<String, Result<R
         findings.extend(rules::fsync(broker));
         findings.extend(rules::limits(broker));
         findings.extend(rules::certificates(broker));
+        findings.extend(tier::find(broker));
     }
     findings.extend(settings::mismatches(&survey.groups));
     findings.extend(rules::unsupported_features(&brokers));

@@ -45,7 +45,7 @@ pub(super) struct Broker<'a> {
 }
 
 impl Broker<'_> {
-    fn diagnostics(&self) -> Option<&Diagnostics> {
+    pub(super) fn diagnostics(&self) -> Option<&Diagnostics> {
         self.runtime.diagnostics.as_ref()
     }
 }

@@ -17,7 +17,7 @@ enum Among {
 }
 
 /// The keys that should be equal, and the consequence if they are not.
-const RULES: [(Among, Severity, &[&str], &str); 9] = [
+const RULES: [(Among, Severity, &[&str], &str); 10] = [
     (Among::Group, Error, &["mappedFileSizeCommitLog"], "replication fails at the end of a segment"),
     (
         Among::Cluster,
@@ -39,6 +39,12 @@ const RULES: [(Among, Severity, &[&str], &str); 9] = [
         "the leader or its route changes unexpectedly",
     ),
     (Among::Replicas, Warning, &["grpcServerPort"], "gRPC clients lose service after some failovers"),
+    (
+        Among::Replicas,
+        Warning,
+        &["tieredStorageLevel", "objectStoreBucket", "tieredStoreFilePath", "tieredStoreFileReservedTime"],
+        "a failover can stop uploads or change which tiered messages are readable",
+    ),
     (Among::Group, Warning, &["fileReservedTime"], "the brokers keep different messages"),
     (
         Among::Group,

@@ -1,7 +1,7 @@
 use super::*;
 use crate::admin::ops::health::finding::Severity::{Critical, Error, Warning};
 use crate::admin::ops::health::tests::{pair, raft_group, status};
-use crate::remoting::body::{Diagnostics, LimitUsage, SubscriptionConflict};
+use crate::remoting::body::{Diagnostics, LimitUsage, SubscriptionConflict, TierStatus};
 
 /// A cluster with default settings and without problems.
 struct Cluster {
@@ -208,4 +208,29 @@ fn a_subscription_conflict_is_reported_once_and_escaped() {
         cluster.diagnostics(index).subscription_conflicts.push(conflict.clone());
     }
     cluster.finds(Error, "subscriptions", r"consumer group G: clients a and b\n differ");
+}
+
+#[test]
+fn failures_and_a_backlog_of_the_tier_are_reported() {
+    let with = |replicas: usize, tier: TierStatus| {
+        let mut cluster = Cluster::raft();
+        for index in 0..3 {
+            cluster.set(index, "mappedFileSizeCommitLog", "1048576");
+            cluster.diagnostics(index).tier = (index < replicas).then(|| tier.clone());
+        }
+        cluster
+    };
+    let (error, healthy) = (|| Some("denied".to_owned()), TierStatus::default);
+    with(3, TierStatus { pending_bytes: 3 << 20, ..healthy() }).finds_nothing();
+    with(3, TierStatus { pending_bytes: 4 << 20, ..healthy() }).finds(Warning, "tier", "4 segments (4 MiB)");
+    with(1, TierStatus { upload_error: error(), ..healthy() }).finds(Error, "tier", "log grows: denied");
+    with(1, TierStatus { read_error: error(), ..healthy() }).finds(Error, "tier", "wait: denied");
+    with(1, TierStatus { expire_error: error(), ..healthy() }).finds(Warning, "tier", "tier grows: denied");
+    with(1, TierStatus { gaps: 2, ..healthy() }).finds(Error, "tier", "gaps since startup: 2");
+
+    let mut cluster = with(3, healthy());
+    for (index, bucket) in ["a", "a", "b"].into_iter().enumerate() {
+        cluster.set(index, "objectStoreBucket", bucket);
+    }
+    cluster.finds(Warning, "settings", "objectStoreBucket differs");
 }
