@@ -15,6 +15,7 @@ use super::listing::Listing;
 use super::tables::{Progress, TopicRow, TopicTable};
 use crate::admin::client::{Session, is_refused};
 use crate::admin::ops::consumers::consume_stats_in;
+use crate::admin::ops::history;
 use crate::admin::ops::topic::{self, MESSAGE_TYPE};
 use crate::model::{Group, Perm, Topic, system_topic};
 use crate::remoting::body::{BrokerData, TopicSummaryTable};
@@ -106,6 +107,7 @@ pub(super) async fn detail(call: &mut Call, Named { name }: Named) -> Result<Val
         Ok((stats, topic::consumer_groups(&session, group, &name).await?))
     })
     .await?;
+    let is_complete = responses.warnings.is_empty();
     call.warnings.extend(responses.warnings);
     let (mut queues, mut send_rate, mut groups) = (Vec::new(), 0.0, BTreeSet::new());
     for (stats, consumers) in responses.by_group.into_values() {
@@ -126,7 +128,22 @@ pub(super) async fn detail(call: &mut Call, Named { name }: Named) -> Result<Val
         .buffered(CONCURRENT_GROUPS_MAX)
         .collect()
         .await;
-    Ok(json!({ "name": name, "sendRate": send_rate, "queues": queues, "groups": groups }))
+    // A group that has just failed would delay the page by another timeout.
+    let size = if is_complete { size(&session, &brokers, &name).await } else { None };
+    Ok(json!({ "name": name, "sendRate": send_rate, "size": size, "queues": queues, "groups": groups }))
+}
+
+/// Returns the size of a topic if every broker group reports it. Older brokers cannot, and the user may lack the permission.
+async fn size(session: &Session, brokers: &[BrokerData], topic: &Topic) -> Option<Value> {
+    let sizes = async |group: &BrokerData| history::sizes(session, group, Some(topic)).await;
+    let responses =
+        query_groups(brokers, sizes).await.ok().filter(|responses| responses.warnings.is_empty())?;
+    let (mut local, mut tiered) = (0_u64, 0_u64);
+    for size in responses.by_group.values().flatten() {
+        local = local.saturating_add(size.local_bytes);
+        tiered = tiered.saturating_add(size.tiered_bytes);
+    }
+    Some(json!({ "localBytes": local, "tieredBytes": tiered }))
 }
 
 /// Returns the progress of a group in a topic. The figures are null unless every broker group reports them.

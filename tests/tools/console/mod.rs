@@ -236,6 +236,10 @@ async fn topics_are_created_searched_sorted_and_paged() {
     client.wait_for_topic("payments").await;
     client.post("/api/topics", json!({ "name": "payments", "queues": 1 })).await.fails(409, "already exists");
     assert_eq!(client.get("/api/topic?name=payments").await.ok()["queues"].as_array().unwrap().len(), 2);
+    let size = async |topic: &str| client.get(&format!("/api/topic?name={topic}")).await.ok()["size"].clone();
+    assert_eq!(size("payments").await, json!({ "localBytes": 0, "tieredBytes": 0 }));
+    client.wait_for_topic("orders-us").await;
+    assert!(size("orders-us").await["localBytes"].as_u64().unwrap() > 0);
 
     assert_eq!(client.get("/api/topics").await.column("name"), json!(["Orders-eu", "orders-us", "payments"]));
     assert_eq!(client.get("/api/topics?search=ORDERS&sort=messages").await.column("messages"), json!([2, 0]));

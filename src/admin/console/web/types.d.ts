@@ -56,6 +56,7 @@ export interface TopicRow {
 export interface Topic {
   name: string;
   sendRate: number;
+  size: { localBytes: number; tieredBytes: number } | null;
   queues: {
     brokerName: string;
     queueId: number;

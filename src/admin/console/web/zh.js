@@ -197,6 +197,7 @@ export const zh = {
   "Live status from name server {addresses}": "来自 NameServer {addresses} 的实时状态",
   "Load more": "加载更多",
   "Loading…": "正在加载…",
+  "Local size (estimated)": "本地大小（估算）",
   Maintenance: "维护",
   Master: "主节点",
   "Matches in messages {first}–{last} of {total}: {count}":
@@ -417,6 +418,7 @@ export const zh = {
   "There are no older messages.": "没有更早的消息了。",
   Throttled: "限流",
   "Throughput (msg/s)": "吞吐量（条/秒）",
+  "Tiered size": "分层存储大小",
   Time: "时间",
   "Timer messages": "定时消息",
   Topic: "主题",

@@ -3,7 +3,7 @@
 import { get } from "../api.js";
 import { chart, record, sparkline } from "../chart.js";
 import { badge, button, card, empty, h, href, link, pageHeader, tiles } from "../dom.js";
-import { count, dateTime, names, rate, sum } from "../format.js";
+import { bytes, count, dateTime, names, rate, sum } from "../format.js";
 import { t } from "../i18n.js";
 import { list } from "../list.js";
 import { panel } from "../panel.js";
@@ -65,13 +65,18 @@ export function topicPage({ parameters, signal }) {
       ]);
       return { ...topic, config };
     },
-    render({ sendRate, queues, groups, config }) {
+    render({ sendRate, size, queues, groups, config }) {
       configs = config?.configs ?? [];
       configure.disabled = configs.length === 0;
       const consumeRate = sum(groups.map((group) => group.consumeRate));
+      /** @type {[string, string][]} */
+      const sizes = [];
+      if (size) sizes.push([t("Local size (estimated)"), bytes(size.localBytes)]);
+      if (size?.tieredBytes) sizes.push([t("Tiered size"), bytes(size.tieredBytes)]);
       return [
         tiles([
           [t("Stored messages"), count(sum(queues.map((queue) => queue.maxOffset - queue.minOffset)))],
+          ...sizes,
           [t("Queues"), count(queues.length)],
           [t("Consumer groups"), count(groups.length)],
           [t("Total lag"), count(sum(groups.map((group) => group.lag)))],
