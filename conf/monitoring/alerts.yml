@@ -65,6 +65,32 @@ groups:
           summary: "The archive of {{ $labels.node_id }} is more than a minute behind"
           description: "mqadmin raftStatus shows the last error. Check archiveUrl, the bucket and its credentials."
 
+      # An attempt can take minutes to time out, so failures are counted over five.
+      - alert: QuorateTierUploadsStalled
+        expr: |
+          max by (cluster, node_id) (rocketmq_tier_pending_bytes) > 0
+          and max by (cluster, node_id) (increase(rocketmq_tier_failures_total{operation="upload"}[5m])) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.node_id }} cannot upload to its tier, so its local log grows"
+          description: "mqadmin doctor shows the last error. Check the bucket and its credentials before the disks fill."
+
+      - alert: QuorateTierReadsFailing
+        expr: sum by (cluster, node_id) (rate(rocketmq_tier_failures_total{operation="read"}[2m])) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Consumers of {{ $labels.node_id }} cannot read tiered messages"
+          description: "mqadmin doctor shows the last error. Check the bucket, and restore a missing or corrupt object."
+
+      - alert: QuorateTierGap
+        expr: increase(rocketmq_tier_gaps_total[10m]) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.node_id }} deleted segments before their upload, so its tier lacks their messages"
+          description: "Check the disk usage and the uploads with mqadmin doctor."
+
       - alert: QuorateSlaveNotReplicating
         expr: rocketmq_slave_copies == 0
         for: 2m

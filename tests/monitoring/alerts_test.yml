@@ -14,6 +14,10 @@ tests:
       - {series: 'rocketmq_raft_replication_lag_entries{cluster="c",node_id="a"}', values: 50x30}
       - {series: 'rocketmq_raft_standby_connected{cluster="c",node_id="a",peer="n3"}', values: 1x30}
       - {series: 'rocketmq_archive_lag_seconds{cluster="c",node_id="a"}', values: 3x30}
+      - {series: 'rocketmq_tier_pending_bytes{cluster="c",node_id="a"}', values: 1073741824x30}
+      - {series: 'rocketmq_tier_failures_total{cluster="c",node_id="a",operation="upload"}', values: 0x20 5x10}
+      - {series: 'rocketmq_tier_failures_total{cluster="c",node_id="a",operation="read"}', values: 0x20 9x10}
+      - {series: 'rocketmq_tier_gaps_total{cluster="c",node_id="a"}', values: 1x30}
       - {series: 'rocketmq_slave_copies{cluster="c",node_id="a"}', values: 1x30}
       - {series: 'rocketmq_slave_lag_bytes{cluster="c",node_id="a"}', values: 4096x30}
       - {series: 'rocketmq_storage_full{cluster="c",node_id="a"}', values: 0x30}
@@ -49,6 +53,10 @@ tests:
       - {series: 'rocketmq_raft_replication_lag_entries{cluster="c",node_id="a"}', values: 20000x30}
       - {series: 'rocketmq_raft_standby_connected{cluster="c",node_id="a",peer="n3"}', values: 0x30}
       - {series: 'rocketmq_archive_lag_seconds{cluster="c",node_id="a"}', values: 300x30}
+      - {series: 'rocketmq_tier_pending_bytes{cluster="c",node_id="a"}', values: 1073741824x30}
+      - {series: 'rocketmq_tier_failures_total{cluster="c",node_id="a",operation="upload"}', values: 0+20x30}
+      - {series: 'rocketmq_tier_failures_total{cluster="c",node_id="a",operation="read"}', values: 0+60x30}
+      - {series: 'rocketmq_tier_gaps_total{cluster="c",node_id="a"}', values: 0x25 1x5}
       - {series: 'rocketmq_slave_copies{cluster="c",node_id="a"}', values: 0x30}
       - {series: 'rocketmq_slave_lag_bytes{cluster="c",node_id="a"}', values: 300000000x30}
       - {series: 'rocketmq_storage_full{cluster="c",node_id="a"}', values: 1x30}
@@ -81,6 +89,9 @@ tests:
           - {labels: '{alertname="QuorateRaftFollowerLagging"}', value: 1}
           - {labels: '{alertname="QuorateStandbyDisconnected"}', value: 1}
           - {labels: '{alertname="QuorateArchiveLagging"}', value: 1}
+          - {labels: '{alertname="QuorateTierUploadsStalled"}', value: 1}
+          - {labels: '{alertname="QuorateTierReadsFailing"}', value: 1}
+          - {labels: '{alertname="QuorateTierGap"}', value: 1}
           - {labels: '{alertname="QuorateSlaveNotReplicating"}', value: 1}
           - {labels: '{alertname="QuorateSlaveLagging"}', value: 1}
           - {labels: '{alertname="QuorateStorageFull"}', value: 1}
@@ -112,3 +123,11 @@ tests:
             exp_annotations:
               summary: Replica n0 of a knows no leader
               description: Check the group with mqadmin raftStatus, and start the missing replicas.
+
+  - name: failed uploads raise no alert while the next attempts keep up
+    interval: 1m
+    input_series:
+      - {series: 'rocketmq_tier_pending_bytes{cluster="c",node_id="a"}', values: 0x30}
+      - {series: 'rocketmq_tier_failures_total{cluster="c",node_id="a",operation="upload"}', values: 0+1x30}
+    alert_rule_test:
+      - {alertname: QuorateTierUploadsStalled, eval_time: 30m, exp_alerts: []}

@@ -29,7 +29,7 @@ const EXPORTING: [&str; 6] = [
     "transactionCheckInterval=1000",
 ];
 
-/// A name server, a Raft group with a standby and an archive, a master with a slave and a gateway, all of which serve metrics.
+/// A name server, a Raft group with a standby, an archive and a tier, a master with a slave and a gateway, all of which serve metrics.
 struct Monitored {
     group: RaftGroup,
     _servers: Vec<ChildProcess>,
@@ -52,6 +52,10 @@ impl Monitored {
         servers[0].wait_for_line("boot success", PATIENCE);
         group.register_at(namesrv);
         group.settings.push(format!("archiveUrl={}", folder.display()));
+        let tier = folder.join("tier");
+        Disk::real().make_folder(&tier).unwrap();
+        group.settings.push("tieredStorageLevel=NOT_IN_DISK".into());
+        group.settings.push(format!("tieredStoreFilePath={}", tier.display()));
         group.start_all().await;
         add_standby(&mut group).await;
         let ports = [broker_port(), broker_port()];
