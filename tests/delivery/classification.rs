@@ -51,6 +51,10 @@ const OTHER_SETTINGS: &[(&str, &str)] = &[
         "deleteWhen diskMaxUsedSpaceRatio diskSpaceCleanForciblyRatio diskSpaceWarningLevelRatio fileReservedTime",
     ),
     (
+        "they switch the tier on, or expire its messages: tests/raft/tier.rs",
+        "tieredStorageLevel tieredStoreDeleteFileDelay tieredStoreDeleteFileInterval tieredStoreFileReservedTime",
+    ),
+    (
         "they only reject a request, which then has no effect: tests/server/limits/mod.rs",
         "clientStateBytesMax consumerGroupsMax consumerOffsetsMax enableLmqQuota enableMixedMessageType \
          enablePropertyFilter heldRequestBytesMax longPollingTimeMaxMs \
@@ -85,7 +89,7 @@ const MODELLED_REQUESTS: &str = "ACK_MESSAGE CHANGE_MESSAGE_INVISIBLETIME CONSUM
     SEND_BATCH_MESSAGE \
     SEND_MESSAGE SEND_MESSAGE_V2 SET_MESSAGE_REQUEST_MODE UPDATE_AND_CREATE_SUBSCRIPTIONGROUP UPDATE_AND_CREATE_TOPIC \
     UPDATE_BROKER_CONFIG UPDATE_CONSUMER_OFFSET UPDATE_QUOTA \
-    GET_DRAIN_REPORT UPDATE_DRAIN \
+    GET_DRAIN_REPORT PURGE_TOPIC UPDATE_DRAIN \
     AckMessage ChangeInvisibleDuration EndTransaction ForwardMessageToDeadLetterQueue ReceiveMessage RecallMessage \
     SendMessage";
 
@@ -106,6 +110,7 @@ const OTHER_REQUESTS: &[(&str, &str)] = &[
          GET_TOPIC_SUMMARIES INVOKE_BROKER_TO_GET_CONSUMER_STATUS NOTIFICATION PEEK_MESSAGE POLLING_INFO \
          QUERY_ASSIGNMENT QUERY_CONSUME_QUEUE QUERY_CONSUME_TIME_SPAN QUERY_CORRECTION_OFFSET \
          QUERY_SUBSCRIPTION_BY_CONSUMER QUERY_TOPICS_BY_CONSUMER QUERY_TOPIC_CONSUME_BY_WHO SEARCH_OFFSET_BY_TIMESTAMP \
+         GET_TOPIC_SIZES GET_TOPIC_STARTS \
          GET_GROUP_STATE GET_PENDING_MESSAGES VIEW_BROKER_STATS_DATA VIEW_MESSAGE_BY_ID QueryAssignment QueryRoute",
     ),
     (

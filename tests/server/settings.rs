@@ -203,7 +203,7 @@ async fn tiered_storage_and_static_topics_are_reported() {
     write(&home, "store/config/tieredStoreMetadata.json", r#"{"topicMetadataTable":{"Old":{"topicId":1}}}"#);
     let all = [
         "static topics are not supported: for the topic Old, clients get physical",
-        "tiered storage is not supported: for the topic Old, messages that exist only in the tier",
+        "the tiered storage of Apache RocketMQ is not supported: for the topic Old, messages that exist only in the tier",
         "the messages of the topic Old are deleted after fileReservedTime",
         "no message is uploaded",
     ];

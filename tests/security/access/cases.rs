@@ -134,6 +134,7 @@ pub(super) const CASES: &[Case] = &[
     // A reset of an existing queue would wait for the consumer to pull.
     case(&[222, 353], Grants(&[(Topic, "Update"), (Group, "Update")]), |_| fields("topic=T group=G queueId=9999")),
     case(&[314], Grants(&[(Topic, "Update"), (Group, "Update")]), |_| fields("topic=T srcGroup=G destGroup=G")),
+    case(&[30060], Grants(&[(Topic, "Delete")]), |_| fields("topic=T")),
     case(&[215], Grants(&[(Topic, "Delete")]), |_| fields("topic=T")),
     case(&[207], Grants(&[(Group, "Delete")]), |_| fields("groupName=G")),
     case(&[17], Grants(&[(Topic, "Create")]), |_| update_topic("T", 1, "")),
@@ -149,7 +150,7 @@ pub(super) const CASES: &[Case] = &[
     case(&[30055, 30056], Super, |_| fields("firstIndex=1 lastIndex=1 skip=0")),
     case(&[30010], UPDATE_CLUSTER, |_| body(json!({ "kind": "topic", "name": "T", "rates": { "sendRate": "default" } }))),
     case(&[30040], UPDATE_CLUSTER, |_| fields("draining=false")),
-    case(&[30041, 30042, 30043], GET_CLUSTER, |_| fields("")),
+    case(&[30041, 30042, 30043, 30061, 30062], GET_CLUSTER, |_| fields("")),
 
     case(&[3001, 3002], UPDATE_CLUSTER, |_| create_user("someone")),
     case(&[3006, 3007], UPDATE_CLUSTER, |_| create_acl("someone", &[allow("Topic:other", "Pub")])),

@@ -1,5 +1,6 @@
 //! Commands against a service of canned answers that is name server and broker in one.
 
+mod history;
 mod raft;
 mod users;
 
