@@ -5,7 +5,9 @@ use std::net::TcpListener;
 use std::process::{Child, Command, Output, Stdio};
 use std::time::Duration;
 
+use quorate::env::Disk;
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
+use serde_json::{Value, json};
 
 use crate::harness::grpc::{Headers, code, pb};
 use crate::harness::{free_port, port_with_room, wait};
@@ -339,7 +341,7 @@ fn commands_are_listed() {
 #[test]
 fn a_secure_cluster_needs_credentials_and_tls_and_stays_so() {
     let mut up = Up::start_with(&["--secure"], &REPLICA_PORTS[..3], tempfile::tempdir().unwrap());
-    let (folder, disk) = (up.data.path().join("security"), quorate::env::Disk::real());
+    let (folder, disk) = (up.data.path().join("security"), Disk::real());
     let read = |path: &std::path::Path| String::from_utf8_lossy(&disk.read(path).unwrap()).into_owned();
     let (admin, ca) =
         (folder.join("admin.yml").display().to_string(), folder.join("ca.pem").display().to_string());
@@ -385,5 +387,61 @@ fn a_secure_cluster_needs_credentials_and_tls_and_stays_so() {
         printed.contains("secured")
     });
     up.admin_until(&[&send[..], &["--tlsCaFile", &ca]].concat(), |printed| printed.contains("CODE: 16"));
+    up.stop();
+}
+
+#[test]
+fn messages_move_to_the_tier_and_are_measured_diagnosed_and_purged() {
+    let (folder, disk) = (tempfile::tempdir().unwrap(), Disk::real());
+    let tier = folder.path().canonicalize().unwrap().join("tier");
+    let (path, line) = (tier.to_str().unwrap(), format!("\n  tier         {}  (", tier.display()));
+    let args = ["--tier", path, "cleanResourceInterval=500"];
+    let up = Up::start_with(&args, &REPLICA_PORTS[..3], tempfile::tempdir().unwrap());
+    assert!(up.printed.contains(&format!("{line}full 1 MiB segments, local for 0 h")), "{}", up.printed);
+    let fill = |up: &Up| (0..30).for_each(|_| up.send(&"x".repeat(100_000)));
+    let size = |up: &Up, good: &dyn Fn(&Value) -> bool| {
+        let first = |printed: &str| serde_json::from_str::<Value>(printed).unwrap_or_default()[0].clone();
+        first(&up.admin_until(&["topicSize", "-t", "T", "-o", "json"], |printed| good(&first(printed))))
+    };
+    up.send("oldest");
+    fill(&up);
+    let tiered = size(&up, &|size| size["localMessages"].as_u64().is_some_and(|local| local < 15));
+    assert_eq!((&tiered["brokerName"], &tiered["topic"]), (&json!("broker-a"), &json!("T")));
+    assert!(
+        tiered["messages"].as_u64() > Some(30) && tiered["tieredBytes"].as_u64() > Some(1_500_000),
+        "{tiered}"
+    );
+    up.admin_until(&["topicSize"], |printed| printed.contains("#TieredBytes\nbroker-a "));
+
+    // A later start needs no option.
+    let (namesrv, data) = (up.namesrv.clone(), up.stop().0);
+    let port = namesrv.rsplit(':').next().unwrap().to_owned();
+    let up = Up::run(&["--namesrv-port", &port], namesrv, data);
+    assert!(up.printed.contains(&line), "{}", up.printed);
+    up.expect(&["oldest"]);
+
+    // A file in place of the directory makes every upload fail.
+    let moved = folder.path().join("moved");
+    disk.rename(&tier, &moved).unwrap();
+    disk.replace(&tier, b"").unwrap();
+    fill(&up);
+    up.admin_until(&["doctor"], |printed| printed.contains("cannot upload to the tier"));
+    disk.remove(&tier).unwrap();
+    disk.rename(&moved, &tier).unwrap();
+    up.admin_until(&["doctor", "-o", "json"], |printed| {
+        serde_json::from_str::<Value>(printed).is_ok() && !printed.contains("upload")
+    });
+
+    let purge = |options: &[&str]| {
+        let output = quorate(&[&["mqadmin", "purgeTopic", "-t", "T", "-n", &up.namesrv], options].concat());
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    };
+    let before = size(&up, &Value::is_object)["messages"].clone();
+    let none = purge(&["--before", "2001-01-01#00:00:00:000"]);
+    assert_eq!(none, "purged 0 messages of topic T from broker-a\n");
+    let all: Value = serde_json::from_str(&purge(&["-o", "json"])).unwrap();
+    assert_eq!(all["purged"], json!([{ "brokerName": "broker-a", "messages": before }]));
+    size(&up, &|size| size["messages"] == 0 && size["localBytes"] == 0);
     up.stop();
 }

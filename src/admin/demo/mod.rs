@@ -119,6 +119,7 @@ fn plan(options: &Options, data: PathBuf) -> Result<Plan> {
             gateway_port: None,
             console_port: None,
             secure: false,
+            tier: None,
             config_file: None,
             overrides: options.overrides.clone(),
         })?;

@@ -7,11 +7,13 @@
 //! DIR/namesrv, DIR/logs
 //! ```
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
 
 use super::options::Options;
+use super::tier;
 use crate::config::properties;
 use crate::env::Disk;
 
@@ -127,12 +129,49 @@ impl Layout {
         Ok(Some(Self { replicas, groups, first_port }))
     }
 
-    /// Returns the members that run in the process of a replica, a file each.
-    pub(super) fn members(&self, data: &Path, replica: u16, disk: &Disk) -> Result<Vec<Member>> {
-        (0..self.groups).map(|group| self.member(data, replica, group, disk)).collect()
+    /// Creates the directory that `--tier` names, and returns its absolute path.
+    pub(super) fn open_tier(&self, directory: &Path, data: &Path, disk: &Disk) -> Result<PathBuf> {
+        if self.replicas == 1 {
+            bail!("--tier requires 3 or more replicas: a single broker has no Raft group");
+        }
+        tier::open(directory, &self.kept_settings(data, 0, disk)?.unwrap_or_default(), disk)
     }
 
-    fn member(&self, data: &Path, replica: u16, group: u16, disk: &Disk) -> Result<Member> {
+    /// Returns the settings of the first replica of a group that has a store, or `None` if the group is new.
+    fn kept_settings(&self, data: &Path, group: u16, disk: &Disk) -> Result<Option<Vec<properties::Item>>> {
+        let exists = |path: &Path| disk.exists(path).with_context(|| format!("access {}", path.display()));
+        let mut kept = None;
+        for replica in 0..self.replicas {
+            if exists(&store(data, replica, group))? {
+                let file = file(data, replica, group);
+                if exists(&file)? {
+                    return items(&file, disk).map(Some);
+                }
+                kept = Some(Vec::new());
+            }
+        }
+        Ok(kept)
+    }
+
+    /// Returns the members that run in the process of a replica, a file each.
+    pub(super) fn members(
+        &self,
+        data: &Path,
+        replica: u16,
+        tier: Option<&Path>,
+        disk: &Disk,
+    ) -> Result<Vec<Member>> {
+        (0..self.groups).map(|group| self.member(data, replica, group, tier, disk)).collect()
+    }
+
+    fn member(
+        &self,
+        data: &Path,
+        replica: u16,
+        group: u16,
+        tier: Option<&Path>,
+        disk: &Disk,
+    ) -> Result<Member> {
         let name = group_name(group);
         let peers: Vec<String> = (0..self.replicas)
             .map(|peer| format!("n{peer}-127.0.0.1:{}", self.port(peer, group) + RAFT_STEP))
@@ -163,11 +202,14 @@ impl Layout {
             settings.push(("brokerClusterName", "DefaultCluster".to_owned()));
             settings.push(("mappedFileSizeCommitLog", SEGMENT_BYTES.to_string()));
         }
-        let changed = |(key, value): &(&str, String)| {
+        let mut settings: BTreeMap<_, _> =
+            settings.into_iter().map(|(key, value)| (key.to_owned(), value)).collect();
+        let of_group = self.kept_settings(data, group, disk)?;
+        settings.extend(tier::settings(tier, has.is_empty(), of_group.as_deref()));
+        settings.retain(|key, value| {
             has.iter().rev().find(|item| item.key == *key).is_none_or(|item| item.value != *value)
-        };
-        let changes = settings.into_iter().filter(changed).map(|(key, value)| (key.to_owned(), value));
-        let text = properties::rewrite(&text, &changes.collect())
+        });
+        let text = properties::rewrite(&text, &settings)
             .map_err(|error| anyhow::anyhow!("{}:{}: {error}", file.display(), error.line))?;
         Ok(Member { file, text })
     }
@@ -226,9 +268,13 @@ mod tests {
 
     /// Leaves the folder as a first run does.
     fn run(data: &Path, layout: Layout) {
+        run_with_tier(data, layout, None);
+    }
+
+    fn run_with_tier(data: &Path, layout: Layout, tier: Option<&Path>) {
         let disk = Disk::real();
         for replica in 0..layout.replicas {
-            for (group, member) in (0..).zip(layout.members(data, replica, &disk).unwrap()) {
+            for (group, member) in (0..).zip(layout.members(data, replica, tier, &disk).unwrap()) {
                 disk.make_folder(member.file.parent().unwrap()).unwrap();
                 disk.replace(&member.file, member.text.as_bytes()).unwrap();
                 disk.make_folder(&store(data, replica, group)).unwrap();
@@ -254,7 +300,7 @@ mod tests {
     #[test]
     fn replicas_know_each_other() {
         let layout = Layout { replicas: 3, groups: 3, first_port: 10911 };
-        let members = layout.members(Path::new("/data"), 2, &Disk::real()).unwrap();
+        let members = layout.members(Path::new("/data"), 2, None, &Disk::real()).unwrap();
         assert_eq!(members[1].file, Path::new("/data/n2/broker-b.conf"));
         assert_eq!(
             members[1].text,
@@ -302,11 +348,46 @@ mod tests {
         let text = read(&file, &disk).unwrap();
         let changed = text.replace("mappedFileSizeCommitLog=134217728\n", "fileReservedTime=5\n# mine\n");
         disk.replace(&file, changed.as_bytes()).unwrap();
-        let member = first.members(data, 1, &disk).unwrap().remove(0);
+        let member = first.members(data, 1, None, &disk).unwrap().remove(0);
         assert_eq!(member.text, changed);
         // A folder that was moved is found where it is.
-        let member = first.members(Path::new("/moved"), 1, &disk).unwrap().remove(0);
+        let member = first.members(Path::new("/moved"), 1, None, &disk).unwrap().remove(0);
         assert!(member.text.contains("storePathRootDir=/moved/n1/broker-a\n"));
+    }
+
+    #[test]
+    fn only_a_new_group_gets_small_segments_and_short_retention_with_its_tier() {
+        let (new, used, disk) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap(), Disk::real());
+        let (layout, tier) = (layout(new.path(), &[]).unwrap(), Some(Path::new("/tier")));
+        let text = |data: &Path, tier| layout.members(data, 1, tier, &disk).unwrap().remove(0).text;
+        run_with_tier(new.path(), layout, tier);
+        let first = read(&file(new.path(), 1, 0), &disk).unwrap();
+        for line in ["CommitLog=16777216\n", "fileReservedTime=0\n", "tieredStoreFilePath=/tier\n"] {
+            assert!(first.contains(line), "{first}");
+        }
+        assert_eq!(text(new.path(), None), first);
+        disk.remove(&file(new.path(), 1, 0)).unwrap();
+        assert_eq!(text(new.path(), None), first, "a replaced replica matches the others");
+
+        run(used.path(), layout);
+        let added = "tieredStorageLevel=NOT_IN_DISK\ntieredStoreFilePath=/tier\n";
+        assert_eq!(text(used.path(), tier), text(used.path(), None) + added);
+    }
+
+    #[test]
+    fn a_tier_can_be_moved_but_not_replaced() {
+        let (folder, disk) = (tempfile::tempdir().unwrap(), Disk::real());
+        let (data, other) = (folder.path(), folder.path().join("other"));
+        let single = layout(data, &["--replicas", "1"]).unwrap().open_tier(&other, data, &disk);
+        assert!(single.unwrap_err().to_string().starts_with("--tier requires 3 or more replicas"));
+        let layout = layout(data, &[]).unwrap();
+        let tier = layout.open_tier(&data.join("new/tier"), data, &disk).unwrap();
+        run_with_tier(data, layout, Some(&tier));
+        assert_eq!(layout.open_tier(&tier, data, &disk).unwrap(), tier);
+        let error = layout.open_tier(&other, data, &disk).unwrap_err().to_string();
+        assert!(error.contains("--tier cannot be changed") && !other.exists(), "{error}");
+        disk.rename(&tier, &other).unwrap();
+        layout.open_tier(&other, data, &disk).unwrap();
     }
 
     #[test]

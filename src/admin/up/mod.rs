@@ -13,6 +13,7 @@ mod options;
 mod plan;
 mod ports;
 mod security;
+mod tier;
 
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -70,7 +71,8 @@ async fn serve(options: &Options, cluster: &mut Cluster, gateway: &mut Option<Ga
     let plan = cluster.plan().clone();
     let gateway = gateway.insert(Gateway::start(options, &plan).await?);
     let console = console::start(options, cluster.session()).await?;
-    say(&cluster.report(&(grpc_report(&plan) + &gateway.report() + &console::report(&console))))?;
+    let endpoints = grpc_report(&plan) + &gateway.report() + &console::report(&console);
+    say(&cluster.report(&(endpoints + plan.tier_report())))?;
     tokio::select! {
         ended = cluster.keep() => ended,
         ended = gateway.keep(options, &plan) => ended,

@@ -42,6 +42,10 @@ pub(in crate::admin) struct Options {
     /// directory stays secured on later starts
     #[arg(long)]
     pub(in crate::admin) secure: bool,
+    /// Try tiered storage: upload full segments to this directory, also on later starts. A new cluster gets 16 MiB
+    /// segments and deletes them locally after their upload; an existing one keeps its segment size and retention
+    #[arg(long, value_name = "DIR")]
+    pub(in crate::admin) tier: Option<PathBuf>,
     /// Broker config file, in the same format as for mqbroker
     #[arg(short = 'c', long = "configFile", value_name = "FILE")]
     pub(in crate::admin) config_file: Option<PathBuf>,

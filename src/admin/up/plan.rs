@@ -10,6 +10,7 @@ use super::layout::{Layout, Member, grpc_port, items};
 use super::options::Options;
 use super::ports::{self, Port};
 use super::security::Security;
+use super::tier;
 use crate::admin::client::Session;
 use crate::auth::credentials_file::{ACCESS_KEY_VARIABLE, SECRET_KEY_VARIABLE};
 use crate::config::{self, BrokerConfig, Environment, Loaded, Sources, TlsConfig};
@@ -90,6 +91,7 @@ pub(super) struct Broker {
     fast_port: u16,
     ha_port: u16,
     raft_port: Option<u16>,
+    tier_report: Option<String>,
 }
 
 impl Broker {
@@ -110,6 +112,7 @@ impl Broker {
             fast_port: config.fast_listen_port(),
             ha_port: config.ha_listen_port,
             raft_port: config.raft_port(),
+            tier_report: tier::report(config),
         })
     }
 }
@@ -174,6 +177,7 @@ impl Plan {
             tls_args: Vec::new(),
             client: ClientSecurity::default(),
         };
+        let tier = options.tier.as_ref().map(|tier| layout.open_tier(tier, &plan.data, disk)).transpose()?;
         if layout.replicas == 1 {
             plan.nodes.push(plan.single(options, is_any, disk)?);
             if options.replicas.is_none() {
@@ -186,7 +190,7 @@ impl Plan {
         }
         let overrides = plan.group_overrides(options, is_any, disk)?;
         for replica in 0..layout.replicas {
-            let members = layout.members(&plan.data, replica, disk)?;
+            let members = layout.members(&plan.data, replica, tier.as_deref(), disk)?;
             let node = plan.node(replica, &members, &overrides, disk)?;
             plan.nodes.push(node);
             plan.files.extend(members);
@@ -300,6 +304,12 @@ impl Plan {
     /// Returns the gRPC addresses of the first group's replicas. Each serves all groups.
     pub(super) fn grpc_addresses(&self) -> Vec<&str> {
         self.nodes.iter().filter_map(|node| node.brokers.first()?.grpc_address.as_deref()).collect()
+    }
+
+    /// Returns the line of the startup report about the tier, or nothing.
+    pub(super) fn tier_report(&self) -> &str {
+        let mut brokers = self.nodes.iter().flat_map(|node| &node.brokers);
+        brokers.find_map(|broker| broker.tier_report.as_deref()).unwrap_or_default()
     }
 
     pub(super) fn executable(&self) -> &Path {
