@@ -120,7 +120,7 @@ impl Store {
         *write_lock(&self.retention) = retention;
     }
 
-    pub(super) fn retention(&self) -> Retention {
+    pub(crate) fn retention(&self) -> Retention {
         read_lock(&self.retention).clone()
     }
 

@@ -1,14 +1,13 @@
 //! Bisects the segments by their indexes.
 
 use std::cmp::Ordering;
+use std::iter::successors;
+use std::ops::Range;
 use std::sync::Arc;
 
 use super::format::Index;
 use super::segments::{Segment, Segments};
 use super::state::{Error, Tier};
-
-/// How many damaged indexes in a row a search passes.
-const DAMAGED_MAX: u64 = 8;
 
 pub(super) struct Found<'a> {
     pub(super) number: u64,
@@ -19,7 +18,7 @@ pub(super) struct Found<'a> {
 impl Tier {
     /// Returns the first segment that `compare` does not find `Less` than the target. `Equal` ends the search at once.
     ///
-    /// It tries the segments numbered `hints` first. A damaged index is an error only if it could be the result.
+    /// It tries the segments numbered `hints` first. It fails if only damaged indexes remain to be tried.
     pub(super) async fn search<'a>(
         &self,
         segments: &Segments<'a>,
@@ -30,9 +29,7 @@ impl Tier {
         while !range.is_empty() {
             let middle =
                 hints.find(|hint| range.contains(hint)).copied().unwrap_or(range.start.midpoint(range.end));
-            let above = (middle..range.end).take(DAMAGED_MAX as usize);
-            let below = (range.start..middle).rev().take(DAMAGED_MAX as usize);
-            let found = self.first_readable(segments, above.chain(below)).await?;
+            let found = self.first_readable(segments, probes(&range, middle)).await?;
             match compare(&found.index) {
                 Ordering::Less => range.start = found.number + 1,
                 Ordering::Equal => return Ok(Some(found)),
@@ -59,6 +56,13 @@ impl Tier {
         }
         Err(damage.expect("a segment was tried"))
     }
+}
+
+/// Returns `middle`, and then numbers that halve the distance to each end of the range. They pass any run of damaged indexes.
+fn probes(range: &Range<u64>, middle: u64) -> impl Iterator<Item = u64> + use<> {
+    let toward = |end: u64| successors(Some(middle.abs_diff(end)), |left| (*left > 0).then_some(left / 2));
+    let (first, last) = (range.start, range.end - 1);
+    toward(last).map(move |left| last - left).chain(toward(first).skip(1).map(move |left| first + left))
 }
 
 /// Returns the result of a comparison that cannot recognize its target.

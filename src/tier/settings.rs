@@ -16,10 +16,15 @@ pub(crate) struct TierSettings {
 }
 
 impl TierSettings {
-    /// Returns `None` without a location, and outside a Raft group. It does not contact the bucket, which must not delay a start.
+    /// Returns `None` without a location. It does not contact the bucket, which must not delay a start.
+    ///
+    /// A broker that uploads nothing may still have to read. It ignores unusable settings, which can be meant for Apache RocketMQ.
     pub(crate) fn of(config: &BrokerConfig) -> Result<Option<Self>> {
+        Self::parse(config).or_else(|error| if config.has_tier() { Err(error) } else { Ok(None) })
+    }
+
+    fn parse(config: &BrokerConfig) -> Result<Option<Self>> {
         let location = match (config.object_store_bucket.as_str(), config.tiered_store_file_path.as_str()) {
-            _ if !config.enable_dleger_commit_log => return Ok(None),
             ("", "") => return Ok(None),
             ("", path) => Location::Directory(path.into()),
             (bucket, _) => format!("s3://{}", bucket.trim_start_matches("s3://")).parse().map_err(|_| {

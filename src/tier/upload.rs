@@ -91,7 +91,8 @@ impl<'a> Uploader<'a> {
             let key = format!("{}/{OWNER}", last.folder);
             ensure!(
                 objects.get(&key, None).await?.is_some(),
-                "{}/{key} is missing, so this is not where the group's tier is; check objectStoreBucket or tieredStoreFilePath",
+                "{}/{key} is missing, so this is not where the group's tier is; check objectStoreBucket or \
+                 tieredStoreFilePath, or create that object if the tier is lost",
                 objects.location
             );
             if last.folder == folder {

@@ -4,6 +4,7 @@ pub(crate) mod consumers;
 mod filter;
 mod pop;
 mod pull;
+pub(crate) mod purge;
 pub(crate) mod recreated;
 mod retries;
 mod starts;

@@ -1,6 +1,7 @@
 //! A name server and one broker or a Raft group in this process, with one clock and one disk usage.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::process::Command as Process;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -12,8 +13,9 @@ use quorate::remoting::{Command, RequestCode};
 use serde_json::Value;
 
 use super::outcome::{Connections, Failure, Outcome};
-use super::script::{Replicas, Script, Topology};
+use super::script::{Replicas, Script, Step, Topology};
 use crate::harness::{GROUP, InProcessCluster, SMALL_INDEXES, request, spawn_blocking, wait};
+use crate::raft::tier::{DELETE_AT_ONCE, tier_settings};
 
 pub(super) const BROKER: &str = GROUP;
 /// Every delay and invisible time. It is much longer than a run, so only the script makes them expire.
@@ -35,6 +37,7 @@ pub(super) struct Cluster {
     servers: InProcessCluster,
     faults: Arc<Faults>,
     segment_bytes: usize,
+    has_tier: bool,
     leader: usize,
     connections: Connections,
 }
@@ -51,9 +54,11 @@ impl Cluster {
             servers,
             faults,
             segment_bytes: if script.has_large_messages() { 8 << 20 } else { 256 << 10 },
+            has_tier: script.steps.contains(&Step::MoveToTier),
             leader: 0,
             connections: Connections::new(),
         };
+        Disk::real().make_folder(&cluster.tier_directory()).unwrap();
         cluster.fill_disks(false);
         cluster.start_stopped().await;
         cluster.settle().await;
@@ -100,7 +105,25 @@ impl Cluster {
         let fixed = format!("{SETTINGS} {}", self.file_sizes());
         let operator = self.settings.iter().map(|(key, value)| format!("{key}={value}"));
         self.servers.settings = fixed.split_whitespace().map(str::to_owned).chain(operator).collect();
+        if self.has_tier {
+            self.servers.settings.extend(tier_settings(&self.tier_directory()));
+            self.servers
+                .settings
+                .extend([DELETE_AT_ONCE[1].into(), "tieredStoreFileReservedTime=100000".into()]);
+        }
         self.servers.start_stopped().await;
+    }
+
+    pub(super) fn tier_directory(&self) -> PathBuf {
+        self.servers.folder.path().join("tier")
+    }
+
+    pub(super) fn segment_bytes(&self) -> u64 {
+        self.segment_bytes as u64
+    }
+
+    pub(super) async fn leader_status(&self) -> RaftStatus {
+        wait("the leader's status", async || self.status(self.leader).await).await
     }
 
     async fn status(&self, id: usize) -> Option<RaftStatus> {
@@ -124,8 +147,7 @@ impl Cluster {
     pub(super) async fn settle(&mut self) {
         self.find_leader().await;
         if self.is_raft() {
-            let applied =
-                wait("the leader's status", async || self.status(self.leader).await).await.applied_index;
+            let applied = self.leader_status().await.applied_index;
             for at in 1..self.servers.replicas.len() {
                 let id = self.replica(at);
                 let has_applied =
@@ -195,8 +217,7 @@ impl Cluster {
     }
 
     pub(super) async fn toggle_maintenance(&mut self, at: usize) -> Outcome {
-        let current =
-            in_maintenance(&wait("the leader's status", async || self.status(self.leader).await).await);
+        let current = in_maintenance(&self.leader_status().await);
         let id = current.unwrap_or(self.replica(at) as u64).to_string();
         let fields =
             [("peerIds", id.as_str()), ("enabled", if current.is_some() { "false" } else { "true" })];

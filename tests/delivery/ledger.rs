@@ -423,6 +423,12 @@ impl Ledger {
         }
     }
 
+    /// A purge cancels what is due, and a rewind does not bring it back.
+    pub(super) fn purged(&mut self, now_ms: i64) {
+        (0..self.accounts.len()).for_each(|group| self.skipped(group, false, false, now_ms));
+        self.messages.iter_mut().for_each(|message| message.is_removed = true);
+    }
+
     pub(super) fn deleted_topic(&mut self) {
         self.queues_changed = true;
         self.messages.iter_mut().for_each(|message| message.is_removed = true);

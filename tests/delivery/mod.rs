@@ -9,6 +9,7 @@ mod cluster;
 mod consumer;
 mod drain;
 mod grpc_consumer;
+mod history;
 mod ledger;
 mod operator;
 mod outcome;
@@ -91,6 +92,16 @@ fn seeds_deliver_every_accepted_message() {
     eprintln!("seeds {seeds:?}");
     assert_pass(
         &seeds.map(|seed| (format!("seed {seed}"), Script::of_seed(seed as u64))).collect::<Vec<_>>(),
+    );
+}
+
+#[test]
+fn tiered_seeds_deliver_every_accepted_message() {
+    let first = rounds("QUORATE_DELIVERY_FIRST_SEED", 0, fastrand::usize(..1 << 40));
+    let seeds = first..first + rounds("QUORATE_DELIVERY_SEEDS", 3, 60);
+    eprintln!("seeds {seeds:?}");
+    assert_pass(
+        &seeds.map(|seed| (format!("tiered seed {seed}"), Script::tiered(seed as u64))).collect::<Vec<_>>(),
     );
 }
 

@@ -193,6 +193,10 @@ pub(super) enum Step {
     CheckDrained,
     Backup,
     Restore,
+    /// Moves all stored messages from the local log to the tier.
+    MoveToTier,
+    SetTierReachable(bool),
+    Purge,
     TransferLeader,
     /// Ends the maintenance of a replica if there is one, and otherwise starts that of the replica `at`.
     ToggleMaintenance {
@@ -203,6 +207,21 @@ pub(super) enum Step {
 }
 
 impl Script {
+    /// Returns the script of a seed for a Raft group whose messages move to a tier that is sometimes unreachable.
+    pub(super) fn tiered(seed: u64) -> Self {
+        let (mut script, mut rng) = (Self::of_seed(seed), Rng::with_seed(!seed));
+        script.topology = Topology::Raft;
+        // They use `promoteToRaft`, which rejects a store with a tier.
+        script.steps.retain(|step| !matches!(step, Step::Backup | Step::Restore));
+        let optional =
+            [Step::SetTierReachable(false), Step::SetTierReachable(true), Step::Purge, Step::MoveToTier];
+        let added: Vec<_> = optional.into_iter().filter(|_| rng.bool()).collect();
+        for step in added.into_iter().chain([Step::MoveToTier]) {
+            script.steps.insert(rng.usize(script.steps.len() / 3..=script.steps.len()), step);
+        }
+        script
+    }
+
     /// Each seed uses only some of the actions, so that those meet often.
     pub(super) fn of_seed(seed: u64) -> Self {
         use Style::*;

@@ -109,6 +109,7 @@ impl World {
             self.trace.heading(format!("{step:?}"));
             Box::pin(self.step(step)).await?;
         }
+        self.set_tier_reachable(true);
         Box::pin(self.drain()).await
     }
 
@@ -170,6 +171,9 @@ impl World {
             Step::CheckDrained => self.check_drained().await?,
             Step::Backup => self.back_up().await,
             Step::Restore => self.restore().await?,
+            Step::MoveToTier => self.move_to_tier().await?,
+            Step::SetTierReachable(is_reachable) => self.set_tier_reachable(is_reachable),
+            Step::Purge => self.purge().await,
             Step::TransferLeader if cluster.is_raft() => {
                 trace.note(format!("{:?}", cluster.transfer_leader().await))
             }

@@ -41,6 +41,7 @@ mod retries;
 mod roles;
 mod settings;
 mod standby;
+pub(crate) mod tier;
 mod timers;
 mod transactions;
 mod users;

@@ -98,10 +98,13 @@ impl Searched {
 
 /// Returns whether a topic is one of producers, and retention has deleted none of its messages.
 fn has_first_messages(context: &Context, topic: &Topic) -> bool {
-    let queues = context.store().queues();
-    let mut stored = queues.ids(topic).into_iter().filter_map(|id| queues.get(topic, id));
     !(topic.is_retry() || topic.is_dlq() || system_topic::is_system(topic.as_str()))
-        && stored.all(|queue| queue.min_offset() == QueueOffset(0))
+        && context
+            .store()
+            .queues()
+            .ids(topic)
+            .into_iter()
+            .all(|id| context.bounds(topic, id).0 == QueueOffset(0))
 }
 
 /// Returns the topics whose search was complete.

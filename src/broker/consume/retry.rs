@@ -71,7 +71,7 @@ async fn store(
     };
     let missing = || Error::System(format!("look message by offset failed, {}", header.offset));
     let position = PhysicalOffset(u64::try_from(header.offset).map_err(|_| missing())?);
-    let bytes = context.copy_record(position).await?.ok_or_else(missing)?;
+    let bytes = context.copy_consumed(position).await?.ok_or_else(missing)?;
     let record = Record::decode(&bytes).map_err(|error| Error::System(error.to_string()))?;
     permission.check(context, &record)?;
     let claim = match attempt {

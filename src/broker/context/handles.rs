@@ -68,7 +68,7 @@ pub(crate) struct Context {
     pub(crate) outgoing: ClientSecurity,
     /// Present if `archiveUrl` is set.
     pub(crate) archiver: Option<Archiver>,
-    /// Present if a replica of a Raft group has a location for the tier.
+    /// Present if the settings name a location for the tier.
     pub(crate) tier: Option<Tier>,
     /// The group's incarnation before this process was promoted by force. Name servers expire it anyway within 2 minutes.
     pub(crate) superseded_incarnation: Arc<Mutex<Option<String>>>,

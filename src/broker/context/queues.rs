@@ -51,7 +51,7 @@ impl Context {
             return local_min;
         }
         match self.metadata.history().view().topics.get(topic) {
-            Some(history) if history.is_tiered() && self.is_in_group() => history.start(queue_id),
+            Some(history) if history.is_tiered() => history.start(queue_id),
             Some(history) => history.start(queue_id).max(local_min),
             None => local_min,
         }
@@ -67,9 +67,7 @@ impl Context {
     /// Returns the history if the tier has messages of the topic.
     fn tiered(&self, topic: &Topic) -> Option<Arc<HistoryTable>> {
         let history = self.metadata.history();
-        (self.is_in_group() && !history.is_empty())
-            .then(|| history.view())
-            .filter(|table| table.is_tiered(topic))
+        (!history.is_empty()).then(|| history.view()).filter(|table| table.is_tiered(topic))
     }
 
     /// Returns whether a record is below the start of its topic.
@@ -158,7 +156,7 @@ impl Context {
     pub(super) async fn tiered_at(&self, position: PhysicalOffset) -> Result<Option<Bytes>, Error> {
         let is_local = position >= self.store().log().min();
         let table = self.metadata.history().view();
-        if is_local || !self.is_in_group() || table.runs().first().is_none_or(|run| position.0 < run.from) {
+        if is_local || table.runs().first().is_none_or(|run| position.0 < run.from) {
             return Ok(None);
         }
         let tier = self.configured_tier()?;

@@ -44,7 +44,12 @@ impl Context {
     ///
     /// Keep the copy until what is derived from it is committed, and do not request another one meanwhile.
     pub(crate) async fn copy_record(&self, position: PhysicalOffset) -> Result<Option<Bytes>, Error> {
-        match self.copies.copy(self.store(), position).await? {
+        self.copies.copy(self.store(), position).await
+    }
+
+    /// Like [`Context::copy_record`], for a consumed message, which may be in the tier.
+    pub(crate) async fn copy_consumed(&self, position: PhysicalOffset) -> Result<Option<Bytes>, Error> {
+        match self.copy_record(position).await? {
             None => self.copies.copy_fetched(self.tiered_at(position)).await,
             local => Ok(local),
         }

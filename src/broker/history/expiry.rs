@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
+use tokio::time::Instant;
 
 use super::clock::agreed_now_ms;
 use super::starts::Guarded;
@@ -21,17 +22,20 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 /// Runs until the future is dropped, which must happen when the leadership ends.
 pub(crate) async fn run(context: &Context, pop: &Arc<Pop>, replicas: &Client) {
     let Some(tier) = &context.tier else { return };
-    let mut wait_max = RETRY_INTERVAL;
+    let (mut wait_max, mut swept_at) = (RETRY_INTERVAL, None::<Instant>);
     loop {
-        tokio::time::sleep(
-            Duration::from_millis(context.config().tiered_store_delete_file_interval).min(wait_max),
-        )
-        .await;
+        let interval = Duration::from_millis(context.config().tiered_store_delete_file_interval);
+        tokio::time::sleep(interval.min(wait_max)).await;
         if context.metadata.history().view().end == 0 {
             continue;
         }
-        let released = release(context, tier, pop, replicas).await;
-        wait_max = match sweep(context, tier).await.and(released) {
+        let mut result = release(context, tier, pop, replicas).await;
+        // A sweep reads every index, so it is not repeated with a release that has failed.
+        if swept_at.is_none_or(|at| at.elapsed() >= interval) {
+            let swept = sweep(context, tier).await;
+            (swept_at, result) = (swept.is_ok().then(Instant::now), swept.and(result));
+        }
+        wait_max = match result {
             Ok(()) => {
                 tier.recovered(Operation::Expire);
                 Duration::MAX

@@ -17,6 +17,9 @@ use crate::remoting::body::Purged;
 use crate::remoting::header::PurgeTopicRequestHeader;
 use crate::store::{Boundary, ConsumeQueue};
 
+/// A start advances this often within `retention.ms` at most, because each step may read a block of every queue from the tier.
+const STEPS: i64 = 100;
+
 /// Hides the messages that were stored before a time, or all that are stored now.
 pub(crate) async fn purge(context: Arc<Context>, header: PurgeTopicRequestHeader) -> Result<Purged, Error> {
     let PurgeTopicRequestHeader { topic, before_timestamp } = header;
@@ -28,7 +31,10 @@ pub(crate) async fn purge(context: Arc<Context>, header: PurgeTopicRequestHeader
             "{topic} is a system topic or a light queue, which cannot be purged"
         )));
     }
-    Ok(Purged { messages: raise(&context, &topic, before_timestamp).await? })
+    let mut guarded = Guarded::default();
+    let messages = plan(&context, &topic, before_timestamp, &mut guarded).await?;
+    guarded.commit(&context).await?;
+    Ok(Purged { messages })
 }
 
 /// Returns whether a topic can have a start and a tier. The broker's own topics expire only with the local log.
@@ -38,16 +44,21 @@ pub(super) fn has_history(topic: &Topic) -> bool {
 
 /// Applies `retention.ms` until the future is dropped, which must happen when the leadership ends.
 pub(crate) async fn retain(context: &Context, replicas: &Client) {
-    let mut failures = LogOnce::default();
+    let (mut failures, mut applied) = (LogOnce::default(), BTreeMap::new());
     loop {
         tokio::time::sleep(Duration::from_millis(context.config().clean_resource_interval)).await;
-        failures.ok_or_log(expire(context, replicas).await, |error| {
+        failures.ok_or_log(expire(context, replicas, &mut applied).await, |error| {
             tracing::warn!(%error, "cannot apply retention.ms; will retry");
         });
     }
 }
 
-async fn expire(context: &Context, replicas: &Client) -> Result<(), Error> {
+/// `applied` has the time up to which each topic has expired.
+async fn expire(
+    context: &Context,
+    replicas: &Client,
+    applied: &mut BTreeMap<Topic, i64>,
+) -> Result<(), Error> {
     let topics = context.metadata.topics().all().into_iter().filter_map(|config| {
         let retention_ms: i64 = config.attributes.get(RETENTION_MS)?.parse().ok()?;
         has_history(&config.topic_name).then(|| (config.topic_name.clone(), retention_ms))
@@ -58,24 +69,25 @@ async fn expire(context: &Context, replicas: &Client) -> Result<(), Error> {
     }
     let now_ms = agreed_now_ms(context, replicas).await;
     let now_ms = now_ms.ok_or_else(|| Error::Unavailable("a majority has not reported its clocks".into()))?;
-    let (mut guarded, mut result) = (Guarded::default(), Ok(()));
+    let (mut guarded, mut result, mut planned) = (Guarded::default(), Ok(()), BTreeMap::new());
     for (topic, retention_ms) in topics {
-        // A topic whose tier is unreadable must not stop the others.
-        result = result.and(
-            plan(context, &topic, Some(now_ms.saturating_sub(retention_ms)), &mut guarded).await.map(drop),
-        );
+        let oldest_ms = now_ms.saturating_sub(retention_ms);
+        let oldest_ms = oldest_ms.saturating_sub(oldest_ms.rem_euclid((retention_ms / STEPS).max(1)));
+        if applied.get(&topic) != Some(&oldest_ms)
+            && let Err(error) = plan(context, &topic, Some(oldest_ms), &mut guarded).await
+        {
+            // A topic whose tier is unreadable must not stop the others.
+            result = Err(error);
+            continue;
+        }
+        planned.insert(topic, oldest_ms);
     }
-    guarded.commit(context).await.and(result)
-}
-
-/// Returns the number of messages that it hides.
-async fn raise(context: &Context, topic: &Topic, before_ms: Option<i64>) -> Result<u64, Error> {
-    let mut guarded = Guarded::default();
-    let hidden = plan(context, topic, before_ms, &mut guarded).await?;
     guarded.commit(context).await?;
-    Ok(hidden)
+    *applied = planned;
+    result
 }
 
+/// Adds the new starts of a topic to a change. Returns the number of messages that they hide.
 async fn plan(
     context: &Context,
     topic: &Topic,

@@ -27,19 +27,20 @@ pub(crate) fn hold(context: &Context) -> Option<PhysicalOffset> {
     let is_continued = context.is_in_group()
         && context.config().tier_level() != TierLevel::Disabled
         && !table.runs().is_empty();
-    (is_enabled(context) || is_continued).then_some(PhysicalOffset(table.end))
+    let is_wanted = context.config().has_tier() && context.may_write(FeatureLevel::V3);
+    (is_wanted || is_continued).then_some(PhysicalOffset(table.end))
 }
 
 /// Returns whether this broker uploads while it leads.
 fn is_enabled(context: &Context) -> bool {
-    context.config().has_tier() && context.may_write(FeatureLevel::V3)
+    context.tier.is_some() && context.config().has_tier() && context.may_write(FeatureLevel::V3)
 }
 
 /// Returns the state of the tier as this replica sees it, or `None` if it has nothing to do with one.
 pub(crate) fn status(context: &Context) -> Option<TierStatus> {
     let (table, is_held, tier) =
         (context.metadata.history().view(), hold(context).is_some(), context.tier.as_ref());
-    if tier.is_none() && !is_held {
+    if !is_held && table.runs().is_empty() && !context.config().has_tier() {
         return None;
     }
     let pending = Uploader::pending(context.store(), &table);
@@ -48,7 +49,7 @@ pub(crate) fn status(context: &Context) -> Option<TierStatus> {
     let upload_error = if is_enabled(context) {
         error(Operation::Upload)
     } else if is_held {
-        Some("the group has a tier, but this replica lacks tieredStorageLevel or the tier's location".into())
+        Some("the group has a tier, but this replica lacks tieredStorageLevel or a usable location".into())
     } else if context.config().tier_level() == TierLevel::Enabled {
         context.require_level(FeatureLevel::V3, "uploads to the tier").err().map(|error| error.to_string())
     } else {

@@ -100,7 +100,8 @@ impl Store {
     /// - In a Raft group only the leader's hold counts, and it binds all replicas. A store opened with `holding_log` forgets its
     ///   hold at every role change, and the group deletes nothing more until the new leader has called this. So call it
     ///   periodically while leading, and only with a value that covers the whole committed log.
-    /// - One exception prevents a deadlock: a group that is out of disk space and cannot elect a leader deletes without a hold.
+    /// - One exception prevents a deadlock: a group that is out of disk space and cannot elect a leader deletes without a hold,
+    ///   but only what is in the tier if it has one.
     ///   Callers must therefore tolerate pending records below the start of the log.
     pub(crate) fn hold_from(&self, position: Option<PhysicalOffset>) {
         self.bounds().hold = position.map_or(Hold::Nothing, Hold::From);

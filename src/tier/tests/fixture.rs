@@ -191,3 +191,8 @@ impl Fixture {
 pub(super) fn queue(topic: &str, queue_id: u32) -> (Topic, QueueId) {
     (Topic::new(topic), QueueId(queue_id))
 }
+
+#[expect(clippy::disallowed_methods, reason = "Disk::replace would leave a copy among the objects")]
+pub(super) fn overwrite(path: impl AsRef<std::path::Path>, bytes: impl AsRef<[u8]>) -> std::io::Result<()> {
+    std::fs::write(path, bytes)
+}

@@ -2,12 +2,14 @@ pub(super) mod faults;
 mod fixture;
 mod simulation;
 
+use std::path::PathBuf;
 use std::time::Duration;
 
-use fixture::{Fixture, queue};
+use fixture::{Fixture, overwrite, queue};
 
 use super::pack::BLOCK_BYTES;
 use super::{Error, Request};
+use crate::env::Disk;
 use crate::filter::Filter;
 use crate::metadata::HistoryChange;
 use crate::model::{PhysicalOffset, QueueId, QueueOffset, Topic};
@@ -70,13 +72,13 @@ async fn a_damaged_object_fails_only_the_reads_of_its_segment() {
     let mut fixture = small_history().await;
     let (queue, middle) = (queue("A", 0), fixture.table.end / SMALL_SEGMENT / 2 * SMALL_SEGMENT);
     for extension in ["index", "0"] {
-        let is_it = |path: &&std::path::PathBuf| {
+        let is_it = |path: &&PathBuf| {
             path.to_str().unwrap().contains(&format!("{middle:020}-"))
                 && path.extension().unwrap() == extension
         };
         let path = fixture.objects().iter().find(is_it).unwrap().clone();
-        let intact = std::fs::read(&path).unwrap();
-        std::fs::write(&path, &intact[1..]).unwrap();
+        let intact = Disk::real().read(&path).unwrap();
+        overwrite(&path, &intact[1..]).unwrap();
         for (offset, sent) in fixture.sent[&queue][..fixture.end(&queue)].to_vec().iter().enumerate() {
             fixture.change_replica();
             let read = fixture.read(&queue, offset, &Filter::All).await;
@@ -86,8 +88,26 @@ async fn a_damaged_object_fails_only_the_reads_of_its_segment() {
                 assert_eq!(read.unwrap().records[0], sent.record);
             }
         }
-        std::fs::write(&path, intact).unwrap();
+        overwrite(&path, intact).unwrap();
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn many_missing_indexes_block_neither_the_later_segments_nor_their_expiry() {
+    let mut fixture = small_history().await;
+    let (queue, lost_below) = (queue("A", 0), 15 * SMALL_SEGMENT);
+    let is_index = |path: &&PathBuf| path.extension().unwrap() == "index";
+    fixture.objects().iter().filter(is_index).take(15).for_each(|path| Disk::real().remove(path).unwrap());
+    let first = fixture.sent[&queue].partition_point(|sent| sent.position.0 < lost_below);
+    for offset in first..fixture.end(&queue) {
+        fixture.change_replica();
+        assert_eq!(
+            fixture.read(&queue, offset, &Filter::All).await.unwrap().records[0],
+            fixture.sent[&queue][offset].record
+        );
+    }
+    fixture.expire(&queue.0, fixture.sent[&queue][first + 20].time_ms).await.unwrap();
+    assert!(fixture.start(&queue) > first);
 }
 
 #[tokio::test]
@@ -150,7 +170,7 @@ async fn segments_that_were_deleted_before_their_upload_are_a_counted_gap() {
 async fn an_upload_to_another_location_is_refused() {
     let mut fixture = small_history().await;
     (0..40).for_each(|_| fixture.send("A", 0, "tag", 800));
-    std::fs::remove_dir_all(fixture.folder()).unwrap();
+    Disk::real().remove_folder(&fixture.folder()).unwrap();
     let error = fixture.upload().await.unwrap_err().to_string();
     assert!(error.contains("this is not where the group's tier is"), "{error}");
 }

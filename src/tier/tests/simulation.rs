@@ -1,8 +1,9 @@
 //! Seeded runs of sends, uploads, leader changes, expiry and reads while the bucket fails.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
-use super::fixture::Fixture;
+use super::fixture::{Fixture, overwrite};
 use crate::env::Disk;
 use crate::filter::Filter;
 use crate::model::{QueueId, Topic};
@@ -33,7 +34,7 @@ async fn check_read(fixture: &Fixture, queue: &(Topic, QueueId), random: &mut fa
 
 async fn run(seed: u64) {
     let (mut fixture, mut random) = (Fixture::new(16 << 10), fastrand::Rng::with_seed(seed));
-    let (mut hidden, mut reads, mut oldest_ms) = (None, 0, i64::MIN);
+    let (mut hidden, mut reads, mut oldest_ms) = (None::<(PathBuf, Vec<u8>)>, 0, i64::MIN);
     fixture.tier.objects.faults.set(Some(seed));
     for _ in 0..300 {
         match random.u8(..20) {
@@ -61,13 +62,13 @@ async fn run(seed: u64) {
             14 if hidden.is_none() => drop(fixture.sweep(Duration::ZERO).await),
             // An object goes missing or is corrupted, and is repaired later.
             15 => match hidden.take() {
-                Some((path, bytes)) => std::fs::write::<std::path::PathBuf, Vec<u8>>(path, bytes).unwrap(),
+                Some((path, bytes)) => overwrite(path, bytes).unwrap(),
                 None => {
                     let Some(path) = random.choice(fixture.objects()) else { continue };
                     let bytes = Disk::real().read(&path).unwrap();
                     let (mut corrupt, at) = (bytes.clone(), random.usize(..bytes.len()));
                     corrupt[at] ^= 1;
-                    if random.bool() { std::fs::write(&path, corrupt) } else { std::fs::remove_file(&path) }
+                    if random.bool() { overwrite(&path, corrupt) } else { Disk::real().remove(&path) }
                         .unwrap();
                     hidden = Some((path, bytes));
                 }
@@ -80,7 +81,7 @@ async fn run(seed: u64) {
     }
     assert!(reads > 10, "seed {seed}: only {reads} reads succeeded");
     if let Some((path, bytes)) = hidden {
-        std::fs::write(path, bytes).unwrap();
+        overwrite(path, bytes).unwrap();
     }
     fixture.change_replica();
     fixture.move_to_tier().await;
@@ -94,7 +95,7 @@ async fn run(seed: u64) {
         fixture.expire(&Topic::new(topic), i64::MAX).await.unwrap();
     }
     fixture.sweep(Duration::ZERO).await.unwrap();
-    assert_eq!(fixture.objects(), Vec::<std::path::PathBuf>::new(), "seed {seed}: objects leaked");
+    assert_eq!(fixture.objects(), Vec::<PathBuf>::new(), "seed {seed}: objects leaked");
 }
 
 #[tokio::test(start_paused = true)]

@@ -69,7 +69,10 @@ impl LogStart {
         let mut known = lock(&self.known);
         if forced && position > known.forced_below {
             known.forced_below = position;
-            store.set_forced_below(PhysicalOffset(position));
+            // With a tier, an early deletion loses nothing.
+            if self.context.tiered_below().is_none() {
+                store.set_forced_below(PhysicalOffset(position));
+            }
         }
         if position > known.agreed {
             known.agreed = position;

@@ -10,6 +10,7 @@ use crate::env::{Clock, Faults, spawn};
 use crate::metadata::MetadataCommand;
 use crate::model::{PhysicalOffset, Topic};
 use crate::replication::ReplicaState;
+use crate::store::Retention;
 
 const SEGMENT: u64 = 16 << 10;
 /// Long enough for a survey and a deletion, if there were to be one.
@@ -154,6 +155,28 @@ async fn a_group_that_is_too_full_to_elect_a_leader_deletes_without_a_hold() {
     }
     cluster.send_surely("T", "last").await;
     cluster.assert_equal().await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_group_without_space_and_a_leader_keeps_what_is_not_in_its_tier() {
+    let mut cluster = Cluster::new(shape());
+    cluster.holds_log = true;
+    let [leader, ..] = start(&cluster).await;
+    for node in cluster.running() {
+        node.store().set_retention(Retention { tiered: true, ..node.store().retention() });
+    }
+    take_all_room(&cluster, &cluster.running()).await;
+    cluster.crash(leader).await;
+    fill_disks(&cluster);
+    // Without a tier, the survivors delete after 5 s.
+    tokio::time::sleep(Duration::from_secs(6)).await;
+    assert_start_stays(&cluster, 0).await;
+    for node in cluster.running() {
+        node.faults.full.store(false, Ordering::Relaxed);
+        empty_disk(&node);
+    }
+    cluster.send_surely("T", "last").await;
     cluster.stop().await;
 }
 

@@ -1,0 +1,49 @@
+//! The steps that move messages to the tier, take the tier away, and purge the topic.
+
+use quorate::env::Disk;
+use quorate::remoting::RequestCode;
+
+use super::outcome::Checked;
+use super::script::Replicas;
+use super::world::{TOPIC, World};
+use crate::harness::{Outgoing, request, wait};
+
+impl World {
+    /// Makes everything that is stored now leave the local log, unless sends or uploads are failing.
+    pub(super) async fn move_to_tier(&mut self) -> Checked {
+        let cluster = &mut self.cluster;
+        if !cluster.is_raft() || !cluster.tier_directory().exists() || cluster.are_disks_full() {
+            return Ok(());
+        }
+        let end = cluster.leader_status().await.log_end;
+        let padding = Outgoing { topic: "Padding", body: &[b'x'; 100 << 10], ..Outgoing::default() }.v2();
+        while cluster.leader_status().await.log_end / cluster.segment_bytes() == end / cluster.segment_bytes()
+        {
+            if let Err(failure) = cluster.ask(padding.clone()).await {
+                self.trace.note(format!("{failure:?}"));
+                return Ok(());
+            }
+        }
+        // A deletion waits for a checkpoint, which a restart writes at once.
+        cluster.restart(Replicas::All).await;
+        self.set_broker("fileReservedTime", "0").await?;
+        wait("the deletion", async || (self.cluster.leader_status().await.log_min >= end).then_some(()))
+            .await;
+        self.set_broker("fileReservedTime", "100000").await
+    }
+
+    pub(super) fn set_tier_reachable(&self, is_reachable: bool) {
+        let (here, away) =
+            (self.cluster.tier_directory(), self.cluster.tier_directory().with_extension("away"));
+        let (from, to) = if is_reachable { (away, here) } else { (here, away) };
+        if from.exists() {
+            Disk::real().rename(&from, &to).unwrap();
+        }
+    }
+
+    pub(super) async fn purge(&mut self) {
+        let outcome = self.cluster.operate(1, request(RequestCode::PurgeTopic, &[("topic", TOPIC)])).await;
+        self.trace.note(format!("{:?}", outcome.map(|response| response.body)));
+        self.ledger.purged(self.cluster.now_ms());
+    }
+}
