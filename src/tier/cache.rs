@@ -8,7 +8,7 @@ use hashlink::LinkedHashMap;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::state::Error;
+use super::error::Error;
 use crate::env::{lock, spawn};
 
 /// Readers wait for a download until it is this old, which is less than the shortest timeout of a client.

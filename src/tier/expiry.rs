@@ -1,9 +1,10 @@
 //! Finds the segments that a topic no longer needs.
 
+use super::error::Error;
 use super::format::Index;
 use super::search::before_if;
 use super::segments::Segments;
-use super::state::{Error, Tier};
+use super::state::Tier;
 use crate::metadata::history::{HistoryTable, Release, Starts};
 use crate::model::{QueueId, Topic};
 

@@ -4,6 +4,7 @@
 //! the broker commits the changes that it returns. docs/design/tier.md has the format and the reasons.
 
 mod cache;
+mod error;
 mod expiry;
 mod format;
 mod objects;
@@ -18,8 +19,9 @@ mod sweep;
 mod tests;
 mod upload;
 
+pub(crate) use error::Error;
 pub(crate) use objects::Request;
 pub(crate) use read::Fetched;
 pub(crate) use settings::{TierSettings, reserve_time};
-pub(crate) use state::{Error, Operation, Tier};
+pub(crate) use state::{Operation, Tier};
 pub(crate) use upload::Uploader;

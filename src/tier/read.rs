@@ -4,10 +4,11 @@ use std::cmp::Ordering;
 
 use bytes::Bytes;
 
+use super::error::Error;
 use super::format::{Chunk, Index, locate, split_records};
 use super::search::{Found, before_if};
 use super::segments::Segments;
-use super::state::{Error, Tier};
+use super::state::Tier;
 use crate::env::lock;
 use crate::filter::Filter;
 use crate::message::{Record, key, tags_code};

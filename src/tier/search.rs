@@ -5,9 +5,10 @@ use std::iter::successors;
 use std::ops::Range;
 use std::sync::Arc;
 
+use super::error::Error;
 use super::format::Index;
 use super::segments::{Segment, Segments};
-use super::state::{Error, Tier};
+use super::state::Tier;
 
 pub(super) struct Found<'a> {
     pub(super) number: u64,

@@ -9,6 +9,7 @@ use hashlink::LruCache;
 use tokio::time::Instant;
 
 use super::cache::Cache;
+use super::error::Error;
 use super::format::Index;
 use super::objects::Objects;
 use super::segments::{INDEX, Segment};
@@ -23,16 +24,6 @@ const INDEX_EXPANSION: usize = 2;
 const CURSORS_MAX: usize = 16_384;
 /// A failed read is reported for this long, and logged at most this often.
 const READ_ERROR_LIFETIME: Duration = Duration::from_secs(60);
-
-/// Why the tier cannot be read. Neither case means that the messages have expired.
-#[derive(Debug, Clone, thiserror::Error)]
-pub(crate) enum Error {
-    #[error("{0}")]
-    Unreachable(String),
-    /// One object is missing or corrupt. Others may be readable.
-    #[error("{0}")]
-    Damaged(String),
-}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Operation {

@@ -9,8 +9,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 
+use super::error::Error;
 use super::segments::{DATA, INDEX, Segment, Segments};
-use super::state::{Error, Tier};
+use super::state::Tier;
 use crate::bucket::Object;
 use crate::metadata::history::HistoryTable;
 
