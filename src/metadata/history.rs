@@ -14,6 +14,9 @@ use super::dirty::Dirty;
 use crate::env::{read_lock, write_lock};
 use crate::model::{QueueId, QueueOffset, Topic};
 
+/// Beyond this many ranges of redelivered dead letters in a topic, the oldest is forgotten.
+const REDELIVERED_RANGES_MAX: usize = 4096;
+
 /// The first offset that consumers may read, by queue ID.
 pub(crate) type Starts = BTreeMap<u32, u64>;
 
@@ -40,6 +43,9 @@ pub(crate) struct TopicHistory {
     /// The bytes of all its messages that were ever uploaded, and of those that have expired.
     pub(crate) uploaded_bytes: u64,
     released_bytes: u64,
+    /// Of a dead-letter topic: the ranges of offsets that were redelivered, each from its key to its value.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    redelivered: BTreeMap<u64, u64>,
 }
 
 /// Consecutive segments whose object keys differ only in the position.
@@ -65,6 +71,8 @@ pub struct HistoryChange {
     pub(crate) starts: BTreeMap<Topic, Starts>,
     pub(crate) upload: Option<Upload>,
     pub(crate) releases: BTreeMap<Topic, Release>,
+    /// The offset of a dead letter, by its topic.
+    pub(crate) redelivered: BTreeMap<Topic, u64>,
 }
 
 /// A segment whose objects are complete.
@@ -109,6 +117,22 @@ impl TopicHistory {
 
     pub(crate) fn tiered_bytes(&self) -> u64 {
         self.uploaded_bytes.saturating_sub(self.released_bytes)
+    }
+
+    pub(crate) fn is_redelivered(&self, offset: u64) -> bool {
+        self.redelivered.range(..=offset).next_back().is_some_and(|(_, end)| offset < *end)
+    }
+
+    fn add_redelivered(&mut self, offset: u64) {
+        if self.is_redelivered(offset) {
+            return;
+        }
+        let end = self.redelivered.remove(&(offset + 1)).unwrap_or(offset + 1);
+        let before = self.redelivered.range(..offset).next_back().filter(|(_, end)| **end == offset);
+        self.redelivered.insert(before.map_or(offset, |(first, _)| *first), end);
+        if self.redelivered.len() > REDELIVERED_RANGES_MAX {
+            self.redelivered.pop_first();
+        }
     }
 
     fn raise(&mut self, starts: &Starts) {
@@ -168,13 +192,16 @@ impl HistoryTable {
             self.topics.entry(topic.clone()).or_default().raise(starts);
         }
         if let Some(upload) = change.upload.as_ref().filter(|upload| upload.run.from >= self.end) {
-            self.add(upload, exists);
+            self.add(upload, &exists);
         }
         for (topic, release) in &change.releases {
             if let Some(history) = self.topics.get_mut(topic) {
                 history.from = history.from.max(release.below).min(history.to);
                 history.released_bytes = history.released_bytes.max(release.released_bytes);
             }
+        }
+        for (topic, offset) in change.redelivered.iter().filter(|(topic, _)| exists(topic)) {
+            self.topics.entry(topic.clone()).or_default().add_redelivered(*offset);
         }
         self.trim();
     }
@@ -279,5 +306,21 @@ impl History {
         change(Arc::make_mut(&mut table));
         self.is_empty.store(table.is_empty(), Ordering::Release);
         self.dirty.mark();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn adjacent_redeliveries_merge_in_any_order() {
+        let mut history = TopicHistory::default();
+        [5, 3, 9, 4, 4, 6, 2].into_iter().for_each(|offset| history.add_redelivered(offset));
+        assert_eq!(history.redelivered, [(2, 7), (9, 10)].into());
+        assert_eq!(
+            (0..12).filter(|offset| history.is_redelivered(*offset)).collect::<Vec<_>>(),
+            [2, 3, 4, 5, 6, 9]
+        );
     }
 }

@@ -231,6 +231,7 @@ codes! {
         PurgeTopic = 30060 "PURGE_TOPIC",
         GetTopicSizes = 30061 "GET_TOPIC_SIZES",
         GetTopicStarts = 30062 "GET_TOPIC_STARTS",
+        GetRedelivered = 30063 "GET_REDELIVERED",
         PopMessage = 200050 "POP_MESSAGE",
         AckMessage = 200051 "ACK_MESSAGE",
         PeekMessage = 200052 "PEEK_MESSAGE",

@@ -16,6 +16,7 @@ use crate::harness::{
     start_broker, start_namesrv, texts, wait,
 };
 use crate::produce::transactions::{COMMIT, Half, producer, question};
+use crate::raft::tier::tier_settings;
 use crate::security::users;
 use crate::server::quotas;
 
@@ -114,6 +115,21 @@ async fn the_stores_of_a_forced_promotion_keep_their_fence_placement_and_drain()
     assert!(response.remark.as_ref().is_some_and(|remark| remark.contains("drain")), "{response:?}");
     Disk::real().remove(&cluster.replicas[fenced].store.join("raft/fenced")).unwrap();
     assert_fenced(&mut cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_store_with_a_tier_serves_its_history_from_the_start_of_each_topic() {
+    let mut cluster = ProcessCluster::new(&[]);
+    let manifest = Manifest::unpack("format3-tiered", cluster.folder.path());
+    cluster.settings =
+        manifest.settings(&["tieredStoreFileReservedTime=8760000"]).into_iter().map(str::to_owned).collect();
+    cluster.settings.extend(tier_settings(&cluster.folder.path().join("tier")));
+    cluster.add_raft_replicas(0..1);
+    let local_start = start_alone(&mut cluster, 0).await.log_min;
+    assert!(manifest.messages.iter().any(|message| message.physical_offset < local_start));
+    manifest.assert_served_by(&cluster.peer(0)).await;
+    let redelivered = request(RequestCode::GetRedelivered, &[("topic", "%DLQ%Readers"), ("offset", "0")]);
+    assert_eq!(quotas::body(&cluster.peer(0).ok(redelivered).await)["redelivered"], true);
 }
 
 /// Starts the only member of a group, and waits until it leads.

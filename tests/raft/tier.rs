@@ -299,3 +299,19 @@ async fn a_leader_without_the_settings_neither_deletes_nor_skips() {
     group.peer(leader).ok(disable).await;
     move_to_tier(&group).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_tiered_dead_letter_is_redelivered_once() {
+    let _others = beside_others().await;
+    let (group, _) = tiered(&[]).await;
+    let peer = group.peer(group.healthy().await);
+    peer.send(&Outgoing { properties: &[("UNIQ_KEY", "0123")], ..Outgoing::default() }).await;
+    let position = peer.queue("T", 0).await[0].position.to_string();
+    let fields = [("group", "G"), ("offset", &position), ("delayLevel", "-1"), ("unitMode", "false")];
+    peer.ok(request(RequestCode::ConsumerSendMsgBack, &fields)).await;
+    for _ in 0..2 {
+        move_to_tier(&group).await;
+        exits(&group, "redeliverDeadLetters -g G --all", 0, "");
+        assert_eq!(peer.max_offset("%RETRY%G", 0).await, 1);
+    }
+}

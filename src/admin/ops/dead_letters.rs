@@ -5,6 +5,7 @@
 //! The first copy is the only record of the redelivery, and it is found through
 //! the message index. It follows the dead letter in the CommitLog and therefore never expires first, so an
 //! interrupted or repeated run needs no state of its own. A send ID covers attempts that are still in flight.
+//! The index does not cover the tier, so a broker with a tier also records the redelivery itself.
 
 use std::time::Duration;
 
@@ -19,9 +20,11 @@ use super::record::Stored;
 use crate::admin::client::{CALL_TIMEOUT, Session, is_refused, master};
 use crate::message::{OffsetMessageId, key};
 use crate::model::{Group, Topic, system_topic};
-use crate::remoting::body::BrokerData;
+use crate::remoting::body::{BrokerData, Redelivered};
 use crate::remoting::header::idempotence::SEND_ID;
-use crate::remoting::header::{ConsumerSendMsgBackRequestHeader, ViewMessageRequestHeader};
+use crate::remoting::header::{
+    ConsumerSendMsgBackRequestHeader, GetRedeliveredRequestHeader, ViewMessageRequestHeader,
+};
 use crate::remoting::{Command, RequestCode, ResponseCode};
 
 /// The shortest delay that a send-back request can specify. Current brokers redeliver a dead letter without it.
@@ -227,8 +230,33 @@ async fn state(session: &Session, brokers: &BrokerData, group: &Group, letter: &
         return Ok(State::Redelivered);
     }
     // An index that lacks the dead letter would also lack its copy.
-    let indexed = by_key(session, brokers, &Topic::new(&letter.topic), &letter.msg_id).await?;
-    Ok(if indexed.is_empty() { State::NotIndexed } else { State::Dead })
+    let is_indexed = !by_key(session, brokers, &Topic::new(&letter.topic), &letter.msg_id).await?.is_empty();
+    Ok(if is_indexed || recorded(session, brokers, letter).await?.is_some() {
+        State::Dead
+    } else {
+        State::NotIndexed
+    })
+}
+
+/// Returns whether the broker has recorded the redelivery of a dead letter, or `None` if it keeps no such record.
+async fn recorded(session: &Session, brokers: &BrokerData, letter: &Stored) -> Result<Option<bool>> {
+    let header =
+        GetRedeliveredRequestHeader { topic: Topic::new(&letter.topic), offset: letter.queue_offset };
+    match session
+        .ask_group(brokers, &Command::request(RequestCode::GetRedelivered).with_header(&header))
+        .await
+    {
+        Ok((_, response)) => Ok(response.json::<Redelivered>()?.redelivered),
+        // With access control, an older broker rejects a request that it does not know as forbidden.
+        Err(error)
+            if [ResponseCode::RequestCodeNotSupported, ResponseCode::NoPermission]
+                .iter()
+                .any(|code| is_refused(&error, *code)) =>
+        {
+            Ok(None)
+        }
+        Err(error) => Err(error),
+    }
 }
 
 async fn send_back(session: &Session, brokers: &BrokerData, group: &Group, letter: &Stored) -> Result<()> {
@@ -275,7 +303,9 @@ pub(crate) async fn has_copy(
             && copy.reconsume_times > letter.reconsume_times
             && origin == letter.property(key::ORIGIN_MESSAGE_ID).or(Some(&letter.offset_msg_id))
     };
-    if by_key(session, brokers, &retry, &letter.msg_id).await?.iter().any(is_copy) {
+    if by_key(session, brokers, &retry, &letter.msg_id).await?.iter().any(is_copy)
+        || recorded(session, brokers, letter).await? == Some(true)
+    {
         return Ok(true);
     }
     match by_key(session, brokers, &Topic::new(system_topic::SCHEDULE), &letter.msg_id).await {

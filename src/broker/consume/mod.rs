@@ -7,5 +7,6 @@ pub(crate) mod numbers;
 pub(crate) mod offsets;
 pub(crate) mod pop;
 pub(crate) mod pull;
+pub(crate) mod redelivered;
 pub(crate) mod retry;
 mod wakeups;

@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use super::redelivered;
 use crate::broker::clients::idempotence::{Attempt, Claimed, Idempotence};
 use crate::broker::clients::registry::Clients;
 use crate::broker::consume::pop::{normal_topic, retry_topics};
@@ -74,17 +75,18 @@ async fn store(
     let bytes = context.copy_consumed(position).await?.ok_or_else(missing)?;
     let record = Record::decode(&bytes).map_err(|error| Error::System(error.to_string()))?;
     permission.check(context, &record)?;
+    let dlq = Topic::dlq_of(&header.group);
+    let is_redelivery = record.topic == dlq.as_str() && is_redelivery(&header);
     let claim = match attempt {
         Some(attempt) => {
             match idempotence.claim(attempt, 1, |_, stored| is_copy(stored, &record, &header.group)).await? {
+                Claimed::Stored(_) if is_redelivery => return redelivered::record(context, &record).await,
                 Claimed::Stored(_) => return Ok(()),
                 Claimed::New(claim) => Some(claim),
             }
         }
         None => None,
     };
-    let dlq = Topic::dlq_of(&header.group);
-    let is_redelivery = record.topic == dlq.as_str() && is_redelivery(&header);
     let (origin, attempts) = match record.properties().get(key::RETRY_TOPIC).filter(|_| is_redelivery) {
         Some(named) => (normal_topic(&Topic::new(named), &header.group), record.reconsume_times),
         None => (
@@ -134,6 +136,9 @@ async fn store(
     let (stored_in, put) = Put::of_broker(&draft, MessageType::Delay);
     idempotence.append(claim.as_ref(), draft).await?.committed().await?;
     stats.put(&stored_in, put);
+    if is_redelivery {
+        redelivered::record(context, &record).await?;
+    }
     Ok(())
 }
 

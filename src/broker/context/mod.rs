@@ -8,6 +8,7 @@ pub(crate) mod forks;
 mod groups;
 pub(crate) mod ha;
 mod handles;
+pub(crate) mod history_change;
 pub(crate) mod limits;
 pub(crate) mod lite_topics;
 pub(crate) mod polls;

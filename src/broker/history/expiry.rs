@@ -7,9 +7,9 @@ use anyhow::{Context as _, Result};
 use tokio::time::Instant;
 
 use super::clock::agreed_now_ms;
-use super::starts::Guarded;
 use super::uploads::folder;
 use crate::broker::consume::pop::Pop;
+use crate::broker::context::history_change::Guarded;
 use crate::broker::context::{Context, blocking};
 use crate::config::BrokerConfig;
 use crate::model::Topic;

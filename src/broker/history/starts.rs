@@ -7,15 +7,15 @@ use std::time::Duration;
 use super::clock::agreed_now_ms;
 use crate::broker::context::Context;
 use crate::broker::context::attributes::RETENTION_MS;
+use crate::broker::context::history_change::Guarded;
 use crate::broker::error::Error;
 use crate::env::LogOnce;
 use crate::metadata::history::Starts;
-use crate::metadata::{HistoryChange, MetadataCommand};
-use crate::model::{FeatureLevel, QueueId, Topic, system_topic};
+use crate::model::{FeatureLevel, Topic, system_topic};
 use crate::remoting::Client;
 use crate::remoting::body::Purged;
 use crate::remoting::header::PurgeTopicRequestHeader;
-use crate::store::{Boundary, ConsumeQueue};
+use crate::store::Boundary;
 
 /// A start advances this often within `retention.ms` at most, because each step may read a block of every queue from the tier.
 const STEPS: i64 = 100;
@@ -111,42 +111,4 @@ async fn plan(
     }
     guarded.change.starts.extend((hidden > 0).then(|| (topic.clone(), starts)));
     Ok(hidden)
-}
-
-/// A change whose offsets must not reach a topic that was deleted and recreated while they were computed.
-#[derive(Default)]
-pub(super) struct Guarded {
-    pub(super) change: HistoryChange,
-    /// A queue of each topic. A recreated topic has other queues.
-    witnesses: BTreeMap<Topic, (QueueId, Arc<ConsumeQueue>)>,
-}
-
-impl Guarded {
-    /// Call this before reading anything of a topic. The change omits the topics that are not watched.
-    pub(super) fn watch(&mut self, context: &Context, topic: &Topic) {
-        let queues = context.store().queues();
-        let witness = queues.ids(topic).into_iter().find_map(|id| Some((id, queues.get(topic, id)?)));
-        self.witnesses.extend(witness.map(|witness| (topic.clone(), witness)));
-    }
-
-    pub(super) async fn commit(mut self, context: &Context) -> Result<(), Error> {
-        if self.change == HistoryChange::default() {
-            return Ok(());
-        }
-        let _no_deletion = context.deletions.creating().await;
-        // A deletion that has timed out can still be in the log. It is applied when this empty change is.
-        context.change(MetadataCommand::ChangeHistory(Box::default())).await?;
-        let is_same = |topic: &Topic| {
-            let now = |id: &QueueId| context.store().queues().get(topic, *id);
-            self.witnesses
-                .get(topic)
-                .is_some_and(|(id, queue)| now(id).is_some_and(|now| Arc::ptr_eq(&now, queue)))
-        };
-        self.change.starts.retain(|topic, _| is_same(topic));
-        self.change.releases.retain(|topic, _| is_same(topic));
-        if let Some(upload) = &mut self.change.upload {
-            upload.topics.retain(|topic, _| is_same(topic));
-        }
-        context.change(MetadataCommand::ChangeHistory(Box::new(self.change))).await
-    }
 }

@@ -7,8 +7,9 @@ use std::time::Duration;
 use anyhow::Result;
 
 use super::clock::agreed_now_ms;
-use super::starts::{Guarded, has_history};
+use super::starts::has_history;
 use crate::broker::context::Context;
+use crate::broker::context::history_change::Guarded;
 use crate::config::TierLevel;
 use crate::model::{FeatureLevel, PhysicalOffset};
 use crate::remoting::Client;

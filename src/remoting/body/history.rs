@@ -38,6 +38,14 @@ pub(crate) struct TopicStartTable {
     pub(crate) starts: BTreeMap<Topic, BTreeMap<u32, u64>>,
 }
 
+/// The response to GET_REDELIVERED (30063).
+#[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Redelivered {
+    /// Absent if the broker keeps no record of redeliveries, because it has no tier.
+    pub(crate) redelivered: Option<bool>,
+}
+
 /// The tier as one replica sees it.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]

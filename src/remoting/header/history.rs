@@ -19,3 +19,11 @@ pub(crate) struct GetTopicSizesRequestHeader {
     /// Without it, all topics that have messages are listed.
     pub(crate) topic: Option<Topic>,
 }
+
+/// GET_REDELIVERED (30063).
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct GetRedeliveredRequestHeader {
+    /// A dead-letter topic.
+    pub(crate) topic: Topic,
+    pub(crate) offset: u64,
+}

@@ -1,8 +1,9 @@
-//! Purges, and the sizes and starts of topics.
+//! Purges, the sizes and starts of topics, and redelivered dead letters.
 
 use std::sync::Arc;
 
 use super::request::{Request, Response, json, later, now};
+use crate::broker::consume::redelivered;
 use crate::broker::history::{sizes, starts};
 use crate::remoting::body::TopicStartTable;
 use crate::remoting::header::GetTopicSizesRequestHeader;
@@ -21,4 +22,8 @@ pub(super) fn get_topic_starts(request: Request<'_>) -> Response {
     let starts =
         table.topics.iter().map(|(topic, history)| (topic.clone(), history.starts.clone())).collect();
     now(json(TopicStartTable { starts }))
+}
+
+pub(super) fn get_redelivered(request: Request<'_>) -> Response {
+    now(json(redelivered::get(request.context(), &request.header()?)))
 }

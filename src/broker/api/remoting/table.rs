@@ -130,6 +130,7 @@ requests! {
     PurgeTopic => Leader(Change), [OnTopic(DELETE)], history::purge_topic(request);
     GetTopicSizes => AnyReplica, [OnCluster(GET)], history::get_topic_sizes(request);
     GetTopicStarts => AnyReplica, [UnlessListedSlave, OnCluster(GET)], history::get_topic_starts(request);
+    GetRedelivered => Leader(Repeatable), [OnTopic(SUB_OR_GET)], history::get_redelivered(request);
     GetTopicSummaries => AnyReplica, [OnCluster(GET)], manage::get_topic_summaries(request);
     QueryTopicsByConsumer => Leader(Repeatable), [OnGroup("group", GET)], manage::query_topics_by_consumer(request);
     CleanExpiredConsumequeue => AnyReplica, [OnCluster(UPDATE)], manage::clean_expired_consume_queue(request);
