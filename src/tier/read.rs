@@ -60,11 +60,13 @@ impl Tier {
         let Some(segment) = Segments::containing(table, position.0) else { return Ok(None) };
         let Ok(distance) = u32::try_from(position.0 - segment.position) else { return Ok(None) };
         let index = self.index(segment).await?;
-        let Some(page) = index.locator_page(distance) else { return Ok(None) };
+        // The packs that only expired or deleted topics need may be gone.
+        let needed = || index.needed(table);
+        let Some(page) = index.locator_page(distance).filter(|_| needed().next().is_some()) else {
+            return Ok(None);
+        };
         let number = locate(&self.block(segment, &index, page).await?, distance);
-        // The pack of a topic that has expired or was deleted may be gone.
-        let Some(number) = number.filter(|number| index.needed(table).any(|chunk| chunk.block == *number))
-        else {
+        let Some(number) = number.filter(|number| needed().any(|chunk| chunk.block == *number)) else {
             return Ok(None);
         };
         let block = self.block(segment, &index, number).await?;

@@ -85,11 +85,11 @@ impl Tier {
             Err(Error::Damaged(_)) => return Ok(None),
             index => index.context("cannot sweep the tier")?.0,
         };
-        let blocks = index
-            .needed(table)
-            .map(|chunk| chunk.block)
-            .chain(index.locators.iter().map(|(_, block)| *block));
-        Ok(Some(blocks.map(|block| index.blocks[block as usize].pack).collect()))
+        let mut blocks: BTreeSet<u32> = index.needed(table).map(|chunk| chunk.block).collect();
+        if !blocks.is_empty() {
+            blocks.extend(index.locators.iter().map(|(_, block)| *block));
+        }
+        Ok(Some(blocks.into_iter().map(|block| index.blocks[block as usize].pack).collect()))
     }
 }
 

@@ -235,10 +235,8 @@ async fn expiry_purges_and_deletions_end_the_history_and_delete_its_objects() {
 
     peer.ok(request(RequestCode::UpdateBrokerConfig, &[]).with_body("tieredStoreFileReservedTime=0")).await;
     wait("the expiry", async || (peer.min_offset("T", 0).await == 70).then_some(())).await;
-    wait("only the pack, locators and index of Kept", async || {
-        (objects(&directory).len() == 3).then_some(())
-    })
-    .await;
+    let packs = || objects(&directory).iter().filter(|path| path.extension().unwrap() != "index").count();
+    wait("only the messages and locators of Kept", async || (packs() == 2).then_some(())).await;
     assert_eq!(numbers(&group.peer((group.leader().await + 1) % 3).queue("Kept", 0).await), kept);
     peer.ok(request(RequestCode::DeleteTopicInBroker, &[("topic", "Kept")])).await;
     wait("an empty tier", async || objects(&directory).is_empty().then_some(())).await;
