@@ -179,6 +179,8 @@ impl Fixture {
     /// Returns the packs and indexes, sorted.
     pub(super) fn objects(&self) -> Vec<PathBuf> {
         let mut paths = Disk::real().list(&self.folder().join("data")).unwrap_or_default();
+        // A write that outlives its failed upload has a temporary file, which is not an object.
+        paths.retain(|path| !path.to_str().unwrap().contains('#'));
         paths.sort();
         paths
     }
