@@ -1,31 +1,17 @@
 //! Copies the master's drain (30041), so that a promoted slave continues it.
 
-use super::requests::{call, read, successful};
+use super::requests::ask_if_supported;
 use super::tables;
 use crate::broker::context::Context;
 use crate::metadata::MetadataCommand;
-use crate::model::Drain;
 use crate::remoting::body::GroupState;
-use crate::remoting::{Client, Command, RequestCode, ResponseCode};
+use crate::remoting::{Client, RequestCode};
 
-/// Logs a failure once, and does not hold up the other metadata.
-pub(super) async fn copy(context: &Context, client: &Client, address: &str, reported: &mut Option<String>) {
-    let copied = fetch(client, address).await.and_then(|theirs| match theirs == context.drain() {
-        true => Ok(()),
-        false => tables::change_all(context, &[MetadataCommand::set_drain(theirs)]),
-    });
-    if let Some(reason) = copied.as_ref().err().filter(|reason| reported.as_ref() != Some(reason)) {
-        tracing::warn!(reason, "cannot learn whether the master is draining; keeping the last state");
+pub(super) async fn copy(context: &Context, client: &Client, address: &str) -> Result<(), String> {
+    let state: Option<GroupState> = ask_if_supported(client, address, RequestCode::GetGroupState).await?;
+    let theirs = state.and_then(|state| state.drain);
+    if theirs == context.drain() {
+        return Ok(());
     }
-    *reported = copied.err();
-}
-
-async fn fetch(client: &Client, address: &str) -> Result<Option<Drain>, String> {
-    let code = RequestCode::GetGroupState;
-    let response = call(client, address, Command::request(code)).await?;
-    // Apache RocketMQ and older releases do not drain.
-    if response.response_code() == Some(ResponseCode::RequestCodeNotSupported) {
-        return Ok(None);
-    }
-    read::<GroupState>(address, code, &successful(address, code, response)?).map(|state| state.drain)
+    tables::change_all(context, &[MetadataCommand::set_drain(theirs)])
 }

@@ -2,34 +2,18 @@
 
 use std::collections::BTreeSet;
 
-use super::requests::{call, read, successful};
+use super::requests::ask_if_supported;
 use super::tables;
 use crate::broker::context::Context;
 use crate::metadata::MetadataCommand;
-use crate::model::quota::{Quota, QuotaChange};
+use crate::model::quota::QuotaChange;
 use crate::remoting::body::QuotaList;
-use crate::remoting::{Client, Command, RequestCode, ResponseCode};
+use crate::remoting::{Client, RequestCode};
 
-/// Replaces this slave's quotas with the master's. It logs a failure once, and does not hold up the other metadata.
-pub(super) async fn copy(context: &Context, client: &Client, address: &str, reported: &mut Option<String>) {
-    let copied = fetch(client, address).await.and_then(|theirs| follow(context, theirs));
-    if let Some(reason) = copied.as_ref().err().filter(|reason| reported.as_ref() != Some(reason)) {
-        tracing::warn!(reason, "cannot copy the master's quotas; keeping the last copy");
-    }
-    *reported = copied.err();
-}
-
-async fn fetch(client: &Client, address: &str) -> Result<Vec<Quota>, String> {
-    let code = RequestCode::GetQuotas;
-    let response = call(client, address, Command::request(code)).await?;
-    // Apache RocketMQ and older releases have no quotas.
-    if response.response_code() == Some(ResponseCode::RequestCodeNotSupported) {
-        return Ok(Vec::new());
-    }
-    read::<QuotaList>(address, code, &successful(address, code, response)?).map(|list| list.quotas)
-}
-
-fn follow(context: &Context, theirs: Vec<Quota>) -> Result<(), String> {
+/// Replaces this slave's quotas with the master's.
+pub(super) async fn copy(context: &Context, client: &Client, address: &str) -> Result<(), String> {
+    let list: Option<QuotaList> = ask_if_supported(client, address, RequestCode::GetQuotas).await?;
+    let theirs = list.map(|list| list.quotas).unwrap_or_default();
     let ours = context.metadata.quotas().view();
     let kept: BTreeSet<_> = theirs.iter().map(|quota| (quota.kind, quota.name.clone())).collect();
     let deleted =

@@ -44,6 +44,19 @@ pub(super) async fn ask<T: DeserializeOwned>(
     read(address, code, &answer(client, address, code).await?)
 }
 
+/// Like [`ask`], but returns `None` if the master is Apache RocketMQ or a release that lacks the request.
+pub(super) async fn ask_if_supported<T: DeserializeOwned>(
+    client: &Client,
+    address: &str,
+    code: RequestCode,
+) -> Result<Option<T>, String> {
+    let response = call(client, address, Command::request(code)).await?;
+    if response.response_code() == Some(ResponseCode::RequestCodeNotSupported) {
+        return Ok(None);
+    }
+    read(address, code, &successful(address, code, response)?).map(Some)
+}
+
 pub(super) fn read<T: DeserializeOwned>(
     address: &str,
     code: RequestCode,

@@ -146,10 +146,10 @@ async fn follow(
     }
     let address = &master.address;
     users::copy(context, client, address, &mut reported.user_error).await;
-    quotas::copy(context, client, address, &mut reported.quota_error).await;
-    drain::copy(context, client, address, &mut reported.drain_error).await;
+    warn_once(quotas::copy(context, client, address).await, &mut reported.quota_error, "quotas");
+    warn_once(drain::copy(context, client, address).await, &mut reported.drain_error, "drain state");
     tables::copy(context, slave, client, address, &mut reported.lost_topics).await?;
-    starts::copy(context, client, address, &mut reported.start_error).await;
+    warn_once(starts::copy(context, client, address).await, &mut reported.start_error, "topic starts");
     let known =
         |group: &Group, topic: &Topic, queue_id| context.metadata.offsets().get(group, topic, queue_id);
     consumed.give_back(client, address, known).await?;
@@ -158,4 +158,12 @@ async fn follow(
     }
     consumed.heard();
     tables::save(context).await
+}
+
+/// Logs each new reason why a table was not copied. The failure does not hold up the other tables.
+fn warn_once(copied: Result<(), String>, reported: &mut Option<String>, table: &str) {
+    if let Some(reason) = copied.as_ref().err().filter(|reason| reported.as_ref() != Some(reason)) {
+        tracing::warn!(reason, "cannot copy the master's {table}; keeping the last copy");
+    }
+    *reported = copied.err();
 }
