@@ -5,7 +5,8 @@ use std::path::PathBuf;
 use super::address::is_host_and_port;
 use super::broker::{BrokerConfig, BrokerRole, delay_ms};
 use super::schema::{Environment, Refused, Settings};
-use super::{Error, TierLevel, apache, listeners, machine, mistakes, raft, security};
+use super::{Error, apache, listeners, machine, mistakes, raft, security};
+use crate::model::TierLevel;
 
 impl BrokerConfig {
     fn check_numbers(&self) -> Result<(), Refused> {

@@ -46,7 +46,7 @@ pub use schema::{Environment, Settings};
 pub(crate) use secrets::masked;
 pub(crate) use security::{Networks, is_security_key, list_items, parse_network};
 pub(crate) use system_properties::{ACL_FILE, PROXY_FILE};
-pub(crate) use tier::{PLUG_IN_KEY, TierLevel, plug_in_problem};
+pub(crate) use tier::{PLUG_IN_KEY, plug_in_problem};
 pub(crate) use tls::{ClientAuth, KeyFiles, TlsConfig, TlsMode};
 
 /// Declares a settings struct whose fields carry their defaults, so that key, meaning, unit and default

@@ -1,39 +1,28 @@
 //! The keys of tiered storage and of Apache RocketMQ's store plug-ins. Source: RocketMQ `tieredstore.MessageStoreConfig`.
 
 use super::BrokerConfig;
+use crate::model::TierLevel;
 
 pub(crate) const PLUG_IN_KEY: &str = "messageStorePlugIn";
 const KEY_PREFIXES: [&str; 5] =
     ["commitLogRolling", "objectStore", "readAhead", "recordGetMessageResult", "tiered"];
-
-/// The meaning of `tieredStorageLevel`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum TierLevel {
-    Unset,
-    Disabled,
-    Enabled,
-}
-
-impl TierLevel {
-    pub(super) fn parse(text: &str) -> Result<Self, &'static str> {
-        let is_one_of = |names: &[&str]| names.iter().any(|name| name.eq_ignore_ascii_case(text.trim()));
-        match text.trim() {
-            "" => Ok(Self::Unset),
-            _ if is_one_of(&["DISABLE", "0"]) => Ok(Self::Disabled),
-            _ if is_one_of(&["NOT_IN_DISK", "NOT_IN_MEM", "FORCE", "1", "2", "3"]) => Ok(Self::Enabled),
-            _ => Err("expected DISABLE, NOT_IN_DISK, NOT_IN_MEM or FORCE"),
-        }
-    }
-}
 
 impl BrokerConfig {
     pub(crate) fn tier_level(&self) -> TierLevel {
         TierLevel::parse(&self.tiered_storage_level).unwrap_or(TierLevel::Unset)
     }
 
+    /// Like [`Self::tier_level`], but a level that cannot take effect counts as unset.
+    pub(crate) fn effective_tier_level(&self) -> TierLevel {
+        match self.tier_level() {
+            TierLevel::Enabled if self.tier_problem().is_some() => TierLevel::Unset,
+            level => level,
+        }
+    }
+
     /// Returns whether the settings make this broker upload while it leads.
     pub(crate) fn has_tier(&self) -> bool {
-        self.tier_level() == TierLevel::Enabled && self.tier_problem().is_none()
+        self.effective_tier_level() == TierLevel::Enabled
     }
 
     /// Returns why `tieredStorageLevel` has no effect, and the remedy.

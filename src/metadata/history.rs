@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::dirty::Dirty;
 use crate::env::{read_lock, write_lock};
-use crate::model::{QueueId, QueueOffset, Topic};
+use crate::model::{QueueId, QueueOffset, TierLevel, Topic};
 
 /// Beyond this many ranges of redelivered dead letters in a topic, the oldest is forgotten.
 const REDELIVERED_RANGES_MAX: usize = 4096;
@@ -238,6 +238,8 @@ pub(crate) struct History {
     table: RwLock<Arc<HistoryTable>>,
     /// Lets reads skip the lock.
     is_empty: AtomicBool,
+    /// This replica's setting. It is not part of the table.
+    level: RwLock<TierLevel>,
     dirty: Dirty,
 }
 
@@ -246,12 +248,30 @@ impl History {
         Self {
             is_empty: table.is_empty().into(),
             table: RwLock::new(Arc::new(table)),
+            level: RwLock::new(TierLevel::Unset),
             dirty: Dirty::default(),
         }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
         self.is_empty.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn set_tier_level(&self, level: TierLevel) {
+        *write_lock(&self.level) = level;
+    }
+
+    /// Returns the position up to which the log is in the tier, if the rest must stay until it is there too.
+    ///
+    /// A replica that lacks the settings keeps the log as well, until `tieredStorageLevel=DISABLE` says that the tier has ended.
+    pub(super) fn tiered_below(&self, may_upload: bool) -> Option<u64> {
+        let table = self.view();
+        let has_tier = match *read_lock(&self.level) {
+            TierLevel::Disabled => false,
+            TierLevel::Enabled if may_upload => true,
+            TierLevel::Enabled | TierLevel::Unset => !table.runs().is_empty(),
+        };
+        has_tier.then_some(table.end)
     }
 
     /// Returns the table at this moment.
@@ -312,6 +332,24 @@ impl History {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_replica_without_the_settings_keeps_the_log_of_a_group_with_a_tier() {
+        let run = Run { folder: "f".into(), term: 1, attempt: 0, segment_bytes: 64, from: 0, to: 64 };
+        let (unused, used) =
+            (HistoryTable::default(), HistoryTable { runs: vec![run], end: 64, ..HistoryTable::default() });
+        for (table, level, may_upload, expected) in [
+            (&unused, TierLevel::Unset, true, None),
+            (&unused, TierLevel::Enabled, false, None),
+            (&unused, TierLevel::Enabled, true, Some(0)),
+            (&used, TierLevel::Unset, true, Some(64)),
+            (&used, TierLevel::Disabled, true, None),
+        ] {
+            let history = History::new(table.clone());
+            history.set_tier_level(level);
+            assert_eq!(history.tiered_below(may_upload), expected, "{level:?}");
+        }
+    }
 
     #[test]
     fn adjacent_redeliveries_merge_in_any_order() {

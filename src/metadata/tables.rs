@@ -179,6 +179,11 @@ impl Metadata {
         &self.history
     }
 
+    /// Returns the position from which a Raft group must keep its log, because the tier lacks it.
+    pub(crate) fn tiered_below(&self) -> Option<u64> {
+        self.history.tiered_below(self.feature_level() >= FeatureLevel::V3)
+    }
+
     /// Returns the committed feature level of the Raft group. Outside a group it is the highest one.
     pub(crate) fn feature_level(&self) -> FeatureLevel {
         self.features.level()

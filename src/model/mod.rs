@@ -16,6 +16,7 @@ pub(crate) mod placement;
 pub(crate) mod quota;
 mod recovery;
 pub(crate) mod shares;
+mod tier_level;
 mod topic;
 
 pub use data_version::DataVersion;
@@ -29,6 +30,7 @@ pub use name::{Group, NameError, Topic};
 pub use number::{LogIndex, PhysicalOffset, QueueId, QueueOffset, Term};
 pub(crate) use number_map::NumberMap;
 pub(crate) use recovery::{LogExtent, Takeover};
+pub(crate) use tier_level::TierLevel;
 pub use topic::{MessageQueue, Perm, TopicConfig, system_topic};
 
 /// After so long all clients have sent a heartbeat to a broker that was started: they do so every 30 s. Source: RocketMQ

@@ -83,6 +83,7 @@ impl Context {
         announcer: Announcer,
         (clock, disk): (Clock, Disk),
     ) -> Self {
+        metadata.history().set_tier_level(config.effective_tier_level());
         let internal_user = access.internal_credentials().map(|credentials| credentials.access_key);
         Self {
             throttle: Throttle::new(Arc::clone(&metadata), internal_user, &config),
@@ -143,6 +144,7 @@ impl Context {
 
     pub(crate) fn set_config(&self, config: Loaded<BrokerConfig>) {
         self.throttle.cold.configure(&config);
+        self.metadata.history().set_tier_level(config.effective_tier_level());
         *write_lock(&self.config) = Arc::new(config);
     }
 

@@ -42,7 +42,6 @@ pub(crate) fn retention(config: &BrokerConfig) -> Retention {
         forced: config.clean_file_forcibly_enable,
         warning_percent: u64::from(config.disk_space_warning_level_ratio),
         interval_ms: config.clean_resource_interval,
-        tiered: config.has_tier(),
     }
 }
 

@@ -10,8 +10,7 @@ use super::clock::agreed_now_ms;
 use super::starts::has_history;
 use crate::broker::context::Context;
 use crate::broker::context::history_change::Guarded;
-use crate::config::TierLevel;
-use crate::model::{FeatureLevel, PhysicalOffset};
+use crate::model::{FeatureLevel, PhysicalOffset, TierLevel};
 use crate::remoting::Client;
 use crate::remoting::body::TierStatus;
 use crate::tier::{Operation, Uploader, reserve_time};
@@ -21,15 +20,9 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Returns the position from which the log must stay, because the tier lacks it.
 ///
-/// It depends only on committed state and the configuration, so it holds from the first moment of a leadership. A leader that
-/// lacks the settings keeps the log too, until `tieredStorageLevel=DISABLE` says that the tier has ended.
+/// It depends only on committed state and the configuration, so it holds from the first moment of a leadership.
 pub(crate) fn hold(context: &Context) -> Option<PhysicalOffset> {
-    let table = context.metadata.history().view();
-    let is_continued = context.is_in_group()
-        && context.config().tier_level() != TierLevel::Disabled
-        && !table.runs().is_empty();
-    let is_wanted = context.config().has_tier() && context.may_write(FeatureLevel::V3);
-    (is_wanted || is_continued).then_some(PhysicalOffset(table.end))
+    context.metadata.tiered_below().filter(|_| context.is_in_group()).map(PhysicalOffset)
 }
 
 /// Returns whether this broker uploads while it leads.

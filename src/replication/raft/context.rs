@@ -14,7 +14,6 @@ use super::transport::wire::HelloResponse;
 use super::transport::{Connections, LeaseAck};
 use super::types::Membership;
 use crate::env::lock;
-use crate::model::FeatureLevel;
 use crate::model::Term;
 use crate::model::placement::Placement;
 use crate::replication::{Error, GroupSettings, Role};
@@ -157,13 +156,6 @@ impl Context {
 
     pub(crate) fn placement(&self) -> Arc<Placement> {
         self.shared.metadata.settings().placement()
-    }
-
-    /// Returns the position up to which the log is in the tier, if the group uploads it.
-    pub(crate) fn tiered_below(&self) -> Option<u64> {
-        let (store, metadata) = (&self.shared.store, &self.shared.metadata);
-        (store.retention().tiered && metadata.feature_level() >= FeatureLevel::V3)
-            .then(|| metadata.history().view().end)
     }
 
     pub(crate) fn is_in_maintenance(&self, id: u64) -> bool {

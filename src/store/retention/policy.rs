@@ -17,8 +17,6 @@ pub struct Retention {
     pub warning_percent: u64,
     /// Time between two looks, in milliseconds (`cleanResourceInterval`).
     pub interval_ms: u64,
-    /// Whether a segment must be in the tier before it is deleted (`tieredStorageLevel`). Only a Raft group uses it.
-    pub tiered: bool,
 }
 
 impl Default for Retention {
@@ -31,7 +29,6 @@ impl Default for Retention {
             forced: true,
             warning_percent: 90,
             interval_ms: 10_000,
-            tiered: false,
         }
     }
 }

@@ -70,7 +70,7 @@ impl LogStart {
         if forced && position > known.forced_below {
             known.forced_below = position;
             // With a tier, an early deletion loses nothing.
-            if self.context.tiered_below().is_none() {
+            if self.context.shared.metadata.tiered_below().is_none() {
                 store.set_forced_below(PhysicalOffset(position));
             }
         }

@@ -192,7 +192,7 @@ impl<'a> Surveyor<'a> {
             return Some(u64::MAX);
         }
         let start = self.log_start.agreed().max(self.log_start.own()).0;
-        let lacks_copy = self.context.tiered_below().is_some_and(|end| end <= start);
+        let lacks_copy = self.context.shared.metadata.tiered_below().is_some_and(|end| end <= start);
         if !survey.is_stuck() || wanted.position.0 <= start || lacks_copy {
             return None;
         }

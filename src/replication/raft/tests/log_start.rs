@@ -8,9 +8,8 @@ use super::cluster::{Cluster, LIMIT, Node, eventually, within};
 use super::retention::{empty_disk, fill_disk, fill_disks, send_many, shape, take_all_room};
 use crate::env::{Clock, Faults, spawn};
 use crate::metadata::MetadataCommand;
-use crate::model::{PhysicalOffset, Topic};
+use crate::model::{PhysicalOffset, TierLevel, Topic};
 use crate::replication::ReplicaState;
-use crate::store::Retention;
 
 const SEGMENT: u64 = 16 << 10;
 /// Long enough for a survey and a deletion, if there were to be one.
@@ -164,7 +163,7 @@ async fn a_group_without_space_and_a_leader_keeps_what_is_not_in_its_tier() {
     cluster.holds_log = true;
     let [leader, ..] = start(&cluster).await;
     for node in cluster.running() {
-        node.store().set_retention(Retention { tiered: true, ..node.store().retention() });
+        node.group().context.shared.metadata.history().set_tier_level(TierLevel::Enabled);
     }
     take_all_room(&cluster, &cluster.running()).await;
     cluster.crash(leader).await;
