@@ -1,5 +1,6 @@
 """A Quorate cluster on the loopback interface, and the loads that run against it."""
 
+import ctypes
 import json
 import os
 import shutil
@@ -14,6 +15,8 @@ from pathlib import Path
 import remoting
 from clusters import PEER, wait_for
 from gaps import Row
+
+from .probes import DISTANT_HOST
 
 TOPIC, BACKLOG, QUEUES = "Orders", "Backlog", 4
 GET_BROKER_HA_STATUS = 907
@@ -57,8 +60,11 @@ def output(*command: object, **environment: str) -> str:
 
 
 def cpu_seconds(pid: int) -> float:
-    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+    """Reads the CPU clock of a process. /proc counts in ticks of 10 ms, which is too coarse for an idle broker."""
+    clock = ctypes.c_int()
+    if error := ctypes.CDLL(None).clock_getcpuclockid(pid, ctypes.byref(clock)):
+        raise OSError(error, os.strerror(error))
+    return time.clock_gettime(clock.value)
 
 
 def proc_value(pid: int, file: str, key: str) -> int:
@@ -140,6 +146,13 @@ class Cluster:
         return {**row, "cpu_us": sum(cpu_us), "busiest_cpu_us": max(cpu_us), "rss_mib": rss_mib,
                 "disk_bytes": (disk_after - disk_before) / messages / len(self.pids)}
 
+    def idle_cpu_percent(self) -> float:
+        """Returns the share of one core that all brokers use without clients."""
+        time.sleep(self.options.warmup)
+        before = sum(map(cpu_seconds, self.pids))
+        time.sleep(self.options.seconds)
+        return 100 * (sum(map(cpu_seconds, self.pids)) - before) / self.options.seconds
+
     def send_with_java(self, threads: int, batch: int, warmup: int) -> Row:
         os.sync()
         result = json.loads(output(
@@ -209,6 +222,23 @@ def master_and_slave(options: Options, role: str) -> Iterator[Cluster]:
                 f"brokerRole={broker_role}", "flushDiskType=ASYNC_FLUSH", f"storePathRootDir={data / broker_role}"))
         cluster.create_topics(1)
         wait_for("the slave to connect", lambda: remoting.call(cluster.first_broker, GET_BROKER_HA_STATUS).json()["haConnectionInfo"])
+        yield cluster
+
+
+@contextmanager
+def distant_group(options: Options, raft_ports: Sequence[int]) -> Iterator[Cluster]:
+    """Runs a Raft group with SYNC_FLUSH whose replicas reach each other at DISTANT_HOST."""
+    peers = ";".join(f"n{number}-{DISTANT_HOST}:{port}" for number, port in enumerate(raft_ports))
+    with data_directory(options) as data, ExitStack() as cleanup:
+        cluster = Cluster(options, cleanup)
+        cluster.boot("namesrv", b"boot success", "namesrv", "bindAddress=127.0.0.1", f"listenPort={cluster.namesrv}")
+        for number in range(len(raft_ports)):
+            cluster.pids.append(cluster.boot(
+                f"n{number}", b"boot success", "broker", "-n", cluster.address, "bindAddress=127.0.0.1", "brokerIP1=127.0.0.1",
+                f"listenPort={cluster.first_broker + 10 * number}", "brokerName=broker-a", "enableDLegerCommitLog=true", "dLegerGroup=broker-a",
+                f"dLegerPeers={peers}", f"dLegerSelfId=n{number}", "flushDiskType=SYNC_FLUSH", f"storePathRootDir={data / f'n{number}'}"))
+        wait_for("a leader", cluster.masters)
+        cluster.create_topics(1)
         yield cluster
 
 

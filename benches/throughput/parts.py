@@ -2,24 +2,29 @@
 
 import json
 import os
+import time
 from collections.abc import Callable, Generator, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from itertools import count
 
 from clusters import PEER, ROOT
 from gaps import Row
 
-from .cluster import BACKLOG, TOPIC, Options, bench_result, data_directory, evict, master_and_slave, output, up
+from .cluster import BACKLOG, TOPIC, Options, bench_result, data_directory, distant_group, evict, master_and_slave, output, up
+from .probes import round_trip_ms, slow_network, write_loop
 
 OTHERS = ROOT / "benches/peers/others/run"
 FLUSH = {"page cache": "ASYNC_FLUSH", "fsync": "SYNC_FLUSH"}
 # The names are those that benches/peers/others/run prints.
 SENDS = {"sync64": {"senders": 64, "connections": 64}, "window1024": {"senders": 1024, "connections": 4}}
+ONE_SENDER = {"sync1": {"senders": 1, "connections": 1}}
 # Kafka's producer keeps up to five batches in flight for each of the four partitions.
 BATCH_THREADS = 20
 # Only the client of Quorate has a JVM. Kafka's warm-up would also write tens of GiB at Quorate's rate.
 CLIENT_WARMUP_S = 30
-COLD_SEND_RATE = 5000
+COLD_SEND_RATE, STEADY_RATE, DISTANT_RATE = 5000, 20_000, 5000
+DISTANT_ROUND_TRIP_MS = 40
 # Backlog messages per measured second: enough that the readers do not reach the end much earlier.
 CACHED_MESSAGES, COLD_MESSAGES = 150_000, 400_000
 
@@ -41,7 +46,7 @@ def other_peer(options: Options, system: str, durability: str, warmup: int) -> l
 def nats(options: Options) -> Runs:
     def quorate(durability: str) -> list[Row]:
         with up(options, FLUSH[durability]) as cluster:
-            return [{"load": f"{durability}, {load}", **cluster.send(**flags)} for load, flags in SENDS.items()]
+            return [{"load": f"{durability}, {load}", **cluster.send(**flags)} for load, flags in (ONE_SENDER | SENDS).items()]
 
     for run in count():
         yield [row for durability, system in [("page cache", "nats"), ("fsync", "nats-sync")]
@@ -60,7 +65,7 @@ def kafka(options: Options) -> Runs:
 def groups(options: Options) -> Runs:
     def measure(number: int) -> list[Row]:
         with up(options, "SYNC_FLUSH", groups=number) as cluster:
-            return [cluster.send(**SENDS["window1024"])]
+            return [{"idle_cpu_percent": cluster.idle_cpu_percent(), **cluster.send(**SENDS["window1024"])}]
 
     for run in count():
         yield alternate(run, partial(measure, 1), partial(measure, 9))
@@ -139,4 +144,34 @@ def latency(options: Options) -> Runs:
         yield [row for durability in FLUSH for row in ladder(durability)]
 
 
-PARTS = {part.__name__: part for part in (nats, kafka, groups, backlog, cold, connections, slave, latency)}
+def steady(options: Options) -> Runs:
+    def probe(durability: str) -> Row:
+        time.sleep(options.warmup)
+        return write_loop(options.scratch / "probe", options.seconds, durability == "fsync")
+
+    def measure(durability: str) -> list[Row]:
+        with up(options, FLUSH[durability]) as cluster, ThreadPoolExecutor(1) as thread:
+            probed = thread.submit(probe, durability)
+            sent = cluster.send(rate=STEADY_RATE, senders=1024)
+            return [{"side": side, "load": durability, **row} for side, row in [("baseline", probed.result()), ("subject", sent)]]
+
+    while True:
+        yield [row for durability in FLUSH for row in measure(durability)]
+
+
+def distance(options: Options) -> Runs:
+    probe_port, *raft_ports = range(options.base_port + 500, options.base_port + 504)
+
+    def network() -> list[Row]:
+        return [dict.fromkeys(["p50_ms", "p99_ms"], round_trip_ms(probe_port))]
+
+    def group() -> list[Row]:
+        with distant_group(options, raft_ports) as cluster:
+            return [cluster.send(rate=DISTANT_RATE, senders=1024)]
+
+    with slow_network([probe_port, *raft_ports], DISTANT_ROUND_TRIP_MS / 1000):
+        for run in count():
+            yield alternate(run, network, group)
+
+
+PARTS = {part.__name__: part for part in (nats, kafka, groups, backlog, cold, connections, slave, latency, steady, distance)}

@@ -8,11 +8,12 @@ from statistics import median
 from gaps import Row
 from tables import select, table
 
-from .parts import BATCH_THREADS, CLIENT_WARMUP_S, COLD_SEND_RATE, FLUSH
+from .parts import BATCH_THREADS, CLIENT_WARMUP_S, COLD_SEND_RATE, DISTANT_RATE, DISTANT_ROUND_TRIP_MS, FLUSH, STEADY_RATE
 
 LOADS = {"window1024": "1,024 in flight", "sync64": "64 connections"}
 MEASURES = {"msgs_per_s": "Throughput, msg/s", "mib_per_s": "Throughput, MiB/s", "p50_ms": "p50 latency, ms", "p99_ms": "p99 latency, ms",
-            "cpu_us": "Broker CPU per message, µs", "rss_mib": "Memory, MiB"}
+            "cpu_us": "Broker CPU per message, µs", "rss_mib": "Memory, MiB", "idle_cpu_percent": "Idle CPU, % of a core"}
+STEAL_NOTABLE = 0.03
 
 Rows = Sequence[Row]
 
@@ -50,12 +51,14 @@ def paragraph(text: str) -> str:
 def origin(rows: Rows, warmup: str = "warmup") -> str:
     first, runs, failed = rows[0], len({row["number"] for row in rows}), sum(row.get("failed", 0) for row in rows)
     command = f"benches/headline {first['part']} --runs {runs} --seconds {first['measured']} --{warmup.replace('_', '-')} {first[warmup]}"
-    return f"Measured with `{command}` at {first['commit']} on {first['cores']} cores." + (f" Failed requests: {failed:,}." if failed else "")
+    steal = max(row.get("steal", 0) for row in rows)
+    return (f"Measured with `{command}` at {first['commit']} on {first['cores']} cores." + (f" Failed requests: {failed:,}." if failed else "")
+            + (f"\nThe hypervisor took up to {100 * steal:.0f} % of the CPU time of a run." if steal >= STEAL_NOTABLE else ""))
 
 
 def nats(rows: Rows) -> list[str]:
     lines = [[f"{durability.capitalize().replace('Fsync', 'fsync')}, {title}", *compare(select(rows, load=f"{durability}, {load}"), "msgs_per_s")]
-             for durability in FLUSH for load, title in LOADS.items()]
+             for durability in FLUSH for load, title in (LOADS | {"sync1": "one sender"}).items()]
     return ["<!-- plot: NATS JetStream 2.15 (three replicas, 1 KiB) -->\n"
             + table(["Load", "NATS JetStream, msg/s", "Quorate, msg/s", "Ratio (range)"], lines),
             paragraph("The load tools are `nats bench` and `quorate bench send`. Both systems start on empty stores in each run, and "
@@ -73,7 +76,7 @@ def kafka(rows: Rows) -> list[str]:
 def groups(rows: Rows) -> list[str]:
     return [paragraph("Three processes host one replica of every group, with `SYNC_FLUSH` on one disk. `quorate bench send` keeps 1,024 "
                       "messages of 1 KiB in flight in total."),
-            comparison(rows, "One group", "Nine groups", "msgs_per_s", "p99_ms", "cpu_us", "rss_mib"), origin(rows)]
+            comparison(rows, "One group", "Nine groups", "msgs_per_s", "p99_ms", "cpu_us", "rss_mib", "idle_cpu_percent"), origin(rows)]
 
 
 def backlog(rows: Rows) -> list[str]:
@@ -118,6 +121,24 @@ def latency(rows: Rows) -> list[str]:
             paragraph("A dash means that at least one run had failed requests or reached less than 95 % of the rate."), origin(rows)]
 
 
+def steady(rows: Rows) -> list[str]:
+    def line(durability: str) -> list[str]:
+        sent, probed = (select(rows, load=durability, side=side) for side in ("subject", "baseline"))
+        return [f"`{FLUSH[durability]}`", *(spread([row[key] for row in sent]) for key in ("p50_ms", "p99_ms")),
+                spread([row["p99_ms"] / row["p50_ms"] for row in sent]), spread([row["p99_ms"] for row in probed])]
+
+    return [paragraph(f"A Raft group of three receives {STEADY_RATE:,} msg/s. Meanwhile, a plain loop writes 1 KiB every 2 ms to the same disk, and "
+                      "syncs it if the group does. Its latency shows how long any process waits for this machine under that load."),
+            table(["Flush mode", "p50, ms", "p99, ms", "p99 ÷ p50", "p99 of the plain loop, ms"], [line(durability) for durability in FLUSH]),
+            origin(rows)]
+
+
+def distance(rows: Rows) -> list[str]:
+    return [paragraph(f"A proxy adds a round trip of {DISTANT_ROUND_TRIP_MS} ms between the replicas of a group with `SYNC_FLUSH`, which receives "
+                      f"{DISTANT_RATE:,} msg/s from a client beside its leader. The baseline is the median round trip through the idle proxy."),
+            comparison(rows, "Round trip", "Send", "p50_ms", "p99_ms"), origin(rows)]
+
+
 def sizing(rows: Rows) -> list[str]:
     found = {load: select(rows, side="subject", load=f"fsync, {load}") for load in ("sync64", "window1024")}
     costs = [[LOADS[load], figure(middle(runs, "cpu_us")), figure(middle(runs, "busiest_cpu_us")),
@@ -127,7 +148,7 @@ def sizing(rows: Rows) -> list[str]:
 
 
 SECTIONS: dict[str, Callable[[Rows], list[str]]] = {
-    section.__name__: section for section in (nats, kafka, groups, backlog, cold, connections, slave, latency, sizing)}
+    section.__name__: section for section in (nats, kafka, groups, backlog, cold, connections, slave, latency, steady, distance, sizing)}
 
 
 def sections(rows: Rows) -> dict[str, str]:

@@ -42,8 +42,14 @@ class Sections(unittest.TestCase):
         text = sections.sections(rows)["latency"]
         self.assertIn("| 1,000 | - | - | 1.00 (1.00 to 1.00) | 2.50 (2.00 to 3.00) |\n| 2,000 | - | - | - | - |", text)
 
+    def test_the_tail_at_a_steady_rate_is_shown_beside_the_plain_loop(self) -> None:
+        rows = [{**ORIGIN, "part": "steady", "number": 0, "load": load, "side": side, "p50_ms": 2, "p99_ms": p99}
+                for load in ("page cache", "fsync") for side, p99 in [("baseline", 5), ("subject", 7)]]
+        self.assertIn("| `SYNC_FLUSH` | 2.00 | 7.00 | 3.50 | 5.00 |", sections.sections(rows)["steady"])
+
     def test_sizing_shows_the_cost_with_fsync(self) -> None:
-        rows = [row for load, cpu_us in [("fsync, sync64", 120), ("fsync, window1024", 30), ("page cache, sync64", 1), ("page cache, window1024", 1)]
+        rows = [row for load, cpu_us in [("fsync, sync64", 120), ("fsync, window1024", 30), ("fsync, sync1", 900), ("page cache, sync64", 1),
+                                        ("page cache, window1024", 1), ("page cache, sync1", 1)]
                 for row in pairs("nats", (1, 50_000), load=load, cpu_us=cpu_us, busiest_cpu_us=10, disk_bytes=2048)]
         self.assertIn("| 64 connections | 120 | 10.0 | 2.00 |\n| 1,024 in flight | 30.0 | 10.0 | 2.00 |", sections.sections(rows)["sizing"])
 
