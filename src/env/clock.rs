@@ -59,12 +59,8 @@ impl Clock {
     }
 
     /// Returns milliseconds since 1970. May jump.
-    #[expect(clippy::disallowed_methods, reason = "this is where the library gets its time from")]
     pub fn now_ms(&self) -> i64 {
-        let system_ms = || {
-            let since = SystemTime::now().duration_since(UNIX_EPOCH);
-            since.map_or(0, |since| i64::try_from(since.as_millis()).unwrap_or(i64::MAX))
-        };
+        let system_ms = || i64::try_from(since_1970().as_millis()).unwrap_or(i64::MAX);
         match &self.source {
             Source::System => system_ms(),
             Source::Manual(ms) => ms.load(Ordering::Relaxed),
@@ -99,6 +95,12 @@ impl Clock {
     pub fn elapsed(&self, start: Instant) -> Duration {
         self.instant().saturating_duration_since(start)
     }
+}
+
+/// Reads the machine's clock.
+#[expect(clippy::disallowed_methods, reason = "this is where the library gets its time from")]
+pub(super) fn since_1970() -> Duration {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
 fn utc() -> Arc<OnceLock<Zone>> {

@@ -20,11 +20,14 @@ mod new_folder;
 mod process;
 mod random;
 mod service;
+mod strand;
 mod tasks;
 #[cfg(test)]
 pub(crate) mod test_tier;
 mod text;
 mod threads;
+mod ticks;
+mod watchdog;
 mod zone;
 
 pub use binary::{from_binary, to_binary};
@@ -50,7 +53,9 @@ pub use random::Random;
 pub(crate) use service::{
     Reload, ServerSignals, Stop, notify_ready, reload_on_hangup, without_start_timeout,
 };
+pub(crate) use strand::{JoinError, Joined, Strand, aside, aside_at_once};
 pub(crate) use tasks::{spawn, spawn_blocking};
 pub(crate) use text::{TextFormat, decode_text, is_malformed, without_json_comments};
 pub use threads::{Bell, Job, Simulation, Thread, Threads, Turn, UnderWay, Work};
+pub(crate) use ticks::{next_tick, tick};
 pub use zone::Zone;

@@ -10,10 +10,11 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::sleep_until;
 
 use super::name_servers;
 use crate::broker::context::Context;
+use crate::env::next_tick;
 use crate::remoting::header::GetBrokerMemberGroupRequestHeader;
 use crate::remoting::{Client, ClientConfig, Command, RequestCode, budget};
 use crate::replication::Probed;
@@ -40,7 +41,7 @@ pub(crate) async fn run(context: &Context) {
 
 async fn repeat<F: Future<Output = ()>>(round: impl Fn() -> F) {
     loop {
-        let next = Instant::now() + INTERVAL;
+        let next = next_tick(INTERVAL);
         round().await;
         sleep_until(next).await;
     }

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use crate::broker::error::Error;
-use crate::env::LogOnce;
+use crate::env::{LogOnce, next_tick};
 
 /// How often a task without work polls. Source: RocketMQ `ScheduleMessageService.DELAY_FOR_A_WHILE`.
 pub(crate) const IDLE: Duration = Duration::from_millis(100);
@@ -13,11 +14,18 @@ pub(crate) const IDLE: Duration = Duration::from_millis(100);
 pub(crate) const AFTER_FAILURE: Duration = Duration::from_secs(1);
 
 /// Sleeps for `wait`. Returns false if the task is told to stop.
+///
+/// A task that polls waits for a multiple of [`IDLE`]. It wakes a little earlier if that joins the other periodic tasks.
 pub(crate) async fn pause(stop: &mut watch::Receiver<bool>, wait: Duration) -> bool {
+    let mut deadline = Instant::now() + wait;
+    if wait >= IDLE && wait.as_nanos().is_multiple_of(IDLE.as_nanos()) {
+        let tick = next_tick(IDLE) + (wait - IDLE);
+        deadline = if tick <= deadline { tick } else { tick - IDLE };
+    }
     tokio::select! {
         biased;
         _ = stop.wait_for(|stop| *stop) => false,
-        () = tokio::time::sleep(wait) => true,
+        () = tokio::time::sleep_until(deadline) => true,
     }
 }
 

@@ -5,23 +5,16 @@
 //! wait.
 
 use std::sync::{Arc, Mutex, MutexGuard, TryLockError};
-use std::time::{Duration, Instant};
 
 use super::batch::{append_all, commit};
 use crate::env::lock;
 use crate::metadata::Metadata;
 use crate::replication::pending::InlineWriter;
 use crate::replication::queue::{AppendQueue, Queued};
-use crate::store::{Committer, Writer};
+use crate::store::{Committer, INLINE_BYTES_MAX, InlineWrites, Writer};
 
-/// More than this is worth waking a thread.
-const FEW_BYTES: usize = 128 << 10;
-/// A few that took longer waited for the disk.
-const SLOW: Duration = Duration::from_millis(5);
 /// Who waits for a draft writes for others, too, but not for long.
 const TURNS_MAX: usize = 8;
-/// For how long the thread writes everything after a slow turn.
-const SLOW_FOR: Duration = Duration::from_secs(1);
 
 /// The end of the log. One at a time writes there, in the order of the queue.
 #[derive(Debug)]
@@ -36,7 +29,7 @@ struct End {
     writer: Writer,
     committer: Committer,
     metadata: Arc<Metadata>,
-    slow_at: Option<Instant>,
+    inline: InlineWrites,
 }
 
 impl Writing {
@@ -46,7 +39,10 @@ impl Writing {
         committer: Committer,
         metadata: Arc<Metadata>,
     ) -> Self {
-        Self { queue, end: Mutex::new(Some(End { writer, committer, metadata, slow_at: None })) }
+        Self {
+            queue,
+            end: Mutex::new(Some(End { writer, committer, metadata, inline: InlineWrites::default() })),
+        }
     }
 
     /// The thread `log-writer`: writes what it is called for until the queue is closed and empty.
@@ -84,7 +80,7 @@ impl InlineWriter for Writing {
             };
             let few = match &mut *end {
                 Some(end) if !end.is_slow() => {
-                    self.queue.take_few(FEW_BYTES).map(|items| end.write_few(items))
+                    self.queue.take_few(INLINE_BYTES_MAX).map(|items| end.write_few(items))
                 }
                 _ => None,
             };
@@ -111,13 +107,11 @@ impl End {
         let clock = self.committer.store().clock().clone();
         let started = clock.instant();
         self.write(items);
-        if clock.elapsed(started) > SLOW {
-            self.slow_at = Some(clock.instant());
-        }
+        self.inline.record(&clock, started);
     }
 
     fn is_slow(&self) -> bool {
-        self.slow_at.is_some_and(|at| self.committer.store().clock().elapsed(at) < SLOW_FOR)
+        self.inline.are_slow(self.committer.store().clock())
     }
 }
 

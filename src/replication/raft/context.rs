@@ -13,7 +13,7 @@ use super::storage::{Log, Raft, Shared, blocking};
 use super::transport::wire::HelloResponse;
 use super::transport::{Connections, LeaseAck};
 use super::types::Membership;
-use crate::env::lock;
+use crate::env::{lock, tick};
 use crate::model::Term;
 use crate::model::placement::Placement;
 use crate::replication::{Error, GroupSettings, Role};
@@ -118,6 +118,11 @@ impl Context {
     /// Returns false if the replica stops first.
     pub(crate) async fn sleep(&self, duration: Duration) -> bool {
         self.until_stopped(tokio::time::sleep(duration)).await.is_some()
+    }
+
+    /// Like [`Self::sleep`], for a periodic task; see [`tick`].
+    pub(crate) async fn tick(&self, interval: Duration) -> bool {
+        self.until_stopped(tick(interval)).await.is_some()
     }
 
     /// Runs disk work on a thread that may block.

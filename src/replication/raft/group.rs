@@ -8,13 +8,12 @@ use std::{fmt, io};
 use futures_util::future::BoxFuture;
 use openraft::{Config, SnapshotPolicy, StepDownPolicy};
 use tokio::sync::watch;
-use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use super::context::Context;
 use super::election::{EarlyElection, ElectionTimer};
 use super::fitness::Fitness;
-use super::leadership::{Followers, Lease, Placer, RolePublisher, Transfer};
+use super::leadership::{Followers, Lease, Placer, RolePublisher, Transfer, send_heartbeats};
 use super::membership::{Features, ForcedPromotion, Join, Members};
 use super::peers::{Addresses, Contact, Fence, LogStart};
 use super::proposer::Proposer;
@@ -24,7 +23,7 @@ use super::service::Service;
 use super::status::status_of;
 use super::storage::{Log, Machine, Opened, Raft, Shared, StateImage, blocking, open};
 use super::transport::{Connections, Replica, Sockets, Timing, serve};
-use crate::env::{Clock, Disk, lock, spawn};
+use crate::env::{Clock, Disk, Joined, Strand, lock};
 use crate::metadata::Metadata;
 use crate::model::Term;
 use crate::replication::tables::save;
@@ -69,7 +68,9 @@ pub(crate) struct Group {
     pub(crate) members: Members,
     pub(crate) forced_promotion: ForcedPromotion,
     pub(super) join: Arc<Join>,
-    tasks: Mutex<Vec<JoinHandle<()>>>,
+    /// Runs openraft, the connections and the tasks that exchange messages with them.
+    strand: Strand,
+    tasks: Mutex<Vec<Joined<()>>>,
     maintenance: Mutex<Option<Threads>>,
     is_stopped: AtomicBool,
 }
@@ -107,8 +108,8 @@ impl Group {
         let machine = Machine::new(shared.clone(), committer, log.clone());
 
         let who = Replica { group: settings.group.clone(), id, identity: replica.identity };
-        let connections =
-            Connections::new(who.clone(), Timing::new(settings.heartbeat(), settings.lease()), sockets);
+        let (strand, timing) = (Strand::default(), Timing::new(settings.heartbeat(), settings.lease()));
+        let connections = Connections::new(who.clone(), timing, sockets, strand.clone());
         let (role, published) = watch::channel(Role::Follower { term: Term(0), leader: None });
         let context = Arc::new(Context::new(settings, shared, log, connections, published));
         let ctx = || context.clone();
@@ -187,17 +188,20 @@ impl Group {
             members,
             forced_promotion,
             join,
+            strand,
             tasks: Mutex::default(),
             maintenance: Mutex::new(Some(maintenance)),
             is_stopped: AtomicBool::new(false),
         });
 
         group.context.connections.allow_snapshots(group.log_start.is_complete());
-        let server = serve(raft_listener, who, Arc::new(group.service()), group.context.stopping());
+        let server =
+            serve(raft_listener, who, Arc::new(group.service()), &group.strand, group.context.stopping());
         let joiner = group.clone();
-        let joining = spawn(async move { joiner.join.run(joiner.start_raft(machine)).await });
+        let joining =
+            Strand::default().spawn(async move { joiner.join.run(joiner.start_raft(machine)).await });
         lock(&group.tasks).extend([server, joining]);
-        group.spawn(&[
+        group.spawn_apart(&[
             |group| {
                 Box::pin(
                     Surveyor::new(
@@ -237,39 +241,54 @@ impl Group {
         let context = &self.context;
         let config = Arc::new(config(&context.settings)?);
         // First, because openraft reads entries anywhere in the log, and waits for the repair of corrupt ones.
-        self.spawn(&[|group| Box::pin(scrub_and_repair(&group.context))]);
+        self.spawn_apart(&[|group| Box::pin(scrub_and_repair(&group.context))]);
         let replayed = machine.replay().await;
         replayed.map_err(|error| Error::Failed(format!("cannot apply the committed log: {error}")))?;
         // The log must not shrink while openraft starts.
         let _paused = self.purger.pause().await;
         let raft =
-            Raft::new(context.id(), config, context.connections.clone(), context.log.clone(), machine).await;
+            Raft::build(context.id(), config, context.connections.clone(), context.log.clone(), machine)
+                .await;
         let raft = raft.map_err(|error| Error::Failed(format!("cannot start Raft: {error}")))?;
+        let starting = raft.clone();
+        let started = self.strand.spawn(async move { starting.run() }).await;
+        started.map_err(|error| Error::Failed(format!("cannot start Raft: {error}")))?;
         self.addresses.relocate_self();
         context.set_raft(raft.clone());
-        self.spawn(&[
-            |group| Box::pin(group.role.run(group.started())),
+        self.spawn_apart(&[
             |group| Box::pin(group.addresses.poll_all(&group.contact)),
-            |group| Box::pin(group.addresses.poll_leader(group.started())),
             |group| Box::pin(group.housekeeping()),
             |group| Box::pin(group.restrictions.resolve_tail_cut(&group.context, group.started())),
-            |group| Box::pin(group.proposer.expire_uncommitted()),
-            |group| Box::pin(group.fitness.run(group.started())),
-            |group| Box::pin(group.transfer.watch(group.started())),
-            |group| Box::pin(group.election_timer.run(group.started(), &group.early_election)),
-            |group| Box::pin(group.early_election.run(group.started())),
-            |group| Box::pin(group.proposer.run(group.started())),
-            |group| Box::pin(group.proposer.commit_offsets_periodically()),
         ]);
+        self.spawn(
+            &self.strand,
+            &[
+                |group| Box::pin(group.role.run(group.started())),
+                |group| Box::pin(group.addresses.poll_leader(group.started())),
+                |group| Box::pin(send_heartbeats(&group.context, group.started())),
+                |group| Box::pin(group.proposer.expire_uncommitted()),
+                |group| Box::pin(group.fitness.run(group.started())),
+                |group| Box::pin(group.transfer.watch(group.started())),
+                |group| Box::pin(group.election_timer.run(group.started(), &group.early_election)),
+                |group| Box::pin(group.early_election.run(group.started())),
+                |group| Box::pin(group.proposer.run(group.started())),
+                |group| Box::pin(group.proposer.commit_offsets_periodically()),
+            ],
+        );
         Ok(raft)
     }
 
     /// Spawns tasks in order. They keep the group alive until it is stopped.
-    fn spawn(self: &Arc<Self>, tasks: &[Task]) {
+    fn spawn(self: &Arc<Self>, strand: &Strand, tasks: &[Task]) {
         lock(&self.tasks).extend(tasks.iter().map(|&task| {
             let group = self.clone();
-            spawn(async move { task(&group).await })
+            strand.spawn(async move { task(&group).await })
         }));
+    }
+
+    /// Spawns tasks that can block on the disk, each in a tokio task of its own.
+    fn spawn_apart(self: &Arc<Self>, tasks: &[Task]) {
+        tasks.chunks(1).for_each(|task| self.spawn(&Strand::default(), task));
     }
 
     fn started(&self) -> &Raft {
@@ -278,7 +297,7 @@ impl Group {
 
     async fn housekeeping(&self) {
         let (mut preferred_at, mut last_index) = (Instant::now(), u64::MAX);
-        while self.context.sleep(HOUSEKEEPING_INTERVAL).await {
+        while self.context.tick(HOUSEKEEPING_INTERVAL).await {
             self.restrictions.barrier.lift_if_restored(&self.context).await;
             self.members.complete_change(self.started(), &mut last_index).await;
             if preferred_at.elapsed() >= PREFER_INTERVAL && self.transfer.to_preferred(self.started()).await {
@@ -371,8 +390,10 @@ fn config(settings: &GroupSettings) -> Result<Config, Error> {
         election_timeout_max: settings.election_max_ms,
         enable_pre_vote: Some(true),
         enable_leader_restore: Some(false),
-        // `election/timer.rs` decides both.
+        // `election/timer.rs` and `leadership/heartbeats.rs` decide these.
+        enable_tick: false,
         enable_elect: false,
+        enable_heartbeat: false,
         quorum_loss_probe_interval: None,
         removed_leader_step_down: StepDownPolicy::After(settings.election_max_ms),
         snapshot_policy: SnapshotPolicy::Never,

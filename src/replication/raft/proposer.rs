@@ -135,26 +135,29 @@ impl Proposer {
 
     /// Proposes the queued items in batches, with a bounded number of entries in flight, until the queue is closed.
     pub(crate) async fn run(&self, raft: &Raft) {
-        let Context { settings, shared, connections, .. } = &*self.context;
+        let Context { settings, shared, .. } = &*self.context;
         let in_flight_max = settings.in_flight_max.max(1);
         let in_flight = Arc::new(Semaphore::new(in_flight_max));
         let bytes_max = settings.entry_bytes_max.min(shared.entries.draft_max());
         let linger_bytes = LINGER_BYTES.min(bytes_max);
+        let mut next_slot = Instant::now();
         loop {
             // The permit comes first, so that everything that arrives meanwhile joins the batch.
             let Ok(permit) = Arc::clone(&in_flight).acquire_owned().await else { return };
             let mut permit = Some(permit);
             self.queue.ready().await;
             if self.queue.bytes() < linger_bytes {
-                let _announced = connections.announce_entry();
                 if let Some(Gather { items, limit }) = shared.congestion.gather() {
                     let _ = tokio::time::timeout(limit, self.queue.holds(items, linger_bytes)).await;
                 } else {
-                    linger(&in_flight, in_flight_max).await;
+                    linger(&in_flight, in_flight_max, next_slot.max(Instant::now() + LINGER)).await;
                 }
             }
             let Some(items) = self.queue.take_async(bytes_max).await else { return };
             shared.congestion.proposed(items.len() + shared.waiting.in_flight());
+            // On a slow network, entries in quick succession would use up the permits and leave a gap of almost a round trip.
+            next_slot = Instant::now()
+                + shared.congestion.minimum() / u32::try_from(in_flight_max).unwrap_or(u32::MAX);
             for batch in batches(items) {
                 let permit = match permit.take() {
                     Some(permit) => permit,
@@ -210,7 +213,7 @@ impl Proposer {
     /// Reports entries that no majority commits in time, until the replica stops. Clients wait only a little longer.
     pub(crate) async fn expire_uncommitted(&self) {
         let shared = &self.context.shared;
-        while self.context.sleep(EXPIRY_INTERVAL).await {
+        while self.context.tick(EXPIRY_INTERVAL).await {
             if let Some(limit) = shared.clock.instant().checked_sub(COMMIT_TIMEOUT) {
                 shared.waiting.expire(limit);
             }
@@ -221,7 +224,7 @@ impl Proposer {
     pub(crate) async fn commit_offsets_periodically(&self) {
         let context = &self.context;
         let interval = Duration::from_millis(context.settings.offset_commit_interval_ms.max(1));
-        while context.sleep(interval).await && context.until_stopped(self.commit_offsets()).await.is_some() {}
+        while context.tick(interval).await && context.until_stopped(self.commit_offsets()).await.is_some() {}
     }
 
     /// Commits the buffered offsets. One that fails stays buffered while this replica leads.
@@ -240,10 +243,10 @@ impl Proposer {
     }
 }
 
-/// Waits until no entry is in flight, for at most [`LINGER`]. The caller holds one of the `in_flight_max` permits.
-async fn linger(in_flight: &Semaphore, in_flight_max: usize) {
+/// Waits until no entry is in flight, or until `deadline`. The caller holds one of the `in_flight_max` permits.
+async fn linger(in_flight: &Semaphore, in_flight_max: usize, deadline: Instant) {
     let others = u32::try_from(in_flight_max - 1).unwrap_or(u32::MAX);
-    drop(tokio::time::timeout(LINGER, in_flight.acquire_many(others)).await);
+    drop(tokio::time::timeout_at(deadline, in_flight.acquire_many(others)).await);
 }
 
 #[cfg(test)]
@@ -256,14 +259,14 @@ mod tests {
     async fn an_entry_lingers_only_behind_another_and_for_a_bounded_time() {
         let in_flight = Semaphore::new(8);
         let _own = in_flight.try_acquire().unwrap();
-        assert!(linger(&in_flight, 8).now_or_never().is_some());
+        assert!(linger(&in_flight, 8, Instant::now() + LINGER).now_or_never().is_some());
 
         let (earlier, started) = (in_flight.try_acquire().unwrap(), Instant::now());
-        linger(&in_flight, 8).await;
+        linger(&in_flight, 8, Instant::now() + LINGER).await;
         assert!((LINGER..=2 * LINGER).contains(&started.elapsed()), "{:?}", started.elapsed());
         assert_eq!(in_flight.available_permits(), 6);
 
-        let mut lingering = Box::pin(linger(&in_flight, 8));
+        let mut lingering = Box::pin(linger(&in_flight, 8, Instant::now() + LINGER));
         assert!(lingering.as_mut().now_or_never().is_none());
         drop(earlier);
         assert!(lingering.now_or_never().is_some());

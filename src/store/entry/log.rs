@@ -16,7 +16,7 @@ use bytes::Bytes;
 use super::record::{
     EntryHead, EntryKind, EntryParts, decode_entry, decode_head, encode_entry, entry_record_len,
 };
-use super::writer::{EntryWriter, Flushed, Job};
+use super::writer::{DeferredWrite, EntryWriter, Flushed, Job};
 use crate::env::{KnownBad, lock};
 use crate::message::{BLANK_MIN, records};
 use crate::model::{LogIndex, PhysicalOffset, QueueId, QueueOffset, Term, Topic};
@@ -243,6 +243,11 @@ impl EntryLog {
         self.writer.put(Job::Written(written));
     }
 
+    /// Lets the caller write what it appends next, if that is cheaper than waking `log-writer`.
+    pub(crate) fn defer_write(&self) -> DeferredWrite {
+        self.writer.defer()
+    }
+
     /// Removes all entries behind `last` (all, if it is `None`), durably. `done` is called when it is so.
     ///
     /// Entries that are applied cannot be removed.
@@ -345,6 +350,29 @@ impl EntryLog {
             index = LogIndex(index.0 + 1);
         }
         Ok(entries)
+    }
+
+    /// Like [`EntryLog::entries`], without blocking. Returns only entries that are in memory, and none unless `from` is.
+    pub(crate) fn entries_in_memory(
+        &self,
+        from: LogIndex,
+        to: LogIndex,
+        bytes_max: usize,
+    ) -> Vec<StoredEntry> {
+        let state = self.lock();
+        let skipped = state.tail.front().and_then(|first| from.0.checked_sub(first.id.index.0));
+        let Some(skipped) = skipped.and_then(|skipped| usize::try_from(skipped).ok()) else {
+            return Vec::new();
+        };
+        let mut total = 0;
+        let entries = state.tail.iter().skip(skipped).map_while(|entry| {
+            let TailEntry { id: EntryId { index, term, .. }, kind, position, len, .. } = *entry;
+            total += len;
+            let bytes =
+                entry.bytes.clone().filter(|_| index < to && (index == from || total <= bytes_max))?;
+            Some(StoredEntry { index, term, kind, position, bytes })
+        });
+        entries.collect()
     }
 
     /// Returns the entry that `position` is in.

@@ -6,3 +6,4 @@ pub(super) mod recovery;
 #[cfg(test)]
 mod tests;
 pub(super) mod writer;
+mod zeros;

@@ -1,6 +1,7 @@
 //! The Raft log through its public face: entries survive what a crash leaves of them, and only those that should.
 
 use std::path::PathBuf;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, mpsc};
 
 use bytes::Bytes;
@@ -919,4 +920,55 @@ proptest! {
         prop_assert_eq!(&open.content(), &model);
         prop_assert_eq!(open.damaged_below, None);
     }
+}
+
+#[test]
+fn a_deferred_write_that_cannot_be_done_at_once_is_left_to_the_thread() {
+    let mut fixture = Fixture::new();
+    let open = fixture.open();
+    let is_written = || open.log.unwritten() == 0;
+
+    let deferred = open.log.defer_write();
+    open.put(0, 1, &["dropped"]);
+    drop(deferred);
+    open.flush().unwrap();
+
+    fixture.faults.full.store(true, Ordering::Relaxed);
+    let deferred = open.log.defer_write();
+    open.put(1, 1, &["no room"]);
+    assert!(deferred.is_small());
+    deferred.write();
+    assert!(!is_written());
+    fixture.faults.full.store(false, Ordering::Relaxed);
+    open.flush().unwrap();
+
+    let deferred = open.log.defer_write();
+    open.put(2, 1, &[&"needs the next segment".repeat(165)]);
+    assert!(!deferred.is_small());
+    deferred.write();
+    open.flush().unwrap();
+
+    let deferred = open.log.defer_write();
+    open.put(3, 1, &["small"]);
+    deferred.write();
+    open.flush().unwrap();
+
+    let (last, end) = (open.log.last(), open.log.end());
+    drop(open);
+    let open = fixture.open_again();
+    assert_eq!((open.log.last(), open.log.end()), (last, end));
+}
+
+#[test]
+fn a_deferred_write_that_fails_fails_the_store_and_its_flush() {
+    let fixture = Fixture::new();
+    let open = fixture.open();
+    let deferred = open.log.defer_write();
+    open.put(0, 1, &["lost"]);
+    let (done, is_done) = mpsc::channel();
+    open.log.when_flushed(Box::new(move |result| done.send(result).unwrap()));
+    fixture.faults.die();
+    deferred.write();
+    assert!(is_done.recv().unwrap().is_err());
+    assert!(open.store.failure().is_some());
 }

@@ -1,4 +1,4 @@
-//! The threads `log-writer` and `log-syncer` of a Raft log.
+//! The threads `log-writer` and `log-syncer` of a Raft log, and the writes that are too small to wake a thread for.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
 
+use super::zeros::zeros_ahead;
 use crate::env::{Bell, KnownBad, Thread, Turn, lock};
 use crate::model::PhysicalOffset;
-use crate::store::{Error, Result, Store, shortage};
+use crate::store::{Error, INLINE_BYTES_MAX, InlineWrites, Result, Store, shortage};
 
-/// Told once what became of a write, on a thread of the log. Must be quick.
+/// Told once what became of a write, on the thread that wrote or synced it. Must be quick.
 pub type Flushed = Box<dyn FnOnce(std::result::Result<(), String>) + Send>;
 
 /// Jobs taken in one turn, so that one write stays short.
@@ -32,6 +33,8 @@ pub(in crate::store) struct EntryWriter {
     syncs: Arc<Queue<Flushed>>,
     /// Nobody waits for room on the disk any more.
     hurries: Arc<AtomicBool>,
+    /// Held by whoever writes.
+    end: Arc<Mutex<Writer>>,
     writer: Mutex<Option<Thread>>,
     syncer: Mutex<Option<Thread>>,
 }
@@ -51,6 +54,8 @@ struct Queue<T> {
 struct Waiting<T> {
     items: Vec<T>,
     closed: bool,
+    /// The number of [`DeferredWrite`]s. While there is one, new items do not wake the thread.
+    deferred: usize,
 }
 
 impl EntryWriter {
@@ -63,16 +68,23 @@ impl EntryWriter {
         } else {
             None
         };
-        let mut writer = Writer {
+        let end = Arc::new(Mutex::new(Writer {
             store: Arc::clone(store),
             jobs: Arc::clone(&jobs),
             syncs: sync.then(|| Arc::clone(&syncs)),
             hurries: Arc::clone(&hurries),
             failure: None,
             stale_until: 0,
-        };
-        let writer = spawn("log-writer", store, &jobs.arrived, move || writer.turn())?;
-        Ok(Self { jobs, syncs, hurries, writer: Mutex::new(Some(writer)), syncer: Mutex::new(syncer) })
+            inline: InlineWrites::default(),
+        }));
+        let writing = Arc::clone(&end);
+        let writer = spawn("log-writer", store, &jobs.arrived, move || lock(&writing).turn())?;
+        Ok(Self { jobs, syncs, hurries, end, writer: Mutex::new(Some(writer)), syncer: Mutex::new(syncer) })
+    }
+
+    pub(in crate::store) fn defer(&self) -> DeferredWrite {
+        lock(&self.jobs.waiting).deferred += 1;
+        DeferredWrite { jobs: Arc::clone(&self.jobs), end: Arc::clone(&self.end) }
     }
 
     /// Puts a job behind those before. One that comes after [`EntryWriter::stop`] is told so.
@@ -111,6 +123,49 @@ impl Drop for EntryWriter {
     }
 }
 
+/// Keeps new jobs from waking `log-writer`, so that its holder can do them. Dropping it leaves the rest to that thread.
+pub(crate) struct DeferredWrite {
+    jobs: Arc<Queue<Job>>,
+    end: Arc<Mutex<Writer>>,
+}
+
+impl DeferredWrite {
+    /// Returns whether the pending jobs are small enough for [`Self::write`].
+    pub(crate) fn is_small(&self) -> bool {
+        are_small(&lock(&self.jobs.waiting).items)
+    }
+
+    /// Does the pending jobs if they are small, and the disk is fast and has room. Blocks on the disk, but never for a sync.
+    pub(crate) fn write(self) {
+        if let Ok(mut end) = self.end.try_lock() {
+            let store = Arc::clone(&end.store);
+            poison_on_panic(&store, || end.write_inline());
+        }
+    }
+}
+
+impl Drop for DeferredWrite {
+    fn drop(&mut self) {
+        let mut waiting = lock(&self.jobs.waiting);
+        waiting.deferred -= 1;
+        let has_rest = waiting.deferred == 0 && !waiting.items.is_empty();
+        drop(waiting);
+        if has_rest {
+            self.jobs.arrived.ring();
+        }
+    }
+}
+
+/// Returns whether the jobs only append a few bytes to the current segment.
+fn are_small(jobs: &[Job]) -> bool {
+    let bytes = jobs.iter().try_fold(0, |sum, job| match job {
+        Job::Write { filler: None, bytes, .. } => Some(sum + bytes.len()),
+        Job::Written(_) | Job::Flushed(_) => Some(sum),
+        Job::Write { .. } | Job::Truncate { .. } | Job::Restart { .. } => None,
+    });
+    jobs.len() <= TURN_JOBS && bytes.is_some_and(|bytes| bytes <= INLINE_BYTES_MAX)
+}
+
 impl Job {
     fn fail(self, reason: &str) {
         match self {
@@ -125,7 +180,10 @@ impl Job {
 
 impl<T> Queue<T> {
     fn new() -> Self {
-        Self { waiting: Mutex::new(Waiting { items: Vec::new(), closed: false }), arrived: Bell::default() }
+        Self {
+            waiting: Mutex::new(Waiting { items: Vec::new(), closed: false, deferred: 0 }),
+            arrived: Bell::default(),
+        }
     }
 
     /// Puts an item in, or gives it back if the queue is closed.
@@ -135,8 +193,11 @@ impl<T> Queue<T> {
             return Err(item);
         }
         waiting.items.push(item);
+        let is_deferred = waiting.deferred > 0;
         drop(waiting);
-        self.arrived.ring();
+        if !is_deferred {
+            self.arrived.ring();
+        }
         Ok(())
     }
 
@@ -164,14 +225,14 @@ fn spawn(
     mut turn: impl FnMut() -> Turn + Send + 'static,
 ) -> Result<Thread> {
     let broken = Arc::clone(store);
-    let work = Box::new(move || {
-        std::panic::catch_unwind(std::panic::AssertUnwindSafe(&mut turn)).unwrap_or_else(|_| {
-            broken.poison("a log thread panicked");
-            Turn::Over
-        })
-    });
+    let work = Box::new(move || poison_on_panic(&broken, &mut turn).unwrap_or(Turn::Over));
     let thread = store.threads().start(name, bell, work);
     thread.map_err(|error| Error::io("start thread for", &store.config.root, error))
+}
+
+fn poison_on_panic<T>(store: &Store, work: impl FnOnce() -> T) -> Option<T> {
+    let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(work));
+    result.inspect_err(|_| store.poison("a log thread panicked")).ok()
 }
 
 struct Writer {
@@ -183,6 +244,7 @@ struct Writer {
     failure: Option<String>,
     /// For [`KnownBad::TruncationNotWritten`]: what is below is not written again.
     stale_until: u64,
+    inline: InlineWrites,
 }
 
 impl Writer {
@@ -193,18 +255,56 @@ impl Writer {
                 Ok(jobs) => jobs,
                 Err(turn) => return turn,
             };
-            if let Some(reason) = &self.failure {
-                jobs.into_iter().for_each(|job| job.fail(reason));
-                continue;
-            }
-            let mut jobs = jobs.into_iter();
-            if let Err(error) = self.carry_out(&mut jobs) {
-                self.store.poison(error.to_string());
-                let reason = self.store.failure().unwrap_or("the log failed").to_owned();
-                jobs.for_each(|job| job.fail(&reason));
-                self.failure = Some(reason);
-            }
+            self.carry_out_or_fail(jobs);
         }
+    }
+
+    fn write_inline(&mut self) {
+        let clock = self.store.clock.clone();
+        if self.failure.is_some()
+            || self.stale_until > 0
+            || self.inline.are_slow(&clock)
+            || self.store.is_waited_for_room()
+        {
+            return;
+        }
+        let started = clock.instant();
+        let mut jobs = {
+            let mut waiting = lock(&self.jobs.waiting);
+            if !are_small(&waiting.items) {
+                return;
+            }
+            std::mem::take(&mut waiting.items)
+        };
+        let run = jobs.iter().filter_map(|job| match job {
+            Job::Write { position, bytes, .. } => Some((*position, bytes.clone())),
+            _ => None,
+        });
+        match self.write_once(&run.collect::<Vec<_>>()) {
+            Ok(()) => jobs.retain(|job| !matches!(job, Job::Write { .. })),
+            // Only the thread waits for room.
+            Err(Error::Full { .. }) => return drop(lock(&self.jobs.waiting).items.splice(..0, jobs)),
+            Err(error) => self.fail(&error),
+        }
+        self.carry_out_or_fail(jobs);
+        self.inline.record(&clock, started);
+    }
+
+    fn carry_out_or_fail(&mut self, jobs: Vec<Job>) {
+        let mut jobs = jobs.into_iter();
+        if self.failure.is_none()
+            && let Err(error) = self.carry_out(&mut jobs)
+        {
+            self.fail(&error);
+        }
+        if let Some(reason) = &self.failure {
+            jobs.for_each(|job| job.fail(reason));
+        }
+    }
+
+    fn fail(&mut self, error: &Error) {
+        self.store.poison(error.to_string());
+        self.failure = Some(self.store.failure().unwrap_or("the log failed").to_owned());
     }
 
     fn carry_out(&mut self, jobs: &mut impl Iterator<Item = Job>) -> Result<()> {
@@ -237,23 +337,32 @@ impl Writer {
         if self.stale_until > 0 {
             self.leave_out_stale(run);
         }
-        let Some(&(start, _)) = run.first() else {
+        if run.is_empty() {
             self.store.log.set_written(end);
             return Ok(());
-        };
-        self.with_room(|| {
-            let segment = self.store.ensure_segment_of(start)?;
-            let started = self.store.clock.instant();
-            let parts: Vec<&[u8]> = run.iter().map(|(_, bytes)| &bytes[..]).collect();
-            segment
-                .file()
-                .write_all_vectored_at(&parts, start.0 - segment.base().0)
-                .map_err(|error| Error::io("write segment", segment.path(), error))?;
-            self.store.latencies.write.observe(self.store.clock.elapsed(started));
-            Ok(())
-        })?;
-        self.store.log.set_written(end);
+        }
+        self.with_room(|| self.write_once(run))?;
         run.clear();
+        Ok(())
+    }
+
+    fn write_once(&self, run: &[(PhysicalOffset, Bytes)]) -> Result<()> {
+        let (Some(&(start, _)), Some((last, last_bytes))) = (run.first(), run.last()) else { return Ok(()) };
+        // Not `ensure_segment_of` alone, which waits while the next segment is being created.
+        let segment =
+            self.store.log.segment(start).map_or_else(|| self.store.ensure_segment_of(start), Ok)?;
+        let started = self.store.clock.instant();
+        let mut parts: Vec<&[u8]> = run.iter().map(|(_, bytes)| &bytes[..]).collect();
+        let end = last.plus(last_bytes.len() as u64);
+        if self.syncs.is_some() {
+            parts.extend(zeros_ahead(start, end, segment.end()));
+        }
+        segment
+            .file()
+            .write_all_vectored_at(&parts, start.0 - segment.base().0)
+            .map_err(|error| Error::io("write segment", segment.path(), error))?;
+        self.store.latencies.write.observe(self.store.clock.elapsed(started));
+        self.store.log.set_written(end);
         Ok(())
     }
 

@@ -4,4 +4,4 @@ mod early;
 mod timer;
 
 pub(crate) use self::early::EarlyElection;
-pub(crate) use self::timer::ElectionTimer;
+pub(crate) use self::timer::{ElectionTimer, PATIENCE_MAX};

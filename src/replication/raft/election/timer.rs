@@ -3,9 +3,6 @@
 //! The timer is enabled only while this replica votes normally and its leader has been silent for its *patience*. Normally that
 //! is `raftElectionTimeoutMaxMs`, which ends before the timer does. Late heartbeats and local delays extend it, so that an
 //! overloaded group keeps its leader. Patience only postpones a candidacy. It affects no vote, lease or early election.
-//!
-//! A leader without a majority pauses its heartbeats from time to time, so that the followers that it still reaches are free to
-//! vote. openraft would begin that after one `raftElectionTimeoutMaxMs`, which turns every short delay into an election.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +11,6 @@ use openraft::async_runtime::WatchReceiver as _;
 use tokio::time::Instant;
 
 use super::early::EarlyElection;
-use crate::model::Term;
 use crate::replication::raft::context::Context;
 use crate::replication::raft::fitness::Fitness;
 use crate::replication::raft::peers::{Contact, LogStart};
@@ -24,12 +20,10 @@ use crate::replication::raft::storage::Raft;
 /// Patience is this many times the longest recent delay.
 const DELAY_FACTOR: u32 = 4;
 /// Bounds the extension, so that an overloaded group still replaces a dead leader before clients give up.
-const PATIENCE_MAX: Duration = Duration::from_millis(2500);
+pub(crate) const PATIENCE_MAX: Duration = Duration::from_millis(2500);
 /// A replica that is unfit or in maintenance lets a better one campaign first for this many times `raftElectionTimeoutMaxMs`.
 /// It cannot wait forever, because it may have entries that the other lacks.
 const UNFIT_TIMEOUTS: u32 = 4;
-/// How long a leader without a majority keeps sending all heartbeats, unless `raftElectionTimeoutMaxMs` is longer.
-const QUORUM_GRACE: Duration = Duration::from_millis(1500);
 
 pub(crate) struct ElectionTimer {
     context: Arc<Context>,
@@ -50,14 +44,14 @@ impl ElectionTimer {
         Self { context, fitness, contact, log_start, restrictions }
     }
 
-    /// Enables and disables the election timer and the heartbeats until the replica stops.
+    /// Enables and disables the election timer until the replica stops.
     pub(crate) async fn run(&self, raft: &Raft, early: &EarlyElection) {
         let (context, settings) = (&self.context, &self.context.settings);
         let watch = async {
             let mut server = raft.server_metrics();
             let mut logged_term = context.log.term();
             let (mut is_enabled, mut wake_at) = (false, Instant::now());
-            let (mut led_at, mut elected_at, mut resumed_at) = (None, None, None);
+            let (mut led_at, mut resumed_at) = (None, None);
             loop {
                 let (vote, is_leader) = {
                     let server = server.borrow_watched();
@@ -74,10 +68,6 @@ impl ElectionTimer {
                     }
                 }
                 led_at = led_at.max(is_leader.then_some(now));
-                elected_at = is_leader.then(|| elected_at.unwrap_or(now));
-                let acked_at =
-                    elected_at.map(|at| at.max(context.quorum_acked_at(raft, Term(vote.term)).unwrap_or(at)));
-                raft.runtime_config().heartbeat(acked_at.is_none_or(|at| self.sends_heartbeats(now - at)));
                 // After a pause of this process, the leader's appends may be waiting in the socket.
                 if !is_enabled && now - wake_at > settings.lease() && resumed_at < contact {
                     resumed_at = Some(now);
@@ -89,6 +79,7 @@ impl ElectionTimer {
                     && self.restrictions.is_empty()
                     && !self.log_start.leaves_elections_to_others();
                 raft.runtime_config().elect(is_enabled);
+                raft.runtime_config().tick(is_enabled);
                 wake_at =
                     due.map_or(now + settings.heartbeat(), |due| due.min(now + settings.election_max()));
                 tokio::select! {
@@ -113,15 +104,6 @@ impl ElectionTimer {
         };
         let timeouts = if self.fitness.defers_to_fitter(leader) { UNFIT_TIMEOUTS } else { 1 };
         extended.max(timeouts * settings.election_max())
-    }
-
-    /// Returns whether a leader sends heartbeats after so long without a majority. Pauses and attempts alternate, each long
-    /// enough for the most patient follower's election.
-    fn sends_heartbeats(&self, without_majority: Duration) -> bool {
-        let election_max = self.context.settings.election_max();
-        let period = 3 * election_max + PATIENCE_MAX;
-        let overdue = without_majority.checked_sub(QUORUM_GRACE.max(election_max));
-        overdue.is_none_or(|overdue| overdue.as_millis() / period.as_millis() % 2 == 1)
     }
 
     /// `is_timeout` says whether the timer was enabled. Otherwise only another replica can have requested the election.

@@ -11,6 +11,7 @@ use futures_util::future::BoxFuture;
 use openraft::async_runtime::WatchReceiver as _;
 use tokio::time::Instant;
 
+use crate::env::next_tick;
 use crate::model::Term;
 use crate::replication::raft::context::Context;
 use crate::replication::raft::storage::Raft;
@@ -105,7 +106,7 @@ impl Sampler {
     ) -> Sample {
         let (election_max, lease) = (context.settings.election_max(), context.settings.lease());
         let now = Instant::now();
-        let late = now - std::mem::replace(&mut self.due, now + SAMPLE_INTERVAL);
+        let late = now - std::mem::replace(&mut self.due, next_tick(SAMPLE_INTERVAL));
         let (is_leader, term, committed, last) = {
             let metrics = raft.metrics();
             let metrics = metrics.borrow_watched();

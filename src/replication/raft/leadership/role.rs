@@ -10,6 +10,7 @@ use openraft::errors::Fatal;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use crate::env::tick;
 use crate::model::Term;
 use crate::replication::Role;
 use crate::replication::raft::context::Context;
@@ -70,7 +71,7 @@ impl RolePublisher {
                 _ = applied.changed() => {}
                 _ = addresses.changed() => {}
                 _ = senders.changed() => {}
-                () = tokio::time::sleep(POLL_INTERVAL) => {}
+                () = tick(POLL_INTERVAL) => {}
             }
             // Also in the last iteration: openraft reports a fatal error only here, and a panic not at all.
             let failure = match &metrics.borrow_watched().running_state {

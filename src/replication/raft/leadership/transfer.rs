@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::followers::Followers;
 use super::lease::Lease;
-use crate::env::lock;
+use crate::env::{lock, next_tick};
 use crate::replication::raft::context::Context;
 use crate::replication::raft::fitness::{Fitness, SAMPLE_INTERVAL, Stage};
 use crate::replication::raft::peers::Contact;
@@ -203,16 +203,16 @@ impl Transfer {
             loop {
                 // Not the published role: a leader that cannot apply its first entry never publishes one.
                 let leads = || self.contact.leader() == Some(self.context.id());
-                let mut pause = SAMPLE_INTERVAL;
+                let mut next = next_tick(SAMPLE_INTERVAL);
                 if let Some(unfit) = self.fitness.unfit().filter(|_| leads()) {
                     self.step_down(raft, unfit).await;
-                    pause = STEP_DOWN_INTERVAL;
+                    next = Instant::now() + STEP_DOWN_INTERVAL;
                 }
                 if self.context.is_in_maintenance(self.context.id()) && leads() {
                     self.step_down_for_maintenance(raft).await;
-                    pause = STEP_DOWN_INTERVAL;
+                    next = Instant::now() + STEP_DOWN_INTERVAL;
                 }
-                sleep(pause).await;
+                tokio::time::sleep_until(next).await;
             }
         };
         self.context.until_stopped::<()>(watch).await;

@@ -119,7 +119,7 @@ impl Addresses {
             {
                 contact.reconnected();
             }
-            if !context.sleep(POLL_INTERVAL).await {
+            if !context.tick(POLL_INTERVAL).await {
                 return;
             }
         }

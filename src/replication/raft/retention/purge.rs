@@ -7,7 +7,7 @@ use std::time::Duration;
 use openraft::async_runtime::WatchReceiver as _;
 use tokio::sync::{Mutex, MutexGuard};
 
-use crate::env::LogOnce;
+use crate::env::{LogOnce, next_tick};
 use crate::model::{LogIndex, PhysicalOffset};
 use crate::replication::raft::context::Context;
 use crate::replication::raft::peers::LogStart;
@@ -37,7 +37,11 @@ impl Purger {
     pub(crate) async fn run(&self) {
         let (context, log_start) = (&self.context, &self.log_start);
         let (mut saved, mut failures) = (None, LogOnce::default());
-        while context.until_stopped(tokio::time::timeout(INTERVAL, log_start.advanced())).await.is_some() {
+        while context
+            .until_stopped(tokio::time::timeout_at(next_tick(INTERVAL), log_start.advanced()))
+            .await
+            .is_some()
+        {
             let required = log_start.required();
             if saved != Some(required) {
                 let saving = context.blocking(move |shared| shared.files.save_required_start(required));

@@ -10,6 +10,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::time::Instant;
 
+use crate::env::next_tick;
 use crate::model::PhysicalOffset;
 use crate::replication::raft::context::Context;
 use crate::replication::raft::fitness::Fitness;
@@ -137,7 +138,7 @@ impl<'a> Surveyor<'a> {
         }
         self.warn_if_outvoted(wanted);
         self.avoid_leading_if_incomplete(&survey).await;
-        let _ = tokio::time::timeout(SURVEY_INTERVAL, log_start.survey_requested()).await;
+        let _ = tokio::time::timeout_at(next_tick(SURVEY_INTERVAL), log_start.survey_requested()).await;
     }
 
     async fn survey(&self) -> Survey {

@@ -1,8 +1,8 @@
 //! Keeps the saved commit index behind the flushed end of the log.
 //!
 //! openraft reports an entry as committed as soon as it has submitted the append. Recovery treats a saved commit index beyond
-//! the end of the log as corruption, so the index is saved only after this replica has flushed its entry. Only the log's threads
-//! write it, because a hung disk must not block the Raft task.
+//! the end of the log as corruption, so the index is saved only after this replica has flushed its entry. Only whoever writes or
+//! syncs the log writes it, because a hung disk must not block the Raft task.
 
 use std::collections::VecDeque;
 use std::io;

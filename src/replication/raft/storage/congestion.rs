@@ -54,6 +54,11 @@ impl Congestion {
         state.concurrency = pending.max(state.concurrency * 7 / 8);
     }
 
+    /// Returns the lowest recent commit latency, which is about a round trip.
+    pub(crate) fn minimum(&self) -> Duration {
+        lock(&self.0).minimum.unwrap_or_default()
+    }
+
     /// Returns `None` if the group is not congested.
     pub(crate) fn gather(&self) -> Option<Gather> {
         let state = lock(&self.0);

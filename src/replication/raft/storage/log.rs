@@ -1,6 +1,7 @@
 //! openraft's log storage over the CommitLog.
 //!
-//! `append` runs on the Raft task and does no I/O; see `store/entry/log.rs`.
+//! `append` runs on the Raft task and does no I/O; see `store/entry/log.rs`. Entries that are no longer in memory are read on a
+//! blocking thread.
 
 use std::fmt::Debug;
 use std::io;
@@ -19,7 +20,7 @@ use super::codec::{StateImage, decode_content, founding_to_bytes};
 use super::commit_hint::CommitHint;
 use super::files::Files;
 use super::waiting::Waiting;
-use crate::env::{KnownBad, lock};
+use crate::env::{KnownBad, aside_at_once, lock};
 use crate::metadata::{MetadataCommand, encode_commands};
 use crate::model::{LogIndex, PhysicalOffset, Term};
 use crate::replication::raft::types::{Entry, LogId, Payload, Stored, Types, Vote, log_id, term_of};
@@ -48,6 +49,8 @@ struct Inner {
     commit_hint: Arc<CommitHint>,
     waiting: Arc<Waiting>,
     vote: Mutex<Option<Vote>>,
+    /// The last entry that openraft has asked the state machine to apply.
+    committed: Mutex<Option<LogId>>,
     /// The last entry that the log once had and no longer has.
     purged: Mutex<Option<LogId>>,
     /// The replica stops: nothing is repaired any more.
@@ -75,6 +78,7 @@ impl Log {
             commit_hint,
             waiting,
             vote,
+            committed: Mutex::default(),
             purged,
             stopped,
             founding,
@@ -98,8 +102,19 @@ impl Log {
 
     /// Returns whether an entry is in the log.
     pub(crate) async fn has(&self, id: &LogId) -> io::Result<bool> {
-        let found = self.undamaged(|| self.0.entries.find(LogIndex(id.index()))).await?;
+        let found = self.find(id.index()).await?;
         Ok(found.is_some_and(|(found, ..)| log_id(found.term.0, found.index.0) == *id))
+    }
+
+    /// Returns some of the committed entries that follow `id`, without blocking.
+    pub(super) fn committed_after(&self, id: &LogId) -> Vec<StoredEntry> {
+        // Within one term, the indexes alone show that an entry precedes the committed one.
+        let committed = *lock(&self.0.committed);
+        let Some(last) = committed.filter(|last| term_of(last) == term_of(id)) else { return Vec::new() };
+        let (from, to) = (LogIndex(id.index() + 1), LogIndex(last.index() + 1));
+        let mut entries = self.0.entries.entries_in_memory(from, to, REQUEST_BYTES);
+        entries.truncate(entries.partition_point(|entry| entry.term.0 == term_of(id)));
+        entries
     }
 
     /// Returns the newest term that this replica has voted in, or followed a leader of.
@@ -173,15 +188,51 @@ impl Log {
     /// Reads entries; where a damaged one is the first, waits until it is repaired.
     async fn read(&self, from: u64, to: u64, bytes_max: usize, check: Check) -> io::Result<Vec<Entry>> {
         let from = self.purged().map_or(from, |purged| from.max(purged.index() + 1));
-        let read = || self.0.entries.entries(LogIndex(from), LogIndex(to), bytes_max, check);
-        self.undamaged(read).await?.into_iter().map(entry_of).collect()
+        let (from, to) = (LogIndex(from), LogIndex(to));
+        let mut entries = self.0.entries.entries_in_memory(from, to, bytes_max);
+        if entries.is_empty() {
+            entries = self.undamaged(move |log| log.entries(from, to, bytes_max, check)).await?;
+        }
+        entries.into_iter().map(entry_of).collect()
+    }
+
+    async fn find(&self, index: u64) -> io::Result<Option<(EntryId, PhysicalOffset, usize)>> {
+        self.undamaged(move |log| log.find(LogIndex(index))).await
+    }
+
+    /// Returns whether the log retains an entry, even a corrupt one.
+    async fn retains(&self, index: u64) -> io::Result<bool> {
+        let position = self.on_disk(move |log| log.position(LogIndex(index))).await?;
+        let is_purged = self.purged().is_some_and(|purged| purged.index() >= index);
+        Ok(!is_purged && matches!(position, Ok(Some(at)) if at >= self.0.store.log().min()))
+    }
+
+    async fn on_disk<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&EntryLog) -> T + Send + 'static,
+    ) -> io::Result<T> {
+        let entries = Arc::clone(&self.0.entries);
+        blocking(self.0.store.threads(), move || Ok(read(&entries))).await
+    }
+
+    /// Runs `submit`, and has what it gives to the log written without a thread if that is little.
+    fn writing<T>(&self, submit: impl FnOnce() -> T) -> T {
+        let deferred = self.0.entries.defer_write();
+        let submitted = submit();
+        if deferred.is_small() {
+            aside_at_once(move || deferred.write());
+        }
+        submitted
     }
 
     /// Reads again and again while what is read is damaged, or no file can be opened: openraft would end this replica over
     /// an error.
-    async fn undamaged<T>(&self, read: impl Fn() -> crate::store::Result<T>) -> io::Result<T> {
+    async fn undamaged<T: Send + 'static>(
+        &self,
+        read: impl Fn(&EntryLog) -> crate::store::Result<T> + Copy + Send + 'static,
+    ) -> io::Result<T> {
         loop {
-            match read() {
+            match self.on_disk(read).await? {
                 Err(crate::store::Error::Damaged { .. } | crate::store::Error::Full { .. })
                     if !self.0.stopped.load(Ordering::SeqCst) && self.0.store.failure().is_none() => {}
                 other_result => return other_result.map_err(other),
@@ -225,14 +276,13 @@ impl RaftLogReader<Types> for Log {
         if start >= end {
             return Ok(Vec::new());
         }
+        let in_memory = self.0.entries.entries_in_memory(LogIndex(start), LogIndex(end), REQUEST_BYTES);
+        if !in_memory.is_empty() && self.purged().is_none_or(|purged| purged.index() < start) {
+            return in_memory.into_iter().map(entry_of).collect();
+        }
         let deadline = tokio::time::Instant::now() + TAKEN_BACK_LIMIT;
-        let is_there = || {
-            let position = self.0.entries.position(LogIndex(start));
-            let is_purged = self.purged().is_some_and(|purged| purged.index() >= start);
-            !is_purged && matches!(position, Ok(Some(at)) if at >= self.0.store.log().min())
-        };
         loop {
-            let was_there = is_there();
+            let was_there = self.retains(start).await?;
             let read = self.read(start, end, REQUEST_BYTES, Check::Whole).await;
             if let Ok(entries) = &read
                 && entries.first().is_some_and(|first| first.log_id.index() == start)
@@ -242,7 +292,8 @@ impl RaftLogReader<Types> for Log {
             // A leader that was just replaced takes entries back that it was still sending, and one that removes a replica deletes what it
             // kept for that. openraft is about to cancel the sending, and would end this replica over an error.
             let stopped = self.0.stopped.load(Ordering::SeqCst);
-            if (was_there && is_there()) || stopped || tokio::time::Instant::now() >= deadline {
+            if (was_there && self.retains(start).await?) || stopped || tokio::time::Instant::now() >= deadline
+            {
                 read?;
                 // Never a shifted or an empty range: openraft would take it for the one that it asked for.
                 return Err(io::Error::new(
@@ -281,13 +332,15 @@ impl RaftLogStorage<Types> for Log {
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
+        *lock(&self.0.committed) = committed;
         if committed.is_some_and(|id| self.0.commit_hint.committed(id)) {
             let (hint, store) = (Arc::clone(&self.0.commit_hint), Arc::clone(&self.0.store));
-            self.0.entries.when_written(Box::new(move |written| {
+            let save = Box::new(move |written: Result<(), String>| {
                 if let Err(error) = written.map_or(Ok(()), |()| hint.save()) {
                     store.poison(format!("cannot save the commit index: {error}"));
                 }
-            }));
+            });
+            self.writing(|| self.0.entries.when_written(save));
         }
         Ok(())
     }
@@ -312,18 +365,20 @@ impl RaftLogStorage<Types> for Log {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let mut first_index = u64::MAX;
-        for entry in entries {
-            first_index = first_index.min(entry.log_id.index());
-            self.append_one(entry)?;
-        }
-        let commit_hint = Arc::clone(&self.0.commit_hint);
-        commit_hint.submitted(first_index);
-        let flushed = Box::new(move |result: Result<(), String>| {
-            callback.io_completed(result.map_err(io::Error::other).and_then(|()| commit_hint.flushed()));
-        });
-        self.0.entries.when_flushed(flushed);
-        Ok(())
+        self.writing(|| {
+            let mut first_index = u64::MAX;
+            for entry in entries {
+                first_index = first_index.min(entry.log_id.index());
+                self.append_one(entry)?;
+            }
+            let commit_hint = Arc::clone(&self.0.commit_hint);
+            commit_hint.submitted(first_index);
+            let flushed = Box::new(move |result: Result<(), String>| {
+                callback.io_completed(result.map_err(io::Error::other).and_then(|()| commit_hint.flushed()));
+            });
+            self.0.entries.when_flushed(flushed);
+            Ok(())
+        })
     }
 
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> io::Result<()> {
@@ -331,7 +386,7 @@ impl RaftLogStorage<Types> for Log {
             return Ok(());
         }
         let (last, end) = match last_log_id {
-            Some(id) => match self.undamaged(|| self.0.entries.find(LogIndex(id.index()))).await? {
+            Some(id) => match self.find(id.index()).await? {
                 Some((last, position, len)) => (Some(last), position.plus(len as u64)),
                 // Everything behind a snapshot is taken back.
                 None => (Some(self.snapshot_end(id)?), self.0.store.log().min()),

@@ -23,14 +23,14 @@ use super::files::{Files, decode_snapshot};
 use super::image_writer::{Capture, ImageWriter};
 use super::log::Log;
 use super::waiting::Waiting;
-use crate::env::{Clock, Threads, UnderWay, lacks_room, lock};
+use crate::env::{Clock, Threads, UnderWay, aside, lacks_room, lock};
 use crate::metadata::{Metadata, MetadataCommand, MetadataImage};
 use crate::metrics::Histogram;
 use crate::model::{LogIndex, PhysicalOffset, QueueOffset, Topic};
 use crate::replication::raft::types::{
     Entry, Image, LogId, Payload, Snapshot, SnapshotMeta, Stored, StoredMembership, Types, term_of,
 };
-use crate::store::{Check, Committer, ConsumeQueue, EntryHead, EntryLog, Store, decode_head};
+use crate::store::{Check, Committer, ConsumeQueue, EntryHead, EntryLog, Store, StoredEntry, decode_head};
 
 /// How long a full disk is left alone before the next try.
 const FULL_WAIT: Duration = Duration::from_millis(200);
@@ -288,6 +288,14 @@ fn offset_at(queue: &ConsumeQueue, position: PhysicalOffset) -> crate::store::Re
     Ok(low)
 }
 
+fn is_only_messages(entry: &StoredEntry) -> bool {
+    decode_head(&entry.bytes, entry.position).is_ok_and(|head| {
+        head.forgotten.is_empty()
+            && decode_content(&head)
+                .is_ok_and(|(membership, commands)| membership.is_none() && commands.is_empty())
+    })
+}
+
 pub(crate) type Raft = openraft::Raft<Types, Machine>;
 
 /// The state machine; there is one.
@@ -353,8 +361,8 @@ impl Machine {
         if !seen {
             // Again from its first record if an index file found no room: what is there already is left alone.
             let mut room = RoomWait::new(&self.shared);
-            while let Err(error) = self.committer.commit(*position, bytes) {
-                room.wait(io::Error::other(error)).await?;
+            while let Err(error) = self.commit(&entry.log_id, stored, commands.is_empty()).await {
+                room.wait(error).await?;
             }
         }
         {
@@ -387,6 +395,29 @@ impl Machine {
             self.shared.congestion.committed(latency);
         }
         Ok(())
+    }
+
+    /// Adds an entry's records to the queues and the index.
+    ///
+    /// On a busy runtime, each job waits for a worker. So if the entry has only messages, the job includes the like entries after it
+    /// in its segment. They count as seen when their turn comes.
+    async fn commit(&self, id: &LogId, entry: &Stored, has_only_messages: bool) -> io::Result<()> {
+        let (committer, position, bytes) = (Arc::clone(&self.committer), entry.position, entry.bytes.clone());
+        let mut following = if has_only_messages { self.log.committed_after(id) } else { Vec::new() };
+        let (written, size) = (self.shared.store.log().written(), self.shared.store.config().segment_bytes);
+        let can_follow = |next: &&StoredEntry| {
+            next.position.0 / size == position.0 / size
+                && next.position.plus(next.bytes.len() as u64) <= written
+                && is_only_messages(next)
+        };
+        following.truncate(following.iter().take_while(can_follow).count());
+        let committed = aside(move || {
+            committer.commit(position, &bytes)?;
+            // An entry that fails is tried again in its turn.
+            let _ = following.iter().try_for_each(|next| committer.commit(next.position, &next.bytes));
+            crate::store::Result::Ok(())
+        });
+        committed.await.map_err(io::Error::other)?.map_err(io::Error::other)
     }
 
     async fn save_image(&self) {
@@ -527,8 +558,9 @@ impl RaftStateMachine<Types> for Machine {
 
     async fn try_create_snapshot_builder(&mut self, _force: bool) -> Option<Builder> {
         let builder = self.get_snapshot_builder().await;
-        let there = self.shared.files.has_snapshot(builder.floor).unwrap_or(false);
-        there.then_some(builder)
+        let (files, floor) = (Arc::clone(&self.shared.files), builder.floor);
+        let there = blocking(self.shared.threads(), move || files.has_snapshot(floor)).await;
+        there.unwrap_or(false).then_some(builder)
     }
 
     async fn get_snapshot_builder(&mut self) -> Builder {

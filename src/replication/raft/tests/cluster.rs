@@ -39,6 +39,7 @@ pub(super) struct Shape {
     /// Time between two looks at what may be deleted.
     pub(super) clean_ms: u64,
     pub(super) election_ms: (u64, u64),
+    pub(super) heartbeat_ms: u64,
 }
 
 impl Default for Shape {
@@ -51,6 +52,7 @@ impl Default for Shape {
             checkpoint_ms: 10_000,
             clean_ms: 10_000,
             election_ms: (300, 600),
+            heartbeat_ms: 50,
         }
     }
 }
@@ -200,7 +202,7 @@ impl Cluster {
             client_address: format!("127.0.0.1:{}", 1000 + id),
             bind_address,
             flush: self.shape.flush,
-            heartbeat_ms: 50,
+            heartbeat_ms: self.shape.heartbeat_ms,
             election_min_ms: self.shape.election_ms.0,
             election_max_ms: self.shape.election_ms.1,
             entry_bytes_max: 16 << 10,

@@ -280,15 +280,15 @@ async fn the_lead_is_not_handed_to_a_replica_that_lacks_messages() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_barrier_sends_its_own_heartbeat_to_followers_that_have_just_responded() {
-    let cluster = Cluster::start_with(Shape { election_ms: (3000, 6000), ..Shape::default() }).await;
+    // A barrier times out before the next periodic heartbeat.
+    let cluster =
+        Cluster::start_with(Shape { election_ms: (3000, 6000), heartbeat_ms: 1400, ..Shape::default() })
+            .await;
     cluster.send_surely("T", "m").await;
     let leader = cluster.node(cluster.leader().await.0);
-    let raft = leader.group().context.raft().unwrap();
-    raft.runtime_config().heartbeat(false);
     for _ in 0..10 {
         leader.replication.read_barrier().await.unwrap();
     }
-    raft.runtime_config().heartbeat(true);
     cluster.stop().await;
 }
 

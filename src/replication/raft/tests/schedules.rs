@@ -118,6 +118,7 @@ impl Schedule {
             segment_bytes: *random.choice([24 << 10, 32 << 10, 64 << 10].iter()).unwrap(),
             flush,
             flush_ms: 100,
+            heartbeat_ms: 50,
             checkpoint_ms: *random.choice([20, 100, 400, 10_000].iter()).unwrap(),
             clean_ms: 10_000,
             election_ms: (250, 500),

@@ -17,7 +17,7 @@ use tonic::transport::{self, Endpoint};
 use tonic::{Code, Status};
 
 use super::sockets::Sockets;
-use crate::env::lock;
+use crate::env::{Strand, lock};
 use crate::net;
 
 /// The HTTP/2 flow control window of one stream.
@@ -51,8 +51,13 @@ struct Inner {
 }
 
 impl Channel {
-    pub(crate) fn new(sockets: &Sockets, address: &str, connect_timeout: Duration) -> Result<Self, String> {
-        let endpoint = endpoint(address)?;
+    pub(crate) fn new(
+        sockets: &Sockets,
+        strand: &Strand,
+        address: &str,
+        connect_timeout: Duration,
+    ) -> Result<Self, String> {
+        let endpoint = endpoint(address)?.executor(strand.clone());
         let current = Mutex::new((sockets.channel(&endpoint, connect_timeout), None));
         let (sockets, address) = (sockets.clone(), address.to_owned());
         Ok(Self(Arc::new(Inner { sockets, address, endpoint, connect_timeout, current })))

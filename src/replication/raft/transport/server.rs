@@ -4,21 +4,23 @@
 //! replica does not take part in the group, everything but Hello is UNAVAILABLE.
 
 use std::io;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures_util::future::BoxFuture;
-use futures_util::{Stream, StreamExt, TryStreamExt, stream};
+use futures_util::{FutureExt, Stream, StreamExt, TryStreamExt, stream};
+use hyper::server::conn::http2;
+use hyper::service::{Service as _, service_fn};
+use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::service::TowerToHyperService;
 use openraft::errors::Fatal;
 use openraft::raft::{AppendEntriesRequest, StreamAppendResult, VoteRequest};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::sync::{Semaphore, oneshot, watch};
-use tokio::task::JoinHandle;
 use tokio::time::Instant;
-use tonic::transport::Server;
 use tonic::transport::server::Connected;
 use tonic::{Request, Response, Status, Streaming};
 use tracing::warn;
@@ -31,7 +33,7 @@ use super::network::Replica;
 use super::sockets::Listener;
 use super::wire;
 use super::wire::raft_server::RaftServer;
-use crate::env::{lock, spawn};
+use crate::env::{Joined, Strand, lock};
 use crate::net;
 use crate::replication::peer_auth::{Port, admitted};
 use crate::replication::raft::storage::{Raft, stored_entry};
@@ -94,27 +96,29 @@ pub(crate) fn serve(
     listener: Listener,
     replica: Replica,
     local: Arc<dyn Local>,
+    strand: &Strand,
     stop: watch::Receiver<bool>,
-) -> JoinHandle<()> {
+) -> Joined<()> {
     let snapshots = Arc::new(Semaphore::new(SNAPSHOTS_MAX));
     let service =
         Service { replica, local, snapshots, rejections: Rejections::default(), stop: stop.clone() };
     match listener {
-        Listener::Tcp(listener) => serve_service(accepted(listener), service, stop),
+        Listener::Tcp(listener) => serve_service(accepted(listener), service, strand, stop),
         Listener::Authenticated(listener, auth) => {
             let admitted = auth.incoming(listener, Port::Raft, HANDSHAKE_TIMEOUT);
-            serve_service(admitted.map(|(link, _)| Ok(link)), service, stop)
+            serve_service(admitted.map(|(link, _)| Ok(link)), service, strand, stop)
         }
         #[cfg(test)]
-        Listener::Simulated(incoming) => serve_service(incoming, service, stop),
+        Listener::Simulated(incoming) => serve_service(incoming, service, strand, stop),
     }
 }
 
 pub(crate) fn serve_service<S, I>(
     incoming: impl Stream<Item = io::Result<I>> + Send + 'static,
     service: S,
+    strand: &Strand,
     stop: watch::Receiver<bool>,
-) -> JoinHandle<()>
+) -> Joined<()>
 where
     S: wire::raft_server::Raft,
     I: AsyncRead + AsyncWrite + Connected + Unpin + Send + 'static,
@@ -122,23 +126,58 @@ where
     let service = RaftServer::new(service)
         .max_decoding_message_size(MESSAGE_MAX)
         .max_encoding_message_size(MESSAGE_MAX);
-    let server = Server::builder()
+    let connections = strand.clone();
+    strand.spawn(async move {
+        // Each connection holds a receiver.
+        let open = watch::Sender::new(());
+        let accept = incoming.take_until(stopped(stop.clone())).for_each(|socket| {
+            match socket {
+                Ok(socket) => {
+                    let served = serve_connection(socket, service.clone(), connections.clone(), stop.clone());
+                    let counted = open.subscribe();
+                    connections.spawn(served.map(move |()| drop(counted)));
+                }
+                Err(error) => warn!(%error, "cannot accept a connection on the Raft port"),
+            }
+            std::future::ready(())
+        });
+        accept.await;
+        open.closed().await;
+    })
+}
+
+/// tonic's own server would run the connection and each of its calls in a tokio task of its own.
+async fn serve_connection<S, I>(
+    socket: I,
+    service: RaftServer<S>,
+    strand: Strand,
+    stop: watch::Receiver<bool>,
+) where
+    S: wire::raft_server::Raft,
+    I: AsyncRead + AsyncWrite + Connected + Unpin + Send + 'static,
+{
+    let (service, origin) = (TowerToHyperService::new(service), socket.connect_info());
+    let service = service_fn(move |mut request: hyper::Request<hyper::body::Incoming>| {
+        request.extensions_mut().insert(origin.clone());
+        service.call(request)
+    });
+    let connection = http2::Builder::new(strand)
+        .timer(TokioTimer::new())
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
         .max_frame_size(FRAME_MAX)
-        .http2_keepalive_interval(Some(KEEP_ALIVE_INTERVAL))
-        .http2_keepalive_timeout(Some(KEEP_ALIVE_TIMEOUT))
-        .http2_max_pending_accept_reset_streams(Some(GIVEN_UP_MAX))
-        .add_service(service);
-    let served = server.serve_with_incoming_shutdown(incoming, stopped(stop.clone()));
-    spawn(async move {
-        tokio::select! {
-            result = served => if let Err(error) = result {
-                warn!(%error, "the Raft server stopped");
-            },
-            () = async { stopped(stop).await; tokio::time::sleep(DRAIN).await } => {}
-        }
-    })
+        .max_concurrent_streams(None)
+        .keep_alive_interval(KEEP_ALIVE_INTERVAL)
+        .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
+        .max_pending_accept_reset_streams(GIVEN_UP_MAX)
+        .serve_connection(TokioIo::new(socket), service);
+    let mut connection = pin!(connection);
+    tokio::select! {
+        // The sender reports a broken connection.
+        _ = connection.as_mut() => return,
+        () = stopped(stop) => connection.as_mut().graceful_shutdown(),
+    }
+    let _ = tokio::time::timeout(DRAIN, connection).await;
 }
 
 async fn stopped(mut stop: watch::Receiver<bool>) {
@@ -201,14 +240,7 @@ impl Service {
                 self.rejections.log(status);
             }
         })?;
-        if let Some(target) = target.filter(|target| self.local.is_fenced(&target.from_identity)) {
-            let status = Status::failed_precondition(format!(
-                "the store of n{} is fenced, because n{} was promoted by force",
-                target.from, self.replica.id
-            ));
-            self.rejections.log(&status);
-            return Err(status);
-        }
+        check_fence(&*self.local, target).inspect_err(|status| self.rejections.log(status))?;
         raft.ok_or_else(|| {
             Status::unavailable(format!(
                 "replica {} has not joined group {:?} yet",
@@ -216,6 +248,14 @@ impl Service {
             ))
         })
     }
+}
+
+fn check_fence(local: &dyn Local, target: Option<&wire::Target>) -> Result<(), Status> {
+    let Some(target) = target.filter(|target| local.is_fenced(&target.from_identity)) else { return Ok(()) };
+    Err(Status::failed_precondition(format!(
+        "the store of n{} is fenced, because n{} was promoted by force",
+        target.from, target.to
+    )))
 }
 
 /// The answer if openraft itself has stopped.
@@ -269,10 +309,13 @@ impl wire::raft_server::Raft for Service {
         };
         let raft = self.raft(first.target.as_ref())?;
         let lease = self.local.lease_grant().grant(Duration::from_millis(first.lease_ms));
-        let (local, rejections) = (Arc::clone(&self.local), self.rejections.clone());
+        let (local, rejections, target) =
+            (Arc::clone(&self.local), self.rejections.clone(), first.target.clone());
         let requests = stream::once(async { Ok(first) }).chain(requests).map(move |request| {
             let request = wire::append_entries(request?, stored_entry).map_err(Status::from);
             let request = request.inspect_err(|status| rejections.log(status))?;
+            // A stream can be older than the fence.
+            check_fence(&*local, target.as_ref())?;
             local.check(&request).map_err(Status::failed_precondition)?;
             local.lease_grant().renew(lease).map_err(Status::unavailable)?;
             Ok(request)
@@ -501,7 +544,7 @@ mod tests {
         let (sender, receiver) = oneshot::channel();
         // As openraft does: the input is read by a task.
         let submit = move |entries: Entries| -> Results {
-            spawn(async move {
+            tokio::spawn(async move {
                 let count = entries.count().await;
                 sender.send(count)
             });

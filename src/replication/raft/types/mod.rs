@@ -1,6 +1,7 @@
 //! The types that openraft is used with.
 
 mod batch;
+mod runtime;
 
 use std::fmt;
 use std::sync::Mutex;
@@ -28,7 +29,7 @@ impl openraft::RaftTypeConfig for Types {
     type Vote = Vote;
     type Payload = Payload;
     type Entry = Entry;
-    type AsyncRuntime = openraft::impls::TokioRuntime;
+    type AsyncRuntime = runtime::StrandRuntime;
     type Responder<T>
         = openraft::impls::OneshotResponder<Self, T>
     where

@@ -240,6 +240,7 @@ impl Simulation {
             segment_bytes: *random.choice([16 << 10, 32 << 10, 64 << 10].iter()).unwrap(),
             flush,
             flush_ms: 100,
+            heartbeat_ms: 0,
             checkpoint_ms: *random.choice([20, 100, 400, 10_000].iter()).unwrap(),
             clean_ms: *random.choice([50, 300].iter()).unwrap(),
             election_ms: *random.choice([(80, 160), (80, 160), (200, 400)].iter()).unwrap(),
@@ -247,6 +248,7 @@ impl Simulation {
         if std::env::var_os(failover::SCRIPT).is_some() {
             (shape.nodes, shape.election_ms) = (if seed % 4 == 3 { 5 } else { 3 }, failover::ELECTION_MS);
         }
+        shape.heartbeat_ms = shape.election_ms.0 / 4;
         let retains_little = random.bool();
         trace.plan(&format!("{shape:?}, retains little {retains_little}"));
         let world = Arc::new(World::new(shape, retains_little, trace, random.fork()));

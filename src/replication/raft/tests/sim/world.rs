@@ -92,7 +92,7 @@ impl World {
             client_address: format!("c{id}:1000"),
             bind_address: format!("n{id}"),
             flush: self.shape.flush,
-            heartbeat_ms: self.shape.election_ms.0 / 4,
+            heartbeat_ms: self.shape.heartbeat_ms,
             election_min_ms: self.shape.election_ms.0,
             election_max_ms: *self
                 .election_max_ms

@@ -6,37 +6,43 @@
 //! election needs is open before it starts. A replica that is gone is noticed by HTTP/2 pings within seconds, one that
 //! answers pings but no requests by [`Timing::patience`].
 
+mod append;
+mod commits;
+mod peer;
+
 use std::collections::HashMap;
 use std::error::Error as _;
 use std::future::Future;
 use std::ops::RangeInclusive;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, stream};
 use openraft::base::{BoxFuture, BoxStream};
-use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
+use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{
     Backoff, NetBackoff, NetSnapshot, NetStreamAppend, NetTransferLeader, NetVote, RPCOption, RPCTypes,
 };
 use openraft::raft::{
-    AppendEntriesRequest, SnapshotResponse, StreamAppendError, StreamAppendResult, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
+    VoteResponse,
 };
 use openraft::{OptionalSend, RaftNetworkFactory};
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
-use tonic::{Response, Status, Streaming};
+use tonic::{Response, Status};
 
-use super::channel::{Channel, MESSAGE_MAX};
+use self::append::{Appended, Heartbeats, append};
+use self::commits::WithoutRedundantCommits;
+use self::peer::{Acks, Lane, Peer, carried, client, describe};
+use super::channel::Channel;
 use super::lease::LeaseAck;
 use super::sockets::Sockets;
-use super::window::{Requests, Window};
+use super::wire;
 use super::wire::raft_client::RaftClient;
-use super::{window, wire};
-use crate::env::{UnderWay, lock};
+use crate::env::{Strand, lock};
 use crate::net;
 use crate::replication::raft::types::{Image, LogId, Member, Snapshot, Types, Vote, log_id};
 
@@ -128,27 +134,18 @@ pub(crate) struct Connections {
     acks: Acks,
     /// Set while this replica lacks a part of the log that the group retains.
     withholds_snapshots: Arc<AtomicBool>,
-    /// Entries that are about to be proposed.
-    announced: Arc<AtomicUsize>,
     sockets: Sockets,
+    /// Runs the connections.
+    strand: Strand,
 }
 
 /// The addresses that were tried for one replica, each with the time of its last use.
 type Addresses = Vec<(Arc<Peer>, Instant)>;
 
-/// The newest entries or beats that each replica has answered.
-type Acks = watch::Sender<HashMap<u64, LeaseAck>>;
-
 impl Connections {
-    pub(crate) fn new(replica: Replica, timing: Timing, sockets: Sockets) -> Self {
-        let (peers, relocated, acks, withholds_snapshots, announced) = Default::default();
-        Self { replica, timing, peers, relocated, acks, withholds_snapshots, announced, sockets }
-    }
-
-    /// Announces an entry that is proposed right after the guard is dropped. Until then, a new commit index gets no request of
-    /// its own, because the entry's request will carry it. If the proposal fails, the next heartbeat does.
-    pub(crate) fn announce_entry(&self) -> UnderWay<'_> {
-        UnderWay::begin(&self.announced)
+    pub(crate) fn new(replica: Replica, timing: Timing, sockets: Sockets, strand: Strand) -> Self {
+        let (peers, relocated, acks, withholds_snapshots) = Default::default();
+        Self { replica, timing, peers, relocated, acks, withholds_snapshots, sockets, strand }
     }
 
     /// Sets whether this replica may send snapshots.
@@ -210,7 +207,7 @@ impl Connections {
     /// Returns whether a new connection to a replica fails outright. Packet loss and pauses cause a timeout instead.
     /// A failure of DNS or of this host says nothing about the replica.
     pub(crate) async fn refuses(&self, to: u64, address: &str, limit: Duration) -> bool {
-        let Ok(channel) = Channel::new(&self.sockets, address, 2 * limit) else { return false };
+        let Ok(channel) = Channel::new(&self.sockets, &self.strand, address, 2 * limit) else { return false };
         let (mut client, target) = (client(channel), self.replica.target(to));
         let hello = client.hello(wire::HelloRequest { target: Some(target.clone()) });
         let Ok(Err(status)) = tokio::time::timeout(limit, carried(&target, hello)).await else {
@@ -273,7 +270,8 @@ impl Connections {
             return peer.clone();
         }
         let target = self.replica.target(id);
-        let peer = Arc::new(Peer::new(&self.sockets, target, address, self.timing, self.acks.clone()));
+        let channel = || Channel::new(&self.sockets, &self.strand, address, self.timing.connect);
+        let peer = Arc::new(Peer::new(channel, target, address, self.timing.lease, self.acks.clone()));
         addresses.push((peer.clone(), Instant::now()));
         peer
     }
@@ -286,32 +284,10 @@ impl Connections {
         Arc::new(peer)
     }
 
-    fn network(&self, id: u64, member: &Member, entries: Lane) -> Network {
+    fn network(&self, id: u64, member: &Member, heartbeats: Option<Heartbeats>) -> Network {
         let (connections, peer) = (self.clone(), self.member(id, member));
-        Network { connections, member: member.clone(), peer, entries, patience: self.timing.patience }
+        Network { connections, member: member.clone(), peer, heartbeats, patience: self.timing.patience }
     }
-}
-
-/// Makes a call. Tests can cut the way there and the way back.
-async fn carried<T>(target: &wire::Target, call: impl Future<Output = T>) -> T {
-    #[cfg(test)]
-    super::links::pass(&target.group, target.from, target.to).await;
-    let answer = call.await;
-    #[cfg(test)]
-    super::links::pass(&target.group, target.to, target.from).await;
-    #[cfg(not(test))]
-    let _ = target;
-    answer
-}
-
-/// Waits for one of several answers, likewise.
-async fn carried_back<T>(target: &wire::Target, answer: impl Future<Output = T>) -> T {
-    let answer = answer.await;
-    #[cfg(test)]
-    super::links::pass(&target.group, target.to, target.from).await;
-    #[cfg(not(test))]
-    let _ = target;
-    answer
 }
 
 async fn within<T>(
@@ -325,103 +301,25 @@ async fn within<T>(
     }
 }
 
-/// Returns what a failed call says, and its first cause.
-fn describe(status: &Status) -> String {
-    let text = match status.message() {
-        "" => status.code().description(),
-        text => text,
-    };
-    let cause =
-        std::iter::successors(status.source(), |&error| error.source()).last().map(ToString::to_string);
-    match cause {
-        Some(cause) if !text.contains(&cause) => format!("{text}: {cause}"),
-        _ => text.to_owned(),
-    }
-}
-
-fn client(channel: Channel) -> RaftClient<Channel> {
-    RaftClient::new(channel).max_decoding_message_size(MESSAGE_MAX).max_encoding_message_size(MESSAGE_MAX)
-}
-
-/// What a connection is for.
-#[derive(Debug, Clone, Copy)]
-enum Lane {
-    Entries,
-    Beat,
-    Bulk,
-}
-
-/// Another replica.
-#[derive(Debug, Clone)]
-struct Peer {
-    address: String,
-    target: wire::Target,
-    channels: Result<Channels, String>,
-    lease: Duration,
-    acks: Acks,
-}
-
-#[derive(Debug, Clone)]
-struct Channels {
-    entries: Channel,
-    beat: Channel,
-    bulk: Channel,
-}
-
-impl Peer {
-    fn new(sockets: &Sockets, target: wire::Target, address: &str, timing: Timing, acks: Acks) -> Self {
-        let channel = || Channel::new(sockets, address, timing.connect);
-        let channels =
-            channel().and_then(|entries| Ok(Channels { entries, beat: channel()?, bulk: channel()? }));
-        Self { address: address.to_owned(), target, channels, lease: timing.lease, acks }
-    }
-
-    fn record(&self, ack: LeaseAck) {
-        self.acks.send_modify(|newest| {
-            let newest = newest.entry(self.target.to).or_insert(ack);
-            *newest = (*newest).max(ack);
-        });
-    }
-
-    fn client(&self, lane: Lane) -> Result<RaftClient<Channel>, String> {
-        let channels = self.channels.as_ref().map_err(Clone::clone)?;
-        Ok(client(match lane {
-            Lane::Entries => channels.entries.clone(),
-            Lane::Beat => channels.beat.clone(),
-            Lane::Bulk => channels.bulk.clone(),
-        }))
-    }
-
-    /// Every failure but a time-out is this one: it makes openraft wait before the next attempt.
-    fn unreachable(&self, reason: impl std::fmt::Display) -> Unreachable<Types> {
-        Unreachable::from_string(format!("replica {} at {}: {reason}", self.target.to, self.address))
-    }
-
-    fn timeout(&self, action: RPCTypes, timeout: Duration) -> Timeout<Types> {
-        Timeout { action, id: self.target.from, target: self.target.to, timeout }
-    }
-}
-
 impl RaftNetworkFactory<Types> for Connections {
     type Network = Network;
 
     async fn new_client(&mut self, target: u64, node: &Member) -> Network {
-        self.network(target, node, Lane::Entries)
+        self.network(target, node, None)
     }
 
     async fn new_heartbeat_client(&mut self, target: u64, node: &Member) -> Network {
-        self.network(target, node, Lane::Beat)
+        self.network(target, node, Some(Heartbeats::default()))
     }
 }
 
 /// The way to one replica.
-#[derive(Debug)]
 pub(crate) struct Network {
     connections: Connections,
     member: Member,
     peer: Arc<Peer>,
-    /// The connection for entries and empty beats; everything else has its fixed one.
-    entries: Lane,
+    /// Present if openraft uses this for heartbeats, and not for entries.
+    heartbeats: Option<Heartbeats>,
     patience: Duration,
 }
 
@@ -517,139 +415,16 @@ impl NetStreamAppend<Types> for Network {
         S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
     {
         self.follow_member();
-        let input = without_redundant_commits(input, Arc::clone(&self.connections.announced));
-        // All work is done when the answers are polled: openraft can give up waiting for an answer, but not waiting
-        // for the stream of them.
         #[cfg(test)]
         let input = super::links::through(input, &self.peer.target);
-        let session =
-            Session::New { peer: self.peer.clone(), lane: self.entries, patience: self.patience, input };
-        let answers: BoxStream<'s, Appended> = Box::pin(stream::unfold(session, Session::next));
+        // All work is done when the answers are polled: openraft can give up waiting for an answer, but not waiting
+        // for the stream of them.
+        let (peer, patience) = (self.peer.clone(), self.patience);
+        let answers: BoxStream<'s, Appended> = match &mut self.heartbeats {
+            Some(heartbeats) => heartbeats.send(peer, patience, input),
+            None => Box::pin(append(peer, patience, WithoutRedundantCommits::new(input))),
+        };
         Box::pin(std::future::ready(Ok(answers)))
-    }
-}
-
-/// Omits requests that carry only a commit index while an entry is announced. The first request of a stream is always sent: it
-/// may be a heartbeat or a probe, whose response openraft waits for.
-fn without_redundant_commits(
-    requests: impl Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin + 'static,
-    announced: Arc<AtomicUsize>,
-) -> impl Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin + 'static {
-    let mut is_first = true;
-    requests.filter(move |request| {
-        let is_needed = std::mem::take(&mut is_first) || !request.entries.is_empty();
-        std::future::ready(is_needed || announced.load(Ordering::SeqCst) == 0)
-    })
-}
-
-type Appended = Result<StreamAppendResult<Types>, RPCError<Types>>;
-
-/// One stream of entries, from its first request to its end.
-enum Session<S> {
-    New { peer: Arc<Peer>, lane: Lane, patience: Duration, input: S },
-    Open(Box<Exchange<S>>),
-    Over,
-}
-
-impl<S> Session<S>
-where
-    S: Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin + 'static,
-{
-    async fn next(self) -> Option<(Appended, Self)> {
-        let exchange = match self {
-            Self::New { peer, lane, patience, mut input } => {
-                // openraft waits between two attempts inside its input: to connect before the first request is there
-                // would be to try without a pause.
-                let first = input.next().await?;
-                match Exchange::start(peer, lane, patience, first, input).await {
-                    Ok(exchange) => exchange,
-                    Err(error) => return Some((Err(error), Self::Over)),
-                }
-            }
-            Self::Open(exchange) => exchange,
-            Self::Over => return None,
-        };
-        exchange.next().await
-    }
-}
-
-/// A stream that is under way.
-struct Exchange<S> {
-    peer: Arc<Peer>,
-    patience: Duration,
-    answers: Streaming<wire::AppendResponse>,
-    window: Window<S>,
-}
-
-impl<S> Exchange<S>
-where
-    S: Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin + 'static,
-{
-    async fn start(
-        peer: Arc<Peer>,
-        lane: Lane,
-        patience: Duration,
-        first: AppendEntriesRequest<Types>,
-        input: S,
-    ) -> Result<Box<Self>, RPCError<Types>> {
-        let mut client = peer.client(lane).map_err(|reason| peer.unreachable(reason))?;
-        let (requests, window): (Requests<S>, Window<S>) =
-            window::open(first, input, peer.target.clone(), peer.lease)
-                .map_err(|reason| peer.unreachable(reason))?;
-        let answers = tokio::select! {
-            biased;
-            response = carried(&peer.target, client.append(requests)) => {
-                response.map_err(|status| peer.unreachable(describe(&status)))?.into_inner()
-            }
-            () = window.overdue(patience) => return Err(peer.timeout(RPCTypes::AppendEntries, patience).into()),
-        };
-        Ok(Box::new(Self { peer, patience, answers, window }))
-    }
-
-    async fn next(mut self: Box<Self>) -> Option<(Appended, Session<S>)> {
-        let answer = tokio::select! {
-            biased;
-            answer = carried_back(&self.peer.target, self.answers.message()) => {
-                answer.map_err(|status| describe(&status))
-            }
-            () = self.window.overdue(self.patience) => {
-                let error = self.peer.timeout(RPCTypes::AppendEntries, self.patience);
-                return Some((Err(error.into()), Session::Over));
-            }
-        };
-        let result = match answer {
-            Ok(Some(answer)) => self.read(answer),
-            Ok(None) => Err(self.ending()?),
-            Err(reason) => Err(reason),
-        };
-        match result {
-            Ok(Ok(accepted)) => Some((Ok(Ok(accepted)), Session::Open(self))),
-            Ok(Err(refused)) => Some((Ok(Err(refused)), Session::Over)),
-            Err(reason) => Some((Err(self.peer.unreachable(reason).into()), Session::Over)),
-        }
-    }
-
-    fn read(&self, answer: wire::AppendResponse) -> Result<StreamAppendResult<Types>, String> {
-        let granted = Duration::from_millis(answer.lease_ms);
-        let result = wire::append_result(answer).map_err(|reason| reason.to_string())?;
-        let mut ack = self.window.answered(&result)?;
-        if !granted.is_zero() {
-            ack.lease = ack.lease.min(granted);
-        }
-        if !matches!(result, Err(StreamAppendError::HigherVote(_))) {
-            self.peer.record(ack);
-        }
-        Ok(result)
-    }
-
-    /// Returns what was wrong with the end of the answers. openraft ends its requests whenever it has something else
-    /// to send; that end comes back as an end, never as an error, or each would be followed by a repetition.
-    fn ending(&self) -> Option<String> {
-        if let Some(failure) = self.window.failure() {
-            return Some(failure.to_string());
-        }
-        let unanswered = self.window.unanswered();
-        (unanswered > 0).then(|| format!("closed the stream with {unanswered} requests in flight"))
     }
 }
 

@@ -9,16 +9,16 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
-use tokio::task::JoinHandle;
-use tonic::Request;
+use tonic::{Request, Streaming};
 
 use super::*;
+use crate::env::Joined;
 use crate::model::PhysicalOffset;
 use crate::replication::raft::storage::Raft;
 use crate::replication::raft::transport::channel::{KEEP_ALIVE_INTERVAL, KEEP_ALIVE_TIMEOUT};
 use crate::replication::raft::transport::server::{accepted, serve_service};
 use crate::replication::raft::transport::sockets::Listener;
-use crate::replication::raft::transport::window::{BYTES_MAX, REQUESTS_MAX};
+use crate::replication::raft::transport::window::{self, BYTES_MAX, REQUESTS_MAX};
 use crate::replication::raft::transport::{LeaseGrant, Local, serve};
 use crate::replication::raft::types::{
     Entry, Membership, Payload, SnapshotMeta, Stored, StoredMembership, log_id,
@@ -161,7 +161,7 @@ struct Running {
     callers: mpsc::UnboundedReceiver<SocketAddr>,
     snapshot: mpsc::UnboundedReceiver<Vec<usize>>,
     stop: watch::Sender<bool>,
-    task: JoinHandle<()>,
+    task: Joined<()>,
 }
 
 impl Running {
@@ -177,7 +177,7 @@ impl Running {
         let (snapshot, snapshot_rx) = mpsc::unbounded_channel();
         let (stop, stopped) = watch::channel(false);
         let fake = Fake { manner, replica: replica(2), requests: requests.clone(), callers, snapshot };
-        let task = serve_service(accepted(listener), fake, stopped);
+        let task = serve_service(accepted(listener), fake, &Strand::default(), stopped);
         Self { address, requests, callers: callers_rx, snapshot: snapshot_rx, stop, task }
     }
 
@@ -201,7 +201,7 @@ fn replica(id: u64) -> Replica {
 
 fn connections() -> Connections {
     let timing = Timing { connect: Duration::from_millis(200), patience: PATIENCE, lease: SOON };
-    Connections::new(replica(1), timing, Sockets::Tcp)
+    Connections::new(replica(1), timing, Sockets::Tcp, Strand::default())
 }
 
 fn leader() -> Vote {
@@ -245,23 +245,48 @@ async fn the_end_of_the_requests_is_the_end_of_the_answers() {
     }
 }
 
-#[tokio::test]
-async fn a_commit_index_is_sent_alone_unless_an_entry_is_announced() {
-    let server = Running::start(Manner::Answers).await;
-    let mut connections = connections();
-    let mut network = connections.new_client(2, &server.member()).await;
+#[tokio::test(start_paused = true)]
+async fn a_commit_index_waits_briefly_for_an_entry_only_after_one_has_followed_closely() {
     let commit = |index| {
         let id = Some(log_id(1, index));
         AppendEntriesRequest { prev_log_id: id, leader_commit: id, ..beat() }
     };
-    for (announced, expected) in [(Some(connections.announce_entry()), &[1, 2, 3][..]), (None, &[1, 2, 2, 3])]
-    {
-        let input = stream::iter([commit(1), request(2, 10), commit(2), request(3, 10)]);
-        let answers = network.stream_append(input, option()).await.unwrap();
-        let accepted = answers.map(|answer| answer.unwrap().unwrap().unwrap().index());
-        assert_eq!(soon(accepted.collect::<Vec<_>>()).await, expected);
-        drop(announced);
-    }
+    // When each request is ready, in milliseconds after the previous one, and when it is sent.
+    let script = [
+        (0, commit(1), Some(0)),
+        (1, request(2, 10), Some(1)),
+        (1, commit(2), None),
+        (1, request(3, 10), Some(3)),
+        (1, commit(3), Some(7)),
+        (50, request(4, 10), Some(54)),
+        (1, commit(4), Some(55)),
+        (1, request(5, 10), Some(56)),
+        (1, commit(5), Some(57)),
+    ];
+    let expected: Vec<_> =
+        script.iter().filter_map(|(_, request, sent)| Some((request.prev_log_id, (*sent)?))).collect();
+    let requests = stream::iter(script).then(|(wait, request, _)| async move {
+        tokio::time::sleep(Duration::from_millis(wait)).await;
+        request
+    });
+    let start = Instant::now();
+    let sent = WithoutRedundantCommits::new(requests.boxed())
+        .map(|request| (request.prev_log_id, start.elapsed().as_millis()));
+    assert_eq!(sent.collect::<Vec<_>>().await, expected);
+}
+
+#[tokio::test]
+async fn a_cancelled_heartbeat_closes_its_stream_so_that_its_response_counts_for_no_other() {
+    let delay = Duration::from_millis(200);
+    let mut server = Running::start(Manner::AnswersAfter(delay)).await;
+    let mut beats = connections().new_heartbeat_client(2, &server.member()).await;
+    let at = |index| stream::iter([AppendEntriesRequest { prev_log_id: Some(log_id(1, index)), ..beat() }]);
+    let first = soon(beats.stream_append(at(1), option()).await.unwrap().next()).await;
+    assert_eq!(first.unwrap().unwrap(), Ok(Some(log_id(1, 1))));
+    assert!(beats.stream_append(at(2), option()).await.unwrap().next().now_or_never().is_none());
+    let third = soon(beats.stream_append(at(3), option()).await.unwrap().next()).await;
+    assert_eq!(third.unwrap().unwrap(), Ok(Some(log_id(1, 3))));
+    assert_eq!(server.caller().await, server.caller().await);
 }
 
 #[tokio::test]
@@ -427,7 +452,8 @@ async fn a_connection_that_has_died_is_noticed_by_its_silence() {
     let address = listener.local_addr().unwrap().to_string();
     let timing = Timing { connect: Duration::from_millis(200), patience: SOON * 2, lease: SOON };
     let member = Member { raft_address: address, identity: 0 };
-    let mut network = Connections::new(replica(1), timing, Sockets::Tcp).new_client(2, &member).await;
+    let mut network =
+        Connections::new(replica(1), timing, Sockets::Tcp, Strand::default()).new_client(2, &member).await;
     let begin = Instant::now();
     append_one(&mut network).await.unwrap_err();
     let limit = KEEP_ALIVE_INTERVAL + KEEP_ALIVE_TIMEOUT + Duration::from_secs(1);
@@ -440,13 +466,12 @@ async fn a_connection_serves_all_beats_and_votes_and_no_entries() {
     let mut connections = connections();
     let mut beats = connections.new_heartbeat_client(2, &server.member()).await;
     for _ in 0..3 {
-        let answers = beats.stream_append(Box::pin(stream::once(async { beat() })), option()).await.unwrap();
-        assert_eq!(soon(answers.count()).await, 1);
+        let input = stream::iter([AppendEntriesRequest { prev_log_id: Some(log_id(1, 1)), ..beat() }]);
+        let answers = beats.stream_append(input, option()).await.unwrap().map(Result::unwrap);
+        assert_eq!(soon(answers.collect::<Vec<_>>()).await, [Ok(Some(log_id(1, 1)))]);
     }
     let beat_from = server.caller().await;
-    for _ in 0..2 {
-        assert_eq!(server.caller().await, beat_from);
-    }
+    assert!(server.callers.is_empty(), "the heartbeats share one stream");
 
     // openraft makes a client for each vote.
     for _ in 0..2 {
@@ -565,7 +590,7 @@ async fn a_rejection_by_the_wrong_replica_makes_the_sender_resolve_the_name_agai
     let port = right.address.port();
     let listener = Listener::Tcp(net::Listener::bind(&net::join("127.0.0.2", port)).await.unwrap());
     let (_stop, stopped) = watch::channel(false);
-    serve(listener, replica(3), Arc::new(Outside(LeaseGrant::new(SOON))), stopped);
+    serve(listener, replica(3), Arc::new(Outside(LeaseGrant::new(SOON))), &Strand::default(), stopped);
     let dns = net::Dns::new(&["127.0.0.2"]);
     let member = Member { raft_address: dns.address(port), identity: 0 };
     let mut network = connections().new_client(2, &member).await;
@@ -633,11 +658,19 @@ async fn a_replica_outside_the_group_answers_hello_and_nothing_else() {
     let listener = net::Listener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().to_string();
     let (stop, stopped) = watch::channel(false);
-    let task = serve(Listener::Tcp(listener), replica(2), Arc::new(Outside(LeaseGrant::new(SOON))), stopped);
+    let task = serve(
+        Listener::Tcp(listener),
+        replica(2),
+        Arc::new(Outside(LeaseGrant::new(SOON))),
+        &Strand::default(),
+        stopped,
+    );
 
     let hello_of = async |group: &str, to| {
         let replica = Replica { group: group.to_owned(), ..replica(1) };
-        Connections::new(replica, connections().timing, Sockets::Tcp).hello(to, &address, SOON).await
+        Connections::new(replica, connections().timing, Sockets::Tcp, Strand::default())
+            .hello(to, &address, SOON)
+            .await
     };
     assert_eq!(hello_of("g", 2).await.unwrap().client_address, "client:10911");
     let error = hello_of("g", 3).await.unwrap_err();

@@ -1,0 +1,198 @@
+//! The leader's side of the Append streams, for entries and for heartbeats.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use futures_util::stream::BoxStream;
+use futures_util::{Stream, StreamExt, stream};
+use openraft::errors::RPCError;
+use openraft::network::RPCTypes;
+use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult};
+use tokio::sync::mpsc;
+use tonic::Streaming;
+
+use super::peer::{Lane, Peer, carried, carried_back, describe};
+use crate::replication::raft::transport::window::{Requests, Window};
+use crate::replication::raft::transport::{window, wire};
+use crate::replication::raft::types::Types;
+
+pub(super) type Appended = Result<StreamAppendResult<Types>, RPCError<Types>>;
+
+/// Sends `input` in a stream of its own, and returns the responses.
+pub(super) fn append<S>(peer: Arc<Peer>, patience: Duration, input: S) -> impl Stream<Item = Appended>
+where
+    S: Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin + 'static,
+{
+    stream::unfold(Session::New { peer, patience, input }, Session::next)
+}
+
+/// The stream for the heartbeats to one replica. It stays open, because opening one costs more than a heartbeat does.
+#[derive(Default)]
+pub(super) struct Heartbeats(Option<(Sender, Box<Exchange<Later>>)>);
+
+type Sender = mpsc::UnboundedSender<AppendEntriesRequest<Types>>;
+
+/// The heartbeats after the first.
+struct Later(mpsc::UnboundedReceiver<AppendEntriesRequest<Types>>);
+
+impl Stream for Later {
+    type Item = AppendEntriesRequest<Types>;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        self.0.poll_recv(context)
+    }
+}
+
+impl Heartbeats {
+    /// Sends each request after the response to the previous one.
+    pub(super) fn send<S>(&mut self, peer: Arc<Peer>, patience: Duration, input: S) -> BoxStream<'_, Appended>
+    where
+        S: Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin + 'static,
+    {
+        stream::unfold((self, peer, input), move |(this, peer, mut input)| async move {
+            let response = this.exchange(&peer, patience, input.next().await?).await;
+            Some((response, (this, peer, input)))
+        })
+        .boxed()
+    }
+
+    /// The stream closes if the heartbeat fails or is cancelled, so a late response never counts for a later one.
+    async fn exchange(
+        &mut self,
+        peer: &Arc<Peer>,
+        patience: Duration,
+        request: AppendEntriesRequest<Types>,
+    ) -> Appended {
+        let (later, exchange) = match self.0.take().filter(|(_, open)| Arc::ptr_eq(&open.peer, peer)) {
+            Some((later, exchange)) => {
+                // If the stream has ended, reading the response reports that.
+                let _ = later.send(request);
+                (later, exchange)
+            }
+            None => {
+                let (later, requests) = mpsc::unbounded_channel();
+                (
+                    later,
+                    Exchange::start(Arc::clone(peer), Lane::Beat, patience, request, Later(requests)).await?,
+                )
+            }
+        };
+        let (response, session) =
+            exchange.next().await.ok_or_else(|| peer.unreachable("closed the stream"))?;
+        if let Session::Open(exchange) = session {
+            self.0 = Some((later, exchange));
+        }
+        response
+    }
+}
+
+/// One stream of entries, from its first request to its end.
+enum Session<S> {
+    New { peer: Arc<Peer>, patience: Duration, input: S },
+    Open(Box<Exchange<S>>),
+    Over,
+}
+
+impl<S> Session<S>
+where
+    S: Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin + 'static,
+{
+    async fn next(self) -> Option<(Appended, Self)> {
+        let exchange = match self {
+            Self::New { peer, patience, mut input } => {
+                // openraft waits between two attempts inside its input: to connect before the first request is there
+                // would be to try without a pause.
+                let first = input.next().await?;
+                match Exchange::start(peer, Lane::Entries, patience, first, input).await {
+                    Ok(exchange) => exchange,
+                    Err(error) => return Some((Err(error), Self::Over)),
+                }
+            }
+            Self::Open(exchange) => exchange,
+            Self::Over => return None,
+        };
+        exchange.next().await
+    }
+}
+
+/// A stream that is under way.
+struct Exchange<S> {
+    peer: Arc<Peer>,
+    patience: Duration,
+    answers: Streaming<wire::AppendResponse>,
+    window: Window<S>,
+}
+
+impl<S> Exchange<S>
+where
+    S: Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin + 'static,
+{
+    async fn start(
+        peer: Arc<Peer>,
+        lane: Lane,
+        patience: Duration,
+        first: AppendEntriesRequest<Types>,
+        input: S,
+    ) -> Result<Box<Self>, RPCError<Types>> {
+        let mut client = peer.client(lane).map_err(|reason| peer.unreachable(reason))?;
+        let (requests, window): (Requests<S>, Window<S>) =
+            window::open(first, input, peer.target.clone(), peer.lease)
+                .map_err(|reason| peer.unreachable(reason))?;
+        let answers = tokio::select! {
+            biased;
+            response = carried(&peer.target, client.append(requests)) => {
+                response.map_err(|status| peer.unreachable(describe(&status)))?.into_inner()
+            }
+            () = window.overdue(patience) => return Err(peer.timeout(RPCTypes::AppendEntries, patience).into()),
+        };
+        Ok(Box::new(Self { peer, patience, answers, window }))
+    }
+
+    async fn next(mut self: Box<Self>) -> Option<(Appended, Session<S>)> {
+        let answer = tokio::select! {
+            biased;
+            answer = carried_back(&self.peer.target, self.answers.message()) => {
+                answer.map_err(|status| describe(&status))
+            }
+            () = self.window.overdue(self.patience) => {
+                let error = self.peer.timeout(RPCTypes::AppendEntries, self.patience);
+                return Some((Err(error.into()), Session::Over));
+            }
+        };
+        let result = match answer {
+            Ok(Some(answer)) => self.read(answer),
+            Ok(None) => Err(self.ending()?),
+            Err(reason) => Err(reason),
+        };
+        match result {
+            Ok(Ok(accepted)) => Some((Ok(Ok(accepted)), Session::Open(self))),
+            Ok(Err(refused)) => Some((Ok(Err(refused)), Session::Over)),
+            Err(reason) => Some((Err(self.peer.unreachable(reason).into()), Session::Over)),
+        }
+    }
+
+    fn read(&self, answer: wire::AppendResponse) -> Result<StreamAppendResult<Types>, String> {
+        let granted = Duration::from_millis(answer.lease_ms);
+        let result = wire::append_result(answer).map_err(|reason| reason.to_string())?;
+        let mut ack = self.window.answered(&result)?;
+        if !granted.is_zero() {
+            ack.lease = ack.lease.min(granted);
+        }
+        if !matches!(result, Err(StreamAppendError::HigherVote(_))) {
+            self.peer.record(ack);
+        }
+        Ok(result)
+    }
+
+    /// Returns what was wrong with the end of the answers. openraft ends its requests whenever it has something else
+    /// to send; that end comes back as an end, never as an error, or each would be followed by a repetition.
+    fn ending(&self) -> Option<String> {
+        if let Some(failure) = self.window.failure() {
+            return Some(failure.to_string());
+        }
+        let unanswered = self.window.unanswered();
+        (unanswered > 0).then(|| format!("closed the stream with {unanswered} requests in flight"))
+    }
+}

@@ -1,0 +1,123 @@
+//! The connections to one replica, and how a call on them fails.
+
+use std::collections::HashMap;
+use std::error::Error as _;
+use std::time::Duration;
+
+use openraft::errors::{Timeout, Unreachable};
+use openraft::network::RPCTypes;
+use tokio::sync::watch;
+use tonic::Status;
+
+use crate::replication::raft::transport::channel::{Channel, MESSAGE_MAX};
+use crate::replication::raft::transport::lease::LeaseAck;
+use crate::replication::raft::transport::wire;
+use crate::replication::raft::transport::wire::raft_client::RaftClient;
+use crate::replication::raft::types::Types;
+
+/// The newest entries or beats that each replica has answered.
+pub(super) type Acks = watch::Sender<HashMap<u64, LeaseAck>>;
+
+/// What a connection is for.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Lane {
+    Entries,
+    Beat,
+    Bulk,
+}
+
+/// Another replica.
+#[derive(Debug, Clone)]
+pub(super) struct Peer {
+    pub(super) address: String,
+    pub(super) target: wire::Target,
+    pub(super) channels: Result<Channels, String>,
+    pub(super) lease: Duration,
+    acks: Acks,
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct Channels {
+    entries: Channel,
+    pub(super) beat: Channel,
+    bulk: Channel,
+}
+
+impl Peer {
+    pub(super) fn new(
+        channel: impl Fn() -> Result<Channel, String>,
+        target: wire::Target,
+        address: &str,
+        lease: Duration,
+        acks: Acks,
+    ) -> Self {
+        let channels =
+            channel().and_then(|entries| Ok(Channels { entries, beat: channel()?, bulk: channel()? }));
+        Self { address: address.to_owned(), target, channels, lease, acks }
+    }
+
+    pub(super) fn record(&self, ack: LeaseAck) {
+        self.acks.send_modify(|newest| {
+            let newest = newest.entry(self.target.to).or_insert(ack);
+            *newest = (*newest).max(ack);
+        });
+    }
+
+    pub(super) fn client(&self, lane: Lane) -> Result<RaftClient<Channel>, String> {
+        let channels = self.channels.as_ref().map_err(Clone::clone)?;
+        Ok(client(match lane {
+            Lane::Entries => channels.entries.clone(),
+            Lane::Beat => channels.beat.clone(),
+            Lane::Bulk => channels.bulk.clone(),
+        }))
+    }
+
+    /// Every failure but a time-out is this one: it makes openraft wait before the next attempt.
+    pub(super) fn unreachable(&self, reason: impl std::fmt::Display) -> Unreachable<Types> {
+        Unreachable::from_string(format!("replica {} at {}: {reason}", self.target.to, self.address))
+    }
+
+    pub(super) fn timeout(&self, action: RPCTypes, timeout: Duration) -> Timeout<Types> {
+        Timeout { action, id: self.target.from, target: self.target.to, timeout }
+    }
+}
+
+/// Makes a call. Tests can cut the way there and the way back.
+pub(super) async fn carried<T>(target: &wire::Target, call: impl Future<Output = T>) -> T {
+    #[cfg(test)]
+    crate::replication::raft::transport::links::pass(&target.group, target.from, target.to).await;
+    let answer = call.await;
+    #[cfg(test)]
+    crate::replication::raft::transport::links::pass(&target.group, target.to, target.from).await;
+    #[cfg(not(test))]
+    let _ = target;
+    answer
+}
+
+/// Waits for one of several answers, likewise.
+pub(super) async fn carried_back<T>(target: &wire::Target, answer: impl Future<Output = T>) -> T {
+    let answer = answer.await;
+    #[cfg(test)]
+    crate::replication::raft::transport::links::pass(&target.group, target.to, target.from).await;
+    #[cfg(not(test))]
+    let _ = target;
+    answer
+}
+
+/// Returns what a failed call says, and its first cause.
+pub(super) fn describe(status: &Status) -> String {
+    let text = match status.message() {
+        "" => status.code().description(),
+        text => text,
+    };
+    let cause =
+        std::iter::successors(status.source(), |&error| error.source()).last().map(ToString::to_string);
+    match cause {
+        Some(cause) if !text.contains(&cause) => format!("{text}: {cause}"),
+        _ => text.to_owned(),
+    }
+}
+
+pub(super) fn client(channel: Channel) -> RaftClient<Channel> {
+    RaftClient::new(channel).max_decoding_message_size(MESSAGE_MAX).max_encoding_message_size(MESSAGE_MAX)
+}
