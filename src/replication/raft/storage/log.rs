@@ -389,7 +389,7 @@ impl RaftLogStorage<Types> for Log {
             Some(id) => match self.find(id.index()).await? {
                 Some((last, position, len)) => (Some(last), position.plus(len as u64)),
                 // Everything behind a snapshot is taken back.
-                None => (Some(self.snapshot_end(id)?), self.0.store.log().min()),
+                None => (Some(self.snapshot_end(id).await?), self.0.store.log().min()),
             },
             None => (None, self.0.store.log().min()),
         };
@@ -428,9 +428,10 @@ impl Log {
     }
 
     /// Returns the entry that the first segment follows.
-    fn snapshot_end(&self, id: LogId) -> io::Result<EntryId> {
-        let base = self.0.store.log().min();
-        let image = self.0.files.snapshot(base)?.filter(|image| image.last_log_id() == Some(id));
+    async fn snapshot_end(&self, id: LogId) -> io::Result<EntryId> {
+        let (files, base) = (Arc::clone(&self.0.files), self.0.store.log().min());
+        let image = blocking(self.0.store.threads(), move || files.snapshot(base)).await?;
+        let image = image.filter(|image| image.last_log_id() == Some(id));
         let last = image.as_ref().and_then(StateImage::last_entry);
         last.ok_or_else(|| io::Error::other(format!("entry {id} is not in the log")))
     }
