@@ -9,7 +9,7 @@ const EDGES: [(&str, &[&str]); 24] = [
     ("env", &[]),
     ("fields", &[]),
     ("metrics", &[]),
-    ("config", &["env", "fields"]),
+    ("config", &["env", "fields", "model"]),
     ("bucket", &["config", "env"]),
     ("message", &["env", "model"]),
     ("filter", &["message"]),
