@@ -12,6 +12,10 @@ use crate::store::{Error, Result, Store};
 impl Store {
     /// Returns the segment that starts at `base`, which is the end of the last one; makes it if need be.
     pub(in crate::store) fn ensure_segment(&self, base: PhysicalOffset) -> Result<Arc<Segment>> {
+        // A write to an existing segment must not wait while the next one is being created.
+        if let Some(segment) = self.log.segment(base) {
+            return Ok(segment);
+        }
         let _one_at_a_time = lock(&self.growing);
         self.grow(base)
     }

@@ -348,9 +348,7 @@ impl Writer {
 
     fn write_once(&self, run: &[(PhysicalOffset, Bytes)]) -> Result<()> {
         let (Some(&(start, _)), Some((last, last_bytes))) = (run.first(), run.last()) else { return Ok(()) };
-        // Not `ensure_segment_of` alone, which waits while the next segment is being created.
-        let segment =
-            self.store.log.segment(start).map_or_else(|| self.store.ensure_segment_of(start), Ok)?;
+        let segment = self.store.ensure_segment_of(start)?;
         let started = self.store.clock.instant();
         let mut parts: Vec<&[u8]> = run.iter().map(|(_, bytes)| &bytes[..]).collect();
         let end = last.plus(last_bytes.len() as u64);
