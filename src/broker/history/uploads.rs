@@ -10,7 +10,7 @@ use super::clock::agreed_now_ms;
 use super::starts::has_history;
 use crate::broker::context::Context;
 use crate::broker::context::history_change::Guarded;
-use crate::env::next_tick;
+use crate::env::tick;
 use crate::model::{FeatureLevel, PhysicalOffset, TierLevel};
 use crate::remoting::Client;
 use crate::remoting::body::TierStatus;
@@ -75,7 +75,7 @@ pub(crate) async fn run(context: &Context, replicas: &Client, term: u64) {
             || !Uploader::pending(context.store(), &context.metadata.history().view()).is_empty();
         let Some(folder) = (is_enabled(context) && is_pending()).then(|| folder(context)).flatten() else {
             tier.recovered(Operation::Upload);
-            tokio::time::sleep_until(next_tick(POLL_INTERVAL)).await;
+            tick(POLL_INTERVAL).await;
             continue;
         };
         match upload(context, replicas, &mut uploader, folder).await {

@@ -145,7 +145,7 @@ async fn follow(
             .unwrap_or_else(|| "the log has not yet been compared with the master's log".into()));
     }
     let address = &master.address;
-    users::copy(context, client, address, &mut reported.user_error).await;
+    warn_once(users::copy(context, client, address).await, &mut reported.user_error, "users");
     warn_once(quotas::copy(context, client, address).await, &mut reported.quota_error, "quotas");
     warn_once(drain::copy(context, client, address).await, &mut reported.drain_error, "drain state");
     tables::copy(context, slave, client, address, &mut reported.lost_topics).await?;

@@ -69,19 +69,15 @@ fn unreachable_master(reason: String) -> Error {
     Error::Unavailable(format!("users are managed by the master, which this slave cannot reach: {reason}"))
 }
 
-/// Replaces this slave's users with the master's. It logs a failure once, and does not hold up the other metadata.
-pub(super) async fn copy(context: &Context, client: &Client, address: &str, reported: &mut Option<String>) {
+/// Replaces this slave's users with the master's.
+pub(super) async fn copy(context: &Context, client: &Client, address: &str) -> Result<(), String> {
     // Only a Super user receives passwords, and ACL 1.0 has its accounts in files.
     if context.access.internal_credentials().is_none() || context.access.acl_files().is_some() {
-        return;
+        return Ok(());
     }
     // A list that was fetched before a change through this slave must not be applied after it.
     let _no_change_meanwhile = context.user_changes.lock().await;
-    let copied = fetch(client, address).await.and_then(|theirs| follow(context, &theirs));
-    if let Some(reason) = copied.as_ref().err().filter(|reason| reported.as_ref() != Some(reason)) {
-        tracing::warn!(reason, "cannot copy the master's users; keeping the last copy");
-    }
-    *reported = copied.err();
+    follow(context, &fetch(client, address).await?)
 }
 
 async fn fetch(client: &Client, address: &str) -> Result<BTreeMap<String, User>, String> {

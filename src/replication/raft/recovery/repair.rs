@@ -7,7 +7,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use crate::env::next_tick;
 use crate::model::LogIndex;
 use crate::replication::raft::context::Context;
 use crate::store;
@@ -85,7 +84,7 @@ async fn scrub_once(context: &Context) -> io::Result<()> {
 async fn repair(context: &Context) {
     let mut logged = BTreeMap::new();
     let mut trimmed = Instant::now();
-    while wait_until(context, next_tick(REPAIR_INTERVAL)).await {
+    while context.tick(REPAIR_INTERVAL).await {
         if trimmed.elapsed() >= TRIM_INTERVAL {
             trimmed = Instant::now();
             let trim = context.blocking(|shared| {
