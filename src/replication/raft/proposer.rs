@@ -24,7 +24,7 @@ const QUORUM_WAIT: Duration = Duration::from_secs(1);
 /// How long an entry may be in flight before it is reported as unconfirmed. As DLedger's quorum timeout.
 const COMMIT_TIMEOUT: Duration = Duration::from_millis(2500);
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(100);
-/// How long a small entry waits for the entries in flight. An entry costs each replica as much as several messages.
+/// How long a small entry waits for the entries in flight on a fast network. An entry costs each replica as much as several messages.
 const LINGER: Duration = Duration::from_millis(1);
 /// From this size on, an entry does not wait.
 const LINGER_BYTES: usize = 256 << 10;

@@ -1,7 +1,7 @@
 //! The Raft log over the CommitLog: entries in, entries out.
 //!
 //! Appending does no I/O on the caller's thread: a place is assigned, the bytes go to the end of the log in memory,
-//! where they can be read at once, and to the thread `log-writer`, which writes them; `log-syncer` syncs what was written
+//! where they can be read at once, and to the writer (`writer.rs`); `log-syncer` syncs what was written
 //! since its last sync and tells so. Places are a pure function of the log before, so every replica has the same bytes at
 //! the same positions. Nothing here is visible to clients; that is [`crate::store::Committer`]'s business.
 //!
