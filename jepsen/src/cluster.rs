@@ -23,6 +23,9 @@ use crate::security::{self, signed};
 
 /// The group, which is the brokerName.
 pub(crate) const GROUP: &str = "broker-a";
+/// The groups of a combined run. Their ports are `GROUP_PORT_STEP` apart.
+const GROUPS: [&str; 2] = [GROUP, "broker-b"];
+const GROUP_PORT_STEP: u16 = 100;
 const BROKER_PORT: u16 = 10911;
 const GRPC_PORT: u16 = 8081;
 const RAFT_PORT: u16 = 40911;
@@ -99,6 +102,8 @@ pub(crate) struct Options {
     pub(crate) recovery: bool,
     /// The group has a tier in the bucket, and deletes each local segment as soon as it is uploaded.
     pub(crate) tier: bool,
+    /// The process of each voter also runs a replica of a second group.
+    pub(crate) second_group: bool,
     /// What is wrong on purpose with the servers: the value of `QUORATE_KNOWN_BAD`.
     pub(crate) known_bad: Option<String>,
 }
@@ -109,21 +114,25 @@ impl Options {
     }
 }
 
-/// A running cluster. Everything ends when it is dropped.
+/// A running cluster. Its addresses, stores and requests are those of one group; see [`Cluster::groups`]. Everything ends when the
+/// last clone is dropped.
+#[derive(Clone)]
 pub(crate) struct Cluster {
     pub(crate) options: Options,
     pub(crate) folder: PathBuf,
-    brokers: Vec<Server>,
-    namesrvs: Vec<Server>,
-    gateways: Vec<Server>,
-    bucket: Server,
+    /// An index into `GROUPS`.
+    group: u16,
+    brokers: Arc<[Server]>,
+    namesrvs: Arc<[Server]>,
+    gateways: Arc<[Server]>,
+    bucket: Arc<Server>,
     /// One for each broker, if there are any.
-    pub(crate) volumes: Vec<Volume>,
-    pub(crate) net: Net,
+    pub(crate) volumes: Arc<[Volume]>,
+    pub(crate) net: Arc<Net>,
     pub(crate) placement: Placement,
     pub(crate) zone: Arc<dns::Zone>,
     /// Of a pair.
-    pub(crate) roles: Roles,
+    pub(crate) roles: Arc<Roles>,
     client: Client,
 }
 
@@ -320,16 +329,30 @@ impl Cluster {
             gateways: client_hosts.enumerate().map(|(id, host)| server(format!("g{id}"), host)).collect(),
             brokers: hosts.brokers().map(|host| server(format!("n{host}"), host)).collect(),
             namesrvs: hosts.namesrvs().enumerate().map(|(id, host)| server(format!("s{id}"), host)).collect(),
-            bucket: server("b0".to_owned(), hosts.bucket()),
+            bucket: server("b0".to_owned(), hosts.bucket()).into(),
+            group: 0,
             placement: Placement::new(options.nodes),
             zone: Arc::default(),
             options,
             folder: folder.to_owned(),
-            volumes,
-            net,
-            roles: Roles::default(),
+            volumes: volumes.into(),
+            net: net.into(),
+            roles: Arc::default(),
             client: Client::new(ClientConfig { connect_timeout: STATUS_TIMEOUT, ..ClientConfig::default() }),
         })
+    }
+
+    /// Returns a view of the same processes for each of their groups.
+    pub(crate) fn groups(&self) -> impl Iterator<Item = Self> {
+        (0..=u16::from(self.options.second_group)).map(|group| Self { group, ..self.clone() })
+    }
+
+    pub(crate) fn name(&self) -> &'static str {
+        GROUPS[usize::from(self.group)]
+    }
+
+    fn port(&self, of_first_group: u16) -> u16 {
+        of_first_group + self.group * GROUP_PORT_STEP
     }
 
     pub(crate) fn hosts(&self) -> Hosts {
@@ -361,16 +384,16 @@ impl Cluster {
     }
 
     pub(crate) fn broker_address(&self, node: usize) -> String {
-        SocketAddr::from((self.ip(node), BROKER_PORT)).to_string()
+        SocketAddr::from((self.ip(node), self.port(BROKER_PORT))).to_string()
     }
 
     pub(crate) fn grpc_address(&self, node: usize) -> String {
-        SocketAddr::from((self.ip(node), GRPC_PORT)).to_string()
+        SocketAddr::from((self.ip(node), self.port(GRPC_PORT))).to_string()
     }
 
     pub(crate) fn raft_address(&self, node: usize) -> String {
         let host = if self.options.gray { dns::name(node) } else { self.ip(node).to_string() };
-        format!("{host}:{RAFT_PORT}")
+        format!("{host}:{}", self.port(RAFT_PORT))
     }
 
     pub(crate) fn namesrv_address(&self, namesrv: usize) -> String {
@@ -385,16 +408,24 @@ impl Cluster {
 
     /// Where a replica keeps its data.
     pub(crate) fn store(&self, node: usize) -> PathBuf {
-        self.folder.join(format!("n{node}")).join("store")
+        self.folder.join(format!("n{node}")).join(if self.group == 0 { "store" } else { self.name() })
     }
 
     pub(crate) fn broker_log(&self, node: usize) -> &Path {
         &self.brokers[node].log
     }
 
+    fn servers(&self) -> impl Iterator<Item = &Server> {
+        self.brokers.iter().chain(&*self.namesrvs).chain(&*self.gateways)
+    }
+
     pub(crate) fn logs(&self) -> impl Iterator<Item = (&str, &Path)> {
-        let servers = self.brokers.iter().chain(&self.namesrvs).chain(&self.gateways);
-        servers.map(|server| (server.name.as_str(), server.log.as_path()))
+        self.servers().map(|server| (server.name.as_str(), server.log.as_path()))
+    }
+
+    /// Returns the name and the pid of each running broker, name server and gateway.
+    pub(crate) fn processes(&self) -> impl Iterator<Item = (&str, u32)> {
+        self.servers().filter_map(|server| Some((server.name.as_str(), server.pid()?)))
     }
 
     pub(crate) async fn start_namesrv(&self, namesrv: usize) -> Result<()> {
@@ -471,7 +502,9 @@ impl Cluster {
         let url = format!("http://{}:{METRICS_PORT}/metrics", self.ip(node));
         let text = String::from_utf8(self.curl(&[&url], None).await.with_context(|| format!("GET {url}"))?)?;
         let label = format!("operation=\"{operation}\"");
-        let line = text.lines().find(|line| line.starts_with(name) && line.contains(&label));
+        let line = text
+            .lines()
+            .find(|line| line.starts_with(name) && line.contains(&label) && line.contains(self.name()));
         let value = line.and_then(|line| line.rsplit(' ').next()?.parse().ok());
         value.with_context(|| format!("n{node} exports no counter {name}{{{label}}}"))
     }
@@ -504,7 +537,7 @@ impl Cluster {
 
     /// Starts the gateways, if the run has any, and waits until they serve.
     pub(crate) async fn start_gateways(&self) -> Result<()> {
-        for server in &self.gateways {
+        for server in &*self.gateways {
             let mut command = self.net.command(server.host, self.options.programs.join("quorate"));
             command.env("HOME", self.folder.join(&server.name));
             command.args(["gateway", "-n", &self.namesrv_addresses(), "--listen", GATEWAY_ADDRESS]);
@@ -550,17 +583,19 @@ impl Cluster {
         }
         command.arg(self.options.programs.join("mqbroker"));
         self.sabotage(&mut command);
+        if self.options.second_group && node < self.options.nodes {
+            for group in self.groups() {
+                let file = self.folder.join(format!("n{node}-{}.conf", group.name()));
+                fs::write(&file, group.replica_settings(node).join("\n"))?;
+                command.arg("-c").arg(file);
+            }
+        } else {
+            command.args(self.replica_settings(node));
+        }
         let host = self.ip(node);
         command
             .args(["-n", &self.namesrv_addresses()])
-            .args([
-                format!("brokerName={GROUP}"),
-                format!("brokerIP1={host}"),
-                format!("bindAddress={host}"),
-                format!("listenPort={BROKER_PORT}"),
-                format!("storePathRootDir={}", self.store(node).display()),
-            ])
-            .args(self.part(node))
+            .args([format!("brokerIP1={host}"), format!("bindAddress={host}")])
             .args(self.layout())
             .args([
                 // Long responses, for reading everything back.
@@ -582,7 +617,6 @@ impl Cluster {
                 "transactionCheckInterval=1000",
                 "transactionCheckMax=1000000",
             ])
-            .args(self.options.grpc.then(|| format!("grpcServerPort={GRPC_PORT}")))
             .args(security::broker_settings())
             .args(&self.options.settings);
         if self.options.recovery {
@@ -599,6 +633,18 @@ impl Cluster {
         self.brokers[node].start(&mut command).await
     }
 
+    /// Returns the settings that differ between the groups of a process.
+    fn replica_settings(&self, node: usize) -> Vec<String> {
+        let mut settings = self.part(node);
+        settings.extend([
+            format!("brokerName={}", self.name()),
+            format!("listenPort={}", self.port(BROKER_PORT)),
+            format!("storePathRootDir={}", self.store(node).display()),
+        ]);
+        settings.extend(self.options.grpc.then(|| format!("grpcServerPort={}", self.port(GRPC_PORT))));
+        settings
+    }
+
     /// Returns the settings that say what a broker is to the others.
     fn part(&self, node: usize) -> Vec<String> {
         let role = if self.roles.master() == node { "SYNC_MASTER" } else { "SLAVE" };
@@ -608,7 +654,7 @@ impl Cluster {
                     .map(|peer| format!("n{peer}-{}", self.raft_address(peer)));
                 vec![
                     "enableDLegerCommitLog=true".to_owned(),
-                    format!("dLegerGroup={GROUP}"),
+                    format!("dLegerGroup={}", self.name()),
                     format!("dLegerPeers={}", peers.collect::<Vec<_>>().join(";")),
                     format!("dLegerSelfId=n{node}"),
                 ]

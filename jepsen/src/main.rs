@@ -13,11 +13,15 @@ mod nemesis;
 mod net;
 mod pair;
 mod plan;
+mod quotas;
 mod recovery;
 mod report;
+mod resources;
 mod run;
 mod scenarios;
+mod second_group;
 mod security;
+mod series;
 mod stalls;
 mod sys;
 mod table;
@@ -33,7 +37,8 @@ use clap::{Args, Parser, Subcommand};
 use crate::cluster::Setup;
 use crate::history::Workload;
 use crate::plan::Kind;
-use crate::run::{Outcome, Spec, Tools, Verdict};
+use crate::run::{Outcome, Spec, Tools};
+use crate::series::{Series, summary};
 
 #[derive(Parser)]
 #[command(
@@ -56,7 +61,7 @@ struct Cli {
 enum Mode {
     /// Run eleven short scenarios (about 19 minutes)
     Quick(Selection),
-    /// Run every fault group with 3 and 5 replicas and in master-slave mode (about 5 hours)
+    /// Run every fault group with 3 and 5 replicas and in master-slave mode (about 6 hours); resumes like soak
     Nightly(Selection),
     /// Check that a client of the gateway is served within 5 s under each gray failure (about 5 minutes)
     Gray {
@@ -169,11 +174,25 @@ fn main() -> Result<ExitCode> {
     }
     std::fs::create_dir_all(&cli.results)?;
     let tools = tools(&cli.programs, &cli.command)?;
+    let series = Series { results: &cli.results, commit: &tools.commit };
+    let run = |spec: &Spec| Ok(run_one(spec, None, &cli.results, &tools)?.into());
     let good = match cli.command {
-        Mode::Quick(selection) => run_all(selection.of(scenarios::quick)?, &cli.results, &tools)?,
-        Mode::Nightly(selection) => run_all(selection.of(scenarios::nightly)?, &cli.results, &tools)?,
-        Mode::Gray { choice, minutes } => gray(&gray_choice_of(&choice)?, minutes, &cli.results, &tools)?,
-        Mode::Soak { choice, minutes } => soak(&choice_of(&choice)?, minutes, &cli.results, &tools)?,
+        Mode::Quick(selection) => {
+            summary(&selection.of(scenarios::quick)?.iter().map(run).collect::<Result<Vec<_>>>()?)
+        }
+        Mode::Nightly(selection) => {
+            summary(&series.complete(selection.of(scenarios::nightly)?, None, run)?)
+        }
+        Mode::Gray { choice, minutes } => {
+            let choice = gray_choice_of(&choice)?;
+            let specs = (0..).map(|number| scenarios::gray(&choice, number));
+            summary(&series.complete(specs, Some(minutes), run)?)
+        }
+        Mode::Soak { choice, minutes } => {
+            let choice = choice_of(&choice)?;
+            let specs = (0..).map(|number| scenarios::soak(&choice, number));
+            summary(&series.complete(specs, Some(minutes), run)?)
+        }
         Mode::Replay { run } => replay(&run, &cli.results, &tools)?,
         Mode::KnownBad { choice, mistakes } => {
             known_bad(&choice_of(&choice)?, &mistakes, &cli.results, &tools)?
@@ -268,14 +287,6 @@ fn build_porcupine() -> Result<PathBuf> {
     Ok(program)
 }
 
-fn run_all(specs: Vec<Spec>, results: &std::path::Path, tools: &Tools) -> Result<bool> {
-    let mut outcomes = Vec::new();
-    for spec in specs {
-        outcomes.push(run_one(&spec, None, results, tools)?);
-    }
-    Ok(summary(&outcomes))
-}
-
 fn run_one(
     spec: &Spec,
     plan: Option<Vec<plan::Fault>>,
@@ -309,7 +320,7 @@ fn print(outcome: &Outcome) {
         "   {}: {} acknowledged, {} faults, {} leader changes, longest stall {:.1} s; {}/timeline.html",
         outcome.verdict.name().to_uppercase(),
         outcome.acknowledged,
-        outcome.effective_faults(),
+        outcome.faults,
         outcome.leader_changes,
         outcome.longest_stall,
         outcome.folder
@@ -325,59 +336,6 @@ fn print(outcome: &Outcome) {
     }
 }
 
-fn summary(outcomes: &[Outcome]) -> bool {
-    let count = |verdict: Verdict| outcomes.iter().filter(|outcome| outcome.verdict == verdict).count();
-    let acknowledged: usize = outcomes.iter().map(|outcome| outcome.acknowledged).sum();
-    let faults: usize = outcomes.iter().map(Outcome::effective_faults).sum();
-    let gaps: Vec<_> = outcomes.iter().flat_map(|outcome| outcome.gaps.iter().copied()).collect();
-    if !gaps.is_empty() {
-        print!("{}", table::of_gaps(&gaps));
-    }
-    println!(
-        "== {} passed, {} failed, {} unknown; {acknowledged} acknowledged operations, {faults} faults",
-        count(Verdict::Pass),
-        count(Verdict::Fail),
-        count(Verdict::Unknown)
-    );
-    count(Verdict::Pass) == outcomes.len()
-}
-
-fn gray(choice: &scenarios::Choice, minutes: u64, results: &std::path::Path, tools: &Tools) -> Result<bool> {
-    let mut outcomes = Vec::new();
-    for number in 0.. {
-        outcomes.push(run_one(&scenarios::gray(choice, number), None, results, tools)?);
-        if outcomes.iter().map(|outcome| outcome.seconds).sum::<f64>() >= (minutes * 60) as f64 {
-            break;
-        }
-    }
-    Ok(summary(&outcomes))
-}
-
-/// What was done stands in the results: a start with the same seed, on the same commit, goes on behind it.
-fn soak(choice: &scenarios::Choice, minutes: u64, results: &std::path::Path, tools: &Tools) -> Result<bool> {
-    let (mut good, mut seconds) = (true, 0.0);
-    for number in 0.. {
-        if seconds >= (minutes * 60) as f64 {
-            break;
-        }
-        let spec = scenarios::soak(choice, number);
-        if let Some(earlier) = scenarios::earlier(&spec, &tools.commit, results)? {
-            println!(
-                "== {} seed {} already completed: {}",
-                spec.name,
-                spec.seed,
-                if earlier.passed { "passed" } else { "did not pass" }
-            );
-            (good, seconds) = (good & earlier.passed, seconds + earlier.seconds);
-            continue;
-        }
-        let outcome = run_one(&spec, None, results, tools)?;
-        seconds += outcome.seconds;
-        good &= summary(&[outcome]);
-    }
-    Ok(good)
-}
-
 fn replay(run: &std::path::Path, results: &std::path::Path, tools: &Tools) -> Result<bool> {
     let read = |name: &str| {
         let path = run.join(name);
@@ -387,7 +345,7 @@ fn replay(run: &std::path::Path, results: &std::path::Path, tools: &Tools) -> Re
     let spec: Spec = serde_json::from_slice(&read("spec.json")?)?;
     let plan = serde_json::from_slice(&read("plan.json")?)?;
     let outcome = run_one(&spec, Some(plan), results, tools)?;
-    Ok(summary(&[outcome]))
+    Ok(summary(&[outcome.into()]))
 }
 
 /// Every mistake must be caught by one of its runs, by what was stored or shown: a stall may have other reasons.

@@ -77,7 +77,7 @@ impl Recovery<'_> {
         })
         .await?;
         cluster.mqadmin(&format!("backup --verify --to {ARCHIVE_URL}")).await?;
-        let listed = cluster.mqadmin(&format!("restore --list --from {ARCHIVE_URL}")).await?;
+        let listed = cluster.mqadmin(&format!("restore --list -g {GROUP} --from {ARCHIVE_URL}")).await?;
         let (incarnation, ranges) = (listed[0]["incarnation"].as_str(), listed[0]["ranges"].as_array());
         let (incarnation, ranges) = incarnation.zip(ranges).context("the archive is empty")?;
         let range = ranges.last().context("the archive has no restorable entry")?;
@@ -97,7 +97,7 @@ impl Recovery<'_> {
             cluster.kill_broker(standby);
             let store = cluster.store(standby);
             fs::remove_dir_all(&store)?;
-            let from = format!("--from {ARCHIVE_URL} --incarnation {incarnation} --until {index}");
+            let from = format!("-g {GROUP} --from {ARCHIVE_URL} --incarnation {incarnation} --until {index}");
             fs::write(store.with_extension("conf"), cluster.layout().join("\n"))?;
             let (to, file) = (store.display(), store.with_extension("conf"));
             cluster.mqadmin(&format!("restore {from} --to {to} -i n{standby} -c {}", file.display())).await?;

@@ -22,8 +22,11 @@ use crate::cluster::{self, Cluster, NAMESRVS, Options, Setup, poll};
 use crate::history::{Histories, Kind as OpKind, Op, Stored, Value, Workload};
 use crate::nemesis::{HEALTH_LIMIT, Nemesis, Window};
 use crate::plan::{self, Fault, Kind};
+use crate::quotas;
 use crate::recovery::{self, Recovery};
 use crate::report::{self, Picture};
+use crate::resources::Sampler;
+use crate::second_group::SecondGroup;
 use crate::stalls::{self, Stalls};
 use crate::sys;
 use crate::tier::Tier;
@@ -72,6 +75,9 @@ pub(crate) struct Spec {
     /// The bucket holds a tier but no archive, and the group has no standby.
     #[serde(default)]
     pub(crate) tier_only: bool,
+    /// The run also has gateways, quotas and a second group.
+    #[serde(default)]
+    pub(crate) combined: bool,
 }
 
 impl Spec {
@@ -145,13 +151,11 @@ pub(crate) struct Outcome {
     /// Longest time in seconds in which nobody was acknowledged although a majority was well.
     pub(crate) longest_stall: f64,
     pub(crate) acknowledged: usize,
+    /// The sends among the acknowledged operations.
+    pub(crate) messages: usize,
+    /// The faults that took effect.
+    pub(crate) faults: usize,
     pub(crate) seconds: f64,
-}
-
-impl Outcome {
-    pub(crate) fn effective_faults(&self) -> usize {
-        self.windows.iter().filter(|window| window.ineffective.is_none()).count()
-    }
 }
 
 /// Programs and libraries that runs use.
@@ -194,7 +198,10 @@ pub(crate) fn run(spec: &Spec, plan: Option<Vec<Fault>>, folder: &Path, tools: &
                 fiu: plan.iter().any(|fault| fault.kind == Kind::SyncError),
                 disks: plan.iter().any(|fault| fault.kind.needs_disks()),
                 gray: spec.is_gray(),
-                gateways: spec.is_gray() || plan.iter().any(|fault| fault.kind == Kind::GatewayKill),
+                second_group: spec.combined,
+                gateways: spec.is_gray()
+                    || spec.combined
+                    || plan.iter().any(|fault| fault.kind == Kind::GatewayKill),
                 grpc: spec.grpc_parts().next().is_some(),
                 recovery: !spec.tier_only && plan.iter().any(|fault| fault.kind.needs_bucket()),
                 tier: spec.has_tier(),
@@ -231,7 +238,7 @@ fn remove_data(folder: &Path) {
 }
 
 /// Clients in a thread of their own, on the host of clients.
-struct Clients {
+pub(crate) struct Clients {
     thread: JoinHandle<Result<()>>,
     stop: watch::Sender<bool>,
     /// See [`liveness::run`].
@@ -239,7 +246,12 @@ struct Clients {
 }
 
 impl Clients {
-    fn start(spec: &Spec, namespace: String, histories: &Arc<Histories>, servers: &Arc<Servers>) -> Self {
+    pub(crate) fn start(
+        spec: &Spec,
+        namespace: String,
+        histories: &Arc<Histories>,
+        servers: &Arc<Servers>,
+    ) -> Self {
         let (stop, stopping) = watch::channel(false);
         let context = Context {
             histories: Arc::clone(histories),
@@ -253,7 +265,7 @@ impl Clients {
         Self { thread, stop, pulls_large }
     }
 
-    async fn stop(self) -> Result<()> {
+    pub(crate) async fn stop(self) -> Result<()> {
         self.stop.send_replace(true);
         join(self.thread).await
     }
@@ -323,9 +335,11 @@ async fn carry_out(
     }
     let started = (0..spec.nodes).map(|node| cluster.start_broker(node));
     futures_util::future::try_join_all(started).await?;
-    cluster.healthy(HEALTH_LIMIT).await?;
-    crate::security::create_user(&cluster).await?;
-    make_topics(&cluster).await?;
+    for group in cluster.groups() {
+        group.healthy(HEALTH_LIMIT).await?;
+        crate::security::create_user(&group).await?;
+        make_topics(&group).await?;
+    }
     if cluster.options.recovery {
         recovery::add_standby(&cluster).await?;
     }
@@ -335,23 +349,12 @@ async fn carry_out(
     // A slave asks for its master's topics now and then.
     cluster.healthy(HEALTH_LIMIT).await?;
     cluster.start_gateways().await?;
-    let gateway = cluster.options.gateways.then(|| cluster::GATEWAY_ADDRESS.to_owned());
 
     let histories = Arc::new(Histories::new());
-    let servers = Arc::new(Servers {
-        setup: spec.setup,
-        placement: cluster.placement.clone(),
-        brokers: (0..spec.nodes).map(|node| cluster.broker_address(node)).collect(),
-        spares: (spec.nodes..cluster.brokers()).map(|node| cluster.broker_address(node)).collect(),
-        namesrvs: (0..NAMESRVS).map(|namesrv| cluster.namesrv_address(namesrv)).collect(),
-        gateway: gateway.clone(),
-        grpc: match gateway {
-            Some(_) => vec![cluster::GATEWAY_GRPC_ADDRESS.to_owned()],
-            None => (0..spec.nodes).map(|node| cluster.grpc_address(node)).collect(),
-        },
-    });
+    let servers = Arc::new(Servers::of(&cluster));
     let namespace = cluster.net.namespace(cluster.hosts().rust());
     let clients = Clients::start(spec, namespace.clone(), &histories, &servers);
+    let second_group = cluster.groups().nth(1).map(|group| SecondGroup::start(group, spec));
     let (stop_java, java_stopping) = watch::channel(false);
     let (ended, ending) = watch::channel(false);
     let (drained, draining) = watch::channel(false);
@@ -367,7 +370,7 @@ async fn carry_out(
         let java = queue::Java {
             class_path: class_path.clone(),
             prefix: cluster.net.prefix(cluster.hosts().java()),
-            namesrvs: gateway.unwrap_or_else(|| cluster.namesrv_addresses()),
+            namesrvs: context.servers.gateway.clone().unwrap_or_else(|| cluster.namesrv_addresses()),
             log: folder.join("logs/java.log"),
         };
         let pace = Duration::from_millis(spec.pace_ms * 2);
@@ -400,6 +403,10 @@ async fn carry_out(
     tokio::time::sleep(QUIET).await;
     let mut tier =
         if cluster.options.tier { Some(Tier::start(&cluster, &histories, pause).await?) } else { None };
+    if spec.combined {
+        quotas::impose(&cluster).await?;
+    }
+    let sampler = Sampler::start(&cluster, Arc::clone(&histories));
     let disk = stalls::Watch::start(folder, Arc::clone(&histories));
     let from = histories.now();
     let nemesis = Arc::new(Nemesis::new(
@@ -452,14 +459,33 @@ async fn carry_out(
     }
     clients.stop().await?;
     stop_java.send_replace(true);
+    let resources = checker::growth::check(&sampler.stop().await?, spec.has_tier(), &mut findings);
+    let mut counts = BTreeMap::from([("resources", serde_json::to_value(resources)?)]);
+    let (mut not_covered, mut second_messages) = (Vec::new(), 0);
+    if let Some(second_group) = second_group {
+        let counted = second_group.check(&mut findings).await?;
+        second_messages = counted.acknowledged;
+        not_covered
+            .extend((second_messages == 0).then(|| "the second group acknowledged no send".to_owned()));
+        counts.insert("second-log", serde_json::to_value(counted)?);
+    }
+    if spec.combined
+        && healthy.is_ok()
+        && let Err(error) = quotas::check(&cluster).await
+    {
+        findings.add("quota lost", format!("{error:#}"));
+    }
     if has_leader
         && spec
             .workloads
             .iter()
             .any(|workload| matches!(workload, Workload::Transactions | Workload::GrpcTransactions))
-        && let Err(error) = transactions_ended(&cluster, limit).await
     {
-        findings.add("undecided", format!("{error:#}"));
+        for group in cluster.groups() {
+            if let Err(error) = transactions_ended(&group, limit).await {
+                findings.add("undecided", format!("{}: {error:#}", group.name()));
+            }
+        }
     }
     if let Some(tier) = &mut tier {
         tier.resume(healthy.is_ok(), &mut findings).await;
@@ -477,10 +503,12 @@ async fn carry_out(
     {
         findings.add("cannot be read", format!("{error:#}"));
     }
-    let settled = if has_leader { settled(&cluster, limit).await } else { Ok(0) };
-    let end = settled.as_ref().copied().unwrap_or(0);
-    if let Err(error) = settled {
-        findings.add("replicas do not settle", format!("{error:#}"));
+    let mut log_ends = Vec::new();
+    for group in cluster.groups().filter(|_| has_leader) {
+        log_ends.push(settled(&group, limit).await.unwrap_or_else(|error| {
+            findings.add("replicas do not settle", format!("{}: {error:#}", group.name()));
+            0
+        }));
     }
     let mut replicas = Vec::new();
     let ends = match spec.setup {
@@ -500,13 +528,7 @@ async fn carry_out(
             None => log::read_all(&address, log::TOPIC, &ends, tries).await.map_err(anyhow::Error::msg),
         };
         match stored {
-            Ok(stored) => {
-                let ids = |message: client::Message| (message.offset, log::polled(&message).id);
-                replicas.push((
-                    node,
-                    stored.into_iter().map(|queue| queue.into_iter().map(ids).collect()).collect(),
-                ));
-            }
+            Ok(stored) => replicas.push((node, log::ids(stored))),
             Err(error) => findings.add("cannot be read", format!("{error:#}")),
         }
     }
@@ -514,7 +536,6 @@ async fn carry_out(
     for part in spec.topics().filter(|_| has_leader) {
         drains.read(&cluster, part, (limit, tries), &mut findings).await;
     }
-    let mut not_covered = Vec::new();
     if !workers.is_empty() {
         wait_for_delivery(&histories, &drains.of(Workload::Queue).ids, delivered_within).await;
         drained.send_replace(true);
@@ -534,19 +555,17 @@ async fn carry_out(
             findings.add("does not stop", format!("{error:#}"));
         }
     }
-    let stores: Vec<_> = (0..spec.nodes).map(|node| (node, cluster.store(node))).collect();
     // With a tier, each replica deletes its segments at its own pace.
     let deletes_until = full_until.or(tier.as_ref().map(|_| histories.now()));
     if !has_leader {
         not_covered.push("the final state was not checked, because the group has no leader".into());
-    } else if let Err(error) = checker::identity::check(&stores, end, deletes_until, &mut findings) {
-        // A replica that was wiped and is not back has no log.
-        findings.add("logs cannot be compared", error.to_string());
+    }
+    for (group, end) in cluster.groups().zip(log_ends) {
+        findings.extend(group.name(), check_stores(&group, end, deletes_until));
     }
 
     // First, because a restore reuses terms.
     let leaders = printed_leaders(&cluster);
-    let mut counts = BTreeMap::new();
     if cluster.options.recovery && findings.0.is_empty() {
         let (servers, ops) = (&context.servers, histories.of(Workload::Log));
         let recovery = Recovery {
@@ -582,6 +601,7 @@ async fn carry_out(
         has_leader,
         leaders,
         counts,
+        second_messages,
     };
     checked.conclude(findings, not_covered, windows, samples, replicas, (&drains, clocks_hold), (from, to))
 }
@@ -603,6 +623,8 @@ struct Checked<'a> {
     leaders: Vec<(u64, usize)>,
     /// What the checks before the conclusion have counted.
     counts: BTreeMap<&'static str, serde_json::Value>,
+    /// The acknowledged sends of the second group's `log` workload.
+    second_messages: usize,
 }
 
 impl Checked<'_> {
@@ -619,13 +641,15 @@ impl Checked<'_> {
     ) -> Result<Outcome> {
         let spec = self.spec;
         let mut counts = self.counts.clone();
-        let mut acknowledged = 0;
+        let (mut acknowledged, mut messages) = (self.second_messages, self.second_messages);
         let (mut recoveries, mut longest_stall) = (Vec::new(), 0.0);
         let (mut sends, mut gaps) = (Vec::new(), Vec::new());
         for workload in &spec.workloads {
             let ops = self.histories.of(*workload);
             let done = ops.iter().filter(|op| op.kind == OpKind::Ok).count();
             acknowledged += done;
+            let is_send = |op: &Op| matches!(op.f, "send" | "enqueue" | "transact");
+            messages += ops.iter().filter(|op| op.kind == OpKind::Ok && is_send(op)).count();
             if done == 0 {
                 not_covered.push(format!("workload {}: no operation was acknowledged", workload.name()));
             }
@@ -725,6 +749,8 @@ impl Checked<'_> {
             findings,
             not_covered,
             counts,
+            messages,
+            faults: windows.iter().filter(|window| window.ineffective.is_none()).count(),
             windows,
             recoveries,
             gaps,
@@ -733,7 +759,9 @@ impl Checked<'_> {
             acknowledged,
             seconds: (to - from).as_secs_f64(),
         };
-        fs::write(self.folder.join("results.json"), serde_json::to_vec_pretty(&outcome)?)?;
+        // Other instances read this file, and it marks the run as complete.
+        fs::write(self.folder.join("results.tmp"), serde_json::to_vec_pretty(&outcome)?)?;
+        fs::rename(self.folder.join("results.tmp"), self.folder.join("results.json"))?;
         fs::write(self.folder.join("results.edn"), crate::edn::of(&serde_json::to_value(&outcome)?))?;
         let picture = Picture {
             title: format!("{}, seed {}: {}", spec.name, spec.seed, verdict.name()),
@@ -793,9 +821,22 @@ impl Checked<'_> {
 fn printed_leaders(cluster: &Cluster) -> Vec<(u64, usize)> {
     let of = |node| {
         let text = cluster::printed_since(cluster.broker_log(node), 0);
-        Vec::from_iter(text.lines().filter_map(leader_term).map(|term| (term, node)))
+        let own = text.lines().filter(|line| !cluster.options.second_group || line.contains(cluster.name()));
+        Vec::from_iter(own.filter_map(leader_term).map(|term| (term, node)))
     };
     (0..cluster.brokers()).flat_map(of).collect()
+}
+
+/// Checks the files of a group whose voters have stopped.
+fn check_stores(group: &Cluster, end: u64, deletes_until: Option<Duration>) -> Findings {
+    let stores: Vec<_> = (0..group.options.nodes).map(|node| (node, group.store(node))).collect();
+    let mut findings = Findings::default();
+    let compared = checker::identity::check(&stores, end, deletes_until, &mut findings);
+    if let Err(error) = compared.and_then(|()| checker::expiry::check(&stores, &mut findings)) {
+        // A replica that was wiped and is not back has no log.
+        findings.add("logs cannot be compared", error.to_string());
+    }
+    findings
 }
 
 fn check_panics(cluster: &Cluster, findings: &mut Findings) {
@@ -829,10 +870,21 @@ impl Drains {
         (within, tries): (Duration, u32),
         findings: &mut Findings,
     ) {
-        let drained = drain(cluster, (topic, queue::QUEUES), within, tries, findings).await;
-        self.topics.insert(workload, drained);
+        // The topics of the gRPC clients exist only in the first group.
+        let has_topic =
+            |group: &Cluster| group.name() == cluster.name() || !Workload::GRPC.contains(&workload);
+        let mut drain = async |topic| {
+            let mut all = Drained::default();
+            for group in cluster.groups().filter(has_topic) {
+                let Drained { ids, shortened } = drain(&group, topic, within, tries, findings).await;
+                all.ids.extend(ids);
+                all.shortened |= shortened;
+            }
+            all
+        };
+        self.topics.insert(workload, drain((topic, queue::QUEUES)).await);
         if workload == Workload::Timers {
-            self.dead_letters = drain(cluster, (queue::DEAD_LETTERS, 1), within, tries, findings).await;
+            self.dead_letters = drain((queue::DEAD_LETTERS, 1)).await;
         }
     }
 
@@ -893,7 +945,7 @@ impl Drains {
 }
 
 /// Writes through each replica, of a pair through the master, until that is acknowledged or takes too long.
-async fn write_through_each(cluster: &Cluster, histories: &Histories) -> Vec<progress::LastWrite> {
+pub(crate) async fn write_through_each(cluster: &Cluster, histories: &Histories) -> Vec<progress::LastWrite> {
     let nodes: Vec<usize> = match cluster.options.setup {
         Setup::Group => (0..cluster.options.nodes).collect(),
         Setup::Pair => vec![cluster.roles.master()],
@@ -1047,7 +1099,7 @@ async fn drain(
 }
 
 /// Returns the end of each queue, by what was acknowledged.
-fn ends(ops: &[Op]) -> Vec<u64> {
+pub(crate) fn ends(ops: &[Op]) -> Vec<u64> {
     let mut ends = vec![0; log::QUEUES as usize];
     for op in ops.iter().filter(|op| op.kind == OpKind::Ok) {
         if let Value::Send { queue, stored: Some(Stored { offset, .. }), .. } = op.value {
@@ -1138,12 +1190,12 @@ async fn make_topics(cluster: &Cluster) -> Result<()> {
 }
 
 /// Asks until it is done: on a slow disk a commit may take longer than a leader waits for it.
-async fn operate(cluster: &Cluster, what: &str, request: &Command) -> Result<()> {
+pub(crate) async fn operate(cluster: &Cluster, what: &str, request: &Command) -> Result<()> {
     poll(what, HEALTH_LIMIT, async || cluster.operate(request.clone(), HEALTH_LIMIT).await.ok()).await
 }
 
 /// Waits until all replicas have applied all that there is, while nobody writes. Returns the end of the log.
-async fn settled(cluster: &Cluster, within: Duration) -> Result<u64> {
+pub(crate) async fn settled(cluster: &Cluster, within: Duration) -> Result<u64> {
     if cluster.options.setup == Setup::Pair {
         return cluster.equal_logs(within).await;
     }

@@ -1,4 +1,4 @@
-//! Which runs a command makes, and which were made before.
+//! Which runs a command makes, and the results of earlier runs.
 
 use std::path::Path;
 use std::time::SystemTime;
@@ -8,7 +8,7 @@ use anyhow::{Context as _, Result};
 use crate::cluster::Setup;
 use crate::history::Workload;
 use crate::plan::Kind;
-use crate::run::{Spec, Verdict};
+use crate::run::Spec;
 
 /// What the command line chose.
 #[derive(Debug, Clone)]
@@ -109,6 +109,31 @@ const TIER: &[Kind] = &[
     Kind::LeaderMinority,
     Kind::Segments,
 ];
+/// The faults of the runs with all features.
+const COMBINED: &[Kind] = &[
+    Kind::BucketDown,
+    Kind::BucketLostResponse,
+    Kind::ObjectCorrupt,
+    Kind::GatewayKill,
+    Kind::NamesrvKill,
+    Kind::Kill,
+    Kind::Stop,
+    Kind::Pause,
+    Kind::Wipe,
+    Kind::Transfer,
+    Kind::LeaderMinority,
+    Kind::OneWayIn,
+];
+/// The same features under faults that end no process, so that a leak has time to show.
+const ENDURANCE: &[Kind] = &[
+    Kind::BucketDown,
+    Kind::ObjectMissing,
+    Kind::Transfer,
+    Kind::LeaderMinority,
+    Kind::Refuse,
+    Kind::FromClients,
+    Kind::Segments,
+];
 /// The default workloads of a run with a tier: each kind of consumer.
 const TIER_WORKLOADS: [Workload; 6] =
     [Workload::Log, Workload::Queue, Workload::Routes, Workload::Pop, Workload::Grpc, Workload::GrpcFifo];
@@ -136,6 +161,8 @@ const GROUPS: &[(&str, &[Kind], u64)] = &[
     ("gateway", GATEWAY, 300),
     ("recovery", RECOVERY, 300),
     ("tier", TIER, 300),
+    ("combined", COMBINED, 300),
+    ("endurance", ENDURANCE, 600),
 ];
 
 /// Likewise for a master and its slave. Those with disks, which can lose their power, have `SYNC_FLUSH`.
@@ -176,9 +203,13 @@ const PAIR_DISKS: &[Kind] = &[
 
 fn spec(choice: &Choice, name: &str, kinds: &[Kind], seconds: u64, number: u64) -> Spec {
     let feature = Workload::FEATURES[number as usize % Workload::FEATURES.len()];
+    let combined = [COMBINED, ENDURANCE].contains(&kinds);
     let mut workloads = choice.workloads.clone();
     if workloads.is_empty() && kinds.iter().any(|kind| kind.needs_tier()) {
         workloads.extend(TIER_WORKLOADS);
+        if combined {
+            workloads.extend([Workload::Transactions, Workload::GrpcTransactions]);
+        }
     } else if workloads.is_empty() {
         workloads.extend(Workload::BASE.into_iter().chain([feature]));
         // A clock fault can hide a FIFO queue for longer than a run waits.
@@ -201,7 +232,8 @@ fn spec(choice: &Choice, name: &str, kinds: &[Kind], seconds: u64, number: u64) 
     let name = if choice.secure { format!("{name}-secure") } else { name.to_owned() };
     Spec {
         setup: choice.setup,
-        secure: choice.secure,
+        secure: choice.secure || combined,
+        combined,
         name: if choice.nodes == 5 && !is_pair { format!("{name}-5") } else { name },
         seed: choice.seed + number,
         nodes: if is_pair { 2 } else { choice.nodes },
@@ -351,28 +383,6 @@ pub(crate) fn soak(choice: &Choice, number: u64) -> Spec {
     spec(&Choice { nodes, ..choice.clone() }, &format!("soak-{name}"), kinds, 600, number)
 }
 
-/// What is known of a run that was made before.
-#[derive(Debug)]
-pub(crate) struct Earlier {
-    pub(crate) passed: bool,
-    pub(crate) seconds: f64,
-}
-
-/// Returns the earlier run of a spec on the same commit, if there is one that came to its end: the last.
-pub(crate) fn earlier(spec: &Spec, commit: &str, results: &Path) -> Result<Option<Earlier>> {
-    let all = read_all(results)?;
-    let is_it = |run: &&serde_json::Value| {
-        text(run, "name") == spec.name
-            && text(run, "program") == commit
-            && run["spec"]["seed"].as_u64() == Some(spec.seed)
-    };
-    let earlier = all.iter().rfind(is_it);
-    Ok(earlier.map(|run| Earlier {
-        passed: text(run, "verdict") == Verdict::Pass.name(),
-        seconds: run["seconds"].as_f64().unwrap_or(0.0),
-    }))
-}
-
 /// The mistakes that builds with `--features known-bad` can make, and the runs that are to catch each.
 pub(crate) fn known_bad(choice: &Choice) -> Vec<(&'static str, Vec<Spec>)> {
     let mistakes: [(&str, Vec<Kind>, u64); 7] = [
@@ -407,12 +417,7 @@ pub(crate) fn known_bad(choice: &Choice) -> Vec<(&'static str, Vec<Spec>)> {
     }
 }
 
-/// Returns what each run that came to its end has brought, by name and seed.
-fn read_all(results: &Path) -> Result<Vec<serde_json::Value>> {
-    Ok(read_dated(results)?.into_iter().map(|(_, run)| run).collect())
-}
-
-/// Like [`read_all`], with the time at which each run wrote its results.
+/// Returns the results of each completed run, by name and seed, with the time at which it wrote them.
 pub(crate) fn read_dated(results: &Path) -> Result<Vec<(SystemTime, serde_json::Value)>> {
     let mut all = Vec::new();
     let Ok(entries) = std::fs::read_dir(results) else { return Ok(all) };
@@ -436,10 +441,10 @@ pub(crate) fn text(run: &serde_json::Value, key: &str) -> String {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
 
-    fn choice() -> Choice {
+    pub(crate) fn choice() -> Choice {
         Choice {
             setup: Setup::Group,
             seed: 5,
@@ -481,7 +486,7 @@ mod tests {
             (nightly(&choice()), &["nightly-gateway", "nightly-gateway-5"]),
             (soaks, &["soak-gateway"]),
         ] {
-            let runs = specs.iter().filter(|spec| spec.kinds.contains(&Kind::GatewayKill));
+            let runs = specs.iter().filter(|spec| spec.kinds.contains(&Kind::GatewayKill) && !spec.combined);
             assert_eq!(runs.map(|spec| spec.name.as_str()).collect::<Vec<_>>(), expected);
         }
     }
@@ -489,7 +494,7 @@ mod tests {
     #[test]
     fn tier_runs_have_each_kind_of_consumer_and_the_nightly_ones_have_an_archive() {
         let all = [quick(&choice()), nightly(&choice())].concat();
-        let runs: Vec<_> = all.iter().filter(|spec| spec.has_tier()).collect();
+        let runs: Vec<_> = all.iter().filter(|spec| spec.has_tier() && !spec.combined).collect();
         let names: Vec<_> = runs.iter().map(|spec| (spec.name.as_str(), spec.tier_only)).collect();
         assert_eq!(names, [("quick-tier", true), ("nightly-tier", false), ("nightly-tier-5", false)]);
         assert!(runs.iter().all(|spec| spec.workloads == TIER_WORKLOADS));
@@ -520,24 +525,13 @@ mod tests {
     }
 
     #[test]
-    fn a_run_that_was_made_is_found_by_name_seed_and_commit() {
-        let results = std::env::temp_dir().join(format!("jepsen-results-{}", std::process::id()));
-        let choice = choice();
-        let write = |folder: &str, verdict: &str| {
-            let spec = soak(&choice, 1);
-            let run = serde_json::json!({
-                "name": spec.name, "program": "abc", "verdict": verdict, "seconds": 600.5, "spec": spec
-            });
-            std::fs::create_dir_all(results.join(folder)).unwrap();
-            std::fs::write(results.join(folder).join("results.json"), run.to_string()).unwrap();
-        };
-        write("again-2", "fail");
-        let find = |number, commit| earlier(&soak(&choice, number), commit, &results).unwrap();
-        let found = find(1, "abc").unwrap();
-        assert!(!found.passed && found.seconds == 600.5);
-        assert!(find(0, "abc").is_none() && find(1, "abd").is_none());
-        write("again-2", "pass");
-        assert!(find(1, "abc").unwrap().passed);
-        std::fs::remove_dir_all(&results).unwrap();
+    fn the_long_commands_have_runs_with_all_features() {
+        let soaks = (0..GROUPS.len() as u64).map(|number| soak(&choice(), number)).collect();
+        for (mut specs, count) in [(nightly(&choice()), 4), (soaks, 2)] {
+            specs.retain(|spec| spec.combined);
+            assert_eq!(specs.len(), count);
+            assert!(specs.iter().all(|spec| spec.secure && spec.has_tier() && !spec.tier_only));
+            assert!(specs.iter().all(|spec| Workload::GRPC.iter().all(|it| spec.workloads.contains(it))));
+        }
     }
 }

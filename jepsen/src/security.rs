@@ -17,7 +17,7 @@ use sha1::Sha1;
 
 use crate::cluster::Cluster;
 
-const APPLICATION: (&str, &str) = ("application", "secret-of-application");
+pub(crate) const APPLICATION: (&str, &str) = ("application", "secret-of-application");
 const ADMIN: (&str, &str) = ("admin", "secret-of-admin");
 const CREATE_LIMIT: Duration = Duration::from_secs(20);
 

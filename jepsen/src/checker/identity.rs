@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::Findings;
 
 /// Bytes of a ConsumeQueue entry.
-const ENTRY: usize = 20;
+pub(super) const ENTRY: usize = 20;
 
 /// Entries of each queue, by position.
 type Queues = BTreeMap<String, BTreeMap<u64, [u8; ENTRY]>>;
@@ -133,7 +133,7 @@ fn consume_queues(store: &Path, end: u64) -> io::Result<Queues> {
     Ok(queues)
 }
 
-fn list(folder: &Path) -> io::Result<Vec<PathBuf>> {
+pub(super) fn list(folder: &Path) -> io::Result<Vec<PathBuf>> {
     let mut paths =
         fs::read_dir(folder)?.map(|entry| entry.map(|entry| entry.path())).collect::<io::Result<Vec<_>>>()?;
     paths.sort();

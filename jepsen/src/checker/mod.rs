@@ -2,6 +2,8 @@
 
 pub(crate) mod consumer;
 pub(crate) mod copy;
+pub(crate) mod expiry;
+pub(crate) mod growth;
 pub(crate) mod grpc;
 pub(crate) mod identity;
 pub(crate) mod liveness;
@@ -24,7 +26,8 @@ use serde::Serialize;
 const EXAMPLES: usize = 10;
 
 /// Anomalies that a slow machine can bring, too.
-const OF_TIME: [&str; 16] = [
+const OF_TIME: [&str; 17] = [
+    "grows",
     "not served",
     "not reported",
     "no leader",
@@ -60,6 +63,15 @@ impl Findings {
         finding.count += 1;
         if finding.examples.len() < EXAMPLES {
             finding.examples.push(example);
+        }
+    }
+
+    /// Adds the findings of one Raft group, and names it in their examples.
+    pub(crate) fn extend(&mut self, group: &str, other: Self) {
+        for (anomaly, Finding { count, examples }) in other.0 {
+            let finding = self.0.entry(anomaly).or_default();
+            finding.count += count;
+            finding.examples.extend(examples.iter().map(|example| format!("{group}: {example}")));
         }
     }
 

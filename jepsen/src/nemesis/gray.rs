@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 use super::{ANSWER_LIMIT, Active, LEADER_WAIT, Nemesis};
 use crate::checker::liveness::{DEADLINE, WARNING};
 use crate::client::{Caller, Sent, pull_request};
-use crate::cluster::{GATEWAY_ADDRESS, poll, printed_since};
+use crate::cluster::{GATEWAY_ADDRESS, GROUP, poll, printed_since};
 use crate::history::{self, Workload};
 use crate::plan::{Fault, Kind, Target};
 use crate::security::signed;
@@ -202,7 +202,7 @@ async fn send_large(caller: &Caller, address: &str, lasts: Duration) -> usize {
 /// Runs the stalled consumers. Returns how many received the start of a large response.
 async fn stall(lasts: Duration) -> Result<usize> {
     let end = Instant::now() + lasts;
-    let address = routes::master_address(&Caller::new(), GATEWAY_ADDRESS).await;
+    let address = routes::master_address(&Caller::new(), GATEWAY_ADDRESS, GROUP).await;
     let address = address.context("the gateway has no route")?.parse()?;
     let mut streams = Vec::new();
     for _ in 0..STALLED_CONSUMERS {

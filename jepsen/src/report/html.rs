@@ -26,7 +26,7 @@ pub(super) fn page(outcome: &Outcome, svg: &str) -> String {
         outcome.spec.seed,
         outcome.spec.nodes,
         outcome.acknowledged,
-        outcome.effective_faults(),
+        outcome.faults,
         outcome.leader_changes,
         escape(&outcome.program),
         escape(&outcome.folder)
@@ -89,10 +89,12 @@ pub(super) fn page(outcome: &Outcome, svg: &str) -> String {
         );
     }
     text.push_str("</table>\n<p>Histories in EDN: ");
-    for name in outcome.counts.keys() {
+    let names = outcome.spec.workloads.iter().map(|workload| workload.name());
+    for name in names.chain(outcome.spec.combined.then_some("second-log")) {
         let _ = write!(text, "<a href=\"history-{name}.edn\">{name}</a> ");
     }
-    text.push_str("; <a href=\"plan.json\">plan</a>, <a href=\"logs\">logs</a>, <a href=\"timeline.png\">timeline</a></p></html>\n");
+    text.push_str("; <a href=\"resources.csv\">resources</a>");
+    text.push_str(", <a href=\"plan.json\">plan</a>, <a href=\"logs\">logs</a>, <a href=\"timeline.png\">timeline</a></p></html>\n");
     text
 }
 

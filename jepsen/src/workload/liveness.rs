@@ -27,7 +27,7 @@ pub(crate) async fn run(context: Context, pulls_large: Arc<AtomicBool>) {
     let Some(gateway) = &context.servers.gateway else { return };
     let caller = Caller::new();
     let address = loop {
-        match routes::master_address(&caller, gateway).await {
+        match routes::master_address(&caller, gateway, context.servers.group).await {
             Some(address) => break address,
             None if context.is_over() => return,
             None => sleep(PACE).await,

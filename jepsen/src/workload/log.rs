@@ -56,6 +56,12 @@ pub(crate) fn polled(message: &Message) -> Polled {
     Polled { offset: message.offset, position: message.position, id: id_of(message).unwrap_or(DAMAGED) }
 }
 
+/// Returns the offset and the id of each message of each queue.
+pub(crate) fn ids(queues: Vec<Vec<Message>>) -> Vec<Vec<(u64, u64)>> {
+    let id = |message: Message| (message.offset, polled(&message).id);
+    queues.into_iter().map(|queue| queue.into_iter().map(id).collect()).collect()
+}
+
 /// Ids that no message can have: what was read was never sent so.
 pub(crate) const DAMAGED: u64 = u64::MAX;
 
@@ -75,7 +81,7 @@ pub(crate) async fn send(mut context: Context, queue: u32, pace: Duration) {
         }
         let target = if let Some(gateway) = &servers.gateway {
             if stable_address.is_none() {
-                stable_address = routes::master_address(&caller, gateway).await;
+                stable_address = routes::master_address(&caller, gateway, servers.group).await;
             }
             stable_address.as_ref().map(|address| (None, address))
         } else {

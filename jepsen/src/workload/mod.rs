@@ -15,12 +15,13 @@ use std::time::Duration;
 use anyhow::Result;
 use tokio::sync::watch;
 
-use crate::cluster::{Placement, Setup};
+use crate::cluster::{Cluster, GATEWAY_ADDRESS, GATEWAY_GRPC_ADDRESS, NAMESRVS, Placement, Setup};
 use crate::history::Histories;
 
 /// What workloads know of the cluster.
 #[derive(Debug, Clone)]
 pub(crate) struct Servers {
+    pub(crate) group: &'static str,
     pub(crate) setup: Setup,
     /// Which replica is at which of the addresses below.
     pub(crate) placement: Placement,
@@ -33,6 +34,25 @@ pub(crate) struct Servers {
     pub(crate) gateway: Option<String>,
     /// The gRPC endpoints that clients use: every voter, or the gateway.
     pub(crate) grpc: Vec<String>,
+}
+
+impl Servers {
+    pub(crate) fn of(cluster: &Cluster) -> Self {
+        let (voters, has_gateways) = (cluster.options.nodes, cluster.options.gateways);
+        Self {
+            group: cluster.name(),
+            setup: cluster.options.setup,
+            placement: cluster.placement.clone(),
+            brokers: (0..voters).map(|node| cluster.broker_address(node)).collect(),
+            spares: (voters..cluster.brokers()).map(|node| cluster.broker_address(node)).collect(),
+            namesrvs: (0..NAMESRVS).map(|namesrv| cluster.namesrv_address(namesrv)).collect(),
+            gateway: has_gateways.then(|| GATEWAY_ADDRESS.to_owned()),
+            grpc: match has_gateways {
+                true => vec![GATEWAY_GRPC_ADDRESS.to_owned()],
+                false => (0..voters).map(|node| cluster.grpc_address(node)).collect(),
+            },
+        }
+    }
 }
 
 /// What each task of a workload has.

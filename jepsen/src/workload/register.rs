@@ -221,6 +221,7 @@ mod tests {
         let namesrvs = vec![server.local_addr().to_string()];
         tokio::spawn(server.serve(Arc::new(Forgetful::default()), std::future::pending::<()>()));
         let servers = Servers {
+            group: crate::cluster::GROUP,
             placement: crate::cluster::Placement::new(3),
             setup: Setup::Group,
             brokers: Vec::new(),

@@ -16,17 +16,17 @@ use crate::history::{Kind, Value, Workload};
 const PATIENCE: Duration = Duration::from_millis(1000);
 const PACE: Duration = Duration::from_millis(50);
 
-/// Returns the address of broker 0 in the route that a name server or a gateway serves.
-pub(crate) async fn master_address(caller: &Caller, namesrv: &str) -> Option<String> {
+/// Returns the address of a group's broker 0 in the route that a name server or a gateway serves.
+pub(crate) async fn master_address(caller: &Caller, namesrv: &str, group: &str) -> Option<String> {
     let request = Command::request(RequestCode::GetRouteinfoByTopic).with_field("topic", TOPIC);
     let Answer::Done(answer) = caller.call(namesrv, request, PATIENCE, &[]).await else { return None };
     let route: TopicRouteData = json::from_slice(&answer.body.to_bytes()).ok()?;
-    route.broker_datas.first()?.broker_addrs.get(&0).cloned()
+    route.broker_datas.iter().find(|data| data.broker_name == group)?.broker_addrs.get(&0).cloned()
 }
 
 /// Asks a name server for the host of broker 0; an error if it names none. `None` is an address of no node.
 async fn ask(caller: &Caller, servers: &Servers, namesrv: usize) -> Result<Option<usize>, ()> {
-    let master = master_address(caller, &servers.namesrvs[namesrv]).await.ok_or(())?;
+    let master = master_address(caller, &servers.namesrvs[namesrv], servers.group).await.ok_or(())?;
     Ok(servers.brokers.iter().chain(&servers.spares).position(|node| *node == master))
 }
 
