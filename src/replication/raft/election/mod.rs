@@ -1,5 +1,6 @@
 //! When this replica campaigns. openraft runs the election itself.
 
+mod backoff;
 mod early;
 mod timer;
 

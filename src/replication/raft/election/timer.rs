@@ -3,6 +3,7 @@
 //! The timer is enabled only while this replica votes normally and its leader has been silent for its *patience*. Normally that
 //! is `raftElectionTimeoutMaxMs`, which ends before the timer does. Late heartbeats and local delays extend it, so that an
 //! overloaded group keeps its leader. Patience only postpones a candidacy. It affects no vote, lease or early election.
+//! Neither does the [`Backoff`] between failed elections.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,6 +11,7 @@ use std::time::Duration;
 use openraft::async_runtime::WatchReceiver as _;
 use tokio::time::Instant;
 
+use super::backoff::Backoff;
 use super::early::EarlyElection;
 use crate::replication::raft::context::Context;
 use crate::replication::raft::fitness::Fitness;
@@ -52,6 +54,7 @@ impl ElectionTimer {
             let mut logged_term = context.log.term();
             let (mut is_enabled, mut wake_at) = (false, Instant::now());
             let (mut led_at, mut resumed_at) = (None, None);
+            let mut backoff = Backoff::new(settings.election_max(), logged_term, wake_at);
             loop {
                 let (vote, is_leader) = {
                     let server = server.borrow_watched();
@@ -74,7 +77,10 @@ impl ElectionTimer {
                 }
                 let patience = leader.map_or(settings.election_max(), |leader| self.patience(leader.id));
                 let due = contact.max(led_at).map(|at| at + patience);
-                let due = due.max(resumed_at.map(|at| at + settings.lease())).filter(|due| *due > now);
+                let due = due.max(resumed_at.map(|at| at + settings.lease()));
+                // openraft's timeout runs during the save, so it could fire before the backoff has seen the new term.
+                let due = due.max(context.log.is_saving_vote().then(|| now + settings.heartbeat()));
+                let due = due.max(backoff.update(context.log.term(), contact, now)).filter(|due| *due > now);
                 is_enabled = due.is_none()
                     && self.restrictions.is_empty()
                     && !self.log_start.leaves_elections_to_others();

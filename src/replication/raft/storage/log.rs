@@ -49,6 +49,7 @@ struct Inner {
     commit_hint: Arc<CommitHint>,
     waiting: Arc<Waiting>,
     vote: Mutex<Option<Vote>>,
+    is_saving_vote: AtomicBool,
     /// The last entry that openraft has asked the state machine to apply.
     committed: Mutex<Option<LogId>>,
     /// The last entry that the log once had and no longer has.
@@ -78,6 +79,7 @@ impl Log {
             commit_hint,
             waiting,
             vote,
+            is_saving_vote: AtomicBool::new(false),
             committed: Mutex::default(),
             purged,
             stopped,
@@ -121,6 +123,10 @@ impl Log {
     pub(crate) fn term(&self) -> u64 {
         let vote = lock(&self.0.vote);
         vote.map_or(0, |vote| vote.leader_id.term)
+    }
+
+    pub(crate) fn is_saving_vote(&self) -> bool {
+        self.0.is_saving_vote.load(Ordering::SeqCst)
     }
 
     /// Waits until everything that was appended before is flushed.
@@ -323,11 +329,14 @@ impl RaftLogStorage<Types> for Log {
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         let _pressing = self.0.store.press();
+        // An error stops Raft, so only success has to clear this.
+        self.0.is_saving_vote.store(true, Ordering::SeqCst);
         // openraft takes a saved vote as proof that everything appended before is durable.
         self.flushed().await?;
         let (files, saved) = (Arc::clone(&self.0.files), *vote);
         blocking(self.0.store.threads(), move || files.save_vote(&saved)).await?;
         *lock(&self.0.vote) = Some(*vote);
+        self.0.is_saving_vote.store(false, Ordering::SeqCst);
         Ok(())
     }
 

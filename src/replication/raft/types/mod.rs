@@ -12,6 +12,7 @@ use openraft::impls::leader_id_std;
 use openraft::vote::RaftLeaderId;
 
 pub(crate) use self::batch::{Answers, Batch, batches};
+pub(crate) use self::runtime::VOTE_TIMEOUT;
 use crate::env::lock;
 use crate::model::PhysicalOffset;
 

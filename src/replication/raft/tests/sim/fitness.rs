@@ -26,6 +26,11 @@ fn equally_slow_disks_leave_the_leadership_in_place() {
 }
 
 #[test]
+fn replicas_that_save_a_vote_more_slowly_than_the_election_timeout_elect_a_leader() {
+    run("slow votes", 0..2);
+}
+
+#[test]
 fn a_leader_keeps_leading_when_its_successor_would_need_its_disk_too() {
     run("hung without a majority", 0..1);
 }
@@ -84,6 +89,22 @@ impl Simulation {
                 }
                 world.heal();
                 self.expect_no_election(term, 3 * SECOND).await;
+            }
+            "slow votes" => {
+                for ms in [100, 200, 500] {
+                    let (leader, term) = self.steady_leader().await;
+                    world.ids().for_each(|id| world.set_speed(id, Speed { write: (0, 1), sync: (ms, ms) }));
+                    let start = Instant::now();
+                    world.isolate(leader);
+                    self.until("a successor", || world.leader_now().is_some_and(|(_, now)| now > term)).await;
+                    let took = start.elapsed();
+                    assert!(
+                        took < 50 * Duration::from_millis(ms),
+                        "the election took {took:?} with syncs of {ms} ms"
+                    );
+                    world.heal();
+                    sleep(10 * SECOND).await;
+                }
             }
             "hung without a majority" => {
                 world.crash(first, End::Process).await;

@@ -44,7 +44,7 @@ use super::wire;
 use super::wire::raft_client::RaftClient;
 use crate::env::{Strand, lock};
 use crate::net;
-use crate::replication::raft::types::{Image, LogId, Member, Snapshot, Types, Vote, log_id};
+use crate::replication::raft::types::{Image, LogId, Member, Snapshot, Types, VOTE_TIMEOUT, Vote, log_id};
 
 /// Bytes of a snapshot in one message.
 const CHUNK: usize = 1 << 20;
@@ -354,10 +354,10 @@ impl Network {
 impl Network {
     async fn ask_vote(
         &self,
-        option: RPCOption,
+        limit: Duration,
         call: impl Future<Output = Result<Response<wire::VoteResponse>, Status>>,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        let response = self.ask(RPCTypes::Vote, option.hard_ttl(), call).await?;
+        let response = self.ask(RPCTypes::Vote, limit, call).await?;
         Ok(response.try_into().map_err(|reason: wire::Malformed| self.peer.unreachable(reason))?)
     }
 }
@@ -377,7 +377,7 @@ impl NetVote<Types> for Network {
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
         let mut client = self.client(Lane::Beat)?;
         let request = wire::vote_request(self.peer.target.clone(), &rpc);
-        self.ask_vote(option, client.vote(request)).await
+        self.ask_vote(option.hard_ttl().max(VOTE_TIMEOUT), client.vote(request)).await
     }
 
     async fn pre_vote(
@@ -387,7 +387,8 @@ impl NetVote<Types> for Network {
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
         let mut client = self.client(Lane::Beat)?;
         let request = wire::vote_request(self.peer.target.clone(), &rpc);
-        self.ask_vote(option, client.pre_vote(request)).await
+        // openraft would count a late pre-vote in a later round, which could depose a healthy leader.
+        self.ask_vote(option.hard_ttl(), client.pre_vote(request)).await
     }
 }
 
