@@ -28,7 +28,8 @@ import org.apache.rocketmq.remoting.RPCHook;
 import org.apache.rocketmq.remoting.protocol.heartbeat.MessageModel;
 
 /**
- * The Java clients of tests/scaling/run, over remoting and gRPC. Arguments: NAMESRV GRPC_ENDPOINT USER PASSWORD STOP_FILE.
+ * The Java clients of tests/scaling/run and tests/upgrade/run, over remoting and gRPC.
+ * Arguments: NAMESRV GRPC_ENDPOINT USER PASSWORD STOP_FILE.
  *
  * <p>Prints "sent ID", "failed ID ERROR" and "received GROUP ID". Each producer prints "stopped NAME" once STOP_FILE exists. The
  * producers repeat no send, so that every error shows.

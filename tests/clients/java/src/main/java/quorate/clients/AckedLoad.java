@@ -29,6 +29,7 @@ import org.apache.rocketmq.common.consumer.ConsumeFromWhere;
 import org.apache.rocketmq.common.message.Message;
 import org.apache.rocketmq.common.message.MessageExt;
 import org.apache.rocketmq.common.message.MessageQueue;
+import org.apache.rocketmq.remoting.RPCHook;
 
 /**
  * Writes down what a cluster acknowledged, and later looks whether all of it is there.
@@ -75,6 +76,17 @@ public final class AckedLoad {
         System.out.flush();
         // client threads need not end
         Runtime.getRuntime().halt(code);
+    }
+
+    /** Signs `send` and `verify` with -DaccessKey and -DsecretKey, if they are set. Client 4.9 lacks these classes. */
+    static RPCHook signer() throws ReflectiveOperationException {
+        if (System.getProperty("accessKey") == null) {
+            return null;
+        }
+        Object credentials = Class.forName("org.apache.rocketmq.acl.common.SessionCredentials").getConstructor(String.class, String.class)
+            .newInstance(System.getProperty("accessKey"), System.getProperty("secretKey"));
+        return (RPCHook) Class.forName("org.apache.rocketmq.acl.common.AclClientRPCHook").getConstructor(credentials.getClass())
+            .newInstance(credentials);
     }
 
     static <T extends ClientConfig> T dress(T c, String ns) {
@@ -131,7 +143,7 @@ public final class AckedLoad {
     static volatile boolean stopping;
 
     static int send(String ns, String topic, int threads, Path outFile, int size) throws Exception {
-        DefaultMQProducer producer = dress(new DefaultMQProducer("acked_load"), ns);
+        DefaultMQProducer producer = dress(new DefaultMQProducer("acked_load", signer()), ns);
         producer.setRetryTimesWhenSendFailed(0);
         producer.setSendMsgTimeout(SEND_TIMEOUT_MS);
         producer.setMqClientApiTimeout(1000);
@@ -280,7 +292,7 @@ public final class AckedLoad {
                     }
                 }
             }
-            DefaultMQPullConsumer c = dress(new DefaultMQPullConsumer("acked_verify"), ns);
+            DefaultMQPullConsumer c = dress(new DefaultMQPullConsumer("acked_verify", signer()), ns);
             c.start();
             Set<MessageQueue> queues = patiently("route of " + topic, () -> c.fetchSubscribeMessageQueues(topic));
             for (MessageQueue q : queues) {
