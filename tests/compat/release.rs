@@ -9,6 +9,7 @@ use quorate::metadata::{MetadataCommand, decode_commands, encode_commands};
 use quorate::model::{Group, Perm, QueueId, QueueOffset, SubscriptionGroupConfig, Topic, TopicConfig};
 use quorate::remoting::RequestCode;
 use quorate::remoting::body::{MessageRequestMode, RaftStatus, SetMessageRequestModeRequestBody};
+use quorate::remoting::header::SendMessageResponseHeader;
 use serde::Deserialize;
 
 use crate::harness::{
@@ -26,21 +27,34 @@ const SETTINGS: [&str; 3] =
 
 #[tokio::test]
 async fn the_store_of_a_single_broker_opens_whole() {
+    for fixture in ["0.1.0-single", "0.2.0-single"] {
+        open_single(fixture).await;
+    }
+}
+
+async fn open_single(fixture: &str) {
     let folder = tempfile::tempdir().unwrap();
-    let manifest = Manifest::unpack("0.1.0-single", folder.path());
+    let manifest = Manifest::unpack(fixture, folder.path());
     let (_namesrv, namesrv) = start_namesrv(folder.path());
     let port = broker_port();
     let mut broker = start_broker(namesrv, port, &folder.path().join("store"), &manifest.settings(&[]));
     let address = format!("127.0.0.1:{port}");
     manifest.assert_served_by(&Peer::new(&address)).await;
+    manifest.assert_sends_are_remembered(&Peer::new(&address)).await;
     assert_pending_messages_are_delivered(&address).await;
     assert!(broker.terminate().success(), "{}", broker.output());
 }
 
 #[tokio::test]
 async fn the_store_of_a_slave_opens_whole_and_can_become_a_master() {
+    for fixture in ["0.1.0-slave", "0.2.0-slave"] {
+        open_slave(fixture).await;
+    }
+}
+
+async fn open_slave(fixture: &str) {
     let folder = tempfile::tempdir().unwrap();
-    let manifest = Manifest::unpack("0.1.0-slave", folder.path());
+    let manifest = Manifest::unpack(fixture, folder.path());
     let (_namesrv, namesrv) = start_namesrv(folder.path());
     let (port, store) = (broker_port(), folder.path().join("store"));
     let address = format!("127.0.0.1:{port}");
@@ -51,6 +65,7 @@ async fn the_store_of_a_slave_opens_whole_and_can_become_a_master() {
 
     let mut master = start_broker(namesrv, port, &store, &manifest.settings(&[]));
     manifest.assert_served_by(&Peer::new(&address)).await;
+    manifest.assert_sends_are_remembered(&Peer::new(&address)).await;
     assert_pending_messages_are_delivered(&address).await;
     assert!(master.terminate().success(), "{}", master.output());
 }
@@ -63,6 +78,11 @@ async fn the_stores_of_a_raft_group_open_whole_at_other_addresses() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_stores_of_a_raft_group_at_format_version_2_open_whole() {
     open_group("format2-raft", 2).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_stores_of_a_raft_group_of_release_0_2_0_open_whole() {
+    open_group("0.2.0-raft", 2).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -181,6 +201,7 @@ async fn open_group(fixture: &str, feature_level: u32) {
         (code == 0, remark.contains("mqadmin finalizeUpgrade")),
         (feature_level > 1, feature_level == 1)
     );
+    manifest.assert_sends_are_remembered(&Peer::new(leader.as_ref().unwrap())).await;
     assert_pending_messages_are_delivered(leader.as_ref().unwrap()).await;
     let quota = quotas::update_quota("topic", "Orders", serde_json::json!({ "sendRate": 500 }));
     let leader = Peer::new(leader.unwrap());
@@ -253,7 +274,7 @@ fn is_as_requested(name: &str, command: &MetadataCommand) -> bool {
     *command == expected
 }
 
-/// What release 0.1.0 served before it stopped.
+/// What a release served before it stopped.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Manifest {
@@ -267,6 +288,9 @@ struct Manifest {
     /// As `GET_QUOTAS` lists them.
     #[serde(default)]
     quotas: Vec<serde_json::Value>,
+    /// The topic that each user may send to. A fixture with users also has idempotent sends.
+    #[serde(default)]
+    users: BTreeMap<String, String>,
     messages: Vec<Message>,
 }
 
@@ -313,7 +337,30 @@ impl Manifest {
     }
 
     fn settings<'a>(&'a self, more: &[&'a str]) -> Vec<&'a str> {
-        self.settings.iter().map(String::as_str).chain(SETTINGS).chain(more.iter().copied()).collect()
+        let own =
+            [users::INITIAL_USER, "enableIdempotentSend=true"].into_iter().filter(|_| !self.users.is_empty());
+        self.settings
+            .iter()
+            .map(String::as_str)
+            .chain(SETTINGS)
+            .chain(own)
+            .chain(more.iter().copied())
+            .collect()
+    }
+
+    /// Repeats a gateway's send and a producer's send of the release.
+    async fn assert_sends_are_remembered(&self, peer: &Peer) {
+        for key in ["replayed", "retried"].into_iter().filter(|_| !self.users.is_empty()) {
+            let first = self.messages.iter().find(|message| message.properties["UNIQ_KEY"] == key).unwrap();
+            let properties = &[("UNIQ_KEY", key)];
+            let mut send =
+                Outgoing { topic: "Orders", body: key.as_bytes(), properties, ..Outgoing::default() }.v2();
+            if key == "replayed" {
+                send = send.with_field("quorateSendId", "F1").with_field("quorateReplayMs", "10");
+            }
+            let result: SendMessageResponseHeader = peer.ok(send).await.header().unwrap();
+            assert_eq!(result.queue_offset, first.queue_offset.cast_signed(), "{key}");
+        }
     }
 
     async fn assert_served_by(&self, peer: &Peer) {
@@ -321,6 +368,12 @@ impl Manifest {
             quotas::body(&peer.ok(quotas::get_quotas()).await)["quotas"],
             serde_json::json!(self.quotas)
         );
+        for (name, topic) in &self.users {
+            let user = users::body(peer, "root", users::about(RequestCode::AuthGetUser, name)).await;
+            assert_eq!(user["password"], format!("{name}-password"));
+            let acl = users::body(peer, "root", users::about(RequestCode::AuthGetAcl, name)).await;
+            assert_eq!(acl["policies"][0]["entries"][0]["resource"], format!("Topic:{topic}"));
+        }
         for (topic, queues) in &self.topics {
             let response = peer.ok(request(RequestCode::GetTopicConfig, &[("topic", topic)])).await;
             assert_eq!(response.json::<TopicConfig>().unwrap().read_queue_nums, queues.cast_unsigned());
