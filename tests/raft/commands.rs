@@ -6,7 +6,7 @@ use super::group::RaftGroup;
 use crate::harness::wait;
 
 /// Returns the exit code of a command, and all that it printed.
-fn mqadmin(group: &RaftGroup, line: &str) -> (Option<i32>, String) {
+pub(super) fn mqadmin(group: &RaftGroup, line: &str) -> (Option<i32>, String) {
     let output = tokio::task::block_in_place(|| group.mqadmin(line));
     (output.status.code(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
 }

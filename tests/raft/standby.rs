@@ -3,7 +3,7 @@
 use quorate::env::Disk;
 
 use super::beside_others;
-use super::commands::{exits, json, prints};
+use super::commands::{exits, json, mqadmin, prints};
 use super::failover::{assert_clean, finish};
 use super::group::{GROUP, RaftGroup};
 use super::load::{Load, TOPIC};
@@ -94,8 +94,15 @@ async fn a_standby_delays_no_commit_serves_no_route_and_takes_over_without_loss(
     prints(&group, "health", "the standby does not respond").await;
     let metrics = get(group.replicas[group.leader().await].http, "/metrics").await.1;
     assert_eq!(sample(&metrics, "rocketmq_raft_standby_connected", &["peer=\"n3\""]), 0.0);
+    // The warning about the standby must not delay a rolling restart.
+    let (code, printed) = mqadmin(&group, "health --wait 60");
+    assert!(code == Some(0) && !printed.contains(&format!("waiting: {GROUP} n3: the standby")), "{printed}");
     group.restart(STANDBY).await;
-    exits(&group, "health --wait 60", 0, "healthy");
+    wait("the standby's return", async || {
+        let (code, printed) = mqadmin(&group, "health");
+        (code == Some(0) && !printed.contains("WARNING")).then_some(())
+    })
+    .await;
     exits(
         &group,
         &format!("promoteStandby --force -b {}", group.address(STANDBY)),

@@ -54,7 +54,9 @@ impl Health {
         let (scope, mut shown) = (Scope::from(self.scope), None);
         let report = loop {
             let report = health::check(session, &scope).await?;
-            let Some(first) = report.findings.first().filter(|_| Instant::now() < deadline) else {
+            // A cluster with only warnings is healthy.
+            let obstacle = report.findings.iter().find(|finding| finding.severity > Severity::Warning);
+            let Some(first) = obstacle.filter(|_| Instant::now() < deadline) else {
                 break report;
             };
             // The lag in a problem changes with every survey, so only a new subject or check is printed.
