@@ -16,6 +16,7 @@ use crate::harness::http::{get, sample};
 use crate::harness::{
     Outgoing, Peer, Pop, Pull, Received, SMALL_INDEXES, next_begin, records, request, update_topic, wait,
 };
+use crate::produce::transactions::{COMMIT, Half, producer, question};
 
 const SERVICE_NOT_AVAILABLE: i32 = 14;
 const QUERY_NOT_FOUND: i32 = 22;
@@ -312,4 +313,16 @@ async fn a_tiered_dead_letter_is_redelivered_once() {
         exits(&group, "redeliverDeadLetters -g G --all", 0, "");
         assert_eq!(peer.max_offset("%RETRY%G", 0).await, 1);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_transaction_stays_open_when_its_segment_moves_to_the_tier() {
+    let _others = beside_others().await;
+    let (group, _) = tiered(&["transactionTimeOut=100", "transactionCheckInterval=200"]).await;
+    Half::send(&group.peer(group.healthy().await), "T", "open", &[]).await;
+    move_to_tier(&group).await;
+    let leader = group.leader().await;
+    let (peer, mut producer) = (group.peer(leader), producer(&group.address(leader)).await);
+    peer.ok(Half::of_question(&question(&mut producer).await).end(COMMIT)).await;
+    assert_eq!(numbers(&peer.queue("T", 0).await), ["open"]);
 }
