@@ -1,4 +1,4 @@
-//! The leader's continuous archive. It only reads the committed log, so neither a send nor retention ever waits for the bucket.
+//! The leader's continuous archive. It only reads the committed log, so no send waits for the bucket.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -13,6 +13,7 @@ use super::upload::{Resume, Upload, incarnation_of};
 use crate::bucket::{Access, Bucket, Location};
 use crate::config::BrokerConfig;
 use crate::env::{Clock, lock};
+use crate::model::PhysicalOffset;
 use crate::replication::Replication;
 
 /// Time between two listings of the archive, which expire old objects and find missing ones.
@@ -72,6 +73,7 @@ pub(crate) struct Archiver {
     /// Set when a listing has shown that the newest entry cannot be restored.
     needs_repair: AtomicBool,
     failures: AtomicU64,
+    archived_below: AtomicU64,
 }
 
 impl std::fmt::Debug for Archiver {
@@ -82,8 +84,8 @@ impl std::fmt::Debug for Archiver {
 
 impl Archiver {
     pub(crate) fn new(settings: ArchiveSettings, clock: Clock) -> Self {
-        let (bucket, progress, needs_repair, failures) = Default::default();
-        Self { settings, clock, bucket, progress, needs_repair, failures }
+        let (bucket, progress, needs_repair, failures, archived_below) = Default::default();
+        Self { settings, clock, bucket, progress, needs_repair, failures, archived_below }
     }
 
     /// Is meaningful only while this replica leads.
@@ -93,6 +95,11 @@ impl Archiver {
             lag_ms: (self.clock.now_ms() - progress.complete_at_ms).try_into().unwrap_or(0),
             error: progress.error.clone(),
         })
+    }
+
+    /// Returns the end of the log at this process's last complete upload.
+    pub(crate) fn archived_below(&self) -> PhysicalOffset {
+        PhysicalOffset(self.archived_below.load(Ordering::Relaxed))
     }
 
     pub(crate) fn failures(&self) -> u64 {
@@ -156,6 +163,7 @@ impl Archiver {
             upload.run(&mut advance).await?;
             self.needs_repair.fetch_and(!needs_repair, Ordering::Relaxed);
         }
+        self.archived_below.store(extent.end, Ordering::Relaxed);
         self.update(|progress| (progress.index, progress.complete_at_ms) = (Some(extent.last_index), now_ms));
         Ok(())
     }

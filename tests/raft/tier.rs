@@ -326,3 +326,16 @@ async fn a_transaction_stays_open_when_its_segment_moves_to_the_tier() {
     peer.ok(Half::of_question(&question(&mut producer).await).end(COMMIT)).await;
     assert_eq!(numbers(&peer.queue("T", 0).await), ["open"]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_tiered_segment_stays_until_a_slower_archive_has_it() {
+    let _others = beside_others().await;
+    let archive = tempfile::tempdir().unwrap();
+    let url = format!("archiveUrl={}", archive.path().display());
+    // Longer than the 10 s between checkpoints, for which a deletion waits too.
+    let (group, _) = tiered(&[&url, "archiveIntervalMs=16000"]).await;
+    let sent = fill(&group.peer(group.healthy().await), "T", 0..10).await;
+    move_to_tier(&group).await;
+    let copy = restored(archive.path(), "", &[]).await;
+    assert_eq!(numbers(&copy.peer(0).queue("T", 0).await), sent);
+}

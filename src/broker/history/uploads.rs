@@ -22,8 +22,17 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// Returns the position from which the log must stay, because the tier lacks it.
 ///
 /// It depends only on committed state and the configuration, so it holds from the first moment of a leadership.
-pub(crate) fn hold(context: &Context) -> Option<PhysicalOffset> {
+fn hold(context: &Context) -> Option<PhysicalOffset> {
     context.metadata.tiered_below().filter(|_| context.is_in_group()).map(PhysicalOffset)
+}
+
+/// Like [`hold`], but it also keeps what the archive lacks while the disks have room. A tier can release a segment within seconds,
+/// so any delay of the archive would otherwise leave a gap in it.
+pub(crate) fn hold_with_archive(context: &Context) -> Option<PhysicalOffset> {
+    let (tiered, store) = (hold(context)?, context.store());
+    let has_room = !store.wanted_start().forced && !store.refuses_messages() && !store.is_out_of_space();
+    let archiver = context.archiver.as_ref().filter(|_| has_room);
+    Some(archiver.map_or(tiered, |archiver| tiered.min(archiver.archived_below())))
 }
 
 /// Returns whether this broker uploads while it leads.

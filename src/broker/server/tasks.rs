@@ -61,7 +61,12 @@ pub(super) fn spawn_tasks(broker: &Arc<Broker>, stopping: &watch::Receiver<bool>
         spawn(leadership::while_leading(Arc::clone(context), stopping.clone(), {
             let broker = Arc::clone(broker);
             move |_, _, stop| {
-                pending::hold::run(Arc::clone(&broker.deferred), popped(&broker), uploads::hold, stop)
+                pending::hold::run(
+                    Arc::clone(&broker.deferred),
+                    popped(&broker),
+                    uploads::hold_with_archive,
+                    stop,
+                )
             }
         })),
         spawn(leadership::while_leading(Arc::clone(context), stopping.clone(), {
