@@ -7,7 +7,7 @@ use std::process::Command as Process;
 use std::time::Duration;
 
 use futures_util::future::{LocalBoxFuture, join_all};
-use quorate::config::{BrokerConfig, Loaded, NamesrvConfig, Sources, load};
+use quorate::config::{BrokerConfig, Loaded, Sources, load};
 use quorate::env::{Clock, Disk};
 use quorate::remoting::body::GetBrokerMemberGroupResponseBody;
 use quorate::remoting::{CallError, Client, ClientConfig, Command, RequestCode};
@@ -80,14 +80,15 @@ impl InProcessCluster {
             old.stop().await;
         }
         wait_until_free(&[self.namesrv_port]).await;
-        let config = NamesrvConfig {
-            listen_port: self.namesrv_port,
-            bind_address: "127.0.0.1".into(),
-            kv_config_path: self.folder.path().join("kvConfig.json"),
-            config_store_path: self.folder.path().join("namesrv.properties"),
-            ..NamesrvConfig::default()
-        };
-        let start = Box::pin(namesrv::start(Loaded::of(config), Disk::real(), Clock::system()));
+        // An update rebuilds the configuration from its sources, so `Loaded::of` would lose the paths.
+        let overrides = vec![
+            format!("listenPort={}", self.namesrv_port),
+            "bindAddress=127.0.0.1".into(),
+            format!("kvConfigPath={}", self.folder.path().join("kvConfig.json").display()),
+            format!("configStorePath={}", self.folder.path().join("namesrv.properties").display()),
+        ];
+        let config = load(&Sources { overrides, ..Sources::default() }, &Disk::real()).unwrap();
+        let start = Box::pin(namesrv::start(config, Disk::real(), Clock::system()));
         self.namesrv = Some(start.await.expect("a name server starts"));
     }
 
