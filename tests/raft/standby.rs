@@ -83,6 +83,8 @@ async fn a_standby_delays_no_commit_serves_no_route_and_takes_over_without_loss(
     let load = Load::start(&group).await;
     let (_gateway, client) = gateway(&group).await;
     exits(&group, "raftStatus", 0, "STANDBY");
+    let stop = format!("canStop --host {} --wait", group.replicas[STANDBY].raft_address);
+    prints(&group, &stop, "STANDBY").await;
     exits(&group, &format!("transferLeader -g {GROUP} -i n3"), 1, "n3");
 
     // Two of four members are a majority only if the standby does not vote.

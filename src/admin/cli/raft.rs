@@ -14,7 +14,6 @@ use crate::remoting::body::{BrokerData, RaftMember, RaftStatus};
 use crate::remoting::header::{RaftAcceptLossRequestHeader, RaftAddPeerRequestHeader, RaftPeerRequestHeader};
 use crate::remoting::{Command, RequestCode};
 
-const STANDBY: &str = "STANDBY";
 /// The lag, in entries, from which a voter is reported. Fewer can be in flight at any moment.
 const LAG_WORTH_A_LINE: u64 = 1000;
 /// Silence of the majority that is worth a line, in milliseconds.
@@ -95,15 +94,14 @@ fn print_groups(groups: &[RaftGroup], out: &mut Output<'_>) -> Result<()> {
     for RaftGroup { group, replicas, unreachable, standbys } in groups {
         for Replica { address, lag, status } in replicas {
             let (id, leader) = (name(Some(status.id)), name(status.leader_id));
-            let state = if status.is_standby() { STANDBY } else { &status.state };
-            let role: &[&dyn Display] = &[group, &id, &state, &status.term, &leader];
+            let role: &[&dyn Display] = &[group, &id, &status.role(), &status.term, &leader];
             let indexes: &[&dyn Display] =
                 &[&status.first_index, &status.last_index, &status.committed_index, &status.applied_index];
             let rest: &[&dyn Display] = &[&status.log_min, &status.log_end, &known(*lag), address];
             out.row(WIDTHS, &[role, indexes, rest].concat())?;
         }
         for member in unreachable.iter().chain(standbys) {
-            let state = if member.standby { STANDBY } else { "UNREACHABLE" };
+            let state = if member.standby { "STANDBY" } else { "UNREACHABLE" };
             let role: &[&dyn Display] = &[group, &name(Some(member.id)), &state];
             let unknown: &[&dyn Display] = &[&"-" as &dyn Display; 8];
             let rest: &[&dyn Display] = &[&known(member.lag), &member.raft_address];

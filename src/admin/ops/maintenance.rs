@@ -233,7 +233,7 @@ impl Server {
             group: Some(group.name.clone()),
             id: Some(member.id),
             address: known.unwrap_or(&member.raft_address).clone(),
-            role: replica.map_or(UNREACHABLE, |(_, status)| status.state.as_str()).to_owned(),
+            role: replica.map_or(UNREACHABLE, |(_, status)| status.role()).to_owned(),
             maintenance: member.maintenance,
             busy,
         }

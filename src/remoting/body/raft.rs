@@ -106,6 +106,11 @@ impl RaftStatus {
         self.members.iter().any(|member| member.id == self.id && member.standby)
     }
 
+    /// Returns the role that tools show: the state, or `STANDBY` for a learner that is one.
+    pub(crate) fn role(&self) -> &str {
+        if self.is_standby() { "STANDBY" } else { &self.state }
+    }
+
     /// Returns whether the replica that reports is in maintenance.
     pub(crate) fn is_in_maintenance(&self) -> bool {
         self.members.iter().any(|member| member.id == self.id && member.maintenance)
