@@ -9,6 +9,7 @@ use serde_json::Value;
 use super::backup::restored;
 use super::beside_others;
 use super::commands::{exits, prints};
+use super::disk::SmallDisk;
 use super::group::{GROUP, RaftGroup};
 use crate::consume::purge::{purge, search};
 use crate::consume::recreated::OFFSET_MOVED;
@@ -33,6 +34,12 @@ pub(crate) fn tier_settings(directory: &Path) -> [String; 2] {
 
 /// Starts a group whose tier is the returned directory.
 async fn tiered(settings: &[&str]) -> (RaftGroup, PathBuf) {
+    let (mut group, directory) = prepare_tiered(settings).await;
+    group.start_all().await;
+    (group, directory)
+}
+
+async fn prepare_tiered(settings: &[&str]) -> (RaftGroup, PathBuf) {
     let settings =
         [&DELETE_AT_ONCE, &["raftLeaderWaitMs=8000", "enablePropertyFilter=true"][..], settings].concat();
     let mut group = RaftGroup::prepare(None, &settings).await;
@@ -40,7 +47,6 @@ async fn tiered(settings: &[&str]) -> (RaftGroup, PathBuf) {
     Disk::real().make_folder(&directory).unwrap();
     group.settings.extend(tier_settings(&directory));
     group.replicas.iter_mut().for_each(|replica| replica.open_grpc_and_http());
-    group.start_all().await;
     (group, directory)
 }
 
@@ -206,9 +212,10 @@ async fn without_the_bucket_reads_fail_sends_continue_and_nothing_is_deleted() {
 #[tokio::test(flavor = "multi_thread")]
 async fn expiry_purges_and_deletions_end_the_history_and_delete_its_objects() {
     let _others = beside_others().await;
-    let (group, directory) =
-        tiered(&["tieredStoreDeleteFileInterval=200", "tieredStoreDeleteFileDelay=0"]).await;
+    let (group, directory) = tiered(&["tieredStoreDeleteFileDelay=0"]).await;
     let peer = group.peer(group.healthy().await);
+    peer.ok(request(RequestCode::UpdateBrokerConfig, &[]).with_body("tieredStoreDeleteFileInterval=200"))
+        .await;
     let created = peer.ok(update_topic("Kept", 1, "+reserve.time=720")).await;
     assert_eq!(created.remark, None);
     fill(&peer, "Deleted", 0..3).await;
@@ -318,9 +325,13 @@ async fn a_tiered_dead_letter_is_redelivered_once() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_transaction_stays_open_when_its_segment_moves_to_the_tier() {
     let _others = beside_others().await;
-    let (group, _) = tiered(&["transactionTimeOut=100", "transactionCheckInterval=200"]).await;
+    let (mut group, _) = tiered(&["transactionTimeOut=100", "transactionCheckInterval=200"]).await;
     Half::send(&group.peer(group.healthy().await), "T", "open", &[]).await;
     move_to_tier(&group).await;
+    // The limit follows the group's tier, not the settings of its leader.
+    group.terminate_all().await;
+    group.settings.retain(|setting| !setting.starts_with("tiered"));
+    group.start_all().await;
     let leader = group.leader().await;
     let (peer, mut producer) = (group.peer(leader), producer(&group.address(leader)).await);
     peer.ok(Half::of_question(&question(&mut producer).await).end(COMMIT)).await;
@@ -338,4 +349,24 @@ async fn a_tiered_segment_stays_until_a_slower_archive_has_it() {
     move_to_tier(&group).await;
     let copy = restored(archive.path(), "", &[]).await;
     assert_eq!(numbers(&copy.peer(0).queue("T", 0).await), sent);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn full_disks_at_the_followers_end_the_wait_for_the_archive() {
+    let _others = beside_others().await;
+    let archive = tempfile::tempdir().unwrap();
+    let url = format!("archiveUrl={}", archive.path().display());
+    let settings =
+        [&url, "archiveIntervalMs=600000", "cleanFileForciblyEnable=false", "diskSpaceWarningLevelRatio=50"];
+    let (mut group, _) = prepare_tiered(&settings).await;
+    let disks = group.replicas.iter().map(|replica| SmallDisk::mount(&replica.store));
+    let Some(disks) = disks.collect::<Option<Vec<_>>>() else { return };
+    group.start_all().await;
+    let leader = group.healthy().await;
+    let sent = fill(&group.peer(leader), "T", 0..10).await;
+    for follower in [(leader + 1) % 3, (leader + 2) % 3] {
+        Disk::real().replace(&disks[follower].filler(), &vec![1; 17 << 20]).unwrap();
+    }
+    move_to_tier(&group).await;
+    assert_eq!(numbers(&group.peer(leader).queue("T", 0).await), sent);
 }

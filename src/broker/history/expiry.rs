@@ -18,20 +18,25 @@ use crate::tier::{Operation, Tier, reserve_time};
 
 /// The longest wait for the first round of a leadership, and for the round after a failure.
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
+/// How soon a new `tieredStoreDeleteFileInterval` takes effect.
+const CONFIG_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs until the future is dropped, which must happen when the leadership ends.
 pub(crate) async fn run(context: &Context, pop: &Arc<Pop>, replicas: &Client) {
     let Some(tier) = &context.tier else { return };
     let (mut wait_max, mut swept_at) = (RETRY_INTERVAL, None::<Instant>);
+    let interval = || Duration::from_millis(context.config().tiered_store_delete_file_interval);
     loop {
-        let interval = Duration::from_millis(context.config().tiered_store_delete_file_interval);
-        tokio::time::sleep(interval.min(wait_max)).await;
+        let idle_since = Instant::now();
+        while idle_since.elapsed() < interval().min(wait_max) {
+            tokio::time::sleep(interval().min(CONFIG_POLL_INTERVAL)).await;
+        }
         if context.metadata.history().view().end == 0 {
             continue;
         }
         let mut result = release(context, tier, pop, replicas).await;
         // A sweep reads every index, so it is not repeated with a release that has failed.
-        if swept_at.is_none_or(|at| at.elapsed() >= interval) {
+        if swept_at.is_none_or(|at| at.elapsed() >= interval()) {
             let swept = sweep(context, tier).await;
             (swept_at, result) = (swept.is_ok().then(Instant::now), swept.and(result));
         }

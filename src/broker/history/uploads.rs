@@ -29,9 +29,8 @@ fn hold(context: &Context) -> Option<PhysicalOffset> {
 /// Like [`hold`], but it also keeps what the archive lacks while the disks have room. A tier can release a segment within seconds,
 /// so any delay of the archive would otherwise leave a gap in it.
 pub(crate) fn hold_with_archive(context: &Context) -> Option<PhysicalOffset> {
-    let (tiered, store) = (hold(context)?, context.store());
-    let has_room = !store.wanted_start().forced && !store.refuses_messages() && !store.is_out_of_space();
-    let archiver = context.archiver.as_ref().filter(|_| has_room);
+    let tiered = hold(context)?;
+    let archiver = context.archiver.as_ref().filter(|_| !context.store().is_under_disk_pressure());
     Some(archiver.map_or(tiered, |archiver| tiered.min(archiver.archived_below())))
 }
 

@@ -35,6 +35,8 @@ pub(in crate::store) struct Bounds {
     pub(super) own: WantedStart,
     /// In a Raft group, what a majority wants.
     pub(super) group: WantedStart,
+    /// In a Raft group, whether every majority includes another replica that is short of disk space.
+    pub(super) peers_lack_space: bool,
     pub(super) hold: Hold,
     /// When an operator requested a deletion that is still pending.
     pub(super) requested: Option<Instant>,
@@ -48,6 +50,7 @@ impl Bounds {
         Self {
             own: WantedStart::default(),
             group: WantedStart::default(),
+            peers_lack_space: false,
             hold: Hold::initial(held),
             requested: None,
             forced_below: PhysicalOffset(0),

@@ -123,9 +123,16 @@ impl Store {
         (wish.position > self.log.min()).then_some(wish)
     }
 
-    /// Records what a majority of the Raft group wants, for [`Store::wanted_start`].
-    pub(crate) fn set_group_wish(&self, wanted: WantedStart) {
-        self.bounds().group = wanted;
+    /// Records what a majority of the Raft group wants, for [`Store::wanted_start`], and whether every majority includes
+    /// another replica that is short of disk space.
+    pub(crate) fn set_group_wish(&self, wanted: WantedStart, peers_lack_space: bool) {
+        let mut bounds = self.bounds();
+        (bounds.group, bounds.peers_lack_space) = (wanted, peers_lack_space);
+    }
+
+    /// Returns whether disk usage, here or in the Raft group, forces a deletion or is about to stop sends.
+    pub(crate) fn is_under_disk_pressure(&self) -> bool {
+        self.wanted_start().forced || self.refuses_messages() || self.bounds().peers_lack_space
     }
 
     /// Records that the Raft group deletes the log below `position` because of disk usage.

@@ -29,11 +29,11 @@ const SETTINGS: [&str; 4] = [
 ];
 
 /// A small file system at a replica's store. Unmounted when dropped.
-struct SmallDisk(PathBuf);
+pub(super) struct SmallDisk(PathBuf);
 
 impl SmallDisk {
     /// Mounts one; `None` if this process may not, which in CI is an error.
-    fn mount(at: &Path) -> Option<Self> {
+    pub(super) fn mount(at: &Path) -> Option<Self> {
         Disk::real().make_folder(at).unwrap();
         let options = format!("size={DISK}");
         let mut mount = Process::new("mount");
@@ -45,7 +45,7 @@ impl SmallDisk {
         None
     }
 
-    fn filler(&self) -> PathBuf {
+    pub(super) fn filler(&self) -> PathBuf {
         self.0.join("filler")
     }
 

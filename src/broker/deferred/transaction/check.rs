@@ -174,8 +174,8 @@ fn limits(context: &Context, rest: Duration) -> Limits {
         QueueOffset(u64::MAX)
     };
     // With a tier, `fileReservedTime` only sizes the local copy, and may be 0.
-    let tiered_hours =
-        if config.has_tier() && context.is_in_group() { config.tiered_store_file_reserved_time } else { 0 };
+    let has_tier = context.is_in_group() && context.metadata.tiered_below().is_some();
+    let tiered_hours = if has_tier { config.tiered_store_file_reserved_time } else { 0 };
     let reserved_hours = config.file_reserved_time.max(tiered_hours);
     Limits {
         expired_below,

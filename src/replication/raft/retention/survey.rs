@@ -80,6 +80,12 @@ impl Survey {
         self.majority(|id| self.with_space.get(&id).map(|_| 1)) == 1
     }
 
+    /// Returns whether replica `own` depends for its majority on a voter that is short of disk space.
+    fn depends_on_full_disk(&self, own: u64) -> bool {
+        let has_space = |id: u64| id == own || self.with_space.contains(&id);
+        self.reports.keys().any(|id| !has_space(*id)) && self.majority(|id| has_space(id).then_some(1)) == 0
+    }
+
     /// Returns whether the group has no leader and may be unable to elect one for lack of disk space.
     fn is_stuck(&self) -> bool {
         self.reports.values().all(|report| !report.leads)
@@ -132,7 +138,7 @@ impl<'a> Surveyor<'a> {
         log_start.surveyed(survey.starts(), survey.gone());
         context.connections.allow_snapshots(log_start.is_complete());
         let wanted = survey.wanted();
-        context.shared.store.set_group_wish(wanted);
+        context.shared.store.set_group_wish(wanted, survey.depends_on_full_disk(context.id()));
         if let Some(limit) = self.deletion_limit(&survey, wanted) {
             log_start.agree(wanted.position.0.min(limit), wanted.forced);
         }
