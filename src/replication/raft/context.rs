@@ -189,6 +189,13 @@ impl Context {
         self.connections.hello(id, address, HELLO_TIMEOUT).await
     }
 
+    /// Returns a member's address in `dLegerPeers` if that is not `known` and a replica with an empty store responds there. A
+    /// member that has moved and then lost its store cannot be found by its identity.
+    pub(crate) async fn moved_without_store(&self, id: u64, known: &str) -> Option<String> {
+        let address = self.settings.address_of(id).filter(|address| *address != known)?;
+        self.hello(id, address).await.ok()?.members.is_empty().then(|| address.clone())
+    }
+
     /// Returns an error message if a replica has another segment size, so that entries would not fit its log.
     pub(crate) fn segment_mismatch(&self, id: u64, hello: &HelloResponse) -> Option<String> {
         let own = self.shared.store.config().segment_bytes;

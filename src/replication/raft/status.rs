@@ -69,12 +69,14 @@ fn add_raft_state(
         _ => ReplicaState::Follower,
     };
     status.term = Term(metrics.current_term);
-    status.leader = metrics.current_leader.filter(|_| metrics.state.is_leader() || contact.hears_leader());
+    // After a restart, openraft names the leader of the stored vote, which may be unable to reach this replica.
+    let follows = contact.newest_sender().is_some() && contact.hears_leader();
+    status.leader = metrics.current_leader.filter(|_| metrics.state.is_leader() || follows);
     if let Some(newer) = contact.leader_after(metrics.current_term) {
         if status.state != ReplicaState::Learner {
             status.state = ReplicaState::Follower;
         }
-        (status.term, status.leader) = (Term(newer.term), Some(newer.id).filter(|_| contact.hears_leader()));
+        (status.term, status.leader) = (Term(newer.term), Some(newer.id).filter(|_| follows));
     }
     status.leader_address =
         status.leader.and_then(|id| addresses.advertised(id).or_else(|| addresses.client_address(id)));

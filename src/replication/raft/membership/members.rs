@@ -129,6 +129,10 @@ impl Members {
         if id == context.id() {
             return Err(Error::Group(format!("n{id} is the leader and does not need to rejoin")));
         }
+        let address = match context.moved_without_store(id, &address).await {
+            Some(moved) if context.hello(id, &address).await.is_err() => moved,
+            _ => address,
+        };
         let identity = self.compatible_identity(id, &address).await?;
         let is_voter = membership.voter_ids().any(|voter| voter == id);
         if is_voter && membership.get_node(&id).is_some_and(|member| member.identity == identity) {

@@ -207,7 +207,10 @@ async fn survey_logs(context: &Context, raft: &Raft, term: u64) -> Result<(Optio
 async fn report_of(context: &Context, id: u64, member: Option<&Member>) -> Result<Report, Absence> {
     let address = member.map(|member| context.connections.address_of(id, member));
     let address = address.or_else(|| context.settings.address_of(id).cloned()).ok_or(Absence::Unreachable)?;
-    let hello = context.hello(id, &address).await.map_err(|_| Absence::Unreachable)?;
+    let Ok(hello) = context.hello(id, &address).await else {
+        let moved = context.moved_without_store(id, &address).await;
+        return Err(if moved.is_some() { Absence::StoreLost } else { Absence::Unreachable });
+    };
     if member.is_some_and(|member| !hello.is_from(member)) {
         return Err(Absence::StoreLost);
     }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::cluster::{Cluster, Shape, within};
+use super::cluster::{Cluster, Shape, eventually, within};
 use crate::env::Disk;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -68,5 +68,42 @@ async fn a_group_recovers_when_all_its_addresses_change() {
         let shown: Vec<_> = status.members.into_iter().map(|member| member.raft_address).collect();
         assert_eq!(shown, addresses);
     }
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_moved_member_that_lost_its_store_rejoins_at_its_new_address() {
+    let mut cluster = Cluster::start().await;
+    cluster.send_surely("T", "before").await;
+    cluster.settled().await;
+    for id in 0..3 {
+        cluster.stop_node(id).await;
+    }
+    cluster.peers[2].address.clone_from(&Cluster::new(Shape::default()).peers[2].address);
+    Disk::real().rename(&cluster.root(2), &cluster.root(2).with_extension("lost")).unwrap();
+    for id in 0..3 {
+        cluster.start_node(id).await;
+    }
+    cluster.send_surely("T", "after").await;
+    within("rejoin", cluster.node(cluster.leader().await.0).replication.rejoin(2)).await.unwrap();
+    assert_eq!(cluster.assert_equal().await.messages.values().next().unwrap().body, "before");
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restarted_follower_names_no_leader_until_one_reaches_it() {
+    let cluster = Cluster::start().await;
+    cluster.send_surely("T", "first").await;
+    cluster.settled().await;
+    let (leader, term) = cluster.leader().await;
+    let follower = (leader + 1) % 3;
+    cluster.stop_node(follower).await;
+    cluster.isolate(follower);
+    cluster.start_node(follower).await;
+    let status = || cluster.node(follower).replication.status();
+    let started = || status().filter(|status| status.term >= term && !status.members.is_empty());
+    assert_eq!(eventually("the stored vote", started).await.leader, None);
+    cluster.heal();
+    eventually("a leader", || status()?.leader).await;
     cluster.stop().await;
 }
