@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use quorate::message::{OffsetMessageId, Record};
+use quorate::message::{BatchMessage, OffsetMessageId, Record, encode_batch};
 use quorate::model::{Group, Topic};
 use quorate::remoting::header::{
     PullMessageRequestHeader, SendMessageHeader, SendMessageHeaderV2, SendMessageResponseHeader,
@@ -25,7 +25,8 @@ pub(crate) struct Caller(Client);
 /// How a send ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Sent {
-    Acked(Stored),
+    /// With the place of each message.
+    Acked(Vec<Stored>),
     /// It certainly did not reach the server.
     Refused,
     Unknown,
@@ -107,18 +108,22 @@ impl Caller {
         body: &[u8],
         within: Duration,
     ) -> Sent {
-        self.send_with(address, (topic, queue), &[], body, within).await
+        self.send_all(address, (topic, queue), &[BatchMessage { flag: 0, body, properties: "" }], within)
+            .await
     }
 
-    /// Sends a message with properties.
-    pub(crate) async fn send_with(
+    /// Sends one message, or several as a batch.
+    pub(crate) async fn send_all(
         &self,
         address: &str,
         (topic, queue): (&str, u32),
-        properties: &[(&str, String)],
-        body: &[u8],
+        messages: &[BatchMessage<'_>],
         within: Duration,
     ) -> Sent {
+        let (code, properties, body) = match messages {
+            [only] => (RequestCode::SendMessageV2, only.properties, only.body.to_vec()),
+            _ => (RequestCode::SendBatchMessage, "", encode_batch(messages)),
+        };
         let header = SendMessageHeader {
             producer_group: Group::new("P"),
             topic: Topic::new(topic),
@@ -128,20 +133,18 @@ impl Caller {
             sys_flag: 0,
             born_timestamp: 1,
             flag: 0,
-            properties: Some(encode_properties(properties)),
+            properties: Some(properties.to_owned()),
             reconsume_times: None,
             unit_mode: Some(false),
-            batch: None,
+            batch: (messages.len() > 1).then_some(true),
             max_reconsume_times: None,
             broker_name: None,
         };
-        let request = Command::request(RequestCode::SendMessageV2)
-            .with_header(&SendMessageHeaderV2::from(header))
-            .with_body(body.to_vec());
+        let request = Command::request(code).with_header(&SendMessageHeaderV2::from(header)).with_body(body);
         match self.0.call(address, signed(request), within).await {
             // FLUSH_DISK_TIMEOUT, SLAVE_NOT_AVAILABLE, FLUSH_SLAVE_TIMEOUT: stored as well.
             Ok(answer) if matches!(answer.code, 0 | 10..=12) => {
-                stored(&answer).map_or(Sent::Unknown, Sent::Acked)
+                stored(&answer).filter(|all| all.len() == messages.len()).map_or(Sent::Unknown, Sent::Acked)
             }
             Err(CallError::Connect { .. } | CallError::Busy { .. }) => Sent::Refused,
             Ok(_) | Err(_) => Sent::Unknown,
@@ -233,13 +236,13 @@ pub(crate) fn topic_request(topic: &str, read_queues: i64, write_queues: i64) ->
         .with_field("order", "false")
 }
 
-fn stored(answer: &Command) -> Option<Stored> {
+fn stored(answer: &Command) -> Option<Vec<Stored>> {
     let header = answer.header::<SendMessageResponseHeader>().ok()?;
-    Some(Stored {
-        offset: u64::try_from(header.queue_offset).ok()?,
-        position: OffsetMessageId::parse(&header.msg_id)?.offset.0,
-        status: answer.code,
+    let ids = header.msg_id.split(',').zip(u64::try_from(header.queue_offset).ok()?..);
+    ids.map(|(id, offset)| {
+        Some(Stored { offset, position: OffsetMessageId::parse(id)?.offset.0, status: answer.code })
     })
+    .collect()
 }
 
 /// Decodes the messages of an answer; `None` if one is malformed. A corrupt body is returned, so that a checker sees it.

@@ -164,6 +164,12 @@ struct Choice {
     /// Interval between sends for each of the 8 producers, in milliseconds
     #[arg(long, default_value_t = 20)]
     pace: u64,
+    /// Let these producers send batches of 1 to this many messages
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=256))]
+    batch: u32,
+    /// Multiply the pauses of all clients, so that more instances fit on a machine
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=8))]
+    slowdown: u32,
 }
 
 fn main() -> Result<ExitCode> {
@@ -229,6 +235,8 @@ fn parse_choice(choice: &Choice, known: &[Kind]) -> Result<scenarios::Choice> {
         nodes: choice.nodes,
         seconds: choice.seconds,
         pace_ms: choice.pace,
+        batch: choice.batch,
+        slowdown: choice.slowdown,
     })
 }
 

@@ -116,7 +116,7 @@ impl Recovery<'_> {
         // A gateway would follow the promoted standby, whose new messages are not part of the old history.
         let servers = Arc::new(Servers { gateway: None, ..self.servers.clone() });
         let context = Context { histories: Arc::clone(&histories), servers, stop: stopping, slowdown: 1 };
-        let senders = (0..log::QUEUES).map(|queue| log::send(context.clone(), queue, PACE));
+        let senders = (0..log::QUEUES).map(|queue| log::send(context.clone(), queue, PACE, 1));
         let steps = async {
             let end = self.take_over().await;
             stop.send_replace(true);

@@ -22,7 +22,7 @@ use crate::cluster::{self, Cluster, NAMESRVS, Options, Setup, poll};
 use crate::history::{Histories, Kind as OpKind, Op, Stored, Value, Workload};
 use crate::nemesis::{HEALTH_LIMIT, Nemesis, Window};
 use crate::plan::{self, Fault, Kind};
-use crate::quotas;
+use crate::quotas::Quotas;
 use crate::recovery::{self, Recovery};
 use crate::report::{self, Picture};
 use crate::resources::Sampler;
@@ -68,6 +68,12 @@ pub(crate) struct Spec {
     pub(crate) kinds: Vec<Kind>,
     /// Milliseconds between two sends of one sender.
     pub(crate) pace_ms: u64,
+    /// The most messages in a request of the `log` workload.
+    #[serde(default = "one")]
+    pub(crate) batch: u32,
+    /// Multiplies the pauses of all clients.
+    #[serde(default = "one")]
+    pub(crate) slowdown: u32,
     /// A build of the servers with a mistake, and which one.
     pub(crate) known_bad: Option<String>,
     /// Settings of all brokers, `key=value`.
@@ -78,6 +84,10 @@ pub(crate) struct Spec {
     /// The run also has gateways, quotas and a second group.
     #[serde(default)]
     pub(crate) combined: bool,
+}
+
+fn one() -> u32 {
+    1
 }
 
 impl Spec {
@@ -91,7 +101,7 @@ impl Spec {
     }
 
     fn slowdown(&self) -> u32 {
-        if self.is_gray() { GRAY_SLOWDOWN } else { 1 }
+        if self.is_gray() { GRAY_SLOWDOWN } else { self.slowdown }
     }
 
     /// Returns what Java clients do in this run.
@@ -278,7 +288,7 @@ async fn run_clients(spec: &Spec, context: &Context, pulls_large: &Arc<AtomicBoo
             Workload::Log => {
                 for queue in 0..log::QUEUES {
                     let pace = Duration::from_millis(spec.pace_ms);
-                    local.spawn_local(log::send(context.clone(), queue, pace));
+                    local.spawn_local(log::send(context.clone(), queue, pace, spec.batch));
                 }
                 for node in 0..spec.nodes {
                     local.spawn_local(log::read(context.clone(), node));
@@ -373,7 +383,7 @@ async fn carry_out(
             namesrvs: context.servers.gateway.clone().unwrap_or_else(|| cluster.namesrv_addresses()),
             log: folder.join("logs/java.log"),
         };
-        let pace = Duration::from_millis(spec.pace_ms * 2);
+        let pace = Duration::from_millis(spec.pace_ms * 2) * spec.slowdown;
         for part in spec.parts() {
             let (draining, pace) = match part.workload {
                 Workload::Queue => (&draining, pace),
@@ -388,7 +398,7 @@ async fn carry_out(
     }
     let grpc_clients = {
         let (context, ending, parts) = (context.clone(), ending.clone(), spec.grpc_parts().collect());
-        let pace = Duration::from_millis(spec.pace_ms * 10);
+        let pace = Duration::from_millis(spec.pace_ms * 10) * spec.slowdown;
         on_host(namespace, async move || grpc::run(context, parts, pace, paused, ending).await)
     };
     let cluster = Arc::new(cluster);
@@ -403,9 +413,7 @@ async fn carry_out(
     tokio::time::sleep(QUIET).await;
     let mut tier =
         if cluster.options.tier { Some(Tier::start(&cluster, &histories, pause).await?) } else { None };
-    if spec.combined {
-        quotas::impose(&cluster).await?;
-    }
+    let quotas = if spec.combined { Some(Quotas::impose(&cluster).await?) } else { None };
     let sampler = Sampler::start(&cluster, Arc::clone(&histories));
     let disk = stalls::Watch::start(folder, Arc::clone(&histories));
     let from = histories.now();
@@ -469,9 +477,9 @@ async fn carry_out(
             .extend((second_messages == 0).then(|| "the second group acknowledged no send".to_owned()));
         counts.insert("second-log", serde_json::to_value(counted)?);
     }
-    if spec.combined
+    if let Some(quotas) = quotas
         && healthy.is_ok()
-        && let Err(error) = quotas::check(&cluster).await
+        && let Err(error) = quotas.check(&cluster).await
     {
         findings.add("quota lost", format!("{error:#}"));
     }

@@ -23,6 +23,8 @@ pub(crate) struct Choice {
     pub(crate) nodes: usize,
     pub(crate) seconds: Option<u64>,
     pub(crate) pace_ms: u64,
+    pub(crate) batch: u32,
+    pub(crate) slowdown: u32,
 }
 
 impl Choice {
@@ -241,6 +243,8 @@ fn spec(choice: &Choice, name: &str, kinds: &[Kind], seconds: u64, number: u64) 
         workloads,
         kinds,
         pace_ms: choice.pace_ms,
+        batch: choice.batch,
+        slowdown: choice.slowdown,
         known_bad: None,
         tier_only: false,
         settings: syncs.then(|| "flushDiskType=SYNC_FLUSH".to_owned()).into_iter().collect(),
@@ -454,6 +458,8 @@ pub(crate) mod tests {
             nodes: 3,
             seconds: None,
             pace_ms: 20,
+            batch: 1,
+            slowdown: 1,
         }
     }
 

@@ -41,7 +41,7 @@ pub(crate) async fn run(context: Context, pulls_large: Arc<AtomicBool>) {
             process.invoke(send, Value::None, None);
             let kind = match caller.send(&address, TOPIC, 0, b"alive", TIMEOUT).await {
                 Sent::Acked(stored) => {
-                    latest.set(stored.offset);
+                    latest.set(stored[0].offset);
                     Kind::Ok
                 }
                 Sent::Refused => Kind::Fail,

@@ -5,10 +5,12 @@
 
 use std::time::Duration;
 
+use quorate::message::BatchMessage;
+
 use super::{Context, routes};
-use crate::client::{Caller, Message, Pulled, Sent};
+use crate::client::{Caller, Message, Pulled, Sent, encode_properties};
 use crate::cluster::Setup;
-use crate::history::{Kind, Polled, Value, Workload};
+use crate::history::{Kind, Polled, Stored, Value, Workload};
 
 pub(crate) const TOPIC: &str = "Log";
 /// Senders, and queues.
@@ -18,7 +20,7 @@ pub(crate) const TAGS: [&str; 2] = ["red", "green"];
 /// Bodies are of any length below this.
 const FILLER: u64 = 900;
 const PATIENCE: Duration = Duration::from_millis(2500);
-/// Messages after which a sender goes on to another replica.
+/// Requests after which a sender goes on to another replica.
 const AT_ONE: u64 = 50;
 /// How long a part of everything may take.
 const READ_ALL_PATIENCE: Duration = Duration::from_secs(5);
@@ -65,17 +67,20 @@ pub(crate) fn ids(queues: Vec<Vec<Message>>) -> Vec<Vec<(u64, u64)>> {
 /// Ids that no message can have: what was read was never sent so.
 pub(crate) const DAMAGED: u64 = u64::MAX;
 
-/// Sends to one queue; ids are its own.
-pub(crate) async fn send(mut context: Context, queue: u32, pace: Duration) {
+/// Sends to one queue; ids are its own. Its requests have 1 to `batch` messages in turn.
+pub(crate) async fn send(mut context: Context, queue: u32, pace: Duration, batch: u32) {
     let histories = context.histories.clone();
-    let mut process = histories.process(Workload::Log);
+    // A process of a history has one open operation, so each message of a batch needs its own.
+    let mut processes: Vec<_> = (0..batch).map(|_| histories.process(Workload::Log)).collect();
+    // No id is used twice in a run, whatever the queue.
+    let mut unused_ids = (u64::from(queue)..).step_by(QUEUES as usize);
     let caller = Caller::new();
     let (setup, nodes) = (context.servers.setup, context.servers.brokers.len());
     let mut next = (setup == Setup::Group).then_some(queue as usize % nodes);
     let servers = context.servers.clone();
     // Looked up once: the address must survive leader changes and restarts of the gateway.
     let mut stable_address = None;
-    for number in 0.. {
+    for (number, size) in (0..).zip((1..=processes.len()).cycle()) {
         if context.is_over() {
             return;
         }
@@ -95,19 +100,16 @@ pub(crate) async fn send(mut context: Context, queue: u32, pace: Duration) {
             context.pause(READ_PACE).await;
             continue;
         };
-        // No id is used twice in a run, whatever the queue.
-        let id = number * u64::from(QUEUES) + u64::from(queue);
+        let ids: Vec<u64> = unused_ids.by_ref().take(size).collect();
         let node = at.and_then(|at| u32::try_from(at).ok());
-        process.invoke("send", Value::Send { queue, id, stored: None }, node);
-        let text = body(id);
-        let sent =
-            caller.send_with(address, (TOPIC, queue), &properties(id), text.as_bytes(), PATIENCE).await;
-        let (kind, stored) = match sent {
-            Sent::Acked(stored) => (Kind::Ok, Some(stored)),
-            Sent::Refused => (Kind::Fail, None),
-            Sent::Unknown => (Kind::Info, None),
-        };
-        process.end(kind, "send", Value::Send { queue, id, stored }, node);
+        for (process, &id) in processes.iter().zip(&ids) {
+            process.invoke("send", Value::Send { queue, id, stored: None }, node);
+        }
+        let (kind, places) = send_once(&caller, address, queue, &ids).await;
+        let mut places = places.into_iter();
+        for (process, id) in processes.iter_mut().zip(ids) {
+            process.end(kind, "send", Value::Send { queue, id, stored: places.next() }, node);
+        }
         next = match setup {
             Setup::Group if kind != Kind::Ok || number % AT_ONE == AT_ONE - 1 => {
                 at.map(|at| (at + 1) % nodes)
@@ -116,6 +118,17 @@ pub(crate) async fn send(mut context: Context, queue: u32, pace: Duration) {
             _ => at,
         };
         context.pause(if kind == Kind::Ok { pace } else { pace.max(Duration::from_millis(20)) }).await;
+    }
+}
+
+async fn send_once(caller: &Caller, address: &str, queue: u32, ids: &[u64]) -> (Kind, Vec<Stored>) {
+    let texts: Vec<_> = ids.iter().map(|id| (body(*id), encode_properties(&properties(*id)))).collect();
+    let messages =
+        texts.iter().map(|(body, properties)| BatchMessage { flag: 0, body: body.as_bytes(), properties });
+    match caller.send_all(address, (TOPIC, queue), &Vec::from_iter(messages), PATIENCE).await {
+        Sent::Acked(places) => (Kind::Ok, places),
+        Sent::Refused => (Kind::Fail, Vec::new()),
+        Sent::Unknown => (Kind::Info, Vec::new()),
     }
 }
 
@@ -222,7 +235,6 @@ pub(crate) async fn read_all(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::client::encode_properties;
 
     fn message(id: u64) -> Message {
         let properties = encode_properties(&properties(id));
