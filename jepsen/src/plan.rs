@@ -235,6 +235,15 @@ impl Kind {
         matches!(self, Self::DiskFull | Self::RetentionDisk | Self::RetentionClock)
     }
 
+    /// Whether two faults of this kind cannot overlap, and each takes as long as the group needs to recover.
+    pub(crate) fn is_exclusive(self) -> bool {
+        use Kind::*;
+        matches!(self, FlipBit | Truncate | ZeroPage | DeleteIndex | Wipe | Membership | RollingRestart)
+            || self.needs_log()
+            || self.needs_tier()
+            || self.urges_deletion()
+    }
+
     /// The name that `--nemesis` and reports use.
     pub(crate) fn name(self) -> String {
         serde_json::to_value(self).ok().and_then(|name| name.as_str().map(str::to_owned)).unwrap_or_default()
@@ -408,7 +417,16 @@ pub(crate) fn draw(kinds: &[Kind], length_ms: u64, seed: u64) -> Vec<Fault> {
         }
     }
     faults.sort_by_key(|fault| fault.at_ms);
+    limit_bursts(&mut faults);
     faults
+}
+
+/// Thins out the `segments` faults evenly. Each adds 8 MB that every later repair and rejoin must read.
+fn limit_bursts(faults: &mut Vec<Fault>) {
+    const BURSTS_MAX: usize = 16;
+    let step = faults.iter().filter(|fault| fault.kind == Kind::Segments).count().div_ceil(BURSTS_MAX);
+    let mut turns = (0..step).cycle();
+    faults.retain(|fault| fault.kind != Kind::Segments || turns.next() == Some(0));
 }
 
 /// Draws the faults of a run with a tier. Each bucket fault first occurs alone, which shows whether sends depend on the bucket.
@@ -462,6 +480,16 @@ pub(crate) fn draw_gray(kinds: &[Kind], length_ms: u64, seed: u64) -> Vec<Fault>
 mod tests {
     use super::*;
     use crate::checker::liveness::DEADLINE;
+
+    #[test]
+    fn a_long_plan_has_few_bursts_and_spreads_them() {
+        use Kind::*;
+        let mut faults =
+            draw(&[FlipBit, Truncate, ZeroPage, DeleteIndex, Wipe, Segments], 480_000, 487_809_762);
+        faults.retain(|fault| fault.kind == Segments);
+        assert_eq!(faults.len(), 16);
+        assert!(faults[15].at_ms > 420_000);
+    }
 
     #[test]
     fn gray_failures_outlast_the_deadline_and_do_not_overlap() {

@@ -134,10 +134,12 @@ impl Nemesis {
             self.wrong(format!("n{node} after its store was wiped: {error:#}"));
         }
         let rejoin = Command::request(RequestCode::RaftRejoin).with_field("peerId", node.to_string());
+        let log_end = self.cluster.statuses().await.iter().map(|(_, status)| status.log_end).max();
+        let limit = HEALTH_LIMIT + Duration::from_secs(log_end.unwrap_or(0) / SCRUB_RATE);
         // Another fault may keep the leader from it.
         let mut last = None;
-        let rejoined = poll("the replica to rejoin", HEALTH_LIMIT, async || {
-            last = self.cluster.operate(rejoin.clone(), HEALTH_LIMIT).await.err();
+        let rejoined = poll("the replica to rejoin", limit, async || {
+            last = self.cluster.operate(rejoin.clone(), limit).await.err();
             // An answer that was lost.
             let is_back =
                 |error: &anyhow::Error| HAS_STORE.iter().any(|text| error.to_string().contains(text));

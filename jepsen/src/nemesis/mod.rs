@@ -105,6 +105,8 @@ pub(crate) struct Nemesis {
 struct State {
     /// Replicas that a fault has in its hands.
     busy: BTreeSet<usize>,
+    /// The kinds whose latest fault waits or lasts.
+    open: BTreeSet<Kind>,
     windows: Vec<Window>,
     /// Faults of the net that last.
     cuts: usize,
@@ -160,7 +162,11 @@ impl Nemesis {
         let start = Instant::now();
         let faults = plan.iter().map(async |fault| {
             sleep_until(start + Duration::from_millis(fault.at_ms)).await;
-            self.carry_out(*fault).await;
+            // A queue of exclusive faults would grow for as long as the run lasts.
+            if self.lock().open.insert(fault.kind) || !fault.kind.is_exclusive() {
+                self.carry_out(*fault).await;
+                self.lock().open.remove(&fault.kind);
+            }
         });
         let is_gray = self.cluster.options.gray;
         tokio::select! {
