@@ -15,6 +15,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::AsyncWriteExt as _;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::bucket_ports::BucketPorts;
 use crate::checker::identity;
 use crate::disk::{self, Volume};
 use crate::net::{self, HostId, Net, dns};
@@ -34,7 +35,6 @@ const NAMESRV_PORT: u16 = 9876;
 pub(crate) const GATEWAY_ADDRESS: &str = "127.0.0.1:9876";
 /// The default gRPC port of that gateway.
 pub(crate) const GATEWAY_GRPC_ADDRESS: &str = "127.0.0.1:9877";
-const BUCKET_PORT: u16 = 8333;
 /// Where a run with bucket faults archives its log.
 pub(crate) const ARCHIVE_URL: &str = "s3://quorate/archive";
 const BUCKET: &str = "quorate";
@@ -126,6 +126,7 @@ pub(crate) struct Cluster {
     namesrvs: Arc<[Server]>,
     gateways: Arc<[Server]>,
     bucket: Arc<Server>,
+    bucket_ports: Arc<BucketPorts>,
     /// One for each broker, if there are any.
     pub(crate) volumes: Arc<[Volume]>,
     pub(crate) net: Arc<Net>,
@@ -330,6 +331,7 @@ impl Cluster {
             brokers: hosts.brokers().map(|host| server(format!("n{host}"), host)).collect(),
             namesrvs: hosts.namesrvs().enumerate().map(|(id, host)| server(format!("s{id}"), host)).collect(),
             bucket: server("b0".to_owned(), hosts.bucket()).into(),
+            bucket_ports: BucketPorts::claim()?.into(),
             group: 0,
             placement: Placement::new(options.nodes),
             zone: Arc::default(),
@@ -444,12 +446,15 @@ impl Cluster {
         let mut command = self.net.command(self.bucket.host, SEAWEEDFS);
         command.arg(self.folder.join(&self.bucket.name));
         self.bucket
-            .start(command.args([net::address(self.bucket.host).to_string(), BUCKET_PORT.to_string()]))
+            .start(
+                command
+                    .args([net::address(self.bucket.host).to_string(), self.bucket_ports.first.to_string()]),
+            )
             .await
     }
 
     fn bucket_endpoint(&self) -> String {
-        format!("http://{}:{BUCKET_PORT}", net::address(self.bucket.host))
+        format!("http://{}:{}", net::address(self.bucket.host), self.bucket_ports.first)
     }
 
     fn bucket_variables(&self) -> [(&'static str, String); 3] {

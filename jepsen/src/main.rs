@@ -1,5 +1,6 @@
 //! Breaks a Quorate cluster on purpose, and checks what its clients saw. See README.md.
 
+mod bucket_ports;
 mod cgroup;
 mod checker;
 mod client;
