@@ -1084,8 +1084,10 @@ async fn drain(
         findings.add("cannot be read", format!("{error:#}"));
         vec![0; queues as usize]
     });
+    // All replicas would download the same objects, a whole block for each few messages.
+    let only = if cluster.options.tier { cluster.leader_now().await } else { None };
     let mut ids = BTreeMap::new();
-    for node in 0..cluster.options.nodes {
+    for node in (0..cluster.options.nodes).filter(|node| only.is_none_or(|only| only == *node)) {
         match log::read_all(&cluster.broker_address(node), topic, &ends, tries).await {
             Ok(stored) => {
                 for (queue, messages) in stored.into_iter().enumerate() {
