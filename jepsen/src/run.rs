@@ -926,9 +926,11 @@ impl Drains {
             ops
         };
         let is_transactional = matches!(workload, Workload::Transactions | Workload::GrpcTransactions);
-        // The servers' clocks say when a message that was popped comes again.
-        if workload == Workload::Queue || (workload == Workload::Pop && clocks_hold) {
-            checker::queue::check_repeats(ops, drained, findings);
+        match workload {
+            Workload::Queue => checker::queue::check_repeats(ops, drained, findings),
+            // The servers' clocks say when a message that was popped comes again.
+            Workload::Pop if clocks_hold => checker::pop::check_repeats(ops, drained, findings),
+            _ => {}
         }
         let counted = match workload {
             _ if is_transactional => {

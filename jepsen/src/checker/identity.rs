@@ -36,17 +36,13 @@ pub(crate) fn segment_difference(one: &Path, two: &Path, base: u64, end: u64) ->
 
 /// Returns where the log of a store begins.
 pub(crate) fn begin(store: &Path) -> io::Result<u64> {
-    Ok(begin_of(&segments(store, u64::MAX)?))
+    Ok(segments(store, u64::MAX)?.into_keys().next().unwrap_or(0))
 }
 
 fn difference(one: &Path, two: &Path, base: u64, end: u64) -> io::Result<Option<u64>> {
     let (a, b) = (fs::read(one)?, fs::read(two)?);
     let len = usize::try_from(end - base).unwrap_or(usize::MAX).min(a.len()).min(b.len());
     Ok(a[..len].iter().zip(&b[..len]).position(|(a, b)| a != b).map(|at| base + at as u64))
-}
-
-fn begin_of(segments: &Segments) -> u64 {
-    segments.first_key_value().map_or(0, |(base, _)| *base)
 }
 
 /// Returns the segments that begin before `end`. Those behind it are made before they are needed.
@@ -74,7 +70,7 @@ pub(crate) fn check(
     let (log, queues) = (segments(first_store, end)?, consume_queues(first_store, end)?);
     for (node, store) in others {
         let (other_log, other_queues) = (segments(store, end)?, consume_queues(store, end)?);
-        let (begin, other_begin) = (begin_of(&log), begin_of(&other_log));
+        let (begin, other_begin) = (begin(first_store)?, begin(store)?);
         if begin != other_begin && full_until.is_none() {
             let text = format!(
                 "the log starts at {begin} on n{first} and at {other_begin} on n{node}, but no majority \
@@ -197,6 +193,16 @@ mod tests {
                 fs::remove_dir_all(&folder).unwrap();
             }
         }
+    }
+
+    /// `nightly-endurance`, seed 487809773.
+    #[test]
+    fn queues_may_differ_where_the_whole_log_is_deleted() {
+        let (folder, end) = (tempfile::tempdir().unwrap(), 2 * SEGMENT);
+        let stores = [(0, 0), (1, 50)].map(|(node, from)| store(folder.path(), node, end, &[("A", from)]));
+        let mut findings = Findings::default();
+        check(&stores, end, Some(Duration::ZERO), &mut findings).unwrap();
+        assert!(findings.0.is_empty());
     }
 
     #[test]

@@ -47,6 +47,13 @@ pub(crate) fn check(ops: &[Op], drained: &Drained, findings: &mut Findings) -> C
     counts
 }
 
+/// Like [`queue::check_repeats`], from the first delivery that a consumer accepted. A rejected message must return, however late.
+pub(crate) fn check_repeats(ops: &[Op], drained: &Drained, findings: &mut Findings) {
+    let is_rejection = |op: &Op| matches!(op.value, Value::Delivery { id, times: 0 } if is_put_back(id));
+    let accepted: Vec<Op> = ops.iter().filter(|op| !is_rejection(op)).cloned().collect();
+    queue::check_repeats(&accepted, drained, findings);
+}
+
 #[cfg(test)]
 mod tests {
     use std::time::Duration;
@@ -56,6 +63,23 @@ mod tests {
 
     fn op(f: &'static str, value: Value) -> Op {
         Op { index: 0, kind: Kind::Ok, process: Some(0), f, value, time: Duration::ZERO, node: None }
+    }
+
+    /// `nightly-endurance`, seed 487809773.
+    #[test]
+    fn only_an_accepted_message_must_not_return_late() {
+        let got = |id, times, second| Op {
+            time: Duration::from_secs(second),
+            ..op("dequeue", Value::Delivery { id, times })
+        };
+        for (id, times, is_anomaly) in [(7, 0, false), (7, 1, true), (6, 0, true)] {
+            let mut ops = vec![got(id, times, 0)];
+            ops.extend((1..80).map(|second| got(second * 8, 0, second)));
+            ops.push(got(id, 2, 80));
+            let mut findings = Findings::default();
+            check_repeats(&ops, &Drained { ids: vec![id], shortened: false }, &mut findings);
+            assert_eq!(findings.0.contains_key("delivered again"), is_anomaly, "{id} {times}");
+        }
     }
 
     #[test]
