@@ -520,6 +520,8 @@ impl IndexFile {
                 return Ok(state.made);
             }
             self.write_entries(&mut state)?;
+            // A file that receives no more keys would keep the buffer until it is deleted.
+            state.unwritten = Vec::new();
             debug_assert!(state.flushing.is_empty(), "one flush at a time");
             state.flushing = Arc::new(std::mem::take(&mut state.changed));
             state.dirty = false;
@@ -808,6 +810,20 @@ mod tests {
         for number in 1..8 {
             assert_eq!(positions(&index, number), [number * 1000]);
         }
+    }
+
+    /// Chaos seed 196778699.
+    #[test]
+    fn a_flushed_file_holds_no_buffers() {
+        let folder = tempfile::tempdir().unwrap();
+        let index = Index::new(folder.path().to_owned(), Disk::real(), Clock::manual(TIME), 2, 6);
+        (1..13).for_each(|number| put(&index, number));
+        index.flush().unwrap();
+        let held = |file: &Arc<IndexFile>| {
+            let state = file.lock();
+            state.unwritten.capacity() + state.changed.capacity() + state.flushing.capacity()
+        };
+        assert_eq!(Vec::from_iter(index.lock().iter().map(held)), [0, 0, 0]);
     }
 
     #[test]
