@@ -511,13 +511,8 @@ async fn carry_out(
     {
         findings.add("cannot be read", format!("{error:#}"));
     }
-    let mut log_ends = Vec::new();
-    for group in cluster.groups().filter(|_| has_leader) {
-        log_ends.push(settled(&group, limit).await.unwrap_or_else(|error| {
-            findings.add("replicas do not settle", format!("{}: {error:#}", group.name()));
-            0
-        }));
-    }
+    let mut log_ends =
+        if has_leader { settled_ends(&cluster, limit, &mut findings).await } else { Vec::new() };
     let mut replicas = Vec::new();
     let ends = match spec.setup {
         _ if !has_leader => Vec::new(),
@@ -552,6 +547,10 @@ async fn carry_out(
                 not_covered.push(format!("a Java client failed: {error:#}"));
             }
         }
+    }
+    // The final reads add to the log, so all segments below the earlier ends may have moved to the tier.
+    if has_leader && tier.is_some() {
+        log_ends = settled_ends(&cluster, limit, &mut findings).await;
     }
     observer.abort();
     for node in 0..spec.nodes {
@@ -833,6 +832,18 @@ fn printed_leaders(cluster: &Cluster) -> Vec<(u64, usize)> {
         Vec::from_iter(own.filter_map(leader_term).map(|term| (term, node)))
     };
     (0..cluster.brokers()).flat_map(of).collect()
+}
+
+/// Returns the end of each group's log once all its replicas have applied it.
+async fn settled_ends(cluster: &Cluster, within: Duration, findings: &mut Findings) -> Vec<u64> {
+    let mut ends = Vec::new();
+    for group in cluster.groups() {
+        ends.push(settled(&group, within).await.unwrap_or_else(|error| {
+            findings.add("replicas do not settle", format!("{}: {error:#}", group.name()));
+            0
+        }));
+    }
+    ends
 }
 
 /// Checks the files of a group whose voters have stopped.
