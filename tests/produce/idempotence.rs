@@ -11,6 +11,7 @@ use quorate::remoting::{Command, RequestCode};
 
 use crate::consume::consumers::send_back;
 use crate::harness::{Outgoing, Peer, Processes, TestCluster, property_string, texts, wait};
+use crate::raft::tier::DELETE_AT_ONCE;
 
 pub(crate) fn original(request: &Command, id: &str) -> Command {
     request.clone().with_field("quorateSendId", id)
@@ -201,6 +202,40 @@ async fn a_delivered_copy_does_not_count_as_the_original() {
         assert_eq!(peer.ok(replay(&request)).await.header::<SendMessageResponseHeader>().unwrap(), first);
     }
     cluster.stop().await;
+}
+
+/// Chaos seed 487809790.
+#[tokio::test]
+async fn a_late_original_is_rejected_if_the_record_of_its_replay_is_deleted() {
+    for setting in ["enableIdempotentSend=false", "enableIdempotentSend=true"] {
+        let settings = [setting, "mappedFileSizeCommitLog=1048576"];
+        let processes = Processes::start(&[&DELETE_AT_ONCE[..], &settings].concat());
+        let peer = processes.peer();
+        let (late, never_replayed) = (original(&with(&[("UNIQ_KEY", "K")]), "a"), with(&[("UNIQ_KEY", "L")]));
+        peer.ok(replay(&late)).await;
+        peer.ok(original(&never_replayed, "b")).await;
+        for _ in 0..40 {
+            peer.send(&Outgoing { topic: "Padding", body: &vec![1; 64 << 10], ..Outgoing::default() }).await;
+        }
+        wait("the deletion", async || (peer.min_offset("T", 0).await == 2).then_some(())).await;
+        assert_eq!(peer.call(late).await.code, 14, "{setting}");
+        peer.ok(original(&never_replayed, "c")).await;
+        assert_eq!(peer.max_offset("T", 0).await, 3, "{setting}");
+    }
+}
+
+#[tokio::test]
+async fn a_late_original_is_not_taken_for_a_resend_of_earlier_content() {
+    let processes = Processes::start(&["enableIdempotentSend=true"]);
+    let peer = processes.peer();
+    let send = |body: &[u8]| Outgoing { body, properties: &[("UNIQ_KEY", "K")], ..Outgoing::default() }.v1();
+    let late = original(&send(b"first"), "a");
+    for request in [replay(&late), original(&send(b"second"), "b"), late] {
+        peer.ok(request).await;
+    }
+    assert_eq!(peer.max_offset("T", 0).await, 2);
+    peer.ok(original(&send(b"first").with_field("bornTimestamp", "5"), "c")).await;
+    assert_eq!(peer.max_offset("T", 0).await, 3);
 }
 
 #[tokio::test]

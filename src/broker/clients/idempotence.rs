@@ -148,9 +148,11 @@ impl Idempotence {
                     }
                     return Ok(Claimed::Stored(records));
                 }
-                // A crash can truncate a batch. If already the first record differs, it belongs to another send.
-                if is_replay && (records.is_empty() || matching > 0) {
-                    return Err(unknown("its records are incomplete or unreadable"));
+                // Retention can delete the records, and a crash can truncate a batch. If already the first record differs, it
+                // belongs to another send.
+                if (records.is_empty() || matching > 0) && (is_replay || self.may_be_overtaken(attempt, key))
+                {
+                    return Err(unknown("its records are deleted, incomplete or unreadable"));
                 }
             }
             let Some(claim) = claim else {
@@ -200,6 +202,14 @@ impl Idempotence {
             })
         };
         self.loaded.get_or_try_init(load).await.copied()
+    }
+
+    /// Returns whether a first attempt may have arrived after its own replay.
+    fn may_be_overtaken(&self, attempt: Attempt, key: SendKey) -> bool {
+        let window = self.context.store().send_window();
+        // Unlike an ID, equal content can come from a new send, which must not be rejected forever.
+        let is_content = attempt.message_id.is_some() && key == attempt.key;
+        window.is_replayed(key) && (!is_content || window.is_recent(key))
     }
 
     /// Returns whether the last send with the attempt's message ID has other content and is not in the log yet.

@@ -41,10 +41,11 @@ pub(super) async fn claim(
         let Claimed::Stored(records) = &claimed else { return Ok(Some(claimed)) };
         let first = Record::decode(&records[0]).map_err(|error| Error::System(error.to_string()))?;
         // The same request gets the same result, whatever has happened to its message since.
-        let marked = SendMark::decode(first.prepared_transaction_offset).map(|mark| mark.key);
-        let is_same_request = request.attempt.is_some_and(|by_id| {
-            marked == Some(by_id.key)
-                || (by_id.replay_age.is_some() && first.born_timestamp == header.born_timestamp)
+        let mark = SendMark::decode(first.prepared_transaction_offset);
+        let is_same_request = request.attempt.zip(mark).is_some_and(|(by_id, mark)| {
+            // A replay can arrive before or after its original.
+            let is_replayed = by_id.replay_age.is_some() || mark.is_replay;
+            mark.key == by_id.key || (is_replayed && first.born_timestamp == header.born_timestamp)
         });
         if is_same_request || original::stands(deferred, transactions, &header.topic, &first).await? {
             return Ok(Some(claimed));

@@ -144,6 +144,16 @@ impl SendWindow {
         tables.recent.get(key).or_else(|| tables.replayed.get(key))
     }
 
+    /// Returns whether a send has been replayed, so that its original may still arrive.
+    pub(crate) fn is_replayed(&self, key: SendKey) -> bool {
+        self.lock().replayed.get(key).is_some()
+    }
+
+    /// Returns whether a send was stored within the window.
+    pub(crate) fn is_recent(&self, key: SendKey) -> bool {
+        self.lock().recent.get(key).is_some()
+    }
+
     /// Keeps a send beyond the window, because further attempts of it may be delayed.
     pub(crate) fn keep(&self, key: SendKey, position: PhysicalOffset) {
         self.lock().replayed.insert(key, position, self.now_ms());
