@@ -1,10 +1,11 @@
 //! Samples what each server holds: memory, threads, descriptors and disk space.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -16,6 +17,8 @@ use crate::cluster::Cluster;
 use crate::history::Histories;
 
 const PACE: Duration = Duration::from_secs(5);
+/// A server closes a silent remoting connection within 150 s, and pings the others.
+const SILENCE_MAX_MS: u64 = 180_000;
 
 /// Samples in a thread of its own, because a faulty disk can block it.
 pub(crate) struct Sampler {
@@ -68,6 +71,9 @@ fn of_process(pid: u32) -> Option<BTreeMap<Resource, u64>> {
     let targets: Vec<_> = targets.map(|target| target.to_string_lossy().into_owned()).collect();
     let files =
         targets.iter().filter(|target| target.starts_with('/') && !target.ends_with("(deleted)")).count();
+    let ss = Command::new("nsenter").args(["-t", &pid.to_string(), "-n", "ss", "-HOtnie"]).output();
+    let active = active_sockets(&String::from_utf8_lossy(&ss.map(|ss| ss.stdout).unwrap_or_default()));
+    let connections = targets.iter().filter(|target| active.contains(*target)).count();
     let maps = fs::read_to_string(format!("/proc/{pid}/maps")).ok()?;
     let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
     let field = |name: &str| status.split_once(name)?.1.split_whitespace().next()?.parse().ok();
@@ -75,9 +81,22 @@ fn of_process(pid: u32) -> Option<BTreeMap<Resource, u64>> {
         (Resource::Memory, field("RssAnon:")?),
         (Resource::Threads, field("Threads:")?),
         (Resource::Files, files as u64),
-        (Resource::OtherDescriptors, (targets.len() - files) as u64),
+        (Resource::Connections, connections as u64),
+        (Resource::OtherDescriptors, (targets.len() - files - connections) as u64),
         (Resource::DeletedMappings, maps.matches("(deleted)").count() as u64),
     ]))
+}
+
+/// Returns the sockets in the output of `ss` that have received data recently, as `/proc/PID/fd` names them.
+fn active_sockets(listing: &str) -> BTreeSet<String> {
+    let active = |line: &str| {
+        let field =
+            |name| line.split_whitespace().find_map(|word| word.strip_prefix(name)?.parse::<u64>().ok());
+        let inode = field("ino:")?;
+        // A time of 0 is omitted.
+        (field("lastrcv:").unwrap_or(0) <= SILENCE_MAX_MS).then(|| format!("socket:[{inode}]"))
+    };
+    listing.lines().filter_map(active).collect()
 }
 
 fn add_store(store: &Path, values: &mut BTreeMap<Resource, u64>) {
@@ -112,4 +131,16 @@ fn csv(samples: &[Sample]) -> String {
         let _ = writeln!(text, "{},{server},{pid},{}", time.as_secs(), cells.join(","));
     }
     text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_socket_is_active_until_it_outlasts_the_idle_timeout() {
+        let listing =
+            "ESTAB ino:1 sk:1\nESTAB ino:2 lastrcv:149000\nCLOSE-WAIT ino:3 lastsnd:4 lastrcv:181000";
+        assert_eq!(Vec::from_iter(active_sockets(listing)), ["socket:[1]", "socket:[2]"]);
+    }
 }

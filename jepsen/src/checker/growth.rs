@@ -17,7 +17,9 @@ pub(crate) enum Resource {
     Threads,
     /// Descriptors of files that exist.
     Files,
-    /// Descriptors of sockets, pipes and deleted files.
+    /// TCP connections that have received data within the idle timeout.
+    Connections,
+    /// Descriptors of other sockets, pipes and deleted files.
     OtherDescriptors,
     DeletedMappings,
     CommitLog,
@@ -27,10 +29,11 @@ pub(crate) enum Resource {
 }
 
 impl Resource {
-    pub(crate) const ALL: [Self; 9] = [
+    pub(crate) const ALL: [Self; 10] = [
         Self::Memory,
         Self::Threads,
         Self::Files,
+        Self::Connections,
         Self::OtherDescriptors,
         Self::DeletedMappings,
         Self::CommitLog,
@@ -44,6 +47,7 @@ impl Resource {
             Self::Memory => "memory-kib",
             Self::Threads => "threads",
             Self::Files => "open-files",
+            Self::Connections => "connections",
             Self::OtherDescriptors => "other-descriptors",
             Self::DeletedMappings => "deleted-mappings",
             Self::CommitLog => "commitlog-kib",
@@ -58,6 +62,8 @@ impl Resource {
         match self {
             Self::Memory => Some(16 << 10),
             Self::Threads | Self::OtherDescriptors => Some(32),
+            // Each leadership and each reset adds connections that last until their idle timeout.
+            Self::Connections => Some(128),
             Self::DeletedMappings => Some(8),
             _ if !log_is_bounded => None,
             Self::Files => Some(32),
@@ -146,6 +152,15 @@ mod tests {
         assert!(!grows(600, |second| second.min(200) * 10));
         assert!(!grows(600, |second| second % 60 * second));
         assert!(!grows(100, |second| second * 10));
+    }
+
+    /// `nightly-endurance`, seed 487809773.
+    #[test]
+    fn connections_may_vary_more_than_silent_sockets() {
+        let observed = |second| [125, 125, 166, 185][second as usize / 150];
+        assert!(!grows(Resource::Connections, true, 600, observed));
+        assert!(grows(Resource::OtherDescriptors, true, 600, observed));
+        assert!(grows(Resource::Connections, true, 600, |second| second / 2));
     }
 
     #[test]
