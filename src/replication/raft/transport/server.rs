@@ -5,6 +5,7 @@
 
 use std::io;
 use std::pin::{Pin, pin};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -48,7 +49,7 @@ const SNAPSHOTS_MAX: usize = 2;
 const GIVEN_UP_MAX: usize = 1024;
 /// How long calls may take to end when the service stops.
 const DRAIN: Duration = Duration::from_secs(1);
-/// How long a new connection may take to send its first bytes and to authenticate.
+/// How long a new connection may take to send its first bytes and to authenticate, and then to make its first call.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const REJECTION_LOG_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -157,7 +158,9 @@ async fn serve_connection<S, I>(
     I: AsyncRead + AsyncWrite + Connected + Unpin + Send + 'static,
 {
     let (service, origin) = (TowerToHyperService::new(service), socket.connect_info());
-    let service = service_fn(move |mut request: hyper::Request<hyper::body::Incoming>| {
+    let is_used = AtomicBool::new(false);
+    let service = service_fn(|mut request: hyper::Request<hyper::body::Incoming>| {
+        is_used.store(true, Ordering::Relaxed);
         request.extensions_mut().insert(origin.clone());
         service.call(request)
     });
@@ -172,11 +175,20 @@ async fn serve_connection<S, I>(
         .max_pending_accept_reset_streams(GIVEN_UP_MAX)
         .serve_connection(TokioIo::new(socket), service);
     let mut connection = pin!(connection);
+    // Keep-alive starts only after the HTTP/2 preface, which a replica that has cancelled its first call may never send.
+    let unused = async {
+        tokio::time::sleep(HANDSHAKE_TIMEOUT).await;
+        if is_used.load(Ordering::Relaxed) {
+            std::future::pending().await
+        }
+    };
     tokio::select! {
         // The sender reports a broken connection.
         _ = connection.as_mut() => return,
-        () = stopped(stop) => connection.as_mut().graceful_shutdown(),
+        () = stopped(stop) => {}
+        () = unused => {}
     }
+    connection.as_mut().graceful_shutdown();
     let _ = tokio::time::timeout(DRAIN, connection).await;
 }
 

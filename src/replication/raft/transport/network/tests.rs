@@ -7,7 +7,8 @@ use std::task::{Context, Poll};
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use tokio::net::TcpListener;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
 use tonic::{Request, Streaming};
 
@@ -458,6 +459,16 @@ async fn a_connection_that_has_died_is_noticed_by_its_silence() {
     append_one(&mut network).await.unwrap_err();
     let limit = KEEP_ALIVE_INTERVAL + KEEP_ALIVE_TIMEOUT + Duration::from_secs(1);
     assert!(begin.elapsed() < limit, "{:?}", begin.elapsed());
+}
+
+/// Chaos seed 487809773.
+#[tokio::test]
+async fn the_server_closes_a_connection_that_stops_before_its_first_call() {
+    let server = Running::start(Manner::Answers).await;
+    let mut socket = TcpStream::connect(server.member().raft_address).await.unwrap();
+    socket.write_all(b"PRI").await.unwrap();
+    let closed = tokio::time::timeout(SOON * 6, socket.read_to_end(&mut Vec::new())).await;
+    assert!(closed.is_ok());
 }
 
 #[tokio::test]
