@@ -595,7 +595,10 @@ async fn carry_out(
         not_covered.extend(counted.not_covered());
         counts.insert("tier", serde_json::to_value(counted)?);
     }
-    let samples = std::mem::take(&mut *samples.lock().unwrap_or_else(PoisonError::into_inner));
+    let mut samples = std::mem::take(&mut *samples.lock().unwrap_or_else(PoisonError::into_inner));
+    for node in 0..cluster.brokers() {
+        routes::include_snapshots(&mut samples, node, &cluster::printed_since(cluster.broker_log(node), 0));
+    }
     let checked = Checked {
         spec,
         tools,

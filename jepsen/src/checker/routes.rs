@@ -127,6 +127,20 @@ pub(crate) fn check(
     counts
 }
 
+/// Counts a snapshot that a replica is installing as the end of its log. The commit index rises before the log is replaced.
+pub(crate) fn include_snapshots(samples: &mut [Sample], node: usize, log: &str) {
+    let index = |line: &str| -> Option<u64> {
+        let (_, term_and_index) = line.split_once("installing a snapshot last=")?;
+        term_and_index.split(['.', ' ']).nth(1)?.parse().ok()
+    };
+    let installed: BTreeSet<u64> = log.lines().filter_map(index).collect();
+    for sample in
+        samples.iter_mut().filter(|sample| sample.node == node && installed.contains(&sample.committed))
+    {
+        sample.last = sample.last.max(sample.committed);
+    }
+}
+
 /// Returns the samples without those of a replica that may have run on a stale store, whose term is older by design.
 pub(crate) fn without_stale(samples: &[Sample], windows: &[Window]) -> Vec<Sample> {
     let stale: Vec<_> = windows.iter().filter(|window| window.fault.kind == plan::Kind::StaleStore).collect();
@@ -240,6 +254,20 @@ mod tests {
             |kind| without_stale(&samples, &[Window { victims: [0].into(), ..window(kind, 10.0, 20.0) }]);
         assert_eq!(kept(plan::Kind::StaleStore), [(5, 0), (15, 1), (25, 0)].map(sample));
         assert_eq!(kept(plan::Kind::Kill), samples);
+    }
+
+    /// `nightly-endurance-5`, seed 487809790.
+    #[test]
+    fn only_its_own_snapshot_lets_a_replica_commit_beyond_its_log() {
+        for (node, committed, is_valid) in [(4, 5186, true), (3, 5186, false), (4, 5187, false)] {
+            let time = Duration::ZERO;
+            let mut samples =
+                [Sample { time, node, term: 9, leads: false, committed, applied: 5007, last: 5015, pid: 1 }];
+            include_snapshots(&mut samples, 4, "installing a snapshot last=9.5186 position=15728640");
+            let mut findings = Findings::default();
+            check(&[], &samples, time, &[], 1, &mut findings);
+            assert_eq!(findings.0.is_empty(), is_valid, "{node} {committed}");
+        }
     }
 
     /// Checks replicas that lead from some second on, each in the next term, and a name server that names them, until second 100.
