@@ -259,7 +259,13 @@ fn read_on(context: &Context, topic: &Topic, queue_id: QueueId, book: &mut Book)
         match read.status {
             ReadStatus::Found => {}
             ReadStatus::OffsetTooSmall | ReadStatus::MessageWasRemoving => {
-                book.skip_to(read.next.max(read.min).max(book.next().plus(1)));
+                // A book can outlive its leadership. The records that it has missed since may have closed its checkpoints.
+                let progress = progress(context, topic, queue_id);
+                if progress > book.next() {
+                    *book = Book::new(progress);
+                } else {
+                    book.skip_to(read.next.max(read.min).max(book.next().plus(1)));
+                }
             }
             _ => return Ok(()),
         }

@@ -24,6 +24,7 @@ use crate::broker::consume::offsets::resets::Resets;
 use crate::broker::context::Context;
 use crate::broker::context::ha;
 use crate::broker::context::ha::Ha;
+use crate::broker::deferred::pending;
 use crate::broker::deferred::state::Deferred;
 use crate::broker::deferred::target::Target;
 use crate::broker::deferred::timer;
@@ -848,6 +849,32 @@ async fn a_message_that_was_just_deleted_does_not_come_back_as_the_next_one() {
         left.extend(world.pop(32, 1_000_000, false, "*").await.into_iter().map(|popped| popped.body));
     }
     assert_eq!(left, ["next"]);
+    world.context.replication.stop().await.unwrap();
+}
+
+/// Chaos seed 487809790. With a tier, the message is delivered again instead of being reported as dropped.
+#[tokio::test]
+async fn a_former_leader_does_not_revive_a_message_whose_acknowledgement_has_expired() {
+    let mut world = World::new(false).await;
+    world.put(&Message::plain("T", 0, "acknowledged", "")).await;
+    let held = world.pop(1, 1_000, false, "*").await;
+    world.revive().await;
+    let former = std::mem::replace(&mut world.pop, leader(&world.context));
+    assert_eq!(world.ack(&held[0]).await, Ok(()));
+    world.revive().await;
+    for _ in 0..2 {
+        world.put(&Message::plain("U", 0, &"x".repeat(9 << 20), "")).await;
+    }
+    world.put(&Message::plain("T", 0, "open", "")).await;
+    assert_eq!(world.pop(1, 1_000, false, "*").await.len(), 1);
+    assert_eq!(world.context.store().delete_below(PhysicalOffset(SEGMENT_BYTES)).unwrap(), 1);
+
+    world.pop = former;
+    world.clock.jump_ms(1_000);
+    world.revive().await;
+    assert_eq!(world.pop.deferred.pending.dropped(pending::Kind::Popped), 0);
+    let again = world.pop(32, 1_000, false, "*").await;
+    assert_eq!(Vec::from_iter(again.into_iter().map(|popped| popped.body)), ["open"]);
     world.context.replication.stop().await.unwrap();
 }
 
