@@ -89,6 +89,7 @@ impl Store {
         self.disk.sync_folder(folder).map_err(|error| Error::io("sync directory", folder, error))?;
         self.queues.clear()?;
         self.index.clear()?;
+        self.send_window.note_gap();
         self.dispatched.store(base.0, Ordering::Release);
         // What was just removed may not count as free yet, and an allocation waits for it.
         self.make_segment(base).map(|_| ())

@@ -164,6 +164,11 @@ impl SendWindow {
         self.lock().recent.forgotten_ms < self.now_ms().saturating_sub(millis(age))
     }
 
+    /// Records that the log has skipped records, which may include any send that is committed by now.
+    pub(super) fn note_gap(&self) {
+        self.lock().recent.forgotten_ms = self.now_ms();
+    }
+
     /// Frees the memory of expired sends.
     pub(super) fn expire(&self) {
         self.lock().recent.trim(self.now_ms());

@@ -153,3 +153,12 @@ async fn in_place_of_a_snapshot_that_rotted_the_next_one_is_sent() {
     assert!(error.contains("/snapshot/") && error.contains("mqadmin rejoin"), "{error}");
     replica.entries.stop();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_send_window_does_not_cover_the_sends_that_a_snapshot_skips() {
+    let (mut replica, age) = (Replica::start(), Duration::from_secs(3600));
+    assert!(replica.store.send_window().covers(age));
+    replica.install(log_id(2, 5), 7).await;
+    assert!(!replica.store.send_window().covers(age));
+    replica.entries.stop();
+}
