@@ -133,6 +133,8 @@ impl ProcessCluster {
             .args(settings)
             .args(&self.settings);
         process.env("HOME", self.folder.path()).env("JAVA_OPT_EXT", &self.java_opt);
+        // jemalloc keeps freed memory in each of four arenas per core, so memory limits would depend on the machine.
+        process.env("_RJEM_MALLOC_CONF", "narenas:1");
         process.envs(zone.map(|zone| ("ROCKETMQ_ZONE", zone)));
         process
     }
