@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use quorate::env::Disk;
 use quorate::remoting::RequestCode;
-use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, utimensat};
+use rustix::fs::{AtFlags, CWD, RenameFlags, Timespec, Timestamps, renameat_with, utimensat};
 use serde_json::Value;
 
 use super::beside_others;
@@ -208,20 +208,27 @@ async fn a_bad_object_is_an_error_that_names_the_last_restorable_point_and_leave
 async fn the_archive_catches_up_after_an_outage_and_expires_what_no_point_needs() {
     let _others = beside_others().await;
     let hours = format!("deleteWhen={}", Vec::from_iter((0..24).map(|hour| hour.to_string())).join(";"));
-    let (group, archive) = archiving(&["raftLeaderWaitMs=8000", "cleanResourceInterval=100", &hours]).await;
-    let (peer, disk, away) = (group.peer(0), Disk::real(), archive.with_file_name("away"));
+    // On a busy machine, an election could otherwise overtake the transfer.
+    let patient =
+        ["raftHeartbeatIntervalMs=300", "raftElectionTimeoutMinMs=1500", "raftElectionTimeoutMaxMs=3000"];
+    let settings = ["raftLeaderWaitMs=8000", "cleanResourceInterval=100", &hours];
+    let (group, archive) = archiving(&[patient, settings].concat()).await;
+    let (peer, away) = (group.peer(0), archive.with_file_name("away"));
     archived(&group).await;
-    // The directory stays in the way, so that an upload in flight cannot create it again.
-    wait("an outage", async || disk.rename(&archive, &away).and_then(|()| disk.replace(&archive, b"")).ok())
-        .await;
+    // A file takes the directory's place atomically, because an upload creates a missing directory.
+    Disk::real().replace(&away, b"").unwrap();
+    let exchange = || renameat_with(CWD, &archive, CWD, &away, RenameFlags::EXCHANGE).unwrap();
+    exchange();
     for _ in 0..3 {
         fill(&peer).await;
     }
     prints(&group, "health", "Check archiveUrl").await;
-    disk.remove(&archive).and_then(|()| disk.rename(&away, &archive)).unwrap();
+    exchange();
     archived(&group).await;
     exits(&group, &format!("backup --verify --to {}", archive.display()), 0, "are intact");
 
+    // A follower that is still writing a segment would make it new again.
+    group.settled().await;
     for replica in &group.replicas {
         (0..2).for_each(|segment| make_old(&replica.store.join(format!("commitlog/{:020}", segment << 20))));
     }
