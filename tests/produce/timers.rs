@@ -18,9 +18,19 @@ use crate::harness::{
 use crate::produce::transactions::{COMMIT, Half};
 
 const WHEEL: &str = "rmq_sys_wheel_timer";
+const HOUR_MS: i64 = 3_600_000;
 
 fn now_ms() -> i64 {
     Clock::system().now_ms()
+}
+
+/// Starts a broker that follows every jump of the returned clock at once.
+async fn start_with_clock(change: impl FnOnce(&mut BrokerConfig)) -> (TestCluster, Clock) {
+    let (mut cluster, clock) = (TestCluster::start_with(change, Disk::real()).await, Clock::wrong());
+    cluster.stop_broker().await;
+    cluster.config.clock_step_hold_ms = 0;
+    cluster.start_broker_on(&clock).await;
+    (cluster, clock)
 }
 
 fn recall(topic: &str, handle: &str) -> Command {
@@ -135,9 +145,9 @@ async fn timer_messages_come_at_their_time_as_they_were_sent() {
 
 #[tokio::test]
 async fn a_recalled_message_does_not_come() {
-    let cluster = TestCluster::start_with(|config| config.recall_message_enable = true, Disk::real()).await;
+    let (cluster, clock) = start_with_clock(|config| config.recall_message_enable = true).await;
     let peer = cluster.peer();
-    let at = (now_ms() + 2500).to_string();
+    let at = (now_ms() + HOUR_MS).to_string();
     let mut handles = Vec::new();
     for name in ["a", "b", "c", "d"] {
         handles.push(send(&peer, name, &[("TIMER_DELIVER_MS", &at)]).await.recall_handle.unwrap());
@@ -162,6 +172,7 @@ async fn a_recalled_message_does_not_come() {
     // For a time behind theirs, so it comes when they would have come.
     let behind = (at.parse::<i64>().unwrap() + 1000).to_string();
     send(&peer, "e", &[("TIMER_DELIVER_MS", &behind)]).await;
+    clock.jump_ms(HOUR_MS);
     assert_eq!(texts(&delivered(&peer, 3).await), ["a", "c", "e"]);
 
     for (topic, handle, code, remark) in [
@@ -241,11 +252,7 @@ async fn timer_messages_come_once_though_the_broker_is_killed() {
 /// That it delivered them was not saved yet when the broker was killed.
 #[tokio::test]
 async fn what_a_clock_that_was_ahead_delivered_does_not_come_again() {
-    const HOUR_MS: i64 = 3_600_000;
-    let mut cluster = TestCluster::start_with(|config| config.clock_step_hold_ms = 0, Disk::real()).await;
-    cluster.stop_broker().await;
-    let clock = Clock::wrong();
-    cluster.start_broker_on(&clock).await;
+    let (mut cluster, clock) = start_with_clock(|_| {}).await;
     let at = (now_ms() + HOUR_MS).to_string();
     send(&cluster.peer(), "early", &[("TIMER_DELIVER_MS", &at)]).await;
     clock.jump_ms(2 * HOUR_MS);
@@ -268,18 +275,13 @@ async fn what_a_clock_that_was_ahead_delivered_does_not_come_again() {
 
 #[tokio::test]
 async fn a_message_for_later_than_the_log_is_retained_comes_once() {
-    const HOUR_MS: i64 = 3_600_000;
     let change = |config: &mut BrokerConfig| {
         config.mapped_file_size_commit_log = 64 << 10;
         config.timer_max_delay_sec = 200 * 3600;
-        config.clock_step_hold_ms = 0;
         config.delete_when = String::new();
         config.disk_max_used_space_ratio = 95;
     };
-    let mut cluster = TestCluster::start_with(change, Disk::real()).await;
-    cluster.stop_broker().await;
-    let clock = Clock::wrong();
-    cluster.start_broker_on(&clock).await;
+    let (cluster, clock) = start_with_clock(change).await;
     let peer = cluster.peer();
     let at = (now_ms() + 100 * HOUR_MS).to_string();
     send(&peer, "late", &[("TIMER_DELIVER_MS", &at)]).await;
@@ -335,8 +337,8 @@ async fn timer_messages_survive_restarts_without_and_with_progress() {
 
 #[tokio::test]
 async fn a_store_of_java_goes_on_where_its_check_point_says() {
-    let mut cluster = TestCluster::start().await;
-    let at = |ms: i64| (now_ms() + ms).to_string();
+    let (mut cluster, clock) = start_with_clock(|_| {}).await;
+    let at = |ms: i64| (now_ms() + HOUR_MS + ms).to_string();
     for name in ["by java", "ours"] {
         send(&cluster.peer(), name, &[("TIMER_DELIVER_MS", &at(2500))]).await;
     }
@@ -348,9 +350,10 @@ async fn a_store_of_java_goes_on_where_its_check_point_says() {
     file[..8].copy_from_slice(&(due_ms + 1000).to_be_bytes());
     file[16..24].copy_from_slice(&1i64.to_be_bytes());
     Disk::real().replace(&cluster.config.store_path_root_dir.join("config/timercheck"), &file).unwrap();
-    cluster.start_broker().await;
+    cluster.start_broker_on(&clock).await;
     let peer = cluster.peer();
     send(&peer, "new", &[("TIMER_DELIVER_MS", &at(4000))]).await;
+    clock.jump_ms(HOUR_MS);
     assert_eq!(texts(&delivered(&peer, 2).await), ["ours", "new"]);
     cluster.stop().await;
 }
@@ -399,25 +402,25 @@ async fn a_slave_leaves_java_the_timer_messages_of_its_master() {
 
 #[tokio::test]
 async fn many_of_one_time_come_in_their_order() {
-    let cluster = TestCluster::start().await;
+    let (cluster, clock) = start_with_clock(|_| {}).await;
     let peer = cluster.peer();
-    let at = (now_ms() + 4000).to_string();
+    let at = (now_ms() + HOUR_MS).to_string();
     let names: Vec<String> = (0..600).map(|number| number.to_string()).collect();
     for name in &names {
         send(&peer, name, &[("TIMER_DELIVER_MS", &at)]).await;
     }
+    clock.jump_ms(HOUR_MS);
     assert_eq!(texts(&delivered(&peer, names.len()).await), names);
     cluster.stop().await;
 }
 
 #[tokio::test]
 async fn pending_messages_of_removed_queues_go_to_readable_queues() {
-    let cluster =
-        TestCluster::start_with(|config| config.message_delay_level = "2s".into(), Disk::real()).await;
+    let (cluster, clock) = start_with_clock(|config| config.message_delay_level = "1h".into()).await;
     let peer = cluster.peer();
     peer.ok(update_topic("T", 8, "")).await;
     for queue_id in 0..8 {
-        for how in [("DELAY", "1"), ("TIMER_DELAY_SEC", "2")] {
+        for how in [("DELAY", "1"), ("TIMER_DELAY_SEC", "3600")] {
             peer.send(&Outgoing { queue_id, properties: &[how], ..Outgoing::default() }).await;
         }
     }
@@ -425,6 +428,7 @@ async fn pending_messages_of_removed_queues_go_to_readable_queues() {
         Half::of_answer(&peer.ok(Half::request("T", "half", &[]).with_field("queueId", "7")).await, "half");
     peer.ok(update_topic("T", 4, "")).await;
     peer.ok(half.end(COMMIT)).await;
+    clock.jump_ms(HOUR_MS);
     for (queue_id, count) in [(0, 4), (1, 4), (2, 4), (3, 5)] {
         wait("the messages of two queues", async || {
             (peer.queue("T", queue_id).await.len() == count).then_some(())
