@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use super::beside_others;
 use super::commands::{exits, json, prints};
-use super::group::{GROUP, RaftGroup};
+use super::group::{GROUP, RaftGroup, STABLE_LEADER};
 use super::load::{Load, SENDERS, TOPIC};
 use super::verify::Report;
 use crate::consume::recreated::OFFSET_MOVED;
@@ -208,11 +208,8 @@ async fn a_bad_object_is_an_error_that_names_the_last_restorable_point_and_leave
 async fn the_archive_catches_up_after_an_outage_and_expires_what_no_point_needs() {
     let _others = beside_others().await;
     let hours = format!("deleteWhen={}", Vec::from_iter((0..24).map(|hour| hour.to_string())).join(";"));
-    // On a busy machine, an election could otherwise overtake the transfer.
-    let patient =
-        ["raftHeartbeatIntervalMs=300", "raftElectionTimeoutMinMs=1500", "raftElectionTimeoutMaxMs=3000"];
-    let settings = ["raftLeaderWaitMs=8000", "cleanResourceInterval=100", &hours];
-    let (group, archive) = archiving(&[patient, settings].concat()).await;
+    let settings = ["cleanResourceInterval=100", &hours];
+    let (group, archive) = archiving(&[&STABLE_LEADER[..], &settings].concat()).await;
     let (peer, away) = (group.peer(0), archive.with_file_name("away"));
     archived(&group).await;
     // A file takes the directory's place atomically, because an upload creates a missing directory.

@@ -19,6 +19,13 @@ const STATUS_TIMEOUT: Duration = Duration::from_millis(700);
 const SETTINGS: &str = "mappedFileSizeCommitLog=1048576 maxTransferCountOnMessageInMemory=1000 \
     maxTransferCountOnMessageInDisk=1000 maxTransferBytesOnMessageInMemory=1048576 \
     maxTransferBytesOnMessageInDisk=1048576 raftLeaveWaitMs=1500";
+/// Keeps a busy machine from replacing a leader, for example in the middle of a transfer.
+pub(crate) const STABLE_LEADER: [&str; 4] = [
+    "raftHeartbeatIntervalMs=300",
+    "raftElectionTimeoutMinMs=1500",
+    "raftElectionTimeoutMaxMs=3000",
+    "raftLeaderWaitMs=8000",
+];
 
 pub(crate) struct RaftGroup {
     servers: ProcessCluster,

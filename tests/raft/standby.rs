@@ -5,7 +5,7 @@ use quorate::env::Disk;
 use super::beside_others;
 use super::commands::{exits, json, mqadmin, prints};
 use super::failover::{assert_clean, finish};
-use super::group::{GROUP, RaftGroup};
+use super::group::{GROUP, RaftGroup, STABLE_LEADER};
 use super::load::{Load, TOPIC};
 use super::verify::Report;
 use crate::gateway::Gateway;
@@ -15,14 +15,7 @@ use crate::harness::{Outgoing, Peer, texts, wait};
 const STANDBY: usize = 3;
 
 async fn group_with_standby() -> RaftGroup {
-    // A busy machine must not replace a leader in the middle of a switch.
-    let patient = [
-        "raftHeartbeatIntervalMs=300",
-        "raftElectionTimeoutMinMs=1500",
-        "raftElectionTimeoutMaxMs=3000",
-        "raftLeaderWaitMs=8000",
-    ];
-    let mut group = RaftGroup::prepare(None, &patient).await;
+    let mut group = RaftGroup::prepare(None, &STABLE_LEADER).await;
     group.replicas.iter_mut().for_each(|replica| replica.open_grpc_and_http());
     group.start_all().await;
     add_standby(&mut group).await;
