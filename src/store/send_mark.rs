@@ -35,12 +35,20 @@ impl SendKey {
             hasher.write(&(part.len() as u64).to_be_bytes());
             hasher.write(part);
         }
-        Self(hasher.finish() & !(MARKED | REPLAY))
+        Self::from_bits(hasher.finish())
+    }
+
+    pub(crate) fn from_bits(bits: u64) -> Self {
+        Self(bits & !(MARKED | REPLAY))
+    }
+
+    pub(crate) fn to_bits(self) -> u64 {
+        self.0
     }
 
     /// Combines two keys. The order does not matter.
     pub(crate) fn with(self, other: Self) -> Self {
-        Self((self.0 + other.0) & !(MARKED | REPLAY))
+        Self::from_bits(self.0 + other.0)
     }
 }
 
@@ -54,8 +62,7 @@ impl SendMark {
     /// Reads the value of `preparedTransactionOffset`.
     pub(crate) fn decode(field: i64) -> Option<Self> {
         let bits = field.cast_unsigned();
-        (bits & MARKED != 0)
-            .then_some(Self { key: SendKey(bits & !(MARKED | REPLAY)), is_replay: bits & REPLAY != 0 })
+        (bits & MARKED != 0).then_some(Self { key: SendKey::from_bits(bits), is_replay: bits & REPLAY != 0 })
     }
 
     /// Marks the encoded record at the start of `bytes`.

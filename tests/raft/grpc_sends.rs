@@ -24,7 +24,7 @@ const QUEUES: i32 = 4;
 pub(super) async fn start(overrides: &[&str]) -> (RaftGroup, [u16; 3]) {
     // A loaded machine must not depose a leader.
     let timeouts = ["raftElectionTimeoutMinMs=750", "raftElectionTimeoutMaxMs=1500"];
-    let mut group = RaftGroup::prepare(None, &[overrides, &timeouts].concat()).await;
+    let mut group = RaftGroup::prepare(None, &[&timeouts, overrides].concat()).await;
     let ports = [free_port(), free_port(), free_port()];
     for (replica, port) in ports.iter().enumerate() {
         std::fs::write(group.file(replica), format!("grpcServerPort={port}\n")).unwrap();

@@ -6,8 +6,12 @@ use futures_util::future::join_all;
 use quorate::remoting::Command;
 use quorate::remoting::header::SendMessageResponseHeader;
 
-use super::beside_others;
-use super::group::RaftGroup;
+use super::group::{RaftGroup, STABLE_LEADER};
+use super::tier::DELETE_AT_ONCE;
+use super::{beside_others, grpc_sends};
+use crate::grpc::producer::{message, send, try_send};
+use crate::harness::grpc::pb::Code;
+use crate::harness::grpc::{Headers, code};
 use crate::harness::{Outgoing, Peer, Socket, texts, wait};
 use crate::produce::idempotence::{Sent, is_advertised, original, replay};
 
@@ -85,4 +89,43 @@ async fn originals_that_a_paused_leader_holds_are_not_stored_after_their_replays
     group.healthy().await;
     group.settled().await;
     assert_eq!(texts(&new.queue("T", 0).await)[1..], bodies);
+}
+
+/// Chaos seed 487809773.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_late_original_is_rejected_by_a_leader_whose_snapshot_skipped_its_replay() {
+    let _beside = beside_others().await;
+    for setting in ["enableIdempotentSend=false", "enableIdempotentSend=true"] {
+        let settings = [&STABLE_LEADER[..], &DELETE_AT_ONCE, &[setting, "waitTimeMillsInSendQueue=10000"]];
+        let (mut group, ports) = grpc_sends::start(&settings.concat()).await;
+        let old = group.healthy().await;
+        let (peer, new) = (group.peer(old), (old + 1) % 3);
+        wait("feature level 2", async || is_advertised(&peer).await.then_some(())).await;
+        group.kill(new);
+
+        let remoting =
+            |id| original(&Outgoing { properties: &[("UNIQ_KEY", id)], ..Outgoing::default() }.v2(), id);
+        let grpc = || Headers::of("gateway").with("x-quorate-send-id", "b");
+        let (endpoints, late) = (ports.map(|port| format!("127.0.0.1:{port}")), message("T", "b"));
+        peer.ok(replay(&remoting("a"))).await;
+        send(&grpc().with("x-quorate-replay-ms", "10").connect(&endpoints[old]), late.clone()).await;
+        for _ in 0..40 {
+            peer.send(&Outgoing { topic: "Padding", body: &vec![1; 64 << 10], ..Outgoing::default() }).await;
+        }
+        wait("the deletion", async || group.status(old).await.filter(|status| status.log_min > 0)).await;
+        group.restart(new).await;
+        group.settled().await;
+        group.transfer(new).await.unwrap();
+
+        // A new send is not affected.
+        group.peer(new).ok(remoting("c")).await;
+        for replica in [new, old] {
+            assert_eq!(group.peer(replica).call(remoting("a")).await.code, 14, "{setting}");
+            let response = try_send(&grpc().connect(&endpoints[replica]), vec![late.clone()]).await;
+            assert_eq!(code(&response.status), Code::InternalServerError, "{setting}");
+        }
+        let leader = group.peer(new);
+        let lengths = join_all((0..4).map(|queue_id| leader.max_offset("T", queue_id))).await;
+        assert_eq!(lengths.iter().sum::<i64>(), 3, "{setting}");
+    }
 }

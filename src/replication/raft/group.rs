@@ -109,7 +109,8 @@ impl Group {
 
         let who = Replica { group: settings.group.clone(), id, identity: replica.identity };
         let (strand, timing) = (Strand::default(), Timing::new(settings.heartbeat(), settings.lease()));
-        let connections = Connections::new(who.clone(), timing, sockets, strand.clone());
+        let connections =
+            Connections::new(who.clone(), timing, sockets, strand.clone()).with_store(&shared.store);
         let (role, published) = watch::channel(Role::Follower { term: Term(0), leader: None });
         let context = Arc::new(Context::new(settings, shared, log, connections, published));
         let ctx = || context.clone();

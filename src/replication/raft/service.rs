@@ -118,6 +118,10 @@ impl Local for Service {
         Err(reason)
     }
 
+    fn merge_replayed_sends(&self, sends: Vec<wire::ReplayedSend>) {
+        self.context.shared.store.send_window().merge_replayed(sends.into_iter().map(Into::into));
+    }
+
     fn read_index(&self) -> BoxFuture<'_, Result<u64, String>> {
         Box::pin(async {
             let raft = self.context.raft_or_reason().map_err(|error| error.to_string())?;

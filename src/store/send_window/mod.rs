@@ -109,6 +109,10 @@ impl Tables {
         Self { recent: Generations::new(RECENT), replayed: Generations::new(REPLAYED), first: None }
     }
 
+    fn find(&self, key: SendKey) -> Option<PhysicalOffset> {
+        self.recent.get(key).or_else(|| self.replayed.get(key))
+    }
+
     fn insert(&mut self, mark: SendMark, position: PhysicalOffset, now_ms: i64) {
         self.first.get_or_insert(position);
         self.recent.insert(mark.key, position, now_ms);
@@ -140,8 +144,7 @@ impl SendWindow {
 
     /// Returns the position of the first record that a send with this key stored.
     pub(crate) fn find(&self, key: SendKey) -> Option<PhysicalOffset> {
-        let tables = self.lock();
-        tables.recent.get(key).or_else(|| tables.replayed.get(key))
+        self.lock().find(key)
     }
 
     /// Returns whether a send has been replayed, so that its original may still arrive.
@@ -157,6 +160,26 @@ impl SendWindow {
     /// Keeps a send beyond the window, because further attempts of it may be delayed.
     pub(crate) fn keep(&self, key: SendKey, position: PhysicalOffset) {
         self.lock().replayed.insert(key, position, self.now_ms());
+    }
+
+    /// Returns the sends that have been replayed, oldest generation first.
+    pub(crate) fn replayed(&self) -> Vec<(SendKey, PhysicalOffset)> {
+        let tables = self.lock();
+        let sends = tables.replayed.all.iter().flat_map(|generation| &generation.positions);
+        sends.map(|(key, position)| (*key, *position)).collect()
+    }
+
+    /// Adds the [`Self::replayed`] sends of another replica. Their times are unknown, so new ones also count as recent.
+    pub(crate) fn merge_replayed(&self, sends: impl IntoIterator<Item = (SendKey, PhysicalOffset)>) {
+        let (mut tables, now_ms) = (self.lock(), self.now_ms());
+        for (key, position) in sends {
+            if tables.find(key) < Some(position) {
+                tables.recent.insert(key, position, now_ms);
+            }
+            if tables.replayed.get(key) < Some(position) {
+                tables.replayed.insert(key, position, now_ms);
+            }
+        }
     }
 
     /// Returns whether the window has every send that was committed within `age`.
@@ -218,6 +241,16 @@ mod tests {
         tables.insert(SendMark { key: key(2), is_replay: true }, PhysicalOffset(2), 100 * WINDOW_MS);
         assert_eq!((tables.recent.get(key(1)), tables.recent.forgotten_ms), (None, 5));
         assert_eq!(tables.replayed.get(key(1)), Some(PhysicalOffset(1)));
+    }
+
+    #[test]
+    fn merged_sends_never_replace_newer_ones() {
+        let window = SendWindow::new(&Clock::system());
+        window.lock().insert(SendMark { key: key(1), is_replay: false }, PhysicalOffset(9), 0);
+        window.keep(key(2), PhysicalOffset(1));
+        window.merge_replayed([1, 2, 3].map(|number| (key(number), PhysicalOffset(number))));
+        assert_eq!([1, 2, 3].map(|number| window.find(key(number)).unwrap().0), [9, 2, 3]);
+        assert_eq!(window.replayed().len(), 3);
     }
 
     #[test]

@@ -84,6 +84,9 @@ pub(crate) trait Local: Send + Sync + 'static {
         Ok(())
     }
 
+    /// Remembers the sends that accompany a snapshot.
+    fn merge_replayed_sends(&self, _sends: Vec<wire::ReplayedSend>) {}
+
     /// Returns the index of the last entry that a read which begins now must see. An error says why there is none.
     fn read_index(&self) -> BoxFuture<'_, Result<u64, String>>;
 
@@ -342,9 +345,9 @@ impl wire::raft_server::Raft for Service {
         request: Request<Streaming<wire::SnapshotChunk>>,
     ) -> Result<Response<wire::SnapshotResponse>, Status> {
         let mut chunks = request.into_inner();
-        let first = chunks.message().await?;
+        let first = chunks.message().await?.unwrap_or_default();
         let head = first
-            .and_then(|chunk| chunk.head)
+            .head
             .ok_or_else(|| Status::invalid_argument("the first chunk of the snapshot has no header"))?;
         let raft = self.raft(head.target.as_ref())?;
         let _permit = self
@@ -353,6 +356,8 @@ impl wire::raft_server::Raft for Service {
             .map_err(|_| Status::unavailable("too many snapshot transfers are in progress"))?;
         let image = collect(&mut chunks, head.size).await?;
         let (vote, meta) = wire::snapshot_meta(head)?;
+        // Precedes the installation, after which this replica can be elected.
+        self.local.merge_replayed_sends(first.replayed_sends);
         let response =
             raft.install_full_snapshot(vote, Snapshot { meta, snapshot: image }).await.map_err(over)?;
         Ok(Response::new(wire::SnapshotResponse { vote: Some(response.vote.into()) }))
@@ -569,8 +574,9 @@ mod tests {
 
     #[tokio::test]
     async fn a_snapshot_has_as_many_bytes_as_its_head_says() {
-        let chunk =
-            |data: &'static [u8]| Ok(wire::SnapshotChunk { head: None, data: Bytes::from_static(data) });
+        let chunk = |data: &'static [u8]| {
+            Ok(wire::SnapshotChunk { data: Bytes::from_static(data), ..Default::default() })
+        };
         let chunks = || stream::iter(vec![chunk(b"ab"), chunk(b"c")]);
         assert_eq!(collect(&mut chunks(), 3).await.unwrap(), b"abc".as_slice());
         assert_eq!(collect(&mut stream::iter([]), 0).await.unwrap(), b"".as_slice());

@@ -11,10 +11,12 @@ use openraft::raft::{
     self, AppendEntriesRequest, StreamAppendError, StreamAppendResult, TransferLeaderError,
 };
 
+use crate::model::PhysicalOffset;
 use crate::replication::raft::storage::codec;
 use crate::replication::raft::types::{
     self, Entry, LeaderId, Payload, SnapshotMeta, StoredMembership, Types,
 };
+use crate::store::SendKey;
 
 #[allow(missing_docs, unreachable_pub, clippy::pedantic, reason = "generated")]
 mod generated {
@@ -243,6 +245,18 @@ pub(crate) fn snapshot_head(
     }
 }
 
+impl From<(SendKey, PhysicalOffset)> for ReplayedSend {
+    fn from((key, position): (SendKey, PhysicalOffset)) -> Self {
+        Self { key: key.to_bits(), position: position.0 }
+    }
+}
+
+impl From<ReplayedSend> for (SendKey, PhysicalOffset) {
+    fn from(send: ReplayedSend) -> Self {
+        (SendKey::from_bits(send.key), PhysicalOffset(send.position))
+    }
+}
+
 /// Returns the leader's vote and what the snapshot covers.
 pub(crate) fn snapshot_meta(head: SnapshotHead) -> Result<(types::Vote, SnapshotMeta), Malformed> {
     let vote = leader_vote(head.vote)?;
@@ -324,7 +338,6 @@ mod tests {
     use std::collections::{BTreeMap, BTreeSet};
 
     use super::*;
-    use crate::model::PhysicalOffset;
     use crate::replication::raft::types::{Membership, Stored, log_id};
 
     /// An entry in these tests is its term and its index.

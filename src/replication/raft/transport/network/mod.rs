@@ -15,7 +15,7 @@ use std::error::Error as _;
 use std::future::Future;
 use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -45,6 +45,7 @@ use super::wire::raft_client::RaftClient;
 use crate::env::{Strand, lock};
 use crate::net;
 use crate::replication::raft::types::{Image, LogId, Member, Snapshot, Types, VOTE_TIMEOUT, Vote, log_id};
+use crate::store::Store;
 
 /// Bytes of a snapshot in one message.
 const CHUNK: usize = 1 << 20;
@@ -134,6 +135,7 @@ pub(crate) struct Connections {
     acks: Acks,
     /// Set while this replica lacks a part of the log that the group retains.
     withholds_snapshots: Arc<AtomicBool>,
+    store: Weak<Store>,
     sockets: Sockets,
     /// Runs the connections.
     strand: Strand,
@@ -144,8 +146,13 @@ type Addresses = Vec<(Arc<Peer>, Instant)>;
 
 impl Connections {
     pub(crate) fn new(replica: Replica, timing: Timing, sockets: Sockets, strand: Strand) -> Self {
-        let (peers, relocated, acks, withholds_snapshots) = Default::default();
-        Self { replica, timing, peers, relocated, acks, withholds_snapshots, sockets, strand }
+        let (peers, relocated, acks, withholds_snapshots, store) = Default::default();
+        Self { replica, timing, peers, relocated, acks, withholds_snapshots, store, sockets, strand }
+    }
+
+    /// Sets the store whose replayed sends accompany each snapshot.
+    pub(crate) fn with_store(self, store: &Arc<Store>) -> Self {
+        Self { store: Arc::downgrade(store), ..self }
     }
 
     /// Sets whether this replica may send snapshots.
@@ -282,6 +289,11 @@ impl Connections {
         let mut peer = Peer::clone(&self.peer(id, &self.address_of(id, member)));
         peer.target.to_identity = wire::identity_to_bytes(member.identity);
         Arc::new(peer)
+    }
+
+    fn replayed_sends(&self) -> Vec<wire::ReplayedSend> {
+        let sends = self.store.upgrade().map(|store| store.send_window().replayed());
+        sends.into_iter().flatten().map(Into::into).collect()
     }
 
     fn network(&self, id: u64, member: &Member, heartbeats: Option<Heartbeats>) -> Network {
@@ -449,7 +461,8 @@ impl NetSnapshot<Types> for Network {
         let moved = Arc::new(Mutex::new(Instant::now()));
         // When this call is given up, the chunks end: tonic's task would go on sending them.
         let (_wanted, given_up) = oneshot::channel::<()>();
-        let chunks = chunks(head, snapshot.snapshot, moved.clone()).take_until(given_up);
+        let chunks = chunks(head, self.connections.replayed_sends(), snapshot.snapshot, moved.clone())
+            .take_until(given_up);
         let limit = option.hard_ttl();
         let response = tokio::select! {
             biased;
@@ -467,13 +480,14 @@ impl NetSnapshot<Types> for Network {
 /// Returns the messages of a snapshot, and notes in `moved` when the last one was taken.
 fn chunks(
     head: wire::SnapshotHead,
+    replayed_sends: Vec<wire::ReplayedSend>,
     image: Image,
     moved: Arc<Mutex<Instant>>,
 ) -> impl Stream<Item = wire::SnapshotChunk> + Send {
-    let head = wire::SnapshotChunk { head: Some(head), data: Bytes::new() };
+    let head = wire::SnapshotChunk { head: Some(head), data: Bytes::new(), replayed_sends };
     let starts = (0..image.len()).step_by(CHUNK);
     let data = starts.map(move |start| image.slice(start..image.len().min(start + CHUNK)));
-    let rest = data.map(|data| wire::SnapshotChunk { head: None, data });
+    let rest = data.map(|data| wire::SnapshotChunk { data, ..Default::default() });
     stream::iter(std::iter::once(head).chain(rest)).inspect(move |_| {
         *lock(&moved) = Instant::now();
     })
