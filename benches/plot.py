@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Draws docs/images/throughput.png and latency.png from the tables in docs/performance.md.
+"""Draws docs/images/throughput.png and latency.png from the tables in docs/start/performance.md.
 
 A table is plotted if the line above it is `<!-- plot: TITLE -->`. Its first
 column is the label, and its last column is `RATIO` or `RATIO (LOW to HIGH)`.
@@ -17,7 +17,7 @@ from matplotlib.figure import Figure
 from PIL import Image
 
 DOCS = Path(__file__).resolve().parent.parent / "docs"
-SOURCE = DOCS / "performance.md"
+SOURCE = DOCS / "start" / "performance.md"
 PICTURE = DOCS / "images" / "throughput.png"
 LATENCY_PICTURE = DOCS / "images" / "latency.png"
 

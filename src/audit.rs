@@ -336,7 +336,7 @@ impl Drop for File {
 pub(crate) fn warn_if_exposed(once: &Once, address: SocketAddr, risk: &str) {
     if !address.ip().to_canonical().is_loopback() {
         once.call_once(|| {
-            tracing::warn!(%address, "listening beyond loopback without authentication: {risk}; see docs/security.md");
+            tracing::warn!(%address, "listening beyond loopback without authentication: {risk}; see docs/operate/security.md");
         });
     }
 }

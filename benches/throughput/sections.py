@@ -1,4 +1,4 @@
-"""Formats result rows as the marked sections of docs/performance.md. A section includes its method, so that the two always agree."""
+"""Formats result rows as the marked sections of docs/start/performance.md. A section includes its method, so that the two always agree."""
 
 import textwrap
 from collections.abc import Callable, Mapping, Sequence
@@ -116,7 +116,7 @@ def latency(rows: Rows) -> list[str]:
     header = [f"{FLUSH[durability]}, {quantile} ms" for durability in FLUSH for quantile in ("p50", "p99")]
     lines = [[rate, *(cell(durability, rate, key) for durability in FLUSH for key in ("p50_ms", "p99_ms"))]
              for rate in sorted({row["rate"] for row in rows})]
-    return ["![p99 send latency against throughput](images/latency.png)",
+    return ["![p99 send latency against throughput](../images/latency.png)",
             "<!-- curves: p99 send latency of a Raft group of three (1 KiB) -->\n" + table(["Rate, msg/s", *header], lines, 0),
             paragraph("A dash means that at least one run had failed requests or reached less than 95 % of the rate."), origin(rows)]
 

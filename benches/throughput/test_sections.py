@@ -65,7 +65,7 @@ class Sections(unittest.TestCase):
         self.assertIn("| Page cache, batches of 32 | 1.00 | 3.00 | 3.00 |", text)
 
     def test_each_part_has_a_section_on_the_page(self) -> None:
-        page = (ROOT / "docs/performance.md").read_text()
+        page = (ROOT / "docs/start/performance.md").read_text()
         self.assertLessEqual(PARTS.keys(), sections.SECTIONS.keys())
         for name in sections.SECTIONS:
             self.assertRegex(page, f"(?s)<!-- {name} -->\n.*<!-- end of {name} -->")

@@ -1,5 +1,5 @@
 # Two name servers and a Raft group of three brokers, for clients inside the cluster. Needs Kubernetes 1.28 or later.
-# Push the image of conf/deploy/Dockerfile to your registry, and set both `image` fields. See docs/kubernetes.md.
+# Push the image of conf/deploy/Dockerfile to your registry, and set both `image` fields. See docs/operate/kubernetes.md.
 apiVersion: v1
 kind: Service
 metadata:

@@ -45,7 +45,7 @@ use crate::series::{Series, summary};
 #[command(
     name = "jepsen/run",
     about = "Injects faults into a Quorate cluster and checks the client histories",
-    after_help = "Manual: docs/chaos-testing.md"
+    after_help = "Manual: docs/start/chaos-testing.md"
 )]
 struct Cli {
     #[command(subcommand)]
@@ -93,7 +93,7 @@ enum Mode {
         #[arg(value_name = "BUG")]
         mistakes: Vec<String>,
     },
-    /// Update the result tables in docs/chaos-testing.md and docs/failover.md from the runs in --results
+    /// Update the result tables in docs/start/chaos-testing.md and docs/develop/failover.md from the runs in --results
     Table,
 }
 

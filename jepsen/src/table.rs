@@ -1,5 +1,5 @@
-//! The result tables in `docs/chaos-testing.md`: one row per scenario, and recovery times per fault. Also the table
-//! of gaps in `docs/failover.md`.
+//! The result tables in `docs/start/chaos-testing.md`: one row per scenario, and recovery times per fault. Also the table
+//! of gaps in `docs/develop/failover.md`.
 //!
 //! Result directories are not committed, so the page itself is the record. It is parsed, merged with the
 //! local runs and rewritten.
@@ -15,14 +15,14 @@ use serde_json::Value;
 use crate::plan::Kind;
 use crate::scenarios::{read_dated, text};
 
-const PAGE: &str = "docs/chaos-testing.md";
+const PAGE: &str = "docs/start/chaos-testing.md";
 const BEGIN: &str = "<!-- results: jepsen/run table -->";
 const END: &str = "<!-- end of results -->";
 const RUNS: &str = "| Scenario | Commit | Seeds | Minutes | Acknowledged | Faults | Leader changes | \
                     Longest stall | Verdicts |";
 const TIMES: &str = "| Fault | Samples | p50 | p90 | p99 | Max |";
 
-const GAPS_PAGE: &str = "docs/failover.md";
+const GAPS_PAGE: &str = "docs/develop/failover.md";
 const GAPS_BEGIN: &str = "<!-- liveness -->";
 const GAPS_END: &str = "<!-- end of liveness -->";
 

@@ -18,7 +18,7 @@ pub(crate) enum Error {
     #[error(" request type {0} not supported{remedy}", remedy = remedy_for_unknown(*.0))]
     UnknownRequest(i32),
     /// Known to RocketMQ, not built here.
-    #[error("{0} is not supported by this version; see docs/compatibility.md")]
+    #[error("{0} is not supported by this version; see docs/start/compatibility.md")]
     NotBuilt(String),
     /// A request that only a name server handles was sent to this broker.
     #[error("{0} is a broker, not a name server; check -n or namesrvAddr")]

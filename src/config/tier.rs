@@ -60,7 +60,7 @@ pub(crate) fn plug_in_problem(classes: &str) -> Option<(String, &'static str)> {
                 "{ignored}, because Apache RocketMQ's tier is not supported: messages that exist only there are unreachable, \
                  and no message is uploaded unless tieredStorageLevel is set"
             ),
-            "Let consumers read the tiered messages on Apache RocketMQ, remove the key, and see docs/tiered-storage.md.",
+            "Let consumers read the tiered messages on Apache RocketMQ, remove the key, and see docs/operate/tiered-storage.md.",
         ));
     }
     (!classes.trim().is_empty())

@@ -87,7 +87,7 @@ fn ignored_attributes(
         (
             !has_tier && value("reserve.time").parse::<i64>().is_ok_and(|hours| hours > 0),
             "reserve.time, which belongs to tiered storage,",
-            "Enable the tier (docs/tiered-storage.md), or remove the attribute with updateTopic -a -reserve.time.",
+            "Enable the tier (docs/operate/tiered-storage.md), or remove the attribute with updateTopic -a -reserve.time.",
         ),
         (value("cleanup.policy") == "COMPACTION", "cleanup.policy=COMPACTION", recreate),
         (value("message.type") == "LITE", "message.type=LITE", recreate),

@@ -1,4 +1,4 @@
-//! Feature levels: which formats a Raft group may write. See docs/upgrading.md.
+//! Feature levels: which formats a Raft group may write. See docs/operate/upgrading.md.
 
 use std::fmt;
 

@@ -1,6 +1,6 @@
 //! Limits on what a request can make a server keep, and the error for exceeding one.
 //!
-//! docs/limits.md lists them for operators. Handlers check them before anything is stored or proposed. They are
+//! docs/reference/resource-limits.md lists them for operators. Handlers check them before anything is stored or proposed. They are
 //! never checked when a store is opened or a committed command is applied, so existing data above a limit stays.
 
 use std::fmt;

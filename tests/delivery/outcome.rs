@@ -76,7 +76,7 @@ impl Connections {
         let text = || format!("code {}: {}", response.code, response.remark.as_deref().unwrap_or_default());
         match response.code {
             code if code == 0 || expected.contains(&code) => Ok(response),
-            // docs/guarantees.md, "Delivery is at least once".
+            // docs/develop/guarantees.md, "Delivery is at least once".
             1 | 2 | 10..=12 | 14 => Err(Failure::Unknown(text())),
             _ => Err(Failure::Rejected(text())),
         }

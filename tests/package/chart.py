@@ -92,7 +92,7 @@ class Cluster:
         self.client.connect()
 
     def create_secrets(self) -> None:
-        """As in docs/kubernetes.md."""
+        """As in docs/operate/kubernetes.md."""
         (WORK / "secrets/auth").mkdir(parents=True)
         (WORK / "secrets/auth/admin-password").write_text(PASSWORD + "\n")
         sh(f"""cd {WORK}/secrets

@@ -131,7 +131,7 @@ async fn what_names_a_lite_topic_does_not_get_its_parent() {
     let cluster = TestCluster::start_with(enabled, Disk::real()).await;
     let peer = cluster.peer();
     let properties = [("__LITE_TOPIC", "a")];
-    let refused = "the lite topic a is not supported by this version; see docs/compatibility.md";
+    let refused = "the lite topic a is not supported by this version; see docs/start/compatibility.md";
     let message = Outgoing { properties: &properties, ..Outgoing::default() };
     let in_batch = BatchMessage { flag: 0, body: b"x", properties: &property_string(&properties) };
     let batch = encode_batch(&[in_batch]);

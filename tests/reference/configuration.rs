@@ -14,7 +14,7 @@ use super::{anchor, check_page, table_header, table_row};
 const INTRODUCTION: &str = "\
 # Configuration reference
 
-Every key of the broker and the name server. [Configuration](../configuration.md) explains files, precedence
+Every key of the broker and the name server. [Configuration](../operate/configuration.md) explains files, precedence
 and run-time updates. `mqbroker -p` and `mqnamesrv -p` print the effective values, including those that depend
 on the machine. Key names, including their misspellings, are Apache RocketMQ's unless marked otherwise.
 

@@ -1,11 +1,11 @@
-"""Reads the examples from docs/grpc.md. As a program, it saves their source files in a directory."""
+"""Reads the examples from docs/develop/grpc.md. As a program, it saves their source files in a directory."""
 
 import re
 import sys
 from dataclasses import dataclass
 from pathlib import Path
 
-PAGE = Path(__file__).resolve().parents[2] / "docs/grpc.md"
+PAGE = Path(__file__).resolve().parents[2] / "docs/develop/grpc.md"
 FILES = {"Python": "hello.py", "Node.js": "hello.mjs"}
 
 

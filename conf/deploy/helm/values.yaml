@@ -1,4 +1,4 @@
-# docs/kubernetes.md has the procedures. Every object is named after the release.
+# docs/operate/kubernetes.md has the procedures. Every object is named after the release.
 
 image:
   # Required. Build conf/deploy/Dockerfile, and push it to your registry.

@@ -68,7 +68,7 @@ const COMMANDS: [(&[&str], &str); 16] = [
             "updateGlobalWhiteAddr",
         ],
         "ACL 1.0 accounts are managed only in their files; edit plain_acl.yml on every broker, which reloads it \
-         within seconds, or use createUser and createAcl (see docs/security.md)",
+         within seconds, or use createUser and createAcl (see docs/operate/security.md)",
     ),
 ];
 

@@ -98,7 +98,7 @@ size={{ .size }} className={{ .className }}
     {{- $to := include (printf "quorate.%sStage" $subject) $ }}
     {{- $path := printf " %s " (join " " $order) }}
     {{- if not (or (eq $from $to) (contains (printf " %s %s " $from $to) $path) (contains (printf " %s %s " $to $from) $path)) }}
-      {{- fail (printf "%s cannot go from %s to %s in one upgrade, because old and new pods would reject each other; the stages are %s (see \"Secure a running release\" in docs/kubernetes.md)" $subject $from $to (join ", " $order)) }}
+      {{- fail (printf "%s cannot go from %s to %s in one upgrade, because old and new pods would reject each other; the stages are %s (see \"Secure a running release\" in docs/operate/kubernetes.md)" $subject $from $to (join ", " $order)) }}
     {{- end }}
   {{- end }}
 {{- end }}

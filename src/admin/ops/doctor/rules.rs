@@ -95,7 +95,7 @@ pub(super) fn versions(brokers: &[Broker<'_>]) -> Vec<Finding> {
                 &broker.name,
                 "the broker is Apache RocketMQ or an older Quorate release, so its clock, fsync latency, limits \
                  and subscriptions were not checked",
-                "Upgrade the broker as described in docs/upgrading.md or docs/migration.md.",
+                "Upgrade the broker as described in docs/operate/upgrading.md or docs/operate/migration.md.",
             )),
         }
     }
@@ -175,7 +175,7 @@ pub(super) fn corruption(broker: &Broker<'_>) -> Option<Finding> {
             DISKS,
             &broker.name,
             format!("the CommitLog has corrupt records that are not repaired: {corrupt}"),
-            "Check the disk; see \"Disk problems\" in docs/operations.md.",
+            "Check the disk; see \"Disk problems\" in docs/operate/maintenance.md.",
         )
     })
 }

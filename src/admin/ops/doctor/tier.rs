@@ -19,7 +19,7 @@ pub(super) fn find(broker: &Broker<'_>) -> Vec<Finding> {
             name,
             format!("cannot upload to the tier, so the local log grows: {error}"),
             "Check the tier's settings, the bucket or directory, and its credentials before the disks fill. \
-             See docs/tiered-storage.md.",
+             See docs/operate/tiered-storage.md.",
         ));
     }
     if let Some(error) = &tier.read_error {

@@ -96,13 +96,13 @@ fn leadership(group: &BrokerGroup) -> Option<Finding> {
             &group.name,
             "the group has no leader",
             "Start a majority of the replicas, and check their Raft ports. If a majority has lost its data, see \
-             \"Recover from a lost site or majority\" in docs/standby.md.",
+             \"Recover from a lost site or majority\" in docs/operate/standby.md.",
         )),
         (None, None) => Some(Critical.finding(
             QUORUM,
             &group.name,
             "the group has no master",
-            "Start the master, or promote a slave as described in docs/master-slave.md.",
+            "Start the master, or promote a slave as described in docs/operate/master-slave.md.",
         )),
     }
 }
@@ -119,7 +119,7 @@ fn fitness(group: &BrokerGroup, member: &Member, status: &RaftStatus) -> Option<
 fn voting_restriction(group: &BrokerGroup, member: &Member, status: &RaftStatus) -> Option<Finding> {
     let problem = format!("the replica cannot vote: {}", status.voting_restriction.as_ref()?);
     let remedy = "A leader resolves this. Without one, see \"Recover from a truncated log and a lost store\" in \
-                  docs/operations.md.";
+                  docs/operate/maintenance.md.";
     Some(Error.finding(QUORUM, subject(group, member), problem, remedy))
 }
 

@@ -79,7 +79,7 @@ fn fault(group: &BrokerGroup, leader: &Member, voter: &RaftMember) -> Option<Str
 fn of_master(group: &BrokerGroup, master: &Member, host: &Host) -> Option<Finding> {
     if host.has(&master.address) {
         let problem = "the master is on this host, and a group without Raft has no automatic failover";
-        let remedy = "Plan an outage of the group; see docs/master-slave.md.";
+        let remedy = "Plan an outage of the group; see docs/operate/master-slave.md.";
         return Some(Error.finding(QUORUM, &group.name, problem, remedy));
     }
     let others = group.members.iter().filter(|member| member.is_slave() && !host.has(&member.address));

@@ -61,7 +61,7 @@ async fn sync_lite_subscription(
     _call: &Call,
     _request: pb::SyncLiteSubscriptionRequest,
 ) -> Result<pb::SyncLiteSubscriptionResponse, Status> {
-    Err(Status::new(Code::Unsupported, "lite topics are not supported; see docs/compatibility.md"))
+    Err(Status::new(Code::Unsupported, "lite topics are not supported; see docs/start/compatibility.md"))
 }
 
 impl Handler for Adapter {

@@ -61,7 +61,7 @@ pub(super) async fn find(call: &Call, topic: &Topic, freshness: Freshness) -> Re
 }
 
 pub(super) fn lite_topics_unsupported() -> Status {
-    Status::new(Code::Unsupported, "lite topics are not supported; see docs/compatibility.md")
+    Status::new(Code::Unsupported, "lite topics are not supported; see docs/start/compatibility.md")
 }
 
 /// Returns the route that an unknown topic has after a send has created it, or `None` if that is not allowed.
