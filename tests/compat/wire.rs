@@ -1,7 +1,5 @@
 //! Frames captured from stock clients, name servers and brokers: read, and written as they were.
 
-use std::path::{Path, PathBuf};
-
 use bytes::BytesMut;
 use quorate::model::{DataVersion, SubscriptionGroupConfig, TopicConfig};
 use quorate::remoting::body::*;
@@ -11,9 +9,11 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-/// A frame and what its file's name says.
+use crate::harness::wire;
+
+/// A frame, with the request code and the direction from its name.
 struct Captured {
-    path: PathBuf,
+    name: String,
     code: RequestCode,
     is_response: bool,
     bytes: Vec<u8>,
@@ -23,31 +23,20 @@ impl Captured {
     fn command(&self) -> Command {
         let mut buf = BytesMut::from(&self.bytes[..]);
         let command = frame::decode(&mut buf, 16 << 20).unwrap().expect("a whole frame");
-        assert!(buf.is_empty(), "{}", self.path.display());
+        assert!(buf.is_empty(), "{}", self.name);
         command
-    }
-
-    fn name(&self) -> String {
-        let folder = self.path.parent().and_then(Path::file_name).unwrap().to_string_lossy();
-        format!("{folder}/{}", self.path.file_name().unwrap().to_string_lossy())
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "tests read their own files")]
 fn captured() -> Vec<Captured> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/wire");
     let mut all = Vec::new();
-    for client in ["java-5.5.0", "java-4.9.8", "go-2.1.2"] {
-        for entry in std::fs::read_dir(folder.join(client)).unwrap() {
-            let path = entry.unwrap().path();
-            let name = path.file_name().unwrap().to_string_lossy().into_owned();
-            let code: i32 = name.split('-').next().unwrap().parse().unwrap();
-            let code = RequestCode::try_from(code).unwrap();
-            let is_response = name.contains("-response");
-            all.push(Captured { bytes: std::fs::read(&path).unwrap(), path, code, is_response });
-        }
+    for (name, bytes) in wire::frames() {
+        let (_client, frame) = name.split_once('/').unwrap();
+        let code: i32 = frame.split('-').next().unwrap().parse().unwrap();
+        let code = RequestCode::try_from(code).unwrap();
+        let is_response = frame.contains("-response");
+        all.push(Captured { name, code, is_response, bytes });
     }
-    all.sort_by(|a, b| a.path.cmp(&b.path));
     assert!(all.len() > 300, "the captures are there");
     all
 }
@@ -56,20 +45,20 @@ fn captured() -> Vec<Captured> {
 fn frames_are_read_and_written_as_they_were() {
     for captured in captured() {
         let command = captured.command();
-        assert_eq!(command.is_response(), captured.is_response, "{}", captured.name());
+        assert_eq!(command.is_response(), captured.is_response, "{}", captured.name);
         if !captured.is_response {
-            assert_eq!(command.code, captured.code.number(), "{}", captured.name());
+            assert_eq!(command.code, captured.code.number(), "{}", captured.name);
         }
-        let binary = captured.name().ends_with("-binary.bin");
-        assert_eq!(command.serialize_type == SerializeType::Binary, binary, "{}", captured.name());
-        if captured.name().starts_with("java") {
+        let binary = captured.name.ends_with("-binary");
+        assert_eq!(command.serialize_type == SerializeType::Binary, binary, "{}", captured.name);
+        if captured.name.starts_with("java") {
             let (theirs, ours) =
                 (without_empty_fields(&captured.bytes), without_empty_fields(&command.to_bytes()));
-            assert_eq!(theirs, ours, "{}", captured.name());
+            assert_eq!(theirs, ours, "{}", captured.name);
         } else {
             // Go has its own order of members.
             let again = frame::decode(&mut BytesMut::from(&command.to_bytes()[..]), 16 << 20);
-            assert_eq!(again.unwrap().unwrap(), command, "{}", captured.name());
+            assert_eq!(again.unwrap().unwrap(), command, "{}", captured.name);
         }
     }
 }
@@ -234,8 +223,8 @@ fn headers_have_the_fields_that_clients_and_servers_send() {
         };
         match result {
             Ok(fields) if fields.is_empty() => {}
-            Ok(fields) => wrong.push(format!("{}: {fields:?}", captured.name())),
-            Err(error) => wrong.push(format!("{}: {error}", captured.name())),
+            Ok(fields) => wrong.push(format!("{}: {fields:?}", captured.name)),
+            Err(error) => wrong.push(format!("{}: {error}", captured.name)),
         }
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
@@ -357,8 +346,8 @@ fn bodies_are_read_and_written_as_they_were() {
         }
         match json_body(captured.code, captured.is_response, &command.body) {
             None => {}
-            Some(Ok(lost)) => wrong.extend(lost.iter().map(|lost| format!("{}: {lost}", captured.name()))),
-            Some(Err(error)) => wrong.push(format!("{}: {error}", captured.name())),
+            Some(Ok(lost)) => wrong.extend(lost.iter().map(|lost| format!("{}: {lost}", captured.name))),
+            Some(Err(error)) => wrong.push(format!("{}: {error}", captured.name)),
         }
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
@@ -371,10 +360,10 @@ fn routes_are_written_as_java_does() {
         if captured.code == RequestCode::GetRouteinfoByTopic && captured.is_response && command.code == 0 {
             let route: TopicRouteData = command.json().unwrap();
             // The Go client says that it is older than 4.9.4.
-            let go = captured.name().starts_with("go");
+            let go = captured.name.starts_with("go");
             let style = if go { json::Style::Compact } else { json::Style::Standard };
             let bytes = json::to_vec_styled(&route, style);
-            assert_eq!(bytes, command.body.to_bytes(), "{}", captured.name());
+            assert_eq!(bytes, command.body.to_bytes(), "{}", captured.name);
         }
     }
 }

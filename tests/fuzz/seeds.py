@@ -8,10 +8,14 @@ Files that are there stay. What a fuzzer found beyond them is kept beside them, 
 import json
 import pathlib
 import struct
+import sys
 import zlib
 
 HERE = pathlib.Path(__file__).parent
 WIRE = HERE.parent / "data/wire"
+sys.path.append(str(WIRE))
+
+import frames
 
 
 def put(target, name, data):
@@ -102,19 +106,19 @@ def vote(term, node, committed):
 
 def remoting():
     headers, bodies = {}, {}
-    frames = [path for client in ("java-5.5.0", "java-4.9.8", "go-2.1.2") for path in sorted((WIRE / client).iterdir())]
+    captured = [entry for client in ("java-5.5.0", "java-4.9.8", "go-2.1.2")
+                for entry in sorted((f"{name}.bin", client, data) for name, data in frames.load(WIRE / f"{client}.frames").items())]
     kept = 0
-    for path in frames:
-        data = path.read_bytes()
+    for name, client, data in captured:
         length = int.from_bytes(data[5:8], "big")
         header, body = data[8 : 8 + length], data[8 + length :]
-        code = path.name.split("-")[0]
+        code = name.split("-")[0]
         kind = data[4]
         if len(data) < 900 and (kind == 1 or int(code) % 3 == 0) and kept < 40:
             kept += 1
-            put("frame", f"{path.parent.name}-{path.name}", data)
+            put("frame", f"{client}-{name}", data)
         # One of each code and kind, the first.
-        key = (code, kind, "response" in path.name)
+        key = (code, kind, "response" in name)
         if key not in headers and len(header) < 700:
             headers[key] = bytes([kind]) + header
         if body[:1] in (b"{", b"[") and len(body) < 1500 and key not in bodies:
@@ -124,7 +128,7 @@ def remoting():
             put("header", f"{code}-{kind}{'-response' if response else ''}", data)
     for (code, kind, response), data in sorted(bodies.items()):
         put("body", f"{code}{'-response' if response else ''}", data)
-    put("frame", "two", (WIRE / "java-5.5.0").joinpath(sorted(p.name for p in (WIRE / "java-5.5.0").iterdir())[0]).read_bytes() * 2)
+    put("frame", "two", captured[0][2] * 2)
     put("frame", "cut", b"\0\0\0\x20\x01\0\0\x10")
     put("body", "keys", b"{{'topic':\"T\",\"queueId\":1}:5,0:'a',\"b\":[1,2,,],}")
 
@@ -139,11 +143,6 @@ def registration():
     put("registration", "old", b"\x01" + head)
     put("registration", "compressed", b"\x00" + zlib.compress(head + struct.pack(">I", 0), 9))
     put("registration", "huge-counts", b"\x00" + part(version) + b"\xff\xff\xff\xff" + part(topics[0]))
-    for path in sorted((WIRE / "java-5.5.0").glob("103-*"))[:2]:
-        data = path.read_bytes()
-        body = data[8 + int.from_bytes(data[5:8], "big") :]
-        if body[:1] == b"\x78":
-            put("registration", path.name, b"\x00" + zlib.decompress(body))
 
 
 def messages():

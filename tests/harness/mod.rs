@@ -15,6 +15,7 @@ mod requests;
 mod socket;
 #[path = "../../src/env/test_tier.rs"]
 mod test_tier;
+pub(crate) mod wire;
 
 use std::io::{BufRead, BufReader, Read};
 use std::ops::Range;

@@ -1,6 +1,5 @@
 //! Name servers in this process, as clients, brokers and tools see them over TCP.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -21,7 +20,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::harness::{Consumer, TestCluster, spawn, wait};
+use crate::harness::{Consumer, TestCluster, spawn, wait, wire};
 
 const SOON: Duration = Duration::from_secs(10);
 
@@ -174,17 +173,12 @@ impl Broker {
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "tests read their own files")]
-fn captured(name: &str) -> Vec<u8> {
-    std::fs::read(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/wire").join(name)).unwrap()
-}
-
 /// Sends frames as they are and returns the answers.
 async fn exchange(socket: &mut TcpStream, frames: &[&str]) -> Vec<Command> {
     let mut buf = BytesMut::new();
     let mut answers = Vec::new();
     for name in frames {
-        socket.write_all(&captured(name)).await.unwrap();
+        socket.write_all(&wire::frame(name)).await.unwrap();
         loop {
             if let Some(answer) = frame::decode(&mut buf, 16 << 20).unwrap() {
                 answers.push(answer);
@@ -202,8 +196,8 @@ async fn captured_java_brokers_register_and_captured_clients_find_them() {
         let namesrv = Namesrv::start().await;
         let mut broker = TcpStream::connect(namesrv.running.addr()).await.unwrap();
         let registrations = [
-            &format!("java-5.5.0/0103-REGISTER_BROKER-request{kind}.bin")[..],
-            &format!("java-5.5.0/0103-REGISTER_BROKER-request-increment{kind}.bin"),
+            &format!("java-5.5.0/0103-REGISTER_BROKER-request{kind}")[..],
+            &format!("java-5.5.0/0103-REGISTER_BROKER-request-increment{kind}"),
         ];
         for answer in exchange(&mut broker, &registrations).await {
             assert_eq!((answer.code, answer.is_response()), (0, true), "{:?}", answer.remark);
@@ -213,11 +207,11 @@ async fn captured_java_brokers_register_and_captured_clients_find_them() {
         assert_eq!(peer.route("LoadTopic").await, route);
         assert_eq!(peer.route("TBW102").await, route.replace(":6", ":7"));
 
-        let unknown = format!("java-5.5.0/0105-GET_ROUTEINFO_BY_TOPIC-request-topic-not-exist{kind}.bin");
+        let unknown = format!("java-5.5.0/0105-GET_ROUTEINFO_BY_TOPIC-request-topic-not-exist{kind}");
         let expected = unknown.replace("request", "response");
         let answer = exchange(&mut broker, &[&unknown]).await.remove(0);
         let expected =
-            frame::decode(&mut BytesMut::from(&captured(&expected)[..]), 16 << 20).unwrap().unwrap();
+            frame::decode(&mut BytesMut::from(&wire::frame(&expected)[..]), 16 << 20).unwrap().unwrap();
         assert_eq!(answer, expected);
 
         drop(broker);
@@ -230,8 +224,8 @@ async fn captured_slave_learns_of_its_master() {
     let namesrv = Namesrv::start().await;
     let mut master = TcpStream::connect(namesrv.running.addr()).await.unwrap();
     let mut slave = TcpStream::connect(namesrv.running.addr()).await.unwrap();
-    exchange(&mut master, &["java-5.5.0/0103-REGISTER_BROKER-request-group.bin"]).await;
-    let registration = ["java-5.5.0/0103-REGISTER_BROKER-request-slave-group.bin"];
+    exchange(&mut master, &["java-5.5.0/0103-REGISTER_BROKER-request-group"]).await;
+    let registration = ["java-5.5.0/0103-REGISTER_BROKER-request-slave-group"];
     let answer = exchange(&mut slave, &registration).await.remove(0);
     let header: RegisterBrokerResponseHeader = answer.header().unwrap();
     assert_eq!(header.master_addr.as_deref(), Some("127.0.0.1:21100"));

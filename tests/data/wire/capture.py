@@ -3,10 +3,9 @@
 
 proxy CONTROL_PORT BIND_IP LINK...      LINK is listenHost:port=targetHost:port@name[:fixed-journal]
 journal CONTROL_PORT FILE               tells the running proxy where further frames of free links go
-extract JOURNAL OUTDIR [--only CODES] [--link NAME] [--suffix TEXT] [--skip CODES] [--max BYTES]
+extract JOURNAL FILE [--only CODES] [--link NAME] [--suffix TEXT] [--skip CODES] [--max BYTES]
         [--client-language NAME] [--headers ROCKETMQ]
-table DIR                               rewrites the table in DIR/README.md
-show FILE...                            prints frames
+show FILE [TEXT]                        prints the frames whose names contain TEXT
 """
 import asyncio
 import base64
@@ -15,6 +14,9 @@ import os
 import socket
 import struct
 import sys
+from pathlib import Path
+
+import frames
 
 REQUEST_NAMES = {int(w.split()[0]): w.split()[1] for w in """
 10 SEND_MESSAGE; 11 PULL_MESSAGE; 12 QUERY_MESSAGE; 13 QUERY_BROKER_OFFSET; 14 QUERY_CONSUMER_OFFSET; 15 UPDATE_CONSUMER_OFFSET; 
@@ -308,13 +310,13 @@ def exchanges(path):
 
 
 def extract(args):
-    journal, out_dir = args[:2]
+    journal, path = args[0], Path(args[1])
     options = dict(zip(args[2::2], args[3::2]))
     only = {int(c) for c in options.get("--only", "").split(",") if c}
     skip = {int(c) for c in options.get("--skip", "").split(",") if c}
     suffix, link_wanted = options.get("--suffix", ""), options.get("--link")
     largest = int(options.get("--max", "4608"))
-    os.makedirs(out_dir, exist_ok=True)
+    captured = frames.load(path) if path.exists() else {}
     best = {}
     for direction, link, h, frame, r, response in exchanges(journal):
         code = h["code"]
@@ -334,55 +336,26 @@ def extract(args):
             best[key] = (size, frame, response)
     for (code, v), (size, frame, response) in sorted(best.items()):
         name = "%04d-%s" % (code, REQUEST_NAMES.get(code, "UNKNOWN"))
-        tail = ("-" + v.strip("-") if v.strip("-") else "") + ".bin"
+        tail = "-" + v.strip("-") if v.strip("-") else ""
         for kind, data in (("request", frame), ("response", response)):
             if data is None:
                 continue
             if len(data) > 4 * largest:
                 print("left out, %d bytes: %s-%s%s" % (len(data), name, kind, tail), file=sys.stderr)
                 continue
-            with open(os.path.join(out_dir, "%s-%s%s" % (name, kind, tail)), "wb") as f:
-                f.write(data)
-    print("%s: %d kinds of exchange" % (out_dir, len(best)))
+            captured["%s-%s%s" % (name, kind, tail)] = data
+    frames.save(path, captured)
+    print("%s: %d kinds of exchange" % (path, len(best)))
 
 
-COLUMNS = [("java-5.5.0", ""), ("java-5.5.0", "-binary"), ("java-4.9.8", ""), ("go-2.1.2", "")]
-
-
-def table(folder):
-    """Rewrites the table of README.md: a row per kind of exchange, request and response bytes per client."""
-    rows = {}
-    for column, (directory, wanted) in enumerate(COLUMNS):
-        for name in sorted(os.listdir(os.path.join(folder, directory))):
-            stem, extension = os.path.splitext(name)
-            if extension != ".bin" or stem.endswith("-binary") != bool(wanted):
-                continue
-            stem = stem[:-len(wanted)] if wanted else stem
-            code, rest = stem.split("-", 1)
-            code_name, _, rest = rest.partition("-")
-            kind, _, tail = rest.partition("-")
-            cell = rows.setdefault((int(code), code_name, tail), [["", ""] for _ in COLUMNS])[column]
-            cell[kind == "response"] = str(os.path.getsize(os.path.join(folder, directory, name)))
-    lines = ["| code | name | variant | " + " | ".join(d.replace("-", " ") + k.replace("-", " ") for d, k in COLUMNS) + " |",
-             "|---|---|---|" + "---|" * len(COLUMNS)]
-    for (code, name, tail), cells in sorted(rows.items()):
-        shown = ["" if c == ["", ""] else c[0] + (" / " + c[1] if c[1] else " one-way") for c in cells]
-        lines.append("| %d | %s | %s | %s |" % (code, name, tail, " | ".join(shown)))
-    path = os.path.join(folder, "README.md")
-    with open(path) as f:
-        text = f.read()
-    head = text[:text.index("| code | name |")]
-    with open(path, "w") as f:
-        f.write(head + "\n".join(lines) + "\n")
-
-
-def show(paths):
-    for path in paths:
-        with open(path, "rb") as f:
-            h = decode(f.read())
+def show(path, text=""):
+    for name, frame in frames.load(Path(path)).items():
+        if text not in name:
+            continue
+        h = decode(frame)
         body = h.pop("body")
         h.pop("ext")
-        print(os.path.basename(path), json.dumps(h, ensure_ascii=False))
+        print(name, json.dumps(h, ensure_ascii=False))
         if body:
             print("   ", body[:2000])
 
@@ -397,10 +370,8 @@ def main():
             s.recv(16)
     elif command == "extract":
         extract(args)
-    elif command == "table":
-        table(args[0])
     elif command == "show":
-        show(args)
+        show(*args)
     else:
         print(__doc__, file=sys.stderr)
         sys.exit(2)

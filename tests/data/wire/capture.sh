@@ -32,7 +32,6 @@ start() {
 }
 journal() { [ -z "${1:-}" ] || rm -f "$1"; python3 "$here/capture.py" journal "$control" "${1:-}"; }
 extract() { python3 "$here/capture.py" extract "$@"; }
-fresh() { mkdir -p "$here/$1"; find "$here/$1" -name '*.bin' -delete; }
 
 # java_client VERSION: classes and jars of the driver, prints the class path
 java_client() {
@@ -79,18 +78,19 @@ case " $want " in *" main "*)
   journal
   stop
   sleep 0.5
-  fresh java-5.5.0; extract "$work/java-5.5.0.jsonl" "$here/java-5.5.0"
-  fresh java-4.9.8; extract "$work/java-4.9.8.jsonl" "$here/java-4.9.8" --skip 26,319
-  fresh go-2.1.2; extract "$work/go-2.1.2.jsonl" "$here/go-2.1.2" --client-language GO
-  extract "$work/broker.jsonl" "$here/java-5.5.0" --only 103,104,217,322,901,904 --max 4096
+  rm -f "$here"/*.frames
+  extract "$work/java-5.5.0.jsonl" "$here/java-5.5.0.frames"
+  extract "$work/java-4.9.8.jsonl" "$here/java-4.9.8.frames" --skip 26,319
+  extract "$work/go-2.1.2.jsonl" "$here/go-2.1.2.frames" --client-language GO
+  extract "$work/broker.jsonl" "$here/java-5.5.0.frames" --only 103,104,217,322,901,904 --max 4096
 esac
 case " $want " in *" binary "*)
   PEER_JAVA_OPTS="-Drocketmq.serialize.type=ROCKETMQ" start single-sync
   journal "$work/binary.jsonl"; java_run -Drocketmq.serialize.type=ROCKETMQ -cp "$cp550"; journal
   stop
-  find "$here/java-5.5.0" -name '*-binary.bin' -delete
-  extract "$work/binary.jsonl" "$here/java-5.5.0" --suffix -binary --max 1024 --headers ROCKETMQ --skip 26,21,201,28,319
-  extract "$work/broker.jsonl" "$here/java-5.5.0" --suffix -binary --only 103,104 --headers ROCKETMQ
+  sed -i '/-binary /d' "$here/java-5.5.0.frames"
+  extract "$work/binary.jsonl" "$here/java-5.5.0.frames" --suffix -binary --max 1024 --headers ROCKETMQ --skip 26,21,201,28,319
+  extract "$work/broker.jsonl" "$here/java-5.5.0.frames" --suffix -binary --only 103,104 --headers ROCKETMQ
 esac
 case " $want " in *" acting "*)
   # liveness is told with 322 to old name servers, with 904 to new ones
@@ -99,7 +99,7 @@ case " $want " in *" acting "*)
     "$peer" mqadmin updateTopic -n "127.0.0.1:$base" -c DefaultCluster -t WireRegisterTopic -r 1 -w 1 > /dev/null
     sleep 12
     stop
-    extract "$work/broker.jsonl" "$here/java-5.5.0" --only 217,322,901,904,103 --suffix -acting
+    extract "$work/broker.jsonl" "$here/java-5.5.0.frames" --only 217,322,901,904,103 --suffix -acting
   done
 esac
 case " $want " in *" slave "*)
@@ -107,8 +107,6 @@ case " $want " in *" slave "*)
   sleep 65 # a slave asks for topics, groups and offsets once a minute
   journal
   stop
-  extract "$work/broker.jsonl" "$here/java-5.5.0" --only 103,322,904 --suffix -group
-  extract "$work/slave.jsonl" "$here/java-5.5.0" --only 21,43,45,60,61,201,402,906 --suffix -from-slave
+  extract "$work/broker.jsonl" "$here/java-5.5.0.frames" --only 103,322,904 --suffix -group
+  extract "$work/slave.jsonl" "$here/java-5.5.0.frames" --only 21,43,45,60,61,201,402,906 --suffix -from-slave
 esac
-python3 "$here/capture.py" table "$here"
-du -sb "$here"/java-* "$here"/go-2.1.2

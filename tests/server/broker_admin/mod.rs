@@ -19,7 +19,7 @@ use serde::de::DeserializeOwned;
 
 use crate::harness::{
     Outgoing, Peer, Socket, TestCluster, broker_port, free_port, request, spawn, start_broker, start_namesrv,
-    update_topic, wait,
+    update_topic, wait, wire,
 };
 
 async fn start() -> TestCluster {
@@ -774,7 +774,7 @@ async fn the_runtime_table_has_every_key_that_apache_s_has() {
     assert_eq!(cluster.call(pull("G", "T", 3, 0)).await.code, 19);
     let ours: KvTable = ask(&cluster, Command::request(RequestCode::GetBrokerRuntimeInfo)).await;
 
-    let captured = include_bytes!("../../data/wire/java-5.5.0/0028-GET_BROKER_RUNTIME_INFO-response.bin");
+    let captured = wire::frame("java-5.5.0/0028-GET_BROKER_RUNTIME_INFO-response");
     let captured = frame::decode(&mut BytesMut::from(&captured[..]), 1 << 24).unwrap().unwrap();
     let theirs: KvTable = captured.json().unwrap();
     assert!(theirs.table.len() > 50);
