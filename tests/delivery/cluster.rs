@@ -236,7 +236,7 @@ impl Cluster {
         self.settle().await;
     }
 
-    /// Follows "Back up a group" in docs/operate/maintenance.md.
+    /// Follows "Back up a group" in docs/operate/backup.md.
     pub(super) async fn back_up(&mut self) {
         self.settle().await;
         let (follower, backup) = (self.replica(1), self.servers.folder.path().join("backup"));
@@ -255,7 +255,7 @@ impl Cluster {
         self.settle().await;
     }
 
-    /// Follows "Restore a backup" in docs/operate/maintenance.md.
+    /// Follows "Restore a backup" in docs/operate/backup.md.
     pub(super) async fn restore(&mut self) -> Outcome {
         self.servers.stop_replicas(&|_| true).await;
         self.fill_disks(false);

@@ -44,7 +44,7 @@ commands! {
         updateTopicPerm => topic::UpdateTopicPerm::run,
         /// Delete a topic from brokers and name servers
         deleteTopic => topic::DeleteTopic::run,
-        /// Delete the messages of a topic, or those stored before a time, and keep the topic
+        /// Hide the messages of a topic, or those stored before a time, without erasing them from disk
         purgeTopic => history::PurgeTopic::run,
         /// List topics
         topicList => topic::TopicList::run,
