@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from statistics import median
 
-from clients import CLIENTS, ROLES
+from clients import CLIENTS, PRODUCERS, ROLES
 from clusters import SETUPS
 from gaps import Row
 
@@ -31,13 +31,37 @@ def table(header: Sequence[str], lines: Sequence[Sequence[object]], text_columns
     return "\n".join([formatted[0], rule, *formatted[1:]])
 
 
-def gap_cell(rows: Sequence[Row]) -> str:
-    def seconds(value: float) -> str:
-        is_bound = any(not row["recovered"] and value >= row["gap_s"] for row in rows)
-        return ("over " if is_bound else "") + (f"{value:.2f}" if value < 3 else f"{value:.1f}" if value < 10 else f"{value:.0f}")
+def seconds(value: float, rows: Sequence[Row]) -> str:
+    """Formats a statistic of the rows' gaps. It is a lower bound if it reaches the gap of a role that did not recover."""
+    is_bound = any(not row["recovered"] and value >= row["gap_s"] for row in rows)
+    return ("over " if is_bound else "") + (f"{value:.2f}" if value < 3 else f"{value:.1f}" if value < 10 else f"{value:.0f}")
 
+
+def gap_cell(rows: Sequence[Row]) -> str:
     gaps = [row["gap_s"] for row in rows]
-    return f"{seconds(median(gaps))} ({seconds(max(gaps))})" if gaps else ""
+    return f"{seconds(median(gaps), rows)} ({seconds(max(gaps), rows)})" if gaps else ""
+
+
+def median_range(rows: Sequence[Row]) -> str:
+    """Formats the lowest and the highest median gap among the clients and roles."""
+    workers = {(row["client"], row["role"]) for row in rows}
+    medians = [median(row["gap_s"] for row in select(rows, client=client, role=role)) for client, role in workers]
+    return f"{seconds(min(medians), rows)} to {seconds(max(medians), rows)}" if medians else ""
+
+
+def summary(rows: Sequence[Row]) -> str:
+    """Formats one line per setup and fault, followed by the origin of the figures."""
+    rows = select(rows, kind="gap")
+    lines = []
+    for setup, setup_title in SETUPS.items():
+        for fault, fault_title in FAULT_TITLES.items():
+            if found := select(rows, part=setup, fault=fault):
+                producers = median_range([row for row in found if row["role"] in PRODUCERS])
+                consumers = median_range([row for row in found if row["role"] not in PRODUCERS])
+                worst = seconds(max(row["gap_s"] for row in found), found)
+                lines.append([setup_title, fault_title, producers, consumers, worst, len({row["trial"] for row in found})])
+    origins = sorted({f"Measured at commit {row['commit']} on {row['cores']} cores with `{row['command']}`." for row in rows})
+    return "\n\n".join([table(["Setup", "Fault", "Producers, s", "Consumers, s", "Worst, s", "Trials"], lines, 2), *origins])
 
 
 def gaps(rows: Sequence[Row]) -> str:
@@ -99,16 +123,16 @@ def commands(rows: Sequence[Row]) -> str:
 
 def sections(rows: Sequence[Row]) -> dict[str, str]:
     """Returns the sections for which there are results."""
-    formatted = {section.__name__: section(rows) for section in (gaps, integrity, election, throughput, commands)}
+    formatted = {section.__name__: section(rows) for section in (gaps, summary, integrity, election, throughput, commands)}
     return {name: text for name, text in formatted.items() if text}
 
 
 def write(page: Path, rows: Sequence[Row]) -> None:
-    text = page.read_text()
-    for name, section in sections(rows).items():
-        begin, end = f"<!-- {name} -->\n", f"<!-- end of {name} -->"
-        found = re.search(f"{begin}(.*?){end}", text, re.DOTALL)
-        if not found:
-            raise SystemExit(f"{page} has no section between {begin.strip()} and {end}")
-        text = f"{text[: found.start(1)]}{section}\n{text[found.end(1) :]}"
+    """Replaces the sections that the page marks and for which there are results."""
+    text, measured = page.read_text(), sections(rows)
+    marked = [found for found in re.finditer(r"<!-- (\w+) -->\n(.*?)<!-- end of \1 -->", text, re.DOTALL) if found[1] in measured]
+    if not marked:
+        raise SystemExit(f"{page} marks none of the measured sections ({', '.join(measured)}) with <!-- NAME --> and <!-- end of NAME -->")
+    for found in reversed(marked):
+        text = f"{text[: found.start(2)]}{measured[found[1]]}\n{text[found.end(2) :]}"
     page.write_text(text)

@@ -44,6 +44,13 @@ class Evaluation(unittest.TestCase):
         rows: list[Row] = [{"gap_s": gap, "recovered": gap < 120} for gap in (1, 2, 120)]
         self.assertEqual(tables.gap_cell(rows), "2.00 (over 120)")
 
+    def test_the_summary_has_the_range_of_the_medians(self) -> None:
+        gaps = {("java", "ordered"): (1, 1, 9), ("go", "ordered"): (2, 2, 2), ("java", "push"): (3, 4, 5), ("go", "push"): (6, 7, 120)}
+        rows: list[Row] = [{"kind": "gap", "part": "direct", "fault": "kill", "client": client, "role": role, "trial": trial,
+                            "gap_s": gap, "recovered": gap < 120, "command": "c", "commit": "abc", "cores": 2}
+                           for (client, role), trials in gaps.items() for trial, gap in enumerate(trials)]
+        self.assertIn("| 1.00 to 2.00 | 4.0 to 7.0 | over 120 | 3 |\n\nMeasured at commit abc", tables.summary(rows))
+
     def test_only_measured_sections_of_a_page_are_replaced(self) -> None:
         rows: list[Row] = [{"part": "election", "run": run, "first_ack_ms": run * 100, "command": "c", "commit": "abc", "cores": 2}
                            for run in (1, 2)]
