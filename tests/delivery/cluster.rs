@@ -236,7 +236,7 @@ impl Cluster {
         self.settle().await;
     }
 
-    /// Follows "Back up a group" in docs/operate/backup.md.
+    /// Stops a follower and copies its store.
     pub(super) async fn back_up(&mut self) {
         self.settle().await;
         let (follower, backup) = (self.replica(1), self.servers.folder.path().join("backup"));
@@ -255,7 +255,7 @@ impl Cluster {
         self.settle().await;
     }
 
-    /// Follows "Restore a backup" in docs/operate/backup.md.
+    /// Follows "Start a new group from one store" in docs/operate/maintenance.md.
     pub(super) async fn restore(&mut self) -> Outcome {
         self.servers.stop_replicas(&|_| true).await;
         self.fill_disks(false);
