@@ -13,7 +13,7 @@ mod pop;
 mod processes;
 mod requests;
 mod socket;
-#[path = "../../src/env/test_tier.rs"]
+#[path = "../../src/base/env/test_tier.rs"]
 mod test_tier;
 pub(crate) mod wire;
 

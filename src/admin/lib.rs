@@ -2,6 +2,7 @@
 //!
 //! The programs call the typed operations in `ops`, which reach the cluster through `client`.
 
+#[path = "../bench/lib.rs"]
 pub mod bench;
 mod cli;
 mod client;
