@@ -2,14 +2,12 @@
 //!
 //! The programs call the typed operations in `ops`, which reach the cluster through `client`.
 
-#[path = "../bench/lib.rs"]
-pub mod bench;
 mod cli;
-mod client;
+pub mod client;
 pub mod console;
 pub mod demo;
-mod ops;
-mod program;
+pub mod ops;
+pub mod program;
 pub mod up;
 
 pub use cli::main;

@@ -6,6 +6,10 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use quorate_base::env::Disk;
+use quorate_config::{BrokerConfig, Loaded, list_items};
+use quorate_protocol::remoting::signature::{Credentials, Secret};
+
 use super::configured::{initial_credentials, inner_credentials};
 use super::denied::Denied;
 use super::plain::AclFiles;
@@ -14,9 +18,6 @@ use super::principal::Principal;
 use super::resource::{Action, Resource};
 use super::user::{User, UserStatus};
 use super::user_table::UserTable;
-use crate::config::{BrokerConfig, Loaded, list_items};
-use crate::env::Disk;
-use crate::remoting::signature::{Credentials, Secret};
 
 #[derive(Debug)]
 enum Mode {
@@ -27,7 +28,7 @@ enum Mode {
 
 /// The access rules of one broker. Its settings do not change at run time.
 #[derive(Debug)]
-pub(crate) struct AccessControl {
+pub struct AccessControl {
     mode: Mode,
     is_audit_only: bool,
     unauthenticated_codes: Vec<i32>,
@@ -44,7 +45,7 @@ pub(crate) struct AccessControl {
 
 impl AccessControl {
     /// Reads the credentials in the configuration and any ACL 1.0 files. The user table is empty until [`Self::with_users`].
-    pub(crate) fn open(config: &Loaded<BrokerConfig>, disk: &Disk) -> Result<Self, String> {
+    pub fn open(config: &Loaded<BrokerConfig>, disk: &Disk) -> Result<Self, String> {
         let internal = inner_credentials(&config.inner_client_authentication_credentials)?;
         let administrator = initial_credentials(&config.init_authentication_user)?;
         if let (Some(internal), Some(administrator)) = (&internal, &administrator)
@@ -86,47 +87,47 @@ impl AccessControl {
     }
 
     #[must_use]
-    pub(crate) fn with_users(self, stored: UserTable) -> Self {
+    pub fn with_users(self, stored: UserTable) -> Self {
         Self { stored, ..self }
     }
 
     /// Returns whether requests need credentials.
-    pub(crate) fn is_enabled(&self) -> bool {
+    pub fn is_enabled(&self) -> bool {
         !matches!(self.mode, Mode::Off)
     }
 
     /// Returns whether a denied request is logged and served instead of rejected.
-    pub(crate) fn is_audit_only(&self) -> bool {
+    pub fn is_audit_only(&self) -> bool {
         self.is_audit_only
     }
 
     /// Returns whether a denied request is rejected.
-    pub(crate) fn is_enforced(&self) -> bool {
+    pub fn is_enforced(&self) -> bool {
         self.is_enabled() && !self.is_audit_only
     }
 
     /// Returns whether a request code is in `authenticationWhitelist`.
-    pub(crate) fn skips_authentication(&self, code: i32) -> bool {
+    pub fn skips_authentication(&self, code: i32) -> bool {
         self.unauthenticated_codes.contains(&code)
     }
 
     /// Returns whether a request code is in `authorizationWhitelist`.
-    pub(crate) fn skips_authorization(&self, code: i32) -> bool {
+    pub fn skips_authorization(&self, code: i32) -> bool {
         self.unauthorized_codes.contains(&code)
     }
 
     /// Returns whether the request of a gRPC method is in `authenticationWhitelist`.
-    pub(crate) fn skips_authentication_of(&self, method: &str) -> bool {
+    pub fn skips_authentication_of(&self, method: &str) -> bool {
         self.unauthenticated_methods.iter().any(|listed| listed == method)
     }
 
     /// Returns whether the request of a gRPC method is in `authorizationWhitelist`.
-    pub(crate) fn skips_authorization_of(&self, method: &str) -> bool {
+    pub fn skips_authorization_of(&self, method: &str) -> bool {
         self.unauthorized_methods.iter().any(|listed| listed == method)
     }
 
     /// Returns `innerClientAuthenticationCredentials`.
-    pub(crate) fn internal_credentials(&self) -> Option<Credentials> {
+    pub fn internal_credentials(&self) -> Option<Credentials> {
         let user = self.internal.as_ref()?;
         Some(Credentials { access_key: user.name.clone(), secret_key: user.password.clone() })
     }
@@ -134,7 +135,7 @@ impl AccessControl {
     /// Identifies a caller that claims to be `name`. `verify` checks the request's signature against a secret.
     ///
     /// With access control off, it still identifies the users of ACL 2.0.
-    pub(crate) fn authenticate(
+    pub fn authenticate(
         &self,
         name: Option<&str>,
         source: IpAddr,
@@ -160,7 +161,7 @@ impl AccessControl {
     }
 
     /// Checks that a caller may perform at least one of `actions` on a resource.
-    pub(crate) fn authorize(
+    pub fn authorize(
         &self,
         principal: &Principal,
         source: IpAddr,
@@ -188,7 +189,7 @@ impl AccessControl {
     }
 
     /// Checks that a caller may perform an operation that no policy can grant.
-    pub(crate) fn authorize_super(&self, principal: &Principal) -> Result<(), Denied> {
+    pub fn authorize_super(&self, principal: &Principal) -> Result<(), Denied> {
         match principal {
             _ if !self.authorizes() || principal.is_super() => Ok(()),
             Principal::Anonymous => Err(self.anonymous()),
@@ -202,7 +203,7 @@ impl AccessControl {
     }
 
     /// Returns the ACL 2.0 user that authenticates under a name.
-    pub(crate) fn user(&self, name: &str) -> Option<Arc<User>> {
+    pub fn user(&self, name: &str) -> Option<Arc<User>> {
         if let Some(internal) = self.internal.as_ref().filter(|user| user.name == name) {
             return Some(Arc::clone(internal));
         }
@@ -211,7 +212,7 @@ impl AccessControl {
     }
 
     /// Returns all ACL 2.0 users, sorted by name.
-    pub(crate) fn users(&self) -> Vec<Arc<User>> {
+    pub fn users(&self) -> Vec<Arc<User>> {
         let (pending, stored) = (self.pending_imports(), self.stored.view());
         let in_rising_precedence = pending.iter().chain(stored.iter()).chain(&self.internal);
         let by_name: BTreeMap<_, _> = in_rising_precedence.map(|user| (&user.name, user)).collect();
@@ -219,23 +220,23 @@ impl AccessControl {
     }
 
     /// Returns whether a name is that of `innerClientAuthenticationCredentials`.
-    pub(crate) fn is_internal_user(&self, name: &str) -> bool {
+    pub fn is_internal_user(&self, name: &str) -> bool {
         self.internal.as_ref().is_some_and(|user| user.name == name)
     }
 
     /// Returns the users from the configuration that have not been imported into the user table.
-    pub(crate) fn pending_imports(&self) -> Vec<Arc<User>> {
+    pub fn pending_imports(&self) -> Vec<Arc<User>> {
         let stored = self.stored.view();
         self.initial.values().filter(|user| !stored.is_imported(&user.name)).cloned().collect()
     }
 
     /// Returns one of [`Self::pending_imports`].
-    pub(crate) fn pending_import(&self, name: &str) -> Option<Arc<User>> {
+    pub fn pending_import(&self, name: &str) -> Option<Arc<User>> {
         self.initial.get(name).filter(|_| !self.stored.read().is_imported(name)).cloned()
     }
 
     /// Returns the ACL 1.0 files, if they apply.
-    pub(crate) fn acl_files(&self) -> Option<&AclFiles> {
+    pub fn acl_files(&self) -> Option<&AclFiles> {
         match &self.mode {
             Mode::V1(files) => Some(files),
             Mode::Off | Mode::V2 { .. } => None,

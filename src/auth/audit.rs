@@ -11,14 +11,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Once};
 use std::time::{Duration, Instant};
 
+use quorate_base::env::{Clock, Disk, Escaped, lock};
+use quorate_base::metrics::{Labels, Metric, Page};
+use quorate_base::{error, info, warn};
+use quorate_config::{self as config, masked};
+use quorate_protocol::remoting::signature::CREDENTIAL_FIELDS;
+use quorate_protocol::remoting::{Command, RequestCode};
 use serde::Serialize;
 
-use crate::auth::Denied;
-use crate::config::{self, masked};
-use crate::env::{Clock, Disk, Escaped, lock};
-use crate::metrics::{Labels, Metric, Page};
-use crate::remoting::signature::CREDENTIAL_FIELDS;
-use crate::remoting::{Command, RequestCode};
+use crate::Denied;
 
 const DENIED: Metric = Metric::counter(
     "rocketmq_access_denied_total",
@@ -38,7 +39,7 @@ const PENDING_BYTES_MAX: usize = 4 << 20;
 
 /// The check that a request failed. Each has its own rate limit, so anonymous floods cannot hide the denials of users.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Stage {
+pub enum Stage {
     Authentication,
     Authorization,
 }
@@ -56,16 +57,16 @@ impl Stage {
 
 /// Who sent which request.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Subject<'a> {
-    pub(crate) request: RequestCode,
+pub struct Subject<'a> {
+    pub request: RequestCode,
     /// Only a verified name.
-    pub(crate) user: Option<&'a str>,
-    pub(crate) source: SocketAddr,
+    pub user: Option<&'a str>,
+    pub source: SocketAddr,
 }
 
 /// The audit log of one server. Clones share it.
 #[derive(Debug, Clone)]
-pub(crate) struct AuditLog(Arc<Inner>);
+pub struct AuditLog(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
@@ -100,7 +101,7 @@ struct Event<'a> {
 
 impl AuditLog {
     /// Fails if events could not be appended to `path`. Creates the file, readable only by its owner.
-    pub(crate) fn check_path(path: &Path, disk: &Disk) -> Result<(), String> {
+    pub fn check_path(path: &Path, disk: &Disk) -> Result<(), String> {
         if path.as_os_str().is_empty() {
             return Ok(());
         }
@@ -109,14 +110,14 @@ impl AuditLog {
     }
 
     /// An empty `path` selects the server's log.
-    pub(crate) fn new(path: &Path, is_audit_only: bool, disk: &Disk, clock: &Clock) -> Self {
+    pub fn new(path: &Path, is_audit_only: bool, disk: &Disk, clock: &Clock) -> Self {
         let file = (!path.as_os_str().is_empty())
             .then(|| Arc::new(File { path: path.to_owned(), disk: disk.clone(), pending: Mutex::default() }));
         Self(Arc::new(Inner { file, is_audit_only, clock: clock.clone(), stages: Default::default() }))
     }
 
     /// Records a denial. Returns it unless the server is in audit-only mode.
-    pub(crate) fn deny(&self, stage: Stage, subject: Subject<'_>, denied: Denied) -> Result<(), Denied> {
+    pub fn deny(&self, stage: Stage, subject: Subject<'_>, denied: Denied) -> Result<(), Denied> {
         let (denials, reason) = (&self.0.stages[stage as usize], denied.to_string());
         denials.count.fetch_add(1, Ordering::Relaxed);
         let key = (subject.request, subject.user, subject.source.ip(), &reason);
@@ -130,7 +131,7 @@ impl AuditLog {
     }
 
     /// Records a connection to a replication port whose peer did not authenticate. `port` takes the place of the request.
-    pub(crate) fn deny_peer(&self, port: &'static str, source: SocketAddr, reason: &str) {
+    pub fn deny_peer(&self, port: &'static str, source: SocketAddr, reason: &str) {
         let throttle = &self.0.stages[Stage::Authentication as usize].throttle;
         let admitted = lock(throttle).admit((port, source.ip(), reason), self.0.clock.instant());
         if let Some(suppressed) = admitted {
@@ -148,7 +149,7 @@ impl AuditLog {
     }
 
     /// Adds the metrics of access control to a page.
-    pub(crate) fn collect(&self, labels: &Labels, page: &mut Page) {
+    pub fn collect(&self, labels: &Labels, page: &mut Page) {
         for stage in Stage::ALL {
             page.sample(&DENIED, &labels.and("stage", stage.name()), self.denials(stage));
         }
@@ -160,7 +161,7 @@ impl AuditLog {
     }
 
     /// Starts recording an administrative request.
-    pub(crate) fn change(&self, subject: Subject<'_>, request: &Command) -> PendingChange {
+    pub fn change(&self, subject: Subject<'_>, request: &Command) -> PendingChange {
         PendingChange {
             log: self.clone(),
             request: subject.request,
@@ -194,14 +195,14 @@ impl AuditLog {
         };
         if !self.0.file.as_ref().is_some_and(to_file) {
             let Event { event, request, user, source, detail, result, suppressed, .. } = *event;
-            tracing::info!(target: "audit", event, request, user, %source, detail, result, suppressed);
+            info!(target: "audit", event, request, user, %source, detail, result, suppressed);
         }
     }
 }
 
 /// An administrative request that is logged when this is dropped, so a client cannot hide it by disconnecting.
 #[derive(Debug)]
-pub(crate) struct PendingChange {
+pub struct PendingChange {
     log: AuditLog,
     request: RequestCode,
     user: Option<String>,
@@ -212,7 +213,7 @@ pub(crate) struct PendingChange {
 
 impl PendingChange {
     /// Logs the request with the code of its response, and returns that response.
-    pub(crate) fn finish(mut self, response: Command) -> Command {
+    pub fn finish(mut self, response: Command) -> Command {
         self.result = Some(response.code);
         response
     }
@@ -318,7 +319,7 @@ impl File {
             }
             if let Err(error) = self.disk.append_private(&self.path, lines.as_bytes()) {
                 for event in lines.lines() {
-                    tracing::error!(target: "audit", %error, event, "cannot append an event to auditLogPath");
+                    error!(target: "audit", %error, event, "cannot append an event to auditLogPath");
                 }
             }
         }
@@ -333,10 +334,10 @@ impl Drop for File {
 }
 
 /// Warns once that other hosts can use a server without credentials.
-pub(crate) fn warn_if_exposed(once: &Once, address: SocketAddr, risk: &str) {
+pub fn warn_if_exposed(once: &Once, address: SocketAddr, risk: &str) {
     if !address.ip().to_canonical().is_loopback() {
         once.call_once(|| {
-            tracing::warn!(%address, "listening beyond loopback without authentication: {risk}; see docs/operate/security.md");
+            warn!(%address, "listening beyond loopback without authentication: {risk}; see docs/operate/security.md");
         });
     }
 }

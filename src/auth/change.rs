@@ -10,11 +10,11 @@ use super::user::{User, UserUpdate};
 
 /// A change of one user or of its ACL.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct UserChange(pub(crate) Change);
+pub struct UserChange(#[doc(hidden)] pub Change);
 
 /// Stored as JSON: do not rename variants or fields.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Change {
+pub enum Change {
     /// Adds a user unless the name exists.
     Create(User),
     /// Adds a user from the configuration unless the name exists or was imported before.
@@ -38,7 +38,7 @@ pub(crate) enum Change {
 
 impl Change {
     /// Returns the name of the affected user.
-    pub(crate) fn name(&self) -> &str {
+    pub fn name(&self) -> &str {
         match self {
             Self::Create(User { name, .. })
             | Self::Import(User { name, .. })
@@ -52,7 +52,7 @@ impl Change {
     }
 
     /// Returns the user after this change.
-    pub(crate) fn applied_to(&self, before: Option<&User>) -> Option<User> {
+    pub fn applied_to(&self, before: Option<&User>) -> Option<User> {
         match self {
             Self::Create(user) | Self::Import(user) => Some(before.unwrap_or(user).clone()),
             Self::SkipImport(_) => before.cloned(),
@@ -74,15 +74,18 @@ impl Change {
 }
 
 impl UserChange {
-    pub(crate) fn is_deletion(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_deletion(&self) -> bool {
         matches!(self.0, Change::Delete(_) | Change::DeleteAcl { .. })
     }
 
-    pub(crate) fn encode(&self) -> Vec<u8> {
+    #[doc(hidden)]
+    pub fn encode(&self) -> Vec<u8> {
         serde_json::to_vec(&self.0).expect("a change has only string keys")
     }
 
-    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, String> {
+    #[doc(hidden)]
+    pub fn decode(bytes: &[u8]) -> Result<Self, String> {
         // The parser's message could quote a password.
         let undecodable =
             |error: serde_json::Error| format!("cannot decode a user change at byte {}", error.column());

@@ -17,12 +17,12 @@ pub(super) fn announce() {
 }
 
 /// Returns the number of changes so far. Read it before the rules.
-pub(crate) fn count() -> u64 {
+pub fn count() -> u64 {
     COUNT.load(Ordering::SeqCst)
 }
 
 /// Resolves when [`count`] differs from `seen`.
-pub(crate) async fn after(seen: u64) {
+pub async fn after(seen: u64) {
     loop {
         let mut changed = pin!(CHANGED.notified());
         changed.as_mut().enable();

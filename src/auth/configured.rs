@@ -1,10 +1,9 @@
 //! The credentials in the configuration. Errors never quote the value.
 
+use quorate_base::model::limits;
+use quorate_protocol::remoting::json;
+use quorate_protocol::remoting::signature::Credentials;
 use serde::Deserialize;
-
-use crate::model::limits;
-use crate::remoting::json;
-use crate::remoting::signature::Credentials;
 
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
@@ -16,7 +15,7 @@ struct Fields {
 }
 
 /// Parses the value of `innerClientAuthenticationCredentials`, which may be blank.
-pub(crate) fn inner_credentials(value: &str) -> Result<Option<Credentials>, String> {
+pub fn inner_credentials(value: &str) -> Result<Option<Credentials>, String> {
     parse(value, |fields| (fields.access_key, fields.secret_key)).map_err(|reason| {
         format!(
             r#"innerClientAuthenticationCredentials: {reason}; expected {{"accessKey":"NAME","secretKey":"PASSWORD"}}"#
@@ -25,7 +24,7 @@ pub(crate) fn inner_credentials(value: &str) -> Result<Option<Credentials>, Stri
 }
 
 /// Parses the value of `initAuthenticationUser`, which may be blank.
-pub(crate) fn initial_credentials(value: &str) -> Result<Option<Credentials>, String> {
+pub fn initial_credentials(value: &str) -> Result<Option<Credentials>, String> {
     parse(value, |fields| (fields.username, fields.password)).map_err(|reason| {
         format!(r#"initAuthenticationUser: {reason}; expected {{"username":"NAME","password":"PASSWORD"}}"#)
     })

@@ -6,27 +6,26 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, anyhow, bail};
+use quorate_base::env::{Disk, decode_text, is_malformed};
+use quorate_config::{Origin, TlsConfig};
+use quorate_protocol::remoting::signature::Credentials;
 use yaml_rust2::parser::{Event, Parser};
 
-use crate::config::{Origin, TlsConfig};
-use crate::env::{Disk, decode_text, is_malformed};
-use crate::remoting::signature::Credentials;
-
-pub(crate) const FILE_VARIABLE: &str = "QUORATE_CREDENTIALS_FILE";
-pub(crate) const ACCESS_KEY_VARIABLE: &str = "ROCKETMQ_ACCESS_KEY";
-pub(crate) const SECRET_KEY_VARIABLE: &str = "ROCKETMQ_SECRET_KEY";
+pub const FILE_VARIABLE: &str = "QUORATE_CREDENTIALS_FILE";
+pub const ACCESS_KEY_VARIABLE: &str = "ROCKETMQ_ACCESS_KEY";
+pub const SECRET_KEY_VARIABLE: &str = "ROCKETMQ_SECRET_KEY";
 
 /// A file in the format of Apache RocketMQ's `tools.yml`.
 #[derive(Default)]
-pub(crate) struct CredentialsFile {
-    pub(crate) credentials: Option<Credentials>,
-    pub(crate) tls: Vec<(String, String, Origin)>,
+pub struct CredentialsFile {
+    pub credentials: Option<Credentials>,
+    pub tls: Vec<(String, String, Origin)>,
 }
 
 impl CredentialsFile {
     /// Reads the file of the program's `option`, else that of the variable, else `default` if it exists. The variables for
     /// the user and the secret take precedence over all files but the first.
-    pub(crate) fn load(
+    pub fn load(
         option: Option<&Path>,
         default: Option<PathBuf>,
         variable: &dyn Fn(&str) -> Option<String>,
@@ -53,7 +52,7 @@ impl CredentialsFile {
     }
 
     /// Errors name a line but never quote it.
-    pub(crate) fn parse(path: &Path, bytes: &[u8]) -> Result<Self> {
+    pub fn parse(path: &Path, bytes: &[u8]) -> Result<Self> {
         let pairs = scalar_pairs(&decode_text(bytes)).map_err(|line| {
             anyhow!("{}:{line}: expected YAML lines of the form `key: value`", path.display())
         })?;

@@ -8,14 +8,14 @@ const REMARK_MAX: usize = 1024;
 /// A failed authentication or authorization.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{remark}")]
-pub(crate) struct Denied {
+pub struct Denied {
     remark: String,
     is_v1: bool,
 }
 
 impl Denied {
     /// Creates a denial for a rule that Apache RocketMQ does not have.
-    pub(crate) fn new(remark: fmt::Arguments<'_>) -> Self {
+    pub fn new(remark: fmt::Arguments<'_>) -> Self {
         Self::v2(remark)
     }
 
@@ -28,7 +28,7 @@ impl Denied {
     }
 
     /// Returns whether ACL 1.0 rejected the request. Its clients expect `SYSTEM_ERROR` instead of `NO_PERMISSION`.
-    pub(crate) fn is_v1(&self) -> bool {
+    pub fn is_v1(&self) -> bool {
         self.is_v1
     }
 }

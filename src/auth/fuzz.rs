@@ -2,12 +2,13 @@
 
 use std::path::Path;
 
+use quorate_config::TlsConfig;
+use quorate_protocol::remoting::body::{AclInfo, UserInfo};
+use quorate_protocol::remoting::json;
+
 use super::credentials_file::CredentialsFile;
 use super::plain::check_any_file;
 use super::{Acl, Change, User, UserChange, UserUpdate};
-use crate::config::TlsConfig;
-use crate::remoting::body::{AclInfo, UserInfo};
-use crate::remoting::json;
 
 /// An ACL 1.0 file is rejected with a line, or its accounts can be migrated.
 pub fn acl_file(data: &[u8]) {

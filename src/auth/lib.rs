@@ -4,12 +4,13 @@
 //! (`plain`), whose accounts are in YAML files. [`AccessControl`] applies the one that the configuration selects.
 
 mod access_control;
+pub mod audit;
 mod change;
-pub(crate) mod changes;
+pub mod changes;
 mod configured;
-pub(crate) mod credentials_file;
+pub mod credentials_file;
 mod denied;
-pub(crate) mod fuzz;
+pub mod fuzz;
 mod plain;
 mod policy;
 mod principal;
@@ -19,13 +20,12 @@ mod tests;
 mod user;
 mod user_table;
 
-pub(crate) use access_control::AccessControl;
-pub(crate) use change::Change;
-pub use change::UserChange;
-pub(crate) use configured::{initial_credentials, inner_credentials};
-pub(crate) use denied::Denied;
-pub(crate) use policy::{Acl, PolicyType};
-pub(crate) use principal::Principal;
-pub(crate) use resource::{Action, Pattern, Resource};
-pub(crate) use user::{User, UserType, UserUpdate, subject_name};
-pub(crate) use user_table::{SavedUsers, UserTable, Users};
+pub use access_control::AccessControl;
+pub use change::{Change, UserChange};
+pub use configured::{initial_credentials, inner_credentials};
+pub use denied::Denied;
+pub use policy::{Acl, PolicyType};
+pub use principal::Principal;
+pub use resource::{Action, Pattern, Resource};
+pub use user::{User, UserType, UserUpdate, subject_name};
+pub use user_table::{SavedUsers, UserTable, Users};

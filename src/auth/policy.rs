@@ -3,16 +3,16 @@
 use std::net::IpAddr;
 
 use ipnet::IpNet;
+use quorate_base::model::limits::{self, Exceeded};
+use quorate_config::parse_network;
+use quorate_protocol::remoting::body::{PolicyEntryInfo, PolicyInfo};
 use serde::{Deserialize, Serialize};
 
 use super::resource::{Action, Pattern, Precedence, Resource, ResourceType, named};
-use crate::config::parse_network;
-use crate::model::limits::{self, Exceeded};
-use crate::remoting::body::{PolicyEntryInfo, PolicyInfo};
 
 named! {
     /// Default entries apply only if no Custom entry matches.
-    PolicyType, "policy type" {
+    pub PolicyType, "policy type" {
         Custom = "Custom",
         Default = "Default",
     }
@@ -20,7 +20,7 @@ named! {
 
 named! {
     /// Sorted in order of precedence among entries for the same resource.
-    Decision, "decision" {
+    pub(crate) Decision, "decision" {
         Deny = "Deny",
         Allow = "Allow",
     }
@@ -28,7 +28,7 @@ named! {
 
 impl PolicyType {
     /// Parses the field of a request, in which no value means Custom.
-    pub(crate) fn of_field(text: Option<&str>) -> Result<Self, String> {
+    pub fn of_field(text: Option<&str>) -> Result<Self, String> {
         text.filter(|text| !text.trim().is_empty()).map_or(Ok(Self::Custom), Self::parse)
     }
 }
@@ -115,7 +115,7 @@ impl Policy {
 /// All policies of one user.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "Vec<PolicyInfo>", into = "Vec<PolicyInfo>")]
-pub(crate) struct Acl {
+pub struct Acl {
     custom: Policy,
     default: Policy,
 }
@@ -125,7 +125,7 @@ impl Acl {
         Self { custom: Policy::new(custom), default: Policy::new(default) }
     }
 
-    pub(crate) fn parse(policies: &[PolicyInfo]) -> Result<Self, String> {
+    pub fn parse(policies: &[PolicyInfo]) -> Result<Self, String> {
         let (mut custom, mut default) = (Vec::new(), Vec::new());
         for policy in policies {
             let entries = match PolicyType::of_field(policy.policy_type.as_deref())? {
@@ -140,7 +140,7 @@ impl Acl {
     }
 
     /// Returns the entries whose resource contains `resource_filter`, without empty policies.
-    pub(crate) fn infos(&self, resource_filter: &str) -> Vec<PolicyInfo> {
+    pub fn infos(&self, resource_filter: &str) -> Vec<PolicyInfo> {
         let info = |(kind, policy): (PolicyType, &Policy)| {
             let entries = policy.0.iter().filter(|entry| entry.pattern.to_string().contains(resource_filter));
             PolicyInfo { entries: entries.map(Entry::info).collect(), policy_type: Some(kind.to_string()) }
@@ -149,7 +149,7 @@ impl Acl {
         policies.into_iter().map(info).filter(|policy| !policy.entries.is_empty()).collect()
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.entries().next().is_none()
     }
 
@@ -179,7 +179,7 @@ impl Acl {
     }
 
     /// Rejects entries that look like a protection but can never apply. Stored ones are not checked, so they still load.
-    pub(crate) fn check_effective(&self) -> Result<(), String> {
+    pub fn check_effective(&self) -> Result<(), String> {
         self.entries().try_for_each(|Entry { pattern, decision, .. }| {
             let (Pattern::Literal(kind, name) | Pattern::Prefix(kind, name)) = pattern else { return Ok(()) };
             let remedy = match (kind, Resource::of_topic(name), decision) {

@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
+use quorate_protocol::remoting::signature::Secret;
+
 use super::plain::Account;
 use super::user::User;
-use crate::remoting::signature::Secret;
 
 /// Who sent a request. It reflects the rules at the time of authentication, so do not keep it for later requests.
 #[derive(Debug, Clone)]
-pub(crate) enum Principal {
+pub enum Principal {
     /// No credentials were verified.
     Anonymous,
     /// Another server, which signed with `innerClientAuthenticationCredentials`.
@@ -23,7 +24,7 @@ pub(crate) enum Principal {
 
 impl Principal {
     /// Returns the name that the signature proves.
-    pub(crate) fn name(&self) -> Option<&str> {
+    pub fn name(&self) -> Option<&str> {
         match self {
             Self::Internal(user) | Self::User(user) => Some(&user.name),
             Self::Account(account) => Some(&account.access_key),
@@ -32,7 +33,7 @@ impl Principal {
     }
 
     /// Returns the secret that verified the signature.
-    pub(crate) fn secret(&self) -> Option<&Secret> {
+    pub fn secret(&self) -> Option<&Secret> {
         match self {
             Self::Internal(user) | Self::User(user) => Some(&user.password),
             Self::Account(account) => Some(&account.secret_key),
@@ -40,12 +41,12 @@ impl Principal {
         }
     }
 
-    pub(crate) fn is_internal(&self) -> bool {
+    pub fn is_internal(&self) -> bool {
         matches!(self, Self::Internal(_))
     }
 
     /// Returns whether a Super user or an ACL 1.0 administrator signed the request.
-    pub(crate) fn is_super(&self) -> bool {
+    pub fn is_super(&self) -> bool {
         match self {
             Self::Internal(user) | Self::User(user) => user.is_super(),
             Self::Account(account) => account.is_admin,

@@ -7,10 +7,10 @@ use serde::{Deserialize, Serialize};
 
 /// Declares an enum whose variants have names on the wire. Parsing ignores case, as in Apache RocketMQ.
 macro_rules! named {
-    ($(#[$doc:meta])* $name:ident, $what:literal { $($(#[$of_variant:meta])* $variant:ident = $text:literal,)+ }) => {
+    ($(#[$doc:meta])* $vis:vis $name:ident, $what:literal { $($(#[$of_variant:meta])* $variant:ident = $text:literal,)+ }) => {
         $(#[$doc])*
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]
-        pub(crate) enum $name { $($(#[$of_variant])* $variant,)+ }
+        $vis enum $name { $($(#[$of_variant])* $variant,)+ }
 
         impl $name {
             pub(crate) fn name(self) -> &'static str {
@@ -36,7 +36,7 @@ pub(super) use named;
 
 named! {
     /// What a request does to a resource.
-    Action, "action" {
+    pub Action, "action" {
         /// In a policy: every action.
         All = "All",
         Pub = "Pub",
@@ -50,7 +50,7 @@ named! {
 }
 
 named! {
-    ResourceType, "resource type" {
+    pub ResourceType, "resource type" {
         Cluster = "Cluster",
         /// No request needs it. Only stored policies can have it.
         Namespace = "Namespace",
@@ -61,7 +61,7 @@ named! {
 
 /// What a request accesses. The name `*` stands for all resources of a type; only `Type:*` and `*` grant it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Resource<'a> {
+pub enum Resource<'a> {
     Cluster(&'a str),
     Topic(&'a str),
     Group(&'a str),
@@ -69,7 +69,7 @@ pub(crate) enum Resource<'a> {
 
 impl<'a> Resource<'a> {
     /// Returns the resource that guards a topic: the owning group for a retry topic, otherwise the topic itself.
-    pub(crate) fn of_topic(topic: &'a str) -> Self {
+    pub fn of_topic(topic: &'a str) -> Self {
         match topic.strip_prefix("%RETRY%") {
             Some(name) => Self::Group(name.split_once('+').map_or(name, |(group, _)| group)),
             None => Self::Topic(topic),
@@ -95,7 +95,7 @@ impl fmt::Display for Resource<'_> {
 /// The resources that a policy entry applies to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub(crate) enum Pattern {
+pub enum Pattern {
     Literal(ResourceType, String),
     /// An empty prefix matches every resource of the type.
     Prefix(ResourceType, String),
@@ -111,7 +111,7 @@ pub(super) enum Precedence<'a> {
 }
 
 impl Pattern {
-    pub(crate) fn parse(text: &str) -> Result<Self, String> {
+    pub fn parse(text: &str) -> Result<Self, String> {
         let text = text.trim();
         if text == "*" {
             return Ok(Self::Any);

@@ -1,11 +1,12 @@
 use std::net::IpAddr;
 
+use quorate_base::env::Disk;
+use quorate_config::{BrokerConfig, Loaded};
+use quorate_protocol::remoting::body::{PolicyEntryInfo, PolicyInfo, UserInfo};
+
 use super::Action::{Get, Pub, Sub, Update};
 use super::Resource::{Cluster, Group, Topic};
 use super::*;
-use crate::config::{BrokerConfig, Loaded};
-use crate::env::Disk;
-use crate::remoting::body::{PolicyEntryInfo, PolicyInfo, UserInfo};
 
 const CLIENT: &str = "192.0.2.7";
 

@@ -1,24 +1,24 @@
 //! A user of ACL 2.0. Source: RocketMQ `User`, `AuthenticationMetadataManagerImpl`.
 
+use quorate_base::model::limits::{self, Exceeded};
+use quorate_protocol::remoting::body::{AclInfo, PolicyInfo, UserInfo};
+use quorate_protocol::remoting::json;
+use quorate_protocol::remoting::signature::{Credentials, Secret};
 use serde::{Deserialize, Serialize};
 
 use super::policy::Acl;
 use super::resource::named;
-use crate::model::limits::{self, Exceeded};
-use crate::remoting::body::{AclInfo, PolicyInfo, UserInfo};
-use crate::remoting::json;
-use crate::remoting::signature::{Credentials, Secret};
 
 named! {
     /// A Super user needs no policy.
-    UserType, "user type" {
+    pub UserType, "user type" {
         Super = "Super",
         Normal = "Normal",
     }
 }
 
 named! {
-    UserStatus, "user status" {
+    pub(crate) UserStatus, "user status" {
         Enable = "enable",
         Disable = "disable",
     }
@@ -26,22 +26,22 @@ named! {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "SavedUser", into = "SavedUser")]
-pub(crate) struct User {
-    pub(crate) name: String,
+pub struct User {
+    pub name: String,
     /// Stored as given, because HMAC verification needs the secret itself.
-    pub(crate) password: Secret,
-    pub(crate) user_type: UserType,
+    pub password: Secret,
+    pub user_type: UserType,
     pub(crate) status: UserStatus,
-    pub(crate) acl: Acl,
+    pub acl: Acl,
 }
 
 /// The fields of a user that a request sets.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "UserInfo", into = "UserInfo")]
-pub(crate) struct UserUpdate {
-    pub(crate) name: String,
-    pub(crate) password: Option<Secret>,
-    pub(crate) user_type: Option<UserType>,
+pub struct UserUpdate {
+    pub name: String,
+    pub password: Option<Secret>,
+    pub user_type: Option<UserType>,
     pub(crate) status: Option<UserStatus>,
 }
 
@@ -53,7 +53,7 @@ struct SavedUser {
 }
 
 /// Returns the user name in a subject of the form `User:<name>`.
-pub(crate) fn subject_name(subject: &str) -> Result<&str, String> {
+pub fn subject_name(subject: &str) -> Result<&str, String> {
     match subject.split_once(':') {
         Some((kind, name)) if kind.trim().eq_ignore_ascii_case("User") && !name.trim().is_empty() => Ok(name),
         _ => Err(format!("invalid subject {subject:?}; expected User:<name>")),
@@ -71,20 +71,20 @@ impl User {
         }
     }
 
-    pub(crate) fn is_super(&self) -> bool {
+    pub fn is_super(&self) -> bool {
         self.user_type == UserType::Super
     }
 
-    pub(crate) fn is_same_apart_from_acl(&self, other: &Self) -> bool {
+    pub fn is_same_apart_from_acl(&self, other: &Self) -> bool {
         (&self.name, &self.password, self.user_type, self.status)
             == (&other.name, &other.password, other.user_type, other.status)
     }
 
-    pub(crate) fn subject(&self) -> String {
+    pub fn subject(&self) -> String {
         format!("User:{}", self.name)
     }
 
-    pub(crate) fn info(&self, with_password: bool) -> UserInfo {
+    pub fn info(&self, with_password: bool) -> UserInfo {
         UserInfo {
             password: with_password.then(|| self.password.expose().to_owned()),
             user_status: Some(self.status.to_string()),
@@ -94,27 +94,27 @@ impl User {
     }
 
     /// Returns the policy entries whose resource contains `resource_filter`, if there are any.
-    pub(crate) fn acl_info(&self, resource_filter: &str) -> Option<AclInfo> {
+    pub fn acl_info(&self, resource_filter: &str) -> Option<AclInfo> {
         let policies = self.acl.infos(resource_filter);
         (!policies.is_empty()).then(|| AclInfo { policies, subject: Some(self.subject()) })
     }
 
     /// Checks the limits on the parts of a user.
-    pub(crate) fn check_limits(&self) -> Result<(), Exceeded> {
+    pub fn check_limits(&self) -> Result<(), Exceeded> {
         limits::USER_NAME.check_len(&self.name)?;
         limits::PASSWORD.check_len(self.password.expose())?;
         self.acl.check_limits()
     }
 
     /// Returns the size of the stored form.
-    pub(crate) fn bytes(&self) -> usize {
+    pub fn bytes(&self) -> usize {
         json::to_vec(self).len()
     }
 }
 
 impl UserUpdate {
     /// Returns the new user that these fields describe.
-    pub(crate) fn into_user(self) -> Result<User, String> {
+    pub fn into_user(self) -> Result<User, String> {
         Ok(User {
             name: self.name,
             password: self.password.ok_or("password can not be blank")?,

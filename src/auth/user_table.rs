@@ -3,29 +3,29 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
+use quorate_base::env::{read_lock, write_lock};
 use serde::{Deserialize, Serialize};
 
 use super::change::Change;
 use super::user::User;
-use crate::env::{read_lock, write_lock};
 
 /// The stored form of the table.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct SavedUsers {
+pub struct SavedUsers {
     imported: BTreeSet<String>,
     users: Vec<User>,
 }
 
 impl SavedUsers {
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.imported.is_empty() && self.users.is_empty()
     }
 }
 
 /// All users at one moment.
 #[derive(Debug, Default, Clone)]
-pub(crate) struct Users {
+pub struct Users {
     /// Each user with the size of its stored form.
     by_name: BTreeMap<Arc<str>, (Arc<User>, usize)>,
     /// Names that were imported from the configuration. Each is imported once, so that a deletion is permanent.
@@ -39,27 +39,27 @@ impl Users {
         users
     }
 
-    pub(crate) fn saved(&self) -> SavedUsers {
+    pub fn saved(&self) -> SavedUsers {
         SavedUsers {
             imported: self.imported.clone(),
             users: self.iter().map(|user| User::clone(user)).collect(),
         }
     }
 
-    pub(crate) fn get(&self, name: &str) -> Option<&Arc<User>> {
+    pub fn get(&self, name: &str) -> Option<&Arc<User>> {
         self.by_name.get(name).map(|(user, _)| user)
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = &Arc<User>> {
+    pub fn iter(&self) -> impl Iterator<Item = &Arc<User>> {
         self.by_name.values().map(|(user, _)| user)
     }
 
-    pub(crate) fn count(&self) -> usize {
+    pub fn count(&self) -> usize {
         self.by_name.len()
     }
 
     /// Returns the size of the stored form of all users.
-    pub(crate) fn bytes(&self) -> usize {
+    pub fn bytes(&self) -> usize {
         self.by_name.values().map(|(_, bytes)| bytes).sum()
     }
 
@@ -88,22 +88,22 @@ impl Users {
 
 /// The current users. Clones share the table.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct UserTable(Arc<RwLock<Arc<Users>>>);
+pub struct UserTable(Arc<RwLock<Arc<Users>>>);
 
 impl UserTable {
     /// Returns the current users, which later changes do not affect. Takes constant time.
-    pub(crate) fn view(&self) -> Arc<Users> {
+    pub fn view(&self) -> Arc<Users> {
         Arc::clone(&self.read())
     }
 
     /// For `metadata` alone.
-    pub(crate) fn apply(&self, change: &Change) {
+    pub fn apply(&self, change: &Change) {
         Arc::make_mut(&mut self.write()).apply(change);
         super::changes::announce();
     }
 
     /// For `metadata` alone.
-    pub(crate) fn replace(&self, saved: SavedUsers) {
+    pub fn replace(&self, saved: SavedUsers) {
         let users = Arc::new(Users::new(saved));
         *self.write() = users;
         super::changes::announce();

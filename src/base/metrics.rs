@@ -13,11 +13,10 @@ use std::time::Duration;
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// The release of a server.
-pub(crate) const BUILD_INFO: Metric =
-    Metric::gauge("rocketmq_build_info", "Always 1; the label holds the version");
+pub const BUILD_INFO: Metric = Metric::gauge("rocketmq_build_info", "Always 1; the label holds the version");
 
 /// The end of the validity period of a server's certificates.
-pub(crate) const CERTIFICATE_EXPIRY: Metric = Metric::gauge(
+pub const CERTIFICATE_EXPIRY: Metric = Metric::gauge(
     "rocketmq_tls_certificate_expiry_timestamp_seconds",
     "When the certificate in a file expires, in seconds since 1970; for a trust file, its last CA",
 );
@@ -131,7 +130,8 @@ impl Page {
     }
 
     /// Adds the metrics that tell what the page omits, and returns its text.
-    pub(crate) fn finish(mut self, labels: &Labels) -> String {
+    #[doc(hidden)]
+    pub fn finish(mut self, labels: &Labels) -> String {
         let samples_max = std::mem::replace(&mut self.samples_max, usize::MAX);
         let counts: Vec<_> = self.families.iter().map(|(name, family)| (*name, family.samples)).collect();
         let mut dropped = 0;
@@ -212,12 +212,14 @@ pub struct Counts {
 }
 
 impl Counts {
-    pub(crate) fn total(&self) -> u64 {
+    #[doc(hidden)]
+    pub fn total(&self) -> u64 {
         self.below.iter().map(|(_, count)| count).sum::<u64>() + self.above
     }
 
     /// Returns the lower bound of the range that contains the quantile.
-    pub(crate) fn quantile_floor(&self, quantile: f64) -> f64 {
+    #[doc(hidden)]
+    pub fn quantile_floor(&self, quantile: f64) -> f64 {
         let (rank, mut seen) = (self.total() as f64 * quantile, 0);
         let passed = self.below.iter().take_while(|(_, count)| {
             seen += count;

@@ -14,15 +14,15 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use clap::{Args, Parser, Subcommand};
+use quorate_admin::client::Session;
+use quorate_admin::program::{AccessOptions, Format, Output, run_program};
+use quorate_base::env::raise_file_limit;
+use quorate_base::model::Topic;
 use serde_json::json;
 
 use self::load::Load;
 use self::producer::Workload;
 use self::tally::Tally;
-use super::client::Session;
-use super::program::{AccessOptions, Format, Output, run_program};
-use crate::env::raise_file_limit;
-use crate::model::Topic;
 
 /// Measure the throughput and latency of a cluster
 #[derive(Debug, Parser)]

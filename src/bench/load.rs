@@ -4,17 +4,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
+use quorate_admin::client::{CALL_TIMEOUT, Session, preferred};
+use quorate_admin::ops::send::writable_queues;
+use quorate_base::env::Clock;
+use quorate_base::model::{MessageQueue, Topic};
+use quorate_protocol::remoting::header::{PullMessageRequestHeader, PullMessageResponseHeader};
+use quorate_protocol::remoting::{Client, Command, RequestCode, ResponseCode};
 use tokio::time::{Instant, sleep};
 
 use super::producer::{self, Workload};
 use super::request::{GROUP, Requests};
 use super::tally::{Tally, refusal, run_all};
-use crate::admin::client::{CALL_TIMEOUT, Session, preferred};
-use crate::admin::ops::send::writable_queues;
-use crate::env::Clock;
-use crate::model::{MessageQueue, Topic};
-use crate::remoting::header::{PullMessageRequestHeader, PullMessageResponseHeader};
-use crate::remoting::{Client, Command, RequestCode, ResponseCode};
 
 /// Pause between attempts to get the first acknowledgement, which are counted in milliseconds.
 const ATTEMPT_PAUSE: Duration = Duration::from_millis(2);

@@ -1,6 +1,6 @@
 //! The load of `quorate bench send`.
 //!
-//! The load generator often shares its cores with the brokers, so it does not use [`crate::remoting::Client`], which needs a
+//! The load generator often shares its cores with the brokers, so it does not use [`quorate_protocol::remoting::Client`], which needs a
 //! task, a channel and a timer per request. A producer is one task that pipelines the requests of many senders on a socket.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -10,6 +10,11 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::BytesMut;
+use quorate_admin::client::CALL_TIMEOUT;
+use quorate_base::env::Clock;
+use quorate_base::model::MessageQueue;
+use quorate_protocol::remoting::{ClientSecurity, Command, ResponseCode, frame};
+use quorate_protocol::tls::{Connector, Stream};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, Sleep, sleep_until, timeout};
@@ -17,11 +22,6 @@ use tokio::time::{Instant, Sleep, sleep_until, timeout};
 use super::request::{Requests, Template, distance};
 use super::schedule::{CATCH_UP, Pace, Schedule};
 use super::tally::{FAILURE_PAUSE, Tally, refusal, run_all};
-use crate::admin::client::CALL_TIMEOUT;
-use crate::env::Clock;
-use crate::model::MessageQueue;
-use crate::remoting::{ClientSecurity, Command, ResponseCode, frame};
-use crate::tls::{Connector, Stream};
 
 /// A producer encodes no further request while this many bytes wait for its socket.
 const WRITE_BYTES: usize = 256 << 10;
@@ -300,11 +300,11 @@ async fn connect(address: &str, tls: Option<&Connector>) -> std::io::Result<Stre
 
 #[cfg(test)]
 mod tests {
+    use quorate_base::env::spawn;
+    use quorate_base::model::Topic;
     use tokio::net::TcpListener;
 
     use super::*;
-    use crate::env::spawn;
-    use crate::model::Topic;
 
     /// Four requests in one second, all of which may be in flight on one connection.
     const FOUR: Workload = Workload {

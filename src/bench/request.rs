@@ -7,13 +7,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use anyhow::{Context, Result};
 use bytes::{Bytes, BytesMut};
-
-use crate::env::Clock;
-use crate::message::{BatchMessage, Properties, UniqueIds, encode_batch, key};
-use crate::model::MessageQueue;
-use crate::remoting::header::SendMessageHeaderV2;
-use crate::remoting::signature::{self, Credentials};
-use crate::remoting::{Command, RequestCode, frame};
+use quorate_base::env::Clock;
+use quorate_base::message::{BatchMessage, Properties, UniqueIds, encode_batch, key};
+use quorate_base::model::MessageQueue;
+use quorate_protocol::remoting::header::SendMessageHeaderV2;
+use quorate_protocol::remoting::signature::{self, Credentials};
+use quorate_protocol::remoting::{Command, RequestCode, frame};
 
 /// The producer group and the consumer group of all loads.
 pub(super) const GROUP: &str = "quorate_bench";
@@ -55,7 +54,7 @@ pub(super) struct Born {
 impl Requests {
     /// Describes requests of `batch` messages with `size` bytes each. A batch of one is an ordinary send.
     pub(super) fn new(clock: Clock, credentials: Option<Credentials>, size: usize, batch: usize) -> Self {
-        let address = crate::config::local_address().into();
+        let address = quorate_config::local_address().into();
         let unique_key = UniqueIds::new(address, std::process::id(), clock.clone()).next();
         let mut properties = Properties::new("");
         properties.set(key::UNIQ_KEY, &unique_key);
@@ -149,9 +148,10 @@ fn write_digits<const BASE: u64>(digits: &mut [u8], mut number: u64) {
 mod tests {
     use std::collections::HashSet;
 
+    use quorate_base::message::decode_batch;
+    use quorate_base::model::Topic;
+
     use super::*;
-    use crate::message::decode_batch;
-    use crate::model::Topic;
 
     const NOW_MS: i64 = 1_774_994_412_345;
 
@@ -173,7 +173,7 @@ mod tests {
     fn a_request_from_a_template_equals_one_that_is_encoded_field_by_field() {
         let clock = Clock::manual(NOW_MS);
         let requests = Requests::new(clock.clone(), None, 5, 1);
-        let ids = UniqueIds::new(crate::config::local_address().into(), std::process::id(), clock);
+        let ids = UniqueIds::new(quorate_config::local_address().into(), std::process::id(), clock);
         let expected = [1_000_000_007, 1_000_000_008].map(|opaque| {
             let mut properties = Properties::new("");
             properties.set(key::UNIQ_KEY, &ids.next());

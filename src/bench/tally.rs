@@ -5,11 +5,10 @@ use std::num::NonZero;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use quorate_admin::client::accept;
+use quorate_protocol::remoting::Command;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
-
-use crate::admin::client::accept;
-use crate::remoting::Command;
 
 /// Pause after a request that failed: a broker that refuses all is not flooded.
 pub(super) const FAILURE_PAUSE: Duration = Duration::from_millis(10);

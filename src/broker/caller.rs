@@ -2,8 +2,8 @@
 
 use std::net::SocketAddr;
 
-use crate::model::Term;
-use crate::model::shares::Holder;
+use quorate_base::model::Term;
+use quorate_base::model::shares::Holder;
 
 /// The client on whose behalf an operation runs.
 #[derive(Debug, Clone, Copy)]

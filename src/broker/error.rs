@@ -3,13 +3,15 @@
 use std::sync::Mutex;
 use std::time::Duration;
 
+use quorate_base::env::lock;
+use quorate_base::model::limits::Exceeded;
+use quorate_base::model::{Group, NameError, Topic};
+use quorate_base::{filter, warn};
+use quorate_config as config;
+use quorate_protocol::remoting::{HeaderError, json};
+use quorate_replication as replication;
+use quorate_store as store;
 use tokio::time::Instant;
-
-use crate::env::lock;
-use crate::model::limits::Exceeded;
-use crate::model::{Group, NameError, Topic};
-use crate::remoting::{HeaderError, json};
-use crate::{config, filter, replication, store};
 
 /// Why a request was not carried out.
 #[derive(Debug, thiserror::Error)]
@@ -164,7 +166,7 @@ impl Error {
         let mut warned = lock(&WARNED);
         if warned.is_none_or(|at| at.elapsed() >= Duration::from_secs(10)) {
             *warned = Some(Instant::now());
-            tracing::warn!("rejecting requests: {exceeded}");
+            warn!("rejecting requests: {exceeded}");
         }
         exceeded.to_string()
     }

@@ -9,7 +9,7 @@ pub fn is_host_and_port(address: &str) -> bool {
 }
 
 /// Returns whether a text is an IP address or a syntactically valid host name.
-pub(crate) fn is_host(host: &str) -> bool {
+pub fn is_host(host: &str) -> bool {
     if let Some(inner) = host.strip_prefix('[') {
         return inner.strip_suffix(']').is_some_and(is_ipv6);
     }
@@ -17,7 +17,7 @@ pub(crate) fn is_host(host: &str) -> bool {
 }
 
 /// Returns the items of a list. People also separate them with commas or spaces, which no item can contain.
-pub(crate) fn split_list(list: &str) -> impl Iterator<Item = &str> {
+pub fn split_list(list: &str) -> impl Iterator<Item = &str> {
     let is_separator = |character: char| character.is_whitespace() || ";,|；，、".contains(character);
     list.split(is_separator).filter(|item| !item.is_empty())
 }

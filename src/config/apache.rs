@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use quorate_base::env::{Disk, TextFormat};
 use serde::Serialize;
 use serde_json::Value;
 
@@ -14,7 +15,6 @@ use super::known_keys::KNOWN_KEYS;
 use super::mistakes::{is_name, is_path};
 use super::properties::{self, Item};
 use super::{Error, Origin};
-use crate::env::{Disk, TextFormat};
 
 /// Keys that locate data which must not be left behind.
 pub(super) const DATA_PATHS: [&str; 3] = ["storePathRootDir", "storePathCommitLog", "kvConfigPath"];

@@ -613,7 +613,8 @@ impl BrokerConfig {
     }
 
     /// Returns the gRPC port, if the broker has one.
-    pub(crate) fn grpc_port(&self) -> Option<u16> {
+    #[doc(hidden)]
+    pub fn grpc_port(&self) -> Option<u16> {
         Some(self.grpc_server_port).filter(|port| *port != 0)
     }
 

@@ -2,11 +2,12 @@
 
 use std::path::PathBuf;
 
+use quorate_base::model::TierLevel;
+
 use super::address::is_host_and_port;
 use super::broker::{BrokerConfig, BrokerRole, delay_ms};
 use super::schema::{Environment, Refused, Settings};
 use super::{Error, apache, listeners, machine, mistakes, raft, security};
-use crate::model::TierLevel;
 
 impl BrokerConfig {
     fn check_numbers(&self) -> Result<(), Refused> {

@@ -1,8 +1,7 @@
 //! Why a configuration was refused.
 
-use std::fmt;
-use std::io;
 use std::path::PathBuf;
+use std::{fmt, io};
 
 /// Where a value comes from.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -38,7 +38,8 @@ impl JvmOptions {
     }
 
     /// Returns each key with its value and the variable that set it.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (&str, &str, Origin)> {
+    #[doc(hidden)]
+    pub fn iter(&self) -> impl Iterator<Item = (&str, &str, Origin)> {
         self.0.iter().map(|(key, (value, variable))| (&**key, &**value, Origin::Environment(variable)))
     }
 }

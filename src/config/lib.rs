@@ -30,24 +30,22 @@ mod tier;
 mod tls;
 mod updates;
 
-pub use address::is_host_and_port;
-pub(crate) use address::{is_host, split_list};
+pub use address::{is_host, is_host_and_port, split_list};
 pub use broker::{BrokerConfig, BrokerRole, FlushDiskType, MessageRequestMode};
 pub use error::{Error, Origin};
 pub use jvm_options::JvmOptions;
-pub(crate) use listeners::{conflict, is_any_host};
-pub(crate) use load::load_with_proxy;
-pub use load::{Changed, Loaded, Sources, TakenOver, is_shared, load, update_items};
-pub(crate) use mistakes::split_arguments;
+pub use listeners::{conflict, is_any_host};
+pub use load::{Changed, Loaded, Sources, TakenOver, is_shared, load, load_with_proxy, update_items};
+pub use mistakes::split_arguments;
 pub use namesrv::NamesrvConfig;
-pub(crate) use proxy::ProxyConfig;
+pub use proxy::ProxyConfig;
 pub use raft::RaftPeer;
 pub use schema::{Environment, Settings};
-pub(crate) use secrets::masked;
-pub(crate) use security::{Networks, is_security_key, list_items, parse_network};
-pub(crate) use system_properties::{ACL_FILE, PROXY_FILE};
-pub(crate) use tier::{PLUG_IN_KEY, plug_in_problem};
-pub(crate) use tls::{ClientAuth, KeyFiles, TlsConfig, TlsMode};
+pub use secrets::masked;
+pub use security::{Networks, is_security_key, list_items, parse_network};
+pub use system_properties::{ACL_FILE, PROXY_FILE};
+pub use tier::{PLUG_IN_KEY, plug_in_problem};
+pub use tls::{ClientAuth, KeyFiles, TlsConfig, TlsMode};
 
 /// Declares a settings struct whose fields carry their defaults, so that key, meaning, unit and default
 /// stand in one place.
@@ -69,5 +67,5 @@ macro_rules! settings {
         }
     };
 }
-pub(crate) use machine::{is_own_address, local_address};
+pub use machine::{is_own_address, local_address};
 use settings;

@@ -23,7 +23,7 @@ impl Listener<'_> {
 }
 
 /// Returns whether a listener on this host accepts connections to all addresses, of both IPv4 and IPv6.
-pub(crate) fn is_any_host(host: &str) -> bool {
+pub fn is_any_host(host: &str) -> bool {
     matches!(host, "0.0.0.0" | "::" | "[::]")
 }
 
@@ -58,7 +58,7 @@ pub(super) fn check(config: &BrokerConfig) -> Result<(), Refused> {
 }
 
 /// Returns why two brokers cannot run in one process, if they need the same port or directory.
-pub(crate) fn conflict(first: &BrokerConfig, second: &BrokerConfig) -> Option<String> {
+pub fn conflict(first: &BrokerConfig, second: &BrokerConfig) -> Option<String> {
     let others = listeners(second);
     for own in listeners(first) {
         if let Some(other) = others.iter().find(|other| other.conflicts_with(&own)) {

@@ -4,15 +4,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
 use std::path::{Path, PathBuf};
 
+use quorate_base::env::{Disk, TextFormat};
+use quorate_base::fields::{self, Booleans};
+
 use super::known_keys::KNOWN_KEYS;
 use super::proxy::ProxyConfig;
 use super::schema::{Environment, Refused, Settings, field_names, is_field};
 use super::spelling::edit_distance;
-use super::tier;
 use super::updates::{Update, UpdatesFile};
-use super::{Error, Origin, TlsConfig, apache, mistakes, properties, protection, raft, system_properties};
-use crate::env::{Disk, TextFormat};
-use crate::fields::{self, Booleans};
+use super::{
+    Error, Origin, TlsConfig, apache, mistakes, properties, protection, raft, system_properties, tier,
+};
 
 /// What is read, the strongest last: environment, file, options, overrides.
 #[derive(Debug, Clone, Default)]
@@ -103,7 +105,7 @@ pub fn load<T: Settings>(sources: &Sources, disk: &Disk) -> Result<Loaded<T>, Er
 }
 
 /// Like [`load`]. The settings in `proxy` take precedence only over the environment.
-pub(crate) fn load_with_proxy<T: Settings>(
+pub fn load_with_proxy<T: Settings>(
     sources: &Sources,
     proxy: &ProxyConfig,
     disk: &Disk,
@@ -262,7 +264,8 @@ impl<T: Settings> Loaded<T> {
     }
 
     /// Returns the `tls.*` settings, which only a restart changes.
-    pub(crate) fn tls(&self) -> &TlsConfig {
+    #[doc(hidden)]
+    pub fn tls(&self) -> &TlsConfig {
         &self.tls
     }
 
@@ -379,7 +382,8 @@ impl<T: Settings> Loaded<T> {
     /// the reason if that file must not be created.
     ///
     /// Returns a warning if a key will not survive. Fails if there is a `-c` file and nothing could be saved. Blocks on the disk.
-    pub(crate) fn persist(
+    #[doc(hidden)]
+    pub fn persist(
         &mut self,
         keys: &[String],
         updates_file: Result<(), &str>,
@@ -425,7 +429,8 @@ impl<T: Settings> Loaded<T> {
 
     /// Removes the updates that a later change of the configuration has superseded, so that reverting that change does not
     /// revive them. Blocks on the disk.
-    pub(crate) fn discard_superseded_updates(&mut self, disk: &Disk) -> Result<(), Error> {
+    #[doc(hidden)]
+    pub fn discard_superseded_updates(&mut self, disk: &Disk) -> Result<(), Error> {
         let mut updates = self.updates_file.updates.clone();
         updates.retain(|key, update| applies(key, update, &self.configured));
         self.updates_file.write(updates, disk)

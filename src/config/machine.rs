@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 /// first one of the machine's own; 127.0.0.1 if it has no other.
 ///
 /// Connecting a UDP socket only asks the routing table; nothing is sent.
-pub(crate) fn local_address() -> Ipv4Addr {
+pub fn local_address() -> Ipv4Addr {
     const ELSEWHERE: (Ipv4Addr, u16) = (Ipv4Addr::new(198, 51, 100, 1), 9);
     let address = || {
         let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
@@ -27,7 +27,7 @@ fn interface_address() -> Option<Ipv4Addr> {
 }
 
 /// Returns whether one of this machine's interfaces has the address; true if that cannot be found out.
-pub(crate) fn is_own_address(address: IpAddr) -> bool {
+pub fn is_own_address(address: IpAddr) -> bool {
     if_addrs::get_if_addrs().map_or(true, |interfaces| interfaces.iter().any(|own| own.ip() == address))
 }
 

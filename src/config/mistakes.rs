@@ -5,10 +5,11 @@
 
 use std::path::Path;
 
+use quorate_base::env::is_control;
+
 use super::address::{is_host_and_port, split_list};
 use super::broker::{BrokerConfig, BrokerRole};
 use super::listeners::is_invalid;
-use crate::env::is_control;
 
 const QUOTES: [char; 7] = ['"', '\'', '`', '“', '”', '‘', '’'];
 
@@ -162,7 +163,7 @@ pub(super) fn in_broker(
 }
 
 /// Separates a server's `key=value` arguments from the others, which Apache RocketMQ ignores. Returns a warning for each of those.
-pub(crate) fn split_arguments(arguments: &[String]) -> (Vec<String>, Vec<String>) {
+pub fn split_arguments(arguments: &[String]) -> (Vec<String>, Vec<String>) {
     let is_setting = |argument: &String| match argument.split_once('=') {
         Some((key, _)) => !key.trim().is_empty(),
         // Loading then rejects it.

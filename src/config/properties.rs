@@ -8,8 +8,9 @@ use std::fmt::Write;
 use std::ops::Range;
 use std::path::Path;
 
+use quorate_base::env::TextFormat;
+
 use super::error::{Error, Origin};
-use crate::env::TextFormat;
 
 const BLANKS: [char; 3] = [' ', '\t', '\u{c}'];
 

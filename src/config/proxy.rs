@@ -7,13 +7,13 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
+use quorate_base::env::{Disk, decode_text, without_json_comments};
 use serde::Deserializer as _;
 use serde::de::{MapAccess, Visitor};
 use serde_json::Value;
 
 use super::schema::is_field;
 use super::{BrokerConfig, Error, KeyFiles, Origin, protection};
-use crate::env::{Disk, decode_text, without_json_comments};
 
 const PORT_KEY: &str = "grpcServerPort";
 const DEFAULT_PORT: u16 = 8081;
@@ -63,19 +63,19 @@ const IGNORED_KEYS: &[&str] = &[
 
 /// The settings that `--enable-proxy` adds to a broker's.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct ProxyConfig {
+pub struct ProxyConfig {
     /// Values for broker keys.
     pub(super) items: BTreeMap<String, (String, Origin)>,
     /// The certificate of the gRPC port.
     pub(super) identity: Option<KeyFiles>,
     /// The broker's config file if there is no `-c`.
-    pub(crate) broker_file: Option<PathBuf>,
-    pub(crate) warnings: Vec<String>,
+    pub broker_file: Option<PathBuf>,
+    pub warnings: Vec<String>,
 }
 
 impl ProxyConfig {
     /// Reads `file`, or else `conf/rmq-proxy.json` below `home` if it exists.
-    pub(crate) fn load(file: Option<&Path>, home: Option<&Path>, disk: &Disk) -> Result<Self, Error> {
+    pub fn load(file: Option<&Path>, home: Option<&Path>, disk: &Disk) -> Result<Self, Error> {
         let in_home = |name: &str| home.unwrap_or(Path::new("")).join(name);
         let existing = |name: &str| {
             Some(in_home(name)).filter(|path| home.is_some() && disk.exists(path).unwrap_or(true))
@@ -143,7 +143,7 @@ impl ProxyConfig {
     }
 
     /// Returns the settings for the broker at `index` among those of one process. They get consecutive ports.
-    pub(crate) fn for_broker(&self, index: usize) -> Self {
+    pub fn for_broker(&self, index: usize) -> Self {
         let mut config = self.clone();
         if let Some((value, _)) = config.items.get_mut(PORT_KEY)
             && let Ok(port @ 1..) = value.parse::<u16>()
@@ -219,7 +219,7 @@ impl<'de> Visitor<'de> for Members {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{Loaded, Sources, load_with_proxy};
+    use crate::{Loaded, Sources, load_with_proxy};
 
     fn home(json: &str) -> tempfile::TempDir {
         let (home, disk) = (tempfile::tempdir().unwrap(), Disk::real());

@@ -2,11 +2,11 @@
 
 use std::path::PathBuf;
 
+use quorate_base::fields;
 use serde::de::{self, DeserializeOwned};
 use serde::{Serialize, forward_to_deserialize_any};
 
 use super::{Error, JvmOptions};
-use crate::fields;
 
 pub(super) const ZONE: &str = "rocketmq.zone";
 

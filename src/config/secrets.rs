@@ -11,7 +11,7 @@ const SECRET_WORDS: [&str; 4] = ["password", "secret", "credential", "token"];
 const SECRET_KEYS: [&str; 3] = ["initAuthenticationUser", "metricsGrpcExporterHeader", "socksProxyConfig"];
 
 /// Returns a key's value as it may be shown.
-pub(crate) fn masked<'a>(key: &str, value: &'a str) -> &'a str {
+pub fn masked<'a>(key: &str, value: &'a str) -> &'a str {
     let is_json_with_secret = value.contains('{') && has_secret_word(value);
     if !value.is_empty() && (is_secret(key) || is_json_with_secret) { MASK } else { value }
 }
@@ -27,8 +27,9 @@ fn has_secret_word(text: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use quorate_base::env::Disk;
+
     use super::super::{BrokerConfig, Error, Loaded, Sources, load};
-    use crate::env::Disk;
 
     fn broker(lines: &[&str]) -> Result<Loaded<BrokerConfig>, Error> {
         let overrides = lines.iter().map(|line| (*line).to_owned()).collect();

@@ -18,26 +18,26 @@ const SECURITY_KEYS: [&str; 27] = [
 ];
 
 /// Returns whether a key is a security setting, a secret or a path, which only the config file and the command line can set.
-pub(crate) fn is_security_key(key: &str) -> bool {
+pub fn is_security_key(key: &str) -> bool {
     SECURITY_KEYS.contains(&key) || super::secrets::is_secret(key) || key.contains("Path")
 }
 
 /// Splits a list that is separated by commas, semicolons or white space.
-pub(crate) fn list_items(text: &str) -> impl Iterator<Item = &str> {
+pub fn list_items(text: &str) -> impl Iterator<Item = &str> {
     text.split(|c: char| c == ',' || c == ';' || c.is_whitespace()).filter(|item| !item.is_empty())
 }
 
 /// Parses an IP address or a CIDR block.
-pub(crate) fn parse_network(text: &str) -> Option<IpNet> {
+pub fn parse_network(text: &str) -> Option<IpNet> {
     text.parse().ok().or_else(|| text.parse().ok().map(|address: IpAddr| address.to_canonical().into()))
 }
 
 /// A list of IP addresses and CIDR blocks.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Networks(pub(crate) Vec<IpNet>);
+pub struct Networks(pub Vec<IpNet>);
 
 impl Networks {
-    pub(crate) fn parse(text: &str) -> Result<Self, String> {
+    pub fn parse(text: &str) -> Result<Self, String> {
         let parse = |item| {
             parse_network(item).ok_or_else(|| {
                 format!("{item:?} is not an IP address or a CIDR block; expected a list such as 192.0.2.7,10.1.0.0/16")
@@ -46,24 +46,27 @@ impl Networks {
         list_items(text).map(parse).collect::<Result<_, _>>().map(Self)
     }
 
-    pub(crate) fn contains(&self, address: IpAddr) -> bool {
+    pub fn contains(&self, address: IpAddr) -> bool {
         self.0.iter().any(|network| network.contains(&address.to_canonical()))
     }
 }
 
 impl BrokerConfig {
     /// Returns whether requests need credentials, under ACL 2.0 or ACL 1.0.
-    pub(crate) fn authenticates(&self) -> bool {
+    #[doc(hidden)]
+    pub fn authenticates(&self) -> bool {
         self.authentication_enabled || self.acl_enable
     }
 
     /// Returns `trustedProxies`.
-    pub(crate) fn trusted_proxy_networks(&self) -> Networks {
+    #[doc(hidden)]
+    pub fn trusted_proxy_networks(&self) -> Networks {
         Networks::parse(&self.trusted_proxies).unwrap_or_default()
     }
 
     /// Returns `haAllowedSlaves`.
-    pub(crate) fn allowed_slave_networks(&self) -> Networks {
+    #[doc(hidden)]
+    pub fn allowed_slave_networks(&self) -> Networks {
         Networks::parse(&self.ha_allowed_slaves).unwrap_or_default()
     }
 }
@@ -168,9 +171,10 @@ pub(super) fn risks(config: &BrokerConfig) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
+    use quorate_base::env::Disk;
+
     use super::super::{Error, Loaded, Sources, is_shared, load};
     use super::*;
-    use crate::env::Disk;
 
     fn broker(lines: &[&str]) -> Result<Loaded<BrokerConfig>, Error> {
         let overrides = lines.iter().map(|line| (*line).to_owned()).collect();

@@ -2,17 +2,18 @@
 
 use std::path::Path;
 
+use quorate_base::env::Disk;
+
 use super::address::{is_host_and_port, split_list};
 use super::apache::holds_data;
 use super::schema::ZONE;
 use super::{Error, JvmOptions, Origin, protection};
-use crate::env::Disk;
 
 const NAMESRV_ADDR: &str = "rocketmq.namesrv.addr";
 const USER_HOME: &str = "user.home";
 /// The alternatives to `-pc`, and to `conf/plain_acl.yml`.
-pub(crate) const PROXY_FILE: &str = "com.rocketmq.proxy.configPath";
-pub(crate) const ACL_FILE: &str = "rocketmq.acl.plain.file";
+pub const PROXY_FILE: &str = "com.rocketmq.proxy.configPath";
+pub const ACL_FILE: &str = "rocketmq.acl.plain.file";
 
 /// A system property that sets a configuration key.
 pub(super) struct Setting<'a> {

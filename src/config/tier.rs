@@ -1,19 +1,22 @@
 //! The keys of tiered storage and of Apache RocketMQ's store plug-ins. Source: RocketMQ `tieredstore.MessageStoreConfig`.
 
-use super::BrokerConfig;
-use crate::model::TierLevel;
+use quorate_base::model::TierLevel;
 
-pub(crate) const PLUG_IN_KEY: &str = "messageStorePlugIn";
+use super::BrokerConfig;
+
+pub const PLUG_IN_KEY: &str = "messageStorePlugIn";
 const KEY_PREFIXES: [&str; 5] =
     ["commitLogRolling", "objectStore", "readAhead", "recordGetMessageResult", "tiered"];
 
 impl BrokerConfig {
-    pub(crate) fn tier_level(&self) -> TierLevel {
+    #[doc(hidden)]
+    pub fn tier_level(&self) -> TierLevel {
         TierLevel::parse(&self.tiered_storage_level).unwrap_or(TierLevel::Unset)
     }
 
     /// Like [`Self::tier_level`], but a level that cannot take effect counts as unset.
-    pub(crate) fn effective_tier_level(&self) -> TierLevel {
+    #[doc(hidden)]
+    pub fn effective_tier_level(&self) -> TierLevel {
         match self.tier_level() {
             TierLevel::Enabled if self.tier_problem().is_some() => TierLevel::Unset,
             level => level,
@@ -21,12 +24,14 @@ impl BrokerConfig {
     }
 
     /// Returns whether the settings make this broker upload while it leads.
-    pub(crate) fn has_tier(&self) -> bool {
+    #[doc(hidden)]
+    pub fn has_tier(&self) -> bool {
         self.effective_tier_level() == TierLevel::Enabled
     }
 
     /// Returns why `tieredStorageLevel` has no effect, and the remedy.
-    pub(crate) fn tier_problem(&self) -> Option<(&'static str, &'static str)> {
+    #[doc(hidden)]
+    pub fn tier_problem(&self) -> Option<(&'static str, &'static str)> {
         if self.tier_level() != TierLevel::Enabled {
             None
         } else if !self.enable_dleger_commit_log {
@@ -52,7 +57,7 @@ pub(super) fn is_tier_key(key: &str) -> bool {
 }
 
 /// Returns the consequence of ignoring a value of [`PLUG_IN_KEY`], and the remedy.
-pub(crate) fn plug_in_problem(classes: &str) -> Option<(String, &'static str)> {
+pub fn plug_in_problem(classes: &str) -> Option<(String, &'static str)> {
     let ignored = format!("{PLUG_IN_KEY}={} is ignored", classes.trim());
     if classes.to_ascii_lowercase().contains("tiered") {
         return Some((

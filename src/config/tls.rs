@@ -8,9 +8,10 @@ use std::fmt;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
+use quorate_base::env::Disk;
+
 use super::spelling::edit_distance;
 use super::{Error, JvmOptions, Origin, properties};
-use crate::env::Disk;
 
 const DEFAULT_FILE: &str = "/etc/rocketmq/tls.properties";
 const FILE_KEY: &str = "tls.config.file";
@@ -46,7 +47,7 @@ const KEYS: [&str; 23] = [
 
 /// Which connections a port accepts.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) enum TlsMode {
+pub enum TlsMode {
     /// Only plaintext.
     Disabled,
     /// Both.
@@ -58,7 +59,7 @@ pub(crate) enum TlsMode {
 
 /// Whether a server requests a client certificate. A certificate that a client presents is always verified.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) enum ClientAuth {
+pub enum ClientAuth {
     #[default]
     None,
     Optional,
@@ -67,10 +68,10 @@ pub(crate) enum ClientAuth {
 
 /// The PEM files of a certificate chain and its private key.
 #[derive(Clone, PartialEq, Eq)]
-pub(crate) struct KeyFiles {
-    pub(crate) certificate: PathBuf,
-    pub(crate) key: PathBuf,
-    pub(crate) password: Option<String>,
+pub struct KeyFiles {
+    pub certificate: PathBuf,
+    pub key: PathBuf,
+    pub password: Option<String>,
 }
 
 impl fmt::Debug for KeyFiles {
@@ -84,39 +85,39 @@ impl fmt::Debug for KeyFiles {
 
 /// Validated TLS settings. The default is permissive with a generated certificate, and plaintext clients.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct TlsConfig {
-    pub(crate) mode: TlsMode,
-    pub(crate) client_auth: ClientAuth,
+pub struct TlsConfig {
+    pub mode: TlsMode,
+    pub client_auth: ClientAuth,
     /// HTTP ports have their own mode, because probes and scrapers are configured apart from clients.
-    pub(crate) http_mode: TlsMode,
-    pub(crate) http_client_auth: ClientAuth,
+    pub http_mode: TlsMode,
+    pub http_client_auth: ClientAuth,
     /// The mode of the HA port, for a master and for a slave. It is separate because Apache RocketMQ cannot encrypt that port.
-    pub(crate) ha_mode: TlsMode,
+    pub ha_mode: TlsMode,
     /// Where `tls.ha.mode=enforcing` is set.
-    pub(crate) ha_enforced_at: Option<Origin>,
+    pub ha_enforced_at: Option<Origin>,
     /// `None` selects a generated certificate.
-    pub(crate) server_identity: Option<KeyFiles>,
+    pub server_identity: Option<KeyFiles>,
     /// The certificate in `rmq-proxy.json`, which replaces `server_identity` on the gRPC port.
-    pub(crate) grpc_identity: Option<KeyFiles>,
+    pub grpc_identity: Option<KeyFiles>,
     /// The CAs of client certificates.
-    pub(crate) server_trust: Option<PathBuf>,
+    pub server_trust: Option<PathBuf>,
     /// `tls.enable`, if it is set; see [`TlsConfig::is_client_enabled`].
-    pub(crate) enable: Option<bool>,
-    pub(crate) client_identity: Option<KeyFiles>,
-    pub(crate) verifies_server: bool,
+    pub enable: Option<bool>,
+    pub client_identity: Option<KeyFiles>,
+    pub verifies_server: bool,
     /// The CAs of server certificates; `None` selects the system's.
-    pub(crate) client_trust: Option<PathBuf>,
-    pub(crate) verifies_hostname: bool,
+    pub client_trust: Option<PathBuf>,
+    pub verifies_hostname: bool,
     /// The name that server certificates must contain, instead of the host of the address.
-    pub(crate) server_name: Option<String>,
+    pub server_name: Option<String>,
     /// Java's names. Empty lists select all that are supported.
-    pub(crate) protocols: Vec<String>,
-    pub(crate) ciphers: Vec<String>,
-    pub(crate) handshake_timeout_ms: u64,
+    pub protocols: Vec<String>,
+    pub ciphers: Vec<String>,
+    pub handshake_timeout_ms: u64,
     /// The keys that were set, with passwords masked.
-    pub(crate) shown: BTreeMap<String, String>,
+    pub shown: BTreeMap<String, String>,
     /// Settings that are legal but give less protection than they suggest.
-    pub(crate) warnings: Vec<String>,
+    pub warnings: Vec<String>,
 }
 
 impl Default for TlsConfig {
@@ -127,13 +128,13 @@ impl Default for TlsConfig {
 
 impl TlsConfig {
     /// Returns whether `key` belongs to these settings.
-    pub(crate) fn has_key(key: &str) -> bool {
+    pub fn has_key(key: &str) -> bool {
         key.starts_with("tls.") || key == USE_TLS
     }
 
     /// Combines all sources. `own` has the keys from the program's config file and command line; later ones take
     /// precedence. Does not read certificates.
-    pub(crate) fn load(
+    pub fn load(
         jvm: &JvmOptions,
         own: impl IntoIterator<Item = (String, String, Origin)>,
         disk: &Disk,
@@ -157,7 +158,7 @@ impl TlsConfig {
     }
 
     /// Returns whether the program's own connections use TLS. An enforcing server assumes that its peers enforce too.
-    pub(crate) fn is_client_enabled(&self) -> bool {
+    pub fn is_client_enabled(&self) -> bool {
         self.enable.unwrap_or(self.mode == TlsMode::Enforcing)
     }
 }

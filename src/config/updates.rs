@@ -8,8 +8,9 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
+use quorate_base::env::Disk;
+
 use super::{Error, Origin, properties};
-use crate::env::Disk;
 
 const REPLACES: &str = "replaces.";
 const HEADER: &str = "# Settings that were updated at run time. Each applies while the configured value is that of its\n\

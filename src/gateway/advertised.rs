@@ -2,8 +2,8 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use crate::message::{OffsetMessageId, records, set_store_host};
-use crate::remoting::{Command, RequestCode, ResponseCode};
+use quorate_base::message::{OffsetMessageId, records, set_store_host};
+use quorate_protocol::remoting::{Command, RequestCode, ResponseCode};
 
 /// How clients reach the gateway.
 #[derive(Debug, Clone, Default)]

@@ -14,10 +14,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_base::env::lock;
+use quorate_protocol::remoting::budget::YIELD_AFTER;
 use tokio::time::Instant;
-
-use crate::env::lock;
-use crate::remoting::budget::YIELD_AFTER;
 
 /// A client is not read while its pending requests take more memory.
 pub(super) const REQUEST_BYTES_MAX: usize = 8 << 20;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
+use quorate_base::env::{Clock, Random};
 use tokio::sync::{Semaphore, watch};
 
 use super::advertised::Advertised;
@@ -15,7 +16,6 @@ use super::request::SendIds;
 use super::security::Security;
 use super::strangers::Strangers;
 use super::view::GrpcTarget;
-use crate::env::{Clock, Random};
 
 /// The replicas that serve gRPC, by group.
 pub(super) type GrpcTargets = BTreeMap<String, Vec<GrpcTarget>>;

@@ -7,8 +7,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use quorate_base::env::{LogOnce, lock, spawn};
+use quorate_base::{info, warn};
+use quorate_protocol::net::Listener;
+use quorate_protocol::remoting::body::{BrokerData, ClusterInfo};
+use quorate_protocol::remoting::{Command, RequestCode, ServerConfig};
 use tokio::time::{Instant, sleep, timeout};
-use tracing::{info, warn};
 
 use super::context::Context;
 use super::group::Group;
@@ -18,11 +22,6 @@ use super::ports::{self, Ports};
 use super::replicas::FORGET_AFTER;
 use super::session::{self, Endpoint};
 use super::view::LEADER_ID;
-use crate::env::lock;
-use crate::env::{LogOnce, spawn};
-use crate::net::Listener;
-use crate::remoting::body::{BrokerData, ClusterInfo};
-use crate::remoting::{Command, RequestCode, ServerConfig};
 
 /// How often the name servers are asked for all brokers. Route lookups of clients also update the addresses.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(3);
@@ -235,10 +234,10 @@ mod tests {
     use tokio::net::{TcpSocket, TcpStream};
 
     use super::*;
-    use crate::gateway::advertised::Advertised;
-    use crate::gateway::context::Limits;
-    use crate::gateway::metrics::metrics;
-    use crate::gateway::security::{Options, Security};
+    use crate::advertised::Advertised;
+    use crate::context::Limits;
+    use crate::metrics::metrics;
+    use crate::security::{Options, Security};
 
     #[tokio::test]
     async fn a_group_loses_its_ports_and_metrics_when_it_stays_unlisted_and_unresponsive() {

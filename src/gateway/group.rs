@@ -8,21 +8,21 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use quorate_base::env::{lock, spawn};
+use quorate_base::{info, warn};
+use quorate_protocol::net;
+use quorate_protocol::remoting::body::RaftStatus;
+use quorate_protocol::remoting::header::GRPC_PORT;
+use quorate_protocol::remoting::header::idempotence::IDEMPOTENT_SENDS;
+use quorate_protocol::remoting::{CallError, Client, Command, RequestCode, ResponseCode};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep_until, timeout_at};
-use tracing::{info, warn};
 
 use super::budget::Share;
 use super::context::Context;
 use super::replicas::{Outcome, RaftReport, Replicas, Report};
 use super::security::Security;
 use super::view::{Contact, Target, View};
-use crate::env::{lock, spawn};
-use crate::net;
-use crate::remoting::body::RaftStatus;
-use crate::remoting::header::GRPC_PORT;
-use crate::remoting::header::idempotence::IDEMPOTENT_SENDS;
-use crate::remoting::{CallError, Client, Command, RequestCode, ResponseCode};
 
 /// After this a probe's connection is replaced, because its host may have vanished.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);

@@ -5,12 +5,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use quorate_base::model::Group;
+use quorate_protocol::remoting::body::HeartbeatData;
+use quorate_protocol::remoting::header::UnregisterClientRequestHeader;
+use quorate_protocol::remoting::{Command, RequestCode};
 use tokio::time::Instant;
-
-use crate::model::Group;
-use crate::remoting::body::HeartbeatData;
-use crate::remoting::header::UnregisterClientRequestHeader;
-use crate::remoting::{Command, RequestCode};
 
 /// In a heartbeat response of Apache RocketMQ: lets the client omit its subscriptions, which a new leader would then lack.
 pub(super) const SUPPORTS_V2: &str = "IS_SUPPORT_HEART_BEAT_V2";

@@ -7,6 +7,11 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_protocol::net;
+use quorate_protocol::remoting::body::RaftStatus;
+use quorate_protocol::remoting::header::idempotence::IDEMPOTENT_SENDS;
+use quorate_protocol::remoting::{Command, RequestCode, proxy};
+use quorate_protocol::tls::Stream;
 use tokio::io::AsyncWriteExt;
 use tokio::time::{Instant, timeout};
 
@@ -15,11 +20,6 @@ use super::context::Context;
 use super::request::Request;
 use super::socket::{Frame, Socket};
 use super::view::Target;
-use crate::net;
-use crate::remoting::body::RaftStatus;
-use crate::remoting::header::idempotence::IDEMPOTENT_SENDS;
-use crate::remoting::{Command, RequestCode, proxy};
-use crate::tls::Stream;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a broker may take for each request of the handshake.

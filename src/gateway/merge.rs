@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use quorate_protocol::remoting::body::{BrokerData, ClusterInfo, TopicList, TopicRouteData};
+
 use super::view::LEADER_ID;
-use crate::remoting::body::{BrokerData, ClusterInfo, TopicList, TopicRouteData};
 
 /// Tells whether the gateway's probes of an address fail. The arguments are the group and the address.
 pub(super) type HasFailed<'a> = &'a dyn Fn(&str, &str) -> bool;
@@ -84,8 +85,9 @@ impl Merge for TopicList {
 
 #[cfg(test)]
 mod tests {
+    use quorate_protocol::remoting::json;
+
     use super::*;
-    use crate::remoting::json;
 
     /// Returns a route of one group.
     fn route(addresses: &str, queues: u32) -> TopicRouteData {

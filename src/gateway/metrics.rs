@@ -3,12 +3,12 @@
 use std::sync::atomic::Ordering;
 
 use hyper::StatusCode;
+use quorate_base::metrics::{CERTIFICATE_EXPIRY, CONTENT_TYPE, Labels, Metric, Page};
+use quorate_protocol::http::{HttpResponse, PLAIN, respond};
 
 use super::context::Context;
 use super::counters::Counters;
 use super::directory::Directory;
-use crate::http::{HttpResponse, PLAIN, respond};
-use crate::metrics::{CERTIFICATE_EXPIRY, CONTENT_TYPE, Labels, Metric, Page};
 
 const CONNECTIONS: Metric =
     Metric::gauge("rocketmq_gateway_connections", "Open client connections to a group.");
@@ -66,7 +66,7 @@ pub(super) fn metrics(context: &Context, directory: &Directory) -> String {
         context.request_pool.used() + context.response_pool.used() + of_strangers,
     );
     page.sample(&GRPC_CONNECTIONS, &none, context.grpc_connections.load(Ordering::Relaxed));
-    for validity in crate::tls::validities() {
+    for validity in quorate_protocol::tls::validities() {
         page.sample(&CERTIFICATE_EXPIRY, &none.and("file", &validity.file), validity.not_after_ms / 1000);
     }
     for group in directory.groups() {

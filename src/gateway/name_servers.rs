@@ -8,12 +8,12 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
+use quorate_base::env::spawn;
+use quorate_protocol::remoting::{CallError, Client, Command, ResponseCode};
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
 use super::security::Security;
-use crate::env::spawn;
-use crate::remoting::{CallError, Client, Command, ResponseCode};
 
 /// Less than the 3 s that clients wait for a route.
 const TIMEOUT: Duration = Duration::from_millis(2500);

@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-use crate::message::crc32;
+use quorate_base::message::crc32;
 
 pub(super) const BLOCK_PORTS: u16 = 8;
 const BLOCK_IDS: i64 = 4;

@@ -9,10 +9,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Parser;
+use quorate_base::env::{LogOptions, ServerSignals, notify_ready, raise_file_limit, report_error, spawn};
+use quorate_base::{info, warn};
+use quorate_config::{is_host, is_host_and_port, is_own_address, split_list};
+use quorate_grpc::Listener;
+use quorate_protocol::remoting::{Server, ServerConfig};
+use quorate_protocol::{http, net};
 use tokio::net::lookup_host;
 use tokio::runtime::Builder;
 use tokio::time::timeout;
-use tracing::{info, warn};
 
 use super::advertised::Advertised;
 use super::context::{Context, Limits};
@@ -23,11 +28,6 @@ use super::ports::{BLOCK_PORTS, Ports};
 use super::routes::Routes;
 use super::security::{self, Security};
 use super::session::DRAIN_TIMEOUT;
-use crate::config::{is_host, is_host_and_port, is_own_address, split_list};
-use crate::env::{LogOptions, ServerSignals, notify_ready, raise_file_limit, report_error, spawn};
-use crate::grpc::Listener;
-use crate::remoting::{Server, ServerConfig};
-use crate::{http, net};
 
 /// The size of the default port range, which has room for 32 groups.
 const DEFAULT_PORTS: u16 = 512;
@@ -89,7 +89,7 @@ struct Options {
 
 /// Runs `quorate gateway` with its arguments, the program's name first.
 pub fn run_main(args: Vec<OsString>) -> ExitCode {
-    let options: Options = match crate::env::parse_options(args) {
+    let options: Options = match quorate_base::env::parse_options(args) {
         Ok(options) => options,
         Err(code) => return code,
     };

@@ -3,13 +3,13 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use quorate_base::env::{Clock, Random};
+use quorate_protocol::remoting::header::idempotence::{REPLAY_MS, REPLAY_WINDOW, SEND_ID, SEND_ID_BYTES_MAX};
+use quorate_protocol::remoting::header::{PullMessageRequestHeader, PullMessageResponseHeader};
+use quorate_protocol::remoting::{Command, Language, RequestCode, ResponseCode, version};
 use tokio::time::Instant;
 
 use super::socket::{Frame, Socket};
-use crate::env::{Clock, Random};
-use crate::remoting::header::idempotence::{REPLAY_MS, REPLAY_WINDOW, SEND_ID, SEND_ID_BYTES_MAX};
-use crate::remoting::header::{PullMessageRequestHeader, PullMessageResponseHeader};
-use crate::remoting::{Command, Language, RequestCode, ResponseCode, version};
 
 /// Java clients wait 1 s for a lock, and then close the connection that carries their pulls.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(900);

@@ -8,17 +8,18 @@ use std::path::PathBuf;
 use std::sync::Mutex;
 
 use ipnet::IpNet;
+use quorate_auth::credentials_file::CredentialsFile;
+use quorate_base::env::{Disk, LogOnce, lock};
+use quorate_base::warn;
+use quorate_config::{JvmOptions, Networks, Origin, TlsConfig, parse_network};
+use quorate_protocol::remoting::admission::Admission;
+use quorate_protocol::remoting::anonymous::AnonymousBudget;
+use quorate_protocol::remoting::signature::{self, Credentials};
+use quorate_protocol::remoting::{
+    CallError, Client, ClientSecurity, Command, RequestCode, ResponseCode, ServerConfig,
+};
+use quorate_protocol::tls::{Acceptor, Connector, Stream};
 use tokio::net::TcpStream;
-use tracing::warn;
-
-use crate::auth::credentials_file::CredentialsFile;
-use crate::config::{JvmOptions, Networks, Origin, TlsConfig, parse_network};
-use crate::env::{Disk, LogOnce, lock};
-use crate::remoting::admission::Admission;
-use crate::remoting::anonymous::AnonymousBudget;
-use crate::remoting::signature::{self, Credentials};
-use crate::remoting::{CallError, Client, ClientSecurity, Command, RequestCode, ResponseCode, ServerConfig};
-use crate::tls::{Acceptor, Connector, Stream};
 
 /// The remarks with which ACL 1.0 rejects a request. Its response code is that of any other error.
 const ACL_V1_REMARKS: [&str; 4] =

@@ -8,13 +8,13 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use quorate_protocol::remoting::budget::PROGRESS_BYTES;
+use quorate_protocol::remoting::{Command, frame};
+use quorate_protocol::tls::Stream;
 use tokio::io::{AsyncReadExt, AsyncWrite};
 use tokio::time::Instant;
 
 use super::budget::{Account, Charge, with_guard};
-use crate::remoting::budget::PROGRESS_BYTES;
-use crate::remoting::{Command, frame};
-use crate::tls::Stream;
 
 /// The largest frame that a broker sends or can be configured to accept.
 const FRAME_BYTES_MAX: usize = 64 << 20;

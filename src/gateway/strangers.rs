@@ -6,12 +6,12 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 
+use quorate_base::env::lock;
+use quorate_protocol::remoting::admission::share_of_connections;
+use quorate_protocol::remoting::{Command, ResponseCode};
 use tokio::sync::watch;
 
 use super::budget::{Account, Pool, REQUEST_BYTES_MAX, Share};
-use crate::env::lock;
-use crate::remoting::admission::share_of_connections;
-use crate::remoting::{Command, ResponseCode};
 
 /// Enough for the heartbeat, pulls or small send with which a client begins.
 const ALLOWANCE_BYTES: usize = 16 << 10;

@@ -9,11 +9,10 @@ use std::sync::{Arc, Mutex, Weak};
 
 use bytes::Bytes;
 use http_body_util::BodyExt;
+use quorate_base::env::{heap_bytes, lock};
+use quorate_base::warn;
+use quorate_protocol::remoting::Connection;
 use tonic::body::Body;
-use tracing::warn;
-
-use crate::env::{heap_bytes, lock};
-use crate::remoting::Connection;
 
 /// An estimate of the memory of an open call, with a margin for what the allocator retains.
 pub(super) const CALL_BYTES: usize = 16 << 10;

@@ -9,8 +9,7 @@ use std::task::{Context, Poll};
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
-
-use crate::env::lock;
+use quorate_base::env::lock;
 
 type Call = BoxFuture<'static, ()>;
 

@@ -16,32 +16,32 @@ use hyper::header::{CONTENT_TYPE, HeaderValue};
 use hyper::{HeaderMap, Response};
 use prost::Message;
 use prost::encoding::{DecodeContext, decode_key, skip_field};
+use quorate_base::env::spawn_blocking;
+use quorate_base::message::compression::{DecompressError, inflate};
+use quorate_base::model::limits;
+use quorate_base::model::shares::Holder;
+use quorate_protocol::remoting::budget::{InputBudget, PROGRESS_BYTES, Reservation, YIELD_AFTER};
+use quorate_protocol::remoting::pacing::Pacer;
 use tokio::time::{Instant, timeout, timeout_at};
 use tonic::body::Body;
 
 use super::pb::{self, Code};
 use super::peer::Peer;
 use super::{Method, Status};
-use crate::env::spawn_blocking;
-use crate::message::compression::{DecompressError, inflate};
-use crate::model::limits;
-use crate::model::shares::Holder;
-use crate::remoting::budget::{InputBudget, PROGRESS_BYTES, Reservation, YIELD_AFTER};
-use crate::remoting::pacing::Pacer;
 
 /// A compression flag and a length.
 const PREFIX_BYTES: usize = 5;
 /// Smaller messages do not count towards `inputBytesMax`, as in remoting.
 const LARGE_BYTES: usize = 16 << 10;
 /// How long a request that has begun may make no progress.
-pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(30);
+pub const READ_TIMEOUT: Duration = Duration::from_secs(30);
 /// Bounds on discarding the rest of a rejected request.
 const DISCARD_BYTES_MAX: usize = 256 << 20;
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Reads the messages of one request within the limits of its connection.
 #[derive(Debug)]
-pub(crate) struct Reader {
+pub struct Reader {
     body: Incoming,
     /// Received but not consumed.
     chunk: Bytes,
@@ -53,25 +53,25 @@ pub(crate) struct Reader {
 }
 
 impl Reader {
-    pub(crate) fn new(body: Incoming, method: Method, peer: &Peer) -> Self {
+    pub fn new(body: Incoming, method: Method, peer: &Peer) -> Self {
         let (send_bytes_max, budget) = (peer.request_bytes_max, peer.budget());
         Self { body, chunk: Bytes::new(), method, send_bytes_max, budget, reservation: None }
     }
 
     /// Counts the request in the input share of `holder`.
-    pub(crate) fn charge_to(&mut self, holder: Holder) {
+    pub fn charge_to(&mut self, holder: Holder) {
         self.budget = self.budget.charged_to(holder);
     }
 
     /// Reads and decodes the only message of a request. Its memory stays reserved until the reader is dropped.
-    pub(crate) async fn single<T: Message + Default>(&mut self) -> Result<T, Status> {
+    pub async fn single<T: Message + Default>(&mut self) -> Result<T, Status> {
         let has_begun = timeout(READ_TIMEOUT, self.fill()).await.map_err(|_| timed_out())??;
         let message = if has_begun { self.message().await? } else { None };
         message.ok_or_else(|| Status::new(Code::BadRequest, "the request contains no message"))
     }
 
     /// Reads and decodes the next message. Returns `None` at the end of the request.
-    pub(crate) async fn message<T: Message + Default>(&mut self) -> Result<Option<T>, Status> {
+    pub async fn message<T: Message + Default>(&mut self) -> Result<Option<T>, Status> {
         let Some(bytes) = self.encoded().await? else { return Ok(None) };
         // An empty field takes two bytes, but up to several hundred when it is decoded.
         if bytes.len() > LARGE_BYTES {
@@ -82,7 +82,7 @@ impl Reader {
     }
 
     /// Reads the next message and decompresses it, without decoding it.
-    pub(crate) async fn encoded(&mut self) -> Result<Option<Bytes>, Status> {
+    pub async fn encoded(&mut self) -> Result<Option<Bytes>, Status> {
         self.reservation = None;
         if !self.fill().await? {
             return Ok(None);
@@ -142,7 +142,7 @@ impl Reader {
     }
 
     /// Discards the rest of a rejected request. Clients that are still writing would report a reset instead of the response.
-    pub(crate) async fn discard(mut self) {
+    pub async fn discard(mut self) {
         self.reservation = None;
         let discard = async {
             let mut discarded = 0;
@@ -232,7 +232,7 @@ pub(crate) fn encode<T: Message>(messages: &[T]) -> Bytes {
 }
 
 /// Adds the prefix to an encoded message.
-pub(crate) fn with_prefix(message: &[u8]) -> Bytes {
+pub fn with_prefix(message: &[u8]) -> Bytes {
     let mut bytes = BytesMut::with_capacity(PREFIX_BYTES + message.len());
     put_prefix(&mut bytes, message.len());
     bytes.put_slice(message);
@@ -245,7 +245,7 @@ fn put_prefix(bytes: &mut BytesMut, length: usize) {
 }
 
 /// Returns the first message in `bytes` if it is complete, and its length with the prefix.
-pub(crate) fn first_message(bytes: &[u8]) -> Option<(&[u8], usize)> {
+pub fn first_message(bytes: &[u8]) -> Option<(&[u8], usize)> {
     let (&[_, length @ ..], rest) = bytes.split_first_chunk::<PREFIX_BYTES>()?;
     let message = rest.get(..u32::from_be_bytes(length) as usize)?;
     Some((message, PREFIX_BYTES + message.len()))
@@ -257,7 +257,7 @@ pub(crate) fn response<T: Message>(messages: &[T]) -> Response<Body> {
 }
 
 /// Like [`response`], and counts it in the backlog of its connection.
-pub(crate) fn metered_response<T: Message>(peer: &Arc<Peer>, messages: &[T]) -> Response<Body> {
+pub fn metered_response<T: Message>(peer: &Arc<Peer>, messages: &[T]) -> Response<Body> {
     complete_response(peer.meter(encode(messages)))
 }
 
@@ -267,12 +267,12 @@ fn complete_response(bytes: Bytes) -> Response<Body> {
 }
 
 /// Returns the response of any method to a failed call. All response types have their status in field 1.
-pub(crate) fn error_response(status: Status) -> Response<Body> {
+pub fn error_response(status: Status) -> Response<Body> {
     response(&[pb::HeartbeatResponse { status: Some(status.into()) }])
 }
 
 /// Returns a response that sends each item when it is ready. The first error ends it, and becomes its gRPC status.
-pub(crate) fn streamed_response<T: Message + 'static>(
+pub fn streamed_response<T: Message + 'static>(
     items: impl Stream<Item = Result<T, tonic::Status>> + Send + 'static,
 ) -> Response<Body> {
     let frames = stream::unfold(Some(Box::pin(items)), |items| async move {
@@ -287,14 +287,14 @@ pub(crate) fn streamed_response<T: Message + 'static>(
 }
 
 /// Returns a successful HTTP response with this body.
-pub(crate) fn with_headers(body: Body) -> Response<Body> {
+pub fn with_headers(body: Body) -> Response<Body> {
     let mut response = Response::new(body);
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
     response
 }
 
 /// Returns the trailers that end a response with this gRPC status, or with OK.
-pub(crate) fn trailers(error: Option<tonic::Status>) -> HeaderMap {
+pub fn trailers(error: Option<tonic::Status>) -> HeaderMap {
     let mut trailers = HeaderMap::with_capacity(1);
     trailers.insert(tonic::Status::GRPC_STATUS, HeaderValue::from_static("0"));
     if let Some(error) = error {

@@ -5,12 +5,12 @@ use hyper::body::Incoming;
 use hyper::header::{ALLOW, CONTENT_TYPE, HeaderValue};
 use hyper::{Request, Response, StatusCode};
 use prost::Message;
+use quorate_base::message::compression::inflate;
 use tokio::time::timeout;
 use tonic::body::Body;
 
 use super::Method;
 use super::frame::{self, READ_TIMEOUT};
-use crate::message::compression::inflate;
 
 const SERVICE: &str = "apache.rocketmq.v2.MessagingService";
 const HEALTH_CHECK: &str = "/grpc.health.v1.Health/Check";

@@ -4,24 +4,27 @@
 
 mod backlog;
 mod calls;
-pub(crate) mod frame;
+pub mod frame;
 mod gate;
-pub(crate) mod listener;
-pub(crate) mod metadata;
+pub mod listener;
+pub mod metadata;
 mod method;
-pub(crate) mod metrics;
+pub mod metrics;
 mod peer;
 mod probation;
 mod status;
 
-/// The types, the client and the server that `build.rs` generates from `proto/messaging.proto`.
+/// The types and the client that `build.rs` generates from `proto/messaging.proto`.
 #[allow(dead_code, missing_docs, unreachable_pub, clippy::all, clippy::pedantic, reason = "generated")]
-pub(crate) mod pb {
+pub mod pb {
     tonic::include_proto!("apache.rocketmq.v2");
+
+    /// The encoded `FileDescriptorSet` of the schema.
+    pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
 }
 
-pub(crate) use listener::Listener;
-pub(crate) use metadata::Metadata;
-pub(crate) use method::{Method, Reply};
-pub(crate) use peer::Peer;
-pub(crate) use status::Status;
+pub use listener::Listener;
+pub use metadata::Metadata;
+pub use method::{Method, Reply};
+pub use peer::Peer;
+pub use status::Status;

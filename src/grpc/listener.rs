@@ -19,20 +19,20 @@ use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper::{Request, Response};
 use hyper_util::rt::{TokioIo, TokioTimer};
+use quorate_base::{debug, warn};
+use quorate_protocol::remoting::server::Accepted;
+use quorate_protocol::remoting::{Server, ServerConfig, wrong_port};
+use quorate_protocol::tls::{Acceptor, Stream};
 use tokio::io::AsyncReadExt;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 use tonic::body::Body;
-use tracing::{debug, warn};
 
 use super::backlog::{Backlog, Backlogs, CALL_BYTES};
 use super::calls::{Calls, Executor};
 use super::peer::Peer;
 use super::probation::{FRAME_BYTES_MAX, Ledger, Metered, Probation};
 use super::{Method, gate};
-use crate::remoting::server::Accepted;
-use crate::remoting::{Server, ServerConfig, wrong_port};
-use crate::tls::{Acceptor, Stream};
 
 /// A message of the default maximum size needs no window update.
 const STREAM_WINDOW_BYTES: u32 = 5 << 20;
@@ -44,7 +44,7 @@ const PING_INTERVAL: Duration = Duration::from_secs(30);
 const PING_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Serves the calls of a [`Listener`].
-pub(crate) trait Handler: Send + Sync + 'static {
+pub trait Handler: Send + Sync + 'static {
     /// Runs in the task of its connection, and is dropped if the client cancels the call. A connection is not idle while a clone of `peer`
     /// exists.
     fn call(
@@ -68,21 +68,21 @@ pub(crate) trait Handler: Send + Sync + 'static {
 
 /// A bound gRPC port that does not accept yet.
 #[derive(Debug)]
-pub(crate) struct Listener(Server);
+pub struct Listener(Server);
 
 impl Listener {
     /// Takes over a bound server with its limits. `acceptor` should come from [`Acceptor::for_grpc`].
-    pub(crate) fn new(server: Server, acceptor: Acceptor) -> Self {
+    pub fn new(server: Server, acceptor: Acceptor) -> Self {
         Self(server.with_tls(acceptor))
     }
 
-    pub(crate) fn local_addr(&self) -> SocketAddr {
+    pub fn local_addr(&self) -> SocketAddr {
         self.0.local_addr()
     }
 
     /// Serves until `shutdown` resolves. Then sends GOAWAY, and returns when the calls in flight have ended or timed out. The
     /// handler must end its long polls and streams.
-    pub(crate) async fn serve<H: Handler>(self, handler: Arc<H>, shutdown: impl Future) {
+    pub async fn serve<H: Handler>(self, handler: Arc<H>, shutdown: impl Future) {
         let (config, ledger) = (Arc::new(self.0.config().clone()), Arc::new(Ledger::default()));
         let backlogs = Backlogs::new();
         let run = move |accepted: Accepted| {

@@ -6,41 +6,40 @@
 use std::time::Duration;
 
 use hyper::HeaderMap;
+use quorate_protocol::remoting::signature::Secret;
 use subtle::ConstantTimeEq;
 
-use crate::remoting::signature::Secret;
-
 /// The metadata with which a gateway identifies a send across its attempts.
-pub(crate) const SEND_ID: &str = "x-quorate-send-id";
+pub const SEND_ID: &str = "x-quorate-send-id";
 /// The metadata that marks a replay, and gives the milliseconds since the first attempt.
-pub(crate) const REPLAY_MS: &str = "x-quorate-replay-ms";
+pub const REPLAY_MS: &str = "x-quorate-replay-ms";
 
 /// The headers of a call.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Metadata(pub(crate) HeaderMap);
+pub struct Metadata(pub HeaderMap);
 
 impl Metadata {
     /// Returns a header, or the empty text if it is missing or not UTF-8.
-    pub(crate) fn get(&self, name: &str) -> &str {
+    pub fn get(&self, name: &str) -> &str {
         self.0.get(name).and_then(|value| str::from_utf8(value.as_bytes()).ok()).unwrap_or_default()
     }
 
     /// Returns the key of the client's session.
-    pub(crate) fn client_id(&self) -> &str {
+    pub fn client_id(&self) -> &str {
         self.get("x-mq-client-id")
     }
 
     /// Returns the client's language, such as `JAVA`, `GO` or `DOTNET`. The Node.js SDK sends `HTTP`.
-    pub(crate) fn language(&self) -> &str {
+    pub fn language(&self) -> &str {
         self.get("x-mq-language")
     }
 
-    pub(crate) fn client_version(&self) -> &str {
+    pub fn client_version(&self) -> &str {
         self.get("x-mq-client-version")
     }
 
     /// Returns how long the client waits for the response.
-    pub(crate) fn timeout(&self) -> Option<Duration> {
+    pub fn timeout(&self) -> Option<Duration> {
         let text = self.get("grpc-timeout");
         let (number, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
         let number = u64::from(number.parse::<u32>().ok()?);
@@ -56,13 +55,13 @@ impl Metadata {
     }
 
     /// Returns the user that the call claims to be from. Only [`Self::verify`] proves the claim.
-    pub(crate) fn access_key(&self) -> Option<&str> {
+    pub fn access_key(&self) -> Option<&str> {
         // The Go and C++ SDKs append `/region/service`.
         self.authorization("Credential")?.split('/').next().filter(|user| !user.is_empty())
     }
 
     /// Returns whether the call was signed with `secret`. The comparison takes constant time.
-    pub(crate) fn verify(&self, secret: &Secret) -> bool {
+    pub fn verify(&self, secret: &Secret) -> bool {
         let date = self.get("x-mq-date-time");
         let given = self.authorization("Signature").and_then(from_hex).filter(|_| !date.is_empty());
         given.is_some_and(|given| secret.hmac(date.as_bytes())[..].ct_eq(&given[..]).into())

@@ -1,7 +1,8 @@
 //! The methods of `MessagingService`, and what their responses have in common.
 
+use quorate_protocol::remoting::RequestCode;
+
 use super::pb;
-use crate::remoting::RequestCode;
 
 const PATH_PREFIX: &str = "/apache.rocketmq.v2.MessagingService/";
 
@@ -9,21 +10,21 @@ macro_rules! methods {
     ($($name:ident => $code:ident,)*) => {
         /// A method of `MessagingService`.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-        pub(crate) enum Method {
+        pub enum Method {
             $($name,)*
         }
 
         impl Method {
             pub(crate) const ALL: &'static [Self] = &[$(Self::$name,)*];
 
-            pub(crate) fn name(self) -> &'static str {
+            pub fn name(self) -> &'static str {
                 match self {
                     $(Self::$name => stringify!($name),)*
                 }
             }
 
             /// Returns the equivalent remoting request, which names the call in the audit log.
-            pub(crate) fn request_code(self) -> RequestCode {
+            pub fn request_code(self) -> RequestCode {
                 match self {
                     $(Self::$name => RequestCode::$code,)*
                 }
@@ -60,13 +61,13 @@ impl Method {
     }
 
     /// Returns whether the server may hold the call until a message arrives.
-    pub(crate) fn is_long_polling(self) -> bool {
+    pub fn is_long_polling(self) -> bool {
         matches!(self, Self::ReceiveMessage | Self::PullMessage)
     }
 }
 
 /// The whole result of a call: one response, or the items of a response stream.
-pub(crate) trait Reply {
+pub trait Reply {
     type Item: prost::Message;
 
     fn items(&self) -> &[Self::Item];

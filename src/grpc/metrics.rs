@@ -3,22 +3,23 @@
 use std::sync::OnceLock;
 use std::time::Duration;
 
+use quorate_base::metrics::{Labels, Page};
+use quorate_protocol::remoting::request_metrics::Series;
+
 use super::Method;
 use super::pb::Code;
-use crate::metrics::{Labels, Page};
-use crate::remoting::request_metrics::Series;
 
 /// One series for each method that has been called.
 #[derive(Debug, Default)]
-pub(crate) struct CallMetrics([OnceLock<Series>; Method::ALL.len()]);
+pub struct CallMetrics([OnceLock<Series>; Method::ALL.len()]);
 
 impl CallMetrics {
-    pub(crate) fn record(&self, method: Method, code: Code, latency: Duration) {
+    pub fn record(&self, method: Method, code: Code, latency: Duration) {
         let code = if code == Code::Ok { Series::SUCCESS } else { code.into() };
-        self.0[method as usize].get_or_init(Series::new).record(code, latency);
+        self.0[method as usize].get_or_init(Series::default).record(code, latency);
     }
 
-    pub(crate) fn collect(&self, labels: &Labels, page: &mut Page) {
+    pub fn collect(&self, labels: &Labels, page: &mut Page) {
         let name = |number: i32| {
             Code::try_from(number).map_or(number.to_string(), |code| code.as_str_name().to_lowercase())
         };

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use bytes::Bytes;
-use tracing::warn;
+use quorate_base::warn;
+use quorate_protocol::remoting::budget::InputBudget;
+use quorate_protocol::remoting::{Connection, ServerConfig};
 
 use super::Status;
 use super::backlog::{Backlog, Charge};
 use super::pb::Code;
-use crate::remoting::budget::InputBudget;
-use crate::remoting::{Connection, ServerConfig};
 
 /// Smaller responses count as a part of their call.
 const UNMETERED_BYTES_MAX: usize = 1 << 10;
@@ -20,7 +20,7 @@ const UNSENT_OVERSHOOT: usize = 4;
 
 /// One client connection.
 #[derive(Debug)]
-pub(crate) struct Peer {
+pub struct Peer {
     connection: Connection,
     pub(super) request_bytes_max: usize,
     budget: InputBudget,
@@ -73,12 +73,12 @@ impl Peer {
     }
 
     /// Returns the handle that has the connection's ID, addresses and state. Frames that are sent through it go nowhere.
-    pub(crate) fn connection(&self) -> &Connection {
+    pub fn connection(&self) -> &Connection {
         &self.connection
     }
 
     /// Returns the client's address, also behind a trusted proxy.
-    pub(crate) fn address(&self) -> SocketAddr {
+    pub fn address(&self) -> SocketAddr {
         self.connection.peer()
     }
 
@@ -88,7 +88,7 @@ impl Peer {
     }
 
     /// Fails while the client is too far behind in reading its responses to be given more messages.
-    pub(crate) fn check_backlog(&self) -> Result<(), Status> {
+    pub fn check_backlog(&self) -> Result<(), Status> {
         let unsent = self.unsent.load(Ordering::Relaxed);
         if unsent <= self.unsent_max / 2 {
             return Ok(());

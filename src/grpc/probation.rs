@@ -11,14 +11,13 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, ready};
 
+use quorate_base::debug;
+use quorate_base::env::lock;
+use quorate_protocol::remoting::Connection;
 use tokio::io::{AsyncRead, ReadBuf};
 use tokio::sync::Notify;
 use tokio::task::coop;
 use tokio::time::Instant;
-use tracing::debug;
-
-use crate::env::lock;
-use crate::remoting::Connection;
 
 /// The largest HTTP/2 frame that the server accepts.
 pub(super) const FRAME_BYTES_MAX: u32 = 256 << 10;

@@ -1,29 +1,30 @@
 //! The error of a call, which travels in the `status` field of its response.
 
+use quorate_base::model::limits::Exceeded;
+use quorate_protocol::remoting::ResponseCode;
+
 use super::pb::{self, Code};
-use crate::model::limits::Exceeded;
-use crate::remoting::ResponseCode;
 
 /// A status code and its explanation.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
-pub(crate) struct Status {
-    pub(crate) code: Code,
+pub struct Status {
+    pub code: Code,
     pub(crate) message: String,
 }
 
 impl Status {
-    pub(crate) fn new(code: Code, message: impl Into<String>) -> Self {
+    pub fn new(code: Code, message: impl Into<String>) -> Self {
         Self { code, message: message.into() }
     }
 
     /// Returns the `status` field of a successful response.
-    pub(crate) fn ok() -> Option<pb::Status> {
+    pub fn ok() -> Option<pb::Status> {
         Some(Self::new(Code::Ok, "OK").into())
     }
 
     /// Converts the code and remark of a remoting response. Source: RocketMQ `ResponseBuilder`.
-    pub(crate) fn of_response(code: i32, remark: impl Into<String>) -> Self {
+    pub fn of_response(code: i32, remark: impl Into<String>) -> Self {
         let code = match ResponseCode::try_from(code) {
             Ok(ResponseCode::Success) => Code::Ok,
             Ok(ResponseCode::SystemBusy | ResponseCode::PollingFull | ResponseCode::FlowControl) => {

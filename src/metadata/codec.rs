@@ -5,13 +5,13 @@
 
 use std::collections::BTreeMap;
 
+use quorate_auth::UserChange;
+use quorate_base::env::{from_binary, to_binary};
+use quorate_base::model::{FeatureLevel, Group, QueueId, QueueOffset, Topic};
+use quorate_protocol::remoting::json;
 use serde::{Deserialize, Serialize};
 
 use super::{MetadataCommand, TimerClaim};
-use crate::auth::UserChange;
-use crate::env::{from_binary, to_binary};
-use crate::model::{FeatureLevel, Group, QueueId, QueueOffset, Topic};
-use crate::remoting::json;
 
 const VERSION: u8 = 1;
 
@@ -195,7 +195,7 @@ fn from_wire(wire: Wire) -> Result<MetadataCommand, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::metadata::tests::commands;
+    use crate::tests::commands;
 
     #[test]
     fn changes_are_read_back() {

@@ -2,16 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use super::settings::DRAIN;
-use super::{HistoryChange, OrderInfo, TimerClaim};
-use crate::auth::UserChange;
-use crate::model::placement::{PLACEMENT_KEY, Placement};
-use crate::model::quota::QuotaChange;
-use crate::model::{
+use quorate_auth::UserChange;
+use quorate_base::model::placement::{PLACEMENT_KEY, Placement};
+use quorate_base::model::quota::QuotaChange;
+use quorate_base::model::{
     Drain, FeatureLevel, Group, MessageQueue, QueueId, QueueOffset, SubscriptionGroupConfig, Topic,
     TopicConfig,
 };
-use crate::remoting::body::SetMessageRequestModeRequestBody;
+use quorate_protocol::remoting::body::SetMessageRequestModeRequestBody;
+
+use super::settings::DRAIN;
+use super::{HistoryChange, OrderInfo, TimerClaim};
 
 /// A change of the tables.
 #[derive(Debug, Clone, PartialEq)]
@@ -117,18 +118,21 @@ pub enum MetadataCommand {
 
 impl MetadataCommand {
     /// Returns the command that starts a drain, or cancels it.
-    pub(crate) fn set_drain(drain: Option<Drain>) -> Self {
+    #[doc(hidden)]
+    pub fn set_drain(drain: Option<Drain>) -> Self {
         Self::PutSettings(BTreeMap::from([(DRAIN.to_owned(), drain.map(Drain::encode).unwrap_or_default())]))
     }
 
     /// Returns the command that replaces the placement of a Raft group.
-    pub(crate) fn put_placement(placement: &Placement) -> Self {
+    #[doc(hidden)]
+    pub fn put_placement(placement: &Placement) -> Self {
         let text = serde_json::to_string(placement).expect("numbers and strings can be serialized");
         Self::PutSettings([(PLACEMENT_KEY.to_owned(), text)].into())
     }
 
     /// Returns the feature level that a replica must support to apply this command.
-    pub(crate) fn feature_level(&self) -> FeatureLevel {
+    #[doc(hidden)]
+    pub fn feature_level(&self) -> FeatureLevel {
         match self {
             Self::PutSettings(items) if items.contains_key(DRAIN) => FeatureLevel::V3,
             Self::PutSettings(items) if items.contains_key(PLACEMENT_KEY) => FeatureLevel::V3,

@@ -2,10 +2,9 @@
 
 use std::sync::{Mutex, MutexGuard};
 
+use quorate_base::env::lock;
+use quorate_base::model::FeatureLevel;
 use serde::{Deserialize, Serialize};
-
-use crate::env::lock;
-use crate::model::FeatureLevel;
 
 /// The stored form. Absent from the images of a group at level 1.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

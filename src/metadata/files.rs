@@ -3,13 +3,14 @@
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
+use quorate_base::env::Disk;
+use quorate_base::warn;
+use quorate_protocol::remoting::body::ConsumerOffsetSerializeWrapper;
+use quorate_protocol::remoting::json;
 use serde::de::DeserializeOwned;
 
 use super::Error;
 use super::journal::{Change, Fingerprint, Journal};
-use crate::env::Disk;
-use crate::remoting::body::ConsumerOffsetSerializeWrapper;
-use crate::remoting::json;
 
 pub(super) const TOPICS: &str = "topics.json";
 pub(super) const GROUPS: &str = "subscriptionGroup.json";
@@ -53,7 +54,7 @@ impl Files {
             Ok(None) => self.read_one(&self.folder.join(format!("{name}.bak"))),
             Err(error) => match self.read_one(&self.folder.join(format!("{name}.bak"))) {
                 Ok(Some(table)) => {
-                    tracing::warn!(%error, "cannot read a metadata file; using its .bak copy");
+                    warn!(%error, "cannot read a metadata file; using its .bak copy");
                     Ok(Some(table))
                 }
                 _ => Err(error),

@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
+use quorate_base::env::{read_lock, write_lock};
+use quorate_base::model::limits::Usage;
+use quorate_base::model::{DataVersion, Group, SubscriptionGroupConfig, Topic};
+use quorate_protocol::remoting::body::SubscriptionGroupWrapper;
+
 use super::dirty::Dirty;
 use super::shared_map::SharedMap;
-use crate::env::{read_lock, write_lock};
-use crate::model::limits::Usage;
-use crate::model::{DataVersion, Group, SubscriptionGroupConfig, Topic};
-use crate::remoting::body::SubscriptionGroupWrapper;
 
 /// Bit of a forbidden topic that stands for reading. Source: RocketMQ `PermName.INDEX_PERM_READ`.
 const READ_BIT: u32 = 2;
@@ -17,7 +18,8 @@ const READ_BIT: u32 = 2;
 #[derive(Debug)]
 pub struct Groups {
     /// New groups that count against their limit before they are committed.
-    pub(crate) admitted: Usage,
+    #[doc(hidden)]
+    pub admitted: Usage,
     table: RwLock<Table>,
     dirty: Dirty,
 }
@@ -96,17 +98,20 @@ impl Groups {
     }
 
     /// Returns the number of groups.
-    pub(crate) fn count(&self) -> usize {
+    #[doc(hidden)]
+    pub fn count(&self) -> usize {
         self.read().groups.len()
     }
 
     /// Returns the number of read permissions that were set, one per group and topic.
-    pub(crate) fn permission_count(&self) -> usize {
+    #[doc(hidden)]
+    pub fn permission_count(&self) -> usize {
         self.read().permissions
     }
 
     /// Returns whether a read permission was set for the group and topic.
-    pub(crate) fn has_permission_entry(&self, group: &Group, topic: &Topic) -> bool {
+    #[doc(hidden)]
+    pub fn has_permission_entry(&self, group: &Group, topic: &Topic) -> bool {
         self.read().forbidden.get(group).is_some_and(|topics| topics.contains_key(topic))
     }
 

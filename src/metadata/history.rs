@@ -8,40 +8,40 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, RwLock};
 
+use quorate_base::env::{read_lock, write_lock};
+use quorate_base::model::{QueueId, QueueOffset, TierLevel, Topic};
 use serde::{Deserialize, Serialize};
 
 use super::dirty::Dirty;
-use crate::env::{read_lock, write_lock};
-use crate::model::{QueueId, QueueOffset, TierLevel, Topic};
 
 /// Beyond this many ranges of redelivered dead letters in a topic, the oldest is forgotten.
 const REDELIVERED_RANGES_MAX: usize = 4096;
 
 /// The first offset that consumers may read, by queue ID.
-pub(crate) type Starts = BTreeMap<u32, u64>;
+pub type Starts = BTreeMap<u32, u64>;
 
 /// history.json, and the same member of an image.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct HistoryTable {
-    pub(crate) topics: BTreeMap<Topic, TopicHistory>,
+pub struct HistoryTable {
+    pub topics: BTreeMap<Topic, TopicHistory>,
     /// By position. The space between two runs is a gap.
     runs: Vec<Run>,
     /// The end of the newest uploaded segment, or 0.
-    pub(crate) end: u64,
+    pub end: u64,
     /// The time of its newest message.
-    pub(crate) end_ms: i64,
+    pub end_ms: i64,
 }
 
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct TopicHistory {
-    pub(crate) starts: Starts,
+pub struct TopicHistory {
+    pub starts: Starts,
     /// The positions of the tiered segments that the topic needs.
     from: u64,
     to: u64,
     /// The bytes of all its messages that were ever uploaded, and of those that have expired.
-    pub(crate) uploaded_bytes: u64,
+    pub uploaded_bytes: u64,
     released_bytes: u64,
     /// Of a dead-letter topic: the ranges of offsets that were redelivered, each from its key to its value.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
@@ -51,15 +51,15 @@ pub(crate) struct TopicHistory {
 /// Consecutive segments whose object keys differ only in the position.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Run {
+pub struct Run {
     /// `CLUSTER/BROKER/INCARNATION`. A restored group reads the objects of earlier incarnations.
-    pub(crate) folder: String,
-    pub(crate) term: u64,
+    pub folder: String,
+    pub term: u64,
     /// Counts the failed uploads of the term, so that no key is written twice.
-    pub(crate) attempt: u32,
-    pub(crate) segment_bytes: u64,
-    pub(crate) from: u64,
-    pub(crate) to: u64,
+    pub attempt: u32,
+    pub segment_bytes: u64,
+    pub from: u64,
+    pub to: u64,
 }
 
 /// A change of topic starts or of the tier's manifest.
@@ -67,59 +67,64 @@ pub(crate) struct Run {
 #[serde(rename_all = "camelCase", default)]
 pub struct HistoryChange {
     /// Topics whose entries are removed first. Only a slave uses it, to follow its master.
-    pub(crate) forgotten: Vec<Topic>,
-    pub(crate) starts: BTreeMap<Topic, Starts>,
-    pub(crate) upload: Option<Upload>,
-    pub(crate) releases: BTreeMap<Topic, Release>,
+    #[doc(hidden)]
+    pub forgotten: Vec<Topic>,
+    #[doc(hidden)]
+    pub starts: BTreeMap<Topic, Starts>,
+    #[doc(hidden)]
+    pub upload: Option<Upload>,
+    #[doc(hidden)]
+    pub releases: BTreeMap<Topic, Release>,
     /// The offset of a dead letter, by its topic.
-    pub(crate) redelivered: BTreeMap<Topic, u64>,
+    #[doc(hidden)]
+    pub redelivered: BTreeMap<Topic, u64>,
 }
 
 /// A segment whose objects are complete.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Upload {
-    pub(crate) run: Run,
-    pub(crate) end_ms: i64,
+pub struct Upload {
+    pub run: Run,
+    pub end_ms: i64,
     /// The topics that have messages in it.
-    pub(crate) topics: BTreeMap<Topic, UploadedTopic>,
+    pub topics: BTreeMap<Topic, UploadedTopic>,
 }
 
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct UploadedTopic {
-    pub(crate) uploaded_bytes: u64,
+pub struct UploadedTopic {
+    pub uploaded_bytes: u64,
     /// The first offsets in the segment, if the topic has no earlier messages in the tier.
-    pub(crate) starts: Starts,
+    pub starts: Starts,
 }
 
 /// A topic no longer needs the segments below a position.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Release {
-    pub(crate) below: u64,
-    pub(crate) released_bytes: u64,
+pub struct Release {
+    pub below: u64,
+    pub released_bytes: u64,
 }
 
 impl TopicHistory {
-    pub(crate) fn start(&self, queue_id: QueueId) -> QueueOffset {
+    pub fn start(&self, queue_id: QueueId) -> QueueOffset {
         QueueOffset(self.starts.get(&queue_id.0).copied().unwrap_or(0))
     }
 
     /// Returns the positions of the segments that can hold its messages in the tier.
-    pub(crate) fn tiered(&self) -> Range<u64> {
+    pub fn tiered(&self) -> Range<u64> {
         self.from..self.to
     }
 
-    pub(crate) fn is_tiered(&self) -> bool {
+    pub fn is_tiered(&self) -> bool {
         self.from < self.to
     }
 
-    pub(crate) fn tiered_bytes(&self) -> u64 {
+    pub fn tiered_bytes(&self) -> u64 {
         self.uploaded_bytes.saturating_sub(self.released_bytes)
     }
 
-    pub(crate) fn is_redelivered(&self, offset: u64) -> bool {
+    pub fn is_redelivered(&self, offset: u64) -> bool {
         self.redelivered.range(..=offset).next_back().is_some_and(|(_, end)| offset < *end)
     }
 
@@ -148,11 +153,11 @@ impl HistoryTable {
         self.topics.is_empty() && self.end == 0
     }
 
-    pub(crate) fn runs(&self) -> &[Run] {
+    pub fn runs(&self) -> &[Run] {
         &self.runs
     }
 
-    pub(crate) fn is_tiered(&self, topic: &Topic) -> bool {
+    pub fn is_tiered(&self, topic: &Topic) -> bool {
         self.topics.get(topic).is_some_and(TopicHistory::is_tiered)
     }
 
@@ -173,7 +178,7 @@ impl HistoryTable {
     }
 
     /// Returns the change that gives this table the starts of another one.
-    pub(crate) fn change_to(&self, starts: BTreeMap<Topic, Starts>) -> HistoryChange {
+    pub fn change_to(&self, starts: BTreeMap<Topic, Starts>) -> HistoryChange {
         let differs = |topic: &Topic| self.topics.get(topic).map(|own| &own.starts) != starts.get(topic);
         let changed = starts.iter().filter(|(topic, _)| differs(topic));
         HistoryChange {
@@ -184,7 +189,7 @@ impl HistoryTable {
     }
 
     /// Ignores topics for which `exists` is false.
-    pub(crate) fn apply(&mut self, change: &HistoryChange, exists: impl Fn(&Topic) -> bool) {
+    pub fn apply(&mut self, change: &HistoryChange, exists: impl Fn(&Topic) -> bool) {
         for topic in &change.forgotten {
             self.topics.remove(topic);
         }
@@ -234,7 +239,7 @@ impl HistoryTable {
 }
 
 #[derive(Debug)]
-pub(crate) struct History {
+pub struct History {
     table: RwLock<Arc<HistoryTable>>,
     /// Lets reads skip the lock.
     is_empty: AtomicBool,
@@ -253,11 +258,11 @@ impl History {
         }
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.is_empty.load(Ordering::Acquire)
     }
 
-    pub(crate) fn set_tier_level(&self, level: TierLevel) {
+    pub fn set_tier_level(&self, level: TierLevel) {
         *write_lock(&self.level) = level;
     }
 
@@ -275,7 +280,7 @@ impl History {
     }
 
     /// Returns the table at this moment.
-    pub(crate) fn view(&self) -> Arc<HistoryTable> {
+    pub fn view(&self) -> Arc<HistoryTable> {
         Arc::clone(&read_lock(&self.table))
     }
 

@@ -3,6 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use quorate_auth::{SavedUsers, Users};
+use quorate_base::env::lock;
+use quorate_base::model::{DataVersion, FeatureLevel};
+use quorate_protocol::remoting::body::DelayOffsetSerializeWrapper;
+use quorate_protocol::remoting::json;
 use serde::{Deserialize, Serialize};
 
 use super::dirty::Dirty;
@@ -13,11 +18,6 @@ use super::modes::SavedModes;
 use super::orders::SavedOrders;
 use super::settings::SavedSettings;
 use super::{Metadata, QuotaTable, TimerProgress, groups, locks, modes, offsets, orders, topics};
-use crate::auth::{SavedUsers, Users};
-use crate::env::lock;
-use crate::model::{DataVersion, FeatureLevel};
-use crate::remoting::body::DelayOffsetSerializeWrapper;
-use crate::remoting::json;
 
 /// A smaller table is serialized faster than it is read back from a file.
 const REUSED_BYTES_MIN: usize = 64 << 10;
@@ -56,18 +56,21 @@ pub struct MetadataImage {
 
 impl MetadataImage {
     /// Returns the bytes of each table. Stored files depend on the order.
-    pub(crate) fn tables_mut(&mut self) -> [&mut Vec<u8>; 5] {
+    #[doc(hidden)]
+    pub fn tables_mut(&mut self) -> [&mut Vec<u8>; 5] {
         [&mut self.topics, &mut self.groups, &mut self.offsets, &mut self.delay, &mut self.settings]
     }
 
     /// Returns the size of all tables.
-    pub(crate) fn bytes(&self) -> u64 {
+    #[doc(hidden)]
+    pub fn bytes(&self) -> u64 {
         let tables = [&self.topics, &self.groups, &self.offsets, &self.delay, &self.settings];
         tables.iter().map(|table| table.len() as u64).sum()
     }
 
     /// Returns the feature level that is needed to read this image, or an error if this release does not support it.
-    pub(crate) fn feature_level(&self) -> Result<FeatureLevel, String> {
+    #[doc(hidden)]
+    pub fn feature_level(&self) -> Result<FeatureLevel, String> {
         #[derive(Default, Deserialize)]
         #[serde(default)]
         struct OnlyFeatures {
@@ -90,7 +93,7 @@ struct Delays {
 
 /// All tables at one moment. The large ones are shared with [`Metadata`], not copied.
 #[derive(Debug)]
-pub(crate) struct MetadataView {
+pub struct MetadataView {
     topics: topics::Table,
     groups: groups::Table,
     offsets: offsets::View,
@@ -109,12 +112,12 @@ pub(crate) struct MetadataView {
 
 /// The revision and CRC of the topics, groups and offsets in an image, for each that is worth reusing.
 #[derive(Debug)]
-pub(crate) struct EncodedTables([Option<(u64, u32)>; 3]);
+pub struct EncodedTables([Option<(u64, u32)>; 3]);
 
 impl MetadataView {
     /// Serializes the tables. Those that have not changed since an `earlier` call are taken from that call's image, which
     /// `read_earlier` is then asked for.
-    pub(crate) fn encode(
+    pub fn encode(
         &self,
         earlier: Option<&EncodedTables>,
         read_earlier: impl FnOnce() -> Option<MetadataImage>,
@@ -157,7 +160,8 @@ impl Metadata {
     }
 
     /// Returns the same without serializing or copying the large tables. No command may be applied meanwhile.
-    pub(crate) fn view(&self) -> MetadataView {
+    #[doc(hidden)]
+    pub fn view(&self) -> MetadataView {
         MetadataView {
             revisions: [self.topics.dirty(), self.groups.dirty(), self.offsets.dirty()].map(Dirty::revision),
             topics: self.topics.view(),
@@ -179,7 +183,8 @@ impl Metadata {
     }
 
     /// Replaces all tables. For `replication` alone.
-    pub(crate) fn restore(&self, image: &MetadataImage) -> Result<(), String> {
+    #[doc(hidden)]
+    pub fn restore(&self, image: &MetadataImage) -> Result<(), String> {
         image.feature_level()?;
         lock(&self.spared).clear();
         self.topics.replace(parse(&image.topics)?);
@@ -218,12 +223,15 @@ fn parse<T: serde::de::DeserializeOwned + Default>(bytes: &[u8]) -> Result<T, St
 mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
+    use quorate_base::env::Disk;
+    use quorate_base::model::placement::Placement;
+    use quorate_base::model::{
+        Group, Perm, QueueId, QueueOffset, SubscriptionGroupConfig, Topic, TopicConfig,
+    };
+
     use super::*;
-    use crate::env::Disk;
-    use crate::metadata::tests::commands;
-    use crate::metadata::{MetadataCommand, decode_commands, encode_commands};
-    use crate::model::placement::Placement;
-    use crate::model::{Group, Perm, QueueId, QueueOffset, SubscriptionGroupConfig, Topic, TopicConfig};
+    use crate::tests::commands;
+    use crate::{MetadataCommand, decode_commands, encode_commands};
 
     #[test]
     fn tables_are_restored_from_an_image() {

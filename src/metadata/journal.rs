@@ -11,11 +11,12 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard};
 
+use quorate_base::env::{Disk, File, from_binary, lock, to_binary};
+use quorate_base::warn;
 use serde::{Deserialize, Serialize};
 
 use super::dirty::Dirty;
 use super::{Error, MetadataCommand, decode_commands, encode_commands};
-use crate::env::{Disk, File, from_binary, lock, to_binary};
 
 /// A smaller file is rewritten for every change, so that it is complete for other brokers even after a crash.
 pub(super) const JOURNALED_BYTES_MIN: u64 = 32 << 10;
@@ -142,7 +143,7 @@ impl Journal {
             records.extend(Record::Change { commands, now_ms: *now_ms }.encode());
         }
         if let Err(error) = self.append_to(&mut state, base, &records, changes.len() as u64) {
-            tracing::warn!(path = %self.path.display(), %error, "cannot append to a metadata journal");
+            warn!(path = %self.path.display(), %error, "cannot append to a metadata journal");
             state.base = None;
             return false;
         }
@@ -251,10 +252,10 @@ fn read(path: &Path, mut bytes: &[u8], content: Option<Fingerprint>) -> Result<V
     }
     let path = path.display();
     if !bytes.is_empty() {
-        tracing::warn!(%path, bytes = bytes.len(), "ignoring the torn or corrupt end of a metadata journal");
+        warn!(%path, bytes = bytes.len(), "ignoring the torn or corrupt end of a metadata journal");
     }
     let Some(skipped) = skipped else {
-        tracing::warn!(
+        warn!(
             %path,
             changes = changes.len(),
             "ignoring a metadata journal: its JSON file has been rewritten since"

@@ -10,7 +10,7 @@ mod error;
 mod features;
 mod files;
 mod groups;
-pub(crate) mod history;
+pub mod history;
 mod image;
 mod journal;
 mod locks;
@@ -34,23 +34,22 @@ pub use command::MetadataCommand;
 pub use error::Error;
 pub use groups::{Groups, is_readable};
 pub use history::HistoryChange;
-pub use image::MetadataImage;
-pub(crate) use image::{EncodedTables, MetadataView};
+pub use image::{EncodedTables, MetadataImage, MetadataView};
 pub use locks::QueueLocks;
 pub use modes::RequestModes;
 pub use offsets::{DelayOffsets, OffsetTable, Offsets, REVIVE_GROUP, offset_table};
 pub use orders::{OrderInfo, Orders};
-pub(crate) use quotas::{QuotaTable, Quotas};
+pub use quorate_auth::UserChange;
+pub use quorate_base::model::quota::QuotaChange;
+pub use quotas::QuotaTable;
+pub(crate) use quotas::Quotas;
 pub use settings::Settings;
 pub use tables::Metadata;
 pub use timers::{TimerClaim, TimerProgress, Timers};
 pub use topics::Topics;
 
-pub use crate::auth::UserChange;
-pub use crate::model::quota::QuotaChange;
-
 /// Entry points for `tests/fuzz`. Not part of the interface.
 #[doc(hidden)]
 pub mod fuzz {
-    pub use crate::auth::fuzz::{acl_file, credentials_file, user};
+    pub use quorate_auth::fuzz::{acl_file, credentials_file, user};
 }

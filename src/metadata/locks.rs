@@ -5,11 +5,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use quorate_base::env::lock;
+use quorate_base::model::{Group, MessageQueue, Topic};
 use serde::{Deserialize, Serialize};
 
 use super::shared_map::SharedMap;
-use crate::env::lock;
-use crate::model::{Group, MessageQueue, Topic};
 
 /// The queues of each member, by its group and its client id.
 #[derive(Debug, Default, Clone, PartialEq, Serialize, Deserialize)]

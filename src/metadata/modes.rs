@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 use std::sync::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 
+use quorate_base::env::{read_lock, write_lock};
+use quorate_base::model::{Group, Topic};
+use quorate_protocol::remoting::body::SetMessageRequestModeRequestBody;
+use quorate_protocol::remoting::json;
 use serde::{Deserialize, Serialize};
 
 use super::dirty::Dirty;
 use super::shared_map::SharedMap;
-use crate::env::{read_lock, write_lock};
-use crate::model::{Group, Topic};
-use crate::remoting::body::SetMessageRequestModeRequestBody;
-use crate::remoting::json;
 
 /// messageRequestMode.json.
 #[derive(Debug, Default, Clone, PartialEq, Serialize, Deserialize)]
@@ -68,7 +68,8 @@ impl RequestModes {
     }
 
     /// Returns the number of modes that were set.
-    pub(crate) fn count(&self) -> usize {
+    #[doc(hidden)]
+    pub fn count(&self) -> usize {
         self.read().0.len()
     }
 

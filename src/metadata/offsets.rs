@@ -4,12 +4,14 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard};
 
+use quorate_base::env::lock;
+use quorate_base::model::limits::Usage;
+use quorate_base::model::{DataVersion, Group, QueueId, QueueOffset, Topic};
+use quorate_base::warn;
+use quorate_protocol::remoting::body::{ConsumerOffsetSerializeWrapper, DelayOffsetSerializeWrapper};
+
 use super::dirty::Dirty;
 use super::shared_map::SharedMap;
-use crate::env::lock;
-use crate::model::limits::Usage;
-use crate::model::{DataVersion, Group, QueueId, QueueOffset, Topic};
-use crate::remoting::body::{ConsumerOffsetSerializeWrapper, DelayOffsetSerializeWrapper};
 
 /// Whose offsets are the progress of POP's records. Source: RocketMQ `PopAckConstants.REVIVE_GROUP`.
 pub const REVIVE_GROUP: &str = "CID_RMQ_SYS_REVIVE_GROUP";
@@ -22,7 +24,8 @@ const LIGHT_QUEUE: i32 = 0;
 #[derive(Debug)]
 pub struct Offsets {
     /// New offsets that count against their limit before they are committed.
-    pub(crate) admitted: Usage,
+    #[doc(hidden)]
+    pub admitted: Usage,
     table: Mutex<Committed>,
     /// The number of offsets in `table`.
     count: AtomicUsize,
@@ -138,7 +141,8 @@ impl Offsets {
     }
 
     /// Returns the number of committed offsets, one per group and queue.
-    pub(crate) fn count(&self) -> usize {
+    #[doc(hidden)]
+    pub fn count(&self) -> usize {
         self.count.load(Ordering::Relaxed)
     }
 
@@ -232,7 +236,7 @@ impl Offsets {
                 if offset.0 + behind <= end.0 {
                     return true;
                 }
-                tracing::warn!(
+                warn!(
                     %group, %topic, %queue_id, %offset, %end,
                     "a consumer offset is beyond the end of its queue; resetting it to the end"
                 );
@@ -383,7 +387,7 @@ impl DelayOffsets {
         for (level, offset) in self.lock().iter_mut() {
             let end = end_of(*level);
             if *offset > end {
-                tracing::warn!(
+                warn!(
                     level, %offset, %end,
                     "the offset of a delay level is beyond the end of its queue; resetting it to the end"
                 );

@@ -5,12 +5,12 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
 
+use quorate_base::env::lock;
+use quorate_base::model::{Group, QueueId, Topic};
 use serde::{Deserialize, Serialize};
 
 use super::dirty::Dirty;
 use super::shared_map::SharedMap;
-use crate::env::lock;
-use crate::model::{Group, QueueId, Topic};
 
 /// The messages of a queue that a group got last. Members are named and sorted as Java writes them.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -147,8 +147,9 @@ fn key(topic: &Topic, group: &Group) -> String {
 
 #[cfg(test)]
 mod tests {
+    use quorate_protocol::remoting::json;
+
     use super::*;
-    use crate::remoting::json;
 
     /// As RocketMQ 5.5.0 writes it; what is absent in Java's table is absent or empty here.
     #[test]

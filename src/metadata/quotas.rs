@@ -4,35 +4,35 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, RwLock};
 
+use quorate_base::env::{read_lock, write_lock};
+use quorate_base::model::quota::{Kind, Quota, QuotaChange, Rates, Setting};
 use serde::{Deserialize, Serialize};
 
 use super::dirty::Dirty;
-use crate::env::{read_lock, write_lock};
-use crate::model::quota::{Kind, Quota, QuotaChange, Rates, Setting};
 
 /// quotas.json, and the same member of an image.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct QuotaTable {
+pub struct QuotaTable {
     users: BTreeMap<String, Rates>,
     topics: BTreeMap<String, Rates>,
     groups: BTreeMap<String, Rates>,
 }
 
 impl QuotaTable {
-    pub(crate) fn get(&self, kind: Kind, name: &str) -> Option<&Rates> {
+    pub fn get(&self, kind: Kind, name: &str) -> Option<&Rates> {
         self.of(kind).get(name)
     }
 
-    pub(crate) fn len(&self) -> usize {
+    pub fn len(&self) -> usize {
         self.users.len() + self.topics.len() + self.groups.len()
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    pub(crate) fn all(&self) -> Vec<Quota> {
+    pub fn all(&self) -> Vec<Quota> {
         let of_kind = |kind| {
             self.of(kind).iter().map(move |(name, rates)| Quota {
                 kind,
@@ -71,7 +71,7 @@ impl QuotaTable {
 }
 
 #[derive(Debug)]
-pub(crate) struct Quotas {
+pub struct Quotas {
     table: RwLock<Arc<QuotaTable>>,
     /// Lets requests skip the lock.
     is_empty: AtomicBool,
@@ -87,12 +87,12 @@ impl Quotas {
         }
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.is_empty.load(Ordering::Relaxed)
     }
 
     /// Returns the table at this moment.
-    pub(crate) fn view(&self) -> Arc<QuotaTable> {
+    pub fn view(&self) -> Arc<QuotaTable> {
         Arc::clone(&read_lock(&self.table))
     }
 

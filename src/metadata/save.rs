@@ -4,14 +4,14 @@
 //! Creations and updates go to the table's journal, and the periodic save rewrites the JSON file. Deletions always rewrite
 //! the file: a journal that survives a run of another broker must not delete what that broker has used since.
 
+use quorate_base::env::lock;
+use quorate_protocol::remoting::json::{Style, to_vec_styled};
 use serde::Serialize;
 
 use super::dirty::Dirty;
 use super::files::{DELAY, HISTORY, LMQ_OFFSETS, OFFSETS, ORDERS, SETTINGS, TIMERS};
 use super::journal::Journal;
 use super::{Error, Metadata, MetadataCommand, offsets};
-use crate::env::lock;
-use crate::remoting::json::{Style, to_vec_styled};
 
 /// A table with a journal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -43,7 +43,8 @@ impl Table {
 impl Metadata {
     /// Makes applied commands durable; each comes with the time that it was applied at. Blocks on the disk. For
     /// `replication` alone, from the thread that applied them.
-    pub(crate) fn save_changes(&self, changes: &[(MetadataCommand, i64)]) -> Result<(), Error> {
+    #[doc(hidden)]
+    pub fn save_changes(&self, changes: &[(MetadataCommand, i64)]) -> Result<(), Error> {
         if changes.iter().any(|(command, _)| Table::of(command).is_none()) {
             return self.save_settings();
         }
@@ -58,7 +59,8 @@ impl Metadata {
     }
 
     /// Saves the tables that changed since the last time and say nothing of single messages. Blocks on the disk. For `replication` alone.
-    pub(crate) fn save_settings(&self) -> Result<(), Error> {
+    #[doc(hidden)]
+    pub fn save_settings(&self) -> Result<(), Error> {
         self.rewrite_journaled()?;
         let _one_at_a_time = lock(&self.saving);
         self.write(&self.changed_settings())
@@ -68,7 +70,8 @@ impl Metadata {
     ///
     /// `flush_log` makes the log durable: a table must not say that a message is done whose successor, a delayed message's copy or a
     /// popped one's record, is lost with the power.
-    pub(crate) fn save<E: From<Error>>(&self, flush_log: impl FnOnce() -> Result<(), E>) -> Result<(), E> {
+    #[doc(hidden)]
+    pub fn save<E: From<Error>>(&self, flush_log: impl FnOnce() -> Result<(), E>) -> Result<(), E> {
         self.save_settings()?;
         let _one_at_a_time = lock(&self.saving);
         let changed = self.offsets.changed();
@@ -156,11 +159,12 @@ mod tests {
     use std::path::Path;
     use std::sync::Arc;
 
+    use quorate_base::env::{Change as DiskChange, Disk, Faults};
+    use quorate_base::model::{Group, Perm, QueueId, QueueOffset, Topic, TopicConfig};
+    use quorate_protocol::remoting::body::TopicConfigSerializeWrapper;
+    use quorate_protocol::remoting::json;
+
     use super::*;
-    use crate::env::{Change as DiskChange, Disk, Faults};
-    use crate::model::{Group, Perm, QueueId, QueueOffset, Topic, TopicConfig};
-    use crate::remoting::body::TopicConfigSerializeWrapper;
-    use crate::remoting::json;
 
     fn put(name: &str, queues: u32) -> MetadataCommand {
         MetadataCommand::PutTopic(TopicConfig::new(Topic::new(name), queues, Perm::READ_WRITE))

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, OnceLock, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
+use quorate_base::env::{read_lock, write_lock};
+use quorate_base::model::Drain;
+use quorate_base::model::placement::{PLACEMENT_KEY, Placement};
 use serde::{Deserialize, Serialize};
 
 use super::dirty::Dirty;
-use crate::env::{read_lock, write_lock};
-use crate::model::Drain;
-use crate::model::placement::{PLACEMENT_KEY, Placement};
 
 /// Holds the group's [`Drain`], or an empty text. It is no configuration key, and needs feature level 3.
 pub(super) const DRAIN: &str = "quorate.drain";
@@ -59,11 +59,13 @@ impl Settings {
         all
     }
 
-    pub(crate) fn drain(&self) -> Option<Drain> {
+    #[doc(hidden)]
+    pub fn drain(&self) -> Option<Drain> {
         Drain::decode(self.read().get(DRAIN)?)
     }
 
-    pub(crate) fn placement(&self) -> Arc<Placement> {
+    #[doc(hidden)]
+    pub fn placement(&self) -> Arc<Placement> {
         Arc::clone(&read_lock(&self.placement))
     }
 

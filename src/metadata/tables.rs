@@ -4,6 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Mutex;
 
+use quorate_auth::UserTable;
+use quorate_base::env::{Disk, lock};
+use quorate_base::model::{FeatureLevel, Group, QueueId, QueueOffset, Topic, system_topic};
+use quorate_protocol::remoting::body::UnsupportedFeature;
+
 use super::features::Features;
 use super::files::{
     DELAY, Files, GROUPS, HISTORY, Journals, LMQ_OFFSETS, MODES, ORDERS, QUOTAS, SETTINGS, TIMERS, TOPICS,
@@ -16,10 +21,6 @@ use super::{
     DelayOffsets, Error, Groups, MetadataCommand, OffsetTable, Offsets, Orders, QueueLocks, Quotas,
     RequestModes, Settings, Timers, Topics, unsupported,
 };
-use crate::auth::UserTable;
-use crate::env::{Disk, lock};
-use crate::model::{FeatureLevel, Group, QueueId, QueueOffset, Topic, system_topic};
-use crate::remoting::body::UnsupportedFeature;
 
 /// All tables.
 #[derive(Debug)]
@@ -115,7 +116,8 @@ impl Metadata {
     }
 
     /// Returns the features of Apache RocketMQ that these topics rely on and Quorate lacks. Blocks on the disk.
-    pub(crate) fn unsupported_features(&self, has_tier: bool) -> Vec<UnsupportedFeature> {
+    #[doc(hidden)]
+    pub fn unsupported_features(&self, has_tier: bool) -> Vec<UnsupportedFeature> {
         unsupported::find(&self.topics, has_tier, &self.files.folder, &self.files.disk)
     }
 
@@ -165,42 +167,50 @@ impl Metadata {
     }
 
     /// Returns the users of ACL 2.0.
-    pub(crate) fn users(&self) -> &UserTable {
+    #[doc(hidden)]
+    pub fn users(&self) -> &UserTable {
         self.users.table()
     }
 
     /// Returns the quotas.
-    pub(crate) fn quotas(&self) -> &Quotas {
+    #[doc(hidden)]
+    pub fn quotas(&self) -> &Quotas {
         &self.quotas
     }
 
     /// Returns the topic starts and the manifest of the tier.
-    pub(crate) fn history(&self) -> &History {
+    #[doc(hidden)]
+    pub fn history(&self) -> &History {
         &self.history
     }
 
     /// Returns the position from which a Raft group must keep its log, because the tier lacks it.
-    pub(crate) fn tiered_below(&self) -> Option<u64> {
+    #[doc(hidden)]
+    pub fn tiered_below(&self) -> Option<u64> {
         self.history.tiered_below(self.feature_level() >= FeatureLevel::V3)
     }
 
     /// Returns the committed feature level of the Raft group. Outside a group it is the highest one.
-    pub(crate) fn feature_level(&self) -> FeatureLevel {
+    #[doc(hidden)]
+    pub fn feature_level(&self) -> FeatureLevel {
         self.features.level()
     }
 
     /// Returns what distinguishes the Raft group from others of the same name. `None` at level 1 and outside a group.
-    pub(crate) fn group_incarnation(&self) -> Option<String> {
+    #[doc(hidden)]
+    pub fn group_incarnation(&self) -> Option<String> {
         self.features.incarnation()
     }
 
     /// Notes an offset that is to be committed soon: readers see it at once. For `replication` alone.
-    pub(crate) fn note(&self, group: &Group, topic: &Topic, queue_id: QueueId, offset: QueueOffset) {
+    #[doc(hidden)]
+    pub fn note(&self, group: &Group, topic: &Topic, queue_id: QueueId, offset: QueueOffset) {
         self.offsets.note(group, topic, queue_id, offset);
     }
 
     /// Returns the commands that commit what is noted. For `replication` alone.
-    pub(crate) fn noted(&self) -> Vec<MetadataCommand> {
+    #[doc(hidden)]
+    pub fn noted(&self) -> Vec<MetadataCommand> {
         let noted = self.offsets.noted().into_iter();
         noted
             .map(|(topic, group, queue_id, offset)| MetadataCommand::CommitOffset {
@@ -213,12 +223,14 @@ impl Metadata {
     }
 
     /// Forgets what is noted, of one queue or everything. For `replication` alone.
-    pub(crate) fn forget_noted(&self, only: Option<(&Group, &Topic, QueueId)>) {
+    #[doc(hidden)]
+    pub fn forget_noted(&self, only: Option<(&Group, &Topic, QueueId)>) {
         self.offsets.forget_noted(only);
     }
 
     /// Carries a committed change out; `now_ms` is when, in milliseconds since 1970. For `replication` alone.
-    pub(crate) fn apply(&self, command: &MetadataCommand, now_ms: i64) {
+    #[doc(hidden)]
+    pub fn apply(&self, command: &MetadataCommand, now_ms: i64) {
         match command {
             MetadataCommand::MakeTopic(config) if self.topics.get(&config.topic_name).is_some() => {}
             MetadataCommand::PutTopic(config) | MetadataCommand::MakeTopic(config) => {
@@ -288,13 +300,15 @@ impl Metadata {
     }
 
     /// Sets how far all is consumed, and all delay levels are delivered, also back. For `replication` alone.
-    pub(crate) fn set_progress(&self, offsets: OffsetTable, delay: BTreeMap<u32, QueueOffset>) {
+    #[doc(hidden)]
+    pub fn set_progress(&self, offsets: OffsetTable, delay: BTreeMap<u32, QueueOffset>) {
         self.offsets.follow(offsets);
         self.delay.set(delay);
     }
 
     /// Forgets how far queues were consumed that have begun again. For `replication` alone.
-    pub(crate) fn forget_offsets(&self, queues: &[(Topic, QueueId)]) {
+    #[doc(hidden)]
+    pub fn forget_offsets(&self, queues: &[(Topic, QueueId)]) {
         queues.iter().for_each(|(topic, queue_id)| self.offsets.remove_queue(topic, *queue_id));
         queues.iter().for_each(|(topic, _)| self.history.remove_topic(topic));
     }
@@ -303,7 +317,8 @@ impl Metadata {
     ///
     /// A log may have lost its end with the power, and one that a slave copied from a master begins behind the last message of some queues.
     /// What comes there next is new; with the old progress nobody would ever get it.
-    pub(crate) fn limit_progress(&self, end_of: impl Fn(&Topic, QueueId) -> QueueOffset) {
+    #[doc(hidden)]
+    pub fn limit_progress(&self, end_of: impl Fn(&Topic, QueueId) -> QueueOffset) {
         self.offsets.limit(&end_of);
         self.history.limit(&end_of);
         let schedule = Topic::new(system_topic::SCHEDULE);
@@ -312,7 +327,8 @@ impl Metadata {
     }
 
     /// Forgets how far the log was uploaded, because its positions are about to change. For `replication` alone.
-    pub(crate) fn forget_tier(&self) {
+    #[doc(hidden)]
+    pub fn forget_tier(&self) {
         self.history.replace(self.history.view().without_tier());
     }
 

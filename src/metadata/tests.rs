@@ -3,18 +3,19 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use super::files::{LMQ_OFFSETS, OFFSETS, TOPICS};
-use super::{Error, Metadata, MetadataCommand, OrderInfo, TimerClaim};
-use crate::auth::{Change, User, UserUpdate};
-use crate::env::Disk;
-use crate::model::{
+use quorate_auth::{Change, User, UserUpdate};
+use quorate_base::env::Disk;
+use quorate_base::model::{
     ExponentialRetryPolicy, Group, GroupRetryPolicy, MessageQueue, Perm, QueueId, QueueOffset,
     SubscriptionGroupConfig, Topic, TopicConfig,
 };
-use crate::remoting::body::{
+use quorate_protocol::remoting::body::{
     ConsumerOffsetSerializeWrapper, MessageRequestMode, SetMessageRequestModeRequestBody, UserInfo,
 };
-use crate::remoting::json;
+use quorate_protocol::remoting::json;
+
+use super::files::{LMQ_OFFSETS, OFFSETS, TOPICS};
+use super::{Error, Metadata, MetadataCommand, OrderInfo, TimerClaim};
 
 pub(super) fn user(name: &str, password: &str) -> User {
     let info =

@@ -2,11 +2,12 @@
 
 use std::sync::{Mutex, MutexGuard};
 
+use quorate_base::env::lock;
+use quorate_base::model::QueueOffset;
+use quorate_base::warn;
 use serde::{Deserialize, Serialize};
 
 use super::dirty::Dirty;
-use crate::env::lock;
-use crate::model::QueueOffset;
 
 /// A statement that holds for ever: every timer message with a queue offset below `scanned` whose due time and queue
 /// offset are at most (`due_ms`, `offset`) is delivered, or will never be.
@@ -102,7 +103,8 @@ impl Timers {
     }
 
     /// Takes back what is claimed for `due_ms` and later. For `replication` alone.
-    pub(crate) fn revoke_from(&self, due_ms: i64) {
+    #[doc(hidden)]
+    pub fn revoke_from(&self, due_ms: i64) {
         let mut progress = self.lock();
         let before = |claim: TimerClaim| TimerClaim {
             due_ms: due_ms.saturating_sub(1),
@@ -121,7 +123,7 @@ impl Timers {
         let before = progress.clone();
         progress.limit(end);
         if *progress != before {
-            tracing::warn!(%end, "the timer offset is beyond the end of its queue; resetting it to the end");
+            warn!(%end, "the timer offset is beyond the end of its queue; resetting it to the end");
             self.dirty.mark();
         }
     }

@@ -3,12 +3,13 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, RwLock, RwLockReadGuard};
 
+use quorate_base::env::{lock, read_lock, write_lock};
+use quorate_base::model::limits::Usage;
+use quorate_base::model::{DataVersion, Topic, TopicConfig};
+use quorate_protocol::remoting::body::TopicConfigSerializeWrapper;
+
 use super::dirty::Dirty;
 use super::shared_map::SharedMap;
-use crate::env::{lock, read_lock, write_lock};
-use crate::model::limits::Usage;
-use crate::model::{DataVersion, Topic, TopicConfig};
-use crate::remoting::body::TopicConfigSerializeWrapper;
 
 /// How many of the latest changes [`Topics::put_since`] can return.
 const RECENT_MAX: usize = 1024;
@@ -17,7 +18,8 @@ const RECENT_MAX: usize = 1024;
 #[derive(Debug)]
 pub struct Topics {
     /// New topics that count against their limit before they are committed.
-    pub(crate) admitted: Usage,
+    #[doc(hidden)]
+    pub admitted: Usage,
     table: RwLock<Table>,
     /// Locked after `table`.
     recent: Mutex<Recent>,
@@ -120,12 +122,14 @@ impl Topics {
     }
 
     /// Returns the number of topics.
-    pub(crate) fn count(&self) -> usize {
+    #[doc(hidden)]
+    pub fn count(&self) -> usize {
         self.read().topics.len()
     }
 
     /// Returns the number of changes since the process started.
-    pub(crate) fn revision(&self) -> u64 {
+    #[doc(hidden)]
+    pub fn revision(&self) -> u64 {
         let _table = self.read();
         self.recent().revision
     }
@@ -134,7 +138,8 @@ impl Topics {
     ///
     /// Returns `None` if these do not describe the difference: a topic was deleted, the table was replaced, or there
     /// were too many changes.
-    pub(crate) fn put_since(&self, revision: u64) -> Option<Vec<Arc<TopicConfig>>> {
+    #[doc(hidden)]
+    pub fn put_since(&self, revision: u64) -> Option<Vec<Arc<TopicConfig>>> {
         let (table, recent) = (self.read(), self.recent());
         let changes = usize::try_from(recent.revision.checked_sub(revision)?).ok()?;
         let names: BTreeSet<&Topic> = recent.put.range(recent.put.len().checked_sub(changes)?..).collect();
@@ -177,8 +182,9 @@ impl Topics {
 
 #[cfg(test)]
 mod tests {
+    use quorate_base::model::Perm;
+
     use super::*;
-    use crate::model::Perm;
 
     #[test]
     fn recent_changes_are_returned_only_if_they_describe_the_whole_difference() {

@@ -6,14 +6,14 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::Path;
 
+use quorate_base::env::Disk;
+use quorate_base::model::{Topic, TopicConfig};
+use quorate_protocol::remoting::body::UnsupportedFeature;
+use quorate_protocol::remoting::json;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
 use super::topics::Topics;
-use crate::env::Disk;
-use crate::model::{Topic, TopicConfig};
-use crate::remoting::body::UnsupportedFeature;
-use crate::remoting::json;
 
 const STATIC_TOPICS_FILE: &str = "topicQueueMapping.json";
 const TIER_FILE: &str = "tieredStoreMetadata.json";

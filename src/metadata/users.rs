@@ -1,8 +1,9 @@
 //! The users of ACL 2.0 and their policies.
 
+use quorate_auth::{Change, SavedUsers, UserChange, UserTable};
+
 use super::MetadataCommand;
 use super::dirty::Dirty;
-use crate::auth::{Change, SavedUsers, UserChange, UserTable};
 
 #[derive(Debug, Default)]
 pub(super) struct StoredUsers {
@@ -47,10 +48,11 @@ impl StoredUsers {
 
 #[cfg(test)]
 mod tests {
+    use quorate_base::env::Disk;
+
     use super::*;
-    use crate::env::Disk;
-    use crate::metadata::Metadata;
-    use crate::metadata::tests::{create, user};
+    use crate::Metadata;
+    use crate::tests::{create, user};
 
     #[test]
     fn every_acknowledged_change_survives_a_crash_with_and_without_a_journal() {

@@ -3,14 +3,14 @@
 use std::net::SocketAddr;
 use std::sync::Once;
 
-use crate::audit::{self, AuditLog, PendingChange, Stage, Subject};
-use crate::auth::{Denied, initial_credentials, inner_credentials};
-use crate::config::{NamesrvConfig, Networks};
-use crate::env::{Clock, Disk};
-use crate::remoting::admission::Admission;
-use crate::remoting::anonymous::AnonymousBudget;
-use crate::remoting::signature::{self, Credentials};
-use crate::remoting::{Command, Connection, RequestCode};
+use quorate_auth::audit::{self, AuditLog, PendingChange, Stage, Subject};
+use quorate_auth::{Denied, initial_credentials, inner_credentials};
+use quorate_base::env::{Clock, Disk};
+use quorate_config::{NamesrvConfig, Networks};
+use quorate_protocol::remoting::admission::Admission;
+use quorate_protocol::remoting::anonymous::AnonymousBudget;
+use quorate_protocol::remoting::signature::{self, Credentials};
+use quorate_protocol::remoting::{Command, Connection, RequestCode};
 
 /// What a request does, as far as access control is concerned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,11 +1,11 @@
 //! The name server's metrics and health probes, on `httpPort`.
 
 use hyper::StatusCode;
+use quorate_base::metrics::{BUILD_INFO, CERTIFICATE_EXPIRY, CONTENT_TYPE, Labels, Metric, Page};
+use quorate_protocol::http::{HttpResponse, PLAIN, respond};
 
 use super::Namesrv;
 use super::routes::MASTER_ID;
-use crate::http::{HttpResponse, PLAIN, respond};
-use crate::metrics::{BUILD_INFO, CERTIFICATE_EXPIRY, CONTENT_TYPE, Labels, Metric, Page};
 
 const BROKERS: Metric = Metric::gauge("rocketmq_namesrv_brokers", "Registered brokers of a broker group");
 const MASTER_AVAILABLE: Metric = Metric::gauge(
@@ -35,7 +35,7 @@ pub(super) fn page(namesrv: &Namesrv, path: &str) -> HttpResponse {
 fn metrics(namesrv: &Namesrv) -> String {
     let (mut page, labels) = (Page::new(SAMPLES_MAX), Labels::default().and("node_type", "namesrv"));
     page.sample(&BUILD_INFO, &labels.and("version", env!("CARGO_PKG_VERSION")), 1);
-    for validity in crate::tls::validities() {
+    for validity in quorate_protocol::tls::validities() {
         page.sample(&CERTIFICATE_EXPIRY, &labels.and("file", &validity.file), validity.not_after_ms / 1000);
     }
     let (clusters, (topics, routes)) = {

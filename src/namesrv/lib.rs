@@ -18,8 +18,16 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::{Duration, Instant};
 
+pub use process::run_main;
+use quorate_base::env::{Clock, lock, read_lock, spawn_blocking, write_lock};
+use quorate_base::model::limits;
+use quorate_base::{debug, warn};
+use quorate_protocol::remoting::budget::InputBudget;
+use quorate_protocol::remoting::header::{REGISTRATION_IGNORED, RegisterBrokerResponseHeader};
+use quorate_protocol::remoting::request_metrics::RequestMetrics;
+use quorate_protocol::remoting::{Answer, Command, Connection, RequestCode, ResponseCode, Service, json};
+pub use serve::{Running, StartError, start};
 use tokio::sync::{Semaphore, mpsc};
-use tracing::{debug, warn};
 
 use self::access::Access;
 use self::handlers::{broker, settings as config_requests, topic};
@@ -28,15 +36,6 @@ use self::meter::Meter;
 use self::refusal::Refusal;
 use self::routes::{MinIdChange, RouteTable, UnitFilter};
 use self::settings::Settings;
-use crate::env::{Clock, lock, read_lock, spawn_blocking, write_lock};
-use crate::model::limits;
-use crate::remoting::budget::InputBudget;
-use crate::remoting::header::{REGISTRATION_IGNORED, RegisterBrokerResponseHeader};
-use crate::remoting::request_metrics::RequestMetrics;
-use crate::remoting::{Answer, Command, Connection, RequestCode, ResponseCode, Service, json};
-
-pub use process::run_main;
-pub use serve::{Running, StartError, start};
 
 /// A registration longer than this is read on a thread of its own: some ten thousand topics take a hundred
 /// milliseconds, in which no other connection would be served.

@@ -2,10 +2,9 @@
 
 use std::cell::{Cell, RefCell};
 
+use quorate_base::model::limits::Exceeded;
+use quorate_protocol::remoting::budget::{InputBudget, Reservation};
 use tokio::runtime::Handle;
-
-use crate::model::limits::Exceeded;
-use crate::remoting::budget::{InputBudget, Reservation};
 
 /// Decoded bytes that are not charged, so that small brokers can register while the budget is exhausted.
 const FREE_BYTES: usize = 256 << 10;

@@ -7,14 +7,14 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Parser;
-use tracing::warn;
-
-use super::serve::{Prepared, start};
-use crate::config::{self, Environment, NamesrvConfig, Sources};
-use crate::env::{
+use quorate_base::env::{
     Clock, Disk, LogOptions, ServerSignals, announce_boot, notify_ready, print_lines, raise_file_limit,
     report_error,
 };
+use quorate_base::warn;
+use quorate_config::{self as config, Environment, NamesrvConfig, Sources};
+
+use super::serve::{Prepared, start};
 
 /// Run a name server, which tells clients which brokers serve each topic.
 #[derive(Debug, Parser)]
@@ -39,7 +39,7 @@ struct Options {
 /// Runs the program with its arguments, the first of which is its name.
 pub fn run_main(args: Vec<OsString>) -> ExitCode {
     raise_file_limit();
-    let options: Options = match crate::env::parse_options(args) {
+    let options: Options = match quorate_base::env::parse_options(args) {
         Ok(options) => options,
         Err(code) => return code,
     };

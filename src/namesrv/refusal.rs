@@ -1,13 +1,14 @@
 //! Why a request was refused, and how that looks on the wire: the one table of response codes.
 
+use quorate_auth::Denied;
+use quorate_base::model::Topic;
+use quorate_base::model::limits::Exceeded;
+use quorate_config as config;
+use quorate_protocol::remoting::body::RegisterBodyError;
+use quorate_protocol::remoting::{Command, HeaderError, ResponseCode, json};
+
 use super::kv;
 use super::routes::Refused;
-use crate::auth::Denied;
-use crate::config;
-use crate::model::Topic;
-use crate::model::limits::Exceeded;
-use crate::remoting::body::RegisterBodyError;
-use crate::remoting::{Command, HeaderError, ResponseCode, json};
 
 /// Why a request was refused. The texts are Java's where Java has one.
 #[derive(Debug, thiserror::Error)]

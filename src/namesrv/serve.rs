@@ -6,23 +6,23 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, RwLock};
 use std::time::Duration;
 
+use quorate_auth::inner_credentials;
+use quorate_base::env::{Clock, Disk, spawn};
+use quorate_base::{debug, info, warn};
+use quorate_config::{Loaded, NamesrvConfig};
+use quorate_protocol::net::{self, Listener};
+use quorate_protocol::remoting::header::NotifyMinBrokerIdChangeRequestHeader;
+use quorate_protocol::remoting::request_metrics::RequestMetrics;
+use quorate_protocol::remoting::{Client, ClientSecurity, Command, RequestCode, Server, ServerConfig};
+use quorate_protocol::tls::{self, Acceptor, Connector};
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::JoinHandle;
-use tracing::{debug, info, warn};
 
 use super::Namesrv;
 use super::access::{self, Access};
 use super::kv::KvStore;
 use super::routes::{MinIdChange, RouteTable};
 use super::settings::Settings;
-use crate::auth::inner_credentials;
-use crate::config::{Loaded, NamesrvConfig};
-use crate::env::{Clock, Disk, spawn};
-use crate::net::{self, Listener};
-use crate::remoting::header::NotifyMinBrokerIdChangeRequestHeader;
-use crate::remoting::request_metrics::RequestMetrics;
-use crate::remoting::{Client, ClientSecurity, Command, RequestCode, Server, ServerConfig};
-use crate::tls::{self, Acceptor, Connector};
 
 /// Changes that wait to be told; each is soon followed by others that say more.
 const CHANGES_MAX: usize = 1000;
@@ -191,7 +191,7 @@ async fn run(
     let http = http.map(|(listener, tls)| {
         let namesrv = Arc::clone(&namesrv);
         let page = move |path: String| std::future::ready(super::http::page(&namesrv, &path));
-        spawn(crate::http::serve(listener, tls, page, stopped.clone()))
+        spawn(quorate_protocol::http::serve(listener, tls, page, stopped.clone()))
     });
     // Also ends when the handle is dropped.
     let shutdown = async move {

@@ -2,10 +2,9 @@
 
 use std::sync::{Arc, RwLock};
 
-use tracing::{info, warn};
-
-use crate::config::{self, Changed, Loaded, NamesrvConfig};
-use crate::env::{Disk, read_lock, spawn_blocking, write_lock};
+use quorate_base::env::{Disk, read_lock, spawn_blocking, write_lock};
+use quorate_base::{info, warn};
+use quorate_config::{self as config, Changed, Loaded, NamesrvConfig};
 
 /// The settings, which operators change while the name server runs.
 pub(super) struct Settings {

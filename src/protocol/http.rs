@@ -13,6 +13,7 @@ use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
+use quorate_base::debug;
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::timeout;
@@ -27,12 +28,12 @@ const BUFFER_BYTES_MAX: usize = 64 << 10;
 /// Timeout for receiving a request, which also limits idle time.
 const HEADER_WAIT: Duration = Duration::from_secs(75);
 
-pub(crate) const PLAIN: &str = "text/plain; charset=utf-8";
+pub const PLAIN: &str = "text/plain; charset=utf-8";
 
-pub(crate) type HttpResponse = Response<Full<Bytes>>;
+pub type HttpResponse = Response<Full<Bytes>>;
 
 /// Responds to GET and HEAD requests with `page(path)` until `stop` is true.
-pub(crate) async fn serve<F>(
+pub async fn serve<F>(
     listener: impl Into<Listener>,
     tls: Acceptor,
     page: impl Fn(String) -> F + Clone + Send + Sync + 'static,
@@ -57,7 +58,7 @@ pub(crate) async fn serve<F>(
 ///
 /// A connection beyond `connections_max` replaces the one that was used least recently, so idle or stalled ones lock nobody out.
 /// Probes must succeed while clients hold all other descriptors, so a few connections may use the reserve.
-pub(crate) async fn serve_service<S, B>(
+pub async fn serve_service<S, B>(
     listener: impl Into<Listener>,
     tls: Acceptor,
     connections_max: usize,
@@ -108,7 +109,7 @@ pub(crate) async fn serve_service<S, B>(
                 .serve_connection(TokioIo::new(socket), service)
                 .await;
             if let Err(error) = served {
-                tracing::debug!(%error, "HTTP connection closed");
+                debug!(%error, "HTTP connection closed");
             }
         });
         open.push((task, used));
@@ -116,7 +117,7 @@ pub(crate) async fn serve_service<S, B>(
     connections.shutdown().await;
 }
 
-pub(crate) fn respond(status: StatusCode, content_type: &'static str, text: String) -> HttpResponse {
+pub fn respond(status: StatusCode, content_type: &'static str, text: String) -> HttpResponse {
     let mut response = Response::new(Full::new(Bytes::from(text)));
     *response.status_mut() = status;
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));

@@ -19,9 +19,8 @@ use object_store::path::Path;
 use object_store::{
     ClientOptions, GetOptions, GetResult, GetResultPayload, ObjectStore, ObjectStoreExt, RetryConfig,
 };
-
-use crate::config::BrokerConfig;
-use crate::env::{Disk, spawn_blocking};
+use quorate_base::env::{Disk, spawn_blocking};
+use quorate_config::BrokerConfig;
 
 /// Callers repeat a failed operation as a whole, so the client retries only briefly.
 const RETRIES_MAX: usize = 3;
@@ -31,7 +30,7 @@ const MAPPED_MIN: usize = 64 << 10;
 
 /// Where objects are kept.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Location {
+pub enum Location {
     Directory(PathBuf),
     S3 { bucket: String, prefix: String },
 }
@@ -72,7 +71,7 @@ impl fmt::Display for Location {
 
 /// How to reach an S3-compatible service. An empty text is not set.
 #[derive(Clone, Default)]
-pub(crate) struct Access {
+pub struct Access {
     endpoint: String,
     region: String,
     access_key: String,
@@ -84,7 +83,7 @@ pub(crate) struct Access {
 
 impl Access {
     /// Takes what the configuration does not set from the variables of the AWS tools.
-    pub(crate) fn of(config: &BrokerConfig) -> Self {
+    pub fn of(config: &BrokerConfig) -> Self {
         let access = Self {
             endpoint: config.object_store_endpoint.clone(),
             region: config.object_store_region.clone(),
@@ -173,7 +172,7 @@ pub(crate) struct Object {
 
 /// The objects below a prefix. A write is atomic and durable.
 #[derive(Clone)]
-pub(crate) struct Bucket {
+pub struct Bucket {
     store: Arc<dyn ObjectStore>,
     prefix: Path,
     location: Location,
@@ -181,7 +180,7 @@ pub(crate) struct Bucket {
 
 impl Bucket {
     /// A directory must exist, so that a volume that is not mounted is an error.
-    pub(crate) async fn open(location: &Location, access: &Access) -> Result<Self> {
+    pub async fn open(location: &Location, access: &Access) -> Result<Self> {
         let (location, access) = (location.clone(), access.clone());
         let open = move || {
             let (store, prefix): (Arc<dyn ObjectStore>, _) = match &location {

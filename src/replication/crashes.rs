@@ -6,10 +6,9 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use quorate_base::env::{Change, Faults};
+use quorate_store::ReadLimits;
 use tempfile::TempDir;
-
-use crate::env::{Change, Faults};
-use crate::store::ReadLimits;
 
 /// When the scripts begin, in milliseconds since 1970.
 pub(super) const NOW_MS: i64 = 1_700_000_000_000;

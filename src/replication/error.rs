@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use crate::{metadata, store};
+use quorate_metadata as metadata;
+use quorate_store as store;
 
 /// Why something was not committed.
 #[derive(Debug, Clone, thiserror::Error)]

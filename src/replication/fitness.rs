@@ -2,7 +2,7 @@
 
 /// In ascending severity. The numbers are those of `FitnessReport` in `proto/raft.proto`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum UnfitCause {
+pub enum UnfitCause {
     NameServersUnreachable = 1,
     ClientPortUnreachable = 2,
     /// The store lacks disk space or file descriptors.
@@ -12,11 +12,11 @@ pub(crate) enum UnfitCause {
 }
 
 impl UnfitCause {
-    pub(crate) const ALL: [Self; 4] =
+    pub const ALL: [Self; 4] =
         [Self::NameServersUnreachable, Self::ClientPortUnreachable, Self::StorageFull, Self::Stalled];
 
     /// Returns the name in metrics and in the Raft status.
-    pub(crate) fn name(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         match self {
             Self::NameServersUnreachable => "name_servers_unreachable",
             Self::ClientPortUnreachable => "client_port_unreachable",
@@ -25,7 +25,7 @@ impl UnfitCause {
         }
     }
 
-    pub(crate) fn remedy(self) -> &'static str {
+    pub fn remedy(self) -> &'static str {
         match self {
             Self::NameServersUnreachable => "check namesrvAddr, the name servers and the network",
             Self::ClientPortUnreachable => "check brokerIP1, listenPort, the firewall and the network",
@@ -36,15 +36,15 @@ impl UnfitCause {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Unfit {
-    pub(crate) cause: UnfitCause,
+pub struct Unfit {
+    pub cause: UnfitCause,
     /// The cause with its details, for operators.
-    pub(crate) reason: String,
+    pub reason: String,
 }
 
 /// What a broker probes for the verdict.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Probed {
+pub enum Probed {
     /// Reachable if any of them is.
     NameServers,
     /// The client port of another member.

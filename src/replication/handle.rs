@@ -5,18 +5,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_base::env::{Clock, Disk, spawn_blocking};
+use quorate_base::metrics::Histogram;
+use quorate_base::model::placement::Preference;
+use quorate_base::model::{LogExtent, QueueOffset, Takeover, Term};
+use quorate_metadata::{Metadata, MetadataCommand, OffsetTable};
+use quorate_store::{Draft, Listener, Opened, Store, StoreConfig};
 use tokio::sync::watch;
 
 use super::{
     Error, FlushMode, GroupSettings, GroupStatus, PeerAuth, PendingAppend, PendingChange, Probed,
     QueueLimits, Role, Slave, Unfit, none, raft,
 };
-use crate::env::{Clock, Disk, spawn_blocking};
-use crate::metadata::{Metadata, MetadataCommand, OffsetTable};
-use crate::metrics::Histogram;
-use crate::model::placement::Preference;
-use crate::model::{LogExtent, QueueOffset, Takeover, Term};
-use crate::store::{Draft, Listener, Opened, Store, StoreConfig};
 
 /// As many changes of one caller are under way at a time; the queues for them have room for more.
 const CHANGES_AT_A_TIME: usize = 1000;
@@ -83,7 +83,8 @@ impl Replication {
     }
 
     /// Like [`Replication::start_group`]. `auth` protects the connections between replicas.
-    pub(crate) async fn start_group_with(
+    #[doc(hidden)]
+    pub async fn start_group_with(
         store: StoreConfig,
         listener: Listener,
         metadata: Arc<Metadata>,
@@ -239,37 +240,43 @@ impl Replication {
     }
 
     /// Returns why this replica is unfit to lead its group, if it is.
-    pub(crate) fn unfit(&self) -> Option<Unfit> {
+    #[doc(hidden)]
+    pub fn unfit(&self) -> Option<Unfit> {
         self.group().ok()?.fitness.unfit()
     }
 
     /// Returns the voters, including this replica, that are known to be unfit.
-    pub(crate) fn unfit_members(&self) -> BTreeMap<u64, Unfit> {
+    #[doc(hidden)]
+    pub fn unfit_members(&self) -> BTreeMap<u64, Unfit> {
         self.group().map(|group| group.fitness.unfit_members()).unwrap_or_default()
     }
 
     /// Records the result of a probe, for the verdict on which replicas are fit to lead.
-    pub(crate) fn probed(&self, target: Probed, is_reachable: bool) {
+    #[doc(hidden)]
+    pub fn probed(&self, target: Probed, is_reachable: bool) {
         if let Ok(group) = self.group() {
             group.fitness.probed(target, is_reachable);
         }
     }
 
     /// Records that clients send more than this replica can process. Its delays then are no reason for another leader.
-    pub(crate) fn overloaded(&self) {
+    #[doc(hidden)]
+    pub fn overloaded(&self) {
         if let Ok(group) = self.group() {
             group.fitness.overloaded();
         }
     }
 
     /// Returns why this replica votes only for some candidates after damage to its log, with the remedy.
-    pub(crate) fn voting_restriction(&self) -> Option<String> {
+    #[doc(hidden)]
+    pub fn voting_restriction(&self) -> Option<String> {
         let group = self.group().ok()?;
         group.restrictions.describe(&group.context)
     }
 
     /// Stops waiting for a member that has lost its store to confirm this replica's truncated log.
-    pub(crate) async fn accept_loss(&self, id: u64) -> Result<(), Error> {
+    #[doc(hidden)]
+    pub async fn accept_loss(&self, id: u64) -> Result<(), Error> {
         let group = self.group()?;
         group.restrictions.tail_cut.accept_loss(&group.context, id).await
     }
@@ -281,44 +288,52 @@ impl Replication {
 
     /// Returns whether clients may be missing here that other replicas know: this one was started, cut off or paused more
     /// recently than every client sends a heartbeat.
-    pub(crate) fn may_lack_clients(&self) -> bool {
+    #[doc(hidden)]
+    pub fn may_lack_clients(&self) -> bool {
         self.group().is_ok_and(|group| group.contact.may_lack_clients())
     }
 
     /// Tells the group where clients reach this replica, if not at its `client_address`, and its zone. Either can be empty.
-    pub(crate) fn advertise(&self, address: &str, zone: &str) {
+    #[doc(hidden)]
+    pub fn advertise(&self, address: &str, zone: &str) {
         if let Ok(group) = self.group() {
             group.addresses.advertise(address, zone);
         }
     }
 
     /// Returns the zone that a replica has reported.
-    pub(crate) fn zone_of(&self, id: u64) -> Option<String> {
+    #[doc(hidden)]
+    pub fn zone_of(&self, id: u64) -> Option<String> {
         self.group().ok()?.addresses.zone(id)
     }
 
     /// Returns the replicas that have reported a zone.
-    pub(crate) fn replicas_in(&self, zone: &str) -> Vec<u64> {
+    #[doc(hidden)]
+    pub fn replicas_in(&self, zone: &str) -> Vec<u64> {
         self.group().map(|group| group.addresses.in_zone(zone)).unwrap_or_default()
     }
 
-    pub(crate) fn is_in_maintenance(&self, id: u64) -> bool {
+    #[doc(hidden)]
+    pub fn is_in_maintenance(&self, id: u64) -> bool {
         self.group().is_ok_and(|group| group.context.is_in_maintenance(id))
     }
 
     /// Starts or ends the maintenance of members. They step down after this returns.
-    pub(crate) async fn set_maintenance(&self, ids: &[u64], enabled: bool) -> Result<(), Error> {
+    #[doc(hidden)]
+    pub async fn set_maintenance(&self, ids: &[u64], enabled: bool) -> Result<(), Error> {
         let placer = &self.group()?.placer;
         if enabled { placer.start_maintenance(ids).await } else { placer.end_maintenance(ids).await }
     }
 
     /// Replaces the group's preferred leaders.
-    pub(crate) async fn set_preference(&self, preference: Preference) -> Result<(), Error> {
+    #[doc(hidden)]
+    pub async fn set_preference(&self, preference: Preference) -> Result<(), Error> {
         self.group()?.placer.set_preference(preference).await
     }
 
     /// Returns whether an append is proposed at once. This outlasts the lease, which appends do not need.
-    pub(crate) fn accepts_appends(&self) -> bool {
+    #[doc(hidden)]
+    pub fn accepts_appends(&self) -> bool {
         self.group().is_ok_and(|group| group.lease.accepts_appends())
     }
 
@@ -333,37 +348,44 @@ impl Replication {
     }
 
     /// Adds a replica that copies the log, but never votes or serves a route.
-    pub(crate) async fn add_standby(&self, id: u64, address: &str) -> Result<(), Error> {
+    #[doc(hidden)]
+    pub async fn add_standby(&self, id: u64, address: &str) -> Result<(), Error> {
         self.group()?.members.add_peer(id, address, true).await
     }
 
     /// Makes members standbys, or voters.
-    pub(crate) async fn set_standbys(&self, ids: &[u64], enabled: bool) -> Result<(), Error> {
+    #[doc(hidden)]
+    pub async fn set_standbys(&self, ids: &[u64], enabled: bool) -> Result<(), Error> {
         let members = &self.group()?.members;
         if enabled { members.make_standbys(ids).await } else { members.make_voters(ids).await }
     }
 
-    pub(crate) fn is_standby(&self, id: u64) -> bool {
+    #[doc(hidden)]
+    pub fn is_standby(&self, id: u64) -> bool {
         self.group().is_ok_and(|group| group.context.is_standby(id))
     }
 
     /// Makes this replica a new group of one, and fences the other members.
-    pub(crate) async fn promote_by_force(&self) -> Result<Takeover, Error> {
+    #[doc(hidden)]
+    pub async fn promote_by_force(&self) -> Result<Takeover, Error> {
         self.group()?.forced_promotion.run().await
     }
 
     /// Returns the committed part of a Raft log.
-    pub(crate) fn log_extent(&self) -> Result<LogExtent, Error> {
+    #[doc(hidden)]
+    pub fn log_extent(&self) -> Result<LogExtent, Error> {
         raft::export::extent(&self.group()?.context)
     }
 
     /// Returns committed entries from `first` on: at least one, at most up to `last`, and all of one segment.
-    pub(crate) async fn read_entries(&self, first: u64, last: u64) -> Result<Bytes, Error> {
+    #[doc(hidden)]
+    pub async fn read_entries(&self, first: u64, last: u64) -> Result<Bytes, Error> {
         raft::export::entries(&self.group()?.context, first, last).await
     }
 
     /// Returns the snapshot at the start of a segment, or nothing if there is none.
-    pub(crate) async fn read_snapshot(&self, position: u64) -> Result<Bytes, Error> {
+    #[doc(hidden)]
+    pub async fn read_snapshot(&self, position: u64) -> Result<Bytes, Error> {
         raft::export::snapshot(&self.group()?.context, position).await
     }
 
@@ -383,7 +405,8 @@ impl Replication {
     }
 
     /// Raises the group's feature level to the highest one of this release; with `dry_run`, only checks that it could.
-    pub(crate) async fn finalize_upgrade(&self, dry_run: bool) -> Result<(), Error> {
+    #[doc(hidden)]
+    pub async fn finalize_upgrade(&self, dry_run: bool) -> Result<(), Error> {
         self.group()?.features.finalize_upgrade(dry_run).await
     }
 

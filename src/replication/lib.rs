@@ -30,14 +30,14 @@ pub mod fuzz {
 }
 
 pub use error::Error;
-pub(crate) use fitness::{Probed, Unfit, UnfitCause};
+pub(crate) use fitness::Unfit;
+pub use fitness::{Probed, UnfitCause};
 pub use ha::{Copied, CopyStatus, HaSettings, MasterLog, Slave, SlaveStatus, Slaves};
 pub use handle::{LeaderPermit, Replication};
-pub(crate) use peer_auth::{Denial, PeerAuth, PeerPolicy, Port};
+pub use peer_auth::{Denial, PeerAuth, PeerPolicy, Port};
 pub use pending::{PendingAppend, PendingChange};
 pub use queue::QueueLimits;
-pub use raft::{Founder, Promotion};
-pub(crate) use raft::{Restoration, RestoreTarget, snapshot_end};
+pub use raft::{Founder, Promotion, Restoration, RestoreTarget, snapshot_end};
 pub use role::Role;
 pub use settings::{FlushMode, GroupSettings, Peer};
 pub use status::{GroupStatus, MemberStatus, ReplicaState};

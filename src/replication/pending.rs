@@ -5,9 +5,10 @@ use std::future::poll_fn;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Poll, Waker};
 
+use quorate_base::env::lock;
+use quorate_store::{Appended, Draft};
+
 use super::Error;
-use crate::env::lock;
-use crate::store::{Appended, Draft};
 
 /// Lets the task that awaits an append write it; see `none/writing.rs`.
 pub(super) trait InlineWriter: Debug + Send + Sync {
@@ -95,17 +96,20 @@ impl PendingAppend {
     }
 
     /// Returns a second handle, for [`PendingAppend::outcome`]. Only one handle may be awaited.
-    pub(crate) fn share(&self) -> Self {
+    #[doc(hidden)]
+    pub fn share(&self) -> Self {
         Self { slot: Arc::clone(&self.slot), writing: self.writing.clone() }
     }
 
     /// Returns `None` while the append is pending.
-    pub(crate) fn outcome(&self) -> Option<Result<(), Error>> {
+    #[doc(hidden)]
+    pub fn outcome(&self) -> Option<Result<(), Error>> {
         self.slot.lock().done.clone()
     }
 
     /// Makes sure that the draft is written even if nobody awaits it yet.
-    pub(crate) fn hurry(&self) {
+    #[doc(hidden)]
+    pub fn hurry(&self) {
         if let Some(writing) = &self.writing {
             writing.call();
         }

@@ -4,14 +4,14 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, mpsc};
 use std::time::Duration;
 
+use quorate_base::env::{lock, wait};
+use quorate_base::model::{Term, Topic};
+use quorate_metadata::{MetadataCommand, encode_commands};
+use quorate_store::Draft;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 
 use super::Error;
 use super::pending::{AppendAnswer, PendingAppend, PendingChange, pending_append};
-use crate::env::{lock, wait};
-use crate::metadata::{MetadataCommand, encode_commands};
-use crate::model::{Term, Topic};
-use crate::store::Draft;
 
 /// Bounds of the queue.
 #[derive(Debug, Clone, Copy)]
@@ -315,10 +315,10 @@ impl AppendQueue {
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt;
+    use quorate_base::message::Message;
+    use quorate_base::model::{Group, QueueId, QueueOffset};
 
     use super::*;
-    use crate::message::Message;
-    use crate::model::{Group, QueueId, QueueOffset};
 
     fn commit(group: &str) -> MetadataCommand {
         MetadataCommand::CommitOffset {

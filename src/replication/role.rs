@@ -1,6 +1,6 @@
 //! A broker's role in its group.
 
-use crate::model::Term;
+use quorate_base::model::Term;
 
 /// What this broker is in its group.
 #[derive(Debug, Clone, PartialEq, Eq)]

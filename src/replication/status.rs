@@ -1,6 +1,6 @@
 //! What a replica says about its group.
 
-use crate::model::{LogIndex, PhysicalOffset, Term};
+use quorate_base::model::{LogIndex, PhysicalOffset, Term};
 
 /// What a replica is at this moment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

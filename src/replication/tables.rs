@@ -1,8 +1,9 @@
 //! Saves the metadata tables.
 
+use quorate_metadata::Metadata;
+use quorate_store::Store;
+
 use super::Error;
-use crate::metadata::Metadata;
-use crate::store::Store;
 
 /// Syncs the log first, so that no saved offset lies beyond it. Blocks on the disk.
 pub(super) fn save(metadata: &Metadata, store: &Store) -> Result<(), Error> {

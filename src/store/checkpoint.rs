@@ -18,9 +18,10 @@ use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::sync::Mutex;
 
+use quorate_base::env::{Disk, lock};
+use quorate_base::model::PhysicalOffset;
+
 use super::{Error, Result};
-use crate::env::{Disk, lock};
-use crate::model::PhysicalOffset;
 
 const FILE_BYTES: usize = 4096;
 const JAVA_BYTES: usize = 48;
@@ -204,8 +205,9 @@ fn decode(bytes: &[u8]) -> (CheckpointState, usize) {
 mod tests {
     use std::sync::Arc;
 
+    use quorate_base::env::Faults;
+
     use super::*;
-    use crate::env::Faults;
 
     fn state(number: u64) -> CheckpointState {
         let time = i64::try_from(number).unwrap();

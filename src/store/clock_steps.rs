@@ -14,14 +14,15 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard};
 
+use quorate_base::env::{Disk, from_binary, lock, to_binary};
+use quorate_base::message::Record;
+use quorate_base::model::{PhysicalOffset, system_topic};
+use quorate_base::warn;
 use serde::{Deserialize, Serialize};
 
 use super::checkpoint::CheckpointState;
 use super::entry::record::head_of;
 use super::{Error, Result};
-use crate::env::{Disk, from_binary, lock, to_binary};
-use crate::message::Record;
-use crate::model::{PhysicalOffset, system_topic};
 
 /// Largest step back of the clock, or skew between two leaders, that store timestamps do not follow.
 pub(super) const SKEW_MAX_MS: i64 = 10_000;
@@ -120,7 +121,7 @@ impl ClockSteps {
     pub(super) fn open(path: PathBuf, disk: Disk, checkpoint: &CheckpointState) -> Result<Self> {
         let steps = match disk.read(&path) {
             Ok(bytes) => decode(&bytes).unwrap_or_else(|| {
-                tracing::warn!(path = %path.display(), "ignoring a corrupt list of clock steps");
+                warn!(path = %path.display(), "ignoring a corrupt list of clock steps");
                 Vec::new()
             }),
             Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
@@ -215,7 +216,7 @@ impl State {
             Some(known) => *known = step,
             None => self.steps.insert(at, step),
         }
-        tracing::warn!(
+        warn!(
             phy_offset = step.position,
             previous_ms = step.from_ms,
             timestamp_ms = step.to_ms,

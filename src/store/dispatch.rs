@@ -3,13 +3,14 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use quorate_base::message::{Record, RecordError, Scanned, key, records, scan, tags_code};
+use quorate_base::model::{PhysicalOffset, QueueId, QueueOffset, Topic, system_topic};
+
 use super::consume_queue::has_queue;
 use super::entry::record::head_of;
 use super::index::Keys;
 use super::segment::Ahead;
 use super::{Arrival, Event, QueueEntry, Result, Store, light};
-use crate::message::{Record, RecordError, Scanned, key, records, scan, tags_code};
-use crate::model::{PhysicalOffset, QueueId, QueueOffset, Topic, system_topic};
 
 /// Slots of the index that recovery keeps in memory.
 const RECOVERED_SLOTS_MAX: usize = 1 << 20;

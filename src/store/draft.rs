@@ -3,8 +3,8 @@
 use std::ops::Range;
 use std::sync::atomic::Ordering;
 
-use crate::message::{Message, Record, encode_record, move_record, patch_record};
-use crate::model::{PhysicalOffset, QueueId, QueueOffset, Topic, system_topic};
+use quorate_base::message::{Message, Record, encode_record, move_record, patch_record};
+use quorate_base::model::{PhysicalOffset, QueueId, QueueOffset, Topic, system_topic};
 
 use super::consume_queue::has_queue;
 use super::{Result, SendMark, Store, light};
@@ -169,7 +169,8 @@ impl Draft {
     }
 
     /// Marks the first record as the result of an idempotent send.
-    pub(crate) fn mark(&mut self, mark: SendMark) {
+    #[doc(hidden)]
+    pub fn mark(&mut self, mark: SendMark) {
         mark.write(&mut self.bytes);
     }
 
@@ -200,18 +201,21 @@ impl Draft {
 
     /// Lets the draft use the disk space above `diskSpaceWarningLevelRatio`. Only for records that allow a segment to be deleted.
     #[must_use]
-    pub(crate) fn using_reserve(self) -> Self {
+    #[doc(hidden)]
+    pub fn using_reserve(self) -> Self {
         Self { reserve: Reserve::All, ..self }
     }
 
     /// Lets a retry that waits in a system topic use the same space as one in its retry topic.
     #[must_use]
-    pub(crate) fn using_retry_reserve(self) -> Self {
+    #[doc(hidden)]
+    pub fn using_retry_reserve(self) -> Self {
         Self { reserve: Reserve::Half, ..self }
     }
 
     /// Rejects the draft if the disk of `store` is too full for it.
-    pub(crate) fn check_room(&self, store: &Store) -> Result<()> {
+    #[doc(hidden)]
+    pub fn check_room(&self, store: &Store) -> Result<()> {
         let fits_reserve = match self.reserve {
             Reserve::None => false,
             Reserve::Half => !store.reserve_is_low.load(Ordering::Relaxed),

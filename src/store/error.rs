@@ -3,9 +3,9 @@
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use crate::env::lacks_room;
-use crate::message::EncodeError;
-use crate::model::PhysicalOffset;
+use quorate_base::env::lacks_room;
+use quorate_base::message::EncodeError;
+use quorate_base::model::PhysicalOffset;
 
 /// The result of everything in this module.
 pub type Result<T> = std::result::Result<T, Error>;
@@ -67,7 +67,7 @@ pub enum Error {
 }
 
 /// Why a store rejects messages when its disk has no room.
-pub(crate) const DISK_FULL: &str = "the disk is full";
+pub const DISK_FULL: &str = "the disk is full";
 /// Marks an [`Error::Full`] that is about file descriptors. The public variant cannot gain a field.
 const RAISE_FILE_LIMIT: &str = "raise the open file limit";
 
@@ -77,7 +77,7 @@ pub(super) fn lacks_descriptors(text: &str) -> bool {
 }
 
 /// Names the resource that the text of an [`Error::Full`] is about.
-pub(crate) fn shortage(text: &str) -> &'static str {
+pub fn shortage(text: &str) -> &'static str {
     if lacks_descriptors(text) { "file descriptors" } else { "disk space" }
 }
 

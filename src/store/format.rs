@@ -5,14 +5,15 @@
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
+use quorate_base::env::Disk;
+use quorate_base::model::FeatureLevel;
+
 use super::{Error, Result};
-use crate::env::Disk;
-use crate::model::FeatureLevel;
 
 const NAME: &str = "format";
 
 /// Returns the format version of the store in `root`, or an error if this release cannot read it. Changes no file.
-pub(crate) fn check_format(root: &Path, disk: &Disk) -> Result<FeatureLevel> {
+pub fn check_format(root: &Path, disk: &Disk) -> Result<FeatureLevel> {
     let path = root.join(NAME);
     let bytes = match disk.read(&path) {
         Ok(bytes) => bytes,
@@ -27,6 +28,6 @@ pub(crate) fn check_format(root: &Path, disk: &Disk) -> Result<FeatureLevel> {
 }
 
 /// Durably sets the format version. Must precede the first write that needs that version.
-pub(crate) fn save_format(root: &Path, disk: &Disk, level: FeatureLevel) -> io::Result<()> {
+pub fn save_format(root: &Path, disk: &Disk, level: FeatureLevel) -> io::Result<()> {
     disk.replace(&root.join(NAME), format!("{level}\n").as_bytes())
 }

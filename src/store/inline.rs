@@ -2,10 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use crate::env::Clock;
+use quorate_base::env::Clock;
 
 /// More than this is worth waking a thread.
-pub(crate) const INLINE_BYTES_MAX: usize = 128 << 10;
+pub const INLINE_BYTES_MAX: usize = 128 << 10;
 /// A small write that took longer waited for the disk.
 const SLOW: Duration = Duration::from_millis(5);
 /// For how long the thread writes everything after a slow write.
@@ -13,19 +13,19 @@ const SLOW_FOR: Duration = Duration::from_secs(1);
 
 /// Whether the disk has recently made an inline write wait.
 #[derive(Debug, Default)]
-pub(crate) struct InlineWrites {
+pub struct InlineWrites {
     slow_at: Option<Instant>,
 }
 
 impl InlineWrites {
     /// Records a write that began at `started` and has just ended.
-    pub(crate) fn record(&mut self, clock: &Clock, started: Instant) {
+    pub fn record(&mut self, clock: &Clock, started: Instant) {
         if clock.elapsed(started) > SLOW {
             self.slow_at = Some(clock.instant());
         }
     }
 
-    pub(crate) fn are_slow(&self, clock: &Clock) -> bool {
+    pub fn are_slow(&self, clock: &Clock) -> bool {
         self.slow_at.is_some_and(|at| clock.elapsed(at) < SLOW_FOR)
     }
 }

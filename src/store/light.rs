@@ -9,9 +9,10 @@
 //! here they have a fixed number of digits, with zeros in front; Java's have none, and both read either. Source: RocketMQ `LmqDispatch`,
 //! `MultiDispatchUtils`, `MixAll.topicAllowsLMQ`.
 
+use quorate_base::message::{Properties, PropertiesRef, Record, key};
+use quorate_base::model::{QueueId, QueueOffset, Topic, system_topic};
+
 use super::consume_queue::has_queue;
-use crate::message::{Properties, PropertiesRef, Record, key};
-use crate::model::{QueueId, QueueOffset, Topic, system_topic};
 
 /// The queue id of every light queue.
 pub const QUEUE: QueueId = QueueId(0);
@@ -115,8 +116,9 @@ pub(super) fn places(record: &Record<'_>) -> Vec<(Topic, QueueOffset)> {
 
 #[cfg(test)]
 mod tests {
+    use quorate_base::message::{Message, encode_record};
+
     use super::*;
-    use crate::message::{Message, encode_record};
 
     const NAMES: &str = "%LMQ%a,other,%LMQ%b,%LMQ%c/d";
 

@@ -3,9 +3,10 @@
 use std::fmt;
 use std::sync::Arc;
 
+use quorate_base::message::PropertiesRef;
+use quorate_base::model::{QueueId, QueueOffset, Topic};
+
 use super::RecoveryProgress;
-use crate::message::PropertiesRef;
-use crate::model::{QueueId, QueueOffset, Topic};
 
 /// A message that has become visible.
 #[derive(Debug, Clone, Copy)]
@@ -47,12 +48,14 @@ impl Listener {
     }
 
     /// Makes the store that is opened with this listener delete nothing until `Store::hold_from` is called.
-    pub(crate) fn holding_log(self) -> Self {
+    #[doc(hidden)]
+    pub fn holding_log(self) -> Self {
         Self { holds_log: true, ..self }
     }
 
     /// Makes the store that is opened with this listener report the progress of its recovery.
-    pub(crate) fn reporting_to(self, recovery: Arc<RecoveryProgress>) -> Self {
+    #[doc(hidden)]
+    pub fn reporting_to(self, recovery: Arc<RecoveryProgress>) -> Self {
         Self { recovery, ..self }
     }
 

@@ -4,12 +4,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::Duration;
 
+use quorate_base::env::{Bell, Thread, Turn, lock};
+use quorate_base::model::{PhysicalOffset, Topic};
+use quorate_base::warn;
+
 use super::checkpoint::{CheckpointState, Durable};
 use super::error::lost;
 use super::recovery::remove_batch_queues;
 use super::{Error, Result, Store};
-use crate::env::{Bell, Thread, Turn, lock};
-use crate::model::{PhysicalOffset, Topic};
 
 /// More files than this are synced by one call for the whole file system.
 const SINGLE_SYNCS_MAX: usize = 64;
@@ -76,7 +78,7 @@ fn turn(store: &Store, interval: Duration, work: fn(&Store) -> Result<()>, was_f
         Err(error @ Error::Full { .. }) => {
             if !std::mem::replace(was_full, true) {
                 let resource = super::shortage(&error.to_string());
-                tracing::warn!(%error, "store maintenance is waiting for {resource}");
+                warn!(%error, "store maintenance is waiting for {resource}");
             }
         }
         Err(Error::Poisoned(_)) => return Turn::Over,

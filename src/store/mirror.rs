@@ -20,13 +20,15 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use quorate_base::env::{File, lock};
+use quorate_base::message::{BLANK_MAGIC, BLANK_MIN, Record, RecordError, Scanned, SysFlag, key, scan};
+use quorate_base::model::{PhysicalOffset, QueueId, QueueOffset, Topic, system_topic};
+use quorate_base::{info, warn};
+
 use super::checkpoint::CheckpointState;
 use super::consume_queue::has_queue;
 use super::segment::{Ahead, Segment};
 use super::{Committer, Error, Opened, Result, Store};
-use crate::env::{File, lock};
-use crate::message::{BLANK_MAGIC, BLANK_MIN, Record, RecordError, Scanned, SysFlag, key, scan};
-use crate::model::{PhysicalOffset, QueueId, QueueOffset, Topic, system_topic};
 
 const OWN_FROM: &str = "ownfrom";
 const OWN_FROM_MAGIC: &[u8; 8] = b"QUOROWN1";
@@ -150,12 +152,14 @@ impl Mirror {
     }
 
     /// Returns the topics whose tombstones arrived since the last call. Their queues are already removed.
-    pub(crate) fn take_deleted(&mut self) -> Vec<Topic> {
+    #[doc(hidden)]
+    pub fn take_deleted(&mut self) -> Vec<Topic> {
         std::mem::take(&mut self.deleted)
     }
 
     /// Removes the queues of a topic that the master deleted before `end`, unless a later message shows that it was recreated.
-    pub(crate) fn remove_queues(&self, topic: &Topic, end: PhysicalOffset) -> Result<()> {
+    #[doc(hidden)]
+    pub fn remove_queues(&self, topic: &Topic, end: PhysicalOffset) -> Result<()> {
         let ids = self.store.queues.ids(topic);
         for queue in ids.iter().filter_map(|id| self.store.queues.get(topic, *id)) {
             let last = queue.entry(QueueOffset(queue.max_offset().0.saturating_sub(1)))?;
@@ -326,7 +330,7 @@ impl Mirror {
                 Then::Wait => return Ok(()),
                 Then::Again => {}
                 Then::Forget(topic, queue_id) => {
-                    tracing::info!(%topic, %queue_id, "the queue was recreated on the master");
+                    info!(%topic, %queue_id, "the queue was recreated on the master");
                     // Without messages it may have gone alone, as by Apache's `cleanExpiredCQ`, and says nothing of others.
                     if let Some(queue) = self.store.queues.get(&topic, queue_id) {
                         queue.expire(master_min())?;
@@ -392,7 +396,7 @@ impl Mirror {
         }
         match Record::decode(rest) {
             Ok(record) if record.physical_offset == position => {
-                tracing::warn!(
+                warn!(
                     phy_offset = %position, topic = record.topic,
                     "a message is corrupt on the master; replicating it unchanged"
                 );
@@ -437,7 +441,8 @@ impl Store {
     }
 
     /// Opens a file of the replication layer in the store's root. With `create`, its directory entry is durable.
-    pub(crate) fn open_in_root(&self, name: &str, create: bool) -> std::io::Result<File> {
+    #[doc(hidden)]
+    pub fn open_in_root(&self, name: &str, create: bool) -> std::io::Result<File> {
         let file = self.disk.open(&self.config.root.join(name), create)?;
         if create {
             self.disk.sync_folder(&self.config.root)?;
@@ -520,9 +525,10 @@ fn is_filler(tail: &[u8]) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use quorate_base::env::{Clock, Disk, Faults};
+
     use super::super::{Listener, StoreConfig};
     use super::*;
-    use crate::env::{Clock, Disk, Faults};
 
     /// After that its slave told to start anew, until its process did.
     #[test]

@@ -1,14 +1,14 @@
 //! Reading messages: by queue offset and by time. Every returned record is verified (`integrity/`).
 
 use bytes::Bytes;
+use quorate_base::env::KnownBad;
+use quorate_base::filter::Filter;
+use quorate_base::message::{RECORD_MIN, Record};
+use quorate_base::model::{PhysicalOffset, QueueId, QueueOffset, Topic, system_topic};
 
 use super::commit_log::LogReader;
 use super::integrity::{ChecksumReader, Place};
 use super::{Error, QueueEntry, Result, Store};
-use crate::env::KnownBad;
-use crate::filter::Filter;
-use crate::message::{RECORD_MIN, Record};
-use crate::model::{PhysicalOffset, QueueId, QueueOffset, Topic, system_topic};
 
 /// Entries looked at in one read, so that a filter that matches nothing cannot keep a thread for long.
 /// Java's `maxFilterMessageSize` of 16,000 bytes.
@@ -26,7 +26,7 @@ const PREFETCH_BYTES_MAX: usize = 2048;
 const SAMPLED_CODES_MAX: usize = 8;
 
 /// The most bytes of messages in one response, unless it has only one. Clients reject frames above 16 MiB.
-pub(crate) const RESPONSE_BYTES_MAX: u64 = 8 << 20;
+pub const RESPONSE_BYTES_MAX: u64 = 8 << 20;
 
 /// How much one read may return. At least one message is returned whatever its size.
 #[derive(Debug, Clone, Copy)]
@@ -177,7 +177,8 @@ impl Store {
     }
 
     /// Like [`Store::read`], for records from which new ones are made: it returns verified copies. Blocks on the disk.
-    pub(crate) fn read_copies(
+    #[doc(hidden)]
+    pub fn read_copies(
         &self,
         topic: &Topic,
         queue_id: QueueId,

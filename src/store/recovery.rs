@@ -18,6 +18,12 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, RwLock};
 
+use quorate_base::env::{Clock, Disk, Lock};
+use quorate_base::message::{MAGIC_V1, MAGIC_V2, Record, RecordError, Scanned, scan};
+use quorate_base::metrics::Histogram;
+use quorate_base::model::{LogIndex, PhysicalOffset, QueueId, Topic};
+use quorate_base::{error, info, warn};
+
 use super::checkpoint::{Checkpoint, CheckpointState};
 use super::clock_steps::ClockSteps;
 use super::consume_queue::{entries_of_files, has_queue, has_queues, list_found, queues_in};
@@ -31,10 +37,6 @@ use super::{
     CommitLog, Committer, ConsumeQueues, Error, Index, Listener, QueueSeed, RecoveryProgress, Result, Store,
     StoreConfig, Writer,
 };
-use crate::env::{Clock, Disk, Lock};
-use crate::message::{MAGIC_V1, MAGIC_V2, Record, RecordError, Scanned, scan};
-use crate::metrics::Histogram;
-use crate::model::{LogIndex, PhysicalOffset, QueueId, Topic};
 
 /// Bytes of a cut tail that are kept for the operator.
 const CUT_KEPT_MAX: usize = 64 << 20;
@@ -121,7 +123,8 @@ impl Store {
     }
 
     /// Like [`Store::open_entries`], with snapshots that shorten the check of the queues.
-    pub(crate) fn open_entries_with(
+    #[doc(hidden)]
+    pub fn open_entries_with(
         config: StoreConfig,
         options: EntryOptions,
         snapshot_before: SnapshotBefore<'_>,
@@ -176,7 +179,7 @@ impl Store {
         let queue_folder = root.join("consumequeue");
         let of_files = entries_of_files(&disk, &queue_folder, config.queue_file_entries)?;
         if of_files != config.queue_file_entries {
-            tracing::warn!(
+            warn!(
                 entries = of_files,
                 configured = config.queue_file_entries,
                 "mappedFileSizeConsumeQueue is ignored: the existing queue files have a different size"
@@ -292,7 +295,7 @@ impl Store {
             if records.is_multiple_of(4096) && self.clock.now_ms() - progress > PROGRESS_INTERVAL_MS {
                 progress = self.clock.now_ms();
                 let last = self.log.segments().last().map_or(0, |segment| segment.end().0);
-                tracing::info!(phy_offset = record.physical_offset.0, last, "recovering the log");
+                info!(phy_offset = record.physical_offset.0, last, "recovering the log");
             }
             if record.physical_offset < plan.dispatch_from {
                 return Ok(Ok(()));
@@ -315,7 +318,7 @@ impl Store {
             self.cut(end, &reason.map_or_else(String::new, |reason| reason.to_string()))?;
         }
         if end < plan.dispatch_from {
-            tracing::error!(
+            error!(
                 %end, dispatched = %plan.dispatch_from,
                 "the log ends before the dispatched position"
             );
@@ -331,7 +334,7 @@ impl Store {
         if !clean || records > 0 {
             let elapsed_ms = self.clock.elapsed(started).as_millis();
             // The flush thread makes the checkpoint: syncing what the killed process left may take long.
-            tracing::info!(from = %plan.scan_from, %end, records, elapsed_ms, clean, "recovered the log");
+            info!(from = %plan.scan_from, %end, records, elapsed_ms, clean, "recovered the log");
         }
         Ok(())
     }
@@ -460,11 +463,11 @@ impl Store {
                 }
                 continue;
             };
-            tracing::warn!(phy_offset = %from, bytes = used, reason, "truncating the tail of the log");
+            warn!(phy_offset = %from, bytes = used, reason, "truncating the tail of the log");
             let kept = used.min(CUT_KEPT_MAX);
             match segment.load(from, kept) {
                 Ok(()) => self.keep_cut(from, &segment.tail(from)[..kept])?,
-                Err(error) => tracing::warn!(%error, "cannot save a copy of the truncated data"),
+                Err(error) => warn!(%error, "cannot save a copy of the truncated data"),
             }
             segment.zero_from(from)?;
             segment.release_memory();
@@ -493,7 +496,7 @@ impl Store {
         match keep() {
             // A full disk must not keep the broker from starting.
             Err(error) if is_full(&error) => {
-                tracing::warn!(
+                warn!(
                     path = %path.display(),
                     "not enough disk space to save a copy of the truncated data"
                 );
@@ -579,7 +582,7 @@ fn open_segments(config: &StoreConfig, disk: &Disk) -> Result<VecDeque<Arc<Segme
         if len != config.segment_bytes {
             if last && is_all_zero(disk, path)? {
                 // The process died while it made the file; nothing was ever written to it.
-                tracing::warn!(path = %path.display(), bytes = len, "removing an incomplete segment");
+                warn!(path = %path.display(), bytes = len, "removing an incomplete segment");
                 disk.remove(path).map_err(|error| Error::io("remove segment", path, error))?;
                 break;
             }
@@ -675,7 +678,7 @@ fn write_abort(disk: &Disk, path: &Path) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::Threads;
+    use crate::Threads;
 
     #[test]
     fn a_store_with_messages_in_batch_queues_is_refused_and_says_what_to_do() {

@@ -3,14 +3,16 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use quorate_base::env::Disk;
+use quorate_base::message::{Scanned, scan};
+use quorate_base::model::{PhysicalOffset, QueueOffset};
+use quorate_base::warn;
+
 use super::checkpoint::CheckpointState;
 use super::clock_steps::is_step;
 use super::consume_queue::has_queues;
 use super::segment::{Ahead, Segment};
 use super::{ConsumeQueues, Error, Result, Store};
-use crate::env::Disk;
-use crate::message::{Scanned, scan};
-use crate::model::{PhysicalOffset, QueueOffset};
 
 /// Recovery writes the queues after so many records, as nobody else does.
 pub(super) const WRITTEN_BACK: u64 = 1 << 20;
@@ -45,7 +47,7 @@ impl Store {
             if from >= min && from <= last && ours.dispatched <= last {
                 return Ok(Plan { scan_from: from, dispatch_from: ours.dispatched, strict: true });
             }
-            tracing::warn!(%from, %min, "the checkpoint does not match the log; scanning the whole log");
+            warn!(%from, %min, "the checkpoint does not match the log; scanning the whole log");
             return Ok(Plan { scan_from: min, dispatch_from: min, strict: false });
         }
         if clean {

@@ -2,23 +2,23 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::model::PhysicalOffset;
+use quorate_base::model::PhysicalOffset;
 
 /// Log positions of the scan. All are 0 before it begins.
 #[derive(Debug, Default)]
-pub(crate) struct RecoveryProgress {
+pub struct RecoveryProgress {
     from: AtomicU64,
     at: AtomicU64,
     limit: AtomicU64,
 }
 
 impl RecoveryProgress {
-    pub(crate) fn scanned_bytes(&self) -> u64 {
+    pub fn scanned_bytes(&self) -> u64 {
         self.at.load(Ordering::Relaxed).saturating_sub(self.from.load(Ordering::Relaxed))
     }
 
     /// Returns an upper bound, because only the scan finds where the log ends in its last segment.
-    pub(crate) fn remaining_bytes(&self) -> u64 {
+    pub fn remaining_bytes(&self) -> u64 {
         self.limit.load(Ordering::Relaxed).saturating_sub(self.at.load(Ordering::Relaxed))
     }
 

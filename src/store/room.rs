@@ -3,8 +3,9 @@
 use std::path::Path;
 use std::sync::atomic::Ordering;
 
+use quorate_base::env::{UnderWay, lock};
+
 use super::{DISK_FULL, Error, Result, Store, error};
-use crate::env::{UnderWay, lock};
 
 impl Store {
     /// Returns whether the disk is too full to take more messages.
@@ -18,7 +19,8 @@ impl Store {
     }
 
     /// Returns why messages are rejected, if they are. Does not touch the disk.
-    pub(crate) fn refusal(&self) -> Option<String> {
+    #[doc(hidden)]
+    pub fn refusal(&self) -> Option<String> {
         let lacks_descriptors = || self.is_waited_for_room() && error::lacks_descriptors(&lock(&self.lack));
         let reason = || if lacks_descriptors() { "the store cannot open more files" } else { DISK_FULL };
         self.refuses_messages().then(|| reason().to_owned())
@@ -35,8 +37,9 @@ impl Store {
         UnderWay::begin(&self.waiting_for_room)
     }
 
-    /// Describes an error of the operating system that [`crate::env::lacks_room`].
-    pub(crate) fn lack_of_room(&self, error: std::io::Error) -> Error {
+    /// Describes an error of the operating system that [`quorate_base::env::lacks_room`].
+    #[doc(hidden)]
+    pub fn lack_of_room(&self, error: std::io::Error) -> Error {
         Error::io("write Raft state", &self.config.root, error)
     }
 

@@ -3,12 +3,12 @@
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use quorate_base::env::{Disk, File, Map};
+use quorate_base::message::{BLANK_MAGIC, BLANK_MIN, MAGIC_V1, MAGIC_V2};
+use quorate_base::model::PhysicalOffset;
 
 use super::error::lost;
 use super::{Error, Result};
-use crate::env::{Disk, File, Map};
-use crate::message::{BLANK_MAGIC, BLANK_MIN, MAGIC_V1, MAGIC_V2};
-use crate::model::PhysicalOffset;
 
 /// Hardly any record is longer.
 const RECORD_MAX: u64 = 8 << 20;

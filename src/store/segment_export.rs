@@ -2,17 +2,19 @@
 
 use std::ops::Range;
 
+use quorate_base::message::Record;
+use quorate_base::model::{PhysicalOffset, QueueId, QueueOffset};
+
 use super::clock_steps::corrected;
 use super::{ConsumeQueue, Result, Store};
-use crate::message::Record;
-use crate::model::{PhysicalOffset, QueueId, QueueOffset};
 
 /// Bytes that one call brings into memory.
 const LOAD_BYTES: usize = 4 << 20;
 
 impl Store {
     /// Returns the offsets of a queue's retained messages between two positions. Blocks on the disk.
-    pub(crate) fn offsets_between(
+    #[doc(hidden)]
+    pub fn offsets_between(
         &self,
         queue: &ConsumeQueue,
         queue_id: QueueId,
@@ -45,7 +47,8 @@ impl Store {
     }
 
     /// Reads a part of the log sequentially, so that reads in queue order need no seeks. They report its errors.
-    pub(crate) fn preload(&self, positions: Range<u64>) {
+    #[doc(hidden)]
+    pub fn preload(&self, positions: Range<u64>) {
         let mut log = self.log.reader();
         for start in positions.clone().step_by(LOAD_BYTES) {
             let len = usize::try_from(positions.end - start).map_or(LOAD_BYTES, |left| left.min(LOAD_BYTES));
@@ -53,17 +56,9 @@ impl Store {
         }
     }
 
-    /// Returns bytes that need not be committed yet.
-    #[cfg(test)]
-    pub(crate) fn written_slice(&self, position: PhysicalOffset, len: usize) -> bytes::Bytes {
-        self.log
-            .segment(position)
-            .and_then(|segment| segment.slice(position, len))
-            .expect("the bytes are written")
-    }
-
     /// Returns the function that gives the time by which a search sorts a record, which corrects for steps of the clock.
-    pub(crate) fn search_times(&self) -> impl Fn(&Record<'_>) -> i64 + Send + use<> {
+    #[doc(hidden)]
+    pub fn search_times(&self) -> impl Fn(&Record<'_>) -> i64 + Send + use<> {
         let steps = self.confirmed_steps();
         move |record| corrected(&steps, record.physical_offset, record.store_timestamp)
     }

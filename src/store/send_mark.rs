@@ -12,9 +12,8 @@
 use std::hash::Hasher as _;
 
 use bytes::Buf as _;
+use quorate_base::message::SysFlag;
 use siphasher::sip::SipHasher13;
-
-use crate::message::SysFlag;
 
 const SYS_FLAG_AT: usize = 36;
 /// The offset of the field in a record with two IPv4 hosts, and what each IPv6 host adds.
@@ -25,11 +24,11 @@ const REPLAY: u64 = 1 << 62;
 
 /// A hash that identifies a send. Different sends can collide, so a match must be verified against the record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(crate) struct SendKey(u64);
+pub struct SendKey(u64);
 
 impl SendKey {
     /// The hash function is part of the stored format.
-    pub(crate) fn of(parts: &[&[u8]]) -> Self {
+    pub fn of(parts: &[&[u8]]) -> Self {
         let mut hasher = SipHasher13::new();
         for part in parts {
             hasher.write(&(part.len() as u64).to_be_bytes());
@@ -38,29 +37,29 @@ impl SendKey {
         Self::from_bits(hasher.finish())
     }
 
-    pub(crate) fn from_bits(bits: u64) -> Self {
+    pub fn from_bits(bits: u64) -> Self {
         Self(bits & !(MARKED | REPLAY))
     }
 
-    pub(crate) fn to_bits(self) -> u64 {
+    pub fn to_bits(self) -> u64 {
         self.0
     }
 
     /// Combines two keys. The order does not matter.
-    pub(crate) fn with(self, other: Self) -> Self {
+    pub fn with(self, other: Self) -> Self {
         Self::from_bits(self.0 + other.0)
     }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct SendMark {
-    pub(crate) key: SendKey,
-    pub(crate) is_replay: bool,
+pub struct SendMark {
+    pub key: SendKey,
+    pub is_replay: bool,
 }
 
 impl SendMark {
     /// Reads the value of `preparedTransactionOffset`.
-    pub(crate) fn decode(field: i64) -> Option<Self> {
+    pub fn decode(field: i64) -> Option<Self> {
         let bits = field.cast_unsigned();
         (bits & MARKED != 0).then_some(Self { key: SendKey::from_bits(bits), is_replay: bits & REPLAY != 0 })
     }
@@ -78,8 +77,9 @@ impl SendMark {
 
 #[cfg(test)]
 mod tests {
+    use quorate_base::message::{Message, Record, encode_record};
+
     use super::*;
-    use crate::message::{Message, Record, encode_record};
 
     #[test]
     fn a_mark_is_read_back_and_a_copy_does_not_inherit_it() {

@@ -4,15 +4,17 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Mutex, OnceLock, RwLock};
 
+use quorate_base::env::{self, Clock, Disk, Lock, lock, read_lock, write_lock};
+use quorate_base::error;
+use quorate_base::metrics::Histogram;
+use quorate_base::model::PhysicalOffset;
+
 use super::checkpoint::Checkpoint;
 use super::clock_steps::ClockSteps;
 use super::integrity::Integrity;
 use super::retention::Bounds;
 use super::send_window::SendWindow;
 use super::{CommitLog, ConsumeQueues, Error, Event, Index, Listener, Result, Retention, StoreConfig};
-use crate::env::{self, Clock, Disk, Lock, lock, read_lock, write_lock};
-use crate::metrics::Histogram;
-use crate::model::PhysicalOffset;
 
 /// How long the disk takes.
 #[derive(Debug)]
@@ -152,7 +154,7 @@ impl Store {
 
     pub(super) fn note_damage(&self, position: PhysicalOffset, reason: &dyn std::fmt::Display) {
         if lock(&self.damages).insert(position) {
-            tracing::error!(phy_offset = %position, %reason, "a record is corrupt");
+            error!(phy_offset = %position, %reason, "a record is corrupt");
         }
     }
 
@@ -174,7 +176,7 @@ impl Store {
     pub fn poison(&self, reason: impl Into<String>) {
         let reason = reason.into();
         if self.failure.set(reason.clone()).is_ok() {
-            tracing::error!(reason, "store failed; the broker must stop");
+            error!(reason, "store failed; the broker must stop");
             self.listener.tell(Event::Failed(&reason));
         }
     }

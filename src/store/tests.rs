@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use proptest::prelude::*;
+use quorate_base::env::{Clock, Disk, Faults};
+use quorate_base::filter::Filter;
+use quorate_base::message::{Message, Record};
+use quorate_base::model::{PhysicalOffset, QueueId, QueueOffset, Topic};
 use tempfile::TempDir;
 
 use super::*;
-use crate::env::{Clock, Disk, Faults};
-use crate::filter::Filter;
-use crate::message::{Message, Record};
-use crate::model::{PhysicalOffset, QueueId, QueueOffset, Topic};
 
 const SEGMENT: u64 = 4096;
 const LIMITS: ReadLimits = ReadLimits {
@@ -87,13 +87,13 @@ impl TestStore {
         loop {
             let from = self.store.log.committed();
             let Some(segment) = self.store.log.segment(from) else { return };
-            match crate::message::scan(segment.tail(from), from) {
-                crate::message::Scanned::Record(record) => {
+            match quorate_base::message::scan(segment.tail(from), from) {
+                quorate_base::message::Scanned::Record(record) => {
                     let bytes = segment.slice(from, record.total_size).unwrap();
                     self.committer.commit(from, &bytes).unwrap();
                 }
-                crate::message::Scanned::Blank(len) => self.store.log.commit(from.plus(len as u64)),
-                crate::message::Scanned::End(_) => return,
+                quorate_base::message::Scanned::Blank(len) => self.store.log.commit(from.plus(len as u64)),
+                quorate_base::message::Scanned::End(_) => return,
             }
         }
     }
@@ -681,7 +681,7 @@ fn two_brokers_cannot_open_one_store() {
         .stdout(std::process::Stdio::piped())
         .spawn();
     let Ok(mut holder) = holder else {
-        crate::env::test_tier::skip("python3 to hold a lock as Java does");
+        quorate_base::env::test_tier::skip("python3 to hold a lock as Java does");
         return;
     };
     let mut line = String::new();

@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 
 use bytes::Bytes;
-
-use crate::env::lock;
-use crate::message::records;
+use quorate_base::env::lock;
+use quorate_base::message::records;
 
 type Messages = BTreeMap<(String, u32, u64), Bytes>;
 

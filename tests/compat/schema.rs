@@ -8,7 +8,6 @@ use prost_types::{DescriptorProto, EnumDescriptorProto, FileDescriptorSet};
 
 use crate::harness::{apache_jars, source_path};
 
-const OWN: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
 const PACKAGE: &str = "apache.rocketmq.v2";
 
 #[test]
@@ -20,7 +19,7 @@ fn the_schema_equals_the_official_descriptors() {
     let printed = java.arg(source_path("tests/compat/PrintDescriptors.java")).output().unwrap();
     assert!(printed.status.success(), "{}", String::from_utf8_lossy(&printed.stderr));
 
-    let (own, official) = (definitions(OWN), definitions(&printed.stdout));
+    let (own, official) = (definitions(quorate_grpc::pb::DESCRIPTORS), definitions(&printed.stdout));
     assert!(official.iter().any(|line| line.starts_with("rpc MessagingService.Telemetry")));
     let (missing, added): (Vec<_>, Vec<_>) =
         (official.difference(&own).collect(), own.difference(&official).collect());

@@ -11,10 +11,7 @@ use tonic::transport::{Channel, Endpoint};
 
 use super::{TestCluster, free_port};
 
-#[allow(dead_code, missing_docs, unreachable_pub, clippy::all, clippy::pedantic, reason = "generated")]
-pub(crate) mod pb {
-    tonic::include_proto!("apache.rocketmq.v2");
-}
+pub(crate) use quorate_grpc::pb;
 
 /// A client with a connection of its own.
 pub(crate) type Client =

@@ -13,8 +13,6 @@ mod pop;
 mod processes;
 mod requests;
 mod socket;
-#[path = "../../src/base/env/test_tier.rs"]
-mod test_tier;
 pub(crate) mod wire;
 
 use std::io::{BufRead, BufReader, Read};
@@ -33,9 +31,9 @@ pub(crate) use apache::{PATIENT, apache_jars, start_apache};
 pub(crate) use in_process::*;
 pub(crate) use pop::*;
 pub(crate) use processes::*;
+pub(crate) use quorate_base::env::test_tier::{rounds, skip};
 pub(crate) use requests::*;
 pub(crate) use socket::{Socket, notified_group};
-pub(crate) use test_tier::{rounds, skip};
 
 /// The `brokerName` of test brokers.
 pub(crate) const GROUP: &str = "broker-a";

@@ -1,13 +1,13 @@
 //! `createAcl`, `updateAcl`, `deleteAcl`, `getAcl`, `listAcl`, `copyAcl`.
 
 use anyhow::{Result, anyhow};
+use quorate_protocol::remoting::body::{AclInfo, PolicyEntryInfo, PolicyInfo};
 
 use super::options::Where;
 use super::user::{Transfer, change, first, lists};
-use crate::admin::client::Session;
-use crate::admin::ops::access::{Change, Entry, Filter};
-use crate::admin::program::Output;
-use crate::remoting::body::{AclInfo, PolicyEntryInfo, PolicyInfo};
+use crate::client::Session;
+use crate::ops::access::{Change, Entry, Filter};
+use crate::program::Output;
 
 /// Options of `createAcl` and `updateAcl`.
 #[derive(Debug, clap::Args)]

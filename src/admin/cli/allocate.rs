@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use anyhow::Result;
+use quorate_base::model::Topic;
 use serde_json::json;
 
-use crate::admin::client::Session;
-use crate::admin::ops::queue::Queue;
-use crate::admin::program::Output;
-use crate::model::Topic;
+use crate::client::Session;
+use crate::ops::queue::Queue;
+use crate::program::Output;
 
 /// Options of `allocateMQ`.
 #[derive(Debug, clap::Args)]

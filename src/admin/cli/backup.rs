@@ -3,16 +3,16 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
+use quorate_base::env::Disk;
+use quorate_config::{BrokerConfig, Environment, Loaded, Sources, load};
+use quorate_remote::archive::History;
+use quorate_remote::bucket::{Access, Bucket, Location};
 use serde_json::json;
 
 use super::progress;
-use crate::admin::client::{RaftTarget, Session};
-use crate::admin::ops::backup::backup;
-use crate::admin::program::Output;
-use crate::archive::History;
-use crate::bucket::{Access, Bucket, Location};
-use crate::config::{BrokerConfig, Environment, Loaded, Sources, load};
-use crate::env::Disk;
+use crate::client::{RaftTarget, Session};
+use crate::ops::backup::backup;
+use crate::program::Output;
 
 /// Options of `backup`.
 #[derive(Debug, clap::Args)]

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 
 use anyhow::Result;
+use quorate_protocol::remoting::RequestCode;
 use serde_json::json;
 
 use super::options::Where;
-use crate::admin::client::Session;
-use crate::admin::ops::broker::{Brokers, runtime_info, settings, update_config};
-use crate::admin::program::Output;
-use crate::remoting::RequestCode;
+use crate::client::Session;
+use crate::ops::broker::{Brokers, runtime_info, settings, update_config};
+use crate::program::Output;
 
 /// Options of `brokerStatus`.
 #[derive(Debug, clap::Args)]

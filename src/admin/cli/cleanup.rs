@@ -1,11 +1,11 @@
 //! `cleanExpiredCQ`, `cleanUnusedTopic`, `deleteExpiredCommitLog`.
 
 use anyhow::{Result, bail};
+use quorate_protocol::remoting::{Command, RequestCode};
 use serde_json::json;
 
-use crate::admin::client::Session;
-use crate::admin::program::Output;
-use crate::remoting::{Command, RequestCode};
+use crate::client::Session;
+use crate::program::Output;
 
 /// The brokers to clean.
 #[derive(Debug, clap::Args)]

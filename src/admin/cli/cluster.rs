@@ -1,13 +1,13 @@
 //! `clusterList`.
 
 use anyhow::Result;
+use quorate_base::env::Clock;
+use quorate_protocol::remoting::body::{BrokerData, ClusterInfo, KvTable};
 use serde::Serialize;
 
-use crate::admin::client::Session;
-use crate::admin::ops::broker::runtime_info;
-use crate::admin::program::Output;
-use crate::env::Clock;
-use crate::remoting::body::{BrokerData, ClusterInfo, KvTable};
+use crate::client::Session;
+use crate::ops::broker::runtime_info;
+use crate::program::Output;
 
 /// Options of `clusterList`.
 #[derive(Debug, clap::Args)]

@@ -5,13 +5,13 @@
 use std::collections::BTreeMap;
 
 use anyhow::Result;
+use quorate_config::properties;
+use quorate_protocol::remoting::{Command, RequestCode};
 use serde_json::{Value, json};
 
 use super::options::Where;
-use crate::admin::client::Session;
-use crate::admin::program::Output;
-use crate::config::properties;
-use crate::remoting::{Command, RequestCode};
+use crate::client::Session;
+use crate::program::Output;
 
 /// Options of `getColdDataFlowCtrInfo`.
 #[derive(Debug, clap::Args)]

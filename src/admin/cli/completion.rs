@@ -4,7 +4,7 @@ use anyhow::Result;
 use clap_complete::Shell;
 use serde_json::json;
 
-use crate::admin::program::Output;
+use crate::program::Output;
 
 /// Options of `completion`.
 #[derive(Debug, clap::Args)]

@@ -1,14 +1,14 @@
 //! `producerConnection`, `consumerConnection`.
 
 use anyhow::{Result, bail};
+use quorate_base::model::{Group, Topic};
+use quorate_protocol::remoting::header::GetProducerConnectionListRequestHeader;
+use quorate_protocol::remoting::{Command, RequestCode, body, version};
 
 use super::java::java_name;
-use crate::admin::client::Session;
-use crate::admin::ops::consumers::connections;
-use crate::admin::program::Output;
-use crate::model::{Group, Topic};
-use crate::remoting::header::GetProducerConnectionListRequestHeader;
-use crate::remoting::{Command, RequestCode, body, version};
+use crate::client::Session;
+use crate::ops::consumers::connections;
+use crate::program::Output;
 
 /// Options of `producerConnection`.
 #[derive(Debug, clap::Args)]

@@ -4,16 +4,16 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use anyhow::{Context, Result, bail};
+use quorate_base::env::Clock;
+use quorate_base::model::Group;
+use quorate_protocol::remoting::body::MessageModel;
+use quorate_protocol::remoting::version;
 use serde_json::json;
 
-use crate::admin::client::Session;
-use crate::admin::ops::consumers::connections;
-use crate::admin::ops::running_info::RunningInfo;
-use crate::admin::program::{Output, escape, write_file};
-use crate::env::Clock;
-use crate::model::Group;
-use crate::remoting::body::MessageModel;
-use crate::remoting::version;
+use crate::client::Session;
+use crate::ops::consumers::connections;
+use crate::ops::running_info::RunningInfo;
+use crate::program::{Output, escape, write_file};
 
 /// Options of `consumerStatus`.
 #[derive(Debug, clap::Args)]

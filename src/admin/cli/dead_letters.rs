@@ -1,14 +1,14 @@
 //! `listDeadLetters`, `redeliverDeadLetters`.
 
 use anyhow::{Result, anyhow, bail};
+use quorate_base::model::{Group, Topic};
+use quorate_protocol::remoting::ResponseCode;
 use serde_json::json;
 
 use super::{progress, time};
-use crate::admin::client::{Session, is_refused};
-use crate::admin::ops::dead_letters::{self, DeadLetter, Redelivery, Selection};
-use crate::admin::program::Output;
-use crate::model::{Group, Topic};
-use crate::remoting::ResponseCode;
+use crate::client::{Session, is_refused};
+use crate::ops::dead_letters::{self, DeadLetter, Redelivery, Selection};
+use crate::program::Output;
 
 /// The options that select dead letters.
 #[derive(Debug, clap::Args)]

@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use anyhow::{Result, bail};
+use quorate_base::model::Group;
+use quorate_protocol::remoting::body::{Backlog, BacklogKind};
 use serde_json::json;
 use tokio::time::Instant;
 
 use super::time::timestamp_s;
-use crate::admin::client::Session;
-use crate::admin::ops::drain::{self, Excluded, Start, Status};
-use crate::admin::program::Output;
-use crate::model::Group;
-use crate::remoting::body::{Backlog, BacklogKind};
+use crate::client::Session;
+use crate::ops::drain::{self, Excluded, Start, Status};
+use crate::program::Output;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The least time between two lines of progress.

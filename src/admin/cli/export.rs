@@ -6,20 +6,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use anyhow::{Result, bail};
+use quorate_base::env::Clock;
+use quorate_base::model::{Group, SubscriptionGroupConfig, Topic, TopicConfig, system_topic};
+use quorate_protocol::remoting::body::{BrokerData, TopicList};
+use quorate_protocol::remoting::{Command, RequestCode, ResponseCode, version};
 use serde_json::{Value, json};
 
 use super::options::Where;
 use super::progress;
 use super::stats::{TOPIC_PUT_NUMS, rate};
-use crate::admin::client::{Session, is_refused, only};
-use crate::admin::ops::broker::{runtime_info, settings};
-use crate::admin::ops::consumers::connections;
-use crate::admin::ops::{group, topic};
-use crate::admin::program::{Output, write_file};
-use crate::env::Clock;
-use crate::model::{Group, SubscriptionGroupConfig, Topic, TopicConfig, system_topic};
-use crate::remoting::body::{BrokerData, TopicList};
-use crate::remoting::{Command, RequestCode, ResponseCode, version};
+use crate::client::{Session, is_refused, only};
+use crate::ops::broker::{runtime_info, settings};
+use crate::ops::consumers::connections;
+use crate::ops::{group, topic};
+use crate::program::{Output, write_file};
 
 /// The keys that `exportConfigs` writes.
 const EXPORTED_KEYS: [&str; 16] = [

@@ -3,6 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Result, bail};
+use quorate_base::model::{ExponentialRetryPolicy, Group, SubscriptionGroupConfig, Topic};
+use quorate_protocol::remoting::body::{ConsumeStats, ConsumeType, ConsumerConnection};
+use quorate_protocol::remoting::{ResponseCode, version};
 use serde::Serialize;
 use serde_json::json;
 
@@ -11,13 +14,10 @@ use super::json_input;
 use super::options::Where;
 use super::time::timestamp_s;
 use super::topic::parse_attributes;
-use crate::admin::client::{Session, is_refused};
-use crate::admin::ops::consumers::{clients_of_queues, connections, consume_stats};
-use crate::admin::ops::group;
-use crate::admin::program::{Output, front};
-use crate::model::{ExponentialRetryPolicy, Group, SubscriptionGroupConfig, Topic};
-use crate::remoting::body::{ConsumeStats, ConsumeType, ConsumerConnection};
-use crate::remoting::{ResponseCode, version};
+use crate::client::{Session, is_refused};
+use crate::ops::consumers::{clients_of_queues, connections, consume_stats};
+use crate::ops::group;
+use crate::program::{Output, front};
 
 /// Options of `updateSubGroup`.
 #[derive(Debug, clap::Args)]

@@ -3,6 +3,11 @@
 use std::path::PathBuf;
 
 use anyhow::{Result, bail};
+use quorate_base::model::{Group, SubscriptionGroupConfig, Topic};
+use quorate_protocol::remoting::body::{
+    MessageRequestMode, SetMessageRequestModeRequestBody, SubscriptionGroupList,
+};
+use quorate_protocol::remoting::{Command, RequestCode};
 use serde_json::json;
 
 use super::group::fields;
@@ -10,12 +15,9 @@ use super::java::java_name;
 use super::json_input;
 use super::options::Where;
 use super::topic::sign_attributes;
-use crate::admin::client::Session;
-use crate::admin::ops::group;
-use crate::admin::program::Output;
-use crate::model::{Group, SubscriptionGroupConfig, Topic};
-use crate::remoting::body::{MessageRequestMode, SetMessageRequestModeRequestBody, SubscriptionGroupList};
-use crate::remoting::{Command, RequestCode};
+use crate::client::Session;
+use crate::ops::group;
+use crate::program::Output;
 
 /// Options of `getConsumerConfig`.
 #[derive(Debug, clap::Args)]

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 
 use anyhow::Result;
+use quorate_protocol::remoting::body::HaRuntimeInfo;
+use quorate_protocol::remoting::{Command, RequestCode};
 
 use super::options::Where;
 use super::time::timestamp;
-use crate::admin::client::Session;
-use crate::admin::program::Output;
-use crate::remoting::body::HaRuntimeInfo;
-use crate::remoting::{Command, RequestCode};
+use crate::client::Session;
+use crate::program::Output;
 
 /// Options of `haStatus`.
 #[derive(Debug, clap::Args)]

@@ -8,12 +8,12 @@ use serde_json::json;
 use tokio::time::Instant;
 
 use super::time::timestamp_s;
-use crate::admin::client::Session;
-use crate::admin::ops::doctor::{self, Diagnosis};
-use crate::admin::ops::health::finding::{Finding, Severity};
-use crate::admin::ops::health::survey::Scope;
-use crate::admin::ops::health::{self, GroupReport, Report, State};
-use crate::admin::program::Output;
+use crate::client::Session;
+use crate::ops::doctor::{self, Diagnosis};
+use crate::ops::health::finding::{Finding, Severity};
+use crate::ops::health::survey::Scope;
+use crate::ops::health::{self, GroupReport, Report, State};
+use crate::program::Output;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 

@@ -1,15 +1,15 @@
 //! `purgeTopic`, `topicSize`.
 
 use anyhow::{Result, bail};
+use quorate_base::model::Topic;
+use quorate_protocol::remoting::body::{BrokerData, TopicSize};
 use serde::Serialize;
 use serde_json::json;
 
 use super::time;
-use crate::admin::client::{Session, master, only};
-use crate::admin::ops::history;
-use crate::admin::program::Output;
-use crate::model::Topic;
-use crate::remoting::body::{BrokerData, TopicSize};
+use crate::client::{Session, master, only};
+use crate::ops::history;
+use crate::program::Output;
 
 /// The broker groups that a command addresses.
 #[derive(Debug, clap::Args)]

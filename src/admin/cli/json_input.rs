@@ -3,11 +3,11 @@
 use std::path::Path;
 
 use anyhow::{Context, Result, anyhow};
+use quorate_base::env::{Disk, decode_text};
+use quorate_protocol::remoting::json::{self, Note, Place};
 use serde::de::DeserializeOwned;
 
-use crate::admin::program::Output;
-use crate::env::{Disk, decode_text};
-use crate::remoting::json::{self, Note, Place};
+use crate::program::Output;
 
 pub(super) fn read<T: DeserializeOwned>(path: &Path, out: &mut Output<'_>) -> Result<T> {
     let bytes = Disk::real().read(path).with_context(|| format!("read {}", path.display()))?;

@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail};
+use quorate_base::model::placement::Preference;
 use serde_json::json;
 use tokio::time::Instant;
 
 use super::raft::Target;
-use crate::admin::client::{LEADER_PAUSE, RaftTarget, Session};
-use crate::admin::ops::leaders::{self, Assignment, Domain};
-use crate::admin::program::Output;
-use crate::model::placement::Preference;
+use crate::client::{LEADER_PAUSE, RaftTarget, Session};
+use crate::ops::leaders::{self, Assignment, Domain};
+use crate::program::Output;
 
 /// Options of `setPreferredLeaders`.
 #[derive(Debug, clap::Args)]

@@ -5,9 +5,9 @@ use std::time::Duration;
 use anyhow::{Result, bail};
 use tokio::time::Instant;
 
-use crate::admin::client::Session;
-use crate::admin::ops::maintenance::{self, HostStatus, Server};
-use crate::admin::program::Output;
+use crate::client::Session;
+use crate::ops::maintenance::{self, HostStatus, Server};
+use crate::program::Output;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 

@@ -1,21 +1,21 @@
 //! `queryMsgById`, `queryMsgByKey`, `queryMsgByUniqueKey`, `queryMsgByOffset`.
 
 use anyhow::{Result, anyhow, bail};
+use quorate_base::env::Clock;
+use quorate_base::message::{OffsetMessageId, key};
+use quorate_base::model::{Group, Topic};
+use quorate_protocol::remoting::ResponseCode;
+use quorate_protocol::remoting::body::{BrokerData, ConsumeType, ConsumerConnection, MessageModel};
 use serde_json::json;
 
 use super::charset::Charset;
 use super::resend::{self, Consumer};
-use crate::admin::client::{Refused, Session, only, route_of};
-use crate::admin::ops::consumers::{connections, consume_stats_in};
-use crate::admin::ops::message::{Found, Query, UNIQUE_MAX, view};
-use crate::admin::ops::queue::{Queue, describe};
-use crate::admin::ops::record::Stored;
-use crate::admin::program::Output;
-use crate::env::Clock;
-use crate::message::{OffsetMessageId, key};
-use crate::model::{Group, Topic};
-use crate::remoting::ResponseCode;
-use crate::remoting::body::{BrokerData, ConsumeType, ConsumerConnection, MessageModel};
+use crate::client::{Refused, Session, only, route_of};
+use crate::ops::consumers::{connections, consume_stats_in};
+use crate::ops::message::{Found, Query, UNIQUE_MAX, view};
+use crate::ops::queue::{Queue, describe};
+use crate::ops::record::Stored;
+use crate::program::Output;
 
 const HOUR_MS: i64 = 3_600_000;
 

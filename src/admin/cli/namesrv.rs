@@ -3,18 +3,18 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context, Result};
-use serde_json::json;
-
-use super::broker::print_settings;
-use crate::admin::client::Session;
-use crate::admin::ops::broker::{settings, warn_of_restart};
-use crate::admin::program::Output;
-use crate::config::{NamesrvConfig, properties};
-use crate::remoting::header::{
+use quorate_config::{NamesrvConfig, properties};
+use quorate_protocol::remoting::header::{
     AddWritePermOfBrokerResponseHeader, BrokerNameRequestHeader, KvConfigRequestHeader,
     PutKvConfigRequestHeader, WipeWritePermOfBrokerResponseHeader,
 };
-use crate::remoting::{Command, RequestCode};
+use quorate_protocol::remoting::{Command, RequestCode};
+use serde_json::json;
+
+use super::broker::print_settings;
+use crate::client::Session;
+use crate::ops::broker::{settings, warn_of_restart};
+use crate::program::Output;
 
 /// Options of `updateKvConfig`.
 #[derive(Debug, clap::Args)]
@@ -109,7 +109,7 @@ async fn change_perm(
     verb: &str,
     code: RequestCode,
     broker: &str,
-    count: impl Fn(&Command) -> Result<i32, crate::remoting::HeaderError>,
+    count: impl Fn(&Command) -> Result<i32, quorate_protocol::remoting::HeaderError>,
 ) -> Result<()> {
     let header = BrokerNameRequestHeader { broker_name: broker.to_owned() };
     let request = Command::request(code).with_header(&header);

@@ -1,16 +1,16 @@
 //! `resetOffsetByTime`, `skipAccumulatedMessage`, `cloneGroupOffset`.
 
 use anyhow::{Result, bail};
+use quorate_base::env::Clock;
+use quorate_base::model::{Group, Topic};
+use quorate_protocol::remoting::header::CloneGroupOffsetRequestHeader;
+use quorate_protocol::remoting::{Command, RequestCode};
 use serde_json::json;
 
 use super::time;
-use crate::admin::client::{Session, master, route_of};
-use crate::admin::ops::offset_reset::{Position, Reset, ResetOffsets};
-use crate::admin::program::{Output, front};
-use crate::env::Clock;
-use crate::model::{Group, Topic};
-use crate::remoting::header::CloneGroupOffsetRequestHeader;
-use crate::remoting::{Command, RequestCode};
+use crate::client::{Session, master, route_of};
+use crate::ops::offset_reset::{Position, Reset, ResetOffsets};
+use crate::program::{Output, front};
 
 /// The options that both reset commands have.
 #[derive(Debug, clap::Args)]

@@ -2,8 +2,8 @@
 
 use anyhow::Result;
 
-use crate::admin::client::Session;
-use crate::admin::program::Output;
+use crate::client::Session;
+use crate::program::Output;
 
 /// One broker, or a cluster.
 #[derive(Debug, clap::Args)]

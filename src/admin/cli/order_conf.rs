@@ -1,14 +1,14 @@
 //! `updateOrderConf`.
 
 use anyhow::{Result, bail};
+use quorate_protocol::remoting::header::KvConfigRequestHeader;
+use quorate_protocol::remoting::{Command, RequestCode};
 use serde_json::json;
 
 use super::namesrv::put_kv;
-use crate::admin::client::Session;
-use crate::admin::ops::order::{ORDER_NAMESPACE, order_conf};
-use crate::admin::program::Output;
-use crate::remoting::header::KvConfigRequestHeader;
-use crate::remoting::{Command, RequestCode};
+use crate::client::Session;
+use crate::ops::order::{ORDER_NAMESPACE, order_conf};
+use crate::program::Output;
 
 #[derive(Debug, Clone, Copy, clap::ValueEnum)]
 enum Method {

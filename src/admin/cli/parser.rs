@@ -9,8 +9,8 @@ use clap::error::ErrorKind;
 use clap::{Arg, ArgMatches, Args as _, FromArgMatches, value_parser};
 use futures_util::future::LocalBoxFuture;
 
-use crate::admin::client::Session;
-use crate::admin::program::{AccessOptions, Format, Output};
+use crate::client::Session;
+use crate::program::{AccessOptions, Format, Output};
 
 /// The commands under one heading of `mqadmin --help`.
 pub(super) struct Subject {

@@ -4,17 +4,17 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use anyhow::{Result, bail};
+use quorate_base::message::key;
+use quorate_base::model::Topic;
+use quorate_protocol::remoting::ResponseCode;
 use serde_json::json;
 
 use super::charset::Charset;
 use super::time::parse_option as parse_time;
-use crate::admin::client::{Session, route_of};
-use crate::admin::ops::queue::{Pulled, Queue, describe};
-use crate::admin::ops::record::Stored;
-use crate::admin::program::Output;
-use crate::message::key;
-use crate::model::Topic;
-use crate::remoting::ResponseCode;
+use crate::client::{Session, route_of};
+use crate::ops::queue::{Pulled, Queue, describe};
+use crate::ops::record::Stored;
+use crate::program::Output;
 
 /// The options that `printMsg` and `printMsgByQueue` share.
 #[derive(Debug, clap::Args)]

@@ -1,11 +1,11 @@
 //! `producer`.
 
 use anyhow::Result;
+use quorate_protocol::remoting::body::ProducerTableInfo;
+use quorate_protocol::remoting::{Command, RequestCode};
 
-use crate::admin::client::Session;
-use crate::admin::program::Output;
-use crate::remoting::body::ProducerTableInfo;
-use crate::remoting::{Command, RequestCode};
+use crate::client::Session;
+use crate::program::Output;
 
 /// Options of `producer`.
 #[derive(Debug, clap::Args)]

@@ -4,8 +4,7 @@ use std::io::{self, IsTerminal, Write};
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
-
-use crate::env::Clock;
+use quorate_base::env::Clock;
 
 /// Between two lines about the progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);

@@ -1,13 +1,13 @@
 //! `queryCq`.
 
 use anyhow::{Context, Result, bail};
+use quorate_base::model::{Group, Topic};
+use quorate_protocol::remoting::body::QueryConsumeQueueResponseBody;
+use quorate_protocol::remoting::header::QueryConsumeQueueRequestHeader;
+use quorate_protocol::remoting::{Command, RequestCode};
 
-use crate::admin::client::{Session, only};
-use crate::admin::program::Output;
-use crate::model::{Group, Topic};
-use crate::remoting::body::QueryConsumeQueueResponseBody;
-use crate::remoting::header::QueryConsumeQueueRequestHeader;
-use crate::remoting::{Command, RequestCode};
+use crate::client::{Session, only};
+use crate::program::Output;
 
 const RULE: &str = "======================================";
 

@@ -1,14 +1,14 @@
 //! `updateQuota`, `deleteQuota`, `listQuota`.
 
 use anyhow::Result;
+use quorate_base::model::quota::{DEFAULT, Kind, Measure, QuotaChange, Setting};
+use quorate_protocol::remoting::body::{BrokerData, Throttled};
 use serde_json::json;
 
 use super::options::Where;
-use crate::admin::client::{Session, only};
-use crate::admin::ops::quota::{self, GroupQuotas};
-use crate::admin::program::Output;
-use crate::model::quota::{DEFAULT, Kind, Measure, QuotaChange, Setting};
-use crate::remoting::body::{BrokerData, Throttled};
+use crate::client::{Session, only};
+use crate::ops::quota::{self, GroupQuotas};
+use crate::program::Output;
 
 /// Whose quota a command is about.
 #[derive(Debug, clap::Args)]

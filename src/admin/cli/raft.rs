@@ -4,15 +4,17 @@ use std::fmt::Display;
 use std::time::Duration;
 
 use anyhow::{Result, anyhow};
+use quorate_protocol::remoting::body::{BrokerData, RaftMember, RaftStatus};
+use quorate_protocol::remoting::header::{
+    RaftAcceptLossRequestHeader, RaftAddPeerRequestHeader, RaftPeerRequestHeader,
+};
+use quorate_protocol::remoting::{Command, RequestCode};
 use serde_json::json;
 use tokio::time::Instant;
 
-use crate::admin::client::{CALL_TIMEOUT, RaftTarget, Refused, Session, addresses_of, statuses_of};
-use crate::admin::ops::raft::{self, RaftGroup, Replica, group_of_replica, peer_id, transfer_leader};
-use crate::admin::program::Output;
-use crate::remoting::body::{BrokerData, RaftMember, RaftStatus};
-use crate::remoting::header::{RaftAcceptLossRequestHeader, RaftAddPeerRequestHeader, RaftPeerRequestHeader};
-use crate::remoting::{Command, RequestCode};
+use crate::client::{CALL_TIMEOUT, RaftTarget, Refused, Session, addresses_of, statuses_of};
+use crate::ops::raft::{self, RaftGroup, Replica, group_of_replica, peer_id, transfer_leader};
+use crate::program::Output;
 
 /// The lag, in entries, from which a voter is reported. Fewer can be in flight at any moment.
 const LAG_WORTH_A_LINE: u64 = 1000;

@@ -3,14 +3,14 @@
 use std::path::PathBuf;
 
 use anyhow::Result;
+use quorate_base::env::Disk;
+use quorate_base::message::key;
 
 use super::charset::Charset;
 use super::java::java_map;
 use super::time::timestamp;
-use crate::admin::ops::record::Stored;
-use crate::admin::program::Output;
-use crate::env::Disk;
-use crate::message::key;
+use crate::ops::record::Stored;
+use crate::program::Output;
 
 impl Stored {
     /// Returns the body as text. JSON output gets the same text, unless the character set is UTF-8.

@@ -1,18 +1,18 @@
 //! Delivers a stored message again: to one consumer directly, or to its topic as a new message.
 
 use anyhow::{Context, Result, bail};
+use quorate_base::message::key;
+use quorate_base::model::{Group, Topic};
+use quorate_protocol::remoting::header::ConsumeMessageDirectlyResultRequestHeader;
+use quorate_protocol::remoting::{Command, RequestCode};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use crate::admin::client::{CALL_TIMEOUT, Session, accept};
-use crate::admin::ops::message::Found;
-use crate::admin::ops::running_info::RunningInfo;
-use crate::admin::ops::send::{Outgoing, choose, queues_of_route};
-use crate::admin::program::Output;
-use crate::message::key;
-use crate::model::{Group, Topic};
-use crate::remoting::header::ConsumeMessageDirectlyResultRequestHeader;
-use crate::remoting::{Command, RequestCode};
+use crate::client::{CALL_TIMEOUT, Session, accept};
+use crate::ops::message::Found;
+use crate::ops::running_info::RunningInfo;
+use crate::ops::send::{Outgoing, choose, queues_of_route};
+use crate::program::Output;
 
 /// Properties that would hold the copy back as a delayed or half message, or that describe the first delivery.
 const NOT_RESENT: [&str; 7] = [

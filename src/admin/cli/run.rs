@@ -4,12 +4,13 @@ use std::ffi::OsString;
 use std::io::{self, IsTerminal, Write};
 use std::process::ExitCode;
 
+use quorate_base::env::CLOSED_PIPE;
+
 use super::inapplicable;
 use super::parser::{Stop, parse};
 use super::table::SUBJECTS;
-use crate::admin::client::Session;
-use crate::admin::program::{FAILED, Output, USAGE, complain, escape};
-use crate::env::CLOSED_PIPE;
+use crate::client::Session;
+use crate::program::{FAILED, Output, USAGE, complain, escape};
 
 /// Runs `mqadmin` with the arguments of a process, the program's name first, and writes to its outputs.
 pub fn main(args: Vec<OsString>) -> ExitCode {

@@ -1,8 +1,9 @@
 //! The report of `consumerStatus` about one client, in Apache RocketMQ's layout.
 
+use quorate_base::model::MessageQueue;
+
 use super::time::timestamp;
-use crate::admin::ops::running_info::{PopProcessQueue, ProcessQueue, Rates, RunningInfo};
-use crate::model::MessageQueue;
+use crate::ops::running_info::{PopProcessQueue, ProcessQueue, Rates, RunningInfo};
 
 impl RunningInfo {
     /// Returns the lines of the report.

@@ -1,13 +1,13 @@
 //! `sendMessage`.
 
 use anyhow::{Result, bail};
+use quorate_base::message::key;
+use quorate_base::model::Topic;
 
 use super::trace;
-use crate::admin::client::Session;
-use crate::admin::ops::send::{Outgoing, Sent, choose, writable_queues};
-use crate::admin::program::Output;
-use crate::message::key;
-use crate::model::Topic;
+use crate::client::Session;
+use crate::ops::send::{Outgoing, Sent, choose, writable_queues};
+use crate::program::Output;
 
 /// Options of `sendMessage`.
 #[derive(Debug, clap::Args)]

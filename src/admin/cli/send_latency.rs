@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use anyhow::{Result, bail};
+use quorate_base::env::Clock;
+use quorate_base::model::{MessageQueue, Topic};
 use serde_json::json;
 
 use super::time::timestamp_s;
-use crate::admin::client::Session;
-use crate::admin::ops::send::{Outgoing, Sent, writable_queues};
-use crate::admin::program::Output;
-use crate::env::Clock;
-use crate::model::{MessageQueue, Topic};
+use crate::client::Session;
+use crate::ops::send::{Outgoing, Sent, writable_queues};
+use crate::program::Output;
 
 /// Larger than any frame that a broker accepts.
 const SIZE_MAX: i64 = 16 << 20;

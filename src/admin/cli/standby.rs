@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use anyhow::{Result, bail};
+use quorate_remote::archive::Point;
 
 use super::raft::Target;
-use crate::admin::client::{RaftTarget, Session};
-use crate::admin::ops::raft::peer_id;
-use crate::admin::ops::standby::{Promoted, promote_by_force, switch};
-use crate::admin::program::Output;
-use crate::archive::Point;
+use crate::client::{RaftTarget, Session};
+use crate::ops::raft::peer_id;
+use crate::ops::standby::{Promoted, promote_by_force, switch};
+use crate::program::Output;
 
 /// Options of `promoteStandby`.
 #[derive(Debug, clap::Args)]

@@ -5,19 +5,19 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use futures_util::{StreamExt, stream};
+use quorate_base::model::{Group, Topic};
+use quorate_protocol::remoting::body::{BrokerStatsData, ConsumeStatsList, TopicRouteData};
+use quorate_protocol::remoting::header::{GetConsumeStatsInBrokerHeader, ViewBrokerStatsDataRequestHeader};
+use quorate_protocol::remoting::{Command, RequestCode, ResponseCode};
 use serde::Serialize;
 use serde_json::json;
 
 use super::progress;
 use super::time::timestamp_s;
-use crate::admin::client::{Replicas, Session, accept, is_refused, only};
-use crate::admin::ops::consumers::consume_stats_in;
-use crate::admin::ops::topic::consumer_groups;
-use crate::admin::program::{Output, front};
-use crate::model::{Group, Topic};
-use crate::remoting::body::{BrokerStatsData, ConsumeStatsList, TopicRouteData};
-use crate::remoting::header::{GetConsumeStatsInBrokerHeader, ViewBrokerStatsDataRequestHeader};
-use crate::remoting::{Command, RequestCode, ResponseCode};
+use crate::client::{Replicas, Session, accept, is_refused, only};
+use crate::ops::consumers::consume_stats_in;
+use crate::ops::topic::consumer_groups;
+use crate::program::{Output, front};
 
 /// The number of topics that are queried concurrently.
 const CONCURRENT_TOPICS: usize = 16;

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use anyhow::Result;
+use quorate_base::model::Topic;
 use serde_json::json;
 
-use crate::admin::client::{Session, some_names};
-use crate::admin::ops::sync::{Plan, Reorder};
-use crate::admin::program::Output;
-use crate::model::Topic;
+use crate::client::{Session, some_names};
+use crate::ops::sync::{Plan, Reorder};
+use crate::program::Output;
 
 /// Options of `syncGroup`.
 #[derive(Debug, clap::Args)]

@@ -11,8 +11,8 @@ use super::{
     namesrv, offset, order_conf, print, producer, query_cq, quota, raft, send, send_latency, standby, stats,
     sync, topic, trace, upgrade, user,
 };
-use crate::admin::client::Session;
-use crate::admin::program::Output;
+use crate::client::Session;
+use crate::program::Output;
 
 /// A row is a command's summary, its name, and the method of its options type that runs it.
 macro_rules! commands {

@@ -1,6 +1,6 @@
 //! Times as operators read them: in the machine's time zone.
 
-use crate::env::{Zone, civil, days_since_1970};
+use quorate_base::env::{Zone, civil, days_since_1970};
 
 /// Returns `2026-01-31 23:59:59,999`, in local time.
 pub(super) fn timestamp(ms: i64) -> String {

@@ -4,23 +4,23 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use anyhow::{Result, anyhow, bail};
+use quorate_base::model::{Group, MessageQueue, Perm, Topic, TopicConfig};
+use quorate_protocol::remoting::body::{
+    ClusterInfo, CreateTopicListRequestBody, TopicOffset, TopicRouteData, TopicStatsTable,
+};
+use quorate_protocol::remoting::json::{self, Style};
+use quorate_protocol::remoting::{Command, RequestCode, ResponseCode};
 use serde_json::json;
 
 use super::java::java_map;
 use super::namesrv::put_kv;
 use super::options::Where;
 use super::time::timestamp;
-use crate::admin::client::{Session, is_refused, route_of};
-use crate::admin::ops::broker::{group_state, settings};
-use crate::admin::ops::order::{ORDER_NAMESPACE, order_conf};
-use crate::admin::ops::topic::{self, put_topic};
-use crate::admin::program::{Output, front};
-use crate::model::{Group, MessageQueue, Perm, Topic, TopicConfig};
-use crate::remoting::body::{
-    ClusterInfo, CreateTopicListRequestBody, TopicOffset, TopicRouteData, TopicStatsTable,
-};
-use crate::remoting::json::{self, Style};
-use crate::remoting::{Command, RequestCode, ResponseCode};
+use crate::client::{Session, is_refused, route_of};
+use crate::ops::broker::{group_state, settings};
+use crate::ops::order::{ORDER_NAMESPACE, order_conf};
+use crate::ops::topic::{self, put_topic};
+use crate::program::{Output, front};
 
 /// The queue count without -r and -w, as in Apache RocketMQ.
 const DEFAULT_QUEUES: u32 = 8;
@@ -298,7 +298,10 @@ impl UpdateTopicPerm {
     }
 }
 
-fn queues_of<'a>(route: &'a TopicRouteData, broker: &str) -> Option<&'a crate::remoting::body::QueueData> {
+fn queues_of<'a>(
+    route: &'a TopicRouteData,
+    broker: &str,
+) -> Option<&'a quorate_protocol::remoting::body::QueueData> {
     route.queue_datas.iter().find(|queues| queues.broker_name == broker)
 }
 

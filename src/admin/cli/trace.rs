@@ -3,17 +3,17 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Result, bail};
+use quorate_base::message::key;
+use quorate_base::model::{Topic, system_topic};
+use quorate_protocol::remoting::ResponseCode;
 use serde::Serialize;
 
 use super::time::timestamp_s;
-use crate::admin::client::{Session, is_refused};
-use crate::admin::ops::message::Query;
-use crate::admin::ops::record::Stored;
-use crate::admin::ops::send::{Outgoing, Sent, choose, queues_of_route};
-use crate::admin::program::Output;
-use crate::message::key;
-use crate::model::{Topic, system_topic};
-use crate::remoting::ResponseCode;
+use crate::client::{Session, is_refused};
+use crate::ops::message::Query;
+use crate::ops::record::Stored;
+use crate::ops::send::{Outgoing, Sent, choose, queues_of_route};
+use crate::program::Output;
 
 const FIELD_SEPARATOR: char = '\u{1}';
 const EVENT_TERMINATOR: char = '\u{2}';

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use anyhow::{Result, bail};
+use quorate_protocol::remoting::header::RaftFinalizeUpgradeRequestHeader;
+use quorate_protocol::remoting::{Command, RequestCode};
 use serde_json::json;
 
 use super::raft::Target;
-use crate::admin::client::Session;
-use crate::admin::program::Output;
-use crate::remoting::header::RaftFinalizeUpgradeRequestHeader;
-use crate::remoting::{Command, RequestCode};
+use crate::client::Session;
+use crate::program::Output;
 
 /// The leader contacts every member and commits one entry.
 const TIMEOUT: Duration = Duration::from_secs(30);

@@ -5,14 +5,14 @@ use std::io::{self, BufRead as _};
 use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
+use quorate_base::env::{Disk, decode_text, is_malformed};
+use quorate_protocol::remoting::body::UserInfo;
 
 use super::options::Where;
-use crate::admin::client::{Session, only};
-use crate::admin::ops::access::{self, Change, Entry, Filter, MASK};
-use crate::admin::ops::broker::group_state;
-use crate::admin::program::Output;
-use crate::env::{Disk, decode_text, is_malformed};
-use crate::remoting::body::UserInfo;
+use crate::client::{Session, only};
+use crate::ops::access::{self, Change, Entry, Filter, MASK};
+use crate::ops::broker::group_state;
+use crate::program::Output;
 
 /// A password, which need not appear on the command line.
 #[derive(Debug, clap::Args)]

@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
 use futures_util::future::join_all;
+use quorate_protocol::remoting::body::RaftStatus;
+use quorate_protocol::remoting::{Command, RequestCode, ResponseCode};
 use tokio::time::Instant;
 
 use super::session::{Session, accept, is_refused, list_or_none};
-use crate::remoting::body::RaftStatus;
-use crate::remoting::{Command, RequestCode, ResponseCode};
 
 /// How long a group may be without a leader until a command gives up.
 pub(crate) const LEADER_WAIT: Duration = Duration::from_secs(10);

@@ -11,6 +11,5 @@ pub(crate) use leader::{
 };
 pub(crate) use problems::Problems;
 pub(crate) use replicas::{Replicas, master, only};
-pub(crate) use session::{
-    CALL_TIMEOUT, Refused, Session, accept, body, is_refused, list_or_none, preferred, route_of, some_names,
-};
+pub use session::{CALL_TIMEOUT, Session, accept, preferred};
+pub(crate) use session::{Refused, body, is_refused, list_or_none, route_of, some_names};

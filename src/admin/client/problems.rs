@@ -3,12 +3,12 @@
 use std::fmt::Display;
 
 use anyhow::Result;
+use quorate_base::env::is_closed_pipe;
 
 use super::session::Refused;
-use crate::env::is_closed_pipe;
 
 #[derive(Debug, Default)]
-pub(crate) struct Problems {
+pub struct Problems {
     errors: Vec<String>,
     first_rejection_code: Option<i32>,
     warnings: Vec<String>,

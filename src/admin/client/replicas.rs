@@ -6,12 +6,12 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Result, anyhow};
+use quorate_protocol::remoting::body::{BrokerData, RaftStatus};
+use quorate_protocol::remoting::{Command, RequestCode};
 use serde::de::DeserializeOwned;
 
 use super::problems::Problems;
 use super::session::{CALL_TIMEOUT, Session, accept, body};
-use crate::remoting::body::{BrokerData, RaftStatus};
-use crate::remoting::{Command, RequestCode};
 
 /// The brokers of one group.
 #[derive(Debug, Default)]

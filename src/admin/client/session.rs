@@ -4,16 +4,15 @@ use std::time::Duration;
 
 use anyhow::{Result, anyhow, bail};
 use futures_util::future::{BoxFuture, join_all};
+use quorate_base::model::{Group, Topic};
+use quorate_protocol::remoting::body::{BrokerData, ClusterInfo, GroupList, TopicList, TopicRouteData};
+use quorate_protocol::remoting::header::{GetRouteInfoRequestHeader, QueryTopicConsumeByWhoRequestHeader};
+use quorate_protocol::remoting::signature::Credentials;
+use quorate_protocol::remoting::{CallError, Client, ClientSecurity, Command, RequestCode, ResponseCode};
 use serde::de::DeserializeOwned;
 
-use crate::model::{Group, Topic};
-use crate::remoting::body::{BrokerData, ClusterInfo, GroupList, TopicList, TopicRouteData};
-use crate::remoting::header::{GetRouteInfoRequestHeader, QueryTopicConsumeByWhoRequestHeader};
-use crate::remoting::signature::Credentials;
-use crate::remoting::{CallError, Client, ClientSecurity, Command, RequestCode, ResponseCode};
-
 /// How long one call may take; Java's `DefaultMQAdminExt` has the same.
-pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+pub const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A peer answered, and its answer is no.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -35,7 +34,7 @@ impl Refused {
 
 /// A client with the name servers that it was told of.
 #[derive(Debug, Clone)]
-pub(crate) struct Session {
+pub struct Session {
     client: Client,
     security: ClientSecurity,
     namesrv: Vec<String>,
@@ -43,14 +42,14 @@ pub(crate) struct Session {
 
 impl Session {
     /// Creates an anonymous plaintext session for `namesrv`, a list with `;` between the addresses. It may be empty.
-    pub(crate) fn new(namesrv: &str) -> Self {
-        let addresses = crate::config::split_list(namesrv);
+    pub fn new(namesrv: &str) -> Self {
+        let addresses = quorate_config::split_list(namesrv);
         let security = ClientSecurity::default();
         Self { client: security.client(), security, namesrv: addresses.map(str::to_owned).collect() }
     }
 
     /// Returns a session with the same name servers, and new connections that use `security`.
-    pub(crate) fn with_security(&self, security: ClientSecurity) -> Self {
+    pub fn with_security(&self, security: ClientSecurity) -> Self {
         Self { client: security.client(), security, namesrv: self.namesrv.clone() }
     }
 
@@ -60,7 +59,7 @@ impl Session {
     }
 
     /// Returns the credentials and TLS settings, for clients with their own connections.
-    pub(crate) fn security(&self) -> &ClientSecurity {
+    pub fn security(&self) -> &ClientSecurity {
         &self.security
     }
 
@@ -124,7 +123,7 @@ impl Session {
     }
 
     /// Asks where a topic is.
-    pub(crate) async fn route(&self, topic: &Topic) -> Result<TopicRouteData> {
+    pub async fn route(&self, topic: &Topic) -> Result<TopicRouteData> {
         let header = GetRouteInfoRequestHeader { topic: topic.clone(), accept_standard_json_only: true };
         self.read_name_server(Command::request(RequestCode::GetRouteinfoByTopic).with_header(&header)).await
     }
@@ -206,7 +205,7 @@ impl Session {
     }
 
     /// Closes all connections.
-    pub(crate) async fn close(self) {
+    pub async fn close(self) {
         self.client.close().await;
     }
 }
@@ -232,7 +231,7 @@ pub(crate) fn some_names(names: &[&str]) -> String {
 }
 
 /// Returns the master's address, or that of the slave with the smallest id.
-pub(crate) fn preferred(broker: &BrokerData) -> Option<String> {
+pub fn preferred(broker: &BrokerData) -> Option<String> {
     broker.broker_addrs.values().next().cloned()
 }
 
@@ -242,7 +241,7 @@ pub(crate) fn is_refused(error: &anyhow::Error, code: ResponseCode) -> bool {
 }
 
 /// Returns the answer if it says SUCCESS.
-pub(crate) fn accept(address: &str, answer: Command) -> Result<Command> {
+pub fn accept(address: &str, answer: Command) -> Result<Command> {
     if answer.code == ResponseCode::Success.number() {
         return Ok(answer);
     }

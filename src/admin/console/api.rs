@@ -10,6 +10,8 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Extension, Json, Router, middleware};
+use quorate_base::env::spawn_blocking;
+use quorate_base::info;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -23,7 +25,6 @@ use super::guard::{self, Guard};
 use super::identity::{Identities, Identity, SESSION_LIFETIME};
 use super::routes::{ACTIONS, Input, QUERIES, Route};
 use super::sign_in_queue::SignInQueue;
-use crate::env::spawn_blocking;
 
 const BODY_BYTES_MAX: usize = 1 << 20;
 /// Anyone may send this body.
@@ -103,7 +104,7 @@ async fn action(api: Arc<Api>, route: &'static Route, request: Request) -> Resul
     let work = move || async move {
         let result = execute(Arc::clone(&identity), route, input).await;
         let user = identity.user.as_deref().unwrap_or("");
-        tracing::info!(?user, path = route.path, ok = result.is_ok(), "console action");
+        info!(?user, path = route.path, ok = result.is_ok(), "console action");
         // A failed action may have been applied in part.
         identity.topics.clear().await;
         identity.groups.clear().await;

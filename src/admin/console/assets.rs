@@ -65,12 +65,13 @@ mod tests {
     use std::collections::BTreeSet;
     use std::path::Path;
 
+    use quorate_base::env::Disk;
+
     use super::*;
-    use crate::env::Disk;
 
     #[test]
     fn every_page_file_is_embedded() {
-        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/admin/console/web");
+        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("console/web");
         let on_disk: BTreeSet<_> = [root.clone(), root.join("pages")]
             .iter()
             .flat_map(|directory| Disk::real().list(directory).unwrap())

@@ -5,14 +5,14 @@ use std::sync::Arc;
 
 use axum::http::StatusCode;
 use futures_util::future::join_all;
+use quorate_protocol::remoting::body::BrokerData;
+use quorate_protocol::remoting::{Command, RequestCode};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::error::{Error, Result};
 use super::identity::Identity;
-use crate::admin::client::{Problems, Refused, Session};
-use crate::remoting::body::BrokerData;
-use crate::remoting::{Command, RequestCode};
+use crate::client::{Problems, Refused, Session};
 
 pub(super) struct Call {
     pub(super) identity: Arc<Identity>,

@@ -5,15 +5,15 @@ use std::time::Duration;
 
 use axum::http::StatusCode;
 use futures_util::future::{join, join_all};
+use quorate_protocol::remoting::body::{BrokerData, KvTable};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::call::{Call, NoParameters};
 use super::error::{Error, Result};
-use crate::admin::client::{RaftTarget, Session};
-use crate::admin::ops::broker::runtime_info;
-use crate::admin::ops::raft::{self, RaftGroup, peer_id, statuses_in};
-use crate::remoting::body::{BrokerData, KvTable};
+use crate::client::{RaftTarget, Session};
+use crate::ops::broker::runtime_info;
+use crate::ops::raft::{self, RaftGroup, peer_id, statuses_in};
 
 /// Short, so that a frozen replica does not delay the view of the election that replaces it.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);

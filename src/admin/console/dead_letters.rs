@@ -4,6 +4,9 @@ use std::time::Duration;
 
 use axum::http::StatusCode;
 use futures_util::future::{join_all, try_join_all};
+use quorate_base::model::{Group, Topic};
+use quorate_protocol::remoting::body::{REDELIVERIES, TopicSummaryTable};
+use quorate_protocol::remoting::{Command, RequestCode, ResponseCode};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -13,11 +16,8 @@ use super::listing::{Listing, Row, SortKey};
 use super::messages::{self, Search};
 use super::tables::{RedeliveryTable, TopicRow};
 use super::topics;
-use crate::admin::client::{Session, is_refused};
-use crate::admin::ops::dead_letters::{self, Selection, has_copy};
-use crate::model::{Group, Topic};
-use crate::remoting::body::{REDELIVERIES, TopicSummaryTable};
-use crate::remoting::{Command, RequestCode, ResponseCode};
+use crate::client::{Session, is_refused};
+use crate::ops::dead_letters::{self, Selection, has_copy};
 
 const IDS_MAX: usize = 1000;
 /// How long the list reuses the counts of redeliveries, for which brokers read dead letters.

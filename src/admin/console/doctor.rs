@@ -4,8 +4,8 @@ use serde_json::{Value, json};
 
 use super::call::{Call, NoParameters, require_cluster_access};
 use super::error::Result;
-use crate::admin::ops::doctor::{Diagnosis, examine};
-use crate::admin::ops::health::survey::Scope;
+use crate::ops::doctor::{Diagnosis, examine};
+use crate::ops::health::survey::Scope;
 
 pub(super) async fn findings(call: &mut Call, _: NoParameters) -> Result<Value> {
     let session = call.session();

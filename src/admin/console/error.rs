@@ -4,11 +4,11 @@ use axum::Json;
 use axum::extract::rejection::{JsonRejection, QueryRejection};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
+use quorate_base::model::NameError;
+use quorate_protocol::remoting::ResponseCode;
 use serde_json::json;
 
-use crate::admin::client::Refused;
-use crate::model::NameError;
-use crate::remoting::ResponseCode;
+use crate::client::Refused;
 
 /// An error response: `{"error": message}`.
 #[derive(Debug, Clone)]

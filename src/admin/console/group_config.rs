@@ -1,15 +1,15 @@
 //! Creates, configures and deletes consumer groups.
 
+use quorate_base::model::{Group, SubscriptionGroupConfig};
+use quorate_protocol::remoting::body::BrokerData;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::call::{Call, groups_of_cluster, masters, query_groups};
 use super::error::{Error, Result};
 use super::groups::Named;
-use crate::admin::client::Problems;
-use crate::admin::ops::group;
-use crate::model::{Group, SubscriptionGroupConfig};
-use crate::remoting::body::BrokerData;
+use crate::client::Problems;
+use crate::ops::group;
 
 /// Returns the configuration of a consumer group in each broker group that has it.
 pub(super) async fn get(call: &mut Call, Named { name }: Named) -> Result<Value> {

@@ -4,6 +4,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join;
+use quorate_base::model::{Group, Topic};
+use quorate_protocol::remoting::body::{
+    BrokerData, ConsumeStats, ConsumerConnection, GroupProgressList, LAG_AGES,
+};
+use quorate_protocol::remoting::header::GetConsumeStatsInBrokerHeader;
+use quorate_protocol::remoting::{Command, RequestCode, ResponseCode, version};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -11,13 +17,9 @@ use super::call::{Call, incomplete, query_groups};
 use super::error::{Error, Result};
 use super::listing::Listing;
 use super::tables::{GroupRow, GroupTable, Progress};
-use crate::admin::client::{Session, is_refused};
-use crate::admin::ops::consumers::{connections_in, progress_in, running_infos};
-use crate::admin::ops::offset_reset::{Position, Reset};
-use crate::model::{Group, Topic};
-use crate::remoting::body::{BrokerData, ConsumeStats, ConsumerConnection, GroupProgressList, LAG_AGES};
-use crate::remoting::header::GetConsumeStatsInBrokerHeader;
-use crate::remoting::{Command, RequestCode, ResponseCode, version};
+use crate::client::{Session, is_refused};
+use crate::ops::consumers::{connections_in, progress_in, running_infos};
+use crate::ops::offset_reset::{Position, Reset};
 
 /// How long searches and page changes reuse the list.
 const TABLE_AGE_MAX: Duration = Duration::from_secs(2);

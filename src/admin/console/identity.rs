@@ -12,16 +12,17 @@ use axum::http::StatusCode;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use futures_util::future::join_all;
+use quorate_base::env::{Clock, lock};
+use quorate_base::warn;
+use quorate_protocol::remoting::signature::Credentials;
+use quorate_protocol::remoting::{Command, RequestCode, ResponseCode};
 use sha2::{Digest, Sha256};
 
 use super::cache::Cached;
 use super::error::{Error, Result};
 use super::sign_in_queue::Turn;
 use super::tables::{GroupTable, RedeliveryTable, TopicTable};
-use crate::admin::client::{CALL_TIMEOUT, Session};
-use crate::env::{Clock, lock};
-use crate::remoting::signature::Credentials;
-use crate::remoting::{Command, RequestCode, ResponseCode};
+use crate::client::{CALL_TIMEOUT, Session};
 
 pub(super) const SESSION_LIFETIME: Duration = Duration::from_secs(8 * 3600);
 const SESSIONS_MAX: usize = 256;
@@ -175,7 +176,7 @@ impl Identities {
         let session = self.anonymous.session.with_credentials(credentials);
         let identity = Identity::new(Some(user.to_owned()), session, secured);
         if !identity.is_accepted().await? {
-            tracing::warn!(?user, "console sign-in failed");
+            warn!(?user, "console sign-in failed");
             tokio::time::sleep(FAILED_SIGN_IN_DELAY).await;
             let message = "wrong user name or password, or the user is disabled";
             return Err(Error::new(StatusCode::UNAUTHORIZED, message));

@@ -1,15 +1,15 @@
 //! Maintenance mode for a host, the drain of a broker group, and the pending messages that a drain waits for.
 
+use quorate_protocol::remoting::body::BrokerData;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::call::{Call, NoParameters, query_groups, require_cluster_access};
 use super::error::{Error, Result};
-use crate::admin::client::Session;
-use crate::admin::ops::broker::group_state;
-use crate::admin::ops::drain::{self, Excluded, Start};
-use crate::admin::ops::{maintenance, pending};
-use crate::remoting::body::BrokerData;
+use crate::client::Session;
+use crate::ops::broker::group_state;
+use crate::ops::drain::{self, Excluded, Start};
+use crate::ops::{maintenance, pending};
 
 const PENDING_DEFAULT: u32 = 50;
 const PENDING_MAX: u32 = 200;

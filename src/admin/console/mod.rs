@@ -34,6 +34,11 @@ use std::process::ExitCode;
 use anyhow::{Context, Result};
 use clap::Parser;
 use hyper_util::service::TowerToHyperService;
+use quorate_base::env::{Clock, Disk, spawn, start_logging};
+use quorate_base::warn;
+use quorate_config::{KeyFiles, TlsConfig, TlsMode};
+use quorate_protocol::remoting::ClientSecurity;
+use quorate_protocol::tls::Acceptor;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -42,10 +47,6 @@ use self::guard::Guard;
 use self::identity::Identities;
 use super::client::Session;
 use super::program::{AccessOptions, run_program, say};
-use crate::config::{KeyFiles, TlsConfig, TlsMode};
-use crate::env::{Clock, Disk, spawn, start_logging};
-use crate::remoting::ClientSecurity;
-use crate::tls::Acceptor;
 
 /// Next to the gateway's default port, and outside the ranges of brokers and gateways.
 pub(super) const DEFAULT_PORT: u16 = 6875;
@@ -94,7 +95,7 @@ async fn run(options: Options) -> Result<()> {
     start_logging();
     let namesrv = options.namesrv.or_else(|| std::env::var("NAMESRV_ADDR").ok()).unwrap_or_default();
     let session = Session::new(&namesrv).with_security(options.access.load()?);
-    let mut signals = crate::env::ServerSignals::install().map_err(anyhow::Error::msg)?;
+    let mut signals = quorate_base::env::ServerSignals::install().map_err(anyhow::Error::msg)?;
     let listener = match options.listen {
         Some(address) => TcpListener::bind(address).await.with_context(|| format!("listen on {address}"))?,
         None => listen_locally(DEFAULT_PORT).await?,
@@ -102,7 +103,7 @@ async fn run(options: Options) -> Result<()> {
     let https = options.https_cert.zip(options.https_key);
     let https = https.map(|(certificate, key)| KeyFiles { certificate, key, password: None });
     if https.is_none() && !listener.local_addr()?.ip().is_loopback() {
-        tracing::warn!(
+        warn!(
             "the console accepts remote connections without TLS, so passwords and messages are not encrypted; \
              use --https-cert and --https-key"
         );
@@ -110,7 +111,7 @@ async fn run(options: Options) -> Result<()> {
     let settings = Settings { host_names: options.host_names, https, is_read_only: options.read_only };
     let console = Console::start(listener, &session, settings)?;
     say(&format!("Quorate console is at {}", console.url()))?;
-    crate::env::notify_ready();
+    quorate_base::env::notify_ready();
     signals.stop().await;
     console.stop().await;
     Ok(())
@@ -154,7 +155,13 @@ impl Console {
         );
         let router = api::router(identities, name_servers, address.port(), guard, stopped.clone());
         let service = TowerToHyperService::new(router);
-        let server = spawn(crate::http::serve_service(listener, acceptor, CONNECTIONS_MAX, service, stopped));
+        let server = spawn(quorate_protocol::http::serve_service(
+            listener,
+            acceptor,
+            CONNECTIONS_MAX,
+            service,
+            stopped,
+        ));
         let host = if address.ip().is_unspecified() {
             format!("localhost:{}", address.port())
         } else {

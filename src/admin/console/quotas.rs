@@ -2,16 +2,16 @@
 
 use std::collections::BTreeMap;
 
+use quorate_base::model::quota::{Kind, Measure, QuotaChange, Rates, Setting};
+use quorate_protocol::remoting::body::{BrokerData, Throttled};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::call::{Call, groups_of_cluster, masters, query_groups};
 use super::error::{Error, Result};
 use super::listing::{Listing, Row, SortKey};
-use crate::admin::client::Problems;
-use crate::admin::ops::quota;
-use crate::model::quota::{Kind, Measure, QuotaChange, Rates, Setting};
-use crate::remoting::body::{BrokerData, Throttled};
+use crate::client::Problems;
+use crate::ops::quota;
 
 /// A user, topic or consumer group that has a quota or was throttled in one broker group.
 #[derive(Debug, Serialize)]

@@ -6,11 +6,11 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use axum::http::StatusCode;
+use quorate_base::env::lock;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
 use super::error::{Error, Result};
-use crate::env::lock;
 
 /// A failed sign-in takes half a second, so these allow 8 guesses per second, and 4 from one address.
 const CONCURRENT_MAX: usize = 4;

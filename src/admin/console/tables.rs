@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorate_base::model::{Group, Perm, Topic};
+use quorate_protocol::remoting::body::{ConsumeStats, TopicSummaryTable};
 use serde::Serialize;
 
 use super::listing::{Row, SortKey};
-use crate::model::{Group, Perm, Topic};
-use crate::remoting::body::{ConsumeStats, TopicSummaryTable};
 
 pub(super) struct TopicTable {
     pub(super) rows: Vec<TopicRow>,

@@ -1,18 +1,18 @@
 //! Creates, configures and deletes topics.
 
+use quorate_base::model::{Perm, Topic, TopicConfig};
+use quorate_protocol::remoting::ResponseCode;
+use quorate_protocol::remoting::body::{BrokerData, GroupState};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::call::{Call, groups_of_cluster, masters, query_groups};
 use super::error::{Error, Result};
 use super::topics::Named;
-use crate::admin::client::{Problems, is_refused, master};
-use crate::admin::ops::broker::group_state;
-use crate::admin::ops::order::is_ordered;
-use crate::admin::ops::topic::{self, MESSAGE_TYPE};
-use crate::model::{Perm, Topic, TopicConfig};
-use crate::remoting::ResponseCode;
-use crate::remoting::body::{BrokerData, GroupState};
+use crate::client::{Problems, is_refused, master};
+use crate::ops::broker::group_state;
+use crate::ops::order::is_ordered;
+use crate::ops::topic::{self, MESSAGE_TYPE};
 
 const QUEUES_MAX: u32 = 1024;
 const MESSAGE_TYPES: [&str; 7] =

@@ -6,6 +6,9 @@ use std::time::Duration;
 
 use futures_util::future::join;
 use futures_util::{StreamExt, stream};
+use quorate_base::model::{Group, Perm, Topic, system_topic};
+use quorate_protocol::remoting::body::{BrokerData, TopicSummaryTable};
+use quorate_protocol::remoting::{Command, RequestCode, ResponseCode};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -13,13 +16,10 @@ use super::call::{Call, query_groups};
 use super::error::Result;
 use super::listing::Listing;
 use super::tables::{Progress, TopicRow, TopicTable};
-use crate::admin::client::{Session, is_refused};
-use crate::admin::ops::consumers::consume_stats_in;
-use crate::admin::ops::history;
-use crate::admin::ops::topic::{self, MESSAGE_TYPE};
-use crate::model::{Group, Perm, Topic, system_topic};
-use crate::remoting::body::{BrokerData, TopicSummaryTable};
-use crate::remoting::{Command, RequestCode, ResponseCode};
+use crate::client::{Session, is_refused};
+use crate::ops::consumers::consume_stats_in;
+use crate::ops::history;
+use crate::ops::topic::{self, MESSAGE_TYPE};
 
 /// How long searches and page changes reuse the list.
 const TABLE_AGE_MAX: Duration = Duration::from_secs(4);

@@ -2,15 +2,15 @@
 
 use std::collections::BTreeMap;
 
+use quorate_protocol::remoting::body::{AclInfo, BrokerData, PolicyEntryInfo, PolicyInfo, UserInfo};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::call::{Call, groups_of_cluster, masters, query_groups};
 use super::error::{Error, Result};
 use super::listing::{Listing, Row, SortKey};
-use crate::admin::client::Problems;
-use crate::admin::ops::access::{self, Change, Filter};
-use crate::remoting::body::{AclInfo, BrokerData, PolicyEntryInfo, PolicyInfo, UserInfo};
+use crate::client::Problems;
+use crate::ops::access::{self, Change, Filter};
 
 /// A user, and the broker groups on which it has exactly these properties.
 #[derive(Debug, Serialize)]

@@ -5,17 +5,17 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use quorate_base::env::{Clock, lock};
+use quorate_base::message::{Properties, Record, key};
+use quorate_base::model::{Group, MessageQueue, Topic};
+use quorate_protocol::remoting::header::{
+    PullMessageRequestHeader, PullMessageResponseHeader, SendMessageHeaderV2, SendMessageResponseHeader,
+};
+use quorate_protocol::remoting::{CallError, Client, Command, RequestCode, ResponseCode};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::history::{Gap, Reading, Sent};
-use crate::env::{Clock, lock};
-use crate::message::{Properties, Record, key};
-use crate::model::{Group, MessageQueue, Topic};
-use crate::remoting::header::{
-    PullMessageRequestHeader, PullMessageResponseHeader, SendMessageHeaderV2, SendMessageResponseHeader,
-};
-use crate::remoting::{CallError, Client, Command, RequestCode, ResponseCode};
 
 /// How long one call may take, as RocketMQ's producers have it.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);

@@ -16,6 +16,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
 use clap::Parser;
+use quorate_base::env::{Clock, Disk, Random, spawn};
+use quorate_base::model::{Group, Perm, SubscriptionGroupConfig, Topic, TopicConfig};
+use quorate_protocol::remoting::{Client, ClientConfig, Command, RequestCode};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
@@ -25,9 +28,6 @@ use self::load::{Key, Load};
 use super::ops::topic::put_topic;
 use super::program::{Signals, run_program, say};
 use super::up::{self, Cluster, Plan};
-use crate::env::{Clock, Disk, Random, spawn};
-use crate::model::{Group, Perm, SubscriptionGroupConfig, Topic, TopicConfig};
-use crate::remoting::{Client, ClientConfig, Command, RequestCode};
 
 /// Ports that are tried, below those that Linux gives to outgoing connections.
 const FIRST_PORTS: std::ops::Range<u32> = 20_000..32_000;

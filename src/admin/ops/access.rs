@@ -1,11 +1,11 @@
 //! Reads and changes users and ACLs. Each broker group has its own.
 
 use anyhow::{Result, anyhow, bail};
+use quorate_protocol::remoting::body::{AclInfo, BrokerData, UserInfo};
+use quorate_protocol::remoting::{Command, RequestCode};
 use serde::de::DeserializeOwned;
 
-use crate::admin::client::{Problems, Session, only};
-use crate::remoting::body::{AclInfo, BrokerData, UserInfo};
-use crate::remoting::{Command, RequestCode};
+use crate::client::{Problems, Session, only};
 
 /// What a broker returns instead of a password that the caller may not see.
 pub(crate) const MASK: &str = "******";

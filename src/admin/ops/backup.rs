@@ -5,16 +5,14 @@ use std::time::Duration;
 use anyhow::{Result, anyhow, bail, ensure};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use quorate_base::model::LogExtent;
+use quorate_protocol::remoting::header::{RaftReadLogRequestHeader, RaftReadLogResponseHeader};
+use quorate_protocol::remoting::{Command, RequestCode, ResponseCode};
+use quorate_remote::archive::{Point, Resume, Source, Upload};
+use quorate_remote::bucket::Bucket;
 use serde::Serialize;
 
-use crate::admin::client::{
-    CALL_TIMEOUT, LEADER, Problems, RaftTarget, Session, accept, is_refused, statuses_of,
-};
-use crate::archive::{Point, Resume, Source, Upload};
-use crate::bucket::Bucket;
-use crate::model::LogExtent;
-use crate::remoting::header::{RaftReadLogRequestHeader, RaftReadLogResponseHeader};
-use crate::remoting::{Command, RequestCode, ResponseCode};
+use crate::client::{CALL_TIMEOUT, LEADER, Problems, RaftTarget, Session, accept, is_refused, statuses_of};
 
 /// One read can wait for a cold disk.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Result, anyhow};
+use quorate_config::{BrokerConfig, Settings, is_shared, properties};
+use quorate_protocol::remoting::body::{BrokerData, GroupState, KvTable};
+use quorate_protocol::remoting::{Command, RequestCode, ResponseCode};
 
-use crate::admin::client::{Problems, Session, is_refused, master, only};
-use crate::config::{BrokerConfig, Settings, is_shared, properties};
-use crate::remoting::body::{BrokerData, GroupState, KvTable};
-use crate::remoting::{Command, RequestCode, ResponseCode};
+use crate::client::{Problems, Session, is_refused, master, only};
 
 /// Returns a broker's runtime statistics.
 pub(crate) async fn runtime_info(session: &Session, address: &str) -> Result<KvTable> {

@@ -4,22 +4,22 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context as _, Result};
+use quorate_base::model::quota::Quota;
+use quorate_base::model::{Group, SubscriptionGroupConfig, Topic, TopicConfig};
+use quorate_config::{BrokerConfig, is_shared};
+use quorate_metadata::is_readable;
+use quorate_protocol::remoting::body::{
+    AclInfo, BrokerData, GroupState, RequestModes, SetMessageRequestModeRequestBody,
+    SubscriptionGroupWrapper, UserInfo,
+};
+use quorate_protocol::remoting::{Command, RequestCode, ResponseCode};
 use serde::Serialize;
 
 use super::access::{self, Entry, Filter};
 use super::broker::{group_state, settings};
 use super::order::is_ordered;
 use super::{quota, topic};
-use crate::admin::client::{Session, is_refused, master, only};
-use crate::config::{BrokerConfig, is_shared};
-use crate::metadata::is_readable;
-use crate::model::quota::Quota;
-use crate::model::{Group, SubscriptionGroupConfig, Topic, TopicConfig};
-use crate::remoting::body::{
-    AclInfo, BrokerData, GroupState, RequestModes, SetMessageRequestModeRequestBody,
-    SubscriptionGroupWrapper, UserInfo,
-};
-use crate::remoting::{Command, RequestCode, ResponseCode};
+use crate::client::{Session, is_refused, master, only};
 
 /// Replicated keys that describe one group, and not the cluster.
 const KEYS_OF_GROUP: [&str; 5] = [

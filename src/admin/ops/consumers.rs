@@ -4,15 +4,17 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context, Result};
 use futures_util::{StreamExt, stream};
-
-use super::running_info::RunningInfo;
-use crate::admin::client::{CALL_TIMEOUT, Session, accept, body, only};
-use crate::model::{Group, MessageQueue, Topic};
-use crate::remoting::body::{
+use quorate_base::model::{Group, MessageQueue, Topic};
+use quorate_protocol::remoting::body::{
     BrokerData, ConsumeStats, ConsumerConnection, GroupProgress, LAG_AGES, TopicRouteData,
 };
-use crate::remoting::header::{GetConsumeStatsRequestHeader, GetConsumerConnectionListRequestHeader};
-use crate::remoting::{Command, RequestCode};
+use quorate_protocol::remoting::header::{
+    GetConsumeStatsRequestHeader, GetConsumerConnectionListRequestHeader,
+};
+use quorate_protocol::remoting::{Command, RequestCode};
+
+use super::running_info::RunningInfo;
+use crate::client::{CALL_TIMEOUT, Session, accept, body, only};
 
 const CONCURRENT_CLIENTS_MAX: usize = 32;
 

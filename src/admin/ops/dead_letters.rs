@@ -11,21 +11,21 @@ use std::time::Duration;
 
 use anyhow::{Result, anyhow, bail};
 use futures_util::future::{join_all, try_join_all};
+use quorate_base::message::{OffsetMessageId, key};
+use quorate_base::model::{Group, Topic, system_topic};
+use quorate_protocol::remoting::body::{BrokerData, Redelivered};
+use quorate_protocol::remoting::header::idempotence::SEND_ID;
+use quorate_protocol::remoting::header::{
+    ConsumerSendMsgBackRequestHeader, GetRedeliveredRequestHeader, ViewMessageRequestHeader,
+};
+use quorate_protocol::remoting::{Command, RequestCode, ResponseCode};
 use serde::Serialize;
 use tokio::time::Instant;
 
 use super::message::Query;
 use super::queue::Queue;
 use super::record::Stored;
-use crate::admin::client::{CALL_TIMEOUT, Session, is_refused, master};
-use crate::message::{OffsetMessageId, key};
-use crate::model::{Group, Topic, system_topic};
-use crate::remoting::body::{BrokerData, Redelivered};
-use crate::remoting::header::idempotence::SEND_ID;
-use crate::remoting::header::{
-    ConsumerSendMsgBackRequestHeader, GetRedeliveredRequestHeader, ViewMessageRequestHeader,
-};
-use crate::remoting::{Command, RequestCode, ResponseCode};
+use crate::client::{CALL_TIMEOUT, Session, is_refused, master};
 
 /// The shortest delay that a send-back request can specify. Current brokers redeliver a dead letter without it.
 const DELAY_LEVEL: i32 = 1;

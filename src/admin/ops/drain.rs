@@ -3,16 +3,16 @@
 use std::time::Duration;
 
 use anyhow::{Result, bail};
+use quorate_base::model::{Topic, TopicConfig};
+use quorate_protocol::remoting::body::{Backlog, BacklogKind, BrokerData, DrainReport, GroupState};
+use quorate_protocol::remoting::header::{GetDrainReportRequestHeader, UpdateDrainRequestHeader};
+use quorate_protocol::remoting::{Command, RequestCode};
 use serde::Serialize;
 
 use super::broker::{group_state, needs_upgrade};
 use super::catalog::writable_queues;
 use super::{dead_letters, order, topic};
-use crate::admin::client::{Session, accept, body, some_names};
-use crate::model::{Topic, TopicConfig};
-use crate::remoting::body::{Backlog, BacklogKind, BrokerData, DrainReport, GroupState};
-use crate::remoting::header::{GetDrainReportRequestHeader, UpdateDrainRequestHeader};
-use crate::remoting::{Command, RequestCode};
+use crate::client::{Session, accept, body, some_names};
 
 /// The broker waits for the name servers, or visits every queue.
 const TIMEOUT: Duration = Duration::from_secs(15);

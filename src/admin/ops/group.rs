@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 
 use anyhow::Result;
+use quorate_base::model::{Group, SubscriptionGroupConfig, Topic};
+use quorate_protocol::remoting::body::{BrokerData, SubscriptionGroupWrapper};
+use quorate_protocol::remoting::header::DeleteSubscriptionGroupRequestHeader;
+use quorate_protocol::remoting::{Command, RequestCode};
 
 use super::topic;
-use crate::admin::client::{Problems, Session};
-use crate::model::{Group, SubscriptionGroupConfig, Topic};
-use crate::remoting::body::{BrokerData, SubscriptionGroupWrapper};
-use crate::remoting::header::DeleteSubscriptionGroupRequestHeader;
-use crate::remoting::{Command, RequestCode};
+use crate::client::{Problems, Session};
 
 /// Returns the configuration of every consumer group of a broker group. A request for one group would create it.
 pub(crate) async fn configs(

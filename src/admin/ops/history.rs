@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use quorate_base::model::Topic;
+use quorate_protocol::remoting::body::{BrokerData, Purged, TopicSize, TopicSizeList};
+use quorate_protocol::remoting::header::{GetTopicSizesRequestHeader, PurgeTopicRequestHeader};
+use quorate_protocol::remoting::{Command, RequestCode, ResponseCode};
 
-use crate::admin::client::{Session, accept, body, is_refused};
-use crate::model::Topic;
-use crate::remoting::body::{BrokerData, Purged, TopicSize, TopicSizeList};
-use crate::remoting::header::{GetTopicSizesRequestHeader, PurgeTopicRequestHeader};
-use crate::remoting::{Command, RequestCode, ResponseCode};
+use crate::client::{Session, accept, body, is_refused};
 
 /// A purge by time searches every queue, which can require reads from the tier.
 const PURGE_TIMEOUT: Duration = Duration::from_secs(60);

@@ -10,12 +10,12 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use futures_util::future::join_all;
+use quorate_protocol::remoting::body::RaftMember;
 use tokio::net::lookup_host;
 
 use super::health::rules::raft_members;
 use super::health::survey::{BrokerGroup, Survey};
-use crate::admin::client::list_or_none;
-use crate::remoting::body::RaftMember;
+use crate::client::list_or_none;
 
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 

@@ -4,17 +4,17 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use anyhow::{Result, anyhow};
+use quorate_base::model::placement::{Preference, Preferred};
+use quorate_protocol::remoting::body::{RaftMember, RaftStatus};
+use quorate_protocol::remoting::header::RaftSetPreferredLeadersRequestHeader;
+use quorate_protocol::remoting::{Command, RequestCode};
 use serde::Serialize;
 
 use super::health::rules::newest_status;
 use super::health::survey::{BrokerGroup, Scope, Survey};
 use super::host::split;
 use super::raft::require_placement;
-use crate::admin::client::{Problems, RaftTarget, Session};
-use crate::model::placement::{Preference, Preferred};
-use crate::remoting::body::{RaftMember, RaftStatus};
-use crate::remoting::header::RaftSetPreferredLeadersRequestHeader;
-use crate::remoting::{Command, RequestCode};
+use crate::client::{Problems, RaftTarget, Session};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 

@@ -5,6 +5,9 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
+use quorate_protocol::remoting::body::RaftMember;
+use quorate_protocol::remoting::header::RaftMembersRequestHeader;
+use quorate_protocol::remoting::{Command, RequestCode};
 use serde::Serialize;
 use tokio::time::Instant;
 
@@ -14,10 +17,7 @@ use super::health::stop;
 use super::health::survey::{BrokerGroup, Scope, Survey};
 use super::host::Host;
 use super::raft::require_placement;
-use crate::admin::client::{LEADER, LEADER_PAUSE, RaftTarget, Session};
-use crate::remoting::body::RaftMember;
-use crate::remoting::header::RaftMembersRequestHeader;
-use crate::remoting::{Command, RequestCode};
+use crate::client::{LEADER, LEADER_PAUSE, RaftTarget, Session};
 
 /// The leader contacts the other voters and commits one entry.
 const TIMEOUT: Duration = Duration::from_secs(30);

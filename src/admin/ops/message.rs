@@ -1,14 +1,14 @@
 //! Finds messages by position, key or unique ID.
 
 use anyhow::{Result, bail};
+use quorate_base::message::{OffsetMessageId, key};
+use quorate_base::model::Topic;
+use quorate_protocol::remoting::body::BrokerData;
+use quorate_protocol::remoting::header::{QueryMessageRequestHeader, ViewMessageRequestHeader};
+use quorate_protocol::remoting::{Command, RequestCode, ResponseCode};
 
 use super::record::Stored;
-use crate::admin::client::{Problems, Session, is_refused};
-use crate::message::{OffsetMessageId, key};
-use crate::model::Topic;
-use crate::remoting::body::BrokerData;
-use crate::remoting::header::{QueryMessageRequestHeader, ViewMessageRequestHeader};
-use crate::remoting::{Command, RequestCode, ResponseCode};
+use crate::client::{Problems, Session, is_refused};
 
 /// Most messages that a query for a unique key returns, as in Java's tools.
 pub(crate) const UNIQUE_MAX: i32 = 32;

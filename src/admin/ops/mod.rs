@@ -26,7 +26,7 @@ pub(crate) mod quota;
 pub(crate) mod raft;
 pub(crate) mod record;
 pub(crate) mod running_info;
-pub(crate) mod send;
+pub mod send;
 pub(crate) mod standby;
 pub(crate) mod sync;
 pub(crate) mod topic;

@@ -4,19 +4,19 @@ use std::collections::BTreeMap;
 
 use anyhow::{Result, bail};
 use futures_util::future::try_join_all;
+use quorate_base::model::{Group, MessageQueue, Topic};
+use quorate_protocol::remoting::body::{BrokerData, ResetOffsetBody};
+use quorate_protocol::remoting::header::{
+    OffsetResponseHeader, QueryConsumerOffsetRequestHeader, ResetOffsetRequestHeader,
+    UpdateConsumerOffsetRequestHeader,
+};
+use quorate_protocol::remoting::{Command, RequestCode, ResponseCode};
 use serde::Serialize;
 
 use super::broker::settings;
 use super::consumers::{connections, consume_stats_in};
 use super::queue::Queue;
-use crate::admin::client::{Session, is_refused, master, only};
-use crate::model::{Group, MessageQueue, Topic};
-use crate::remoting::body::{BrokerData, ResetOffsetBody};
-use crate::remoting::header::{
-    OffsetResponseHeader, QueryConsumerOffsetRequestHeader, ResetOffsetRequestHeader,
-    UpdateConsumerOffsetRequestHeader,
-};
-use crate::remoting::{Command, RequestCode, ResponseCode};
+use crate::client::{Session, is_refused, master, only};
 
 /// Where a group continues after a reset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,12 +1,14 @@
 //! Ordered topics. Producers map a key to a writable queue, so a key moves when the writable queues change.
 
 use anyhow::{Result, anyhow, bail};
+use quorate_base::model::{Topic, TopicConfig};
+use quorate_protocol::remoting::body::GroupState;
+use quorate_protocol::remoting::header::{
+    GetKvConfigResponseHeader, KvConfigRequestHeader, PutKvConfigRequestHeader,
+};
+use quorate_protocol::remoting::{Command, RequestCode, ResponseCode};
 
-use crate::admin::client::{Problems, Session, is_refused, some_names};
-use crate::model::{Topic, TopicConfig};
-use crate::remoting::body::GroupState;
-use crate::remoting::header::{GetKvConfigResponseHeader, KvConfigRequestHeader, PutKvConfigRequestHeader};
-use crate::remoting::{Command, RequestCode, ResponseCode};
+use crate::client::{Problems, Session, is_refused, some_names};
 
 /// Namespace of the key-value table in which the order of ordered topics is kept.
 pub(crate) const ORDER_NAMESPACE: &str = "ORDER_TOPIC_CONFIG";

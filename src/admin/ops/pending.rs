@@ -1,12 +1,12 @@
 //! The pending timer messages, delayed messages and open transactions of a broker group.
 
 use anyhow::Result;
+use quorate_protocol::remoting::body::{BrokerData, Pending};
+use quorate_protocol::remoting::header::GetPendingMessagesRequestHeader;
+use quorate_protocol::remoting::{Command, RequestCode};
 
 use super::broker::needs_upgrade;
-use crate::admin::client::Session;
-use crate::remoting::body::{BrokerData, Pending};
-use crate::remoting::header::GetPendingMessagesRequestHeader;
-use crate::remoting::{Command, RequestCode};
+use crate::client::Session;
 
 /// Returns the counts, and up to `limit` messages of each kind. Brokers list at most 200.
 pub(crate) async fn of_group(session: &Session, brokers: &BrokerData, limit: u32) -> Result<Pending> {

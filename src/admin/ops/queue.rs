@@ -1,16 +1,16 @@
 //! Reads the offsets and messages of a queue without joining a consumer group.
 
 use anyhow::{Context, Result, anyhow, bail};
-
-use super::record::Stored;
-use crate::admin::client::{CALL_TIMEOUT, Session, accept, list_or_none};
-use crate::model::{MessageQueue, Topic};
-use crate::remoting::body::{BrokerData, TopicRouteData};
-use crate::remoting::header::{
+use quorate_base::model::{MessageQueue, Topic};
+use quorate_protocol::remoting::body::{BrokerData, TopicRouteData};
+use quorate_protocol::remoting::header::{
     GetMaxOffsetRequestHeader, GetMinOffsetRequestHeader, OffsetResponseHeader, PullMessageRequestHeader,
     PullMessageResponseHeader, SearchOffsetRequestHeader,
 };
-use crate::remoting::{Command, RequestCode, ResponseCode};
+use quorate_protocol::remoting::{Command, RequestCode, ResponseCode};
+
+use super::record::Stored;
+use crate::client::{CALL_TIMEOUT, Session, accept, list_or_none};
 
 /// The consumer group of Apache RocketMQ's tools.
 const GROUP: &str = "TOOLS_CONSUMER";

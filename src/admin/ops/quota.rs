@@ -1,12 +1,12 @@
 //! Reads and changes the quotas of a cluster, for `mqadmin` and the console.
 
 use anyhow::{Result, anyhow};
+use quorate_base::model::quota::{Quota, QuotaChange};
+use quorate_protocol::remoting::body::{BrokerData, QuotaList, Throttled};
+use quorate_protocol::remoting::{Command, RequestCode, ResponseCode};
 use serde::Serialize;
 
-use crate::admin::client::{CALL_TIMEOUT, Session, accept, body, is_refused};
-use crate::model::quota::{Quota, QuotaChange};
-use crate::remoting::body::{BrokerData, QuotaList, Throttled};
-use crate::remoting::{Command, RequestCode, ResponseCode};
+use crate::client::{CALL_TIMEOUT, Session, accept, body, is_refused};
 
 /// The quotas of one broker group, and whom its replicas have throttled.
 #[derive(Debug, Serialize)]

@@ -5,18 +5,18 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use futures_util::future::join_all;
+use quorate_base::model::FeatureLevel;
+use quorate_protocol::remoting::body::{BrokerData, ClusterInfo, RaftMember, RaftStatus};
+use quorate_protocol::remoting::header::RaftTransferLeaderRequestHeader;
+use quorate_protocol::remoting::{Command, RequestCode};
 use serde::Serialize;
 use tokio::time::Instant;
 
 use super::broker::settings;
-use crate::admin::client::{
+use crate::client::{
     CALL_TIMEOUT, LEADER, LEADER_PATIENCE, LEADER_PAUSE, LEADER_WAIT, Problems, RaftTarget, Session,
     is_no_group, status_of, statuses_of,
 };
-use crate::model::FeatureLevel;
-use crate::remoting::body::{BrokerData, ClusterInfo, RaftMember, RaftStatus};
-use crate::remoting::header::RaftTransferLeaderRequestHeader;
-use crate::remoting::{Command, RequestCode};
 
 /// The status of a replica, and its lag according to the leader.
 #[derive(Debug, Clone, Serialize)]

@@ -5,9 +5,8 @@ use std::collections::BTreeMap;
 use anyhow::{Result, anyhow};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use quorate_base::message::{OffsetMessageId, Record, key};
 use serde::Serialize;
-
-use crate::message::{OffsetMessageId, Record, key};
 
 /// A stored message.
 #[derive(Debug, Clone, Serialize)]

@@ -3,15 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Result;
+use quorate_base::model::{Group, MessageQueue};
+use quorate_protocol::remoting::body::SubscriptionData;
+use quorate_protocol::remoting::header::GetConsumerRunningInfoRequestHeader;
+use quorate_protocol::remoting::{Command, RequestCode};
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::json;
 
 use super::queue::describe;
-use crate::admin::client::{CALL_TIMEOUT, Session, accept};
-use crate::model::{Group, MessageQueue};
-use crate::remoting::body::SubscriptionData;
-use crate::remoting::header::GetConsumerRunningInfoRequestHeader;
-use crate::remoting::{Command, RequestCode};
+use crate::client::{CALL_TIMEOUT, Session, accept};
 
 /// A queue whose cached messages were not consumed for this long is reported as blocked.
 const BLOCKED_MS: i64 = 60_000;

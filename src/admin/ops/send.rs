@@ -6,20 +6,20 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use anyhow::{Result, anyhow};
+use quorate_base::env::{Clock, Random};
+use quorate_base::message::{Properties, UniqueIds, key};
+use quorate_base::model::{MessageQueue, Topic, system_topic};
+use quorate_protocol::remoting::body::TopicRouteData;
+use quorate_protocol::remoting::header::{SendMessageHeaderV2, SendMessageResponseHeader};
+use quorate_protocol::remoting::{Command, RequestCode, ResponseCode};
 use serde_json::{Value, json};
 
 use super::queue::describe;
-use crate::admin::client::{CALL_TIMEOUT, Session, accept};
-use crate::env::{Clock, Random};
-use crate::message::{Properties, UniqueIds, key};
-use crate::model::{MessageQueue, Topic, system_topic};
-use crate::remoting::body::TopicRouteData;
-use crate::remoting::header::{SendMessageHeaderV2, SendMessageResponseHeader};
-use crate::remoting::{Command, RequestCode, ResponseCode};
+use crate::client::{CALL_TIMEOUT, Session, accept};
 
 /// One generator for the process, so that messages sent in the same millisecond get different IDs.
 static UNIQUE_IDS: LazyLock<UniqueIds> = LazyLock::new(|| {
-    UniqueIds::new(crate::config::local_address().into(), std::process::id(), Clock::system())
+    UniqueIds::new(quorate_config::local_address().into(), std::process::id(), Clock::system())
 });
 
 /// A message to send.
@@ -125,7 +125,7 @@ pub(crate) fn queues_of_route(route: &TopicRouteData, topic: &Topic) -> Vec<(Mes
 }
 
 /// Returns the queues that a producer may choose from, each with the address of its master.
-pub(crate) async fn writable_queues(session: &Session, topic: &Topic) -> Result<Vec<(MessageQueue, String)>> {
+pub async fn writable_queues(session: &Session, topic: &Topic) -> Result<Vec<(MessageQueue, String)>> {
     match session.route(topic).await {
         Ok(route) => Ok(queues_of_route(&route, topic)),
         Err(error) => {

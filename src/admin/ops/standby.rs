@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
+use quorate_base::model::Takeover;
+use quorate_protocol::remoting::header::RaftMembersRequestHeader;
+use quorate_protocol::remoting::{Command, RequestCode};
 use serde::Serialize;
 
 use super::raft::{Leader, transfer_leader};
-use crate::admin::client::{RaftTarget, Session, accept, body, status_of};
-use crate::model::Takeover;
-use crate::remoting::header::RaftMembersRequestHeader;
-use crate::remoting::{Command, RequestCode};
+use crate::client::{RaftTarget, Session, accept, body, status_of};
 
 /// The result of a planned switch.
 #[derive(Debug, Serialize)]

@@ -7,19 +7,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
+use quorate_base::model::quota::QuotaChange;
+use quorate_base::model::{Group, Perm, SubscriptionGroupConfig, Topic, TopicConfig};
+use quorate_config::properties;
+use quorate_protocol::remoting::body::{
+    AclInfo, ConsumerOffsetSerializeWrapper, CreateTopicListRequestBody, SubscriptionGroupList,
+};
+use quorate_protocol::remoting::header::{
+    UpdateConsumerOffsetRequestHeader, UpdateGroupForbiddenRequestHeader,
+};
+use quorate_protocol::remoting::{Command, RequestCode};
 
 use super::access::{self, Entry};
 use super::catalog::{Catalog, Difference, Item, Kind, writable_queues};
 use super::{order, quota};
-use crate::admin::client::{Session, accept};
-use crate::config::properties;
-use crate::model::quota::QuotaChange;
-use crate::model::{Group, Perm, SubscriptionGroupConfig, Topic, TopicConfig};
-use crate::remoting::body::{
-    AclInfo, ConsumerOffsetSerializeWrapper, CreateTopicListRequestBody, SubscriptionGroupList,
-};
-use crate::remoting::header::{UpdateConsumerOffsetRequestHeader, UpdateGroupForbiddenRequestHeader};
-use crate::remoting::{Command, RequestCode};
+use crate::client::{Session, accept};
 
 /// The topics or consumer groups in one request.
 const BATCH: usize = 128;

@@ -3,15 +3,17 @@
 use std::collections::BTreeMap;
 
 use anyhow::Result;
-
-use crate::admin::client::{CALL_TIMEOUT, Problems, Session, accept};
-use crate::model::{Group, Topic, TopicConfig, system_topic};
-use crate::remoting::body::{BrokerData, GroupList, TopicConfigSerializeWrapper, TopicList, TopicStatsTable};
-use crate::remoting::header::{
+use quorate_base::model::{Group, Topic, TopicConfig, system_topic};
+use quorate_protocol::remoting::body::{
+    BrokerData, GroupList, TopicConfigSerializeWrapper, TopicList, TopicStatsTable,
+};
+use quorate_protocol::remoting::header::{
     CreateTopicRequestHeader, DRAINING, DeleteTopicFromNamesrvRequestHeader, DeleteTopicRequestHeader,
     GetTopicStatsInfoRequestHeader, QueryTopicConsumeByWhoRequestHeader,
 };
-use crate::remoting::{Command, RequestCode};
+use quorate_protocol::remoting::{Command, RequestCode};
+
+use crate::client::{CALL_TIMEOUT, Problems, Session, accept};
 
 /// The attribute that says which kind of messages a topic accepts.
 pub(crate) const MESSAGE_TYPE: &str = "message.type";

@@ -7,17 +7,16 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
-
-use crate::auth::credentials_file::CredentialsFile;
-use crate::config::{JvmOptions, Origin, TlsConfig};
-use crate::env::Disk;
-use crate::remoting::ClientSecurity;
-use crate::tls::Connector;
+use quorate_auth::credentials_file::CredentialsFile;
+use quorate_base::env::Disk;
+use quorate_config::{JvmOptions, Origin, TlsConfig};
+use quorate_protocol::remoting::ClientSecurity;
+use quorate_protocol::tls::Connector;
 
 /// The options that all tools share.
 #[derive(Debug, Clone, Default, clap::Args)]
 #[group(skip)]
-pub(crate) struct AccessOptions {
+pub struct AccessOptions {
     /// YAML file with accessKey, secretKey and optional tls.* keys [default: $ROCKETMQ_ACCESS_KEY and
     /// $ROCKETMQ_SECRET_KEY, $QUORATE_CREDENTIALS_FILE, or $ROCKETMQ_HOME/conf/tools.yml]
     #[arg(long = "credentialsFile", value_name = "FILE")]
@@ -32,7 +31,7 @@ pub(crate) struct AccessOptions {
 
 impl AccessOptions {
     /// Combines the options with the environment of the process.
-    pub(crate) fn load(&self) -> Result<ClientSecurity> {
+    pub fn load(&self) -> Result<ClientSecurity> {
         self.load_with(&|name| std::env::var(name).ok().filter(|value| !value.is_empty()))
     }
 
@@ -65,10 +64,11 @@ impl AccessOptions {
 
 #[cfg(test)]
 mod tests {
+    use quorate_auth::credentials_file::{ACCESS_KEY_VARIABLE, FILE_VARIABLE, SECRET_KEY_VARIABLE};
+    use quorate_base::env::Clock;
+    use quorate_protocol::tls::Authority;
+
     use super::*;
-    use crate::auth::credentials_file::{ACCESS_KEY_VARIABLE, FILE_VARIABLE, SECRET_KEY_VARIABLE};
-    use crate::env::Clock;
-    use crate::tls::Authority;
 
     fn load(options: &AccessOptions, variables: &[(&str, &str)]) -> Result<ClientSecurity> {
         options.load_with(&|name| {

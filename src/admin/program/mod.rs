@@ -7,26 +7,21 @@ use std::ffi::OsString;
 use std::io::{self, Write};
 use std::process::ExitCode;
 
+pub use access::AccessOptions;
 use anyhow::{Context, Result};
 use clap::Parser;
 use futures_util::future::LocalBoxFuture;
+pub use output::{Format, Output};
+pub(crate) use output::{complain, escape, front, write_file};
+use quorate_base::env::{CLOSED_PIPE, is_closed_pipe, parse_options, report_error};
 use tokio::signal::unix::{SignalKind, signal};
-
-use crate::env::{CLOSED_PIPE, is_closed_pipe, parse_options, report_error};
-
-pub(crate) use access::AccessOptions;
-pub use output::Format;
-pub(crate) use output::{Output, complain, escape, front, write_file};
 
 pub(crate) const FAILED: u8 = 1;
 pub(crate) const USAGE: u8 = 2;
 
 /// Runs the command of `quorate` that has these options, with its arguments, the program's name first. `run` returns
 /// whether it succeeded.
-pub(crate) fn run_program<O: Parser>(
-    args: Vec<OsString>,
-    run: impl AsyncFnOnce(O) -> Result<bool>,
-) -> ExitCode {
+pub fn run_program<O: Parser>(args: Vec<OsString>, run: impl AsyncFnOnce(O) -> Result<bool>) -> ExitCode {
     match parse_options::<O>(args) {
         Ok(options) => finish(O::command().get_name(), Box::pin(run(options))),
         Err(code) => code,

@@ -10,10 +10,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use quorate_base::env::{Disk, Escaped};
 use serde::Serialize;
 
-use crate::admin::client::Problems;
-use crate::env::{Disk, Escaped};
+use crate::client::Problems;
 
 /// What `--output` chooses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]
@@ -26,7 +26,7 @@ pub enum Format {
 }
 
 /// The standard output of a command. It dereferences to the command's [`Problems`], so that it can be passed to operations.
-pub(crate) struct Output<'a> {
+pub struct Output<'a> {
     format: Format,
     out: &'a mut dyn Write,
     is_terminal: bool,
@@ -34,7 +34,7 @@ pub(crate) struct Output<'a> {
 }
 
 impl<'a> Output<'a> {
-    pub(crate) fn new(format: Format, out: &'a mut dyn Write) -> Self {
+    pub fn new(format: Format, out: &'a mut dyn Write) -> Self {
         Self { format, out, is_terminal: false, problems: Problems::default() }
     }
 
@@ -47,7 +47,7 @@ impl<'a> Output<'a> {
     }
 
     /// Writes a line of the table; nothing under JSON. Leading newlines add blank lines.
-    pub(crate) fn line(&mut self, line: impl Display) -> io::Result<()> {
+    pub fn line(&mut self, line: impl Display) -> io::Result<()> {
         if self.is_table() { self.write(&line.to_string()) } else { Ok(()) }
     }
 
@@ -71,7 +71,7 @@ impl<'a> Output<'a> {
     }
 
     /// Writes a document; nothing in a table.
-    pub(crate) fn json<T: Serialize>(&mut self, value: &T) -> Result<()> {
+    pub fn json<T: Serialize>(&mut self, value: &T) -> Result<()> {
         if self.format == Format::Json {
             self.write(&serde_json::to_string(value)?)?;
         }

@@ -7,6 +7,9 @@ use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use quorate_auth::credentials_file::FILE_VARIABLE;
+use quorate_base::env::spawn;
+use quorate_config as config;
 use rustix::process::{Pid, Signal};
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::process::Command;
@@ -14,9 +17,6 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use super::log::Log;
-use crate::auth::credentials_file::FILE_VARIABLE;
-use crate::config;
-use crate::env::spawn;
 
 /// Tells a child which process it must not outlive.
 const PARENT_VARIABLE: &str = "QUORATE_PARENT";
@@ -201,8 +201,9 @@ pub fn secret_settings() -> Vec<OsString> {
 
 #[cfg(test)]
 mod tests {
+    use quorate_base::env::Disk;
+
     use super::*;
-    use crate::env::Disk;
 
     fn shell(script: &str, folder: &std::path::Path) -> Program {
         Program {

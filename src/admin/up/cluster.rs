@@ -7,13 +7,13 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use quorate_base::model::{Topic, system_topic};
 use tokio::time::Instant;
 
 use super::child::{Child, End};
 use super::plan::{Broker, Node, Plan};
-use crate::admin::client::Session;
-use crate::admin::program::say;
-use crate::model::{Topic, system_topic};
+use crate::client::Session;
+use crate::program::say;
 
 /// How often it is looked whether the children serve.
 const POLL: Duration = Duration::from_millis(50);
@@ -29,7 +29,7 @@ const RESTART_AFTER: Duration = Duration::from_secs(2);
 const TOO_EARLY: Duration = Duration::from_secs(5);
 
 /// A name server and brokers, each a process.
-pub(in crate::admin) struct Cluster {
+pub(crate) struct Cluster {
     plan: Plan,
     session: Session,
     namesrv: Option<Child>,
@@ -56,33 +56,33 @@ enum Ended {
 }
 
 impl Cluster {
-    pub(in crate::admin) fn new(plan: Plan) -> Self {
+    pub(crate) fn new(plan: Plan) -> Self {
         let nodes = plan.nodes.iter().map(|_| Process::default()).collect();
         let session = plan.session(&plan.namesrv);
         Self { plan, session, namesrv: None, nodes, leaders: BTreeMap::new() }
     }
 
-    pub(in crate::admin) fn plan(&self) -> &Plan {
+    pub(crate) fn plan(&self) -> &Plan {
         &self.plan
     }
 
-    pub(in crate::admin) fn session(&self) -> &Session {
+    pub(crate) fn session(&self) -> &Session {
         &self.session
     }
 
     /// Whether it is one broker without replicas.
-    pub(in crate::admin) fn is_single(&self) -> bool {
+    pub(crate) fn is_single(&self) -> bool {
         self.plan.is_single()
     }
 
     /// Returns the names of the nodes, `n0` first.
-    pub(in crate::admin) fn names(&self) -> Vec<String> {
+    pub(crate) fn names(&self) -> Vec<String> {
         self.plan.nodes.iter().map(|node| node.name.clone()).collect()
     }
 
     /// Starts all, and waits until every group has a leader that the name server knows. A child that ends before is an
     /// error.
-    pub(in crate::admin) async fn start(&mut self) -> Result<()> {
+    pub(crate) async fn start(&mut self) -> Result<()> {
         self.namesrv = Some(Child::start(self.plan.namesrv_program())?);
         self.wait("the name server", None, |_, _| true).await?;
         for node in 0..self.nodes.len() {
@@ -97,7 +97,7 @@ impl Cluster {
     }
 
     /// Starts the process of a node, which must not run.
-    pub(in crate::admin) fn start_node(&mut self, node: usize) -> Result<u32> {
+    pub(crate) fn start_node(&mut self, node: usize) -> Result<u32> {
         let Node { name, args, .. } = &self.plan.nodes[node];
         let child = Child::start(self.plan.program(name, args))?;
         let pid = child.pid();
@@ -106,7 +106,7 @@ impl Cluster {
     }
 
     /// Kills the process of a node with SIGKILL, and waits until it is gone.
-    pub(in crate::admin) async fn kill_node(&mut self, node: usize) -> Result<()> {
+    pub(crate) async fn kill_node(&mut self, node: usize) -> Result<()> {
         match self.nodes[node].child.take() {
             Some(child) => child.kill().await,
             None => bail!("{} is not running", self.plan.nodes[node].name),
@@ -114,7 +114,7 @@ impl Cluster {
     }
 
     /// Returns the node that the name server says leads a group, and that runs.
-    pub(in crate::admin) async fn leader_of(&mut self, group: &str) -> Option<usize> {
+    pub(crate) async fn leader_of(&mut self, group: &str) -> Option<usize> {
         self.look().await?;
         let address = self.leaders.get(group)?;
         let leads = |node: &Node| {
@@ -125,7 +125,7 @@ impl Cluster {
     }
 
     /// Returns the addresses of all replicas of each group, in the order of the nodes.
-    pub(in crate::admin) fn groups(&self) -> BTreeMap<String, Vec<String>> {
+    pub(crate) fn groups(&self) -> BTreeMap<String, Vec<String>> {
         let mut groups: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for Broker { group, address, .. } in self.plan.nodes.iter().flat_map(|node| &node.brokers) {
             groups.entry(group.clone()).or_default().push(address.clone());
@@ -134,13 +134,13 @@ impl Cluster {
     }
 
     /// Returns where the name server says that the leader of a group is.
-    pub(in crate::admin) async fn leader_address(&mut self, group: &str) -> Option<String> {
+    pub(crate) async fn leader_address(&mut self, group: &str) -> Option<String> {
         self.look().await?;
         self.leaders.get(group).cloned()
     }
 
     /// Waits for a time. A child that ends meanwhile is an error.
-    pub(in crate::admin) async fn rest(&mut self, time: Duration) -> Result<()> {
+    pub(crate) async fn rest(&mut self, time: Duration) -> Result<()> {
         tokio::select! {
             () = tokio::time::sleep(time) => Ok(()),
             ended = self.any_ends() => match ended {
@@ -205,7 +205,7 @@ impl Cluster {
 
     /// Runs until a child ends that should not, which is an error: the name server, a single broker, or a replica that
     /// dies again and again. Another replica that dies is shown, and started again.
-    pub(in crate::admin) async fn keep(&mut self) -> Result<()> {
+    pub(crate) async fn keep(&mut self) -> Result<()> {
         loop {
             match self.any_ends().await {
                 Ended::Namesrv(end) => bail!("{}", self.name(&end)),
@@ -284,7 +284,7 @@ impl Cluster {
 
     /// Stops the brokers one after the other, so that each can hand over what it leads and leave the name server, which
     /// is stopped last.
-    pub(in crate::admin) async fn stop(&mut self) -> Result<()> {
+    pub(crate) async fn stop(&mut self) -> Result<()> {
         let mut result = Ok(());
         let nodes = self.nodes.iter_mut().rev().map(|process| &mut process.child);
         for child in nodes.chain([&mut self.namesrv]) {

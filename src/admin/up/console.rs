@@ -4,9 +4,9 @@
 use anyhow::Result;
 
 use super::options::{DEFAULT_NAMESRV_PORT, Options};
-use crate::admin::client::Session;
-use crate::admin::console::{Console, DEFAULT_PORT, Settings, listen_locally};
-use crate::admin::program::say;
+use crate::client::Session;
+use crate::console::{Console, DEFAULT_PORT, Settings, listen_locally};
+use crate::program::say;
 
 /// Starts the console. It uses the TLS settings of `session`, but never its credentials.
 pub(super) async fn start(options: &Options, session: &Session) -> Result<Console> {

@@ -10,7 +10,7 @@ use tokio::time::sleep;
 use super::child::Child;
 use super::options::{DEFAULT_NAMESRV_PORT, Options};
 use super::plan::Plan;
-use crate::admin::program::say;
+use crate::program::say;
 
 /// The gateway's port beside a name server on the default port. It is far from the ports of any further cluster.
 const DEFAULT_PORT: u16 = 6876;

@@ -11,11 +11,11 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
+use quorate_base::env::Disk;
+use quorate_config::properties;
 
 use super::options::Options;
 use super::tier;
-use crate::config::properties;
-use crate::env::Disk;
 
 /// Where the ports start if nobody says so; RocketMQ's.
 const FIRST_PORT: u16 = 10_911;

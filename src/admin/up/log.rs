@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::io::{self, Write};
 use std::path::Path;
 
-use crate::env::LogFile;
+use quorate_base::env::LogFile;
 
 /// Lines that are kept for the report of a child's end.
 const LINES_MAX: usize = 20;
@@ -83,8 +83,9 @@ fn is_error(line: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use quorate_base::env::Disk;
+
     use super::*;
-    use crate::env::Disk;
 
     #[test]
     fn lines_are_kept_and_the_file_goes_on() {

@@ -19,14 +19,13 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use anyhow::Result;
-
-use self::gateway::Gateway;
-use super::program::{Signals, run_program, say};
-
 pub use child::{follow_parent, secret_settings};
 pub(super) use cluster::Cluster;
 pub(super) use options::Options;
 pub(super) use plan::Plan;
+
+use self::gateway::Gateway;
+use super::program::{Signals, run_program, say};
 
 /// Runs `quorate up` with its arguments, the program's name first. The executable that runs must know the
 /// commands `namesrv`, `broker` and `gateway`, which the children are.

@@ -9,49 +9,49 @@ pub(super) const DEFAULT_NAMESRV_PORT: u16 = 9876;
 /// Start a local cluster (a name server, a replicated broker group, a gateway and a web console) and run it until Ctrl-C
 #[derive(Debug, Clone, Parser)]
 #[command(name = "quorate up", bin_name = "quorate up")]
-pub(in crate::admin) struct Options {
+pub(crate) struct Options {
     /// Directory for messages, configuration and logs; an existing cluster in it is restarted
     #[arg(long, value_name = "DIR", default_value = "data")]
-    pub(in crate::admin) data: PathBuf,
+    pub(crate) data: PathBuf,
     /// Replicas per group (an odd number), one process each; 1 runs a single broker without Raft [default: 3]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=9))]
-    pub(in crate::admin) replicas: Option<u16>,
+    pub(crate) replicas: Option<u16>,
     /// Number of broker groups; each process hosts one replica of every group, and leaders are spread across
     /// the processes [default: 1]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=9))]
-    pub(in crate::admin) groups: Option<u16>,
+    pub(crate) groups: Option<u16>,
     /// Address to listen on and advertise to clients; use 0.0.0.0 to accept remote clients
     #[arg(long, default_value = "127.0.0.1")]
-    pub(in crate::admin) host: String,
+    pub(crate) host: String,
     /// Port of the name server
     #[arg(long, value_name = "PORT", default_value_t = DEFAULT_NAMESRV_PORT)]
-    pub(in crate::admin) namesrv_port: u16,
+    pub(crate) namesrv_port: u16,
     /// Port of the first broker. Each broker also uses PORT-2, PORT-1 (gRPC), PORT+1 and, with Raft, PORT+2. Add 10 per
     /// replica and 100 per group [default: 10911]
     #[arg(long, value_name = "PORT")]
-    pub(in crate::admin) broker_port: Option<u16>,
+    pub(crate) broker_port: Option<u16>,
     /// Port of the gateway, which also uses some of the 513 ports above it [default: 6876 with the default
     /// name server port, otherwise a free port]
     #[arg(long, value_name = "PORT")]
-    pub(in crate::admin) gateway_port: Option<u16>,
+    pub(crate) gateway_port: Option<u16>,
     /// Port of the web console, which listens only on 127.0.0.1; a free port is used if it is taken [default:
     /// 6875 with the default name server port, otherwise a free port]
     #[arg(long, value_name = "PORT")]
-    pub(in crate::admin) console_port: Option<u16>,
+    pub(crate) console_port: Option<u16>,
     /// Require credentials and TLS. Creates a CA, certificates and an administrator in DIR/security; the
     /// directory stays secured on later starts
     #[arg(long)]
-    pub(in crate::admin) secure: bool,
+    pub(crate) secure: bool,
     /// Try tiered storage: upload full segments to this directory, also on later starts. A new cluster gets 16 MiB
     /// segments and deletes them locally after their upload; an existing one keeps its segment size and retention
     #[arg(long, value_name = "DIR")]
-    pub(in crate::admin) tier: Option<PathBuf>,
+    pub(crate) tier: Option<PathBuf>,
     /// Broker config file, in the same format as for mqbroker
     #[arg(short = 'c', long = "configFile", value_name = "FILE")]
-    pub(in crate::admin) config_file: Option<PathBuf>,
+    pub(crate) config_file: Option<PathBuf>,
     /// Broker settings that override the config file
     #[arg(value_name = "KEY=VALUE")]
-    pub(in crate::admin) overrides: Vec<String>,
+    pub(crate) overrides: Vec<String>,
 }
 
 impl Options {

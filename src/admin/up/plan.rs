@@ -4,6 +4,11 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
+use quorate_auth::credentials_file::{ACCESS_KEY_VARIABLE, SECRET_KEY_VARIABLE};
+use quorate_base::env::Disk;
+use quorate_config::{self as config, BrokerConfig, Environment, Loaded, Sources, TlsConfig};
+use quorate_protocol::remoting::ClientSecurity;
+use quorate_protocol::tls::Connector;
 
 use super::child::Program;
 use super::layout::{Layout, Member, grpc_port, items};
@@ -11,12 +16,7 @@ use super::options::Options;
 use super::ports::{self, Port};
 use super::security::Security;
 use super::tier;
-use crate::admin::client::Session;
-use crate::auth::credentials_file::{ACCESS_KEY_VARIABLE, SECRET_KEY_VARIABLE};
-use crate::config::{self, BrokerConfig, Environment, Loaded, Sources, TlsConfig};
-use crate::env::Disk;
-use crate::remoting::ClientSecurity;
-use crate::tls::Connector;
+use crate::client::Session;
 
 /// Keys that make a replica what it is, so that they cannot be the same for all.
 const OF_ONE_REPLICA: [&str; 13] = [
@@ -45,12 +45,12 @@ const OF_NAMESRV: [&str; 4] = [
 
 /// All that is decided before anything starts.
 #[derive(Clone)]
-pub(in crate::admin) struct Plan {
+pub(crate) struct Plan {
     executable: PathBuf,
     pub(super) data: PathBuf,
     bind_host: String,
     /// Where the name server is reached from here.
-    pub(in crate::admin) namesrv: String,
+    pub(crate) namesrv: String,
     namesrv_port: u16,
     gateway_port: Option<u16>,
     namesrv_args: Vec<OsString>,
@@ -68,9 +68,9 @@ pub(in crate::admin) struct Plan {
 
 /// A process with one broker or with a replica of each group.
 #[derive(Clone)]
-pub(in crate::admin) struct Node {
+pub(crate) struct Node {
     /// `broker`, or `n0`.
-    pub(in crate::admin) name: String,
+    pub(crate) name: String,
     pub(super) args: Vec<OsString>,
     pub(super) brokers: Vec<Broker>,
 }
@@ -118,7 +118,7 @@ impl Broker {
 }
 
 impl Plan {
-    pub(in crate::admin) fn of(options: &Options) -> Result<Self> {
+    pub(crate) fn of(options: &Options) -> Result<Self> {
         let disk = Disk::real();
         disk.make_folder(&options.data).with_context(|| format!("create {}", options.data.display()))?;
         let data = options.data.canonicalize().with_context(|| format!("open {}", options.data.display()))?;
@@ -251,7 +251,7 @@ impl Plan {
     }
 
     /// Writes the settings of replicas, where they are not yet as they should be.
-    pub(in crate::admin) fn write_files(&self) -> Result<()> {
+    pub(crate) fn write_files(&self) -> Result<()> {
         let disk = Disk::real();
         for member in &self.files {
             let path = &member.file;
@@ -268,7 +268,7 @@ impl Plan {
     }
 
     /// Fails if a port that will be listened on is taken, and says by whom.
-    pub(in crate::admin) fn check_ports(&self) -> Result<()> {
+    pub(crate) fn check_ports(&self) -> Result<()> {
         ports::check(&self.ports())
     }
 

@@ -4,8 +4,7 @@ use std::net::TcpListener;
 use std::path::Path;
 
 use anyhow::{Result, bail};
-
-use crate::env::Disk;
+use quorate_base::env::Disk;
 
 /// A port that is going to be listened on.
 #[derive(Debug, Clone)]

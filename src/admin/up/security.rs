@@ -15,12 +15,11 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, anyhow, ensure};
+use quorate_auth::credentials_file::{CredentialsFile, FILE_VARIABLE};
+use quorate_base::env::{Clock, Disk};
+use quorate_protocol::remoting::signature::Credentials;
+use quorate_protocol::tls::Authority;
 use serde_json::json;
-
-use crate::auth::credentials_file::{CredentialsFile, FILE_VARIABLE};
-use crate::env::{Clock, Disk};
-use crate::remoting::signature::Credentials;
-use crate::tls::Authority;
 
 const CA_NAME: &str = "Quorate local CA";
 

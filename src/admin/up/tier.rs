@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
-
-use crate::config::BrokerConfig;
-use crate::config::properties::Item;
-use crate::env::Disk;
+use quorate_base::env::Disk;
+use quorate_config::BrokerConfig;
+use quorate_config::properties::Item;
 
 const LEVEL: &str = "tieredStorageLevel";
 const PATH: &str = "tieredStoreFilePath";

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use quorate_base::model::system_topic;
+use quorate_protocol::remoting::signature::Secret;
+
 use super::address::Addresses;
-use crate::auth::denied::Denied;
-use crate::auth::policy::{Acl, Decision, Entry};
-use crate::auth::resource::{Action, Pattern, Resource, ResourceType};
-use crate::auth::user::{User, UserStatus, UserType};
-use crate::model::system_topic;
-use crate::remoting::signature::Secret;
+use crate::denied::Denied;
+use crate::policy::{Acl, Decision, Entry};
+use crate::resource::{Action, Pattern, Resource, ResourceType};
+use crate::user::{User, UserStatus, UserType};
 
 /// The actions that a permission grants. `DENY` grants none.
 pub(super) type Permission = &'static [Action];
@@ -31,10 +32,10 @@ pub(super) struct Permissions {
 }
 
 #[derive(Debug)]
-pub(crate) struct Account {
+pub struct Account {
     pub(crate) access_key: String,
     pub(crate) is_admin: bool,
-    pub(in crate::auth) secret_key: Secret,
+    pub(crate) secret_key: Secret,
     /// Requests from these addresses skip the signature and permission checks.
     pub(super) whitelist: Addresses,
     pub(super) topics: Permissions,

@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use quorate_base::env::{decode_text, is_malformed};
+use quorate_base::model::limits::{self, Limit};
+use quorate_protocol::remoting::signature::Secret;
+
 use super::account::{Account, Permission, Permissions, parse_permission};
 use super::address::Addresses;
 use super::yaml::{self, Node, Problem, Value};
-use crate::env::{decode_text, is_malformed};
-use crate::model::limits::{self, Limit};
-use crate::remoting::signature::Secret;
 
 /// The minimum length of an access key and of a secret key. Source: RocketMQ `AclConstants`.
 const KEY_CHARS_MIN: usize = 7;

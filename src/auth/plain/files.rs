@@ -6,14 +6,16 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, RwLock};
 
+use quorate_base::env::{Disk, lock, read_lock, write_lock};
+use quorate_base::model::limits;
+use quorate_base::{info, warn};
+use quorate_config::{ACL_FILE, BrokerConfig, JvmOptions, Loaded};
+use quorate_protocol::remoting::signature::Secret;
+
 use super::document::Document;
-use crate::auth::denied::Denied;
-use crate::auth::principal::Principal;
-use crate::auth::user::User;
-use crate::config::{ACL_FILE, BrokerConfig, JvmOptions, Loaded};
-use crate::env::{Disk, lock, read_lock, write_lock};
-use crate::model::limits;
-use crate::remoting::signature::Secret;
+use crate::denied::Denied;
+use crate::principal::Principal;
+use crate::user::User;
 
 /// Bounds the search below `conf/acl`, in case symbolic links form a cycle.
 const DIRECTORY_DEPTH_MAX: usize = 8;
@@ -24,7 +26,7 @@ const WARNINGS_MAX: usize = 20;
 type Contents = Result<Vec<(PathBuf, Vec<u8>)>, String>;
 
 /// The ACL 1.0 rules and the files that they come from.
-pub(crate) struct AclFiles {
+pub struct AclFiles {
     location: Location,
     /// All files merged.
     rules: RwLock<Document>,
@@ -69,12 +71,10 @@ impl AclFiles {
         let rules = read_lock(&rules);
         if rules.accounts.is_empty() {
             let (file, directory) = (location.default_file.display(), location.directory.display());
-            tracing::warn!(
-                "migrateAuthFromV1Enabled=true, but there are no accounts in {file} or below {directory}"
-            );
+            warn!("migrateAuthFromV1Enabled=true, but there are no accounts in {file} or below {directory}");
         }
         if rules.whitelist.len() > 0 || rules.accounts.values().any(|account| account.whitelist.len() > 0) {
-            tracing::warn!(
+            warn!(
                 "ACL 1.0 white lists are not migrated; under ACL 2.0, clients at these addresses need credentials"
             );
         }
@@ -90,7 +90,7 @@ impl AclFiles {
 
     /// Reads the files, and applies a change once two consecutive calls have seen it, so that a file in the middle of being
     /// written does not revoke anything. Returns the errors of that change. Blocks on the disk.
-    pub(crate) fn poll(&self) -> Vec<String> {
+    pub fn poll(&self) -> Vec<String> {
         let mut reload = lock(&self.reload);
         let contents = self.location.read();
         if contents != reload.seen {
@@ -147,7 +147,7 @@ impl AclFiles {
             let document = match Document::parse(bytes) {
                 Ok(document) => {
                     for warning in document.warnings.iter().take(WARNINGS_MAX) {
-                        tracing::warn!("{}:{warning}", path.display());
+                        warn!("{}:{warning}", path.display());
                     }
                     document
                 }
@@ -163,14 +163,10 @@ impl AclFiles {
             reload.last_good.insert(path.clone(), document);
         }
         if errors.is_empty() {
-            tracing::info!(
-                files = contents.len(),
-                accounts = merged.accounts.len(),
-                "loaded the ACL 1.0 files"
-            );
+            info!(files = contents.len(), accounts = merged.accounts.len(), "loaded the ACL 1.0 files");
         }
         let replaced = std::mem::replace(&mut *write_lock(&self.rules), merged);
-        crate::auth::changes::announce();
+        crate::changes::announce();
         drop(replaced);
         errors
     }

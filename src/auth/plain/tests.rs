@@ -1,14 +1,14 @@
 use std::net::IpAddr;
 
+use quorate_base::env::Disk;
+use quorate_config::{BrokerConfig, Sources, load};
 use tempfile::TempDir;
 
 use super::address::Addresses;
 use super::document::Document;
-use crate::auth::Action::{Create, Get, Pub, Sub};
-use crate::auth::Resource::{Cluster, Group, Topic};
-use crate::auth::{AccessControl, Action, Resource};
-use crate::config::{BrokerConfig, Sources, load};
-use crate::env::Disk;
+use crate::Action::{Create, Get, Pub, Sub};
+use crate::Resource::{Cluster, Group, Topic};
+use crate::{AccessControl, Action, Resource};
 
 const DEFAULT_FILE: &str = "conf/plain_acl.yml";
 const RULES: &str = "\

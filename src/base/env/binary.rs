@@ -2,10 +2,9 @@
 //!
 //! Fixed-width little-endian integers, no version of its own: each user puts a version in front.
 
+use bincode::Options;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-
-use bincode::Options;
 
 /// Encodes a value.
 pub fn to_binary<T: Serialize>(value: &T) -> Vec<u8> {

@@ -133,7 +133,8 @@ impl Disk {
 
     /// Returns the machine's disk for a check that runs a server's loading code. It creates no directory and no log file, which
     /// might get the wrong owner, and it opens no file for writing.
-    pub(crate) fn dry_run() -> Self {
+    #[doc(hidden)]
+    pub fn dry_run() -> Self {
         Self { is_dry_run: true, ..Self::default() }
     }
 
@@ -148,12 +149,14 @@ impl Disk {
     }
 
     /// Returns a disk on which only the owner can read the files that are opened for writing.
-    pub(crate) fn private(self) -> Self {
+    #[doc(hidden)]
+    pub fn private(self) -> Self {
         Self { is_private: true, ..self }
     }
 
     /// Removes the access of others from the existing files below a directory.
-    pub(crate) fn restrict_files(&self, directory: &Path) -> io::Result<()> {
+    #[doc(hidden)]
+    pub fn restrict_files(&self, directory: &Path) -> io::Result<()> {
         for path in self.list(directory)? {
             if path.is_dir() {
                 self.restrict_files(&path)?;
@@ -190,7 +193,8 @@ impl Disk {
     }
 
     /// Appends to a file without syncing it. Creates it, readable only by its owner, if it is absent.
-    pub(crate) fn append_private(&self, path: &Path, content: &[u8]) -> io::Result<()> {
+    #[doc(hidden)]
+    pub fn append_private(&self, path: &Path, content: &[u8]) -> io::Result<()> {
         self.one_more_file()?;
         if self.is_dry_run && !path.try_exists()? {
             let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty());
@@ -242,7 +246,8 @@ impl Disk {
     }
 
     /// Like [`Disk::replace`], for a file of any size, and without keeping the old content.
-    pub(crate) fn replace_without_backup(&self, path: &Path, content: &[u8]) -> io::Result<()> {
+    #[doc(hidden)]
+    pub fn replace_without_backup(&self, path: &Path, content: &[u8]) -> io::Result<()> {
         let temporary = with_suffix(path, ".tmp");
         let file = self.open(&temporary, true)?;
         file.set_len(0)?;
@@ -293,7 +298,8 @@ impl Disk {
     }
 
     /// Creates a folder that only its owner can enter, durably, unless it exists. Its parent must exist.
-    pub(crate) fn make_private_folder(&self, path: &Path) -> io::Result<()> {
+    #[doc(hidden)]
+    pub fn make_private_folder(&self, path: &Path) -> io::Result<()> {
         match fs::DirBuilder::new().mode(0o700).create(path) {
             Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
             created => created.and_then(|()| self.sync_folder(path.parent().unwrap_or(path))),

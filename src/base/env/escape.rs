@@ -5,7 +5,7 @@ use std::fmt::{self, Display, Write};
 /// Displays a value on one line, with no character that a terminal would interpret.
 ///
 /// The escapes are also valid in a JSON string, so an escaped JSON document keeps its meaning.
-pub(crate) struct Escaped<T>(pub(crate) T);
+pub struct Escaped<T>(pub T);
 
 impl<T: Display> Display for Escaped<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -28,7 +28,7 @@ impl<W: Write> Write for Escaping<W> {
 }
 
 /// Returns whether a character controls a terminal, breaks a line, changes the text direction or has no width.
-pub(crate) fn is_control(character: char) -> bool {
+pub fn is_control(character: char) -> bool {
     character.is_control()
         || matches!(
             character,

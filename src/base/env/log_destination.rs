@@ -27,7 +27,7 @@ pub(super) fn logs_to_file() -> bool {
 }
 
 /// Prints the line that scripts wait for. Some of them search the log file for it.
-pub(crate) fn announce_boot(line: impl Display) {
+pub fn announce_boot(line: impl Display) {
     if logs_to_file() {
         tracing::info!(target: PRINTED, "{line}");
     }

@@ -15,7 +15,7 @@ const FILE_BYTES_MAX: u64 = 64 << 20;
 const ARCHIVES: u32 = 4;
 
 #[derive(Debug)]
-pub(crate) struct LogFile {
+pub struct LogFile {
     path: PathBuf,
     bytes_max: u64,
     file: Option<File>,
@@ -23,12 +23,12 @@ pub(crate) struct LogFile {
 
 #[expect(clippy::disallowed_methods, reason = "the log is not part of a store, and needs appends")]
 impl LogFile {
-    pub(crate) fn new(path: PathBuf) -> Self {
+    pub fn new(path: PathBuf) -> Self {
         Self { path, bytes_max: FILE_BYTES_MAX, file: None }
     }
 
     /// Creates the file and its directory if they are absent, also after an operator has moved or deleted them.
-    pub(crate) fn append(&mut self, line: &[u8]) -> io::Result<()> {
+    pub fn append(&mut self, line: &[u8]) -> io::Result<()> {
         let appended = self.current().and_then(|mut file| {
             file.write_all(line)?;
             self.file = Some(file);

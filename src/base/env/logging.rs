@@ -33,7 +33,7 @@ enum LogFormat {
 
 // The logging options of a server. A doc comment would replace the server's own help text.
 #[derive(Debug, Default, clap::Args)]
-pub(crate) struct LogOptions {
+pub struct LogOptions {
     /// Format of the log on standard error [default: $QUORATE_LOG_FORMAT, or text]
     #[arg(long, value_name = "FORMAT", ignore_case = true)]
     log_format: Option<LogFormat>,
@@ -41,7 +41,7 @@ pub(crate) struct LogOptions {
 
 impl LogOptions {
     /// Like [`start_logging`], but `--log-format` takes precedence over the environment.
-    pub(crate) fn start(&self) {
+    pub fn start(&self) {
         let variable = std::env::var(FORMAT_VARIABLE).unwrap_or_default();
         let of_variable = LogFormat::from_str(variable.trim(), true).ok();
         let format = *FORMAT.get_or_init(|| self.log_format.or(of_variable).unwrap_or(LogFormat::Text));
@@ -55,7 +55,7 @@ impl LogOptions {
             log_destination::copy_panics_to_file();
         }
         if of_variable.is_none() && !variable.trim().is_empty() {
-            tracing::warn!("{FORMAT_VARIABLE}={variable} is ignored; use text or json");
+            crate::warn!("{FORMAT_VARIABLE}={variable} is ignored; use text or json");
         }
     }
 }
@@ -67,7 +67,7 @@ pub fn start_logging() {
 }
 
 /// Writes logged warnings to standard error as plain lines, for a program that only checks its files.
-pub(crate) fn report_warnings() {
+pub fn report_warnings() {
     let inner = format::format().without_time().with_level(false).with_target(false);
     let subscriber = tracing_subscriber::fmt()
         .with_env_filter(EnvFilter::new(format!("warn,{}=off", log_destination::PRINTED)))
@@ -79,10 +79,10 @@ pub(crate) fn report_warnings() {
 }
 
 /// Writes why a program fails to standard error, on one line. If the log is JSON, so is this line.
-pub(crate) fn report_error(error: impl Display) {
+pub fn report_error(error: impl Display) {
     log_destination::copy_to_file(&error);
     if !logs_to_file() && FORMAT.get() == Some(&LogFormat::Json) && tracing::enabled!(Level::ERROR) {
-        tracing::error!("{error}");
+        crate::error!("{error}");
     } else {
         let _ = writeln!(stderr(), "{}", Escaped(error));
     }

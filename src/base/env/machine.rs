@@ -8,7 +8,7 @@ pub fn memory_bytes() -> u64 {
 }
 
 /// Returns how much this process can allocate: [`memory_bytes`], or `RLIMIT_DATA` if that is lower.
-pub(crate) fn heap_bytes() -> u64 {
+pub fn heap_bytes() -> u64 {
     let limit = rustix::process::getrlimit(rustix::process::Resource::Data).current;
     memory_bytes().min(limit.unwrap_or(u64::MAX))
 }

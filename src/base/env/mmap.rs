@@ -87,7 +87,7 @@ impl Deref for Map {
 }
 
 /// Starts to load `bytes` into the CPU cache, on x86-64. It neither waits nor causes a page fault.
-pub(crate) fn prefetch(bytes: &[u8]) {
+pub fn prefetch(bytes: &[u8]) {
     const CACHE_LINE: usize = 64;
     bytes.iter().step_by(CACHE_LINE).chain(bytes.last()).for_each(prefetch_line);
 }

@@ -10,10 +10,10 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use super::escape::Escaped;
 
 /// The exit code of a command that stopped because nobody reads its output. Shells report the same for SIGPIPE.
-pub(crate) const CLOSED_PIPE: u8 = 141;
+pub const CLOSED_PIPE: u8 = 141;
 
 /// Parses the arguments, the program's name first. Otherwise prints the help, the version or the error, and returns the exit code.
-pub(crate) fn parse_options<O: Parser>(
+pub fn parse_options<O: Parser>(
     args: impl IntoIterator<Item = impl Into<OsString> + Clone>,
 ) -> Result<O, ExitCode> {
     O::try_parse_from(args).map_err(|error| {
@@ -30,7 +30,7 @@ pub(crate) fn parse_options<O: Parser>(
 }
 
 /// Writes lines to standard output with control characters escaped. A closed pipe is not an error.
-pub(crate) fn print_lines(text: &str) -> io::Result<()> {
+pub fn print_lines(text: &str) -> io::Result<()> {
     let mut out = io::stdout().lock();
     match text.split_terminator('\n').try_for_each(|line| writeln!(out, "{}", Escaped(line))) {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
@@ -39,7 +39,7 @@ pub(crate) fn print_lines(text: &str) -> io::Result<()> {
 }
 
 /// Returns whether a command failed because the reader of its output has exited, as `head` does.
-pub(crate) fn is_closed_pipe(error: &anyhow::Error) -> bool {
+pub fn is_closed_pipe(error: &anyhow::Error) -> bool {
     let of_json = || error.downcast_ref::<serde_json::Error>()?.io_error_kind();
     error.downcast_ref::<io::Error>().map(io::Error::kind).or_else(of_json) == Some(io::ErrorKind::BrokenPipe)
 }

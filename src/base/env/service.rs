@@ -9,10 +9,10 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use tokio::signal::unix::{Signal, SignalKind};
-use tracing::{info, warn};
 
 use super::process::signals;
 use super::{lock, spawn, spawn_blocking};
+use crate::{info, warn};
 
 /// How often a starting server asks for more time, and for how much.
 const EXTEND_INTERVAL: Duration = Duration::from_secs(5);
@@ -21,13 +21,13 @@ const EXTENSION: Duration = Duration::from_secs(60);
 static RELOADABLE: Mutex<Vec<Weak<dyn Reload>>> = Mutex::new(Vec::new());
 
 /// Something that was loaded from files.
-pub(crate) trait Reload: Send + Sync {
+pub trait Reload: Send + Sync {
     /// Reads the files again, and logs a change or an error. May block.
     fn reload(&self);
 }
 
 /// Reloads `part` at each SIGHUP for as long as it exists.
-pub(crate) fn reload_on_hangup(part: &Arc<impl Reload + 'static>) {
+pub fn reload_on_hangup(part: &Arc<impl Reload + 'static>) {
     let part = Arc::downgrade(part);
     let mut all = lock(&RELOADABLE);
     all.retain(|known| known.strong_count() > 0);
@@ -36,7 +36,7 @@ pub(crate) fn reload_on_hangup(part: &Arc<impl Reload + 'static>) {
 
 /// How a server was asked to stop.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Stop {
+pub enum Stop {
     /// SIGTERM.
     Graceful,
     /// SIGINT.
@@ -45,14 +45,14 @@ pub(crate) enum Stop {
 
 /// The signal handlers of a server.
 #[derive(Debug)]
-pub(crate) struct ServerSignals {
+pub struct ServerSignals {
     terminate: Signal,
     interrupt: Signal,
 }
 
 impl ServerSignals {
     /// From now on SIGHUP reloads, and SIGTERM and SIGINT are left to [`Self::stop`]. Needs a runtime.
-    pub(crate) fn install() -> Result<Self, String> {
+    pub fn install() -> Result<Self, String> {
         spawn(reload(signals(SignalKind::hangup())?));
         Ok(Self {
             terminate: signals(SignalKind::terminate())?,
@@ -61,7 +61,7 @@ impl ServerSignals {
     }
 
     /// Waits for SIGTERM or SIGINT, logs it, and tells systemd that the server is stopping. Cancel safe.
-    pub(crate) async fn stop(&mut self) -> Stop {
+    pub async fn stop(&mut self) -> Stop {
         let (name, stop) = tokio::select! {
             _ = self.terminate.recv() => ("SIGTERM", Stop::Graceful),
             _ = self.interrupt.recv() => ("SIGINT", Stop::Fast),
@@ -83,12 +83,12 @@ async fn reload(mut hangup: Signal) {
 }
 
 /// Tells systemd that the server accepts requests.
-pub(crate) fn notify_ready() {
+pub fn notify_ready() {
     notify("READY=1");
 }
 
 /// Keeps systemd's start timeout from expiring while `starting` runs. The recovery of a large store has no time bound.
-pub(crate) async fn without_start_timeout<T>(starting: impl Future<Output = T>) -> T {
+pub async fn without_start_timeout<T>(starting: impl Future<Output = T>) -> T {
     let mut starting = std::pin::pin!(starting);
     loop {
         notify(&format!("EXTEND_TIMEOUT_USEC={}", EXTENSION.as_micros()));

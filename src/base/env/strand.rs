@@ -37,7 +37,7 @@ type Job = Box<dyn FnOnce() + Send>;
 
 /// Clones are the same strand. It occupies a tokio task only while it has tasks of its own.
 #[derive(Clone, Default)]
-pub(crate) struct Strand(Arc<Shared>);
+pub struct Strand(Arc<Shared>);
 
 #[derive(Default)]
 struct Shared(Mutex<State>);
@@ -64,7 +64,7 @@ enum JobsState {
 
 /// Why a task has no result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum JoinError {
+pub enum JoinError {
     #[error("the task panicked")]
     Panicked,
     #[error("the runtime has shut down")]
@@ -73,7 +73,7 @@ pub(crate) enum JoinError {
 
 /// The result of a task. Dropping it does not cancel the task.
 #[derive(Debug)]
-pub(crate) struct Joined<T>(oneshot::Receiver<Option<T>>);
+pub struct Joined<T>(oneshot::Receiver<Option<T>>);
 
 impl<T> Future for Joined<T> {
     type Output = Result<T, JoinError>;
@@ -86,7 +86,7 @@ impl<T> Future for Joined<T> {
 
 impl Strand {
     /// Returns the strand of the calling task, or else a new one.
-    pub(crate) fn current_or_new() -> Self {
+    pub fn current_or_new() -> Self {
         Self::current().unwrap_or_default()
     }
 
@@ -95,10 +95,7 @@ impl Strand {
     }
 
     /// Like [`tokio::spawn`]. A panic ends only the task.
-    pub(crate) fn spawn<T: Send + 'static>(
-        &self,
-        task: impl Future<Output = T> + Send + 'static,
-    ) -> Joined<T> {
+    pub fn spawn<T: Send + 'static>(&self, task: impl Future<Output = T> + Send + 'static) -> Joined<T> {
         let (result, joined) = oneshot::channel();
         let task: BoxFuture<'static, T> = Box::pin(task);
         self.push(Box::pin(AssertUnwindSafe(task).catch_unwind().map(|ended| drop(result.send(ended.ok())))));
@@ -229,9 +226,7 @@ impl fmt::Debug for Strand {
 ///
 /// The jobs of a strand run in order in one tokio task, normally on the same worker as soon as the strand waits. That wakes no
 /// thread. If a job blocks, the strand continues on another worker.
-pub(crate) async fn aside<T: Send + 'static>(
-    job: impl FnOnce() -> T + Send + 'static,
-) -> Result<T, JoinError> {
+pub async fn aside<T: Send + 'static>(job: impl FnOnce() -> T + Send + 'static) -> Result<T, JoinError> {
     let Some(strand) = Strand::current() else { return Ok(job()) };
     let (result, joined) = oneshot::channel();
     lock(&strand.0.0).jobs.push_back(Box::new(move || drop(result.send(job()))));
@@ -240,7 +235,7 @@ pub(crate) async fn aside<T: Send + 'static>(
 }
 
 /// Like [`aside`], ahead of the queued jobs. Drops `job` if it could have to wait for another, or if no other worker could take over.
-pub(crate) fn aside_at_once(job: impl FnOnce() + Send + 'static) {
+pub fn aside_at_once(job: impl FnOnce() + Send + 'static) {
     let Some(strand) = Strand::current().filter(|_| has_other_workers()) else { return };
     let mut state = lock(&strand.0.0);
     if state.jobs_state != JobsState::Running {

@@ -6,11 +6,11 @@ use futures_util::future::BoxFuture;
 use tokio::task::JoinHandle;
 
 /// Like [`tokio::spawn`].
-pub(crate) fn spawn<T: Send + 'static>(task: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
+pub fn spawn<T: Send + 'static>(task: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
     tokio::spawn::<BoxFuture<'static, T>>(Box::pin(task))
 }
 
 /// Like [`tokio::task::spawn_blocking`].
-pub(crate) fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
+pub fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
     tokio::task::spawn_blocking::<Box<dyn FnOnce() -> T + Send>, T>(Box::new(work))
 }

@@ -1,11 +1,11 @@
-//! Test tiers and skipped tests. Shared by the unit tests and, through `#[path]`, the integration tests.
+//! Test tiers and skipped tests. Only tests use this module.
 
 use std::io::Write as _;
 
 /// Returns how many seeds or rounds a randomized test runs.
 ///
 /// Precedence: the environment variable `variable`, then `full` if `QUORATE_TEST_TIER=full`, then `quick`.
-pub(crate) fn rounds(variable: &str, quick: usize, full: usize) -> usize {
+pub fn rounds(variable: &str, quick: usize, full: usize) -> usize {
     if let Ok(text) = std::env::var(variable) {
         return text.parse().unwrap_or_else(|_| panic!("{variable}={text}: expected a number"));
     }
@@ -17,7 +17,7 @@ pub(crate) fn rounds(variable: &str, quick: usize, full: usize) -> usize {
 }
 
 /// Reports that the current test cannot run because the machine lacks `requirement`. Fails the test if `CI` is set.
-pub(crate) fn skip(requirement: &str) {
+pub fn skip(requirement: &str) {
     assert!(std::env::var_os("CI").is_none(), "CI requires {requirement}");
     let thread = std::thread::current();
     let line =

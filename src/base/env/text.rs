@@ -20,7 +20,7 @@ enum Encoding {
 
 /// The encoding of a file, and whether it starts with a byte order mark.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct TextFormat {
+pub struct TextFormat {
     encoding: Encoding,
     mark: &'static [u8],
 }
@@ -44,20 +44,20 @@ impl TextFormat {
     }
 
     /// Detects the format of a `.properties` file, which is ISO-8859-1 unless it is valid Unicode.
-    pub(crate) fn of_properties(bytes: &[u8]) -> Self {
+    pub fn of_properties(bytes: &[u8]) -> Self {
         let format = Self::detect(bytes);
         let is_latin1 = !format.is_wide() && str::from_utf8(bytes).is_err();
         if is_latin1 { Self { encoding: Encoding::Latin1, ..format } } else { format }
     }
 
     /// Returns true for UTF-16 and UTF-32.
-    pub(crate) fn is_wide(self) -> bool {
+    pub fn is_wide(self) -> bool {
         !matches!(self.encoding, Encoding::Utf8 | Encoding::Latin1)
     }
 
     /// Keeps the line ends, and replaces malformed sequences with U+FFFD. Removes a byte order mark from the start of every
     /// line, because concatenated files have several.
-    pub(crate) fn decode(self, bytes: &[u8]) -> Cow<'_, str> {
+    pub fn decode(self, bytes: &[u8]) -> Cow<'_, str> {
         let bytes = bytes.strip_prefix(self.mark).unwrap_or(bytes);
         let text = match self.encoding {
             Encoding::Utf8 => encoding_rs::UTF_8.decode_without_bom_handling(bytes).0,
@@ -74,7 +74,7 @@ impl TextFormat {
     }
 
     /// Encodes the new content of a file like the old one.
-    pub(crate) fn encode(self, text: &str) -> Vec<u8> {
+    pub fn encode(self, text: &str) -> Vec<u8> {
         let (mut bytes, code_points) = (self.mark.to_vec(), text.chars().map(u32::from));
         match self.encoding {
             Encoding::Utf8 => bytes.extend_from_slice(text.as_bytes()),
@@ -95,7 +95,7 @@ fn utf32(bytes: &[u8], code_point: fn([u8; 4]) -> u32) -> String {
 
 /// Decodes a file, with `\n` for every line end. Malformed sequences become a marker, so a comment may have any encoding; check
 /// values with [`is_malformed`].
-pub(crate) fn decode_text(bytes: &[u8]) -> Cow<'_, str> {
+pub fn decode_text(bytes: &[u8]) -> Cow<'_, str> {
     let format = TextFormat::detect(bytes);
     let mut text = format.decode(bytes);
     // Valid UTF-8 can contain U+FFFD itself, for example in a password.
@@ -106,12 +106,12 @@ pub(crate) fn decode_text(bytes: &[u8]) -> Cow<'_, str> {
 }
 
 /// Returns whether a part of a decoded text had bytes that are invalid in the file's encoding.
-pub(crate) fn is_malformed(text: &str) -> bool {
+pub fn is_malformed(text: &str) -> bool {
     text.contains(MALFORMED)
 }
 
 /// Replaces the comments and trailing commas of a JSON text with spaces, so that lines and columns stay as they are.
-pub(crate) fn without_json_comments(text: &str) -> String {
+pub fn without_json_comments(text: &str) -> String {
     let (mut bytes, mut at, mut comma) = (text.as_bytes().to_vec(), 0_usize, None::<usize>);
     while let Some(&byte) = bytes.get(at) {
         let comment_len = match &bytes[at..] {

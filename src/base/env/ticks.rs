@@ -10,12 +10,12 @@ use tokio::time::Instant;
 use super::clock::since_1970;
 
 /// Returns the multiple of `interval` that is closest to `interval` from now. A loop that sleeps until then runs once per interval.
-pub(crate) fn next_tick(interval: Duration) -> Instant {
+pub fn next_tick(interval: Duration) -> Instant {
     Instant::now() + until_tick(since_1970(), interval)
 }
 
 /// Sleeps until [`next_tick`].
-pub(crate) async fn tick(interval: Duration) {
+pub async fn tick(interval: Duration) {
     tokio::time::sleep_until(next_tick(interval)).await;
 }
 

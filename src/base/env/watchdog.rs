@@ -9,6 +9,7 @@ use std::task::Waker;
 use std::time::Duration;
 
 use super::mutex::{lock, wait};
+use crate::warn;
 
 /// Another worker takes over after one to two intervals.
 const INTERVAL: Duration = Duration::from_millis(10);
@@ -31,7 +32,7 @@ impl Watched {
     pub(super) fn begin(waker: Waker, max: usize) -> Option<Self> {
         THREAD.call_once(|| {
             if let Err(error) = std::thread::Builder::new().name("watchdog".into()).spawn(watch) {
-                tracing::warn!(%error, "cannot start the watchdog thread; a slow disk can delay heartbeats");
+                warn!(%error, "cannot start the watchdog thread; a slow disk can delay heartbeats");
             }
         });
         let mut work = lock(&WORK);

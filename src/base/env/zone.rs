@@ -7,6 +7,8 @@ use std::sync::OnceLock;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 
+use crate::warn;
+
 /// A time zone. The default is UTC.
 #[derive(Debug)]
 pub struct Zone(TimeZone);
@@ -61,7 +63,7 @@ fn system_zone() -> TimeZone {
 /// Servers have a log; command-line tools do not.
 fn warn(message: &str) {
     if tracing::dispatcher::has_been_set() {
-        tracing::warn!("{message}");
+        warn!("{message}");
     } else {
         let _ = writeln!(std::io::stderr(), "warning: {message}");
     }

@@ -4,9 +4,9 @@
 
 mod sql;
 
-pub use sql::{Sql, SqlError};
-
 use std::sync::Arc;
+
+pub use sql::{Sql, SqlError};
 
 use crate::message::{PropertiesRef, java_hash};
 
@@ -50,7 +50,8 @@ impl Filter {
     }
 
     /// Returns an upper bound for the memory of an expression and of its compiled filter.
-    pub(crate) fn bytes_max(expression_type: Option<&str>, expression: Option<&str>) -> usize {
+    #[doc(hidden)]
+    pub fn bytes_max(expression_type: Option<&str>, expression: Option<&str>) -> usize {
         let length = expression.map_or(0, str::len);
         length
             + if is_by_tags(expression_type) {

@@ -37,7 +37,8 @@ fn is_topic_name(text: &str) -> bool {
 impl<'a> Properties<'a> {
     /// Takes a client's properties without those that the broker owns. They are dropped and not rejected, because applications
     /// and tools resend stored messages with all their properties.
-    pub(crate) fn of_client(text: &'a str) -> Self {
+    #[doc(hidden)]
+    pub fn of_client(text: &'a str) -> Self {
         let mut properties = Self::new(text);
         if PropertiesRef(text).iter().any(|(name, value)| is_broker_owned(name, value)) {
             // As in Apache RocketMQ, a timer message that was delivered does not wait again.

@@ -13,7 +13,7 @@ const FORMAT_BITS: i32 = 0x700;
 
 /// Why a body cannot be decompressed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum DecompressError {
+pub enum DecompressError {
     #[error("unknown compression type {0}")]
     Format(i32),
     #[error("{0}")]
@@ -24,7 +24,8 @@ pub(crate) enum DecompressError {
 
 impl Record<'_> {
     /// Returns the body before compression, or `None` if it is not compressed.
-    pub(crate) fn decompressed_body(&self) -> Result<Option<Vec<u8>>, DecompressError> {
+    #[doc(hidden)]
+    pub fn decompressed_body(&self) -> Result<Option<Vec<u8>>, DecompressError> {
         if !self.sys_flag.has(SysFlag::COMPRESSED) {
             return Ok(None);
         }
@@ -39,7 +40,7 @@ impl Record<'_> {
 }
 
 /// Decompresses gzip or zlib. Apache RocketMQ stores both with the same flag, and gRPC clients call both GZIP.
-pub(crate) fn inflate(compressed: &[u8], bytes_max: usize) -> Result<Vec<u8>, DecompressError> {
+pub fn inflate(compressed: &[u8], bytes_max: usize) -> Result<Vec<u8>, DecompressError> {
     match compressed {
         [0x1f, 0x8b, ..] => read(MultiGzDecoder::new(compressed), bytes_max),
         _ => read(ZlibDecoder::new(compressed), bytes_max),

@@ -4,7 +4,7 @@
 
 mod batch;
 mod broker_owned;
-pub(crate) mod compression;
+pub mod compression;
 mod id;
 mod properties;
 mod record;
@@ -14,10 +14,9 @@ mod tag;
 pub use batch::{BatchError, BatchMessage, decode_batch, encode_batch};
 pub use id::{OffsetMessageId, UniqueIds};
 pub use properties::{Properties, PropertiesRef, key};
-pub(crate) use record::set_store_host;
 pub use record::{
     BLANK_MAGIC, BLANK_MIN, EncodeError, MAGIC_V1, MAGIC_V2, Message, PROPERTIES_MAX, RECORD_MIN, Record,
-    RecordError, Scanned, crc32, encode_record, move_record, patch_record, records, scan,
+    RecordError, Scanned, crc32, encode_record, move_record, patch_record, records, scan, set_store_host,
 };
 pub use sys_flag::SysFlag;
 pub use tag::{java_hash, java_hash_on, tags_code};

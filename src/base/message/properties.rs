@@ -21,7 +21,7 @@ pub mod key {
     /// Time of delivery, milliseconds since 1970.
     pub const TIMER_DELIVER_MS: &str = "TIMER_DELIVER_MS";
     /// The properties that request a delivery time, in order of precedence.
-    pub(crate) const TIMER_REQUESTS: [&str; 3] = [TIMER_DELAY_SEC, TIMER_DELAY_MS, TIMER_DELIVER_MS];
+    pub const TIMER_REQUESTS: [&str; 3] = [TIMER_DELAY_SEC, TIMER_DELAY_MS, TIMER_DELIVER_MS];
     /// When the wheel gives a timer message out, milliseconds since 1970.
     pub const TIMER_OUT_MS: &str = "TIMER_OUT_MS";
     /// When a timer message was put into the wheel.
@@ -49,13 +49,13 @@ pub mod key {
     /// What keeps messages of an ordered topic together.
     pub const SHARDING_KEY: &str = "__SHARDINGKEY";
     /// The producer's host name. Only messages from gRPC producers have it.
-    pub(crate) const GRPC_BORN_HOST: &str = "__BORNHOST";
+    pub const GRPC_BORN_HOST: &str = "__BORNHOST";
     /// `true` on half messages.
     pub const TRAN_MSG: &str = "TRAN_MSG";
     /// How often the producer was asked for the outcome of a transaction.
-    pub(crate) const TRANSACTION_CHECK_TIMES: &str = "TRANSACTION_CHECK_TIMES";
+    pub const TRANSACTION_CHECK_TIMES: &str = "TRANSACTION_CHECK_TIMES";
     /// Set by Apache RocketMQ on the copies of a half message that must not be checked yet.
-    pub(crate) const TRAN_PREPARED_QUEUE_OFFSET: &str = "TRAN_PREPARED_QUEUE_OFFSET";
+    pub const TRAN_PREPARED_QUEUE_OFFSET: &str = "TRAN_PREPARED_QUEUE_OFFSET";
     /// The producer group.
     pub const PGROUP: &str = "PGROUP";
     /// The broker's cluster.

@@ -82,10 +82,10 @@ pub struct Message<'a> {
     pub properties: &'a str,
 }
 
-#[cfg(test)]
 impl<'a> Message<'a> {
     /// Returns a message for tests of what keeps messages.
-    pub(crate) fn plain(topic: &'a str, queue_id: u32, body: &'a str, properties: &'a str) -> Self {
+    #[doc(hidden)]
+    pub fn plain(topic: &'a str, queue_id: u32, body: &'a str, properties: &'a str) -> Self {
         Self {
             topic,
             queue_id,
@@ -186,7 +186,7 @@ pub fn move_record(record: &mut [u8], physical_offset: PhysicalOffset) {
 }
 
 /// Replaces the store host of the valid record at the start of `record`, if both addresses have the same IP version.
-pub(crate) fn set_store_host(record: &mut [u8], host: SocketAddr) {
+pub fn set_store_host(record: &mut [u8], host: SocketAddr) {
     let sys_flag = i32::from_be_bytes(fixed(record, SYS_FLAG_AT));
     if (sys_flag & SysFlag::STORE_HOST_V6 != 0) == host.is_ipv6() {
         let at = BORN_HOST_AT + host_len(sys_flag & SysFlag::BORN_HOST_V6 != 0) + size_of::<i64>();

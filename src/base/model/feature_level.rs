@@ -4,25 +4,25 @@ use std::fmt;
 
 /// A set of stored formats. Each level includes all lower ones, and its number is the format version of the store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct FeatureLevel(pub(crate) u32);
+pub struct FeatureLevel(pub u32);
 
 impl FeatureLevel {
     /// Release 0.1.0.
-    pub(crate) const V1: Self = Self(1);
+    pub const V1: Self = Self(1);
     /// Adds the level itself, and incarnations of groups and topics.
-    pub(crate) const V2: Self = Self(2);
+    pub const V2: Self = Self(2);
     /// Adds quotas, the drain, placement, standbys, refounding, the updates file, the forks of queues, and the progress of timer and delayed messages that overtake a burst.
-    pub(crate) const V3: Self = Self(3);
+    pub const V3: Self = Self(3);
     /// The highest level that this release supports.
-    pub(crate) const HIGHEST: Self = Self::V3;
+    pub const HIGHEST: Self = Self::V3;
 
     /// Interprets a field that release 0.1.0 leaves at 0.
-    pub(crate) fn from_field(level: u32) -> Self {
+    pub fn from_field(level: u32) -> Self {
         Self(level).max(Self::V1)
     }
 
     /// Rejects data of a level that this release cannot read.
-    pub(crate) fn check_supported(self) -> Result<Self, String> {
+    pub fn check_supported(self) -> Result<Self, String> {
         if self <= Self::HIGHEST {
             return Ok(self);
         }

@@ -10,98 +10,92 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 /// The maximum length of a name. Apache RocketMQ's longest valid names have about half of it.
 const NAME_BYTES: usize = 512;
 
-pub(crate) const TOPIC_NAME: Limit = Limit::fixed("the length of the topic name in bytes", NAME_BYTES);
-pub(crate) const GROUP_NAME: Limit = Limit::fixed("the length of the group name in bytes", NAME_BYTES);
-pub(crate) const CLIENT_ID: Limit = Limit::fixed("the length of the client ID in bytes", NAME_BYTES);
-pub(crate) const ATTEMPT_ID: Limit = Limit::fixed("the length of the POP attempt ID in bytes", NAME_BYTES);
-pub(crate) const BROKER_NAME: Limit =
+pub const TOPIC_NAME: Limit = Limit::fixed("the length of the topic name in bytes", NAME_BYTES);
+pub const GROUP_NAME: Limit = Limit::fixed("the length of the group name in bytes", NAME_BYTES);
+pub const CLIENT_ID: Limit = Limit::fixed("the length of the client ID in bytes", NAME_BYTES);
+pub const ATTEMPT_ID: Limit = Limit::fixed("the length of the POP attempt ID in bytes", NAME_BYTES);
+pub const BROKER_NAME: Limit =
     Limit::fixed("the length of the broker, cluster, zone or scope name in bytes", NAME_BYTES);
-pub(crate) const ADDRESS: Limit = Limit::fixed("the length of the address in bytes", NAME_BYTES);
+pub const ADDRESS: Limit = Limit::fixed("the length of the address in bytes", NAME_BYTES);
 
 // One request.
-pub(crate) const HEADER_FIELDS: Limit = Limit::fixed("the number of header fields", 1_024);
-pub(crate) const HEADER_BYTES: Limit = Limit::fixed("the size of the header fields in bytes", 256 << 10);
-pub(crate) const DECODED_BODY: Limit = Limit::fixed("the decoded size of the body in bytes", 64 << 20);
-pub(crate) const CONFIG_UPDATE: Limit =
-    Limit::fixed("the size of the configuration update in bytes", 256 << 10);
-pub(crate) const EXPRESSION: Limit = Limit::fixed("the length of the filter expression in bytes", 256 << 10);
-pub(crate) const LOCKS_PER_REQUEST: Limit = Limit::fixed("the number of queues in the lock request", 65_536);
-pub(crate) const ACK_BITSETS: Limit =
-    Limit::fixed("the size of the acknowledgement bit sets in bytes", 256 << 10);
-pub(crate) const ACKS_PER_REQUEST: Limit =
-    Limit::fixed("the number of acknowledgements in the batch", 65_536);
-pub(crate) const GRPC_REQUEST: Limit = Limit::fixed("the size of the gRPC request in bytes", 1 << 20);
-pub(crate) const GRPC_FIELDS: Limit =
-    Limit::fixed("the number of messages or entries in the gRPC request", 65_536);
-pub(crate) const FORWARDED_HEADER: Limit =
+pub const HEADER_FIELDS: Limit = Limit::fixed("the number of header fields", 1_024);
+pub const HEADER_BYTES: Limit = Limit::fixed("the size of the header fields in bytes", 256 << 10);
+pub const DECODED_BODY: Limit = Limit::fixed("the decoded size of the body in bytes", 64 << 20);
+pub const CONFIG_UPDATE: Limit = Limit::fixed("the size of the configuration update in bytes", 256 << 10);
+pub const EXPRESSION: Limit = Limit::fixed("the length of the filter expression in bytes", 256 << 10);
+pub const LOCKS_PER_REQUEST: Limit = Limit::fixed("the number of queues in the lock request", 65_536);
+pub const ACK_BITSETS: Limit = Limit::fixed("the size of the acknowledgement bit sets in bytes", 256 << 10);
+pub const ACKS_PER_REQUEST: Limit = Limit::fixed("the number of acknowledgements in the batch", 65_536);
+pub const GRPC_REQUEST: Limit = Limit::fixed("the size of the gRPC request in bytes", 1 << 20);
+pub const GRPC_FIELDS: Limit = Limit::fixed("the number of messages or entries in the gRPC request", 65_536);
+pub const FORWARDED_HEADER: Limit =
     Limit::fixed("the encoded size of the header to forward to the leader in bytes", 1 << 20);
 
 // A broker's tables.
-pub(crate) const FORWARDING: Limit =
+pub const FORWARDING: Limit =
     Limit::fixed("the size of the requests that wait for the leader in bytes", 64 << 20);
-pub(crate) const RENEWALS: Limit = Limit::fixed("the number of renewed deliveries", 50_000);
-pub(crate) const SESSION: Limit =
+pub const RENEWALS: Limit = Limit::fixed("the number of renewed deliveries", 50_000);
+pub const SESSION: Limit =
     Limit::fixed("the size of the gRPC client's topics and subscriptions in bytes", 1 << 20);
-pub(crate) const TOPIC_CONFIG: Limit = Limit::fixed("the size of the topic configuration in bytes", 4 << 10);
-pub(crate) const GROUP_CONFIG: Limit = Limit::fixed("the size of the group configuration in bytes", 32 << 10);
-pub(crate) const RETRY_QUEUES: Limit = Limit::fixed("retryQueueNums", 65_535);
-pub(crate) const REQUEST_MODES: Limit = Limit::fixed("the number of message request modes", 500_000);
-pub(crate) const READ_PERMISSIONS: Limit = Limit::fixed("the number of group read permissions", 500_000);
-pub(crate) const QUOTAS: Limit = Limit::fixed("the number of quotas", 10_000);
-pub(crate) const COLD_THRESHOLDS: Limit = Limit::fixed("the number of cold read thresholds", 100_000);
+pub const TOPIC_CONFIG: Limit = Limit::fixed("the size of the topic configuration in bytes", 4 << 10);
+pub const GROUP_CONFIG: Limit = Limit::fixed("the size of the group configuration in bytes", 32 << 10);
+pub const RETRY_QUEUES: Limit = Limit::fixed("retryQueueNums", 65_535);
+pub const REQUEST_MODES: Limit = Limit::fixed("the number of message request modes", 500_000);
+pub const READ_PERMISSIONS: Limit = Limit::fixed("the number of group read permissions", 500_000);
+pub const QUOTAS: Limit = Limit::fixed("the number of quotas", 10_000);
+pub const COLD_THRESHOLDS: Limit = Limit::fixed("the number of cold read thresholds", 100_000);
 /// Offsets are also accepted for these queues of a smaller topic: it may have shrunk, or a slave may not
 /// know yet that it has grown.
-pub(crate) const UNKNOWN_QUEUE_ID: Limit =
-    Limit::fixed("the ID of a queue that the topic does not have", 1_023);
+pub const UNKNOWN_QUEUE_ID: Limit = Limit::fixed("the ID of a queue that the topic does not have", 1_023);
 
 // Users and their policies.
-pub(crate) const USER_NAME: Limit = Limit::fixed("the length of the user name in bytes", NAME_BYTES);
-pub(crate) const PASSWORD: Limit = Limit::fixed("the length of the password in bytes", 1_024);
-pub(crate) const RESOURCE_NAME: Limit = Limit::fixed("the length of the resource name in bytes", NAME_BYTES);
-pub(crate) const SOURCE_ADDRESSES: Limit =
-    Limit::fixed("the number of source addresses in the policy entry", 256);
-pub(crate) const USER_BYTES: Limit = Limit::fixed("the size of the user and its ACL in bytes", 256 << 10);
-pub(crate) const USERS: Limit = Limit::fixed("the number of users", 10_000);
+pub const USER_NAME: Limit = Limit::fixed("the length of the user name in bytes", NAME_BYTES);
+pub const PASSWORD: Limit = Limit::fixed("the length of the password in bytes", 1_024);
+pub const RESOURCE_NAME: Limit = Limit::fixed("the length of the resource name in bytes", NAME_BYTES);
+pub const SOURCE_ADDRESSES: Limit = Limit::fixed("the number of source addresses in the policy entry", 256);
+pub const USER_BYTES: Limit = Limit::fixed("the size of the user and its ACL in bytes", 256 << 10);
+pub const USERS: Limit = Limit::fixed("the number of users", 10_000);
 /// A list of all users or ACLs must fit in one response.
-pub(crate) const USER_TABLE: Limit = Limit::fixed("the size of all users and ACLs in bytes", 8 << 20);
-pub(crate) const ACL_FILE: Limit = Limit::fixed("the size of the ACL file in bytes", 8 << 20);
+pub const USER_TABLE: Limit = Limit::fixed("the size of all users and ACLs in bytes", 8 << 20);
+pub const ACL_FILE: Limit = Limit::fixed("the size of the ACL file in bytes", 8 << 20);
 
 // A name server's tables.
-pub(crate) const REGISTRATION_ITEM: Limit =
+pub const REGISTRATION_ITEM: Limit =
     Limit::fixed("the size of a topic or of the filter server list in the registration in bytes", 1 << 20);
-pub(crate) const FILTER_SERVERS: Limit = Limit::fixed("the number of filter servers of the broker", 64);
-pub(crate) const BROKERS: Limit = Limit::fixed("the number of brokers", 10_000);
-pub(crate) const BROKER_GROUPS: Limit = Limit::fixed("the number of broker groups", 10_000);
-pub(crate) const GROUP_MEMBERS: Limit = Limit::fixed("the number of brokers in the broker group", 256);
-pub(crate) const CLUSTERS: Limit = Limit::fixed("the number of clusters", 1_000);
-pub(crate) const ROUTED_TOPICS: Limit = Limit::fixed("the number of topics with a route", 1_000_000);
-pub(crate) const KV_FILE: Limit = Limit::fixed("the size of the KV config in bytes", 8 << 20);
+pub const FILTER_SERVERS: Limit = Limit::fixed("the number of filter servers of the broker", 64);
+pub const BROKERS: Limit = Limit::fixed("the number of brokers", 10_000);
+pub const BROKER_GROUPS: Limit = Limit::fixed("the number of broker groups", 10_000);
+pub const GROUP_MEMBERS: Limit = Limit::fixed("the number of brokers in the broker group", 256);
+pub const CLUSTERS: Limit = Limit::fixed("the number of clusters", 1_000);
+pub const ROUTED_TOPICS: Limit = Limit::fixed("the number of topics with a route", 1_000_000);
+pub const KV_FILE: Limit = Limit::fixed("the size of the KV config in bytes", 8 << 20);
 
 // Limits with a configuration key.
-pub(crate) const INPUT: Key = Key::new("the size of pending input in bytes", "inputBytesMax");
-pub(crate) const UNAUTHENTICATED_INPUT: Key =
+pub const INPUT: Key = Key::new("the size of pending input in bytes", "inputBytesMax");
+pub const UNAUTHENTICATED_INPUT: Key =
     Key::new("the size of pending input from unauthenticated connections in bytes", "inputBytesMax");
-pub(crate) const UNAUTHENTICATED_FRAME: Key =
+pub const UNAUTHENTICATED_FRAME: Key =
     Key::new("the size of a connection's first request in bytes", "maxMessageSize");
-pub(crate) const GRPC_SEND: Key = Key::new("the size of the send request in bytes", "maxMessageSize");
-pub(crate) const FORWARDED_FRAME: Key =
+pub const GRPC_SEND: Key = Key::new("the size of the send request in bytes", "maxMessageSize");
+pub const FORWARDED_FRAME: Key =
     Key::new("the size of the request to forward to the leader in bytes", "maxMessageSize");
-pub(crate) const CONNECTIONS: Key = Key::new("the number of connections", "connectionsMax");
-pub(crate) const HELD_BYTES: Key = Key::new("the memory of held requests in bytes", "heldRequestBytesMax");
-pub(crate) const OPEN_TRANSACTIONS: Key = Key::new("the number of open transactions", "openTransactionsMax");
-pub(crate) const HELD_PULLS: Key = Key::new("the number of held pulls", "heldPullsMax");
-pub(crate) const HELD_POPS: Key = Key::new("the number of held POP requests", "maxPopPollingSize");
-pub(crate) const TOPICS: Key = Key::new("the number of topics", "topicsMax");
-pub(crate) const CONSUMER_GROUPS: Key = Key::new("the number of consumer groups", "consumerGroupsMax");
-pub(crate) const CONSUMER_OFFSETS: Key = Key::new("the number of consumer offsets", "consumerOffsetsMax");
-pub(crate) const QUEUE_LOCKS: Key = Key::new("the number of queue locks", "queueLocksMax");
-pub(crate) const CLIENT_STATE: Key =
+pub const CONNECTIONS: Key = Key::new("the number of connections", "connectionsMax");
+pub const HELD_BYTES: Key = Key::new("the memory of held requests in bytes", "heldRequestBytesMax");
+pub const OPEN_TRANSACTIONS: Key = Key::new("the number of open transactions", "openTransactionsMax");
+pub const HELD_PULLS: Key = Key::new("the number of held pulls", "heldPullsMax");
+pub const HELD_POPS: Key = Key::new("the number of held POP requests", "maxPopPollingSize");
+pub const TOPICS: Key = Key::new("the number of topics", "topicsMax");
+pub const CONSUMER_GROUPS: Key = Key::new("the number of consumer groups", "consumerGroupsMax");
+pub const CONSUMER_OFFSETS: Key = Key::new("the number of consumer offsets", "consumerOffsetsMax");
+pub const QUEUE_LOCKS: Key = Key::new("the number of queue locks", "queueLocksMax");
+pub const CLIENT_STATE: Key =
     Key::new("the size of client registrations and subscriptions in bytes", "clientStateBytesMax");
-pub(crate) const ROUTES: Key = Key::new("the number of routes", "routesMax");
+pub const ROUTES: Key = Key::new("the number of routes", "routesMax");
 
 /// An inclusive maximum.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Limit {
+pub struct Limit {
     what: &'static str,
     max: usize,
     key: Option<&'static str>,
@@ -109,14 +103,14 @@ pub(crate) struct Limit {
 
 /// A limit whose maximum comes from the configuration.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Key {
+pub struct Key {
     what: &'static str,
     key: &'static str,
 }
 
 /// A request was rejected because it would exceed a limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Exceeded {
+pub struct Exceeded {
     limit: Limit,
     value: usize,
     /// Whether `value` is what one holder would have, which is more than its fair share (`shares.rs`).
@@ -128,12 +122,12 @@ impl Limit {
         Self { what, max, key: None }
     }
 
-    pub(crate) fn max(self) -> usize {
+    pub fn max(self) -> usize {
         self.max
     }
 
     /// Checks the value that the request would result in.
-    pub(crate) fn check(self, value: usize) -> Result<(), Exceeded> {
+    pub fn check(self, value: usize) -> Result<(), Exceeded> {
         if value <= self.max { Ok(()) } else { Err(Exceeded { limit: self, value, is_share: false }) }
     }
 
@@ -142,17 +136,17 @@ impl Limit {
     }
 
     /// Checks the length of a text in bytes.
-    pub(crate) fn check_len(self, text: &str) -> Result<(), Exceeded> {
+    pub fn check_len(self, text: &str) -> Result<(), Exceeded> {
         self.check(text.len())
     }
 
     /// Checks a change from `before` to `after`. A value that does not grow passes even above the limit.
-    pub(crate) fn check_growth(self, before: usize, after: usize) -> Result<(), Exceeded> {
+    pub fn check_growth(self, before: usize, after: usize) -> Result<(), Exceeded> {
         if after <= before { Ok(()) } else { self.check(after) }
     }
 
     /// Checks that `added` more items fit beside `count`. Adding none passes even above the limit.
-    pub(crate) fn check_added(self, count: usize, added: usize) -> Result<(), Exceeded> {
+    pub fn check_added(self, count: usize, added: usize) -> Result<(), Exceeded> {
         self.check_growth(count, count.saturating_add(added))
     }
 }
@@ -163,7 +157,7 @@ impl Key {
     }
 
     /// Returns the limit for the configured value.
-    pub(crate) fn at(self, max: usize) -> Limit {
+    pub fn at(self, max: usize) -> Limit {
         Limit { what: self.what, max, key: Some(self.key) }
     }
 }
@@ -182,22 +176,22 @@ impl std::error::Error for Exceeded {}
 
 /// The sum of all live [`Charge`]s.
 #[derive(Debug, Default)]
-pub(crate) struct Usage(Arc<AtomicUsize>);
+pub struct Usage(Arc<AtomicUsize>);
 
 /// A share of a [`Usage`], released on drop.
 #[derive(Debug)]
-pub(crate) struct Charge {
+pub struct Charge {
     total: Arc<AtomicUsize>,
     amount: usize,
 }
 
 impl Usage {
-    pub(crate) fn charge(&self, amount: usize) -> Charge {
+    pub fn charge(&self, amount: usize) -> Charge {
         self.0.fetch_add(amount, Ordering::SeqCst);
         Charge { total: Arc::clone(&self.0), amount }
     }
 
-    pub(crate) fn total(&self) -> usize {
+    pub fn total(&self) -> usize {
         self.0.load(Ordering::SeqCst)
     }
 }

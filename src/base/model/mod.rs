@@ -8,29 +8,29 @@ mod data_version;
 mod drain;
 mod feature_level;
 mod group;
-pub(crate) mod limits;
+pub mod limits;
 mod name;
 mod number;
 mod number_map;
-pub(crate) mod placement;
-pub(crate) mod quota;
+pub mod placement;
+pub mod quota;
 mod recovery;
-pub(crate) mod shares;
+pub mod shares;
 mod tier_level;
 mod topic;
 
 pub use data_version::DataVersion;
-pub(crate) use drain::Drain;
-pub(crate) use feature_level::FeatureLevel;
+pub use drain::Drain;
+pub use feature_level::FeatureLevel;
 pub use group::{
     CustomizedRetryPolicy, ExponentialRetryPolicy, GroupRetryPolicy, SimpleSubscriptionData,
     SubscriptionGroupConfig,
 };
 pub use name::{Group, NameError, Topic};
 pub use number::{LogIndex, PhysicalOffset, QueueId, QueueOffset, Term};
-pub(crate) use number_map::NumberMap;
-pub(crate) use recovery::{LogExtent, Takeover};
-pub(crate) use tier_level::TierLevel;
+pub use number_map::NumberMap;
+pub use recovery::{LogExtent, Takeover};
+pub use tier_level::TierLevel;
 pub use topic::{MessageQueue, Perm, TopicConfig, system_topic};
 
 /// After so long all clients have sent a heartbeat to a broker that was started: they do so every 30 s. Source: RocketMQ

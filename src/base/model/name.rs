@@ -136,7 +136,8 @@ impl Topic {
     }
 
     /// Returns the group whose dead-letter topic this is.
-    pub(crate) fn dlq_group(&self) -> Option<Group> {
+    #[doc(hidden)]
+    pub fn dlq_group(&self) -> Option<Group> {
         self.0.strip_prefix(Self::DLQ_PREFIX).map(Group::new)
     }
 
@@ -164,7 +165,8 @@ impl Topic {
 
 impl Group {
     /// Groups that always exist. Source: RocketMQ `SubscriptionGroupManager.init`.
-    pub(crate) const PREDEFINED: [&str; 8] = [
+    #[doc(hidden)]
+    pub const PREDEFINED: [&str; 8] = [
         "TOOLS_CONSUMER",
         "FILTERSRV_CONSUMER",
         "SELF_TEST_C_GROUP",
@@ -176,7 +178,8 @@ impl Group {
     ];
 
     /// Returns whether a group belongs to tools or brokers.
-    pub(crate) fn is_built_in(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_built_in(&self) -> bool {
         Self::PREDEFINED.contains(&self.as_str()) || self.as_str().starts_with("CID_RMQ_SYS_")
     }
 

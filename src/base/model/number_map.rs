@@ -8,10 +8,10 @@ const NEAR_BITS: u32 = 5;
 
 /// Hashes with one multiplication, and keeps close keys in the same cache lines. It does not resist chosen keys,
 /// so use it only for keys that this process assigns, or whose range is too small to contain many collisions.
-pub(crate) type NumberMap<K, V> = HashMap<K, V, BuildHasherDefault<NumberHasher>>;
+pub type NumberMap<K, V> = HashMap<K, V, BuildHasherDefault<NumberHasher>>;
 
 #[derive(Debug, Default, Clone, Copy)]
-pub(crate) struct NumberHasher(u64);
+pub struct NumberHasher(u64);
 
 impl Hasher for NumberHasher {
     fn write(&mut self, bytes: &[u8]) {

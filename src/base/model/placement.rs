@@ -6,7 +6,7 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 
 /// The entry of the shared settings that holds a group's [`Placement`] as JSON. It is not a configuration key.
-pub(crate) const PLACEMENT_KEY: &str = "quorate.placement";
+pub const PLACEMENT_KEY: &str = "quorate.placement";
 
 const ZONE_PREFIX: &str = "zone:";
 const PREFERRED_MAX: usize = 16;
@@ -14,24 +14,24 @@ const PREFERRED_MAX: usize = 16;
 /// The replicated state. Feature level 3.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct Placement {
+pub struct Placement {
     /// The ids of the members in maintenance.
-    pub(crate) maintenance: Vec<u64>,
+    pub maintenance: Vec<u64>,
     /// The ids of the learners that are never promoted by themselves.
-    pub(crate) standbys: Vec<u64>,
+    pub standbys: Vec<u64>,
     /// If this is empty, each replica uses its own `preferredLeaderIds`.
-    pub(crate) preference: Preference,
+    pub preference: Preference,
     /// Counts the times that the preference was set.
-    pub(crate) preference_revision: u64,
+    pub preference_revision: u64,
 }
 
 /// Preferred leaders, best first.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Preference(pub(crate) Vec<Preferred>);
+pub struct Preference(pub Vec<Preferred>);
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) enum Preferred {
+pub enum Preferred {
     Member(u64),
     /// Any member in this zone.
     Zone(String),
@@ -39,7 +39,7 @@ pub(crate) enum Preferred {
 
 impl Preference {
     /// Returns the position of the first item that names a member or its zone. All other members share the last rank.
-    pub(crate) fn rank(&self, id: u64, zone: Option<&str>) -> usize {
+    pub fn rank(&self, id: u64, zone: Option<&str>) -> usize {
         self.0.iter().position(|preferred| preferred.matches(id, zone)).unwrap_or(self.0.len())
     }
 }

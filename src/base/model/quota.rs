@@ -10,18 +10,18 @@ use serde::{Deserialize, Serialize};
 /// What a quota applies to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) enum Kind {
+pub enum Kind {
     User,
     Topic,
     Group,
 }
 
 /// The name of the quota that applies to each user, topic or group that lacks a rate of its own.
-pub(crate) const DEFAULT: &str = "*";
+pub const DEFAULT: &str = "*";
 
 /// What a rate limits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) enum Measure {
+pub enum Measure {
     #[serde(rename = "sendRate")]
     SentMessages,
     #[serde(rename = "sendByteRate")]
@@ -35,27 +35,27 @@ pub(crate) enum Measure {
 /// A limit per second. In JSON it is a number, or `"unlimited"`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", try_from = "Setting")]
-pub(crate) enum Rate {
+pub enum Rate {
     /// Takes precedence over the default.
     Unlimited,
     #[serde(untagged)]
     PerSecond(NonZeroU64),
 }
 
-pub(crate) type Rates = BTreeMap<Measure, Rate>;
+pub type Rates = BTreeMap<Measure, Rate>;
 
 /// The rates of one user, topic or group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Quota {
-    pub(crate) kind: Kind,
-    pub(crate) name: String,
-    pub(crate) rates: Rates,
+pub struct Quota {
+    pub kind: Kind,
+    pub name: String,
+    pub rates: Rates,
 }
 
 /// What an update does to one rate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", try_from = "String")]
-pub(crate) enum Setting {
+pub enum Setting {
     /// Removes the rate, so that the default applies.
     Default,
     #[serde(untagged)]
@@ -65,13 +65,16 @@ pub(crate) enum Setting {
 /// Changes the rates that it names, and leaves the others. A quota without a rate is deleted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct QuotaChange {
-    pub(crate) kind: Kind,
-    pub(crate) name: String,
-    pub(crate) rates: BTreeMap<Measure, Setting>,
+    #[doc(hidden)]
+    pub kind: Kind,
+    #[doc(hidden)]
+    pub name: String,
+    #[doc(hidden)]
+    pub rates: BTreeMap<Measure, Setting>,
 }
 
 impl Kind {
-    pub(crate) fn name(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         match self {
             Self::User => "user",
             Self::Topic => "topic",
@@ -81,10 +84,10 @@ impl Kind {
 }
 
 impl Measure {
-    pub(crate) const ALL: [Self; 4] =
+    pub const ALL: [Self; 4] =
         [Self::SentMessages, Self::SentBytes, Self::ConsumedMessages, Self::ConsumedBytes];
 
-    pub(crate) fn name(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         match self {
             Self::SentMessages => "sendRate",
             Self::SentBytes => "sendByteRate",
@@ -95,7 +98,7 @@ impl Measure {
 }
 
 impl Rate {
-    pub(crate) fn per_second(self) -> Option<u64> {
+    pub fn per_second(self) -> Option<u64> {
         match self {
             Self::Unlimited => None,
             Self::PerSecond(rate) => Some(rate.get()),
@@ -149,7 +152,8 @@ impl TryFrom<Setting> for Rate {
 
 impl QuotaChange {
     /// Returns the change that leaves a quota with exactly these rates.
-    pub(crate) fn replacing(Quota { kind, name, rates }: Quota) -> Self {
+    #[doc(hidden)]
+    pub fn replacing(Quota { kind, name, rates }: Quota) -> Self {
         let setting = |measure| rates.get(&measure).copied().map_or(Setting::Default, Setting::Rate);
         Self {
             kind,
@@ -158,11 +162,13 @@ impl QuotaChange {
         }
     }
 
-    pub(crate) fn deleting(kind: Kind, name: String) -> Self {
+    #[doc(hidden)]
+    pub fn deleting(kind: Kind, name: String) -> Self {
         Self::replacing(Quota { kind, name, rates: Rates::new() })
     }
 
-    pub(crate) fn removes_a_rate(&self) -> bool {
+    #[doc(hidden)]
+    pub fn removes_a_rate(&self) -> bool {
         self.rates.values().any(|setting| *setting == Setting::Default)
     }
 }

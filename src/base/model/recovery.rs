@@ -5,33 +5,33 @@ use serde::{Deserialize, Serialize};
 /// The committed part of a replica's log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct LogExtent {
-    pub(crate) group: String,
+pub struct LogExtent {
+    pub group: String,
     /// Absent at feature level 1.
-    pub(crate) incarnation: Option<String>,
-    pub(crate) segment_bytes: u64,
+    pub incarnation: Option<String>,
+    pub segment_bytes: u64,
     /// Where the log starts, and the index of the entry there.
-    pub(crate) start: u64,
-    pub(crate) first_index: u64,
+    pub start: u64,
+    pub first_index: u64,
     /// The last applied entry, its term, and where it ends.
-    pub(crate) last_index: u64,
-    pub(crate) term: u64,
-    pub(crate) end: u64,
+    pub last_index: u64,
+    pub term: u64,
+    pub end: u64,
 }
 
 /// What a replica had copied when it was promoted by force. Everything that the old group committed later is lost.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Takeover {
+pub struct Takeover {
     /// The last entry of the old log, and its store time.
-    pub(crate) last_index: u64,
-    pub(crate) last_stored_ms: i64,
+    pub last_index: u64,
+    pub last_stored_ms: i64,
     /// Where that entry ends. A message whose offset ID has this position or a later one is lost.
-    pub(crate) log_end: u64,
+    pub log_end: u64,
     /// How many further entries a voter has reported. The old group may have had more.
-    pub(crate) missing_entries_min: u64,
+    pub missing_entries_min: u64,
     /// Time since the last append of a leader. Absent if there was none since the replica started.
-    pub(crate) leader_silent_ms: Option<u64>,
+    pub leader_silent_ms: Option<u64>,
     /// The members whose stores are fenced.
-    pub(crate) fenced: Vec<u64>,
+    pub fenced: Vec<u64>,
 }

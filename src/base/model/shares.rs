@@ -16,28 +16,28 @@ const HELD_PER_FREE: usize = 15;
 
 /// Who is charged: a user, or a connection that has no user.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(crate) struct Holder(u64);
+pub struct Holder(u64);
 
 impl Holder {
     /// The server itself, and items whose holder is unknown.
-    pub(crate) const SERVER: Self = Self(0);
+    pub const SERVER: Self = Self(0);
 
     /// Connection IDs start at 1.
-    pub(crate) const fn connection(id: u64) -> Self {
+    pub const fn connection(id: u64) -> Self {
         Self(id)
     }
 
-    pub(crate) fn user(name: &str) -> Self {
+    pub fn user(name: &str) -> Self {
         Self::hashed(name)
     }
 
     /// Returns the holder of stored items, which record their topic but not their user.
-    pub(crate) fn topic(name: &str) -> Self {
+    pub fn topic(name: &str) -> Self {
         Self::hashed(("topic", name))
     }
 
     /// Returns the holder of a client that is connected to another broker.
-    pub(crate) fn remote(user: Option<&str>, address: SocketAddr) -> Self {
+    pub fn remote(user: Option<&str>, address: SocketAddr) -> Self {
         user.map_or_else(|| Self::hashed(address), Self::user)
     }
 
@@ -51,7 +51,7 @@ impl Holder {
 
 /// What each holder has of one resource. Clones share the accounts.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Shares(Arc<Mutex<Accounts>>);
+pub struct Shares(Arc<Mutex<Accounts>>);
 
 #[derive(Debug, Default)]
 struct Accounts {
@@ -61,7 +61,7 @@ struct Accounts {
 
 /// A part of a resource, released on drop.
 #[derive(Debug)]
-pub(crate) struct Share {
+pub struct Share {
     shares: Shares,
     holder: Holder,
     amount: usize,
@@ -101,30 +101,30 @@ impl Accounts {
 
 impl Shares {
     /// Takes `amount` for `holder` if it fits both the limit and the holder's fair share.
-    pub(crate) fn take(&self, holder: Holder, amount: usize, limit: Limit) -> Result<Share, Exceeded> {
+    pub fn take(&self, holder: Holder, amount: usize, limit: Limit) -> Result<Share, Exceeded> {
         let mut share = Share { shares: self.clone(), holder, amount: 0 };
         share.grow(amount, limit)?;
         Ok(share)
     }
 
     /// Checks that [`Self::take`] would succeed. An amount of 0 always does.
-    pub(crate) fn check(&self, holder: Holder, amount: usize, limit: Limit) -> Result<(), Exceeded> {
+    pub fn check(&self, holder: Holder, amount: usize, limit: Limit) -> Result<(), Exceeded> {
         self.lock().check(holder, amount, limit)
     }
 
     /// Takes `amount` without a check, for an item that was checked before or that replaces another.
-    pub(crate) fn charge(&self, holder: Holder, amount: usize) -> Share {
+    pub fn charge(&self, holder: Holder, amount: usize) -> Share {
         self.lock().add(holder, amount);
         Share { shares: self.clone(), holder, amount }
     }
 
     /// Returns what one holder has.
-    pub(crate) fn held_by(&self, holder: Holder) -> usize {
+    pub fn held_by(&self, holder: Holder) -> usize {
         self.lock().held_by(holder)
     }
 
     /// Returns what all holders have.
-    pub(crate) fn total(&self) -> usize {
+    pub fn total(&self) -> usize {
         self.lock().total
     }
 
@@ -134,12 +134,12 @@ impl Shares {
 }
 
 impl Share {
-    pub(crate) fn amount(&self) -> usize {
+    pub fn amount(&self) -> usize {
         self.amount
     }
 
     /// Takes `amount` more, by the rule of [`Shares::take`].
-    pub(crate) fn grow(&mut self, amount: usize, limit: Limit) -> Result<(), Exceeded> {
+    pub fn grow(&mut self, amount: usize, limit: Limit) -> Result<(), Exceeded> {
         let mut accounts = self.shares.lock();
         accounts.check(self.holder, amount, limit)?;
         accounts.add(self.holder, amount);
@@ -148,12 +148,12 @@ impl Share {
     }
 
     /// Returns how much must be free for [`Self::grow`] to succeed.
-    pub(crate) fn needed_to_grow(&self, amount: usize) -> usize {
+    pub fn needed_to_grow(&self, amount: usize) -> usize {
         amount + self.shares.lock().held_by(self.holder) / HELD_PER_FREE
     }
 
     /// Moves the share to another holder, unless that one could not have taken it.
-    pub(crate) fn transfer(&mut self, holder: Holder, limit: Limit) -> Result<(), Exceeded> {
+    pub fn transfer(&mut self, holder: Holder, limit: Limit) -> Result<(), Exceeded> {
         if holder == self.holder {
             return Ok(());
         }
@@ -168,7 +168,7 @@ impl Share {
     }
 
     /// Gives everything back before the drop.
-    pub(crate) fn release(&mut self) {
+    pub fn release(&mut self) {
         if self.amount > 0 {
             self.shares.lock().remove(self.holder, std::mem::take(&mut self.amount));
         }

@@ -2,14 +2,14 @@
 
 /// The meaning of `tieredStorageLevel`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum TierLevel {
+pub enum TierLevel {
     Unset,
     Disabled,
     Enabled,
 }
 
 impl TierLevel {
-    pub(crate) fn parse(text: &str) -> Result<Self, &'static str> {
+    pub fn parse(text: &str) -> Result<Self, &'static str> {
         let is_one_of = |names: &[&str]| names.iter().any(|name| name.eq_ignore_ascii_case(text.trim()));
         match text.trim() {
             "" => Ok(Self::Unset),

@@ -142,11 +142,11 @@ pub mod system_topic {
     /// Raft entry records; hidden from every client.
     pub const RAFT_LOG: &str = "RMQ_SYS_RAFT_LOG";
     /// One record for each deletion of a topic. The name is not valid for clients, so they cannot send to it or delete it.
-    pub(crate) const TOMBSTONES: &str = "rmq_sys_topic.tombstones";
+    pub const TOMBSTONES: &str = "rmq_sys_topic.tombstones";
     /// Prefix of all further system topics.
     pub const PREFIX: &str = "rmq_sys_";
     /// Begins the name of the topic with the checkpoints and acknowledgements of POP.
-    pub(crate) const REVIVE_PREFIX: &str = "rmq_sys_REVIVE_LOG_";
+    pub const REVIVE_PREFIX: &str = "rmq_sys_REVIVE_LOG_";
 
     /// Names that make up the system topic list of every broker.
     pub const ALL: [&str; 9] = [

@@ -4,13 +4,14 @@ use std::sync::{Arc, Mutex};
 
 use futures_util::future::join_all;
 use hyper::StatusCode;
+use quorate_base::env::{lock, spawn_blocking};
+use quorate_base::error;
+use quorate_base::metrics::{CONTENT_TYPE, Labels, Page};
+use quorate_protocol::http::{HttpResponse, PLAIN, respond};
+use quorate_store::RecoveryProgress;
 
-use crate::broker::manage::{health, metrics};
-use crate::broker::state::Broker;
-use crate::env::{lock, spawn_blocking};
-use crate::http::{HttpResponse, PLAIN, respond};
-use crate::metrics::{CONTENT_TYPE, Labels, Page};
-use crate::store::RecoveryProgress;
+use crate::manage::{health, metrics};
+use crate::state::Broker;
 
 const PATHS: &str = "/metrics\n/livez\n/readyz\n/leaderz\n";
 
@@ -135,7 +136,7 @@ impl Site {
         match collected.await {
             Ok(text) => respond(StatusCode::OK, CONTENT_TYPE, text),
             Err(error) => {
-                tracing::error!(%error, "metrics cannot be collected");
+                error!(%error, "metrics cannot be collected");
                 respond(StatusCode::INTERNAL_SERVER_ERROR, PLAIN, format!("{error}\n"))
             }
         }

@@ -5,23 +5,24 @@
 use std::sync::Arc;
 
 use futures_util::future::join_all;
+use quorate_base::message::OffsetMessageId;
+use quorate_base::model::Group;
+use quorate_base::warn;
+use quorate_protocol::remoting::body::GetConsumerStatusBody;
+use quorate_protocol::remoting::header::{
+    ConsumeMessageDirectlyResultRequestHeader, GetConsumerRunningInfoRequestHeader,
+    GetConsumerStatusRequestHeader,
+};
+use quorate_protocol::remoting::{Body, CallError, ExtFields, version};
 use serde_json::json;
 
 use super::channel::ClientResponse;
 use super::registry::{Client, Clients};
 use super::relay::Relay;
 use super::sessions::{Session, SessionCommand};
-use crate::broker::context::Context;
-use crate::broker::context::requester::RecordPermission;
-use crate::broker::error::Error;
-use crate::message::OffsetMessageId;
-use crate::model::Group;
-use crate::remoting::body::GetConsumerStatusBody;
-use crate::remoting::header::{
-    ConsumeMessageDirectlyResultRequestHeader, GetConsumerRunningInfoRequestHeader,
-    GetConsumerStatusRequestHeader,
-};
-use crate::remoting::{Body, CallError, ExtFields, version};
+use crate::context::Context;
+use crate::context::requester::RecordPermission;
+use crate::error::Error;
 
 /// A consumer of either protocol.
 enum Member {
@@ -128,7 +129,7 @@ pub(crate) fn consumer_status(
         for (Client { client_id, .. }, status) in members.into_iter().zip(statuses) {
             match status {
                 Ok(status) => drop(body.consumer_table.insert(client_id, status.message_queue_table)),
-                Err(error) => tracing::warn!(client_id, error, "cannot get consumer offsets from a client"),
+                Err(error) => warn!(client_id, error, "cannot get consumer offsets from a client"),
             }
         }
         Ok(body)

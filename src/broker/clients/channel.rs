@@ -6,14 +6,17 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
-
-use crate::model::{Group, MessageQueue};
-use crate::remoting::body::{GetConsumerStatusBody, MessageQueueForC, ResetOffsetBody, ResetOffsetBodyForC};
-use crate::remoting::header::{
+use quorate_base::model::{Group, MessageQueue};
+use quorate_protocol::remoting::body::{
+    GetConsumerStatusBody, MessageQueueForC, ResetOffsetBody, ResetOffsetBodyForC,
+};
+use quorate_protocol::remoting::header::{
     CheckTransactionStateRequestHeader, GetConsumerStatusRequestHeader,
     NotifyConsumerIdsChangedRequestHeader, ReplyMessageRequestHeader, ResetOffsetRequestHeader,
 };
-use crate::remoting::{Body, CallError, Command, Connection, ExtFields, Language, RequestCode, ResponseCode};
+use quorate_protocol::remoting::{
+    Body, CallError, Command, Connection, ExtFields, Language, RequestCode, ResponseCode,
+};
 
 /// Timeout for a client's response. Source: RocketMQ `Broker2Client.callClient`.
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(10);

@@ -8,13 +8,14 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_base::model::{CLIENTS_COME, Group};
+use quorate_protocol::remoting::body::GetConsumerListByGroupResponseBody;
+use quorate_protocol::remoting::{Client, Language};
+
 use super::registry::Clients;
 use super::relay;
-use crate::broker::context::Context;
-use crate::broker::error::Error;
-use crate::model::{CLIENTS_COME, Group};
-use crate::remoting::body::GetConsumerListByGroupResponseBody;
-use crate::remoting::{Client, Language};
+use crate::context::Context;
+use crate::error::Error;
 
 /// Exceeds the time for which Go clients wait for the list.
 const GO_TIMEOUT: Duration = Duration::from_millis(3_500);

@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 use std::sync::Mutex;
 
-use crate::env::lock;
+use quorate_base::env::lock;
 
 /// By connection ID.
 #[derive(Debug, Default)]

@@ -4,21 +4,21 @@
 
 use std::sync::Arc;
 
+use quorate_base::model::limits::{self, Exceeded};
+use quorate_base::model::{Perm, Topic, TopicConfig};
+use quorate_protocol::remoting::Language;
+use quorate_protocol::remoting::body::{CheckClientRequestBody, ConsumeType, ConsumerData, HeartbeatData};
+use quorate_protocol::remoting::header::UnregisterClientRequestHeader;
 use tokio::time::Instant;
 
 use super::channel::Channel;
 use super::registry::{Changed, Client, Clients, check_expression_type, filter_of};
-use crate::broker::caller::Caller;
-use crate::broker::context::announcer::KNOWN_WITHIN;
-use crate::broker::context::limits::ensure_client_topic;
-use crate::broker::context::{Context, unit_flag};
-use crate::broker::error::Error;
-use crate::broker::outcome::Outcome;
-use crate::model::limits::{self, Exceeded};
-use crate::model::{Perm, Topic, TopicConfig};
-use crate::remoting::Language;
-use crate::remoting::body::{CheckClientRequestBody, ConsumeType, ConsumerData, HeartbeatData};
-use crate::remoting::header::UnregisterClientRequestHeader;
+use crate::caller::Caller;
+use crate::context::announcer::KNOWN_WITHIN;
+use crate::context::limits::ensure_client_topic;
+use crate::context::{Context, unit_flag};
+use crate::error::Error;
+use crate::outcome::Outcome;
 
 /// Registers a client's groups, creates their retry topics, and notifies their members of changes.
 ///

@@ -9,17 +9,17 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_base::env::lock;
+use quorate_base::message::Record;
+use quorate_base::model::{FeatureLevel, PhysicalOffset, Term};
+use quorate_protocol::remoting::header::idempotence::{REPLAY_MS, SEND_ID, SEND_ID_BYTES_MAX};
+use quorate_replication::{self as replication, LeaderPermit, PendingAppend};
+use quorate_store::{Draft, SendKey, SendMark};
 use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
-use crate::broker::context::{Context, blocking};
-use crate::broker::error::Error;
-use crate::env::lock;
-use crate::message::Record;
-use crate::model::{FeatureLevel, PhysicalOffset, Term};
-use crate::remoting::header::idempotence::{REPLAY_MS, SEND_ID, SEND_ID_BYTES_MAX};
-use crate::replication::{self, LeaderPermit, PendingAppend};
-use crate::store::{Draft, SendKey, SendMark};
+use crate::context::{Context, blocking};
+use crate::error::Error;
 
 /// How long an attempt waits for an earlier one that is in flight. Clients give up after 3 s.
 const IN_FLIGHT_WAIT: Duration = Duration::from_millis(2_500);

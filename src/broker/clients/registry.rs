@@ -7,21 +7,23 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
+use quorate_base::env::{Clock, lock};
+use quorate_base::filter::{self, Filter};
+use quorate_base::model::limits::{Exceeded, Limit};
+use quorate_base::model::shares::{Holder, Share, Shares};
+use quorate_base::model::{Group, Topic};
+use quorate_base::warn;
+use quorate_config::BrokerConfig;
+use quorate_protocol::remoting::Language;
+use quorate_protocol::remoting::body::{
+    ConsumeFromWhere, ConsumeType, ConsumerConnection, ConsumerData, MessageModel, SubscriptionData,
+};
+use quorate_protocol::remoting::signature::Signer;
+
 use super::channel::Channel;
 use super::direct_producers::DirectProducers;
 use super::sessions::Sessions;
-use crate::broker::error::Error;
-use crate::config::BrokerConfig;
-use crate::env::{Clock, lock};
-use crate::filter::{self, Filter};
-use crate::model::limits::{Exceeded, Limit};
-use crate::model::shares::{Holder, Share, Shares};
-use crate::model::{Group, Topic};
-use crate::remoting::Language;
-use crate::remoting::body::{
-    ConsumeFromWhere, ConsumeType, ConsumerConnection, ConsumerData, MessageModel, SubscriptionData,
-};
-use crate::remoting::signature::Signer;
+use crate::error::Error;
 
 /// The estimated memory of a membership or subscription without its texts.
 const ENTRY_BYTES: usize = 256;
@@ -283,7 +285,7 @@ impl Clients {
             topics_changed |= !group.subscriptions.contains_key(topic);
             let filter = filter.unwrap_or_else(|| filter_of(subscription));
             if let Err(error) = &filter {
-                tracing::warn!(group = %data.group_name, %topic, %error, "invalid subscription filter");
+                warn!(group = %data.group_name, %topic, %error, "invalid subscription filter");
             }
             let charge = Arc::new(self.usage.charge(holder, subscription_bytes(subscription)));
             let subscription = Subscription { data: subscription.clone(), filter, _charge: charge };
@@ -331,10 +333,7 @@ impl Clients {
         self.remove_where(|client, _| {
             let expired = self.clock.elapsed(client.seen) > limit;
             if expired {
-                tracing::warn!(
-                    client_id = client.client_id,
-                    "client heartbeat timed out; closing the connection"
-                );
+                warn!(client_id = client.client_id, "client heartbeat timed out; closing the connection");
                 client.channel.close();
             }
             expired
@@ -516,8 +515,9 @@ fn changed(name: &Group, group: &ConsumerGroup) -> Changed {
 mod tests {
     use std::net::TcpListener;
 
+    use quorate_protocol::remoting::{Client as Remote, ClientConfig};
+
     use super::*;
-    use crate::remoting::{Client as Remote, ClientConfig};
 
     async fn client(listener: &TcpListener, remote: &Remote, clock: &Clock) -> Client {
         let address = listener.local_addr().unwrap().to_string();

@@ -13,22 +13,25 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
+use quorate_auth::{Action, Principal, Resource};
+use quorate_base::debug;
+use quorate_base::message::{Record, key};
+use quorate_base::model::{Group, Topic};
+use quorate_protocol::remoting::body::{ConsumerConnection, GetConsumerListByGroupResponseBody};
+use quorate_protocol::remoting::header::{
+    GetConsumerConnectionListRequestHeader, GetConsumerListByGroupRequestHeader,
+};
+use quorate_protocol::remoting::{Client, Command, RequestCode, ResponseCode};
 use serde::{Deserialize, Serialize};
 
 use super::channel::{CALL_TIMEOUT, Channel, ReplyPush, TransactionCheck};
 use super::registry::{Changed, Clients};
 use super::sessions::{Session, SessionCommand, SessionKey};
-use crate::auth::{Action, Principal, Resource};
-use crate::broker::context::Context;
-use crate::broker::context::requester::{Requester, topic_of};
-use crate::broker::context::rights::reauthenticate;
-use crate::broker::error::Error;
-use crate::broker::outcome::Outcome;
-use crate::message::{Record, key};
-use crate::model::{Group, Topic};
-use crate::remoting::body::{ConsumerConnection, GetConsumerListByGroupResponseBody};
-use crate::remoting::header::{GetConsumerConnectionListRequestHeader, GetConsumerListByGroupRequestHeader};
-use crate::remoting::{Client, Command, RequestCode, ResponseCode};
+use crate::context::Context;
+use crate::context::requester::{Requester, topic_of};
+use crate::context::rights::reauthenticate;
+use crate::error::Error;
+use crate::outcome::Outcome;
 
 /// Ext field with the ID of the client that a relayed request is for.
 const CLIENT: &str = "quorateRelayClient";
@@ -163,7 +166,7 @@ impl Relay {
             {
                 Ok(_) => return true,
                 Err(error) => {
-                    tracing::debug!(%topic, %error, "cannot send a transaction check to a gRPC producer")
+                    debug!(%topic, %error, "cannot send a transaction check to a gRPC producer")
                 }
             }
         }

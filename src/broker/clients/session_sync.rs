@@ -9,6 +9,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
+use quorate_base::env::LogOnce;
+use quorate_base::model::Topic;
+use quorate_base::{debug, warn};
+use quorate_protocol::remoting::{CallError, Client, Command, Connection, RequestCode, ResponseCode};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
@@ -16,11 +20,8 @@ use tokio::time::{Instant, sleep, timeout};
 use super::heartbeat;
 use super::registry::Clients;
 use super::sessions::{Announcement, SessionData, SessionKey};
-use crate::broker::cluster::routes::{self, Lookup};
-use crate::broker::context::{Context, peer_address};
-use crate::env::LogOnce;
-use crate::model::Topic;
-use crate::remoting::{CallError, Client, Command, Connection, RequestCode, ResponseCode};
+use crate::cluster::routes::{self, Lookup};
+use crate::context::{Context, peer_address};
 
 /// How often unchanged sessions are renewed. Well below `ANNOUNCED_FOR`.
 const RENEW_INTERVAL: Duration = Duration::from_secs(5);
@@ -160,7 +161,7 @@ async fn create_retry_topics(context: &Context, clients: &Clients) {
             if groups.insert(&consumer.group_name)
                 && let Err(error) = heartbeat::create_group_and_retry_topic(context, consumer).await
             {
-                tracing::debug!(group = %consumer.group_name, %error, "cannot create the retry topic");
+                debug!(group = %consumer.group_name, %error, "cannot create the retry topic");
             }
         }
         next_round(&mut changes).await;
@@ -184,7 +185,7 @@ impl Link {
             // The receiver drops the sessions of this connection.
             self.client.close().await;
             if let Err(error) = result {
-                tracing::debug!(peer = self.address, %error, "cannot announce gRPC clients; will retry");
+                debug!(peer = self.address, %error, "cannot announce gRPC clients; will retry");
                 sleep(RECONNECT_DELAY).await;
             }
         }
@@ -203,7 +204,7 @@ impl Link {
             let is_rejected = rejection.is_some();
             let verdict = rejection.map_or(Ok(()), |response| Err(response.remark.unwrap_or_default()));
             self.failures.ok_or_log(verdict, |error| {
-                tracing::warn!(
+                warn!(
                     peer = self.address,
                     error = error.trim(),
                     "a broker rejects the list of gRPC clients, so it cannot check their transactions; will retry"

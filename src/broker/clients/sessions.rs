@@ -9,17 +9,17 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use quorate_base::env::{Clock, lock};
+use quorate_base::model::limits::{self, Exceeded, Limit};
+use quorate_base::model::shares::{Holder, Share, Shares};
+use quorate_base::model::{Group, Topic};
+use quorate_protocol::remoting::Language;
+use quorate_protocol::remoting::body::{ConsumerData, SubscriptionData};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::channel::{CALL_TIMEOUT, Channel};
-use crate::broker::error::Error;
-use crate::env::{Clock, lock};
-use crate::model::limits::{self, Exceeded, Limit};
-use crate::model::shares::{Holder, Share, Shares};
-use crate::model::{Group, Topic};
-use crate::remoting::Language;
-use crate::remoting::body::{ConsumerData, SubscriptionData};
+use crate::error::Error;
 
 /// How long a session outlives its last Telemetry stream without a call. SDKs send a heartbeat every 10 s.
 const RECONNECT_TIME: Duration = Duration::from_secs(20);
@@ -414,9 +414,10 @@ impl Sessions {
 mod tests {
     use std::net::TcpListener;
 
+    use quorate_base::model::limits::CLIENT_STATE;
+    use quorate_protocol::remoting::{Client, ClientConfig};
+
     use super::*;
-    use crate::model::limits::CLIENT_STATE;
-    use crate::remoting::{Client, ClientConfig};
 
     fn producer(client_id: &str) -> SessionData {
         SessionData {

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use quorate_base::model::{Group, Topic};
+use quorate_protocol::remoting::body::SubscriptionData;
+
 use super::registry::Clients;
-use crate::model::{Group, Topic};
-use crate::remoting::body::SubscriptionData;
 
 /// Returns each online group with each of its topics.
 pub(crate) fn all(clients: &Clients) -> BTreeSet<(Group, Topic)> {

@@ -7,11 +7,12 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use quorate_config::{BrokerConfig, BrokerRole, is_own_address};
+use quorate_protocol::remoting::body::ClusterInfo;
+use quorate_protocol::remoting::{Client, ClientSecurity, Command, RequestCode};
+
 use super::name_servers;
 use super::slave::value_of;
-use crate::config::{BrokerConfig, BrokerRole, is_own_address};
-use crate::remoting::body::ClusterInfo;
-use crate::remoting::{Client, ClientSecurity, Command, RequestCode};
 
 /// A broker that does not respond in this time counts as absent.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
@@ -99,10 +100,11 @@ mod tests {
     use std::future::pending;
     use std::sync::Arc;
 
+    use quorate_base::env::spawn;
+    use quorate_protocol::remoting::{Answer, Connection, ResponseCode, Server, ServerConfig, Service};
+
     use super::*;
-    use crate::broker::StartError;
-    use crate::env::spawn;
-    use crate::remoting::{Answer, Connection, ResponseCode, Server, ServerConfig, Service};
+    use crate::StartError;
 
     struct Other;
 

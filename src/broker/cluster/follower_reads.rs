@@ -6,13 +6,13 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use quorate_base::model::{Group, Topic};
+use quorate_protocol::remoting::body::{BrokerStatsData, BrokerStatsItem};
+use quorate_protocol::remoting::header::ViewBrokerStatsDataRequestHeader;
+use quorate_protocol::remoting::{Client, Command, RequestCode, ResponseCode};
 use serde::de::DeserializeOwned;
 
-use crate::broker::context::Context;
-use crate::model::{Group, Topic};
-use crate::remoting::body::{BrokerStatsData, BrokerStatsItem};
-use crate::remoting::header::ViewBrokerStatsDataRequestHeader;
-use crate::remoting::{Client, Command, RequestCode, ResponseCode};
+use crate::context::Context;
 
 /// Ext field by which the leader requests a statistic of the receiver alone.
 pub(crate) const LOCAL_ONLY: &str = "quorateLocalOnly";

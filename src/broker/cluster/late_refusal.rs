@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
+use quorate_protocol::remoting::{Answer, Command, Language, RequestCode, ResponseCode, version};
 use tokio::time::{Instant, sleep_until};
-
-use crate::remoting::{Answer, Command, Language, RequestCode, ResponseCode, version};
 
 /// Delay for refusing a send-back: between the Go client's timeout of 3 s and the Java client's of 5 s.
 pub(crate) const REFUSED_AFTER: Duration = Duration::from_millis(3_500);

@@ -3,8 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::broker::context::Context;
-use crate::config::BrokerConfig;
+use quorate_base::warn;
+use quorate_config::BrokerConfig;
+
+use crate::context::Context;
 
 /// How often names are looked up again. Source: RocketMQ `BrokerConfig.fetchNamesrvAddrInterval`.
 const LOOK_UP_INTERVAL: Duration = Duration::from_secs(10);
@@ -38,7 +40,7 @@ pub(crate) async fn look_up(context: &Context, known: BehindNames) -> BehindName
                     found.insert(name, behind);
                 }
                 Err(error) => {
-                    tracing::warn!(
+                    warn!(
                         peer = name,
                         %error,
                         "cannot resolve the host name of a name server; will retry"

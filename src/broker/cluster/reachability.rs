@@ -10,14 +10,14 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
+use quorate_base::env::next_tick;
+use quorate_protocol::remoting::header::GetBrokerMemberGroupRequestHeader;
+use quorate_protocol::remoting::{Client, ClientConfig, Command, RequestCode, budget};
+use quorate_replication::Probed;
 use tokio::time::sleep_until;
 
 use super::name_servers;
-use crate::broker::context::Context;
-use crate::env::next_tick;
-use crate::remoting::header::GetBrokerMemberGroupRequestHeader;
-use crate::remoting::{Client, ClientConfig, Command, RequestCode, budget};
-use crate::replication::Probed;
+use crate::context::Context;
 
 /// Time between two probes, and the shortest timeout of each of their two steps.
 const INTERVAL: Duration = Duration::from_millis(500);

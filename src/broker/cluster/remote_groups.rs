@@ -9,20 +9,20 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
+use quorate_base::env::lock;
+use quorate_base::model::Term;
+use quorate_protocol::remoting::body::{KvTable, RaftStatus};
+use quorate_protocol::remoting::header::idempotence::IDEMPOTENT_SENDS;
+use quorate_protocol::remoting::{Client, Command, RequestCode, ResponseCode};
+use quorate_replication::Role;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, timeout_at};
 
 use super::forward::Forward;
 use super::routes;
-use crate::broker::context::Context;
-use crate::broker::error::Error;
-use crate::env::lock;
-use crate::model::Term;
-use crate::remoting::body::{KvTable, RaftStatus};
-use crate::remoting::header::idempotence::IDEMPOTENT_SENDS;
-use crate::remoting::{Client, Command, RequestCode, ResponseCode};
-use crate::replication::Role;
+use crate::context::Context;
+use crate::error::Error;
 
 /// Adds to a failover of the group.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

@@ -8,17 +8,17 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use quorate_base::env::lock;
+use quorate_base::model::{Perm, Topic, TopicConfig};
+use quorate_protocol::remoting::body::TopicRouteData;
+use quorate_protocol::remoting::header::GetTopicConfigRequestHeader;
+use quorate_protocol::remoting::{Client, Command, RequestCode, ResponseCode};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::routes::{self, Lookup};
-use crate::broker::context::{Context, attributes};
-use crate::broker::error::Error;
-use crate::env::lock;
-use crate::model::{Perm, Topic, TopicConfig};
-use crate::remoting::body::TopicRouteData;
-use crate::remoting::header::GetTopicConfigRequestHeader;
-use crate::remoting::{Client, Command, RequestCode, ResponseCode};
+use crate::context::{Context, attributes};
+use crate::error::Error;
 
 /// An older route is still used, and refreshed in the background.
 const REFRESH_AFTER: Duration = Duration::from_secs(2);

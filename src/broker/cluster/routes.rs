@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use futures_util::stream::FuturesOrdered;
 use futures_util::{Stream, StreamExt};
+use quorate_base::debug;
+use quorate_base::model::Topic;
+use quorate_config::BrokerConfig;
+use quorate_protocol::remoting::body::{ClusterInfo, TopicRouteData};
+use quorate_protocol::remoting::header::GetRouteInfoRequestHeader;
+use quorate_protocol::remoting::{CallError, Client, Command, RequestCode, ResponseCode};
 
 use super::name_servers::addresses;
-use crate::config::BrokerConfig;
-use crate::model::Topic;
-use crate::remoting::body::{ClusterInfo, TopicRouteData};
-use crate::remoting::header::GetRouteInfoRequestHeader;
-use crate::remoting::{CallError, Client, Command, RequestCode, ResponseCode};
 
 /// Clients wait 3 s for an assignment, and the broker may have to query the other replicas too.
 const TIMEOUT: Duration = Duration::from_secs(1);
@@ -36,9 +37,9 @@ pub(crate) async fn query(client: &Client, config: &BrokerConfig, topic: &Topic)
                 Some(ResponseCode::Success) => return response.json().map_or(Lookup::Invalid, Lookup::Found),
                 // A name server that has just started does not know all topics yet.
                 Some(ResponseCode::TopicNotExist) => lookup = Lookup::TopicNotExist,
-                _ => tracing::debug!(peer, code = response.code, "name server returned no route"),
+                _ => debug!(peer, code = response.code, "name server returned no route"),
             },
-            Err(error) => tracing::debug!(peer, %error, "name server is unreachable"),
+            Err(error) => debug!(peer, %error, "name server is unreachable"),
         }
     }
     lookup

@@ -9,18 +9,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
+use quorate_base::debug;
+use quorate_base::model::{Group, QueueId, QueueOffset, Topic, system_topic};
+use quorate_metadata::MetadataCommand;
+use quorate_protocol::remoting::body::GroupList;
+use quorate_protocol::remoting::header::{
+    QueryConsumerOffsetRequestHeader, QueryTopicConsumeByWhoRequestHeader,
+};
+use quorate_protocol::remoting::{Client, Command, RequestCode, ResponseCode};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::routes::{self, Lookup};
-use crate::broker::context::limits::admit_offsets;
-use crate::broker::context::{Context, is_system_group};
-use crate::broker::error::Error;
-use crate::metadata::MetadataCommand;
-use crate::model::{Group, QueueId, QueueOffset, Topic, system_topic};
-use crate::remoting::body::GroupList;
-use crate::remoting::header::{QueryConsumerOffsetRequestHeader, QueryTopicConsumeByWhoRequestHeader};
-use crate::remoting::{Client, Command, RequestCode, ResponseCode};
+use crate::context::limits::admit_offsets;
+use crate::context::{Context, is_system_group};
+use crate::error::Error;
 
 /// Bounds the search of `updateTopic`. Tools wait 5 s for a new topic.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
@@ -59,7 +62,7 @@ pub(crate) async fn run(context: Arc<Context>, mut stop: watch::Receiver<bool>) 
         let client = context.outgoing.client();
         tokio::select! {
             result = searched.extend(&context, &client) => if let Err(error) = result {
-                tracing::debug!(%error, "cannot adopt the consumer groups of other broker groups");
+                debug!(%error, "cannot adopt the consumer groups of other broker groups");
             },
             () = async { drop(stop.wait_for(|stop| *stop).await) } => {}
         }
@@ -150,7 +153,7 @@ async fn search(context: &Context, client: &Client, topic: Topic, deadline: Inst
             Ok(Some(found)) => search.groups.extend(found),
             _ => {
                 let (topic, broker_name) = (&search.topic, &brokers.broker_name);
-                tracing::debug!(%topic, broker_name, "cannot learn the consumer groups of the topic yet");
+                debug!(%topic, broker_name, "cannot learn the consumer groups of the topic yet");
                 search.is_complete = false;
             }
         }

@@ -18,9 +18,9 @@
 use std::io::ErrorKind;
 use std::path::Path;
 
-use crate::env::Disk;
-use crate::metadata::TimerClaim;
-use crate::model::{DataVersion, QueueOffset};
+use quorate_base::env::Disk;
+use quorate_base::model::{DataVersion, QueueOffset};
+use quorate_metadata::TimerClaim;
 
 pub(crate) const FILE: &str = "timercheck";
 /// Java maps a page of the file.

@@ -7,22 +7,23 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use tokio::time::Instant;
-
-use crate::broker::clients::consumer_list::members;
-use crate::broker::clients::registry::Clients;
-use crate::broker::cluster::routes::{self, Lookup};
-use crate::broker::context::Context;
-use crate::broker::error::Error;
-use crate::config;
-use crate::env::lock;
-use crate::metadata::MetadataCommand;
-use crate::model::{Group, MessageQueue, Topic, TopicConfig, limits};
-use crate::remoting::Client;
-use crate::remoting::body::{
+use quorate_base::env::lock;
+use quorate_base::info;
+use quorate_base::model::{Group, MessageQueue, Topic, TopicConfig, limits};
+use quorate_config as config;
+use quorate_metadata::MetadataCommand;
+use quorate_protocol::remoting::Client;
+use quorate_protocol::remoting::body::{
     MessageModel, MessageQueueAssignment, MessageRequestMode, QueryAssignmentRequestBody,
     QueryAssignmentResponseBody, SetMessageRequestModeRequestBody, TopicRouteData,
 };
+use tokio::time::Instant;
+
+use crate::clients::consumer_list::members;
+use crate::clients::registry::Clients;
+use crate::cluster::routes::{self, Lookup};
+use crate::context::Context;
+use crate::error::Error;
 
 /// How long a route is cached. Consumers query their assignment every 20 s.
 const ROUTE_LIFE: Duration = Duration::from_secs(5);
@@ -79,7 +80,7 @@ pub(crate) fn set_mode(
     Ok(async move {
         context.group(&mode.consumer_group).await?;
         let name = if mode.mode == MessageRequestMode::Pop { "POP" } else { "PULL" };
-        tracing::info!(
+        info!(
             topic = %mode.topic,
             group = %mode.consumer_group,
             mode = %name,
@@ -265,7 +266,7 @@ mod tests {
     }
 
     fn some(count: u32) -> (Vec<MessageQueue>, Vec<String>) {
-        let config = TopicConfig::new(Topic::new("T"), count, crate::model::Perm::READ_WRITE);
+        let config = TopicConfig::new(Topic::new("T"), count, quorate_base::model::Perm::READ_WRITE);
         (own_queues(&config, "b"), ["a", "b", "c"].map(str::to_owned).to_vec())
     }
 

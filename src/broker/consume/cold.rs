@@ -1,7 +1,8 @@
 //! Predicts whether a read is cold, which decides whether the cold-read thresholds apply to it.
 
-use crate::broker::context::Context;
-use crate::model::{QueueId, QueueOffset, Topic};
+use quorate_base::model::{QueueId, QueueOffset, Topic};
+
+use crate::context::Context;
 
 /// Returns the distance from the end of the log beyond which messages count as being on disk, in bytes.
 pub(super) fn cold_distance(context: &Context, in_memory_percent: u32) -> u64 {

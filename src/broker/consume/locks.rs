@@ -11,16 +11,18 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Instant;
 
-use crate::broker::context::Context;
-use crate::broker::error::Error;
-use crate::broker::outcome::Outcome;
-use crate::env::{self, Clock};
-use crate::metadata::{MetadataCommand, QueueLocks};
-use crate::model::limits::{self, Exceeded, Limit};
-use crate::model::shares::{Holder, Share, Shares};
-use crate::model::{Group, MessageQueue, QueueId, Term};
-use crate::remoting::body::LockBatchRequestBody;
-use crate::replication::{LeaderPermit, PendingChange};
+use quorate_base::debug;
+use quorate_base::env::{self, Clock};
+use quorate_base::model::limits::{self, Exceeded, Limit};
+use quorate_base::model::shares::{Holder, Share, Shares};
+use quorate_base::model::{Group, MessageQueue, QueueId, Term};
+use quorate_metadata::{MetadataCommand, QueueLocks};
+use quorate_protocol::remoting::body::LockBatchRequestBody;
+use quorate_replication::{LeaderPermit, PendingChange};
+
+use crate::context::Context;
+use crate::error::Error;
+use crate::outcome::Outcome;
 
 /// A lock expires this long after its last renewal (`rocketmq.broker.rebalance.lockMaxLiveTime`).
 const LOCK_MS: i64 = 60_000;
@@ -178,7 +180,7 @@ impl Locks {
         let mut table = self.of_term(context, permit);
         for ((group, client_id), queues) in table.expire(self.now_ms()) {
             if let Err(error) = propose(context, permit, &group, &client_id, &queues, false) {
-                tracing::debug!(%group, client_id, %error, "cannot release expired queue locks");
+                debug!(%group, client_id, %error, "cannot release expired queue locks");
             }
         }
     }
@@ -302,8 +304,9 @@ impl Table {
 
 #[cfg(test)]
 mod tests {
+    use quorate_base::model::Topic;
+
     use super::*;
-    use crate::model::Topic;
 
     fn queues(ids: &[i32]) -> Vec<MessageQueue> {
         let queue =

@@ -1,7 +1,8 @@
 //! Conversions between the broker's unsigned numbers and the signed numbers of RocketMQ's formats.
 
-use crate::broker::error::Error;
-use crate::model::QueueId;
+use quorate_base::model::QueueId;
+
+use crate::error::Error;
 
 pub(crate) fn signed(number: u64) -> i64 {
     i64::try_from(number).unwrap_or(i64::MAX)

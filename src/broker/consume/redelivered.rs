@@ -2,13 +2,14 @@
 //!
 //! Otherwise the only record of a redelivery is its copy in the message index, which covers the local log alone.
 
-use crate::broker::context::history_change::Guarded;
-use crate::broker::context::{Context, tombstones};
-use crate::broker::error::Error;
-use crate::message::Record;
-use crate::model::{FeatureLevel, Topic};
-use crate::remoting::body::Redelivered;
-use crate::remoting::header::GetRedeliveredRequestHeader;
+use quorate_base::message::Record;
+use quorate_base::model::{FeatureLevel, Topic};
+use quorate_protocol::remoting::body::Redelivered;
+use quorate_protocol::remoting::header::GetRedeliveredRequestHeader;
+
+use crate::context::history_change::Guarded;
+use crate::context::{Context, tombstones};
+use crate::error::Error;
 
 fn is_recorded(context: &Context, topic: &Topic) -> bool {
     context.may_write(FeatureLevel::V3)

@@ -4,25 +4,26 @@
 
 use std::sync::Arc;
 
+use quorate_base::message::{OffsetMessageId, Properties, Record, key};
+use quorate_base::model::{Group, Perm, PhysicalOffset, QueueId, Topic, TopicConfig, system_topic};
+use quorate_protocol::remoting::body::{ConsumeType, MessageModel};
+use quorate_protocol::remoting::header::ConsumerSendMsgBackRequestHeader;
+use quorate_replication as replication;
+use quorate_store::Draft;
+
 use super::redelivered;
-use crate::broker::clients::idempotence::{Attempt, Claimed, Idempotence};
-use crate::broker::clients::registry::Clients;
-use crate::broker::consume::pop::{normal_topic, retry_topics};
-use crate::broker::context::limits::ensure_client_topic;
-use crate::broker::context::requester::RecordPermission;
-use crate::broker::context::{Context, tombstones};
-use crate::broker::deferred::delay;
-use crate::broker::deferred::redelivery::Redelivery;
-use crate::broker::deferred::state::Deferred;
-use crate::broker::deferred::target::Target;
-use crate::broker::error::Error;
-use crate::broker::stats::{MessageType, Put};
-use crate::message::{OffsetMessageId, Properties, Record, key};
-use crate::model::{Group, Perm, PhysicalOffset, QueueId, Topic, TopicConfig, system_topic};
-use crate::remoting::body::{ConsumeType, MessageModel};
-use crate::remoting::header::ConsumerSendMsgBackRequestHeader;
-use crate::replication;
-use crate::store::Draft;
+use crate::clients::idempotence::{Attempt, Claimed, Idempotence};
+use crate::clients::registry::Clients;
+use crate::consume::pop::{normal_topic, retry_topics};
+use crate::context::limits::ensure_client_topic;
+use crate::context::requester::RecordPermission;
+use crate::context::{Context, tombstones};
+use crate::deferred::delay;
+use crate::deferred::redelivery::Redelivery;
+use crate::deferred::state::Deferred;
+use crate::deferred::target::Target;
+use crate::error::Error;
+use crate::stats::{MessageType, Put};
 
 /// Retries wait at level 3 (10 s) first, then one level longer each time.
 const FIRST_RETRY_LEVEL: i32 = 3;

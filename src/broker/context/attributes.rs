@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::broker::error::Error;
+use crate::error::Error;
 
 /// Attributes by name, as they are stored.
 pub(crate) type Attributes = BTreeMap<String, String>;

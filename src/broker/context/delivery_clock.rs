@@ -7,7 +7,8 @@
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use crate::env::{Clock, lock};
+use quorate_base::env::{Clock, lock};
+use quorate_base::warn;
 
 /// A smaller difference between the wall clock and the monotonic clock is not a step.
 const TOLERANCE_MS: u64 = 1000;
@@ -56,16 +57,13 @@ impl State {
         let hold = accepted_at.duration_since(self.stable_since).max(HOLD_MIN).min(hold_max);
         match self.step.filter(|(known_ms, _)| known_ms.abs_diff(step_ms) <= TOLERANCE_MS) {
             Some((_, noticed)) if now.duration_since(noticed) >= hold => {
-                tracing::warn!(
-                    step_ms,
-                    "the clock step has persisted; delivery times now follow the new time"
-                );
+                warn!(step_ms, "the clock step has persisted; delivery times now follow the new time");
                 *self = Self::new(wall_ms, now);
                 return wall_ms;
             }
             Some(_) => {}
             None => {
-                tracing::warn!(
+                warn!(
                     step_ms,
                     hold_s = hold.as_secs(),
                     "the system clock was stepped; delivery times ignore the step unless it persists \

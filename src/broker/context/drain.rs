@@ -1,8 +1,9 @@
 //! What a draining broker group no longer does. `manage/drain.rs` starts a drain, and reports its progress.
 
+use quorate_base::model::{Drain, Perm, Topic};
+
 use super::handles::Context;
-use crate::broker::error::Error;
-use crate::model::{Drain, Perm, Topic};
+use crate::error::Error;
 
 impl Context {
     pub(crate) fn drain(&self) -> Option<Drain> {

@@ -6,12 +6,14 @@
 
 use std::sync::Arc;
 
+use quorate_base::debug;
+use quorate_base::env::spawn;
+use quorate_base::model::{FeatureLevel, Group, QueueId, QueueOffset, Topic};
+
 use super::handles::Context;
 use super::tombstone_table::{CONFIRMED, reader_hash};
 use super::tombstones::{draft, refreshed};
-use crate::broker::error::Error;
-use crate::env::spawn;
-use crate::model::{FeatureLevel, Group, QueueId, QueueOffset, Topic};
+use crate::error::Error;
 
 /// Beyond this many retained confirmations, a client that reconnects is moved back like an unknown one.
 const CONFIRMATIONS_MAX: usize = 1 << 18;
@@ -68,7 +70,7 @@ pub(crate) fn confirm(context: &Arc<Context>, (group, topic, queue_id): &Reader,
             Ok::<(), Error>(())
         };
         if let Err(error) = appended.await {
-            tracing::debug!(%error, "cannot confirm the offset of a consumer");
+            debug!(%error, "cannot confirm the offset of a consumer");
         }
     });
 }

@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
+use quorate_base::model::{Group, SubscriptionGroupConfig};
+use quorate_metadata::MetadataCommand;
+
 use super::handles::Context;
 use super::limits::admit_groups;
-use crate::broker::error::Error;
-use crate::metadata::MetadataCommand;
-use crate::model::{Group, SubscriptionGroupConfig};
+use crate::error::Error;
 
 impl Context {
     /// Returns a group, and creates it if that is allowed.

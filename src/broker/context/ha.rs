@@ -13,11 +13,12 @@
 
 use std::time::Duration;
 
+use quorate_base::model::PhysicalOffset;
+use quorate_config::{BrokerConfig, BrokerRole};
+use quorate_replication::{Copied, HaSettings};
+
 use super::handles::Context;
 pub(crate) use super::handles::Ha;
-use crate::config::{BrokerConfig, BrokerRole};
-use crate::model::PhysicalOffset;
-use crate::replication::{Copied, HaSettings};
 
 /// Returns how both sides talk.
 pub(crate) fn settings(config: &BrokerConfig) -> HaSettings {

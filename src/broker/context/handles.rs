@@ -3,6 +3,18 @@
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, RwLock};
 
+use quorate_auth::AccessControl;
+use quorate_auth::audit::AuditLog;
+use quorate_base::env::{Clock, Disk, Random, memory_bytes, read_lock, write_lock};
+use quorate_base::message::UniqueIds;
+use quorate_base::model::FeatureLevel;
+use quorate_config::{BrokerConfig, Loaded};
+use quorate_metadata::{Metadata, MetadataCommand};
+use quorate_protocol::remoting::ClientSecurity;
+use quorate_remote::archive::{ArchiveSettings, ArchiveStatus, Archiver};
+use quorate_remote::tier::{Tier, TierSettings};
+use quorate_replication::{Replication, Role, Slave, Slaves};
+use quorate_store::Store;
 use tokio::sync::watch;
 
 use super::announcer::Announcer;
@@ -10,20 +22,8 @@ use super::delivery_clock::DeliveryClock;
 use super::polls::Polls;
 use super::reads::CopyBudget;
 use super::tombstone_table::Deletions;
-use crate::archive::{ArchiveSettings, ArchiveStatus, Archiver};
-use crate::audit::AuditLog;
-use crate::auth::AccessControl;
-use crate::broker::error::Error;
-use crate::broker::throttle::state::Throttle;
-use crate::config::{BrokerConfig, Loaded};
-use crate::env::{Clock, Disk, Random, memory_bytes, read_lock, write_lock};
-use crate::message::UniqueIds;
-use crate::metadata::{Metadata, MetadataCommand};
-use crate::model::FeatureLevel;
-use crate::remoting::ClientSecurity;
-use crate::replication::{Replication, Role, Slave, Slaves};
-use crate::store::Store;
-use crate::tier::{Tier, TierSettings};
+use crate::error::Error;
+use crate::throttle::state::Throttle;
 
 /// Shared by all operations of one broker.
 #[derive(Debug)]

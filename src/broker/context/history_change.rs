@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use quorate_base::model::{QueueId, Topic};
+use quorate_metadata::{HistoryChange, MetadataCommand};
+use quorate_store::ConsumeQueue;
+
 use super::handles::Context;
-use crate::broker::error::Error;
-use crate::metadata::{HistoryChange, MetadataCommand};
-use crate::model::{QueueId, Topic};
-use crate::store::ConsumeQueue;
+use crate::error::Error;
 
 /// A change whose offsets must not reach a topic that was deleted and recreated while they were computed.
 #[derive(Default)]

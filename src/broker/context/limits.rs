@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
+use quorate_base::model::limits::{self, Charge, Exceeded, Limit, Usage};
+use quorate_base::model::{Group, QueueId, Topic, TopicConfig};
+use quorate_protocol::remoting::json;
 use serde::Serialize;
 
 use super::handles::Context;
-use crate::broker::error::Error;
-use crate::model::limits::{self, Charge, Exceeded, Limit, Usage};
-use crate::model::{Group, QueueId, Topic, TopicConfig};
-use crate::remoting::json;
+use crate::error::Error;
 
 /// Checks the size of a topic's or group's configuration. One that is above the limit already may not grow.
 pub(crate) fn check_config<T: Serialize>(

@@ -1,6 +1,6 @@
 //! Lite topics, which are not built. What names one is refused: it would get or change what is its parent topic's.
 
-use crate::broker::error::Error;
+use crate::error::Error;
 
 /// Refuses a lite topic. Source of what counts as one: RocketMQ `LiteUtil`, `SendMessageProcessor`.
 pub(crate) fn refuse(topic: Option<&str>) -> Result<(), Error> {

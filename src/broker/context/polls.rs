@@ -3,15 +3,15 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, Weak};
 
+use quorate_base::env::{heap_bytes, lock};
+use quorate_base::filter::Filter;
+use quorate_base::model::limits;
+use quorate_base::model::shares::{Holder, Share, Shares};
+use quorate_config::BrokerConfig;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::broker::caller::Caller;
-use crate::broker::error::Error;
-use crate::config::BrokerConfig;
-use crate::env::{heap_bytes, lock};
-use crate::filter::Filter;
-use crate::model::limits;
-use crate::model::shares::{Holder, Share, Shares};
+use crate::caller::Caller;
+use crate::error::Error;
 
 /// The estimated memory of a waiting request, without its header and its filter.
 const REQUEST_BYTES: usize = 4 << 10;

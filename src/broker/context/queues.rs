@@ -7,19 +7,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_base::filter::Filter;
+use quorate_base::message::Record;
+use quorate_base::model::shares::Holder;
+use quorate_base::model::{PhysicalOffset, QueueId, QueueOffset, Topic};
+use quorate_metadata::history::HistoryTable;
+use quorate_remote::tier::{self, Fetched, Operation, Tier};
+use quorate_store::{Boundary, Read, ReadLimits, ReadStatus};
 use tokio::runtime::Handle;
 use tokio::time::timeout;
 
 use super::handles::Context;
 use super::reads::{blocking, blocking_with};
-use crate::broker::error::Error;
-use crate::filter::Filter;
-use crate::message::Record;
-use crate::metadata::history::HistoryTable;
-use crate::model::shares::Holder;
-use crate::model::{PhysicalOffset, QueueId, QueueOffset, Topic};
-use crate::store::{Boundary, Read, ReadLimits, ReadStatus};
-use crate::tier::{self, Fetched, Operation, Tier};
+use crate::error::Error;
 
 /// How long a report waits for the time of a tiered message.
 const ESTIMATE_WAIT: Duration = Duration::from_secs(1);

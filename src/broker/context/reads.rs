@@ -8,13 +8,13 @@ use std::ops::ControlFlow;
 use std::sync::{Arc, Mutex, Weak};
 
 use bytes::Bytes;
+use quorate_base::env::{lock, spawn_blocking};
+use quorate_base::model::PhysicalOffset;
+use quorate_store::Store;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::polls::FilterThread;
-use crate::broker::error::Error;
-use crate::env::{lock, spawn_blocking};
-use crate::model::PhysicalOffset;
-use crate::store::Store;
+use crate::error::Error;
 
 /// The blocking threads that one client connection may use at a time.
 const READS_MAX: usize = 16;

@@ -1,12 +1,13 @@
 //! Reads and encodes records on the broker's own behalf.
 
 use bytes::Bytes;
+use quorate_base::error;
+use quorate_base::message::{Message, Record, key};
+use quorate_base::model::{PhysicalOffset, QueueId, QueueOffset, Topic};
+use quorate_store::{self as store, Draft, IndexQuery, LIGHT_QUEUE, Read, ReadLimits, ReadStatus};
 
 use super::handles::Context;
-use crate::broker::error::Error;
-use crate::message::{Message, Record, key};
-use crate::model::{PhysicalOffset, QueueId, QueueOffset, Topic};
-use crate::store::{self, Draft, IndexQuery, LIGHT_QUEUE, Read, ReadLimits, ReadStatus};
+use crate::error::Error;
 
 impl Context {
     /// Reads a system queue, or messages that the broker stores again. Blocks on the disk.
@@ -22,7 +23,7 @@ impl Context {
     ) -> store::Result<Read> {
         match self.store().read_copies(topic, queue_id, from, limits) {
             Err(store::Error::Damaged { position, .. }) if !self.is_in_group() => {
-                tracing::error!(%topic, %queue_id, queue_offset = %from, phy_offset = %position, "skipping a corrupt record");
+                error!(%topic, %queue_id, queue_offset = %from, phy_offset = %position, "skipping a corrupt record");
                 let (min, max) = self.local_bounds(topic, queue_id);
                 Ok(Read::nothing(ReadStatus::MessageWasRemoving, from.plus(1), min, max))
             }

@@ -2,12 +2,13 @@
 
 use std::net::SocketAddr;
 
+use quorate_auth::audit::{Stage, Subject};
+use quorate_auth::{Action, Denied, Principal, Resource};
+use quorate_base::message::{PropertiesRef, Record, key};
+use quorate_base::model::{Group, Topic, system_topic};
+
 use super::Context;
-use crate::audit::{Stage, Subject};
-use crate::auth::{Action, Denied, Principal, Resource};
-use crate::broker::error::Error;
-use crate::message::{PropertiesRef, Record, key};
-use crate::model::{Group, Topic, system_topic};
+use crate::error::Error;
 
 /// Who a request runs for, also if another replica forwarded it.
 #[derive(Debug, Clone)]

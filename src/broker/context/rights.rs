@@ -3,12 +3,13 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use quorate_auth::audit::{Stage, Subject};
+use quorate_auth::{Action, Denied, Principal, Resource, changes};
+use quorate_base::model::{Group, Topic};
+use quorate_protocol::remoting::signature::Signer;
+
 use super::handles::Context;
 use super::requester::Requester;
-use crate::audit::{Stage, Subject};
-use crate::auth::{Action, Denied, Principal, Resource, changes};
-use crate::model::{Group, Topic};
-use crate::remoting::signature::Signer;
 
 /// What a long poll or a renewal depends on: the credentials of its user, and Sub on its topic and group.
 #[derive(Debug)]

@@ -2,9 +2,8 @@
 
 use std::future::pending;
 
+use quorate_replication::Role;
 use tokio::sync::watch;
-
-use crate::replication::Role;
 
 /// Waits until the role changes. Never completes on a broker without Raft, or on one that has stopped.
 pub(crate) async fn changed(role: &mut watch::Receiver<Role>) {

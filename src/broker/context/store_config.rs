@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::config::{BrokerConfig, Loaded};
-use crate::store::{Retention, StoreConfig};
+use quorate_config::{BrokerConfig, Loaded};
+use quorate_store::{Retention, StoreConfig};
 
 pub(crate) fn store_config(config: &BrokerConfig) -> StoreConfig {
     StoreConfig {
@@ -47,9 +47,10 @@ pub(crate) fn retention(config: &BrokerConfig) -> Retention {
 
 #[cfg(test)]
 mod tests {
+    use quorate_base::env::Disk;
+    use quorate_config::{Sources, load};
+
     use super::*;
-    use crate::config::{Sources, load};
-    use crate::env::Disk;
 
     #[test]
     fn a_store_is_opened_with_the_retention_of_the_group() {

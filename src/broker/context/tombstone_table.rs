@@ -5,11 +5,10 @@ use std::fmt::Write;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::{Arc, Mutex};
 
+use quorate_base::message::{Record, key};
+use quorate_base::model::{Group, PhysicalOffset, QueueId, QueueOffset, Topic, system_topic};
+use quorate_store::RestorePoint;
 use tokio::sync::{RwLock, RwLockReadGuard};
-
-use crate::message::{Record, key};
-use crate::model::{Group, PhysicalOffset, QueueId, QueueOffset, Topic, system_topic};
-use crate::store::RestorePoint;
 
 /// The property that names a deleted light queue. Such a record forks the queue, but voids nothing.
 pub(super) const LIGHT_QUEUE: &str = "QUORATE_LIGHT_QUEUE";

@@ -9,18 +9,18 @@
 
 use std::sync::{Arc, MutexGuard};
 
+use quorate_base::env::{lock, spawn, spawn_blocking};
+use quorate_base::message::{Message, Properties, PropertiesRef, Record, SysFlag, key};
+use quorate_base::model::{FeatureLevel, Group, PhysicalOffset, QueueId, QueueOffset, Topic, system_topic};
+use quorate_metadata::MetadataCommand;
+use quorate_store::{Arrival, Draft, ReadLimits};
+
 use super::ha;
 use super::handles::Context;
 use super::reads::blocking;
-use super::tombstone_table::{LIGHT_QUEUE, Loaded, Remains};
-use crate::broker::error::Error;
-use crate::env::{lock, spawn, spawn_blocking};
-use crate::message::{Message, Properties, PropertiesRef, Record, SysFlag, key};
-use crate::metadata::MetadataCommand;
-use crate::model::{FeatureLevel, Group, PhysicalOffset, QueueId, QueueOffset, Topic, system_topic};
-use crate::store::{Arrival, Draft, ReadLimits};
-
 pub(crate) use super::tombstone_table::Tombstone;
+use super::tombstone_table::{LIGHT_QUEUE, Loaded, Remains};
+use crate::error::Error;
 
 const QUEUE: QueueId = QueueId(0);
 /// Tombstones and bytes of one read.

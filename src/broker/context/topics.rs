@@ -2,12 +2,14 @@
 
 use std::sync::Arc;
 
+use quorate_base::info;
+use quorate_base::model::{Perm, Topic, TopicConfig, system_topic};
+use quorate_metadata::MetadataCommand;
+use quorate_protocol::remoting::header::SendMessageHeader;
+
 use super::handles::Context;
 use super::limits::ensure_client_topic;
-use crate::broker::error::Error;
-use crate::metadata::MetadataCommand;
-use crate::model::{Perm, Topic, TopicConfig, system_topic};
-use crate::remoting::header::SendMessageHeader;
+use crate::error::Error;
 
 impl Context {
     /// Returns a topic. A light queue is a topic with one queue that needs no creation. Source: RocketMQ `LmqTopicConfigManager`.
@@ -27,7 +29,7 @@ impl Context {
         if let Some(known) = self.metadata.topics().get(&name) {
             return Ok(known);
         }
-        tracing::info!(topic = %name, queues = config.write_queue_nums, "topic created");
+        info!(topic = %name, queues = config.write_queue_nums, "topic created");
         let _creating = self.deletions.creating().await;
         // `MakeTopic` keeps a topic that was created concurrently, possibly with more queues.
         self.change(MetadataCommand::MakeTopic(config)).await?;

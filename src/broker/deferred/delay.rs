@@ -6,6 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_base::message::{Properties, Record, SysFlag, key};
+use quorate_base::model::{FeatureLevel, PhysicalOffset, QueueId, QueueOffset, Topic, system_topic};
+use quorate_base::warn;
+use quorate_config::BrokerConfig;
+use quorate_metadata::MetadataCommand;
+use quorate_replication::{self as replication, LeaderPermit};
+use quorate_store::{Draft, ReadLimits, ReadStatus};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
@@ -16,15 +23,9 @@ use super::state::Deferred;
 use super::target::Target;
 use super::task::{IDLE, Retries, pause};
 use super::{destination, pending, timer};
-use crate::broker::context::{Context, blocking};
-use crate::broker::error::Error;
-use crate::broker::stats::MessageType;
-use crate::config::BrokerConfig;
-use crate::message::{Properties, Record, SysFlag, key};
-use crate::metadata::MetadataCommand;
-use crate::model::{FeatureLevel, PhysicalOffset, QueueId, QueueOffset, Topic, system_topic};
-use crate::replication::{self, LeaderPermit};
-use crate::store::{Draft, ReadLimits, ReadStatus};
+use crate::context::{Context, blocking};
+use crate::error::Error;
+use crate::stats::MessageType;
 
 /// The clock counts as behind the log if a store time is this much later than the time of acceptance.
 const CLOCK_BEHIND_MS: i64 = 1000;
@@ -132,7 +133,7 @@ async fn skip_adopted(deferred: &Deferred) {
         if (done.plus(1)..=end).contains(&offset)
             && let Err(error) = deferred.context.change(MetadataCommand::CommitDelay { level, offset }).await
         {
-            tracing::warn!(level, %error, "cannot restore the progress of a delay level");
+            warn!(level, %error, "cannot restore the progress of a delay level");
         }
     }
 }
@@ -170,7 +171,7 @@ async fn run_level(
     let mut lanes = Lanes::load(&deferred.context, level.number);
     loop {
         let wait = retries.wait(deliver_due(&deferred, permit, &mut level, &mut lanes).await, |error| {
-            tracing::warn!(level = level.number, %error, "cannot deliver delayed messages; retrying every second");
+            warn!(level = level.number, %error, "cannot deliver delayed messages; retrying every second");
         });
         if !pause(&mut stop, wait).await {
             return;
@@ -380,8 +381,9 @@ pub(crate) fn progress(context: &Context, level: u32) -> (QueueOffset, QueueOffs
 
 #[cfg(test)]
 mod tests {
+    use quorate_base::message::{Message, encode_record, patch_record};
+
     use super::*;
-    use crate::message::{Message, encode_record, patch_record};
 
     const HOUR: i64 = 3_600_000;
 

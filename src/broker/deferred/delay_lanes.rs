@@ -7,12 +7,12 @@
 use std::collections::{HashMap, HashSet};
 
 use bytes::Bytes;
+use quorate_base::message::{Record, key};
+use quorate_base::model::{Group, QueueId, QueueOffset, Topic, system_topic};
+use quorate_metadata::MetadataCommand;
+use quorate_store::ReadLimits;
 
-use crate::broker::context::Context;
-use crate::message::{Record, key};
-use crate::metadata::MetadataCommand;
-use crate::model::{Group, QueueId, QueueOffset, Topic, system_topic};
-use crate::store::ReadLimits;
+use crate::context::Context;
 
 /// One step of the search for other topics.
 pub(super) const SEARCH: ReadLimits = ReadLimits::same(800, 8 << 20);

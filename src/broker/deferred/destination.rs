@@ -3,11 +3,13 @@
 //! Topics and settings can change while a delayed, timer, half, retry or popped message is pending. Every delivery path calls
 //! [`of`], so limits are checked once, when the broker accepts the message, and never cause a later drop.
 
+use quorate_base::message::{Message, PropertiesRef, Record, key};
+use quorate_base::model::{QueueId, Topic, system_topic};
+use quorate_base::{debug, error};
+
 use super::target::Target;
-use crate::broker::context::{Context, tombstones};
-use crate::broker::error::Error;
-use crate::message::{Message, PropertiesRef, Record, key};
-use crate::model::{QueueId, Topic, system_topic};
+use crate::context::{Context, tombstones};
+use crate::error::Error;
 
 /// Returns the queue that receives a stored message, or `None` if the message must be discarded. Logs the reason for `None`.
 ///
@@ -19,7 +21,7 @@ pub(crate) fn of(context: &Context, record: &Record<'_>, retry: Option<&Topic>) 
     };
     let Target { topic, queue_id } = named
         .inspect_err(|error| {
-            tracing::error!(
+            error!(
                 topic = record.topic,
                 queue_offset = %record.queue_offset,
                 %error,
@@ -29,7 +31,7 @@ pub(crate) fn of(context: &Context, record: &Record<'_>, retry: Option<&Topic>) 
         .ok()?;
     // A popped message may be older than its retry topic. Its check point decides instead (`pop/revive.rs`).
     if retry.is_none() && is_void(context, record, &topic) {
-        tracing::debug!(%topic, "discarding a pending message of a deleted topic");
+        debug!(%topic, "discarding a pending message of a deleted topic");
         return None;
     }
     let queue_id = match context.topic(&topic) {

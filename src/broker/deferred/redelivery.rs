@@ -5,18 +5,21 @@
 
 use std::sync::Arc;
 
+use quorate_base::message::{EncodeError, Message, Properties, Record};
+use quorate_base::model::{QueueId, Topic};
+use quorate_base::warn;
+use quorate_metadata::MetadataCommand;
+use quorate_replication as replication;
+use quorate_replication::LeaderPermit;
+use quorate_store as store;
+use quorate_store::{Appended, Draft};
+
 use super::destination;
 use super::state::Deferred;
 use super::target::Target;
-use crate::broker::context::Context;
-use crate::broker::error::Error;
-use crate::broker::stats::{MessageType, Put};
-use crate::message::{EncodeError, Message, Properties, Record};
-use crate::metadata::MetadataCommand;
-use crate::model::{QueueId, Topic};
-use crate::replication::LeaderPermit;
-use crate::store::{Appended, Draft};
-use crate::{replication, store};
+use crate::context::Context;
+use crate::error::Error;
+use crate::stats::{MessageType, Put};
 
 /// The next copy of a stored record.
 pub(crate) struct Redelivery<'a> {
@@ -93,7 +96,7 @@ impl<'a> Redelivery<'a> {
             }
         }
         if self.has_light_queues {
-            tracing::warn!(
+            warn!(
                 topic = message.topic,
                 "the properties of a message leave no room for light queue offsets; delivering it to its topic only"
             );

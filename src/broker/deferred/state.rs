@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use super::pending::Pending;
 use super::timer::state::Timers;
-use crate::broker::context::Context;
-use crate::broker::stats::Stats;
+use crate::context::Context;
+use crate::stats::Stats;
 
 #[derive(Debug)]
 pub(crate) struct Deferred {

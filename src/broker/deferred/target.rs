@@ -1,8 +1,9 @@
 //! The queue that a message is stored in.
 
-use crate::broker::error::Error;
-use crate::message::{Properties, PropertiesRef, key};
-use crate::model::{QueueId, Topic};
+use quorate_base::message::{Properties, PropertiesRef, key};
+use quorate_base::model::{QueueId, Topic};
+
+use crate::error::Error;
 
 #[derive(Debug)]
 pub(crate) struct Target {

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use quorate_base::env::{LogOnce, next_tick};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::broker::error::Error;
-use crate::env::{LogOnce, next_tick};
+use crate::error::Error;
 
 /// How often a task without work polls. Source: RocketMQ `ScheduleMessageService.DELAY_FOR_A_WHILE`.
 pub(crate) const IDLE: Duration = Duration::from_millis(100);

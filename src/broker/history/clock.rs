@@ -1,8 +1,9 @@
 //! The time by which messages expire. One replica with a wrong clock must not expire them for the whole group.
 
-use crate::broker::cluster::follower_reads::{self, CLOCK};
-use crate::broker::context::Context;
-use crate::remoting::Client;
+use quorate_protocol::remoting::Client;
+
+use crate::cluster::follower_reads::{self, CLOCK};
+use crate::context::Context;
 
 /// Returns the latest time that the clocks of a majority of the voters have reached, or `None` if too few respond.
 pub(super) async fn agreed_now_ms(context: &Context, replicas: &Client) -> Option<i64> {

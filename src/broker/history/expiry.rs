@@ -4,17 +4,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
+use quorate_base::info;
+use quorate_base::model::Topic;
+use quorate_config::BrokerConfig;
+use quorate_protocol::remoting::Client;
+use quorate_remote::tier::{Operation, Tier, reserve_time};
 use tokio::time::Instant;
 
 use super::clock::agreed_now_ms;
 use super::uploads::folder;
-use crate::broker::consume::pop::Pop;
-use crate::broker::context::history_change::Guarded;
-use crate::broker::context::{Context, blocking};
-use crate::config::BrokerConfig;
-use crate::model::Topic;
-use crate::remoting::Client;
-use crate::tier::{Operation, Tier, reserve_time};
+use crate::consume::pop::Pop;
+use crate::context::history_change::Guarded;
+use crate::context::{Context, blocking};
 
 /// The longest wait for the first round of a leadership, and for the round after a failure.
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
@@ -96,7 +97,7 @@ async fn sweep(context: &Context, tier: &Tier) -> Result<()> {
     let objects =
         tier.sweep(&folder, &context.metadata.history().view(), delay, context.random.next_u128()).await?;
     if objects > 0 {
-        tracing::info!(objects, "deleted unused objects from the tier");
+        info!(objects, "deleted unused objects from the tier");
     }
     Ok(())
 }

@@ -1,9 +1,10 @@
 //! The metrics of the tier.
 
+use quorate_base::metrics::{Labels, Metric, Page};
+use quorate_remote::tier::{Operation, Request};
+
 use super::uploads;
-use crate::broker::context::Context;
-use crate::metrics::{Labels, Metric, Page};
-use crate::tier::{Operation, Request};
+use crate::context::Context;
 
 const BYTES: Metric = Metric::gauge("rocketmq_tier_bytes", "Size of the messages in the tier");
 const PENDING: Metric = Metric::gauge(

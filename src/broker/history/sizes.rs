@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
-use crate::broker::context::{Context, blocking};
-use crate::broker::error::Error;
-use crate::model::{QueueId, QueueOffset, Topic};
-use crate::remoting::body::{TopicSize, TopicSizeList};
+use quorate_base::model::{QueueId, QueueOffset, Topic};
+use quorate_protocol::remoting::body::{TopicSize, TopicSizeList};
+
+use crate::context::{Context, blocking};
+use crate::error::Error;
 
 /// The mean size of a queue's records is taken from this many at each end.
 const SAMPLE: u64 = 128;

@@ -4,18 +4,20 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_base::env::LogOnce;
+use quorate_base::model::{FeatureLevel, Topic, system_topic};
+use quorate_base::warn;
+use quorate_metadata::history::Starts;
+use quorate_protocol::remoting::Client;
+use quorate_protocol::remoting::body::Purged;
+use quorate_protocol::remoting::header::PurgeTopicRequestHeader;
+use quorate_store::Boundary;
+
 use super::clock::agreed_now_ms;
-use crate::broker::context::Context;
-use crate::broker::context::attributes::RETENTION_MS;
-use crate::broker::context::history_change::Guarded;
-use crate::broker::error::Error;
-use crate::env::LogOnce;
-use crate::metadata::history::Starts;
-use crate::model::{FeatureLevel, Topic, system_topic};
-use crate::remoting::Client;
-use crate::remoting::body::Purged;
-use crate::remoting::header::PurgeTopicRequestHeader;
-use crate::store::Boundary;
+use crate::context::Context;
+use crate::context::attributes::RETENTION_MS;
+use crate::context::history_change::Guarded;
+use crate::error::Error;
 
 /// A start advances this often within `retention.ms` at most, because each step may read a block of every queue from the tier.
 const STEPS: i64 = 100;
@@ -48,7 +50,7 @@ pub(crate) async fn retain(context: &Context, replicas: &Client) {
     loop {
         tokio::time::sleep(Duration::from_millis(context.config().clean_resource_interval)).await;
         failures.ok_or_log(expire(context, replicas, &mut applied).await, |error| {
-            tracing::warn!(%error, "cannot apply retention.ms; will retry");
+            warn!(%error, "cannot apply retention.ms; will retry");
         });
     }
 }

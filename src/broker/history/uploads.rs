@@ -5,16 +5,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
+use quorate_base::env::tick;
+use quorate_base::model::{FeatureLevel, PhysicalOffset, TierLevel};
+use quorate_protocol::remoting::Client;
+use quorate_protocol::remoting::body::TierStatus;
+use quorate_remote::tier::{Operation, Uploader, reserve_time};
 
 use super::clock::agreed_now_ms;
 use super::starts::has_history;
-use crate::broker::context::Context;
-use crate::broker::context::history_change::Guarded;
-use crate::env::tick;
-use crate::model::{FeatureLevel, PhysicalOffset, TierLevel};
-use crate::remoting::Client;
-use crate::remoting::body::TierStatus;
-use crate::tier::{Operation, Uploader, reserve_time};
+use crate::context::Context;
+use crate::context::history_change::Guarded;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);

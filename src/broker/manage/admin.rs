@@ -2,15 +2,15 @@
 
 use std::sync::Arc;
 
-use crate::broker::clients::registry::Clients;
-use crate::broker::clients::relay::Relay;
-use crate::broker::consume::offsets::resets::Resets;
-use crate::broker::consume::pop::Pop;
-use crate::broker::consume::pull::long_polling::Holds;
-use crate::broker::context::Context;
-use crate::broker::deferred::state::Deferred;
-use crate::broker::deferred::transaction::Transactions;
-use crate::broker::stats::Stats;
+use crate::clients::registry::Clients;
+use crate::clients::relay::Relay;
+use crate::consume::offsets::resets::Resets;
+use crate::consume::pop::Pop;
+use crate::consume::pull::long_polling::Holds;
+use crate::context::Context;
+use crate::deferred::state::Deferred;
+use crate::deferred::transaction::Transactions;
+use crate::stats::Stats;
 
 #[derive(Debug)]
 pub(crate) struct Admin {

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_base::model::LogExtent;
+use quorate_protocol::remoting::header::RaftReadLogRequestHeader;
+use quorate_replication::Replication;
 
-use crate::broker::error::Error;
-use crate::model::LogExtent;
-use crate::remoting::header::RaftReadLogRequestHeader;
-use crate::replication::Replication;
+use crate::error::Error;
 
 /// Half of the default frame limit.
 const PAGE_BYTES: usize = 8 << 20;

@@ -2,12 +2,14 @@
 
 use std::sync::Arc;
 
+use quorate_base::info;
+use quorate_base::model::{Topic, system_topic};
+use quorate_metadata::MetadataCommand;
+
 use super::admin::Admin;
 use super::topics;
-use crate::broker::context::{Context, blocking};
-use crate::broker::error::Error;
-use crate::metadata::MetadataCommand;
-use crate::model::{Topic, system_topic};
+use crate::context::{Context, blocking};
+use crate::error::Error;
 
 /// Removes ConsumeQueue entries whose records are no longer in the CommitLog.
 pub(crate) async fn expired_queues(admin: Arc<Admin>) -> Result<(), Error> {
@@ -18,7 +20,7 @@ pub(crate) async fn expired_queues(admin: Arc<Admin>) -> Result<(), Error> {
 pub(crate) async fn expired_segments(admin: Arc<Admin>) -> Result<(), Error> {
     blocking(move || {
         let segments = admin.context.store().delete_old_segments()?;
-        tracing::info!(segments, "expired segments deleted on demand");
+        info!(segments, "expired segments deleted on demand");
         Ok(())
     })
     .await
@@ -33,7 +35,7 @@ pub(crate) async fn unused_topics(admin: Arc<Admin>) -> Result<(), Error> {
     }
     for topic in context.store().queues().topics() {
         if context.metadata.topics().get(&topic).is_none() && !is_kept(context, &topic) {
-            tracing::info!(%topic, "deleting the queues of a topic that no longer exists");
+            info!(%topic, "deleting the queues of a topic that no longer exists");
             context.change(MetadataCommand::DeleteTopic(topic)).await?;
         }
     }

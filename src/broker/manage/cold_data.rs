@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use quorate_base::env::lock;
+use quorate_base::model::limits;
+use quorate_config as config;
 use serde::Serialize;
 
-use crate::broker::context::Context;
-use crate::broker::error::Error;
-use crate::config;
-use crate::env::lock;
-use crate::model::limits;
+use crate::context::Context;
+use crate::error::Error;
 
 pub(crate) const NOT_SAVED: &str = "the threshold will be lost at the next restart; a quota (mqadmin updateQuota) and cgColdReadThreshold are saved";
 

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use crate::broker::clients::registry::{Client, Clients};
-use crate::broker::clients::sessions::Session;
-use crate::broker::error::Error;
-use crate::model::{Group, Topic};
-use crate::remoting::body::{
+use quorate_base::model::{Group, Topic};
+use quorate_protocol::remoting::body::{
     ClientConnection, ConsumerConnection, ProducerConnection, ProducerInfo, ProducerTableInfo,
 };
+
+use crate::clients::registry::{Client, Clients};
+use crate::clients::sessions::Session;
+use crate::error::Error;
 
 /// Describes a group with its members of both protocols. The values of the remoting members take precedence.
 pub(crate) fn of_consumer(clients: &Clients, name: &Group) -> Result<ConsumerConnection, Error> {

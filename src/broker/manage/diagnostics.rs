@@ -5,20 +5,20 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use quorate_base::env::Disk;
+use quorate_config::{PLUG_IN_KEY, plug_in_problem};
+use quorate_protocol::remoting::body::{
+    DIAGNOSTICS, Diagnostics, KvTable, LimitUsage, SubscriptionConflict, UnsupportedFeature,
+};
+use quorate_protocol::remoting::json;
 use rustix::process::{Resource, getrlimit};
 
 use super::admin::Admin;
 use super::runtime_info;
-use crate::broker::clients::registry::Clients;
-use crate::broker::context::blocking;
-use crate::broker::error::Error;
-use crate::broker::history::uploads;
-use crate::config::{PLUG_IN_KEY, plug_in_problem};
-use crate::env::Disk;
-use crate::remoting::body::{
-    DIAGNOSTICS, Diagnostics, KvTable, LimitUsage, SubscriptionConflict, UnsupportedFeature,
-};
-use crate::remoting::json;
+use crate::clients::registry::Clients;
+use crate::context::blocking;
+use crate::error::Error;
+use crate::history::uploads;
 
 /// Bounds the size of the response.
 const CONFLICTS_MAX: usize = 1_000;
@@ -40,7 +40,7 @@ fn collect(admin: &Admin) -> Diagnostics {
         sync_p99_ms: (syncs.quantile_floor(0.99) * 1000.0).round() as u64,
         corrupt_records: store.damages().len() as u64,
         limits: limits(admin),
-        certificates: crate::tls::validities(),
+        certificates: quorate_protocol::tls::validities(),
         subscription_conflicts: subscription_conflicts(&admin.clients),
         unsupported_features: unsupported_features(admin),
         tier: uploads::status(&admin.context),

@@ -5,18 +5,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use quorate_base::info;
+use quorate_base::model::{Drain, FeatureLevel, Group, QueueId, Topic, system_topic};
+use quorate_config::list_items;
+use quorate_metadata::MetadataCommand;
+use quorate_protocol::remoting::body::{Backlog, BacklogKind, DrainReport, GroupState, MessageModel};
+use quorate_protocol::remoting::header::{GetDrainReportRequestHeader, UpdateDrainRequestHeader};
+
 use super::admin::Admin;
 use super::{pending, topics};
-use crate::broker::consume::locks::Locks;
-use crate::broker::consume::pop::Unacked;
-use crate::broker::context::requester::retry_group;
-use crate::broker::context::{Context, blocking, is_system_group, tombstones};
-use crate::broker::error::Error;
-use crate::config::list_items;
-use crate::metadata::MetadataCommand;
-use crate::model::{Drain, FeatureLevel, Group, QueueId, Topic, system_topic};
-use crate::remoting::body::{Backlog, BacklogKind, DrainReport, GroupState, MessageModel};
-use crate::remoting::header::{GetDrainReportRequestHeader, UpdateDrainRequestHeader};
+use crate::consume::locks::Locks;
+use crate::consume::pop::Unacked;
+use crate::context::requester::retry_group;
+use crate::context::{Context, blocking, is_system_group, tombstones};
+use crate::error::Error;
 
 /// Bounds the size of a report.
 const BACKLOGS_MAX: usize = 1_000;
@@ -39,8 +41,8 @@ pub(crate) async fn update(context: Arc<Context>, request: UpdateDrainRequestHea
         let drain = Drain { since_ms, closes_ms: since_ms + i64::from(grace_seconds) * 1000 };
         context.change(MetadataCommand::set_drain(request.draining.then_some(drain))).await?;
         match request.draining {
-            true => tracing::info!(grace_seconds, "the group is draining"),
-            false => tracing::info!("the drain was cancelled"),
+            true => info!(grace_seconds, "the group is draining"),
+            false => info!("the drain was cancelled"),
         }
     }
     context.announcer.topics_changed_and_known().await;

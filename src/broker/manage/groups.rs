@@ -4,17 +4,20 @@
 
 use std::sync::Arc;
 
+use quorate_base::info;
+use quorate_base::model::{Group, SubscriptionGroupConfig, limits};
+use quorate_metadata::MetadataCommand;
+use quorate_protocol::remoting::body::{GroupForbidden, SubscriptionGroupWrapper};
+use quorate_protocol::remoting::header::{
+    DeleteSubscriptionGroupRequestHeader, UpdateGroupForbiddenRequestHeader,
+};
+
 use super::admin::Admin;
 use super::paging::Page;
-use crate::broker::caller::Caller;
-use crate::broker::context::Context;
-use crate::broker::context::attributes;
-use crate::broker::context::limits::{admit_groups, check_config};
-use crate::broker::error::Error;
-use crate::metadata::MetadataCommand;
-use crate::model::{Group, SubscriptionGroupConfig, limits};
-use crate::remoting::body::{GroupForbidden, SubscriptionGroupWrapper};
-use crate::remoting::header::{DeleteSubscriptionGroupRequestHeader, UpdateGroupForbiddenRequestHeader};
+use crate::caller::Caller;
+use crate::context::limits::{admit_groups, check_config};
+use crate::context::{Context, attributes};
+use crate::error::Error;
 
 /// Creates or updates groups. All are validated first, and their changes are proposed together to share a commit.
 pub(crate) fn update(
@@ -29,7 +32,7 @@ pub(crate) fn update(
     let permit = context.replication.permit()?;
     let mut changes = Vec::with_capacity(wanted.len());
     for config in wanted {
-        tracing::info!(
+        info!(
             group = %config.group_name,
             consume = config.consume_enable,
             caller = %caller.address,
@@ -52,7 +55,7 @@ pub(crate) async fn delete(
     let DeleteSubscriptionGroupRequestHeader { group_name: group, clean_offset } = request;
     let command = MetadataCommand::DeleteGroup { group: group.clone(), clean_offsets: clean_offset };
     admin.context.change(command).await?;
-    tracing::info!(%group, clean_offset, caller = %caller.address, "group deleted");
+    info!(%group, clean_offset, caller = %caller.address, "group deleted");
     if clean_offset {
         admin.resets.forget_group(&group);
     }
@@ -86,7 +89,7 @@ pub(crate) async fn read_permission(
         let added = usize::from(!groups.has_permission_entry(&group, &topic));
         limits::READ_PERMISSIONS.check_added(groups.permission_count(), added).map_err(Error::full)?;
         let (group, topic) = (group.clone(), topic.clone());
-        tracing::info!(%group, %topic, readable, caller = %caller.address, "updating the read permission");
+        info!(%group, %topic, readable, caller = %caller.address, "updating the read permission");
         admin.context.change(MetadataCommand::SetReadable { group, topic, readable }).await?;
     }
     Ok(GroupForbidden { readable: Some(groups.is_readable(&group, &topic)), group, topic })

@@ -1,9 +1,10 @@
 //! The status of master-slave replication. Source: RocketMQ `DefaultHAService.getRuntimeInfo`.
 
-use crate::broker::context::Context;
-use crate::broker::context::ha::Ha;
-use crate::remoting::body::{HaClientRuntimeInfo, HaConnectionRuntimeInfo, HaRuntimeInfo};
-use crate::replication::Role;
+use quorate_protocol::remoting::body::{HaClientRuntimeInfo, HaConnectionRuntimeInfo, HaRuntimeInfo};
+use quorate_replication::Role;
+
+use crate::context::Context;
+use crate::context::ha::Ha;
 
 pub(crate) fn get(context: &Context) -> HaRuntimeInfo {
     let end = context.store().log().committed();

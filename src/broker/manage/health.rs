@@ -6,9 +6,10 @@
 
 use std::time::Duration;
 
-use crate::broker::context::Context;
-use crate::broker::context::ha::Ha;
-use crate::replication::{CopyStatus, GroupStatus, ReplicaState, UnfitCause};
+use quorate_replication::{CopyStatus, GroupStatus, ReplicaState, UnfitCause};
+
+use crate::context::Context;
+use crate::context::ha::Ha;
 
 /// The time a follower may take to reach the commit index. Kubernetes probes time out after 1 s by default.
 const CATCH_UP_MAX: Duration = Duration::from_millis(700);
@@ -142,8 +143,9 @@ fn of_replica(status: &GroupStatus) -> Result<Serves, String> {
 
 #[cfg(test)]
 mod tests {
+    use quorate_base::model::{LogIndex, PhysicalOffset, Term};
+
     use super::*;
-    use crate::model::{LogIndex, PhysicalOffset, Term};
 
     fn status(state: ReplicaState) -> GroupStatus {
         GroupStatus {

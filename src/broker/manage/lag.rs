@@ -6,20 +6,21 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::admin::Admin;
-use crate::broker::clients::subscriptions;
-use crate::broker::cluster::follower_reads::{self, Rates};
-use crate::broker::consume::offsets::{queue_id, start};
-use crate::broker::consume::pop::{Unacked, normal_topic, retry_topics};
-use crate::broker::context::{Context, blocking};
-use crate::broker::error::Error;
-use crate::model::{Group, MessageQueue, QueueId, QueueOffset, Topic, TopicConfig};
-use crate::remoting::body::{
+use quorate_base::model::{Group, MessageQueue, QueueId, QueueOffset, Topic, TopicConfig};
+use quorate_protocol::remoting::body::{
     BrokerStatsData, ConsumeQueueData, ConsumeStats, ConsumeStatsList, GroupList, OffsetWrapper,
     QueryConsumeQueueResponseBody, QueryConsumeTimeSpanBody, QuerySubscriptionResponseBody, QueueTimeSpan,
     SubscriptionData, TopicOffset, TopicStatsTable,
 };
-use crate::remoting::header::{GetConsumeStatsRequestHeader, QueryConsumeQueueRequestHeader};
+use quorate_protocol::remoting::header::{GetConsumeStatsRequestHeader, QueryConsumeQueueRequestHeader};
+
+use super::admin::Admin;
+use crate::clients::subscriptions;
+use crate::cluster::follower_reads::{self, Rates};
+use crate::consume::offsets::{queue_id, start};
+use crate::consume::pop::{Unacked, normal_topic, retry_topics};
+use crate::context::{Context, blocking};
+use crate::error::Error;
 
 /// The maximum number of ConsumeQueue entries per response. Apache RocketMQ has no limit; tools request 10.
 const ENTRIES_MAX: usize = 4096;

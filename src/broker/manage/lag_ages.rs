@@ -3,14 +3,17 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use quorate_base::model::{Group, MessageQueue, QueueId, QueueOffset};
+use quorate_protocol::remoting::body::{
+    ConsumeStats, GroupProgress, GroupProgressList, GroupSummary, OffsetWrapper,
+};
+use quorate_protocol::remoting::header::GetConsumeStatsRequestHeader;
+
 use super::admin::Admin;
 use super::lag;
-use crate::broker::clients::registry::Clients;
-use crate::broker::context::{Context, blocking};
-use crate::broker::error::Error;
-use crate::model::{Group, MessageQueue, QueueId, QueueOffset};
-use crate::remoting::body::{ConsumeStats, GroupProgress, GroupProgressList, GroupSummary, OffsetWrapper};
-use crate::remoting::header::GetConsumeStatsRequestHeader;
+use crate::clients::registry::Clients;
+use crate::context::{Context, blocking};
+use crate::error::Error;
 
 pub(crate) async fn of_group(
     admin: Arc<Admin>,

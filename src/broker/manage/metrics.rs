@@ -6,21 +6,21 @@
 
 use std::collections::BTreeMap;
 
+use quorate_base::metrics::{BUILD_INFO, CERTIFICATE_EXPIRY, Labels, Metric, Page};
+use quorate_base::model::{Group, PhysicalOffset, Topic, system_topic};
+use quorate_config::BrokerConfig;
+use quorate_protocol::remoting::body::ConsumeType;
+use quorate_protocol::remoting::{Language, version};
+use quorate_replication::{GroupStatus, ReplicaState, UnfitCause};
+use quorate_store::RecoveryProgress;
+
 use super::admin::Admin;
 use super::lag;
-use crate::broker::context::Context;
-use crate::broker::context::ha::Ha;
-use crate::broker::deferred::pending;
-use crate::broker::deferred::state::Deferred;
-use crate::broker::deferred::timer;
-use crate::broker::history;
-use crate::config::BrokerConfig;
-use crate::metrics::{BUILD_INFO, CERTIFICATE_EXPIRY, Labels, Metric, Page};
-use crate::model::{Group, PhysicalOffset, Topic, system_topic};
-use crate::remoting::body::ConsumeType;
-use crate::remoting::{Language, version};
-use crate::replication::{GroupStatus, ReplicaState, UnfitCause};
-use crate::store::RecoveryProgress;
+use crate::context::Context;
+use crate::context::ha::Ha;
+use crate::deferred::state::Deferred;
+use crate::deferred::{pending, timer};
+use crate::history;
 
 const BROKER_PERMISSION: Metric = Metric::gauge("rocketmq_broker_permission", "Broker permission");
 const DRAINING: Metric = Metric::gauge("rocketmq_broker_draining", "1 while the broker group is draining");
@@ -268,7 +268,7 @@ pub(crate) fn labels(config: &BrokerConfig) -> Labels {
 
 fn add_broker(context: &Context, labels: &Labels, page: &mut Page) {
     page.sample(&BUILD_INFO, &labels.and("version", env!("CARGO_PKG_VERSION")), 1);
-    for validity in crate::tls::validities() {
+    for validity in quorate_protocol::tls::validities() {
         page.sample(&CERTIFICATE_EXPIRY, &labels.and("file", &validity.file), validity.not_after_ms / 1000);
     }
     page.sample(&BROKER_PERMISSION, labels, context.config().broker_permission);
@@ -470,9 +470,10 @@ fn is_system_group(group: &Group) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use quorate_base::model::{LogIndex, Term};
+    use quorate_replication::MemberStatus;
+
     use super::*;
-    use crate::model::{LogIndex, Term};
-    use crate::replication::MemberStatus;
 
     #[test]
     fn a_leader_shows_its_role_and_what_its_peers_lack() {

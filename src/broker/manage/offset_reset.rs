@@ -7,20 +7,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::admin::Admin;
-use crate::broker::consume::offsets::queue_id;
-use crate::broker::context::Context;
-use crate::broker::context::limits::{admit_offsets, check_queue_id};
-use crate::broker::error::Error;
-use crate::metadata::MetadataCommand;
-use crate::model::{Group, MessageQueue, QueueId, QueueOffset, Topic};
-use crate::remoting::body::{QueryCorrectionOffsetBody, ResetOffsetBody};
-use crate::remoting::header::{
+use quorate_base::model::{Group, MessageQueue, QueueId, QueueOffset, Topic};
+use quorate_base::{info, warn};
+use quorate_metadata::MetadataCommand;
+use quorate_protocol::remoting::body::{QueryCorrectionOffsetBody, ResetOffsetBody};
+use quorate_protocol::remoting::header::{
     CloneGroupOffsetRequestHeader, QueryCorrectionOffsetHeader, ResetOffsetRequestHeader,
 };
-use crate::remoting::{Language, version};
-use crate::replication::LeaderPermit;
-use crate::store::Boundary;
+use quorate_protocol::remoting::{Language, version};
+use quorate_replication::LeaderPermit;
+use quorate_store::Boundary;
+
+use super::admin::Admin;
+use crate::consume::offsets::queue_id;
+use crate::context::Context;
+use crate::context::limits::{admit_offsets, check_queue_id};
+use crate::error::Error;
 
 /// How long to wait for this replica's consumers to receive their new offsets by pulling. Held pulls receive them
 /// immediately.
@@ -63,7 +65,7 @@ pub(crate) async fn clone(admin: Arc<Admin>, header: CloneGroupOffsetRequestHead
     for topic in topics {
         let subscribed = online.as_ref().is_none_or(|group| group.subscriptions.contains_key(&topic));
         if context.metadata.topics().get(&topic).is_none() || !(header.offline || subscribed) {
-            tracing::warn!(
+            warn!(
                 %topic,
                 group = %source,
                 "offsets not cloned: the topic does not exist or the group does not subscribe to it"
@@ -79,7 +81,7 @@ pub(crate) async fn clone(admin: Arc<Admin>, header: CloneGroupOffsetRequestHead
     }
     context.replication.change_all(context.replication.permit()?, changes).await?;
     let topics = cloned.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
-    tracing::info!(topics, from = %source, group = %header.dest_group, "offsets cloned");
+    info!(topics, from = %source, group = %header.dest_group, "offsets cloned");
     Ok(())
 }
 
@@ -151,7 +153,7 @@ async fn on_server(admin: &Admin, header: ResetOffsetRequestHeader) -> Result<Re
         drop(skip);
     }
     let pairs: Vec<_> = targets.iter().map(|(id, offset)| format!("{id}:{offset}")).collect();
-    tracing::info!(
+    info!(
         %topic,
         %group,
         timestamp = header.timestamp,
@@ -207,7 +209,7 @@ async fn notify_remaining(
     if remaining.is_empty() {
         return;
     }
-    tracing::info!(
+    info!(
         %topic,
         %group,
         queues = remaining.len(),

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::model::DataVersion;
-use crate::remoting::json;
+use quorate_base::model::DataVersion;
+use quorate_protocol::remoting::json;
 
 /// The maximum number of entries per page, as in RocketMQ's `splitMetadataSize`.
 const PAGE_MAX: usize = 2000;

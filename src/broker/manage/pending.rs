@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
+use quorate_base::message::{OffsetMessageId, Record, key};
+use quorate_base::model::{QueueId, QueueOffset, Topic, system_topic};
+use quorate_protocol::remoting::body::{Pending, PendingCount, PendingCounts, PendingKind, PendingMessage};
+
 use super::admin::Admin;
-use crate::broker::context::{Context, blocking};
-use crate::broker::deferred::timer;
-use crate::broker::error::Error;
-use crate::message::{OffsetMessageId, Record, key};
-use crate::model::{QueueId, QueueOffset, Topic, system_topic};
-use crate::remoting::body::{Pending, PendingCount, PendingCounts, PendingKind, PendingMessage};
+use crate::context::{Context, blocking};
+use crate::deferred::timer;
+use crate::error::Error;
 
 /// The most listed messages of one kind. Each is read from the disk.
 const LISTED_MAX: usize = 200;

@@ -3,15 +3,15 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorate_base::message::{Record, key};
+use quorate_base::model::PhysicalOffset;
+use quorate_protocol::remoting::header::{QueryMessageRequestHeader, QueryMessageResponseHeader};
+use quorate_store::IndexQuery;
 
 use super::admin::Admin;
-use crate::broker::context::blocking;
-use crate::broker::context::requester::RecordPermission;
-use crate::broker::error::Error;
-use crate::message::{Record, key};
-use crate::model::PhysicalOffset;
-use crate::remoting::header::{QueryMessageRequestHeader, QueryMessageResponseHeader};
-use crate::store::IndexQuery;
+use crate::context::blocking;
+use crate::context::requester::RecordPermission;
+use crate::error::Error;
 
 /// The maximum total size of the records in one response.
 const RESPONSE_BYTES_MAX: usize = 8 << 20;
@@ -90,9 +90,10 @@ pub(crate) async fn by_offset(
 
 #[cfg(test)]
 mod tests {
+    use quorate_base::message::{Message, encode_record, patch_record};
+    use quorate_base::model::{QueueOffset, Topic};
+
     use super::*;
-    use crate::message::{Message, encode_record, patch_record};
-    use crate::model::{QueueOffset, Topic};
 
     #[test]
     fn a_key_may_contain_white_space_other_than_a_space() {

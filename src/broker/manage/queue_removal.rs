@@ -1,8 +1,9 @@
 //! Keeps an operator from removing a queue that a consumer group has not consumed.
 
-use crate::broker::context::{Context, is_system_group};
-use crate::broker::error::Error;
-use crate::model::{QueueId, TopicConfig};
+use quorate_base::model::{QueueId, TopicConfig};
+
+use crate::context::{Context, is_system_group};
+use crate::error::Error;
 
 /// Fails if lowering `readQueueNums` from `before` to `after` hides messages from a group that has offsets in the topic.
 pub(super) fn check(context: &Context, before: &TopicConfig, after: &TopicConfig) -> Result<(), Error> {

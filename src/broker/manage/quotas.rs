@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
-use crate::broker::context::Context;
-use crate::broker::error::Error;
-use crate::metadata::MetadataCommand;
-use crate::model::quota::{DEFAULT, Kind, Measure, QuotaChange, Setting};
-use crate::model::{FeatureLevel, Group, Topic, limits};
-use crate::remoting::body::QuotaList;
+use quorate_base::model::quota::{DEFAULT, Kind, Measure, QuotaChange, Setting};
+use quorate_base::model::{FeatureLevel, Group, Topic, limits};
+use quorate_metadata::MetadataCommand;
+use quorate_protocol::remoting::body::QuotaList;
+
+use crate::context::Context;
+use crate::error::Error;
 
 /// The most throttled users, topics and groups in one response.
 const THROTTLED_MAX: usize = 1_000;

@@ -2,15 +2,17 @@
 //!
 //! Every replica reports its own status. All other operations but `accept_loss` and `promote_by_force` require the leader.
 
-use crate::broker::context::Context;
-use crate::broker::error::Error;
-use crate::config::is_host_and_port;
-use crate::env::{lock, spawn};
-use crate::model::placement::Preference;
-use crate::model::{FeatureLevel, Takeover};
-use crate::remoting::body::{RaftMember, RaftStatus};
-use crate::remoting::header::RaftMembersRequestHeader;
-use crate::replication::{self, Replication, Role};
+use quorate_base::env::{lock, spawn};
+use quorate_base::model::placement::Preference;
+use quorate_base::model::{FeatureLevel, Takeover};
+use quorate_base::{info, warn};
+use quorate_config::is_host_and_port;
+use quorate_protocol::remoting::body::{RaftMember, RaftStatus};
+use quorate_protocol::remoting::header::RaftMembersRequestHeader;
+use quorate_replication::{self as replication, Replication, Role};
+
+use crate::context::Context;
+use crate::error::Error;
 
 /// `busy` is what a replica in maintenance still does for clients.
 pub(crate) fn status(context: &Context, busy: Option<&str>) -> Result<RaftStatus, Error> {
@@ -73,7 +75,7 @@ pub(crate) fn add_peer(
     if !is_host_and_port(&address) {
         return Err(Error::InvalidParameter(format!("peerAddress={address}: expected host:port")));
     }
-    tracing::info!(peer = id, address, is_standby, "received a request to add a replica");
+    info!(peer = id, address, is_standby, "received a request to add a replica");
     Ok(in_task(context, async move |group: Replication| match is_standby {
         true => group.add_standby(id, &address).await,
         false => group.add_peer(id, &address).await,
@@ -81,7 +83,7 @@ pub(crate) fn add_peer(
 }
 
 pub(crate) fn remove_peer(context: &Context, id: u64) -> impl Future<Output = Result<(), Error>> + use<> {
-    tracing::info!(peer = id, "received a request to remove a replica");
+    info!(peer = id, "received a request to remove a replica");
     in_task(context, async move |group: Replication| group.remove_peer(id).await)
 }
 
@@ -90,13 +92,13 @@ pub(crate) fn transfer_leader(
     context: &Context,
     id: Option<u64>,
 ) -> impl Future<Output = Result<(), Error>> + use<> {
-    tracing::info!(peer = id, "received a request to transfer leadership");
+    info!(peer = id, "received a request to transfer leadership");
     in_task(context, async move |group: Replication| group.transfer_leader(id).await)
 }
 
 /// Completes when the replica is a voter again.
 pub(crate) fn rejoin(context: &Context, id: u64) -> impl Future<Output = Result<(), Error>> + use<> {
-    tracing::info!(peer = id, "received a request to rejoin a replica");
+    info!(peer = id, "received a request to rejoin a replica");
     in_task(context, async move |group: Replication| group.rejoin(id).await)
 }
 
@@ -165,7 +167,7 @@ where
             Ok(Ok(done)) => Ok(done),
             Ok(Err(replication::Error::NotLeader)) => Err(not_leading(&group)),
             Ok(Err(error)) => {
-                tracing::warn!(%error, "Raft group operation failed");
+                warn!(%error, "Raft group operation failed");
                 Err(error.into())
             }
             Err(error) => Err(Error::System(format!("the operation failed: {error}"))),

@@ -7,16 +7,17 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
+use quorate_base::env::DiskUsage;
+use quorate_base::model::PhysicalOffset;
+use quorate_protocol::remoting::body::KvTable;
+use quorate_protocol::remoting::version;
+
 use super::admin::Admin;
-use crate::broker::context::{Context, blocking};
-use crate::broker::deferred::state::Deferred;
-use crate::broker::deferred::{delay, timer};
-use crate::broker::error::Error;
-use crate::broker::stats::{Days, Stats, Summary};
-use crate::env::DiskUsage;
-use crate::model::PhysicalOffset;
-use crate::remoting::body::KvTable;
-use crate::remoting::version;
+use crate::context::{Context, blocking};
+use crate::deferred::state::Deferred;
+use crate::deferred::{delay, timer};
+use crate::error::Error;
+use crate::stats::{Days, Stats, Summary};
 
 pub(crate) async fn get(admin: Arc<Admin>) -> Result<KvTable, Error> {
     blocking(move || table(&admin.deferred, &admin.stats)).await

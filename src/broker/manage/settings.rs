@@ -11,16 +11,17 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use quorate_base::env::lock;
+use quorate_base::model::{DataVersion, FeatureLevel};
+use quorate_base::{debug, error, info, warn};
+use quorate_config::{self as config, BrokerConfig, Changed, Loaded, TakenOver};
+use quorate_metadata::MetadataCommand;
 use tokio::sync::{Notify, watch};
 
 use super::system_topics;
-use crate::broker::context::store_config::retention;
-use crate::broker::context::{Context, blocking};
-use crate::broker::error::Error;
-use crate::config::{self, BrokerConfig, Changed, Loaded, TakenOver};
-use crate::env::lock;
-use crate::metadata::MetadataCommand;
-use crate::model::{DataVersion, FeatureLevel};
+use crate::context::store_config::retention;
+use crate::context::{Context, blocking};
+use crate::error::Error;
 
 /// Keys whose change requires a new registration with the name servers.
 const ANNOUNCED: [&str; 2] = ["brokerPermission", "namesrvAddr"];
@@ -54,11 +55,11 @@ pub(crate) async fn update(
     } else {
         let (config, unsaved) = persist(&context, config, keys).await?;
         warnings.extend(unsaved);
-        tracing::info!(live = live.join(","), after_restart = after_restart.join(","), "settings updated");
+        info!(live = live.join(","), after_restart = after_restart.join(","), "settings updated");
         apply(&context, &settings, config, &live).await;
     }
     for warning in &warnings {
-        tracing::warn!("{warning}");
+        warn!("{warning}");
     }
     Ok(warnings)
 }
@@ -109,7 +110,7 @@ pub(crate) async fn catch_up(context: &Arc<Context>, settings: &Settings) {
         return;
     }
     if let Err(error) = context.replication.read_barrier().await {
-        tracing::debug!(%error, "group-wide settings will be applied later");
+        debug!(%error, "group-wide settings will be applied later");
     }
     let _one_at_a_time = settings.updating.lock().await;
     adopt(context, settings).await;
@@ -123,7 +124,7 @@ pub(crate) async fn start_with_group(context: &Arc<Context>, settings: &Settings
     let before = context.config();
     for (key, origin) in adopt(context, settings).await {
         let value = context.metadata.settings().all().remove(&key).unwrap_or_default();
-        tracing::warn!(
+        warn!(
             key,
             value,
             set_here = before.set_value(&key).unwrap_or_default(),
@@ -154,17 +155,17 @@ async fn adopt(context: &Arc<Context>, settings: &Settings) -> Vec<(String, conf
     let TakenOver { config, set, live, overruled, refused } =
         context.config().with_shared(&context.metadata.settings().all());
     for error in refused {
-        tracing::error!(%error, "a group-wide setting conflicts with this replica's configuration");
+        error!(%error, "a group-wide setting conflicts with this replica's configuration");
     }
     if set.is_empty() {
         return Vec::new();
     }
-    tracing::info!(keys = set.join(","), "group-wide settings applied");
+    info!(keys = set.join(","), "group-wide settings applied");
     // The Raft log is authoritative. The copy serves operators, and the code that runs before the log is open.
     let config = match persist(context, config.clone(), set).await {
         Ok((saved, _)) => saved,
         Err(error) => {
-            tracing::warn!(%error, "cannot save group-wide settings to the config file; they still apply");
+            warn!(%error, "cannot save group-wide settings to the config file; they still apply");
             config
         }
     };
@@ -183,7 +184,7 @@ async fn apply(context: &Context, settings: &Settings, config: Loaded<BrokerConf
     if context.leads()
         && let Err(error) = system_topics::make(context).await
     {
-        tracing::warn!(
+        warn!(
             %error,
             "cannot create system topics; will retry at the next configuration update or restart"
         );

@@ -3,12 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_base::model::{Group, Perm, SubscriptionGroupConfig, Topic, TopicConfig, system_topic};
+use quorate_base::warn;
+use quorate_metadata::MetadataCommand;
+use quorate_replication::{self as replication, LeaderPermit};
 use tokio::sync::watch;
 
-use crate::broker::context::Context;
-use crate::metadata::MetadataCommand;
-use crate::model::{Group, Perm, SubscriptionGroupConfig, Topic, TopicConfig, system_topic};
-use crate::replication::{self, LeaderPermit};
+use crate::context::Context;
 
 /// The interval between attempts to create them on a new leader.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -61,7 +62,7 @@ pub(crate) async fn make(context: &Context) -> Result<(), replication::Error> {
 pub(crate) async fn keep(context: Arc<Context>, _: LeaderPermit, mut stop: watch::Receiver<bool>) {
     while let Err(error) = make(&context).await {
         if !matches!(error, replication::Error::NotLeader) {
-            tracing::warn!(%error, "cannot create system topics; will retry");
+            warn!(%error, "cannot create system topics; will retry");
         }
         tokio::select! {
             _ = stop.wait_for(|stop| *stop) => return,

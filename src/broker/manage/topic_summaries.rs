@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
+use quorate_base::message::{OffsetMessageId, Record, key};
+use quorate_base::model::{Group, QueueId, QueueOffset, Topic};
+use quorate_protocol::remoting::body::{TopicSummary, TopicSummaryTable};
+
 use super::admin::Admin;
-use crate::broker::context::{Context, blocking};
-use crate::broker::error::Error;
-use crate::message::{OffsetMessageId, Record, key};
-use crate::model::{Group, QueueId, QueueOffset, Topic};
-use crate::remoting::body::{TopicSummary, TopicSummaryTable};
+use crate::context::{Context, blocking};
+use crate::error::Error;
 
 /// The number of dead letters that one request examines. Each costs a read of the log and an index query.
 const EXAMINED_MAX: u64 = 20_000;

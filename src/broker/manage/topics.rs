@@ -5,22 +5,22 @@
 
 use std::sync::Arc;
 
+use quorate_base::info;
+use quorate_base::model::{FeatureLevel, Group, Perm, Topic, TopicConfig, limits, system_topic};
+use quorate_config::BrokerConfig;
+use quorate_metadata::MetadataCommand;
+use quorate_protocol::remoting::body::{TopicConfigAndMappingSerializeWrapper, TopicList};
+use quorate_protocol::remoting::header::CreateTopicRequestHeader;
+
 use super::admin::Admin;
 use super::paging::Page;
 use super::queue_removal;
-use crate::broker::caller::Caller;
-use crate::broker::cluster::subscribers;
-use crate::broker::context::Context;
-use crate::broker::context::attributes;
-use crate::broker::context::limits::{admit_topics, check_config};
-use crate::broker::context::tombstones;
-use crate::broker::error::Error;
-use crate::broker::outcome::Outcome;
-use crate::config::BrokerConfig;
-use crate::metadata::MetadataCommand;
-use crate::model::{FeatureLevel, Group, Perm, Topic, TopicConfig, limits, system_topic};
-use crate::remoting::body::{TopicConfigAndMappingSerializeWrapper, TopicList};
-use crate::remoting::header::CreateTopicRequestHeader;
+use crate::caller::Caller;
+use crate::cluster::subscribers;
+use crate::context::limits::{admit_topics, check_config};
+use crate::context::{Context, attributes, tombstones};
+use crate::error::Error;
+use crate::outcome::Outcome;
 
 /// The maximum number of queues per topic. Apache RocketMQ has no limit, but clients cannot use a larger route.
 const QUEUES_MAX: u32 = 65_535;
@@ -64,7 +64,7 @@ pub(crate) async fn update(admin: Arc<Admin>, caller: Caller, wanted: Vec<TopicC
             continue;
         }
         let (reads, writes) = (config.read_queue_nums, config.write_queue_nums);
-        tracing::info!(topic = %config.topic_name, reads, writes, perm = config.perm.0, caller = %caller.address, "topic updated");
+        info!(topic = %config.topic_name, reads, writes, perm = config.perm.0, caller = %caller.address, "topic updated");
         changes.push(MetadataCommand::PutTopic(config));
     }
     if !changes.is_empty() {
@@ -111,7 +111,7 @@ pub(crate) fn delete(admin: Arc<Admin>, caller: Caller, topic: Topic) -> Result<
             deleted.extend(pop_retry_topics(context, &topic));
         }
         for topic in deleted {
-            tracing::info!(%topic, caller = %caller.address, "topic deleted");
+            info!(%topic, caller = %caller.address, "topic deleted");
             tombstones::delete(context, &topic).await?;
             admin.resets.forget_topic(&topic);
             admin.stats.forget_topic(&topic);

@@ -5,18 +5,19 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::watch;
-
-use crate::auth::{Acl, Change, Pattern, PolicyType, User, UserType, UserUpdate, subject_name};
-use crate::broker::cluster::slave::users::MasterUsers;
-use crate::broker::context::Context;
-use crate::broker::error::Error;
-use crate::model::{FeatureLevel, limits};
-use crate::remoting::body::{AclInfo, UserInfo};
-use crate::remoting::header::{
+use quorate_auth::{Acl, Change, Pattern, PolicyType, User, UserType, UserUpdate, subject_name};
+use quorate_base::debug;
+use quorate_base::model::{FeatureLevel, limits};
+use quorate_protocol::remoting::body::{AclInfo, UserInfo};
+use quorate_protocol::remoting::header::{
     AclRequestHeader, DeleteAclRequestHeader, ListAclsRequestHeader, ListUsersRequestHeader,
     UserRequestHeader,
 };
+use tokio::sync::watch;
+
+use crate::cluster::slave::users::MasterUsers;
+use crate::context::Context;
+use crate::error::Error;
 
 /// How often a leader retries the import of the configured users.
 const IMPORT_INTERVAL: Duration = Duration::from_secs(1);
@@ -142,7 +143,7 @@ impl UserAdmin {
                     match self.import_pending().await {
                         Ok(()) => return true,
                         Err(error) => {
-                            tracing::debug!(%error, "cannot store the configured users; will retry")
+                            debug!(%error, "cannot store the configured users; will retry")
                         }
                     }
                 }
@@ -167,7 +168,7 @@ impl UserAdmin {
     /// Waits until this replica has applied all committed changes. Without a leader, reads show what the replica enforces.
     async fn catch_up(&self) {
         if let Err(error) = self.context.replication.read_barrier().await {
-            tracing::debug!(%error, "returning users that may be outdated");
+            debug!(%error, "returning users that may be outdated");
         }
     }
 

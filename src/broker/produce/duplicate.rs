@@ -3,21 +3,21 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorate_base::message::{BatchMessage, PropertiesRef, Record, crc32, decode_batch, key};
+use quorate_base::model::{QueueId, Topic, system_topic};
+use quorate_config::BrokerConfig;
+use quorate_protocol::remoting::header::SendMessageHeader;
+use quorate_store::{Appended, SendKey, SendMark};
 
 use super::original::{self, queue_in};
 use super::request::SendRequest;
 use super::result::{Receipt, SendResult, SendStatus};
-use crate::broker::clients::idempotence::{Attempt, Claimed, Idempotence};
-use crate::broker::context::{Context, ha};
-use crate::broker::deferred::state::Deferred;
-use crate::broker::deferred::timer;
-use crate::broker::deferred::transaction::Transactions;
-use crate::broker::error::Error;
-use crate::config::BrokerConfig;
-use crate::message::{BatchMessage, PropertiesRef, Record, crc32, decode_batch, key};
-use crate::model::{QueueId, Topic, system_topic};
-use crate::remoting::header::SendMessageHeader;
-use crate::store::{Appended, SendKey, SendMark};
+use crate::clients::idempotence::{Attempt, Claimed, Idempotence};
+use crate::context::{Context, ha};
+use crate::deferred::state::Deferred;
+use crate::deferred::timer;
+use crate::deferred::transaction::Transactions;
+use crate::error::Error;
 
 /// Returns `None` if the send cannot be deduplicated.
 pub(super) async fn claim(

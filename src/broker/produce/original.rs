@@ -6,16 +6,16 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorate_base::message::{Record, key};
+use quorate_base::model::{QueueId, Topic, system_topic};
+use quorate_store::SendMark;
 
-use crate::broker::context::{Context, blocking, tombstones};
-use crate::broker::deferred::state::Deferred;
-use crate::broker::deferred::target::Target;
-use crate::broker::deferred::timer;
-use crate::broker::deferred::transaction::Transactions;
-use crate::broker::error::Error;
-use crate::message::{Record, key};
-use crate::model::{QueueId, Topic, system_topic};
-use crate::store::SendMark;
+use crate::context::{Context, blocking, tombstones};
+use crate::deferred::state::Deferred;
+use crate::deferred::target::Target;
+use crate::deferred::timer;
+use crate::deferred::transaction::Transactions;
+use crate::error::Error;
 
 /// How much of the log is searched for a unique key if the index is disabled.
 const SCAN_BYTES: u64 = 64 << 20;

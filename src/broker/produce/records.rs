@@ -2,16 +2,17 @@
 
 use std::net::SocketAddr;
 
-use crate::broker::context::{Context, lite_topics};
-use crate::broker::deferred::target::Target;
-use crate::broker::deferred::{delay, destination};
-use crate::broker::error::Error;
-use crate::message::{
+use quorate_base::message::{
     Message, PROPERTIES_MAX, Properties, PropertiesRef, RECORD_MIN, SysFlag, decode_batch, key,
 };
-use crate::model::Topic;
-use crate::remoting::header::SendMessageHeader;
-use crate::store::{Draft, ZERO_RUN_MAX};
+use quorate_base::model::Topic;
+use quorate_protocol::remoting::header::SendMessageHeader;
+use quorate_store::{Draft, ZERO_RUN_MAX};
+
+use crate::context::{Context, lite_topics};
+use crate::deferred::target::Target;
+use crate::deferred::{delay, destination};
+use crate::error::Error;
 
 const TOPIC_BYTES_MAX: usize = 127;
 

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorate_base::message::{PropertiesRef, key};
+use quorate_protocol::remoting::header::SendMessageHeader;
 
-use crate::broker::clients::idempotence::Attempt;
-use crate::broker::context::Context;
-use crate::message::{PropertiesRef, key};
-use crate::remoting::header::SendMessageHeader;
+use crate::clients::idempotence::Attempt;
+use crate::context::Context;
 
 /// A message, a batch or a reply.
 #[derive(Debug, Clone)]

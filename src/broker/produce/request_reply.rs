@@ -7,18 +7,19 @@
 
 use std::sync::Arc;
 
+use quorate_base::message::{Properties, SysFlag, key};
+use quorate_protocol::remoting::header::ReplyMessageRequestHeader;
+
 use super::records::{Encoder, check_message};
 use super::request::SendRequest;
 use super::result::{Receipt, SendResult, SendStatus};
 use super::{routing, send};
-use crate::broker::caller::Caller;
-use crate::broker::clients::channel::ReplyPush;
-use crate::broker::clients::relay::Relay;
-use crate::broker::context::Context;
-use crate::broker::deferred::target::Target;
-use crate::broker::error::Error;
-use crate::message::{Properties, SysFlag, key};
-use crate::remoting::header::ReplyMessageRequestHeader;
+use crate::caller::Caller;
+use crate::clients::channel::ReplyPush;
+use crate::clients::relay::Relay;
+use crate::context::Context;
+use crate::deferred::target::Target;
+use crate::error::Error;
 
 /// Validates a reply. The returned future delivers and stores it.
 pub(crate) async fn send_reply(

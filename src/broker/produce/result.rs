@@ -4,13 +4,14 @@ use std::fmt::Write as _;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use crate::broker::throttle::send::Pace;
-use crate::config::{BrokerConfig, Loaded};
-use crate::message::OffsetMessageId;
-use crate::model::QueueId;
-use crate::remoting::header::SendMessageResponseHeader;
-use crate::replication::Copied;
-use crate::store::Appended;
+use quorate_base::message::OffsetMessageId;
+use quorate_base::model::QueueId;
+use quorate_config::{BrokerConfig, Loaded};
+use quorate_protocol::remoting::header::SendMessageResponseHeader;
+use quorate_replication::Copied;
+use quorate_store::Appended;
+
+use crate::throttle::send::Pace;
 
 /// How durable a stored message is. Source: RocketMQ `SendStatus`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -4,15 +4,16 @@
 
 use std::sync::Arc;
 
-use crate::broker::context::limits::ensure_client_topic;
-use crate::broker::context::requester::retry_group;
-use crate::broker::context::{Context, unit_flag};
-use crate::broker::error::Error;
-use crate::broker::stats::MessageType;
-use crate::config::BrokerConfig;
-use crate::message::{Properties, key};
-use crate::model::{Perm, QueueId, Topic, TopicConfig, system_topic};
-use crate::remoting::header::SendMessageHeader;
+use quorate_base::message::{Properties, key};
+use quorate_base::model::{Perm, QueueId, Topic, TopicConfig, system_topic};
+use quorate_config::BrokerConfig;
+use quorate_protocol::remoting::header::SendMessageHeader;
+
+use crate::context::limits::ensure_client_topic;
+use crate::context::requester::retry_group;
+use crate::context::{Context, unit_flag};
+use crate::error::Error;
+use crate::stats::MessageType;
 
 pub(super) fn check_started(context: &Context, config: &BrokerConfig) -> Result<(), Error> {
     let from = config.start_accept_send_request_time_stamp;

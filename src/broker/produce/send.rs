@@ -7,30 +7,29 @@ use std::time::{Duration, Instant};
 
 use futures_util::TryFutureExt;
 use futures_util::future::Either;
+use quorate_base::message::{Properties, PropertiesRef, SysFlag, key};
+use quorate_base::model::{Perm, QueueId, Topic, TopicConfig};
+use quorate_config::{BrokerConfig, FlushDiskType, Loaded};
+use quorate_protocol::remoting::version;
+use quorate_replication::{self as replication, PendingAppend};
+use quorate_store::Draft;
 
-use super::duplicate;
 use super::records::Encoder;
 use super::request::SendRequest;
 use super::result::{Receipt, SendResult, SendStatus};
-use super::routing;
-use crate::broker::caller::Caller;
-use crate::broker::clients::idempotence::{Claim, Claimed, Idempotence};
-use crate::broker::consume::locks::Locks;
-use crate::broker::context::announcer::KNOWN_WITHIN;
-use crate::broker::context::requester::retry_group;
-use crate::broker::context::{Context, ha};
-use crate::broker::deferred::state::Deferred;
-use crate::broker::deferred::target::Target;
-use crate::broker::deferred::transaction::Transactions;
-use crate::broker::deferred::{delay, timer, transaction};
-use crate::broker::error::Error;
-use crate::broker::stats::{MessageType, Put, Stats};
-use crate::config::{BrokerConfig, FlushDiskType, Loaded};
-use crate::message::{Properties, PropertiesRef, SysFlag, key};
-use crate::model::{Perm, QueueId, Topic, TopicConfig};
-use crate::remoting::version;
-use crate::replication::{self, PendingAppend};
-use crate::store::Draft;
+use super::{duplicate, routing};
+use crate::caller::Caller;
+use crate::clients::idempotence::{Claim, Claimed, Idempotence};
+use crate::consume::locks::Locks;
+use crate::context::announcer::KNOWN_WITHIN;
+use crate::context::requester::retry_group;
+use crate::context::{Context, ha};
+use crate::deferred::state::Deferred;
+use crate::deferred::target::Target;
+use crate::deferred::transaction::Transactions;
+use crate::deferred::{delay, timer, transaction};
+use crate::error::Error;
+use crate::stats::{MessageType, Put, Stats};
 
 /// Resolves when the message's place in the log is fixed. The returned future waits for the commit.
 pub(crate) async fn send(

@@ -7,19 +7,20 @@
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 
+use quorate_base::env::{Disk, spawn};
+use quorate_base::{info, warn};
+use quorate_config::{BrokerConfig, TlsConfig, is_any_host};
+use quorate_protocol::http;
+use quorate_protocol::net::{self, Listener};
+use quorate_protocol::tls::Acceptor;
+use quorate_store::RecoveryProgress;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use super::error::{StartError, tls_failed};
 use super::running::Running;
-use crate::broker::api::http::{Member, Site, State};
-use crate::broker::manage::metrics;
-use crate::config::{BrokerConfig, TlsConfig, is_any_host};
-use crate::env::{Disk, spawn};
-use crate::http;
-use crate::net::{self, Listener};
-use crate::store::RecoveryProgress;
-use crate::tls::Acceptor;
+use crate::api::http::{Member, Site, State};
+use crate::manage::metrics;
 
 /// The HTTP ports of a process.
 #[derive(Debug)]
@@ -65,7 +66,7 @@ impl Endpoints {
         for config in
             configs.iter().filter(|config| !["DISABLE", "PROM"].contains(&&*config.metrics_exporter_type))
         {
-            tracing::warn!(
+            warn!(
                 broker_name = config.broker_name,
                 "metricsExporterType={} is not supported, so no metrics are exported; use PROM",
                 config.metrics_exporter_type
@@ -81,7 +82,7 @@ impl Endpoints {
             let local = listener.local_addr();
             let members = wanted.members.iter().map(|member| Arc::clone(&endpoints.members[*member]));
             let site = Arc::new(Site { members: members.collect(), scraping: Arc::default() });
-            tracing::info!(address = %local, "HTTP: /metrics /livez /readyz /leaderz");
+            info!(address = %local, "HTTP: /metrics /livez /readyz /leaderz");
             endpoints.addresses.push(local);
             let page = move |path| Arc::clone(&site).page(path);
             endpoints.servers.push(spawn(http::serve(listener, acceptor, page, stopping.clone())));

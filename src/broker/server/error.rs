@@ -3,8 +3,11 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use crate::broker::cluster::conflicts::Conflict;
-use crate::{metadata, store, tls};
+use quorate_metadata as metadata;
+use quorate_protocol::tls;
+use quorate_store as store;
+
+use crate::cluster::conflicts::Conflict;
 
 /// Why a broker did not start.
 #[derive(Debug, thiserror::Error)]

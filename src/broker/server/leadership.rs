@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
+use quorate_replication::{LeaderPermit, Role};
 use tokio::sync::watch;
 
-use crate::broker::context::Context;
-use crate::broker::context::role::{becomes, changed};
-use crate::broker::state::Broker;
-use crate::replication::{LeaderPermit, Role};
+use crate::context::Context;
+use crate::context::role::{becomes, changed};
+use crate::state::Broker;
 
 /// Discards leader-only state at each role change, because it could contradict the next leader's.
 pub(crate) async fn watch(broker: Arc<Broker>, mut stop: watch::Receiver<bool>) {

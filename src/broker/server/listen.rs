@@ -6,15 +6,16 @@ use std::pin::pin;
 use std::sync::Once;
 use std::time::Duration;
 
+use quorate_auth::audit::warn_if_exposed;
+use quorate_base::warn;
+use quorate_config::BrokerConfig;
+use quorate_protocol::net::{self, Listener};
+use quorate_protocol::remoting::admission::Admission;
+use quorate_protocol::remoting::anonymous::AnonymousBudget;
+use quorate_protocol::remoting::{Server, ServerConfig};
 use tokio::time::Instant;
 
 use super::error::StartError;
-use crate::audit::warn_if_exposed;
-use crate::config::BrokerConfig;
-use crate::net::{self, Listener};
-use crate::remoting::admission::Admission;
-use crate::remoting::anonymous::AnonymousBudget;
-use crate::remoting::{Server, ServerConfig};
 
 /// How long clients may wait for the store to open. After that they should try another master, and the requests that they have
 /// abandoned must not be executed later.
@@ -42,7 +43,7 @@ pub(super) async fn look_up_advertised(config: &BrokerConfig) -> Option<SocketAd
     let found = look_up(host, port.parse().ok()?).await;
     found
         .inspect_err(|error| {
-            tracing::warn!(%error, "cannot resolve advertisedAddress; offset message IDs will contain brokerIP1");
+            warn!(%error, "cannot resolve advertisedAddress; offset message IDs will contain brokerIP1");
         })
         .ok()
 }

@@ -5,20 +5,22 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_auth::AccessControl;
+use quorate_base::env::{Clock, Disk, spawn_blocking};
+use quorate_base::info;
+use quorate_base::model::PhysicalOffset;
+use quorate_config::{BrokerConfig, BrokerRole, Loaded};
+use quorate_metadata::Metadata;
+use quorate_replication::{GroupSettings, PeerAuth, QueueLimits, Replication, Slaves};
+use quorate_store::{Listener, Opened, Store};
+
 use super::error::{StartError, log_failed};
 use super::listen::listen_for_slaves;
 use super::prepare::load_metadata;
 use super::raft_settings::{flush_mode, group_settings};
-use crate::auth::AccessControl;
-use crate::broker::context::ha::{self, Ha};
-use crate::broker::context::peer_address;
-use crate::broker::context::store_config::{store_config, store_config_in_group};
-use crate::config::{BrokerConfig, BrokerRole, Loaded};
-use crate::env::{Clock, Disk, spawn_blocking};
-use crate::metadata::Metadata;
-use crate::model::PhysicalOffset;
-use crate::replication::{GroupSettings, PeerAuth, QueueLimits, Replication, Slaves};
-use crate::store::{Listener, Opened, Store};
+use crate::context::ha::{self, Ha};
+use crate::context::peer_address;
+use crate::context::store_config::{store_config, store_config_in_group};
 
 /// Also binds the port for slaves, unless this broker is one.
 pub(super) async fn open(
@@ -99,7 +101,7 @@ fn log_store_path(config: &Loaded<BrokerConfig>, disk: &Disk) {
     let (root, commit_log) = (absolute(&config.store_path_root_dir), absolute(&config.store_path_commit_log));
     let is_new =
         !root.join("checkpoint").exists() && disk.list(&commit_log).is_ok_and(|files| files.is_empty());
-    tracing::info!(
+    info!(
         broker_name = config.broker_name,
         path = %root.display(),
         commit_log = %commit_log.display(),
@@ -107,9 +109,7 @@ fn log_store_path(config: &Loaded<BrokerConfig>, disk: &Disk) {
         if is_new { "creating a new store" } else { "opening an existing store" }
     );
     if config.enable_dleger_commit_log && config.set_value("flushDiskType").is_none() {
-        tracing::info!(
-            "flushDiskType defaults to SYNC_FLUSH in a Raft group; Apache RocketMQ uses ASYNC_FLUSH"
-        );
+        info!("flushDiskType defaults to SYNC_FLUSH in a Raft group; Apache RocketMQ uses ASYNC_FLUSH");
     }
 }
 

@@ -3,11 +3,11 @@
 use std::io;
 use std::sync::Arc;
 
-use crate::audit::AuditLog;
-use crate::auth::inner_credentials;
-use crate::config::{BrokerConfig, Loaded};
-use crate::env::{Clock, Disk};
-use crate::replication::{Denial, PeerAuth, PeerPolicy, Port};
+use quorate_auth::audit::AuditLog;
+use quorate_auth::inner_credentials;
+use quorate_base::env::{Clock, Disk};
+use quorate_config::{BrokerConfig, Loaded};
+use quorate_replication::{Denial, PeerAuth, PeerPolicy, Port};
 
 /// Returns `None` if the ports are open: the broker has neither access control nor a `clusterSecret`.
 pub(super) fn peer_auth(config: &Loaded<BrokerConfig>) -> io::Result<Option<Arc<PeerAuth>>> {

@@ -2,20 +2,22 @@
 
 use std::sync::Arc;
 
+use quorate_auth::AccessControl;
+use quorate_auth::audit::AuditLog;
+use quorate_base::env::Disk;
+use quorate_base::warn;
+use quorate_config::{BrokerConfig, Loaded};
+use quorate_metadata::Metadata;
+use quorate_protocol::remoting::ClientSecurity;
+use quorate_protocol::tls::{Acceptor, Connector};
+use quorate_remote::archive::ArchiveSettings;
+use quorate_remote::tier::TierSettings;
+use quorate_replication::PeerAuth;
+use quorate_store::check_format;
+
 use super::error::{StartError, log_failed, tls_failed};
 use super::peer_auth::peer_auth;
 use super::raft_settings::dledger_log;
-use crate::archive::ArchiveSettings;
-use crate::audit::AuditLog;
-use crate::auth::AccessControl;
-use crate::config::{BrokerConfig, Loaded};
-use crate::env::Disk;
-use crate::metadata::Metadata;
-use crate::remoting::ClientSecurity;
-use crate::replication::PeerAuth;
-use crate::store::check_format;
-use crate::tier::TierSettings;
-use crate::tls::{Acceptor, Connector};
 
 /// What a broker loads before it binds a port.
 pub(super) struct Prepared {
@@ -61,10 +63,10 @@ pub(super) fn load_metadata(config: &BrokerConfig, disk: Disk) -> Result<Metadat
 
 pub(super) fn warn_of_unsupported_features(config: &BrokerConfig, metadata: &Metadata) {
     if let Some((problem, remedy)) = config.tier_problem() {
-        tracing::warn!("{problem}. {remedy}");
+        warn!("{problem}. {remedy}");
     }
     for feature in metadata.unsupported_features(config.has_tier()) {
-        tracing::warn!("{feature}");
+        warn!("{feature}");
     }
 }
 

@@ -6,6 +6,12 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use futures_util::future::select_all;
+use quorate_base::env::{
+    Clock, Disk, Escaped, LogOptions, ServerSignals, Stop, announce_boot, notify_ready, print_lines,
+    raise_file_limit, report_error, report_warnings, spawn, without_start_timeout,
+};
+use quorate_base::{error, warn};
+use quorate_config::{self as config, BrokerConfig, Environment, Loaded, ProxyConfig, Sources};
 use tokio::sync::watch;
 
 use super::endpoints::Endpoints;
@@ -14,11 +20,6 @@ use super::prepare;
 use super::proxy_options::{self, ProxyOptions};
 use super::running::Running;
 use super::start::start_reporting;
-use crate::config::{self, BrokerConfig, Environment, Loaded, ProxyConfig, Sources};
-use crate::env::{
-    Clock, Disk, Escaped, LogOptions, ServerSignals, Stop, announce_boot, notify_ready, print_lines,
-    raise_file_limit, report_error, report_warnings, spawn, without_start_timeout,
-};
 
 /// Runs one or several brokers in this process.
 #[derive(Debug, Parser)]
@@ -49,7 +50,8 @@ struct Options {
 /// SIGINT, which is not; neither is a second signal.
 pub fn run_main(args: Vec<OsString>) -> ExitCode {
     raise_file_limit();
-    let mut options: Options = match crate::env::parse_options(proxy_options::with_long_options(args)) {
+    let mut options: Options = match quorate_base::env::parse_options(proxy_options::with_long_options(args))
+    {
         Ok(options) => options,
         Err(code) => return code,
     };
@@ -59,7 +61,7 @@ pub fn run_main(args: Vec<OsString>) -> ExitCode {
     } else {
         options.log.start();
     }
-    let warn = |warning: &String| if is_check { report_error(warning) } else { tracing::warn!("{warning}") };
+    let warn = |warning: &String| if is_check { report_error(warning) } else { warn!("{warning}") };
     let (overrides, ignored) = config::split_arguments(&options.overrides);
     options.overrides = overrides;
     ignored.iter().for_each(warn);
@@ -102,7 +104,7 @@ pub fn run_main(args: Vec<OsString>) -> ExitCode {
     }
     for config in configs.iter().filter(|config| config.namesrv_addr.is_none()) {
         let broker_name = &config.broker_name;
-        tracing::warn!(
+        warn!(
             broker_name,
             "namesrvAddr is not set, so clients cannot discover this broker; pass -n HOST:9876"
         );
@@ -239,7 +241,7 @@ async fn start_all(
             match start_reporting(config, Disk::real(), Clock::system(), endpoints.recovery(index)).await {
                 Ok(broker) => broker,
                 Err(error @ StartError::MasterThere { .. }) if index + 1 < count || !running.is_empty() => {
-                    tracing::error!(broker_name = name, %error, "cannot start the broker");
+                    error!(broker_name = name, %error, "cannot start the broker");
                     endpoints.refused(index, error.to_string());
                     continue;
                 }

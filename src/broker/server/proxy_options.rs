@@ -3,8 +3,8 @@
 use std::ffi::OsString;
 use std::path::PathBuf;
 
-use crate::config::{self, Environment, JvmOptions, PROXY_FILE, ProxyConfig};
-use crate::env::Disk;
+use quorate_base::env::Disk;
+use quorate_config::{self as config, Environment, JvmOptions, PROXY_FILE, ProxyConfig};
 
 /// The line that scripts and test containers for Apache RocketMQ's proxy wait for.
 pub(super) const BOOT_LINE: &str = "rocketmq-proxy startup successfully";

@@ -2,9 +2,9 @@
 
 use std::path::PathBuf;
 
-use crate::config::{BrokerConfig, FlushDiskType, Loaded};
-use crate::env::Disk;
-use crate::replication::{FlushMode, GroupSettings, Peer};
+use quorate_base::env::Disk;
+use quorate_config::{BrokerConfig, FlushDiskType, Loaded};
+use quorate_replication::{FlushMode, GroupSettings, Peer};
 
 /// Returns the settings of the Raft group that the broker is a member of, or `None` if it has no replicas.
 pub(crate) fn group_settings(config: &Loaded<BrokerConfig>) -> Option<GroupSettings> {
@@ -17,7 +17,7 @@ pub(crate) fn group_settings(config: &Loaded<BrokerConfig>) -> Option<GroupSetti
         id: config.raft_self_id()?,
         peers: peers.collect(),
         preferred_leaders: config.preferred_leaders(),
-        client_address: crate::net::join(&config.broker_ip1, config.listen_port),
+        client_address: quorate_protocol::net::join(&config.broker_ip1, config.listen_port),
         bind_address: config.raft_bind_address.clone(),
         flush: flush_mode(config),
         heartbeat_ms: config.raft_heartbeat_interval_ms,
@@ -60,8 +60,9 @@ pub(crate) fn dledger_log(config: &BrokerConfig, disk: &Disk) -> Option<PathBuf>
 
 #[cfg(test)]
 mod tests {
+    use quorate_config::{Sources, load};
+
     use super::*;
-    use crate::config::{Sources, load};
 
     fn config(settings: &[&str]) -> Loaded<BrokerConfig> {
         let overrides = settings.iter().map(|setting| (*setting).to_owned()).collect();

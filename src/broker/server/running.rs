@@ -4,14 +4,15 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_base::{info, warn};
+use quorate_config::{BrokerConfig, Loaded};
+use quorate_replication::{self as replication, Role};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use crate::broker::context::ha::Ha;
-use crate::broker::state::{Broker, OLD_ROUTES_QUIET};
-use crate::config::{BrokerConfig, Loaded};
-use crate::replication::{self, Role};
+use crate::context::ha::Ha;
+use crate::state::{Broker, OLD_ROUTES_QUIET};
 
 /// Time for the new leader to register before the old one unregisters.
 const TRANSFER_SETTLES: Duration = Duration::from_millis(300);
@@ -96,18 +97,18 @@ impl Running {
         }
         match tokio::time::timeout(TRANSFER_TIMEOUT, context.replication.transfer_leader(None)).await {
             Ok(Ok(())) => {
-                tracing::info!("leadership transferred");
+                info!("leadership transferred");
                 // The name servers must learn the new leader before they forget this one.
                 tokio::time::sleep(TRANSFER_SETTLES).await;
             }
             Ok(Err(error)) => {
-                tracing::warn!(
+                warn!(
                     %error,
                     "leadership transfer skipped or failed; the remaining replicas must elect a leader"
                 );
             }
             Err(_) => {
-                tracing::warn!("leadership transfer timed out; the remaining replicas must elect a leader");
+                warn!("leadership transfer timed out; the remaining replicas must elect a leader");
             }
         }
         true
@@ -135,7 +136,7 @@ impl Running {
                 && (is_early || is_pulled || forward.is_used_within(OLD_ROUTES_QUIET) || has_producer())
         };
         if is_needed() {
-            tracing::info!(
+            info!(
                 wait_ms_max = context.config().raft_leave_wait_ms,
                 "clients may still take this replica for the leader; delaying shutdown until they refresh their \
                  routes; a second signal skips the wait"

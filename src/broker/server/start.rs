@@ -2,6 +2,12 @@
 
 use std::sync::Arc;
 
+use quorate_base::env::{Clock, Disk, spawn};
+use quorate_base::{info, warn};
+use quorate_config::{BrokerConfig, BrokerRole, Environment, Loaded};
+use quorate_grpc as grpc;
+use quorate_protocol::remoting::Server;
+use quorate_store::{Event, Listener, RecoveryProgress};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
@@ -13,37 +19,31 @@ use super::prepare::{Prepared, warn_of_unsupported_features};
 use super::raft_settings::flush_mode;
 use super::running::Running;
 use super::tasks::{popped, spawn_tasks};
-use crate::broker::api::grpc::adapter::Adapter;
-use crate::broker::api::remoting::service::{BrokerService, Port};
-use crate::broker::clients::idempotence::Idempotence;
-use crate::broker::clients::registry::Clients;
-use crate::broker::clients::relay::Relay;
-use crate::broker::cluster::conflicts;
-use crate::broker::cluster::forward::Forward;
-use crate::broker::cluster::remote_groups::RemoteGroups;
-use crate::broker::cluster::route_cache::RouteCache;
-use crate::broker::cluster::{registration, slave};
-use crate::broker::consume::assignment::Assignments;
-use crate::broker::consume::locks::Locks;
-use crate::broker::consume::offsets::consumer::ConsumerOffsets;
-use crate::broker::consume::offsets::resets::Resets;
-use crate::broker::consume::pop::{Pop, PopHolds};
-use crate::broker::consume::pull::long_polling::Holds;
-use crate::broker::consume::pull::state::Pulls;
-use crate::broker::context::ha::{self, Ha};
-use crate::broker::context::{Context, announcer, peer_address};
-use crate::broker::deferred::pending;
-use crate::broker::deferred::state::Deferred;
-use crate::broker::deferred::transaction::Transactions;
-use crate::broker::manage::settings::{self, Settings};
-use crate::broker::manage::system_topics;
-use crate::broker::state::Broker;
-use crate::broker::stats::Stats;
-use crate::config::{BrokerConfig, BrokerRole, Environment, Loaded};
-use crate::env::{Clock, Disk, spawn};
-use crate::grpc;
-use crate::remoting::Server;
-use crate::store::{Event, Listener, RecoveryProgress};
+use crate::api::grpc::adapter::Adapter;
+use crate::api::remoting::service::{BrokerService, Port};
+use crate::clients::idempotence::Idempotence;
+use crate::clients::registry::Clients;
+use crate::clients::relay::Relay;
+use crate::cluster::forward::Forward;
+use crate::cluster::remote_groups::RemoteGroups;
+use crate::cluster::route_cache::RouteCache;
+use crate::cluster::{conflicts, registration, slave};
+use crate::consume::assignment::Assignments;
+use crate::consume::locks::Locks;
+use crate::consume::offsets::consumer::ConsumerOffsets;
+use crate::consume::offsets::resets::Resets;
+use crate::consume::pop::{Pop, PopHolds};
+use crate::consume::pull::long_polling::Holds;
+use crate::consume::pull::state::Pulls;
+use crate::context::ha::{self, Ha};
+use crate::context::{Context, announcer, peer_address};
+use crate::deferred::pending;
+use crate::deferred::state::Deferred;
+use crate::deferred::transaction::Transactions;
+use crate::manage::settings::{self, Settings};
+use crate::manage::system_topics;
+use crate::state::Broker;
+use crate::stats::Stats;
 
 /// Opens the store, binds the ports and starts registering. Returns when the broker accepts requests.
 pub async fn start(config: Loaded<BrokerConfig>, disk: Disk, clock: Clock) -> Result<Running, StartError> {
@@ -107,7 +107,7 @@ pub(super) async fn start_reporting(
 
     // The store is locked now, so no other broker uses the file.
     if let Err(error) = config.discard_superseded_updates(&disk) {
-        tracing::warn!(%error, "cannot remove superseded run-time updates; they stay without effect");
+        warn!(%error, "cannot remove superseded run-time updates; they stay without effect");
     }
 
     let (announcer, rounds) = announcer::announcer();
@@ -126,7 +126,7 @@ pub(super) async fn start_reporting(
         system_topics::make(&context).await.map_err(log_failed)?;
     }
     warn_of_unsupported_features(&context.config(), &context.metadata);
-    crate::broker::context::tombstones::load(&context).await;
+    crate::context::tombstones::load(&context).await;
     let clients = Arc::new(Clients::new(clock.clone()));
     let resets = Arc::<Resets>::default();
     let settings = Arc::new(Settings::new(clock.now_ms()));
@@ -202,7 +202,7 @@ fn serve_grpc(
     broker: &Arc<Broker>,
     mut stop: watch::Receiver<bool>,
 ) -> JoinHandle<()> {
-    tracing::info!(address = %listener.local_addr(), "serving gRPC clients");
+    info!(address = %listener.local_addr(), "serving gRPC clients");
     let adapter = Adapter::new(broker, &stop);
     spawn(listener.serve(adapter, async move {
         let _ = stop.wait_for(|stop| *stop).await;

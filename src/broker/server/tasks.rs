@@ -4,24 +4,25 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join3;
+use quorate_auth::changes;
+use quorate_base::env::{Reload, reload_on_hangup, spawn, spawn_blocking};
+use quorate_base::error;
+use quorate_replication::LeaderPermit;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use super::leadership;
-use crate::auth::changes;
-use crate::broker::api::remoting::commits;
-use crate::broker::clients::{heartbeat, session_sync};
-use crate::broker::cluster::subscribers;
-use crate::broker::consume::pop;
-use crate::broker::context::Context;
-use crate::broker::deferred::{delay, pending, timer, transaction};
-use crate::broker::history::{expiry, starts, uploads};
-use crate::broker::manage::users::UserAdmin;
-use crate::broker::manage::{settings, system_topics};
-use crate::broker::state::Broker;
-use crate::broker::stats;
-use crate::env::{Reload, reload_on_hangup, spawn, spawn_blocking};
-use crate::replication::LeaderPermit;
+use crate::api::remoting::commits;
+use crate::clients::{heartbeat, session_sync};
+use crate::cluster::subscribers;
+use crate::consume::pop;
+use crate::context::Context;
+use crate::deferred::{delay, pending, timer, transaction};
+use crate::history::{expiry, starts, uploads};
+use crate::manage::users::UserAdmin;
+use crate::manage::{settings, system_topics};
+use crate::state::Broker;
+use crate::stats;
 
 /// How often silent clients are expired. Source: RocketMQ `ClientHousekeepingService`.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(10);
@@ -146,7 +147,7 @@ struct AclReload(Arc<Context>);
 impl AclReload {
     fn poll(&self) {
         for error in self.0.access.acl_files().map(|files| files.poll()).unwrap_or_default() {
-            tracing::error!("cannot reload an ACL file; keeping its last good rules: {error}");
+            error!("cannot reload an ACL file; keeping its last good rules: {error}");
         }
     }
 }
@@ -189,8 +190,8 @@ async fn save_offsets(context: Arc<Context>, mut stop: watch::Receiver<bool>) {
         let replication = context.replication.clone();
         match spawn_blocking(move || replication.save_tables()).await {
             Ok(Ok(())) => {}
-            Ok(Err(error)) => tracing::error!(%error, "cannot save metadata; will retry"),
-            Err(error) => tracing::error!(%error, "cannot save metadata; will retry"),
+            Ok(Err(error)) => error!(%error, "cannot save metadata; will retry"),
+            Err(error) => error!(%error, "cannot save metadata; will retry"),
         }
     }
 }

@@ -4,8 +4,8 @@ use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard};
 
-use crate::env::lock;
-use crate::remoting::body::{BrokerStatsData, BrokerStatsItem};
+use quorate_base::env::lock;
+use quorate_protocol::remoting::body::{BrokerStatsData, BrokerStatsItem};
 
 /// Samples kept of a minute, 10 s apart, and of an hour, 10 min apart.
 const MINUTE_SAMPLES: usize = 6;

@@ -5,10 +5,12 @@ use std::hash::Hash;
 use std::sync::RwLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
+use quorate_base::env::{read_lock, write_lock};
+use quorate_base::model::{Group, QueueId};
+use quorate_base::warn;
+
 use super::counter::{Counter, Period};
 use super::message_type::MessageType;
-use crate::env::{read_lock, write_lock};
-use crate::model::{Group, QueueId};
 
 /// The maximum number of tracked topics, queues and groups. Each uses about 1.5 KB after a day.
 const ENTRIES_MAX: usize = 50_000;
@@ -78,7 +80,7 @@ impl Quota {
         if free {
             self.taken.fetch_add(1, Ordering::Relaxed);
         } else if !self.warned.swap(true, Ordering::Relaxed) {
-            tracing::warn!(
+            warn!(
                 max = ENTRIES_MAX,
                 "statistics entry limit reached; additional topics, queues and groups are not tracked"
             );

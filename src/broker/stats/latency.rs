@@ -6,7 +6,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::env::lock;
+use quorate_base::env::lock;
 
 /// Ranges of the histogram: 1 ms wide up to 20 ms, then 2, 5, 10, 50 and 100 ms up to 1 s, 1 s up to 10 s, and all above.
 const RANGES: usize = 76;

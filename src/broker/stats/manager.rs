@@ -5,16 +5,17 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
+use quorate_base::env::{Clock, lock};
+use quorate_base::metrics::Histogram;
+use quorate_base::model::{Group, QueueId, QueueOffset, Topic, system_topic};
+use quorate_grpc::metrics::CallMetrics;
+use quorate_protocol::remoting::request_metrics::RequestMetrics;
+use quorate_store::Draft;
+
 use super::counter::{Counter, Period};
 use super::entries::{GroupEntry, QueueEntry, Quota, Table, TopicEntry};
 use super::latency::Latencies;
 use super::message_type::MessageType;
-use crate::env::{Clock, lock};
-use crate::grpc::metrics::CallMetrics;
-use crate::metrics::Histogram;
-use crate::model::{Group, QueueId, QueueOffset, Topic, system_topic};
-use crate::remoting::request_metrics::RequestMetrics;
-use crate::store::Draft;
 
 /// The sampling interval, as in RocketMQ's `samplingInSeconds`.
 pub(crate) const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);

@@ -1,6 +1,6 @@
 //! The classification of sent messages in metrics.
 
-use crate::message::{Properties, key};
+use quorate_base::message::{Properties, key};
 
 /// The type of a sent message, derived from its properties.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,12 +1,13 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use quorate_base::env::{Clock, Zone};
+use quorate_base::message::Properties;
+use quorate_base::metrics::Histogram;
+use quorate_base::model::{Group, QueueId, QueueOffset, Topic};
+
 use super::manager::SIZE_BOUNDS;
 use super::*;
-use crate::env::{Clock, Zone};
-use crate::message::Properties;
-use crate::metrics::Histogram;
-use crate::model::{Group, QueueId, QueueOffset, Topic};
 
 fn stats(clock: &Clock) -> Stats {
     Stats::new(clock.clone(), "C")

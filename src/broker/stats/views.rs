@@ -2,13 +2,14 @@
 
 use std::sync::atomic::Ordering;
 
+use quorate_base::metrics;
+use quorate_base::model::{Group, QueueId, QueueOffset, Topic};
+use quorate_protocol::remoting::body::BrokerStatsData;
+
 use super::counter::{Counter, Measure};
 use super::entries::{GroupEntry, TopicEntry};
 use super::manager::{Stats, Totals};
 use super::message_type::MessageType;
-use crate::metrics;
-use crate::model::{Group, QueueId, QueueOffset, Topic};
-use crate::remoting::body::BrokerStatsData;
 
 /// The totals of a topic since its first counted message.
 #[derive(Debug, Clone)]

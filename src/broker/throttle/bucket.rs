@@ -3,12 +3,11 @@
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use quorate_base::env::lock;
+use quorate_base::model::quota::Kind;
+use quorate_protocol::remoting::body::{Activity, Throttled};
 use tokio::sync::Notify;
 use tokio::time::Instant;
-
-use crate::env::lock;
-use crate::model::quota::Kind;
-use crate::remoting::body::{Activity, Throttled};
 
 /// A bucket without debt is dropped after this time. It would be full by then.
 const IDLE: Duration = Duration::from_secs(10);

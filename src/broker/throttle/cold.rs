@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use quorate_base::env::lock;
+use quorate_config::BrokerConfig;
+
 use super::bucket::Limit;
-use crate::config::BrokerConfig;
-use crate::env::lock;
 
 /// In bytes per second.
 #[derive(Debug, Default)]

@@ -1,7 +1,8 @@
 //! The metrics of quotas.
 
+use quorate_base::metrics::{Labels, Metric, Page};
+
 use super::state::Throttle;
-use crate::metrics::{Labels, Metric, Page};
 
 const LIMIT: Metric =
     Metric::gauge("rocketmq_quota_limit", "A configured quota, in messages or bytes per second");

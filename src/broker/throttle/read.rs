@@ -5,14 +5,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_base::model::quota::{DEFAULT, Kind};
+use quorate_base::model::{Group, Topic};
+use quorate_protocol::remoting::body::Activity;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::bucket::{Amount, Bucket, Limit, Tokens, Verdict};
 use super::state::{Account, Throttle};
-use crate::broker::error::Error;
-use crate::model::quota::{DEFAULT, Kind};
-use crate::model::{Group, Topic};
-use crate::remoting::body::Activity;
+use crate::error::Error;
 
 /// A read waits for the tokens of this many seconds, so that a throttled consumer still gets batches.
 const BATCH_SECONDS: f64 = 0.05;

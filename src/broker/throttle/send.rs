@@ -5,14 +5,14 @@
 
 use std::time::Duration;
 
+use quorate_base::model::Topic;
+use quorate_protocol::remoting::body::Activity;
 use tokio::time::Instant;
 
 use super::bucket::{Amount, Bucket, Limit, Tokens, Verdict};
 use super::state::Throttle;
-use crate::broker::caller::Caller;
-use crate::broker::error::Error;
-use crate::model::Topic;
-use crate::remoting::body::Activity;
+use crate::caller::Caller;
+use crate::error::Error;
 
 /// The longest delay of a response. Clients time out after 3 s.
 pub(crate) const DELAY_MAX: Duration = Duration::from_secs(1);

@@ -3,14 +3,15 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 
+use quorate_base::env::lock;
+use quorate_base::model::quota::{DEFAULT, Kind, Measure};
+use quorate_base::model::{Group, Topic, system_topic};
+use quorate_config::BrokerConfig;
+use quorate_metadata::{Metadata, QuotaTable};
+use quorate_protocol::remoting::body::{Activity, Throttled};
+
 use super::bucket::{Bucket, Limit};
 use super::cold::ColdThresholds;
-use crate::config::BrokerConfig;
-use crate::env::lock;
-use crate::metadata::{Metadata, QuotaTable};
-use crate::model::quota::{DEFAULT, Kind, Measure};
-use crate::model::{Group, Topic, system_topic};
-use crate::remoting::body::{Activity, Throttled};
 
 /// The most buckets that a default creates for one activity and kind. Further names share one bucket.
 const DEFAULT_BUCKETS_MAX: usize = 50_000;

@@ -2,8 +2,9 @@ mod inputs;
 
 use std::path::{Path, PathBuf};
 
+use quorate_base::env::Disk;
+
 use super::*;
-use crate::env::Disk;
 
 fn environment() -> Environment {
     Environment { home: Some("/home/q".into()), ..Environment::default() }
@@ -35,7 +36,7 @@ fn refusal(text: &str) -> String {
 
 #[test]
 fn shipped_files_load_without_a_warning() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("conf");
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../conf");
     let mut folders = vec![folder];
     let mut count = 0;
     while let Some(folder) = folders.pop() {
@@ -64,7 +65,7 @@ fn shipped_files_load_without_a_warning() {
 /// Loads what is shipped in a folder under `conf/`.
 fn shipped(folder: &str) -> Vec<Loaded<BrokerConfig>> {
     let mut files =
-        Disk::real().list(&Path::new(env!("CARGO_MANIFEST_DIR")).join("conf").join(folder)).unwrap();
+        Disk::real().list(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../../conf").join(folder)).unwrap();
     files.sort();
     let load = |file| {
         let sources = Sources { file: Some(file), environment: environment(), ..Sources::default() };
@@ -497,7 +498,7 @@ fn a_full_disk_leaves_the_file_as_it_was() {
     let sources = Sources { file: Some(path.clone()), environment: environment(), ..Sources::default() };
     let config: Loaded<BrokerConfig> = load(&sources, &Disk::real()).unwrap();
     let changed = config.with_changes("fileReservedTime=24").unwrap().config;
-    let faults = std::sync::Arc::new(crate::env::Faults::default());
+    let faults = std::sync::Arc::new(quorate_base::env::Faults::default());
     faults.full.store(true, std::sync::atomic::Ordering::Relaxed);
     let error = changed.save(&["fileReservedTime".into()], &path, &Disk::faulty(faults)).unwrap_err();
     assert!(error.to_string().starts_with("cannot write "), "{error}");

@@ -3,12 +3,12 @@
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
+use quorate_base::debug;
+use quorate_base::env::{lock, spawn};
+use quorate_protocol::remoting::Connection;
 use tokio::time::{Instant, sleep};
-use tracing::debug;
 
-use crate::env::{lock, spawn};
-use crate::gateway::budget::{Account, YIELD_CHECK_INTERVAL, with_guard};
-use crate::remoting::Connection;
+use crate::budget::{Account, YIELD_CHECK_INTERVAL, with_guard};
 
 /// The responses that the HTTP/2 server has not written yet.
 pub(super) struct Backlog {

@@ -15,18 +15,18 @@ use hyper::body::Frame;
 use hyper::header::HeaderValue;
 use hyper::http::response::Parts;
 use hyper::{HeaderMap, Response};
+use quorate_grpc::frame::{self, READ_TIMEOUT, Reader};
+use quorate_grpc::metadata::{REPLAY_MS, SEND_ID};
+use quorate_grpc::pb::Code;
+use quorate_grpc::{Method, Status};
+use quorate_protocol::remoting::header::idempotence::REPLAY_WINDOW;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 use tonic::body::Body;
 
 use super::client::{Client, Route};
 use super::link::{self, Head};
-use crate::gateway::replicas::FAST_INTERVAL;
-use crate::gateway::request::{ATTEMPTS_MAX, LONG_POLL_MAX};
-use crate::grpc::frame::{self, READ_TIMEOUT, Reader};
-use crate::grpc::metadata::{REPLAY_MS, SEND_ID};
-use crate::grpc::pb::Code;
-use crate::grpc::{Method, Status};
-use crate::remoting::header::idempotence::REPLAY_WINDOW;
+use crate::replicas::FAST_INTERVAL;
+use crate::request::{ATTEMPTS_MAX, LONG_POLL_MAX};
 
 /// The memory of a pending call apart from its message.
 const CALL_BYTES: usize = 2 << 10;

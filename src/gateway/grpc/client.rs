@@ -8,23 +8,23 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared};
+use quorate_base::debug;
+use quorate_base::env::{lock, spawn};
+use quorate_grpc::Peer;
+use quorate_grpc::pb::Code;
+use quorate_protocol::remoting::Connection;
 use tokio::time::{Instant, sleep, timeout};
-use tracing::debug;
 
 use super::backlog::Backlog;
 use super::link::Link;
-use crate::env::{lock, spawn};
-use crate::gateway::budget::{Account, REQUEST_BYTES_MAX};
-use crate::gateway::context::{Context, GrpcTargets};
-use crate::gateway::directory::Directory;
-use crate::gateway::group::Group;
-use crate::gateway::replicas::{BYPASS_AFTER, UNREACHABLE_AFTER};
-use crate::gateway::session::{RECONNECT_PAUSE, RESPONSE_BYTES_MAX};
-use crate::gateway::strangers::Strangers;
-use crate::gateway::view::GrpcTarget;
-use crate::grpc::Peer;
-use crate::grpc::pb::Code;
-use crate::remoting::Connection;
+use crate::budget::{Account, REQUEST_BYTES_MAX};
+use crate::context::{Context, GrpcTargets};
+use crate::directory::Directory;
+use crate::group::Group;
+use crate::replicas::{BYPASS_AFTER, UNREACHABLE_AFTER};
+use crate::session::{RECONNECT_PAUSE, RESPONSE_BYTES_MAX};
+use crate::strangers::Strangers;
+use crate::view::GrpcTarget;
 
 /// The pause between attempts to connect to an avoided replica.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
@@ -340,7 +340,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
-    use crate::gateway::view::Standing::{self, Follower, Leader, SuspectLeader};
+    use crate::view::Standing::{self, Follower, Leader, SuspectLeader};
 
     /// Returns the addresses that 100 clients choose. The first letter of an address is its group.
     fn chosen(replicas: &[(&str, Standing)], avoided: &str) -> Vec<String> {

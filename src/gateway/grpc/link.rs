@@ -11,16 +11,16 @@ use h2::{Ping, PingPong, RecvStream, SendStream};
 use hyper::header::CONTENT_LENGTH;
 use hyper::{Request, Uri};
 use prost::Message;
+use quorate_base::debug;
+use quorate_base::env::spawn;
+use quorate_grpc::Metadata;
+use quorate_grpc::pb::{self, Code};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
-use tracing::debug;
 
-use crate::env::spawn;
-use crate::gateway::context::Context;
-use crate::gateway::link::connect;
-use crate::grpc::Metadata;
-use crate::grpc::pb::{self, Code};
+use crate::context::Context;
+use crate::link::connect;
 
 /// What a replica may send before the gateway has found memory for it.
 const STREAM_WINDOW_BYTES: u32 = 512 << 10;

@@ -13,20 +13,20 @@ use std::collections::HashMap;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 
+use client::Client;
 use hyper::body::Incoming;
 use hyper::{Request, Response};
+use link::Head;
+use quorate_base::env::lock;
+use quorate_base::model::shares::Holder;
+use quorate_grpc::frame::Reader;
+use quorate_grpc::listener::Handler;
+use quorate_grpc::{Metadata, Method, Peer};
 use tonic::body::Body;
 
 use super::context::Context;
 use super::directory::Directory;
 use super::metrics;
-use crate::env::lock;
-use crate::grpc::frame::Reader;
-use crate::grpc::listener::Handler;
-use crate::grpc::{Metadata, Method, Peer};
-use crate::model::shares::Holder;
-use client::Client;
-use link::Head;
 
 /// Relays the calls of all gRPC clients.
 pub(super) struct Relay {

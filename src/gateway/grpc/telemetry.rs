@@ -16,15 +16,15 @@ use http_body_util::StreamBody;
 use hyper::body::Frame;
 use hyper::{HeaderMap, Response};
 use prost::Message;
+use quorate_base::env::spawn;
+use quorate_grpc::frame::{self, Reader};
+use quorate_grpc::{Peer, Status};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 use tonic::body::Body;
 
 use super::client::{Client, Route};
 use super::link::{self, Head};
-use crate::env::spawn;
-use crate::grpc::frame::{self, Reader};
-use crate::grpc::{Peer, Status};
 
 /// How often a stream checks whether the client's calls have moved because of an unreachable port, which no probe reports.
 const FOLLOW_INTERVAL: Duration = Duration::from_secs(1);

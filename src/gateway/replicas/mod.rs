@@ -6,13 +6,12 @@ mod replica;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use relay::Relay;
+use replica::{FOLLOWER_GRACE, Replica, SUSPECT_AFTER};
+pub(super) use replica::{RaftReport, Report};
 use tokio::time::Instant;
 
 use super::view::{Contact, GrpcTarget, LEADER_ID, Role, Standing, Target, View};
-use relay::Relay;
-use replica::{FOLLOWER_GRACE, Replica, SUSPECT_AFTER};
-
-pub(super) use replica::{RaftReport, Report};
 
 /// The probe interval during a failover.
 pub(super) const FAST_INTERVAL: Duration = Duration::from_millis(20);

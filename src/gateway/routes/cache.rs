@@ -5,9 +5,8 @@
 use std::collections::{BTreeMap, HashMap};
 
 use bytes::Bytes;
-
-use crate::remoting::Command;
-use crate::remoting::signature::CREDENTIAL_FIELDS;
+use quorate_protocol::remoting::Command;
+use quorate_protocol::remoting::signature::CREDENTIAL_FIELDS;
 
 const BYTES_MAX: usize = 16 << 20;
 /// The memory of an entry apart from its strings and its body.
@@ -89,8 +88,9 @@ impl Cache {
 
 #[cfg(test)]
 mod tests {
+    use quorate_protocol::remoting::RequestCode;
+
     use super::*;
-    use crate::remoting::RequestCode;
 
     #[test]
     fn a_full_cache_drops_the_oldest_route() {

@@ -7,17 +7,19 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use cache::{Cache, Lookup};
+use quorate_base::env::lock;
+use quorate_protocol::remoting::body::{BrokerData, ClusterInfo, TopicList, TopicRouteData};
+use quorate_protocol::remoting::json::{self, Style};
+use quorate_protocol::remoting::{
+    Answer, Client, Command, Connection, RequestCode, ResponseCode, Service, version,
+};
 use tokio::time::Instant;
 
 use super::context::Context;
 use super::directory::Directory;
 use super::name_servers::is_success;
 use super::view::LEADER_ID;
-use crate::env::lock;
-use crate::remoting::body::{BrokerData, ClusterInfo, TopicList, TopicRouteData};
-use crate::remoting::json::{self, Style};
-use crate::remoting::{Answer, Client, Command, Connection, RequestCode, ResponseCode, Service, version};
-use cache::{Cache, Lookup};
 
 /// How long a lookup waits for the first contact with its groups.
 const CONTACT_WAIT: Duration = Duration::from_millis(200);

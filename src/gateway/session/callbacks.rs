@@ -1,8 +1,9 @@
 //! Requests from a broker to the client, and their responses.
 
+use quorate_protocol::remoting::Command;
+
 use super::Session;
-use crate::gateway::socket::Frame;
-use crate::remoting::Command;
+use crate::socket::Frame;
 
 /// Requests of brokers that may await the client's response.
 const CALLBACKS_MAX: usize = 4096;

@@ -6,13 +6,13 @@ use std::sync::Arc;
 use std::task::{self, Poll};
 use std::time::Duration;
 
+use quorate_base::debug;
 use tokio::sync::watch;
 use tokio::time::Instant;
-use tracing::debug;
 
 use super::{RECONNECT_PAUSE, Session, TICK};
-use crate::gateway::link::Link;
-use crate::gateway::view::{LEADER_ID, Role, View};
+use crate::link::Link;
+use crate::view::{LEADER_ID, Role, View};
 
 /// A former leader keeps the client's registration until the client has polled its route and sent a heartbeat to the follower's
 /// port. Otherwise that replica would return incomplete consumer lists.

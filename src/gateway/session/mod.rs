@@ -18,9 +18,10 @@ use std::task::{self, Poll};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use quorate_base::debug;
+use quorate_protocol::remoting::proxy;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, Sleep, sleep, timeout};
-use tracing::debug;
 
 use super::budget::{Account, REQUEST_BYTES_MAX, YIELD_CHECK_INTERVAL};
 use super::context::Context;
@@ -32,7 +33,6 @@ use super::request::Request;
 use super::socket::{Frame, Socket};
 use super::strangers::Strangers;
 use super::view::{Target, View};
-use crate::remoting::proxy;
 
 /// Neither side is read while more than this waits for the client.
 pub(super) const RESPONSE_BYTES_MAX: usize = 1 << 20;

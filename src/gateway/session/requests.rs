@@ -2,16 +2,16 @@
 
 use std::mem::take;
 
+use quorate_protocol::remoting::{RequestCode, ResponseCode};
 use tokio::time::Instant;
 
 use super::{Parked, REQUEST_BYTES_MAX, Session};
-use crate::gateway::advertised::replace_store_host;
-use crate::gateway::heartbeats::SUPPORTS_V2;
-use crate::gateway::request::{Request, Written};
-use crate::gateway::socket::{Frame, Socket};
-use crate::gateway::strangers::proves_authentication;
-use crate::gateway::view::Role;
-use crate::remoting::{RequestCode, ResponseCode};
+use crate::advertised::replace_store_host;
+use crate::heartbeats::SUPPORTS_V2;
+use crate::request::{Request, Written};
+use crate::socket::{Frame, Socket};
+use crate::strangers::proves_authentication;
+use crate::view::Role;
 
 /// Requests keep waiting while a link has more output than this, so that those which time out can still be dropped.
 const OUTPUT_BYTES_MAX: usize = 256 << 10;

@@ -3,7 +3,7 @@
 use tokio::time::Instant;
 
 use super::{IDLE_TIMEOUT, Session, TICK};
-use crate::gateway::replicas::FAST_INTERVAL;
+use crate::replicas::FAST_INTERVAL;
 
 impl Session {
     /// Applies all timeouts, and sets the timer for the next one.

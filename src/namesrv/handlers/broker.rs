@@ -1,32 +1,33 @@
 //! REGISTER_BROKER (103), UNREGISTER_BROKER (104), GET_BROKER_CLUSTER_INFO (106), WIPE_WRITE_PERM_OF_BROKER (205),
 //! QUERY_DATA_VERSION (322), ADD_WRITE_PERM_OF_BROKER (327), GET_BROKER_MEMBER_GROUP (901), BROKER_HEARTBEAT (904).
 
-use super::{Refusal, Result, success};
-use crate::model::DataVersion;
-use crate::namesrv::routes::{Member, Registration, RouteTable};
-use crate::remoting::body::{
+use quorate_base::model::DataVersion;
+use quorate_protocol::remoting::body::{
     GetBrokerMemberGroupResponseBody, RegisterBrokerBody, TopicConfigAndMappingSerializeWrapper,
     TopicConfigSerializeWrapper,
 };
-use crate::remoting::header::{
+use quorate_protocol::remoting::header::{
     AddWritePermOfBrokerResponseHeader, BrokerHeartbeatRequestHeader, BrokerNameRequestHeader,
     GROUP_INCARNATION, GetBrokerMemberGroupRequestHeader, QueryDataVersionRequestHeader,
     QueryDataVersionResponseHeader, RegisterBrokerRequestHeader, SUPERSEDED_INCARNATION,
     UnregisterBrokerRequestHeader, WipeWritePermOfBrokerResponseHeader,
 };
-use crate::remoting::{Command, json, version};
+use quorate_protocol::remoting::{Command, json, version};
+
+use super::{Refusal, Result, success};
+use crate::routes::{Member, Registration, RouteTable};
 
 /// The first byte of every zlib stream, and of no JSON document.
 const ZLIB: u8 = 0x78;
 
 /// Returns whether the body of a registration is compressed. 5.x brokers compress without saying so in the header.
-pub(in crate::namesrv) fn is_compressed(request: &Command) -> bool {
+pub(crate) fn is_compressed(request: &Command) -> bool {
     let first = request.body.slices().first().and_then(|bytes| bytes.first());
     request.ext_fields.is_true("compressed") || first == Some(&ZLIB)
 }
 
 /// Reads a registration. Takes long if the broker has many topics.
-pub(in crate::namesrv) fn registration(
+pub(crate) fn registration(
     request: &Command,
     connection: u64,
     now_ms: i64,
@@ -76,18 +77,18 @@ pub(in crate::namesrv) fn registration(
 }
 
 /// Reads whose leave an UNREGISTER_BROKER asks for.
-pub(in crate::namesrv) fn leave(request: &Command) -> std::result::Result<(String, Member), Refusal> {
+pub(crate) fn leave(request: &Command) -> std::result::Result<(String, Member), Refusal> {
     let header: UnregisterBrokerRequestHeader = request.header()?;
     Ok((header.broker_name, Member { cluster: header.cluster_name, address: header.broker_addr }))
 }
 
-pub(in crate::namesrv) fn heartbeat(routes: &mut RouteTable, request: &Command, now_ms: i64) -> Result {
+pub(crate) fn heartbeat(routes: &mut RouteTable, request: &Command, now_ms: i64) -> Result {
     let header: BrokerHeartbeatRequestHeader = request.header()?;
     routes.heard_of(&Member { cluster: header.cluster_name, address: header.broker_addr }, now_ms);
     Ok(success())
 }
 
-pub(in crate::namesrv) fn data_version(routes: &mut RouteTable, request: &Command, now_ms: i64) -> Result {
+pub(crate) fn data_version(routes: &mut RouteTable, request: &Command, now_ms: i64) -> Result {
     let header: QueryDataVersionRequestHeader = request.header()?;
     let asked: DataVersion = request.json()?;
     let member = Member { cluster: header.cluster_name, address: header.broker_addr };
@@ -100,23 +101,23 @@ pub(in crate::namesrv) fn data_version(routes: &mut RouteTable, request: &Comman
     })
 }
 
-pub(in crate::namesrv) fn clusters(routes: &RouteTable) -> Command {
+pub(crate) fn clusters(routes: &RouteTable) -> Command {
     success().with_json(&routes.cluster_info())
 }
 
-pub(in crate::namesrv) fn members(routes: &RouteTable, request: &Command) -> Result {
+pub(crate) fn members(routes: &RouteTable, request: &Command) -> Result {
     let header: GetBrokerMemberGroupRequestHeader = request.header()?;
     let group = routes.member_group(&header.cluster_name, &header.broker_name);
     Ok(success().with_json(&GetBrokerMemberGroupResponseBody { broker_member_group: Some(group) }))
 }
 
-pub(in crate::namesrv) fn wipe_write_perm(routes: &mut RouteTable, request: &Command) -> Result {
+pub(crate) fn wipe_write_perm(routes: &mut RouteTable, request: &Command) -> Result {
     let header: BrokerNameRequestHeader = request.header()?;
     let wipe_topic_count = routes.wipe_write_perm(&header.broker_name);
     Ok(success().with_header(&WipeWritePermOfBrokerResponseHeader { wipe_topic_count }))
 }
 
-pub(in crate::namesrv) fn add_write_perm(routes: &mut RouteTable, request: &Command) -> Result {
+pub(crate) fn add_write_perm(routes: &mut RouteTable, request: &Command) -> Result {
     let header: BrokerNameRequestHeader = request.header()?;
     let add_topic_count = routes.add_write_perm(&header.broker_name);
     Ok(success().with_header(&AddWritePermOfBrokerResponseHeader { add_topic_count }))

@@ -1,14 +1,15 @@
 //! PUT_KV_CONFIG (100), GET_KV_CONFIG (101), DELETE_KV_CONFIG (102), GET_KVLIST_BY_NAMESPACE (219).
 
-use super::{Refusal, Result, success};
-use crate::namesrv::kv::KvStore;
-use crate::remoting::Command;
-use crate::remoting::header::{
+use quorate_protocol::remoting::Command;
+use quorate_protocol::remoting::header::{
     GetKvConfigResponseHeader, GetKvListByNamespaceRequestHeader, KvConfigRequestHeader,
     PutKvConfigRequestHeader,
 };
 
-pub(in crate::namesrv) async fn put(store: &KvStore, request: &Command) -> Result {
+use super::{Refusal, Result, success};
+use crate::kv::KvStore;
+
+pub(crate) async fn put(store: &KvStore, request: &Command) -> Result {
     let fields = &request.ext_fields;
     if fields.get("namespace").is_none() || fields.get("key").is_none() {
         return Err(Refusal::NoNamespaceOrKey);
@@ -18,7 +19,7 @@ pub(in crate::namesrv) async fn put(store: &KvStore, request: &Command) -> Resul
     Ok(success())
 }
 
-pub(in crate::namesrv) fn get(store: &KvStore, request: &Command) -> Result {
+pub(crate) fn get(store: &KvStore, request: &Command) -> Result {
     let KvConfigRequestHeader { namespace, key } = request.header()?;
     match store.read().get(&namespace, &key) {
         Some(value) => {
@@ -28,13 +29,13 @@ pub(in crate::namesrv) fn get(store: &KvStore, request: &Command) -> Result {
     }
 }
 
-pub(in crate::namesrv) async fn delete(store: &KvStore, request: &Command) -> Result {
+pub(crate) async fn delete(store: &KvStore, request: &Command) -> Result {
     let KvConfigRequestHeader { namespace, key } = request.header()?;
     store.change(|values| values.remove(&namespace, &key)).await?;
     Ok(success())
 }
 
-pub(in crate::namesrv) fn list(store: &KvStore, request: &Command) -> Result {
+pub(crate) fn list(store: &KvStore, request: &Command) -> Result {
     let GetKvListByNamespaceRequestHeader { namespace } = request.header()?;
     match store.read().list(&namespace) {
         Some(table) => Ok(success().with_json(&table)),

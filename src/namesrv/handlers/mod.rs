@@ -5,8 +5,9 @@ pub(super) mod kv;
 pub(super) mod settings;
 pub(super) mod topic;
 
+use quorate_protocol::remoting::{Command, ResponseCode};
+
 use super::refusal::Refusal;
-use crate::remoting::{Command, ResponseCode};
 
 type Result = std::result::Result<Command, Refusal>;
 

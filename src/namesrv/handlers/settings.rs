@@ -1,12 +1,13 @@
 //! UPDATE_NAMESRV_CONFIG (318), GET_NAMESRV_CONFIG (319).
 
-use super::{Result, success};
-use crate::config::properties;
-use crate::model::limits;
-use crate::namesrv::settings::Settings;
-use crate::remoting::Command;
+use quorate_base::model::limits;
+use quorate_config::properties;
+use quorate_protocol::remoting::Command;
 
-pub(in crate::namesrv) async fn update(settings: &Settings, request: &Command) -> Result {
+use super::{Result, success};
+use crate::settings::Settings;
+
+pub(crate) async fn update(settings: &Settings, request: &Command) -> Result {
     let body = request.body.to_bytes();
     limits::CONFIG_UPDATE.check(body.len())?;
     if body.is_empty() {
@@ -15,6 +16,6 @@ pub(in crate::namesrv) async fn update(settings: &Settings, request: &Command) -
     Ok(success().with_warnings(&settings.update(&properties::decode(&body)).await?))
 }
 
-pub(in crate::namesrv) fn get(settings: &Settings) -> Command {
+pub(crate) fn get(settings: &Settings) -> Command {
     success().with_body(settings.current().to_properties())
 }

@@ -2,30 +2,25 @@
 //! REGISTER_TOPIC_IN_NAMESRV (217), GET_TOPICS_BY_CLUSTER (224), GET_SYSTEM_TOPIC_LIST_FROM_NS (304), and the lists of
 //! unit topics (311, 312, 313).
 
-use tracing::warn;
-
-use super::{Refusal, Result, success};
-use crate::config::NamesrvConfig;
-use crate::model::limits;
-use crate::namesrv::kv::{KvStore, ORDER_TOPICS};
-use crate::namesrv::routes::{RouteTable, UnitFilter};
-use crate::remoting::body::TopicRouteData;
-use crate::remoting::header::{
+use quorate_base::model::limits;
+use quorate_base::warn;
+use quorate_config::NamesrvConfig;
+use quorate_protocol::remoting::body::TopicRouteData;
+use quorate_protocol::remoting::header::{
     DeleteTopicFromNamesrvRequestHeader, GetRouteInfoRequestHeader, GetTopicsByClusterRequestHeader,
     RegisterTopicRequestHeader, ZONE_NAME,
 };
-use crate::remoting::json::{Style, to_vec_styled};
-use crate::remoting::{Command, version};
+use quorate_protocol::remoting::json::{Style, to_vec_styled};
+use quorate_protocol::remoting::{Command, version};
+
+use super::{Refusal, Result, success};
+use crate::kv::{KvStore, ORDER_TOPICS};
+use crate::routes::{RouteTable, UnitFilter};
 
 /// The field in which clients ask for brokers of their zone only.
 const ZONE_MODE: &str = "__ZONE_MODE";
 
-pub(in crate::namesrv) fn route(
-    routes: &RouteTable,
-    kv: &KvStore,
-    config: &NamesrvConfig,
-    request: &Command,
-) -> Result {
+pub(crate) fn route(routes: &RouteTable, kv: &KvStore, config: &NamesrvConfig, request: &Command) -> Result {
     let GetRouteInfoRequestHeader { topic, accept_standard_json_only } = request.header()?;
     let Some(mut route) = routes.route(&topic, config.support_acting_master) else {
         return Err(Refusal::NoRoute(topic));
@@ -44,18 +39,14 @@ pub(in crate::namesrv) fn route(
     Ok(success().with_body(to_vec_styled(&route, style)))
 }
 
-pub(in crate::namesrv) fn all(routes: &RouteTable, config: &NamesrvConfig) -> Result {
+pub(crate) fn all(routes: &RouteTable, config: &NamesrvConfig) -> Result {
     if !config.enable_all_topic_list {
         return Err(Refusal::Disabled);
     }
     Ok(success().with_json(&routes.all_topics()))
 }
 
-pub(in crate::namesrv) fn of_cluster(
-    routes: &RouteTable,
-    config: &NamesrvConfig,
-    request: &Command,
-) -> Result {
+pub(crate) fn of_cluster(routes: &RouteTable, config: &NamesrvConfig, request: &Command) -> Result {
     if !config.enable_topic_list {
         return Err(Refusal::Disabled);
     }
@@ -63,22 +54,18 @@ pub(in crate::namesrv) fn of_cluster(
     Ok(success().with_json(&routes.topics_of_cluster(&header.cluster)))
 }
 
-pub(in crate::namesrv) fn system(routes: &RouteTable) -> Command {
+pub(crate) fn system(routes: &RouteTable) -> Command {
     success().with_json(&routes.system_topics())
 }
 
-pub(in crate::namesrv) fn unit(routes: &RouteTable, config: &NamesrvConfig, filter: UnitFilter) -> Result {
+pub(crate) fn unit(routes: &RouteTable, config: &NamesrvConfig, filter: UnitFilter) -> Result {
     if !config.enable_topic_list {
         return Err(Refusal::Disabled);
     }
     Ok(success().with_json(&routes.unit_topics(filter)))
 }
 
-pub(in crate::namesrv) fn register(
-    routes: &mut RouteTable,
-    config: &NamesrvConfig,
-    request: &Command,
-) -> Result {
+pub(crate) fn register(routes: &mut RouteTable, config: &NamesrvConfig, request: &Command) -> Result {
     let RegisterTopicRequestHeader { topic } = request.header()?;
     if !request.body.is_empty() {
         let route: TopicRouteData = request.json()?;
@@ -92,7 +79,7 @@ pub(in crate::namesrv) fn register(
     Ok(success())
 }
 
-pub(in crate::namesrv) fn delete(routes: &mut RouteTable, request: &Command) -> Result {
+pub(crate) fn delete(routes: &mut RouteTable, request: &Command) -> Result {
     let header: DeleteTopicFromNamesrvRequestHeader = request.header()?;
     let cluster = header.cluster_name.filter(|cluster| !cluster.is_empty());
     routes.delete_topic(&header.topic, cluster.as_deref());

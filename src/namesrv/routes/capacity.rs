@@ -3,18 +3,19 @@
 //! A route is one topic on one broker group. The route count is an upper bound: additions raise it at once, and
 //! the periodic scan takes removals into account. So no request scans the table for it.
 
+use quorate_base::model::Topic;
+use quorate_base::model::limits::{self, Exceeded, Limit};
+use quorate_protocol::remoting::body::{QueueData, TopicQueueMappingInfo};
+
 use super::registration::Registered;
 use super::{Refused, Registration, RouteTable};
-use crate::model::Topic;
-use crate::model::limits::{self, Exceeded, Limit};
-use crate::remoting::body::{QueueData, TopicQueueMappingInfo};
 
 /// Queues of a static topic that take about as much memory as one route.
 const MAPPED_QUEUES_PER_ROUTE: usize = 16;
 
 impl Registration {
     /// Checks the limits that do not depend on the table.
-    pub(in crate::namesrv) fn check_limits(&self) -> Result<(), Exceeded> {
+    pub(crate) fn check_limits(&self) -> Result<(), Exceeded> {
         let mappings = &self.table.topic_queue_mapping_info_map;
         let names = [&self.broker_name, &self.member.cluster].into_iter().chain(&self.zone_name);
         let names = names.chain(&self.incarnation);
@@ -37,7 +38,7 @@ impl RouteTable {
     ///
     /// If the new routes of a known broker group do not fit, the rest of the registration still applies, so that
     /// its existing routes do not expire. The second value then tells why the new ones were left out.
-    pub(in crate::namesrv) fn register_within(
+    pub(crate) fn register_within(
         &mut self,
         mut registration: Registration,
         routes_max: Limit,
@@ -65,7 +66,7 @@ impl RouteTable {
     }
 
     /// Like [`RouteTable::register_topic`], if the new routes fit the limits.
-    pub(in crate::namesrv) fn register_topic_within(
+    pub(crate) fn register_topic_within(
         &mut self,
         topic: Topic,
         queues: Vec<QueueData>,
@@ -82,7 +83,7 @@ impl RouteTable {
     }
 
     /// Takes removed routes out of the count. Scans the table only if the count is above half of `routes_max`.
-    pub(in crate::namesrv) fn recount_routes(&mut self, routes_max: usize) {
+    pub(crate) fn recount_routes(&mut self, routes_max: usize) {
         if self.routes > routes_max / 2 {
             let mappings = self.static_topics.values().flat_map(|mappings| mappings.values());
             self.routes = self.topics.values().map(|queues| queues.len()).chain(mappings.map(weight)).sum();
@@ -90,7 +91,7 @@ impl RouteTable {
     }
 
     /// Returns the exact numbers of topics and routes.
-    pub(in crate::namesrv) fn topic_and_route_counts(&self) -> (usize, usize) {
+    pub(crate) fn topic_and_route_counts(&self) -> (usize, usize) {
         (self.topics.len(), self.topics.values().map(|queues| queues.len()).sum())
     }
 

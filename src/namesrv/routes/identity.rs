@@ -1,9 +1,9 @@
 //! Decides whether a registration comes from the group that is routed under its name.
 
-use tracing::warn;
+use quorate_base::env::KnownBad;
+use quorate_base::warn;
 
 use super::{Life, MASTER_ID, Member, Registration, RouteTable};
-use crate::env::KnownBad;
 
 /// An ignored broker registers again every second.
 const WARNING_INTERVAL_MS: i64 = 60_000;

@@ -10,13 +10,11 @@ mod zones;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use tracing::{info, warn};
-
-use crate::model::{DataVersion, Perm, Topic};
-use crate::remoting::body::{
+use quorate_base::model::{DataVersion, Perm, Topic};
+use quorate_base::{info, warn};
+use quorate_protocol::remoting::body::{
     BrokerData, BrokerMemberGroup, ClusterInfo, QueueData, TopicList, TopicQueueMappingInfo, TopicRouteData,
 };
-
 pub(super) use registration::{Refused, Registration};
 
 /// The id of a master.

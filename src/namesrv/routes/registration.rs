@@ -2,49 +2,49 @@
 
 use std::collections::BTreeMap;
 
-use tracing::{debug, info, warn};
+use quorate_base::env::KnownBad;
+use quorate_base::model::limits::Exceeded;
+use quorate_base::model::{Perm, Topic, TopicConfig};
+use quorate_base::{debug, info, warn};
+use quorate_protocol::remoting::body::{BrokerData, QueueData, TopicConfigAndMappingSerializeWrapper};
 
 use super::{Life, MASTER_ID, MasterTerm, Member, MinIdChange, RouteTable, SILENCE_MS};
-use crate::env::KnownBad;
-use crate::model::limits::Exceeded;
-use crate::model::{Perm, Topic, TopicConfig};
-use crate::remoting::body::{BrokerData, QueueData, TopicConfigAndMappingSerializeWrapper};
 
 /// What a broker tells.
 #[derive(Debug)]
-pub(in crate::namesrv) struct Registration {
-    pub(in crate::namesrv) member: Member,
-    pub(in crate::namesrv) broker_name: String,
-    pub(in crate::namesrv) broker_id: i64,
-    pub(in crate::namesrv) ha_address: Option<String>,
-    pub(in crate::namesrv) zone_name: Option<String>,
+pub(crate) struct Registration {
+    pub(crate) member: Member,
+    pub(crate) broker_name: String,
+    pub(crate) broker_id: i64,
+    pub(crate) ha_address: Option<String>,
+    pub(crate) zone_name: Option<String>,
     /// Of its Raft group.
-    pub(in crate::namesrv) incarnation: Option<String>,
+    pub(crate) incarnation: Option<String>,
     /// The incarnation that its forced promotion has ended.
-    pub(in crate::namesrv) superseded: Option<String>,
+    pub(crate) superseded: Option<String>,
     /// How long it may be silent, in milliseconds.
-    pub(in crate::namesrv) silence_ms: Option<i64>,
+    pub(crate) silence_ms: Option<i64>,
     /// `None` for brokers older than 5.0, whose slaves register no topics.
-    pub(in crate::namesrv) enable_acting_master: Option<bool>,
-    pub(in crate::namesrv) table: TopicConfigAndMappingSerializeWrapper,
+    pub(crate) enable_acting_master: Option<bool>,
+    pub(crate) table: TopicConfigAndMappingSerializeWrapper,
     /// `None` leaves them as they are.
-    pub(in crate::namesrv) filter_servers: Option<Vec<String>>,
-    pub(in crate::namesrv) connection: u64,
-    pub(in crate::namesrv) now_ms: i64,
+    pub(crate) filter_servers: Option<Vec<String>>,
+    pub(crate) connection: u64,
+    pub(crate) now_ms: i64,
     /// Topics of the group that are not in the table are removed.
-    pub(in crate::namesrv) replaces_topics: bool,
+    pub(crate) replaces_topics: bool,
 }
 
 /// A registration was taken, or ignored because the id belongs to a newer leader.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(in crate::namesrv) struct Registered {
+pub(crate) struct Registered {
     /// For slaves: the address of the master, if it is known.
-    pub(in crate::namesrv) master_address: Option<String>,
+    pub(crate) master_address: Option<String>,
     /// For slaves: where the master streams its log.
-    pub(in crate::namesrv) ha_address: Option<String>,
-    pub(in crate::namesrv) change: Option<MinIdChange>,
+    pub(crate) ha_address: Option<String>,
+    pub(crate) change: Option<MinIdChange>,
     /// Why it was ignored, for the broker's log.
-    pub(in crate::namesrv) ignored: Option<String>,
+    pub(crate) ignored: Option<String>,
 }
 
 impl Registered {
@@ -55,7 +55,7 @@ impl Registered {
 
 /// A registration that was refused.
 #[derive(Debug, PartialEq, Eq)]
-pub(in crate::namesrv) enum Refused {
+pub(crate) enum Refused {
     /// A single topic, of a broker that has not registered as a whole.
     NotRegistered,
     /// The table has no space for it.
@@ -64,7 +64,7 @@ pub(in crate::namesrv) enum Refused {
 
 impl RouteTable {
     /// Takes a registration. The order of the steps is Java's: each can be seen by what the next one does.
-    pub(in crate::namesrv) fn register(&mut self, registration: Registration) -> Result<Registered, Refused> {
+    pub(crate) fn register(&mut self, registration: Registration) -> Result<Registered, Refused> {
         let Registration { member, broker_name, broker_id, .. } = &registration;
         let broker_id = *broker_id;
         self.remove_superseded(&registration);

@@ -1,7 +1,8 @@
+use quorate_base::model::TopicConfig;
+use quorate_protocol::remoting::body::TopicConfigAndMappingSerializeWrapper;
+
 use super::registration::Registered;
 use super::*;
-use crate::model::TopicConfig;
-use crate::remoting::body::TopicConfigAndMappingSerializeWrapper;
 
 const NOW: i64 = 1_700_000_000_000;
 const NOBODY: [u64; 0] = [];

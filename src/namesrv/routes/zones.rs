@@ -3,8 +3,9 @@
 //! Apache RocketMQ records one zone per group. A Raft group spans zones and can be led from any of them, so each member's zone
 //! counts. It still counts while that replica is down, or a restart would take the group from the clients in its zone.
 
+use quorate_protocol::remoting::body::TopicRouteData;
+
 use super::{MASTER_ID, Registration, RouteTable};
-use crate::remoting::body::TopicRouteData;
 
 /// Beyond this many zone records of a group, those of absent replicas are dropped.
 const RECORDS_MAX: usize = 16;
@@ -26,7 +27,7 @@ impl RouteTable {
     }
 
     /// Keeps the groups that have a member in `zone`, and those without a master: a remote read is better than none.
-    pub(in crate::namesrv) fn keep_zone(&self, route: &mut TopicRouteData, zone: &str) {
+    pub(crate) fn keep_zone(&self, route: &mut TopicRouteData, zone: &str) {
         let (kept, removed): (Vec<_>, Vec<_>) =
             std::mem::take(&mut route.broker_datas).into_iter().partition(|group| {
                 let name = &group.broker_name;

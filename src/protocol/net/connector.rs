@@ -18,13 +18,13 @@ pub(super) static RESOLVER: LazyLock<Resolver> = LazyLock::new(Resolver::new);
 /// Connects to `host:port` and sets `TCP_NODELAY`. `limit` applies to each of the host's addresses.
 ///
 /// If a lookup fails or is slow, the last known addresses are used. Only a name that has never resolved waits for DNS.
-pub(crate) async fn connect(address: &str, limit: Duration) -> io::Result<TcpStream> {
+pub async fn connect(address: &str, limit: Duration) -> io::Result<TcpStream> {
     connect_by_name(address, limit, false).await
 }
 
 /// Like [`connect`], and also survives stale DNS: it falls back to the last address that worked. That address may belong to
 /// another server by now, so the caller must verify its peer's identity.
-pub(crate) async fn connect_to_verify(address: &str, limit: Duration) -> io::Result<TcpStream> {
+pub async fn connect_to_verify(address: &str, limit: Duration) -> io::Result<TcpStream> {
     connect_by_name(address, limit, true).await
 }
 
@@ -54,14 +54,14 @@ async fn connect_by_name(address: &str, limit: Duration, distrusts_dns: bool) ->
 
 /// Reports that the last connection to `address` led to another server than the intended one. The caller must close that
 /// connection. The next one resolves the name again, and prefers its other addresses.
-pub(crate) fn reached_wrong_server(address: &str) {
+pub fn reached_wrong_server(address: &str) {
     if let Some(name) = split(address).ok().and_then(|(host, _)| RESOLVER.known(host)) {
         name.reached_wrong_server();
     }
 }
 
 /// Returns whether an error of [`connect`] says nothing about the peer, because DNS or this host failed.
-pub(crate) fn is_local_failure(error: &io::Error) -> bool {
+pub fn is_local_failure(error: &io::Error) -> bool {
     const LOCAL: [Errno; 8] = [
         Errno::MFILE,
         Errno::NFILE,

@@ -16,16 +16,16 @@ use std::os::fd::{AsFd, AsRawFd, RawFd};
 use std::sync::Mutex;
 use std::time::Duration;
 
+use quorate_base::env::lock;
+use quorate_base::warn;
 use rustix::io::{Errno, fcntl_dupfd_cloexec};
 use rustix::process::{Resource, getrlimit};
 use tokio::time::Instant;
 
-use crate::env::lock;
-
 /// How often a server calls [`rebalance`].
 pub(crate) const REBALANCE_INTERVAL: Duration = Duration::from_millis(250);
 /// How many connections of unknown peers a port keeps once it has to use the reserve.
-pub(crate) const STRANGERS_MAX: usize = 4;
+pub const STRANGERS_MAX: usize = 4;
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 static GROWTH: Mutex<Option<Growth>> = Mutex::new(None);
@@ -72,7 +72,7 @@ impl Reserve {
         if warned.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
             *warned = Some(Instant::now());
             drop(warned);
-            tracing::warn!(
+            warn!(
                 limit = self.limit,
                 reserved = self.size + self.grown,
                 "the open file limit (RLIMIT_NOFILE) is nearly reached; rejecting connections to keep the \
@@ -83,7 +83,7 @@ impl Reserve {
 }
 
 /// Returns whether a socket occupies the reserve.
-pub(crate) fn is_reserved(socket: &impl AsRawFd) -> bool {
+pub fn is_reserved(socket: &impl AsRawFd) -> bool {
     socket.as_raw_fd() >= Reserve::current().clients_end()
 }
 
@@ -115,6 +115,6 @@ pub(crate) fn rebalance(probe: impl AsFd) -> Range<RawFd> {
 }
 
 /// Logs that clients were disconnected because of [`rebalance`], at a bounded rate.
-pub(crate) fn warn_of_shortage() {
+pub fn warn_of_shortage() {
     Reserve::current().warn();
 }

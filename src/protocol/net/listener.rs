@@ -5,13 +5,13 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, RawFd};
 use std::time::Duration;
 
+use quorate_base::env::LogOnce;
+use quorate_base::warn;
 use tokio::net::{TcpListener, TcpSocket, TcpStream, lookup_host};
 use tokio::time::{Instant, sleep_until};
-use tracing::warn;
 
 use super::descriptors::Reserve;
 use super::{canonical, split};
-use crate::env::LogOnce;
 
 /// Connections that the kernel queues until they are accepted. Apache RocketMQ's value.
 const BACKLOG: u32 = 1024;
@@ -20,7 +20,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// A listening socket. As in Java, `0.0.0.0` and `::` accept both IPv4 and IPv6.
 #[derive(Debug)]
-pub(crate) struct Listener {
+pub struct Listener {
     socket: TcpListener,
     local: SocketAddr,
     failures: LogOnce,
@@ -29,15 +29,12 @@ pub(crate) struct Listener {
 
 impl Listener {
     /// Listens on `host:port`. Port 0 selects a free port. Of a name's addresses, IPv4 takes precedence.
-    pub(crate) async fn bind(address: &str) -> io::Result<Self> {
+    pub async fn bind(address: &str) -> io::Result<Self> {
         Self::bind_one_of(lookup_host(split(address)?).await?, BACKLOG)
     }
 
     /// Like [`Self::bind`], for addresses that need no lookup.
-    pub(crate) fn bind_one_of(
-        addresses: impl IntoIterator<Item = SocketAddr>,
-        backlog: u32,
-    ) -> io::Result<Self> {
+    pub fn bind_one_of(addresses: impl IntoIterator<Item = SocketAddr>, backlog: u32) -> io::Result<Self> {
         let address = addresses.into_iter().min_by_key(SocketAddr::is_ipv6);
         let mut local = address.ok_or(io::ErrorKind::AddrNotAvailable)?;
         let socket = match local.ip() == Ipv4Addr::UNSPECIFIED {
@@ -49,18 +46,18 @@ impl Listener {
     }
 
     /// Returns the requested address, with the actual port.
-    pub(crate) fn local_addr(&self) -> SocketAddr {
+    pub fn local_addr(&self) -> SocketAddr {
         self.local
     }
 
     /// Returns the next client connection, with `TCP_NODELAY` set, and its peer. Closes connections that would occupy the
     /// descriptor reserve, and logs and retries errors. Cancel safe.
-    pub(crate) async fn accept(&mut self) -> (TcpStream, SocketAddr) {
+    pub async fn accept(&mut self) -> (TcpStream, SocketAddr) {
         self.accept_below(Reserve::clients_end).await
     }
 
     /// Like [`Self::accept`], for probes, replicas and slaves, which may use a part of the reserve.
-    pub(crate) async fn accept_essential(&mut self) -> (TcpStream, SocketAddr) {
+    pub async fn accept_essential(&mut self) -> (TcpStream, SocketAddr) {
         self.accept_below(Reserve::connections_end).await
     }
 

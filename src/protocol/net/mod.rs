@@ -1,8 +1,7 @@
 //! TCP for every server and client of the process: one connector, one listener, and the descriptor reserve.
 
 mod connector;
-pub(crate) mod descriptors;
-#[cfg(test)]
+pub mod descriptors;
 mod fake_dns;
 mod listener;
 mod resolver;
@@ -11,13 +10,12 @@ mod tests;
 
 use std::net::SocketAddr;
 
-pub(crate) use connector::{connect, connect_to_verify, is_local_failure, reached_wrong_server};
-#[cfg(test)]
-pub(crate) use fake_dns::Dns;
-pub(crate) use listener::Listener;
+pub use connector::{connect, connect_to_verify, is_local_failure, reached_wrong_server};
+pub use fake_dns::Dns;
+pub use listener::Listener;
 
 /// Returns `host:port`, with brackets around an IPv6 address.
-pub(crate) fn join(host: &str, port: u16) -> String {
+pub fn join(host: &str, port: u16) -> String {
     match host.contains(':') && !host.starts_with('[') {
         true => format!("[{host}]:{port}"),
         false => format!("{host}:{port}"),

@@ -2,11 +2,12 @@
 
 use std::collections::VecDeque;
 
+use quorate_base::model::limits;
+use quorate_base::model::shares::{Holder, Shares};
+use quorate_config::Networks;
+
 use super::anonymous::AnonymousBudget;
 use super::connection::{Connection, Limits};
-use crate::config::Networks;
-use crate::model::limits;
-use crate::model::shares::{Holder, Shares};
 
 /// The share of `connectionsMax` that may be unauthenticated.
 const CONNECTIONS_DIVISOR: usize = 4;
@@ -15,15 +16,15 @@ const CONNECTIONS_MIN: usize = 64;
 
 /// The rules of a server with authentication.
 #[derive(Debug, Clone)]
-pub(crate) struct Admission {
+pub struct Admission {
     /// The peers whose PROXY header is believed.
-    pub(crate) proxies: Networks,
+    pub proxies: Networks,
     /// `None` while unauthenticated requests are still served, as in audit-only mode.
-    pub(crate) budget: Option<AnonymousBudget>,
+    pub budget: Option<AnonymousBudget>,
 }
 
 /// Returns how many of a server's connections may be unauthenticated.
-pub(crate) fn share_of_connections(connections_max: usize) -> usize {
+pub fn share_of_connections(connections_max: usize) -> usize {
     CONNECTIONS_MIN.max(connections_max / CONNECTIONS_DIVISOR)
 }
 

@@ -3,15 +3,16 @@
 //! A signature covers the body, so a large first request must be buffered before it can be verified. Such frames take their
 //! memory from a pool of their own, and a flood of them cannot displace the requests of authenticated connections.
 
+use quorate_base::model::limits::{self, Limit};
+
 use super::budget::InputBudget;
-use crate::model::limits::{self, Limit};
 
 /// The share of `inputBytesMax` that unauthenticated connections get in addition.
 const INPUT_DIVISOR: usize = 8;
 
 /// The limits of connections that have not authenticated.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct AnonymousBudget {
+pub struct AnonymousBudget {
     pub(super) frame: Limit,
     pub(crate) input: InputBudget,
     /// `connectionsMax`, if they get only a part of it.
@@ -27,7 +28,7 @@ impl AnonymousBudget {
     pub(super) const READ_BYTES_MAX: usize = 16 << 10;
 
     /// `frame_bytes_max` is the size of the largest request that a client may send first.
-    pub(crate) fn new(frame_bytes_max: usize, input_bytes_max: usize) -> Self {
+    pub fn new(frame_bytes_max: usize, input_bytes_max: usize) -> Self {
         Self {
             frame: limits::UNAUTHENTICATED_FRAME.at(frame_bytes_max),
             input: InputBudget::of_unauthenticated(frame_bytes_max.max(input_bytes_max / INPUT_DIVISOR)),
@@ -36,7 +37,7 @@ impl AnonymousBudget {
     }
 
     /// Also limits their number, on a server that has nothing to offer to anonymous clients.
-    pub(crate) fn with_share_of(self, connections_max: usize) -> Self {
+    pub fn with_share_of(self, connections_max: usize) -> Self {
         Self { connections_max: Some(connections_max), ..self }
     }
 }

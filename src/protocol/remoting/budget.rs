@@ -8,20 +8,20 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{LazyLock, Mutex, MutexGuard};
 use std::time::Duration;
 
+use quorate_base::env::{lock, unlocked};
+use quorate_base::model::limits::{self, Exceeded, Limit};
+use quorate_base::model::shares::{Holder, Share, Shares};
+use quorate_base::warn;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
-
-use crate::env::{lock, unlocked};
-use crate::model::limits::{self, Exceeded, Limit};
-use crate::model::shares::{Holder, Share, Shares};
 
 /// How long a reservation waits for space. Stalled frames give way within this time, and clients wait 3 s.
 const WAIT: Duration = Duration::from_secs(1);
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 /// A frame makes progress each time this many more bytes have arrived.
-pub(crate) const PROGRESS_BYTES: usize = 64 << 10;
+pub const PROGRESS_BYTES: usize = 64 << 10;
 /// Time without progress after which a frame gives way to those that wait for the budget.
-pub(crate) const YIELD_AFTER: Duration = Duration::from_millis(500);
+pub const YIELD_AFTER: Duration = Duration::from_millis(500);
 
 /// Global because memory belongs to the process, however many brokers and name servers run in it.
 static PROCESS: LazyLock<Pool> = LazyLock::new(Pool::default);
@@ -38,13 +38,13 @@ struct Pool {
 }
 
 /// Returns the bytes of the large requests that this process is receiving or executing.
-pub(crate) fn pending_bytes() -> usize {
+pub fn pending_bytes() -> usize {
     PROCESS.used.total()
 }
 
 /// A server's view of the pool.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct InputBudget {
+pub struct InputBudget {
     pool: &'static Pool,
     limit: Limit,
     holder: Holder,
@@ -52,14 +52,14 @@ pub(crate) struct InputBudget {
 
 /// Bytes taken from the budget until this is dropped.
 #[derive(Debug)]
-pub(crate) struct Reservation {
+pub struct Reservation {
     budget: InputBudget,
     share: Mutex<Share>,
 }
 
 impl InputBudget {
     /// Returns the budget of this process, limited to `bytes_max`.
-    pub(crate) fn of_process(bytes_max: usize) -> Self {
+    pub fn of_process(bytes_max: usize) -> Self {
         Self { pool: &PROCESS, limit: limits::INPUT.at(bytes_max), holder: Holder::SERVER }
     }
 
@@ -73,17 +73,17 @@ impl InputBudget {
     }
 
     /// Returns the same budget, whose reservations count in the share of `holder`.
-    pub(crate) fn charged_to(self, holder: Holder) -> Self {
+    pub fn charged_to(self, holder: Holder) -> Self {
         Self { holder, ..self }
     }
 
     /// Returns an empty reservation.
-    pub(crate) fn reservation(self) -> Reservation {
+    pub fn reservation(self) -> Reservation {
         Reservation { budget: self, share: Mutex::new(self.pool.used.charge(self.holder, 0)) }
     }
 
     /// Fails if waiting reservations do not fit until some bytes are released.
-    pub(crate) fn check_uncontended(self) -> Result<(), Exceeded> {
+    pub fn check_uncontended(self) -> Result<(), Exceeded> {
         let (used, wanted) = (self.pool.used.total(), self.pool.wanted.load(Ordering::SeqCst));
         self.limit.check_added(used, wanted).inspect_err(|exceeded| self.warn(exceeded))
     }
@@ -106,19 +106,19 @@ impl InputBudget {
         let mut warned = lock(&self.pool.warned);
         if warned.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
             *warned = Some(Instant::now());
-            tracing::warn!("rejecting large requests: {exceeded}");
+            warn!("rejecting large requests: {exceeded}");
         }
     }
 }
 
 impl Reservation {
     /// Returns the number of reserved bytes.
-    pub(crate) fn bytes(&self) -> usize {
+    pub fn bytes(&self) -> usize {
         self.share().amount()
     }
 
     /// Reserves `bytes` more. Waits up to a second for space, unless the total can never fit.
-    pub(crate) async fn grow(&mut self, bytes: usize) -> Result<(), Exceeded> {
+    pub async fn grow(&mut self, bytes: usize) -> Result<(), Exceeded> {
         let (budget, share) = (self.budget, unlocked(&mut self.share));
         let warn = |exceeded: &Exceeded| budget.warn(exceeded);
         if share.grow(bytes, budget.limit).is_err() {

@@ -1,12 +1,12 @@
 //! The calling end: one connection for each address, opened when it is needed.
 
 use std::collections::HashMap;
-use std::future;
-use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
+use std::{future, io};
 
+use quorate_base::env::{lock, spawn};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout, timeout_at};
 use tracing::{Instrument, debug_span};
@@ -14,7 +14,6 @@ use tracing::{Instrument, debug_span};
 use super::command::Command;
 use super::connection::{Answer, CallError, Connection, Limits, Service, Socket, drive};
 use super::signature::Credentials;
-use crate::env::{lock, spawn};
 use crate::net;
 use crate::tls::{Connector, Stream};
 
@@ -48,15 +47,15 @@ impl Default for ClientConfig {
 
 /// How a client authenticates itself and protects its connections. The default is anonymous plaintext.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct ClientSecurity {
+pub struct ClientSecurity {
     /// Signs every request, including those sent through [`Client::connect`], and replaces an earlier signature.
-    pub(crate) credentials: Option<Credentials>,
-    pub(crate) tls: Option<Connector>,
+    pub credentials: Option<Credentials>,
+    pub tls: Option<Connector>,
 }
 
 impl ClientSecurity {
     /// Creates a client with the default limits.
-    pub(crate) fn client(&self) -> Client {
+    pub fn client(&self) -> Client {
         Client::with_security(ClientConfig::default(), self.clone())
     }
 }
@@ -200,7 +199,8 @@ impl Inner {
             drain: Duration::ZERO,
             resets_on_crash: false,
         };
-        let span = debug_span!("client connection", peer = %connection.peer());
+        let span =
+            debug_span!(target: quorate_base::log_target!(), "client connection", peer = %connection.peer());
         let running = drive(socket, connection.clone(), Arc::new(Refuse), limits, future::pending());
         Ok(Open { connection, task: spawn(running.instrument(span)) })
     }

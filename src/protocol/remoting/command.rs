@@ -2,6 +2,8 @@
 
 use std::cell::Cell;
 
+use quorate_base::fields::{self, Booleans};
+use quorate_base::model::limits;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -9,14 +11,12 @@ use super::body::Body;
 use super::code::{RequestCode, ResponseCode};
 use super::ext_fields::ExtFields;
 use super::json;
-use crate::fields::{self, Booleans};
-use crate::model::limits;
 
 /// The response field that holds warnings, one per line.
 const WARNINGS: &str = "warnings";
 
 /// Why a header could not be read; names the field.
-pub use crate::fields::Error as HeaderError;
+pub use quorate_base::fields::Error as HeaderError;
 
 /// `MQVersion` ordinals: what peers say they are, and which of them behave differently.
 pub mod version {
@@ -203,7 +203,8 @@ impl Command {
     }
 
     /// Adds warnings for the operator to a successful response. Apache RocketMQ's tools ignore them.
-    pub(crate) fn with_warnings(self, warnings: &[String]) -> Self {
+    #[doc(hidden)]
+    pub fn with_warnings(self, warnings: &[String]) -> Self {
         if warnings.is_empty() {
             return self;
         }
@@ -211,7 +212,8 @@ impl Command {
         self.with_field(WARNINGS, lines.join("\n"))
     }
 
-    pub(crate) fn warnings(&self) -> impl Iterator<Item = &str> {
+    #[doc(hidden)]
+    pub fn warnings(&self) -> impl Iterator<Item = &str> {
         self.ext_fields.get(WARNINGS).unwrap_or_default().lines()
     }
 
@@ -303,11 +305,13 @@ impl Command {
         self.flag |= Self::RESPONSE;
     }
 
-    pub(crate) fn mark_oneway(&mut self) {
+    #[doc(hidden)]
+    pub fn mark_oneway(&mut self) {
         self.flag |= Self::ONEWAY;
     }
 
-    pub(crate) fn clear_oneway(&mut self) {
+    #[doc(hidden)]
+    pub fn clear_oneway(&mut self) {
         self.flag &= !Self::ONEWAY;
     }
 }

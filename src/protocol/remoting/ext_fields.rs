@@ -80,13 +80,15 @@ impl ExtFields {
     }
 
     /// Keeps the fields whose keys pass a test.
-    pub(crate) fn retain(&mut self, keep: impl Fn(&str) -> bool) {
+    #[doc(hidden)]
+    pub fn retain(&mut self, keep: impl Fn(&str) -> bool) {
         let text = &self.text;
         self.entries.retain(|entry| keep(text.get(entry.key.clone()).unwrap_or_default()));
     }
 
     /// Adds the value of `key`, if there is one, as the field `copy`.
-    pub(crate) fn duplicate_as(&mut self, key: &str, copy: &str) {
+    #[doc(hidden)]
+    pub fn duplicate_as(&mut self, key: &str, copy: &str) {
         let Some(original) = self.entries.iter().rev().find(|entry| self.has_key(entry, key)) else { return };
         let value = original.value.clone();
         let key = self.push_text(copy, "").key;
@@ -104,7 +106,8 @@ impl ExtFields {
     }
 
     /// Returns the memory that the fields take.
-    pub(crate) fn bytes(&self) -> usize {
+    #[doc(hidden)]
+    pub fn bytes(&self) -> usize {
         self.text.capacity() + self.entries.capacity() * size_of::<Entry>()
     }
 

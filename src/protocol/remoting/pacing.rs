@@ -21,13 +21,13 @@ static TURNS: LazyLock<Semaphore> =
 
 /// Counts the bytes of one request.
 #[derive(Debug, Default)]
-pub(crate) struct Pacer {
+pub struct Pacer {
     bytes: usize,
 }
 
 impl Pacer {
     /// Records that `bytes` were read. After each slice, waits until the other ready tasks have run.
-    pub(crate) async fn after(&mut self, bytes: usize) {
+    pub async fn after(&mut self, bytes: usize) {
         self.bytes += bytes;
         if self.bytes >= SLICE_BYTES {
             self.bytes = 0;
@@ -42,8 +42,9 @@ mod tests {
     use std::sync::Arc;
     use std::sync::atomic::{AtomicUsize, Ordering};
 
+    use quorate_base::env::spawn;
+
     use super::*;
-    use crate::env::spawn;
 
     #[tokio::test]
     async fn a_task_waits_for_few_slices_however_many_requests_are_read() {

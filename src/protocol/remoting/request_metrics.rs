@@ -5,11 +5,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
+use quorate_base::env::lock;
+use quorate_base::metrics::{Histogram, Labels, Metric, Page};
 use tokio::time::Instant;
 
 use super::{Answer, Command, RequestCode, ResponseCode};
-use crate::env::lock;
-use crate::metrics::{Histogram, Labels, Metric, Page};
 
 const LATENCY: Metric = Metric::histogram(
     "rocketmq_request_latency_seconds",
@@ -28,11 +28,11 @@ const LONG_POLLING: [RequestCode; 4] = [
 
 /// Measures nothing until it is enabled, so a server without metrics does not read the clock for each request.
 #[derive(Debug, Default)]
-pub(crate) struct RequestMetrics(OnceLock<HashMap<RequestCode, OnceLock<Arc<Series>>>>);
+pub struct RequestMetrics(OnceLock<HashMap<RequestCode, OnceLock<Arc<Series>>>>);
 
 /// The latencies and response codes of one kind of request.
 #[derive(Debug)]
-pub(crate) struct Series {
+pub struct Series {
     latency: Histogram,
     successes: AtomicU64,
     /// The other responses, by code.
@@ -40,26 +40,26 @@ pub(crate) struct Series {
 }
 
 /// The measurement of one request.
-pub(crate) struct Timer(Option<(Arc<Series>, Instant)>);
+pub struct Timer(Option<(Arc<Series>, Instant)>);
 
 impl RequestMetrics {
-    pub(crate) fn enable(&self) {
+    pub fn enable(&self) {
         self.0.get_or_init(|| RequestCode::ALL.iter().map(|code| (*code, OnceLock::new())).collect());
     }
 
-    pub(crate) fn is_enabled(&self) -> bool {
+    pub fn is_enabled(&self) -> bool {
         self.0.get().is_some()
     }
 
     /// Starts to measure a request. Unknown codes are not measured, so that clients cannot add series without limit.
-    pub(crate) fn start(&self, request: &Command) -> Timer {
+    pub fn start(&self, request: &Command) -> Timer {
         let series = self.0.get().and_then(|all| all.get(&request.request_code()?));
-        let new = || Arc::new(Series::new());
+        let new = || Arc::new(Series::default());
         Timer(series.map(|series| (Arc::clone(series.get_or_init(new)), Instant::now())))
     }
 
     /// Adds the series of the request codes that have occurred.
-    pub(crate) fn collect(&self, labels: &Labels, page: &mut Page) {
+    pub fn collect(&self, labels: &Labels, page: &mut Page) {
         let Some(all) = self.0.get() else { return };
         for (code, series) in RequestCode::ALL.iter().filter_map(|code| Some((code, all.get(code)?.get()?))) {
             let labels = labels.and("request_code", code.name().to_lowercase());
@@ -71,15 +71,17 @@ impl RequestMetrics {
     }
 }
 
-impl Series {
-    /// The code of a successful response.
-    pub(crate) const SUCCESS: i32 = ResponseCode::Success.number();
-
-    pub(crate) fn new() -> Self {
+impl Default for Series {
+    fn default() -> Self {
         Self { latency: Histogram::of_latencies(), successes: AtomicU64::new(0), others: Mutex::default() }
     }
+}
 
-    pub(crate) fn record(&self, code: i32, latency: Duration) {
+impl Series {
+    /// The code of a successful response.
+    pub const SUCCESS: i32 = ResponseCode::Success.number();
+
+    pub fn record(&self, code: i32, latency: Duration) {
         self.latency.observe(latency);
         if code == Self::SUCCESS {
             self.successes.fetch_add(1, Ordering::Relaxed);
@@ -89,7 +91,7 @@ impl Series {
     }
 
     /// `name` returns the label of a code other than success.
-    pub(crate) fn collect(
+    pub fn collect(
         &self,
         labels: &Labels,
         is_long_polling: bool,
@@ -111,7 +113,7 @@ impl Series {
 
 impl Timer {
     /// Ends the measurement when `answer` is ready. A request whose connection closes first is not counted.
-    pub(crate) fn until(self, answer: Answer) -> Answer {
+    pub fn until(self, answer: Answer) -> Answer {
         let Some((series, started)) = self.0 else { return answer };
         let record = move |response: Command| {
             series.record(response.code, started.elapsed());

@@ -16,13 +16,13 @@ use super::command::{Command, Language, version};
 use super::header::idempotence::{REPLAY_MS, SEND_ID};
 
 /// The ext field that names the user.
-pub(crate) const ACCESS_KEY: &str = "AccessKey";
+pub const ACCESS_KEY: &str = "AccessKey";
 /// The ext field that holds the signature in Base64.
 pub(crate) const SIGNATURE: &str = "Signature";
 /// An optional session token. Apache RocketMQ does not validate it either.
 pub(crate) const SECURITY_TOKEN: &str = "SecurityToken";
 /// The fields that identify a sender.
-pub(crate) const CREDENTIAL_FIELDS: [&str; 3] = [ACCESS_KEY, SIGNATURE, SECURITY_TOKEN];
+pub const CREDENTIAL_FIELDS: [&str; 3] = [ACCESS_KEY, SIGNATURE, SECURITY_TOKEN];
 /// Java clients up to 4.9.3 add this field after signing.
 const UNIQUE_KEY_QUERY: &str = "_UNIQUE_KEY_QUERY";
 
@@ -32,9 +32,9 @@ const SIGNATURE_BYTES: usize = 28;
 /// The name under which a request was admitted, and the secret that verified its signature. An address in a white
 /// list of ACL 1.0 needs neither.
 #[derive(Debug, Default)]
-pub(crate) struct Signer {
-    pub(crate) name: Option<String>,
-    pub(crate) secret: Option<Secret>,
+pub struct Signer {
+    pub name: Option<String>,
+    pub secret: Option<Secret>,
 }
 
 /// A password or secret key. `Debug` hides it, and comparisons take constant time.
@@ -61,7 +61,8 @@ impl Secret {
     }
 
     /// Returns the HMAC-SHA1 of `content`.
-    pub(crate) fn hmac(&self, content: &[u8]) -> [u8; 20] {
+    #[doc(hidden)]
+    pub fn hmac(&self, content: &[u8]) -> [u8; 20] {
         self.0.mac.clone().chain_update(content).finalize().into_bytes().into()
     }
 }
@@ -113,7 +114,7 @@ pub fn verify(request: &Command, secret: &Secret) -> bool {
 }
 
 /// Returns the user that a request claims to be from. Only [`verify`] proves the claim.
-pub(crate) fn access_key(request: &Command) -> Option<&str> {
+pub fn access_key(request: &Command) -> Option<&str> {
     request.ext_fields.get(ACCESS_KEY).filter(|key| !key.is_empty())
 }
 

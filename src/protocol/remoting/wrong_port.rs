@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::Duration;
 
+use quorate_base::env::lock;
+use quorate_base::warn;
 use tokio::time::Instant;
 
 use super::Connection;
-use crate::env::lock;
 
 /// Clients reconnect at once, so each port logs at most this often.
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -21,7 +22,7 @@ pub(crate) fn grpc_client(connection: &Connection, remedy: &str) {
 }
 
 /// Logs a remoting client on a gRPC port.
-pub(crate) fn remoting_client(connection: &Connection, remedy: &str) {
+pub fn remoting_client(connection: &Connection, remedy: &str) {
     warn(connection, "a remoting client connected to the gRPC port", remedy);
 }
 
@@ -31,6 +32,6 @@ fn warn(connection: &Connection, what: &str, remedy: &str) {
     let mut warned = lock(&WARNED);
     if warned.get(&port).is_none_or(|at| at.elapsed() >= INTERVAL) {
         warned.insert(port, Instant::now());
-        tracing::warn!(peer = %connection.peer(), port, "{what}; {remedy}");
+        warn!(peer = %connection.peer(), port, "{what}; {remedy}");
     }
 }

@@ -5,6 +5,9 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use bytes::BytesMut;
+use quorate_base::env::{Disk, lock};
+use quorate_base::{debug, error, warn};
+use quorate_config::{ClientAuth, TlsConfig, TlsMode};
 use rustls::ServerConfig;
 use rustls::server::{ClientHello, ResolvesServerCert, WebPkiClientVerifier};
 use rustls::sign::CertifiedKey;
@@ -12,15 +15,12 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
 use tokio_rustls::TlsAcceptor;
-use tracing::{debug, error, warn};
 
 use super::provider::provider;
 use super::reload::Reloading;
 use super::stream::{Stream, Transport};
 use super::trust::{ClientVerifier, Trust};
 use super::{Error, certificate, pem};
-use crate::config::{ClientAuth, TlsConfig, TlsMode};
-use crate::env::{Disk, lock};
 
 /// The content type of a TLS handshake record. No remoting frame, HTTP request or PROXY header starts with it.
 const HANDSHAKE: u8 = 0x16;
@@ -34,7 +34,7 @@ const CLIENT_PORT_PROTOCOLS: &[&str] = &["h2", "http/1.1"];
 
 /// Accepts the connections of one or more ports. Clones share their certificates.
 #[derive(Debug, Clone)]
-pub(crate) struct Acceptor(Arc<Inner>);
+pub struct Acceptor(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
@@ -49,18 +49,18 @@ struct Inner {
 
 impl Acceptor {
     /// Returns the acceptor for `tls.server.mode`. Reads and validates the configured files.
-    pub(crate) fn new(config: &TlsConfig, disk: &Disk) -> Result<Self, Error> {
+    pub fn new(config: &TlsConfig, disk: &Disk) -> Result<Self, Error> {
         Self::with(config, disk, ("tls.server.mode", config.mode), config.client_auth, CLIENT_PORT_PROTOCOLS)
     }
 
     /// Like [`Acceptor::new`], with the certificate in `rmq-proxy.json` if there is one.
-    pub(crate) fn for_grpc(config: &TlsConfig, disk: &Disk) -> Result<Self, Error> {
+    pub fn for_grpc(config: &TlsConfig, disk: &Disk) -> Result<Self, Error> {
         let server_identity = config.grpc_identity.clone().or_else(|| config.server_identity.clone());
         Self::new(&TlsConfig { server_identity, ..config.clone() }, disk)
     }
 
     /// Returns the acceptor for `tls.http.mode`.
-    pub(crate) fn for_http(config: &TlsConfig, disk: &Disk) -> Result<Self, Error> {
+    pub fn for_http(config: &TlsConfig, disk: &Disk) -> Result<Self, Error> {
         Self::with(config, disk, ("tls.http.mode", config.http_mode), config.http_client_auth, &[])
     }
 
@@ -84,7 +84,7 @@ impl Acceptor {
     /// Waits for the first byte, and completes the handshake if it starts one. Logs why it rejects a connection.
     ///
     /// The caller limits the wait for the first byte, as it does for an idle connection.
-    pub(crate) async fn accept(&self, socket: TcpStream) -> io::Result<Stream> {
+    pub async fn accept(&self, socket: TcpStream) -> io::Result<Stream> {
         self.accept_after(socket, &mut BytesMut::new()).await
     }
 

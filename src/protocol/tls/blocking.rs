@@ -5,8 +5,7 @@ use std::net::TcpStream;
 use std::sync::Mutex;
 
 use bytes::{Buf, BytesMut};
-
-use crate::env::lock;
+use quorate_base::env::lock;
 
 /// Ciphertext per system call.
 const READ_BYTES_MIN: usize = 1 << 10;
@@ -14,7 +13,7 @@ const READ_BYTES_MAX: usize = 256 << 10;
 
 /// One thread may read while another one writes. The timeouts and the shutdown of [`Blocking::socket`] apply to both.
 #[derive(Debug)]
-pub(crate) struct Blocking {
+pub struct Blocking {
     socket: TcpStream,
     tls: Option<Box<Session>>,
 }
@@ -43,11 +42,11 @@ impl Blocking {
         Ok(Self { socket, tls })
     }
 
-    pub(crate) fn socket(&self) -> &TcpStream {
+    pub fn socket(&self) -> &TcpStream {
         &self.socket
     }
 
-    pub(crate) fn is_tls(&self) -> bool {
+    pub fn is_tls(&self) -> bool {
         self.tls.is_some()
     }
 }

@@ -1,5 +1,6 @@
 //! Generates certificates with ECDSA P-256 keys.
 
+use quorate_base::env::{Clock, civil};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose,
@@ -9,39 +10,38 @@ use rustls::pki_types::PrivatePkcs8KeyDer;
 use rustls::sign::CertifiedKey;
 
 use super::Error;
-use crate::env::{Clock, civil};
 
 const VALID_DAYS: i64 = 3650;
 const DAY_MS: i64 = 86_400_000;
 
 /// A certificate and its private key, in PEM format.
-pub(crate) struct Identity {
-    pub(crate) certificate: String,
-    pub(crate) key: String,
+pub struct Identity {
+    pub certificate: String,
+    pub key: String,
 }
 
 /// A certificate authority.
-pub(crate) struct Authority {
+pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
     clock: Clock,
 }
 
 impl Authority {
     /// Creates a CA with a new key, and returns it with its certificate and key.
-    pub(crate) fn create(name: &str, clock: &Clock) -> Result<(Self, Identity), Error> {
+    pub fn create(name: &str, clock: &Clock) -> Result<(Self, Identity), Error> {
         let (params, key) = (authority_params(name, clock)?, KeyPair::generate()?);
         let identity = Identity { certificate: params.self_signed(&key)?.pem(), key: key.serialize_pem() };
         Ok((Self { issuer: Issuer::new(params, key), clock: clock.clone() }, identity))
     }
 
     /// Reopens a CA that [`Authority::create`] created under the same name.
-    pub(crate) fn open(name: &str, key_pem: &str, clock: &Clock) -> Result<Self, Error> {
+    pub fn open(name: &str, key_pem: &str, clock: &Clock) -> Result<Self, Error> {
         let issuer = Issuer::new(authority_params(name, clock)?, KeyPair::from_pem(key_pem)?);
         Ok(Self { issuer, clock: clock.clone() })
     }
 
     /// Issues a certificate for both server and client authentication. `hosts` are DNS names or IP addresses.
-    pub(crate) fn issue(&self, name: &str, hosts: &[String]) -> Result<Identity, Error> {
+    pub fn issue(&self, name: &str, hosts: &[String]) -> Result<Identity, Error> {
         let (mut params, key) = (params(name, hosts, &self.clock)?, KeyPair::generate()?);
         params.is_ca = IsCa::ExplicitNoCa;
         params.use_authority_key_identifier_extension = true;

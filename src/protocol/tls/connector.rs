@@ -6,6 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
+use quorate_base::env::Disk;
+use quorate_config::TlsConfig;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
@@ -21,8 +23,6 @@ use super::reload::Reloading;
 use super::stream::{Stream, Transport};
 use super::trust::Trust;
 use super::{Error, pem};
-use crate::config::TlsConfig;
-use crate::env::Disk;
 
 /// The CA bundles of Debian, Red Hat, SUSE and Alpine.
 const SYSTEM_BUNDLES: [&str; 4] = [
@@ -34,7 +34,7 @@ const SYSTEM_BUNDLES: [&str; 4] = [
 
 /// Starts TLS on outgoing connections. Clones share their certificates.
 #[derive(Debug, Clone)]
-pub(crate) struct Connector {
+pub struct Connector {
     config: Arc<Reloading<ClientConfig>>,
     server_name: Option<ServerName<'static>>,
     handshake_timeout: Duration,
@@ -42,12 +42,12 @@ pub(crate) struct Connector {
 
 impl Connector {
     /// Returns a connector if the settings enable TLS for outgoing connections.
-    pub(crate) fn if_enabled(config: &TlsConfig, disk: &Disk) -> Result<Option<Self>, Error> {
+    pub fn if_enabled(config: &TlsConfig, disk: &Disk) -> Result<Option<Self>, Error> {
         config.is_client_enabled().then(|| Self::new(config, disk)).transpose()
     }
 
     /// Returns a connector for the `tls.client.*` keys. Reads and validates the configured files.
-    pub(crate) fn new(config: &TlsConfig, disk: &Disk) -> Result<Self, Error> {
+    pub fn new(config: &TlsConfig, disk: &Disk) -> Result<Self, Error> {
         let server_name = config.server_name.clone().map(ServerName::try_from).transpose();
         let server_name = server_name
             .map_err(|_| Error("tls.client.serverName: expected a DNS name or an IP address".into()))?;
@@ -76,7 +76,7 @@ impl Connector {
     /// Completes the handshake on a socket that is connected to `address` (`host:port`).
     ///
     /// With TLS 1.3 a server rejects the client's certificate only afterwards; see [`rejection`].
-    pub(crate) async fn connect(&self, address: &str, socket: TcpStream) -> io::Result<Stream> {
+    pub async fn connect(&self, address: &str, socket: TcpStream) -> io::Result<Stream> {
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
         let name = match self.server_name.clone().or_else(|| ServerName::try_from(host.to_owned()).ok()) {
             Some(name) => name,

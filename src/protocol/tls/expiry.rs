@@ -6,9 +6,9 @@ use std::sync::{Arc, Mutex, Weak};
 
 use pkcs8::der::asn1::{AnyRef, GeneralizedTime, UtcTime};
 use pkcs8::der::{Decode, Reader, SliceReader, Tag, Tagged};
+use quorate_base::env::{Clock, lock};
+use quorate_base::warn;
 use serde::{Deserialize, Serialize};
-
-use crate::env::{Clock, lock};
 
 const DAY_MS: i64 = 86_400_000;
 /// An expiry is near within this time, and within the last fifth of the validity period. Automatic renewal comes earlier.
@@ -23,10 +23,10 @@ static WARNED: Mutex<BTreeMap<String, String>> = Mutex::new(BTreeMap::new());
 /// The validity period of the certificate in a file, in milliseconds since 1970.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct Validity {
-    pub(crate) file: String,
+pub struct Validity {
+    pub file: String,
     pub(crate) not_before_ms: i64,
-    pub(crate) not_after_ms: i64,
+    pub not_after_ms: i64,
 }
 
 /// A configuration with certificates.
@@ -52,12 +52,12 @@ impl Validity {
         Some(Self { file: file.display().to_string(), not_before_ms, not_after_ms })
     }
 
-    pub(crate) fn has_expired(&self, now_ms: i64) -> bool {
+    pub fn has_expired(&self, now_ms: i64) -> bool {
         now_ms > self.not_after_ms
     }
 
     /// Describes an expiry that has passed or is near.
-    pub(crate) fn problem(&self, now_ms: i64) -> Option<String> {
+    pub fn problem(&self, now_ms: i64) -> Option<String> {
         let (file, left_ms) = (self.file.escape_debug(), self.not_after_ms.saturating_sub(now_ms));
         let near_ms = NEAR_MS.min(self.not_after_ms.saturating_sub(self.not_before_ms) / NEAR_DIVISOR);
         match left_ms / DAY_MS {
@@ -73,9 +73,7 @@ impl Validity {
         let problem = self.problem(Clock::system().now_ms()).unwrap_or_default();
         let previous = lock(&WARNED).insert(self.file.clone(), problem.clone());
         if !problem.is_empty() && previous.as_ref() != Some(&problem) {
-            tracing::warn!(
-                "{problem}; peers that verify it reject an expired certificate, so replace the file"
-            );
+            warn!("{problem}; peers that verify it reject an expired certificate, so replace the file");
         }
     }
 }
@@ -93,7 +91,7 @@ pub(super) fn register(source: &Arc<impl Source + 'static>) {
 }
 
 /// Returns the period of each certificate file in use. A trust file counts with the CA that expires last.
-pub(crate) fn validities() -> Vec<Validity> {
+pub fn validities() -> Vec<Validity> {
     let sources: Vec<_> = lock(&SOURCES).iter().filter_map(Weak::upgrade).collect();
     let mut all: Vec<_> = sources.into_iter().flat_map(Source::validities).collect();
     all.sort_by(|a, b| (&a.file, a.not_after_ms).cmp(&(&b.file, b.not_after_ms)));

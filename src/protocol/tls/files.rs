@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use quorate_base::env::{Disk, decode_text};
+
 use super::Error;
-use crate::env::{Disk, decode_text};
 
 /// The contents of the files of one configuration.
 #[derive(PartialEq, Eq)]

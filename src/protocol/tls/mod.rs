@@ -15,14 +15,17 @@ mod stream;
 mod tests;
 mod trust;
 
-pub(crate) use acceptor::Acceptor;
-pub(crate) use blocking::Blocking;
-pub(crate) use certificate::Authority;
-pub(crate) use connector::{Connector, rejection};
-pub(crate) use expiry::{Validity, validities};
-pub(crate) use stream::{ReadHalf, Stream};
+pub use acceptor::Acceptor;
+pub use blocking::Blocking;
+pub use certificate::Authority;
+pub use connector::Connector;
+pub(crate) use connector::rejection;
+pub(crate) use expiry::Validity;
+pub use expiry::validities;
+pub(crate) use stream::ReadHalf;
+pub use stream::Stream;
 
 /// A certificate, key or setting that cannot be used. The text names the file or key.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
-pub(crate) struct Error(String);
+pub struct Error(String);

@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
+use quorate_config::TlsConfig;
 use rustls::SupportedCipherSuite;
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::version::{TLS12, TLS13};
 
 use super::Error;
-use crate::config::TlsConfig;
 
 /// Returns a provider with only the allowed suites. rustls negotiates only versions that have a suite.
 pub(super) fn provider(config: &TlsConfig) -> Result<Arc<CryptoProvider>, Error> {

@@ -8,15 +8,15 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use quorate_base::env::{Disk, Reload, lock, reload_on_hangup, spawn_blocking};
+use quorate_base::{info, warn};
+use quorate_config::KeyFiles;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout};
-use tracing::{info, warn};
 
 use super::expiry::{self, Source, Validity};
 use super::files::Files;
 use super::{Error, pem};
-use crate::config::KeyFiles;
-use crate::env::{Disk, Reload, lock, reload_on_hangup, spawn_blocking};
 
 /// Apache RocketMQ polls at the same interval.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);

@@ -16,7 +16,7 @@ const READ_BYTES: usize = 64 << 10;
 
 /// A connection, or one half of it. TLS buffers output, so a writer must flush before it waits.
 #[derive(Debug)]
-pub(crate) enum Stream<P = TcpStream, T = Box<Session>> {
+pub enum Stream<P = TcpStream, T = Box<Session>> {
     Plain(P),
     Tls(T),
 }
@@ -46,19 +46,19 @@ impl Stream {
     }
 
     /// Returns the socket, for its addresses and options.
-    pub(crate) fn tcp(&self) -> &TcpStream {
+    pub fn tcp(&self) -> &TcpStream {
         match self {
             Self::Plain(socket) => socket,
             Self::Tls(session) => &session.tls.get_ref().0.socket,
         }
     }
 
-    pub(crate) fn is_tls(&self) -> bool {
+    pub fn is_tls(&self) -> bool {
         matches!(self, Self::Tls(_))
     }
 
     /// Returns a value that only the two ends of this TLS session share (RFC 9266), or `None` for plaintext.
-    pub(crate) fn channel_binding(&self) -> Option<[u8; 32]> {
+    pub fn channel_binding(&self) -> Option<[u8; 32]> {
         const LABEL: &[u8] = b"EXPORTER-Channel-Binding";
         let Self::Tls(session) = self else { return None };
         match &session.tls {
@@ -68,7 +68,7 @@ impl Stream {
     }
 
     /// Converts a stream whose output has been flushed, for use outside the runtime.
-    pub(crate) fn into_blocking(self) -> io::Result<Blocking> {
+    pub fn into_blocking(self) -> io::Result<Blocking> {
         let session = match self {
             Self::Plain(socket) => return Blocking::new(socket, None),
             Self::Tls(session) => *session,
@@ -88,7 +88,7 @@ impl Stream {
     }
 
     /// Splits the stream. Plaintext halves take no lock.
-    pub(crate) fn split(&mut self) -> (ReadHalf<'_>, WriteHalf<'_>) {
+    pub fn split(&mut self) -> (ReadHalf<'_>, WriteHalf<'_>) {
         match self {
             Self::Plain(socket) => {
                 let (read, write) = socket.split();
@@ -167,7 +167,7 @@ macro_rules! write_to {
 
 /// An established TLS session.
 #[derive(Debug)]
-pub(crate) struct Session {
+pub struct Session {
     tls: TlsStream<Transport>,
     /// An error that followed data in the same read. The next read returns it.
     error: Option<io::Error>,

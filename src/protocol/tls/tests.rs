@@ -6,6 +6,8 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use pkcs8::PrivateKeyInfoRef;
 use pkcs8::pkcs5::pbes2::Parameters;
+use quorate_base::env::{Clock, Disk};
+use quorate_config::{JvmOptions, TlsConfig};
 use rustls::pki_types::PrivatePkcs8KeyDer;
 use rustls::pki_types::pem::PemObject;
 use tempfile::TempDir;
@@ -14,8 +16,6 @@ use tokio::net::{TcpListener, TcpStream};
 
 use super::certificate::Identity;
 use super::*;
-use crate::config::{JvmOptions, TlsConfig};
-use crate::env::{Clock, Disk};
 
 const SERVER: &str = "server.certPath=@node.pem server.keyPath=@node.key";
 

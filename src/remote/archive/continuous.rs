@@ -5,22 +5,23 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::{Result, anyhow, ensure};
+use quorate_base::env::{Clock, lock};
+use quorate_base::model::PhysicalOffset;
+use quorate_base::{error, info, warn};
+use quorate_config::BrokerConfig;
+use quorate_replication::Replication;
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::history::{History, Point, Until};
 use super::upload::{Resume, Upload, incarnation_of};
 use crate::bucket::{Access, Bucket, Location};
-use crate::config::BrokerConfig;
-use crate::env::{Clock, lock};
-use crate::model::PhysicalOffset;
-use crate::replication::Replication;
 
 /// Time between two listings of the archive, which expire old objects and find missing ones.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(3600);
 const MAINTENANCE_RETRY: Duration = Duration::from_secs(30);
 
-pub(crate) struct ArchiveSettings {
+pub struct ArchiveSettings {
     location: Location,
     access: Access,
     interval: Duration,
@@ -30,7 +31,7 @@ pub(crate) struct ArchiveSettings {
 
 impl ArchiveSettings {
     /// Returns `None` without `archiveUrl`. It checks the settings, but not the bucket, which must not delay a start.
-    pub(crate) fn of(config: &BrokerConfig) -> Result<Option<Self>> {
+    pub fn of(config: &BrokerConfig) -> Result<Option<Self>> {
         if config.archive_url.is_empty() {
             return Ok(None);
         }
@@ -48,13 +49,13 @@ impl ArchiveSettings {
 
 /// How far the leader has archived its log.
 #[derive(Debug, Clone)]
-pub(crate) struct ArchiveStatus {
+pub struct ArchiveStatus {
     /// The newest archived entry. `None` until this leader has reached the bucket.
-    pub(crate) index: Option<u64>,
+    pub index: Option<u64>,
     /// The recovery point: what was committed longer ago is archived.
-    pub(crate) lag_ms: u64,
+    pub lag_ms: u64,
     /// Why the last attempt failed, if it did.
-    pub(crate) error: Option<String>,
+    pub error: Option<String>,
 }
 
 struct Progress {
@@ -64,7 +65,7 @@ struct Progress {
     error: Option<String>,
 }
 
-pub(crate) struct Archiver {
+pub struct Archiver {
     settings: ArchiveSettings,
     clock: Clock,
     bucket: OnceCell<Bucket>,
@@ -83,13 +84,13 @@ impl std::fmt::Debug for Archiver {
 }
 
 impl Archiver {
-    pub(crate) fn new(settings: ArchiveSettings, clock: Clock) -> Self {
+    pub fn new(settings: ArchiveSettings, clock: Clock) -> Self {
         let (bucket, progress, needs_repair, failures, archived_below) = Default::default();
         Self { settings, clock, bucket, progress, needs_repair, failures, archived_below }
     }
 
     /// Is meaningful only while this replica leads.
-    pub(crate) fn status(&self) -> Option<ArchiveStatus> {
+    pub fn status(&self) -> Option<ArchiveStatus> {
         lock(&self.progress).as_ref().map(|progress| ArchiveStatus {
             index: progress.index,
             lag_ms: (self.clock.now_ms() - progress.complete_at_ms).try_into().unwrap_or(0),
@@ -98,16 +99,16 @@ impl Archiver {
     }
 
     /// Returns the end of the log at this process's last complete upload.
-    pub(crate) fn archived_below(&self) -> PhysicalOffset {
+    pub fn archived_below(&self) -> PhysicalOffset {
         PhysicalOffset(self.archived_below.load(Ordering::Relaxed))
     }
 
-    pub(crate) fn failures(&self) -> u64 {
+    pub fn failures(&self) -> u64 {
         self.failures.load(Ordering::Relaxed)
     }
 
     /// Archives the log until the future is dropped, which must happen when the leadership ends.
-    pub(crate) async fn run(&self, log: &Replication) {
+    pub async fn run(&self, log: &Replication) {
         *lock(&self.progress) =
             Some(Progress { index: None, complete_at_ms: self.clock.now_ms(), error: None });
         tokio::join!(self.upload_periodically(log), self.maintain_periodically(log));
@@ -125,9 +126,9 @@ impl Archiver {
             });
             match error {
                 Some(error) if !had_failed => {
-                    tracing::warn!(%location, error, "cannot archive the log; will retry")
+                    warn!(%location, error, "cannot archive the log; will retry")
                 }
-                None if had_failed => tracing::info!(%location, "the archive is up to date again"),
+                None if had_failed => info!(%location, "the archive is up to date again"),
                 _ => {}
             }
             sleep_until(next).await;
@@ -144,7 +145,7 @@ impl Archiver {
             let resume = if needs_repair { Resume::FromListing } else { Resume::FromManifest };
             let upload = Upload::plan(self.bucket().await?, log, &extent, resume).await?;
             if let Some(point) = upload.gap_after {
-                tracing::error!(
+                error!(
                     "the archive has a gap after {point}, because retention deleted entries that were not archived; \
                      continuing at entry {}",
                     extent.first_index
@@ -179,7 +180,7 @@ impl Archiver {
                 continue;
             };
             self.failures.fetch_add(1, Ordering::Relaxed);
-            tracing::warn!(error = format!("{error:#}"), "cannot expire archived objects; will retry");
+            warn!(error = format!("{error:#}"), "cannot expire archived objects; will retry");
             sleep(MAINTENANCE_RETRY).await;
         }
     }
@@ -188,7 +189,7 @@ impl Archiver {
         let extent = log.log_extent()?;
         let history = History::load(self.bucket().await?, &extent.group, incarnation_of(&extent)).await?;
         if let Err(error) = history.resolve(Until::Newest).await {
-            tracing::warn!(
+            warn!(
                 error = format!("{error:#}"),
                 "the archive is incomplete; uploading the missing entries again"
             );
@@ -197,7 +198,7 @@ impl Archiver {
             let expired = history.catalog.expired(keep.as_millis().try_into().unwrap_or(i64::MAX));
             if !expired.is_empty() {
                 history.bucket.delete(&expired).await?;
-                tracing::info!(objects = expired.len(), "deleted expired objects from the archive");
+                info!(objects = expired.len(), "deleted expired objects from the archive");
             }
         }
         Ok(())

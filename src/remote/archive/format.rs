@@ -12,10 +12,9 @@ use std::fmt;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use bytes::Bytes;
+use quorate_base::model::PhysicalOffset;
+use quorate_store::{decode_entry, position_of};
 use serde::{Deserialize, Serialize};
-
-use crate::model::PhysicalOffset;
-use crate::store::{decode_entry, position_of};
 
 const VERSION: u32 = 1;
 pub(super) const LOG: &str = "log";

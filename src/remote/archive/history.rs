@@ -6,13 +6,13 @@ use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
 use futures_util::{StreamExt, stream};
+use quorate_base::env::{spawn, spawn_blocking};
+use quorate_replication::snapshot_end;
 use serde::Serialize;
 
 use super::catalog::{Catalog, Stored};
 use super::format::{Chunk, Entry, LOG, MANIFEST, SNAPSHOTS, decode_manifest, snapshot_key};
 use crate::bucket::Bucket;
-use crate::env::{spawn, spawn_blocking};
-use crate::replication::snapshot_end;
 
 /// Downloads in flight. Each holds one chunk in memory.
 const DOWNLOADS: usize = 4;
@@ -20,9 +20,9 @@ const DOWNLOADS: usize = 4;
 /// An entry, and when it was stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Point {
-    pub(crate) index: u64,
-    pub(crate) time_ms: i64,
+pub struct Point {
+    pub index: u64,
+    pub time_ms: i64,
 }
 
 impl Point {
@@ -40,7 +40,7 @@ impl std::fmt::Display for Point {
 
 /// The last entry of a restore.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Until {
+pub enum Until {
     Newest,
     Index(u64),
     /// The entry before the first one that was stored after this time.
@@ -49,15 +49,15 @@ pub(crate) enum Until {
 
 /// An entry that deletes a topic.
 #[derive(Debug, Clone, Serialize)]
-pub(crate) struct Deletion {
-    pub(crate) topic: String,
+pub struct Deletion {
+    pub topic: String,
     #[serde(flatten)]
-    pub(crate) point: Point,
+    pub point: Point,
 }
 
-pub(crate) struct History {
-    pub(crate) group: String,
-    pub(crate) incarnation: String,
+pub struct History {
+    pub group: String,
+    pub incarnation: String,
     pub(super) bucket: Bucket,
     pub(super) catalog: Catalog,
     /// The newest chunk according to the manifest, unless that is missing or corrupt.
@@ -66,7 +66,7 @@ pub(crate) struct History {
 
 impl History {
     /// Lists the histories in a bucket, of one group or of all. The newest history of a group comes last.
-    pub(crate) async fn all(root: &Bucket, group: Option<&str>) -> Result<Vec<Self>> {
+    pub async fn all(root: &Bucket, group: Option<&str>) -> Result<Vec<Self>> {
         let (mut histories, groups) = (Vec::new(), root.folders().await?);
         // Only root can read lost+found, and it exists if the directory is a volume of its own.
         for name in
@@ -97,12 +97,12 @@ impl History {
     }
 
     /// Returns the last entry that can be restored, as far as the listing tells.
-    pub(crate) fn newest(&self) -> Option<Point> {
+    pub fn newest(&self) -> Option<Point> {
         self.catalog.restorable().next().map(|stored| Point::last_of(&stored.chunk))
     }
 
     /// Returns the first and the last point of each range that can be restored.
-    pub(crate) async fn ranges(&self) -> Result<Vec<(Point, Point)>> {
+    pub async fn ranges(&self) -> Result<Vec<(Point, Point)>> {
         let mut ranges = Vec::new();
         for run in &self.catalog.runs {
             let (Some(first), [stored, ..]) = (run.first_restorable(), run.restorable()) else { continue };
@@ -114,7 +114,7 @@ impl History {
     }
 
     /// Returns the topic deletions, oldest first. It reads only the chunks that have one.
-    pub(crate) async fn deletions(&self) -> Result<Vec<Deletion>> {
+    pub async fn deletions(&self) -> Result<Vec<Deletion>> {
         let mut deletions = BTreeMap::new();
         let chunks = self.catalog.runs.iter().flat_map(|run| &run.chunks);
         for stored in chunks.filter(|stored| stored.chunk.deletions > 0) {
@@ -127,12 +127,12 @@ impl History {
     }
 
     /// Returns the bytes that [`Self::verify`] reads.
-    pub(crate) fn bytes(&self) -> u64 {
+    pub fn bytes(&self) -> u64 {
         self.catalog.runs.iter().flat_map(|run| &run.chunks).map(|stored| stored.bytes).sum()
     }
 
     /// Reads every object, and fails at the first that is missing or corrupt. `progress` receives the bytes read so far.
-    pub(crate) async fn verify(&self, progress: &mut dyn FnMut(u64)) -> Result<()> {
+    pub async fn verify(&self, progress: &mut dyn FnMut(u64)) -> Result<()> {
         let mut read = 0;
         for (number, run) in self.catalog.runs.iter().enumerate() {
             if number > 0 && !run.is_self_contained() {

@@ -10,7 +10,7 @@ mod history;
 mod restore;
 mod upload;
 
-pub(crate) use self::continuous::{ArchiveSettings, ArchiveStatus, Archiver};
-pub(crate) use self::history::{Deletion, History, Point, Until};
-pub(crate) use self::restore::Restore;
-pub(crate) use self::upload::{Resume, Source, Upload};
+pub use self::continuous::{ArchiveSettings, ArchiveStatus, Archiver};
+pub use self::history::{Deletion, History, Point, Until};
+pub use self::restore::Restore;
+pub use self::upload::{Resume, Source, Upload};

@@ -1,40 +1,36 @@
 //! Builds a store from an archive.
 
 use anyhow::{Context as _, Result};
+use quorate_replication::{Restoration, RestoreTarget};
 
 use super::catalog::Stored;
 use super::history::{History, Point, Reader, Until};
-use crate::replication::{Restoration, RestoreTarget};
 
 /// A restore whose objects are all listed.
-pub(crate) struct Restore<'a> {
+pub struct Restore<'a> {
     history: &'a History,
     chunks: &'a [Stored],
     last: u64,
 }
 
 impl<'a> Restore<'a> {
-    pub(crate) async fn plan(history: &'a History, until: Until) -> Result<Self> {
+    pub async fn plan(history: &'a History, until: Until) -> Result<Self> {
         let last = history.resolve(until).await?;
         let chunks = history.catalog.plan(last).context("a resolved entry has a plan")?;
         Ok(Self { history, chunks, last })
     }
 
     /// Returns the bytes to download.
-    pub(crate) fn bytes(&self) -> u64 {
+    pub fn bytes(&self) -> u64 {
         self.chunks.iter().map(|stored| stored.bytes).sum()
     }
 
-    pub(crate) fn segment_bytes(&self) -> u64 {
+    pub fn segment_bytes(&self) -> u64 {
         self.chunks[0].chunk.segment_bytes
     }
 
     /// Creates the store, or nothing at all. `progress` receives the bytes read so far. Returns the last entry of the old log.
-    pub(crate) async fn run(
-        &self,
-        mut target: RestoreTarget,
-        progress: &mut dyn FnMut(u64),
-    ) -> Result<Point> {
+    pub async fn run(&self, mut target: RestoreTarget, progress: &mut dyn FnMut(u64)) -> Result<Point> {
         let (base, mut reader) = (self.chunks[0].chunk, Reader::new(self.history, self.chunks));
         let snapshot = if base.position == 0 { None } else { Some(reader.snapshot(&base).await?) };
         target.store.segment_bytes = base.segment_bytes;

@@ -4,12 +4,12 @@ use anyhow::{Context as _, Result, bail};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, TryStreamExt, stream};
+use quorate_base::model::LogExtent;
+use quorate_replication::Replication;
 
 use super::format::{Chunk, MANIFEST, NO_INCARNATION, decode_entries, encode_manifest, snapshot_key};
 use super::history::{History, Point, read_manifest};
 use crate::bucket::Bucket;
-use crate::model::LogExtent;
-use crate::replication::Replication;
 
 /// Uploads in flight. Each holds one chunk in memory.
 const UPLOADS: usize = 4;
@@ -17,7 +17,7 @@ const UPLOADS: usize = 4;
 const MANIFEST_INTERVAL: usize = 64;
 
 /// A replica whose committed log is read.
-pub(crate) trait Source: Sync {
+pub trait Source: Sync {
     /// Returns the entries from `first` on: at least one, at most up to `last`, and all of one segment.
     fn entries(&self, first: u64, last: u64) -> BoxFuture<'_, Result<Bytes>>;
 
@@ -37,25 +37,25 @@ impl Source for Replication {
 
 /// How an upload finds the entry at which it continues.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Resume {
+pub enum Resume {
     /// It trusts the manifest, which costs one request.
     FromManifest,
     /// It lists the archive, and so also replaces missing objects.
     FromListing,
 }
 
-pub(crate) struct Upload<'a> {
+pub struct Upload<'a> {
     source: &'a dyn Source,
     extent: &'a LogExtent,
     bucket: Bucket,
     /// The chunk that the upload continues. Without one, it starts at the start of the source's log.
     previous: Option<Chunk>,
     /// The newest archived entry, if the source has already deleted the entries after it.
-    pub(crate) gap_after: Option<Point>,
+    pub gap_after: Option<Point>,
 }
 
 impl<'a> Upload<'a> {
-    pub(crate) async fn plan(
+    pub async fn plan(
         root: &Bucket,
         source: &'a dyn Source,
         extent: &'a LogExtent,
@@ -106,13 +106,13 @@ impl<'a> Upload<'a> {
     }
 
     /// Returns about how many bytes there are to copy.
-    pub(crate) fn bytes(&self) -> u64 {
+    pub fn bytes(&self) -> u64 {
         self.extent.end.saturating_sub(self.previous.map_or(self.extent.start, |chunk| chunk.position))
     }
 
     /// Copies the entries up to the end of the extent. Whenever the archive has grown, `progress` receives its newest entry and the
     /// bytes copied so far. Returns the newest entry.
-    pub(crate) async fn run(&self, progress: &mut (dyn FnMut(Point, u64) + Send)) -> Result<Option<Point>> {
+    pub async fn run(&self, progress: &mut (dyn FnMut(Point, u64) + Send)) -> Result<Option<Point>> {
         let point = |chunk: Chunk| Point { index: chunk.last, time_ms: chunk.time_ms };
         let chunks = stream::try_unfold(self.previous, |previous| self.read(previous));
         let mut uploads =

@@ -5,11 +5,11 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use hashlink::LinkedHashMap;
+use quorate_base::env::{lock, spawn};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::error::Error;
-use crate::env::{lock, spawn};
 
 /// Readers wait for a download until it is this old, which is less than the shortest timeout of a client.
 const WAIT: Duration = Duration::from_millis(2500);

@@ -1,18 +1,19 @@
 //! Finds the segments that a topic no longer needs.
 
+use quorate_base::model::{QueueId, Topic};
+use quorate_metadata::history::{HistoryTable, Release, Starts};
+
 use super::error::Error;
 use super::format::Index;
 use super::search::before_if;
 use super::segments::Segments;
 use super::state::Tier;
-use crate::metadata::history::{HistoryTable, Release, Starts};
-use crate::model::{QueueId, Topic};
 
 impl Tier {
     /// Returns the change that releases a topic's segments whose messages are all older than `oldest_ms` or below its start.
     ///
     /// Segments from `local_start` on stay, so the tier's retention never hides a local message.
-    pub(crate) async fn expired(
+    pub async fn expired(
         &self,
         table: &HistoryTable,
         topic: &Topic,

@@ -5,11 +5,10 @@
 
 use std::ops::Range;
 
+use quorate_base::env::{from_binary, to_binary};
+use quorate_base::filter::Filter;
+use quorate_base::model::{QueueId, Topic};
 use serde::{Deserialize, Serialize};
-
-use crate::env::{from_binary, to_binary};
-use crate::filter::Filter;
-use crate::model::{QueueId, Topic};
 
 const MAGIC: &[u8; 4] = b"QTIR";
 const VERSION: u8 = 1;

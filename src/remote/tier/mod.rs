@@ -19,9 +19,9 @@ mod sweep;
 mod tests;
 mod upload;
 
-pub(crate) use error::Error;
-pub(crate) use objects::Request;
-pub(crate) use read::Fetched;
-pub(crate) use settings::{TierSettings, reserve_time};
-pub(crate) use state::{Operation, Tier};
-pub(crate) use upload::Uploader;
+pub use error::Error;
+pub use objects::Request;
+pub use read::Fetched;
+pub use settings::{TierSettings, reserve_time};
+pub use state::{Operation, Tier};
+pub use upload::Uploader;

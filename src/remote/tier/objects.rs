@@ -11,7 +11,7 @@ use super::settings::TierSettings;
 use crate::bucket::{Access, Bucket, Location, Object};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Request {
+pub enum Request {
     Get,
     Put,
     List,
@@ -19,11 +19,11 @@ pub(crate) enum Request {
 }
 
 impl Request {
-    pub(crate) const ALL: [(Self, &str); 4] =
+    pub const ALL: [(Self, &str); 4] =
         [(Self::Get, "get"), (Self::Put, "put"), (Self::List, "list"), (Self::Delete, "delete")];
 }
 
-pub(crate) struct Objects {
+pub struct Objects {
     pub(super) location: Location,
     access: Access,
     bucket: OnceCell<Bucket>,
@@ -49,15 +49,15 @@ impl Objects {
         }
     }
 
-    pub(crate) fn requests(&self, kind: Request) -> u64 {
+    pub fn requests(&self, kind: Request) -> u64 {
         self.requests[kind as usize].load(Ordering::Relaxed)
     }
 
-    pub(crate) fn fetched_bytes(&self) -> u64 {
+    pub fn fetched_bytes(&self) -> u64 {
         self.fetched_bytes.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn uploaded_bytes(&self) -> u64 {
+    pub fn uploaded_bytes(&self) -> u64 {
         self.uploaded_bytes.load(Ordering::Relaxed)
     }
 

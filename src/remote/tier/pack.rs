@@ -6,12 +6,12 @@ use std::sync::Arc;
 
 use anyhow::{Result, ensure};
 use bytes::Bytes;
+use quorate_base::filter::Filter;
+use quorate_base::message::{Record, key, tags_code};
+use quorate_base::model::{QueueId, QueueOffset, Topic};
+use quorate_store::{ReadLimits, ReadStatus, Store};
 
 use super::format::{Block, Chunk, Index, encode_locators, tag_bit};
-use crate::filter::Filter;
-use crate::message::{Record, key, tags_code};
-use crate::model::{QueueId, QueueOffset, Topic};
-use crate::store::{ReadLimits, ReadStatus, Store};
 
 /// The size limit of a block, unless it has only one record.
 pub(super) const BLOCK_BYTES: usize = 1 << 20;

@@ -3,18 +3,18 @@
 use std::cmp::Ordering;
 
 use bytes::Bytes;
+use quorate_base::env::lock;
+use quorate_base::filter::Filter;
+use quorate_base::message::{Record, key, tags_code};
+use quorate_base::model::{PhysicalOffset, QueueId, QueueOffset, Topic};
+use quorate_metadata::history::{HistoryTable, TopicHistory};
+use quorate_store::{RESPONSE_BYTES_MAX, Read, ReadLimits, ReadStatus};
 
 use super::error::Error;
 use super::format::{Chunk, Index, locate, split_records};
 use super::search::{Found, before_if};
 use super::segments::Segments;
 use super::state::Tier;
-use crate::env::lock;
-use crate::filter::Filter;
-use crate::message::{Record, key, tags_code};
-use crate::metadata::history::{HistoryTable, TopicHistory};
-use crate::model::{PhysicalOffset, QueueId, QueueOffset, Topic};
-use crate::store::{RESPONSE_BYTES_MAX, Read, ReadLimits, ReadStatus};
 
 /// The number of chunks that are downloaded ahead of a reader.
 const AHEAD_CHUNKS: usize = 3;
@@ -22,7 +22,7 @@ const AHEAD_CHUNKS: usize = 3;
 const SCANNED_MAX: usize = 800;
 
 /// The tiered part of a queue.
-pub(crate) struct TieredQueue<'a> {
+pub struct TieredQueue<'a> {
     tier: &'a Tier,
     table: &'a HistoryTable,
     topic: &'a Topic,
@@ -31,7 +31,7 @@ pub(crate) struct TieredQueue<'a> {
 }
 
 /// What the tier has at an offset.
-pub(crate) enum Fetched {
+pub enum Fetched {
     /// Consecutive records from the offset on. They share the memory of a whole block.
     Records(QueueOffset, Bytes),
     /// The filter wants no message before this offset.
@@ -41,7 +41,7 @@ pub(crate) enum Fetched {
 }
 
 impl Tier {
-    pub(crate) fn queue<'a>(
+    pub fn queue<'a>(
         &'a self,
         table: &'a HistoryTable,
         topic: &'a Topic,
@@ -52,7 +52,7 @@ impl Tier {
     }
 
     /// Returns the message at a position. It shares the memory of a whole block.
-    pub(crate) async fn record_at(
+    pub async fn record_at(
         &self,
         table: &HistoryTable,
         position: PhysicalOffset,
@@ -95,7 +95,7 @@ fn needs(table: &HistoryTable, topic: &str, position: u64) -> bool {
 
 impl<'a> TieredQueue<'a> {
     /// Returns `None` if the tier ends before the offset.
-    pub(crate) async fn fetch(&self, offset: QueueOffset, filter: &Filter) -> Result<Option<Fetched>, Error> {
+    pub async fn fetch(&self, offset: QueueOffset, filter: &Filter) -> Result<Option<Fetched>, Error> {
         let Some(found) = self.find(offset).await? else { return Ok(None) };
         let chunks = self.chunks(&found.index);
         let rest = &chunks[chunks.partition_point(|chunk| chunk.offsets.end <= offset.0)..];
@@ -117,7 +117,7 @@ impl<'a> TieredQueue<'a> {
     }
 
     /// Returns the first offset that was stored at or after a time, or `None` if the whole tier is older.
-    pub(crate) async fn first_from(&self, time_ms: i64) -> Result<Option<QueueOffset>, Error> {
+    pub async fn first_from(&self, time_ms: i64) -> Result<Option<QueueOffset>, Error> {
         let compare = |index: &Index| before_if(index.end_ms < time_ms);
         let Some(found) = self.tier.search(&self.segments, &[0], compare).await? else { return Ok(None) };
         let Some(queue) = found.index.queue(self.topic, self.queue_id) else {
@@ -139,7 +139,7 @@ impl<'a> TieredQueue<'a> {
     }
 
     /// Estimates the store time of a message from the index alone. It is exact for the first and the last message of a chunk.
-    pub(crate) async fn estimate_time(&self, offset: QueueOffset) -> Result<Option<i64>, Error> {
+    pub async fn estimate_time(&self, offset: QueueOffset) -> Result<Option<i64>, Error> {
         let Some(found) = self.find(offset).await? else { return Ok(None) };
         Ok(self.chunks(&found.index).iter().find(|chunk| chunk.offsets.contains(&offset.0)).map(|chunk| {
             let steps = i128::from((chunk.offsets.end - chunk.offsets.start - 1).max(1));
@@ -193,7 +193,7 @@ impl<'a> TieredQueue<'a> {
 
 impl Fetched {
     /// Returns the result of a read of a queue with these bounds. It copies the records, so that a slow client pins no block.
-    pub(crate) fn into_read(
+    pub fn into_read(
         self,
         (min, max): (QueueOffset, QueueOffset),
         limits: ReadLimits,

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use crate::metadata::history::{HistoryTable, Run};
+use quorate_metadata::history::{HistoryTable, Run};
 
 pub(super) const DATA: &str = "data";
 pub(super) const INDEX: &str = "index";

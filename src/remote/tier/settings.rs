@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use anyhow::{Result, anyhow};
+use quorate_base::model::TopicConfig;
+use quorate_config::BrokerConfig;
 
 use crate::bucket::{Access, Location};
-use crate::config::BrokerConfig;
-use crate::model::TopicConfig;
 
 /// The settings that apply at startup.
-pub(crate) struct TierSettings {
+pub struct TierSettings {
     pub(super) location: Location,
     pub(super) access: Access,
     pub(super) cache_bytes: usize,
@@ -19,7 +19,7 @@ impl TierSettings {
     /// Returns `None` without a location. It does not contact the bucket, which must not delay a start.
     ///
     /// A broker that uploads nothing may still have to read. It ignores unusable settings, which can be meant for Apache RocketMQ.
-    pub(crate) fn of(config: &BrokerConfig) -> Result<Option<Self>> {
+    pub fn of(config: &BrokerConfig) -> Result<Option<Self>> {
         Self::parse(config).or_else(|error| if config.has_tier() { Err(error) } else { Ok(None) })
     }
 
@@ -40,7 +40,7 @@ impl TierSettings {
 }
 
 /// Returns how long the tier keeps the messages of a topic. Source: RocketMQ `TieredMessageStore`, `FlatMessageFile`.
-pub(crate) fn reserve_time(topic: &TopicConfig, config: &BrokerConfig) -> Duration {
+pub fn reserve_time(topic: &TopicConfig, config: &BrokerConfig) -> Duration {
     let own = topic.attributes.get("reserve.time").and_then(|hours| hours.parse().ok());
     let hours: u64 = own.filter(|hours| *hours > 0).unwrap_or(config.tiered_store_file_reserved_time);
     Duration::from_secs(hours.saturating_mul(3600))

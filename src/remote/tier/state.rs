@@ -6,6 +6,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hashlink::LruCache;
+use quorate_base::env::lock;
+use quorate_base::model::{QueueId, Topic};
+use quorate_base::warn;
 use tokio::time::Instant;
 
 use super::cache::Cache;
@@ -14,8 +17,6 @@ use super::format::Index;
 use super::objects::Objects;
 use super::segments::{INDEX, Segment};
 use super::settings::TierSettings;
-use crate::env::lock;
-use crate::model::{QueueId, Topic};
 
 /// Indexes get this fraction of the cache.
 const INDEX_DIVISOR: usize = 4;
@@ -26,19 +27,19 @@ const CURSORS_MAX: usize = 16_384;
 const READ_ERROR_LIFETIME: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Operation {
+pub enum Operation {
     Upload,
     Read,
     Expire,
 }
 
 impl Operation {
-    pub(crate) const ALL: [(Self, &str); 3] =
+    pub const ALL: [(Self, &str); 3] =
         [(Self::Upload, "upload"), (Self::Read, "read"), (Self::Expire, "expire")];
 }
 
-pub(crate) struct Tier {
-    pub(crate) objects: Arc<Objects>,
+pub struct Tier {
+    pub objects: Arc<Objects>,
     indexes: Arc<Cache<Arc<Index>>>,
     blocks: Arc<Cache<Bytes>>,
     /// The position of the segment that a queue was last read from.
@@ -56,7 +57,7 @@ impl std::fmt::Debug for Tier {
 }
 
 impl Tier {
-    pub(crate) fn new(settings: TierSettings) -> Self {
+    pub fn new(settings: TierSettings) -> Self {
         let index_bytes = settings.cache_bytes / INDEX_DIVISOR;
         let (failures, errors, gaps) = Default::default();
         Self {
@@ -70,35 +71,35 @@ impl Tier {
         }
     }
 
-    pub(crate) fn failures(&self, operation: Operation) -> u64 {
+    pub fn failures(&self, operation: Operation) -> u64 {
         self.failures[operation as usize].load(Ordering::Relaxed)
     }
 
     /// Returns how often this process found that segments had been deleted before their upload.
-    pub(crate) fn gaps(&self) -> u64 {
+    pub fn gaps(&self) -> u64 {
         self.gaps.load(Ordering::Relaxed)
     }
 
     /// Returns why an operation is failing.
-    pub(crate) fn error(&self, operation: Operation) -> Option<String> {
+    pub fn error(&self, operation: Operation) -> Option<String> {
         let (error, since) = lock(&self.errors)[operation as usize].clone()?;
         (operation != Operation::Read || since.elapsed() < READ_ERROR_LIFETIME).then_some(error)
     }
 
     /// Counts a failure, and logs the first one of a series.
-    pub(crate) fn failed(&self, operation: Operation, error: &dyn std::fmt::Display) {
+    pub fn failed(&self, operation: Operation, error: &dyn std::fmt::Display) {
         self.failures[operation as usize].fetch_add(1, Ordering::Relaxed);
         if self.error(operation).is_none() {
             let (error, location) = (format!("{error:#}"), &self.objects.location);
             match operation {
                 Operation::Upload => {
-                    tracing::warn!(%location, error, "cannot upload to the tier; will retry")
+                    warn!(%location, error, "cannot upload to the tier; will retry")
                 }
                 Operation::Read => {
-                    tracing::warn!(%location, error, "cannot read from the tier; consumers will retry")
+                    warn!(%location, error, "cannot read from the tier; consumers will retry")
                 }
                 Operation::Expire => {
-                    tracing::warn!(%location, error, "cannot expire tiered messages; will retry")
+                    warn!(%location, error, "cannot expire tiered messages; will retry")
                 }
             }
             lock(&self.errors)[operation as usize] = Some((error, Instant::now()));
@@ -106,7 +107,7 @@ impl Tier {
     }
 
     /// Ends a series of failures.
-    pub(crate) fn recovered(&self, operation: Operation) {
+    pub fn recovered(&self, operation: Operation) {
         lock(&self.errors)[operation as usize] = None;
     }
 

@@ -8,18 +8,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
+use quorate_metadata::history::HistoryTable;
 
 use super::error::Error;
 use super::segments::{DATA, INDEX, Segment, Segments};
 use super::state::Tier;
 use crate::bucket::Object;
-use crate::metadata::history::HistoryTable;
 
 const MANIFESTS: &str = "manifests";
 
 impl Tier {
     /// Sweeps the group's own folder, and returns the number of deleted objects. `unique` names this sweep.
-    pub(crate) async fn sweep(
+    pub async fn sweep(
         &self,
         folder: &str,
         table: &HistoryTable,

@@ -8,22 +8,23 @@ use std::sync::atomic::Ordering;
 use anyhow::{Result, ensure};
 use bytes::Bytes;
 use futures_util::{TryStreamExt, stream};
+use quorate_base::env::spawn_blocking;
+use quorate_base::error;
+use quorate_base::model::Topic;
+use quorate_metadata::history::{HistoryTable, Run, Upload, UploadedTopic};
+use quorate_store::Store;
 
 use super::format::{Index, QueueIndex, TopicIndex};
 use super::pack::{Packer, Source};
 use super::segments::{INDEX, Segment};
 use super::state::Tier;
-use crate::env::spawn_blocking;
-use crate::metadata::history::{HistoryTable, Run, Upload, UploadedTopic};
-use crate::model::Topic;
-use crate::store::Store;
 
 const PACKS_IN_FLIGHT: usize = 4;
 /// The object that marks a group's folder.
 const OWNER: &str = "owner";
 
 /// The uploads of one leadership.
-pub(crate) struct Uploader<'a> {
+pub struct Uploader<'a> {
     tier: &'a Tier,
     store: Arc<Store>,
     term: u64,
@@ -33,18 +34,18 @@ pub(crate) struct Uploader<'a> {
 }
 
 impl<'a> Uploader<'a> {
-    pub(crate) fn new(tier: &'a Tier, store: Arc<Store>, term: u64) -> Self {
+    pub fn new(tier: &'a Tier, store: Arc<Store>, term: u64) -> Self {
         Self { tier, store, term, attempt: 0, attempted: None }
     }
 
     /// Returns the positions of the full segments that are not in the tier.
-    pub(crate) fn pending(store: &Store, table: &HistoryTable) -> Range<u64> {
+    pub fn pending(store: &Store, table: &HistoryTable) -> Range<u64> {
         let (start, dispatched) = (table.end.max(store.log().min().0), store.dispatched().0);
         start..start.max(dispatched - dispatched % store.config().segment_bytes)
     }
 
     /// Uploads the oldest pending segment. `classes` has the retention class of each topic that belongs in the tier.
-    pub(crate) async fn upload(
+    pub async fn upload(
         &mut self,
         folder: String,
         table: Arc<HistoryTable>,
@@ -57,7 +58,7 @@ impl<'a> Uploader<'a> {
         self.attempt += u32::from(is_repeated);
         if !is_repeated && from > table.end && !table.runs().is_empty() {
             self.tier.gaps.fetch_add(1, Ordering::Relaxed);
-            tracing::error!(
+            error!(
                 from = table.end,
                 to = from,
                 "the tier has a gap, because segments were deleted before their upload"

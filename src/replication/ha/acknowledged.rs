@@ -10,9 +10,10 @@ use std::io::{self, ErrorKind};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use crate::env::{File, lock};
-use crate::model::PhysicalOffset;
-use crate::store::Store;
+use quorate_base::env::{File, lock};
+use quorate_base::model::PhysicalOffset;
+use quorate_base::warn;
+use quorate_store::Store;
 
 pub(super) const FILE: &str = "acknowledged";
 const MAGIC: &[u8; 8] = b"QUORACK1";
@@ -61,7 +62,7 @@ impl Acknowledged {
             state.file.clone().filter(|_| is_dirty)
         };
         if let Some(Err(error)) = file.map(|file| file.sync_data()) {
-            tracing::warn!(%error, file = FILE, "cannot sync the acknowledged position");
+            warn!(%error, file = FILE, "cannot sync the acknowledged position");
         }
     }
 
@@ -84,7 +85,7 @@ impl State {
     /// The messages are stored and replicated, so a failure does not fail their sends.
     fn report(&mut self, written: io::Result<()>) {
         if let (Err(error), false) = (&written, self.is_failing) {
-            tracing::warn!(%error, file = FILE, "cannot record the acknowledged position");
+            warn!(%error, file = FILE, "cannot record the acknowledged position");
         }
         self.is_failing = written.is_err();
     }

@@ -12,18 +12,19 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use futures_util::StreamExt;
+use quorate_base::env::{lock, spawn, spawn_blocking};
+use quorate_base::model::PhysicalOffset;
+use quorate_base::{info, warn};
+use quorate_protocol::net::{Listener, descriptors};
+use quorate_protocol::tls::{Blocking, Stream};
+use quorate_store::Store;
 use rustix::io::Errno;
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 
 use super::acknowledged::{self, Acknowledged};
 use super::{COMPARES, HEADER_BYTES, HaSettings, REPORT_BYTES, Rate};
-use crate::env::{lock, spawn, spawn_blocking};
-use crate::model::PhysicalOffset;
-use crate::net::{Listener, descriptors};
-use crate::replication::peer_auth::{self, PeerAuth, Port};
-use crate::store::Store;
-use crate::tls::{Blocking, Stream};
+use crate::peer_auth::{self, PeerAuth, Port};
 
 /// Slaves beyond this are not served.
 const SLAVES_MAX: usize = 64;
@@ -128,7 +129,8 @@ impl Slaves {
     }
 
     /// Like [`Slaves::serve`], for the slaves that `auth` admits.
-    pub(crate) fn serve_with(
+    #[doc(hidden)]
+    pub fn serve_with(
         store: Arc<Store>,
         listener: Listener,
         settings: HaSettings,
@@ -201,7 +203,8 @@ impl Slaves {
     }
 
     /// Records that a client is about to be told that so many slaves have the log up to `end`.
-    pub(crate) fn record_acknowledged(&self, end: PhysicalOffset, slaves: usize) {
+    #[doc(hidden)]
+    pub fn record_acknowledged(&self, end: PhysicalOffset, slaves: usize) {
         // One write covers all the sends that the same report has released.
         self.acknowledged.raise(&self.store, end, || {
             let state = self.lock();
@@ -251,7 +254,7 @@ impl Slaves {
             }
         };
         if tokio::time::timeout(REST_WITHIN, rest).await.is_err() {
-            tracing::warn!("a slave has not replicated the end of the log");
+            warn!("a slave has not replicated the end of the log");
         }
         self.close();
         self.sync_acknowledged().await;
@@ -285,7 +288,7 @@ impl Slaves {
             let mut admitted = std::pin::pin!(auth.incoming(listener, Port::Ha, self.settings.housekeeping));
             while let Some((link, address)) = admitted.next().await {
                 if let Err(error) = self.admit(link, address) {
-                    tracing::warn!(peer = %address, %error, "cannot serve a slave");
+                    warn!(peer = %address, %error, "cannot serve a slave");
                 }
             }
             return;
@@ -298,7 +301,7 @@ impl Slaves {
                 continue;
             }
             if let Err(error) = self.admit(Stream::Plain(socket), address) {
-                tracing::warn!(peer = %address, %error, "cannot serve a slave");
+                warn!(peer = %address, %error, "cannot serve a slave");
             }
         }
     }
@@ -335,8 +338,8 @@ impl Slaves {
             slaves.release();
             match ended {
                 _ if slaves.is_stopping() => {}
-                Ok(()) => tracing::info!(peer = %address, "a slave disconnected"),
-                Err(reason) => tracing::warn!(peer = %address, reason, "closing the connection to a slave"),
+                Ok(()) => info!(peer = %address, "a slave disconnected"),
+                Err(reason) => warn!(peer = %address, reason, "closing the connection to a slave"),
             }
         });
         let thread = serving.inspect_err(|_| {
@@ -381,7 +384,7 @@ impl Slaves {
                  has been deleted. Restart the slave with an empty store"
             ));
         }
-        tracing::info!(peer = %slave.address, phy_offset = %from, tls = slave.link.is_tls(), "replicating to a slave");
+        info!(peer = %slave.address, phy_offset = %from, tls = slave.link.is_tls(), "replicating to a slave");
         slave.sent.store(from.0, Ordering::Release);
         slave.acked.store(first.0, Ordering::Release);
         self.release();
@@ -428,7 +431,7 @@ impl Slaves {
         let log = self.store.log();
         let clock = self.store.clock();
         let mut last = clock.instant();
-        let mut verified = crate::store::VerifiedEnd::default();
+        let mut verified = quorate_store::VerifiedEnd::default();
         while !self.is_stopping() && !slave.is_closed() {
             let settings = self.settings;
             let committed = log.committed();

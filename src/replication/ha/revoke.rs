@@ -6,10 +6,10 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use crate::message::{Record, key};
-use crate::metadata::Metadata;
-use crate::model::{PhysicalOffset, QueueOffset, system_topic};
-use crate::store::Store;
+use quorate_base::message::{Record, key};
+use quorate_base::model::{PhysicalOffset, QueueOffset, system_topic};
+use quorate_metadata::Metadata;
+use quorate_store::Store;
 
 /// Revokes the progress of the timer and delayed messages that were delivered or moved by the records in `tail`. Blocks on the disk.
 pub(super) fn deliveries(metadata: &Metadata, store: &Store, tail: Range<PhysicalOffset>) {

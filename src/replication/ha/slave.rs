@@ -18,16 +18,18 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use quorate_base::env::lock;
+use quorate_base::model::{PhysicalOffset, Topic};
+use quorate_base::{error, info, warn};
+use quorate_metadata::{Metadata, MetadataCommand};
+use quorate_protocol::net;
+use quorate_protocol::tls::{Blocking, Stream};
+use quorate_store::{self as store, Mirror, Opened, Store, Threads};
+
 use super::{COMPARES, HEADER_BYTES, HaSettings, Rate, acknowledged, revoke};
-use crate::env::lock;
-use crate::metadata::{Metadata, MetadataCommand};
-use crate::model::{PhysicalOffset, Topic};
-use crate::net;
-use crate::replication::peer_auth::{PeerAuth, Port};
-use crate::replication::tables::save;
-use crate::replication::{Error, FlushMode};
-use crate::store::{self, Mirror, Opened, Store, Threads};
-use crate::tls::{Blocking, Stream};
+use crate::peer_auth::{PeerAuth, Port};
+use crate::tables::save;
+use crate::{Error, FlushMode};
 
 /// Most bytes that a slave gives up because its master does not have them.
 const CUT_MAX: u64 = 64 << 20;
@@ -129,7 +131,8 @@ impl Slave {
     }
 
     /// Like [`Slave::follow`]. `auth` authenticates the connections to a Quorate master.
-    pub(crate) fn follow_with(
+    #[doc(hidden)]
+    pub fn follow_with(
         &self,
         flush: FlushMode,
         settings: HaSettings,
@@ -167,12 +170,12 @@ impl Slave {
         &self.store
     }
 
-    pub(in crate::replication) fn save_tables(&self) -> Result<(), Error> {
+    pub(crate) fn save_tables(&self) -> Result<(), Error> {
         save(&self.metadata, &self.store)
     }
 
     /// Returns the tables, which follow the master's.
-    pub(in crate::replication) fn metadata(&self) -> &Metadata {
+    pub(crate) fn metadata(&self) -> &Metadata {
         &self.metadata
     }
 
@@ -189,7 +192,8 @@ impl Slave {
     }
 
     /// Has the queues of a topic removed that the master deleted before `end`, once the log is copied that far.
-    pub(crate) fn remove_queues(&self, topic: Topic, end: PhysicalOffset) {
+    #[doc(hidden)]
+    pub fn remove_queues(&self, topic: Topic, end: PhysicalOffset) {
         self.shared.removals().entry(topic).or_insert(end);
     }
 
@@ -220,7 +224,7 @@ impl Slave {
 impl Drop for Slave {
     fn drop(&mut self) {
         if let Err(error) = self.stop() {
-            tracing::error!(%error, "cannot close the store");
+            error!(%error, "cannot close the store");
         }
     }
 }
@@ -320,9 +324,9 @@ impl Copier {
         self.tries += 1;
         if self.said.as_ref() != Some(&reason) && (refused || self.tries >= TRIES_IN_SILENCE) {
             if refused {
-                tracing::error!(reason, "cannot replicate from the master");
+                error!(reason, "cannot replicate from the master");
             } else {
-                tracing::warn!(reason, "cannot replicate from the master; retrying every second");
+                warn!(reason, "cannot replicate from the master; retrying every second");
             }
             self.said = Some(reason.clone());
         }
@@ -579,7 +583,7 @@ impl Copier {
             return;
         }
         for topic in deleted {
-            tracing::info!(%topic, "the master deleted a topic");
+            info!(%topic, "the master deleted a topic");
             self.metadata.apply(&MetadataCommand::DeleteTopic(topic), store.clock().now_ms());
         }
         save_tables(&self.metadata, store);
@@ -595,7 +599,7 @@ impl Copier {
 
     fn goes_on(&mut self, master: &MasterLog) {
         (self.tries, self.said, self.stuck_at) = (0, None, None);
-        tracing::info!(peer = master.address, phy_offset = %self.mirror.end(), "replicating from the master");
+        info!(peer = master.address, phy_offset = %self.mirror.end(), "replicating from the master");
     }
 
     /// Gives up what the master does not have.
@@ -620,7 +624,7 @@ impl Copier {
                 acknowledged::FILE
             )));
         }
-        tracing::warn!(
+        warn!(
             phy_offset = %common, bytes = end.0 - common.0,
             "the master does not have the tail of this log; truncating it"
         );
@@ -651,7 +655,7 @@ fn limit_progress(metadata: &Metadata, store: &Store) {
 
 fn save_tables(metadata: &Metadata, store: &Store) {
     if let Err(error) = save(metadata, store) {
-        tracing::error!(%error, "cannot save metadata; will retry");
+        error!(%error, "cannot save metadata; will retry");
     }
 }
 
@@ -707,9 +711,10 @@ impl Buffer {
 
 #[cfg(test)]
 mod tests {
+    use quorate_base::env::{Clock, Disk};
+    use quorate_store::{Listener, StoreConfig};
+
     use super::*;
-    use crate::env::{Clock, Disk};
-    use crate::store::{Listener, StoreConfig};
 
     /// Each connection begins with what is here already, and that was taken for progress.
     #[test]

@@ -1,13 +1,13 @@
 //! Appends and commits a batch of queued items, on whichever thread writes.
 
+use quorate_base::model::PhysicalOffset;
+use quorate_metadata::{Metadata, MetadataCommand};
+use quorate_store::{Committer, Draft, Writer};
 use tokio::sync::OwnedSemaphorePermit;
 
-use crate::metadata::{Metadata, MetadataCommand};
-use crate::model::PhysicalOffset;
-use crate::replication::Error;
-use crate::replication::pending::AppendAnswer;
-use crate::replication::queue::{Forget, Queued};
-use crate::store::{Committer, Draft, Writer};
+use crate::Error;
+use crate::pending::AppendAnswer;
+use crate::queue::{Forget, Queued};
 
 /// What the writer hands to the syncer, in the order of the log.
 #[expect(clippy::large_enum_variant, reason = "nearly all are drafts")]

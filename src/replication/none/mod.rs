@@ -15,6 +15,11 @@ mod writing;
 use std::sync::{Arc, Mutex, mpsc};
 use std::thread::JoinHandle;
 
+use quorate_base::env::lock;
+use quorate_base::model::{Term, Topic};
+use quorate_base::{error, warn};
+use quorate_metadata::{Metadata, MetadataCommand};
+use quorate_store::{Committer, Draft, Opened, Store, Threads, Writer};
 use tokio::sync::oneshot;
 
 use self::batch::{Written, append_all, commit, forget_visible};
@@ -23,10 +28,6 @@ use super::pending::{PendingAppend, PendingChange};
 use super::queue::{AppendQueue, Forget};
 use super::tables::save;
 use super::{Error, FlushMode, QueueLimits};
-use crate::env::lock;
-use crate::metadata::{Metadata, MetadataCommand};
-use crate::model::{Term, Topic};
-use crate::store::{Committer, Draft, Opened, Store, Threads, Writer};
 
 /// Turns of the writer that may wait for the syncer, each with some 4 MiB at most; the writer waits beyond that.
 const UNSYNCED_MAX: usize = 64;
@@ -74,10 +75,10 @@ impl NoReplication {
         }
         // What was taken back, before new messages come there: another crash would find the old progress and skip them.
         if let Err(error) = save(&metadata, &store) {
-            tracing::error!(%error, "cannot save metadata; will retry");
+            error!(%error, "cannot save metadata; will retry");
         }
         if let Err(error) = store.begin_own() {
-            tracing::warn!(
+            warn!(
                 %error,
                 "cannot record where this master's own messages start; if it becomes a slave, it will not \
                  truncate them automatically"
@@ -191,7 +192,7 @@ impl NoReplication {
 impl Drop for NoReplication {
     fn drop(&mut self) {
         if let Err(error) = self.stop() {
-            tracing::error!(%error, "cannot close the store");
+            error!(%error, "cannot close the store");
         }
     }
 }

@@ -6,12 +6,13 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, TryLockError};
 
+use quorate_base::env::lock;
+use quorate_metadata::Metadata;
+use quorate_store::{Committer, INLINE_BYTES_MAX, InlineWrites, Writer};
+
 use super::batch::{append_all, commit};
-use crate::env::lock;
-use crate::metadata::Metadata;
-use crate::replication::pending::InlineWriter;
-use crate::replication::queue::{AppendQueue, Queued};
-use crate::store::{Committer, INLINE_BYTES_MAX, InlineWrites, Writer};
+use crate::pending::InlineWriter;
+use crate::queue::{AppendQueue, Queued};
 
 /// Who waits for a draft writes for others, too, but not for long.
 const TURNS_MAX: usize = 8;

@@ -6,17 +6,17 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures_util::{Stream, stream};
+use quorate_base::debug;
+use quorate_protocol::net::{Listener, descriptors};
 use tokio::net::TcpStream;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::timeout;
-
-use crate::net::{Listener, descriptors};
 
 /// Connections of one port that are not admitted yet. A further one replaces the oldest, so idle ones cannot lock peers out.
 pub(super) const PENDING_MAX: usize = 128;
 
 /// Returns the connections that `admit` accepts within `patience`.
-pub(in crate::replication) fn admitted<T, F>(
+pub(crate) fn admitted<T, F>(
     listener: Listener,
     patience: Duration,
     admit: impl Fn(TcpStream, SocketAddr) -> F + Send + 'static,
@@ -43,7 +43,7 @@ where
             oldest_first.drain(..excess).for_each(|task| task.abort());
             let handshake = timeout(patience, admit(socket, peer));
             oldest_first.push_back(tasks.spawn(async move {
-                let log = |error: &io::Error| tracing::debug!(%peer, %error, "a peer's handshake failed");
+                let log = |error: &io::Error| debug!(%peer, %error, "a peer's handshake failed");
                 handshake.await.ok()?.inspect_err(log).ok()?
             }));
             if excess > 0 {

@@ -18,7 +18,7 @@ use sha2::Sha256;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 /// Starts neither an HTTP/2 preface, nor a TLS record, nor a plausible offset report of a slave.
-pub(in crate::replication) const MAGIC: [u8; 8] = *b"QUORAUT1";
+pub(crate) const MAGIC: [u8; 8] = *b"QUORAUT1";
 /// A rotation needs two secrets.
 pub(super) const SECRETS_MAX: usize = 4;
 
@@ -31,7 +31,7 @@ const REJECTED: u8 = 2;
 
 /// The port that a connection is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Port {
+pub enum Port {
     Raft,
     Ha,
 }

@@ -27,18 +27,19 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use futures_util::Stream;
+use quorate_base::env::Disk;
+use quorate_base::warn;
+use quorate_config::{TlsConfig, TlsMode};
+use quorate_protocol::net::{self, Listener};
+use quorate_protocol::tls::{self, Acceptor, Connector};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, join};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 pub(super) use self::admission::admitted;
 pub(super) use self::handshake::MAGIC;
-pub(crate) use self::handshake::Port;
+pub use self::handshake::Port;
 use self::handshake::{Channel, Key, SECRETS_MAX, Verdict};
-use crate::config::{TlsConfig, TlsMode};
-use crate::env::Disk;
-use crate::net::{self, Listener};
-use crate::tls::{self, Acceptor, Connector};
 
 /// How long a client waits for the server's part of the handshakes.
 const OFFER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -48,32 +49,32 @@ pub(super) const TLS_PREFACE: [u8; 8] = *b"QUORTLS1";
 
 /// A peer that did not prove the cluster secret, or did not encrypt although it must.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Denial {
-    pub(crate) port: Port,
-    pub(crate) peer: SocketAddr,
-    pub(crate) reason: &'static str,
+pub struct Denial {
+    pub port: Port,
+    pub peer: SocketAddr,
+    pub reason: &'static str,
 }
 
 impl Denial {
-    pub(crate) const PLAINTEXT: &str = "the slave does not use TLS, and tls.ha.mode=enforcing";
+    pub const PLAINTEXT: &str = "the slave does not use TLS, and tls.ha.mode=enforcing";
 }
 
 /// How a broker protects its ports.
-pub(crate) struct PeerPolicy<'a> {
+pub struct PeerPolicy<'a> {
     /// All are offered, and any is accepted.
-    pub(crate) secrets: Vec<&'a str>,
-    pub(crate) enforces: bool,
+    pub secrets: Vec<&'a str>,
+    pub enforces: bool,
     /// Whether outgoing connections use TLS. Incoming ones always may.
-    pub(crate) encrypts: bool,
+    pub encrypts: bool,
     /// Overrides `encrypts` in both directions on the HA port, unless it is permissive.
-    pub(crate) ha_mode: TlsMode,
+    pub ha_mode: TlsMode,
     /// Whether a slave at this address needs no secret.
-    pub(crate) is_listed: Box<dyn Fn(IpAddr) -> bool + Send + Sync>,
-    pub(crate) report: Box<dyn Fn(Denial) + Send + Sync>,
+    pub is_listed: Box<dyn Fn(IpAddr) -> bool + Send + Sync>,
+    pub report: Box<dyn Fn(Denial) + Send + Sync>,
 }
 
 /// Authenticates the connections between brokers, in both directions.
-pub(crate) struct PeerAuth {
+pub struct PeerAuth {
     keys: Vec<Key>,
     enforces: bool,
     acceptor: Acceptor,
@@ -94,7 +95,7 @@ impl fmt::Debug for PeerAuth {
 pub(super) type Link = tls::Stream;
 
 impl PeerAuth {
-    pub(crate) fn new(policy: PeerPolicy<'_>) -> io::Result<Arc<Self>> {
+    pub fn new(policy: PeerPolicy<'_>) -> io::Result<Arc<Self>> {
         let PeerPolicy { secrets, enforces, encrypts, ha_mode, is_listed, report } = policy;
         if secrets.len() > SECRETS_MAX {
             let count = secrets.len();
@@ -177,7 +178,7 @@ impl PeerAuth {
         }?;
         if port == Port::Ha && self.encrypts(port) && !link.is_tls() {
             self.check_plaintext(port, "the master closed the encrypted connection")?;
-            tracing::warn!(
+            warn!(
                 master = address,
                 "replicating in plaintext, because the master does not accept TLS on its HA port; upgrade it, give it the \
                  cluster secret, and check its tls.ha.mode"

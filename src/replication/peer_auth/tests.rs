@@ -3,11 +3,11 @@
 use std::sync::Mutex;
 
 use futures_util::StreamExt;
+use quorate_base::env::spawn;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::JoinHandle;
 
 use super::*;
-use crate::env::spawn;
 
 const SOON: Duration = Duration::from_secs(20);
 const NO_PROOF: &str = "the peer did not prove the cluster secret";

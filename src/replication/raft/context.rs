@@ -6,6 +6,9 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver as _;
+use quorate_base::env::{lock, tick};
+use quorate_base::model::Term;
+use quorate_base::model::placement::Placement;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -13,10 +16,7 @@ use super::storage::{Log, Raft, Shared, blocking};
 use super::transport::wire::HelloResponse;
 use super::transport::{Connections, LeaseAck};
 use super::types::Membership;
-use crate::env::{lock, tick};
-use crate::model::Term;
-use crate::model::placement::Placement;
-use crate::replication::{Error, GroupSettings, Role};
+use crate::{Error, GroupSettings, Role};
 
 /// The timeout of Hello and of other short requests to a replica.
 pub(crate) const HELLO_TIMEOUT: Duration = Duration::from_secs(1);

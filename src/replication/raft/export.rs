@@ -3,12 +3,12 @@
 use std::io;
 
 use bytes::Bytes;
+use quorate_base::model::{LogExtent, LogIndex, PhysicalOffset};
+use quorate_store::{Check, StoredEntry};
 
 use super::context::Context;
 use super::types::term_of;
-use crate::model::{LogExtent, LogIndex, PhysicalOffset};
-use crate::replication::Error;
-use crate::store::{Check, StoredEntry};
+use crate::Error;
 
 /// The size of one read, unless a single entry is larger.
 const READ_BYTES: usize = 4 << 20;

@@ -8,6 +8,11 @@ use std::fmt::Debug;
 use bytes::Bytes;
 use openraft::raft;
 use prost::Message as _;
+use quorate_base::env::Disk;
+use quorate_base::message::records;
+use quorate_base::model::{LogIndex, PhysicalOffset};
+use quorate_metadata::{Metadata, MetadataCommand, decode_commands, encode_commands};
+use quorate_store::{decode_entry, position_of};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -17,11 +22,6 @@ use super::storage::{
 };
 use super::transport::wire;
 use super::types::{Payload, Types};
-use crate::env::Disk;
-use crate::message::records;
-use crate::metadata::{Metadata, MetadataCommand, decode_commands, encode_commands};
-use crate::model::{LogIndex, PhysicalOffset};
-use crate::store::{decode_entry, position_of};
 
 /// A message of the Raft port; the first byte says which.
 pub fn message(data: &[u8]) {
@@ -199,7 +199,7 @@ fn with_tables(with: impl FnOnce(&Metadata)) {
         let tables = tables.get_or_insert_with(|| {
             Metadata::open(&folder.join(none), Disk::real()).expect("a temporary folder can be made")
         });
-        tables.restore(&crate::metadata::MetadataImage::default()).expect("tables can be emptied");
+        tables.restore(&quorate_metadata::MetadataImage::default()).expect("tables can be emptied");
         with(tables);
     });
 }

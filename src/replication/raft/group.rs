@@ -7,6 +7,11 @@ use std::{fmt, io};
 
 use futures_util::future::BoxFuture;
 use openraft::{Config, SnapshotPolicy, StepDownPolicy};
+use quorate_base::env::{Clock, Disk, Joined, Strand, lock};
+use quorate_base::error;
+use quorate_base::model::Term;
+use quorate_metadata::Metadata;
+use quorate_store::{Listener, OpenedEntries, Store, StoreConfig, Threads};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -23,12 +28,8 @@ use super::service::Service;
 use super::status::status_of;
 use super::storage::{Log, Machine, Opened, Raft, Shared, StateImage, blocking, open};
 use super::transport::{Connections, Replica, Sockets, Timing, serve};
-use crate::env::{Clock, Disk, Joined, Strand, lock};
-use crate::metadata::Metadata;
-use crate::model::Term;
-use crate::replication::tables::save;
-use crate::replication::{Error, FlushMode, GroupSettings, GroupStatus, QueueLimits, Role};
-use crate::store::{Listener, OpenedEntries, Store, StoreConfig, Threads};
+use crate::tables::save;
+use crate::{Error, FlushMode, GroupSettings, GroupStatus, QueueLimits, Role};
 
 /// Time between two checks of the vote barrier, membership changes and preferred leaders.
 const HOUSEKEEPING_INTERVAL: Duration = Duration::from_secs(1);
@@ -330,7 +331,7 @@ impl Group {
             self.proposer.close();
             self.context.shared.entries.hurry();
             if let Err(error) = raft.shutdown().await {
-                tracing::error!(%error, "Raft did not shut down cleanly");
+                error!(%error, "Raft did not shut down cleanly");
             }
         }
         let closed = self.stop_tasks(|shared| {

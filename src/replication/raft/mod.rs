@@ -28,5 +28,5 @@ mod types;
 
 pub(super) use group::{Group, Start};
 pub use promote::{Founder, Promotion};
-pub(crate) use restore::{Restoration, RestoreTarget, snapshot_end};
+pub use restore::{Restoration, RestoreTarget, snapshot_end};
 pub(super) use transport::Sockets;

@@ -3,9 +3,10 @@
 use std::io::ErrorKind;
 use std::path::Path;
 
-use crate::env::{Disk, Lock, NewFolder};
-use crate::replication::Error;
-use crate::store::{Retention, StoreConfig, room_for};
+use quorate_base::env::{Disk, Lock, NewFolder};
+use quorate_store::{Retention, StoreConfig, room_for};
+
+use crate::Error;
 
 /// Stands in an unfinished store.
 const MARK: &str = "unfinished";

@@ -9,6 +9,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_base::env::{Clock, Disk, Random, spawn_blocking};
+use quorate_base::model::{
+    FeatureLevel, LogIndex, PhysicalOffset, QueueId, QueueOffset, Topic, system_topic,
+};
+use quorate_metadata::{Metadata, MetadataImage};
+use quorate_store::{Draft, Export, Exported, Listener, QueueSeed, RestorePoint, StoreConfig};
 use tokio::sync::mpsc;
 
 use super::group::{Group, Start};
@@ -17,11 +23,7 @@ use super::new_store::{NewStore, failed};
 use super::storage::{Files, ReplicaFile, StateImage};
 use super::transport::Sockets;
 use super::types::{Member, Membership, StoredMembership, log_id};
-use crate::env::{Clock, Disk, Random, spawn_blocking};
-use crate::metadata::{Metadata, MetadataImage};
-use crate::model::{FeatureLevel, LogIndex, PhysicalOffset, QueueId, QueueOffset, Topic, system_topic};
-use crate::replication::{Error, FlushMode, GroupSettings, Peer, PendingAppend, QueueLimits, Role};
-use crate::store::{Draft, Export, Exported, Listener, QueueSeed, RestorePoint, StoreConfig};
+use crate::{Error, FlushMode, GroupSettings, Peer, PendingAppend, QueueLimits, Role};
 
 /// Bytes of messages in one entry, as `raftEntryBytesMax` is by default.
 const ENTRY_BYTES: usize = 512 << 10;
@@ -274,11 +276,12 @@ fn by_topic(seeds: Vec<QueueSeed>) -> Vec<(Topic, Vec<u64>)> {
 mod tests {
     use std::sync::atomic::Ordering;
 
+    use quorate_base::env::{Change, Faults};
+    use quorate_base::message::Message;
+    use quorate_metadata::MetadataCommand;
+    use quorate_store::Store;
+
     use super::*;
-    use crate::env::{Change, Faults};
-    use crate::message::Message;
-    use crate::metadata::MetadataCommand;
-    use crate::store::Store;
 
     /// Makes the store of a broker that had one message.
     fn old_store(folder: &Path) -> StoreConfig {

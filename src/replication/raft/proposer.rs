@@ -4,6 +4,11 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use openraft::errors::Fatal;
+use quorate_base::env::lock;
+use quorate_base::error;
+use quorate_base::model::Term;
+use quorate_metadata::MetadataCommand;
+use quorate_store::{Draft, FORGOTTEN_MAX};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
@@ -11,13 +16,9 @@ use super::context::Context;
 use super::storage::{Gather, Raft};
 use super::transport::MESSAGE_MAX;
 use super::types::{Batch, Proposal, Types, batches, committed_leader};
-use crate::env::lock;
-use crate::metadata::MetadataCommand;
-use crate::model::Term;
-use crate::replication::pending::{PendingAppend, PendingChange};
-use crate::replication::queue::{AppendQueue, encoded_len};
-use crate::replication::{Error, QueueLimits};
-use crate::store::{Draft, FORGOTTEN_MAX};
+use crate::pending::{PendingAppend, PendingChange};
+use crate::queue::{AppendQueue, encoded_len};
+use crate::{Error, QueueLimits};
 
 /// How long a proposal waits for contact with a majority before it is rejected.
 const QUORUM_WAIT: Duration = Duration::from_secs(1);
@@ -168,7 +169,7 @@ impl Proposer {
                 };
                 if let Err(error) = self.propose(raft, batch, permit).await {
                     if !matches!(error, Fatal::Stopped) {
-                        tracing::error!(%error, "Raft no longer accepts proposals");
+                        error!(%error, "Raft no longer accepts proposals");
                     }
                     self.queue.refuse();
                     return;

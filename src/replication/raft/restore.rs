@@ -8,17 +8,17 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorate_base::env::{Clock, Disk, Random};
+use quorate_base::model::PhysicalOffset;
+use quorate_metadata::Metadata;
+use quorate_store::{Listener, OpenedEntries, StoreConfig, Threads};
 
 use super::membership::refounding;
 use super::new_store::{NewStore, failed};
 use super::storage::{Files, Log, Machine, Opened, ReplicaFile, Shared, StateImage, decode_snapshot, open};
 use super::types::{LeaderId, Member, Vote, term_of};
-use crate::env::{Clock, Disk, Random};
-use crate::metadata::Metadata;
-use crate::model::PhysicalOffset;
-use crate::replication::Error;
-use crate::replication::tables::save;
-use crate::store::{Listener, OpenedEntries, StoreConfig, Threads};
+use crate::Error;
+use crate::tables::save;
 
 /// The derived files of small messages take up to this share of the log, in percent.
 const DERIVED_PERCENT: u64 = 20;
@@ -26,18 +26,18 @@ const DERIVED_PERCENT: u64 = 20;
 const UNKNOWN_ADDRESS: &str = "127.0.0.1:10913";
 
 /// The store to create, and its member.
-pub(crate) struct RestoreTarget {
+pub struct RestoreTarget {
     /// Must be empty or absent.
-    pub(crate) to: PathBuf,
-    pub(crate) store: StoreConfig,
-    pub(crate) group: String,
-    pub(crate) id: u64,
+    pub to: PathBuf,
+    pub store: StoreConfig,
+    pub group: String,
+    pub id: u64,
     /// By default, the address that this member had in the old group.
-    pub(crate) address: Option<String>,
+    pub address: Option<String>,
 }
 
 /// A store that is being restored. Dropping it before [`Self::finish`] removes it.
-pub(crate) struct Restoration {
+pub struct Restoration {
     target: RestoreTarget,
     identity: u128,
     shared: Arc<Shared>,
@@ -48,17 +48,13 @@ pub(crate) struct Restoration {
 }
 
 /// Verifies a snapshot. Returns the position that follows it, and the CRC of its last entry.
-pub(crate) fn snapshot_end(bytes: &[u8]) -> io::Result<(PhysicalOffset, u32)> {
+pub fn snapshot_end(bytes: &[u8]) -> io::Result<(PhysicalOffset, u32)> {
     decode_snapshot(bytes).map(|image| (PhysicalOffset(image.position), image.crc))
 }
 
 impl Restoration {
     /// Without a snapshot, the log starts at position 0. Blocks on the disk.
-    pub(crate) fn begin(
-        target: RestoreTarget,
-        snapshot: Option<Bytes>,
-        log_bytes: u64,
-    ) -> Result<Self, Error> {
+    pub fn begin(target: RestoreTarget, snapshot: Option<Bytes>, log_bytes: u64) -> Result<Self, Error> {
         // The log can contain passwords.
         let disk = Disk::real().private();
         // A segment is allocated as a whole, and the next one early.
@@ -78,7 +74,7 @@ impl Restoration {
     }
 
     /// Appends the next entries. They are applied during the next call, while its entries are written.
-    pub(crate) async fn append(&mut self, entries: Vec<Bytes>) -> Result<(), Error> {
+    pub async fn append(&mut self, entries: Vec<Bytes>) -> Result<(), Error> {
         let written = self.log.last();
         entries.into_iter().try_for_each(|bytes| self.shared.entries.append_stored(bytes))?;
         let Some(written) = written else { return Ok(()) };
@@ -86,7 +82,7 @@ impl Restoration {
     }
 
     /// Starts a new incarnation with this store as its only member, and gives the store its name.
-    pub(crate) async fn finish(mut self) -> Result<(), Error> {
+    pub async fn finish(mut self) -> Result<(), Error> {
         self.refound().await.map_err(failed("write", &self.target.to))?;
         self.stop();
         let shared = &self.shared;

@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver as _;
+use quorate_base::model::{LogIndex, Term};
 
 use super::context::{Context, current_term};
 use super::peers::{Addresses, Contact};
 use super::storage::Raft;
 use super::transport::wire;
-use crate::model::{LogIndex, Term};
-use crate::replication::{GroupStatus, MemberStatus, ReplicaState};
+use crate::{GroupStatus, MemberStatus, ReplicaState};
 
 pub(super) fn status_of(
     context: &Context,

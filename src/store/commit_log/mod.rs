@@ -9,14 +9,13 @@ use std::sync::{Arc, Condvar, Mutex, RwLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-
+use quorate_base::env::{lock, prefetch, read_lock, wait, write_lock};
+use quorate_base::message::{MAGIC_V1, MAGIC_V2, RECORD_MIN, Record, Scanned, scan};
+use quorate_base::model::PhysicalOffset;
 pub use writer::Writer;
 
 use super::segment::Segment;
 use super::{Error, Result};
-use crate::env::{lock, prefetch, read_lock, wait, write_lock};
-use crate::message::{MAGIC_V1, MAGIC_V2, RECORD_MIN, Record, Scanned, scan};
-use crate::model::PhysicalOffset;
 
 /// The log as readers see it.
 ///

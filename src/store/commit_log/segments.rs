@@ -3,15 +3,17 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use crate::env::lock;
-use crate::model::PhysicalOffset;
-use crate::store::checkpoint::CheckpointState;
-use crate::store::segment::Segment;
-use crate::store::{Error, Result, Store};
+use quorate_base::env::lock;
+use quorate_base::info;
+use quorate_base::model::PhysicalOffset;
+
+use crate::checkpoint::CheckpointState;
+use crate::segment::Segment;
+use crate::{Error, Result, Store};
 
 impl Store {
     /// Returns the segment that starts at `base`, which is the end of the last one; makes it if need be.
-    pub(in crate::store) fn ensure_segment(&self, base: PhysicalOffset) -> Result<Arc<Segment>> {
+    pub(crate) fn ensure_segment(&self, base: PhysicalOffset) -> Result<Arc<Segment>> {
         // A write to an existing segment must not wait while the next one is being created.
         if let Some(segment) = self.log.segment(base) {
             return Ok(segment);
@@ -55,18 +57,18 @@ impl Store {
     /// Notes that there is a next segment for messages.
     pub(super) fn take_again(&self) {
         if self.refuses.swap(false, Ordering::Relaxed) {
-            tracing::info!("accepting messages again: the next segment is available");
+            info!("accepting messages again: the next segment is available");
         }
     }
 
     /// Returns the segment that `position` is in; makes it if it is the next one.
-    pub(in crate::store) fn ensure_segment_of(&self, position: PhysicalOffset) -> Result<Arc<Segment>> {
+    pub(crate) fn ensure_segment_of(&self, position: PhysicalOffset) -> Result<Arc<Segment>> {
         let end = self.segment_end(position).0;
         self.ensure_segment(PhysicalOffset(end - self.config.segment_bytes))
     }
 
     /// Takes the log back to `to`, durably: nothing behind it can be found again.
-    pub(in crate::store) fn cut_written(&self, to: PhysicalOffset) -> Result<()> {
+    pub(crate) fn cut_written(&self, to: PhysicalOffset) -> Result<()> {
         self.log.unwrite(to);
         // The last one first: after a crash in between there is no hole.
         let segments = self.log.segments();
@@ -75,7 +77,7 @@ impl Store {
     }
 
     /// Throws away the log and all that is derived from it; it goes on at `base`.
-    pub(in crate::store) fn restart_at(&self, base: PhysicalOffset) -> Result<()> {
+    pub(crate) fn restart_at(&self, base: PhysicalOffset) -> Result<()> {
         let _one_at_a_time = lock(&self.deleting);
         let _no_checkpoint = lock(&self.checkpointing);
         self.checkpoint.write(CheckpointState::default())?;
@@ -96,7 +98,7 @@ impl Store {
     }
 
     /// Makes the next segment when the one being written is half full, so that no send waits for it.
-    pub(in crate::store) fn prepare_segment(&self) -> Result<()> {
+    pub(crate) fn prepare_segment(&self) -> Result<()> {
         let _one_at_a_time = lock(&self.growing);
         let written = self.log.written();
         match self.log.segment(written) {

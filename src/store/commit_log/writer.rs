@@ -4,11 +4,13 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use crate::message::BLANK_MIN;
-use crate::model::{PhysicalOffset, QueueId, Topic};
-use crate::store::clock_steps::next_timestamp;
-use crate::store::segment::Segment;
-use crate::store::{Appended, Draft, Error, Result, Store};
+use quorate_base::error;
+use quorate_base::message::BLANK_MIN;
+use quorate_base::model::{PhysicalOffset, QueueId, Topic};
+
+use crate::clock_steps::next_timestamp;
+use crate::segment::Segment;
+use crate::{Appended, Draft, Error, Result, Store};
 
 /// The only way to write the log. Assigns offsets as a pure function of what the log holds.
 #[derive(Debug)]
@@ -21,7 +23,7 @@ pub struct Writer {
 }
 
 impl Writer {
-    pub(in crate::store) fn new(
+    pub(crate) fn new(
         store: Arc<Store>,
         active: Arc<Segment>,
         next_offsets: HashMap<Topic, Vec<u64>>,
@@ -33,7 +35,7 @@ impl Writer {
 
     /// Assigns offsets to the drafts, in order, and writes them. One result for each draft.
     ///
-    /// Written is not flushed, and not visible until the [`crate::store::Committer`] commits it. [`Error::Full`] and
+    /// Written is not flushed, and not visible until the [`crate::Committer`] commits it. [`Error::Full`] and
     /// [`Error::TooLarge`] leave no trace of the draft; after another error the store is poisoned.
     pub fn append(&mut self, drafts: &mut [Draft]) -> Vec<Result<Appended>> {
         let mut results = Vec::with_capacity(drafts.len());
@@ -127,7 +129,7 @@ impl Writer {
                 Ok(()) => self.store.take_again(),
                 Err(error @ Error::Full { .. }) => {
                     if !self.store.refuses.swap(true, Ordering::Relaxed) {
-                        tracing::error!(%error, "rejecting messages: cannot create the next segment");
+                        error!(%error, "rejecting messages: cannot create the next segment");
                     }
                 }
                 Err(_) => {}

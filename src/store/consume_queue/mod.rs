@@ -19,12 +19,13 @@ use std::sync::{Mutex, MutexGuard};
 
 pub use queues::{ConsumeQueues, QueueSeed};
 pub(super) use queues::{Span, entries_of_files, has_queue, has_queues, list_found, positions_in, queues_in};
+use quorate_base::env::{Disk, File, lock};
+use quorate_base::model::{PhysicalOffset, QueueOffset, Topic};
+use quorate_base::{error, warn};
 
 use super::error::lost;
 use super::segment::{base_of, path_of};
 use super::{Error, Result};
-use crate::env::{Disk, File, lock};
-use crate::model::{PhysicalOffset, QueueOffset, Topic};
 
 /// Bytes of an entry.
 pub(super) const ENTRY_BYTES: u64 = 20;
@@ -283,12 +284,12 @@ impl ConsumeQueue {
                 return Ok(false);
             }
             // A later record has an earlier offset: the topic was deleted and made again in between.
-            tracing::warn!(
+            warn!(
                 folder = %self.folder.display(), %offset,
                 "queue offsets restart because the topic was deleted and recreated"
             );
         } else if offset > max && max.0 > 0 {
-            tracing::error!(
+            error!(
                 folder = %self.folder.display(), %offset, %max, "the queue has a gap; reads skip it"
             );
         }

@@ -5,11 +5,12 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, RwLock};
 
+use quorate_base::env::{Disk, read_lock, write_lock};
+use quorate_base::model::{PhysicalOffset, QueueId, QueueOffset, Topic, system_topic};
+
 use super::{ConsumeQueue, ENTRY_BYTES, ENTRY_LEN, LOOKED_AT, QueueEntry};
-use crate::env::{Disk, read_lock, write_lock};
-use crate::model::{PhysicalOffset, QueueId, QueueOffset, Topic, system_topic};
-use crate::store::segment::base_of;
-use crate::store::{Error, Result};
+use crate::segment::base_of;
+use crate::{Error, Result};
 
 /// No topic has more queues; bounds the table against a folder with a huge number as its name.
 const QUEUES_MAX: u32 = 1 << 20;
@@ -37,7 +38,7 @@ pub struct ConsumeQueues {
 }
 
 impl ConsumeQueues {
-    pub(in crate::store) fn new(folder: PathBuf, file_entries: u64, disk: Disk) -> Self {
+    pub(crate) fn new(folder: PathBuf, file_entries: u64, disk: Disk) -> Self {
         Self { folder, file_entries, disk, topics: RwLock::default() }
     }
 
@@ -52,7 +53,8 @@ impl ConsumeQueues {
     }
 
     /// Returns the IDs of a topic's queues.
-    pub(crate) fn ids(&self, topic: &Topic) -> Vec<QueueId> {
+    #[doc(hidden)]
+    pub fn ids(&self, topic: &Topic) -> Vec<QueueId> {
         let topics = read_lock(&self.topics);
         let queues = topics.get(topic.as_str()).into_iter().flatten().zip(0..);
         queues.filter(|(queue, _)| queue.is_some()).map(|(_, id)| QueueId(id)).collect()
@@ -72,7 +74,7 @@ impl ConsumeQueues {
     }
 
     /// Returns whether there is no queue but those of a topic.
-    pub(in crate::store) fn is_empty_without(&self, topic: Option<&Topic>) -> bool {
+    pub(crate) fn is_empty_without(&self, topic: Option<&Topic>) -> bool {
         let topics = read_lock(&self.topics);
         let others = topics.iter().filter(|(other, _)| Some(*other) != topic);
         others.flat_map(|(_, queues)| queues).all(Option::is_none)
@@ -86,7 +88,7 @@ impl ConsumeQueues {
         names
     }
 
-    pub(in crate::store) fn get_or_create(&self, topic: &str, queue_id: QueueId) -> Arc<ConsumeQueue> {
+    pub(crate) fn get_or_create(&self, topic: &str, queue_id: QueueId) -> Arc<ConsumeQueue> {
         if let Some(queue) = self.find(topic, queue_id) {
             return queue;
         }
@@ -104,7 +106,7 @@ impl ConsumeQueues {
     }
 
     /// Opens every queue below the folder. Entries for records at or behind `end` are cut off.
-    pub(in crate::store) fn load(&self, end: PhysicalOffset, log_min: PhysicalOffset) -> Result<()> {
+    pub(crate) fn load(&self, end: PhysicalOffset, log_min: PhysicalOffset) -> Result<()> {
         for topic_folder in list(&self.disk, &self.folder)? {
             for (topic, id, _) in queues_in(&self.disk, &topic_folder)? {
                 self.get_or_create(topic.as_str(), id).load(end, log_min)?;
@@ -114,7 +116,7 @@ impl ConsumeQueues {
     }
 
     /// Cuts off the entries of records at or behind `end`.
-    pub(in crate::store) fn cut(&self, end: PhysicalOffset) -> Result<()> {
+    pub(crate) fn cut(&self, end: PhysicalOffset) -> Result<()> {
         for (_, _, queue) in self.all() {
             queue.flush()?;
             let min = queue.min_offset().0;
@@ -125,7 +127,7 @@ impl ConsumeQueues {
     }
 
     /// Writes all entries to the files, and keeps none in memory.
-    pub(in crate::store) fn write_back(&self) -> Result<()> {
+    pub(crate) fn write_back(&self) -> Result<()> {
         for (.., queue) in self.all() {
             queue.lock().active = false;
             match queue.flush() {
@@ -138,7 +140,7 @@ impl ConsumeQueues {
     }
 
     /// Has queues without a message go on where they are after the next start, whichever broker that is.
-    pub(in crate::store) fn keep_ends(&self) -> Result<()> {
+    pub(crate) fn keep_ends(&self) -> Result<()> {
         let queues = self.all().into_iter().filter(|(topic, ..)| topic.as_str() != system_topic::RAFT_LOG);
         for (.., queue) in queues {
             match queue.keep_end() {
@@ -151,12 +153,12 @@ impl ConsumeQueues {
     }
 
     /// Syncs all files with the next checkpoint: a killed process may have changed them, and not synced that.
-    pub(in crate::store) fn distrust(&self) {
+    pub(crate) fn distrust(&self) {
         self.all().into_iter().for_each(|(.., queue)| queue.distrust());
     }
 
     /// Removes all queues and their files, those that were not loaded too.
-    pub(in crate::store) fn clear(&self) -> Result<()> {
+    pub(crate) fn clear(&self) -> Result<()> {
         let mut topics: BTreeSet<Topic> = self.topics().into_iter().collect();
         for topic_folder in list(&self.disk, &self.folder)? {
             topics.extend(queues_in(&self.disk, &topic_folder)?.into_iter().map(|(topic, ..)| topic));
@@ -165,7 +167,7 @@ impl ConsumeQueues {
     }
 
     /// Makes a queue that holds nothing go on at `offset`, unless it is further.
-    pub(in crate::store) fn seed(&self, topic: &Topic, queue_id: QueueId, offset: QueueOffset) {
+    pub(crate) fn seed(&self, topic: &Topic, queue_id: QueueId, offset: QueueOffset) {
         if !has_queue(topic.as_str(), queue_id.0) {
             return;
         }
@@ -178,7 +180,7 @@ impl ConsumeQueues {
     }
 
     /// Removes a topic's queues and their files, durably: they must not come back beside a new topic of that name.
-    pub(in crate::store) fn remove_topic(&self, topic: &Topic) -> Result<()> {
+    pub(crate) fn remove_topic(&self, topic: &Topic) -> Result<()> {
         if !has_queue(topic.as_str(), 0) {
             return Ok(());
         }
@@ -189,7 +191,7 @@ impl ConsumeQueues {
 
     /// Removes a queue, and those of its topic that had messages before its last one, durably. Only itself, if its last one is not retained.
     /// Returns those that are gone.
-    pub(in crate::store) fn remove_before(&self, topic: &Topic, queue_id: QueueId) -> Result<Vec<QueueId>> {
+    pub(crate) fn remove_before(&self, topic: &Topic, queue_id: QueueId) -> Result<Vec<QueueId>> {
         let position = |queue: &ConsumeQueue, offset| -> Result<Option<PhysicalOffset>> {
             Ok(queue.entry(offset)?.map(|entry| entry.position))
         };
@@ -228,7 +230,7 @@ impl ConsumeQueues {
 }
 
 /// Returns how many entries the files of the queues below `folder` have; `usual` if they can have as many, or there are none.
-pub(in crate::store) fn entries_of_files(disk: &Disk, folder: &Path, usual: u64) -> Result<u64> {
+pub(crate) fn entries_of_files(disk: &Disk, folder: &Path, usual: u64) -> Result<u64> {
     let mut longest = 0;
     for topic in list(disk, folder)? {
         for (_, _, queue) in queues_in(disk, &topic)? {
@@ -257,17 +259,14 @@ pub(in crate::store) fn entries_of_files(disk: &Disk, folder: &Path, usual: u64)
 
 /// Where the first and the last message of a queue stand.
 #[derive(Debug, Clone, Copy)]
-pub(in crate::store) struct Span {
-    pub(in crate::store) first: PhysicalOffset,
-    pub(in crate::store) last: PhysicalOffset,
+pub(crate) struct Span {
+    pub(crate) first: PhysicalOffset,
+    pub(crate) last: PhysicalOffset,
 }
 
 /// Returns where the first and the last message of each queue below `folder` stand, by topic and queue id. Queues that never had one are not
 /// there.
-pub(in crate::store) fn positions_in(
-    disk: &Disk,
-    folder: &Path,
-) -> Result<HashMap<Topic, BTreeMap<u32, Span>>> {
+pub(crate) fn positions_in(disk: &Disk, folder: &Path) -> Result<HashMap<Topic, BTreeMap<u32, Span>>> {
     let mut all: HashMap<Topic, BTreeMap<_, _>> = HashMap::new();
     for topic in list(disk, folder)? {
         for (topic, QueueId(id), queue) in queues_in(disk, &topic)? {
@@ -322,7 +321,7 @@ enum Which {
 }
 
 /// Returns whether there is a queue below `folder`.
-pub(in crate::store) fn has_queues(disk: &Disk, folder: &Path) -> Result<bool> {
+pub(crate) fn has_queues(disk: &Disk, folder: &Path) -> Result<bool> {
     for topic in list(disk, folder)? {
         if !queues_in(disk, &topic)?.is_empty() {
             return Ok(true);
@@ -332,10 +331,7 @@ pub(in crate::store) fn has_queues(disk: &Disk, folder: &Path) -> Result<bool> {
 }
 
 /// Returns the queues of a topic's folder, with theirs. What is no queue number is not ours.
-pub(in crate::store) fn queues_in(
-    disk: &Disk,
-    topic_folder: &Path,
-) -> Result<Vec<(Topic, QueueId, PathBuf)>> {
+pub(crate) fn queues_in(disk: &Disk, topic_folder: &Path) -> Result<Vec<(Topic, QueueId, PathBuf)>> {
     let Some(topic) = name_of(topic_folder).map(Topic::new) else { return Ok(Vec::new()) };
     let folders = list_found(disk, topic_folder)?.into_iter();
     let queues = folders.filter_map(|folder| {
@@ -347,7 +343,7 @@ pub(in crate::store) fn queues_in(
 
 /// Lists what was found among the folders of topics or queues. That may be a file that somebody left there, or the `lost+found` of a mount,
 /// which not everybody may read: nothing is in these. Java passes them over, too.
-pub(in crate::store) fn list_found(disk: &Disk, found: &Path) -> Result<Vec<PathBuf>> {
+pub(crate) fn list_found(disk: &Disk, found: &Path) -> Result<Vec<PathBuf>> {
     match disk.list(found) {
         Err(error) if error.kind() == ErrorKind::NotADirectory => Ok(Vec::new()),
         Err(error) if error.kind() == ErrorKind::PermissionDenied && found.ends_with("lost+found") => {
@@ -363,7 +359,7 @@ fn list(disk: &Disk, folder: &Path) -> Result<Vec<PathBuf>> {
 
 /// Returns whether there can be a queue of that number of that topic. The name of a topic is that of a folder, so one
 /// that leads elsewhere has no queues, whoever wrote it into a record or wants it deleted.
-pub(in crate::store) fn has_queue(topic: &str, queue_id: u32) -> bool {
+pub(crate) fn has_queue(topic: &str, queue_id: u32) -> bool {
     let is_name = !matches!(topic, "" | "." | "..") && !topic.contains(['/', '\0']);
     is_name && topic.len() <= NAME_MAX && queue_id < QUEUES_MAX
 }

@@ -3,26 +3,27 @@
 use std::io::ErrorKind;
 use std::ops::Range;
 
+use quorate_base::model::{PhysicalOffset, QueueOffset};
+
 use super::{ConsumeQueue, ENTRY_BYTES, QueueEntry};
-use crate::model::{PhysicalOffset, QueueOffset};
-use crate::store::{Error, Result};
+use crate::{Error, Result};
 
 const EMPTY: QueueEntry = QueueEntry { position: PhysicalOffset(0), size: 0, tags_code: 0 };
 
 impl ConsumeQueue {
     /// Returns whether the queue has a message at `offset`.
-    pub(in crate::store) fn retains(&self, offset: QueueOffset) -> bool {
+    pub(crate) fn retains(&self, offset: QueueOffset) -> bool {
         let state = self.lock();
         !state.deleted && (state.min..state.max()).contains(&offset.0)
     }
 
     /// Returns a position below which the queue has no message, whatever its files say.
-    pub(in crate::store) fn floor(&self) -> PhysicalOffset {
+    pub(crate) fn floor(&self) -> PhysicalOffset {
         self.lock().floor
     }
 
     /// Returns the offset behind the last record below `position`, which must be recent; `None` if it is unknown.
-    pub(in crate::store) fn end_below(&self, position: PhysicalOffset) -> Option<u64> {
+    pub(crate) fn end_below(&self, position: PhysicalOffset) -> Option<u64> {
         let (min, max) = {
             let state = self.lock();
             if state.tail.back().is_none_or(|last| last.position < position) {
@@ -34,7 +35,7 @@ impl ConsumeQueue {
     }
 
     /// Returns the entries of `offsets` up to the end of the queue. Those that the files lack have the size 0.
-    pub(in crate::store) fn stored(&self, offsets: Range<u64>) -> Result<Vec<QueueEntry>> {
+    pub(crate) fn stored(&self, offsets: Range<u64>) -> Result<Vec<QueueEntry>> {
         let (files_end, in_memory) = {
             let state = self.lock();
             let at = |offset: u64| {
@@ -68,7 +69,7 @@ impl ConsumeQueue {
     /// Overwrites the entries from `first` on in the files, and returns how many differed.
     ///
     /// The write is not synced: a repair that a crash undoes is repeated.
-    pub(in crate::store) fn replace(&self, first: u64, entries: &[QueueEntry]) -> Result<u64> {
+    pub(crate) fn replace(&self, first: u64, entries: &[QueueEntry]) -> Result<u64> {
         let _alone = self.lock_files();
         let (mut from, end) = {
             let state = self.lock();
@@ -94,14 +95,14 @@ impl ConsumeQueue {
     }
 
     /// Declares the messages below `min` expired.
-    pub(in crate::store) fn raise_min(&self, min: u64) {
+    pub(crate) fn raise_min(&self, min: u64) {
         let _alone = self.lock_files();
         let mut state = self.lock();
         state.min = state.min.max(min.min(state.max()));
     }
 
     /// Removes the entries from `max` on. All entries must have been written.
-    pub(in crate::store) fn truncate(&self, max: u64) -> Result<()> {
+    pub(crate) fn truncate(&self, max: u64) -> Result<()> {
         let _alone = self.lock_files();
         let files = self.files()?;
         let cut = if max == 0 {

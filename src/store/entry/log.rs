@@ -3,7 +3,7 @@
 //! Appending does no I/O on the caller's thread: a place is assigned, the bytes go to the end of the log in memory,
 //! where they can be read at once, and to the writer (`writer.rs`); `log-syncer` syncs what was written
 //! since its last sync and tells so. Places are a pure function of the log before, so every replica has the same bytes at
-//! the same positions. Nothing here is visible to clients; that is [`crate::store::Committer`]'s business.
+//! the same positions. Nothing here is visible to clients; that is [`crate::Committer`]'s business.
 //!
 //! Entries up to the applied one are found through the ConsumeQueue of `RMQ_SYS_RAFT_LOG`, the later ones in memory.
 
@@ -12,19 +12,20 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
+use quorate_base::env::{KnownBad, lock};
+use quorate_base::info;
+use quorate_base::message::{BLANK_MIN, records};
+use quorate_base::model::{LogIndex, PhysicalOffset, QueueId, QueueOffset, Term, Topic};
 
 use super::record::{
     EntryHead, EntryKind, EntryParts, decode_entry, decode_head, encode_entry, entry_record_len,
 };
 use super::writer::{DeferredWrite, EntryWriter, Flushed, Job};
-use crate::env::{KnownBad, lock};
-use crate::message::{BLANK_MIN, records};
-use crate::model::{LogIndex, PhysicalOffset, QueueId, QueueOffset, Term, Topic};
-use crate::store::clock_steps::next_timestamp;
-use crate::store::consume_queue::has_queue;
-use crate::store::integrity::Place;
-use crate::store::segment::Segment;
-use crate::store::{Appended, Draft, EntryError, Error, QueueEntry, Result, Store, light};
+use crate::clock_steps::next_timestamp;
+use crate::consume_queue::has_queue;
+use crate::integrity::Place;
+use crate::segment::Segment;
+use crate::{Appended, Draft, EntryError, Error, QueueEntry, Result, Store, light};
 
 /// Bytes of written entries that stay in memory until they are applied.
 const KEPT_BYTES_MAX: usize = 64 << 20;
@@ -103,17 +104,17 @@ struct State {
 }
 
 #[derive(Debug, Clone)]
-pub(in crate::store) struct TailEntry {
-    pub(in crate::store) id: EntryId,
-    pub(in crate::store) kind: EntryKind,
-    pub(in crate::store) position: PhysicalOffset,
-    pub(in crate::store) len: usize,
+pub(crate) struct TailEntry {
+    pub(crate) id: EntryId,
+    pub(crate) kind: EntryKind,
+    pub(crate) position: PhysicalOffset,
+    pub(crate) len: usize,
     /// `None` for entries that are read from the file.
-    pub(in crate::store) bytes: Option<Bytes>,
+    pub(crate) bytes: Option<Bytes>,
 }
 
 impl EntryLog {
-    pub(in crate::store) fn start(
+    pub(crate) fn start(
         store: &Arc<Store>,
         end: PhysicalOffset,
         last: Option<EntryId>,
@@ -244,7 +245,8 @@ impl EntryLog {
     }
 
     /// Lets the caller write what it appends next, if that is cheaper than waking `log-writer`.
-    pub(crate) fn defer_write(&self) -> DeferredWrite {
+    #[doc(hidden)]
+    pub fn defer_write(&self) -> DeferredWrite {
         self.writer.defer()
     }
 
@@ -257,7 +259,7 @@ impl EntryLog {
             let removed = state.tail.pop_back().expect("the tail was just looked at");
             state.kept -= removed.bytes.map_or(0, |bytes| bytes.len());
         }
-        tracing::info!(from = %state.end, to = %end, "truncating the log");
+        info!(from = %state.end, to = %end, "truncating the log");
         state.end = end;
         state.last = last;
         state.offsets.stale = true;
@@ -288,7 +290,7 @@ impl EntryLog {
 
     /// Returns of how many topics the next queue offsets are kept.
     #[cfg(test)]
-    pub(in crate::store) fn topics_known(&self) -> usize {
+    pub(crate) fn topics_known(&self) -> usize {
         self.lock().offsets.topics.len()
     }
 
@@ -353,12 +355,8 @@ impl EntryLog {
     }
 
     /// Like [`EntryLog::entries`], without blocking. Returns only entries that are in memory, and none unless `from` is.
-    pub(crate) fn entries_in_memory(
-        &self,
-        from: LogIndex,
-        to: LogIndex,
-        bytes_max: usize,
-    ) -> Vec<StoredEntry> {
+    #[doc(hidden)]
+    pub fn entries_in_memory(&self, from: LogIndex, to: LogIndex, bytes_max: usize) -> Vec<StoredEntry> {
         let state = self.lock();
         let skipped = state.tail.front().and_then(|first| from.0.checked_sub(first.id.index.0));
         let Some(skipped) = skipped.and_then(|skipped| usize::try_from(skipped).ok()) else {
@@ -404,7 +402,7 @@ impl EntryLog {
         let end = position.plus(bytes.len() as u64);
         let mut damages = lock(&self.store.damages);
         damages.retain(|damage| *damage < position || *damage >= end);
-        tracing::info!(%index, %position, "repaired a corrupt entry");
+        info!(%index, %position, "repaired a corrupt entry");
         Ok(())
     }
 
@@ -516,7 +514,7 @@ impl EntryLog {
         segment.slice(position, len).ok_or_else(outside)
     }
 
-    fn queue(&self) -> Option<Arc<crate::store::ConsumeQueue>> {
+    fn queue(&self) -> Option<Arc<crate::ConsumeQueue>> {
         self.store.raft_queue()
     }
 
@@ -548,7 +546,7 @@ impl EntryLog {
         if KnownBad::UncommittedReads.is_on()
             && let Ok(head) = decode_head(&bytes, position)
         {
-            crate::store::uncommitted::note(&bytes.slice(head.record_len..));
+            crate::uncommitted::note(&bytes.slice(head.record_len..));
         }
         self.writer.put(Job::Write { filler, position, bytes: bytes.clone() });
         state.end = position.plus(len as u64);
@@ -701,10 +699,7 @@ pub fn position_of(bytes: &[u8]) -> Option<PhysicalOffset> {
 }
 
 /// Checks that an entry is the one behind `last`.
-pub(in crate::store) fn follows(
-    head: &EntryHead<'_>,
-    last: Option<&EntryId>,
-) -> std::result::Result<(), EntryError> {
+pub(crate) fn follows(head: &EntryHead<'_>, last: Option<&EntryId>) -> std::result::Result<(), EntryError> {
     let Some(last) = last else { return Ok(()) };
     if head.index.0 != last.index.0 + 1 {
         return Err(EntryError::Order(format!("index {} follows {}", head.index, last.index)));
@@ -723,7 +718,7 @@ pub(in crate::store) fn follows(
 
 impl Store {
     /// Returns the end of the segment that `position` is in.
-    pub(in crate::store) fn segment_end(&self, position: PhysicalOffset) -> PhysicalOffset {
+    pub(crate) fn segment_end(&self, position: PhysicalOffset) -> PhysicalOffset {
         let size = self.config.segment_bytes;
         let origin = self.log.min().0 % size;
         PhysicalOffset((position.0 - origin) / size * size + size + origin)

@@ -23,9 +23,8 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use bytes::Buf;
-
-use crate::message::{Message, Record, RecordError, Scanned, SysFlag, encode_record, scan};
-use crate::model::{LogIndex, PhysicalOffset, Term, Topic, system_topic};
+use quorate_base::message::{Message, Record, RecordError, Scanned, SysFlag, encode_record, scan};
+use quorate_base::model::{LogIndex, PhysicalOffset, Term, Topic, system_topic};
 
 const VERSION: u8 = 1;
 /// Bytes of the body in front of the lists.
@@ -114,35 +113,35 @@ pub enum EntryError {
 
 impl EntryError {
     /// Returns whether the entry record is intact, as its CRC shows, and has a format of a newer release.
-    pub(in crate::store) fn is_newer_format(&self) -> bool {
+    pub(crate) fn is_newer_format(&self) -> bool {
         matches!(self, Self::Malformed(UNKNOWN_VERSION | UNKNOWN_KIND))
     }
 }
 
 /// What is needed to make an entry record.
 #[derive(Debug, Clone, Copy)]
-pub(in crate::store) struct EntryParts<'a> {
-    pub(in crate::store) kind: EntryKind,
-    pub(in crate::store) index: LogIndex,
-    pub(in crate::store) term: Term,
-    pub(in crate::store) position: PhysicalOffset,
-    pub(in crate::store) previous_crc: u32,
-    pub(in crate::store) count: u32,
-    pub(in crate::store) messages_len: usize,
-    pub(in crate::store) messages_crc: u32,
-    pub(in crate::store) forgotten: &'a [Topic],
-    pub(in crate::store) command: &'a [u8],
-    pub(in crate::store) store_timestamp: i64,
+pub(crate) struct EntryParts<'a> {
+    pub(crate) kind: EntryKind,
+    pub(crate) index: LogIndex,
+    pub(crate) term: Term,
+    pub(crate) position: PhysicalOffset,
+    pub(crate) previous_crc: u32,
+    pub(crate) count: u32,
+    pub(crate) messages_len: usize,
+    pub(crate) messages_crc: u32,
+    pub(crate) forgotten: &'a [Topic],
+    pub(crate) command: &'a [u8],
+    pub(crate) store_timestamp: i64,
 }
 
 /// Returns how long the entry record will be.
-pub(in crate::store) fn entry_record_len(forgotten: &[Topic], command: &[u8]) -> usize {
+pub(crate) fn entry_record_len(forgotten: &[Topic], command: &[u8]) -> usize {
     let names: usize = forgotten.iter().map(|topic| 1 + topic.as_str().len()).sum();
-    crate::message::RECORD_MIN + system_topic::RAFT_LOG.len() + FIXED + names + command.len()
+    quorate_base::message::RECORD_MIN + system_topic::RAFT_LOG.len() + FIXED + names + command.len()
 }
 
 /// Appends the entry record to `out` and returns the entry's CRC.
-pub(in crate::store) fn encode_entry(parts: &EntryParts<'_>, out: &mut Vec<u8>) -> u32 {
+pub(crate) fn encode_entry(parts: &EntryParts<'_>, out: &mut Vec<u8>) -> u32 {
     let mut body = Vec::with_capacity(FIXED + parts.command.len());
     body.push(VERSION);
     body.push(match parts.kind {
@@ -187,13 +186,18 @@ pub(in crate::store) fn encode_entry(parts: &EntryParts<'_>, out: &mut Vec<u8>) 
         out,
     )
     .expect("an entry record is far below the limits of a record");
-    let queue_offset = crate::model::QueueOffset(parts.index.0);
-    crate::message::patch_record(&mut out[start..], queue_offset, parts.position, parts.store_timestamp);
+    let queue_offset = quorate_base::model::QueueOffset(parts.index.0);
+    quorate_base::message::patch_record(
+        &mut out[start..],
+        queue_offset,
+        parts.position,
+        parts.store_timestamp,
+    );
     assert!(
         record_len == entry_record_len(parts.forgotten, parts.command),
         "the room was reckoned with this length"
     );
-    crate::message::crc32(&body)
+    quorate_base::message::crc32(&body)
 }
 
 fn length(len: usize) -> u32 {
@@ -251,7 +255,7 @@ fn has_expected_fields(bytes: &[u8]) -> bool {
 }
 
 /// Returns what a record of the Raft log's topic says of its entry.
-pub(in crate::store) fn head_of<'a>(record: &Record<'a>) -> Option<EntryHead<'a>> {
+pub(crate) fn head_of<'a>(record: &Record<'a>) -> Option<EntryHead<'a>> {
     decode_body(record)?.ok()
 }
 

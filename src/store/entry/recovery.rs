@@ -3,36 +3,38 @@
 //!
 //! Entries are checked one by one from the checkpoint on: CRCs, position, and that each is the one behind the one
 //! before. The first that fails ends the log. If that is before what this replica knew to be committed, it may have
-//! acknowledged what is now gone, and must not vote until it has it again: [`crate::store::OpenedEntries::damaged_below`]. In a
+//! acknowledged what is now gone, and must not vote until it has it again: [`crate::OpenedEntries::damaged_below`]. In a
 //! group that syncs, a majority has every committed entry, so there is always one that may vote.
 
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
 
+use quorate_base::message::records;
+use quorate_base::model::{LogIndex, PhysicalOffset, QueueId, QueueOffset, Topic, system_topic};
+use quorate_base::{error, info};
+
 use super::log::{EntryId, TailEntry, follows};
 use super::record::{EntryError, EntryHead, decode_entry, decode_head};
-use crate::message::records;
-use crate::model::{LogIndex, PhysicalOffset, QueueId, QueueOffset, Topic, system_topic};
-use crate::store::checkpoint::CheckpointState;
-use crate::store::dispatch::Announce;
-use crate::store::integrity::SnapshotBefore;
-use crate::store::recovery::EntryOptions;
-use crate::store::recovery_plan::{Plan, WRITTEN_BACK};
-use crate::store::segment::{Ahead, Segment};
-use crate::store::{Error, Result, Store};
+use crate::checkpoint::CheckpointState;
+use crate::dispatch::Announce;
+use crate::integrity::SnapshotBefore;
+use crate::recovery::EntryOptions;
+use crate::recovery_plan::{Plan, WRITTEN_BACK};
+use crate::segment::{Ahead, Segment};
+use crate::{Error, Result, Store};
 
 /// What was found in a log.
-pub(in crate::store) struct FoundEntries {
+pub(crate) struct FoundEntries {
     /// End of the last entry.
-    pub(in crate::store) end: PhysicalOffset,
-    pub(in crate::store) last: Option<EntryId>,
+    pub(crate) end: PhysicalOffset,
+    pub(crate) last: Option<EntryId>,
     /// Entries that are not visible.
-    pub(in crate::store) tail: VecDeque<TailEntry>,
-    pub(in crate::store) damaged_below: Option<LogIndex>,
+    pub(crate) tail: VecDeque<TailEntry>,
+    pub(crate) damaged_below: Option<LogIndex>,
 }
 
 impl Store {
-    pub(in crate::store) fn recover_entries(
+    pub(crate) fn recover_entries(
         &self,
         clean: bool,
         options: &EntryOptions,
@@ -64,7 +66,7 @@ impl Store {
         }
         if plan.scan_from > min && !self.knows_entry_before(plan.scan_from)? {
             self.refuse_foreign_records(min)?;
-            tracing::error!(
+            error!(
                 position = %plan.scan_from,
                 "the index of the Raft log is corrupt; scanning the whole log"
             );
@@ -122,7 +124,7 @@ impl Store {
             self.cut(end, &reason)?;
         }
         let visible = if end < visible {
-            tracing::error!(
+            error!(
                 %end, committed = %visible, reason,
                 "the log is corrupt before the committed position"
             );
@@ -138,7 +140,7 @@ impl Store {
         if !clean || entries > 0 {
             let elapsed_ms = self.clock.elapsed(started).as_millis();
             let uncommitted = found.tail.len();
-            tracing::info!(%from, %end, entries, uncommitted, elapsed_ms, clean, "recovered the Raft log");
+            info!(%from, %end, entries, uncommitted, elapsed_ms, clean, "recovered the Raft log");
         }
         Ok(found)
     }
@@ -272,7 +274,7 @@ impl Store {
                     return Ok((from, Some(last)));
                 }
                 Err(error) => {
-                    tracing::error!(log_index = index, %error, "cannot read a previously valid entry");
+                    error!(log_index = index, %error, "cannot read a previously valid entry");
                     from = entry.position;
                 }
             }

@@ -6,13 +6,13 @@ use std::sync::{Arc, mpsc};
 
 use bytes::Bytes;
 use proptest::prelude::*;
+use quorate_base::env::{Clock, Disk, Faults};
+use quorate_base::message::{Message, RECORD_MIN, Record};
+use quorate_base::model::{LogIndex, PhysicalOffset, QueueId, QueueOffset, Term, Topic, system_topic};
 use tempfile::TempDir;
 
-use crate::env::{Clock, Disk, Faults};
-use crate::message::{Message, RECORD_MIN, Record};
-use crate::model::{LogIndex, PhysicalOffset, QueueId, QueueOffset, Term, Topic, system_topic};
-use crate::store::tests::{copy_of, restore};
-use crate::store::*;
+use crate::tests::{copy_of, restore};
+use crate::*;
 
 const SEGMENT: u64 = 4096;
 
@@ -747,7 +747,7 @@ fn a_filler_without_an_entry_behind_it_changes_nothing() {
     let mut magic = [0; 8];
     let file = Disk::real().open(&fixture.segment(0), false).unwrap();
     file.read_exact_at(&mut magic, end).unwrap();
-    assert_eq!(magic[4..], crate::message::BLANK_MAGIC.to_be_bytes());
+    assert_eq!(magic[4..], quorate_base::message::BLANK_MAGIC.to_be_bytes());
     for _ in 0..2 {
         let open = fixture.open_again();
         assert_eq!(open.content(), expected(0..count, 1));

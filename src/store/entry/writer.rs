@@ -5,11 +5,12 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
+use quorate_base::env::{Bell, KnownBad, Thread, Turn, lock};
+use quorate_base::model::PhysicalOffset;
+use quorate_base::{error, info};
 
 use super::zeros::zeros_ahead;
-use crate::env::{Bell, KnownBad, Thread, Turn, lock};
-use crate::model::PhysicalOffset;
-use crate::store::{Error, INLINE_BYTES_MAX, InlineWrites, Result, Store, shortage};
+use crate::{Error, INLINE_BYTES_MAX, InlineWrites, Result, Store, shortage};
 
 /// Told once what became of a write, on the thread that wrote or synced it. Must be quick.
 pub type Flushed = Box<dyn FnOnce(std::result::Result<(), String>) + Send>;
@@ -20,7 +21,7 @@ const TURN_JOBS: usize = 1024;
 const FULL_WAIT: Duration = Duration::from_millis(100);
 
 /// What the writer does, in order.
-pub(in crate::store) enum Job {
+pub(crate) enum Job {
     Write { filler: Option<PhysicalOffset>, position: PhysicalOffset, bytes: Bytes },
     Written(Flushed),
     Flushed(Flushed),
@@ -28,7 +29,7 @@ pub(in crate::store) enum Job {
     Restart { base: PhysicalOffset, done: Flushed },
 }
 
-pub(in crate::store) struct EntryWriter {
+pub(crate) struct EntryWriter {
     jobs: Arc<Queue<Job>>,
     syncs: Arc<Queue<Flushed>>,
     /// Nobody waits for room on the disk any more.
@@ -59,7 +60,7 @@ struct Waiting<T> {
 }
 
 impl EntryWriter {
-    pub(in crate::store) fn start(store: &Arc<Store>, sync: bool) -> Result<Self> {
+    pub(crate) fn start(store: &Arc<Store>, sync: bool) -> Result<Self> {
         let (jobs, syncs) = (Arc::new(Queue::new()), Arc::new(Queue::new()));
         let hurries = Arc::new(AtomicBool::new(false));
         let syncer = if sync {
@@ -82,28 +83,28 @@ impl EntryWriter {
         Ok(Self { jobs, syncs, hurries, end, writer: Mutex::new(Some(writer)), syncer: Mutex::new(syncer) })
     }
 
-    pub(in crate::store) fn defer(&self) -> DeferredWrite {
+    pub(crate) fn defer(&self) -> DeferredWrite {
         lock(&self.jobs.waiting).deferred += 1;
         DeferredWrite { jobs: Arc::clone(&self.jobs), end: Arc::clone(&self.end) }
     }
 
     /// Puts a job behind those before. One that comes after [`EntryWriter::stop`] is told so.
-    pub(in crate::store) fn put(&self, job: Job) {
+    pub(crate) fn put(&self, job: Job) {
         if let Err(job) = self.jobs.put(job) {
             job.fail("the log is closed");
         }
     }
 
     /// What finds no room on the disk fails from now on.
-    pub(in crate::store) fn hurry(&self) {
+    pub(crate) fn hurry(&self) {
         self.hurries.store(true, Ordering::Release);
     }
 
-    pub(in crate::store) fn hurries(&self) -> bool {
+    pub(crate) fn hurries(&self) -> bool {
         self.hurries.load(Ordering::Acquire)
     }
 
-    pub(in crate::store) fn stop(&self) {
+    pub(crate) fn stop(&self) {
         self.hurry();
         let join = |thread: &Mutex<Option<Thread>>| {
             if let Some(thread) = lock(thread).take() {
@@ -124,19 +125,19 @@ impl Drop for EntryWriter {
 }
 
 /// Keeps new jobs from waking `log-writer`, so that its holder can do them. Dropping it leaves the rest to that thread.
-pub(crate) struct DeferredWrite {
+pub struct DeferredWrite {
     jobs: Arc<Queue<Job>>,
     end: Arc<Mutex<Writer>>,
 }
 
 impl DeferredWrite {
     /// Returns whether the pending jobs are small enough for [`Self::write`].
-    pub(crate) fn is_small(&self) -> bool {
+    pub fn is_small(&self) -> bool {
         are_small(&lock(&self.jobs.waiting).items)
     }
 
     /// Does the pending jobs if they are small, and the disk is fast and has room. Blocks on the disk, but never for a sync.
-    pub(crate) fn write(self) {
+    pub fn write(self) {
         if let Ok(mut end) = self.end.try_lock() {
             let store = Arc::clone(&end.store);
             poison_on_panic(&store, || end.write_inline());
@@ -393,14 +394,14 @@ impl Writer {
                 Err(error @ Error::Full { .. }) if !hurries() => {
                     waiting.get_or_insert_with(|| {
                         let resource = shortage(&error.to_string());
-                        tracing::error!(%error, "cannot write the log; waiting for {resource}");
+                        error!(%error, "cannot write the log; waiting for {resource}");
                         self.store.wait_for_room(&error)
                     });
                     std::thread::sleep(FULL_WAIT);
                 }
                 other => {
                     if waiting.is_some() && other.is_ok() {
-                        tracing::info!("log writes resumed");
+                        info!("log writes resumed");
                     }
                     return other;
                 }

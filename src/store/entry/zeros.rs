@@ -3,7 +3,7 @@
 //! The first write to an allocated block changes the file's metadata, so its sync also writes the file system's journal. Zeros pay
 //! for that once per window. The segment reads as zeros after the end of the log anyway, so its content does not change.
 
-use crate::model::PhysicalOffset;
+use quorate_base::model::PhysicalOffset;
 
 const WINDOW_BYTES: u64 = 512 << 10;
 /// For a larger write, writing each block twice costs more than it saves.

@@ -22,15 +22,16 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use super::clock_steps::is_step;
+use quorate_base::env::{Clock, Disk, File, civil, lock};
+use quorate_base::message::{Record, SysFlag, java_hash, java_hash_on, key};
+use quorate_base::model::{NumberMap, PhysicalOffset, Topic};
+use quorate_base::warn;
 pub(super) use repair::{Cursor, Relink};
 use slot_cache::SlotCache;
 
+use super::clock_steps::is_step;
 use super::error::lost;
 use super::{Error, Result};
-use crate::env::{Clock, Disk, File, civil, lock};
-use crate::message::{Record, SysFlag, java_hash, java_hash_on, key};
-use crate::model::{NumberMap, PhysicalOffset, Topic};
 
 const HEADER_BYTES: u64 = 40;
 const SLOT_BYTES: u64 = 4;
@@ -225,7 +226,7 @@ impl Index {
             Err(error @ Error::Full { .. }) => {
                 // Once, and not for each message.
                 if !self.lacks_file.swap(true, Ordering::Relaxed) {
-                    tracing::warn!(
+                    warn!(
                         %error,
                         "cannot create an index file; until one is created, queries by key miss new \
                          messages"
@@ -739,10 +740,11 @@ fn name_behind(last: &str, now_ms: i64) -> String {
 
 #[cfg(test)]
 mod tests {
+    use quorate_base::env::Faults;
+    use quorate_base::message::{Message, encode_record, patch_record};
+    use quorate_base::model::QueueOffset;
+
     use super::*;
-    use crate::env::Faults;
-    use crate::message::{Message, encode_record, patch_record};
-    use crate::model::QueueOffset;
 
     const TIME: i64 = 1_700_000_000_000;
 

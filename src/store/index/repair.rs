@@ -3,17 +3,18 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use quorate_base::message::Record;
+use quorate_base::model::PhysicalOffset;
+
 use super::{ENTRY_LEN, Entry, Index, IndexFile, LOADED_SLOTS, SLOT_LEN, seconds_since};
-use crate::message::Record;
-use crate::model::PhysicalOffset;
-use crate::store::{Error, Result};
+use crate::{Error, Result};
 
 /// Entries that are read together.
 const BATCH: u32 = 4096;
 
 /// A position in the sequence of all index entries.
 #[derive(Debug, Default)]
-pub(in crate::store) struct Cursor {
+pub(crate) struct Cursor {
     file: Option<Arc<IndexFile>>,
     /// Number of the first entry of `ahead`.
     number: u32,
@@ -22,7 +23,7 @@ pub(in crate::store) struct Cursor {
 
 impl Cursor {
     /// Returns the hash and position of the current entry; `None` at the end of the index.
-    pub(in crate::store) fn peek(&mut self, index: &Index) -> Result<Option<(u32, PhysicalOffset)>> {
+    pub(crate) fn peek(&mut self, index: &Index) -> Result<Option<(u32, PhysicalOffset)>> {
         loop {
             if let Some(entry) = self.ahead.front() {
                 return Ok(Some((entry.hash, PhysicalOffset(entry.position))));
@@ -39,12 +40,12 @@ impl Cursor {
         }
     }
 
-    pub(in crate::store) fn advance(&mut self) {
+    pub(crate) fn advance(&mut self) {
         self.number += u32::from(self.ahead.pop_front().is_some());
     }
 
     /// Makes the current entry that of a key of `record`. Returns whether it differed.
-    pub(in crate::store) fn correct(&self, hash: u32, record: &Record<'_>) -> Result<bool> {
+    pub(crate) fn correct(&self, hash: u32, record: &Record<'_>) -> Result<bool> {
         let (Some(file), Some(found)) = (&self.file, self.ahead.front()) else { return Ok(false) };
         let seconds = seconds_since(file.lock().header.begin_timestamp, record);
         let entry = Entry { hash, position: record.physical_offset.0, seconds, previous: found.previous };
@@ -57,7 +58,7 @@ impl Cursor {
 
 /// Recomputes the links and slots of one file after the other from the hashes of its entries.
 #[derive(Debug, Default)]
-pub(in crate::store) struct Relink {
+pub(crate) struct Relink {
     file: Option<Arc<IndexFile>>,
     /// The next entry to check, and the end of the file when its check began. Equal when the file is done.
     number: u32,
@@ -68,7 +69,7 @@ pub(in crate::store) struct Relink {
 
 impl Relink {
     /// Checks about `bytes_max` bytes. Returns the number of repairs, or `None` after the last file.
-    pub(in crate::store) fn step(&mut self, index: &Index, bytes_max: usize) -> Result<Option<u64>> {
+    pub(crate) fn step(&mut self, index: &Index, bytes_max: usize) -> Result<Option<u64>> {
         if self.number >= self.end {
             let Some(file) = index.file_after(self.file.as_deref()) else { return Ok(None) };
             let (end, slots) = (file.lock().header.next, vec![0; file.slot_count as usize * SLOT_LEN]);

@@ -15,11 +15,13 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, RwLock};
 
-use crate::env::{Disk, Map, lock, prefetch, read_lock, write_lock};
-use crate::message::RECORD_MIN;
-use crate::model::{PhysicalOffset, QueueOffset};
-use crate::store::QueueEntry;
-use crate::store::segment::{base_of, path_of};
+use quorate_base::env::{Disk, Map, lock, prefetch, read_lock, write_lock};
+use quorate_base::message::RECORD_MIN;
+use quorate_base::model::{PhysicalOffset, QueueOffset};
+use quorate_base::{debug, warn};
+
+use crate::QueueEntry;
+use crate::segment::{base_of, path_of};
 
 /// Bytes of the log per slot.
 const SLOT_SPAN: u64 = RECORD_MIN as u64;
@@ -36,7 +38,7 @@ const LOADED_LEN: usize = 64 << 10;
 const MAPPED_MAX: usize = 256;
 
 #[derive(Debug)]
-pub(in crate::store) struct Checksums {
+pub(crate) struct Checksums {
     folder: PathBuf,
     disk: Disk,
     file_slots: u64,
@@ -88,7 +90,7 @@ impl Checksums {
     }
 
     /// Stores the checksums of the records of a verified entry that is being committed. Called in log order.
-    pub(in crate::store) fn put_records(&self, position: PhysicalOffset, mut bytes: &[u8]) {
+    pub(crate) fn put_records(&self, position: PhysicalOffset, mut bytes: &[u8]) {
         let slots = position.0 / SLOT_SPAN..position.plus(bytes.len() as u64).0 / SLOT_SPAN;
         let due = {
             let mut unwritten = lock(&self.unwritten);
@@ -113,7 +115,7 @@ impl Checksums {
     }
 
     /// Stores the hash of the queue entry of a record that was just passed to [`Checksums::put_records`].
-    pub(in crate::store) fn put_queue_entry(&self, offset: QueueOffset, entry: QueueEntry) {
+    pub(crate) fn put_queue_entry(&self, offset: QueueOffset, entry: QueueEntry) {
         if let Some((slot, hash)) = queue_slot(offset, entry) {
             self.set_recent(slot, hash);
         }
@@ -133,7 +135,7 @@ impl Checksums {
         self.write(derived.first, &derived.values);
     }
 
-    pub(in crate::store) fn reader(&self) -> ChecksumReader<'_> {
+    pub(crate) fn reader(&self) -> ChecksumReader<'_> {
         ChecksumReader { checksums: self, slots: 0..0, file: None }
     }
 
@@ -146,7 +148,7 @@ impl Checksums {
             if base_of(&path).is_some_and(is_expired)
                 && let Err(error) = self.disk.remove(&path)
             {
-                tracing::warn!(path = %path.display(), %error, "cannot remove an expired checksum file");
+                warn!(path = %path.display(), %error, "cannot remove an expired checksum file");
             }
         }
     }
@@ -168,7 +170,7 @@ impl Checksums {
             let room = usize::try_from(self.file_slots - slot % self.file_slots).unwrap_or(usize::MAX);
             let (part, rest) = values.split_at(room.min(values.len()));
             if let Err(error) = self.write_file(slot, part) {
-                tracing::debug!(%error, "cannot write record checksums");
+                debug!(%error, "cannot write record checksums");
             }
             (slot, values) = (slot + part.len() as u64, rest);
         }
@@ -209,7 +211,7 @@ impl Checksums {
 
 /// Looks up checksums, and keeps the file of the last lookup.
 #[derive(Debug)]
-pub(in crate::store) struct ChecksumReader<'a> {
+pub(crate) struct ChecksumReader<'a> {
     checksums: &'a Checksums,
     /// The slots of `file`.
     slots: Range<u64>,
@@ -218,22 +220,22 @@ pub(in crate::store) struct ChecksumReader<'a> {
 
 impl ChecksumReader<'_> {
     /// Returns whether `record` is known to be what was committed at `position`.
-    pub(in crate::store) fn has_record(&mut self, position: PhysicalOffset, record: &[u8]) -> bool {
+    pub(crate) fn has_record(&mut self, position: PhysicalOffset, record: &[u8]) -> bool {
         self.has(position.0 / SLOT_SPAN, crc32fast::hash(record))
     }
 
     /// Returns whether a queue entry is known to be what was derived from its record. Does not read the record.
-    pub(in crate::store) fn has_queue_entry(&mut self, offset: QueueOffset, entry: QueueEntry) -> bool {
+    pub(crate) fn has_queue_entry(&mut self, offset: QueueOffset, entry: QueueEntry) -> bool {
         queue_slot(offset, entry).is_some_and(|(slot, hash)| self.has(slot, hash))
     }
 
     /// Brings the checksum of a record into memory. Blocks on the disk.
-    pub(in crate::store) fn load(&mut self, position: PhysicalOffset) {
+    pub(crate) fn load(&mut self, position: PhysicalOffset) {
         let _ = self.stored(position.0 / SLOT_SPAN);
     }
 
     /// Starts to load the checksum of a record into the CPU cache, if it is in the file of the last lookup.
-    pub(in crate::store) fn prefetch(&self, position: PhysicalOffset) {
+    pub(crate) fn prefetch(&self, position: PhysicalOffset) {
         let slot = position.0 / SLOT_SPAN;
         if let Some(file) = self.file.as_ref().filter(|_| self.slots.contains(&slot))
             && let Ok(at) = usize::try_from((slot - self.slots.start) * SLOT_LEN as u64)

@@ -3,12 +3,14 @@
 //! Index entries are in log order, so a cursor compares them with the keys of the scrubbed records. Afterwards the hash
 //! chains are recomputed from the entries (`index/repair.rs`).
 
+use quorate_base::env::lock;
+use quorate_base::message::Record;
+use quorate_base::model::PhysicalOffset;
+use quorate_base::warn;
+
 use super::state::IndexCheck;
-use crate::env::lock;
-use crate::message::Record;
-use crate::model::PhysicalOffset;
-use crate::store::index::Keys;
-use crate::store::{Error, Result, Store};
+use crate::index::Keys;
+use crate::{Error, Result, Store};
 
 impl IndexCheck {
     /// Compares the next entries with the keys of a verified record, and rewrites those that no record accounts for.
@@ -28,7 +30,7 @@ impl IndexCheck {
                 if is_it || !is_genuine(store, found, position)? {
                     if self.cursor.correct(hash, record)? {
                         store.count_rebuilt(1);
-                        tracing::warn!(phy_offset = %position, "rebuilt a corrupt index entry from the log");
+                        warn!(phy_offset = %position, "rebuilt a corrupt index entry from the log");
                     }
                     self.cursor.advance();
                     break;
@@ -64,8 +66,9 @@ fn is_genuine(
 impl Store {
     /// Checks about `bytes_max` bytes of the hash chains of the index, and repairs them. Blocks on the disk.
     ///
-    /// Follows a pass of [`crate::store::EntryLog::scrub`]. Returns whether more remains to be checked.
-    pub(crate) fn scrub_index(&self, bytes_max: usize) -> Result<bool> {
+    /// Follows a pass of [`crate::EntryLog::scrub`]. Returns whether more remains to be checked.
+    #[doc(hidden)]
+    pub fn scrub_index(&self, bytes_max: usize) -> Result<bool> {
         let mut check = lock(&self.integrity.index_check);
         let Some(count) = check.relink.step(&self.index, bytes_max)? else {
             *check = IndexCheck::default();
@@ -73,7 +76,7 @@ impl Store {
         };
         if count > 0 {
             self.count_rebuilt(count);
-            tracing::warn!(count, "rebuilt corrupt links of the index");
+            warn!(count, "rebuilt corrupt links of the index");
         }
         Ok(true)
     }

@@ -21,15 +21,16 @@ use std::sync::atomic::Ordering;
 pub(super) use checksums::ChecksumReader;
 pub(crate) use queue_ends::SnapshotBefore;
 pub(super) use queue_repair::Place;
-pub(crate) use records::VerifiedEnd;
+pub use records::VerifiedEnd;
 pub(super) use state::Integrity;
-pub(crate) use tail::ZERO_RUN_MAX;
+pub use tail::ZERO_RUN_MAX;
 
 use super::Store;
 
 impl Store {
     /// Returns how many entries of ConsumeQueues and IndexFiles were rebuilt from the log since the start.
-    pub(crate) fn rebuilt_entries(&self) -> u64 {
+    #[doc(hidden)]
+    pub fn rebuilt_entries(&self) -> u64 {
         self.integrity.rebuilt.load(Ordering::Relaxed)
     }
 
@@ -38,7 +39,8 @@ impl Store {
     }
 
     /// Unmaps the checksum files and deletes those of expired segments. Blocks on the disk.
-    pub(crate) fn trim_checksums(&self) {
+    #[doc(hidden)]
+    pub fn trim_checksums(&self) {
         self.integrity.checksums.trim(self.log.min());
     }
 }

@@ -7,14 +7,14 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use quorate_base::env::lock;
+use quorate_base::message::Record;
+use quorate_base::model::{PhysicalOffset, QueueId, Topic, system_topic};
 
 use super::records::{load_entry, records_of};
 use super::state::Landmarks;
-use crate::env::lock;
-use crate::message::Record;
-use crate::model::{PhysicalOffset, QueueId, Topic, system_topic};
-use crate::store::segment::Segment;
-use crate::store::{Result, Store, decode_entry};
+use crate::segment::Segment;
+use crate::{Result, Store, decode_entry};
 
 /// Bytes that claim to be a longer record are not loaded until the log confirms its start.
 const UNCONFIRMED_BYTES_MAX: u32 = 8 << 20;
@@ -26,7 +26,8 @@ impl Store {
     ///
     /// `None` means that no retained, committed message starts there. The record of a Raft entry is not a message: its metadata
     /// changes can hold passwords.
-    pub(crate) fn record_at(&self, position: PhysicalOffset) -> Result<Option<Bytes>> {
+    #[doc(hidden)]
+    pub fn record_at(&self, position: PhysicalOffset) -> Result<Option<Bytes>> {
         let Some(segment) = self.log.segment(position).filter(|_| position < self.log.committed()) else {
             return Ok(None);
         };
@@ -49,7 +50,8 @@ impl Store {
     }
 
     /// Returns a verified copy of a record that [`Store::record_at`] has found, to derive new records from. Blocks on the disk.
-    pub(crate) fn copy_of(&self, found: &[u8]) -> Result<Option<Bytes>> {
+    #[doc(hidden)]
+    pub fn copy_of(&self, found: &[u8]) -> Result<Option<Bytes>> {
         Record::decode(found).map_or(Ok(None), |record| self.any_record_at(record.physical_offset))
     }
 

@@ -9,15 +9,16 @@
 
 use std::collections::BTreeMap;
 
+use quorate_base::env::{from_binary, to_binary};
+use quorate_base::model::{PhysicalOffset, QueueId, QueueOffset, Topic};
+use quorate_base::{debug, error, info, warn};
 use serde::{Deserialize, Serialize};
 
 use super::Place;
 use super::records::{copy_entry, records_of};
-use crate::env::{from_binary, to_binary};
-use crate::model::{PhysicalOffset, QueueId, QueueOffset, Topic};
-use crate::store::consume_queue::has_queue;
-use crate::store::recovery_plan::{Plan, WRITTEN_BACK};
-use crate::store::{EntryError, QueueSeed, Result, Store, decode_head, light};
+use crate::consume_queue::has_queue;
+use crate::recovery_plan::{Plan, WRITTEN_BACK};
+use crate::{EntryError, QueueSeed, Result, Store, decode_head, light};
 
 const FILE: &str = "queueends";
 
@@ -25,7 +26,7 @@ const FILE: &str = "queueends";
 pub(crate) type SnapshotBefore<'a> = &'a dyn Fn(PhysicalOffset) -> Option<(PhysicalOffset, Vec<QueueSeed>)>;
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(in crate::store) struct Ends {
+pub(crate) struct Ends {
     /// The checkpoint's position. The offsets count the records below it.
     dispatched: u64,
     queues: Vec<End>,
@@ -43,7 +44,7 @@ struct End {
 
 impl Store {
     /// Lists the queues that have messages below `dispatched`, except those of the topic `going`.
-    pub(in crate::store) fn queue_ends(&self, dispatched: PhysicalOffset, going: Option<&Topic>) -> Ends {
+    pub(crate) fn queue_ends(&self, dispatched: PhysicalOffset, going: Option<&Topic>) -> Ends {
         let queues = self.queues.all().into_iter().filter(|(topic, ..)| Some(topic) != going);
         let queues = queues.filter_map(|(topic, QueueId(queue_id), queue)| {
             let (floor, min, max) = (queue.floor().0, queue.min_offset().0, queue.end_below(dispatched)?);
@@ -53,7 +54,7 @@ impl Store {
     }
 
     /// Saves the list for the checkpoint that is about to be written. A failure only disables the check at startup.
-    pub(in crate::store) fn save_queue_ends(&self, ends: &Ends) {
+    pub(crate) fn save_queue_ends(&self, ends: &Ends) {
         let content = to_binary(ends);
         let bytes = [&crc32fast::hash(&content).to_be_bytes()[..], &content].concat();
         let saved = self.disk.open(&self.config.root.join(FILE), true).and_then(|file| {
@@ -61,12 +62,12 @@ impl Store {
             if file.len()? > bytes.len() as u64 { file.set_len(bytes.len() as u64) } else { Ok(()) }
         });
         if let Err(error) = saved {
-            tracing::debug!(%error, "cannot save the queue ends");
+            debug!(%error, "cannot save the queue ends");
         }
     }
 
     /// Returns whether the checkpoint at which recovery starts has a list, which version 0.1.0 does not write.
-    pub(in crate::store) fn has_queue_ends(&self, plan: &Plan) -> bool {
+    pub(crate) fn has_queue_ends(&self, plan: &Plan) -> bool {
         self.read_queue_ends(plan).is_some()
     }
 
@@ -78,13 +79,13 @@ impl Store {
     }
 
     /// Compares the loaded queues with the list, and restores their missing entries with one scan of the log.
-    pub(in crate::store) fn restore_queue_ends(&self, plan: &Plan, clean: bool) -> Result<()> {
+    pub(crate) fn restore_queue_ends(&self, plan: &Plan, clean: bool) -> Result<()> {
         self.read_queue_ends(plan).map_or(Ok(()), |ends| self.restore_ends(&ends, plan, clean))
     }
 
     /// Like [`Store::restore_queue_ends`] for a Raft log, which does not depend on the file. `first` holds the offsets at
     /// the start of the log.
-    pub(in crate::store) fn restore_entry_queue_ends(
+    pub(crate) fn restore_entry_queue_ends(
         &self,
         plan: &Plan,
         first: &[QueueSeed],
@@ -119,7 +120,7 @@ impl Store {
                 .or_default()
                 .insert(seed.queue_id.0, (min, seed.offset.0));
         }
-        tracing::info!(from = %at, to = %dispatched, "deriving the queue ends from the log");
+        info!(from = %at, to = %dispatched, "deriving the queue ends from the log");
         while let Some(segment) = self.log.segment(at).filter(|_| at < dispatched) {
             if decode_head(segment.readable_record(at), at) == Err(EntryError::Blank) {
                 segment.release_memory();
@@ -128,7 +129,7 @@ impl Store {
             }
             let Ok(entry) = copy_entry(&segment, at) else {
                 // The entry may have extended any queue or deleted any topic. The scrub repairs it later.
-                tracing::error!(phy_offset = %at, "found a corrupt entry; only queues with later messages are checked");
+                error!(phy_offset = %at, "found a corrupt entry; only queues with later messages are checked");
                 topics.clear();
                 let mut later = (at.0 + 1..segment.end().0.min(dispatched.0)).map(PhysicalOffset);
                 let next = later.find(|at| decode_head(segment.readable_record(*at), *at).is_ok());
@@ -200,7 +201,7 @@ impl Store {
         }
         if count > 0 {
             self.count_rebuilt(count);
-            tracing::warn!(queues = short.len(), count, "rebuilt missing queue entries from the log");
+            warn!(queues = short.len(), count, "rebuilt missing queue entries from the log");
         }
         Ok(())
     }

@@ -6,27 +6,28 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use quorate_base::env::lock;
+use quorate_base::message::{BLANK_MAGIC, Record};
+use quorate_base::model::{PhysicalOffset, QueueId, QueueOffset, system_topic};
+use quorate_base::warn;
 
-use crate::env::lock;
-use crate::message::{BLANK_MAGIC, Record};
-use crate::model::{PhysicalOffset, QueueId, QueueOffset, system_topic};
-use crate::store::index::Keys;
-use crate::store::segment::{Ahead, PAGE};
-use crate::store::{ConsumeQueue, QueueEntry, Result, Store, decode_head, light};
+use crate::index::Keys;
+use crate::segment::{Ahead, PAGE};
+use crate::{ConsumeQueue, QueueEntry, Result, Store, decode_head, light};
 
 /// Queue entries that are read or written together.
 const BATCH: u64 = 1024;
 
 /// A queue with its id.
 #[derive(Debug, Clone, Copy)]
-pub(in crate::store) struct Place<'a> {
-    pub(in crate::store) queue: &'a ConsumeQueue,
-    pub(in crate::store) queue_id: QueueId,
+pub(crate) struct Place<'a> {
+    pub(crate) queue: &'a ConsumeQueue,
+    pub(crate) queue_id: QueueId,
 }
 
 impl Place<'_> {
     /// Returns whether a record is the message at `offset` of this queue.
-    pub(in crate::store) fn holds(&self, record: &Record<'_>, offset: QueueOffset) -> bool {
+    pub(crate) fn holds(&self, record: &Record<'_>, offset: QueueOffset) -> bool {
         let topic = self.queue.topic();
         (record.topic, record.queue_id, record.queue_offset) == (topic.as_str(), self.queue_id.0, offset)
             || (topic.is_light() && light::places(record).contains(&(topic.clone(), offset)))
@@ -58,7 +59,7 @@ impl Store {
     /// Returns the valid queue entry at `offset` and its verified record. Repairs the queue if necessary.
     ///
     /// `None` means that the message is not in the queue or is below the start of the log. Blocks on the disk.
-    pub(in crate::store) fn resolve(
+    pub(crate) fn resolve(
         &self,
         place: Place<'_>,
         offset: QueueOffset,
@@ -173,10 +174,10 @@ impl Store {
             Ok(0) => {}
             Ok(count) => {
                 self.count_rebuilt(count);
-                tracing::warn!(%topic, %queue_id, queue_offset = first, count, "rebuilt corrupt queue entries from the log");
+                warn!(%topic, %queue_id, queue_offset = first, count, "rebuilt corrupt queue entries from the log");
             }
             Err(error) => {
-                tracing::warn!(%topic, %queue_id, queue_offset = first, %error, "cannot repair corrupt queue entries");
+                warn!(%topic, %queue_id, queue_offset = first, %error, "cannot repair corrupt queue entries");
             }
         }
     }
@@ -250,7 +251,7 @@ impl Store {
     }
 
     /// Derives the queue entry of a record.
-    pub(in crate::store) fn queue_entry_of(&self, record: &Record<'_>) -> QueueEntry {
+    pub(crate) fn queue_entry_of(&self, record: &Record<'_>) -> QueueEntry {
         QueueEntry {
             position: record.physical_offset,
             size: u32::try_from(record.total_size).expect("a record has less than 2 GiB"),

@@ -3,13 +3,14 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorate_base::info;
+use quorate_base::message::{Record, RecordError, Scanned, records, scan};
+use quorate_base::model::{LogIndex, PhysicalOffset, QueueId, QueueOffset, Topic, system_topic};
 
 use super::checksums::Derived;
 use super::{ChecksumReader, Place};
-use crate::message::{Record, RecordError, Scanned, records, scan};
-use crate::model::{LogIndex, PhysicalOffset, QueueId, QueueOffset, Topic, system_topic};
-use crate::store::segment::Segment;
-use crate::store::{ConsumeQueue, EntryError, Error, Result, Store, decode_entry, decode_head};
+use crate::segment::Segment;
+use crate::{ConsumeQueue, EntryError, Error, Result, Store, decode_entry, decode_head};
 
 /// Bytes of the log whose checksums are derived after a cache miss, so that a sequential reader misses rarely.
 const DERIVED_AHEAD: u64 = 256 << 10;
@@ -18,7 +19,7 @@ const SEARCHES_MAX: usize = 8;
 
 /// The end of what was verified for one slave: the start of an entry or of padding.
 #[derive(Debug, Default)]
-pub(crate) struct VerifiedEnd(Option<PhysicalOffset>);
+pub struct VerifiedEnd(Option<PhysicalOffset>);
 
 impl Store {
     /// Returns a verified copy of whatever record is at `position`, which must not come from a client.
@@ -50,7 +51,7 @@ impl Store {
     }
 
     /// Decodes `bytes` if they are exactly the intact record at `position`, as far as a check of these bytes alone shows.
-    pub(in crate::store) fn intact<'a>(
+    pub(crate) fn intact<'a>(
         &self,
         checksums: &mut ChecksumReader<'_>,
         position: PhysicalOffset,
@@ -97,10 +98,7 @@ impl Store {
     }
 
     /// Returns the last applied entry that starts at or before `position`, and its start. The entry can be corrupt.
-    pub(in crate::store) fn locate(
-        &self,
-        position: PhysicalOffset,
-    ) -> Result<Option<(LogIndex, PhysicalOffset)>> {
+    pub(crate) fn locate(&self, position: PhysicalOffset) -> Result<Option<(LogIndex, PhysicalOffset)>> {
         let Some(queue) = self.raft_queue() else { return Ok(None) };
         for _ in 0..SEARCHES_MAX {
             let next = LogIndex(queue.first_behind(position)?.0);
@@ -116,14 +114,15 @@ impl Store {
     }
 
     /// Returns where an applied entry starts. The entry can be corrupt.
-    pub(in crate::store) fn entry_start(&self, index: LogIndex) -> Result<Option<PhysicalOffset>> {
+    pub(crate) fn entry_start(&self, index: LogIndex) -> Result<Option<PhysicalOffset>> {
         let Some(queue) = self.raft_queue() else { return Ok(None) };
         self.record_start(&queue, QueueId(0), QueueOffset(index.0))
     }
 
     /// Returns where the message at `offset` of a queue starts, after validating its queue entry. The record can be
     /// corrupt. Blocks on the disk.
-    pub(crate) fn record_start(
+    #[doc(hidden)]
+    pub fn record_start(
         &self,
         queue: &ConsumeQueue,
         queue_id: QueueId,
@@ -141,14 +140,15 @@ impl Store {
         }
     }
 
-    pub(in crate::store) fn raft_queue(&self) -> Option<Arc<ConsumeQueue>> {
+    pub(crate) fn raft_queue(&self) -> Option<Arc<ConsumeQueue>> {
         self.queues.get(&Topic::new(system_topic::RAFT_LOG), QueueId(0))
     }
 
-    /// Like [`crate::store::CommitLog::chunk`], but in a Raft group the chunk ends before the first corrupt entry.
+    /// Like [`crate::CommitLog::chunk`], but in a Raft group the chunk ends before the first corrupt entry.
     ///
     /// It is empty until that entry is repaired. Outside a group the slave checks what the format allows.
-    pub(crate) fn verified_chunk(
+    #[doc(hidden)]
+    pub fn verified_chunk(
         &self,
         position: PhysicalOffset,
         len_max: usize,
@@ -194,7 +194,7 @@ impl Store {
     pub(super) fn repair_padding(&self, segment: &Segment, position: PhysicalOffset) -> Result<()> {
         if segment.mend_filler(position)? {
             self.log.sync(segment).inspect_err(|error| self.poison(error.to_string()))?;
-            tracing::info!(%position, "repaired corrupt end-of-segment padding");
+            info!(%position, "repaired corrupt end-of-segment padding");
         }
         Ok(())
     }

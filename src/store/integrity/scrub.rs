@@ -2,14 +2,15 @@
 
 use std::collections::BTreeMap;
 
+use quorate_base::env::lock;
+use quorate_base::message::Record;
+use quorate_base::model::{LogIndex, QueueId, QueueOffset, Topic};
+
 use super::Place;
 use super::checksums::Derived;
 use super::records::{copy_entry, records_of};
 use super::state::IndexCheck;
-use crate::env::lock;
-use crate::message::Record;
-use crate::model::{LogIndex, QueueId, QueueOffset, Topic};
-use crate::store::{Error, QueueEntry, Result, Store, decode_head, light};
+use crate::{Error, QueueEntry, Result, Store, decode_head, light};
 
 /// Entries of the queue of the Raft log that are read together.
 const BATCH: u64 = 1024;
@@ -18,8 +19,8 @@ const BATCH: u64 = 1024;
 type Expected = BTreeMap<String, BTreeMap<QueueId, Vec<(u64, Vec<QueueEntry>)>>>;
 
 impl Store {
-    /// See [`crate::store::EntryLog::scrub`].
-    pub(in crate::store) fn scrub(&self, from: LogIndex, bytes_max: usize) -> Result<Option<LogIndex>> {
+    /// See [`crate::EntryLog::scrub`].
+    pub(crate) fn scrub(&self, from: LogIndex, bytes_max: usize) -> Result<Option<LogIndex>> {
         let Some(queue) = self.raft_queue() else { return Ok(None) };
         let mut index_check = lock(&self.integrity.index_check);
         if from.0 == 0 {

@@ -4,16 +4,17 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Mutex, OnceLock};
 
+use quorate_base::env::Disk;
+use quorate_base::model::{LogIndex, PhysicalOffset, Term};
+
 use super::checksums::Checksums;
-use crate::env::Disk;
-use crate::model::{LogIndex, PhysicalOffset, Term};
-use crate::store::StoreConfig;
-use crate::store::index::{Cursor, Relink};
+use crate::StoreConfig;
+use crate::index::{Cursor, Relink};
 
 /// The state of verification and repair.
 #[derive(Debug)]
-pub(in crate::store) struct Integrity {
-    pub(in crate::store) checksums: Checksums,
+pub(crate) struct Integrity {
+    pub(crate) checksums: Checksums,
     /// Held while the log is scanned for a message queue, so that the readers of one corrupt entry share one scan.
     pub(super) rebuilding: Mutex<()>,
     /// Position of the scrub in the IndexFiles.
@@ -28,7 +29,7 @@ pub(in crate::store) struct Integrity {
 }
 
 impl Integrity {
-    pub(in crate::store) fn new(config: &StoreConfig, disk: &Disk) -> Self {
+    pub(crate) fn new(config: &StoreConfig, disk: &Disk) -> Self {
         Self {
             checksums: Checksums::new(config.root.join("checksums"), disk.clone(), config.segment_bytes),
             rebuilding: Mutex::default(),
@@ -54,6 +55,6 @@ pub(super) struct IndexCheck {
 #[derive(Debug, Default)]
 pub(super) struct Landmarks {
     pub(super) starts: BTreeSet<PhysicalOffset>,
-    /// [`crate::store::CommitLog::truncations`] when they were found.
+    /// [`crate::CommitLog::truncations`] when they were found.
     pub(super) truncations: u64,
 }

@@ -10,16 +10,18 @@
 use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 
+use quorate_base::message::{MAGIC_V1, RECORD_MIN, Record};
+use quorate_base::model::{LogIndex, PhysicalOffset, Term};
+use quorate_base::{error, warn};
+
 use super::records::copy_entry;
-use crate::message::{MAGIC_V1, RECORD_MIN, Record};
-use crate::model::{LogIndex, PhysicalOffset, Term};
-use crate::store::segment::{Ahead, Segment};
-use crate::store::{Error, Result, Store, decode_head};
+use crate::segment::{Ahead, Segment};
+use crate::{Error, Result, Store, decode_head};
 
 const TAIL_CUT: &str = "tailcut";
 const SECTOR: usize = 512;
 /// The longest run of zero bytes that message properties may contain. A longer one looks like a lost sector.
-pub(crate) const ZERO_RUN_MAX: usize = SECTOR - 1;
+pub const ZERO_RUN_MAX: usize = SECTOR - 1;
 /// Bytes behind an invalid entry that are searched for the next valid one. No entry is longer.
 const SEARCHED: usize = 8 << 20;
 
@@ -31,29 +33,32 @@ fn has_hole(position: PhysicalOffset, bytes: &[u8]) -> bool {
 
 impl Store {
     /// Returns whether recovery must treat a record as a torn write because a sector of its properties is missing.
-    pub(in crate::store) fn is_torn(&self, record: &Record<'_>) -> bool {
+    pub(crate) fn is_torn(&self, record: &Record<'_>) -> bool {
         let start = record.physical_offset.plus((record.total_size - record.properties.len()) as u64);
         has_hole(start, record.properties.as_bytes())
     }
 
     /// Returns the last entry that recovery truncated because of corruption. This replica may have acknowledged it.
-    pub(crate) fn truncated_entry(&self) -> Option<(LogIndex, Term)> {
+    #[doc(hidden)]
+    pub fn truncated_entry(&self) -> Option<(LogIndex, Term)> {
         self.integrity.truncated.get().copied()
     }
 
     /// Returns whether recovery has truncated data that this replica may have acknowledged, at this start or an earlier one.
-    pub(crate) fn is_tail_cut(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_tail_cut(&self) -> bool {
         self.integrity.tail_cut.load(Ordering::Relaxed)
     }
 
     /// Returns the file that records the truncation.
-    pub(crate) fn tail_cut_path(&self) -> PathBuf {
+    #[doc(hidden)]
+    pub fn tail_cut_path(&self) -> PathBuf {
         self.config.root.join(TAIL_CUT)
     }
 
     /// Records durably that the log is about to be truncated to `end`, if anything was written behind it.
     /// `flushed` is the end of the log at the checkpoint.
-    pub(in crate::store) fn mark_tail_cut(&self, end: PhysicalOffset, flushed: PhysicalOffset) -> Result<()> {
+    pub(crate) fn mark_tail_cut(&self, end: PhysicalOffset, flushed: PhysicalOffset) -> Result<()> {
         let path = self.tail_cut_path();
         if flushed <= end && !self.is_used(end, PhysicalOffset(u64::MAX)) {
             return Ok(());
@@ -63,7 +68,7 @@ impl Store {
         match marked.map_err(|error| Error::io("create", &path, error)) {
             // Only a running replica can free space.
             Err(error @ Error::Full { .. }) => {
-                tracing::warn!(%error, "cannot record the truncation; do not restart this replica before it has caught up");
+                warn!(%error, "cannot record the truncation; do not restart this replica before it has caught up");
                 Ok(())
             }
             marked => marked,
@@ -71,7 +76,7 @@ impl Store {
     }
 
     /// Loads the record of a truncation at an earlier start.
-    pub(in crate::store) fn load_tail_cut(&self) -> Result<()> {
+    pub(crate) fn load_tail_cut(&self) -> Result<()> {
         let path = self.tail_cut_path();
         let is_marked = self.disk.exists(&path).map_err(|error| Error::io("stat", &path, error))?;
         self.integrity.tail_cut.store(is_marked, Ordering::Relaxed);
@@ -79,7 +84,8 @@ impl Store {
     }
 
     /// Removes the record of the truncation. Blocks on the disk.
-    pub(crate) fn clear_tail_cut(&self) -> Result<()> {
+    #[doc(hidden)]
+    pub fn clear_tail_cut(&self) -> Result<()> {
         let path = self.tail_cut_path();
         let removed = self.disk.remove(&path).and_then(|()| self.disk.sync_folder(&self.config.root));
         removed.map_err(|error| Error::io("remove", &path, error))?;
@@ -89,7 +95,7 @@ impl Store {
 
     /// Examines the invalid entry behind `end`, the end of the last valid one. If it is corrupt rather than torn, returns
     /// the last entry that was written completely, and remembers it for [`Store::truncated_entry`].
-    pub(in crate::store) fn find_corrupt_tail(&self, end: PhysicalOffset) -> Option<LogIndex> {
+    pub(crate) fn find_corrupt_tail(&self, end: PhysicalOffset) -> Option<LogIndex> {
         let (segment, start) = self.skip_padding(end)?;
         let rest = segment.readable_tail(start, &mut Ahead::default());
         let rest = &rest[..rest.len().min(SEARCHED)];
@@ -122,14 +128,14 @@ impl Store {
             (last, next) = (Some((head.index, head.term)), at.plus(entry.len() as u64));
         }
         let (index, term) = last?;
-        tracing::error!(phy_offset = %start, log_index = %index, "the tail of the log is corrupt, not torn by a crash");
+        error!(phy_offset = %start, log_index = %index, "the tail of the log is corrupt, not torn by a crash");
         Some(self.integrity.truncated.get_or_init(|| (index, term)).0)
     }
 
     /// Returns where the entry behind `end` starts.
     fn skip_padding(&self, end: PhysicalOffset) -> Option<(std::sync::Arc<Segment>, PhysicalOffset)> {
         let segment = self.log.segment(end)?;
-        if decode_head(segment.readable_record(end), end) == Err(crate::store::EntryError::Blank) {
+        if decode_head(segment.readable_record(end), end) == Err(crate::EntryError::Blank) {
             return Some((self.log.segment(segment.end())?, segment.end()));
         }
         Some((segment, end))

@@ -4,14 +4,14 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};
 
 use bytes::Bytes;
+use quorate_base::env::{Clock, Disk, Faults};
+use quorate_base::filter::Filter;
+use quorate_base::message::{Message, Record};
+use quorate_base::model::{LogIndex, PhysicalOffset, QueueId, QueueOffset, Term, Topic, system_topic};
 use tempfile::TempDir;
 
 use super::VerifiedEnd;
-use crate::env::{Clock, Disk, Faults};
-use crate::filter::Filter;
-use crate::message::{Message, Record};
-use crate::model::{LogIndex, PhysicalOffset, QueueId, QueueOffset, Term, Topic, system_topic};
-use crate::store::*;
+use crate::*;
 
 const SEGMENT: u64 = 8192;
 const FILE_ENTRIES: u64 = 8;
@@ -257,7 +257,7 @@ fn a_read_with_cached_checksums_does_not_depend_on_the_rest_of_the_entry() {
 fn checksums_reach_their_files_while_the_log_grows_and_expire_with_it() {
     let mut fixture = Fixture::new(Mode::Raft);
     let mut bytes = Vec::new();
-    crate::message::encode_record(&Message::plain("T", 0, &text(0), ""), &mut bytes).unwrap();
+    quorate_base::message::encode_record(&Message::plain("T", 0, &text(0), ""), &mut bytes).unwrap();
     let checksums = &fixture.store().integrity.checksums;
     let positions = || (0..20).map(|number| PhysicalOffset(number * (1 << 20) + 77));
     positions().for_each(|position| checksums.put_records(position, &bytes));

@@ -7,14 +7,15 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
+use quorate_base::env::{Disk, Lock, NewFolder};
+use quorate_base::message::{BLANK_MIN, Record, patch_record};
+use quorate_base::model::{PhysicalOffset, Topic};
+
 use super::dledger::{DledgerStore, End, LedgerId, LeftOut};
-use crate::env::{Disk, Lock, NewFolder};
-use crate::message::{BLANK_MIN, Record, patch_record};
-use crate::model::{PhysicalOffset, Topic};
-use crate::store::consume_queue::{ENTRY_LEN, Span, entries_of_deleted, has_queue, list_found, positions_in};
-use crate::store::recovery::refuse_batch_queues;
-use crate::store::segment::{Segment, base_of};
-use crate::store::{Error, LIGHT_QUEUE, QueueEntry, Result, Retention, light};
+use crate::consume_queue::{ENTRY_LEN, Span, entries_of_deleted, has_queue, list_found, positions_in};
+use crate::recovery::refuse_batch_queues;
+use crate::segment::{Segment, base_of};
+use crate::{Error, LIGHT_QUEUE, QueueEntry, Result, Retention, light};
 
 /// Bytes that are written at a time.
 const WRITE_BYTES: usize = 4 << 20;
@@ -163,7 +164,7 @@ impl DledgerStore {
 
 /// Returns how many bytes may be written to a new store before a broker deletes old messages for want of room, when what an earlier call left
 /// unfinished is gone.
-pub(crate) fn room_for(folder: &NewFolder, disk: &Disk, segment_bytes: u64, percent: u64) -> Result<u64> {
+pub fn room_for(folder: &NewFolder, disk: &Disk, segment_bytes: u64, percent: u64) -> Result<u64> {
     let there = folder.name().ancestors().find(|folder| disk.exists(folder).unwrap_or(false));
     let there = there.unwrap_or(folder.name());
     let usage = disk.usage(there).map_err(|error| Error::io("stat", there, error))?;
@@ -248,7 +249,7 @@ fn copy_folder(disk: &Disk, from: &Path, to: &Path) -> Result<()> {
 }
 
 /// Copies the tables of a store whose log gets other positions.
-pub(in crate::store) fn copy_config(disk: &Disk, from: &Path, to: &Path) -> Result<()> {
+pub(crate) fn copy_config(disk: &Disk, from: &Path, to: &Path) -> Result<()> {
     let to = to.join("config");
     copy_folder(disk, &from.join("config"), &to)?;
     // It says which timer messages are in the wheel, whose files lead to positions and are left behind. A Java broker takes the lower

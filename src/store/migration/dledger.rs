@@ -17,12 +17,12 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use bytes::Buf;
+use quorate_base::env::{Disk, Lock, Map};
+use quorate_base::message::{Record, RecordError, Scanned, scan};
+use quorate_base::model::PhysicalOffset;
 
-use crate::env::{Disk, Lock, Map};
-use crate::message::{Record, RecordError, Scanned, scan};
-use crate::model::PhysicalOffset;
-use crate::store::segment::base_of;
-use crate::store::{Error, Result};
+use crate::segment::base_of;
+use crate::{Error, Result};
 
 const HEAD_BYTES: usize = 48;
 const MAGIC: u32 = 1;
@@ -127,16 +127,16 @@ pub struct LeftOut {
 
 /// How a log ends.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(in crate::store) struct End {
-    pub(in crate::store) last: Option<LedgerId>,
-    pub(in crate::store) left_out: Option<LeftOut>,
+pub(crate) struct End {
+    pub(crate) last: Option<LedgerId>,
+    pub(crate) left_out: Option<LeftOut>,
 }
 
 /// A store that Apache's DLedger mode wrote, or an ordinary one. As long as this lives no broker can open it.
 #[derive(Debug)]
 pub struct DledgerStore {
-    pub(in crate::store) root: PathBuf,
-    pub(in crate::store) disk: Disk,
+    pub(crate) root: PathBuf,
+    pub(crate) disk: Disk,
     files: Vec<(u64, PathBuf)>,
     file_bytes: u64,
     committed: Option<u64>,
@@ -196,12 +196,12 @@ impl DledgerStore {
     }
 
     /// Returns the position of the first byte.
-    pub(in crate::store) fn first_position(&self) -> PhysicalOffset {
+    pub(crate) fn first_position(&self) -> PhysicalOffset {
         PhysicalOffset(self.files.first().map_or(0, |(base, _)| *base))
     }
 
     /// Calls `each` with every message, in order, and `progress` now and then with how many bytes are read.
-    pub(in crate::store) fn read(
+    pub(crate) fn read(
         &self,
         progress: &mut dyn FnMut(u64),
         mut each: impl FnMut(&Record<'_>, &[u8]) -> Result<()>,

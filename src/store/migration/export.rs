@@ -7,14 +7,15 @@ use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use quorate_base::env::{Clock, Disk};
+use quorate_base::message::{Message, Record, RecordError, Scanned, encode_record, patch_record, scan};
+use quorate_base::model::{PhysicalOffset, QueueId, QueueOffset, Topic, system_topic};
+
 use super::convert::copy_config;
-use crate::env::{Clock, Disk};
-use crate::message::{Message, Record, RecordError, Scanned, encode_record, patch_record, scan};
-use crate::model::{PhysicalOffset, QueueId, QueueOffset, Topic, system_topic};
-use crate::store::consume_queue::has_queue;
-use crate::store::index::file_bytes;
-use crate::store::recovery_plan::exists;
-use crate::store::{Draft, Error, Listener, QueueSeed, Result, Retention, Store, StoreConfig, light};
+use crate::consume_queue::has_queue;
+use crate::index::file_bytes;
+use crate::recovery_plan::exists;
+use crate::{Draft, Error, Listener, QueueSeed, Result, Retention, Store, StoreConfig, light};
 
 /// A store that is read out. Nobody else can open it meanwhile.
 #[derive(Debug)]
@@ -51,7 +52,7 @@ impl Export {
     /// `config` says what the files do not: sizes of the index, if it has one of its own, and where the log is.
     pub fn open(mut config: StoreConfig, disk: Disk) -> Result<Self> {
         let (root, log) = (config.root.clone(), config.commit_log.clone());
-        crate::store::check_format(&root, &disk)?;
+        crate::check_format(&root, &disk)?;
         let Some(segment) = first_file(&disk, &log)? else {
             return Err(Error::Corrupt { path: log, reason: "no commit log found".into() });
         };
@@ -295,12 +296,12 @@ fn first_file(disk: &Disk, folder: &Path) -> Result<Option<(PathBuf, u64)>> {
 
 #[cfg(test)]
 mod tests {
+    use quorate_base::filter::Filter;
+    use quorate_base::message::records;
     use tempfile::TempDir;
 
     use super::*;
-    use crate::filter::Filter;
-    use crate::message::records;
-    use crate::store::{Opened, ReadLimits};
+    use crate::{Opened, ReadLimits};
 
     const SEGMENT: u64 = 4096;
 
@@ -443,7 +444,7 @@ mod tests {
         // The index has its key.
         let old = open(&folder, "old", 4000);
         let (topic, key) = (Topic::new("Light"), "k");
-        let query = crate::store::IndexQuery {
+        let query = crate::IndexQuery {
             topic: &topic,
             key,
             count_max: 10,

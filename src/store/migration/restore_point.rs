@@ -10,9 +10,10 @@ use std::collections::HashMap;
 use std::fmt::Write;
 use std::net::{Ipv4Addr, SocketAddr};
 
-use crate::message::{Message, Properties, Record, SysFlag};
-use crate::model::{QueueId, QueueOffset, Topic, system_topic};
-use crate::store::{Draft, Result, Store};
+use quorate_base::message::{Message, Properties, Record, SysFlag};
+use quorate_base::model::{QueueId, QueueOffset, Topic, system_topic};
+
+use crate::{Draft, Result, Store};
 
 const PART: &str = "QUORATE_RESTORE_PART";
 /// The size at which a record is full, unless segments are small.
@@ -20,11 +21,11 @@ const BODY_BYTES: u64 = 64 << 10;
 
 /// The ends of all queues at a restore.
 #[derive(Debug, Default)]
-pub(crate) struct RestorePoint(HashMap<Topic, HashMap<QueueId, QueueOffset>>);
+pub struct RestorePoint(HashMap<Topic, HashMap<QueueId, QueueOffset>>);
 
 impl RestorePoint {
     /// Returns the records that make the present state of a store a restore point.
-    pub(crate) fn drafts(store: &Store) -> Result<Vec<Draft>> {
+    pub fn drafts(store: &Store) -> Result<Vec<Draft>> {
         let body_max = BODY_BYTES.min(store.config().segment_bytes / 32);
         let (mut bodies, mut body) = (Vec::new(), String::new());
         for (topic, queue_id, queue) in store.queues().all() {
@@ -57,12 +58,12 @@ impl RestorePoint {
     }
 
     /// Returns which part of a restore point a record is, if it is one.
-    pub(crate) fn part_of(record: &Record<'_>) -> Option<u64> {
+    pub fn part_of(record: &Record<'_>) -> Option<u64> {
         record.properties().get(PART)?.parse().ok()
     }
 
     /// Adds the queues that one part lists.
-    pub(crate) fn read(&mut self, record: &Record<'_>) {
+    pub fn read(&mut self, record: &Record<'_>) {
         let line = |line: &str| {
             let mut words = line.split(' ');
             let topic = Topic::new(words.next()?);
@@ -73,7 +74,7 @@ impl RestorePoint {
         }
     }
 
-    pub(crate) fn end_of(&self, topic: &Topic, queue_id: QueueId) -> QueueOffset {
+    pub fn end_of(&self, topic: &Topic, queue_id: QueueId) -> QueueOffset {
         self.0.get(topic).and_then(|queues| queues.get(&queue_id)).copied().unwrap_or_default()
     }
 }

@@ -5,12 +5,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use quorate_base::env::{Clock, Disk, Faults};
+use quorate_base::message::{BLANK_MAGIC, Message, Record, encode_record, patch_record};
+use quorate_base::model::{PhysicalOffset, QueueId, QueueOffset, Topic};
 use tempfile::TempDir;
 
-use crate::env::{Clock, Disk, Faults};
-use crate::message::{BLANK_MAGIC, Message, Record, encode_record, patch_record};
-use crate::model::{PhysicalOffset, QueueId, QueueOffset, Topic};
-use crate::store::*;
+use crate::*;
 
 const FILE: u64 = 4096;
 const QUEUE_FILE: u64 = 8;

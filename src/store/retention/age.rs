@@ -2,9 +2,9 @@
 
 use std::io::ErrorKind;
 
-use crate::store::clock_steps::is_step;
-use crate::store::segment::Segment;
-use crate::store::{Error, Result, Store};
+use crate::clock_steps::is_step;
+use crate::segment::Segment;
+use crate::{Error, Result, Store};
 
 impl Store {
     /// Returns when a segment was last written, or `None` if its file is gone.
@@ -41,11 +41,11 @@ impl Store {
 
 #[cfg(test)]
 mod tests {
+    use quorate_base::env::{Clock, Disk};
+    use quorate_base::message::Message;
     use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, utimensat};
 
-    use crate::env::{Clock, Disk};
-    use crate::message::Message;
-    use crate::store::{Draft, Listener, Opened, Store, StoreConfig};
+    use crate::{Draft, Listener, Opened, Store, StoreConfig};
 
     const START_MS: i64 = 1_700_000_000_000;
     const HOUR_MS: i64 = 3_600_000;

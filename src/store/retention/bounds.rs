@@ -2,15 +2,15 @@
 
 use std::time::Instant;
 
-use crate::model::PhysicalOffset;
+use quorate_base::model::PhysicalOffset;
 
 /// Where retention wants the log to start.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct WantedStart {
+pub struct WantedStart {
     /// A segment boundary. Retention wants to delete nothing if this is at or below the start of the log.
-    pub(crate) position: PhysicalOffset,
+    pub position: PhysicalOffset,
     /// Whether disk usage forces the deletion, regardless of the age of the segments.
-    pub(crate) forced: bool,
+    pub forced: bool,
 }
 
 /// The part of the log that the broker still needs.
@@ -30,7 +30,7 @@ impl Hold {
 
 /// The inputs that decide where the log starts.
 #[derive(Debug)]
-pub(in crate::store) struct Bounds {
+pub(crate) struct Bounds {
     /// The result of the last retention check. Every check replaces it, so it ends with the condition that caused it.
     pub(super) own: WantedStart,
     /// In a Raft group, what a majority wants.
@@ -46,7 +46,7 @@ pub(in crate::store) struct Bounds {
 }
 
 impl Bounds {
-    pub(in crate::store) fn new(held: bool) -> Self {
+    pub(crate) fn new(held: bool) -> Self {
         Self {
             own: WantedStart::default(),
             group: WantedStart::default(),

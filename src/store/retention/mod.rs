@@ -11,14 +11,15 @@ use std::time::Duration;
 
 pub(super) use bounds::Bounds;
 use bounds::Hold;
-pub(crate) use bounds::WantedStart;
+pub use bounds::WantedStart;
 use policy::Decision;
 pub use policy::Retention;
+use quorate_base::env::lock;
+use quorate_base::model::PhysicalOffset;
+use quorate_base::{error, info, warn};
 
 use super::segment::Segment;
 use super::{Error, Result, Store};
-use crate::env::lock;
-use crate::model::PhysicalOffset;
 
 /// Most segments deleted in one look, as Java's `deleteFileBatchMax`.
 const DELETE_MAX: usize = 10;
@@ -38,14 +39,14 @@ impl Store {
         if self.full.swap(full, Ordering::Relaxed) != full {
             let percent = (used * 100.0).round();
             if full {
-                tracing::error!(
+                error!(
                     path = %path.display(),
                     percent,
                     limit = retention.warning_percent,
                     "disk full: rejecting messages"
                 );
             } else {
-                tracing::info!(percent, "disk space is available: accepting messages again");
+                info!(percent, "disk space is available: accepting messages again");
             }
         }
         let is_requested =
@@ -103,7 +104,8 @@ impl Store {
     /// - One exception prevents a deadlock: a group that is out of disk space and cannot elect a leader deletes without a hold,
     ///   but only what is in the tier if it has one.
     ///   Callers must therefore tolerate pending records below the start of the log.
-    pub(crate) fn hold_from(&self, position: Option<PhysicalOffset>) {
+    #[doc(hidden)]
+    pub fn hold_from(&self, position: Option<PhysicalOffset>) {
         self.bounds().hold = position.map_or(Hold::Nothing, Hold::From);
     }
 
@@ -111,52 +113,61 @@ impl Store {
     ///
     /// In a Raft group this is what a majority wants, and it is meaningful only on the leader. The position is never below the start
     /// of the log. It falls back when the cause ends, for example when disk space is freed.
-    pub(crate) fn wanted_start(&self) -> WantedStart {
+    #[doc(hidden)]
+    pub fn wanted_start(&self) -> WantedStart {
         let wanted = if self.entries { self.bounds().group } else { self.bounds().own };
         let min = self.log.min();
         if wanted.position > min { wanted } else { WantedStart { position: min, forced: false } }
     }
 
     /// Returns how far this store alone would delete, if it would delete anything.
-    pub(crate) fn own_wish(&self) -> Option<WantedStart> {
+    #[doc(hidden)]
+    pub fn own_wish(&self) -> Option<WantedStart> {
         let wish = self.bounds().own;
         (wish.position > self.log.min()).then_some(wish)
     }
 
     /// Records what a majority of the Raft group wants, for [`Store::wanted_start`], and whether every majority includes
     /// another replica that is short of disk space.
-    pub(crate) fn set_group_wish(&self, wanted: WantedStart, peers_lack_space: bool) {
+    #[doc(hidden)]
+    pub fn set_group_wish(&self, wanted: WantedStart, peers_lack_space: bool) {
         let mut bounds = self.bounds();
         (bounds.group, bounds.peers_lack_space) = (wanted, peers_lack_space);
     }
 
     /// Returns whether disk usage, here or in the Raft group, forces a deletion or is about to stop sends.
-    pub(crate) fn is_under_disk_pressure(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_under_disk_pressure(&self) -> bool {
         self.wanted_start().forced || self.refuses_messages() || self.bounds().peers_lack_space
     }
 
     /// Records that the Raft group deletes the log below `position` because of disk usage.
-    pub(crate) fn set_forced_below(&self, position: PhysicalOffset) {
+    #[doc(hidden)]
+    pub fn set_forced_below(&self, position: PhysicalOffset) {
         self.bounds().forced_below = position;
     }
 
     /// Resets the hold to what it was when the store was opened.
-    pub(crate) fn forget_hold(&self) {
+    #[doc(hidden)]
+    pub fn forget_hold(&self) {
         self.bounds().hold = Hold::initial(self.listener.holds_log);
     }
 
     /// Returns whether a write is waiting for disk space.
-    pub(crate) fn is_out_of_space(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_out_of_space(&self) -> bool {
         self.is_waited_for_room()
     }
 
     /// Returns the position from which recovery would read the log. Nothing from there on may be deleted.
-    pub(crate) fn checkpointed(&self) -> PhysicalOffset {
+    #[doc(hidden)]
+    pub fn checkpointed(&self) -> PhysicalOffset {
         self.checkpoint.state().ours.unwrap_or_default().dispatched
     }
 
     /// Returns the position below which the hold allows deletion, or `None` while the broker has not reported its hold.
-    pub(crate) fn released_below(&self) -> Option<PhysicalOffset> {
+    #[doc(hidden)]
+    pub fn released_below(&self) -> Option<PhysicalOffset> {
         match self.bounds().hold {
             Hold::Unknown => None,
             Hold::From(position) => Some(position),
@@ -165,7 +176,8 @@ impl Store {
     }
 
     /// Returns how many segments were deleted before they expired since the store was opened.
-    pub(crate) fn forced_deletions(&self) -> u64 {
+    #[doc(hidden)]
+    pub fn forced_deletions(&self) -> u64 {
         self.bounds().forced_deletions
     }
 
@@ -286,14 +298,14 @@ impl Store {
         self.disk.remove(path).map_err(|error| Error::io("remove segment", path, error))?;
         if is_forced {
             self.bounds().forced_deletions += 1;
-            tracing::warn!(
+            warn!(
                 path = %path.display(),
                 "deleted a segment before fileReservedTime because disk space is low; consumers that had \
                  not read its messages skip them. Add disk space, or set cleanFileForciblyEnable=false \
                  to reject sends instead"
             );
         } else {
-            tracing::info!(path = %path.display(), "segment expired");
+            info!(path = %path.display(), "segment expired");
         }
         Ok(())
     }

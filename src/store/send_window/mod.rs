@@ -9,10 +9,11 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
+use quorate_base::env::{Clock, lock};
+use quorate_base::message::Record;
+use quorate_base::model::PhysicalOffset;
+
 use super::{SendKey, SendMark};
-use crate::env::{Clock, lock};
-use crate::message::Record;
-use crate::model::PhysicalOffset;
 
 /// How long a send is remembered, unless `RECENT` is full.
 const WINDOW_MS: i64 = 60_000;
@@ -124,7 +125,7 @@ impl Tables {
 
 /// All times are milliseconds since the store was opened, on the monotonic clock.
 #[derive(Debug)]
-pub(crate) struct SendWindow {
+pub struct SendWindow {
     tables: Mutex<Tables>,
     clock: Clock,
     opened: Instant,
@@ -143,34 +144,34 @@ impl SendWindow {
     }
 
     /// Returns the position of the first record that a send with this key stored.
-    pub(crate) fn find(&self, key: SendKey) -> Option<PhysicalOffset> {
+    pub fn find(&self, key: SendKey) -> Option<PhysicalOffset> {
         self.lock().find(key)
     }
 
     /// Returns whether a send has been replayed, so that its original may still arrive.
-    pub(crate) fn is_replayed(&self, key: SendKey) -> bool {
+    pub fn is_replayed(&self, key: SendKey) -> bool {
         self.lock().replayed.get(key).is_some()
     }
 
     /// Returns whether a send was stored within the window.
-    pub(crate) fn is_recent(&self, key: SendKey) -> bool {
+    pub fn is_recent(&self, key: SendKey) -> bool {
         self.lock().recent.get(key).is_some()
     }
 
     /// Keeps a send beyond the window, because further attempts of it may be delayed.
-    pub(crate) fn keep(&self, key: SendKey, position: PhysicalOffset) {
+    pub fn keep(&self, key: SendKey, position: PhysicalOffset) {
         self.lock().replayed.insert(key, position, self.now_ms());
     }
 
     /// Returns the sends that have been replayed, oldest generation first.
-    pub(crate) fn replayed(&self) -> Vec<(SendKey, PhysicalOffset)> {
+    pub fn replayed(&self) -> Vec<(SendKey, PhysicalOffset)> {
         let tables = self.lock();
         let sends = tables.replayed.all.iter().flat_map(|generation| &generation.positions);
         sends.map(|(key, position)| (*key, *position)).collect()
     }
 
     /// Adds the [`Self::replayed`] sends of another replica. Their times are unknown, so new ones also count as recent.
-    pub(crate) fn merge_replayed(&self, sends: impl IntoIterator<Item = (SendKey, PhysicalOffset)>) {
+    pub fn merge_replayed(&self, sends: impl IntoIterator<Item = (SendKey, PhysicalOffset)>) {
         let (mut tables, now_ms) = (self.lock(), self.now_ms());
         for (key, position) in sends {
             if tables.find(key) < Some(position) {
@@ -183,7 +184,7 @@ impl SendWindow {
     }
 
     /// Returns whether the window has every send that was committed within `age`.
-    pub(crate) fn covers(&self, age: Duration) -> bool {
+    pub fn covers(&self, age: Duration) -> bool {
         self.lock().recent.forgotten_ms < self.now_ms().saturating_sub(millis(age))
     }
 
@@ -212,10 +213,11 @@ fn millis(duration: Duration) -> i64 {
 
 #[cfg(test)]
 mod tests {
+    use quorate_base::env::Disk;
+    use quorate_base::message::Message;
+
     use super::*;
-    use crate::env::Disk;
-    use crate::message::Message;
-    use crate::store::{Draft, Listener, Store, StoreConfig};
+    use crate::{Draft, Listener, Store, StoreConfig};
 
     fn key(number: u64) -> SendKey {
         SendKey::of(&[&number.to_be_bytes()])

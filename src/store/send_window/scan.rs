@@ -3,21 +3,24 @@
 use std::cmp::Reverse;
 
 use bytes::Bytes;
+use quorate_base::message::{Record, RecordError};
+use quorate_base::model::{PhysicalOffset, QueueOffset, system_topic};
+use quorate_base::warn;
 
 use super::{SendWindow, Tables, WINDOW_MS};
-use crate::message::{Record, RecordError};
-use crate::model::{PhysicalOffset, QueueOffset, system_topic};
-use crate::store::clock_steps::SKEW_MAX_MS;
-use crate::store::{Boundary, Result, SendMark, Store};
+use crate::clock_steps::SKEW_MAX_MS;
+use crate::{Boundary, Result, SendMark, Store};
 
 impl Store {
     /// The window is complete only after [`Store::load_send_window`].
-    pub(crate) fn send_window(&self) -> &SendWindow {
+    #[doc(hidden)]
+    pub fn send_window(&self) -> &SendWindow {
         &self.send_window
     }
 
     /// Adds the sends that were stored before the store was opened. Blocks on the disk.
-    pub(crate) fn load_send_window(&self) {
+    #[doc(hidden)]
+    pub fn load_send_window(&self) {
         let window = &self.send_window;
         let mut older = Tables::new();
         let scanned = (window.now_ms() <= WINDOW_MS).then(|| self.scan_sends(&mut older));
@@ -29,7 +32,7 @@ impl Store {
                 return;
             }
             Some(Err(error)) => {
-                tracing::warn!(%error, "cannot read the end of the log; replays of sends from before the restart are rejected");
+                warn!(%error, "cannot read the end of the log; replays of sends from before the restart are rejected");
             }
             None => {}
         }
@@ -37,7 +40,8 @@ impl Store {
     }
 
     /// Returns the wanted records from a position on, or `None` if more than `bytes_max` follow it. Blocks on the disk.
-    pub(crate) fn search_log(
+    #[doc(hidden)]
+    pub fn search_log(
         &self,
         from: PhysicalOffset,
         bytes_max: u64,

@@ -1,9 +1,10 @@
 //! Finds queue offsets by store timestamp, also in a log that was written with a wrong clock for a while.
 
+use quorate_base::model::{PhysicalOffset, QueueId, QueueOffset, Topic};
+
 use super::clock_steps::{SKEW_MAX_MS, Step, corrected};
 use super::integrity::Place;
 use super::{Boundary, Result, Store};
-use crate::model::{PhysicalOffset, QueueId, QueueOffset, Topic};
 
 /// A search for the current time treats a timestamp as wrong if it is further than this in the future. A smaller
 /// difference may be the error of this replica's own clock.
@@ -44,7 +45,8 @@ impl Store {
     }
 
     /// Returns the lowest timestamp that a record can have if it was written after one with `stored_ms`.
-    pub(crate) fn earliest_timestamp_after(&self, stored_ms: i64) -> i64 {
+    #[doc(hidden)]
+    pub fn earliest_timestamp_after(&self, stored_ms: i64) -> i64 {
         let steps = self.clock_steps.all();
         steps.iter().fold(stored_ms, |earliest, step| {
             if step.from_ms >= earliest { earliest.min(step.to_ms) } else { earliest }

@@ -1,11 +1,11 @@
 //! Store timestamps, searches by time and queries by key after a clock error.
 
+use quorate_base::env::{Clock, Disk};
+use quorate_base::message::{Message, Record};
+use quorate_base::model::{QueueId, QueueOffset, Topic};
 use tempfile::TempDir;
 
-use crate::env::{Clock, Disk};
-use crate::message::{Message, Record};
-use crate::model::{QueueId, QueueOffset, Topic};
-use crate::store::{Boundary, Draft, IndexQuery, Listener, Opened, Store, StoreConfig};
+use crate::{Boundary, Draft, IndexQuery, Listener, Opened, Store, StoreConfig};
 
 const START_MS: i64 = 1_700_000_000_000;
 const MINUTE_MS: i64 = 60_000;

@@ -4,18 +4,18 @@
 use std::path::PathBuf;
 
 use anyhow::{Result, anyhow};
+use quorate_base::env::{Disk, spawn_blocking};
+use quorate_store::{Converted, DledgerStore};
 use serde_json::json;
 
 use super::features;
-use crate::admin::cli::{progress, time};
-use crate::admin::client::Session;
-use crate::admin::program::Output;
-use crate::env::{Disk, spawn_blocking};
-use crate::store::{Converted, DledgerStore};
+use crate::cli::{progress, time};
+use crate::client::Session;
+use crate::program::Output;
 
 /// Options of `convertDledger`.
 #[derive(Debug, clap::Args)]
-pub(in crate::admin::cli) struct ConvertDledger {
+pub(in crate::cli) struct ConvertDledger {
     /// Store directory (storePathRootDir) of a stopped DLedger broker; it is not modified
     #[arg(long = "from", value_name = "STORE_DIR")]
     from: PathBuf,
@@ -32,7 +32,7 @@ pub(in crate::admin::cli) struct ConvertDledger {
 }
 
 impl ConvertDledger {
-    pub(in crate::admin::cli) async fn run(self, _: &Session, out: &mut Output<'_>) -> Result<()> {
+    pub(in crate::cli) async fn run(self, _: &Session, out: &mut Output<'_>) -> Result<()> {
         features::check(&self.from, out)?;
         let work = move || {
             let store = DledgerStore::open(&self.from, &self.logs, Disk::real())?;
@@ -57,7 +57,7 @@ impl ConvertDledger {
 
 /// Options of `checkStore`.
 #[derive(Debug, clap::Args)]
-pub(in crate::admin::cli) struct CheckStore {
+pub(in crate::cli) struct CheckStore {
     /// Store directory (storePathRootDir) of a stopped Quorate or Apache RocketMQ broker; it is not modified
     #[arg(long = "from", value_name = "STORE_DIR")]
     from: PathBuf,
@@ -67,7 +67,7 @@ pub(in crate::admin::cli) struct CheckStore {
 }
 
 impl CheckStore {
-    pub(in crate::admin::cli) async fn run(self, _: &Session, out: &mut Output<'_>) -> Result<()> {
+    pub(in crate::cli) async fn run(self, _: &Session, out: &mut Output<'_>) -> Result<()> {
         if let Err(error) = features::check(&self.from, out) {
             out.problem(&error);
         }
@@ -121,7 +121,7 @@ fn print(
     line("known to be committed", store.committed().map_or("-".into(), |index| index.to_string()))?;
     line("mappedFileSizeCommitLog", store.file_bytes().to_string())?;
     let left_out = converted.left_out.as_ref();
-    let text = |left: &crate::store::LeftOut| {
+    let text = |left: &quorate_store::LeftOut| {
         format!("{} bytes from byte {} of {} on: {}", left.bytes, left.at, left.path.display(), left.reason)
     };
     line("left out", left_out.map_or("nothing".into(), text))?;
@@ -158,9 +158,10 @@ fn loss(committed: Option<u64>, converted: &Converted) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use quorate_store::{LedgerId, LeftOut};
+
     use super::*;
-    use crate::admin::program::Format;
-    use crate::store::{LedgerId, LeftOut};
+    use crate::program::Format;
 
     fn ended(index: Option<u64>, in_later_files: Option<bool>) -> Converted {
         let left_out = |in_later_files| LeftOut {

@@ -3,10 +3,10 @@
 use std::path::Path;
 
 use anyhow::{Result, bail};
+use quorate_base::env::Disk;
+use quorate_metadata::Metadata;
 
-use crate::admin::program::Output;
-use crate::env::Disk;
-use crate::metadata::Metadata;
+use crate::program::Output;
 
 /// Warns about each feature. Fails if one prevents a conversion.
 pub(super) fn check(store: &Path, out: &mut Output<'_>) -> Result<()> {

@@ -4,21 +4,21 @@
 use std::path::PathBuf;
 
 use anyhow::{Result, anyhow};
+use quorate_base::env::{Disk, spawn_blocking};
+use quorate_config::{BrokerConfig, Environment, Loaded, PLUG_IN_KEY, Sources, load, plug_in_problem};
+use quorate_replication::{Founder, Promotion};
+use quorate_store::{Exported, Retention, StoreConfig};
 use serde_json::json;
 
 use super::features;
-use crate::admin::cli::progress;
-use crate::admin::client::Session;
-use crate::admin::ops::raft::peer_id;
-use crate::admin::program::Output;
-use crate::config::{BrokerConfig, Environment, Loaded, PLUG_IN_KEY, Sources, load, plug_in_problem};
-use crate::env::{Disk, spawn_blocking};
-use crate::replication::{Founder, Promotion};
-use crate::store::{Exported, Retention, StoreConfig};
+use crate::cli::progress;
+use crate::client::Session;
+use crate::ops::raft::peer_id;
+use crate::program::Output;
 
 /// Options of `promoteToRaft`.
 #[derive(Debug, clap::Args)]
-pub(in crate::admin::cli) struct PromoteToRaft {
+pub(in crate::cli) struct PromoteToRaft {
     /// Store directory (storePathRootDir) of a stopped broker; its messages are not modified
     #[arg(long = "from", value_name = "STORE_DIR")]
     from: PathBuf,
@@ -44,7 +44,7 @@ pub(in crate::admin::cli) struct PromoteToRaft {
 }
 
 impl PromoteToRaft {
-    pub(in crate::admin::cli) async fn run(self, _: &Session, out: &mut Output<'_>) -> Result<()> {
+    pub(in crate::cli) async fn run(self, _: &Session, out: &mut Output<'_>) -> Result<()> {
         let disk = Disk::real();
         let config = self.settings(&disk)?;
         if let Some((problem, remedy)) = config.set_value(PLUG_IN_KEY).and_then(plug_in_problem) {

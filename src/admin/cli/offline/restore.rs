@@ -3,23 +3,23 @@
 use std::path::PathBuf;
 
 use anyhow::{Result, bail, ensure};
+use quorate_config::{BrokerConfig, is_host_and_port};
+use quorate_remote::archive::{Deletion, History, Restore, Until};
+use quorate_remote::bucket::{Access, Bucket, Location};
+use quorate_replication::RestoreTarget;
+use quorate_store::StoreConfig;
 use serde_json::json;
 
 use super::promote::store_config;
-use crate::admin::cli::backup::broker_config;
-use crate::admin::cli::{progress, time};
-use crate::admin::client::Session;
-use crate::admin::ops::raft::peer_id;
-use crate::admin::program::Output;
-use crate::archive::{Deletion, History, Restore, Until};
-use crate::bucket::{Access, Bucket, Location};
-use crate::config::{BrokerConfig, is_host_and_port};
-use crate::replication::RestoreTarget;
-use crate::store::StoreConfig;
+use crate::cli::backup::broker_config;
+use crate::cli::{progress, time};
+use crate::client::Session;
+use crate::ops::raft::peer_id;
+use crate::program::Output;
 
 /// Options of `restore`.
 #[derive(Debug, clap::Args)]
-pub(in crate::admin::cli) struct RestoreStore {
+pub(in crate::cli) struct RestoreStore {
     /// Directory or s3://BUCKET/PREFIX, as given to backup --to or in archiveUrl
     #[arg(long = "from", value_name = "DIR|URL")]
     from: Location,
@@ -62,7 +62,7 @@ fn until(text: &str) -> Result<Until, &'static str> {
 }
 
 impl RestoreStore {
-    pub(in crate::admin::cli) async fn run(self, _: &Session, out: &mut Output<'_>) -> Result<()> {
+    pub(in crate::cli) async fn run(self, _: &Session, out: &mut Output<'_>) -> Result<()> {
         let config = broker_config(self.config.as_deref())?;
         let bucket = Bucket::open(&self.from, &Access::of(&config)).await?;
         let configured =

@@ -1,7 +1,7 @@
 //! `purgeTopic` and `topicSize`.
 
 use super::*;
-use crate::admin::program::{FAILED, USAGE};
+use crate::program::{FAILED, USAGE};
 
 #[tokio::test]
 async fn an_invalid_time_or_cluster_purges_nothing() {

@@ -8,14 +8,15 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::sync::{Arc, Mutex};
 
-use super::run::run;
-use crate::env::{Disk, spawn};
-use crate::message::{Message, SysFlag, encode_record, patch_record};
-use crate::model::{PhysicalOffset, QueueOffset};
-use crate::remoting::body::CreateTopicListRequestBody;
-use crate::remoting::{
+use quorate_base::env::{Disk, spawn};
+use quorate_base::message::{Message, SysFlag, encode_record, patch_record};
+use quorate_base::model::{PhysicalOffset, QueueOffset};
+use quorate_protocol::remoting::body::CreateTopicListRequestBody;
+use quorate_protocol::remoting::{
     self, Answer, Command, Connection, RequestCode, ResponseCode, Server, ServerConfig, Service,
 };
+
+use super::run::run;
 
 /// Makes an answer of the service's address and the request.
 type Handler = Box<dyn Fn(&str, &Command) -> Command + Send + Sync>;
@@ -630,7 +631,7 @@ async fn messages_are_found_by_id() {
             "MessageTrack [consumerGroup=G, trackType=CONSUMED, exceptionDesc=null]",
         ]
     );
-    assert_eq!(crate::env::Disk::real().read(&path).unwrap(), b"hello");
+    assert_eq!(quorate_base::env::Disk::real().read(&path).unwrap(), b"hello");
 }
 
 #[tokio::test]

@@ -1,10 +1,10 @@
 //! The user and ACL commands.
 
+use quorate_protocol::remoting::signature::{Secret, verify};
 use serde_json::{Value, json};
 
 use super::*;
-use crate::admin::program::{FAILED, USAGE};
-use crate::remoting::signature::{Secret, verify};
+use crate::program::{FAILED, USAGE};
 
 const ALICE: &str = r#"{"username":"alice","password":"hidden","userType":"Normal","userStatus":"enable"}"#;
 const USERS: &str = r#"[{"username":"alice","password":"hidden","userType":"Normal","userStatus":"enable"}]"#;

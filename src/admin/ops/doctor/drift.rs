@@ -2,12 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::admin::client::{Session, only, some_names};
-use crate::admin::ops::catalog::{Catalog, Difference, Kind};
-use crate::admin::ops::health::finding::Finding;
-use crate::admin::ops::health::finding::Severity::{Error, Warning};
-use crate::admin::ops::health::survey::BrokerGroup;
-use crate::remoting::body::BrokerData;
+use quorate_protocol::remoting::body::BrokerData;
+
+use crate::client::{Session, only, some_names};
+use crate::ops::catalog::{Catalog, Difference, Kind};
+use crate::ops::health::finding::Finding;
+use crate::ops::health::finding::Severity::{Error, Warning};
+use crate::ops::health::survey::BrokerGroup;
 
 pub(super) const DRIFT: &str = "drift";
 

@@ -13,15 +13,15 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context as _, Result};
 use futures_util::future::join_all;
+use quorate_base::env::Clock;
+use quorate_protocol::remoting::body::{DIAGNOSTICS, KvTable};
+use quorate_protocol::remoting::{Command, RequestCode};
 
 use self::rules::{Broker, Runtime};
 use super::health::finding::{Finding, Severity};
 use super::health::rules::{self as health, FITNESS, QUORUM, REACHABILITY, REPLICATION, ROUTES};
 use super::health::survey::{Scope, Survey};
-use crate::admin::client::Session;
-use crate::env::Clock;
-use crate::remoting::body::{DIAGNOSTICS, KvTable};
-use crate::remoting::{Command, RequestCode};
+use crate::client::Session;
 
 const CHECKS: [&str; 16] = [
     REACHABILITY,

@@ -1,9 +1,9 @@
 //! Finds Raft groups that depend on one zone, and members that are still in maintenance.
 
-use crate::admin::ops::health::finding::Finding;
-use crate::admin::ops::health::finding::Severity::Warning;
-use crate::admin::ops::health::rules::raft_members;
-use crate::admin::ops::health::survey::BrokerGroup;
+use crate::ops::health::finding::Finding;
+use crate::ops::health::finding::Severity::Warning;
+use crate::ops::health::rules::raft_members;
+use crate::ops::health::survey::BrokerGroup;
 
 pub(super) const PLACEMENT: &str = "placement";
 
@@ -42,7 +42,7 @@ pub(super) fn maintenance(group: &BrokerGroup) -> Vec<Finding> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::admin::ops::health::tests::{raft_group, status};
+    use crate::ops::health::tests::{raft_group, status};
 
     #[test]
     fn a_group_that_spans_zones_must_survive_the_loss_of_each() {

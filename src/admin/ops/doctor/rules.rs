@@ -2,12 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorate_protocol::remoting::body::{Diagnostics, LimitUsage};
+
 use super::settings::SETTINGS;
-use crate::admin::ops::health::finding::Finding;
-use crate::admin::ops::health::finding::Severity::{Critical, Error, Warning};
-use crate::admin::ops::health::rules::{QUORUM, newest_status};
-use crate::admin::ops::health::survey::{BrokerGroup, Member};
-use crate::remoting::body::{Diagnostics, LimitUsage};
+use crate::ops::health::finding::Finding;
+use crate::ops::health::finding::Severity::{Critical, Error, Warning};
+use crate::ops::health::rules::{QUORUM, newest_status};
+use crate::ops::health::survey::{BrokerGroup, Member};
 
 pub(super) const VERSIONS: &str = "versions";
 pub(super) const CLOCKS: &str = "clocks";

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::admin::ops::health::finding::Severity::{Error, Warning};
-use crate::admin::ops::health::finding::{Finding, Severity};
-use crate::admin::ops::health::survey::{BrokerGroup, Member};
+use crate::ops::health::finding::Severity::{Error, Warning};
+use crate::ops::health::finding::{Finding, Severity};
+use crate::ops::health::survey::{BrokerGroup, Member};
 
 pub(super) const SETTINGS: &str = "settings";
 
@@ -133,8 +133,9 @@ fn normalize(key: &str, value: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use quorate_config::{BrokerConfig, Loaded};
+
     use super::*;
-    use crate::config::{BrokerConfig, Loaded};
 
     #[test]
     fn every_compared_key_exists() {

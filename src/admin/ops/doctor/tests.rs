@@ -1,7 +1,8 @@
+use quorate_protocol::remoting::body::{Diagnostics, LimitUsage, SubscriptionConflict, TierStatus};
+
 use super::*;
-use crate::admin::ops::health::finding::Severity::{Critical, Error, Warning};
-use crate::admin::ops::health::tests::{pair, raft_group, status};
-use crate::remoting::body::{Diagnostics, LimitUsage, SubscriptionConflict, TierStatus};
+use crate::ops::health::finding::Severity::{Critical, Error, Warning};
+use crate::ops::health::tests::{pair, raft_group, status};
 
 /// A cluster with default settings and without problems.
 struct Cluster {

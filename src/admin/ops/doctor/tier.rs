@@ -1,9 +1,9 @@
 //! Finds failures and backlogs of the tier.
 
 use super::rules::Broker;
-use crate::admin::client::LEADER;
-use crate::admin::ops::health::finding::Finding;
-use crate::admin::ops::health::finding::Severity::{Error, Warning};
+use crate::client::LEADER;
+use crate::ops::health::finding::Finding;
+use crate::ops::health::finding::Severity::{Error, Warning};
 
 pub(super) const TIER: &str = "tier";
 

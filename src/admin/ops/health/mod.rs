@@ -8,12 +8,12 @@ pub(crate) mod survey;
 pub(crate) mod tests;
 
 use anyhow::Result;
+use quorate_base::model::Drain;
 use serde::Serialize;
 
 use self::finding::{Finding, Severity};
 use self::survey::{Scope, Survey};
-use crate::admin::client::Session;
-use crate::model::Drain;
+use crate::client::Session;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]

@@ -1,11 +1,12 @@
 //! Decides whether a cluster is healthy: every server responds, every broker is routed, and every replica and slave is
 //! up to date. Whether a server may stop is another question (`stop.rs`).
 
+use quorate_protocol::remoting::body::{ClusterInfo, RaftMember, RaftStatus};
+use quorate_replication::UnfitCause;
+
 use super::finding::Finding;
 use super::finding::Severity::{Critical, Error, Warning};
 use super::survey::{BrokerGroup, Member, Scope, Survey};
-use crate::remoting::body::{ClusterInfo, RaftMember, RaftStatus};
-use crate::replication::UnfitCause;
 
 pub(crate) const REACHABILITY: &str = "reachability";
 pub(crate) const QUORUM: &str = "quorum";

@@ -1,11 +1,12 @@
 //! Decides whether the cluster stays available without the servers on one host. A finding above a warning forbids the stop.
 
+use quorate_protocol::remoting::body::{ClusterInfo, RaftMember};
+
 use super::finding::Finding;
 use super::finding::Severity::{Error, Warning};
 use super::rules::{QUORUM, REPLICATION, ROUTES, raft_members, replication, slaves_for_sends};
 use super::survey::{BrokerGroup, Member, Survey};
-use crate::admin::ops::host::Host;
-use crate::remoting::body::{ClusterInfo, RaftMember};
+use crate::ops::host::Host;
 
 pub(crate) fn of_group(group: &BrokerGroup, host: &Host) -> Vec<Finding> {
     let on_host: Vec<&RaftMember> = host.raft_members(group).collect();
@@ -120,7 +121,7 @@ pub(crate) fn of_name_servers(survey: &Survey, host: &Host) -> Option<Finding> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::admin::ops::health::tests::{pair, raft_group, status};
+    use crate::ops::health::tests::{pair, raft_group, status};
 
     /// Returns the problems that forbid stopping the servers at `addresses`.
     fn obstacles(survey: &Survey, addresses: &[&str]) -> String {

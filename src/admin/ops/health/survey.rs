@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use futures_util::future::join_all;
+use quorate_base::model::Drain;
+use quorate_protocol::remoting::body::{ClusterInfo, HaRuntimeInfo, RaftStatus};
+use quorate_protocol::remoting::{Command, RequestCode, ResponseCode};
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
-use crate::admin::client::{Session, is_refused, only};
-use crate::admin::ops::broker::{group_state, settings};
-use crate::model::Drain;
-use crate::remoting::body::{ClusterInfo, HaRuntimeInfo, RaftStatus};
-use crate::remoting::{Command, RequestCode, ResponseCode};
+use crate::client::{Session, is_refused, only};
+use crate::ops::broker::{group_state, settings};
 
 /// How long a follower or slave may take to reach the position that its leader reported. Under load, it is always
 /// slightly behind.

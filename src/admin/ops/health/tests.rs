@@ -1,8 +1,9 @@
-use super::survey::{BrokerGroup, Member};
-use super::*;
-use crate::remoting::body::{
+use quorate_protocol::remoting::body::{
     BrokerData, ClusterInfo, HaClientRuntimeInfo, HaRuntimeInfo, RaftMember, RaftStatus,
 };
+
+use super::survey::{BrokerGroup, Member};
+use super::*;
 
 /// A healthy Raft group of `size` replicas, led by `n0`.
 pub(crate) fn raft_group(size: u64) -> Survey {

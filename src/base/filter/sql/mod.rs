@@ -13,12 +13,12 @@ mod parse;
 mod token;
 mod value;
 
-use crate::message::PropertiesRef;
+pub(crate) use error::LENGTH_MAX;
+pub use error::SqlError;
 use parse::{Names, Node, Order};
 use value::{Mismatch, Value};
 
-pub(crate) use error::LENGTH_MAX;
-pub use error::SqlError;
+use crate::message::PropertiesRef;
 
 /// An expression, ready to be asked.
 #[derive(Debug)]

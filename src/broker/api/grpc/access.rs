@@ -1,11 +1,12 @@
 //! Applies the broker's access control to gRPC calls: signatures, white lists, the audit log and audit-only mode.
 
-use crate::audit::{Stage, Subject};
-use crate::auth::{Denied, Principal};
-use crate::broker::context::Context;
-use crate::broker::context::requester::Requester;
-use crate::grpc::pb::Code;
-use crate::grpc::{Metadata, Method, Peer, Status};
+use quorate_auth::audit::{Stage, Subject};
+use quorate_auth::{Denied, Principal};
+use quorate_grpc::pb::Code;
+use quorate_grpc::{Metadata, Method, Peer, Status};
+
+use crate::context::Context;
+use crate::context::requester::Requester;
 
 /// Verifies the signature of a call. It does not cover the request, so nothing is buffered for a client without credentials.
 pub(super) fn authenticate(

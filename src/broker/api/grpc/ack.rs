@@ -2,14 +2,15 @@
 //!
 //! The leader decides whether a handle is valid (`consume/pop/ack/held.rs`). Status 40013 means that the call had no effect.
 
+use quorate_grpc::Status;
+use quorate_grpc::pb::{self, Code};
+
 use super::call::Call;
 use super::consumer::{Consumer, handle_status};
 use super::consumer_request::invisible_ms;
 use super::receipt::Receipt;
 use super::renewal;
 use super::topic::lite_topics_unsupported;
-use crate::grpc::Status;
-use crate::grpc::pb::{self, Code};
 
 pub(super) async fn ack_message(
     call: &Call,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tokio::sync::watch;
 
 use super::deliveries::Deliveries;
-use crate::broker::state::Broker;
+use crate::state::Broker;
 
 /// The gRPC adapter of one broker.
 #[derive(Debug)]

@@ -2,19 +2,19 @@
 
 use std::sync::Arc;
 
+use quorate_base::model::limits;
+use quorate_base::model::shares::Holder;
+use quorate_grpc::pb::Code;
+use quorate_grpc::{Metadata, Method, Peer, Status};
 use tokio::time::Instant;
 
 use super::access;
 use super::adapter::Adapter;
-use crate::broker::caller::Caller;
-use crate::broker::context::Context;
-use crate::broker::context::requester::Requester;
-use crate::broker::error::Error;
-use crate::broker::state::Broker;
-use crate::grpc::pb::Code;
-use crate::grpc::{Metadata, Method, Peer, Status};
-use crate::model::limits;
-use crate::model::shares::Holder;
+use crate::caller::Caller;
+use crate::context::Context;
+use crate::context::requester::Requester;
+use crate::error::Error;
+use crate::state::Broker;
 
 /// A call whose credentials have been verified. `service.rs` checks its permissions before a handler sees it.
 #[derive(Debug, Clone)]

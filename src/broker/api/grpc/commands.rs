@@ -3,18 +3,18 @@
 use std::collections::HashMap;
 
 use bytes::Bytes;
+use quorate_base::message::Record;
+use quorate_grpc::pb::telemetry_command::Command;
+use quorate_grpc::pb::{self, Code};
+use quorate_protocol::remoting::body::{ConsumeMessageDirectlyResult, ConsumeResult};
+use quorate_protocol::remoting::json;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::message;
 use super::transaction::TransactionId;
-use crate::broker::clients::sessions::{Delivery, SessionCommand};
-use crate::broker::error::Error;
-use crate::grpc::pb::telemetry_command::Command;
-use crate::grpc::pb::{self, Code};
-use crate::message::Record;
-use crate::remoting::body::{ConsumeMessageDirectlyResult, ConsumeResult};
-use crate::remoting::json;
+use crate::clients::sessions::{Delivery, SessionCommand};
+use crate::error::Error;
 
 #[derive(Debug, Default)]
 pub(super) struct Commands {

@@ -7,24 +7,25 @@ use std::time::Duration;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use futures_util::future::join_all;
+use quorate_auth::Denied;
+use quorate_base::debug;
+use quorate_base::model::{Group, Topic};
+use quorate_grpc::Status;
+use quorate_protocol::remoting::body::{BatchAck, BatchAckMessageRequestBody};
+use quorate_protocol::remoting::header::{
+    AckMessageRequestHeader, ChangeInvisibleTimeRequestHeader, ConsumerSendMsgBackRequestHeader,
+};
 use tokio::time::Instant;
 
 use super::receipt::{self, Receipt};
-use crate::auth::Denied;
-use crate::broker::api::leader::Origin;
-use crate::broker::api::leader::consume::{CheckAck, Renew};
-use crate::broker::caller::Caller;
-use crate::broker::consume::pop::Handle;
-use crate::broker::context::requester::Requester;
-use crate::broker::context::rights::Rights;
-use crate::broker::error::Error;
-use crate::broker::state::Broker;
-use crate::grpc::Status;
-use crate::model::{Group, Topic};
-use crate::remoting::body::{BatchAck, BatchAckMessageRequestBody};
-use crate::remoting::header::{
-    AckMessageRequestHeader, ChangeInvisibleTimeRequestHeader, ConsumerSendMsgBackRequestHeader,
-};
+use crate::api::leader::Origin;
+use crate::api::leader::consume::{CheckAck, Renew};
+use crate::caller::Caller;
+use crate::consume::pop::Handle;
+use crate::context::requester::Requester;
+use crate::context::rights::Rights;
+use crate::error::Error;
+use crate::state::Broker;
 
 /// How long an operation that no deadline of a client limits waits for a leader and its response.
 const LEADER_WAIT: Duration = Duration::from_secs(10);
@@ -144,7 +145,7 @@ impl Consumer {
             changes.push(self.change_invisible_time(&origin, &receipt.handle, 0, true));
         }
         if let Some(error) = join_all(changes).await.into_iter().find_map(Result::err) {
-            tracing::debug!(topic = %self.topic, group = %self.group, %error, "cannot release undelivered messages");
+            debug!(topic = %self.topic, group = %self.group, %error, "cannot release undelivered messages");
         }
     }
 

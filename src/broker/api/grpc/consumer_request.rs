@@ -2,19 +2,20 @@
 
 use std::sync::Arc;
 
+use quorate_auth::audit::Subject;
+use quorate_base::filter::Filter;
+use quorate_base::model::limits;
+use quorate_base::model::shares::Share;
+use quorate_grpc::Status;
+use quorate_grpc::pb::{self, Code};
+use quorate_protocol::remoting::signature::Signer;
+
 use super::call::Call;
 use super::consumer::Consumer;
 use super::{session, topic};
-use crate::audit::Subject;
-use crate::broker::api::leader::Origin;
-use crate::broker::context::polls::request_bytes;
-use crate::broker::context::rights::Rights;
-use crate::filter::Filter;
-use crate::grpc::Status;
-use crate::grpc::pb::{self, Code};
-use crate::model::limits;
-use crate::model::shares::Share;
-use crate::remoting::signature::Signer;
+use crate::api::leader::Origin;
+use crate::context::polls::request_bytes;
+use crate::context::rights::Rights;
 
 impl Consumer {
     /// Validates the names of a request.

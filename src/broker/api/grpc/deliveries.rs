@@ -7,17 +7,17 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use quorate_base::env::lock;
+use quorate_base::model::shares::{Holder, Share, Shares};
+use quorate_base::model::{Group, Topic, limits};
+use quorate_config::BrokerConfig;
+use quorate_grpc::Peer;
 use tokio::time::Instant;
 
 use super::consumer::Consumer;
 use super::receipt::Receipt;
-use crate::broker::clients::sessions::{Liveness, SessionKey};
-use crate::broker::consume::pop::Handle;
-use crate::config::BrokerConfig;
-use crate::env::lock;
-use crate::grpc::Peer;
-use crate::model::shares::{Holder, Share, Shares};
-use crate::model::{Group, Topic, limits};
+use crate::clients::sessions::{Liveness, SessionKey};
+use crate::consume::pop::Handle;
 
 /// A consumer that holds a message for longer is taken to be stuck. Source: RocketMQ `renewMaxTimeMillis`.
 const RENEWED_FOR: Duration = Duration::from_secs(3 * 3600);

@@ -7,17 +7,18 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use md5::{Digest, Md5};
 use prost::Message as _;
+use quorate_base::message::{OffsetMessageId, Record, SysFlag, key};
+use quorate_base::model::{Group, Topic};
+use quorate_base::warn;
+use quorate_grpc::pb::{self, MessageType};
+use quorate_protocol::remoting::Language;
 
 use super::outgoing::{BORN_HOST, CHECK_IMMUNITY, TRACE_CONTEXT, is_reserved};
-use crate::broker::consume::numbers::signed;
-use crate::broker::consume::pop::normal_topic;
-use crate::broker::context::blocking;
-use crate::broker::context::requester::topic_of;
-use crate::broker::error::Error;
-use crate::grpc::pb::{self, MessageType};
-use crate::message::{OffsetMessageId, Record, SysFlag, key};
-use crate::model::{Group, Topic};
-use crate::remoting::Language;
+use crate::consume::numbers::signed;
+use crate::consume::pop::normal_topic;
+use crate::context::blocking;
+use crate::context::requester::topic_of;
+use crate::error::Error;
 
 /// The user property of a message whose body is still compressed. Its value is the reason.
 const DECOMPRESSION_ERROR: &str = "__DECOMPRESSION_ERROR";
@@ -87,7 +88,7 @@ pub(super) fn of_record(stored: &Bytes) -> Result<pb::Message, Error> {
     system.dead_letter_queue = dead_letter_origin(&record, &system.message_id);
     let decompressed = record.decompressed_body().unwrap_or_else(|error| {
         let (topic, position) = (record.topic, record.physical_offset);
-        tracing::warn!(topic, %position, %error, "cannot decompress a message for a gRPC client");
+        warn!(topic, %position, %error, "cannot decompress a message for a gRPC client");
         message.user_properties.insert(DECOMPRESSION_ERROR.to_owned(), error.to_string());
         None
     });

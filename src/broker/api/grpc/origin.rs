@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use quorate_auth::Principal;
+use quorate_grpc::metadata::{REPLAY_MS, SEND_ID};
 use tokio::time::Instant;
 
 use super::call::Call;
-use crate::auth::Principal;
-use crate::broker::api::leader::Origin;
-use crate::grpc::metadata::{REPLAY_MS, SEND_ID};
+use crate::api::leader::Origin;
 
 /// A held call fails this much before its deadline, so that the client still receives the reason.
 const RESPONSE_TIME: Duration = Duration::from_millis(100);

@@ -3,13 +3,13 @@
 //! The limits and their status codes are the defaults of Apache RocketMQ's proxy.
 
 use bytes::Bytes;
+use quorate_base::message::compression::{DecompressError, inflate};
+use quorate_base::message::{PROPERTIES_MAX, Properties, key};
+use quorate_grpc::Status;
+use quorate_grpc::pb::{self, Code, MessageType};
 
 use super::topic::lite_topics_unsupported;
-use crate::broker::context::Context;
-use crate::grpc::Status;
-use crate::grpc::pb::{self, Code, MessageType};
-use crate::message::compression::{DecompressError, inflate};
-use crate::message::{PROPERTIES_MAX, Properties, key};
+use crate::context::Context;
 
 const USER_PROPERTIES_MAX: usize = 128;
 /// Applies to the names and values of the user properties, the tag and the keys together.

@@ -2,16 +2,17 @@
 //!
 //! Source: RocketMQ `DefaultAuthorizationContextBuilder`. A missing name counts as the empty name.
 
+use quorate_auth::Action::{self, Get, Pub, Sub};
+use quorate_auth::{Denied, Resource};
+use quorate_base::model::limits;
+use quorate_grpc::pb::settings::PubSub;
+use quorate_grpc::pb::telemetry_command::Command;
+use quorate_grpc::{Status, pb};
+
 use super::access;
 use super::call::Call;
-use crate::auth::Action::{self, Get, Pub, Sub};
-use crate::auth::{Denied, Resource};
-use crate::broker::context::Context;
-use crate::broker::context::requester::Requester;
-use crate::grpc::pb::settings::PubSub;
-use crate::grpc::pb::telemetry_command::Command;
-use crate::grpc::{Status, pb};
-use crate::model::limits;
+use crate::context::Context;
+use crate::context::requester::Requester;
 
 /// A request with a permission rule.
 pub(super) trait Permission {

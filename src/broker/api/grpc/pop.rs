@@ -5,6 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use quorate_base::warn;
+use quorate_grpc::pb;
+use quorate_protocol::remoting::header::{
+    NotificationRequestHeader, NotificationResponseHeader, PopMessageRequestHeader,
+};
 use tokio::runtime::Handle;
 
 use super::adapter::Adapter;
@@ -12,13 +17,9 @@ use super::consumer::{Consumer, revoked};
 use super::consumer_request::Expression;
 use super::message;
 use super::receipt::Receipt;
-use crate::broker::consume::pop::{Delivery, PopStatus};
-use crate::broker::context::blocking;
-use crate::broker::error::Error;
-use crate::grpc::pb;
-use crate::remoting::header::{
-    NotificationRequestHeader, NotificationResponseHeader, PopMessageRequestHeader,
-};
+use crate::consume::pop::{Delivery, PopStatus};
+use crate::context::blocking;
+use crate::error::Error;
 
 /// `initMode`: a group without an offset starts at the end.
 const INIT_MAX: i32 = 1;
@@ -162,7 +163,7 @@ impl Receive {
         for index in indexes {
             let index = index - removed.len();
             if let Err(error) = consumer.copy_to_dead_letters(&origin, &messages[index].1).await {
-                tracing::warn!(
+                warn!(
                     topic = %consumer.topic,
                     group = %consumer.group,
                     %error,

@@ -3,6 +3,14 @@
 use std::pin::pin;
 use std::time::Duration;
 
+use quorate_base::model::{QueueOffset, Topic};
+use quorate_grpc::Status;
+use quorate_grpc::pb::pull_message_response::Content;
+use quorate_grpc::pb::{self, Code, QueryOffsetPolicy};
+use quorate_protocol::remoting::header::{
+    GetMaxOffsetRequestHeader, GetMinOffsetRequestHeader, PullMessageRequestHeader,
+    QueryConsumerOffsetRequestHeader, SearchOffsetRequestHeader, UpdateConsumerOffsetRequestHeader,
+};
 use tokio::time::{Instant, timeout_at};
 
 use super::access::unauthorized;
@@ -11,21 +19,13 @@ use super::consumer::{Consumer, is_permanent};
 use super::consumer_request::{Expression, check_batch_size, millis};
 use super::message;
 use super::topic::{self, Freshness};
-use crate::broker::api::leader::Operation;
-use crate::broker::api::leader::consume::{CommitOffset, split_records};
-use crate::broker::consume::numbers::queue_id;
-use crate::broker::consume::offsets::cursors::Puller;
-use crate::broker::consume::pull::response::PullResult;
-use crate::broker::consume::pull::verdict::PullStatus;
-use crate::broker::error::Error;
-use crate::grpc::Status;
-use crate::grpc::pb::pull_message_response::Content;
-use crate::grpc::pb::{self, Code, QueryOffsetPolicy};
-use crate::model::{QueueOffset, Topic};
-use crate::remoting::header::{
-    GetMaxOffsetRequestHeader, GetMinOffsetRequestHeader, PullMessageRequestHeader,
-    QueryConsumerOffsetRequestHeader, SearchOffsetRequestHeader, UpdateConsumerOffsetRequestHeader,
-};
+use crate::api::leader::Operation;
+use crate::api::leader::consume::{CommitOffset, split_records};
+use crate::consume::numbers::queue_id;
+use crate::consume::offsets::cursors::Puller;
+use crate::consume::pull::response::PullResult;
+use crate::consume::pull::verdict::PullStatus;
+use crate::error::Error;
 
 /// A longer poll is reduced to this.
 const POLL_MAX: Duration = Duration::from_secs(20);

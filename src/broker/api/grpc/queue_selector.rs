@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use quorate_base::message::java_hash;
+use quorate_replication::Role;
+
 use super::call::Call;
-use crate::broker::cluster::route_cache::{GroupQueues, Route};
-use crate::message::java_hash;
-use crate::replication::Role;
+use crate::cluster::route_cache::{GroupQueues, Route};
 
 /// A send that may be repeated at another replica avoids only a group that has had no leader for longer than an election.
 const OUTAGE: Duration = Duration::from_secs(5);

@@ -2,10 +2,11 @@
 
 use std::fmt;
 
-use crate::broker::consume::pop::Handle;
-use crate::grpc::Status;
-use crate::grpc::pb::Code;
-use crate::model::limits;
+use quorate_base::model::limits;
+use quorate_grpc::Status;
+use quorate_grpc::pb::Code;
+
+use crate::consume::pop::Handle;
 
 /// The last field of a handle whose invisible time the broker renews.
 const RENEWED: &str = "renewed";

@@ -9,6 +9,12 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use quorate_base::model::{Group, SubscriptionGroupConfig, limits};
+use quorate_grpc::Status;
+use quorate_grpc::pb::receive_message_response::Content;
+use quorate_grpc::pb::{self, Code};
+use quorate_protocol::remoting::header::GetSubscriptionGroupConfigRequestHeader;
+use quorate_replication::Role;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::access::unauthorized;
@@ -20,14 +26,8 @@ use super::pop::{Popped, Receive};
 use super::receipt::Receipt;
 use super::topic::{self, Freshness};
 use super::{renewal, session};
-use crate::broker::clients::sessions::Timeouts;
-use crate::broker::error::Error;
-use crate::grpc::Status;
-use crate::grpc::pb::receive_message_response::Content;
-use crate::grpc::pb::{self, Code};
-use crate::model::{Group, SubscriptionGroupConfig, limits};
-use crate::remoting::header::GetSubscriptionGroupConfigRequestHeader;
-use crate::replication::Role;
+use crate::clients::sessions::Timeouts;
+use crate::error::Error;
 
 /// A larger batch size is reduced to this, the size of a checkpoint.
 const BATCH_SIZE_MAX: i32 = 32;

@@ -5,6 +5,8 @@ use std::sync::Arc;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use quorate_base::debug;
+use quorate_base::env::spawn;
 use tokio::time::{Instant, sleep_until};
 
 use super::adapter::Adapter;
@@ -13,8 +15,7 @@ use super::consumer::{Consumer, is_permanent};
 use super::deliveries::{Outcome, Renewal, step};
 use super::receipt::Receipt;
 use super::session;
-use crate::broker::clients::sessions::Liveness;
-use crate::env::spawn;
+use crate::clients::sessions::Liveness;
 
 /// How often the table is scanned within the invisible time.
 const SCANS_PER_STEP: u32 = 30;
@@ -78,7 +79,7 @@ async fn renew(adapter: &Adapter, renewal: Renewal) {
         Err(error) if is_permanent(&error) => Outcome::Gone,
         Err(error) => {
             let Consumer { topic, group, .. } = &*renewal.consumer;
-            tracing::debug!(%topic, %group, %error, "cannot renew the invisible time; retrying");
+            debug!(%topic, %group, %error, "cannot renew the invisible time; retrying");
             Outcome::Failed
         }
     };

@@ -6,13 +6,13 @@ use std::net::IpAddr;
 
 use futures_util::future::join_all;
 use prost::Message as _;
+use quorate_base::model::Group;
+use quorate_grpc::Status;
+use quorate_grpc::pb::{self, AddressScheme, Code, MessageType, Permission};
 
 use super::call::Call;
 use super::topic::{self, Freshness};
-use crate::broker::cluster::route_cache::{GroupQueues, Route};
-use crate::grpc::Status;
-use crate::grpc::pb::{self, AddressScheme, Code, MessageType, Permission};
-use crate::model::Group;
+use crate::cluster::route_cache::{GroupQueues, Route};
 
 /// Each queue of a response repeats the endpoints.
 const ENDPOINTS_BYTES_MAX: usize = 1024;

@@ -3,6 +3,13 @@
 use std::mem::take;
 use std::time::Duration;
 
+use quorate_base::message::{BatchMessage, SysFlag, encode_batch};
+use quorate_base::model::{Group, Topic, system_topic};
+use quorate_grpc::Status;
+use quorate_grpc::pb::{self, Code, MessageType};
+use quorate_protocol::remoting::header::{
+    RecallMessageRequestHeader, SendMessageHeader, SendMessageHeaderV2, SendMessageResponseHeader,
+};
 use tokio::time::{Instant, sleep_until};
 
 use super::call::Call;
@@ -11,19 +18,12 @@ use super::queue_selector::{self, Selector};
 use super::session;
 use super::topic::{self, Freshness};
 use super::transaction::TransactionId;
-use crate::broker::api::leader::produce::SendMessage;
-use crate::broker::cluster::route_cache::Outage;
-use crate::broker::context::blocking;
-use crate::broker::deferred::timer;
-use crate::broker::error::Error;
-use crate::broker::produce::result::SendStatus;
-use crate::grpc::Status;
-use crate::grpc::pb::{self, Code, MessageType};
-use crate::message::{BatchMessage, SysFlag, encode_batch};
-use crate::model::{Group, Topic, system_topic};
-use crate::remoting::header::{
-    RecallMessageRequestHeader, SendMessageHeader, SendMessageHeaderV2, SendMessageResponseHeader,
-};
+use crate::api::leader::produce::SendMessage;
+use crate::cluster::route_cache::Outage;
+use crate::context::blocking;
+use crate::deferred::timer;
+use crate::error::Error;
+use crate::produce::result::SendStatus;
 
 /// Stores one message, or several as a batch in one queue.
 pub(super) async fn send_message(

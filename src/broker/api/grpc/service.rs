@@ -3,10 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::stream;
-use futures_util::{Stream, StreamExt};
+use futures_util::{Stream, StreamExt, stream};
 use hyper::body::Incoming;
 use hyper::{Request, Response};
+use quorate_grpc::frame::{self, Reader};
+use quorate_grpc::listener::Handler;
+use quorate_grpc::pb::{self, Code};
+use quorate_grpc::{Metadata, Method, Peer, Reply, Status};
 use tokio::time::Instant;
 use tonic::body::Body;
 
@@ -14,12 +17,8 @@ use super::adapter::Adapter;
 use super::call::Call;
 use super::permission::{self, Permission};
 use super::{ack, pull, receive, session, telemetry};
-use crate::broker::context::reads;
-use crate::broker::manage::health;
-use crate::grpc::frame::{self, Reader};
-use crate::grpc::listener::Handler;
-use crate::grpc::pb::{self, Code};
-use crate::grpc::{Metadata, Method, Peer, Reply, Status};
+use crate::context::reads;
+use crate::manage::health;
 
 /// How long a long poll may continue at shutdown, so that messages that it has taken are delivered.
 const POLL_GRACE: Duration = Duration::from_secs(1);

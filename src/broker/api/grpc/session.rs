@@ -4,14 +4,17 @@
 
 use std::collections::BTreeSet;
 
+use quorate_base::model::{Group, Topic, limits};
+use quorate_grpc::Status;
+use quorate_grpc::pb::{self, ClientType, Code, FilterType};
+use quorate_protocol::remoting::body::{
+    ConsumeFromWhere, ConsumeType, ConsumerData, MessageModel, SubscriptionData,
+};
+use quorate_protocol::remoting::{Language, version};
+
 use super::call::Call;
-use crate::broker::clients::sessions::{Liveness, SessionData, SessionKey, Timeouts};
-use crate::broker::error::Error;
-use crate::grpc::Status;
-use crate::grpc::pb::{self, ClientType, Code, FilterType};
-use crate::model::{Group, Topic, limits};
-use crate::remoting::body::{ConsumeFromWhere, ConsumeType, ConsumerData, MessageModel, SubscriptionData};
-use crate::remoting::{Language, version};
+use crate::clients::sessions::{Liveness, SessionData, SessionKey, Timeouts};
+use crate::error::Error;
 
 /// A longer version text is truncated.
 const VERSION_CHARS_MAX: usize = 64;

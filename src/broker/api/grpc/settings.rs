@@ -2,16 +2,17 @@
 
 use std::sync::Arc;
 
+use quorate_base::model::{Group, SubscriptionGroupConfig, limits};
+use quorate_grpc::Status;
+use quorate_grpc::pb::retry_policy::Strategy;
+use quorate_grpc::pb::settings::PubSub;
+use quorate_grpc::pb::{self, ClientType, Code};
+
 use super::call::Call;
 use super::consumer_request::millis;
 use super::{receive, session, topic};
-use crate::broker::clients::sessions::{SessionData, Timeouts};
-use crate::broker::error::Error;
-use crate::grpc::Status;
-use crate::grpc::pb::retry_policy::Strategy;
-use crate::grpc::pb::settings::PubSub;
-use crate::grpc::pb::{self, ClientType, Code};
-use crate::model::{Group, SubscriptionGroupConfig, limits};
+use crate::clients::sessions::{SessionData, Timeouts};
+use crate::error::Error;
 
 const SEND_ATTEMPTS: i32 = 3;
 const SEND_BACKOFF_INITIAL_MS: i64 = 10;

@@ -2,16 +2,17 @@
 
 use futures_util::stream::{self, BoxStream};
 use futures_util::{Stream, StreamExt};
+use quorate_auth::changes;
+use quorate_base::warn;
+use quorate_grpc::Status;
+use quorate_grpc::pb::telemetry_command::Command;
+use quorate_grpc::pb::{self, TelemetryCommand};
 use tokio::sync::mpsc;
 
 use super::call::Call;
 use super::commands::Commands;
 use super::{message, permission, session, settings};
-use crate::auth::changes;
-use crate::broker::clients::sessions::{Delivery, SessionKey};
-use crate::grpc::Status;
-use crate::grpc::pb::telemetry_command::Command;
-use crate::grpc::pb::{self, TelemetryCommand};
+use crate::clients::sessions::{Delivery, SessionKey};
 
 /// Commands that wait for the stream. Each may hold a message, and further senders wait.
 const QUEUED_MAX: usize = 4;
@@ -95,7 +96,7 @@ impl Telemetry {
                 let completed = self.apply(settings).await.inspect_err(|error| {
                     // SDKs report only that their start has timed out.
                     let (client_id, peer) = (self.call.metadata.client_id(), self.call.caller.address);
-                    tracing::warn!(client_id, %peer, %error, "rejecting the settings of a gRPC client");
+                    warn!(client_id, %peer, %error, "rejecting the settings of a gRPC client");
                 })?;
                 Ok(Some(Command::Settings(completed)))
             }

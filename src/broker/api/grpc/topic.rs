@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
+use quorate_base::model::{Perm, Topic, system_topic};
+use quorate_grpc::Status;
+use quorate_grpc::pb::{self, Code, MessageType};
+use quorate_protocol::remoting::header::SendMessageHeaderV2;
+
 use super::call::Call;
-use crate::broker::cluster::route_cache::{GroupQueues, Route};
-use crate::broker::error::Error;
-use crate::grpc::Status;
-use crate::grpc::pb::{self, Code, MessageType};
-use crate::model::{Perm, Topic, system_topic};
-use crate::remoting::header::SendMessageHeaderV2;
+use crate::cluster::route_cache::{GroupQueues, Route};
+use crate::error::Error;
 
 /// Returns the topic that a request names. Clients have no access to system topics.
 pub(super) fn named(resource: Option<&pb::Resource>) -> Result<Topic, Status> {

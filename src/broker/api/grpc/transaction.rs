@@ -2,15 +2,16 @@
 
 use std::fmt;
 
+use quorate_base::message::{OffsetMessageId, SysFlag};
+use quorate_base::model::{Group, limits};
+use quorate_grpc::Status;
+use quorate_grpc::pb::{self, Code, TransactionResolution, TransactionSource};
+use quorate_protocol::remoting::header::{EndTransactionRequestHeader, SendMessageResponseHeader};
+
 use super::call::Call;
 use super::topic;
-use crate::broker::api::leader::produce::EndTransaction;
-use crate::broker::error::Error;
-use crate::grpc::Status;
-use crate::grpc::pb::{self, Code, TransactionResolution, TransactionSource};
-use crate::message::{OffsetMessageId, SysFlag};
-use crate::model::{Group, limits};
-use crate::remoting::header::{EndTransactionRequestHeader, SendMessageResponseHeader};
+use crate::api::leader::produce::EndTransaction;
+use crate::error::Error;
 
 /// Locates a half message, so that any replica can end its transaction without keeping state. The ID grants nothing: the
 /// leader compares the record with the request's topic and message ID.

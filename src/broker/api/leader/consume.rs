@@ -1,30 +1,30 @@
 //! POP, pulls and offsets.
 
 use bytes::Bytes;
-
-use super::{Operation, Origin};
-use crate::broker::api::remoting::commits::OF_CONSUMER;
-use crate::broker::api::remoting::pop::{CHECK_OFFSET, RENEW};
-use crate::broker::consume::numbers::{queue_id, signed};
-use crate::broker::consume::offsets::queue;
-use crate::broker::consume::pop::{PopResult, PopStatus};
-use crate::broker::consume::pull::response::PullResult;
-use crate::broker::consume::pull::verdict::PullStatus;
-use crate::broker::consume::retry;
-use crate::broker::error::Error;
-use crate::broker::manage::groups;
-use crate::broker::outcome::Outcome;
-use crate::message;
-use crate::model::SubscriptionGroupConfig;
-use crate::remoting::body::BatchAckMessageRequestBody;
-use crate::remoting::header::{
+use quorate_base::message;
+use quorate_base::model::SubscriptionGroupConfig;
+use quorate_protocol::remoting::body::BatchAckMessageRequestBody;
+use quorate_protocol::remoting::header::{
     AckMessageRequestHeader, ChangeInvisibleTimeRequestHeader, ChangeInvisibleTimeResponseHeader,
     ConsumerSendMsgBackRequestHeader, GetMaxOffsetRequestHeader, GetMinOffsetRequestHeader,
     GetSubscriptionGroupConfigRequestHeader, NotificationRequestHeader, NotificationResponseHeader,
     OffsetResponseHeader, PopMessageRequestHeader, PullMessageRequestHeader,
     QueryConsumerOffsetRequestHeader, SearchOffsetRequestHeader, UpdateConsumerOffsetRequestHeader,
 };
-use crate::remoting::{Command, RequestCode, ResponseCode};
+use quorate_protocol::remoting::{Command, RequestCode, ResponseCode};
+
+use super::{Operation, Origin};
+use crate::api::remoting::commits::OF_CONSUMER;
+use crate::api::remoting::pop::{CHECK_OFFSET, RENEW};
+use crate::consume::numbers::{queue_id, signed};
+use crate::consume::offsets::queue;
+use crate::consume::pop::{PopResult, PopStatus};
+use crate::consume::pull::response::PullResult;
+use crate::consume::pull::verdict::PullStatus;
+use crate::consume::retry;
+use crate::error::Error;
+use crate::manage::groups;
+use crate::outcome::Outcome;
 
 /// Implements operations whose request is their header, and whose only result code is `Success`.
 macro_rules! by_header {

@@ -9,21 +9,21 @@ pub(super) mod produce;
 
 use std::sync::Arc;
 
+use quorate_protocol::remoting::header::idempotence::{REPLAY_MS, SEND_ID};
+use quorate_protocol::remoting::{Command, RequestCode, ResponseCode};
 use tokio::time::Instant;
 
 use super::remoting::lease::Lease;
 use super::remoting::table::{self, ServedBy};
 use super::remoting::{access, limits, response};
-use crate::broker::caller::Caller;
-use crate::broker::clients::idempotence::{self, Attempt};
-use crate::broker::cluster::forward::{Effect, Forward};
-use crate::broker::context::requester::{RecordPermission, Requester};
-use crate::broker::error::Error;
-use crate::broker::outcome::Outcome;
-use crate::broker::state::Broker;
-use crate::broker::throttle::read::Reader;
-use crate::remoting::header::idempotence::{REPLAY_MS, SEND_ID};
-use crate::remoting::{Command, RequestCode, ResponseCode};
+use crate::caller::Caller;
+use crate::clients::idempotence::{self, Attempt};
+use crate::cluster::forward::{Effect, Forward};
+use crate::context::requester::{RecordPermission, Requester};
+use crate::error::Error;
+use crate::outcome::Outcome;
+use crate::state::Broker;
+use crate::throttle::read::Reader;
 
 /// A typed request with its remoting equivalent. The implementations are in `consume.rs` and `produce.rs`.
 pub(crate) trait Operation: Sync {

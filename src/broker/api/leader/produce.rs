@@ -3,20 +3,20 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-
-use super::{Operation, Origin};
-use crate::broker::api::remoting::response::take_delay;
-use crate::broker::deferred::{timer, transaction};
-use crate::broker::error::Error;
-use crate::broker::outcome::Outcome;
-use crate::broker::produce::request::SendRequest;
-use crate::broker::produce::result::SendStatus;
-use crate::broker::produce::send;
-use crate::remoting::header::{
+use quorate_protocol::remoting::header::{
     EndTransactionRequestHeader, RecallMessageRequestHeader, RecallMessageResponseHeader, SendMessageHeader,
     SendMessageHeaderV2, SendMessageResponseHeader, VERIFY_MESSAGE,
 };
-use crate::remoting::{Command, RequestCode, ResponseCode, version};
+use quorate_protocol::remoting::{Command, RequestCode, ResponseCode, version};
+
+use super::{Operation, Origin};
+use crate::api::remoting::response::take_delay;
+use crate::deferred::{timer, transaction};
+use crate::error::Error;
+use crate::outcome::Outcome;
+use crate::produce::request::SendRequest;
+use crate::produce::result::SendStatus;
+use crate::produce::send;
 
 /// Stores a message or a batch.
 pub(crate) struct SendMessage(SendRequest);

@@ -3,15 +3,16 @@
 //! The replica that a client reaches verifies the signature, and replaces the credentials by the field `quorateUser`. A request
 //! that it forwards is signed with the inner credentials, and the leader authorizes that user again by its own, newer rules.
 
+use quorate_auth::audit::{PendingChange, Stage, Subject};
+use quorate_auth::{Denied, Principal};
+use quorate_protocol::remoting::header::idempotence::{REPLAY_MS, SEND_ID};
+use quorate_protocol::remoting::signature::{self, CREDENTIAL_FIELDS};
+use quorate_protocol::remoting::{Answer, Command, Connection, RequestCode};
+
 use super::permission::Need;
-use crate::audit::{PendingChange, Stage, Subject};
-use crate::auth::{Denied, Principal};
-use crate::broker::cluster::forward::{self, USER};
-use crate::broker::context::Context;
-use crate::broker::context::requester::{RecordPermission, Requester};
-use crate::remoting::header::idempotence::{REPLAY_MS, SEND_ID};
-use crate::remoting::signature::{self, CREDENTIAL_FIELDS};
-use crate::remoting::{Answer, Command, Connection, RequestCode};
+use crate::cluster::forward::{self, USER};
+use crate::context::Context;
+use crate::context::requester::{RecordPermission, Requester};
 
 /// Checks a request against the conditions of its row. Returns the entry for the audit log if it is administrative.
 pub(super) fn admit(

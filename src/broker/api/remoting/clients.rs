@@ -2,14 +2,15 @@
 
 use std::sync::Arc;
 
+use quorate_base::model::limits;
+use quorate_protocol::remoting::header::GetConsumerListByGroupRequestHeader;
+
 use super::request::{Request, Response, json, later, now, success};
-use crate::broker::clients::channel::Channel;
-use crate::broker::clients::sessions::Announcement;
-use crate::broker::clients::{callbacks, consumer_list, heartbeat, relay};
-use crate::broker::context::requester::RecordPermission;
-use crate::broker::error::Error;
-use crate::model::limits;
-use crate::remoting::header::GetConsumerListByGroupRequestHeader;
+use crate::clients::channel::Channel;
+use crate::clients::sessions::Announcement;
+use crate::clients::{callbacks, consumer_list, heartbeat, relay};
+use crate::context::requester::RecordPermission;
+use crate::error::Error;
 
 pub(super) fn relay_to_client(request: Request<'_>) -> Response {
     request.broker.relay.pass_on(request.command)

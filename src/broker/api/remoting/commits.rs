@@ -2,19 +2,19 @@
 
 use std::sync::Arc;
 
+use quorate_base::model::QueueOffset;
+use quorate_protocol::remoting::header::{
+    QueryConsumerOffsetRequestHeader, ResetOffsetRequestHeader, UpdateConsumerOffsetRequestHeader,
+};
+use quorate_protocol::remoting::{Command, RequestCode};
 use tokio::sync::watch;
 
 use super::request::Request;
-use crate::broker::cluster::forward::forwarded_in;
-use crate::broker::consume::numbers::{queue_id, signed};
-use crate::broker::consume::offsets::commits::{Found, Key, Waiting};
-use crate::broker::consume::offsets::cursors::Puller;
-use crate::broker::state::Broker;
-use crate::model::QueueOffset;
-use crate::remoting::header::{
-    QueryConsumerOffsetRequestHeader, ResetOffsetRequestHeader, UpdateConsumerOffsetRequestHeader,
-};
-use crate::remoting::{Command, RequestCode};
+use crate::cluster::forward::forwarded_in;
+use crate::consume::numbers::{queue_id, signed};
+use crate::consume::offsets::commits::{Found, Key, Waiting};
+use crate::consume::offsets::cursors::Puller;
+use crate::state::Broker;
 
 /// The ext field of a commit that holds its [`Found`] offset, or -1.
 const FOUND: &str = "quorateFoundOffset";

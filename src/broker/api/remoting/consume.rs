@@ -1,20 +1,21 @@
 //! Pulls, offsets, queue locks and assignment.
 
-use super::commits::{self, OF_CONSUMER};
-use super::request::{Request, Response, header, json, later, now, success};
-use crate::broker::consume::numbers::{queue_id, signed};
-use crate::broker::consume::offsets::consumer::Commit;
-use crate::broker::consume::offsets::queue;
-use crate::broker::consume::pull::response::PullResult;
-use crate::broker::consume::pull::verdict::PullStatus;
-use crate::broker::consume::{assignment, locks};
-use crate::model::QueueOffset;
-use crate::remoting::body::LockBatchResponseBody;
-use crate::remoting::header::{
+use quorate_base::model::QueueOffset;
+use quorate_protocol::remoting::body::LockBatchResponseBody;
+use quorate_protocol::remoting::header::{
     GetEarliestMsgStoretimeResponseHeader, GetMaxOffsetRequestHeader, OffsetResponseHeader,
     PullMessageRequestHeader, SearchOffsetRequestHeader, ZONE_NAME,
 };
-use crate::remoting::{Command, Language, ResponseCode};
+use quorate_protocol::remoting::{Command, Language, ResponseCode};
+
+use super::commits::{self, OF_CONSUMER};
+use super::request::{Request, Response, header, json, later, now, success};
+use crate::consume::numbers::{queue_id, signed};
+use crate::consume::offsets::consumer::Commit;
+use crate::consume::offsets::queue;
+use crate::consume::pull::response::PullResult;
+use crate::consume::pull::verdict::PullStatus;
+use crate::consume::{assignment, locks};
 
 pub(super) async fn pull(request: Request<'_>) -> Response {
     let misses_close = request.command.language == Language::Go;

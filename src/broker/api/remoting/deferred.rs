@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
+use quorate_base::message::key;
+use quorate_protocol::remoting::header::{ConsumerSendMsgBackRequestHeader, VERIFY_MESSAGE};
+use quorate_protocol::remoting::version;
+
 use super::request::{Request, Response, header, json, later, now, success};
-use crate::broker::consume::retry;
-use crate::broker::context::requester::RecordPermission;
-use crate::broker::deferred::{timer, transaction};
-use crate::message::key;
-use crate::remoting::header::{ConsumerSendMsgBackRequestHeader, VERIFY_MESSAGE};
-use crate::remoting::version;
+use crate::consume::retry;
+use crate::context::requester::RecordPermission;
+use crate::deferred::{timer, transaction};
 
 pub(super) fn end_transaction(request: Request<'_>, permission: RecordPermission) -> Response {
     let verifies_message = request.command.ext_fields.is_true(VERIFY_MESSAGE);

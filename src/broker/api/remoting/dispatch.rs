@@ -3,26 +3,25 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_auth::Denied;
+use quorate_protocol::remoting::header::idempotence::SEND_ID;
+use quorate_protocol::remoting::header::{ChangeInvisibleTimeResponseHeader, PopMessageResponseHeader};
+use quorate_protocol::remoting::{Answer, Command, Connection, RequestCode};
 use tokio::time::{Instant, timeout_at};
 
 use super::lease::Lease;
 use super::request::{Request, body_text};
-use super::requesters;
 use super::table::{self, ServedBy};
-use super::{access, commits, long_polls};
-use crate::auth::Denied;
-use crate::broker::clients::idempotence;
-use crate::broker::cluster::forward::{self, Effect, Ticket};
-use crate::broker::cluster::late_refusal;
-use crate::broker::context::reads;
-use crate::broker::context::rights::Rights;
-use crate::broker::error::Error;
-use crate::broker::manage::settings;
-use crate::broker::outcome::Outcome;
-use crate::broker::state::Broker;
-use crate::remoting::header::idempotence::SEND_ID;
-use crate::remoting::header::{ChangeInvisibleTimeResponseHeader, PopMessageResponseHeader};
-use crate::remoting::{Answer, Command, Connection, RequestCode};
+use super::{access, commits, long_polls, requesters};
+use crate::clients::idempotence;
+use crate::cluster::forward::{self, Effect, Ticket};
+use crate::cluster::late_refusal;
+use crate::context::reads;
+use crate::context::rights::Rights;
+use crate::error::Error;
+use crate::manage::settings;
+use crate::outcome::Outcome;
+use crate::state::Broker;
 
 /// Timeout for queue locks. After 1 s, clients close the connection on which their pulls are held.
 const LOCK_LIMIT: Duration = Duration::from_millis(800);
@@ -361,8 +360,9 @@ pub(super) fn is_send_or_reply(code: RequestCode) -> bool {
 mod tests {
     use std::future::pending;
 
+    use quorate_protocol::remoting::ResponseCode;
+
     use super::*;
-    use crate::remoting::ResponseCode;
 
     #[tokio::test(start_paused = true)]
     async fn a_lock_request_is_answered_before_the_client_disconnects() {

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
+use quorate_protocol::remoting::header::GetPendingMessagesRequestHeader;
+
 use super::request::{Request, Response, json, later, now, success};
-use crate::broker::manage::{drain, pending};
-use crate::remoting::header::GetPendingMessagesRequestHeader;
+use crate::manage::{drain, pending};
 
 pub(super) fn update_drain(request: Request<'_>) -> Response {
     later(drain::update(Arc::clone(request.context()), request.header()?), success)

@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
+use quorate_protocol::remoting::body::TopicStartTable;
+use quorate_protocol::remoting::header::GetTopicSizesRequestHeader;
+
 use super::request::{Request, Response, json, later, now};
-use crate::broker::consume::redelivered;
-use crate::broker::history::{sizes, starts};
-use crate::remoting::body::TopicStartTable;
-use crate::remoting::header::GetTopicSizesRequestHeader;
+use crate::consume::redelivered;
+use crate::history::{sizes, starts};
 
 pub(super) fn purge_topic(request: Request<'_>) -> Response {
     later(starts::purge(Arc::clone(request.context()), request.header()?), json)

@@ -1,9 +1,10 @@
 //! Decides whether a Raft replica may execute a leader-only request without confirming its leadership first.
 
+use quorate_protocol::remoting::RequestCode;
+
 use super::table;
-use crate::broker::context::Context;
-use crate::broker::error::Error;
-use crate::remoting::RequestCode;
+use crate::context::Context;
+use crate::error::Error;
 
 /// The state of the leader's lease when a request began.
 #[derive(Debug, Clone, Copy)]

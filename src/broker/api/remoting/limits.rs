@@ -1,7 +1,7 @@
 //! The limits that all requests share.
 
-use crate::model::limits::{self, Exceeded};
-use crate::remoting::{Command, RequestCode};
+use quorate_base::model::limits::{self, Exceeded};
+use quorate_protocol::remoting::{Command, RequestCode};
 
 /// Checks a request before it is handled or forwarded.
 pub(crate) fn check_request(request: &Command) -> Result<(), Exceeded> {

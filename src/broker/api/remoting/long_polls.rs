@@ -1,11 +1,12 @@
 //! Prepares the requests that a broker may hold.
 
-use crate::audit::Subject;
-use crate::broker::cluster::forward;
-use crate::broker::context::Context;
-use crate::broker::context::rights::Rights;
-use crate::model::{Group, Topic};
-use crate::remoting::{Body, Command, Connection, RequestCode};
+use quorate_auth::audit::Subject;
+use quorate_base::model::{Group, Topic};
+use quorate_protocol::remoting::{Body, Command, Connection, RequestCode};
+
+use crate::cluster::forward;
+use crate::context::Context;
+use crate::context::rights::Rights;
 
 /// Frees the parts of an admitted long poll that no handler reads. Returns the rights that it depends on.
 pub(super) fn prepare(

@@ -2,24 +2,25 @@
 
 use std::sync::Arc;
 
-use super::request::{self, Request, Response, body_text, json, later, now, success};
-use crate::broker::clients::idempotence;
-use crate::broker::context::attributes;
-use crate::broker::manage::paging::Page;
-use crate::broker::manage::{
-    backup, cleanup, cold_data, groups, offset_reset, raft, settings, topic_summaries, topics,
-};
-use crate::model::TopicConfig;
-use crate::remoting;
-use crate::remoting::body::{CreateTopicListRequestBody, REDELIVERIES, SubscriptionGroupList};
-use crate::remoting::header::idempotence::IDEMPOTENT_SENDS;
-use crate::remoting::header::{
+use quorate_base::model::TopicConfig;
+use quorate_protocol::remoting;
+use quorate_protocol::remoting::body::{CreateTopicListRequestBody, REDELIVERIES, SubscriptionGroupList};
+use quorate_protocol::remoting::header::idempotence::IDEMPOTENT_SENDS;
+use quorate_protocol::remoting::header::{
     DeleteTopicRequestHeader, GRPC_PORT, GetAllSubscriptionGroupRequestHeader,
     GetAllSubscriptionGroupResponseHeader, GetAllTopicConfigRequestHeader, GetAllTopicConfigResponseHeader,
     GetBrokerConfigResponseHeader, GetSubscriptionGroupConfigRequestHeader, GetTopicConfigRequestHeader,
     QueryTopicsByConsumerRequestHeader, RaftAcceptLossRequestHeader, RaftAddPeerRequestHeader,
     RaftFinalizeUpgradeRequestHeader, RaftPeerRequestHeader, RaftReadLogResponseHeader,
     RaftSetPreferredLeadersRequestHeader, RaftTransferLeaderRequestHeader,
+};
+
+use super::request::{self, Request, Response, body_text, json, later, now, success};
+use crate::clients::idempotence;
+use crate::context::attributes;
+use crate::manage::paging::Page;
+use crate::manage::{
+    backup, cleanup, cold_data, groups, offset_reset, raft, settings, topic_summaries, topics,
 };
 
 pub(super) fn update_topic(request: Request<'_>) -> Response {

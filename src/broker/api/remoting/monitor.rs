@@ -1,18 +1,19 @@
 //! Message queries, and reports on lag, connections and the state of the broker.
 
-use super::request::{self, Request, Response, json, later, now, success};
-use crate::broker::cluster::follower_reads;
-use crate::broker::context::requester::RecordPermission;
-use crate::broker::error::Error;
-use crate::broker::manage::{connections, diagnostics, ha_status, lag, lag_ages, query, runtime_info};
-use crate::remoting::Command;
-use crate::remoting::body::{DIAGNOSTICS, LAG_AGES};
-use crate::remoting::header::{
+use quorate_protocol::remoting::Command;
+use quorate_protocol::remoting::body::{DIAGNOSTICS, LAG_AGES};
+use quorate_protocol::remoting::header::{
     GetConsumeStatsInBrokerHeader, GetConsumerConnectionListRequestHeader,
     GetProducerConnectionListRequestHeader, GetTopicStatsInfoRequestHeader, QueryConsumeQueueRequestHeader,
     QueryConsumeTimeSpanRequestHeader, QuerySubscriptionByConsumerRequestHeader,
     QueryTopicConsumeByWhoRequestHeader, ViewBrokerStatsDataRequestHeader, ViewMessageRequestHeader,
 };
+
+use super::request::{self, Request, Response, json, later, now, success};
+use crate::cluster::follower_reads;
+use crate::context::requester::RecordPermission;
+use crate::error::Error;
+use crate::manage::{connections, diagnostics, ha_status, lag, lag_ages, query, runtime_info};
 
 pub(super) fn query_message(request: Request<'_>) -> Response {
     let header = request.header()?;

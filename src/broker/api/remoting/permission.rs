@@ -2,18 +2,19 @@
 //!
 //! The rules follow Apache RocketMQ's where it has one. Source: RocketMQ `DefaultAuthorizationContextBuilder`.
 
-use crate::auth::Action::{self, Create, Delete, Get, List, Pub, Sub, Update};
-use crate::auth::{Denied, Resource};
-use crate::broker::context::Context;
-use crate::broker::context::requester::{Requester, light_queues};
-use crate::message::PropertiesRef;
-use crate::model::{Group, SubscriptionGroupConfig, Topic};
-use crate::remoting::body::{
+use quorate_auth::Action::{self, Create, Delete, Get, List, Pub, Sub, Update};
+use quorate_auth::{Denied, Resource};
+use quorate_base::message::PropertiesRef;
+use quorate_base::model::{Group, SubscriptionGroupConfig, Topic};
+use quorate_protocol::remoting::body::{
     BatchAckMessageRequestBody, CheckClientRequestBody, CreateTopicListRequestBody, HeartbeatData,
     LockBatchRequestBody, QueryAssignmentRequestBody, SetMessageRequestModeRequestBody,
     SubscriptionGroupList,
 };
-use crate::remoting::{Command, RequestCode, json};
+use quorate_protocol::remoting::{Command, RequestCode, json};
+
+use crate::context::Context;
+use crate::context::requester::{Requester, light_queues};
 
 /// Any one of these actions suffices.
 type Actions = &'static [Action];

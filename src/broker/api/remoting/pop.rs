@@ -1,8 +1,9 @@
 //! POP consumption.
 
+use quorate_protocol::remoting::{Command, ResponseCode};
+
 use super::request::{Request, Response, header, later, now, success};
-use crate::broker::consume::pop::{PopResult, PopStatus};
-use crate::remoting::{Command, ResponseCode};
+use crate::consume::pop::{PopResult, PopStatus};
 
 /// Marks a change of the invisible time as the renewal of a whole delivery. Only brokers send it.
 pub(crate) const RENEW: &str = "quorateRenew";

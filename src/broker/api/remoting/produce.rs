@@ -1,15 +1,16 @@
 //! Sends and request-reply.
 
+use quorate_base::message::key;
+use quorate_config::BrokerConfig;
+use quorate_protocol::remoting::header::SendMessageHeader;
+use quorate_protocol::remoting::{Command, ResponseCode};
+
 use super::request::{Request, Response, later};
 use super::response::with_delay;
-use crate::broker::error::Error;
-use crate::broker::produce::request::SendRequest;
-use crate::broker::produce::result::{SendResult, SendStatus};
-use crate::broker::produce::{request_reply, send};
-use crate::config::BrokerConfig;
-use crate::message::key;
-use crate::remoting::header::SendMessageHeader;
-use crate::remoting::{Command, ResponseCode};
+use crate::error::Error;
+use crate::produce::request::SendRequest;
+use crate::produce::result::{SendResult, SendStatus};
+use crate::produce::{request_reply, send};
 
 pub(super) async fn send(request: Request<'_>) -> Response {
     let (broker, message) = (request.broker, decode(request)?);

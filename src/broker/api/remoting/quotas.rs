@@ -5,10 +5,11 @@
 
 use std::sync::Arc;
 
+use quorate_protocol::remoting::{Answer, Connection};
+
 use super::request::{Request, Response, json, later, now, success};
 use super::response::take_delay;
-use crate::broker::manage::quotas;
-use crate::remoting::{Answer, Connection};
+use crate::manage::quotas;
 
 pub(super) fn update_quota(request: Request<'_>) -> Response {
     later(quotas::change(Arc::clone(request.context()), request.command.json()?), |warning| match warning {

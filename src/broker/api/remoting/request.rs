@@ -3,22 +3,22 @@
 use std::sync::Arc;
 
 use futures_util::TryFutureExt;
+use quorate_protocol::remoting::header::idempotence::{REPLAY_MS, SEND_ID};
+use quorate_protocol::remoting::{Command, Connection, ResponseCode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::access;
-use crate::broker::caller::Caller;
-use crate::broker::clients::idempotence::Attempt;
-use crate::broker::cluster::forward;
-use crate::broker::context::Context;
-use crate::broker::context::requester::Requester;
-use crate::broker::error::Error;
-use crate::broker::manage::admin::Admin;
-use crate::broker::outcome::Outcome;
-use crate::broker::state::Broker;
-use crate::broker::throttle::read::Reader;
-use crate::remoting::header::idempotence::{REPLAY_MS, SEND_ID};
-use crate::remoting::{Command, Connection, ResponseCode};
+use crate::caller::Caller;
+use crate::clients::idempotence::Attempt;
+use crate::cluster::forward;
+use crate::context::Context;
+use crate::context::requester::Requester;
+use crate::error::Error;
+use crate::manage::admin::Admin;
+use crate::outcome::Outcome;
+use crate::state::Broker;
+use crate::throttle::read::Reader;
 
 /// An error stays an error until `dispatch` has seen it, because a request that fails with `NotLeader` is forwarded.
 pub(super) type Response = Result<Outcome<Command>, Error>;

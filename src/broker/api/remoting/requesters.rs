@@ -1,10 +1,11 @@
 //! Finds the senders of requests among connections that have sent no heartbeat.
 
-use crate::broker::clients::channel::Channel;
-use crate::broker::clients::registry::Clients;
-use crate::message::{Properties, key};
-use crate::model::limits;
-use crate::remoting::{Command, Connection};
+use quorate_base::message::{Properties, key};
+use quorate_base::model::limits;
+use quorate_protocol::remoting::{Command, Connection};
+
+use crate::clients::channel::Channel;
+use crate::clients::registry::Clients;
 
 /// Registers the sender of a message that expects a reply. Java clients before 5.2 reconnect without a heartbeat, so after a restart
 /// no replica would know them for up to 30 s.

@@ -2,12 +2,15 @@
 
 use std::time::Duration;
 
-use crate::broker::error::Error;
-use crate::broker::throttle::send::DELAY_MAX;
-use crate::model::{Group, Topic};
-use crate::remoting::header::DRAINING;
-use crate::remoting::{Command, ResponseCode};
-use crate::{config, replication, store};
+use quorate_base::model::{Group, Topic};
+use quorate_config as config;
+use quorate_protocol::remoting::header::DRAINING;
+use quorate_protocol::remoting::{Command, ResponseCode};
+use quorate_replication as replication;
+use quorate_store as store;
+
+use crate::error::Error;
+use crate::throttle::send::DELAY_MAX;
 
 /// In the response to a throttled send: for how many milliseconds the replica that the client reached must hold it back.
 const DELAY_MS: &str = "quorateDelayMs";
@@ -138,8 +141,9 @@ pub(crate) fn error_of(request: &Command, mut response: Command) -> Error {
 
 #[cfg(test)]
 mod tests {
+    use quorate_base::filter;
+
     use super::*;
-    use crate::filter;
 
     /// Numbers from RocketMQ's `ResponseCode` and `RemotingSysResponseCode`.
     #[test]

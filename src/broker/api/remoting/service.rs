@@ -2,14 +2,15 @@
 
 use std::sync::Arc;
 
+use quorate_protocol::remoting::{Answer, Command, Connection, Service};
+
 use super::dispatch::{dispatch, is_send_or_reply};
 use super::limits::check_request;
 use super::quotas::paced;
-use crate::broker::clients::heartbeat;
-use crate::broker::cluster::forward::forwarded_in;
-use crate::broker::error::Error;
-use crate::broker::state::Broker;
-use crate::remoting::{Answer, Command, Connection, Service};
+use crate::clients::heartbeat;
+use crate::cluster::forward::forwarded_in;
+use crate::error::Error;
+use crate::state::Broker;
 
 /// The remoting service of a broker, on one of its two ports.
 pub(crate) struct BrokerService {
@@ -28,7 +29,7 @@ pub(crate) enum Port {
 
 impl Service for BrokerService {
     async fn call(&self, connection: &Connection, request: Command) -> Answer {
-        use crate::remoting::RequestCode::{LitePullMessage, PullMessage};
+        use quorate_protocol::remoting::RequestCode::{LitePullMessage, PullMessage};
         let is_pull = matches!(request.request_code(), Some(PullMessage | LitePullMessage));
         if self.port == Port::Fast && is_pull {
             return Answer::Now(Error::UnknownRequest(request.code).into());

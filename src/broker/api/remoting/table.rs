@@ -5,6 +5,9 @@
 //! messages, its own clients and its own state. It also serves membership changes, which outlast the forwarding timeout, so
 //! operators send them to the leader directly. A code without a row is not supported.
 
+use ServedBy::{AnyReplica, BySettings, Leader};
+use quorate_protocol::remoting::RequestCode;
+
 use super::access::record_permission;
 use super::permission::Need::{
     self, ListGroups, ListTopics, OnCluster, OnEach, OnGroup, OnOptionalGroup, OnOptionalTopic, OnRecord,
@@ -15,10 +18,8 @@ use super::permission::{
 };
 use super::request::{Request, Response};
 use super::{clients, consume, deferred, drain, history, manage, monitor, pop, produce, quotas, users};
-use crate::broker::cluster::forward::Effect::{self, Change, Repeatable, Store};
-use crate::broker::error::Error;
-use crate::remoting::RequestCode;
-use ServedBy::{AnyReplica, BySettings, Leader};
+use crate::cluster::forward::Effect::{self, Change, Repeatable, Store};
+use crate::error::Error;
 
 /// The replica of a Raft group that serves a request. A broker without Raft serves all requests itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
+use quorate_auth::Change;
+use quorate_protocol::remoting::Command;
 use serde::Serialize;
 
 use super::request::{Request, Response, json, later, success};
-use crate::auth::Change;
-use crate::broker::manage::users::{self, Operator, UserAdmin};
-use crate::remoting::Command;
+use crate::manage::users::{self, Operator, UserAdmin};
 
 pub(super) fn create_user(request: Request<'_>) -> Response {
     change(request, users::creation(request.header()?, request.command.json()?)?)

@@ -13,25 +13,26 @@ use std::sync::{Arc, Mutex};
 use std::task::Poll;
 use std::time::Duration;
 
+use order::Order;
+pub(crate) use order::Ticket;
+use quorate_base::debug;
+use quorate_base::env::lock;
+use quorate_base::model::Term;
+use quorate_base::model::limits::{self, Limit};
+use quorate_base::model::shares::{Holder, Share, Shares};
+use quorate_config::BrokerConfig;
+use quorate_protocol::remoting::header::idempotence::REPLAY_MS;
+use quorate_protocol::remoting::{
+    Answer, CallError, Client, ClientSecurity, Command, Connection, RequestCode, ResponseCode, ServerConfig,
+};
+use quorate_replication::{self as replication, Role};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::late_refusal::{REFUSED_AFTER, refused_after};
-use crate::broker::caller::Caller;
-use crate::broker::context::role::{becomes, changed};
-use crate::broker::error::Error;
-use crate::config::BrokerConfig;
-use crate::env::lock;
-use crate::model::Term;
-use crate::model::limits::{self, Limit};
-use crate::model::shares::{Holder, Share, Shares};
-use crate::remoting::header::idempotence::REPLAY_MS;
-use crate::remoting::{
-    Answer, CallError, Client, ClientSecurity, Command, Connection, RequestCode, ResponseCode, ServerConfig,
-};
-use crate::replication::{self, Role};
-use order::Order;
-pub(crate) use order::Ticket;
+use crate::caller::Caller;
+use crate::context::role::{becomes, changed};
+use crate::error::Error;
 
 /// In a forwarded request: the term of the leader that it is meant for.
 const FORWARDED: &str = "quorateForwarded";
@@ -318,7 +319,7 @@ impl Forward {
                             if matches!(waiting.effect, Effect::Repeatable | Effect::Replayable) =>
                         {
                             is_replay = waiting.effect == Effect::Replayable;
-                            tracing::debug!(peer = leader, %error, "the leader did not respond");
+                            debug!(peer = leader, %error, "the leader did not respond");
                         }
                         Forwarded::Unknown(error) => {
                             return Err(Error::Unavailable(format!(
@@ -382,7 +383,7 @@ impl Forward {
             connected = self.lanes[waiting.lane].connect(leader, left) => match connected {
                 Ok(connection) => connection,
                 Err(error) => {
-                    tracing::debug!(peer = leader, %error, "the leader is unreachable");
+                    debug!(peer = leader, %error, "the leader is unreachable");
                     return Forwarded::NotDone;
                 }
             },

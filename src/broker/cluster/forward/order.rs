@@ -9,10 +9,9 @@ use std::sync::{Arc, Mutex};
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
+use quorate_base::env::lock;
+use quorate_base::model::Term;
 use tokio::time::{Instant, timeout_at};
-
-use crate::env::lock;
-use crate::model::Term;
 
 /// Every send takes a lock twice, so connections are spread over several.
 const SHARDS: usize = 16;

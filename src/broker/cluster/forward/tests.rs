@@ -1,11 +1,11 @@
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use quorate_base::env::spawn;
+use quorate_protocol::remoting::{ClientConfig, Language, Server, ServerConfig, Service, version};
 use tokio::sync::Notify;
 
 use super::*;
-use crate::env::spawn;
-use crate::remoting::{ClientConfig, Language, Server, ServerConfig, Service, version};
 
 const OWN: &str = "127.0.0.1:1";
 

@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
+use quorate_base::model::Topic;
+use quorate_protocol::remoting::body::KvTable;
+use quorate_protocol::remoting::header::{REGISTRATION_IGNORED, RegisterBrokerResponseHeader};
+use quorate_protocol::remoting::{Client, Command, Connection, ResponseCode};
 use tokio::time::Instant;
 
 use super::increment::{Baseline, Increment, Origin};
-use crate::broker::cluster::slave::Master;
-use crate::model::Topic;
-use crate::remoting::body::KvTable;
-use crate::remoting::header::{REGISTRATION_IGNORED, RegisterBrokerResponseHeader};
-use crate::remoting::{Client, Command, Connection, ResponseCode};
+use crate::cluster::slave::Master;
 
 /// A registration that a name server accepted.
 pub(super) struct Accepted {

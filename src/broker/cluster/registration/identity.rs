@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-use crate::model::Term;
-use crate::replication::Role;
+use quorate_base::model::Term;
+use quorate_replication::Role;
 
 /// How long a replica without a leader keeps its registration. An election takes less. A stale broker 0 is better than
 /// none, because Go clients would stop sending until their next route update.

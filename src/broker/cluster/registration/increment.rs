@@ -9,16 +9,16 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use quorate_base::model::{Perm, Topic, TopicConfig};
+use quorate_config::{BrokerConfig, Loaded};
+use quorate_metadata::Topics;
+use quorate_protocol::remoting::body::{QueueData, TopicRouteData};
+use quorate_protocol::remoting::header::RegisterTopicRequestHeader;
+use quorate_protocol::remoting::{Command, Connection, RequestCode, ResponseCode};
 use tokio::time::Instant;
 
 use super::identity::Identity;
 use super::request::registered_perm;
-use crate::config::{BrokerConfig, Loaded};
-use crate::metadata::Topics;
-use crate::model::{Perm, Topic, TopicConfig};
-use crate::remoting::body::{QueueData, TopicRouteData};
-use crate::remoting::header::RegisterTopicRequestHeader;
-use crate::remoting::{Command, Connection, RequestCode, ResponseCode};
 
 /// RocketMQ 5.3.0. Some older name servers ignore the request for a topic that they know, or do not support it.
 const NAME_SERVER_VERSION_MIN: i32 = 473;

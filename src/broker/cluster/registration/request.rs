@@ -3,17 +3,18 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-
-use super::identity::Identity;
-use crate::broker::context::Context;
-use crate::config::{BrokerConfig, Environment};
-use crate::env::lock;
-use crate::model::{DataVersion, Perm, TopicConfig};
-use crate::remoting::body::{RegisterBrokerBody, TopicConfigAndMappingSerializeWrapper};
-use crate::remoting::header::{
+use quorate_base::env::lock;
+use quorate_base::model::{DataVersion, Perm, TopicConfig};
+use quorate_base::warn;
+use quorate_config::{BrokerConfig, Environment};
+use quorate_protocol::remoting::body::{RegisterBrokerBody, TopicConfigAndMappingSerializeWrapper};
+use quorate_protocol::remoting::header::{
     GROUP_INCARNATION, RegisterBrokerRequestHeader, SUPERSEDED_INCARNATION, UnregisterBrokerRequestHeader,
 };
-use crate::remoting::{Client, Command, RequestCode, json};
+use quorate_protocol::remoting::{Client, Command, RequestCode, json};
+
+use super::identity::Identity;
+use crate::context::Context;
 
 /// A larger registration is compressed. Name servers accept frames of 16 MiB, which is about 75,000 topics.
 const PLAIN_BYTES_MAX: usize = 8 << 20;
@@ -73,7 +74,7 @@ fn register_as(context: &Context, config: &BrokerConfig, identity: Identity) -> 
         },
     };
     let (body, compressed) = encode(&body);
-    let crc = crate::message::crc32(&body);
+    let crc = quorate_base::message::crc32(&body);
     let request = Command::request(RequestCode::RegisterBroker).with_body(body).with_header(
         &RegisterBrokerRequestHeader {
             broker_name: config.broker_name.clone(),
@@ -125,16 +126,17 @@ async fn unregister_as(context: &Context, client: &Client, broker_id: i64, name_
         .collect();
     for response in join_all(calls).await {
         if let Err(error) = response {
-            tracing::warn!(%error, "cannot unregister from a name server; the registration will expire");
+            warn!(%error, "cannot unregister from a name server; the registration will expire");
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use quorate_base::model::Topic;
+    use quorate_protocol::remoting::version;
+
     use super::*;
-    use crate::model::Topic;
-    use crate::remoting::version;
 
     #[test]
     fn very_many_topics_fit_into_a_registration() {

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use quorate_base::{info, warn};
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
 use super::increment::{Baseline, Increment, Origin};
-use crate::broker::context::Context;
+use crate::context::Context;
 
 /// The pause after a failed registration.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -130,7 +131,7 @@ impl Server {
         match refused {
             None => {
                 if std::mem::take(&mut self.failing) {
-                    tracing::info!(peer = address, "registered");
+                    info!(peer = address, "registered");
                 }
                 if std::mem::take(&mut self.overtaken) {
                     self.baseline = None;
@@ -140,7 +141,7 @@ impl Server {
             Some(reason) => {
                 self.due = self.due.min(now + retry);
                 if !std::mem::replace(&mut self.failing, true) {
-                    tracing::warn!(peer = address, reason, "registration failed; retrying every second");
+                    warn!(peer = address, reason, "registration failed; retrying every second");
                 }
             }
         }
@@ -151,8 +152,9 @@ impl Server {
 mod tests {
     use std::future::pending;
 
+    use quorate_base::env::spawn;
+
     use super::*;
-    use crate::env::spawn;
 
     const PERIOD: Duration = Duration::from_secs(30);
 

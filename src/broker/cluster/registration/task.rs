@@ -5,6 +5,11 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_base::info;
+use quorate_base::model::{Term, Topic, TopicConfig};
+use quorate_config::BrokerConfig;
+use quorate_metadata::MetadataCommand;
+use quorate_protocol::remoting::Client;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -14,16 +19,12 @@ use super::identity::{HANDED_OVER, Identity, Ids, LEADERLESS, identity, leader_o
 use super::increment::Origin;
 use super::request;
 use super::schedule::Server;
-use crate::broker::cluster::name_servers::{self, BehindNames};
-use crate::broker::cluster::reachability;
-use crate::broker::cluster::slave::Master;
-use crate::broker::context::Context;
-use crate::broker::context::announcer::Rounds;
-use crate::broker::context::role::changed;
-use crate::config::BrokerConfig;
-use crate::metadata::MetadataCommand;
-use crate::model::{Term, Topic, TopicConfig};
-use crate::remoting::Client;
+use crate::cluster::name_servers::{self, BehindNames};
+use crate::cluster::reachability;
+use crate::cluster::slave::Master;
+use crate::context::Context;
+use crate::context::announcer::Rounds;
+use crate::context::role::changed;
 
 /// Limits `registerBrokerTimeoutMills` for the first call after a role change, because the name server's host may have
 /// failed silently.
@@ -159,7 +160,7 @@ pub(crate) async fn run(
             Some(lost) = losses.join_next() => if let Ok((address, number)) = lost
                 && let Some(server) = servers.get_mut(&address).filter(|server| server.number == number)
             {
-                tracing::info!(peer = address, "the connection to a name server closed; registering again");
+                info!(peer = address, "the connection to a name server closed; registering again");
                 server.lost(Instant::now());
             },
             found = &mut looking => {
@@ -199,7 +200,7 @@ fn mark_ordered(context: &Context, topics: Vec<Topic>) {
     for topic in topics {
         let known = context.metadata.topics().get(&topic);
         let Some(known) = known.filter(|known| !known.order) else { continue };
-        tracing::info!(%topic, "marking the topic as ordered to match the name servers");
+        info!(%topic, "marking the topic as ordered to match the name servers");
         let ordered = TopicConfig { order: true, ..TopicConfig::clone(&known) };
         // If this fails, the next registration repeats it.
         let _ = context.replication.change(permit, MetadataCommand::PutTopic(ordered));

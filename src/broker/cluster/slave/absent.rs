@@ -6,14 +6,15 @@
 
 use std::collections::BTreeSet;
 
+use quorate_base::model::{QueueId, Topic, system_topic};
+use quorate_metadata::MetadataCommand;
+use quorate_protocol::remoting::body::TopicConfigSerializeWrapper;
+use quorate_protocol::remoting::header::OffsetResponseHeader;
+use quorate_protocol::remoting::{Client, Command, RequestCode};
+use quorate_replication::Slave;
+
 use super::requests::{call, ends_of_log, successful};
-use crate::broker::context::Context;
-use crate::metadata::MetadataCommand;
-use crate::model::{QueueId, Topic, system_topic};
-use crate::remoting::body::TopicConfigSerializeWrapper;
-use crate::remoting::header::OffsetResponseHeader;
-use crate::remoting::{Client, Command, RequestCode};
-use crate::replication::Slave;
+use crate::context::Context;
 
 /// Adds the deletions of topics that the master has deleted to `changes`, and has their queues removed. Returns the topics that the
 /// master has lost.

@@ -1,11 +1,12 @@
 //! Copies the master's drain (30041), so that a promoted slave continues it.
 
+use quorate_metadata::MetadataCommand;
+use quorate_protocol::remoting::body::GroupState;
+use quorate_protocol::remoting::{Client, RequestCode};
+
 use super::requests::ask_if_supported;
 use super::tables;
-use crate::broker::context::Context;
-use crate::metadata::MetadataCommand;
-use crate::remoting::body::GroupState;
-use crate::remoting::{Client, RequestCode};
+use crate::context::Context;
 
 pub(super) async fn copy(context: &Context, client: &Client, address: &str) -> Result<(), String> {
     let state: Option<GroupState> = ask_if_supported(client, address, RequestCode::GetGroupState).await?;

@@ -4,14 +4,14 @@
 
 use std::sync::Arc;
 
+use quorate_protocol::remoting::body::HaRuntimeInfo;
+use quorate_protocol::remoting::{Client, Command, RequestCode, ResponseCode};
+use quorate_replication::MasterLog;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use super::requests::{call, ends_of_log, read, successful};
-use crate::broker::context::Context;
-use crate::remoting::body::HaRuntimeInfo;
-use crate::remoting::{Client, Command, RequestCode, ResponseCode};
-use crate::replication::MasterLog;
+use crate::context::Context;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Master {

@@ -8,15 +8,16 @@
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
+use quorate_base::env::lock;
+use quorate_base::model::{Group, QueueId, QueueOffset, Topic};
+use quorate_base::warn;
+use quorate_metadata::{OffsetTable, offset_table};
+use quorate_protocol::remoting::body::ConsumerOffsetSerializeWrapper;
+use quorate_protocol::remoting::header::UpdateConsumerOffsetRequestHeader;
+use quorate_protocol::remoting::{Client, Command, RequestCode};
 use tokio::time::Instant;
 
 use super::requests::{ask, call, successful};
-use crate::env::lock;
-use crate::metadata::{OffsetTable, offset_table};
-use crate::model::{Group, QueueId, QueueOffset, Topic};
-use crate::remoting::body::ConsumerOffsetSerializeWrapper;
-use crate::remoting::header::UpdateConsumerOffsetRequestHeader;
-use crate::remoting::{Client, Command, RequestCode};
 
 /// Offsets that are so much older than the last word of the master may lack groups.
 const OLD: Duration = Duration::from_secs(30);
@@ -102,7 +103,7 @@ impl Consumed {
                 });
                 if let Err(reason) = successful(master, code, call(client, master, update).await?) {
                     // The topic or the group may be gone.
-                    tracing::warn!(
+                    warn!(
                         %group,
                         %topic,
                         %queue_id,

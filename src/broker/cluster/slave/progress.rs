@@ -4,15 +4,16 @@
 //! lacks would count as consumed or delivered. As in Apache RocketMQ, offsets that the master lacks are kept, because it
 //! may have lost that file.
 
+use quorate_base::model::{PhysicalOffset, QueueOffset};
+use quorate_metadata::{MetadataCommand, TimerClaim, offset_table};
+use quorate_protocol::remoting::body::{ConsumerOffsetSerializeWrapper, DelayOffsetSerializeWrapper};
+use quorate_protocol::remoting::{Client, RequestCode};
+
 use super::offsets::Consumed;
 use super::requests::{answer, ask, ends_of_log};
 use super::tables::{change_all, save};
-use crate::broker::cluster::timer_checkpoint;
-use crate::broker::context::Context;
-use crate::metadata::{MetadataCommand, TimerClaim, offset_table};
-use crate::model::{PhysicalOffset, QueueOffset};
-use crate::remoting::body::{ConsumerOffsetSerializeWrapper, DelayOffsetSerializeWrapper};
-use crate::remoting::{Client, RequestCode};
+use crate::cluster::timer_checkpoint;
+use crate::context::Context;
 
 /// The master's progress when its log ended at `end`.
 pub(super) struct Progress {

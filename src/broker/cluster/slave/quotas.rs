@@ -2,13 +2,14 @@
 
 use std::collections::BTreeSet;
 
+use quorate_base::model::quota::QuotaChange;
+use quorate_metadata::MetadataCommand;
+use quorate_protocol::remoting::body::QuotaList;
+use quorate_protocol::remoting::{Client, RequestCode};
+
 use super::requests::ask_if_supported;
 use super::tables;
-use crate::broker::context::Context;
-use crate::metadata::MetadataCommand;
-use crate::model::quota::QuotaChange;
-use crate::remoting::body::QuotaList;
-use crate::remoting::{Client, RequestCode};
+use crate::context::Context;
 
 /// Replaces this slave's quotas with the master's.
 pub(super) async fn copy(context: &Context, client: &Client, address: &str) -> Result<(), String> {

@@ -2,12 +2,11 @@
 
 use std::time::Duration;
 
+use quorate_base::model::{DataVersion, PhysicalOffset};
+use quorate_protocol::remoting::body::{KvTable, SubscriptionGroupWrapper, TopicConfigSerializeWrapper};
+use quorate_protocol::remoting::{Client, Command, RequestCode, ResponseCode, json};
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
-
-use crate::model::{DataVersion, PhysicalOffset};
-use crate::remoting::body::{KvTable, SubscriptionGroupWrapper, TopicConfigSerializeWrapper};
-use crate::remoting::{Client, Command, RequestCode, ResponseCode, json};
 
 /// Long enough for a large table.
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
@@ -166,10 +165,11 @@ mod tests {
     use std::future::pending;
     use std::sync::{Arc, Mutex};
 
+    use quorate_base::env::spawn;
+    use quorate_base::model::{Perm, Topic, TopicConfig};
+    use quorate_protocol::remoting::{Answer, ClientConfig, Connection, Server, ServerConfig, Service};
+
     use super::*;
-    use crate::env::spawn;
-    use crate::model::{Perm, Topic, TopicConfig};
-    use crate::remoting::{Answer, ClientConfig, Connection, Server, ServerConfig, Service};
 
     /// A master with prepared responses, which records the requests.
     struct Prepared {

@@ -1,11 +1,12 @@
 //! Copies the master's topic starts (30062).
 
+use quorate_metadata::{HistoryChange, MetadataCommand};
+use quorate_protocol::remoting::body::TopicStartTable;
+use quorate_protocol::remoting::{Client, RequestCode};
+
 use super::requests::ask_if_supported;
 use super::tables;
-use crate::broker::context::Context;
-use crate::metadata::{HistoryChange, MetadataCommand};
-use crate::remoting::body::TopicStartTable;
-use crate::remoting::{Client, RequestCode};
+use crate::context::Context;
 
 /// Replaces this slave's topic starts with the master's.
 pub(super) async fn copy(context: &Context, client: &Client, address: &str) -> Result<(), String> {

@@ -7,6 +7,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_base::env::lock;
+use quorate_base::model::{Group, Topic};
+use quorate_base::{info, warn};
+use quorate_protocol::remoting::Client;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -14,11 +18,8 @@ use super::master::{Master, copied_from, no_master};
 use super::offsets::Consumed;
 use super::progress::{self, Progress};
 use super::{drain, quotas, starts, tables, users};
-use crate::broker::context::Context;
-use crate::broker::context::ha::Ha;
-use crate::env::lock;
-use crate::model::{Group, Topic};
-use crate::remoting::Client;
+use crate::context::Context;
+use crate::context::ha::Ha;
 
 /// As in RocketMQ 4. RocketMQ 5 uses a minute.
 const SYNC_INTERVAL: Duration = Duration::from_secs(10);
@@ -61,7 +62,7 @@ pub(crate) async fn run(
         let pause = match followed {
             Ok(()) => {
                 if std::mem::take(&mut failures) >= FAILURES_IN_SILENCE {
-                    tracing::info!("metadata synchronization with the master resumed");
+                    info!("metadata synchronization with the master resumed");
                 }
                 SYNC_INTERVAL
             }
@@ -70,10 +71,7 @@ pub(crate) async fn run(
                 ahead = None;
                 failures += 1;
                 if failures == FAILURES_IN_SILENCE {
-                    tracing::warn!(
-                        reason,
-                        "cannot synchronize metadata with the master; retrying every second"
-                    );
+                    warn!(reason, "cannot synchronize metadata with the master; retrying every second");
                 }
                 // The master may have changed. Only a registration reveals that, and each one carries all topics.
                 if failures <= FAILURES_TO_ASK || failures.is_multiple_of(FAILURES_TO_ASK) {
@@ -92,10 +90,7 @@ pub(crate) async fn run(
                 progress = reached(&context, &mut ahead) => progress,
             };
             if let Err(reason) = progress::apply(&context, &consumed, progress).await {
-                tracing::warn!(
-                    reason,
-                    "cannot apply the master's consumption and delivery progress; will retry"
-                );
+                warn!(reason, "cannot apply the master's consumption and delivery progress; will retry");
             }
         }
     }
@@ -163,7 +158,7 @@ async fn follow(
 /// Logs each new reason why a table was not copied. The failure does not hold up the other tables.
 fn warn_once(copied: Result<(), String>, reported: &mut Option<String>, table: &str) {
     if let Some(reason) = copied.as_ref().err().filter(|reason| reported.as_ref() != Some(reason)) {
-        tracing::warn!(reason, "cannot copy the master's {table}; keeping the last copy");
+        warn!(reason, "cannot copy the master's {table}; keeping the last copy");
     }
     *reported = copied.err();
 }

@@ -2,15 +2,17 @@
 
 use std::collections::BTreeMap;
 
+use quorate_base::env::spawn_blocking;
+use quorate_base::model::Topic;
+use quorate_base::warn;
+use quorate_metadata::{MetadataCommand, is_readable};
+use quorate_protocol::remoting::body::{RequestModes, SubscriptionGroupWrapper, TopicConfigSerializeWrapper};
+use quorate_protocol::remoting::{Client, RequestCode};
+use quorate_replication::Slave;
+
 use super::absent;
 use super::requests::{answer, ask_in_parts};
-use crate::broker::context::Context;
-use crate::env::spawn_blocking;
-use crate::metadata::{MetadataCommand, is_readable};
-use crate::model::Topic;
-use crate::remoting::body::{RequestModes, SubscriptionGroupWrapper, TopicConfigSerializeWrapper};
-use crate::remoting::{Client, RequestCode};
-use crate::replication::Slave;
+use crate::context::Context;
 
 /// `reported_lost` holds the topics that the master lacked last time without having deleted them.
 pub(super) async fn copy(
@@ -28,7 +30,7 @@ pub(super) async fn copy(
     let mut changes = Vec::new();
     let lost = absent::follow((context, slave), (client, address), &topics, &mut changes).await?;
     if let Some(example) = lost.first().filter(|_| lost != *reported_lost) {
-        tracing::warn!(
+        warn!(
             count = lost.len(), %example,
             "the master has messages of topics that it does not list; keeping these topics. If it has lost \
              config/topics.json, recreate them or restore the file from this slave"

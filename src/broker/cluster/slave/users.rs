@@ -4,18 +4,19 @@
 
 use std::collections::BTreeMap;
 
+use quorate_auth::{Acl, Change, User, UserType, UserUpdate, subject_name};
+use quorate_base::env::lock;
+use quorate_base::warn;
+use quorate_protocol::remoting::body::{AclInfo, UserInfo};
+use quorate_protocol::remoting::header::{AclRequestHeader, DeleteAclRequestHeader, UserRequestHeader};
+use quorate_protocol::remoting::{Client, Command, RequestCode, ResponseCode};
 use serde::de::DeserializeOwned;
 
 use super::master::no_master;
 use super::requests::{answer, call, read};
 use super::tables;
-use crate::auth::{Acl, Change, User, UserType, UserUpdate, subject_name};
-use crate::broker::context::Context;
-use crate::broker::error::Error;
-use crate::env::lock;
-use crate::remoting::body::{AclInfo, UserInfo};
-use crate::remoting::header::{AclRequestHeader, DeleteAclRequestHeader, UserRequestHeader};
-use crate::remoting::{Client, Command, RequestCode, ResponseCode};
+use crate::context::Context;
+use crate::error::Error;
 
 /// A slave's access to the users of its master.
 #[derive(Debug)]
@@ -92,10 +93,9 @@ async fn fetch(client: &Client, address: &str) -> Result<BTreeMap<String, User>,
         if let Some(user) = users.get_mut(subject_name(acl.subject.as_deref().unwrap_or_default())?) {
             // One ACL that Apache RocketMQ accepted must not block the revocation of other users.
             user.acl = Acl::parse(&acl.policies).unwrap_or_else(|reason| {
-                tracing::warn!(
+                warn!(
                     user = user.name,
-                    reason,
-                    "cannot copy an ACL; the user has no permissions on this slave"
+                    reason, "cannot copy an ACL; the user has no permissions on this slave"
                 );
                 Acl::default()
             });

@@ -11,12 +11,11 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 
+use quorate_base::env::lock;
+use quorate_base::model::{Group, QueueId, QueueOffset, Topic};
+use quorate_metadata::{MetadataCommand, Offsets};
+use quorate_replication as replication;
 use tokio::sync::watch;
-
-use crate::env::lock;
-use crate::metadata::{MetadataCommand, Offsets};
-use crate::model::{Group, QueueId, QueueOffset, Topic};
-use crate::replication;
 
 /// The limit of buffered commits, far above what arrives between two flushes.
 const QUEUES_MAX: usize = 100_000;
@@ -194,9 +193,10 @@ fn newest(in_flight: &InFlight, offsets: &Offsets, key: &Key) -> Found {
 
 #[cfg(test)]
 mod tests {
+    use quorate_base::env::Disk;
+    use quorate_metadata::Metadata;
+
     use super::*;
-    use crate::env::Disk;
-    use crate::metadata::Metadata;
 
     #[test]
     fn the_newest_offset_of_a_queue_counts() {

@@ -3,6 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_base::debug;
+use quorate_base::model::{Group, QueueId, QueueOffset, Topic};
+use quorate_metadata::MetadataCommand;
+use quorate_protocol::remoting::header::{
+    QueryConsumerOffsetRequestHeader, UpdateConsumerOffsetRequestHeader,
+};
 use tokio::sync::watch;
 
 use super::commits::{Commits, Found, Key, NotProposed};
@@ -10,17 +16,14 @@ use super::cursors::Cursors;
 use super::queue::first_is_in_memory;
 use super::resets::Resets;
 use super::start::Joining;
-use crate::broker::caller::Caller;
-use crate::broker::cluster::slave::offsets::Consumed;
-use crate::broker::consume::numbers::queue_id;
-use crate::broker::context::limits::{check_offset, check_queue_id};
-use crate::broker::context::role::changed;
-use crate::broker::context::{Context, blocking, is_system_group};
-use crate::broker::error::Error;
-use crate::broker::outcome::Outcome;
-use crate::metadata::MetadataCommand;
-use crate::model::{Group, QueueId, QueueOffset, Topic};
-use crate::remoting::header::{QueryConsumerOffsetRequestHeader, UpdateConsumerOffsetRequestHeader};
+use crate::caller::Caller;
+use crate::cluster::slave::offsets::Consumed;
+use crate::consume::numbers::queue_id;
+use crate::context::limits::{check_offset, check_queue_id};
+use crate::context::role::changed;
+use crate::context::{Context, blocking, is_system_group};
+use crate::error::Error;
+use crate::outcome::Outcome;
 
 /// How often buffered commits are flushed. Consumers commit every 5 s anyway.
 const FLUSH_INTERVAL: Duration = Duration::from_millis(500);
@@ -206,7 +209,7 @@ impl ConsumerOffsets {
             && !self.commits.is_known(offsets, &key, offset)
             && let Err(error) = replication.note(permit, command(key))
         {
-            tracing::debug!(%error, %topic, "cannot commit the consumer offset of a pull request");
+            debug!(%error, %topic, "cannot commit the consumer offset of a pull request");
         }
     }
 

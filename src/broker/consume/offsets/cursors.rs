@@ -17,15 +17,16 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use quorate_base::env::lock;
+use quorate_base::model::{QueueId, QueueOffset, Topic};
+use quorate_protocol::remoting::body::MessageModel;
+
 use super::commits::Key;
-use crate::broker::caller::Caller;
-use crate::broker::clients::registry::Clients;
-use crate::broker::context::forks::{self, Fork};
-use crate::broker::context::{Context, is_system_group, tombstones};
-use crate::broker::error::Error;
-use crate::env::lock;
-use crate::model::{QueueId, QueueOffset, Topic};
-use crate::remoting::body::MessageModel;
+use crate::caller::Caller;
+use crate::clients::registry::Clients;
+use crate::context::forks::{self, Fork};
+use crate::context::{Context, is_system_group, tombstones};
+use crate::error::Error;
 
 /// Beyond this total, further queues are treated like those of a connection without history.
 const CURSORS_MAX: usize = 1 << 18;

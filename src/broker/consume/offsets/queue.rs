@@ -2,15 +2,16 @@
 
 use std::sync::Arc;
 
-use crate::broker::consume::numbers::queue_id;
-use crate::broker::context::{Context, lite_topics};
-use crate::broker::error::Error;
-use crate::message::Record;
-use crate::model::{QueueId, QueueOffset, Topic};
-use crate::remoting::header::{
+use quorate_base::message::Record;
+use quorate_base::model::{QueueId, QueueOffset, Topic};
+use quorate_protocol::remoting::header::{
     GetMaxOffsetRequestHeader, GetMinOffsetRequestHeader, SearchOffsetRequestHeader,
 };
-use crate::store::Boundary;
+use quorate_store::Boundary;
+
+use crate::consume::numbers::queue_id;
+use crate::context::{Context, lite_topics};
+use crate::error::Error;
 
 /// Returns the offset after the last readable message.
 pub(crate) fn max(context: &Context, header: &GetMaxOffsetRequestHeader) -> Result<QueueOffset, Error> {

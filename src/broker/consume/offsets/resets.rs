@@ -6,8 +6,8 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard};
 
-use crate::env::lock;
-use crate::model::{Group, QueueId, QueueOffset, Topic};
+use quorate_base::env::lock;
+use quorate_base::model::{Group, QueueId, QueueOffset, Topic};
 
 /// The resets that no consumer has received yet.
 #[derive(Debug, Default)]

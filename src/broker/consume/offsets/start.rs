@@ -8,15 +8,16 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use quorate_base::env::{lock, spawn};
+use quorate_base::model::{Group, QueueId, QueueOffset, Topic};
+use quorate_metadata::MetadataCommand;
+use quorate_replication::LeaderPermit;
+
 use super::commits::Key;
 use super::queue::first_is_in_memory;
-use crate::broker::context::limits::admit_offsets;
-use crate::broker::context::{Context, blocking, tombstones};
-use crate::broker::error::Error;
-use crate::env::{lock, spawn};
-use crate::metadata::MetadataCommand;
-use crate::model::{Group, QueueId, QueueOffset, Topic};
-use crate::replication::LeaderPermit;
+use crate::context::limits::admit_offsets;
+use crate::context::{Context, blocking, tombstones};
+use crate::error::Error;
 
 /// How long the pull consumers of a new group take to query all queues. They rebalance every 20 s.
 const JOIN_TIME: Duration = Duration::from_secs(30);

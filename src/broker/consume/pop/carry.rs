@@ -5,21 +5,22 @@
 
 use std::sync::Arc;
 
+use quorate_base::message::Record;
+use quorate_base::model::{PhysicalOffset, QueueId, Topic};
+use quorate_metadata::history::Starts;
+use quorate_replication::LeaderPermit;
+use quorate_store::Draft;
+
 use super::records::{CheckPoint, KEPT_TOPIC, Place};
 use super::revive_queues::{Lane, look};
 use super::state::Pop;
-use crate::broker::consume::numbers::signed;
-use crate::broker::context::blocking;
-use crate::broker::deferred::pending;
-use crate::broker::deferred::pending::{Kind, position_from};
-use crate::broker::deferred::redelivery::Redelivery;
-use crate::broker::deferred::state::Deferred;
-use crate::broker::error::Error;
-use crate::message::Record;
-use crate::metadata::history::Starts;
-use crate::model::{PhysicalOffset, QueueId, Topic};
-use crate::replication::LeaderPermit;
-use crate::store::Draft;
+use crate::consume::numbers::signed;
+use crate::context::blocking;
+use crate::deferred::pending;
+use crate::deferred::pending::{Kind, position_from};
+use crate::deferred::redelivery::Redelivery;
+use crate::deferred::state::Deferred;
+use crate::error::Error;
 
 /// Check points of one batch.
 const BATCH: usize = 256;

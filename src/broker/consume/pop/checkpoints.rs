@@ -4,10 +4,11 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::{Duration, Instant};
 
+use quorate_base::model::{QueueId, QueueOffset, Topic};
+use quorate_metadata::history::Starts;
+use quorate_store::ConsumeQueues;
+
 use super::records::{CheckPoint, Entry, Identity};
-use crate::metadata::history::Starts;
-use crate::model::{QueueId, QueueOffset, Topic};
-use crate::store::ConsumeQueues;
 
 /// A check point is put again when so many records stand behind it, and so many times as many as there are open ones: so
 /// at most every fourth record is one that was put again.
@@ -283,8 +284,9 @@ impl Book {
 
 #[cfg(test)]
 mod tests {
+    use quorate_base::model::Group;
+
     use super::*;
-    use crate::model::Group;
 
     fn popped(pop_time: i64) -> CheckPoint {
         CheckPoint {
@@ -308,7 +310,7 @@ mod tests {
 
     #[test]
     fn a_check_point_from_the_timer_waits_for_its_acknowledgements() {
-        let start = crate::env::Clock::system().instant();
+        let start = quorate_base::env::Clock::system().instant();
         let point = popped(1000);
         let read = |came_ms: i64, now_ms: i64| {
             let mut book = Book::new(QueueOffset(0));
@@ -330,7 +332,7 @@ mod tests {
     fn what_a_clock_that_was_ahead_popped_comes_back_after_its_invisible_time() {
         let day_ms = 86_400_000;
         let point = popped(day_ms);
-        let start = crate::env::Clock::system().instant();
+        let start = quorate_base::env::Clock::system().instant();
         let after = |ms| start + Duration::from_millis(ms);
         let read = |now_ms| {
             let mut book = Book::new(QueueOffset(0));

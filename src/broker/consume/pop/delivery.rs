@@ -1,13 +1,13 @@
 //! Pairs the records of a pop with their receipt handles, as a remoting client does. Source: RocketMQ `ExtraInfoUtil`.
 
 use bytes::Bytes;
+use quorate_base::message::{Record, key};
+use quorate_base::model::Topic;
 
 use super::receipt::{Handle, Retry};
 use super::response::PopResult;
-use crate::broker::consume::numbers::signed;
-use crate::broker::error::Error;
-use crate::message::{Record, key};
-use crate::model::Topic;
+use crate::consume::numbers::signed;
+use crate::error::Error;
 
 /// A popped message.
 #[derive(Debug)]

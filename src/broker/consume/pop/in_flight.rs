@@ -6,11 +6,11 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use quorate_base::model::Term;
+use quorate_replication::{Error, LeaderPermit, PendingAppend, ReplicaState};
 use tokio::runtime::Handle;
 
-use crate::broker::context::Context;
-use crate::model::Term;
-use crate::replication::{Error, LeaderPermit, PendingAppend, ReplicaState};
+use crate::context::Context;
 
 /// How often is looked whether an entry was applied in the end that no majority confirmed in time.
 const LOOK: Duration = Duration::from_millis(500);

@@ -5,6 +5,10 @@
 
 use std::sync::Arc;
 
+use quorate_protocol::remoting::header::{
+    ChangeInvisibleTimeRequestHeader, ChangeInvisibleTimeResponseHeader,
+};
+
 use super::ack::held::{Examined, Standing, stale};
 use super::in_flight::{Guarded, committed};
 use super::order;
@@ -13,11 +17,9 @@ use super::receipt::Handle;
 use super::records::{CheckPoint, Identity, Place};
 use super::state::Pop;
 use super::validation::Most;
-use crate::broker::caller::Caller;
-use crate::broker::context::lite_topics;
-use crate::broker::context::tombstones;
-use crate::broker::error::Error;
-use crate::remoting::header::{ChangeInvisibleTimeRequestHeader, ChangeInvisibleTimeResponseHeader};
+use crate::caller::Caller;
+use crate::context::{lite_topics, tombstones};
+use crate::error::Error;
 
 #[derive(Debug)]
 struct Change {

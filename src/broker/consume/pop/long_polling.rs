@@ -4,18 +4,18 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use quorate_base::env::lock;
+use quorate_base::filter::Filter;
+use quorate_base::model::limits::HELD_POPS;
+use quorate_base::model::shares::{Holder, Share, Shares};
+use quorate_base::model::{Group, QueueId, Topic};
+use quorate_config::BrokerConfig;
+use quorate_store::Arrival;
 use tokio::sync::oneshot;
 
 use super::receipt::Retry;
-use crate::broker::consume::wakeups::{EXAMINED_MAX, Wakeups};
-use crate::broker::context::tombstones;
-use crate::config::BrokerConfig;
-use crate::env::lock;
-use crate::filter::Filter;
-use crate::model::limits::HELD_POPS;
-use crate::model::shares::{Holder, Share, Shares};
-use crate::model::{Group, QueueId, Topic};
-use crate::store::Arrival;
+use crate::consume::wakeups::{EXAMINED_MAX, Wakeups};
+use crate::context::tombstones;
 
 /// The reason why no request is held at shutdown.
 pub(super) const SHUTTING_DOWN: &str = "the broker is shutting down";
@@ -293,8 +293,9 @@ impl Drop for PopHold {
 
 #[cfg(test)]
 mod tests {
+    use quorate_base::message::{PropertiesRef, tags_code};
+
     use super::*;
-    use crate::message::{PropertiesRef, tags_code};
 
     const LIMITS: Limits = Limits { all: 10, each: 10 };
 
@@ -302,7 +303,7 @@ mod tests {
         holds.arrived(Arrival {
             topic: &Topic::new(topic),
             queue_id: QueueId(queue_id),
-            queue_offset: crate::model::QueueOffset(0),
+            queue_offset: quorate_base::model::QueueOffset(0),
             tags_code: tags_code(Some(tag)),
             properties: PropertiesRef(""),
             size: 1,

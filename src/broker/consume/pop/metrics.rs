@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use quorate_base::metrics::{Labels, Metric, Page};
+use quorate_base::model::{Group, QueueId, Topic};
+
 use super::receipt::normal_topic;
 use super::state::Pop;
-use crate::broker::error::Error;
-use crate::metrics::{Labels, Metric, Page};
-use crate::model::{Group, QueueId, Topic};
+use crate::error::Error;
 
 const HELD: Metric = Metric::gauge("rocketmq_pop_held_requests", "POP requests that wait for a message");
 const UNACKED: Metric = Metric::gauge(

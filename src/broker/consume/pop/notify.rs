@@ -3,23 +3,24 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_base::filter::Filter;
+use quorate_base::model::shares::{Holder, Share};
+use quorate_base::model::{Group, QueueId, QueueOffset, Topic, TopicConfig};
+use quorate_protocol::remoting::header::{
+    NotificationRequestHeader, NotificationResponseHeader, PollingInfoRequestHeader,
+    PollingInfoResponseHeader,
+};
+
 use super::long_polling::Limits;
 use super::queue_locks::Key;
 use super::retry_topics;
 use super::state::Pop;
 use super::validation::poll_deadline;
-use crate::broker::caller::Caller;
-use crate::broker::consume::numbers::{signed, unsigned};
-use crate::broker::context::blocking;
-use crate::broker::context::polls::request_bytes;
-use crate::broker::error::Error;
-use crate::filter::Filter;
-use crate::model::shares::{Holder, Share};
-use crate::model::{Group, QueueId, QueueOffset, Topic, TopicConfig};
-use crate::remoting::header::{
-    NotificationRequestHeader, NotificationResponseHeader, PollingInfoRequestHeader,
-    PollingInfoResponseHeader,
-};
+use crate::caller::Caller;
+use crate::consume::numbers::{signed, unsigned};
+use crate::context::blocking;
+use crate::context::polls::request_bytes;
+use crate::error::Error;
 
 /// The filter is applied to queues with fewer remaining messages. Source: `maxMessageFilterNumForNotification`.
 const FILTERED_MAX: i64 = 64;

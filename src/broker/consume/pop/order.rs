@@ -1,19 +1,20 @@
 //! Popping in order: a queue is closed to its group until all that was handed out is acknowledged, or visible again.
 //!
 //! Source: RocketMQ `QueueLevelConsumerManager.OrderInfo`. What a group holds is a table of all replicas
-//! ([`crate::metadata::Orders`]): it changes in one entry with the group's offset, which is that of the first message
+//! ([`quorate_metadata::Orders`]): it changes in one entry with the group's offset, which is that of the first message
 //! that is not acknowledged. So a new leader neither skips one nor hands out what follows it.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Mutex;
 use std::time::Instant;
 
+use quorate_base::env::{Clock, lock};
+use quorate_base::model::Topic;
+use quorate_metadata::OrderInfo;
+
 use super::checkpoints::CLOCK_SLACK_MS;
 use super::queue_locks::Key;
 use super::receipt::Infos;
-use crate::env::{Clock, lock};
-use crate::metadata::OrderInfo;
-use crate::model::Topic;
 
 /// What an acknowledgement does.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -260,8 +261,8 @@ mod tests {
     fn a_clock_that_was_ahead_closes_a_queue_for_the_invisible_time() {
         let key = Key {
             topic: Topic::new("T"),
-            group: crate::model::Group::new("G"),
-            queue_id: crate::model::QueueId(0),
+            group: quorate_base::model::Group::new("G"),
+            queue_id: quorate_base::model::QueueId(0),
         };
         let (ahead, start) = (PoppedAhead::default(), Clock::system().instant());
         let hour = 3_600_000;

@@ -2,19 +2,20 @@
 
 use std::sync::Arc;
 
+use quorate_base::filter::Filter;
+use quorate_base::model::shares::Holder;
+use quorate_base::model::{QueueId, QueueOffset};
+use quorate_protocol::remoting::header::{PeekMessageRequestHeader, PopMessageResponseHeader};
+use quorate_store::RESPONSE_BYTES_MAX;
+
 use super::queue_locks::Key;
 use super::quota::{granted, spend};
 use super::response::{PopResult, PopStatus};
 use super::retry_topics;
 use super::state::Pop;
-use crate::broker::consume::numbers::{signed, unsigned};
-use crate::broker::error::Error;
-use crate::broker::throttle::read::Reader;
-use crate::filter::Filter;
-use crate::model::shares::Holder;
-use crate::model::{QueueId, QueueOffset};
-use crate::remoting::header::{PeekMessageRequestHeader, PopMessageResponseHeader};
-use crate::store::RESPONSE_BYTES_MAX;
+use crate::consume::numbers::{signed, unsigned};
+use crate::error::Error;
+use crate::throttle::read::Reader;
 
 impl Pop {
     /// Returns the messages that could be popped, without delivering them.

@@ -8,13 +8,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use quorate_base::env::lock;
+use quorate_base::model::{Group, QueueId, QueueOffset, Topic};
+use quorate_metadata::{MetadataCommand, OrderInfo};
 use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
 
 use super::long_polling::PopHolds;
 use super::records::Identity;
-use crate::env::lock;
-use crate::metadata::{MetadataCommand, OrderInfo};
-use crate::model::{Group, QueueId, QueueOffset, Topic};
 
 /// Beyond this number, unused locks are removed.
 const UNUSED_MAX: usize = 10_000;

@@ -4,16 +4,16 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_base::model::{Group, QueueId, TopicConfig};
 
 use super::queue_locks::Key;
 use super::scan::Popped;
 use super::state::Pop;
 use super::take::Scan;
 use super::validation::PopRequest;
-use crate::broker::consume::cold::is_cold;
-use crate::broker::error::Error;
-use crate::broker::throttle::read::{Grant, Meter, Reader};
-use crate::model::{Group, QueueId, TopicConfig};
+use crate::consume::cold::is_cold;
+use crate::error::Error;
+use crate::throttle::read::{Grant, Meter, Reader};
 
 impl Pop {
     /// Scans for as many messages as the quotas allow. Returns `None` if they allow none in time. `hold` is the poll time.

@@ -1,18 +1,19 @@
 //! Reads messages and offsets for POP requests.
 
 use bytes::Bytes;
+use quorate_base::filter::Filter;
+use quorate_base::info;
+use quorate_base::message::Record;
+use quorate_base::model::shares::Holder;
+use quorate_base::model::{QueueId, QueueOffset, Topic};
+use quorate_store::{Read, ReadStatus};
 
 use super::queue_locks::Key;
 use super::state::Pop;
-use crate::broker::consume::numbers::signed;
-use crate::broker::consume::pull::read::limits;
-use crate::broker::context::queues::QueueRead;
-use crate::broker::error::Error;
-use crate::filter::Filter;
-use crate::message::Record;
-use crate::model::shares::Holder;
-use crate::model::{QueueId, QueueOffset, Topic};
-use crate::store::{Read, ReadStatus};
+use crate::consume::numbers::signed;
+use crate::consume::pull::read::limits;
+use crate::context::queues::QueueRead;
+use crate::error::Error;
 
 impl Pop {
     pub(super) fn bounds(&self, topic: &Topic, queue_id: QueueId) -> (i64, i64) {
@@ -45,7 +46,7 @@ impl Pop {
             return Ok((offset, read));
         }
         let Key { topic, group, queue_id } = key;
-        tracing::info!(
+        info!(
             %topic,
             %group,
             %queue_id,

@@ -4,8 +4,8 @@ use std::collections::HashMap;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use crate::env::{Clock, lock};
-use crate::model::{Group, Topic};
+use quorate_base::env::{Clock, lock};
+use quorate_base::model::{Group, Topic};
 
 /// How long after its last request a group still counts as a reader.
 pub(super) const RECENT: Duration = Duration::from_secs(3);

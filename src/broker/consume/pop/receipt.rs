@@ -2,8 +2,9 @@
 
 use std::fmt::Write;
 
-use crate::broker::error::Error;
-use crate::model::{Group, Topic};
+use quorate_base::model::{Group, Topic};
+
+use crate::error::Error;
 
 /// Stands for the queue of the revive topic in handles of what was popped in order, which has no check point.
 pub(super) const ORDER_REVIVE_QID: i32 = 999;

@@ -4,17 +4,17 @@
 
 use std::net::SocketAddr;
 
+use quorate_base::message::{Message, Properties, Record, SysFlag, key};
+use quorate_base::model::system_topic::REVIVE_PREFIX;
+use quorate_base::model::{Group, QueueId, QueueOffset, Topic};
+use quorate_protocol::remoting::json;
+use quorate_store::{self as store, Draft};
 use serde::{Deserialize, Serialize};
 
 use super::receipt::normal_topic;
-use crate::broker::consume::numbers::unsigned;
-use crate::broker::context::Context;
-use crate::broker::context::tombstones::{self, Tombstone};
-use crate::message::{Message, Properties, Record, SysFlag, key};
-use crate::model::system_topic::REVIVE_PREFIX;
-use crate::model::{Group, QueueId, QueueOffset, Topic};
-use crate::remoting::json;
-use crate::store::{self, Draft};
+use crate::consume::numbers::unsigned;
+use crate::context::Context;
+use crate::context::tombstones::{self, Tombstone};
 
 /// The limit of messages per pop, which is the size of a checkpoint's bitmap.
 pub(super) const MESSAGES_MAX: usize = 32;

@@ -8,6 +8,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use quorate_base::message::{Record, key};
+use quorate_base::model::{Group, Perm, QueueId, QueueOffset, Topic, TopicConfig};
+use quorate_base::warn;
+use quorate_config as config;
+use quorate_protocol::remoting::body::MessageRequestMode;
+use quorate_replication::LeaderPermit;
+use quorate_store::{Draft, ReadLimits};
 use tokio::sync::watch;
 
 use super::in_flight::Guarded;
@@ -16,21 +23,15 @@ use super::readers::{RECENT, REMEMBERED};
 use super::receipt::normal_topic;
 use super::retry_topics;
 use super::state::Pop;
-use crate::broker::clients::registry::Clients;
-use crate::broker::consume::numbers::unsigned;
-use crate::broker::context::limits::ensure_client_topic;
-use crate::broker::context::tombstones;
-use crate::broker::deferred::redelivery::{Batch, Redelivery};
-use crate::broker::deferred::target::Target;
-use crate::broker::deferred::task::{Retries, pause};
-use crate::broker::error::Error;
-use crate::broker::stats::MessageType;
-use crate::config;
-use crate::message::{Record, key};
-use crate::model::{Group, Perm, QueueId, QueueOffset, Topic, TopicConfig};
-use crate::remoting::body::MessageRequestMode;
-use crate::replication::LeaderPermit;
-use crate::store::{Draft, ReadLimits};
+use crate::clients::registry::Clients;
+use crate::consume::numbers::unsigned;
+use crate::context::limits::ensure_client_topic;
+use crate::context::tombstones;
+use crate::deferred::redelivery::{Batch, Redelivery};
+use crate::deferred::target::Target;
+use crate::deferred::task::{Retries, pause};
+use crate::error::Error;
+use crate::stats::MessageType;
 
 /// The retries of one entry.
 const BATCH: ReadLimits = ReadLimits::same(256, 1 << 20);
@@ -56,7 +57,7 @@ pub(crate) async fn run(
     let mut wait = Duration::ZERO;
     while pause(&mut stop, wait).await {
         wait = retries.wait(round(&pop, &clients, permit, since).await, |error| {
-            tracing::warn!(%error, "cannot move retries to the topic that their consumers read; retrying every second");
+            warn!(%error, "cannot move retries to the topic that their consumers read; retrying every second");
         });
     }
 }

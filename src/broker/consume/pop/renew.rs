@@ -6,6 +6,10 @@
 
 use std::sync::Arc;
 
+use quorate_protocol::remoting::header::{
+    ChangeInvisibleTimeRequestHeader, ChangeInvisibleTimeResponseHeader,
+};
+
 use super::ack::held::stale;
 use super::in_flight::{Guarded, committed};
 use super::order;
@@ -15,8 +19,7 @@ use super::records::{CheckPoint, Identity, Place};
 use super::revive_queues::{Kind, look};
 use super::state::Pop;
 use super::validation::Most;
-use crate::broker::error::Error;
-use crate::remoting::header::{ChangeInvisibleTimeRequestHeader, ChangeInvisibleTimeResponseHeader};
+use crate::error::Error;
 
 impl Pop {
     /// Sets how long all unacknowledged messages of the handle's delivery stay invisible, counted from now.

@@ -1,10 +1,10 @@
 //! The result of a pop or a peek.
 
 use bytes::Bytes;
+use quorate_protocol::remoting::header::PopMessageResponseHeader;
+use quorate_store::ReadStatus;
 
 use super::long_polling::SHUTTING_DOWN;
-use crate::remoting::header::PopMessageResponseHeader;
-use crate::store::ReadStatus;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum PopStatus {

@@ -10,12 +10,13 @@
 
 use std::sync::Arc;
 
+use quorate_base::message::{Record, key};
+use quorate_base::model::{Group, QueueId, Topic, TopicConfig};
+
 use super::order;
 use super::receipt::{Retry, normal_topic};
-use crate::broker::consume::numbers::signed;
-use crate::broker::context::Context;
-use crate::message::{Record, key};
-use crate::model::{Group, QueueId, Topic, TopicConfig};
+use crate::consume::numbers::signed;
+use crate::context::Context;
 
 /// Returns the existing POP retry topics of a group for a topic.
 pub(crate) fn of_topic(context: &Context, topic: &Topic, group: &Group) -> Vec<Arc<TopicConfig>> {

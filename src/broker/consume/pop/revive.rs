@@ -6,6 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_base::message::{Record, key};
+use quorate_base::model::{Group, Perm, QueueId, QueueOffset, Topic, TopicConfig};
+use quorate_base::{info, warn};
+use quorate_config::BrokerConfig;
+use quorate_metadata::{MetadataCommand, REVIVE_GROUP};
+use quorate_replication::LeaderPermit;
+use quorate_store::Draft;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
@@ -16,20 +23,14 @@ use super::records::{CheckPoint, Identity, Place};
 use super::retry_topics;
 use super::revive_queues::{Kind, Lane, Running, look};
 use super::state::Pop;
-use crate::broker::consume::numbers::unsigned;
-use crate::broker::context::{Context, blocking};
-use crate::broker::deferred::pending;
-use crate::broker::deferred::redelivery::{Batch, Redelivery};
-use crate::broker::deferred::state::Deferred;
-use crate::broker::deferred::task::{AFTER_FAILURE, Retries, pause};
-use crate::broker::error::Error;
-use crate::broker::stats::MessageType;
-use crate::config::BrokerConfig;
-use crate::message::{Record, key};
-use crate::metadata::{MetadataCommand, REVIVE_GROUP};
-use crate::model::{Group, Perm, QueueId, QueueOffset, Topic, TopicConfig};
-use crate::replication::LeaderPermit;
-use crate::store::Draft;
+use crate::consume::numbers::unsigned;
+use crate::context::{Context, blocking};
+use crate::deferred::pending;
+use crate::deferred::redelivery::{Batch, Redelivery};
+use crate::deferred::state::Deferred;
+use crate::deferred::task::{AFTER_FAILURE, Retries, pause};
+use crate::error::Error;
+use crate::stats::MessageType;
 
 /// The most checkpoints of one queue in a round.
 const BATCH_COUNT: usize = 64;
@@ -50,7 +51,7 @@ pub(crate) async fn run(pop: Arc<Pop>, permit: LeaderPermit, mut stop: watch::Re
             Ok(topic) => break topic,
             Err(error) => {
                 if !error.is_not_leader() && !std::mem::replace(&mut failing, true) {
-                    tracing::warn!(%error, "cannot create the revive topic; retrying every second");
+                    warn!(%error, "cannot create the revive topic; retrying every second");
                 }
                 if !pause(&mut stop, AFTER_FAILURE).await {
                     return;
@@ -101,7 +102,7 @@ impl Reviving {
         let mut retries = Retries::default();
         loop {
             let wait = retries.wait(self.round().await, |error| {
-                tracing::warn!(
+                warn!(
                     queue_id = %self.queue_id,
                     %error,
                     "cannot redeliver unacknowledged POP messages; retrying every second"
@@ -220,7 +221,7 @@ impl Reviving {
             && (context.known_group(group).is_some() || !config.pop_revive_skip_if_group_absent);
         let place = self.place(&config);
         if !is_wanted {
-            tracing::info!(
+            info!(
                 %topic,
                 %group,
                 "POP messages are not redelivered: their topic or group was deleted"

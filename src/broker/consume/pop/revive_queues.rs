@@ -3,19 +3,20 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex};
 
+use quorate_base::env::{lock, spawn_blocking};
+use quorate_base::message::Record;
+use quorate_base::model::system_topic::REVIVE_PREFIX;
+use quorate_base::model::{Group, QueueId, QueueOffset, Term, Topic};
+use quorate_base::warn;
+use quorate_metadata::REVIVE_GROUP;
+use quorate_replication::LeaderPermit;
+use quorate_store::{ReadLimits, ReadStatus};
 use tokio::sync::RwLock;
 
 use super::checkpoints::Book;
 use super::records::{Entry, Identity, revive_topic};
-use crate::broker::context::{Context, blocking};
-use crate::broker::error::Error;
-use crate::env::{lock, spawn_blocking};
-use crate::message::Record;
-use crate::metadata::REVIVE_GROUP;
-use crate::model::system_topic::REVIVE_PREFIX;
-use crate::model::{Group, QueueId, QueueOffset, Term, Topic};
-use crate::replication::LeaderPermit;
-use crate::store::{ReadLimits, ReadStatus};
+use crate::context::{Context, blocking};
+use crate::error::Error;
 
 /// Records of one read.
 const TURN: usize = 512;
@@ -247,7 +248,7 @@ fn read_on(context: &Context, topic: &Topic, queue_id: QueueId, book: &mut Book)
             let record = Record::decode(bytes).map_err(|error| Error::System(error.to_string()))?;
             let entry = Entry::read(&record);
             if entry.is_none() {
-                tracing::warn!(
+                warn!(
                     %topic,
                     %queue_id,
                     queue_offset = %record.queue_offset,

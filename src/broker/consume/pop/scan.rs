@@ -4,6 +4,10 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use quorate_base::message::{EncodeError, Message, Properties, Record, encode_record, key, patch_record};
+use quorate_base::model::{QueueId, Topic};
+use quorate_metadata::OrderInfo;
+use quorate_store::RESPONSE_BYTES_MAX;
 
 use super::read::offsets_of;
 use super::receipt::{Handle, Infos, Retry};
@@ -11,13 +15,9 @@ use super::state::Pop;
 use super::take::{Room, Scan, Step, Taken};
 use super::validation::PopRequest;
 use super::{order, retry_topics};
-use crate::broker::consume::numbers::signed;
-use crate::broker::error::Error;
-use crate::broker::stats::Got;
-use crate::message::{EncodeError, Message, Properties, Record, encode_record, key, patch_record};
-use crate::metadata::OrderInfo;
-use crate::model::{QueueId, Topic};
-use crate::store::RESPONSE_BYTES_MAX;
+use crate::consume::numbers::signed;
+use crate::error::Error;
+use crate::stats::Got;
 
 /// The result of one scan of the queues.
 #[derive(Debug, Default)]

@@ -3,19 +3,20 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_protocol::remoting::header::{PopMessageRequestHeader, PopMessageResponseHeader};
+
 use super::long_polling::Limits;
 use super::response::{PopResult, PopStatus};
 use super::scan::Popped;
 use super::state::Pop;
 use super::take::Scan;
 use super::validation::{PopRequest, poll_deadline};
-use crate::broker::caller::Caller;
-use crate::broker::consume::numbers::unsigned;
-use crate::broker::context::tombstones;
-use crate::broker::error::Error;
-use crate::broker::outcome::Outcome;
-use crate::broker::throttle::read::Reader;
-use crate::remoting::header::{PopMessageRequestHeader, PopMessageResponseHeader};
+use crate::caller::Caller;
+use crate::consume::numbers::unsigned;
+use crate::context::tombstones;
+use crate::error::Error;
+use crate::outcome::Outcome;
+use crate::throttle::read::Reader;
 
 /// A request that arrives this long after its poll time has been abandoned by its client.
 const LATE_MS: i64 = 500;

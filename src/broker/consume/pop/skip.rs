@@ -4,16 +4,17 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_base::model::{Group, QueueId, Topic};
+use quorate_replication::LeaderPermit;
+
 use super::in_flight::{Guarded, committed};
 use super::queue_locks::{Key, Locked};
 use super::records::Place;
 use super::retry_topics;
 use super::revive_queues::{Kind, Lane, look};
 use super::state::Pop;
-use crate::broker::clients::registry::Clients;
-use crate::broker::error::Error;
-use crate::model::{Group, QueueId, Topic};
-use crate::replication::LeaderPermit;
+use crate::clients::registry::Clients;
+use crate::error::Error;
 
 /// How long to wait for the revivals of one revive queue that are in flight.
 const REVIVAL_WAIT: Duration = Duration::from_secs(3);

@@ -3,18 +3,19 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
 
+use quorate_base::model::{Perm, TopicConfig};
+
 use super::long_polling::PopHolds;
 use super::order;
 use super::queue_locks::{Key, QueueLocks};
 use super::readers::Readers;
 use super::receipt::normal_topic;
 use super::revive_queues::Lanes;
-use crate::broker::consume::offsets::resets::Resets;
-use crate::broker::context::Context;
-use crate::broker::deferred::state::Deferred;
-use crate::broker::error::Error;
-use crate::broker::stats::Stats;
-use crate::model::{Perm, TopicConfig};
+use crate::consume::offsets::resets::Resets;
+use crate::context::Context;
+use crate::deferred::state::Deferred;
+use crate::error::Error;
+use crate::stats::Stats;
 
 /// The state that POP requests share.
 #[derive(Debug)]

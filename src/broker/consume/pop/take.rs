@@ -1,5 +1,10 @@
 //! Takes messages from one queue: locks it, reads, and proposes the checkpoint or the order state.
 
+use quorate_base::model::{Group, QueueId, QueueOffset, Topic};
+use quorate_metadata::OrderInfo;
+use quorate_replication::LeaderPermit;
+use quorate_store::{Read, ReadStatus};
+
 use super::in_flight::{Guarded, committed};
 use super::order;
 use super::queue_locks::{Key, Locked};
@@ -8,15 +13,11 @@ use super::receipt::{ORDER_REVIVE_QID, normal_topic};
 use super::records::{CheckPoint, Place};
 use super::state::Pop;
 use super::validation::PopRequest;
-use crate::broker::consume::numbers::{signed, unsigned};
-use crate::broker::consume::offsets::start::first_offset;
-use crate::broker::context::limits::check_offset;
-use crate::broker::context::tombstones;
-use crate::broker::error::Error;
-use crate::metadata::OrderInfo;
-use crate::model::{Group, QueueId, QueueOffset, Topic};
-use crate::replication::LeaderPermit;
-use crate::store::{Read, ReadStatus};
+use crate::consume::numbers::{signed, unsigned};
+use crate::consume::offsets::start::first_offset;
+use crate::context::limits::check_offset;
+use crate::context::tombstones;
+use crate::error::Error;
 
 /// The values that all queues of one scan share.
 #[derive(Debug)]

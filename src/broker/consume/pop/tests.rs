@@ -10,6 +10,19 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use quorate_base::env::{Clock, Disk, Faults, spawn, spawn_blocking};
+use quorate_base::message::{Message, Properties, Record, key, records};
+use quorate_base::model::{Group, Perm, PhysicalOffset, QueueId, QueueOffset, Term, Topic, TopicConfig};
+use quorate_config::{BrokerConfig, Loaded};
+use quorate_metadata::{Metadata, MetadataCommand, REVIVE_GROUP};
+use quorate_protocol::remoting::ResponseCode;
+use quorate_protocol::remoting::body::{BatchAck, BatchAckMessageRequestBody};
+use quorate_protocol::remoting::header::{
+    AckMessageRequestHeader, ChangeInvisibleTimeRequestHeader, NotificationRequestHeader,
+    PopMessageRequestHeader, PopMessageResponseHeader, QueryConsumerOffsetRequestHeader,
+};
+use quorate_replication::{Error, FlushMode, QueueLimits, Replication, Slaves};
+use quorate_store::{Draft, Listener, Store, StoreConfig};
 
 use super::in_flight::Guarded;
 use super::queue_locks::Key;
@@ -18,39 +31,24 @@ use super::records::{CheckPoint, Identity, Place, revive_topic};
 use super::revive::Reviving;
 use super::revive_queues::{Kind, Lanes};
 use super::{Pop, PopHolds, PopResult, PopStatus};
-use crate::broker::caller::Caller;
-use crate::broker::consume::offsets::consumer::ConsumerOffsets;
-use crate::broker::consume::offsets::resets::Resets;
-use crate::broker::context::Context;
-use crate::broker::context::ha;
-use crate::broker::context::ha::Ha;
-use crate::broker::deferred::pending;
-use crate::broker::deferred::state::Deferred;
-use crate::broker::deferred::target::Target;
-use crate::broker::deferred::timer;
-use crate::broker::error::Error as BrokerError;
-use crate::broker::outcome::Outcome;
-use crate::broker::stats::Stats;
-use crate::config::{BrokerConfig, Loaded};
-use crate::env::{Clock, Disk, Faults, spawn, spawn_blocking};
-use crate::message::{Message, Properties, Record, key, records};
-use crate::metadata::{Metadata, MetadataCommand, REVIVE_GROUP};
-use crate::model::{Group, Perm, PhysicalOffset, QueueId, QueueOffset, Term, Topic, TopicConfig};
-use crate::remoting::ResponseCode;
-use crate::remoting::body::{BatchAck, BatchAckMessageRequestBody};
-use crate::remoting::header::{
-    AckMessageRequestHeader, ChangeInvisibleTimeRequestHeader, NotificationRequestHeader,
-    PopMessageRequestHeader, PopMessageResponseHeader, QueryConsumerOffsetRequestHeader,
-};
-use crate::replication::{Error, FlushMode, QueueLimits, Replication, Slaves};
-use crate::store::{Draft, Listener, Store, StoreConfig};
+use crate::caller::Caller;
+use crate::consume::offsets::consumer::ConsumerOffsets;
+use crate::consume::offsets::resets::Resets;
+use crate::context::ha::Ha;
+use crate::context::{Context, ha};
+use crate::deferred::state::Deferred;
+use crate::deferred::target::Target;
+use crate::deferred::{pending, timer};
+use crate::error::Error as BrokerError;
+use crate::outcome::Outcome;
+use crate::stats::Stats;
 
 const QUEUES: u32 = 2;
 const REVIVE_QUEUES: u32 = 2;
 const SEGMENT_BYTES: u64 = 16 << 20;
 const CALLER: &Caller = &Caller {
     header_bytes: 0,
-    holder: crate::model::shares::Holder::SERVER,
+    holder: quorate_base::model::shares::Holder::SERVER,
     address: SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 1),
     connection_id: 1,
     forwarded_in: None,
@@ -88,7 +86,7 @@ impl World {
             clock_step_hold_ms: 0,
             ..BrokerConfig::default()
         };
-        let (announcer, _) = crate::broker::context::announcer::announcer();
+        let (announcer, _) = crate::context::announcer::announcer();
         let address = ([127, 0, 0, 1], 10911).into();
         let outside = (clock.clone(), Disk::real());
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -101,7 +99,7 @@ impl World {
         .unwrap();
         let replication = (replication, Ha::Master(slaves));
         let config = Loaded::of(config);
-        let access = crate::auth::AccessControl::open(&config, &outside.1).unwrap();
+        let access = quorate_auth::AccessControl::open(&config, &outside.1).unwrap();
         let context =
             Arc::new(Context::new(config, (metadata, access), replication, address, announcer, outside));
         context.ensure_topic(TopicConfig::new(Topic::new("T"), QUEUES, Perm::READ_WRITE)).await.unwrap();
@@ -450,7 +448,7 @@ async fn run(seed: u64) {
 #[tokio::test]
 async fn random_requests_and_leaders_agree_with_the_model() {
     let first = std::env::var("QUORATE_SEED").ok().and_then(|seed| seed.parse().ok());
-    let count = crate::env::test_tier::rounds("QUORATE_POP_SEEDS", 10, 40) as u64;
+    let count = quorate_base::env::test_tier::rounds("QUORATE_POP_SEEDS", 10, 40) as u64;
     let seeds = first.map_or(0..count, |first| first..first + 1);
     for seed in seeds {
         run(seed).await;

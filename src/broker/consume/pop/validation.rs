@@ -2,17 +2,18 @@
 
 use std::sync::Arc;
 
+use quorate_base::filter::Filter;
+use quorate_base::model::shares::{Holder, Share};
+use quorate_base::model::{Group, Perm, QueueId, SubscriptionGroupConfig, Topic, TopicConfig};
+use quorate_protocol::remoting::header::PopMessageRequestHeader;
+
 use super::records::MESSAGES_MAX;
 use super::state::Pop;
-use crate::broker::caller::Caller;
-use crate::broker::context::limits::check_offset;
-use crate::broker::context::polls::request_bytes;
-use crate::broker::context::{Context, attributes};
-use crate::broker::error::Error;
-use crate::filter::Filter;
-use crate::model::shares::{Holder, Share};
-use crate::model::{Group, Perm, QueueId, SubscriptionGroupConfig, Topic, TopicConfig};
-use crate::remoting::header::PopMessageRequestHeader;
+use crate::caller::Caller;
+use crate::context::limits::check_offset;
+use crate::context::polls::request_bytes;
+use crate::context::{Context, attributes};
+use crate::error::Error;
 
 /// `initMode`: a group without an offset starts at the end.
 const INIT_MAX: i32 = 1;

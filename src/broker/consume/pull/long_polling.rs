@@ -4,16 +4,16 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
+use quorate_base::env::lock;
+use quorate_base::filter::Filter;
+use quorate_base::model::limits::{self, Limit};
+use quorate_base::model::shares::{Holder, Share, Shares};
+use quorate_base::model::{QueueId, QueueOffset, Topic};
+use quorate_store::Arrival;
 use tokio::sync::oneshot;
 
-use crate::broker::consume::wakeups::{EXAMINED_MAX, Wakeups};
-use crate::broker::context::tombstones;
-use crate::env::lock;
-use crate::filter::Filter;
-use crate::model::limits::{self, Limit};
-use crate::model::shares::{Holder, Share, Shares};
-use crate::model::{QueueId, QueueOffset, Topic};
-use crate::store::Arrival;
+use crate::consume::wakeups::{EXAMINED_MAX, Wakeups};
+use crate::context::tombstones;
 
 #[derive(Debug)]
 pub(crate) struct Holds {
@@ -158,8 +158,9 @@ impl Drop for Hold {
 
 #[cfg(test)]
 mod tests {
+    use quorate_base::message::{PropertiesRef, tags_code};
+
     use super::*;
-    use crate::message::{PropertiesRef, tags_code};
 
     fn arrive(holds: &Holds, topic: &Topic, offset: u64, tag: &str) {
         holds.arrived(Arrival {

@@ -7,14 +7,14 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use quorate_base::env::lock;
+use quorate_base::model::Group;
+use quorate_protocol::remoting::Client;
 use tokio::time::Instant;
 
-use crate::broker::clients::registry::{Clients, ConsumerGroup};
-use crate::broker::clients::relay;
-use crate::broker::context::Context;
-use crate::env::lock;
-use crate::model::Group;
-use crate::remoting::Client;
+use crate::clients::registry::{Clients, ConsumerGroup};
+use crate::clients::relay;
+use crate::context::Context;
 
 /// How long a result is reused, including a negative one.
 const CACHE_TIME: Duration = Duration::from_secs(2);

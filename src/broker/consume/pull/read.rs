@@ -3,15 +3,16 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use quorate_store::{Read, ReadLimits, ReadStatus};
+
 use super::state::Pulls;
 use super::validation::Pull;
-use crate::broker::consume::cold::cold_distance;
-use crate::broker::context::Context;
-use crate::broker::context::ha::Ha;
-use crate::broker::context::queues::QueueRead;
-use crate::broker::error::Error;
-use crate::broker::throttle::read::Meter;
-use crate::store::{Read, ReadLimits, ReadStatus};
+use crate::consume::cold::cold_distance;
+use crate::context::Context;
+use crate::context::ha::Ha;
+use crate::context::queues::QueueRead;
+use crate::error::Error;
+use crate::throttle::read::Meter;
 
 /// The result of a read, and the state of this replica at that time.
 #[derive(Debug)]

@@ -7,10 +7,11 @@
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use crate::broker::context::Context;
-use crate::env::lock;
-use crate::model::{QueueId, SubscriptionGroupConfig, Topic};
-use crate::replication::{GroupStatus, UnfitCause};
+use quorate_base::env::lock;
+use quorate_base::model::{QueueId, SubscriptionGroupConfig, Topic};
+use quorate_replication::{GroupStatus, UnfitCause};
+
+use crate::context::Context;
 
 /// The leader, as consumers know it.
 pub(crate) const LEADER: i64 = 0;
@@ -93,7 +94,7 @@ pub(crate) fn in_zone(context: &Context, zone: &str) -> Option<Arc<[i64]>> {
 
 /// Returns a number that is the same for all pulls from a queue.
 pub(crate) fn spread(topic: &Topic, queue_id: QueueId) -> usize {
-    let hash = crate::message::crc32(topic.as_str().as_bytes()).wrapping_add(queue_id.0);
+    let hash = quorate_base::message::crc32(topic.as_str().as_bytes()).wrapping_add(queue_id.0);
     usize::try_from(hash).unwrap_or(0)
 }
 
@@ -152,9 +153,10 @@ fn able(status: &GroupStatus, silent_ms: u64) -> Vec<i64> {
 
 #[cfg(test)]
 mod tests {
+    use quorate_base::model::{Group, LogIndex, PhysicalOffset, Term};
+    use quorate_replication::{MemberStatus, ReplicaState};
+
     use super::*;
-    use crate::model::{Group, LogIndex, PhysicalOffset, Term};
-    use crate::replication::{MemberStatus, ReplicaState};
 
     #[test]
     fn readers_go_where_the_rules_of_rocketmq_send_them() {

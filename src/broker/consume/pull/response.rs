@@ -4,21 +4,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_base::model::QueueOffset;
+use quorate_protocol::remoting::header::PullMessageResponseHeader;
+use quorate_replication::Role;
+use quorate_store::{Read, ReadStatus};
 
 use super::read::Observed;
 use super::replica_selection::{self, Choice, Place};
 use super::state::Pulls;
 use super::validation::{Pull, PullRequest};
 use super::verdict::{AT_LEADER_PAUSE, PullStatus, Verdict, verdict};
-use crate::broker::consume::numbers::signed;
-use crate::broker::consume::offsets::cursors::Pulled;
-use crate::broker::context::ha::Ha;
-use crate::broker::outcome::Outcome;
-use crate::broker::stats::Got;
-use crate::model::QueueOffset;
-use crate::remoting::header::PullMessageResponseHeader;
-use crate::replication::Role;
-use crate::store::{Read, ReadStatus};
+use crate::consume::numbers::signed;
+use crate::consume::offsets::cursors::Pulled;
+use crate::context::ha::Ha;
+use crate::outcome::Outcome;
+use crate::stats::Got;
 
 #[derive(Debug)]
 pub(crate) struct PullResult {

@@ -2,17 +2,18 @@
 
 use std::sync::Arc;
 
+use quorate_base::model::QueueOffset;
+use quorate_protocol::remoting::header::PullMessageRequestHeader;
+
 use super::replica_selection;
 use super::response::{PullResult, redirect};
 use super::state::Pulls;
 use super::validation::PullRequest;
-use crate::broker::caller::Caller;
-use crate::broker::consume::offsets::cursors::Puller;
-use crate::broker::error::Error;
-use crate::broker::outcome::Outcome;
-use crate::broker::throttle::read::Reader;
-use crate::model::QueueOffset;
-use crate::remoting::header::PullMessageRequestHeader;
+use crate::caller::Caller;
+use crate::consume::offsets::cursors::Puller;
+use crate::error::Error;
+use crate::outcome::Outcome;
+use crate::throttle::read::Reader;
 
 impl Pulls {
     /// Returns messages, or holds the request until there are some. The adapter chooses `T`, so that a held pull is boxed

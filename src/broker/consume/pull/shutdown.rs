@@ -4,10 +4,9 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use quorate_base::env::lock;
+use quorate_base::model::CLIENTS_COME;
 use tokio::time::Instant;
-
-use crate::env::lock;
-use crate::model::CLIENTS_COME;
 
 /// Tracks the consumers that still pull from a broker that is shutting down or in maintenance.
 #[derive(Debug, Default)]

@@ -6,10 +6,10 @@ use super::long_polling::Holds;
 use super::peer_subscriptions::PeerSubscriptions;
 use super::replica_selection::Followers;
 use super::shutdown::Leaving;
-use crate::broker::clients::registry::Clients;
-use crate::broker::consume::offsets::consumer::ConsumerOffsets;
-use crate::broker::context::Context;
-use crate::broker::stats::Stats;
+use crate::clients::registry::Clients;
+use crate::consume::offsets::consumer::ConsumerOffsets;
+use crate::context::Context;
+use crate::stats::Stats;
 
 #[derive(Debug)]
 pub(crate) struct Pulls {

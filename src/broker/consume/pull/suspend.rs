@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_base::filter::Filter;
+use quorate_store::ReadStatus;
 use tokio::time::{Instant, timeout_at};
 
 use super::long_polling::Hold;
@@ -11,10 +13,8 @@ use super::response::{PullResult, redirect};
 use super::state::Pulls;
 use super::validation::{FLAG_SUSPEND, Pull, PullRequest};
 use super::verdict::verdict;
-use crate::broker::error::Error;
-use crate::broker::outcome::Outcome;
-use crate::filter::Filter;
-use crate::store::ReadStatus;
+use crate::error::Error;
+use crate::outcome::Outcome;
 
 /// The longest hold during shutdown and maintenance. Held pulls hide the consumers that do not know the new leader.
 const LEAVING_HOLD: Duration = Duration::from_secs(1);

@@ -1,8 +1,9 @@
+use quorate_base::model::QueueOffset;
+use quorate_protocol::remoting::ResponseCode;
+use quorate_store::{Read, ReadStatus};
+
 use super::read::Observed;
 use super::verdict::*;
-use crate::model::QueueOffset;
-use crate::remoting::ResponseCode;
-use crate::store::{Read, ReadStatus};
 
 fn observed(status: ReadStatus, led: bool) -> Observed {
     let zero = QueueOffset(0);

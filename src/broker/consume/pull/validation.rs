@@ -3,22 +3,23 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_base::filter::{self, Filter};
+use quorate_base::model::shares::{Holder, Share};
+use quorate_base::model::{Perm, QueueId, QueueOffset, SubscriptionGroupConfig, Topic};
+use quorate_config::BrokerConfig;
+use quorate_protocol::remoting::body::MessageModel;
+use quorate_protocol::remoting::header::PullMessageRequestHeader;
+
 use super::state::Pulls;
-use crate::broker::caller::Caller;
-use crate::broker::clients::registry::{ConsumerGroup, check_expression_type};
-use crate::broker::consume::cold::is_cold;
-use crate::broker::consume::numbers::unsigned;
-use crate::broker::consume::offsets::cursors::Puller;
-use crate::broker::context::polls::request_bytes;
-use crate::broker::context::{Context, is_system_group, lite_topics};
-use crate::broker::error::Error;
-use crate::broker::throttle::read::{Meter, Reader};
-use crate::config::BrokerConfig;
-use crate::filter::{self, Filter};
-use crate::model::shares::{Holder, Share};
-use crate::model::{Perm, QueueId, QueueOffset, SubscriptionGroupConfig, Topic};
-use crate::remoting::body::MessageModel;
-use crate::remoting::header::PullMessageRequestHeader;
+use crate::caller::Caller;
+use crate::clients::registry::{ConsumerGroup, check_expression_type};
+use crate::consume::cold::is_cold;
+use crate::consume::numbers::unsigned;
+use crate::consume::offsets::cursors::Puller;
+use crate::context::polls::request_bytes;
+use crate::context::{Context, is_system_group, lite_topics};
+use crate::error::Error;
+use crate::throttle::read::{Meter, Reader};
 
 /// `sysFlag`: the broker may hold the request. Source of the flags: RocketMQ `PullSysFlag`.
 pub(super) const FLAG_SUSPEND: i32 = 0x2;

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use quorate_base::model::QueueOffset;
+use quorate_store::ReadStatus;
+
 use super::read::Observed;
-use crate::model::QueueOffset;
-use crate::store::ReadStatus;
 
 /// Delays a redirect to the leader. A consumer that does not know the leader yet would retry here in a tight loop.
 pub(super) const AT_LEADER_PAUSE: Duration = Duration::from_millis(200);

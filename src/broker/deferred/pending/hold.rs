@@ -4,16 +4,17 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use quorate_base::env::LogOnce;
+use quorate_base::model::PhysicalOffset;
+use quorate_base::warn;
 use tokio::sync::watch;
 
 use super::policy::{Observed, Policy};
-use crate::broker::context::{Context, blocking};
-use crate::broker::deferred::state::Deferred;
-use crate::broker::deferred::task::pause;
-use crate::broker::deferred::{delay, timer, transaction};
-use crate::broker::error::Error;
-use crate::env::LogOnce;
-use crate::model::PhysicalOffset;
+use crate::context::{Context, blocking};
+use crate::deferred::state::Deferred;
+use crate::deferred::task::pause;
+use crate::deferred::{delay, timer, transaction};
+use crate::error::Error;
 
 /// The oldest position that the pending messages of one service depend on.
 pub(crate) type Needed = Result<Option<PhysicalOffset>, Error>;
@@ -30,7 +31,7 @@ pub(crate) async fn start(deferred: Arc<Deferred>, popped: impl Fn() -> Needed +
         Ok(store.clean()?)
     });
     if let Err(error) = started.await {
-        tracing::warn!(%error, "cannot apply retention at startup; will retry");
+        warn!(%error, "cannot apply retention at startup; will retry");
     }
 }
 
@@ -47,7 +48,7 @@ pub(crate) async fn run(
         let (reader, popped, held_before) = (Arc::clone(&deferred), popped.clone(), held);
         let first = blocking(move || durably_needed(&reader, &popped, held_before)).await;
         let first = failures.ok_or_log(first, |error| {
-            tracing::warn!(%error, "cannot find the oldest pending message; retention is paused");
+            warn!(%error, "cannot find the oldest pending message; retention is paused");
         });
         held = first.unwrap_or_default();
         let reader = Arc::clone(&deferred);

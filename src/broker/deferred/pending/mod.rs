@@ -16,10 +16,12 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::broker::context::Context;
-use crate::broker::error::Error;
-use crate::model::{PhysicalOffset, QueueId, QueueOffset, Topic};
-use crate::store::Draft;
+use quorate_base::error;
+use quorate_base::model::{PhysicalOffset, QueueId, QueueOffset, Topic};
+use quorate_store::Draft;
+
+use crate::context::Context;
+use crate::error::Error;
 
 pub(crate) mod hold;
 mod policy;
@@ -75,7 +77,7 @@ impl Pending {
     pub(crate) fn report_dropped(&self, kind: Kind, count: u64, reason: &dyn std::fmt::Display) {
         if count > 0 {
             self.dropped[kind as usize].fetch_add(count, Ordering::Relaxed);
-            tracing::error!(kind = kind.name(), count, %reason, "dropping pending messages");
+            error!(kind = kind.name(), count, %reason, "dropping pending messages");
         }
     }
 

@@ -2,7 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use crate::model::PhysicalOffset;
+use quorate_base::error;
+use quorate_base::model::PhysicalOffset;
 
 /// The state of the log and the disk.
 #[derive(Debug, Clone, Copy)]
@@ -71,7 +72,7 @@ impl Policy {
         self.blocker.take_if(|(position, _)| *position != log.first_needed);
         let (_, since) = *self.blocker.get_or_insert((log.first_needed, now));
         if now.duration_since(since) >= log.grace && self.given_up < oldest_end {
-            tracing::error!(
+            error!(
                 segment = %log.start,
                 "the disk is full and the pending messages of the oldest segment cannot be moved; deleting \
                  them so that the broker can accept messages again. Add disk space"
@@ -83,8 +84,9 @@ impl Policy {
 
 #[cfg(test)]
 mod tests {
+    use quorate_base::env::Clock;
+
     use super::*;
-    use crate::env::Clock;
 
     const GRACE: Duration = Duration::from_secs(30);
     const LOG: Observed = Observed {

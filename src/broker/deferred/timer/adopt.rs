@@ -5,15 +5,16 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use quorate_base::message::{Record, key};
+use quorate_base::model::{QueueOffset, system_topic};
+use quorate_store::Draft;
+
 use super::schedule;
 use super::state::{ORIGIN, queue_end};
-use crate::broker::context::Context;
-use crate::broker::deferred::redelivery::Redelivery;
-use crate::broker::deferred::state::Deferred;
-use crate::broker::error::Error;
-use crate::message::{Record, key};
-use crate::model::{QueueOffset, system_topic};
-use crate::store::Draft;
+use crate::context::Context;
+use crate::deferred::redelivery::Redelivery;
+use crate::deferred::state::Deferred;
+use crate::error::Error;
 
 /// How often [`adopted_until`] checks whether the wheel is loaded.
 const LOADED_INTERVAL: Duration = Duration::from_millis(20);

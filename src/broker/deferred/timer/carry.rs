@@ -3,23 +3,25 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_base::message::{Record, key};
+use quorate_base::model::{PhysicalOffset, QueueId, QueueOffset, Topic, system_topic};
+use quorate_base::{debug, error};
+use quorate_metadata::MetadataCommand;
+use quorate_replication::{self as replication, LeaderPermit};
+use quorate_store::{Draft, Read, ReadLimits, ReadStatus};
+
 use super::deliver::was_delivered;
 use super::load::{load, read_timers};
 use super::state::queue_start;
 use super::task::{BATCH_BYTES, BATCH_COUNT, Rolled, Task};
 use super::wheel::{Entry, Timer};
-use crate::broker::context::blocking;
-use crate::broker::deferred::destination;
-use crate::broker::deferred::pending::position_from;
-use crate::broker::deferred::redelivery::{Batch, Redelivery};
-use crate::broker::deferred::state::Deferred;
-use crate::broker::deferred::task::IDLE;
-use crate::broker::error::Error;
-use crate::message::{Record, key};
-use crate::metadata::MetadataCommand;
-use crate::model::{PhysicalOffset, QueueId, QueueOffset, Topic, system_topic};
-use crate::replication::{self, LeaderPermit};
-use crate::store::{Draft, Read, ReadLimits, ReadStatus};
+use crate::context::blocking;
+use crate::deferred::destination;
+use crate::deferred::pending::position_from;
+use crate::deferred::redelivery::{Batch, Redelivery};
+use crate::deferred::state::Deferred;
+use crate::deferred::task::IDLE;
+use crate::error::Error;
 
 /// How often the leader searches for messages to roll.
 const ROLL_INTERVAL_MS: u64 = 60_000;
@@ -115,7 +117,7 @@ impl Task {
         let batch = drafts.into_iter().reduce(Draft::with).map(Batch::from).unwrap_or_default();
         match batch.carrying(&self.deferred).commit(&self.deferred, permit, command).await {
             Ok(()) => {
-                tracing::debug!(count, "timer messages re-appended before their segments expire");
+                debug!(count, "timer messages re-appended before their segments expire");
                 self.count_max = BATCH_COUNT;
             }
             Err(replication::Error::Refused(_)) if count > 1 => {
@@ -123,7 +125,7 @@ impl Task {
                 return Ok(false);
             }
             Err(replication::Error::Refused(reason)) => {
-                tracing::error!(reason, "cannot re-append a timer message");
+                error!(reason, "cannot re-append a timer message");
             }
             Err(error) => {
                 self.settled = None;
@@ -197,7 +199,7 @@ impl Copies {
             match copy.draft() {
                 Ok(draft) => copies.drafts.push(draft),
                 Err(error) => {
-                    tracing::error!(
+                    error!(
                         queue_offset = %record.queue_offset,
                         %error,
                         "cannot re-append a timer message"

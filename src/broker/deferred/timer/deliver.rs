@@ -4,24 +4,25 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_base::message::{Record, key};
+use quorate_base::model::{FeatureLevel, QueueId, Topic, system_topic};
+use quorate_base::trace;
+use quorate_metadata::MetadataCommand;
+use quorate_replication::{self as replication, LeaderPermit};
+use quorate_store::Draft;
 
 use super::load::load;
 use super::state::ORIGIN;
 use super::task::{BATCH_BYTES, BATCH_COUNT, Task};
 use super::wheel::Timer;
 use super::{overtake, schedule};
-use crate::broker::context::{Context, blocking};
-use crate::broker::deferred::pending::{self, Kind};
-use crate::broker::deferred::redelivery::{Batch, Redelivery};
-use crate::broker::deferred::state::Deferred;
-use crate::broker::deferred::task::IDLE;
-use crate::broker::error::Error;
-use crate::broker::stats::MessageType;
-use crate::message::{Record, key};
-use crate::metadata::MetadataCommand;
-use crate::model::{FeatureLevel, QueueId, Topic, system_topic};
-use crate::replication::{self, LeaderPermit};
-use crate::store::Draft;
+use crate::context::{Context, blocking};
+use crate::deferred::pending::{self, Kind};
+use crate::deferred::redelivery::{Batch, Redelivery};
+use crate::deferred::state::Deferred;
+use crate::deferred::task::IDLE;
+use crate::error::Error;
+use crate::stats::MessageType;
 
 /// The pause after a search for messages that may overtake, as a multiple of its duration. It visits every due message.
 const SEARCH_PAUSE_FACTOR: u32 = 3;
@@ -84,7 +85,7 @@ impl Task {
         let batch = Batch::of(drafts.into_iter().flatten(), MessageType::Delay);
         match batch.commit(deferred, permit, MetadataCommand::CommitTimers { claim, first_pending }).await {
             Ok(()) => {
-                tracing::trace!(count, "timer messages delivered");
+                trace!(count, "timer messages delivered");
                 deferred.timers.dequeued.add(count);
                 self.count_max = BATCH_COUNT;
             }

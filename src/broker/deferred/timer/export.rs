@@ -24,17 +24,18 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_base::env::{Disk, File};
+use quorate_base::message::Record;
+use quorate_base::model::{QueueId, QueueOffset, Topic, system_topic};
+use quorate_config::BrokerConfig;
+use quorate_store::QueueEntry;
+
 use super::schedule;
 use super::wheel::Timer;
-use crate::broker::cluster::timer_checkpoint::{self, CheckPoint};
-use crate::broker::context::{Context, blocking};
-use crate::broker::deferred::state::Deferred;
-use crate::broker::error::Error;
-use crate::config::BrokerConfig;
-use crate::env::{Disk, File};
-use crate::message::Record;
-use crate::model::{QueueId, QueueOffset, Topic, system_topic};
-use crate::store::QueueEntry;
+use crate::cluster::timer_checkpoint::{self, CheckPoint};
+use crate::context::{Context, blocking};
+use crate::deferred::state::Deferred;
+use crate::error::Error;
 
 const FOLDER: &str = "timerlog";
 /// While it is being written.
@@ -295,8 +296,9 @@ impl<'a> Log<'a> {
 mod tests {
     use std::collections::BTreeMap;
 
+    use quorate_base::model::{DataVersion, PhysicalOffset};
+
     use super::*;
-    use crate::model::{DataVersion, PhysicalOffset};
 
     const FILE_BYTES: u64 = 200;
     const NOW_MS: i64 = 100_000_000_000;

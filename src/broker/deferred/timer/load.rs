@@ -2,15 +2,17 @@
 
 use std::sync::Arc;
 
+use quorate_base::message::Record;
+use quorate_base::model::{QueueId, QueueOffset, Topic, system_topic};
+use quorate_base::{debug, error};
+use quorate_store::{Read, ReadLimits, ReadStatus};
+
 use super::state::queue_end;
 use super::wheel::{Entry, Wheel};
 use super::{adopt, overtake};
-use crate::broker::context::{Context, blocking};
-use crate::broker::deferred::state::Deferred;
-use crate::broker::error::Error;
-use crate::message::Record;
-use crate::model::{QueueId, QueueOffset, Topic, system_topic};
-use crate::store::{Read, ReadLimits, ReadStatus};
+use crate::context::{Context, blocking};
+use crate::deferred::state::Deferred;
+use crate::error::Error;
 
 /// Limits of one read. Only headers and properties are touched.
 const LOAD: ReadLimits = ReadLimits::same(800, u64::MAX);
@@ -42,7 +44,7 @@ pub(super) async fn load(deferred: &Deferred) -> Result<(), Error> {
                 wheel.skip_to(read.next);
             }
             ReadStatus::OffsetTooSmall | ReadStatus::MessageWasRemoving => {
-                tracing::debug!(queue_offset = %from, "timer wheel records were already deleted");
+                debug!(queue_offset = %from, "timer wheel records were already deleted");
                 wheel.skip_to(read.next.max(read.min));
             }
             _ => return Ok(()),
@@ -61,13 +63,13 @@ fn load_one(wheel: &mut Wheel, bytes: &[u8]) {
                 }
             }
             None => {
-                tracing::error!(
+                error!(
                     queue_offset = %record.queue_offset,
                     "skipping a timer wheel record without a delivery time"
                 );
             }
         },
-        Err(error) => tracing::error!(%error, "skipping an unreadable timer wheel record"),
+        Err(error) => error!(%error, "skipping an unreadable timer wheel record"),
     }
 }
 

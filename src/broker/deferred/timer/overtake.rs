@@ -7,12 +7,13 @@
 use std::collections::HashMap;
 use std::fmt::Write;
 
+use quorate_base::message::{Message, Properties, Record, SysFlag, key};
+use quorate_base::model::{QueueOffset, system_topic};
+use quorate_store::Draft;
+
 use super::wheel::{Timer, Wheel};
-use crate::broker::context::Context;
-use crate::broker::error::Error;
-use crate::message::{Message, Properties, Record, SysFlag, key};
-use crate::model::{QueueOffset, system_topic};
-use crate::store::Draft;
+use crate::context::Context;
+use crate::error::Error;
 
 /// The value of `TIMER_COPY_OF` and `TIMER_DEL_UNIQKEY`.
 const MARK: &str = "QUORATE_OVERTAKEN";

@@ -3,19 +3,20 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_base::env::spawn;
+use quorate_base::message::{Message, Properties, Record, SysFlag, key};
+use quorate_base::model::{QueueId, Topic};
+use quorate_protocol::remoting::header::{RecallMessageRequestHeader, RecallMessageResponseHeader};
+use quorate_store::Draft;
+
 use super::recall_handle::Handle;
 use super::schedule;
 use super::state::queue_end;
 use super::wheel::{Entry, Timer};
-use crate::broker::caller::Caller;
-use crate::broker::deferred::state::Deferred;
-use crate::broker::deferred::target::Target;
-use crate::broker::error::Error;
-use crate::env::spawn;
-use crate::message::{Message, Properties, Record, SysFlag, key};
-use crate::model::{QueueId, Topic};
-use crate::remoting::header::{RecallMessageRequestHeader, RecallMessageResponseHeader};
-use crate::store::Draft;
+use crate::caller::Caller;
+use crate::deferred::state::Deferred;
+use crate::deferred::target::Target;
+use crate::error::Error;
 
 const TAG: &str = "_RECALL_TAG_";
 const BODY: &[u8] = b"0";

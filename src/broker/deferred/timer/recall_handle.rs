@@ -2,8 +2,8 @@
 //!
 //! Source: RocketMQ `RecallMessageHandle`, `SendMessageProcessor.attachRecallHandle`.
 
-use crate::message::{PropertiesRef, key};
-use crate::model::Topic;
+use quorate_base::message::{PropertiesRef, key};
+use quorate_base::model::Topic;
 
 /// A handle, decoded.
 #[derive(Debug, PartialEq, Eq)]

@@ -3,16 +3,16 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
+use quorate_base::model::{DataVersion, QueueOffset};
+use quorate_protocol::remoting::body::PendingCount;
 use serde::Serialize;
 
 use super::schedule;
 use super::state::queue_end;
-use crate::broker::cluster::timer_checkpoint::CheckPoint;
-use crate::broker::context::Context;
-use crate::broker::deferred::state::Deferred;
-use crate::broker::error::Error;
-use crate::model::{DataVersion, QueueOffset};
-use crate::remoting::body::PendingCount;
+use crate::cluster::timer_checkpoint::CheckPoint;
+use crate::context::Context;
+use crate::deferred::state::Deferred;
+use crate::error::Error;
 
 /// Timer statistics. Source: RocketMQ `TimerMessageStore.getDequeueBehind` and related methods.
 #[derive(Debug, Clone, Copy, PartialEq)]

@@ -1,14 +1,15 @@
 //! Where a timer message waits. Source: RocketMQ `HookUtils.handleScheduleMessage`, `transformTimerMessage`,
 //! `TimerMessageStore.isReject`.
 
+use quorate_base::message::{Properties, Record, key};
+use quorate_base::model::{QueueId, Topic, system_topic};
+use quorate_config::BrokerConfig;
+
 use super::state::ORIGIN;
-use crate::broker::context::Context;
-use crate::broker::deferred::state::Deferred;
-use crate::broker::deferred::target::Target;
-use crate::broker::error::Error;
-use crate::config::BrokerConfig;
-use crate::message::{Properties, Record, key};
-use crate::model::{QueueId, Topic, system_topic};
+use crate::context::Context;
+use crate::deferred::state::Deferred;
+use crate::deferred::target::Target;
+use crate::error::Error;
 
 /// The widest slot that Apache RocketMQ supports. It bounds how long one record can hold up the records behind it.
 const SLOT_MS_MAX: i64 = 1000;

@@ -3,20 +3,21 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_base::model::QueueOffset;
+use quorate_base::warn;
+use quorate_metadata::TimerClaim;
 use tokio::sync::watch;
 
 use super::load::{load, reset_wheel};
 use super::state::queue_start;
 use super::task::{BATCH_COUNT, Task};
 use super::{export, schedule};
-use crate::broker::cluster::timer_checkpoint;
-use crate::broker::context::blocking;
-use crate::broker::deferred::pending::{self, Kind};
-use crate::broker::deferred::state::Deferred;
-use crate::broker::deferred::task::{IDLE, Retries, pause};
-use crate::broker::error::Error;
-use crate::metadata::TimerClaim;
-use crate::model::QueueOffset;
+use crate::cluster::timer_checkpoint;
+use crate::context::blocking;
+use crate::deferred::pending::{self, Kind};
+use crate::deferred::state::Deferred;
+use crate::deferred::task::{IDLE, Retries, pause};
+use crate::error::Error;
 
 /// How long a stopping broker waits for its last round.
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -49,14 +50,14 @@ pub(crate) async fn run(deferred: Arc<Deferred>, mut stop: watch::Receiver<bool>
             round = &mut round => round,
         };
         let wait = retries.wait(round, |error| {
-            tracing::warn!(%error, "cannot deliver timer messages; retrying every second");
+            warn!(%error, "cannot deliver timer messages; retrying every second");
         });
         if !pause(&mut stop, wait).await {
             break;
         }
     }
     if let Err(error) = task.export().await {
-        tracing::warn!(
+        warn!(
             %error,
             "cannot write the timer checkpoint; an Apache RocketMQ broker started on this store will \
              redeliver timer messages"

@@ -3,10 +3,11 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use quorate_base::env::{Clock, lock};
+use quorate_base::model::{QueueId, QueueOffset, Topic, system_topic};
+
 use super::wheel::Wheel;
-use crate::broker::context::Context;
-use crate::env::{Clock, lock};
-use crate::model::{QueueId, QueueOffset, Topic, system_topic};
+use crate::context::Context;
 
 /// `level:offset` of the delayed message that a timer record replaces. Never reaches a consumer.
 pub(super) const ORIGIN: &str = "QUORATE_DELAYED_AT";

@@ -3,13 +3,15 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use quorate_base::env::spawn_blocking;
+use quorate_base::model::{QueueOffset, Term};
+use quorate_base::{info, warn};
+use quorate_metadata::{MetadataCommand, TimerClaim};
+use quorate_replication::LeaderPermit;
+
 use super::export;
-use crate::broker::deferred::state::Deferred;
-use crate::broker::error::Error;
-use crate::env::spawn_blocking;
-use crate::metadata::{MetadataCommand, TimerClaim};
-use crate::model::{QueueOffset, Term};
-use crate::replication::LeaderPermit;
+use crate::deferred::state::Deferred;
+use crate::error::Error;
 
 /// The most messages in one batch, which is one log entry.
 pub(super) const BATCH_COUNT: usize = 256;
@@ -53,7 +55,7 @@ impl Task {
         let deferred = &self.deferred;
         let (mut claim, first_pending) = deferred.timers.wheel().nothing_new();
         if let Some(imported) = self.imported {
-            tracing::info!(
+            info!(
                 due_ms = imported.due_ms,
                 queue_offset = %imported.scanned,
                 "resuming timer messages from Apache RocketMQ's timercheck file"
@@ -71,7 +73,7 @@ impl Task {
                 export::remove(&config.store_path_root_dir, &config.config_folder(), &deferred.context.disk)
             };
             if let Ok(Err(error)) = spawn_blocking(remove).await {
-                tracing::warn!(%error, "cannot remove Apache RocketMQ's timer files");
+                warn!(%error, "cannot remove Apache RocketMQ's timer files");
             }
         }
         Ok(())

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use quorate_base::message::PropertiesRef;
+use quorate_base::model::QueueOffset;
+use quorate_metadata::{TimerClaim, TimerProgress};
+
 use super::overtake;
 use super::wheel::{Entry, Timer, Wheel};
-use crate::message::PropertiesRef;
-use crate::metadata::{TimerClaim, TimerProgress};
-use crate::model::QueueOffset;
 
 const PRECISION_MS: i64 = 1000;
 const REPLICAS: usize = 3;

@@ -4,10 +4,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use md5::{Digest, Md5};
-
-use crate::message::{PropertiesRef, key};
-use crate::metadata::{TimerClaim, TimerProgress};
-use crate::model::QueueOffset;
+use quorate_base::message::{PropertiesRef, key};
+use quorate_base::model::QueueOffset;
+use quorate_metadata::{TimerClaim, TimerProgress};
 
 /// Queue offsets are counted by blocks of so many, to know the lowest one that waits without keeping them in order.
 const BLOCK: u64 = 4096;

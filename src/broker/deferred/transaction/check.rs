@@ -7,26 +7,27 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
+use quorate_base::env::{LogOnce, lock};
+use quorate_base::message::{OffsetMessageId, Record, key};
+use quorate_base::model::shares::Holder;
+use quorate_base::model::{Group, Perm, QueueOffset, Topic, TopicConfig, system_topic};
+use quorate_base::warn;
+use quorate_metadata::MetadataCommand;
+use quorate_protocol::remoting::header::CheckTransactionStateRequestHeader;
+use quorate_replication::LeaderPermit;
+use quorate_store::Appended;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::records;
 use super::table::{Half, Table};
 use super::tracker::{PROGRESS_GROUP, Taken, Transactions, committed_progress, first_needed};
-use crate::broker::clients::channel::TransactionCheck;
-use crate::broker::context::{Context, blocking};
-use crate::broker::deferred::pending::Kind;
-use crate::broker::deferred::task::pause;
-use crate::broker::deferred::{destination, pending};
-use crate::broker::error::Error;
-use crate::env::{LogOnce, lock};
-use crate::message::{OffsetMessageId, Record, key};
-use crate::metadata::MetadataCommand;
-use crate::model::shares::Holder;
-use crate::model::{Group, Perm, QueueOffset, Topic, TopicConfig, system_topic};
-use crate::remoting::header::CheckTransactionStateRequestHeader;
-use crate::replication::LeaderPermit;
-use crate::store::Appended;
+use crate::clients::channel::TransactionCheck;
+use crate::context::{Context, blocking};
+use crate::deferred::pending::Kind;
+use crate::deferred::task::pause;
+use crate::deferred::{destination, pending};
+use crate::error::Error;
 
 /// The most concurrent checks.
 const AT_ONCE: usize = 32;
@@ -80,7 +81,7 @@ async fn run_carrying(
             Err(error) if error.is_not_leader() => {}
             carried => {
                 failures.ok_or_log(carried, |error| {
-                    tracing::warn!(%error, "cannot re-append half messages before their segment is deleted; will retry");
+                    warn!(%error, "cannot re-append half messages before their segment is deleted; will retry");
                 });
             }
         }
@@ -122,7 +123,7 @@ async fn run_checks(transactions: &Arc<Transactions>, permit: LeaderPermit, mut 
         if let Err(error) = round(transactions, permit, rest).await
             && !error.is_not_leader()
         {
-            tracing::warn!(%error, "cannot check open transactions; will retry");
+            warn!(%error, "cannot check open transactions; will retry");
         }
     }
 }
@@ -235,7 +236,7 @@ async fn serve_one(
             let op = taken.op()?;
             let kept = records::discarded(&record)?;
             taken.settle(kept.with(op)).await?;
-            tracing::warn!(
+            warn!(
                 %offset,
                 checks = half.checks,
                 topic = system_topic::TRANS_CHECK_MAX,
@@ -305,7 +306,7 @@ async fn ask(
     let is_absent = lock(absent).contains(&group);
     let is_sent = !is_absent && transactions.relay.check_transaction(&group, request(&stored)?).await;
     if !is_sent && lock(absent).insert(group.clone()) {
-        tracing::warn!(%group, "no producer of the group is connected; its transactions remain open");
+        warn!(%group, "no producer of the group is connected; its transactions remain open");
     }
     if (is_sent || holds_up_progress(&half, context.clock.now_ms()))
         && let Some(taken) = take_if_idle(transactions, permit, offset).await?
@@ -365,8 +366,9 @@ async fn commit_progress(transactions: &Transactions, permit: LeaderPermit) -> R
 
 #[cfg(test)]
 mod tests {
+    use quorate_base::model::PhysicalOffset;
+
     use super::*;
-    use crate::model::PhysicalOffset;
 
     const LIMITS: Limits = Limits {
         time_out_ms: 6_000,

@@ -3,23 +3,23 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use quorate_base::env::spawn;
+use quorate_base::message::{OffsetMessageId, Record, SysFlag, key};
+use quorate_base::model::{PhysicalOffset, Topic, system_topic};
+use quorate_protocol::remoting::header::{EndTransactionRequestHeader, ResumeCheckHalfMessageRequestHeader};
 use tokio::time::Instant;
 
 use super::history::behind;
 use super::records;
 use super::tracker::{BUSY_TIMEOUT, Rollback, Transactions};
-use crate::broker::caller::Caller;
-use crate::broker::context::Context;
-use crate::broker::context::requester::RecordPermission;
-use crate::broker::deferred::delay;
-use crate::broker::deferred::redelivery::{Batch, Redelivery};
-use crate::broker::error::Error;
-use crate::broker::outcome::Outcome;
-use crate::broker::stats::MessageType;
-use crate::env::spawn;
-use crate::message::{OffsetMessageId, Record, SysFlag, key};
-use crate::model::{PhysicalOffset, Topic, system_topic};
-use crate::remoting::header::{EndTransactionRequestHeader, ResumeCheckHalfMessageRequestHeader};
+use crate::caller::Caller;
+use crate::context::Context;
+use crate::context::requester::RecordPermission;
+use crate::deferred::delay;
+use crate::deferred::redelivery::{Batch, Redelivery};
+use crate::error::Error;
+use crate::outcome::Outcome;
+use crate::stats::MessageType;
 
 /// Commits or rolls back a transaction.
 ///

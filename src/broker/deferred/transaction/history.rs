@@ -2,15 +2,16 @@
 
 use std::sync::Arc;
 
+use quorate_base::message::{Record, key};
+use quorate_base::model::{PhysicalOffset, QueueOffset, Topic, system_topic};
+use quorate_store::{Boundary, ReadLimits};
+
 use super::records;
 use super::table::Half;
-use crate::broker::context::Context;
-use crate::broker::context::reads::blocking_for_all;
-use crate::broker::context::requester::topic_of;
-use crate::broker::error::Error;
-use crate::message::{Record, key};
-use crate::model::{PhysicalOffset, QueueOffset, Topic, system_topic};
-use crate::store::{Boundary, ReadLimits};
+use crate::context::Context;
+use crate::context::reads::blocking_for_all;
+use crate::context::requester::topic_of;
+use crate::error::Error;
 
 /// Limits of one read.
 pub(super) const READ: ReadLimits = ReadLimits::same(1024, 16 << 20);

@@ -2,15 +2,16 @@
 
 use std::sync::LazyLock;
 
+use quorate_base::env::heap_bytes;
+use quorate_base::model::Topic;
+use quorate_base::model::limits::{self, Limit};
+use quorate_base::model::shares::Holder;
+use quorate_replication::LeaderPermit;
+
 use super::records;
 use super::table::Table;
 use super::tracker::{Transactions, committed_progress};
-use crate::broker::error::Error;
-use crate::env::heap_bytes;
-use crate::model::Topic;
-use crate::model::limits::{self, Limit};
-use crate::model::shares::Holder;
-use crate::replication::LeaderPermit;
+use crate::error::Error;
 
 /// By default, one transaction per 2 KiB of memory. Each takes about an eighth of that.
 static DEFAULT_MAX: LazyLock<usize> =

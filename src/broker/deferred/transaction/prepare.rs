@@ -1,9 +1,10 @@
 //! Decides whether a send starts a transaction.
 
-use crate::broker::context::Context;
-use crate::broker::deferred::delay;
-use crate::broker::error::Error;
-use crate::message::{Properties, SysFlag, key};
+use quorate_base::message::{Properties, SysFlag, key};
+
+use crate::context::Context;
+use crate::deferred::delay;
+use crate::error::Error;
 
 /// Returns whether a message is a half message. A delayed retry is not.
 ///

@@ -7,19 +7,20 @@ use std::fmt::Write as _;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::SocketAddr;
 
-use super::table::Half;
-use crate::broker::deferred::redelivery::Redelivery;
-use crate::broker::deferred::target::Target;
-use crate::broker::error::Error;
-use crate::message::key::{
+use quorate_base::message::key::{
     TRAN_PREPARED_QUEUE_OFFSET as PREPARED_OFFSET, TRANSACTION_CHECK_TIMES as CHECK_TIMES,
 };
-use crate::message::{
+use quorate_base::message::{
     Message, PROPERTIES_MAX, Properties, PropertiesRef, Record, SysFlag, encode_record, key, patch_record,
 };
-use crate::model::shares::Holder;
-use crate::model::{PhysicalOffset, QueueId, QueueOffset, Topic, system_topic};
-use crate::store::{Appended, Draft};
+use quorate_base::model::shares::Holder;
+use quorate_base::model::{PhysicalOffset, QueueId, QueueOffset, Topic, system_topic};
+use quorate_store::{Appended, Draft};
+
+use super::table::Half;
+use crate::deferred::redelivery::Redelivery;
+use crate::deferred::target::Target;
+use crate::error::Error;
 
 /// The transaction's id, which is the message's unique key.
 const TRANSACTION_ID: &str = "__transactionId__";

@@ -8,8 +8,8 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
 
-use crate::model::shares::{Holder, Share, Shares};
-use crate::model::{PhysicalOffset, QueueOffset};
+use quorate_base::model::shares::{Holder, Share, Shares};
+use quorate_base::model::{PhysicalOffset, QueueOffset};
 
 /// What is kept of a half record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -2,13 +2,13 @@
 
 use std::net::SocketAddr;
 
-use super::park;
-use super::records;
+use quorate_base::message::{Message, Properties, PropertiesRef, Record, encode_record, patch_record};
+use quorate_base::model::{PhysicalOffset, QueueId, QueueOffset, Topic, system_topic};
+
 use super::table::{Half, Progress, Table, Take};
-use crate::broker::deferred::redelivery::Redelivery;
-use crate::broker::deferred::target::Target;
-use crate::message::{Message, Properties, PropertiesRef, Record, encode_record, patch_record};
-use crate::model::{PhysicalOffset, QueueId, QueueOffset, Topic, system_topic};
+use super::{park, records};
+use crate::deferred::redelivery::Redelivery;
+use crate::deferred::target::Target;
 
 /// The two queues, and what every client may rely on.
 #[derive(Default)]
@@ -37,7 +37,7 @@ impl Log {
             immunity_ms: None,
             checks: 0,
             fingerprint: transaction as u64,
-            topic: crate::model::shares::Holder::SERVER,
+            topic: quorate_base::model::shares::Holder::SERVER,
             is_apache_copy: false,
         });
         self.owner.push(transaction);
@@ -297,7 +297,7 @@ fn a_copy_counts_the_questions_and_hides_where_it_comes_from() {
     // The copy of a copy is one of the first.
     let second = records::copy(&copy, &of_copy, 2).unwrap();
     assert_eq!(records::read_half(&Record::decode(second.bytes()).unwrap()).first, QueueOffset(5));
-    let appended = crate::store::Appended {
+    let appended = quorate_store::Appended {
         queue_offset: QueueOffset(9),
         position: PhysicalOffset(3000),
         others: Vec::new(),

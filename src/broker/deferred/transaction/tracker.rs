@@ -6,24 +6,25 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_base::env::{lock, spawn};
+use quorate_base::error;
+use quorate_base::message::Record;
+use quorate_base::model::{Group, PhysicalOffset, QueueOffset, Term, Topic};
+use quorate_replication::{self as replication, LeaderPermit};
+use quorate_store::{Appended, Draft, ReadStatus};
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
 use super::history::{READ, behind};
 use super::records;
 use super::table::{Half, Progress, Table, Take};
-use crate::broker::clients::relay::Relay;
-use crate::broker::context::reads::blocking_for_all;
-use crate::broker::context::{Context, blocking};
-use crate::broker::deferred::pending;
-use crate::broker::deferred::redelivery::Batch;
-use crate::broker::deferred::state::Deferred;
-use crate::broker::error::Error;
-use crate::env::{lock, spawn};
-use crate::message::Record;
-use crate::model::{Group, PhysicalOffset, QueueOffset, Term, Topic};
-use crate::replication::{self, LeaderPermit};
-use crate::store::{Appended, Draft, ReadStatus};
+use crate::clients::relay::Relay;
+use crate::context::reads::blocking_for_all;
+use crate::context::{Context, blocking};
+use crate::deferred::pending;
+use crate::deferred::redelivery::Batch;
+use crate::deferred::state::Deferred;
+use crate::error::Error;
 
 /// The consumer group whose offsets are the progress of both queues, as in RocketMQ.
 pub(super) const PROGRESS_GROUP: &str = "CID_RMQ_SYS_TRANS";
@@ -384,7 +385,7 @@ async fn read<T: Send + 'static>(
         let records = (from.0..).zip(&read.records).map(|(offset, bytes)| match Record::decode(bytes) {
             Ok(record) => (record.queue_offset, Some(decode(&record))),
             Err(error) => {
-                tracing::error!(%topic, offset, %error, "cannot read a transaction record");
+                error!(%topic, offset, %error, "cannot read a transaction record");
                 (QueueOffset(offset), None)
             }
         });

@@ -2,9 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use quorate_base::model::{Group, SubscriptionGroupConfig, Topic, TopicConfig};
 use serde::{Deserialize, Serialize};
-
-use crate::model::{Group, SubscriptionGroupConfig, Topic, TopicConfig};
 
 /// Names and values: GET_KVLIST_BY_NAMESPACE (219), GET_BROKER_RUNTIME_INFO (28) and others.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -7,14 +7,14 @@ use serde::{Deserialize, Serialize};
 /// The body of AUTH_CREATE_USER and AUTH_UPDATE_USER, and of the responses to AUTH_GET_USER and AUTH_LIST_USER.
 #[derive(Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct UserInfo {
+pub struct UserInfo {
     /// Absent from responses, unless a Super user signed the request.
-    pub(crate) password: Option<String>,
+    pub password: Option<String>,
     /// `enable` or `disable`.
-    pub(crate) user_status: Option<String>,
+    pub user_status: Option<String>,
     /// `Super` or `Normal`.
-    pub(crate) user_type: Option<String>,
-    pub(crate) username: Option<String>,
+    pub user_type: Option<String>,
+    pub username: Option<String>,
 }
 
 impl fmt::Debug for UserInfo {
@@ -30,28 +30,28 @@ impl fmt::Debug for UserInfo {
 /// The body of AUTH_CREATE_ACL and AUTH_UPDATE_ACL, and of the responses to AUTH_GET_ACL and AUTH_LIST_ACL.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct AclInfo {
-    pub(crate) policies: Vec<PolicyInfo>,
+pub struct AclInfo {
+    pub policies: Vec<PolicyInfo>,
     /// `User:<name>`.
-    pub(crate) subject: Option<String>,
+    pub subject: Option<String>,
 }
 
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct PolicyInfo {
-    pub(crate) entries: Vec<PolicyEntryInfo>,
+pub struct PolicyInfo {
+    pub entries: Vec<PolicyEntryInfo>,
     /// `Custom`, which is the default, or `Default`.
-    pub(crate) policy_type: Option<String>,
+    pub policy_type: Option<String>,
 }
 
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct PolicyEntryInfo {
-    pub(crate) actions: Vec<String>,
+pub struct PolicyEntryInfo {
+    pub actions: Vec<String>,
     /// `Allow` or `Deny`.
-    pub(crate) decision: Option<String>,
+    pub decision: Option<String>,
     /// `*`, `Type:*`, `Type:prefix*` or `Type:name`.
-    pub(crate) resource: Option<String>,
+    pub resource: Option<String>,
     /// IP addresses and CIDR blocks. Empty matches every address.
-    pub(crate) source_ips: Vec<String>,
+    pub source_ips: Vec<String>,
 }

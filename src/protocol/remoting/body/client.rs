@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorate_base::model::{Group, MessageQueue, Topic};
 use serde::{Deserialize, Serialize};
 
-use crate::model::{Group, MessageQueue, Topic};
 use crate::remoting::command::Language;
 
 /// Body of HEART_BEAT (34).
@@ -380,8 +380,8 @@ pub struct SetMessageRequestModeRequestBody {
 /// The response to `GET_ALL_MESSAGE_REQUEST_MODE`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct RequestModes {
-    pub(crate) message_request_mode_map: BTreeMap<Topic, BTreeMap<Group, SetMessageRequestModeRequestBody>>,
+pub struct RequestModes {
+    pub message_request_mode_map: BTreeMap<Topic, BTreeMap<Group, SetMessageRequestModeRequestBody>>,
 }
 
 #[cfg(test)]

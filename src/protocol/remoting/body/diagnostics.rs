@@ -8,35 +8,35 @@ use super::history::TierStatus;
 use crate::tls::Validity;
 
 /// The request field of GET_BROKER_RUNTIME_INFO that selects [`Diagnostics`], and the key of its JSON text in the response.
-pub(crate) const DIAGNOSTICS: &str = "diagnostics";
+pub const DIAGNOSTICS: &str = "diagnostics";
 
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct Diagnostics {
+pub struct Diagnostics {
     /// The Quorate release.
-    pub(crate) version: String,
+    pub version: String,
     /// The wall clock, in milliseconds since 1970.
-    pub(crate) now_ms: i64,
+    pub now_ms: i64,
     /// The number of CommitLog syncs since startup.
-    pub(crate) syncs: u64,
+    pub syncs: u64,
     /// A lower bound of their p99 latency.
-    pub(crate) sync_p99_ms: u64,
-    pub(crate) corrupt_records: u64,
-    pub(crate) limits: Vec<LimitUsage>,
-    pub(crate) subscription_conflicts: Vec<SubscriptionConflict>,
-    pub(crate) certificates: Vec<Validity>,
-    pub(crate) unsupported_features: Vec<UnsupportedFeature>,
-    pub(crate) tier: Option<TierStatus>,
+    pub sync_p99_ms: u64,
+    pub corrupt_records: u64,
+    pub limits: Vec<LimitUsage>,
+    pub subscription_conflicts: Vec<SubscriptionConflict>,
+    pub certificates: Vec<Validity>,
+    pub unsupported_features: Vec<UnsupportedFeature>,
+    pub tier: Option<TierStatus>,
 }
 
 /// A feature of Apache RocketMQ that a broker's settings or store rely on, and Quorate lacks.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct UnsupportedFeature {
+pub struct UnsupportedFeature {
     /// Names the feature, its users and the consequence.
-    pub(crate) problem: String,
-    pub(crate) remedy: String,
-    pub(crate) prevents_conversion: bool,
+    pub problem: String,
+    pub remedy: String,
+    pub prevents_conversion: bool,
 }
 
 impl fmt::Display for UnsupportedFeature {
@@ -47,23 +47,23 @@ impl fmt::Display for UnsupportedFeature {
 
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct LimitUsage {
+pub struct LimitUsage {
     /// A configuration key, [`Self::OPEN_FILES`] or [`Self::MEMORY_MAPS`].
-    pub(crate) name: String,
-    pub(crate) used: u64,
-    pub(crate) max: u64,
+    pub name: String,
+    pub used: u64,
+    pub max: u64,
 }
 
 impl LimitUsage {
-    pub(crate) const OPEN_FILES: &str = "RLIMIT_NOFILE";
-    pub(crate) const MEMORY_MAPS: &str = "vm.max_map_count";
+    pub const OPEN_FILES: &str = "RLIMIT_NOFILE";
+    pub const MEMORY_MAPS: &str = "vm.max_map_count";
 }
 
 /// Two clients of a consumer group whose subscriptions differ.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct SubscriptionConflict {
-    pub(crate) group: String,
-    pub(crate) client_id: String,
-    pub(crate) other_client_id: String,
+pub struct SubscriptionConflict {
+    pub group: String,
+    pub client_id: String,
+    pub other_client_id: String,
 }

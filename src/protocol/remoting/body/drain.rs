@@ -1,55 +1,54 @@
 //! The bodies of `GET_GROUP_STATE`, `GET_DRAIN_REPORT` and `GET_PENDING_MESSAGES`, which are Quorate's own requests.
 
+use quorate_base::model::{Drain, Group, Topic};
 use serde::{Deserialize, Serialize};
-
-use crate::model::{Drain, Group, Topic};
 
 /// What tools need to know about a broker group besides its tables.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct GroupState {
-    pub(crate) drain: Option<Drain>,
+pub struct GroupState {
+    pub drain: Option<Drain>,
     /// The keys that were updated at run time for the whole Raft group.
-    pub(crate) shared_keys: Vec<String>,
+    pub shared_keys: Vec<String>,
     /// The user of `innerClientAuthenticationCredentials`.
-    pub(crate) inner_user: Option<String>,
+    pub inner_user: Option<String>,
     /// The topics that an orderly consumer group reads.
-    pub(crate) consumed_in_order: Vec<Topic>,
+    pub consumed_in_order: Vec<Topic>,
 }
 
 /// The messages that would be lost if a broker group stopped.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct DrainReport {
-    pub(crate) drain: Option<Drain>,
+pub struct DrainReport {
+    pub drain: Option<Drain>,
     /// Whether producers can still add messages.
-    pub(crate) accepts_sends: bool,
+    pub accepts_sends: bool,
     /// The leader's clock.
-    pub(crate) now_ms: i64,
+    pub now_ms: i64,
     /// The sum of the ends of all queues. It grows whenever a message is stored, delivered again or acknowledged by POP.
-    pub(crate) stored: u64,
-    pub(crate) pending: PendingCounts,
+    pub stored: u64,
+    pub pending: PendingCounts,
     /// Those that are not excluded come first.
-    pub(crate) backlogs: Vec<Backlog>,
+    pub backlogs: Vec<Backlog>,
     /// The number of backlogs that are neither excluded nor listed.
-    pub(crate) omitted: u64,
+    pub omitted: u64,
 }
 
 /// The messages of one topic that have not reached one consumer group, or any.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Backlog {
-    pub(crate) kind: BacklogKind,
-    pub(crate) topic: Topic,
-    pub(crate) group: Option<Group>,
+pub struct Backlog {
+    pub kind: BacklogKind,
+    pub topic: Topic,
+    pub group: Option<Group>,
     /// Includes the popped messages that are not acknowledged.
-    pub(crate) messages: u64,
-    pub(crate) excluded: bool,
+    pub messages: u64,
+    pub excluded: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) enum BacklogKind {
+pub enum BacklogKind {
     Lag,
     Retries,
     /// The consumers keep their offsets to themselves, so all retained messages count.
@@ -60,7 +59,7 @@ pub(crate) enum BacklogKind {
 }
 
 impl BacklogKind {
-    pub(crate) fn name(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         match self {
             Self::Lag => "lag",
             Self::Retries => "retries",
@@ -74,39 +73,39 @@ impl BacklogKind {
 /// The messages that a broker group has accepted, and has not yet stored in their topics.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct Pending {
-    pub(crate) counts: PendingCounts,
+pub struct Pending {
+    pub counts: PendingCounts,
     /// The next timer messages, then the next delayed messages, then the oldest transactions.
-    pub(crate) messages: Vec<PendingMessage>,
+    pub messages: Vec<PendingMessage>,
 }
 
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct PendingCounts {
+pub struct PendingCounts {
     /// A recalled message counts until its time.
-    pub(crate) timers: PendingCount,
+    pub timers: PendingCount,
     /// Includes the retries that wait for their delay.
-    pub(crate) delayed: PendingCount,
-    pub(crate) transactions: PendingCount,
+    pub delayed: PendingCount,
+    pub transactions: PendingCount,
 }
 
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct PendingCount {
-    pub(crate) count: u64,
+pub struct PendingCount {
+    pub count: u64,
     /// Absent for transactions.
-    pub(crate) latest_due_ms: Option<i64>,
+    pub latest_due_ms: Option<i64>,
 }
 
 impl PendingCounts {
-    pub(crate) fn named(self) -> [(&'static str, PendingCount); 3] {
+    pub fn named(self) -> [(&'static str, PendingCount); 3] {
         [("timers", self.timers), ("delayed", self.delayed), ("transactions", self.transactions)]
     }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) enum PendingKind {
+pub enum PendingKind {
     Timer,
     Delayed,
     Transaction,
@@ -115,16 +114,16 @@ pub(crate) enum PendingKind {
 /// Has no content of the message, because that needs a permission on its topic. `VIEW_MESSAGE_BY_ID` returns it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct PendingMessage {
-    pub(crate) kind: PendingKind,
+pub struct PendingMessage {
+    pub kind: PendingKind,
     /// The destination.
-    pub(crate) topic: String,
-    pub(crate) msg_id: Option<String>,
-    pub(crate) offset_msg_id: String,
-    pub(crate) born_ms: i64,
-    pub(crate) due_ms: Option<i64>,
+    pub topic: String,
+    pub msg_id: Option<String>,
+    pub offset_msg_id: String,
+    pub born_ms: i64,
+    pub due_ms: Option<i64>,
     /// Of a transaction.
-    pub(crate) producer_group: Option<String>,
+    pub producer_group: Option<String>,
     /// How often the producer was asked for the outcome of a transaction.
-    pub(crate) checks: u32,
+    pub checks: u32,
 }

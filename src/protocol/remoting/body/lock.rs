@@ -1,8 +1,7 @@
 //! Bodies of LOCK_BATCH_MQ (41) and UNLOCK_BATCH_MQ (42).
 
+use quorate_base::model::{Group, MessageQueue};
 use serde::{Deserialize, Serialize};
-
-use crate::model::{Group, MessageQueue};
 
 /// Body of 41 and 42.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

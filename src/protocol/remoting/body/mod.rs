@@ -19,19 +19,18 @@ mod topic;
 
 use std::slice;
 
-use bytes::Bytes;
-
 pub use admin::*;
-pub(crate) use auth::*;
+pub use auth::*;
+use bytes::Bytes;
 pub use client::*;
-pub(crate) use diagnostics::*;
-pub(crate) use drain::*;
+pub use diagnostics::*;
+pub use drain::*;
 pub use ha::*;
-pub(crate) use history::*;
+pub use history::*;
 pub use lock::*;
 pub use offset::*;
 pub use pop::*;
-pub(crate) use quota::*;
+pub use quota::*;
 pub use raft::*;
 pub use register::*;
 pub use route::*;

@@ -2,9 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use quorate_base::model::{DataVersion, MessageQueue, Topic};
 use serde::{Deserialize, Serialize};
-
-use crate::model::{DataVersion, MessageQueue, Topic};
 
 /// Answer to 43, and what consumerOffset.json and lmqConsumerOffset.json hold.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,8 +1,7 @@
 //! Body of BATCH_ACK_MESSAGE (200151).
 
+use quorate_base::model::{Group, Topic};
 use serde::{Deserialize, Serialize};
-
-use crate::model::{Group, Topic};
 
 /// Body of 200151.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]

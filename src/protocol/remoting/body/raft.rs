@@ -94,7 +94,8 @@ pub struct RaftMember {
 
 impl RaftMember {
     /// Returns whether the leader that reports this standby has heard from it recently.
-    pub(crate) fn is_copying(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_copying(&self) -> bool {
         const SILENCE_MAX_MS: u64 = 10_000;
         self.silent_ms.is_some_and(|ms| ms < SILENCE_MAX_MS)
     }
@@ -107,12 +108,14 @@ impl RaftStatus {
     }
 
     /// Returns the role that tools show: the state, or `STANDBY` for a learner that is one.
-    pub(crate) fn role(&self) -> &str {
+    #[doc(hidden)]
+    pub fn role(&self) -> &str {
         if self.is_standby() { "STANDBY" } else { &self.state }
     }
 
     /// Returns whether the replica that reports is in maintenance.
-    pub(crate) fn is_in_maintenance(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_in_maintenance(&self) -> bool {
         self.members.iter().any(|member| member.id == self.id && member.maintenance)
     }
 }

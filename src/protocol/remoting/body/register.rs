@@ -9,10 +9,10 @@ use std::io::{self, BufReader, Read, Take, Write};
 use flate2::Compression;
 use flate2::read::ZlibDecoder;
 use flate2::write::ZlibEncoder;
+use quorate_base::model::{Perm, Topic, TopicConfig, limits};
 use serde::{Deserialize, Serialize};
 
 use super::TopicConfigAndMappingSerializeWrapper;
-use crate::model::{Perm, Topic, TopicConfig, limits};
 use crate::remoting::command::version;
 use crate::remoting::json::{self, Meter};
 
@@ -58,7 +58,8 @@ impl RegisterBrokerBody {
 
     /// Like [`RegisterBrokerBody::decompress`], but fails as soon as `meter` returns false. Inflates one part
     /// at a time.
-    pub(crate) fn decompress_metered(
+    #[doc(hidden)]
+    pub fn decompress_metered(
         bytes: &[u8],
         broker_version: i32,
         meter: Meter<'_>,
@@ -201,9 +202,10 @@ fn topic_to_text(config: &TopicConfig) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::model::DataVersion;
     use proptest::prelude::*;
+    use quorate_base::model::DataVersion;
+
+    use super::*;
 
     fn body() -> RegisterBrokerBody {
         let mut body = RegisterBrokerBody::default();

@@ -4,10 +4,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorate_base::model::Perm;
 use serde::{Deserialize, Serialize};
 
 use super::TopicQueueMappingInfo;
-use crate::model::Perm;
 
 /// Answer to GET_ROUTEINFO_BY_TOPIC (105).
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use quorate_base::model::{Group, MessageQueue, Topic};
 use serde::{Deserialize, Serialize};
 
 use super::SubscriptionData;
-use crate::model::{Group, MessageQueue, Topic};
 
 /// Answer to 202.
 #[derive(Debug, Default, Clone, PartialEq, Serialize, Deserialize)]
@@ -21,60 +21,60 @@ pub struct TopicStatsTable {
 
 /// The request field of GET_CONSUME_STATS and GET_BROKER_CONSUME_STATS that selects [`GroupProgress`] and
 /// [`GroupProgressList`]. A broker that ignores it returns the same documents without their optional members.
-pub(crate) const LAG_AGES: &str = "lagAges";
+pub const LAG_AGES: &str = "lagAges";
 /// The request field of GET_TOPIC_SUMMARIES that selects [`TopicSummary::redelivered`].
-pub(crate) const REDELIVERIES: &str = "redeliveries";
+pub const REDELIVERIES: &str = "redeliveries";
 
 /// [`ConsumeStats`] with the age of the lag.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct GroupProgress {
-    pub(crate) consume_tps: f64,
-    pub(crate) offset_table: BTreeMap<MessageQueue, OffsetWrapper>,
+pub struct GroupProgress {
+    pub consume_tps: f64,
+    pub offset_table: BTreeMap<MessageQueue, OffsetWrapper>,
     /// The age in milliseconds of the oldest unconsumed message of each queue that has one.
-    pub(crate) lag_ages: Option<BTreeMap<MessageQueue, i64>>,
+    pub lag_ages: Option<BTreeMap<MessageQueue, i64>>,
 }
 
 /// The progress in [`ConsumeStatsList`], with a summary of each group.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct GroupProgressList {
-    pub(crate) consume_stats_list: Vec<BTreeMap<Group, Vec<ConsumeStats>>>,
-    pub(crate) summaries: Option<Vec<GroupSummary>>,
+pub struct GroupProgressList {
+    pub consume_stats_list: Vec<BTreeMap<Group, Vec<ConsumeStats>>>,
+    pub summaries: Option<Vec<GroupSummary>>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct GroupSummary {
-    pub(crate) group: Group,
+pub struct GroupSummary {
+    pub group: Group,
     /// The number of connected consumers of both protocols.
-    pub(crate) clients: usize,
+    pub clients: usize,
     /// The age of the oldest unconsumed message, or 0.
-    pub(crate) lag_age_ms: i64,
+    pub lag_age_ms: i64,
 }
 
 /// The response to GET_TOPIC_SUMMARIES.
 #[derive(Debug, Default, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct TopicSummaryTable {
+pub struct TopicSummaryTable {
     /// Topics without messages or traffic are absent.
-    pub(crate) topics: BTreeMap<Topic, TopicSummary>,
+    pub topics: BTreeMap<Topic, TopicSummary>,
 }
 
 /// The size and send rate of a topic in one broker group.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct TopicSummary {
+pub struct TopicSummary {
     /// The number of retained messages.
-    pub(crate) messages: u64,
+    pub messages: u64,
     /// Messages per second over the last minute.
-    pub(crate) put_tps: f64,
+    pub put_tps: f64,
     /// For a dead-letter topic, how many of the examined messages were redelivered.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) redelivered: Option<u64>,
+    pub redelivered: Option<u64>,
     /// Set if the broker has not examined the oldest dead letters.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) is_partial: bool,
+    pub is_partial: bool,
 }
 
 /// Bounds of a queue.

@@ -2,9 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use quorate_base::model::{DataVersion, Group, SubscriptionGroupConfig, Topic, TopicConfig};
 use serde::{Deserialize, Serialize};
-
-use crate::model::{DataVersion, Group, SubscriptionGroupConfig, Topic, TopicConfig};
 
 /// Names of topics.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -5,8 +5,9 @@
 
 use std::sync::{Arc, Weak};
 
-use crate::model::limits::{Exceeded, Limit};
-use crate::model::shares::{Holder, Share};
+use quorate_base::model::limits::{Exceeded, Limit};
+use quorate_base::model::shares::{Holder, Share};
+
 use crate::remoting::budget::Reservation;
 use crate::remoting::signature::{Secret, Signer};
 

@@ -7,34 +7,32 @@
 
 mod account;
 mod outbox;
-pub(crate) mod proxy;
+pub mod proxy;
 mod reader;
 mod writer;
 
 use std::collections::HashMap;
-use std::fmt;
 use std::hash::{Hash, Hasher};
-use std::io;
 use std::net::SocketAddr;
 use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
+use std::{fmt, io};
 
+use account::Account;
+use outbox::Outbox;
+use quorate_base::env::lock;
+use quorate_base::model::limits::Exceeded;
+use quorate_base::model::shares::Holder;
+use quorate_base::warn;
+pub(super) use reader::{Socket, drive};
 use tokio::sync::{Notify, oneshot};
-use tracing::warn;
 
 use super::anonymous::AnonymousBudget;
 use super::budget::InputBudget;
 use super::command::{Command, SerializeType};
 use super::signature::{self, Credentials, Secret, Signer};
-use crate::env::lock;
-use crate::model::limits::Exceeded;
-use crate::model::shares::Holder;
-use account::Account;
-use outbox::Outbox;
-
-pub(super) use reader::{Socket, drive};
 
 /// What a server does with the requests that it gets.
 pub trait Service: Send + Sync + 'static {
@@ -215,17 +213,20 @@ impl Connection {
     }
 
     /// Records who has signed the request that is being handled.
-    pub(crate) fn set_signer(&self, name: Option<&str>, secret: Option<&Secret>) {
+    #[doc(hidden)]
+    pub fn set_signer(&self, name: Option<&str>, secret: Option<&Secret>) {
         self.account().set_signer(name, secret);
     }
 
     /// Charges `holder` for the request that is being handled and, unless that was forwarded, for the connection.
-    pub(crate) fn charge_to(&self, holder: Holder, is_forwarded: bool) -> Result<(), Exceeded> {
+    #[doc(hidden)]
+    pub fn charge_to(&self, holder: Holder, is_forwarded: bool) -> Result<(), Exceeded> {
         self.account().charge_to(holder, is_forwarded)
     }
 
     /// Returns who has signed the request that is being handled. The next frame can change it.
-    pub(crate) fn signer(&self) -> Arc<Signer> {
+    #[doc(hidden)]
+    pub fn signer(&self) -> Arc<Signer> {
         Arc::clone(&self.account().signer)
     }
 
@@ -261,21 +262,25 @@ impl Connection {
     }
 
     /// Returns whether the connection is encrypted.
-    pub(crate) fn is_tls(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_tls(&self) -> bool {
         self.0.is_tls.load(Ordering::Relaxed)
     }
 
     /// Lifts the limits of an unauthenticated connection. Each later request still needs its own signature.
-    pub(crate) fn mark_authenticated(&self) {
+    #[doc(hidden)]
+    pub fn mark_authenticated(&self) {
         self.0.is_authenticated.store(true, Ordering::Relaxed);
     }
 
-    pub(crate) fn is_authenticated(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_authenticated(&self) -> bool {
         self.0.is_authenticated.load(Ordering::Relaxed)
     }
 
     /// Records that the peer has sent a message. Returns true the first time.
-    pub(crate) fn mark_sender(&self) -> bool {
+    #[doc(hidden)]
+    pub fn mark_sender(&self) -> bool {
         !self.0.has_sent.swap(true, Ordering::Relaxed)
     }
 
@@ -442,7 +447,8 @@ impl Connection {
     }
 
     /// Lets the connection read one more request while the result lives. For a response that is only being delayed.
-    pub(crate) fn release_slot(&self) -> impl Drop + Send + '_ {
+    #[doc(hidden)]
+    pub fn release_slot(&self) -> impl Drop + Send + '_ {
         struct Released<'a>(&'a AtomicUsize);
         impl Drop for Released<'_> {
             fn drop(&mut self) {

@@ -24,7 +24,7 @@ const READ_BYTES: usize = 4 << 10;
 
 /// Reads past the header, which precedes a TLS handshake, and lets `acceptor` take the connection. Returns the stream and
 /// the input so far: the header, if any, and the start of the plaintext.
-pub(crate) async fn accept(mut socket: TcpStream, acceptor: &Acceptor) -> io::Result<(Stream, BytesMut)> {
+pub async fn accept(mut socket: TcpStream, acceptor: &Acceptor) -> io::Result<(Stream, BytesMut)> {
     let mut input = BytesMut::new();
     let mut rest = loop {
         if let Some(length) = length(&input).filter(|length| *length < input.len()) {
@@ -41,7 +41,7 @@ pub(crate) async fn accept(mut socket: TcpStream, acceptor: &Acceptor) -> io::Re
 }
 
 /// Returns the version 1 header for a connection to `server` on behalf of `client`.
-pub(crate) fn header(client: SocketAddr, server: SocketAddr) -> String {
+pub fn header(client: SocketAddr, server: SocketAddr) -> String {
     let v6 = |ip| match ip {
         IpAddr::V4(ip) => ip.to_ipv6_mapped(),
         IpAddr::V6(ip) => ip,
@@ -54,13 +54,13 @@ pub(crate) fn header(client: SocketAddr, server: SocketAddr) -> String {
 }
 
 /// Takes the header off the front of `buf`; an empty one if there is none, `None` if more has to arrive first.
-pub(crate) fn take(buf: &mut BytesMut) -> Option<BytesMut> {
+pub fn take(buf: &mut BytesMut) -> Option<BytesMut> {
     let length = length(buf)?;
     (length <= buf.len()).then(|| buf.split_to(length))
 }
 
 /// Returns the client that a header names. It names none if the proxy connects for itself.
-pub(crate) fn client(header: &[u8]) -> Option<SocketAddr> {
+pub fn client(header: &[u8]) -> Option<SocketAddr> {
     let (address, port): (IpAddr, u16) = if header.starts_with(TEXT) {
         let mut words = str::from_utf8(header).ok()?.split_ascii_whitespace().skip(1);
         words.next().filter(|kind| kind.starts_with("TCP"))?;

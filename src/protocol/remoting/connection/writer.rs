@@ -12,12 +12,12 @@ use bytes::{Buf, Bytes};
 use futures_util::future::CatchUnwind;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
+use quorate_base::env::lock;
+use quorate_base::{debug, error};
 use tokio::io::{AsyncWrite, AsyncWriteExt};
-use tracing::{debug, error};
 
 use super::outbox::{Batch, Next};
 use super::{Asked, Connection};
-use crate::env::lock;
 use crate::remoting::command::Command;
 
 /// As many pieces as one system call gets; Linux takes 1024, but a pull answer has fewer than this.

@@ -14,12 +14,11 @@ use std::collections::HashMap;
 
 use bytes::Buf;
 
+use super::FrameError;
 use crate::remoting::body::Body;
 use crate::remoting::command::{Command, Language, SerializeType};
 use crate::remoting::ext_fields::ExtFields;
 use crate::remoting::json;
-
-use super::FrameError;
 
 /// Reads a header; the body stays empty.
 pub(super) fn decode(mut header: &[u8]) -> Result<Command, FrameError> {

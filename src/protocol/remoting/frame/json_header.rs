@@ -2,12 +2,11 @@
 
 use std::borrow::Cow;
 
+use super::FrameError;
 use crate::remoting::body::Body;
 use crate::remoting::command::{Command, Language, SerializeType};
 use crate::remoting::ext_fields::ExtFields;
 use crate::remoting::json::{self, Scanner, push_string};
-
-use super::FrameError;
 
 /// The fields of a header up to this size refer to one copy of it, which is cheaper than a copy of each key and value.
 const COPIED_BYTES_MAX: usize = 2 << 10;

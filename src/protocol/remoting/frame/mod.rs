@@ -16,11 +16,10 @@ mod error;
 mod json_header;
 
 use bytes::{Buf, Bytes, BytesMut};
+pub use error::FrameError;
 
 use super::command::{Command, SerializeType};
 use super::ext_fields::ExtFields;
-
-pub use error::FrameError;
 
 const PREFIX: usize = 4;
 const HEADER_LENGTH_MAX: usize = 0xff_ffff;
@@ -39,7 +38,7 @@ pub fn decode(buf: &mut BytesMut, frame_bytes_max: usize) -> Result<Option<Comma
 }
 
 /// Decodes exactly one frame, whose length [`total_length`] has returned. The body shares the memory of `frame`.
-pub(crate) fn decode_complete(mut frame: Bytes) -> Result<Command, FrameError> {
+pub fn decode_complete(mut frame: Bytes) -> Result<Command, FrameError> {
     let length = frame.get_u32();
     let word = frame.try_get_u32().map_err(|_| FrameError::HeaderLength { header: 0, frame: length })?;
     let [kind, high, middle, low] = word.to_be_bytes();
@@ -60,7 +59,7 @@ pub(crate) fn decode_complete(mut frame: Bytes) -> Result<Command, FrameError> {
 }
 
 /// Returns the length of the frame at the front of `buf`, its own length field included.
-pub(crate) fn total_length(buf: &[u8], frame_bytes_max: usize) -> Result<Option<usize>, FrameError> {
+pub fn total_length(buf: &[u8], frame_bytes_max: usize) -> Result<Option<usize>, FrameError> {
     let Some(prefix) = buf.first_chunk::<PREFIX>() else { return Ok(None) };
     let length = u32::from_be_bytes(*prefix);
     // Java counts the length field itself when it compares with its limit.

@@ -1,8 +1,7 @@
 //! Headers of topic, group and broker administration.
 
+use quorate_base::model::{Group, Topic};
 use serde::{Deserialize, Serialize};
-
-use crate::model::{Group, Topic};
 
 /// UPDATE_AND_CREATE_TOPIC (17).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,8 +1,7 @@
 //! Headers by which clients and brokers know and notify each other.
 
+use quorate_base::model::{Group, Topic};
 use serde::{Deserialize, Serialize};
-
-use crate::model::{Group, Topic};
 
 /// UNREGISTER_CLIENT (35). The .NET client NewLife.RocketMQ sends none of its fields.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -3,30 +3,30 @@
 use serde::{Deserialize, Serialize};
 
 /// `true` in the response of a broker group that rejected a request because it is draining. The request had no effect.
-pub(crate) const DRAINING: &str = "quorateDraining";
+pub const DRAINING: &str = "quorateDraining";
 
 /// UPDATE_DRAIN (30040).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct UpdateDrainRequestHeader {
+pub struct UpdateDrainRequestHeader {
     /// False cancels the drain.
-    pub(crate) draining: bool,
+    pub draining: bool,
     /// For how long the group still accepts sends. A drain that has started keeps its period.
-    pub(crate) grace_seconds: Option<u32>,
+    pub grace_seconds: Option<u32>,
 }
 
 /// GET_DRAIN_REPORT (30042). Commas separate the names.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct GetDrainReportRequestHeader {
-    pub(crate) excluded_groups: Option<String>,
-    pub(crate) excluded_topics: Option<String>,
+pub struct GetDrainReportRequestHeader {
+    pub excluded_groups: Option<String>,
+    pub excluded_topics: Option<String>,
 }
 
 /// GET_PENDING_MESSAGES (30043).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct GetPendingMessagesRequestHeader {
+pub struct GetPendingMessagesRequestHeader {
     /// The most messages to list of each kind.
-    pub(crate) max_num: u32,
+    pub max_num: u32,
 }

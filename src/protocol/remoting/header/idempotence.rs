@@ -3,17 +3,17 @@
 use std::time::Duration;
 
 /// `true` in every response to GET_RAFT_STATUS, including an error response, of a broker that deduplicates sends.
-pub(crate) const IDEMPOTENT_SENDS: &str = "quorateIdempotentSends";
+pub const IDEMPOTENT_SENDS: &str = "quorateIdempotentSends";
 
 /// Identifies one client request (10, 310, 320 or 36) across its attempts. Unique across gateways and their restarts.
-pub(crate) const SEND_ID: &str = "quorateSendId";
+pub const SEND_ID: &str = "quorateSendId";
 
 /// The maximum length of a [`SEND_ID`], which consists of ASCII letters and digits.
-pub(crate) const SEND_ID_BYTES_MAX: usize = 32;
+pub const SEND_ID_BYTES_MAX: usize = 32;
 
 /// Marks a replay and gives the milliseconds since the first attempt. The broker returns the first result if it has stored the
 /// message, and code 14 if it cannot tell.
-pub(crate) const REPLAY_MS: &str = "quorateReplayMs";
+pub const REPLAY_MS: &str = "quorateReplayMs";
 
 /// A gateway never replays a send later than this after its first attempt.
-pub(crate) const REPLAY_WINDOW: Duration = Duration::from_secs(30);
+pub const REPLAY_WINDOW: Duration = Duration::from_secs(30);

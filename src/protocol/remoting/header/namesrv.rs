@@ -1,11 +1,10 @@
 //! Headers of requests to a name server.
 
+use quorate_base::model::Topic;
 use serde::{Deserialize, Serialize};
 
-use crate::model::Topic;
-
 /// The ext field in which clients name their zone, in route lookups and in pulls.
-pub(crate) const ZONE_NAME: &str = "__ZONE_NAME";
+pub const ZONE_NAME: &str = "__ZONE_NAME";
 
 /// PUT_KV_CONFIG (100).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -215,8 +214,8 @@ pub struct BrokerHeartbeatRequestHeader {
 }
 
 /// An extra field of REGISTER_BROKER, which Apache's name servers ignore: distinguishes Raft groups of the same name.
-pub(crate) const GROUP_INCARNATION: &str = "groupIncarnation";
+pub const GROUP_INCARNATION: &str = "groupIncarnation";
 /// Another one: the incarnation that a forced promotion has ended. Its members lose their routes at once.
-pub(crate) const SUPERSEDED_INCARNATION: &str = "supersededIncarnation";
+pub const SUPERSEDED_INCARNATION: &str = "supersededIncarnation";
 /// An extra field of the response: why the name server ignored the registration. The code is SUCCESS, as in RocketMQ.
-pub(crate) const REGISTRATION_IGNORED: &str = "ignored";
+pub const REGISTRATION_IGNORED: &str = "ignored";

@@ -1,8 +1,7 @@
 //! Headers about offsets: commit, query, bounds, search, reset.
 
+use quorate_base::model::{Group, Topic};
 use serde::{Deserialize, Serialize};
-
-use crate::model::{Group, Topic};
 
 /// QUERY_CONSUMER_OFFSET (14).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,8 +1,7 @@
 //! Headers of POP: 200050 to 200055.
 
+use quorate_base::model::{Group, Topic};
 use serde::{Deserialize, Serialize};
-
-use crate::model::{Group, Topic};
 
 /// POP_MESSAGE (200050).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,8 +1,7 @@
 //! Headers of PULL_MESSAGE (11) and LITE_PULL_MESSAGE (361).
 
+use quorate_base::model::{Group, Topic};
 use serde::{Deserialize, Serialize};
-
-use crate::model::{Group, Topic};
 
 /// Source: RocketMQ `PullMessageRequestHeader`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,7 +43,8 @@ impl PullMessageRequestHeader {
     /// Bit of `sys_flag`: the broker may hold the request.
     pub const MAY_BE_HELD: i32 = 2;
     /// Bit of `sys_flag`: `commit_offset` is valid.
-    pub(crate) const COMMITS_OFFSET: i32 = 1;
+    #[doc(hidden)]
+    pub const COMMITS_OFFSET: i32 = 1;
     /// Bit of `sys_flag`: the subscription is in the header.
     pub const HAS_SUBSCRIPTION: i32 = 4;
 

@@ -1,8 +1,7 @@
 //! Headers by which tools look at messages and queues.
 
+use quorate_base::model::{Group, Topic};
 use serde::{Deserialize, Serialize};
-
-use crate::model::{Group, Topic};
 
 /// QUERY_MESSAGE (12). The field `_UNIQUE_KEY_QUERY`, if `true`, says that the key is a unique key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

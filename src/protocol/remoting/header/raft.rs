@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 /// The ext field with the gRPC port in every response to GET_RAFT_STATUS, including an error response, of a broker that has one.
 /// A gateway thus learns it from its probes.
-pub(crate) const GRPC_PORT: &str = "quorateGrpcPort";
+pub const GRPC_PORT: &str = "quorateGrpcPort";
 
 /// RAFT_ADD_PEER (30002) and RAFT_ADD_STANDBY (30052).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,9 +27,9 @@ pub struct RaftPeerRequestHeader {
 /// A further field of RAFT_REJOIN (30005).
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct RaftAcceptLossRequestHeader {
+pub struct RaftAcceptLossRequestHeader {
     /// Instead of adding the member, the receiver stops waiting for the member's lost store.
-    pub(crate) accept_loss: bool,
+    pub accept_loss: bool,
 }
 
 /// RAFT_TRANSFER_LEADER (30004).
@@ -43,27 +43,27 @@ pub struct RaftTransferLeaderRequestHeader {
 /// RAFT_FINALIZE_UPGRADE (30006).
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct RaftFinalizeUpgradeRequestHeader {
+pub struct RaftFinalizeUpgradeRequestHeader {
     /// Only checks that all members support the new level.
-    pub(crate) dry_run: bool,
+    pub dry_run: bool,
 }
 
 /// RAFT_SET_MAINTENANCE (30050) and RAFT_SET_STANDBYS (30053).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct RaftMembersRequestHeader {
+pub struct RaftMembersRequestHeader {
     /// The members' numbers, separated by commas.
     peer_ids: String,
     /// Starts their maintenance, or ends it; makes them standbys, or voters.
-    pub(crate) enabled: bool,
+    pub enabled: bool,
 }
 
 impl RaftMembersRequestHeader {
-    pub(crate) fn new(ids: &[u64], enabled: bool) -> Self {
+    pub fn new(ids: &[u64], enabled: bool) -> Self {
         Self { peer_ids: ids.iter().map(u64::to_string).collect::<Vec<_>>().join(","), enabled }
     }
 
-    pub(crate) fn ids(&self) -> Result<Vec<u64>, String> {
+    pub fn ids(&self) -> Result<Vec<u64>, String> {
         let ids: Result<Vec<u64>, _> = self.peer_ids.split(',').map(str::parse).collect();
         ids.map_err(|_| "peerIds: expected numbers that are separated by commas".to_owned())
     }
@@ -72,28 +72,28 @@ impl RaftMembersRequestHeader {
 /// RAFT_READ_LOG (30056). The response's body is a part of the result, which can exceed a frame.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct RaftReadLogRequestHeader {
+pub struct RaftReadLogRequestHeader {
     /// Reads the snapshot at this position instead of entries.
-    pub(crate) snapshot: Option<u64>,
-    pub(crate) first_index: u64,
-    pub(crate) last_index: u64,
+    pub snapshot: Option<u64>,
+    pub first_index: u64,
+    pub last_index: u64,
     /// Bytes of the result that the caller has already.
-    pub(crate) skip: usize,
+    pub skip: usize,
 }
 
 /// The response to RAFT_READ_LOG (30056).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct RaftReadLogResponseHeader {
+pub struct RaftReadLogResponseHeader {
     /// Bytes of the whole result.
-    pub(crate) total: usize,
+    pub total: usize,
 }
 
 /// RAFT_SET_PREFERRED_LEADERS (30051).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct RaftSetPreferredLeadersRequestHeader {
+pub struct RaftSetPreferredLeadersRequestHeader {
     /// Such as `n1;zone:east`. If it is empty, each replica uses its own `preferredLeaderIds`.
     #[serde(default)]
-    pub(crate) preferred_leaders: String,
+    pub preferred_leaders: String,
 }

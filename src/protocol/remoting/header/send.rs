@@ -1,8 +1,8 @@
 //! Headers of sends (10, 310, 320, 324, 325), their answers, and CONSUMER_SEND_MSG_BACK (36).
 
+use quorate_base::model::{Group, MessageQueue, Topic, system_topic};
 use serde::{Deserialize, Serialize};
 
-use crate::model::{Group, MessageQueue, Topic, system_topic};
 use crate::remoting::code::RequestCode;
 use crate::remoting::command::{Command, HeaderError};
 

@@ -1,11 +1,10 @@
 //! Headers of transactions and recalls.
 
+use quorate_base::model::{Group, Topic};
 use serde::{Deserialize, Serialize};
 
-use crate::model::{Group, Topic};
-
 /// `true` in an END_TRANSACTION whose `topic` and `msgId` must be those of the half message. Apache RocketMQ ignores it.
-pub(crate) const VERIFY_MESSAGE: &str = "quorateVerifyMessage";
+pub const VERIFY_MESSAGE: &str = "quorateVerifyMessage";
 
 /// END_TRANSACTION (37).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

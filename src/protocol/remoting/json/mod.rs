@@ -17,12 +17,10 @@ mod writer;
 
 use std::borrow::Cow;
 
+pub use reader::{Error, Meter, Note, Place, UNMETERED, from_file, from_str_located};
+pub(super) use scanner::{Fault, Scanner};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-
-pub use reader::Error;
-pub(crate) use reader::{Meter, Note, Place, UNMETERED, from_file, from_str_located};
-pub(super) use scanner::{Fault, Scanner};
 pub use writer::Style;
 pub(super) use writer::push_string;
 
@@ -60,6 +58,6 @@ pub fn from_str<T: DeserializeOwned>(text: &str) -> Result<T, Error> {
 }
 
 /// Like [`from_slice`], but fails as soon as `meter` returns false.
-pub(crate) fn from_slice_metered<T: DeserializeOwned>(bytes: &[u8], meter: Meter<'_>) -> Result<T, Error> {
+pub fn from_slice_metered<T: DeserializeOwned>(bytes: &[u8], meter: Meter<'_>) -> Result<T, Error> {
     reader::read(&to_text(bytes), meter)
 }

@@ -46,8 +46,9 @@ fn equal(block: u64, byte: u8) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     proptest! {
         #[test]

@@ -3,20 +3,20 @@
 use std::borrow::Cow;
 use std::fmt;
 
+use quorate_base::env::{decode_text, without_json_comments};
 use serde::de::value::{StrDeserializer, U32Deserializer};
 use serde::de::{self, DeserializeOwned, DeserializeSeed, IntoDeserializer, Visitor};
 use serde::forward_to_deserialize_any;
 
 use super::scanner::{DEPTH_MAX, Fault, Scanner};
-use crate::env::{decode_text, without_json_comments};
 
 /// Receives the estimated memory of each decoded value, in bytes, and returns false to stop decoding.
 ///
 /// A few bytes of JSON can decode to a struct of hundreds, so the length of a document does not bound its memory.
-pub(crate) type Meter<'a> = &'a dyn Fn(usize) -> bool;
+pub type Meter<'a> = &'a dyn Fn(usize) -> bool;
 
 /// For documents from a trusted source.
-pub(crate) const UNMETERED: Meter<'static> = &|_| true;
+pub const UNMETERED: Meter<'static> = &|_| true;
 
 /// The estimated memory of a value beyond its own size: its key, and the overhead of allocator and collection.
 const VALUE_OVERHEAD_BYTES: usize = 16;
@@ -47,16 +47,16 @@ pub(super) fn read<T: DeserializeOwned>(text: &str, meter: Meter<'_>) -> Result<
 
 /// A position in a document.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Place {
+pub struct Place {
     /// Starts at 1.
-    pub(crate) line: usize,
+    pub line: usize,
     /// The name of the member at that position.
-    pub(crate) field: Option<String>,
+    pub field: Option<String>,
 }
 
 /// Something in a file that is probably a mistake.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Note {
+pub enum Note {
     UnknownField,
     /// A later member has the same name.
     Overridden,
@@ -66,7 +66,7 @@ pub(crate) enum Note {
 type Notes = Vec<(Place, Note)>;
 
 /// Reads a file that a server wrote and a person may have edited. An error names its line.
-pub(crate) fn from_file<T: DeserializeOwned>(bytes: &[u8]) -> std::result::Result<T, String> {
+pub fn from_file<T: DeserializeOwned>(bytes: &[u8]) -> std::result::Result<T, String> {
     let text = without_json_comments(&decode_text(bytes));
     let mut reader = Reader { is_file: true, ..Reader::new(&text, 0, UNMETERED) };
     reader.document().map_err(|error| {
@@ -76,9 +76,7 @@ pub(crate) fn from_file<T: DeserializeOwned>(bytes: &[u8]) -> std::result::Resul
 }
 
 /// Reads a document that a person wrote. Also returns the members that were skipped. An error comes with its place.
-pub(crate) fn from_str_located<T: DeserializeOwned>(
-    text: &str,
-) -> std::result::Result<(T, Notes), (Place, String)> {
+pub fn from_str_located<T: DeserializeOwned>(text: &str) -> std::result::Result<(T, Notes), (Place, String)> {
     let text = without_json_comments(text);
     let mut reader = Reader { is_file: true, skipped: Some(Vec::new()), ..Reader::new(&text, 0, UNMETERED) };
     let value = reader.document().map_err(|error| reader.locate(&text, &error))?;

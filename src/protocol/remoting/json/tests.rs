@@ -1,10 +1,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
+use quorate_base::model::{MessageQueue, Topic};
 use serde::Deserialize;
 
 use super::*;
-use crate::model::{MessageQueue, Topic};
 
 #[derive(Debug, Default, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]

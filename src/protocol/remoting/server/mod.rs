@@ -9,11 +9,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
+use quorate_base::{error, warn};
 use tokio::net::{TcpStream, ToSocketAddrs, lookup_host};
 use tokio::sync::watch;
 use tokio::task::{Id, JoinError, JoinSet};
 use tokio::time::{MissedTickBehavior, interval};
-use tracing::{Instrument, debug_span, error, warn};
+use tracing::{Instrument, debug_span};
 
 use super::admission::{Admission, Gate};
 use super::budget::InputBudget;
@@ -79,12 +80,14 @@ impl Server {
     }
 
     /// Lets `acceptor` decide between TLS and plaintext. Without one, the server accepts only plaintext.
-    pub(crate) fn with_tls(self, acceptor: Acceptor) -> Self {
+    #[doc(hidden)]
+    pub fn with_tls(self, acceptor: Acceptor) -> Self {
         Self { tls: Some(acceptor), ..self }
     }
 
     /// Restricts PROXY headers and unauthenticated connections.
-    pub(crate) fn with_admission(self, admission: Option<Admission>) -> Self {
+    #[doc(hidden)]
+    pub fn with_admission(self, admission: Option<Admission>) -> Self {
         Self { gate: Gate::new(admission), ..self }
     }
 
@@ -103,12 +106,14 @@ impl Server {
         self.accept_each(run, shutdown).await;
     }
 
-    pub(crate) fn config(&self) -> &ServerConfig {
+    #[doc(hidden)]
+    pub fn config(&self) -> &ServerConfig {
         &self.config
     }
 
     /// Like [`Self::serve`], with a task of the caller's protocol for each connection.
-    pub(crate) async fn accept_each<F>(self, mut run: impl FnMut(Accepted) -> F, shutdown: impl Future)
+    #[doc(hidden)]
+    pub async fn accept_each<F>(self, mut run: impl FnMut(Accepted) -> F, shutdown: impl Future)
     where
         F: Future<Output = ()> + Send + 'static,
     {
@@ -148,7 +153,7 @@ impl Server {
                     }
                     if !full && let Some(accepted) = Accepted::new(socket, tls.clone(), &mut gate, &config, stopped.clone()) {
                         let connection = accepted.connection.clone();
-                        let span = debug_span!("connection", peer = %connection.peer());
+                        let span = debug_span!(target: quorate_base::log_target!(), "connection", peer = %connection.peer());
                         open.insert(connections.spawn(run(accepted).instrument(span)).id(), (descriptor, connection));
                     }
                 }
@@ -174,7 +179,7 @@ impl Server {
 }
 
 /// A connection that the server has admitted and that has sent nothing yet.
-pub(crate) struct Accepted {
+pub struct Accepted {
     socket: Socket,
     connection: Connection,
     limits: Limits,
@@ -199,17 +204,17 @@ impl Accepted {
         Some(Self { socket, connection, limits, stopped })
     }
 
-    pub(crate) fn connection(&self) -> &Connection {
+    pub fn connection(&self) -> &Connection {
         &self.connection
     }
 
     /// Returns the budget for large requests until the connection has authenticated, on a server that limits such connections.
-    pub(crate) fn anonymous_input(&self) -> Option<InputBudget> {
+    pub fn anonymous_input(&self) -> Option<InputBudget> {
         self.limits.anonymous.map(|budget| budget.input)
     }
 
     /// Resolves when the server shuts down.
-    pub(crate) fn stopping(&self) -> impl Future<Output = ()> + Send + use<> {
+    pub fn stopping(&self) -> impl Future<Output = ()> + Send + use<> {
         let mut stopped = self.stopped.clone();
         async move {
             let _ = stopped.wait_for(|stopped| *stopped).await;
@@ -217,7 +222,7 @@ impl Accepted {
     }
 
     /// Completes the PROXY header and the TLS handshake, if any. Returns the stream and the plaintext that has been read.
-    pub(crate) async fn establish(self) -> io::Result<(Stream, BytesMut)> {
+    pub async fn establish(self) -> io::Result<(Stream, BytesMut)> {
         self.socket.establish_for(&self.connection, &self.limits).await
     }
 }

@@ -1,13 +1,13 @@
 use std::sync::Mutex;
 
 use bytes::{Bytes, BytesMut};
+use quorate_base::env::spawn;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use super::*;
-use crate::env::spawn;
 use crate::remoting::client::{Client, ClientConfig};
 use crate::remoting::code::{RequestCode, ResponseCode};
 use crate::remoting::command::{Command, Language, SerializeType};

@@ -4,8 +4,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-
-use crate::env::lock;
+use quorate_base::env::lock;
 
 #[derive(Default)]
 pub(in crate::tier) struct Faults(Mutex<Option<fastrand::Rng>>);

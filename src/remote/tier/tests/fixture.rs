@@ -6,16 +6,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_base::env::{Clock, Disk};
+use quorate_base::filter::Filter;
+use quorate_base::message::Message;
+use quorate_base::model::{PhysicalOffset, QueueId, QueueOffset, Topic};
+use quorate_metadata::HistoryChange;
+use quorate_metadata::history::{HistoryTable, Upload};
+use quorate_store::{Draft, Listener, Opened, Read, ReadLimits, Store, StoreConfig};
 use tempfile::TempDir;
 
 use crate::bucket::{Access, Location};
-use crate::env::{Clock, Disk};
-use crate::filter::Filter;
-use crate::message::Message;
-use crate::metadata::HistoryChange;
-use crate::metadata::history::{HistoryTable, Upload};
-use crate::model::{PhysicalOffset, QueueId, QueueOffset, Topic};
-use crate::store::{Draft, Listener, Opened, Read, ReadLimits, Store, StoreConfig};
 use crate::tier::{Error, Tier, TierSettings, Uploader};
 
 pub(super) const FOLDER: &str = "cluster/group/1";
@@ -67,12 +67,12 @@ impl Fixture {
     /// Appends a message a second after the last one.
     pub(super) fn send(&mut self, topic: &str, queue_id: u32, tag: &str, len: usize) {
         self.clock.jump_ms(1000);
-        let Opened { store, writer, committer } = &mut self.opened;
+        let Opened { writer, committer, .. } = &mut self.opened;
         let (body, properties) = ("x".repeat(len), format!("TAGS\u{1}{tag}\u{2}"));
         let draft = Draft::new(&Message::plain(topic, queue_id, &body, &properties)).unwrap();
-        let len = draft.len();
-        let appended = writer.append(&mut [draft]).remove(0).unwrap();
-        let record = store.written_slice(appended.position, len);
+        let mut drafts = [draft];
+        let appended = writer.append(&mut drafts).remove(0).unwrap();
+        let record = bytes::Bytes::copy_from_slice(drafts[0].bytes());
         committer.commit(appended.position, &record).unwrap();
         let (record, position, time_ms) =
             (record.to_vec().into(), appended.position, appended.store_timestamp);

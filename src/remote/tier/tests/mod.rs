@@ -6,14 +6,14 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use fixture::{Fixture, overwrite, queue};
+use quorate_base::env::Disk;
+use quorate_base::filter::Filter;
+use quorate_base::model::{PhysicalOffset, QueueId, QueueOffset, Topic};
+use quorate_metadata::HistoryChange;
+use quorate_store::ReadStatus;
 
 use super::pack::BLOCK_BYTES;
 use super::{Error, Request};
-use crate::env::Disk;
-use crate::filter::Filter;
-use crate::metadata::HistoryChange;
-use crate::model::{PhysicalOffset, QueueId, QueueOffset, Topic};
-use crate::store::ReadStatus;
 
 const SMALL_SEGMENT: u64 = 16 << 10;
 

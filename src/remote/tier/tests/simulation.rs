@@ -3,11 +3,12 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use quorate_base::env::Disk;
+use quorate_base::filter::Filter;
+use quorate_base::model::{QueueId, Topic};
+use quorate_store::ReadStatus;
+
 use super::fixture::{Fixture, overwrite};
-use crate::env::Disk;
-use crate::filter::Filter;
-use crate::model::{QueueId, Topic};
-use crate::store::ReadStatus;
 
 const TOPICS: [&str; 3] = ["A", "Bb", "Cc"];
 

@@ -1,11 +1,11 @@
 //! Who may copy the log of a master that has a cluster secret.
 
+use quorate_config::TlsMode;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::*;
-use crate::config::TlsMode;
-use crate::replication::PeerPolicy;
+use crate::PeerPolicy;
 
 fn auth(secret: &str, enforces: bool, lists_all: bool) -> Option<Arc<PeerAuth>> {
     let (is_listed, report) = (Box::new(move |_| lists_all), Box::new(|_| {}));

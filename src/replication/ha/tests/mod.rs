@@ -8,16 +8,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use proptest::prelude::*;
+use quorate_base::env::{Clock, Disk, spawn};
+use quorate_base::message::{Message, SysFlag};
+use quorate_base::model::{Group, PhysicalOffset, QueueId, QueueOffset, Topic, system_topic};
+use quorate_metadata::{Metadata, MetadataCommand, TimerClaim};
+use quorate_store::{Draft, Listener, Mirror, Opened, Retention, Store, StoreConfig};
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 
 use super::super::{Error, FlushMode, PeerAuth, QueueLimits, Replication};
 use super::*;
-use crate::env::{Clock, Disk, spawn};
-use crate::message::{Message, SysFlag};
-use crate::metadata::{Metadata, MetadataCommand, TimerClaim};
-use crate::model::{Group, PhysicalOffset, QueueId, QueueOffset, Topic, system_topic};
-use crate::store::{Draft, Listener, Mirror, Opened, Retention, Store, StoreConfig};
 
 const SEGMENT: u64 = 16 << 10;
 const SOON: Duration = Duration::from_secs(20);
@@ -155,7 +155,7 @@ fn content(store: &Store, from: PhysicalOffset) -> (Vec<u8>, Vec<(String, u64, u
     let mut entries = Vec::new();
     for (topic, _, queue) in store.queues().all() {
         for offset in queue.min_offset().0..queue.max_offset().0 {
-            let entry = queue.entry(crate::model::QueueOffset(offset)).unwrap().unwrap();
+            let entry = queue.entry(quorate_base::model::QueueOffset(offset)).unwrap().unwrap();
             if entry.position >= from {
                 entries.push((topic.to_string(), offset, entry.position.0));
             }

@@ -7,14 +7,15 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::env::{Change, Clock, Disk, Faults};
-use crate::filter::Filter;
-use crate::message::{Message, Record};
-use crate::metadata::{Metadata, MetadataCommand, REVIVE_GROUP};
-use crate::model::{Group, Perm, QueueId, QueueOffset, Topic, TopicConfig};
-use crate::replication::crashes::{LIMITS, Loss, NOW_MS, Said, at_every_change, folder};
-use crate::replication::{Error, FlushMode, PendingAppend, QueueLimits, Replication};
-use crate::store::{Draft, IndexQuery, Listener, Opened, ReadStatus, Retention, Store, StoreConfig};
+use quorate_base::env::{Change, Clock, Disk, Faults};
+use quorate_base::filter::Filter;
+use quorate_base::message::{Message, Record};
+use quorate_base::model::{Group, Perm, QueueId, QueueOffset, Topic, TopicConfig};
+use quorate_metadata::{Metadata, MetadataCommand, REVIVE_GROUP};
+use quorate_store::{Draft, IndexQuery, Listener, Opened, ReadStatus, Retention, Store, StoreConfig};
+
+use crate::crashes::{LIMITS, Loss, NOW_MS, Said, at_every_change, folder};
+use crate::{Error, FlushMode, PendingAppend, QueueLimits, Replication};
 
 /// When all segments are old, whatever the machine's clock says.
 const LATER_MS: i64 = 9_000_000_000_000;

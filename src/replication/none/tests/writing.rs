@@ -4,14 +4,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crate::env::{Clock, Disk, Faults, spawn};
-use crate::filter::Filter;
-use crate::message::Message;
-use crate::metadata::Metadata;
-use crate::model::{QueueId, QueueOffset, Topic};
-use crate::replication::crashes::{LIMITS, folder};
-use crate::replication::{FlushMode, PendingAppend, QueueLimits, Replication};
-use crate::store::{Draft, Listener, Store, StoreConfig};
+use quorate_base::env::{Clock, Disk, Faults, spawn};
+use quorate_base::filter::Filter;
+use quorate_base::message::Message;
+use quorate_base::model::{QueueId, QueueOffset, Topic};
+use quorate_metadata::Metadata;
+use quorate_store::{Draft, Listener, Store, StoreConfig};
+
+use crate::crashes::{LIMITS, folder};
+use crate::{FlushMode, PendingAppend, QueueLimits, Replication};
 
 const BYTES_MAX: usize = 1 << 20;
 const PATIENCE: Duration = Duration::from_secs(60);

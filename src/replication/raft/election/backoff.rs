@@ -4,10 +4,10 @@
 
 use std::time::Duration;
 
+use quorate_base::env::Random;
 use tokio::time::Instant;
 
-use crate::env::Random;
-use crate::replication::raft::types::VOTE_TIMEOUT;
+use crate::raft::types::VOTE_TIMEOUT;
 
 pub(super) struct Backoff {
     unit: Duration,

@@ -15,15 +15,16 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use openraft::async_runtime::WatchReceiver as _;
+use quorate_base::info;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use crate::replication::raft::context::Context;
-use crate::replication::raft::fitness::Fitness;
-use crate::replication::raft::peers::{Addresses, LogStart};
-use crate::replication::raft::recovery::Restrictions;
-use crate::replication::raft::storage::Raft;
-use crate::replication::raft::transport::{LeaseGrant, wire};
-use crate::replication::raft::types::{LogId, log_id};
+use crate::raft::context::Context;
+use crate::raft::fitness::Fitness;
+use crate::raft::peers::{Addresses, LogStart};
+use crate::raft::recovery::Restrictions;
+use crate::raft::storage::Raft;
+use crate::raft::transport::{LeaseGrant, wire};
+use crate::raft::types::{LogId, log_id};
 
 /// The pause before the other voters are asked again. Their grants expire within about a heartbeat of this replica's.
 const RETRY: Duration = Duration::from_millis(10);
@@ -108,7 +109,7 @@ impl EarlyElection {
             && self.followed(raft) == Some((term, leader))
             && let Some(release) = self.grant.release(term)
         {
-            tracing::info!(peer = leader, term, "the leader refuses connections; starting an election");
+            info!(peer = leader, term, "the leader refuses connections; starting an election");
             self.term.store(term + 1, Ordering::SeqCst);
             // An error means that Raft has stopped.
             let _ = raft.trigger().elect(false).await;

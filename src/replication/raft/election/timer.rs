@@ -9,15 +9,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver as _;
+use quorate_base::info;
 use tokio::time::Instant;
 
 use super::backoff::Backoff;
 use super::early::EarlyElection;
-use crate::replication::raft::context::Context;
-use crate::replication::raft::fitness::Fitness;
-use crate::replication::raft::peers::{Contact, LogStart};
-use crate::replication::raft::recovery::Restrictions;
-use crate::replication::raft::storage::Raft;
+use crate::raft::context::Context;
+use crate::raft::fitness::Fitness;
+use crate::raft::peers::{Contact, LogStart};
+use crate::raft::recovery::Restrictions;
+use crate::raft::storage::Raft;
 
 /// Patience is this many times the longest recent delay.
 const DELAY_FACTOR: u32 = 4;
@@ -121,7 +122,7 @@ impl ElectionTimer {
             }
             Some(_) => "the leader is transferring leadership to this replica".to_owned(),
         };
-        tracing::info!(
+        info!(
             group = self.context.settings.group,
             id = self.context.id(),
             term,

@@ -12,6 +12,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use quorate_base::env::lock;
+use quorate_base::{info, warn};
 use tokio::time::Instant;
 
 pub(crate) use self::progress::{Peak, SAMPLE_INTERVAL, Stage};
@@ -20,8 +22,7 @@ use super::context::Context;
 use super::storage::Raft;
 use super::transport::wire;
 use super::transport::wire::FitnessReport;
-use crate::env::lock;
-use crate::replication::{Probed, Unfit, UnfitCause};
+use crate::{Probed, Unfit, UnfitCause};
 
 /// How long a delay, a failed probe or another voter's report is remembered. Replicas notice the start and the end of a common
 /// fault at different times, and none may look better than the others in between.
@@ -296,9 +297,9 @@ impl Fitness {
                     _ if cause == std::mem::replace(&mut logged, cause) => {}
                     Some(Unfit { cause, reason }) => {
                         let remedy = cause.remedy();
-                        tracing::warn!(group, id, "this replica is unfit to lead: {reason}; {remedy}");
+                        warn!(group, id, "this replica is unfit to lead: {reason}; {remedy}");
                     }
-                    None => tracing::info!(group, id, "this replica is fit to lead again"),
+                    None => info!(group, id, "this replica is fit to lead again"),
                 }
             }
         };
@@ -320,7 +321,7 @@ impl FitnessReport {
             Some(report) => report.clone(),
             None if hello.full => Self {
                 cause: UnfitCause::StorageFull as u32,
-                reason: crate::store::DISK_FULL.into(),
+                reason: quorate_store::DISK_FULL.into(),
                 ..Self::default()
             },
             None => Self::default(),
@@ -337,7 +338,7 @@ impl FitnessReport {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::replication::raft::fitness::Stage;
+    use crate::raft::fitness::Stage;
 
     const MS: Duration = Duration::from_millis(1);
 

@@ -9,12 +9,13 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use openraft::async_runtime::WatchReceiver as _;
+use quorate_base::env::next_tick;
+use quorate_base::model::Term;
+use quorate_base::warn;
 use tokio::time::Instant;
 
-use crate::env::next_tick;
-use crate::model::Term;
-use crate::replication::raft::context::Context;
-use crate::replication::raft::storage::Raft;
+use crate::raft::context::Context;
+use crate::raft::storage::Raft;
 
 /// Time between two samples.
 pub(crate) const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
@@ -165,7 +166,7 @@ impl Sampler {
     fn paused(&mut self, length: Duration, now: Instant) {
         let is_repeated = self.pause.is_some_and(|(end, _)| now - end < length + STARVATION_WINDOW);
         if !is_repeated {
-            tracing::warn!(
+            warn!(
                 elapsed_ms = length.as_millis(),
                 "the process stalled; check its CPU limit, memory and disk, and the load of its host"
             );

@@ -7,15 +7,15 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use openraft::async_runtime::WatchReceiver as _;
+use quorate_base::model::CLIENTS_COME;
 use tokio::time::Instant;
 
-use crate::model::CLIENTS_COME;
-use crate::replication::Error;
-use crate::replication::raft::context::{Context, current_term};
-use crate::replication::raft::fitness::Fitness;
-use crate::replication::raft::peers::{Addresses, Contact, LogStart};
-use crate::replication::raft::storage::Raft;
-use crate::replication::raft::transport::wire::{FitnessReport, HelloResponse};
+use crate::Error;
+use crate::raft::context::{Context, current_term};
+use crate::raft::fitness::Fitness;
+use crate::raft::peers::{Addresses, Contact, LogStart};
+use crate::raft::storage::Raft;
+use crate::raft::transport::wire::{FitnessReport, HelloResponse};
 
 /// The timeout of Hello to a possible successor.
 const SUCCESSOR_TIMEOUT: Duration = Duration::from_millis(500);

@@ -9,13 +9,13 @@
 use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver as _;
+use quorate_base::env::tick;
+use quorate_base::model::Term;
 use tokio::time::Instant;
 
-use crate::env::tick;
-use crate::model::Term;
-use crate::replication::raft::context::Context;
-use crate::replication::raft::election::PATIENCE_MAX;
-use crate::replication::raft::storage::Raft;
+use crate::raft::context::Context;
+use crate::raft::election::PATIENCE_MAX;
+use crate::raft::storage::Raft;
 
 /// How long a leader without a majority keeps sending all heartbeats, unless `raftElectionTimeoutMaxMs` is longer.
 const QUORUM_GRACE: Duration = Duration::from_millis(1500);

@@ -13,14 +13,14 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use openraft::ReadPolicy;
 use openraft::async_runtime::WatchReceiver as _;
+use quorate_base::env::UnderWay;
+use quorate_base::model::Term;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use crate::env::UnderWay;
-use crate::model::Term;
-use crate::replication::Error;
-use crate::replication::raft::context::{Context, HELLO_TIMEOUT, current_term};
-use crate::replication::raft::storage::Raft;
+use crate::Error;
+use crate::raft::context::{Context, HELLO_TIMEOUT, current_term};
+use crate::raft::storage::Raft;
 
 /// How long a read waits for a majority's responses, and then for the entries to be applied.
 const READ_TIMEOUT: Duration = Duration::from_secs(1);

@@ -6,18 +6,19 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_base::info;
+use quorate_base::model::Term;
+use quorate_base::model::placement::{Placement, Preference, Preferred};
+use quorate_metadata::MetadataCommand;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::followers::Followers;
-use crate::metadata::MetadataCommand;
-use crate::model::Term;
-use crate::model::placement::{Placement, Preference, Preferred};
-use crate::replication::Error;
-use crate::replication::raft::context::Context;
-use crate::replication::raft::fitness::Fitness;
-use crate::replication::raft::peers::Addresses;
-use crate::replication::raft::proposer::Proposer;
+use crate::Error;
+use crate::raft::context::Context;
+use crate::raft::fitness::Fitness;
+use crate::raft::peers::Addresses;
+use crate::raft::proposer::Proposer;
 
 /// How long the other voters may take to show that they are healthy. A new leader has not heard from all of them yet.
 const MAJORITY_WAIT: Duration = Duration::from_secs(3);
@@ -59,7 +60,7 @@ impl Placer {
             self.await_majority_without(&placement.maintenance).await?;
         }
         self.commit(term, &placement).await?;
-        tracing::info!(group = self.context.settings.group, members = names(added), "maintenance started");
+        info!(group = self.context.settings.group, members = names(added), "maintenance started");
         Ok(())
     }
 
@@ -71,7 +72,7 @@ impl Placer {
             return Ok(());
         }
         self.commit(term, &placement).await?;
-        tracing::info!(group = self.context.settings.group, members = names(ended), "maintenance ended");
+        info!(group = self.context.settings.group, members = names(ended), "maintenance ended");
         Ok(())
     }
 
@@ -100,7 +101,7 @@ impl Placer {
         placement.preference_revision += 1;
         self.commit(term, &placement).await?;
         let leaders = placement.preference.to_string();
-        tracing::info!(group = self.context.settings.group, leaders, "the preferred leaders changed");
+        info!(group = self.context.settings.group, leaders, "the preferred leaders changed");
         Ok(())
     }
 

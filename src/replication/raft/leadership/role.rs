@@ -7,15 +7,16 @@ use std::time::Duration;
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::errors::Fatal;
+use quorate_base::env::tick;
+use quorate_base::model::Term;
+use quorate_base::{info, warn};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::env::tick;
-use crate::model::Term;
-use crate::replication::Role;
-use crate::replication::raft::context::Context;
-use crate::replication::raft::peers::{Addresses, Contact, LogStart, QUORUM_LOST};
-use crate::replication::raft::storage::Raft;
+use crate::Role;
+use crate::raft::context::Context;
+use crate::raft::peers::{Addresses, Contact, LogStart, QUORUM_LOST};
+use crate::raft::storage::Raft;
 
 /// How often the role is checked without an event, which is how a leader notices a lost majority.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -135,7 +136,7 @@ impl RolePublisher {
                 Role::Follower { leader, .. } => ("follower", leader.as_deref()),
             };
             // Tests and the chaos suite read `role=leader term=N` to check that no term has two leaders.
-            tracing::info!(
+            info!(
                 group = settings.group,
                 id = settings.id,
                 role = %name,
@@ -156,13 +157,13 @@ impl RolePublisher {
         self.leader_changes.store(leaders.changes, Ordering::Relaxed);
         let (group, id) = (&self.context.settings.group, self.context.id());
         match event {
-            Some(Event::Missing) => tracing::warn!(
+            Some(Event::Missing) => warn!(
                 group,
                 id,
                 "no leader for {} s, so sends fail; check mqadmin raftStatus",
                 LEADERLESS.as_secs()
             ),
-            Some(Event::Back) => tracing::info!(group, id, "the group has a leader again"),
+            Some(Event::Back) => info!(group, id, "the group has a leader again"),
             None => {}
         }
     }

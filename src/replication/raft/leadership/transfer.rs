@@ -10,18 +10,19 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver as _;
+use quorate_base::env::{lock, next_tick};
+use quorate_base::{info, warn};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::followers::Followers;
 use super::lease::Lease;
-use crate::env::{lock, next_tick};
-use crate::replication::raft::context::Context;
-use crate::replication::raft::fitness::{Fitness, SAMPLE_INTERVAL, Stage};
-use crate::replication::raft::peers::Contact;
-use crate::replication::raft::proposer::Proposer;
-use crate::replication::raft::storage::Raft;
-use crate::replication::raft::transport::wire::FitnessReport;
-use crate::replication::{Error, Unfit, UnfitCause};
+use crate::raft::context::Context;
+use crate::raft::fitness::{Fitness, SAMPLE_INTERVAL, Stage};
+use crate::raft::peers::Contact;
+use crate::raft::proposer::Proposer;
+use crate::raft::storage::Raft;
+use crate::raft::transport::wire::FitnessReport;
+use crate::{Error, Unfit, UnfitCause};
 
 /// How long a transfer may take if an operator requested it, if the leader started it, and at shutdown.
 const REQUESTED_TIMEOUT: Duration = Duration::from_secs(5);
@@ -80,7 +81,7 @@ impl Transfer {
 
     /// Transfers leadership to `to`, and returns the new leader. Another replica is elected if `to` does not take over in time.
     async fn transfer(&self, raft: &Raft, to: u64, limit: Duration) -> Result<u64, Error> {
-        tracing::info!(peer = to, "transferring leadership");
+        info!(peer = to, "transferring leadership");
         // Buffered offsets are dropped with the leadership.
         self.commit_offsets().await;
         // The others elect without waiting for the end of the lease.
@@ -190,7 +191,7 @@ impl Transfer {
             && let Some(&successor) = self.followers.successors(raft, can_lead).await.first()
             && let Err(error) = self.transfer(raft, successor, SHUTDOWN_TIMEOUT).await
         {
-            tracing::warn!(
+            warn!(
                 %error,
                 "leadership transfer failed during shutdown; the remaining replicas will hold an election"
             );
@@ -234,9 +235,9 @@ impl Transfer {
         if matches!(stage, Some(Stage::Commit | Stage::Heartbeat | Stage::Runtime)) {
             self.set_relieved(true);
         }
-        tracing::warn!(successor = fitter[0], "{reason}; transferring leadership");
+        warn!(successor = fitter[0], "{reason}; transferring leadership");
         if let Err(error) = self.transfer(raft, fitter[0], AUTOMATIC_TIMEOUT).await {
-            tracing::warn!(%error, "this replica is unfit to lead, and the leadership transfer failed; will retry");
+            warn!(%error, "this replica is unfit to lead, and the leadership transfer failed; will retry");
         }
     }
 
@@ -244,9 +245,9 @@ impl Transfer {
         let successors =
             self.followers.successors(raft, |id, report| self.fitness.can_relieve(id, report)).await;
         let Some(&successor) = successors.first() else { return };
-        tracing::info!(successor, "this replica is in maintenance; transferring leadership");
+        info!(successor, "this replica is in maintenance; transferring leadership");
         if let Err(error) = self.transfer(raft, successor, AUTOMATIC_TIMEOUT).await {
-            tracing::warn!(%error, "this replica is in maintenance, and the leadership transfer failed; will retry");
+            warn!(%error, "this replica is in maintenance, and the leadership transfer failed; will retry");
         }
     }
 
@@ -268,9 +269,9 @@ impl Transfer {
         match self.transfer(raft, better, AUTOMATIC_TIMEOUT).await {
             Ok(leader) if leader == better => {}
             Ok(leader) => {
-                tracing::warn!(peer = better, leader, "leadership transfer to the preferred leader failed")
+                warn!(peer = better, leader, "leadership transfer to the preferred leader failed")
             }
-            Err(error) => tracing::warn!(%error, "leadership transfer to the preferred leader failed"),
+            Err(error) => warn!(%error, "leadership transfer to the preferred leader failed"),
         }
         true
     }
@@ -280,7 +281,7 @@ impl Transfer {
         let candidates = self.followers.candidates(raft).into_iter().filter(|id| starts.contains_key(id));
         let Some(successor) = candidates.min_by_key(|id| starts.get(id)) else { return };
         if let Err(error) = self.transfer(raft, successor, AUTOMATIC_TIMEOUT).await {
-            tracing::warn!(%error, "this replica's log is incomplete and the leadership transfer failed; will retry");
+            warn!(%error, "this replica's log is incomplete and the leadership transfer failed; will retry");
         }
     }
 }

@@ -7,14 +7,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use futures_util::future::join_all;
+use quorate_base::info;
+use quorate_base::model::FeatureLevel;
+use quorate_metadata::MetadataCommand;
 use tokio::sync::{Mutex, MutexGuard};
 
-use crate::metadata::MetadataCommand;
-use crate::model::FeatureLevel;
-use crate::replication::Error;
-use crate::replication::raft::context::Context;
-use crate::replication::raft::proposer::Proposer;
-use crate::replication::raft::transport::wire::HelloResponse;
+use crate::Error;
+use crate::raft::context::Context;
+use crate::raft::proposer::Proposer;
+use crate::raft::transport::wire::HelloResponse;
 
 pub(crate) struct Features {
     context: Arc<Context>,
@@ -75,7 +76,7 @@ impl Features {
             return Ok(());
         }
         self.proposer.enqueue(term, set_level(level, self.identity))?.committed().await?;
-        tracing::info!(group = context.settings.group, %level, "finalized the upgrade");
+        info!(group = context.settings.group, %level, "finalized the upgrade");
         Ok(())
     }
 }

@@ -11,18 +11,19 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use quorate_base::env::lock;
+use quorate_base::model::FeatureLevel;
+use quorate_base::{info, warn};
 use tokio::time::Instant;
 
 use super::features::{Features, set_level};
-use crate::env::lock;
-use crate::model::FeatureLevel;
-use crate::replication::raft::context::Context;
-use crate::replication::raft::recovery::{Restrictions, fetch_lost};
-use crate::replication::raft::storage::{Raft, ReplicaFile};
-use crate::replication::raft::transport::wire;
-use crate::replication::raft::transport::wire::HelloResponse;
-use crate::replication::raft::types::Member;
-use crate::replication::{Error, GroupSettings};
+use crate::raft::context::Context;
+use crate::raft::recovery::{Restrictions, fetch_lost};
+use crate::raft::storage::{Raft, ReplicaFile};
+use crate::raft::transport::wire;
+use crate::raft::transport::wire::HelloResponse;
+use crate::raft::types::Member;
+use crate::{Error, GroupSettings};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// How long the members of a group take to start one after the other. A longer wait is logged as a warning.
@@ -125,9 +126,9 @@ impl Join {
             let GroupSettings { group, id, .. } = &context.settings;
             let is_new = logged.replace((is_warning, reason.clone())) != logged;
             if is_new && is_warning {
-                tracing::warn!(group, id, reason, "waiting to join the group");
+                warn!(group, id, reason, "waiting to join the group");
             } else if is_new {
-                tracing::info!(group, id, reason, "waiting to join the group");
+                info!(group, id, reason, "waiting to join the group");
             }
             context.set_outside_reason(reason);
             if !context.sleep(RETRY_INTERVAL).await {
@@ -164,7 +165,7 @@ impl Join {
                 let hellos = answers.iter().filter_map(|(.., hello)| hello.as_ref().ok());
                 let supported = hellos.map(|hello| FeatureLevel::from_field(hello.supported_feature_level));
                 let level = supported.fold(self.features.supported(), Ord::min);
-                tracing::info!(group = settings.group, members = members.len(), %level, "bootstrapping a new group");
+                info!(group = settings.group, members = members.len(), %level, "bootstrapping a new group");
                 context.log.found_with(Vec::from_iter(
                     (level > FeatureLevel::V1).then(|| set_level(level, identity)),
                 ));

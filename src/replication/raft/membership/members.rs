@@ -7,16 +7,17 @@ use std::time::Duration;
 
 use openraft::ChangeMembers;
 use openraft::errors::{ClientWriteError, RaftError};
+use quorate_base::env::UnderWay;
+use quorate_base::{info, warn};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::features::{Features, check_support};
-use crate::env::UnderWay;
-use crate::replication::Error;
-use crate::replication::raft::context::{Context, current_term};
-use crate::replication::raft::leadership::{Followers, Placer};
-use crate::replication::raft::storage::Raft;
-use crate::replication::raft::transport::wire;
-use crate::replication::raft::types::{Member, Types};
+use crate::Error;
+use crate::raft::context::{Context, current_term};
+use crate::raft::leadership::{Followers, Placer};
+use crate::raft::storage::Raft;
+use crate::raft::transport::wire;
+use crate::raft::types::{Member, Types};
 
 /// A follower that has not responded for this long counts as unreachable.
 const UNREACHABLE_AFTER: Duration = Duration::from_secs(3);
@@ -71,7 +72,7 @@ impl Members {
         }
         self.placer.mark_standbys(ids, false).await?;
         if !learners.is_empty() {
-            tracing::info!(?learners, "promoting standbys to voters");
+            info!(?learners, "promoting standbys to voters");
             raft.change_membership(ChangeMembers::AddVoterIds(learners), false).await.map_err(not_changed)?;
         }
         Ok(())
@@ -91,7 +92,7 @@ impl Members {
         self.placer.mark_standbys(ids, true).await?;
         let voters: BTreeSet<u64> = ids.iter().copied().filter(|id| self.context.is_voter(*id)).collect();
         if !voters.is_empty() {
-            tracing::info!(?voters, "demoting voters to standbys");
+            info!(?voters, "demoting voters to standbys");
             raft.change_membership(ChangeMembers::RemoveVoters(voters), true).await.map_err(not_changed)?;
         }
         Ok(())
@@ -115,7 +116,7 @@ impl Members {
         if let Err(error) =
             self.placer.end_maintenance(&[id]).await.and(self.placer.mark_standbys(&[id], false).await)
         {
-            tracing::warn!(%error, peer = id, "cannot clear the placement of a removed member");
+            warn!(%error, peer = id, "cannot clear the placement of a removed member");
         }
         Ok(())
     }
@@ -160,10 +161,10 @@ impl Members {
         if learners.is_empty() && membership.get_joint_config().len() == 1 {
             return;
         }
-        tracing::info!(?learners, "completing a membership change");
+        info!(?learners, "completing a membership change");
         let change = raft.change_membership(ChangeMembers::AddVoterIds(learners), false);
         if let Ok(Err(error)) = timeout(COMPLETION_TIMEOUT, change).await {
-            tracing::warn!(%error, "cannot complete a membership change; will retry");
+            warn!(%error, "cannot complete a membership change; will retry");
         }
     }
 
@@ -228,7 +229,7 @@ impl Members {
             // openraft would keep the old address and identity.
             self.remove(raft, id).await?;
         }
-        tracing::info!(peer = id, address, "adding a replica as a learner");
+        info!(peer = id, address, "adding a replica as a learner");
         let add = async {
             raft.add_learner(id, member, false).await.map_err(not_changed)?;
             drop(admission);
@@ -248,7 +249,7 @@ impl Members {
 
     async fn remove(&self, raft: &Raft, id: u64) -> Result<(), Error> {
         let _in_flight = UnderWay::begin(&self.changes_in_flight);
-        tracing::info!(peer = id, "removing a replica");
+        info!(peer = id, "removing a replica");
         let (ids, is_voter) = (BTreeSet::from([id]), self.context.is_voter(id));
         let change =
             if is_voter { ChangeMembers::RemoveVoters(ids) } else { ChangeMembers::RemoveNodes(ids) };

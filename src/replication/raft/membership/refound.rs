@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
-use crate::env::Random;
-use crate::metadata::MetadataCommand;
-use crate::replication::raft::types::{Batch, Entry, LogId, Member, Membership, Payload, Proposal, log_id};
-use crate::store::{RestorePoint, Store};
+use quorate_base::env::Random;
+use quorate_metadata::MetadataCommand;
+use quorate_store::{RestorePoint, Store};
+
+use crate::raft::types::{Batch, Entry, LogId, Member, Membership, Payload, Proposal, log_id};
 
 /// Returns the entries of `term` that follow `last`, which must be applied: the restore point, a new incarnation, and the membership.
 ///

@@ -8,19 +8,20 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use openraft::raft::AppendEntriesRequest;
+use quorate_base::model::{FeatureLevel, LogIndex, Takeover};
+use quorate_base::warn;
+use quorate_store::{Check, decode_head};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use super::refound::refounding;
-use crate::model::{FeatureLevel, LogIndex, Takeover};
-use crate::replication::Error;
-use crate::replication::raft::context::Context;
-use crate::replication::raft::peers::{Contact, Fence};
-use crate::replication::raft::recovery::Restrictions;
-use crate::replication::raft::storage::Raft;
-use crate::replication::raft::transport::wire;
-use crate::replication::raft::types::{Entry, LeaderId, LogId, Member, Membership, Vote};
-use crate::store::{Check, decode_head};
+use crate::Error;
+use crate::raft::context::Context;
+use crate::raft::peers::{Contact, Fence};
+use crate::raft::recovery::Restrictions;
+use crate::raft::storage::Raft;
+use crate::raft::transport::wire;
+use crate::raft::types::{Entry, LeaderId, LogId, Member, Membership, Vote};
 
 /// The ID of the absent leader.
 const NOBODY: u64 = u64::MAX;
@@ -78,7 +79,7 @@ impl ForcedPromotion {
             Member { raft_address: context.raft_address(id).unwrap_or_default(), identity: self.identity };
         let entries = refounding(&context.shared.store, last, term, (id, member));
         append(raft, vote, Some(last), entries.map_err(|error| Error::Failed(error.to_string()))?).await?;
-        tracing::warn!(
+        warn!(
             group = context.settings.group,
             id,
             last_index = report.last_index,

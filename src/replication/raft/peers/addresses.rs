@@ -10,15 +10,16 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use openraft::async_runtime::WatchReceiver as _;
+use quorate_base::env::lock;
+use quorate_base::{error, info};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::contact::Contact;
 use super::fence::Fence;
-use crate::env::lock;
-use crate::replication::raft::context::Context;
-use crate::replication::raft::storage::Raft;
-use crate::replication::raft::transport::wire::HelloResponse;
+use crate::raft::context::Context;
+use crate::raft::storage::Raft;
+use crate::raft::transport::wire::HelloResponse;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
 /// The interval for a leader whose client address is unknown.
@@ -97,7 +98,7 @@ impl Addresses {
         if let (Some(member), Some(configured)) = (members.get_node(&id), settings.address_of(id))
             && member.raft_address != *configured
         {
-            tracing::info!(
+            info!(
                 known = member.raft_address,
                 configured,
                 "this replica joined the group with another Raft address; the other replicas need the new one \
@@ -175,7 +176,7 @@ impl Addresses {
         for address in candidates.into_iter().flatten().filter(|address| **address != current) {
             let Ok(found) = context.hello(id, address).await else { continue };
             if found.is_from(&member) {
-                tracing::info!(peer = id, previous = current, address, "found a member at another address");
+                info!(peer = id, previous = current, address, "found a member at another address");
                 context.connections.relocate(id, &member, address);
                 return Some(found);
             }
@@ -188,7 +189,7 @@ impl Addresses {
     fn log_conflicts(&self, id: u64, hello: &HelloResponse) {
         let (settings, client_address) = (&self.context.settings, &hello.client_address);
         if *client_address == settings.client_address {
-            tracing::error!(
+            error!(
                 group = settings.group,
                 peer = id,
                 client_address,
@@ -197,7 +198,7 @@ impl Addresses {
             );
         }
         if let Some(mismatch) = self.context.segment_mismatch(id, hello) {
-            tracing::error!(group = settings.group, "{mismatch}");
+            error!(group = settings.group, "{mismatch}");
         }
     }
 }

@@ -7,14 +7,14 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver as _;
+use quorate_base::env::lock;
+use quorate_base::model::CLIENTS_COME;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::env::lock;
-use crate::model::CLIENTS_COME;
-use crate::replication::raft::context::Context;
-use crate::replication::raft::fitness::Peak;
-use crate::replication::raft::storage::Raft;
+use crate::raft::context::Context;
+use crate::raft::fitness::Peak;
+use crate::raft::storage::Raft;
 
 /// After this much silence, a leader reports that it has lost its majority, and a follower that it has lost its leader.
 pub(crate) const QUORUM_LOST: Duration = Duration::from_secs(3);

@@ -8,11 +8,12 @@ use std::io;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
+use quorate_base::env::lock;
+use quorate_base::error;
 
-use crate::env::lock;
-use crate::replication::Error;
-use crate::replication::raft::context::Context;
-use crate::replication::raft::transport::wire::{self, HelloResponse};
+use crate::Error;
+use crate::raft::context::Context;
+use crate::raft::transport::wire::{self, HelloResponse};
 
 pub(crate) struct Fence {
     context: Arc<Context>,
@@ -60,7 +61,7 @@ impl Fence {
         );
         let saved = reason.clone();
         if let Err(error) = self.context.blocking(move |shared| shared.files.save_fenced(&saved)).await {
-            tracing::error!(%error, "cannot mark the store as fenced; do not start it again");
+            error!(%error, "cannot mark the store as fenced; do not start it again");
         }
         self.context.shared.store.poison(reason);
     }

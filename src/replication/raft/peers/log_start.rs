@@ -7,13 +7,13 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
+use quorate_base::env::lock;
+use quorate_base::model::PhysicalOffset;
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
-use crate::env::lock;
-use crate::model::PhysicalOffset;
-use crate::replication::raft::context::{Context, HELLO_TIMEOUT};
-use crate::replication::raft::transport::wire::RetentionReport;
+use crate::raft::context::{Context, HELLO_TIMEOUT};
+use crate::raft::transport::wire::RetentionReport;
 
 /// How release 0.1.0 ends its error for a fetch of a deleted entry.
 const LEGACY_DELETED: &str = "is no longer in the log";

@@ -3,11 +3,13 @@
 use std::io;
 use std::sync::Mutex;
 
-use crate::env::lock;
-use crate::model::LogIndex;
-use crate::replication::raft::context::Context;
-use crate::replication::raft::storage::Files;
-use crate::replication::raft::types::{LogId, log_id, term_of};
+use quorate_base::env::lock;
+use quorate_base::model::LogIndex;
+use quorate_base::{error, info};
+
+use crate::raft::context::Context;
+use crate::raft::storage::Files;
+use crate::raft::types::{LogId, log_id, term_of};
 
 /// The last entry that this replica has lost, until it has applied that entry again.
 pub(crate) struct Barrier(Mutex<Option<LogId>>);
@@ -20,7 +22,7 @@ impl Barrier {
             (saved, lost) => saved.or(lost),
         };
         if let Some(id) = barrier {
-            tracing::error!(
+            error!(
                 index = id.index(),
                 "the log is corrupt: until it is restored up to this index, this replica cannot become \
                  leader and votes only for candidates that have these entries"
@@ -45,10 +47,10 @@ impl Barrier {
             return;
         }
         if let Err(error) = context.blocking(|shared| shared.files.remove_barrier()).await {
-            tracing::error!(%error, "cannot remove this replica's voting restriction; will retry");
+            error!(%error, "cannot remove this replica's voting restriction; will retry");
             return;
         }
         *lock(&self.0) = None;
-        tracing::info!(%index, "the log is restored; this replica votes normally again");
+        info!(%index, "the log is restored; this replica votes normally again");
     }
 }

@@ -5,11 +5,12 @@ use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_base::model::LogIndex;
+use quorate_base::{error, info, warn};
+use quorate_store as store;
 use tokio::time::Instant;
 
-use crate::model::LogIndex;
-use crate::replication::raft::context::Context;
-use crate::store;
+use crate::raft::context::Context;
 
 /// Time between two attempts to repair.
 const REPAIR_INTERVAL: Duration = Duration::from_millis(500);
@@ -44,7 +45,7 @@ async fn scrub(context: &Context) {
     while wait_until(context, start).await {
         start = Instant::now() + SCRUB_INTERVAL;
         if let Err(error) = scrub_once(context).await {
-            tracing::error!(%error, "the scrub did not complete; the next pass starts within an hour");
+            error!(%error, "the scrub did not complete; the next pass starts within an hour");
         }
     }
 }
@@ -72,7 +73,7 @@ async fn scrub_once(context: &Context) -> io::Result<()> {
         (next, more) = step.await?;
         if !more {
             let elapsed_ms = started.elapsed().as_millis();
-            tracing::info!(log_index = %last.index, elapsed_ms, "the scrub completed a pass");
+            info!(log_index = %last.index, elapsed_ms, "the scrub completed a pass");
             return Ok(());
         }
         if !wait_until(context, deadline).await {
@@ -99,7 +100,7 @@ async fn repair(context: &Context) {
                 Ok(()) => drop(logged.remove(&index)),
                 Err(reason) if logged.get(&index) == Some(&reason) => {}
                 Err(reason) => {
-                    tracing::warn!(%index, reason, "cannot repair a corrupt entry yet");
+                    warn!(%index, reason, "cannot repair a corrupt entry yet");
                     logged.insert(index, reason);
                 }
             }
@@ -139,16 +140,16 @@ pub(crate) async fn fetch_lost(context: &Context, barrier: LogIndex) {
             Ok(fetched) => {
                 let count = fetched.len();
                 if let Err(error) = fetched.into_iter().try_for_each(|bytes| entries.append_stored(bytes)) {
-                    tracing::warn!(%error, "cannot append an entry fetched from another replica");
+                    warn!(%error, "cannot append an entry fetched from another replica");
                     return;
                 }
                 if context.log.flushed().await.is_err() {
                     return;
                 }
-                tracing::info!(from = %next, count, "restored lost entries");
+                info!(from = %next, count, "restored lost entries");
             }
             Err(reason) => {
-                tracing::warn!(%next, %barrier, reason, "cannot fetch lost entries yet");
+                warn!(%next, %barrier, reason, "cannot fetch lost entries yet");
                 tokio::time::sleep(REPAIR_INTERVAL).await;
             }
         }

@@ -3,15 +3,15 @@
 use std::io;
 use std::time::Duration;
 
+use quorate_store::Store;
 use tokio::time::Instant;
 
 use super::barrier::Barrier;
 use super::tail_cut::TailCut;
-use crate::replication::GroupSettings;
-use crate::replication::raft::context::Context;
-use crate::replication::raft::storage::{Files, Raft};
-use crate::replication::raft::types::LogId;
-use crate::store::Store;
+use crate::GroupSettings;
+use crate::raft::context::Context;
+use crate::raft::storage::{Files, Raft};
+use crate::raft::types::LogId;
 
 pub(crate) struct Restrictions {
     pub(crate) barrier: Barrier,

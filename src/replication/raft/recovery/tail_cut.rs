@@ -17,14 +17,15 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use quorate_base::env::{LogOnce, lock};
+use quorate_base::{error, info, warn};
 use tokio::time::Instant;
 
-use crate::env::{LogOnce, lock};
-use crate::replication::Error;
-use crate::replication::raft::context::{Context, HELLO_TIMEOUT};
-use crate::replication::raft::storage::Raft;
-use crate::replication::raft::transport::wire;
-use crate::replication::raft::types::{LogId, Member, Vote, log_id, term_of};
+use crate::Error;
+use crate::raft::context::{Context, HELLO_TIMEOUT};
+use crate::raft::storage::Raft;
+use crate::raft::transport::wire;
+use crate::raft::types::{LogId, Member, Vote, log_id, term_of};
 
 /// Time between two surveys of the voters.
 const INTERVAL: Duration = Duration::from_millis(100);
@@ -110,7 +111,7 @@ impl TailCut {
             if !missing.contains_key(&id) {
                 return Err(Error::Group(format!("n{id} has not lost its store; check mqadmin raftStatus")));
             }
-            tracing::warn!(peer = id, "an operator accepted the loss of entries that only a lost store had");
+            warn!(peer = id, "an operator accepted the loss of entries that only a lost store had");
         }
         self.lower(furthest);
         Ok(())
@@ -139,7 +140,7 @@ impl TailCut {
             }
             if context.log.last() >= self.bound() {
                 let cleared = failures.ok_or_log(self.clear(context).await, |error| {
-                    tracing::error!(%error, "cannot remove this replica's voting restriction; will retry");
+                    error!(%error, "cannot remove this replica's voting restriction; will retry");
                 });
                 if cleared.is_some() {
                     break;
@@ -147,14 +148,12 @@ impl TailCut {
             } else if let Some(restriction) = describe().filter(|_| started.elapsed() >= WARN_AFTER)
                 && logged.as_ref() != Some(&restriction)
             {
-                tracing::warn!("this replica cannot vote: {restriction}");
+                warn!("this replica cannot vote: {restriction}");
                 logged = Some(restriction);
             }
             tokio::time::sleep(INTERVAL).await;
         }
-        tracing::info!(
-            "the log has every committed entry that its truncated tail could contain; voting normally"
-        );
+        info!("the log has every committed entry that its truncated tail could contain; voting normally");
     }
 
     fn lower(&self, bound: Option<LogId>) {

@@ -5,13 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver as _;
+use quorate_base::env::{LogOnce, next_tick};
+use quorate_base::model::{LogIndex, PhysicalOffset};
+use quorate_base::{error, warn};
 use tokio::sync::{Mutex, MutexGuard};
 
-use crate::env::{LogOnce, next_tick};
-use crate::model::{LogIndex, PhysicalOffset};
-use crate::replication::raft::context::Context;
-use crate::replication::raft::peers::LogStart;
-use crate::replication::raft::storage::{Raft, Shared};
+use crate::raft::context::Context;
+use crate::raft::peers::LogStart;
+use crate::raft::storage::{Raft, Shared};
 
 /// Time between two attempts to delete.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -46,7 +47,7 @@ impl Purger {
             if saved != Some(required) {
                 let saving = context.blocking(move |shared| shared.files.save_required_start(required));
                 saved = failures.ok_or_log(saving.await.map(|()| required), |error| {
-                    tracing::warn!(%error, "cannot save the start of the group's log; will retry");
+                    warn!(%error, "cannot save the start of the group's log; will retry");
                 });
             }
             if log_start.agreed() <= log_start.own() {
@@ -58,7 +59,7 @@ impl Purger {
                 None => self.free_space().await,
             };
             if let Err(error) = deleted {
-                tracing::error!(%error, "cannot delete expired segments; will retry");
+                error!(%error, "cannot delete expired segments; will retry");
             }
         }
     }

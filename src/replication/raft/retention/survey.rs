@@ -8,17 +8,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use quorate_base::env::next_tick;
+use quorate_base::model::PhysicalOffset;
+use quorate_base::warn;
+use quorate_store::WantedStart;
 use tokio::time::Instant;
 
-use crate::env::next_tick;
-use crate::model::PhysicalOffset;
-use crate::replication::raft::context::Context;
-use crate::replication::raft::fitness::Fitness;
-use crate::replication::raft::leadership::Transfer;
-use crate::replication::raft::peers::{Contact, LogStart};
-use crate::replication::raft::transport::wire::RetentionReport;
-use crate::replication::raft::types::Member;
-use crate::store::WantedStart;
+use crate::raft::context::Context;
+use crate::raft::fitness::Fitness;
+use crate::raft::leadership::Transfer;
+use crate::raft::peers::{Contact, LogStart};
+use crate::raft::transport::wire::RetentionReport;
+use crate::raft::types::Member;
 
 /// Time between two surveys of the voters.
 const SURVEY_INTERVAL: Duration = Duration::from_secs(1);
@@ -208,7 +209,7 @@ impl<'a> Surveyor<'a> {
             self.stuck = Some((since, start));
             return None;
         }
-        tracing::warn!(
+        warn!(
             start,
             "the group is out of disk space and has no leader; deleting the oldest segment, including any \
              delayed, timer, half or popped messages that are still pending in it"
@@ -221,7 +222,7 @@ impl<'a> Surveyor<'a> {
         let is_outvoted = self.context.shared.store.own_wish().is_some_and(|wish| wish.forced)
             && wanted.position.max(self.log_start.agreed()) <= start;
         if is_outvoted && !self.was_outvoted {
-            tracing::warn!(
+            warn!(
                 %start,
                 "disk space is low, but this replica deletes nothing until a majority of the group wants \
                  to; free disk space here, or this replica stops replicating when its disk is full"
@@ -237,7 +238,7 @@ impl<'a> Surveyor<'a> {
         longer.retain(|id, start| *id != own_id && *start < own);
         let is_incomplete = !self.log_start.is_complete() && !longer.is_empty();
         if is_incomplete && !self.was_incomplete {
-            tracing::warn!(
+            warn!(
                 start = own,
                 others = ?longer,
                 "this replica's log starts later than that of other replicas, so it cannot be the leader \

@@ -2,9 +2,8 @@
 
 use std::io;
 
+use quorate_base::env::{Threads, spawn_blocking};
 use tokio::sync::oneshot;
-
-use crate::env::{Threads, spawn_blocking};
 
 /// Runs what blocks on the disk on a thread that may.
 pub(crate) async fn blocking<T: Send + 'static>(
@@ -20,7 +19,7 @@ pub(crate) async fn blocking<T: Send + 'static>(
 }
 
 /// Returns a callback that sends what it is told.
-pub(crate) fn tell(done: oneshot::Sender<Result<(), String>>) -> crate::store::Flushed {
+pub(crate) fn tell(done: oneshot::Sender<Result<(), String>>) -> quorate_store::Flushed {
     Box::new(move |result| {
         let _ = done.send(result);
     })

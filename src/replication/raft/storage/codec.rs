@@ -3,16 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
+use quorate_base::env::{from_binary, to_binary};
+use quorate_base::model::{LogIndex, PhysicalOffset, QueueId, QueueOffset, Term, Topic};
+use quorate_metadata::{MetadataCommand, MetadataImage, decode_commands, encode_commands};
+use quorate_store::{EntryHead, EntryId, EntryKind, QueueSeed};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::env::{from_binary, to_binary};
-use crate::metadata::{MetadataCommand, MetadataImage, decode_commands, encode_commands};
-use crate::model::{LogIndex, PhysicalOffset, QueueId, QueueOffset, Term, Topic};
-use crate::replication::raft::types::{
+use crate::raft::types::{
     LeaderId, LogId, Member, Membership, SnapshotMeta, StoredMembership, Vote, log_id, term_of,
 };
-use crate::store::{EntryHead, EntryId, EntryKind, QueueSeed};
 
 const VERSION: u8 = 1;
 /// The first entry of a group that starts above feature level 1: this byte, then a membership and metadata commands.

@@ -9,11 +9,11 @@ use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use quorate_base::env::lock;
 use tokio::time::Instant;
 
 use super::files::Files;
-use crate::env::lock;
-use crate::replication::raft::types::LogId;
+use crate::raft::types::LogId;
 
 #[derive(Debug)]
 pub(crate) struct CommitHint {

@@ -7,7 +7,7 @@
 use std::sync::Mutex;
 use std::time::Duration;
 
-use crate::env::lock;
+use quorate_base::env::lock;
 
 /// The average queueing delay from which a group counts as congested. Ordinary jitter stays below it.
 const CONGESTED: Duration = Duration::from_millis(2);

@@ -24,15 +24,16 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
 use bytes::Bytes;
+use quorate_base::env::{Disk, File, KnownBad, lacks_room, lock};
+use quorate_base::error;
+use quorate_base::model::{FeatureLevel, LogIndex, PhysicalOffset, Topic};
+use quorate_store::{check_format, save_format};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::codec::{Id, SavedVote, StateImage, from_file, to_file};
 use super::table_files::{TableFiles, is_split};
-use crate::env::{Disk, File, KnownBad, lacks_room, lock};
-use crate::model::{FeatureLevel, LogIndex, PhysicalOffset, Topic};
-use crate::replication::raft::types::{LogId, Vote, log_id};
-use crate::store::{check_format, save_format};
+use crate::raft::types::{LogId, Vote, log_id};
 
 const VOTE: &[u8; 8] = b"QUORVOT1";
 const REPLICA: &[u8; 8] = b"QUORREP1";
@@ -344,7 +345,7 @@ impl Files {
             read => return read,
         };
         let path = self.snapshot_path(base);
-        tracing::error!(
+        error!(
             path = %path.display(),
             error = %damage,
             "cannot read a snapshot; trying the next one"
@@ -489,8 +490,9 @@ fn decode<T: DeserializeOwned>(magic: &[u8; 8], bytes: &[u8]) -> io::Result<T> {
 mod tests {
     use std::sync::Arc;
 
+    use quorate_base::env::Faults;
+
     use super::*;
-    use crate::env::Faults;
 
     #[test]
     fn a_first_vote_that_is_cut_off_is_none() {

@@ -11,12 +11,14 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use quorate_base::env::{Bell, Thread, Turn, lock};
+use quorate_base::model::PhysicalOffset;
+use quorate_base::warn;
+use quorate_metadata::{EncodedTables, MetadataView};
+use quorate_store::Store;
+
 use super::codec::StateImage;
 use super::files::Files;
-use crate::env::{Bell, Thread, Turn, lock};
-use crate::metadata::{EncodedTables, MetadataView};
-use crate::model::PhysicalOffset;
-use crate::store::Store;
 
 /// Time between attempts after a failure.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -139,7 +141,7 @@ impl Inner {
             Ok(false) => Turn::Wait,
             Err(error) => {
                 if !was_failing {
-                    tracing::warn!(%error, "cannot save the metadata snapshot; will retry");
+                    warn!(%error, "cannot save the metadata snapshot; will retry");
                 }
                 Turn::WaitAtMost(RETRY_INTERVAL)
             }

@@ -13,6 +13,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
+use quorate_base::env::{KnownBad, aside_at_once, lock};
+use quorate_base::model::{LogIndex, PhysicalOffset, Term};
+use quorate_metadata::{MetadataCommand, encode_commands};
+use quorate_store::{
+    Check, EntryId, EntryKind, EntryLog, NewEntry, Store, StoredEntry, decode_entry, decode_head, position_of,
+};
 use tokio::sync::oneshot;
 
 use super::blocking::{blocking, tell, wait};
@@ -20,13 +26,7 @@ use super::codec::{StateImage, decode_content, founding_to_bytes};
 use super::commit_hint::CommitHint;
 use super::files::Files;
 use super::waiting::Waiting;
-use crate::env::{KnownBad, aside_at_once, lock};
-use crate::metadata::{MetadataCommand, encode_commands};
-use crate::model::{LogIndex, PhysicalOffset, Term};
-use crate::replication::raft::types::{Entry, LogId, Payload, Stored, Types, Vote, log_id, term_of};
-use crate::store::{
-    Check, EntryId, EntryKind, EntryLog, NewEntry, Store, StoredEntry, decode_entry, decode_head, position_of,
-};
+use crate::raft::types::{Entry, LogId, Payload, Stored, Types, Vote, log_id, term_of};
 
 /// Bytes of entries in one request to a follower.
 const REQUEST_BYTES: usize = 1 << 20;
@@ -235,11 +235,11 @@ impl Log {
     /// an error.
     async fn undamaged<T: Send + 'static>(
         &self,
-        read: impl Fn(&EntryLog) -> crate::store::Result<T> + Copy + Send + 'static,
+        read: impl Fn(&EntryLog) -> quorate_store::Result<T> + Copy + Send + 'static,
     ) -> io::Result<T> {
         loop {
             match self.on_disk(read).await? {
-                Err(crate::store::Error::Damaged { .. } | crate::store::Error::Full { .. })
+                Err(quorate_store::Error::Damaged { .. } | quorate_store::Error::Full { .. })
                     if !self.0.stopped.load(Ordering::SeqCst) && self.0.store.failure().is_none() => {}
                 other_result => return other_result.map_err(other),
             }
@@ -475,6 +475,6 @@ fn malformed(reason: impl ToString) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, reason.to_string())
 }
 
-fn other(error: crate::store::Error) -> io::Error {
+fn other(error: quorate_store::Error) -> io::Error {
     io::Error::other(error)
 }

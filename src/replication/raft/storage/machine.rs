@@ -14,6 +14,12 @@ use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
 use openraft::storage::{EntryResponder, RaftLogStorage as _, RaftStateMachine};
 use openraft::{OptionalSend, RaftLogReader as _, RaftSnapshotBuilder};
+use quorate_base::env::{Clock, Threads, UnderWay, aside, lacks_room, lock};
+use quorate_base::metrics::Histogram;
+use quorate_base::model::{LogIndex, PhysicalOffset, QueueOffset, Topic};
+use quorate_base::{error, info, warn};
+use quorate_metadata::{Metadata, MetadataCommand, MetadataImage};
+use quorate_store::{Check, Committer, ConsumeQueue, EntryHead, EntryLog, Store, StoredEntry, decode_head};
 use tokio::sync::{oneshot, watch};
 
 use super::blocking::{blocking, tell, wait};
@@ -23,14 +29,9 @@ use super::files::{Files, decode_snapshot};
 use super::image_writer::{Capture, ImageWriter};
 use super::log::Log;
 use super::waiting::Waiting;
-use crate::env::{Clock, Threads, UnderWay, aside, lacks_room, lock};
-use crate::metadata::{Metadata, MetadataCommand, MetadataImage};
-use crate::metrics::Histogram;
-use crate::model::{LogIndex, PhysicalOffset, QueueOffset, Topic};
-use crate::replication::raft::types::{
+use crate::raft::types::{
     Entry, Image, LogId, Payload, Snapshot, SnapshotMeta, Stored, StoredMembership, Types, term_of,
 };
-use crate::store::{Check, Committer, ConsumeQueue, EntryHead, EntryLog, Store, StoredEntry, decode_head};
 
 /// How long a full disk is left alone before the next try.
 const FULL_WAIT: Duration = Duration::from_millis(200);
@@ -275,7 +276,7 @@ impl Shared {
 }
 
 /// Returns the offset that a queue had reached when the log ended at `position`. Blocks on the disk.
-fn offset_at(queue: &ConsumeQueue, position: PhysicalOffset) -> crate::store::Result<u64> {
+fn offset_at(queue: &ConsumeQueue, position: PhysicalOffset) -> quorate_store::Result<u64> {
     let (mut low, mut high) = (queue.min_offset().0, queue.max_offset().0);
     while low < high {
         let middle = low + (high - low) / 2;
@@ -415,7 +416,7 @@ impl Machine {
             committer.commit(position, &bytes)?;
             // An entry that fails is tried again in its turn.
             let _ = following.iter().try_for_each(|next| committer.commit(next.position, &next.bytes));
-            crate::store::Result::Ok(())
+            quorate_store::Result::Ok(())
         });
         committed.await.map_err(io::Error::other)?.map_err(io::Error::other)
     }
@@ -424,7 +425,7 @@ impl Machine {
         let shared = Arc::clone(&self.shared);
         if let Err(error) = blocking(self.shared.threads(), move || shared.save_image()).await {
             // What is applied is applied again after a restart; the next try is as good.
-            tracing::warn!(%error, "cannot save the metadata snapshot; will retry");
+            warn!(%error, "cannot save the metadata snapshot; will retry");
         }
     }
 
@@ -458,7 +459,7 @@ impl Machine {
     /// Comes to the state of a snapshot by what the log has. openraft keeps what follows a snapshot's last entry, if that is here: it may
     /// be acknowledged already.
     async fn apply_up_to(&self, last: LogId, image: StateImage) -> io::Result<()> {
-        tracing::info!(%last, "snapshot installation skipped: the log already contains its entries");
+        info!(%last, "snapshot installation skipped: the log already contains its entries");
         let mut log = self.log.clone();
         loop {
             let next = self.shared.applied().map_or(0, |applied| applied.index() + 1);
@@ -494,7 +495,7 @@ impl Machine {
         if self.log.has(&last).await? {
             return self.apply_up_to(last, image).await;
         }
-        tracing::info!(%last, position = image.position, "installing a snapshot");
+        info!(%last, position = image.position, "installing a snapshot");
         let (installing, saved) = (Arc::clone(shared), image.clone());
         with_room(shared, move || {
             // They describe the log that is about to be replaced.
@@ -645,7 +646,7 @@ impl<'a> RoomWait<'a> {
                 Some(_) => self.shared.store.lack_of_room(error).to_string(),
                 None => error.to_string(),
             };
-            tracing::error!(%error, "cannot apply entries; waiting for {}", crate::store::shortage(&error));
+            error!(%error, "cannot apply entries; waiting for {}", quorate_store::shortage(&error));
             self.shared.store.wait_for_room(&error)
         });
         tokio::time::sleep(FULL_WAIT).await;
@@ -654,6 +655,6 @@ impl<'a> RoomWait<'a> {
 }
 
 fn is_full(error: &io::Error) -> bool {
-    let store = error.get_ref().and_then(|inner| inner.downcast_ref::<crate::store::Error>());
-    lacks_room(error) || matches!(store, Some(crate::store::Error::Full { .. }))
+    let store = error.get_ref().and_then(|inner| inner.downcast_ref::<quorate_store::Error>());
+    lacks_room(error) || matches!(store, Some(quorate_store::Error::Full { .. }))
 }

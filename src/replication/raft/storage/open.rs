@@ -2,13 +2,14 @@
 
 use std::io;
 
+use quorate_base::env::{Clock, Disk, Random};
+use quorate_base::model::{LogIndex, PhysicalOffset};
+use quorate_metadata::{Metadata, MetadataImage};
+use quorate_store::{EntryOptions, Listener, OpenedEntries, Store, StoreConfig};
+
 use super::codec::StateImage;
 use super::files::{Files, ReplicaFile};
-use crate::env::{Clock, Disk, Random};
-use crate::metadata::{Metadata, MetadataImage};
-use crate::model::{LogIndex, PhysicalOffset};
-use crate::replication::raft::types::{LogId, log_id};
-use crate::store::{EntryOptions, Listener, OpenedEntries, Store, StoreConfig};
+use crate::raft::types::{LogId, log_id};
 
 pub(crate) struct Opened {
     pub(crate) opened: OpenedEntries,
@@ -137,10 +138,11 @@ pub(crate) fn open(
 
 #[cfg(test)]
 mod tests {
+    use quorate_base::model::{QueueId, Term, Topic};
+    use quorate_store::{Check, EntryKind, NewEntry};
+
     use super::*;
-    use crate::model::{QueueId, Term, Topic};
-    use crate::replication::raft::types::StoredMembership;
-    use crate::store::{Check, EntryKind, NewEntry};
+    use crate::raft::types::StoredMembership;
 
     const SEGMENT: u64 = 16 << 10;
 

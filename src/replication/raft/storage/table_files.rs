@@ -8,10 +8,10 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
+use quorate_base::env::{Disk, lock};
 use serde::{Deserialize, Serialize};
 
 use super::codec::{StateImage, from_file, to_file};
-use crate::env::{Disk, lock};
 
 const SPLIT: &[u8; 8] = b"QUORSPL1";
 /// A smaller table stays inside the image, unless a copy per segment would be a noticeable share of the log.

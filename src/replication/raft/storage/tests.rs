@@ -10,13 +10,13 @@ use openraft::entry::RaftEntry;
 use openraft::storage::{EntryResponder, IOFlushed, RaftLogStorage, RaftLogStorageExt, RaftStateMachine};
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::{OptionalSend, RaftLogReader, RaftSnapshotBuilder, StorageError};
+use quorate_base::env::{Clock, Disk, Faults};
+use quorate_store::{EntryOptions, Listener, Store, StoreConfig};
 
-use crate::env::{Clock, Disk, Faults};
-use crate::replication::raft::storage::{Files, Log};
-use crate::replication::raft::types::{
+use crate::raft::storage::{Files, Log};
+use crate::raft::types::{
     Entry, Image, LogId, Payload, Snapshot, SnapshotMeta, StoredMembership, Types, log_id,
 };
-use crate::store::{EntryOptions, Listener, Store, StoreConfig};
 
 struct Builder;
 

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
 use std::time::Instant;
 
-use crate::env::lock;
-use crate::replication::Error;
-use crate::replication::raft::types::{Answers, LogId, term_of};
+use quorate_base::env::lock;
+
+use crate::Error;
+use crate::raft::types::{Answers, LogId, term_of};
 
 /// Keyed by index and term.
 #[derive(Debug, Default)]
@@ -68,13 +69,13 @@ impl Waiting {
 
 #[cfg(test)]
 mod tests {
+    use quorate_base::model::{Term, Topic};
+    use quorate_metadata::MetadataCommand;
     use tokio::sync::oneshot;
 
     use super::*;
-    use crate::metadata::MetadataCommand;
-    use crate::model::{Term, Topic};
-    use crate::replication::queue::Queued;
-    use crate::replication::raft::types::{Batch, log_id};
+    use crate::queue::Queued;
+    use crate::raft::types::{Batch, log_id};
 
     fn wait_for(waiting: &Waiting, term: u64, index: u64) -> oneshot::Receiver<Result<(), Error>> {
         let (answer, answered) = oneshot::channel();

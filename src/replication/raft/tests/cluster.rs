@@ -8,20 +8,20 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
-use tempfile::TempDir;
-
-use crate::env::{Clock, Disk, Faults, lock};
-use crate::message::{Message, Record};
-use crate::metadata::{Metadata, MetadataCommand, MetadataImage};
-use crate::model::{PhysicalOffset, QueueId, QueueOffset, Term, Topic, system_topic};
-use crate::replication::handle::Mode;
-use crate::replication::raft::Group;
-use crate::replication::raft::storage::codec::decode_content;
-use crate::replication::raft::transport::links;
-use crate::replication::{Error, FlushMode, GroupSettings, Peer, QueueLimits, Replication, Role};
-use crate::store::{
+use quorate_base::env::{Clock, Disk, Faults, lock};
+use quorate_base::message::{Message, Record};
+use quorate_base::model::{PhysicalOffset, QueueId, QueueOffset, Term, Topic, system_topic};
+use quorate_metadata::{Metadata, MetadataCommand, MetadataImage};
+use quorate_store::{
     Draft, EntryError, Event, Listener, ReadLimits, Retention, Store, StoreConfig, decode_entry,
 };
+use tempfile::TempDir;
+
+use crate::handle::Mode;
+use crate::raft::Group;
+use crate::raft::storage::codec::decode_content;
+use crate::raft::transport::links;
+use crate::{Error, FlushMode, GroupSettings, Peer, QueueLimits, Replication, Role};
 
 /// How long anything may take that must come about by itself.
 pub(super) const LIMIT: Duration = Duration::from_secs(30);

@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
+use quorate_base::env::Disk;
+use quorate_base::filter::Filter;
+use quorate_base::message::{RECORD_MIN, Record};
+use quorate_base::model::{LogIndex, PhysicalOffset, QueueId, QueueOffset, Topic};
+use quorate_store as store;
+
 use super::cluster::{Cluster, Node, READ, Shape, eventually};
 use super::retention::send_many;
-use crate::env::Disk;
-use crate::filter::Filter;
-use crate::message::{RECORD_MIN, Record};
-use crate::model::{LogIndex, PhysicalOffset, QueueId, QueueOffset, Topic};
-use crate::store;
 
 const MESSAGES: u64 = 20;
 

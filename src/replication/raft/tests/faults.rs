@@ -6,16 +6,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use openraft::async_runtime::WatchReceiver as _;
+use quorate_base::env::{Clock, Disk, Faults, spawn};
+use quorate_base::message::records;
+use quorate_base::model::{PhysicalOffset, QueueId, Term, Topic};
+use quorate_store::{Boundary, decode_entry};
 use tokio::time::Instant;
 
 use super::cluster::{Cluster, Node, Shape, eventually, within};
-use crate::env::{Clock, Disk, Faults, spawn};
-use crate::message::records;
-use crate::model::{PhysicalOffset, QueueId, Term, Topic};
-use crate::replication::raft::storage::Raft;
-use crate::replication::raft::types::{Snapshot, SnapshotMeta, log_id};
-use crate::replication::{Error, FlushMode};
-use crate::store::{Boundary, decode_entry};
+use crate::raft::storage::Raft;
+use crate::raft::types::{Snapshot, SnapshotMeta, log_id};
+use crate::{Error, FlushMode};
 
 const HOUR_MS: i64 = 3_600_000;
 

@@ -4,16 +4,16 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use quorate_base::env::Disk;
+use quorate_base::message::{Record, crc32};
+use quorate_base::model::{FeatureLevel, LogIndex, QueueOffset};
+use quorate_metadata::MetadataCommand;
+use quorate_store::{Check, StoredEntry};
 
 use super::cluster::{Cluster, Shape, eventually, within};
-use crate::env::Disk;
-use crate::message::{Record, crc32};
-use crate::metadata::MetadataCommand;
-use crate::model::{FeatureLevel, LogIndex, QueueOffset};
-use crate::replication::Error;
-use crate::replication::raft::membership::set_level;
-use crate::replication::raft::storage::stored_entry;
-use crate::store::{Check, StoredEntry};
+use crate::Error;
+use crate::raft::membership::set_level;
+use crate::raft::storage::stored_entry;
 
 /// Offsets in a record with IPv4 hosts.
 const BODY_CRC: usize = 8;

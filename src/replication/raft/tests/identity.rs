@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use quorate_base::env::Disk;
+
 use super::cluster::{Cluster, Shape, eventually, within};
-use crate::env::Disk;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replaced_store_does_not_vote_for_a_replica_that_lacks_acknowledged_messages() {

@@ -5,17 +5,19 @@ use std::time::Duration;
 
 use futures_util::stream;
 use openraft::storage::RaftStateMachine;
+use quorate_base::env::{Clock, Disk};
+use quorate_base::model::{LogIndex, PhysicalOffset, QueueId, QueueOffset, Term, Topic};
+use quorate_metadata::{Metadata, MetadataImage};
+use quorate_store::{
+    Check, Draft, EntryKind, EntryLog, EntryOptions, Listener, NewEntry, Store, StoreConfig,
+};
 use tempfile::TempDir;
 
 use super::cluster::draft;
-use crate::env::{Clock, Disk};
-use crate::metadata::{Metadata, MetadataImage};
-use crate::model::{LogIndex, PhysicalOffset, QueueId, QueueOffset, Term, Topic};
-use crate::replication::queue::AppendQueue;
-use crate::replication::raft::storage::{Files, Log, Machine, Shared, StateImage, stored_entry};
-use crate::replication::raft::types::{LogId, StoredMembership, batches, log_id};
-use crate::replication::{Error, QueueLimits};
-use crate::store::{Check, Draft, EntryKind, EntryLog, EntryOptions, Listener, NewEntry, Store, StoreConfig};
+use crate::queue::AppendQueue;
+use crate::raft::storage::{Files, Log, Machine, Shared, StateImage, stored_entry};
+use crate::raft::types::{LogId, StoredMembership, batches, log_id};
+use crate::{Error, QueueLimits};
 
 const SEGMENT: u64 = 16 << 10;
 

@@ -4,12 +4,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use quorate_base::env::{Clock, Faults, spawn};
+use quorate_base::model::{PhysicalOffset, TierLevel, Topic};
+use quorate_metadata::MetadataCommand;
+
 use super::cluster::{Cluster, LIMIT, Node, eventually, within};
 use super::retention::{empty_disk, fill_disk, fill_disks, send_many, shape, take_all_room};
-use crate::env::{Clock, Faults, spawn};
-use crate::metadata::MetadataCommand;
-use crate::model::{PhysicalOffset, TierLevel, Topic};
-use crate::replication::ReplicaState;
+use crate::ReplicaState;
 
 const SEGMENT: u64 = 16 << 10;
 /// Long enough for a survey and a deletion, if there were to be one.

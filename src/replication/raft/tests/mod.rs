@@ -12,12 +12,10 @@ mod retention;
 mod schedules;
 pub(super) mod sim;
 
-use futures_util::{StreamExt, stream};
-
 use cluster::{Cluster, Shape, draft, eventually};
-
-use crate::metadata::MetadataCommand;
-use crate::model::{Group, Perm, QueueId, QueueOffset, Topic, TopicConfig};
+use futures_util::{StreamExt, stream};
+use quorate_base::model::{Group, Perm, QueueId, QueueOffset, Topic, TopicConfig};
+use quorate_metadata::MetadataCommand;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn three_replicas_keep_the_same_log_over_restarts_of_the_leader() {

@@ -5,11 +5,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use quorate_base::env::spawn;
+use quorate_base::model::{Group, Perm, PhysicalOffset, QueueId, QueueOffset, Topic, TopicConfig};
+use quorate_metadata::MetadataCommand;
+
 use super::cluster::{Cluster, Node, Shape, draft, eventually, within};
-use crate::env::spawn;
-use crate::metadata::MetadataCommand;
-use crate::model::{Group, Perm, PhysicalOffset, QueueId, QueueOffset, Topic, TopicConfig};
-use crate::replication::{Error, ReplicaState};
+use crate::{Error, ReplicaState};
 
 /// Segments roll every few messages, and are looked at often.
 pub(super) fn shape() -> Shape {
@@ -259,7 +260,7 @@ async fn a_snapshot_stays_as_it_was_when_its_segment_is_applied_again() {
         files.sort();
         files
             .into_iter()
-            .map(|path| (path.clone(), crate::env::Disk::real().read(&path).unwrap()))
+            .map(|path| (path.clone(), quorate_base::env::Disk::real().read(&path).unwrap()))
             .collect::<Vec<_>>()
     };
     let before = snapshots();

@@ -10,14 +10,15 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::{FutureExt, StreamExt, stream};
+use quorate_base::env::{spawn, spawn_blocking};
+use quorate_base::filter::Filter;
+use quorate_base::info;
+use quorate_base::message::Record;
+use quorate_base::model::{Group, Perm, QueueId, QueueOffset, Topic, TopicConfig};
+use quorate_metadata::MetadataCommand;
 
 use super::cluster::{Cluster, Content, LIMIT, READ, Shape, Stored, draft, eventually, within};
-use crate::env::{spawn, spawn_blocking};
-use crate::filter::Filter;
-use crate::message::Record;
-use crate::metadata::MetadataCommand;
-use crate::model::{Group, Perm, QueueId, QueueOffset, Topic, TopicConfig};
-use crate::replication::{Error, FlushMode, Role};
+use crate::{Error, FlushMode, Role};
 
 /// Schedules that run at the same time. They mostly wait, but share two threads, on which more of them miss their election
 /// timeouts when the machine is busy.
@@ -46,7 +47,7 @@ async fn nothing_acknowledged_is_lost_in_random_schedules_with_power_failures() 
 
 async fn run_all(kind: Kind, first: u64) {
     let number = |name: &str| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
-    let count = crate::env::test_tier::rounds("QUORATE_SCHEDULES", 10, 100) as u64;
+    let count = quorate_base::env::test_tier::rounds("QUORATE_SCHEDULES", 10, 100) as u64;
     let seeds = match number("QUORATE_SEED") {
         Some(seed) if (seed >= 1000) != (kind == Kind::Power) => return,
         Some(seed) => {
@@ -172,7 +173,7 @@ impl Schedule {
     }
 
     fn note(&self, what: String) {
-        tracing::info!("----- {what}");
+        info!("----- {what}");
         self.plan.lock().unwrap().push(what);
     }
 

@@ -9,6 +9,8 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use quorate_base::env::{Strand, lock};
+use quorate_protocol::net;
 use tokio::time::Instant;
 use tonic::body::Body;
 use tonic::codegen::Service;
@@ -17,8 +19,6 @@ use tonic::transport::{self, Endpoint};
 use tonic::{Code, Status};
 
 use super::sockets::Sockets;
-use crate::env::{Strand, lock};
-use crate::net;
 
 /// The HTTP/2 flow control window of one stream.
 pub(crate) const STREAM_WINDOW: u32 = 8 << 20;

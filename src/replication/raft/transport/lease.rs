@@ -7,9 +7,8 @@
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
+use quorate_base::env::lock;
 use tokio::time::Instant;
-
-use crate::env::lock;
 
 /// The leader's record of an acknowledged request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -4,6 +4,7 @@
 //! replica does not take part in the group, everything but Hello is UNAVAILABLE.
 
 use std::io;
+use std::net::SocketAddr;
 use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -18,13 +19,14 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use openraft::errors::Fatal;
 use openraft::raft::{AppendEntriesRequest, StreamAppendResult, VoteRequest};
+use quorate_base::env::{Joined, Strand, lock};
+use quorate_base::warn;
+use quorate_protocol::net;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::time::Instant;
-use tonic::transport::server::Connected;
 use tonic::{Request, Response, Status, Streaming};
-use tracing::warn;
 
 use super::channel::{
     CONNECTION_WINDOW, FRAME_MAX, KEEP_ALIVE_INTERVAL, KEEP_ALIVE_TIMEOUT, MESSAGE_MAX, STREAM_WINDOW,
@@ -34,11 +36,9 @@ use super::network::Replica;
 use super::sockets::Listener;
 use super::wire;
 use super::wire::raft_server::RaftServer;
-use crate::env::{Joined, Strand, lock};
-use crate::net;
-use crate::replication::peer_auth::{Port, admitted};
-use crate::replication::raft::storage::{Raft, stored_entry};
-use crate::replication::raft::types::{LogId, Snapshot, Types};
+use crate::peer_auth::{Port, admitted};
+use crate::raft::storage::{Raft, stored_entry};
+use crate::raft::types::{LogId, Snapshot, Types};
 
 /// Largest snapshot that is taken in.
 const SNAPSHOT_MAX: u64 = 1 << 30;
@@ -110,22 +110,24 @@ pub(crate) fn serve(
         Listener::Tcp(listener) => serve_service(accepted(listener), service, strand, stop),
         Listener::Authenticated(listener, auth) => {
             let admitted = auth.incoming(listener, Port::Raft, HANDSHAKE_TIMEOUT);
-            serve_service(admitted.map(|(link, _)| Ok(link)), service, strand, stop)
+            serve_service(admitted.map(Ok), service, strand, stop)
         }
         #[cfg(test)]
-        Listener::Simulated(incoming) => serve_service(incoming, service, strand, stop),
+        Listener::Simulated(incoming) => {
+            serve_service(incoming.map(|pipe| Ok((pipe?, ()))), service, strand, stop)
+        }
     }
 }
 
 pub(crate) fn serve_service<S, I>(
-    incoming: impl Stream<Item = io::Result<I>> + Send + 'static,
+    incoming: impl Stream<Item = io::Result<(I, impl Copy + Send + Sync + 'static)>> + Send + 'static,
     service: S,
     strand: &Strand,
     stop: watch::Receiver<bool>,
 ) -> Joined<()>
 where
     S: wire::raft_server::Raft,
-    I: AsyncRead + AsyncWrite + Connected + Unpin + Send + 'static,
+    I: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
     let service = RaftServer::new(service)
         .max_decoding_message_size(MESSAGE_MAX)
@@ -152,19 +154,19 @@ where
 
 /// tonic's own server would run the connection and each of its calls in a tokio task of its own.
 async fn serve_connection<S, I>(
-    socket: I,
+    (socket, origin): (I, impl Copy + Send + Sync + 'static),
     service: RaftServer<S>,
     strand: Strand,
     stop: watch::Receiver<bool>,
 ) where
     S: wire::raft_server::Raft,
-    I: AsyncRead + AsyncWrite + Connected + Unpin + Send + 'static,
+    I: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let (service, origin) = (TowerToHyperService::new(service), socket.connect_info());
+    let service = TowerToHyperService::new(service);
     let is_used = AtomicBool::new(false);
     let service = service_fn(|mut request: hyper::Request<hyper::body::Incoming>| {
         is_used.store(true, Ordering::Relaxed);
-        request.extensions_mut().insert(origin.clone());
+        request.extensions_mut().insert(origin);
         service.call(request)
     });
     let connection = http2::Builder::new(strand)
@@ -201,8 +203,10 @@ async fn stopped(mut stop: watch::Receiver<bool>) {
 }
 
 /// Returns the connections that send something. Silent ones must not keep their descriptors.
-pub(crate) fn accepted(listener: net::Listener) -> impl Stream<Item = io::Result<TcpStream>> {
-    let speaks = |socket: TcpStream, _| async { Ok((socket.peek(&mut [0]).await? > 0).then_some(socket)) };
+pub(crate) fn accepted(listener: net::Listener) -> impl Stream<Item = io::Result<(TcpStream, SocketAddr)>> {
+    let speaks = |socket: TcpStream, peer| async move {
+        Ok((socket.peek(&mut [0]).await? > 0).then_some((socket, peer)))
+    };
     admitted(listener, HANDSHAKE_TIMEOUT, speaks).map(Ok)
 }
 
@@ -482,9 +486,10 @@ impl Answers {
 
 #[cfg(test)]
 mod tests {
+    use quorate_base::model::PhysicalOffset;
+
     use super::*;
-    use crate::model::PhysicalOffset;
-    use crate::replication::raft::types::{Entry, Payload, Stored, Vote, log_id};
+    use crate::raft::types::{Entry, Payload, Stored, Vote, log_id};
 
     fn read(request: Result<wire::AppendRequest, Status>) -> Result<AppendEntriesRequest<Types>, Status> {
         Ok(wire::append_entries(request?, decode)?)

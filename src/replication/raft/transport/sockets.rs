@@ -7,14 +7,13 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use hyper_util::rt::TokioIo;
+use quorate_protocol::net;
 use tonic::codegen::Service;
-use tonic::transport::server::Connected;
 use tonic::transport::{Channel, Endpoint, Uri};
 
-use crate::net;
-use crate::replication::peer_auth::{Link, PeerAuth, Port};
+use crate::peer_auth::{Link, PeerAuth, Port};
 #[cfg(test)]
-use crate::replication::raft::tests::sim::net as sim;
+use crate::raft::tests::sim::net as sim;
 
 /// Makes connections. Clones are the same.
 #[derive(Debug, Clone, Default)]
@@ -88,10 +87,4 @@ impl Service<Uri> for Connector {
             }))
         })
     }
-}
-
-impl Connected for Link {
-    type ConnectInfo = ();
-
-    fn connect_info(&self) {}
 }

@@ -12,12 +12,12 @@ use std::time::Duration;
 
 use futures_util::{Stream, StreamExt};
 use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult};
+use quorate_base::env::lock;
 use tokio::time::Instant;
 
 use super::lease::LeaseAck;
 use super::wire;
-use crate::env::lock;
-use crate::replication::raft::types::{LogId, Types};
+use crate::raft::types::{LogId, Types};
 
 /// Requests that may be unanswered.
 pub(crate) const REQUESTS_MAX: usize = 64;

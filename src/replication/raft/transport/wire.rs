@@ -10,13 +10,11 @@ use bytes::Bytes;
 use openraft::raft::{
     self, AppendEntriesRequest, StreamAppendError, StreamAppendResult, TransferLeaderError,
 };
+use quorate_base::model::PhysicalOffset;
+use quorate_store::SendKey;
 
-use crate::model::PhysicalOffset;
-use crate::replication::raft::storage::codec;
-use crate::replication::raft::types::{
-    self, Entry, LeaderId, Payload, SnapshotMeta, StoredMembership, Types,
-};
-use crate::store::SendKey;
+use crate::raft::storage::codec;
+use crate::raft::types::{self, Entry, LeaderId, Payload, SnapshotMeta, StoredMembership, Types};
 
 #[allow(missing_docs, unreachable_pub, clippy::pedantic, reason = "generated")]
 mod generated {
@@ -338,7 +336,7 @@ mod tests {
     use std::collections::{BTreeMap, BTreeSet};
 
     use super::*;
-    use crate::replication::raft::types::{Membership, Stored, log_id};
+    use crate::raft::types::{Membership, Stored, log_id};
 
     /// An entry in these tests is its term and its index.
     fn decode(bytes: Bytes) -> io::Result<Entry> {

@@ -2,14 +2,14 @@
 
 use std::time::Instant;
 
+use quorate_base::model::Topic;
+use quorate_metadata::MetadataCommand;
+use quorate_store::{Appended, Draft};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
-use crate::metadata::MetadataCommand;
-use crate::model::Topic;
-use crate::replication::Error;
-use crate::replication::pending::AppendAnswer;
-use crate::replication::queue::Queued;
-use crate::store::{Appended, Draft};
+use crate::Error;
+use crate::pending::AppendAnswer;
+use crate::queue::Queued;
 
 /// The drafts and changes of one entry, with those who wait for it.
 ///
@@ -49,7 +49,7 @@ impl Batch {
     }
 
     /// Puts an item in; the room that it took in the queue is given back.
-    pub(in crate::replication) fn push(&mut self, item: Queued) {
+    pub(crate) fn push(&mut self, item: Queued) {
         match item {
             Queued::Draft { draft, command, answer, room, .. } => {
                 drop(room);

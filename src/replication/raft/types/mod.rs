@@ -10,11 +10,11 @@ use bytes::Bytes;
 use openraft::entry::{RaftEntry, RaftPayload};
 use openraft::impls::leader_id_std;
 use openraft::vote::RaftLeaderId;
+use quorate_base::env::lock;
+use quorate_base::model::PhysicalOffset;
 
 pub(crate) use self::batch::{Answers, Batch, batches};
 pub(crate) use self::runtime::VOTE_TIMEOUT;
-use crate::env::lock;
-use crate::model::PhysicalOffset;
 
 /// Names the types of this group for openraft.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]

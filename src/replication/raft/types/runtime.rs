@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use openraft::impls::TokioRuntime;
 use openraft::{AsyncRuntime, OptionalSend};
-
-use crate::env::{JoinError, Joined, Strand};
+use quorate_base::env::{JoinError, Joined, Strand};
 
 /// How long a candidate waits for a vote, which the voter first syncs to its disk. openraft alone would wait only for
 /// `raftElectionTimeoutMinMs`, so replicas with slower disks could never elect a leader.

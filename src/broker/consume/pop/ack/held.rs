@@ -7,23 +7,23 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_base::message::Record;
+use quorate_base::model::Topic;
+use quorate_metadata::OrderInfo;
+use quorate_replication::LeaderPermit;
 use tokio::sync::RwLockReadGuard;
 use tokio::time::{Instant, sleep};
 
-use crate::broker::consume::numbers::signed;
-use crate::broker::consume::pop::checkpoints::Book;
-use crate::broker::consume::pop::order::{self, Acked};
-use crate::broker::consume::pop::queue_locks::{Key, Locked};
-use crate::broker::consume::pop::receipt::normal_topic;
-use crate::broker::consume::pop::records::{CheckPoint, Entry, Identity};
-use crate::broker::consume::pop::revive_queues::{Kind, Lane, Running, look};
-use crate::broker::consume::pop::state::Pop;
-use crate::broker::context::blocking;
-use crate::broker::error::Error;
-use crate::message::Record;
-use crate::metadata::OrderInfo;
-use crate::model::Topic;
-use crate::replication::LeaderPermit;
+use crate::consume::numbers::signed;
+use crate::consume::pop::checkpoints::Book;
+use crate::consume::pop::order::{self, Acked};
+use crate::consume::pop::queue_locks::{Key, Locked};
+use crate::consume::pop::receipt::normal_topic;
+use crate::consume::pop::records::{CheckPoint, Entry, Identity};
+use crate::consume::pop::revive_queues::{Kind, Lane, Running, look};
+use crate::consume::pop::state::Pop;
+use crate::context::blocking;
+use crate::error::Error;
 
 /// How long a request waits for the outcome of another one for the same messages.
 const CONFLICT_WAIT: Duration = Duration::from_secs(3);
@@ -32,27 +32,27 @@ const CONFLICT_POLL: Duration = Duration::from_millis(5);
 const CLOCK_SKEW_MS: i64 = 3_600_000;
 
 /// The state of some messages of a checkpoint. Nothing else changes them while `running` exists.
-pub(in crate::broker::consume::pop) struct Examined<'a> {
+pub(in crate::consume::pop) struct Examined<'a> {
     /// Keeps the checkpoint from being appended again without the outcome of the request.
-    pub(in crate::broker::consume::pop) gate: RwLockReadGuard<'a, ()>,
-    pub(in crate::broker::consume::pop) permit: LeaderPermit,
-    pub(in crate::broker::consume::pop) running: Running,
+    pub(in crate::consume::pop) gate: RwLockReadGuard<'a, ()>,
+    pub(in crate::consume::pop) permit: LeaderPermit,
+    pub(in crate::consume::pop) running: Running,
     /// The checkpoint, if it is open.
-    pub(in crate::broker::consume::pop) point: Option<CheckPoint>,
+    pub(in crate::consume::pop) point: Option<CheckPoint>,
     /// Those of the messages that it still holds.
-    pub(in crate::broker::consume::pop) held: Vec<i64>,
+    pub(in crate::consume::pop) held: Vec<i64>,
 }
 
 /// The state of a message of an ordered delivery.
 #[derive(Debug, PartialEq, Eq)]
-pub(in crate::broker::consume::pop) enum Standing {
+pub(in crate::consume::pop) enum Standing {
     Held,
     Consumed,
     Stale,
 }
 
 /// Returns the error for a handle that does not hold its message.
-pub(in crate::broker::consume::pop) fn stale(identity: &Identity, offset: i64) -> Error {
+pub(in crate::consume::pop) fn stale(identity: &Identity, offset: i64) -> Error {
     let Identity { topic, queue_id, .. } = identity;
     Error::NoMessage(format!(
         "the receipt handle of {topic}@{queue_id}@{offset} is stale: it has expired, or an earlier request has \
@@ -69,7 +69,7 @@ pub(super) fn consumed_key(identity: &Identity) -> String {
 
 impl Pop {
     /// Waits for the requests and the revival that are in flight for the messages, and returns their state afterwards.
-    pub(in crate::broker::consume::pop) async fn examine<'a>(
+    pub(in crate::consume::pop) async fn examine<'a>(
         &self,
         lane: &'a Arc<Lane>,
         identity: &Identity,
@@ -129,7 +129,7 @@ impl Pop {
     }
 
     /// Locks an ordered queue and returns the messages that its group holds.
-    pub(in crate::broker::consume::pop) async fn lock_in_order(
+    pub(in crate::consume::pop) async fn lock_in_order(
         &self,
         identity: &Identity,
     ) -> Result<(Locked, Option<OrderInfo>), Error> {
@@ -141,12 +141,12 @@ impl Pop {
     }
 
     /// Returns whether the group's offset has passed a message of an ordered queue.
-    pub(in crate::broker::consume::pop) fn has_passed(&self, locked: &Locked, offset: i64) -> bool {
+    pub(in crate::consume::pop) fn has_passed(&self, locked: &Locked, offset: i64) -> bool {
         self.offset(locked.key()).is_some_and(|next| offset < signed(next.0))
     }
 
     /// Returns the state of a message of an ordered queue for a handle with this pop time and invisible time.
-    pub(in crate::broker::consume::pop) fn standing(
+    pub(in crate::consume::pop) fn standing(
         &self,
         (locked, held): (&Locked, Option<&OrderInfo>),
         offset: i64,

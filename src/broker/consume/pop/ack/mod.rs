@@ -8,6 +8,14 @@ pub(super) mod held;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
+use held::{Examined, Standing, consumed_key, stale};
+use quorate_base::message::{Message, Properties, Record, key};
+use quorate_base::model::{QueueId, QueueOffset, TopicConfig, limits};
+use quorate_metadata::OrderInfo;
+use quorate_protocol::remoting::body::{BatchAck, BatchAckMessageRequestBody};
+use quorate_protocol::remoting::header::AckMessageRequestHeader;
+use quorate_replication::LeaderPermit;
+use quorate_store::Draft;
 
 use super::in_flight::{Guarded, committed};
 use super::order::{self, Acked};
@@ -17,20 +25,12 @@ use super::records::{CheckPoint, Identity, MESSAGES_MAX, Place};
 use super::revive_queues::{Kind, Running};
 use super::state::Pop;
 use super::validation::Most;
-use crate::broker::caller::Caller;
-use crate::broker::consume::numbers::signed;
-use crate::broker::context::lite_topics;
-use crate::broker::deferred::target::Target;
-use crate::broker::deferred::timer;
-use crate::broker::error::Error;
-use crate::message::{Message, Properties, Record, key};
-use crate::metadata::OrderInfo;
-use crate::model::{QueueId, QueueOffset, TopicConfig, limits};
-use crate::remoting::body::{BatchAck, BatchAckMessageRequestBody};
-use crate::remoting::header::AckMessageRequestHeader;
-use crate::replication::LeaderPermit;
-use crate::store::Draft;
-use held::{Examined, Standing, consumed_key, stale};
+use crate::caller::Caller;
+use crate::consume::numbers::signed;
+use crate::context::lite_topics;
+use crate::deferred::target::Target;
+use crate::deferred::timer;
+use crate::error::Error;
 
 /// The delay of a late acknowledgement that goes through the timer, which accepts no time in the past.
 const LATE_AHEAD_MS: i64 = 100;

@@ -9,10 +9,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use quorate_base::model::limits::{self, Exceeded};
 use tokio::time::{Instant, timeout};
 
 use super::{End, READ_BYTES_MAX, Reader, SMALL_FRAME_BYTES};
-use crate::model::limits::{self, Exceeded};
 use crate::remoting::budget::{InputBudget, PROGRESS_BYTES, Reservation, YIELD_AFTER};
 use crate::remoting::connection::{Asked, Service};
 use crate::remoting::pacing::Pacer;

@@ -14,13 +14,13 @@ use std::time::Duration;
 use bytes::{BufMut, BytesMut};
 use futures_util::FutureExt;
 use futures_util::future::FusedFuture;
+use quorate_base::model::limits::Exceeded;
+use quorate_base::{debug, warn};
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
-use tracing::{debug, warn};
 
 use super::writer::{self, Coming, Later};
 use super::{Answer, Asked, Connection, Limits, Service, proxy};
-use crate::model::limits::Exceeded;
 use crate::remoting::anonymous::AnonymousBudget;
 use crate::remoting::frame::{self, FrameError};
 use crate::remoting::pacing::SLICE_BYTES;

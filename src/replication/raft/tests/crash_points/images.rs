@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use quorate_base::model::{FeatureLevel, SubscriptionGroupConfig};
+
 use super::*;
-use crate::model::{FeatureLevel, SubscriptionGroupConfig};
 
 /// The group's history at feature level 2.
 fn upgraded_history() -> Vec<Planned> {

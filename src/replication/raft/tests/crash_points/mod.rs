@@ -4,29 +4,26 @@ mod images;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::path::Path;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use futures_util::stream;
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine};
 use openraft::{LogIdOptionExt, RaftLogReader};
+use quorate_base::env::{Change, Clock, Disk, Faults};
+use quorate_base::filter::Filter;
+use quorate_base::message::{Record, records};
+use quorate_base::model::{Group, LogIndex, Perm, PhysicalOffset, QueueId, QueueOffset, Topic, TopicConfig};
+use quorate_metadata::{Metadata, MetadataCommand, decode_commands};
+use quorate_store::{Check, EntryLog, Listener, OpenedEntries, ReadStatus, Store, StoreConfig, decode_entry};
 
 use super::cluster::draft;
-use crate::env::{Change, Clock, Disk, Faults};
-use crate::filter::Filter;
-use crate::message::{Record, records};
-use crate::metadata::{Metadata, MetadataCommand, decode_commands};
-use crate::model::{Group, LogIndex, Perm, PhysicalOffset, QueueId, QueueOffset, Topic, TopicConfig};
-use crate::replication::crashes::{LIMITS, Loss, NOW_MS, Said, at_every_change, folder};
-use crate::replication::raft::storage::{
+use crate::crashes::{LIMITS, Loss, NOW_MS, Said, at_every_change, folder};
+use crate::raft::storage::{
     Files, Log, Machine, Opened, Shared, StateImage, decode_snapshot, open, stored_entry,
 };
-use crate::replication::raft::types::{
-    Batch, Entry, LogId, Member, Membership, Payload, Proposal, Vote, log_id, term_of,
-};
-use crate::store::{Check, EntryLog, Listener, OpenedEntries, ReadStatus, Store, StoreConfig, decode_entry};
+use crate::raft::types::{Batch, Entry, LogId, Member, Membership, Payload, Proposal, Vote, log_id, term_of};
 
 const SEGMENT: u64 = 4096;
 
@@ -235,7 +232,7 @@ impl Replica {
     fn content(&self) -> Vec<(u64, Planned)> {
         let stored = self.entries.entries(LogIndex(0), LogIndex(u64::MAX), usize::MAX, Check::Whole).unwrap();
         let mut end = None;
-        let planned = |entry: &crate::store::StoredEntry| {
+        let planned = |entry: &quorate_store::StoredEntry| {
             let head = decode_entry(&entry.bytes, entry.position).unwrap();
             let at = entry.position;
             assert!(
@@ -245,8 +242,8 @@ impl Replica {
             end = Some(at.plus(entry.bytes.len() as u64));
             let messages = bodies(&entry.bytes[head.record_len..]);
             let content = match (head.kind, decode_commands(head.command)) {
-                (crate::store::EntryKind::Blank, _) => Content::Blank,
-                (crate::store::EntryKind::Membership, _) => Content::Members,
+                (quorate_store::EntryKind::Blank, _) => Content::Blank,
+                (quorate_store::EntryKind::Membership, _) => Content::Members,
                 (_, Ok(commands)) if !commands.is_empty() => Content::Change(commands[0].clone()),
                 _ => Content::Messages(messages),
             };
@@ -349,7 +346,7 @@ impl Run {
             ..self.model.clone()
         };
         self.model.installed = Some((image.position, Box::new(model.clone())));
-        let bytes = crate::replication::raft::storage::codec::to_file(b"QUORIMG2", image);
+        let bytes = crate::raft::storage::codec::to_file(b"QUORIMG2", image);
         self.replica.machine.install_snapshot(&image.meta()?, bytes.into()).await?;
         self.model = model;
         Ok(())

@@ -5,14 +5,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use quorate_base::filter::Filter;
+use quorate_base::message::Record;
+use quorate_base::model::{Group, Perm, QueueId, QueueOffset, Topic, TopicConfig};
+use quorate_metadata::MetadataCommand;
+
 use super::super::cluster::{LIMIT, Node, READ, Stored, draft};
 use super::ledger::Ledger;
 use super::world::World;
-use crate::filter::Filter;
-use crate::message::Record;
-use crate::metadata::MetadataCommand;
-use crate::model::{Group, Perm, QueueId, QueueOffset, Topic, TopicConfig};
-use crate::replication::{Error, LeaderPermit};
+use crate::{Error, LeaderPermit};
 
 /// Topics whose messages stay, and one that is deleted and made again.
 pub(super) const TOPICS: [&str; 3] = ["A", "B", "Gone"];

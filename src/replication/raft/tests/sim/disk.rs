@@ -4,10 +4,10 @@ use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use quorate_base::env::{Bell, Job, Simulation, Turn, Work, lock, spawn};
 use tokio::sync::{Notify, watch};
 
 use super::trace::Trace;
-use crate::env::{Bell, Job, Simulation, Turn, Work, lock, spawn};
 
 /// How many turns work gets that is to end.
 const LAST_TURNS: usize = 1000;

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use quorate_base::model::{CLIENTS_COME, Term};
 use tokio::time::{Instant, sleep};
 
 use super::net::{End, FINE, Weather};
 use super::{Simulation, command};
-use crate::model::{CLIENTS_COME, Term};
 
 /// Tells the process of a seed which script to run instead of random faults.
 pub(super) const SCRIPT: &str = "QUORATE_SIM_SCRIPT";

@@ -4,11 +4,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use quorate_base::env::spawn;
+
 use super::disk::Speed;
 use super::net::{End, Weather};
 use super::world::World;
-use crate::env::spawn;
-use crate::replication::FlushMode;
+use crate::FlushMode;
 
 const MINUTE_MS: i64 = 60_000;
 /// How long an operation that is part of a fault may keep the next one waiting.

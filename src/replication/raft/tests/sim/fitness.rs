@@ -3,15 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_base::env::spawn;
+use quorate_base::model::Term;
 use tokio::time::{Instant, sleep};
 
 use super::Simulation;
 use super::disk::Speed;
 use super::failover::run;
 use super::net::End;
-use crate::env::spawn;
-use crate::model::Term;
-use crate::replication::{Probed, ReplicaState, Role, UnfitCause};
+use crate::{Probed, ReplicaState, Role, UnfitCause};
 
 const SECOND: Duration = Duration::from_secs(1);
 

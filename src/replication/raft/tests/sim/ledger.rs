@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use quorate_base::message::Record;
+use quorate_base::model::LogIndex;
+use quorate_metadata::{MetadataCommand, decode_commands};
+use quorate_store::{Check, decode_entry};
+
 use super::super::cluster::{Node, Stored};
-use crate::message::Record;
-use crate::metadata::{MetadataCommand, decode_commands};
-use crate::model::LogIndex;
-use crate::store::{Check, decode_entry};
 
 /// An entry, named so that two with the same name are the same, and so are all before them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

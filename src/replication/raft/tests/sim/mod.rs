@@ -15,7 +15,7 @@ mod faults;
 mod fitness;
 mod invariants;
 mod ledger;
-pub(in crate::replication::raft) mod net;
+pub(in crate::raft) mod net;
 mod observer;
 mod system;
 mod trace;
@@ -28,14 +28,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use super::cluster::{Content, Shape, within};
-use crate::env::spawn;
-use crate::env::test_tier::rounds;
-use crate::replication::FlushMode;
 use clients::Clients;
 use faults::Faults;
+use quorate_base::env::spawn;
+use quorate_base::env::test_tier::rounds;
 use trace::Trace;
 use world::World;
+
+use super::cluster::{Content, Shape, within};
+use crate::FlushMode;
 
 /// Time between two looks at everything.
 const LOOK: Duration = Duration::from_millis(5);
@@ -112,7 +113,7 @@ fn number(name: &str) -> Option<u64> {
 fn command(seed: u64) -> Command {
     let mut command = Command::new(std::env::current_exe().unwrap());
     command
-        .args(["--exact", "replication::raft::tests::sim::one_simulation", "--nocapture", "--quiet"])
+        .args(["--exact", "raft::tests::sim::one_simulation", "--nocapture", "--quiet"])
         // With several threads, the test runner adds a warning to the trace after 60 s.
         .arg("--test-threads=1")
         .env(CHILD, seed.to_string())
@@ -219,7 +220,7 @@ fn report_panics(seed: u64, trace: Trace, folder: PathBuf) {
         }
         let text = trace.report();
         eprintln!("FAILED: QUORATE_SEED={seed} at {} ms\n{text}{panic}", system::now().as_millis());
-        let _ = crate::env::Disk::real().remove_folder(&folder);
+        let _ = quorate_base::env::Disk::real().remove_folder(&folder);
         std::process::exit(101);
     }));
 }

@@ -15,14 +15,13 @@ use std::time::Duration;
 use bytes::{Buf, Bytes};
 use futures_util::Stream;
 use hyper_util::rt::TokioIo;
+use quorate_base::env::lock;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, Sleep};
 use tonic::transport::Uri;
-use tonic::transport::server::Connected;
 
 use super::trace::Trace;
-use crate::env::lock;
 
 /// Bytes on their way in one direction of a connection before the sender has to wait.
 const ROOM: usize = 256 << 10;
@@ -73,7 +72,7 @@ enum HostState {
 
 /// The place of a replica in the network.
 #[derive(Debug)]
-pub(in crate::replication) struct Host {
+pub(crate) struct Host {
     net: Arc<Net>,
     id: usize,
 }
@@ -259,7 +258,7 @@ impl Net {
 }
 
 impl Host {
-    pub(in crate::replication) fn listen(&self, address: &str) -> io::Result<Incoming> {
+    pub(crate) fn listen(&self, address: &str) -> io::Result<Incoming> {
         let (sender, pipes) = mpsc::unbounded_channel();
         self.net.lock().listeners.insert(address.to_owned(), (self.id, sender));
         Ok(Incoming(pipes))
@@ -267,7 +266,7 @@ impl Host {
 }
 
 /// Connections that come in.
-pub(in crate::replication) struct Incoming(mpsc::UnboundedReceiver<Pipe>);
+pub(crate) struct Incoming(mpsc::UnboundedReceiver<Pipe>);
 
 impl Stream for Incoming {
     type Item = io::Result<Pipe>;
@@ -279,10 +278,10 @@ impl Stream for Incoming {
 
 /// Makes connections for tonic.
 #[derive(Debug, Clone)]
-pub(in crate::replication) struct Connector(Arc<Host>);
+pub(crate) struct Connector(Arc<Host>);
 
 impl Connector {
-    pub(in crate::replication) fn new(host: &Arc<Host>) -> Self {
+    pub(crate) fn new(host: &Arc<Host>) -> Self {
         Self(Arc::clone(host))
     }
 }
@@ -359,17 +358,11 @@ impl Direction {
 
 /// One end of a connection.
 #[derive(Debug)]
-pub(in crate::replication) struct Pipe {
+pub(crate) struct Pipe {
     net: Arc<Net>,
     read: Arc<Mutex<Direction>>,
     write: Arc<Mutex<Direction>>,
     timer: Option<Pin<Box<Sleep>>>,
-}
-
-impl Connected for Pipe {
-    type ConnectInfo = ();
-
-    fn connect_info(&self) {}
 }
 
 impl AsyncRead for Pipe {

@@ -6,8 +6,8 @@ use super::super::cluster::Node;
 use super::invariants::{self, Invariant};
 use super::ledger::{Changes, Ledger, Shadow};
 use super::world::World;
-use crate::replication::FlushMode;
-use crate::replication::raft::types::{LogId, Vote, term_of};
+use crate::FlushMode;
+use crate::raft::types::{LogId, Vote, term_of};
 
 /// A replica that runs, at one moment.
 #[derive(Debug)]

@@ -4,15 +4,16 @@ use std::fmt::Write as _;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use quorate_base::env::lock;
+
 use super::system;
-use crate::env::lock;
 
 /// Lines in the report of a failure.
 const REPORTED: usize = 150;
 
 /// Clones write into one trace.
 #[derive(Debug, Clone, Default)]
-pub(in crate::replication) struct Trace(Arc<Mutex<Lines>>);
+pub(crate) struct Trace(Arc<Mutex<Lines>>);
 
 #[derive(Debug, Default)]
 struct Lines {

@@ -6,17 +6,18 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
+use quorate_base::env::{Clock, Disk, Faults, Threads, lock};
+use quorate_base::model::Term;
+use quorate_metadata::Metadata;
+use quorate_store::{Event, Listener, Retention, StoreConfig};
+
 use super::super::cluster::{Node, Shape, within};
 use super::disk::{DiskThreads, QUICK, Speed};
 use super::net::{End, Net};
 use super::observer::Observer;
 use super::trace::Trace;
-use crate::env::{Clock, Disk, Faults, Threads, lock};
-use crate::metadata::Metadata;
-use crate::model::Term;
-use crate::replication::raft::{Sockets, Start};
-use crate::replication::{Error, GroupSettings, Peer, QueueLimits, Replication, Role};
-use crate::store::{Event, Listener, Retention, StoreConfig};
+use crate::raft::{Sockets, Start};
+use crate::{Error, GroupSettings, Peer, QueueLimits, Replication, Role};
 
 /// How long a replica may take to start: it may be waiting until the one before has let go of its store.
 const START_LIMIT: Duration = Duration::from_secs(20);

@@ -14,9 +14,9 @@ use tokio::sync::mpsc;
 use tonic::Streaming;
 
 use super::peer::{Lane, Peer, carried, carried_back, describe};
-use crate::replication::raft::transport::window::{Requests, Window};
-use crate::replication::raft::transport::{window, wire};
-use crate::replication::raft::types::Types;
+use crate::raft::transport::window::{Requests, Window};
+use crate::raft::transport::{window, wire};
+use crate::raft::types::Types;
 
 pub(super) type Appended = Result<StreamAppendResult<Types>, RPCError<Types>>;
 

@@ -12,7 +12,7 @@ use futures_util::{FutureExt, Stream, StreamExt};
 use openraft::raft::AppendEntriesRequest;
 use tokio::time::{Instant, Sleep, sleep};
 
-use crate::replication::raft::types::Types;
+use crate::raft::types::Types;
 
 /// How long a commit index waits for an entry. When sends stop, a follower applies the last entry so much later.
 const HOLD: Duration = Duration::from_millis(3);

@@ -30,6 +30,9 @@ use openraft::raft::{
     VoteResponse,
 };
 use openraft::{OptionalSend, RaftNetworkFactory};
+use quorate_base::env::{Strand, lock};
+use quorate_protocol::net;
+use quorate_store::Store;
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 use tonic::{Response, Status};
@@ -42,10 +45,7 @@ use super::lease::LeaseAck;
 use super::sockets::Sockets;
 use super::wire;
 use super::wire::raft_client::RaftClient;
-use crate::env::{Strand, lock};
-use crate::net;
-use crate::replication::raft::types::{Image, LogId, Member, Snapshot, Types, VOTE_TIMEOUT, Vote, log_id};
-use crate::store::Store;
+use crate::raft::types::{Image, LogId, Member, Snapshot, Types, VOTE_TIMEOUT, Vote, log_id};
 
 /// Bytes of a snapshot in one message.
 const CHUNK: usize = 1 << 20;

@@ -9,11 +9,11 @@ use openraft::network::RPCTypes;
 use tokio::sync::watch;
 use tonic::Status;
 
-use crate::replication::raft::transport::channel::{Channel, MESSAGE_MAX};
-use crate::replication::raft::transport::lease::LeaseAck;
-use crate::replication::raft::transport::wire;
-use crate::replication::raft::transport::wire::raft_client::RaftClient;
-use crate::replication::raft::types::Types;
+use crate::raft::transport::channel::{Channel, MESSAGE_MAX};
+use crate::raft::transport::lease::LeaseAck;
+use crate::raft::transport::wire;
+use crate::raft::transport::wire::raft_client::RaftClient;
+use crate::raft::types::Types;
 
 /// The newest entries or beats that each replica has answered.
 pub(super) type Acks = watch::Sender<HashMap<u64, LeaseAck>>;
@@ -85,10 +85,10 @@ impl Peer {
 /// Makes a call. Tests can cut the way there and the way back.
 pub(super) async fn carried<T>(target: &wire::Target, call: impl Future<Output = T>) -> T {
     #[cfg(test)]
-    crate::replication::raft::transport::links::pass(&target.group, target.from, target.to).await;
+    crate::raft::transport::links::pass(&target.group, target.from, target.to).await;
     let answer = call.await;
     #[cfg(test)]
-    crate::replication::raft::transport::links::pass(&target.group, target.to, target.from).await;
+    crate::raft::transport::links::pass(&target.group, target.to, target.from).await;
     #[cfg(not(test))]
     let _ = target;
     answer
@@ -98,7 +98,7 @@ pub(super) async fn carried<T>(target: &wire::Target, call: impl Future<Output =
 pub(super) async fn carried_back<T>(target: &wire::Target, answer: impl Future<Output = T>) -> T {
     let answer = answer.await;
     #[cfg(test)]
-    crate::replication::raft::transport::links::pass(&target.group, target.to, target.from).await;
+    crate::raft::transport::links::pass(&target.group, target.to, target.from).await;
     #[cfg(not(test))]
     let _ = target;
     answer

@@ -7,23 +7,21 @@ use std::task::{Context, Poll};
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use quorate_base::env::Joined;
+use quorate_base::model::PhysicalOffset;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
 use tonic::{Request, Streaming};
 
 use super::*;
-use crate::env::Joined;
-use crate::model::PhysicalOffset;
-use crate::replication::raft::storage::Raft;
-use crate::replication::raft::transport::channel::{KEEP_ALIVE_INTERVAL, KEEP_ALIVE_TIMEOUT};
-use crate::replication::raft::transport::server::{accepted, serve_service};
-use crate::replication::raft::transport::sockets::Listener;
-use crate::replication::raft::transport::window::{self, BYTES_MAX, REQUESTS_MAX};
-use crate::replication::raft::transport::{LeaseGrant, Local, serve};
-use crate::replication::raft::types::{
-    Entry, Membership, Payload, SnapshotMeta, Stored, StoredMembership, log_id,
-};
+use crate::raft::storage::Raft;
+use crate::raft::transport::channel::{KEEP_ALIVE_INTERVAL, KEEP_ALIVE_TIMEOUT};
+use crate::raft::transport::server::{accepted, serve_service};
+use crate::raft::transport::sockets::Listener;
+use crate::raft::transport::window::{self, BYTES_MAX, REQUESTS_MAX};
+use crate::raft::transport::{LeaseGrant, Local, serve};
+use crate::raft::types::{Entry, Membership, Payload, SnapshotMeta, Stored, StoredMembership, log_id};
 
 const SOON: Duration = Duration::from_secs(10);
 const PATIENCE: Duration = Duration::from_millis(400);
@@ -151,7 +149,7 @@ impl wire::raft_server::Raft for Fake {
 
 impl Fake {
     fn call<T>(&self, request: &Request<T>) {
-        self.callers.send(request.remote_addr().unwrap()).unwrap();
+        self.callers.send(*request.extensions().get().unwrap()).unwrap();
     }
 }
 

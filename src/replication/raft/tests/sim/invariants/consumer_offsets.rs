@@ -3,11 +3,11 @@
 
 use std::collections::BTreeMap;
 
-use super::{Invariant, Moment};
-use crate::metadata::MetadataCommand;
-use crate::model::{Group, QueueOffset, Topic};
+use quorate_base::model::{Group, QueueOffset, Topic};
+use quorate_metadata::MetadataCommand;
 
 use super::super::clients::{GROUPS, progress};
+use super::{Invariant, Moment};
 
 #[derive(Default)]
 pub(super) struct ConsumerOffsets {

@@ -1,7 +1,8 @@
 //! No replica holds the lease once another one leads in a later term.
 
+use quorate_base::model::Term;
+
 use super::{Invariant, Moment};
-use crate::model::Term;
 
 pub(super) struct Lease;
 

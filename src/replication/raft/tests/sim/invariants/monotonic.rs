@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{Invariant, Moment};
-use crate::replication::raft::types::Vote;
+use crate::raft::types::Vote;
 
 #[derive(Default)]
 pub(super) struct Monotonic {

@@ -2,8 +2,9 @@
 
 use std::collections::HashMap;
 
+use quorate_base::env::Disk;
+
 use super::{Invariant, Moment};
-use crate::env::Disk;
 
 /// Bytes that are looked at.
 const LOOKED_AT: usize = 1024;
