@@ -1,66 +1,54 @@
-//! What a broker keeps: the CommitLog and the files derived from it, in RocketMQ's own formats.
+//! The CommitLog and the files derived from it, in Apache RocketMQ's formats. docs/design/store.md lists the layers.
 //!
-//! Synchronous, with its own threads. Knows neither tokio, nor the wire, nor Raft. Writing needs the
-//! [`Writer`] and the [`Committer`], which [`Store::open`] hands out once; `replication` holds them.
+//! The store is synchronous and has its own threads. Writing requires the [`Writer`] and the [`Committer`], which
+//! [`Store::open`] returns once; `replication` holds them.
 
-mod checkpoint;
-mod clock_steps;
-mod commit_log;
-mod config;
-mod consume_queue;
-mod dispatch;
-mod draft;
-mod entry;
-mod error;
-mod format;
-mod index;
-mod inline;
+mod api;
+mod common;
+mod files;
 mod integrity;
-mod light;
-mod listener;
 mod maintenance;
 mod migration;
-mod mirror;
 mod read;
+mod record;
 mod recovery;
-mod recovery_plan;
-mod recovery_progress;
-mod retention;
-mod room;
-mod segment;
-mod segment_export;
-mod send_mark;
-mod send_window;
-mod state;
 #[cfg(test)]
 mod tests;
-mod time_search;
-mod uncommitted;
 
-pub use commit_log::{CommitLog, Writer};
-pub use config::StoreConfig;
-pub use consume_queue::{ConsumeQueue, ConsumeQueues, QueueEntry, QueueSeed};
-pub use dispatch::Committer;
-pub use draft::{Appended, Draft};
-pub use entry::log::{Check, EntryId, EntryLog, NewEntry, StoredEntry, position_of};
-pub use entry::record::{EntryError, EntryHead, EntryKind, FORGOTTEN_MAX, decode_entry, decode_head};
-pub use entry::writer::Flushed;
-pub use error::{DISK_FULL, Error, Result, shortage};
-pub use format::{check_format, save_format};
-pub use index::{Index, IndexQuery};
-pub use inline::{INLINE_BYTES_MAX, InlineWrites};
-pub use integrity::{VerifiedEnd, ZERO_RUN_MAX};
-pub use light::QUEUE as LIGHT_QUEUE;
-pub use listener::{Arrival, Event, Listener};
-pub use maintenance::Threads;
-pub use migration::convert::{Converted, room_for};
+pub use api::committer::Committer;
+pub use api::entry_log::read::{Check, StoredEntry};
+pub use api::entry_log::writer::Flushed;
+pub use api::entry_log::{EntryLog, NewEntry};
+pub use api::mirror::Mirror;
+pub use api::open::{Opened, OpenedEntries};
+pub use api::store::Store;
+pub use api::threads::Threads;
+pub use api::writer::Writer;
+pub use common::config::StoreConfig;
+pub use common::error::{DISK_FULL, Error, Result, Shortage};
+pub use common::inline::{INLINE_BYTES_MAX, InlineWrites};
+pub use common::listener::{Arrival, Event, Listener};
+pub use common::recovery_progress::RecoveryProgress;
+pub use common::retention::Retention;
+pub use files::Latencies;
+pub use files::commit_log::CommitLog;
+pub use files::consume_queue::queues::{ConsumeQueues, QueueSeed};
+pub use files::consume_queue::{ConsumeQueue, QueueEntry};
+pub use files::format::{check_format, save_format};
+pub use files::index::Index;
+pub use files::index::file::IndexQuery;
+pub use integrity::records::VerifiedEnd;
+pub use maintenance::retention::bounds::WantedStart;
+pub use migration::convert::{Converted, space_for};
 pub use migration::dledger::{DledgerStore, LedgerId, LeftOut};
 pub use migration::export::{Export, Exported};
 pub use migration::restore_point::RestorePoint;
-pub use mirror::Mirror;
 pub use read::{Boundary, RESPONSE_BYTES_MAX, Read, ReadLimits, ReadStatus};
-pub use recovery::{EntryOptions, Opened, OpenedEntries};
-pub use recovery_progress::RecoveryProgress;
-pub use retention::{Retention, WantedStart};
-pub use send_mark::{SendKey, SendMark};
-pub use state::{Latencies, Store};
+pub use record::draft::{Appended, Draft};
+pub use record::entry::{
+    EntryError, EntryHead, EntryId, EntryKind, FORGOTTEN_MAX, decode_entry, decode_head, position_of,
+};
+pub use record::light::QUEUE as LIGHT_QUEUE;
+pub use record::send_mark::{SendKey, SendMark};
+pub use recovery::entries::EntryOptions;
+pub use recovery::tail::ZERO_RUN_MAX;

@@ -265,7 +265,7 @@ impl From<io::Error> for End {
 impl From<store::Error> for End {
     fn from(error: store::Error) -> Self {
         match &error {
-            store::Error::Full { .. } => Self::Later(error.to_string()),
+            _ if error.is_shortage() => Self::Later(error.to_string()),
             // Its own words are for a group, where other replicas have the record.
             store::Error::Damaged { position, reason } => Self::Later(format!(
                 "cannot append the master's data at {position}: {reason}; if this persists, compare \

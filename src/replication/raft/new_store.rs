@@ -4,7 +4,7 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 use quorate_base::env::{Disk, Lock, NewFolder};
-use quorate_store::{Retention, StoreConfig, room_for};
+use quorate_store::{Retention, StoreConfig, space_for};
 
 use crate::Error;
 
@@ -23,7 +23,7 @@ impl NewStore {
     /// what an earlier attempt left.
     pub(super) fn room(to: &Path, config: &StoreConfig, disk: &Disk) -> Result<u64, Error> {
         let folder = NewFolder::plan(to, disk).map_err(failed("create", to))?;
-        Ok(room_for(&folder, disk, config.segment_bytes, config.retention.forced_percent)?)
+        Ok(space_for(&folder, disk, config.segment_bytes, config.retention.forced_percent)?)
     }
 
     /// Creates the working directory for `to`, which must be empty or absent, and clears what an earlier attempt left.

@@ -52,7 +52,7 @@ impl Proposer {
     ) -> Result<PendingAppend, Error> {
         command.iter().try_for_each(|command| self.check_level(command))?;
         let len = self.check_len(draft.len() + command.as_ref().map_or(0, encoded_len))?;
-        draft.check_room(&self.context.shared.store)?;
+        self.context.shared.store.check_space_for(&draft)?;
         let room = self.queue.room(&draft).await?;
         let _in_order = command.as_ref().and_then(|command| self.supersede_buffered(command));
         self.queue.put(term, (draft, room), command, len)

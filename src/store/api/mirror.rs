@@ -1,38 +1,25 @@
-//! The log of a slave: another broker's bytes, written where they stand there.
+//! The log of a slave: the master's bytes at the master's positions.
 //!
-//! They come in pieces that end anywhere, also within a record. Whole records become visible as they come; of what is not whole
-//! nobody sees anything, and recovery cuts it off like any torn tail.
-//!
-//! A slave may give up what it stored when it was the master itself, if no master had that since. Anything else a master may have
-//! acknowledged because it is here. The file `ownfrom` below the store's root says where the one begins behind the other:
-//!
-//! | field | bytes | at |
-//! |---|---|---|
-//! | magic | 8 | 0 |
-//! | position; the highest number if nothing is this broker's own | 8 | 8 |
-//! | CRC-32 of the bytes before | 4 | 16 |
-//!
-//! Big-endian. Without the file, as in a store of an older version or of Apache's, all counts as this broker's own until it was once found
-//! to be a master's, too. What Apache's broker did meanwhile with a store that it got back is not in the file.
+//! A chunk can end within a record. Only complete records become visible, and recovery truncates a partial one.
 
-use std::io::ErrorKind;
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
-use quorate_base::env::{File, lock};
 use quorate_base::message::{BLANK_MAGIC, BLANK_MIN, Record, RecordError, Scanned, SysFlag, key, scan};
 use quorate_base::model::{PhysicalOffset, QueueId, QueueOffset, Topic, system_topic};
 use quorate_base::{info, warn};
 
-use super::checkpoint::CheckpointState;
-use super::consume_queue::has_queue;
-use super::segment::{Ahead, Segment};
-use super::{Committer, Error, Opened, Result, Store};
+use super::committer::Committer;
+use super::open::Opened;
+use super::store::Store;
+use crate::files::checkpoint::CheckpointState;
+use crate::files::own_from::{NOTHING_OWN, own_from, set_own_from};
+use crate::files::segment::{Ahead, Segment};
+use crate::files::truncate::{truncate_log, truncate_written};
+use crate::record::has_queue;
+use crate::{Error, Result};
 
-const OWN_FROM: &str = "ownfrom";
-const OWN_FROM_MAGIC: &[u8; 8] = b"QUOROWN1";
-const NOTHING_OWN: PhysicalOffset = PhysicalOffset(u64::MAX);
+const LOG_TARGET: &str = "quorate::store::mirror";
 /// Where a record has its system flag.
 const SYS_FLAG_AT: usize = 36;
 
@@ -51,7 +38,7 @@ pub struct Mirror {
     deleted: Vec<Topic>,
 }
 
-/// Whole records that stand one behind the other.
+/// Consecutive complete records.
 struct Run {
     /// Their bytes.
     records: usize,
@@ -64,7 +51,7 @@ enum Then {
     Wait,
     /// What is looked at when the run is visible: something damaged, or the first message of a queue, which may have others in the run.
     Again,
-    /// The first message of a queue that had others: its topic was deleted and made again. Other queues may have new ones already.
+    /// Offset 0 of a nonempty queue: its topic was recreated. Other queues may already have new messages.
     Forget(Topic, QueueId),
     /// The tombstone of a topic that still has queues.
     Delete(Topic),
@@ -81,7 +68,7 @@ enum Found {
 }
 
 impl Mirror {
-    /// Takes over a store; nobody else writes it any more.
+    /// Becomes the only writer of a store.
     pub fn new(opened: Opened) -> Self {
         Self {
             store: opened.store,
@@ -100,53 +87,56 @@ impl Mirror {
 
     /// Returns whether the log holds nothing.
     pub fn is_empty(&self) -> bool {
-        // It has no segment if there was no room for the one that it was to begin with.
-        self.store.log.written() == self.store.log.min() || self.store.log.segments().is_empty()
+        // It has no segment if there was no space for the one that it was to begin with.
+        self.store.files.log.written() == self.store.files.log.min()
+            || self.store.files.log.segments().is_empty()
     }
 
     /// Returns the end of the last whole record.
     pub fn end(&self) -> PhysicalOffset {
-        self.store.log.committed()
+        self.store.files.log.committed()
     }
 
     /// Lets an empty log begin at `base`, which must be the start of a segment.
     pub fn begin_at(&mut self, base: PhysicalOffset) -> Result<()> {
         assert!(self.is_empty(), "a log that holds something has its begin");
-        if !base.0.is_multiple_of(self.store.config.segment_bytes) {
+        if !base.0.is_multiple_of(self.store.files.config.segment_bytes) {
             return Err(self.other_segments(base));
         }
         self.store.restart_at(base)
     }
 
-    /// Writes the next bytes of the log, and makes visible what is whole. Blocks on the disk. `master_min` says where the master's log
-    /// begins; it is asked when a queue begins again.
+    /// Appends bytes and commits the complete records. Blocks on the disk. `master_min` returns the start of the master's log, and
+    /// is called when a queue restarts.
     ///
-    /// [`Error::Full`] leaves no trace; they may come again when there is room. [`Error::Damaged`] says that they cannot be what
-    /// follows: see [`Mirror::forget_part`]. If only a body is damaged, it is taken when it comes again. [`Error::Corrupt`] says that there
-    /// is a batch of Apache's among them, which no queue here can count; nothing is written from that piece on.
+    /// After [`Error::Full`], the write can be retried. [`Error::Damaged`] means that the bytes do not continue the log; see
+    /// [`Mirror::forget_part`]. A record with only a corrupt body is accepted on the retry. [`Error::Corrupt`] reports an
+    /// unsupported Apache RocketMQ batch; nothing is written from that chunk on.
     pub fn write(&mut self, mut bytes: &[u8], master_min: &dyn Fn() -> PhysicalOffset) -> Result<()> {
-        self.store.check_usable()?;
+        self.store.files.check_usable()?;
         // As a master refuses messages: queue entries that cannot be written would fill the memory.
         self.store.check_room()?;
         while !bytes.is_empty() {
-            let position = self.store.log.written();
+            let position = self.store.files.log.written();
             let segment = self.store.ensure_segment_of(position)?;
-            let room = usize::try_from(segment.end().0 - position.0).unwrap_or(usize::MAX);
-            let (now, later) = bytes.split_at(bytes.len().min(room));
+            let space = usize::try_from(segment.end().0 - position.0).unwrap_or(usize::MAX);
+            let (now, later) = bytes.split_at(bytes.len().min(space));
             if let Some(batch) = self.find_batch(&segment, position, now) {
                 return Err(self.has_batch(batch));
             }
-            let started = self.store.clock.instant();
-            segment.write(position, now).inspect_err(|error| self.store.poison_unless_full(error))?;
-            self.store.latencies.write.observe(self.store.clock.elapsed(started));
-            self.store.log.set_written(position.plus(now.len() as u64));
+            let started = self.store.files.clock.instant();
+            segment
+                .write(position, now)
+                .inspect_err(|error| self.store.files.poison_unless_shortage(error))?;
+            self.store.files.latencies.write.observe(self.store.files.clock.elapsed(started));
+            self.store.files.log.set_written(position.plus(now.len() as u64));
             self.make_visible(master_min)?;
             bytes = later;
         }
         Ok(())
     }
 
-    /// Returns the queues that began again since the last call: their topics were deleted and made again.
+    /// Returns the queues whose topics were recreated since the last call.
     pub fn take_begun_again(&mut self) -> Vec<(Topic, QueueId)> {
         std::mem::take(&mut self.begun_again)
     }
@@ -160,8 +150,8 @@ impl Mirror {
     /// Removes the queues of a topic that the master deleted before `end`, unless a later message shows that it was recreated.
     #[doc(hidden)]
     pub fn remove_queues(&self, topic: &Topic, end: PhysicalOffset) -> Result<()> {
-        let ids = self.store.queues.ids(topic);
-        for queue in ids.iter().filter_map(|id| self.store.queues.get(topic, *id)) {
+        let ids = self.store.files.queues.ids(topic);
+        for queue in ids.iter().filter_map(|id| self.store.files.queues.get(topic, *id)) {
             let last = queue.entry(QueueOffset(queue.max_offset().0.saturating_sub(1)))?;
             if last.is_some_and(|last| last.position >= end) {
                 return Ok(());
@@ -170,18 +160,18 @@ impl Mirror {
         if ids.is_empty() { Ok(()) } else { self.committer.forget_topic(topic) }
     }
 
-    /// Takes back, durably, what is not a whole record yet, so that the bytes behind the last one can come from elsewhere.
+    /// Durably truncates a partial record, so that another master can continue the log.
     pub fn forget_part(&mut self) -> Result<()> {
         let end = self.end();
-        if self.store.log.written() > end { self.store.cut_written(end) } else { Ok(()) }
+        if self.store.files.log.written() > end { truncate_written(&self.store.files, end) } else { Ok(()) }
     }
 
-    /// Compares `bytes` of another log, which stand at `position` there, with what is here. Returns where they differ first.
+    /// Returns the first position at which `bytes`, from `position` of another log, differ from this log.
     pub fn first_difference(&self, position: PhysicalOffset, bytes: &[u8]) -> Option<PhysicalOffset> {
         let mut at = position;
         let mut rest = bytes;
         while !rest.is_empty() && at < self.end() {
-            let Some(segment) = self.store.log.segment(at) else { return Some(at) };
+            let Some(segment) = self.store.files.log.segment(at) else { return Some(at) };
             let tail = segment.tail(at);
             let len =
                 rest.len().min(tail.len()).min(usize::try_from(self.end().0 - at.0).unwrap_or(usize::MAX));
@@ -202,7 +192,7 @@ impl Mirror {
         if let Some(last) = self.last.filter(|last| distance == 0 && *last < end && end == self.end()) {
             return Some(last);
         }
-        let wanted = PhysicalOffset(end.0.saturating_sub(distance.max(1))).max(self.store.log.min());
+        let wanted = PhysicalOffset(end.0.saturating_sub(distance.max(1))).max(self.store.files.log.min());
         (wanted < end).then(|| self.record_before(wanted)).flatten().map(|record| record.start)
     }
 
@@ -212,9 +202,9 @@ impl Mirror {
         Some(if position < record.end { record.start } else { record.end })
     }
 
-    /// Returns where the record stands that `position` is in, or if it is in a filler, the one before.
+    /// Returns the range of the record that contains `position`, or that precedes the filler there.
     fn record_before(&self, position: PhysicalOffset) -> Option<Range<PhysicalOffset>> {
-        let segment = self.store.log.segment(position).filter(|_| position < self.end())?;
+        let segment = self.store.files.log.segment(position).filter(|_| position < self.end())?;
         let mut record = None;
         let mut at = segment.base();
         let mut ahead = Ahead::default();
@@ -234,33 +224,36 @@ impl Mirror {
     /// Notes, durably, that a master has all that is here. To be called before the first byte is copied from it: if the process dies in
     /// between, that is still true.
     pub fn share(&self) -> Result<()> {
-        if self.store.own_from()? == NOTHING_OWN { Ok(()) } else { self.store.set_own_from(NOTHING_OWN) }
+        if own_from(&self.store.files)? == NOTHING_OWN {
+            Ok(())
+        } else {
+            set_own_from(&self.store.files, NOTHING_OWN)
+        }
     }
 
-    /// Returns whether a master had something of what stands from `position` on.
+    /// Returns whether a master had any of the data from `position` on.
     pub fn is_shared(&self, position: PhysicalOffset) -> Result<bool> {
-        Ok(position < self.store.own_from()?)
+        Ok(position < own_from(&self.store.files)?)
     }
 
-    /// Cuts the log off at `end`, the end of a record, durably, with all that was derived from what stood behind. What is cut off is
-    /// kept in `cut/`.
+    /// Durably truncates the log and the derived files at the record boundary `end`. Saves the tail in `cut/`.
     ///
-    /// Readers that were just given what is cut off may find zeros in it; so does a client that was promised nothing.
+    /// A concurrent reader may see zeros in truncated records.
     pub fn cut(&mut self, end: PhysicalOffset, reason: &str) -> Result<()> {
         let store = &self.store;
         // Or a queue would get a begin back whose file is just deleted.
-        let _no_deletion = lock(&store.deleting);
+        let _no_deletion = store.cleaner.pause();
         // On a full disk this fails before anything is changed.
         store.checkpoint_now()?;
-        let checkpointing = lock(&store.checkpointing);
+        let checkpointing = store.checkpointer.pause();
         // First, as recovery must not believe that what goes is there: without it, it reads the whole log.
-        store.checkpoint.write(CheckpointState::without_queues(end))?;
-        store.log.take_back(end);
-        // Half of it must not be gone on with: the queues would lead to what comes instead. A start makes them again.
-        let cut = store.cut(end, reason).and_then(|()| store.queues.cut(end));
+        store.files.checkpoint.write(CheckpointState::without_queues(end))?;
+        store.files.log.take_back(end);
+        // After a partial truncation, the queues would point to the wrong records. A restart rebuilds them.
+        let cut = truncate_log(&store.files, end, reason).and_then(|()| store.files.queues.cut(end));
         cut.inspect_err(|error| store.poison(error.to_string()))?;
-        store.index.clip(end);
-        store.dispatched.store(end.0, Ordering::Release);
+        store.files.index.clip(end);
+        store.dispatcher.reset(end);
         drop(checkpointing);
         self.last = None;
         store.checkpoint_now()
@@ -298,7 +291,7 @@ impl Mirror {
 
     fn has_batch(&self, position: PhysicalOffset) -> Error {
         Error::Corrupt {
-            path: self.store.config.commit_log.clone(),
+            path: self.store.files.config.commit_log.clone(),
             reason: format!(
                 "cannot replicate the message at {position} of the master's log: it is a batch of a topic \
                  with queue.type=BatchCQ. Keep an Apache RocketMQ slave, or move producers to other topics \
@@ -308,10 +301,10 @@ impl Mirror {
     }
 
     fn make_visible(&mut self, master_min: &dyn Fn() -> PhysicalOffset) -> Result<()> {
-        let written = self.store.log.written();
+        let written = self.store.files.log.written();
         loop {
-            let from = self.store.log.committed();
-            let Some(segment) = self.store.log.segment(from).filter(|_| from < written) else {
+            let from = self.store.files.log.committed();
+            let Some(segment) = self.store.files.log.segment(from).filter(|_| from < written) else {
                 return Ok(());
             };
             let there = usize::try_from(written.min(segment.end()).0 - from.0).unwrap_or(usize::MAX);
@@ -321,7 +314,7 @@ impl Mirror {
                 // What comes behind must not become visible without it.
                 let committed = self.committer.commit(from, &tail[..run.records]);
                 committed.inspect_err(|error| self.store.poison(error.to_string()))?;
-                if self.damaged.take_if(|damaged| *damaged < self.store.log.committed()).is_some() {
+                if self.damaged.take_if(|damaged| *damaged < self.store.files.log.committed()).is_some() {
                     // A recovery that reads it would end the log there.
                     self.store.checkpoint_now()?;
                 }
@@ -330,9 +323,9 @@ impl Mirror {
                 Then::Wait => return Ok(()),
                 Then::Again => {}
                 Then::Forget(topic, queue_id) => {
-                    info!(%topic, %queue_id, "the queue was recreated on the master");
-                    // Without messages it may have gone alone, as by Apache's `cleanExpiredCQ`, and says nothing of others.
-                    if let Some(queue) = self.store.queues.get(&topic, queue_id) {
+                    info!(target: LOG_TARGET, %topic, %queue_id, "the queue was recreated on the master");
+                    // Apache RocketMQ's `cleanExpiredCQ` can remove an empty queue without its topic.
+                    if let Some(queue) = self.store.files.queues.get(&topic, queue_id) {
                         queue.expire(master_min())?;
                     }
                     let gone = self.committer.forget_queues_before(&topic, queue_id)?;
@@ -340,15 +333,14 @@ impl Mirror {
                 }
                 Then::Delete(topic) => self.committer.forget_topic(&topic)?,
                 Then::NextSegment => {
-                    self.store.log.commit(segment.end());
-                    self.store.dispatched.fetch_max(segment.end().0, Ordering::AcqRel);
+                    self.store.files.log.commit(segment.end());
+                    self.store.dispatcher.advance(segment.end());
                 }
             }
         }
     }
 
-    /// Looks at what stands at `from`, of which `there` bytes have come, up to the end of the segment or the first thing that needs
-    /// more than to be made visible.
+    /// Scans the `there` received bytes at `from`, up to the segment's end or a record that needs special handling.
     fn run(&mut self, from: PhysicalOffset, tail: &[u8], there: usize) -> Result<Run> {
         let mut at = 0;
         loop {
@@ -373,7 +365,7 @@ impl Mirror {
                 }
                 Scanned::Record(record) => {
                     if let Some(topic) = deleted_by(&record) {
-                        if !self.store.queues.ids(&topic).is_empty() {
+                        if !self.store.files.queues.ids(&topic).is_empty() {
                             return Ok(Run { records: at, then: Then::Delete(topic) });
                         }
                         self.deleted.push(topic);
@@ -387,8 +379,7 @@ impl Mirror {
         }
     }
 
-    /// Looks at what comes next. If a body is damaged also when it comes again, it is so at the master, and taken as it is, as by Apache's
-    /// slaves.
+    /// Scans the next record. A body that arrives corrupt twice is corrupt on the master. Like Apache RocketMQ, this accepts it.
     fn look_at_first<'a>(&mut self, rest: &'a [u8], position: PhysicalOffset) -> Scanned<'a> {
         let found = scan(rest, position);
         if found != Scanned::End(RecordError::BodyCrc) || self.damaged.replace(position) != Some(position) {
@@ -397,6 +388,7 @@ impl Mirror {
         match Record::decode(rest) {
             Ok(record) if record.physical_offset == position => {
                 warn!(
+                    target: LOG_TARGET,
                     phy_offset = %position, topic = record.topic,
                     "a message is corrupt on the master; replicating it unchanged"
                 );
@@ -406,12 +398,12 @@ impl Mirror {
         }
     }
 
-    /// Says whether a queue that has messages gets its first one. The old queue must be gone before, or a recovery would take the record
-    /// for a damaged one.
+    /// Returns whether a nonempty queue restarts at 0. It must be removed first, or recovery would reject the record.
     fn starts_again(&self, record: &Record<'_>) -> bool {
         is_first(record)
             && self
                 .store
+                .files
                 .queues
                 .get(&Topic::new(record.topic), QueueId(record.queue_id))
                 .is_some_and(|queue| queue.max_offset().0 > 0)
@@ -419,65 +411,14 @@ impl Mirror {
 
     fn other_segments(&self, position: PhysicalOffset) -> Error {
         Error::Corrupt {
-            path: self.store.config.commit_log.clone(),
+            path: self.store.files.config.commit_log.clone(),
             reason: format!(
                 "the master's log has a segment that starts at {position}, which is not a multiple of \
                  mappedFileSizeCommitLog={}; set it to the master's value",
-                self.store.config.segment_bytes
+                self.store.files.config.segment_bytes
             ),
         }
     }
-}
-
-impl Store {
-    /// Notes, durably, that this broker begins as a master: what comes is its own. To be called before it stores anything.
-    ///
-    /// If that fails, or the process dies before, its own messages count as another master's later. Then they are not given up without
-    /// an operator, and nothing is lost.
-    pub fn begin_own(&self) -> Result<()> {
-        let end = self.log.committed();
-        // Lower than before if the log has lost its end with the power.
-        if self.own_from()? > end { self.set_own_from(end) } else { Ok(()) }
-    }
-
-    /// Opens a file of the replication layer in the store's root. With `create`, its directory entry is durable.
-    #[doc(hidden)]
-    pub fn open_in_root(&self, name: &str, create: bool) -> std::io::Result<File> {
-        let file = self.disk.open(&self.config.root.join(name), create)?;
-        if create {
-            self.disk.sync_folder(&self.config.root)?;
-        }
-        Ok(file)
-    }
-
-    pub(super) fn own_from(&self) -> Result<PhysicalOffset> {
-        let path = self.config.root.join(OWN_FROM);
-        match self.disk.read(&path) {
-            // A damaged one must not allow anything.
-            Ok(bytes) => Ok(decode_own_from(&bytes).unwrap_or(NOTHING_OWN)),
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(PhysicalOffset(0)),
-            Err(error) => Err(Error::io("read", &path, error)),
-        }
-    }
-
-    fn set_own_from(&self, position: PhysicalOffset) -> Result<()> {
-        let path = self.config.root.join(OWN_FROM);
-        let written = self.disk.replace(&path, &encode_own_from(position));
-        written.map_err(|error| Error::io("write", &path, error))
-    }
-}
-
-fn encode_own_from(position: PhysicalOffset) -> Vec<u8> {
-    let mut bytes = OWN_FROM_MAGIC.to_vec();
-    bytes.extend(position.0.to_be_bytes());
-    let crc = crc32fast::hash(&bytes);
-    bytes.extend(crc.to_be_bytes());
-    bytes
-}
-
-fn decode_own_from(bytes: &[u8]) -> Option<PhysicalOffset> {
-    let position = PhysicalOffset(u64::from_be_bytes(*bytes.get(8..)?.first_chunk()?));
-    (encode_own_from(position) == bytes).then_some(position)
 }
 
 /// Returns the deleted topic if the record is a tombstone (`broker/context/tombstones.rs`).
@@ -493,8 +434,7 @@ fn is_first(record: &Record<'_>) -> bool {
     record.queue_offset.0 == 0 && record.sys_flag.is_queued() && has_queue(record.topic, record.queue_id)
 }
 
-/// Says how long the record or filler is that `tail` begins with, of which the first `there` bytes have come. `tail` ends with the
-/// segment.
+/// Measures the record or filler at the start of `tail`, the rest of a segment, of which `there` bytes have arrived.
 fn measure(tail: &[u8], there: usize) -> std::result::Result<Found, &'static str> {
     if there < BLANK_MIN {
         return if tail.len() < BLANK_MIN {
@@ -525,12 +465,14 @@ fn is_filler(tail: &[u8]) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::Ordering;
+
     use quorate_base::env::{Clock, Disk, Faults};
 
-    use super::super::{Listener, StoreConfig};
     use super::*;
+    use crate::{Listener, StoreConfig};
 
-    /// After that its slave told to start anew, until its process did.
+    /// The slave must be able to retry without a restart.
     #[test]
     fn a_log_whose_first_segment_could_not_be_made_can_still_begin() {
         let folder = tempfile::tempdir().unwrap();
@@ -558,25 +500,12 @@ mod tests {
         let disk = Disk::faulty(Arc::clone(&faults));
         let opened = Store::open(config, disk, Clock::system(), Listener::new(|_| {})).unwrap();
         let mut mirror = Mirror::new(opened);
-        for (used_percent, has_room) in [(91, false), (10, true)] {
+        for (used_percent, has_space) in [(91, false), (10, true)] {
             faults.used_percent.store(used_percent, Ordering::Relaxed);
             mirror.store().clean().unwrap();
             let written = mirror.write(&[0], &|| PhysicalOffset(0));
-            assert_eq!(written.is_ok(), has_room, "{written:?}");
-            assert!(has_room || matches!(written, Err(Error::Full { .. })), "{written:?}");
-        }
-    }
-
-    #[test]
-    fn a_damaged_note_of_what_is_own_says_nothing() {
-        let from = PhysicalOffset(4711);
-        let bytes = encode_own_from(from);
-        assert_eq!(decode_own_from(&bytes), Some(from));
-        for at in 0..bytes.len() {
-            let mut damaged = bytes.clone();
-            damaged[at] ^= 1;
-            assert_eq!(decode_own_from(&damaged), None, "{at}");
-            assert_eq!(decode_own_from(&bytes[..at]), None, "{at}");
+            assert_eq!(written.is_ok(), has_space, "{written:?}");
+            assert!(has_space || matches!(written, Err(Error::Full { .. })), "{written:?}");
         }
     }
 }

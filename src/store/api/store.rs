@@ -1,190 +1,202 @@
-//! [`Store`] holds the state of all parts. The files that implement its features add their methods to it.
+//! The parts of a [`Store`], and the operations that coordinate several of them.
 
-use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Mutex, OnceLock, RwLock};
+use std::sync::Arc;
 
-use quorate_base::env::{self, Clock, Disk, Lock, lock, read_lock, write_lock};
-use quorate_base::error;
-use quorate_base::metrics::Histogram;
+use quorate_base::env::{self, Clock, File};
 use quorate_base::model::PhysicalOffset;
 
-use super::checkpoint::Checkpoint;
-use super::clock_steps::ClockSteps;
-use super::integrity::Integrity;
-use super::retention::Bounds;
-use super::send_window::SendWindow;
-use super::{CommitLog, ConsumeQueues, Error, Event, Index, Listener, Result, Retention, StoreConfig};
-
-/// How long the disk takes.
-#[derive(Debug)]
-pub struct Latencies {
-    /// One write of records, to the page cache.
-    pub write: Histogram,
-    /// One sync of all that was written since the last.
-    pub sync: Histogram,
-}
+use crate::common::config::StoreConfig;
+use crate::files::checkpoint::CheckpointState;
+use crate::files::commit_log::CommitLog;
+use crate::files::consume_queue::queues::ConsumeQueues;
+use crate::files::dispatch::Dispatcher;
+use crate::files::index::Index;
+use crate::files::own_from::{own_from, set_own_from};
+use crate::files::segment::Segment;
+use crate::files::{Files, Latencies};
+use crate::integrity::Verifier;
+use crate::maintenance::allocator::Allocator;
+use crate::maintenance::checkpointer::Checkpointer;
+use crate::maintenance::retention::Cleaner;
+use crate::maintenance::space::DiskSpace;
+use crate::read::Reader;
+use crate::read::send_window::SendWindow;
+use crate::recovery::Recovery;
+use crate::recovery::tail::TailCut;
+use crate::{Error, Result};
 
 /// An open store.
 #[derive(Debug)]
 pub struct Store {
-    pub(super) config: StoreConfig,
-    pub(super) disk: Disk,
-    pub(super) clock: Clock,
-    pub(super) log: CommitLog,
-    pub(super) queues: ConsumeQueues,
-    pub(super) index: Index,
-    pub(super) checkpoint: Checkpoint,
-    pub(super) clock_steps: ClockSteps,
-    /// All records below are in the ConsumeQueues and the Index.
-    pub(super) dispatched: AtomicU64,
-    /// Store time of the newest dispatched record.
-    pub(super) dispatched_timestamp: AtomicI64,
-    /// When the last checkpoint was made, milliseconds since 1970.
-    pub(super) checkpointed_ms: AtomicI64,
-    /// When queue entries were last written out, milliseconds since 1970.
-    pub(super) queues_written_ms: AtomicI64,
-    /// Held while making a checkpoint.
-    pub(super) checkpointing: Mutex<()>,
-    /// When segments are deleted; the configuration's at the start.
-    pub(super) retention: RwLock<Retention>,
-    /// Held while deleting segments and what belongs to them.
-    pub(super) deleting: Mutex<()>,
-    /// Set while the disk is too full to take more.
-    pub(super) full: AtomicBool,
-    /// Set while more than half of the space above that limit is used.
-    pub(super) reserve_is_low: AtomicBool,
-    /// Set while there is no room for the next segment.
-    pub(super) lacks_segment: AtomicBool,
-    /// Set while messages are refused because the next segment could not be made.
-    pub(super) refuses: AtomicBool,
-    /// How many wait for room on the disk, in a group: its log, or applying what is there.
-    pub(super) waiting_for_room: AtomicUsize,
-    /// Why the last of them began to wait.
-    pub(super) lack: Mutex<String>,
-    /// How many wait for the log of a group and must not wait for room.
-    pub(super) pressing: AtomicUsize,
-    /// The log consists of Raft entries.
-    pub(super) entries: bool,
-    /// How far the log may be deleted.
-    pub(super) bounds: Mutex<Bounds>,
-    /// Held while a segment is made.
-    pub(super) growing: Mutex<()>,
-    pub(super) failure: OnceLock<String>,
-    pub(super) latencies: Latencies,
-    /// Positions of committed records that cannot be read back, until they are repaired or deleted.
-    pub(super) damages: Mutex<BTreeSet<PhysicalOffset>>,
-    pub(super) integrity: Integrity,
+    pub(super) dispatcher: Dispatcher,
+    pub(super) verifier: Verifier,
     pub(super) send_window: SendWindow,
-    pub(super) listener: Listener,
-    /// Held so that no other broker opens the same folders.
-    pub(super) _locks: Vec<Lock>,
+    pub(super) space: DiskSpace,
+    pub(super) allocator: Allocator,
+    pub(super) checkpointer: Checkpointer,
+    pub(super) cleaner: Cleaner,
+    pub(super) tail_cut: TailCut,
+    pub(crate) files: Files,
 }
 
 impl Store {
+    pub(super) fn new(files: Files) -> Self {
+        Self {
+            dispatcher: Dispatcher::default(),
+            verifier: Verifier::new(files.entries),
+            send_window: SendWindow::new(&files.clock),
+            space: DiskSpace::default(),
+            allocator: Allocator::default(),
+            checkpointer: Checkpointer::default(),
+            cleaner: Cleaner::new(files.config.retention.clone(), files.listener.holds_log),
+            tail_cut: TailCut::default(),
+            files,
+        }
+    }
+
+    pub(super) fn reader(&self) -> Reader<'_> {
+        Reader { files: &self.files, verifier: &self.verifier }
+    }
+
+    pub(crate) fn recovery(&self) -> Recovery<'_> {
+        let Self { files, dispatcher, verifier, tail_cut, .. } = self;
+        Recovery { files, dispatcher, verifier, tail_cut }
+    }
+
+    /// Discards the log and the derived files, and continues at `base`.
+    pub(crate) fn restart_at(&self, base: PhysicalOffset) -> Result<()> {
+        let _one_at_a_time = self.cleaner.pause();
+        let _no_checkpoint = self.checkpointer.pause();
+        self.files.checkpoint.write(CheckpointState::default())?;
+        // A segment that is being created would be added after the new ones.
+        let _no_growth = self.allocator.pause();
+        for segment in self.files.log.restart_at(base) {
+            let path = segment.path();
+            self.files.disk.remove(path).map_err(|error| Error::io("remove segment", path, error))?;
+        }
+        let folder = &self.files.config.commit_log;
+        self.files.disk.sync_folder(folder).map_err(|error| Error::io("sync directory", folder, error))?;
+        self.files.queues.clear()?;
+        self.files.index.clear()?;
+        self.send_window.note_gap();
+        self.dispatcher.reset(base);
+        // What was just removed may not count as free yet, and an allocation waits for it.
+        self.allocator.create_segment(&self.files, &self.space, base).map(|_| ())
+    }
+
+    /// Syncs the log, and writes queue entries, a checkpoint and the next segment if they are due.
+    pub(crate) fn flush_once(&self) -> Result<()> {
+        self.send_window.expire();
+        self.flush_log()?;
+        self.checkpointer.write_if_due(&self.files, &self.dispatcher)?;
+        self.prepare_segment()
+    }
+
+    pub(crate) fn prepare_segment(&self) -> Result<()> {
+        self.allocator.prepare_segment(&self.files, &self.space)
+    }
+
+    /// Returns the segment that contains `position`. Creates it if it is the next one.
+    pub(crate) fn ensure_segment_of(&self, position: PhysicalOffset) -> Result<Arc<Segment>> {
+        let base = PhysicalOffset(self.files.segment_end(position).0 - self.files.config.segment_bytes);
+        self.allocator.ensure_segment(&self.files, &self.space, base)
+    }
+
+    /// Syncs all dispatched records and writes a checkpoint, from which recovery starts. Blocks on the disk.
+    pub fn checkpoint_now(&self) -> Result<()> {
+        self.checkpointer.checkpoint_without(&self.files, &self.dispatcher, None)
+    }
+
+    /// Makes everything durable and marks the store as closed. Nothing may be written afterwards.
+    pub fn close(&self) -> Result<()> {
+        self.files.queues.keep_ends()?;
+        self.checkpoint_now()?;
+        self.files.mark_closed()
+    }
+
+    /// Notes, durably, that this broker begins as a master: what comes is its own. To be called before it stores anything.
+    ///
+    /// If that fails, or the process dies before, its own messages count as another master's later. Then they are not given up without
+    /// an operator, and nothing is lost.
+    pub fn begin_own(&self) -> Result<()> {
+        let end = self.files.log.committed();
+        // Lower than before if the log has lost its end with the power.
+        if own_from(&self.files)? > end { set_own_from(&self.files, end) } else { Ok(()) }
+    }
+
+    /// Opens a file of the replication layer in the store's root. With `create`, its directory entry is durable.
+    #[doc(hidden)]
+    pub fn open_in_root(&self, name: &str, create: bool) -> std::io::Result<File> {
+        let file = self.files.disk.open(&self.files.config.root.join(name), create)?;
+        if create {
+            self.files.disk.sync_folder(&self.files.config.root)?;
+        }
+        Ok(file)
+    }
+
     /// Returns the log for reading.
     pub fn log(&self) -> &CommitLog {
-        &self.log
+        &self.files.log
     }
 
     /// Returns the queues for reading.
     pub fn queues(&self) -> &ConsumeQueues {
-        &self.queues
+        &self.files.queues
     }
 
     /// Returns the index for reading.
     pub fn index(&self) -> &Index {
-        &self.index
+        &self.files.index
     }
 
     /// Returns the settings that the store was opened with.
     pub fn config(&self) -> &StoreConfig {
-        &self.config
+        &self.files.config
     }
 
     /// Returns the clock that store times come from.
     pub fn clock(&self) -> &Clock {
-        &self.clock
+        &self.files.clock
     }
 
     /// Returns the threads for what blocks on the store's disk.
     pub fn threads(&self) -> &env::Threads {
-        self.disk.threads()
+        self.files.disk.threads()
     }
 
     /// Returns how long the disk takes.
     pub fn latencies(&self) -> &Latencies {
-        &self.latencies
+        &self.files.latencies
     }
 
-    /// Changes when segments are deleted, from the next look on. The time between two looks stays.
-    pub fn set_retention(&self, retention: Retention) {
-        *write_lock(&self.retention) = retention;
+    /// Syncs the log; a failure poisons the store. Blocks on the disk.
+    pub fn flush_log(&self) -> Result<PhysicalOffset> {
+        self.files.flush_log()
     }
 
-    pub(crate) fn retention(&self) -> Retention {
-        read_lock(&self.retention).clone()
+    /// Returns when the record at a position was stored, in milliseconds since 1970. May block on the disk.
+    pub fn store_timestamp(&self, position: PhysicalOffset) -> Option<i64> {
+        self.files.store_timestamp(position)
+    }
+
+    /// Returns the position from which recovery would read the log. Nothing from there on may be deleted.
+    #[doc(hidden)]
+    pub fn checkpointed(&self) -> PhysicalOffset {
+        self.files.checkpointed()
     }
 
     /// Returns the end of what is in the ConsumeQueues.
     pub fn dispatched(&self) -> PhysicalOffset {
-        PhysicalOffset(self.dispatched.load(Ordering::Acquire))
-    }
-
-    /// Notes that the data at `position` is corrupt, so that a Raft group repairs it, and returns that as an error.
-    pub(super) fn damaged(&self, position: PhysicalOffset, reason: impl ToString) -> Error {
-        let reason = reason.to_string();
-        self.note_damage(position, &reason);
-        self.corrupt(position, reason)
-    }
-
-    /// Returns the error for corrupt data, with its remedy.
-    pub(super) fn corrupt(&self, position: PhysicalOffset, reason: impl std::fmt::Display) -> Error {
-        let remedy = if self.entries {
-            "it is being fetched from another replica, retry shortly"
-        } else {
-            "restore the segment from a slave or a backup, or move the consumer offset past this message"
-        };
-        Error::Damaged { position, reason: format!("{reason}; {remedy}") }
-    }
-
-    pub(super) fn is_damaged(&self, position: PhysicalOffset) -> bool {
-        lock(&self.damages).contains(&position)
-    }
-
-    pub(super) fn note_damage(&self, position: PhysicalOffset, reason: &dyn std::fmt::Display) {
-        if lock(&self.damages).insert(position) {
-            error!(phy_offset = %position, %reason, "a record is corrupt");
-        }
-    }
-
-    /// Returns the positions of damaged records.
-    pub fn damages(&self) -> Vec<PhysicalOffset> {
-        let min = self.log.min();
-        let mut damages = lock(&self.damages);
-        // Here and not where segments are deleted: who was just reading one may note its damage after that.
-        damages.retain(|position| *position >= min);
-        damages.iter().copied().collect()
+        self.dispatcher.position()
     }
 
     /// Returns why the store must not be written any more: a failed sync or write.
     pub fn failure(&self) -> Option<&str> {
-        self.failure.get().map(String::as_str)
+        self.files.failure()
     }
 
     /// Records that the store must not be written any more. The first reason stays.
     pub fn poison(&self, reason: impl Into<String>) {
-        let reason = reason.into();
-        if self.failure.set(reason.clone()).is_ok() {
-            error!(reason, "store failed; the broker must stop");
-            self.listener.tell(Event::Failed(&reason));
-        }
-    }
-
-    pub(super) fn check_usable(&self) -> Result<()> {
-        match self.failure() {
-            Some(reason) => Err(Error::Poisoned(reason.into())),
-            None => Ok(()),
-        }
+        self.files.poison(reason);
     }
 }

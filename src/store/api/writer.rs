@@ -2,15 +2,18 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use quorate_base::error;
 use quorate_base::message::BLANK_MIN;
 use quorate_base::model::{PhysicalOffset, QueueId, Topic};
 
-use crate::clock_steps::next_timestamp;
-use crate::segment::Segment;
-use crate::{Appended, Draft, Error, Result, Store};
+use super::store::Store;
+use crate::files::clock_steps::next_timestamp;
+use crate::files::segment::Segment;
+use crate::record::draft::{Appended, Draft};
+use crate::{Error, Result};
+
+const LOG_TARGET: &str = "quorate::store::commit_log::writer";
 
 /// The only way to write the log. Assigns offsets as a pure function of what the log holds.
 #[derive(Debug)]
@@ -29,13 +32,13 @@ impl Writer {
         next_offsets: HashMap<Topic, Vec<u64>>,
         store_timestamp: i64,
     ) -> Self {
-        let position = store.log.written();
+        let position = store.files.log.written();
         Self { store, active, position, store_timestamp, next_offsets }
     }
 
     /// Assigns offsets to the drafts, in order, and writes them. One result for each draft.
     ///
-    /// Written is not flushed, and not visible until the [`crate::Committer`] commits it. [`Error::Full`] and
+    /// Written is not flushed, and not visible until the [`crate::Committer`] commits it. [`Error::Full`], the open file limit and
     /// [`Error::TooLarge`] leave no trace of the draft; after another error the store is poisoned.
     pub fn append(&mut self, drafts: &mut [Draft]) -> Vec<Result<Appended>> {
         let mut results = Vec::with_capacity(drafts.len());
@@ -60,11 +63,11 @@ impl Writer {
 
     /// Appends as many drafts as fit into the active segment, or refuses the first one.
     fn append_run(&mut self, drafts: &mut [Draft], results: &mut Vec<Result<Appended>>) -> usize {
-        if let Err(error) = self.make_room(&drafts[0]) {
+        if let Err(error) = self.ensure_space(&drafts[0]) {
             results.push(Err(error));
             return 1;
         }
-        self.store_timestamp = next_timestamp(self.store_timestamp, self.store.clock.now_ms());
+        self.store_timestamp = next_timestamp(self.store_timestamp, self.store.files.clock.now_ms());
         let start = self.position;
         let mut end = start;
         let mut taken = 0;
@@ -81,14 +84,14 @@ impl Writer {
         match self.write(start, &parts) {
             Ok(()) => {
                 self.position = end;
-                self.store.log.written.store(end.0, Ordering::Release);
+                self.store.files.log.set_written(end);
             }
             Err(error) => {
                 for draft in drafts[..taken].iter().rev() {
                     self.unassign(draft);
                 }
                 let reason = error.to_string();
-                let full = matches!(error, Error::Full { .. });
+                let full = error.is_shortage();
                 if !full {
                     self.store.poison(&reason);
                 }
@@ -105,31 +108,31 @@ impl Writer {
     }
 
     fn write(&self, start: PhysicalOffset, parts: &[&[u8]]) -> Result<()> {
-        let started = self.store.clock.instant();
+        let started = self.store.files.clock.instant();
         let written = self
             .active
             .file()
             .write_all_vectored_at(parts, start.0 - self.active.base().0)
             .map_err(|error| Error::io("write segment", self.active.path(), error));
-        self.store.latencies.write.observe(self.store.clock.elapsed(started));
+        self.store.files.latencies.write.observe(self.store.files.clock.elapsed(started));
         written
     }
 
-    fn make_room(&mut self, draft: &Draft) -> Result<()> {
+    fn ensure_space(&mut self, draft: &Draft) -> Result<()> {
         let len = draft.len();
-        self.store.check_usable()?;
-        let segment_bytes = self.store.config.segment_bytes;
+        self.store.files.check_usable()?;
+        let segment_bytes = self.store.files.config.segment_bytes;
         if (len + BLANK_MIN) as u64 > segment_bytes {
             return Err(Error::TooLarge { bytes: len, segment_bytes });
         }
-        draft.check_room(&self.store)?;
+        self.store.check_space_for(draft)?;
         if self.position.plus((len + BLANK_MIN) as u64) > self.active.end() {
             let rolled = self.roll();
             match &rolled {
-                Ok(()) => self.store.take_again(),
-                Err(error @ Error::Full { .. }) => {
-                    if !self.store.refuses.swap(true, Ordering::Relaxed) {
-                        error!(%error, "rejecting messages: cannot create the next segment");
+                Ok(()) => self.store.space.accept_again(),
+                Err(error) if error.is_shortage() => {
+                    if self.store.space.start_refusing() {
+                        error!(target: LOG_TARGET, %error, "rejecting messages: cannot create the next segment");
                     }
                 }
                 Err(_) => {}
@@ -141,14 +144,15 @@ impl Writer {
 
     /// Starts the next segment. Nothing has changed if that fails.
     fn roll(&mut self) -> Result<()> {
-        let next = self.store.ensure_segment(self.active.end())?;
+        let next =
+            self.store.allocator.ensure_segment(&self.store.files, &self.store.space, self.active.end())?;
         // A slave's log may end with the segment, filler included.
         if self.position < self.active.end() {
             self.active.fill_from(self.position)?;
         }
         self.position = self.active.end();
         self.active = next;
-        self.store.log.written.store(self.position.0, Ordering::Release);
+        self.store.files.log.set_written(self.position);
         Ok(())
     }
 

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use super::Retention;
+use super::retention::Retention;
 
 /// Where a store is and how it behaves.
 #[derive(Debug, Clone)]

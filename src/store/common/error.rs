@@ -13,18 +13,18 @@ pub type Result<T> = std::result::Result<T, Error>;
 /// A failure of the store.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The operating system refused.
-    #[error("cannot {action} {}: {source}", path.display())]
+    /// A system call failed. If the cause is the open file limit, the error is transient like [`Error::Full`].
+    #[error("{}", describe_io(action, path, source))]
     Io {
         /// What was tried: verb and object.
         action: &'static str,
         /// On which file.
         path: PathBuf,
-        /// The system's answer.
+        /// The error of the operating system.
         source: io::Error,
     },
-    /// There is no room for another message. Goes away by itself when room is made.
-    #[error("not enough {} for {}: {reason}", shortage(reason), path.display())]
+    /// The disk has no space for another message. The error clears when space is freed.
+    #[error("not enough disk space for {}: {reason}", path.display())]
     Full {
         /// The folder that is full.
         path: PathBuf,
@@ -66,24 +66,61 @@ pub enum Error {
     Poisoned(String),
 }
 
-/// Why a store rejects messages when its disk has no room.
+/// Why a store rejects messages when its disk has no space.
 pub const DISK_FULL: &str = "the disk is full";
-/// Marks an [`Error::Full`] that is about file descriptors. The public variant cannot gain a field.
-const RAISE_FILE_LIMIT: &str = "raise the open file limit";
 
-/// Returns whether the text of an [`Error::Full`] is about file descriptors.
-pub(super) fn lacks_descriptors(text: &str) -> bool {
-    text.contains(RAISE_FILE_LIMIT)
+/// An exhausted resource. The operation that needed it can be retried.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, thiserror::Error)]
+pub enum Shortage {
+    #[default]
+    #[error("disk space")]
+    DiskSpace,
+    #[error("file descriptors")]
+    Descriptors,
 }
 
-/// Names the resource that the text of an [`Error::Full`] is about.
-pub fn shortage(text: &str) -> &'static str {
-    if lacks_descriptors(text) { "file descriptors" } else { "disk space" }
+impl Shortage {
+    /// Classifies an error of the operating system.
+    pub fn of(error: &io::Error) -> Option<Self> {
+        if is_full(error) {
+            return Some(Self::DiskSpace);
+        }
+        (lacks_room(error) || awaits_descriptors(error)).then_some(Self::Descriptors)
+    }
+
+    /// Returns the error for a message that is rejected because of this shortage.
+    pub(crate) fn rejection(self, path: &Path, reason: String) -> Error {
+        match self {
+            Self::DiskSpace => Error::Full { path: path.to_owned(), reason },
+            Self::Descriptors => Error::io("append to", path, io::Error::other(AwaitsDescriptors(reason))),
+        }
+    }
 }
 
-/// Takes the answer to a sync. A write that finds no room can be tried again; a sync that finds none, as on a thin volume, has lost what was
-/// written, and the kernel says so once.
-pub(super) fn lost(error: io::Error) -> io::Error {
+/// The payload of an [`Error::Io`] that rejects a message because another write waits for file descriptors.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct AwaitsDescriptors(String);
+
+fn awaits_descriptors(error: &io::Error) -> bool {
+    error.get_ref().is_some_and(|payload| payload.is::<AwaitsDescriptors>())
+}
+
+fn describe_io(action: &str, path: &Path, source: &io::Error) -> String {
+    let path = path.display();
+    if awaits_descriptors(source) {
+        format!("not enough file descriptors for {path}: {source}")
+    } else if Shortage::of(source) == Some(Shortage::Descriptors) {
+        format!(
+            "not enough file descriptors for {path}: cannot {action}: {source}; raise the open file limit"
+        )
+    } else {
+        format!("cannot {action} {path}: {source}")
+    }
+}
+
+/// Makes a full disk fatal for a sync, as on a thin volume: the written data is lost, and the kernel reports that only once.
+pub(crate) fn lost(error: io::Error) -> io::Error {
     if is_full(&error) {
         io::Error::other(format!("not enough disk space for data already written: {error}"))
     } else {
@@ -91,22 +128,34 @@ pub(super) fn lost(error: io::Error) -> io::Error {
     }
 }
 
-/// Returns whether there is no room on the disk. Unlike [`lacks_room`], not if no more files can be opened.
-pub(super) fn is_full(error: &io::Error) -> bool {
+/// Returns whether there is no space on the disk. Unlike [`lacks_room`], not if no more files can be opened.
+pub(crate) fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
 }
 
 impl Error {
-    /// Takes the system's answer; a lack of room becomes [`Error::Full`].
-    pub(super) fn io(action: &'static str, path: &Path, source: io::Error) -> Self {
-        if lacks_room(&source) {
-            let remedy = if is_full(&source) { String::new() } else { format!("; {RAISE_FILE_LIMIT}") };
-            return Self::Full {
-                path: path.to_owned(),
-                reason: format!("cannot {action}: {source}{remedy}"),
-            };
+    /// Wraps an error of the operating system. A full disk becomes [`Error::Full`].
+    pub(crate) fn io(action: &'static str, path: &Path, source: io::Error) -> Self {
+        if is_full(&source) {
+            return Self::Full { path: path.to_owned(), reason: format!("cannot {action}: {source}") };
         }
         Self::Io { action, path: path.to_owned(), source }
+    }
+
+    /// Returns the exhausted resource, if that is the cause.
+    #[doc(hidden)]
+    pub fn shortage(&self) -> Option<Shortage> {
+        match self {
+            Self::Full { .. } => Some(Shortage::DiskSpace),
+            Self::Io { source, .. } => Shortage::of(source),
+            _ => None,
+        }
+    }
+
+    /// Returns whether the operation can be retried. A match on [`Error::Full`] would miss the open file limit.
+    #[doc(hidden)]
+    pub fn is_shortage(&self) -> bool {
+        self.shortage().is_some()
     }
 }
 
@@ -121,5 +170,9 @@ mod tests {
         let text = |errno: Errno| Error::io("create segment", Path::new("log"), errno.into()).to_string();
         assert!(text(Errno::MFILE).starts_with("not enough file descriptors for log: cannot create segment"));
         assert!(text(Errno::NOSPC).starts_with("not enough disk space for log: cannot create segment"));
+        let of =
+            |errno: Errno| Error::io("raise the open file limit", Path::new("log"), errno.into()).shortage();
+        assert_eq!([Errno::MFILE, Errno::NFILE].map(of), [Some(Shortage::Descriptors); 2]);
+        assert_eq!([Errno::NOSPC, Errno::IO].map(of), [Some(Shortage::DiskSpace), None]);
     }
 }

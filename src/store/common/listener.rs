@@ -6,7 +6,7 @@ use std::sync::Arc;
 use quorate_base::message::PropertiesRef;
 use quorate_base::model::{QueueId, QueueOffset, Topic};
 
-use super::RecoveryProgress;
+use super::recovery_progress::RecoveryProgress;
 
 /// A message that has become visible.
 #[derive(Debug, Clone, Copy)]
@@ -37,8 +37,8 @@ pub enum Event<'a> {
 /// Told of each event, on the thread that causes it: must be quick and must not block.
 pub struct Listener {
     function: Box<dyn Fn(Event<'_>) + Send + Sync>,
-    pub(super) holds_log: bool,
-    pub(super) recovery: Arc<RecoveryProgress>,
+    pub(crate) holds_log: bool,
+    pub(crate) recovery: Arc<RecoveryProgress>,
 }
 
 impl Listener {
@@ -59,7 +59,7 @@ impl Listener {
         Self { recovery, ..self }
     }
 
-    pub(super) fn tell(&self, event: Event<'_>) {
+    pub(crate) fn tell(&self, event: Event<'_>) {
         (self.function)(event);
     }
 }

@@ -22,17 +22,17 @@ impl RecoveryProgress {
         self.limit.load(Ordering::Relaxed).saturating_sub(self.at.load(Ordering::Relaxed))
     }
 
-    pub(super) fn begin(&self, from: PhysicalOffset, limit: u64) {
+    pub(crate) fn begin(&self, from: PhysicalOffset, limit: u64) {
         self.from.store(from.0, Ordering::Relaxed);
         self.advance(from);
         self.limit.store(limit, Ordering::Relaxed);
     }
 
-    pub(super) fn advance(&self, to: PhysicalOffset) {
+    pub(crate) fn advance(&self, to: PhysicalOffset) {
         self.at.store(to.0, Ordering::Relaxed);
     }
 
-    pub(super) fn finish(&self, end: PhysicalOffset) {
+    pub(crate) fn finish(&self, end: PhysicalOffset) {
         self.limit.store(0, Ordering::Relaxed);
         self.advance(end);
     }

@@ -35,7 +35,7 @@ impl Default for Retention {
 
 /// What to do at one look, decided from the numbers alone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Decision {
+pub(crate) enum Decision {
     Keep,
     /// Delete segments that are older than the reserved time.
     Old,
@@ -44,7 +44,7 @@ pub(super) enum Decision {
 }
 
 impl Retention {
-    pub(super) fn decide(&self, local_ms: i64, used_ratio: f64) -> Decision {
+    pub(crate) fn decide(&self, local_ms: i64, used_ratio: f64) -> Decision {
         let used_percent = used_ratio * 100.0;
         let hour = u8::try_from(local_ms.rem_euclid(86_400_000) / 3_600_000).unwrap_or(0);
         let is_above = |percent| used_percent > percent as f64;

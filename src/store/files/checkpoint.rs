@@ -21,7 +21,7 @@ use std::sync::Mutex;
 use quorate_base::env::{Disk, lock};
 use quorate_base::model::PhysicalOffset;
 
-use super::{Error, Result};
+use crate::{Error, Result};
 
 const FILE_BYTES: usize = 4096;
 const JAVA_BYTES: usize = 48;
@@ -34,35 +34,35 @@ const MAGIC: &[u8; 6] = b"QUORCK";
 
 /// What the file says.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-pub(super) struct CheckpointState {
+pub(crate) struct CheckpointState {
     /// Store time of the newest durable record.
-    pub(super) log_timestamp: i64,
+    pub(crate) log_timestamp: i64,
     /// Store time up to which records are durable in the ConsumeQueues, and from which on Java makes the newest
     /// index file again.
-    pub(super) queue_timestamp: i64,
+    pub(crate) queue_timestamp: i64,
     /// Store time of the newest record that is durable in the Index.
-    pub(super) index_timestamp: i64,
+    pub(crate) index_timestamp: i64,
     /// Kept for Java's controller mode.
-    pub(super) master_flushed: i64,
+    pub(crate) master_flushed: i64,
     /// Our part: the log is durable, and was found good, below `flushed`; ConsumeQueues and Index hold every
     /// record below `dispatched`, durably. `None` in a store that Java used last.
-    pub(super) ours: Option<Durable>,
+    pub(crate) ours: Option<Durable>,
 }
 
 /// Positions that a crash cannot take back.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Durable {
-    pub(super) flushed: PhysicalOffset,
-    pub(super) dispatched: PhysicalOffset,
+pub(crate) struct Durable {
+    pub(crate) flushed: PhysicalOffset,
+    pub(crate) dispatched: PhysicalOffset,
     /// A replica of a Raft group wrote it: all that is dispatched was committed. Other brokers dispatch whatever is in a log.
-    pub(super) of_group: bool,
+    pub(crate) of_group: bool,
     /// There were queues. If there are none any more, somebody has removed them.
-    pub(super) had_queues: bool,
+    pub(crate) had_queues: bool,
 }
 
 impl CheckpointState {
     /// Says that the queues are to be made again, from a log that is good up to `log`.
-    pub(super) fn without_queues(log: PhysicalOffset) -> Self {
+    pub(crate) fn without_queues(log: PhysicalOffset) -> Self {
         // One more, as 0 is what an empty store has, and a time, so that no part of ours from before counts beside this one.
         let ours = Durable { flushed: log.plus(1), ..Durable::default() };
         Self { log_timestamp: 1, ours: Some(ours), ..Self::default() }
@@ -70,12 +70,12 @@ impl CheckpointState {
 }
 
 impl Durable {
-    pub(super) fn has_queues(&self) -> bool {
+    pub(crate) fn has_queues(&self) -> bool {
         self.dispatched.0 > 0
     }
 
     /// Returns up to where the log was good.
-    pub(super) fn log(&self) -> PhysicalOffset {
+    pub(crate) fn log(&self) -> PhysicalOffset {
         if self.has_queues() {
             self.flushed.min(self.dispatched)
         } else {
@@ -85,7 +85,7 @@ impl Durable {
 }
 
 #[derive(Debug)]
-pub(super) struct Checkpoint {
+pub(crate) struct Checkpoint {
     path: PathBuf,
     disk: Disk,
     written: Mutex<Written>,
@@ -103,7 +103,7 @@ struct Written {
 
 impl Checkpoint {
     /// Reads the file, if there is one.
-    pub(super) fn open(path: PathBuf, disk: Disk) -> Result<Self> {
+    pub(crate) fn open(path: PathBuf, disk: Disk) -> Result<Self> {
         let (state, place) = match disk.read(&path) {
             Ok(bytes) => decode(&bytes),
             Err(error) if error.kind() == ErrorKind::NotFound => Default::default(),
@@ -112,12 +112,12 @@ impl Checkpoint {
         Ok(Self { path, disk, written: Mutex::new(Written { state, place, synced: false }) })
     }
 
-    pub(super) fn state(&self) -> CheckpointState {
+    pub(crate) fn state(&self) -> CheckpointState {
         lock(&self.written).state
     }
 
     /// Writes the file and syncs it. A crash leaves what was there before, or the new state; if that has no part of ours, perhaps none.
-    pub(super) fn write(&self, state: CheckpointState) -> Result<()> {
+    pub(crate) fn write(&self, state: CheckpointState) -> Result<()> {
         let mut written = lock(&self.written);
         let failed = |error| Error::io("write checkpoint", &self.path, error);
         let java = java_part(&state);

@@ -20,9 +20,10 @@ use quorate_base::message::RECORD_MIN;
 use quorate_base::model::{PhysicalOffset, QueueOffset};
 use quorate_base::{debug, warn};
 
-use crate::QueueEntry;
-use crate::segment::{base_of, path_of};
+use super::consume_queue::QueueEntry;
+use super::segment::{base_of, path_of};
 
+const LOG_TARGET: &str = "quorate::store::integrity::checksums";
 /// Bytes of the log per slot.
 const SLOT_SPAN: u64 = RECORD_MIN as u64;
 const SLOT_LEN: usize = size_of::<u32>();
@@ -58,14 +59,14 @@ struct Mapped {
 
 /// Values for consecutive slots, derived from verified entries. 0 is an unused slot.
 #[derive(Debug, Default)]
-pub(super) struct Derived {
+pub(crate) struct Derived {
     first: u64,
     values: Vec<u32>,
 }
 
 impl Derived {
     /// Adds a record that follows those added before.
-    pub(super) fn add(&mut self, record: &[u8], offset: QueueOffset, entry: QueueEntry) {
+    pub(crate) fn add(&mut self, record: &[u8], offset: QueueOffset, entry: QueueEntry) {
         let slot = entry.position.0 / SLOT_SPAN;
         if self.values.is_empty() {
             self.first = slot;
@@ -78,7 +79,7 @@ impl Derived {
 }
 
 impl Checksums {
-    pub(super) fn new(folder: PathBuf, disk: Disk, segment_bytes: u64) -> Self {
+    pub(crate) fn new(folder: PathBuf, disk: Disk, segment_bytes: u64) -> Self {
         Self {
             folder,
             disk,
@@ -122,7 +123,7 @@ impl Checksums {
     }
 
     /// Stores values for older records, unless the cache has them all. Blocks on the disk.
-    pub(super) fn restore(&self, derived: &Derived) {
+    pub(crate) fn restore(&self, derived: &Derived) {
         let mut reader = self.reader();
         let used = || (derived.first..).zip(derived.values.iter().copied()).filter(|(_, value)| *value != 0);
         if used().all(|(slot, value)| reader.has(slot, value)) {
@@ -140,7 +141,7 @@ impl Checksums {
     }
 
     /// Unmaps all files, and deletes those that end at or below `log_min`.
-    pub(super) fn trim(&self, log_min: PhysicalOffset) {
+    pub(crate) fn trim(&self, log_min: PhysicalOffset) {
         let mapped = std::mem::take(&mut *write_lock(&self.mapped));
         drop(mapped);
         let is_expired = |base: u64| base.saturating_add(self.file_slots * SLOT_SPAN) <= log_min.0;
@@ -148,7 +149,7 @@ impl Checksums {
             if base_of(&path).is_some_and(is_expired)
                 && let Err(error) = self.disk.remove(&path)
             {
-                warn!(path = %path.display(), %error, "cannot remove an expired checksum file");
+                warn!(target: LOG_TARGET, path = %path.display(), %error, "cannot remove an expired checksum file");
             }
         }
     }
@@ -167,10 +168,10 @@ impl Checksums {
     /// Writes slots to their files. A failure only makes later reads slower.
     fn write(&self, mut slot: u64, mut values: &[u32]) {
         while !values.is_empty() {
-            let room = usize::try_from(self.file_slots - slot % self.file_slots).unwrap_or(usize::MAX);
-            let (part, rest) = values.split_at(room.min(values.len()));
+            let space = usize::try_from(self.file_slots - slot % self.file_slots).unwrap_or(usize::MAX);
+            let (part, rest) = values.split_at(space.min(values.len()));
             if let Err(error) = self.write_file(slot, part) {
-                debug!(%error, "cannot write record checksums");
+                debug!(target: LOG_TARGET, %error, "cannot write record checksums");
             }
             (slot, values) = (slot + part.len() as u64, rest);
         }

@@ -21,28 +21,29 @@ use quorate_base::warn;
 use serde::{Deserialize, Serialize};
 
 use super::checkpoint::CheckpointState;
-use super::entry::record::head_of;
-use super::{Error, Result};
+use crate::record::entry::head_of;
+use crate::{Error, Result};
 
+const LOG_TARGET: &str = "quorate::store::clock_steps";
 /// Largest step back of the clock, or skew between two leaders, that store timestamps do not follow.
-pub(super) const SKEW_MAX_MS: i64 = 10_000;
+pub(crate) const SKEW_MAX_MS: i64 = 10_000;
 /// Steps and forward jumps that are remembered. Only a clock that keeps flapping causes more.
 const REMEMBERED_MAX: usize = 256;
 /// Version of the file.
 const FORMAT: u8 = 1;
 
 /// Returns the store timestamp for a record that follows one with `last_ms`.
-pub(super) fn next_timestamp(last_ms: i64, now_ms: i64) -> i64 {
+pub(crate) fn next_timestamp(last_ms: i64, now_ms: i64) -> i64 {
     if is_step(last_ms, now_ms) { now_ms } else { last_ms.max(now_ms) }
 }
 
 /// Returns whether a record with `to_ms` starts a new run after one with `from_ms`.
-pub(super) fn is_step(from_ms: i64, to_ms: i64) -> bool {
+pub(crate) fn is_step(from_ms: i64, to_ms: i64) -> bool {
     from_ms.saturating_sub(to_ms) > SKEW_MAX_MS
 }
 
 /// Returns the timestamp by which the record at `position` is sorted.
-pub(super) fn corrected(steps: &[Step], position: PhysicalOffset, stored_ms: i64) -> i64 {
+pub(crate) fn corrected(steps: &[Step], position: PhysicalOffset, stored_ms: i64) -> i64 {
     let (before, after) = steps.split_at(steps.partition_point(|step| step.position <= position.0));
     let floors = before.iter().filter(|step| step.was_behind).map(|step| step.from_ms);
     let ceilings = after.iter().filter(|step| !step.was_behind).map(|step| step.to_ms);
@@ -51,24 +52,24 @@ pub(super) fn corrected(steps: &[Step], position: PhysicalOffset, stored_ms: i64
 
 /// A place where store timestamps go back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Step {
+pub(crate) struct Step {
     /// The first record after the step.
-    pub(super) position: u64,
+    pub(crate) position: u64,
     /// Timestamp of the record before it.
-    pub(super) from_ms: i64,
+    pub(crate) from_ms: i64,
     /// Timestamp of that record.
-    pub(super) to_ms: i64,
+    pub(crate) to_ms: i64,
     /// Time since a forward jump of the same size, if one was seen.
     ahead_for_ms: Option<i64>,
     /// The records after the step are the wrong ones.
-    pub(super) was_behind: bool,
+    pub(crate) was_behind: bool,
 }
 
 impl Step {
     /// Takes a later forward jump into account. Returns whether it shows that the clock was behind.
     ///
     /// An idle log also looks like a jump. If there is one on both sides, the shorter error is assumed.
-    pub(super) fn note_jump(&mut self, from_ms: i64, to_ms: i64) -> bool {
+    pub(crate) fn note_jump(&mut self, from_ms: i64, to_ms: i64) -> bool {
         let behind_for_ms = from_ms.saturating_sub(self.to_ms);
         let undoes = !self.was_behind
             && from_ms < self.from_ms
@@ -91,7 +92,7 @@ impl Step {
 
 /// The steps of a store's log.
 #[derive(Debug)]
-pub(super) struct ClockSteps {
+pub(crate) struct ClockSteps {
     path: PathBuf,
     disk: Disk,
     /// Lowest position of a record that follows the last one seen.
@@ -118,10 +119,10 @@ struct Jump {
 
 impl ClockSteps {
     /// Reads the saved steps. A corrupt file is ignored: it affects only searches by time.
-    pub(super) fn open(path: PathBuf, disk: Disk, checkpoint: &CheckpointState) -> Result<Self> {
+    pub(crate) fn open(path: PathBuf, disk: Disk, checkpoint: &CheckpointState) -> Result<Self> {
         let steps = match disk.read(&path) {
             Ok(bytes) => decode(&bytes).unwrap_or_else(|| {
-                warn!(path = %path.display(), "ignoring a corrupt list of clock steps");
+                warn!(target: LOG_TARGET, path = %path.display(), "ignoring a corrupt list of clock steps");
                 Vec::new()
             }),
             Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
@@ -138,7 +139,7 @@ impl ClockSteps {
     }
 
     /// Looks at the next dispatched record. Called by one thread at a time.
-    pub(super) fn observe(&self, record: &Record<'_>) {
+    pub(crate) fn observe(&self, record: &Record<'_>) {
         let (position, to_ms) = (record.physical_offset.0, record.store_timestamp);
         let from_ms = self.last_ms.load(Ordering::Relaxed);
         // Dispatch starts again further back after a rebuild or a truncation.
@@ -157,22 +158,22 @@ impl ClockSteps {
     }
 
     /// Returns the timestamp of the last dispatched record, if it is known.
-    pub(super) fn last_ms(&self) -> Option<i64> {
+    pub(crate) fn last_ms(&self) -> Option<i64> {
         Some(self.last_ms.load(Ordering::Relaxed)).filter(|last_ms| *last_ms > 1)
     }
 
     /// Returns the steps by position. Some may belong to records that have been truncated or deleted since.
-    pub(super) fn all(&self) -> Vec<Step> {
+    pub(crate) fn all(&self) -> Vec<Step> {
         self.lock().steps.clone()
     }
 
     /// Returns whether the steps have changed since they were saved.
-    pub(super) fn is_unsaved(&self) -> bool {
+    pub(crate) fn is_unsaved(&self) -> bool {
         self.unsaved.load(Ordering::Acquire)
     }
 
     /// Saves the steps from `log_min` on, if they have changed. Called by one thread at a time. Blocks on the disk.
-    pub(super) fn save(&self, log_min: PhysicalOffset) -> Result<()> {
+    pub(crate) fn save(&self, log_min: PhysicalOffset) -> Result<()> {
         if !self.unsaved.swap(false, Ordering::AcqRel) {
             return Ok(());
         }
@@ -217,6 +218,7 @@ impl State {
             None => self.steps.insert(at, step),
         }
         warn!(
+            target: LOG_TARGET,
             phy_offset = step.position,
             previous_ms = step.from_ms,
             timestamp_ms = step.to_ms,

@@ -1,8 +1,5 @@
 //! The CommitLog: segments of records, one writer, many readers.
 
-mod segments;
-mod writer;
-
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, RwLock};
@@ -12,10 +9,9 @@ use bytes::Bytes;
 use quorate_base::env::{lock, prefetch, read_lock, wait, write_lock};
 use quorate_base::message::{MAGIC_V1, MAGIC_V2, RECORD_MIN, Record, Scanned, scan};
 use quorate_base::model::PhysicalOffset;
-pub use writer::Writer;
 
 use super::segment::Segment;
-use super::{Error, Result};
+use crate::{Error, Result};
 
 /// The log as readers see it.
 ///
@@ -38,34 +34,34 @@ pub struct CommitLog {
 
 /// Reads the log, and keeps the segment of what it read last: looking for it each time is dear when several threads do.
 #[derive(Debug)]
-pub(super) struct LogReader<'a> {
+pub(crate) struct LogReader<'a> {
     log: &'a CommitLog,
     segment: Option<Arc<Segment>>,
 }
 
 impl LogReader<'_> {
     /// As [`CommitLog::slice`].
-    pub(super) fn slice(&mut self, position: PhysicalOffset, len: usize) -> Option<Bytes> {
+    pub(crate) fn slice(&mut self, position: PhysicalOffset, len: usize) -> Option<Bytes> {
         self.segment(position, len)?.slice(position, len)
     }
 
     /// Returns `len` committed bytes from `position`, for a look at them.
-    pub(super) fn view(&mut self, position: PhysicalOffset, len: usize) -> Option<&[u8]> {
+    pub(crate) fn view(&mut self, position: PhysicalOffset, len: usize) -> Option<&[u8]> {
         self.segment(position, len)?.tail(position).get(..len)
     }
 
     /// Returns what was just viewed, even if it was taken back since.
-    pub(super) fn viewed(&self, position: PhysicalOffset, len: usize) -> Option<Bytes> {
+    pub(crate) fn viewed(&self, position: PhysicalOffset, len: usize) -> Option<Bytes> {
         self.segment.as_ref()?.slice(position, len)
     }
 
     /// Brings `len` bytes from `position` into memory, where they are in the log. Blocks on the disk.
-    pub(super) fn load(&mut self, position: PhysicalOffset, len: usize) -> Result<()> {
+    pub(crate) fn load(&mut self, position: PhysicalOffset, len: usize) -> Result<()> {
         self.segment(position, len).map_or(Ok(()), |segment| segment.load(position, len))
     }
 
     /// Starts to load `len` bytes from `position` into the CPU cache, if they are in the segment of the last access.
-    pub(super) fn prefetch(&self, position: PhysicalOffset, len: usize) {
+    pub(crate) fn prefetch(&self, position: PhysicalOffset, len: usize) {
         if let Some(segment) = &self.segment
             && (segment.base()..segment.end()).contains(&position)
             && let Some(bytes) = segment.tail(position).get(..len)
@@ -97,7 +93,7 @@ fn sync_segment(segment: &Segment, failed: &mut bool) -> Result<()> {
 }
 
 impl CommitLog {
-    pub(super) fn new(segments: VecDeque<Arc<Segment>>, segment_bytes: u64) -> Self {
+    pub(crate) fn new(segments: VecDeque<Arc<Segment>>, segment_bytes: u64) -> Self {
         Self {
             segments: RwLock::new(segments),
             segment_bytes,
@@ -111,32 +107,19 @@ impl CommitLog {
         }
     }
 
-    /// Declares everything below `end` written and committed, and below `flushed` durable. For recovery: what
-    /// a killed process wrote is in the page cache, but maybe not on the disk.
-    pub(super) fn start_at(&self, end: PhysicalOffset, flushed: PhysicalOffset) {
-        self.written.store(end.0, Ordering::Release);
-        self.flushed.store(flushed.min(end).0, Ordering::Release);
-        self.committed.store(end.0, Ordering::Release);
-    }
-
-    /// Declares what is written and durable (`end`, `flushed`) and what of it readers may see.
-    pub(super) fn start_entries_at(
-        &self,
-        end: PhysicalOffset,
-        flushed: PhysicalOffset,
-        committed: PhysicalOffset,
-    ) {
+    /// Sets the positions that recovery found. What a killed process wrote after `flushed` may be only in the page cache.
+    pub(crate) fn start_at(&self, end: PhysicalOffset, flushed: PhysicalOffset, committed: PhysicalOffset) {
         self.written.store(end.0, Ordering::Release);
         self.flushed.store(flushed.min(end).0, Ordering::Release);
         self.committed.store(committed.0, Ordering::Release);
     }
 
-    pub(super) fn set_written(&self, end: PhysicalOffset) {
+    pub(crate) fn set_written(&self, end: PhysicalOffset) {
         self.written.store(end.0, Ordering::Release);
     }
 
     /// Takes back what was written behind `to`, which nobody may have seen. The bytes stay.
-    pub(super) fn unwrite(&self, to: PhysicalOffset) {
+    pub(crate) fn unwrite(&self, to: PhysicalOffset) {
         let _one_at_a_time = lock(&self.flushing);
         assert!(to >= self.committed(), "what is committed stays");
         self.written.store(to.0, Ordering::Release);
@@ -144,7 +127,7 @@ impl CommitLog {
     }
 
     /// Takes back everything behind `to`, also what readers have seen.
-    pub(super) fn take_back(&self, to: PhysicalOffset) {
+    pub(crate) fn take_back(&self, to: PhysicalOffset) {
         let _one_at_a_time = lock(&self.flushing);
         for position in [&self.committed, &self.flushed, &self.written] {
             position.fetch_min(to.0, Ordering::AcqRel);
@@ -153,12 +136,12 @@ impl CommitLog {
     }
 
     /// Returns how often committed records were discarded, so that others may start at different positions.
-    pub(super) fn truncations(&self) -> u64 {
+    pub(crate) fn truncations(&self) -> u64 {
         self.truncations.load(Ordering::Acquire)
     }
 
     /// Forgets all segments; the log goes on at `base`.
-    fn restart_at(&self, base: PhysicalOffset) -> Vec<Arc<Segment>> {
+    pub(crate) fn restart_at(&self, base: PhysicalOffset) -> Vec<Arc<Segment>> {
         let _one_at_a_time = lock(&self.flushing);
         let segments = self.write_segments().drain(..).collect();
         for position in [&self.written, &self.flushed, &self.committed] {
@@ -198,7 +181,7 @@ impl CommitLog {
     }
 
     /// Like [`CommitLog::record`], without a look at the body.
-    pub(super) fn bytes_of(&self, position: PhysicalOffset) -> Option<Bytes> {
+    pub(crate) fn bytes_of(&self, position: PhysicalOffset) -> Option<Bytes> {
         let segment = self.segment(position)?;
         segment.load(position, RECORD_MIN).ok()?;
         let (len, rest) = segment.tail(position).split_first_chunk()?;
@@ -220,7 +203,7 @@ impl CommitLog {
     }
 
     /// Returns a reader for records that stand close to each other.
-    pub(super) fn reader(&self) -> LogReader<'_> {
+    pub(crate) fn reader(&self) -> LogReader<'_> {
         LogReader { log: self, segment: None }
     }
 
@@ -239,7 +222,7 @@ impl CommitLog {
     /// Syncs all that is written and returns its end. Blocks on the disk.
     ///
     /// After an error the store must not be used any more: the kernel may have dropped the pages.
-    pub(super) fn flush(&self) -> Result<PhysicalOffset> {
+    pub(crate) fn flush(&self) -> Result<PhysicalOffset> {
         let mut failed = lock(&self.flushing);
         let (from, to) = (self.flushed(), self.written());
         if from >= to {
@@ -259,11 +242,11 @@ impl CommitLog {
     }
 
     /// Syncs a repaired segment. Blocks on the disk, and handles an error as [`CommitLog::flush`] does.
-    pub(super) fn sync(&self, segment: &Segment) -> Result<()> {
+    pub(crate) fn sync(&self, segment: &Segment) -> Result<()> {
         sync_segment(segment, &mut lock(&self.flushing))
     }
 
-    pub(super) fn commit(&self, end: PhysicalOffset) {
+    pub(crate) fn commit(&self, end: PhysicalOffset) {
         assert!(end <= self.written(), "only what is written can be committed");
         self.committed.fetch_max(end.0, Ordering::SeqCst);
         if self.awaited.load(Ordering::SeqCst) {
@@ -297,7 +280,7 @@ impl CommitLog {
         bell.notify_all();
     }
 
-    pub(super) fn segment(&self, position: PhysicalOffset) -> Option<Arc<Segment>> {
+    pub(crate) fn segment(&self, position: PhysicalOffset) -> Option<Arc<Segment>> {
         let segments = self.read_segments();
         let first = segments.front()?.base().0;
         let number = usize::try_from(position.0.checked_sub(first)? / self.segment_bytes).ok()?;
@@ -305,12 +288,16 @@ impl CommitLog {
     }
 
     /// Returns the segments, oldest first.
-    pub(super) fn segments(&self) -> Vec<Arc<Segment>> {
+    pub(crate) fn segments(&self) -> Vec<Arc<Segment>> {
         self.read_segments().iter().cloned().collect()
     }
 
+    pub(crate) fn push(&self, segment: Arc<Segment>) {
+        self.write_segments().push_back(segment);
+    }
+
     /// Forgets a segment, if it is still the first one.
-    pub(super) fn forget_oldest(&self, oldest: &Arc<Segment>) {
+    pub(crate) fn forget_oldest(&self, oldest: &Arc<Segment>) {
         let mut segments = self.write_segments();
         if segments.front().is_some_and(|first| Arc::ptr_eq(first, oldest)) {
             segments.pop_front();

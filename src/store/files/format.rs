@@ -8,7 +8,7 @@ use std::path::Path;
 use quorate_base::env::Disk;
 use quorate_base::model::FeatureLevel;
 
-use super::{Error, Result};
+use crate::{Error, Result};
 
 const NAME: &str = "format";
 

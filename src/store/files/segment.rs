@@ -7,19 +7,19 @@ use quorate_base::env::{Disk, File, Map};
 use quorate_base::message::{BLANK_MAGIC, BLANK_MIN, MAGIC_V1, MAGIC_V2};
 use quorate_base::model::PhysicalOffset;
 
-use super::error::lost;
-use super::{Error, Result};
+use crate::common::error::lost;
+use crate::{Error, Result};
 
 /// Hardly any record is longer.
 const RECORD_MAX: u64 = 8 << 20;
 /// Bytes that are brought into memory at a time for who goes through the log.
 const LOADED_AHEAD: usize = 16 << 20;
 /// What can be read or not; segments begin with one.
-pub(super) const PAGE: u64 = 4096;
+pub(crate) const PAGE: u64 = 4096;
 
 /// How far somebody who goes through the log can read.
 #[derive(Debug, Default)]
-pub(super) struct Ahead {
+pub(crate) struct Ahead {
     /// Everything from where it is now to here is in memory.
     loaded: PhysicalOffset,
     /// A page that the disk cannot read.
@@ -29,7 +29,7 @@ pub(super) struct Ahead {
 /// A file of fixed size, named after the position of its first byte. Written through the handle, read
 /// through the map.
 #[derive(Debug)]
-pub(super) struct Segment {
+pub(crate) struct Segment {
     base: u64,
     size: u64,
     file: File,
@@ -38,7 +38,7 @@ pub(super) struct Segment {
 
 impl Segment {
     /// Makes the file with all its blocks, durably, so that later writes cannot find the disk full.
-    pub(super) fn create(disk: &Disk, folder: &Path, base: u64, size: u64) -> Result<Self> {
+    pub(crate) fn create(disk: &Disk, folder: &Path, base: u64, size: u64) -> Result<Self> {
         let path = path_of(folder, base);
         let made = Self::make(disk, folder, &path, base, size);
         if made.is_err() {
@@ -58,7 +58,7 @@ impl Segment {
     }
 
     /// Opens an existing file of the right size.
-    pub(super) fn open(disk: &Disk, path: &Path, base: u64, size: u64) -> Result<Self> {
+    pub(crate) fn open(disk: &Disk, path: &Path, base: u64, size: u64) -> Result<Self> {
         let file = disk.open(path, false).map_err(|error| Error::io("open segment", path, error))?;
         Self::from_file(file, base, size)
     }
@@ -72,25 +72,25 @@ impl Segment {
         Ok(Self { base, size, file, map })
     }
 
-    pub(super) fn base(&self) -> PhysicalOffset {
+    pub(crate) fn base(&self) -> PhysicalOffset {
         PhysicalOffset(self.base)
     }
 
     /// Returns the position behind the last byte.
-    pub(super) fn end(&self) -> PhysicalOffset {
+    pub(crate) fn end(&self) -> PhysicalOffset {
         PhysicalOffset(self.base + self.size)
     }
 
-    pub(super) fn file(&self) -> &File {
+    pub(crate) fn file(&self) -> &File {
         &self.file
     }
 
-    pub(super) fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         self.file.path()
     }
 
     /// Returns the bytes from `position` to the end of the segment.
-    pub(super) fn tail(&self, position: PhysicalOffset) -> &[u8] {
+    pub(crate) fn tail(&self, position: PhysicalOffset) -> &[u8] {
         usize::try_from(position.0.saturating_sub(self.base))
             .ok()
             .and_then(|at| self.map.get(at..))
@@ -98,14 +98,14 @@ impl Segment {
     }
 
     /// Returns `len` bytes from `position`, without a copy.
-    pub(super) fn slice(&self, position: PhysicalOffset, len: usize) -> Option<Bytes> {
+    pub(crate) fn slice(&self, position: PhysicalOffset, len: usize) -> Option<Bytes> {
         let at = usize::try_from(position.0.checked_sub(self.base)?).ok()?;
         self.map.slice(at..at.checked_add(len)?)
     }
 
     /// Brings `len` bytes from `position` into memory. An error says that the disk cannot read them; whoever looked at them would end the
     /// process.
-    pub(super) fn load(&self, position: PhysicalOffset, len: usize) -> Result<()> {
+    pub(crate) fn load(&self, position: PhysicalOffset, len: usize) -> Result<()> {
         let at = usize::try_from(position.0.saturating_sub(self.base)).unwrap_or(usize::MAX);
         self.map
             .load(at..at.saturating_add(len).min(self.map.len()))
@@ -113,20 +113,20 @@ impl Segment {
     }
 
     /// Returns whether the bytes at `position` have the magic number of a record. Loads nothing else.
-    pub(super) fn claims_record(&self, position: PhysicalOffset) -> bool {
+    pub(crate) fn claims_record(&self, position: PhysicalOffset) -> bool {
         let is_magic = |bytes: &[u8]| [MAGIC_V1, MAGIC_V2].iter().any(|magic| magic.to_be_bytes() == bytes);
         self.load(position, 8).is_ok() && self.tail(position).get(4..8).is_some_and(is_magic)
     }
 
     /// Like [`Segment::tail`], for who looks at the record that begins there; nothing if the disk cannot read that.
-    pub(super) fn readable_record(&self, position: PhysicalOffset) -> &[u8] {
+    pub(crate) fn readable_record(&self, position: PhysicalOffset) -> &[u8] {
         let len = || self.tail(position).first_chunk().map_or(0, |len| u32::from_be_bytes(*len) as usize);
         let is_readable = self.load(position, size_of::<u32>()).is_ok() && self.load(position, len()).is_ok();
         if is_readable { self.tail(position) } else { &[] }
     }
 
     /// Like [`Segment::tail`], for who goes through the log: without what the disk cannot read, which would end the process.
-    pub(super) fn readable_tail(&self, position: PhysicalOffset, ahead: &mut Ahead) -> &[u8] {
+    pub(crate) fn readable_tail(&self, position: PhysicalOffset, ahead: &mut Ahead) -> &[u8] {
         let tail = self.tail(position);
         let wanted = position.plus(RECORD_MAX).min(self.end());
         if ahead.loaded < wanted && ahead.unreadable.is_none() {
@@ -143,7 +143,7 @@ impl Segment {
     }
 
     /// Writes at `position`.
-    pub(super) fn write(&self, position: PhysicalOffset, bytes: &[u8]) -> Result<()> {
+    pub(crate) fn write(&self, position: PhysicalOffset, bytes: &[u8]) -> Result<()> {
         assert!(
             position.0 >= self.base && position.0 + bytes.len() as u64 <= self.base + self.size,
             "a write stays within its segment"
@@ -154,12 +154,12 @@ impl Segment {
     }
 
     /// Fills the segment from `position` to its end.
-    pub(super) fn fill_from(&self, position: PhysicalOffset) -> Result<()> {
+    pub(crate) fn fill_from(&self, position: PhysicalOffset) -> Result<()> {
         self.write(position, &self.filler(position))
     }
 
     /// Writes the filler from `position` to the end of the segment again, if it is damaged. Returns whether it was; it is to be synced then.
-    pub(super) fn mend_filler(&self, position: PhysicalOffset) -> Result<bool> {
+    pub(crate) fn repair_filler(&self, position: PhysicalOffset) -> Result<bool> {
         let (head, rest) = self.tail(position).split_at(BLANK_MIN);
         let filler = self.filler(position);
         let is_readable = self.load(position, head.len() + rest.len()).is_ok();
@@ -176,7 +176,7 @@ impl Segment {
     fn filler(&self, position: PhysicalOffset) -> [u8; BLANK_MIN] {
         let mut filler = [0; BLANK_MIN];
         let left = u32::try_from(self.end().0 - position.0).expect("a segment has less than 4 GiB");
-        assert!(left as usize >= BLANK_MIN, "each record leaves room for the filler");
+        assert!(left as usize >= BLANK_MIN, "each record leaves space for the filler");
         filler[..4].copy_from_slice(&left.to_be_bytes());
         filler[4..].copy_from_slice(&BLANK_MAGIC.to_be_bytes());
         filler
@@ -184,7 +184,7 @@ impl Segment {
 
     /// Makes everything from `position` zero, durably, so that a later recovery cannot find records that
     /// were cut off.
-    pub(super) fn zero_from(&self, position: PhysicalOffset) -> Result<()> {
+    pub(crate) fn zero_from(&self, position: PhysicalOffset) -> Result<()> {
         let at = position.0 - self.base;
         self.file
             .zero(at, self.size - at)
@@ -193,18 +193,18 @@ impl Segment {
     }
 
     /// Lets the kernel take back the memory of the map.
-    pub(super) fn release_memory(&self) {
+    pub(crate) fn release_memory(&self) {
         self.map.release(0..self.map.len());
     }
 }
 
 /// Returns the name that RocketMQ gives the file which starts at `base`: 20 decimal digits.
-pub(super) fn path_of(folder: &Path, base: u64) -> PathBuf {
+pub(crate) fn path_of(folder: &Path, base: u64) -> PathBuf {
     folder.join(format!("{base:020}"))
 }
 
 /// Reads the start position from a file's name; `None` if it is not one in 20 digits.
-pub(super) fn base_of(path: &Path) -> Option<u64> {
+pub(crate) fn base_of(path: &Path) -> Option<u64> {
     let name = path.file_name()?.to_str()?;
     if name.len() != 20 || !name.bytes().all(|byte| byte.is_ascii_digit()) {
         return None;

@@ -8,28 +8,29 @@ use quorate_base::message::Record;
 use quorate_base::model::PhysicalOffset;
 use quorate_base::warn;
 
-use super::state::IndexCheck;
-use crate::index::Keys;
-use crate::{Error, Result, Store};
+use super::{IndexCheck, Verifier};
+use crate::files::Files;
+use crate::files::index::Keys;
+use crate::{Error, Result};
 
 impl IndexCheck {
     /// Compares the next entries with the keys of a verified record, and rewrites those that no record accounts for.
-    pub(super) fn compare(&mut self, store: &Store, record: &Record<'_>) -> Result<()> {
-        if !store.config.index {
+    pub(super) fn compare(&mut self, files: &Files, verifier: &Verifier, record: &Record<'_>) -> Result<()> {
+        if !files.config.index {
             return Ok(());
         }
         let position = record.physical_offset;
         for hash in Keys::of(record).hashes(record) {
-            while let Some(found) = self.cursor.peek(&store.index)? {
+            while let Some(found) = self.cursor.peek(&files.index)? {
                 let is_it = found == (hash, position);
-                if !is_it && !self.is_in_log && found.1 < store.log.min() {
+                if !is_it && !self.is_in_log && found.1 < files.log.min() {
                     self.cursor.advance();
                     continue;
                 }
                 self.is_in_log = true;
-                if is_it || !is_genuine(store, found, position)? {
+                if is_it || !is_genuine(files, verifier, found, position)? {
                     if self.cursor.correct(hash, record)? {
-                        store.count_rebuilt(1);
+                        verifier.count_rebuilt(1);
                         warn!(phy_offset = %position, "rebuilt a corrupt index entry from the log");
                     }
                     self.cursor.advance();
@@ -47,30 +48,10 @@ impl IndexCheck {
     }
 }
 
-/// Returns whether an entry that the scrub meets at `scrubbed` may be that of another record.
-fn is_genuine(
-    store: &Store,
-    (hash, position): (u32, PhysicalOffset),
-    scrubbed: PhysicalOffset,
-) -> Result<bool> {
-    match store.any_record_at(position) {
-        Ok(Some(bytes)) => Ok(Record::decode(&bytes)
-            .is_ok_and(|record| Keys::of(&record).hashes(&record).any(|key| key == hash))),
-        // Retention can overtake the scrub.
-        Ok(None) => Ok(position < store.log.min() && scrubbed < store.log.min()),
-        Err(Error::Damaged { .. }) => Ok(true),
-        Err(error) => Err(error),
-    }
-}
-
-impl Store {
-    /// Checks about `bytes_max` bytes of the hash chains of the index, and repairs them. Blocks on the disk.
-    ///
-    /// Follows a pass of [`crate::EntryLog::scrub`]. Returns whether more remains to be checked.
-    #[doc(hidden)]
-    pub fn scrub_index(&self, bytes_max: usize) -> Result<bool> {
-        let mut check = lock(&self.integrity.index_check);
-        let Some(count) = check.relink.step(&self.index, bytes_max)? else {
+impl Verifier {
+    pub(crate) fn scrub_index(&self, files: &Files, bytes_max: usize) -> Result<bool> {
+        let mut check = lock(&self.index_check);
+        let Some(count) = check.relink.step(&files.index, bytes_max)? else {
             *check = IndexCheck::default();
             return Ok(false);
         };
@@ -79,5 +60,22 @@ impl Store {
             warn!(count, "rebuilt corrupt links of the index");
         }
         Ok(true)
+    }
+}
+
+/// Returns whether an entry that the scrub meets at `scrubbed` may be that of another record.
+fn is_genuine(
+    files: &Files,
+    verifier: &Verifier,
+    (hash, position): (u32, PhysicalOffset),
+    scrubbed: PhysicalOffset,
+) -> Result<bool> {
+    match verifier.any_record_at(files, position) {
+        Ok(Some(bytes)) => Ok(Record::decode(&bytes)
+            .is_ok_and(|record| Keys::of(&record).hashes(&record).any(|key| key == hash))),
+        // Retention can overtake the scrub.
+        Ok(None) => Ok(position < files.log.min() && scrubbed < files.log.min()),
+        Err(Error::Damaged { .. }) => Ok(true),
+        Err(error) => Err(error),
     }
 }

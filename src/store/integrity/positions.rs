@@ -11,71 +11,44 @@ use quorate_base::env::lock;
 use quorate_base::message::Record;
 use quorate_base::model::{PhysicalOffset, QueueId, Topic, system_topic};
 
-use super::records::{load_entry, records_of};
-use super::state::Landmarks;
-use crate::segment::Segment;
-use crate::{Result, Store, decode_entry};
+use super::queue_repair::walk;
+use super::records::{intact, load_entry, records_of};
+use super::{Landmarks, Verifier};
+use crate::Result;
+use crate::files::Files;
+use crate::files::segment::Segment;
+use crate::record::entry::decode_entry;
 
 /// Bytes that claim to be a longer record are not loaded until the log confirms its start.
 const UNCONFIRMED_BYTES_MAX: u32 = 8 << 20;
 /// The distance between two remembered record starts.
 const LANDMARK_BYTES: u64 = 1 << 20;
 
-impl Store {
-    /// Returns the verified message at `position` as a slice of the mapped log, which takes no heap memory. Blocks on the disk.
-    ///
-    /// `None` means that no retained, committed message starts there. The record of a Raft entry is not a message: its metadata
-    /// changes can hold passwords.
-    #[doc(hidden)]
-    pub fn record_at(&self, position: PhysicalOffset) -> Result<Option<Bytes>> {
-        let Some(segment) = self.log.segment(position).filter(|_| position < self.log.committed()) else {
+impl Verifier {
+    pub(crate) fn record_at(&self, files: &Files, position: PhysicalOffset) -> Result<Option<Bytes>> {
+        let Some(segment) = files.log.segment(position).filter(|_| position < files.log.committed()) else {
             return Ok(None);
         };
-        let is_queued = self.is_queued(&segment, position);
-        if !(is_queued || self.entries || self.starts_in_segment(&segment, position)?) {
+        let is_queued = is_queued(files, &segment, position);
+        if !(is_queued || files.entries || self.starts_in_segment(files, &segment, position)?) {
             return Ok(None);
         }
-        let bytes = (is_queued || !self.entries).then(|| self.log.bytes_of(position)).flatten();
+        let bytes = (is_queued || !files.entries).then(|| files.log.bytes_of(position)).flatten();
         let found = match bytes {
-            Some(bytes)
-                if self.intact(&mut self.integrity.checksums.reader(), position, &bytes).is_some() =>
-            {
+            Some(bytes) if intact(files, &mut files.checksums.reader(), position, &bytes).is_some() => {
                 Some(bytes)
             }
-            _ if self.entries => self.slice_of_entry(position)?,
+            _ if files.entries => self.slice_of_entry(files, position)?,
             bytes => self.report_corrupt(position, bytes)?,
         };
         Ok(found
             .filter(|bytes| Record::decode(bytes).is_ok_and(|record| record.topic != system_topic::RAFT_LOG)))
     }
 
-    /// Returns a verified copy of a record that [`Store::record_at`] has found, to derive new records from. Blocks on the disk.
-    #[doc(hidden)]
-    pub fn copy_of(&self, found: &[u8]) -> Result<Option<Bytes>> {
-        Record::decode(found).map_or(Ok(None), |record| self.any_record_at(record.physical_offset))
-    }
-
-    /// Returns whether the bytes at `position` name a queue entry that points back to them.
-    fn is_queued(&self, segment: &Segment, position: PhysicalOffset) -> bool {
-        let is_short = segment.load(position, size_of::<u32>()).is_ok()
-            && segment
-                .tail(position)
-                .first_chunk()
-                .is_some_and(|len| u32::from_be_bytes(*len) <= UNCONFIRMED_BYTES_MAX);
-        is_short
-            && Record::decode(segment.readable_record(position)).is_ok_and(|record| {
-                let queue = self.queues.get(&Topic::new(record.topic), QueueId(record.queue_id));
-                let queue = queue
-                    .filter(|queue| (queue.min_offset()..queue.max_offset()).contains(&record.queue_offset));
-                let entry = queue.and_then(|queue| queue.entry(record.queue_offset).ok().flatten());
-                record.physical_offset == position && entry.is_some_and(|entry| entry.position == position)
-            })
-    }
-
     /// Verifies the Raft entry that contains `position`, and returns its record that starts there.
-    fn slice_of_entry(&self, position: PhysicalOffset) -> Result<Option<Bytes>> {
-        let Some((_, start)) = self.locate(position)? else { return Ok(None) };
-        let Some(segment) = self.log.segment(start) else { return Ok(None) };
+    fn slice_of_entry(&self, files: &Files, position: PhysicalOffset) -> Result<Option<Bytes>> {
+        let Some((_, start)) = self.locate(files, position)? else { return Ok(None) };
+        let Some(segment) = files.log.segment(start) else { return Ok(None) };
         let entry = load_entry(&segment, start).map_err(|error| self.damaged(start, error))?;
         decode_entry(entry, start).map_err(|error| self.damaged(start, error))?;
         let found = records_of(entry).find(|(record, _)| record.physical_offset == position);
@@ -84,21 +57,21 @@ impl Store {
 
     /// Follows the records of a log without Raft entries up to `position`. This finds the messages of deleted topics, for
     /// example, which consumers may still send back.
-    fn starts_in_segment(&self, segment: &Segment, position: PhysicalOffset) -> Result<bool> {
+    fn starts_in_segment(&self, files: &Files, segment: &Segment, position: PhysicalOffset) -> Result<bool> {
         if !segment.claims_record(position) {
             return Ok(false);
         }
         // Held during the scan, so that concurrent requests share it.
-        let mut landmarks = lock(&self.integrity.landmarks);
-        let truncations = self.log.truncations();
+        let mut landmarks = lock(&self.landmarks);
+        let truncations = files.log.truncations();
         if landmarks.truncations != truncations {
             *landmarks = Landmarks { starts: BTreeSet::new(), truncations };
         }
         let starts = &mut landmarks.starts;
-        *starts = starts.split_off(&self.log.min());
+        *starts = starts.split_off(&files.log.min());
         let from = starts.range(segment.base()..=position).next_back().copied().unwrap_or(segment.base());
         let (mut landmark, mut last) = (from, None);
-        self.walk(from..position.plus(1), |record| {
+        walk(files, from..position.plus(1), |record| {
             if record.physical_offset >= landmark.plus(LANDMARK_BYTES) {
                 landmark = record.physical_offset;
                 starts.insert(landmark);
@@ -108,4 +81,21 @@ impl Store {
         })?;
         Ok(last == Some(position))
     }
+}
+
+/// Returns whether the bytes at `position` name a queue entry that points back to them.
+fn is_queued(files: &Files, segment: &Segment, position: PhysicalOffset) -> bool {
+    let is_short = segment.load(position, size_of::<u32>()).is_ok()
+        && segment
+            .tail(position)
+            .first_chunk()
+            .is_some_and(|len| u32::from_be_bytes(*len) <= UNCONFIRMED_BYTES_MAX);
+    is_short
+        && Record::decode(segment.readable_record(position)).is_ok_and(|record| {
+            let queue = files.queues.get(&Topic::new(record.topic), QueueId(record.queue_id));
+            let queue =
+                queue.filter(|queue| (queue.min_offset()..queue.max_offset()).contains(&record.queue_offset));
+            let entry = queue.and_then(|queue| queue.entry(record.queue_offset).ok().flatten());
+            record.physical_offset == position && entry.is_some_and(|entry| entry.position == position)
+        })
 }

@@ -11,9 +11,14 @@ use quorate_base::message::{BLANK_MAGIC, Record};
 use quorate_base::model::{PhysicalOffset, QueueId, QueueOffset, system_topic};
 use quorate_base::warn;
 
-use crate::index::Keys;
-use crate::segment::{Ahead, PAGE};
-use crate::{ConsumeQueue, QueueEntry, Result, Store, decode_head, light};
+use super::Verifier;
+use crate::Result;
+use crate::files::Files;
+use crate::files::consume_queue::{ConsumeQueue, QueueEntry};
+use crate::files::dispatch::queue_entry_of;
+use crate::files::segment::{Ahead, PAGE};
+use crate::record::entry::decode_head;
+use crate::record::light;
 
 /// Queue entries that are read or written together.
 const BATCH: u64 = 1024;
@@ -55,12 +60,13 @@ impl Place<'_> {
     }
 }
 
-impl Store {
+impl Verifier {
     /// Returns the valid queue entry at `offset` and its verified record. Repairs the queue if necessary.
     ///
     /// `None` means that the message is not in the queue or is below the start of the log. Blocks on the disk.
     pub(crate) fn resolve(
         &self,
+        files: &Files,
         place: Place<'_>,
         offset: QueueOffset,
     ) -> Result<Option<(QueueEntry, Bytes)>> {
@@ -69,50 +75,51 @@ impl Store {
         loop {
             let in_memory = place.queue.is_in_memory(offset);
             let Some(stored) = place.queue.stored(offset.0..offset.0 + 1)?.pop() else { return Ok(None) };
-            let is_expiring = || (place.queue.floor()..self.log.min()).contains(&stored.position);
+            let is_expiring = || (place.queue.floor()..files.log.min()).contains(&stored.position);
             if !place.queue.retains(offset) || (stored.size > 0 && is_expiring()) {
                 return Ok(None);
             }
-            if let Some(found) = self.follow(place, offset, stored)? {
+            if let Some(found) = self.follow(files, place, offset, stored)? {
                 return Ok(Some(found));
             }
             // An entry in memory was never on the disk. A slave can take its record back.
             let is_trusted = in_memory && place.queue.is_in_memory(offset);
-            let is_in_log = (self.log.min()..self.log.committed()).contains(&stored.position);
+            let is_in_log = (files.log.min()..files.log.committed()).contains(&stored.position);
             if (is_trusted && !is_in_log) || (stored.size > 0 && is_expiring()) {
                 return Ok(None);
             }
-            if is_trusted || (!self.entries && self.is_damaged(stored.position)) {
+            if is_trusted || (!files.entries && self.is_damaged(stored.position)) {
                 return Err(self.damaged(stored.position, missing(place, offset)));
             }
             if _one_scan.is_some() || place.is_raft_log() {
-                return self.rebuild(place, offset, stored);
+                return self.rebuild(files, place, offset, stored);
             }
-            _one_scan = Some(lock(&self.integrity.rebuilding));
+            _one_scan = Some(lock(&self.rebuilding));
         }
     }
 
     /// Returns the record that `stored` points to, if it is the message at `offset`. Repairs the size and the tag code.
     fn follow(
         &self,
+        files: &Files,
         place: Place<'_>,
         offset: QueueOffset,
         stored: QueueEntry,
     ) -> Result<Option<(QueueEntry, Bytes)>> {
         let position = stored.position;
-        let bytes = if self.entries && place.is_raft_log() {
-            self.log.segment(position).and_then(|segment| {
+        let bytes = if files.entries && place.is_raft_log() {
+            files.log.segment(position).and_then(|segment| {
                 let head = decode_head(segment.readable_record(position), position).ok()?;
                 segment.slice(position, head.record_len)
             })
         } else {
-            self.any_record_at(position)?
+            self.any_record_at(files, position)?
         };
         let Some(bytes) = bytes else { return Ok(None) };
         let Some(record) = Record::decode(&bytes).ok().filter(|record| place.holds(record, offset)) else {
             return Ok(None);
         };
-        let entry = self.queue_entry_of(&record);
+        let entry = queue_entry_of(files, &record);
         if stored.size != entry.size || !is_valid_code(stored.tags_code, entry.tags_code, &record) {
             self.replace(place, offset.0, &[entry]);
         }
@@ -122,20 +129,21 @@ impl Store {
     /// Rebuilds the range of invalid entries around `offset` from the log.
     fn rebuild(
         &self,
+        files: &Files,
         place: Place<'_>,
         offset: QueueOffset,
         stored: QueueEntry,
     ) -> Result<Option<(QueueEntry, Bytes)>> {
         let queue = place.queue;
         let (min, max) = (queue.min_offset().0, queue.max_offset().0);
-        let end = self.log.committed();
-        let before = self.last_valid(place, min..offset.0)?;
-        let (end_offset, end) = self.first_valid(place, offset.0 + 1..max)?.unwrap_or((max, end));
+        let end = files.log.committed();
+        let before = last_valid(files, place, min..offset.0)?;
+        let (end_offset, end) = first_valid(files, place, offset.0 + 1..max)?.unwrap_or((max, end));
         let (first_offset, start) = before.map_or((min, queue.floor()), |(at, position)| (at + 1, position));
         let (mut wanted, mut first_found) = (None, end_offset);
         let (mut run_start, mut run) = (0, Vec::new());
         // Records of a deleted topic of the same name come first, so later ones replace them.
-        let is_unbroken = self.walk(start..end, |record| {
+        let is_unbroken = walk(files, start..end, |record| {
             for at in
                 place.offsets_of(record).into_iter().filter(|at| (first_offset..end_offset).contains(&at.0))
             {
@@ -143,7 +151,7 @@ impl Store {
                     self.replace(place, run_start, &std::mem::take(&mut run));
                     run_start = at.0;
                 }
-                run.push(self.queue_entry_of(record));
+                run.push(queue_entry_of(files, record));
                 first_found = first_found.min(at.0);
                 if at == offset {
                     wanted = run.last().copied();
@@ -152,10 +160,12 @@ impl Store {
             Ok(())
         })?;
         self.replace(place, run_start, &run);
-        if let Some(found) = wanted.map(|entry| self.follow(place, offset, entry)).transpose()?.flatten() {
+        if let Some(found) =
+            wanted.map(|entry| self.follow(files, place, offset, entry)).transpose()?.flatten()
+        {
             return Ok(Some(found));
         }
-        let is_plausible = stored.size > 0 && (start.max(self.log.min())..end).contains(&stored.position);
+        let is_plausible = stored.size > 0 && (start.max(files.log.min())..end).contains(&stored.position);
         if is_plausible {
             return Err(self.damaged(stored.position, missing(place, offset)));
         }
@@ -168,7 +178,7 @@ impl Store {
     }
 
     /// Writes rebuilt entries. After a failure, the next read rebuilds them again.
-    fn replace(&self, place: Place<'_>, first: u64, entries: &[QueueEntry]) {
+    pub(crate) fn replace(&self, place: Place<'_>, first: u64, entries: &[QueueEntry]) {
         let (topic, queue_id) = (place.queue.topic(), place.queue_id);
         match place.queue.replace(first, entries) {
             Ok(0) => {}
@@ -181,83 +191,77 @@ impl Store {
             }
         }
     }
+}
 
-    /// Returns the offset and position of the last entry in `offsets` that leads to its record.
-    pub(super) fn last_valid(
-        &self,
-        place: Place<'_>,
-        mut offsets: Range<u64>,
-    ) -> Result<Option<(u64, PhysicalOffset)>> {
-        while !offsets.is_empty() {
-            let first = offsets.end.saturating_sub(BATCH).max(offsets.start);
-            let entries = place.queue.stored(first..offsets.end)?;
-            let mut entries = entries.iter().enumerate().map(|(at, entry)| (first + at as u64, entry));
-            if let Some((at, entry)) = entries.rfind(|(at, entry)| self.leads_to_record(place, *at, entry)) {
-                return Ok(Some((at, entry.position)));
-            }
-            offsets.end = first;
+/// Returns the offset and position of the last entry in `offsets` that leads to its record.
+pub(crate) fn last_valid(
+    files: &Files,
+    place: Place<'_>,
+    mut offsets: Range<u64>,
+) -> Result<Option<(u64, PhysicalOffset)>> {
+    while !offsets.is_empty() {
+        let first = offsets.end.saturating_sub(BATCH).max(offsets.start);
+        let entries = place.queue.stored(first..offsets.end)?;
+        let mut entries = entries.iter().enumerate().map(|(at, entry)| (first + at as u64, entry));
+        if let Some((at, entry)) = entries.rfind(|(at, entry)| leads_to_record(files, place, *at, entry)) {
+            return Ok(Some((at, entry.position)));
         }
-        Ok(None)
+        offsets.end = first;
     }
+    Ok(None)
+}
 
-    fn first_valid(&self, place: Place<'_>, offsets: Range<u64>) -> Result<Option<(u64, PhysicalOffset)>> {
-        for first in offsets.clone().step_by(BATCH as usize) {
-            let mut entries = (first..).zip(place.queue.stored(first..offsets.end.min(first + BATCH))?);
-            if let Some((at, entry)) = entries.find(|(at, entry)| self.leads_to_record(place, *at, entry)) {
-                return Ok(Some((at, entry.position)));
-            }
+fn first_valid(
+    files: &Files,
+    place: Place<'_>,
+    offsets: Range<u64>,
+) -> Result<Option<(u64, PhysicalOffset)>> {
+    for first in offsets.clone().step_by(BATCH as usize) {
+        let mut entries = (first..).zip(place.queue.stored(first..offsets.end.min(first + BATCH))?);
+        if let Some((at, entry)) = entries.find(|(at, entry)| leads_to_record(files, place, *at, entry)) {
+            return Ok(Some((at, entry.position)));
         }
-        Ok(None)
     }
+    Ok(None)
+}
 
-    /// Checks the position of an entry, without verifying a CRC. Also works during recovery.
-    pub(super) fn leads_to_record(&self, place: Place<'_>, offset: u64, entry: &QueueEntry) -> bool {
-        let position = entry.position;
-        let Some(segment) = self.log.segment(position).filter(|_| entry.size > 0) else { return false };
-        Record::decode(segment.readable_record(position)).is_ok_and(|record| {
-            record.physical_offset == position && place.holds(&record, QueueOffset(offset))
-        })
-    }
+/// Checks the position of an entry, without verifying a CRC. Also works during recovery.
+fn leads_to_record(files: &Files, place: Place<'_>, offset: u64, entry: &QueueEntry) -> bool {
+    let position = entry.position;
+    let Some(segment) = files.log.segment(position).filter(|_| entry.size > 0) else { return false };
+    Record::decode(segment.readable_record(position))
+        .is_ok_and(|record| record.physical_offset == position && place.holds(&record, QueueOffset(offset)))
+}
 
-    /// Calls `each` with the records that start in `range`, without verifying CRCs.
-    ///
-    /// Skips bytes that are no record, and returns false if there were any.
-    pub(super) fn walk(
-        &self,
-        range: Range<PhysicalOffset>,
-        mut each: impl FnMut(&Record<'_>) -> Result<()>,
-    ) -> Result<bool> {
-        let mut is_unbroken = true;
-        for segment in self.log.segments() {
-            let (mut at, mut ahead) = (range.start.max(segment.base()), Ahead::default());
-            while at < range.end.min(segment.end()) {
-                let rest = segment.readable_tail(at, &mut ahead);
-                let left = u32::try_from(segment.end().0 - at.0).unwrap_or(0);
-                match Record::decode(rest) {
-                    Ok(record) if record.physical_offset == at => {
-                        each(&record)?;
-                        at = at.plus(record.total_size as u64);
-                    }
-                    _ if rest.starts_with([left, BLANK_MAGIC].map(u32::to_be_bytes).as_flattened()) => break,
-                    _ if rest.is_empty() => {
-                        (at, ahead) = (at.plus(PAGE - (at.0 - segment.base().0) % PAGE), Ahead::default());
-                        is_unbroken = false;
-                    }
-                    _ => (at, is_unbroken) = (at.plus(1), false),
+/// Calls `each` with the records that start in `range`, without verifying CRCs.
+///
+/// Skips bytes that are no record, and returns false if there were any.
+pub(crate) fn walk(
+    files: &Files,
+    range: Range<PhysicalOffset>,
+    mut each: impl FnMut(&Record<'_>) -> Result<()>,
+) -> Result<bool> {
+    let mut is_unbroken = true;
+    for segment in files.log.segments() {
+        let (mut at, mut ahead) = (range.start.max(segment.base()), Ahead::default());
+        while at < range.end.min(segment.end()) {
+            let rest = segment.readable_tail(at, &mut ahead);
+            let left = u32::try_from(segment.end().0 - at.0).unwrap_or(0);
+            match Record::decode(rest) {
+                Ok(record) if record.physical_offset == at => {
+                    each(&record)?;
+                    at = at.plus(record.total_size as u64);
                 }
+                _ if rest.starts_with([left, BLANK_MAGIC].map(u32::to_be_bytes).as_flattened()) => break,
+                _ if rest.is_empty() => {
+                    (at, ahead) = (at.plus(PAGE - (at.0 - segment.base().0) % PAGE), Ahead::default());
+                    is_unbroken = false;
+                }
+                _ => (at, is_unbroken) = (at.plus(1), false),
             }
         }
-        Ok(is_unbroken)
     }
-
-    /// Derives the queue entry of a record.
-    pub(crate) fn queue_entry_of(&self, record: &Record<'_>) -> QueueEntry {
-        QueueEntry {
-            position: record.physical_offset,
-            size: u32::try_from(record.total_size).expect("a record has less than 2 GiB"),
-            tags_code: self.tags_code(record, Keys::of(record).tags),
-        }
-    }
+    Ok(is_unbroken)
 }
 
 /// Returns whether a stored tag code is right for a record whose derived code is `derived`.

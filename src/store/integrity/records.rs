@@ -1,16 +1,19 @@
 //! Verified access to records and Raft entries by position.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use quorate_base::info;
 use quorate_base::message::{Record, RecordError, Scanned, records, scan};
-use quorate_base::model::{LogIndex, PhysicalOffset, QueueId, QueueOffset, Topic, system_topic};
+use quorate_base::model::{LogIndex, PhysicalOffset, QueueId, QueueOffset};
 
-use super::checksums::Derived;
-use super::{ChecksumReader, Place};
-use crate::segment::Segment;
-use crate::{ConsumeQueue, EntryError, Error, Result, Store, decode_entry, decode_head};
+use super::Verifier;
+use super::queue_repair::Place;
+use crate::files::Files;
+use crate::files::checksums::{ChecksumReader, Derived};
+use crate::files::consume_queue::ConsumeQueue;
+use crate::files::dispatch::{Dispatcher, queue_entry_of};
+use crate::files::segment::{Ahead, Segment};
+use crate::record::entry::{EntryError, decode_entry, decode_head};
+use crate::{Error, Result};
 
 /// Bytes of the log whose checksums are derived after a cache miss, so that a sequential reader misses rarely.
 const DERIVED_AHEAD: u64 = 256 << 10;
@@ -21,15 +24,73 @@ const SEARCHES_MAX: usize = 8;
 #[derive(Debug, Default)]
 pub struct VerifiedEnd(Option<PhysicalOffset>);
 
-impl Store {
+/// Why an entry cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Unusable {
+    #[error(transparent)]
+    Unreadable(#[from] Error),
+    #[error(transparent)]
+    Corrupt(#[from] EntryError),
+}
+
+impl Verifier {
+    /// Goes through the log from `from`, which must be the start of a record, to its end.
+    ///
+    /// Calls `each` with every record, which it can reject. Returns the end of the last valid record, and why the log ends there.
+    /// Below `durable`, a corrupt body does not end the log.
+    pub(crate) fn scan_log(
+        &self,
+        files: &Files,
+        from: PhysicalOffset,
+        durable: PhysicalOffset,
+        mut each: impl FnMut(&Record<'_>) -> Result<std::result::Result<(), RecordError>>,
+    ) -> Result<(PhysicalOffset, Option<RecordError>)> {
+        let mut position = from;
+        let mut ahead = Ahead::default();
+        for segment in files.log.segments() {
+            if segment.end() <= position {
+                continue;
+            }
+            while position < segment.end() {
+                let rest = segment.readable_tail(position, &mut ahead);
+                let found = match scan(rest, position) {
+                    Scanned::End(RecordError::BodyCrc) if position < durable => match Record::decode(rest) {
+                        Ok(record) if record.physical_offset == position => {
+                            self.note_damage(position, &RecordError::BodyCrc);
+                            Scanned::Record(record)
+                        }
+                        _ => Scanned::End(RecordError::BodyCrc),
+                    },
+                    found => found,
+                };
+                match found {
+                    Scanned::Record(record) => {
+                        if let Err(reason) = each(&record)? {
+                            segment.release_memory();
+                            return Ok((position, Some(reason)));
+                        }
+                        position = position.plus(record.total_size as u64);
+                    }
+                    Scanned::Blank(len) => position = position.plus(len as u64),
+                    Scanned::End(reason) => {
+                        segment.release_memory();
+                        return Ok((position, Some(reason)));
+                    }
+                }
+            }
+            segment.release_memory();
+        }
+        Ok((position, None))
+    }
+
     /// Returns a verified copy of whatever record is at `position`, which must not come from a client.
-    pub(super) fn any_record_at(&self, position: PhysicalOffset) -> Result<Option<Bytes>> {
+    pub(crate) fn any_record_at(&self, files: &Files, position: PhysicalOffset) -> Result<Option<Bytes>> {
         // The copy is verified, because the mapped bytes can change while the caller uses them.
-        let copy = self.log.bytes_of(position).map(|bytes| Bytes::copy_from_slice(&bytes));
-        let mut checksums = self.integrity.checksums.reader();
+        let copy = files.log.bytes_of(position).map(|bytes| Bytes::copy_from_slice(&bytes));
+        let mut checksums = files.checksums.reader();
         match copy {
-            Some(bytes) if self.intact(&mut checksums, position, &bytes).is_some() => Ok(Some(bytes)),
-            _ if self.entries => self.record_from_entry(position),
+            Some(bytes) if intact(files, &mut checksums, position, &bytes).is_some() => Ok(Some(bytes)),
+            _ if files.entries => self.record_from_entry(files, position),
             copy => self.report_corrupt(position, copy),
         }
     }
@@ -50,62 +111,43 @@ impl Store {
         }
     }
 
-    /// Decodes `bytes` if they are exactly the intact record at `position`, as far as a check of these bytes alone shows.
-    pub(crate) fn intact<'a>(
-        &self,
-        checksums: &mut ChecksumReader<'_>,
-        position: PhysicalOffset,
-        bytes: &'a [u8],
-    ) -> Option<Record<'a>> {
-        let record = if self.entries {
-            let record = Record::decode(bytes).ok().filter(|record| record.total_size == bytes.len())?;
-            checksums.has_record(position, bytes).then_some(record)?
-        } else {
-            let Scanned::Record(record) = scan(bytes, position) else { return None };
-            record
-        };
-        (record.total_size == bytes.len() && record.physical_offset == position).then_some(record)
-    }
-
     /// Verifies the entry that contains `position` and takes the record from it.
-    fn record_from_entry(&self, position: PhysicalOffset) -> Result<Option<Bytes>> {
-        if position >= self.log.committed() {
+    fn record_from_entry(&self, files: &Files, position: PhysicalOffset) -> Result<Option<Bytes>> {
+        if position >= files.log.committed() {
             return Ok(None);
         }
-        let Some((_, start)) = self.locate(position)? else { return Ok(None) };
-        let Some(segment) = self.log.segment(start) else { return Ok(None) };
+        let Some((_, start)) = self.locate(files, position)? else { return Ok(None) };
+        let Some(segment) = files.log.segment(start) else { return Ok(None) };
         let entry = copy_entry(&segment, start).map_err(|error| self.damaged(start, error))?;
         let Some(record) = records_of(&entry).find(|(record, _)| record.physical_offset == position) else {
             return Ok(None);
         };
         let mut derived = Derived::default();
-        self.derive_checksums(&entry, &mut derived);
+        derive_checksums(files, &entry, &mut derived);
         let mut next = start.plus(entry.len() as u64);
-        while next < self.log.committed().min(start.plus(DERIVED_AHEAD))
+        while next < files.log.committed().min(start.plus(DERIVED_AHEAD))
             && let Ok(entry) = copy_entry(&segment, next)
         {
-            self.derive_checksums(&entry, &mut derived);
+            derive_checksums(files, &entry, &mut derived);
             next = next.plus(entry.len() as u64);
         }
-        self.integrity.checksums.restore(&derived);
+        files.checksums.restore(&derived);
         Ok(Some(Bytes::copy_from_slice(record.1)))
     }
 
-    pub(super) fn derive_checksums(&self, entry: &[u8], derived: &mut Derived) {
-        for (record, bytes) in records_of(entry) {
-            derived.add(bytes, record.queue_offset, self.queue_entry_of(&record));
-        }
-    }
-
     /// Returns the last applied entry that starts at or before `position`, and its start. The entry can be corrupt.
-    pub(crate) fn locate(&self, position: PhysicalOffset) -> Result<Option<(LogIndex, PhysicalOffset)>> {
-        let Some(queue) = self.raft_queue() else { return Ok(None) };
+    pub(crate) fn locate(
+        &self,
+        files: &Files,
+        position: PhysicalOffset,
+    ) -> Result<Option<(LogIndex, PhysicalOffset)>> {
+        let Some(queue) = files.raft_queue() else { return Ok(None) };
         for _ in 0..SEARCHES_MAX {
             let next = LogIndex(queue.first_behind(position)?.0);
             let index = next.0.checked_sub(1).map(LogIndex);
-            let start = index.map(|index| self.entry_start(index)).transpose()?.flatten();
+            let start = index.map(|index| self.entry_start(files, index)).transpose()?.flatten();
             // A misled search ends beside the corrupt queue entry, which these two lookups repair.
-            let end = self.entry_start(next)?;
+            let end = self.entry_start(files, next)?;
             if start.is_none_or(|start| start <= position) && end.is_none_or(|end| end > position) {
                 return Ok(index.zip(start));
             }
@@ -114,16 +156,14 @@ impl Store {
     }
 
     /// Returns where an applied entry starts. The entry can be corrupt.
-    pub(crate) fn entry_start(&self, index: LogIndex) -> Result<Option<PhysicalOffset>> {
-        let Some(queue) = self.raft_queue() else { return Ok(None) };
-        self.record_start(&queue, QueueId(0), QueueOffset(index.0))
+    pub(crate) fn entry_start(&self, files: &Files, index: LogIndex) -> Result<Option<PhysicalOffset>> {
+        let Some(queue) = files.raft_queue() else { return Ok(None) };
+        self.record_start(files, &queue, QueueId(0), QueueOffset(index.0))
     }
 
-    /// Returns where the message at `offset` of a queue starts, after validating its queue entry. The record can be
-    /// corrupt. Blocks on the disk.
-    #[doc(hidden)]
-    pub fn record_start(
+    pub(crate) fn record_start(
         &self,
+        files: &Files,
         queue: &ConsumeQueue,
         queue_id: QueueId,
         offset: QueueOffset,
@@ -133,36 +173,30 @@ impl Store {
         {
             return Ok(entry.map(|entry| entry.position));
         }
-        match self.resolve(Place { queue, queue_id }, offset) {
+        match self.resolve(files, Place { queue, queue_id }, offset) {
             Ok(found) => Ok(found.map(|(entry, _)| entry.position)),
             Err(Error::Damaged { position, .. }) => Ok(Some(position)),
             Err(error) => Err(error),
         }
     }
 
-    pub(crate) fn raft_queue(&self) -> Option<Arc<ConsumeQueue>> {
-        self.queues.get(&Topic::new(system_topic::RAFT_LOG), QueueId(0))
-    }
-
-    /// Like [`crate::CommitLog::chunk`], but in a Raft group the chunk ends before the first corrupt entry.
-    ///
-    /// It is empty until that entry is repaired. Outside a group the slave checks what the format allows.
-    #[doc(hidden)]
-    pub fn verified_chunk(
+    pub(crate) fn verified_chunk(
         &self,
+        files: &Files,
+        dispatcher: &Dispatcher,
         position: PhysicalOffset,
         len_max: usize,
         verified: &mut VerifiedEnd,
     ) -> Option<Bytes> {
-        let mut chunk = self.log.chunk(position, len_max)?;
-        if !self.entries || chunk.is_empty() {
+        let mut chunk = files.log.chunk(position, len_max)?;
+        if !files.entries || chunk.is_empty() {
             return Some(chunk);
         }
         if verified.0.is_none() {
-            verified.0 = self.locate(position).ok().flatten().map(|(_, start)| start);
+            verified.0 = self.locate(files, position).ok().flatten().map(|(_, start)| start);
         }
         while let Some(at) = verified.0.filter(|at| *at < position.plus(chunk.len() as u64))
-            && let Ok(Some(next)) = self.verify_next(at)
+            && let Ok(Some(next)) = self.verify_next(files, dispatcher, at)
         {
             verified.0 = Some(next);
         }
@@ -172,45 +206,69 @@ impl Store {
     }
 
     /// Verifies the entry or the padding at `position`, and returns its end.
-    fn verify_next(&self, position: PhysicalOffset) -> Result<Option<PhysicalOffset>> {
-        let Some(segment) = self.log.segment(position) else { return Ok(None) };
+    fn verify_next(
+        &self,
+        files: &Files,
+        dispatcher: &Dispatcher,
+        position: PhysicalOffset,
+    ) -> Result<Option<PhysicalOffset>> {
+        let Some(segment) = files.log.segment(position) else { return Ok(None) };
         let error =
             match load_entry(&segment, position).and_then(|bytes| Ok(decode_entry(bytes, position)?.len())) {
                 Ok(len) => return Ok(Some(position.plus(len as u64))),
                 Err(error) => error,
             };
         // Padding is what no entry claims, in front of an applied entry at the start of the next segment.
-        if self.dispatched() <= position {
+        if dispatcher.position() <= position {
             return Ok(None);
         }
-        if self.locate(position)?.is_some_and(|(_, start)| start == position) {
+        if self.locate(files, position)?.is_some_and(|(_, start)| start == position) {
             return Err(self.damaged(position, error));
         }
-        self.repair_padding(&segment, position)?;
+        self.repair_padding(files, &segment, position)?;
         Ok(Some(segment.end()))
     }
 
     /// Rewrites the padding from `position` to the end of its segment if it is corrupt.
-    pub(super) fn repair_padding(&self, segment: &Segment, position: PhysicalOffset) -> Result<()> {
-        if segment.mend_filler(position)? {
-            self.log.sync(segment).inspect_err(|error| self.poison(error.to_string()))?;
+    pub(super) fn repair_padding(
+        &self,
+        files: &Files,
+        segment: &Segment,
+        position: PhysicalOffset,
+    ) -> Result<()> {
+        if segment.repair_filler(position)? {
+            files.sync_repaired(segment)?;
             info!(%position, "repaired corrupt end-of-segment padding");
         }
         Ok(())
     }
 }
 
-/// Why an entry cannot be used.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum Unusable {
-    #[error(transparent)]
-    Unreadable(#[from] Error),
-    #[error(transparent)]
-    Corrupt(#[from] EntryError),
+/// Decodes `bytes` if they are exactly the intact record at `position`, as far as a check of these bytes alone shows.
+pub(crate) fn intact<'a>(
+    files: &Files,
+    checksums: &mut ChecksumReader<'_>,
+    position: PhysicalOffset,
+    bytes: &'a [u8],
+) -> Option<Record<'a>> {
+    let record = if files.entries {
+        let record = Record::decode(bytes).ok().filter(|record| record.total_size == bytes.len())?;
+        checksums.has_record(position, bytes).then_some(record)?
+    } else {
+        let Scanned::Record(record) = scan(bytes, position) else { return None };
+        record
+    };
+    (record.total_size == bytes.len() && record.physical_offset == position).then_some(record)
+}
+
+pub(super) fn derive_checksums(files: &Files, entry: &[u8], derived: &mut Derived) {
+    for (record, bytes) in records_of(entry) {
+        derived.add(bytes, record.queue_offset, queue_entry_of(files, &record));
+    }
 }
 
 /// Returns a verified copy of the entry at `position`.
-pub(super) fn copy_entry(
+pub(crate) fn copy_entry(
     segment: &Segment,
     position: PhysicalOffset,
 ) -> std::result::Result<Vec<u8>, Unusable> {
@@ -231,7 +289,7 @@ pub(super) fn load_entry(
 }
 
 /// Returns the records of a verified entry with their bytes.
-pub(super) fn records_of(entry: &[u8]) -> impl Iterator<Item = (Record<'_>, &[u8])> {
+pub(crate) fn records_of(entry: &[u8]) -> impl Iterator<Item = (Record<'_>, &[u8])> {
     let mut rest = entry;
     records(entry).map_while(move |record| {
         let record = record.ok()?;

@@ -1,90 +1,161 @@
-//! Whether the disk has room for more messages.
+//! Whether the disk has space for more messages.
 
 use std::path::Path;
-use std::sync::atomic::Ordering;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use quorate_base::env::{UnderWay, lock};
+use quorate_base::{error, info};
 
-use super::{DISK_FULL, Error, Result, Store, error};
+use crate::common::error::{DISK_FULL, Shortage};
+use crate::common::retention::Retention;
+use crate::files::Files;
+use crate::record::draft::Reserve;
+use crate::{Error, Result};
 
-impl Store {
-    /// Returns whether the disk is too full to take more messages.
-    pub fn is_full(&self) -> bool {
-        self.full.load(Ordering::Relaxed) || self.is_waited_for_room()
+const LOG_TARGET: &str = "quorate::store::retention";
+const SEGMENTS_LOG_TARGET: &str = "quorate::store::commit_log::segments";
+
+/// Decides whether the store accepts messages, and tracks the writes that wait for space.
+#[derive(Debug, Default)]
+pub(crate) struct DiskSpace {
+    /// Disk usage is above `diskSpaceWarningLevelRatio`.
+    full: AtomicBool,
+    /// More than half of the space above that limit is used.
+    reserve_is_low: AtomicBool,
+    /// The next segment does not fit.
+    lacks_segment: AtomicBool,
+    /// Messages are rejected because the next segment could not be created.
+    refuses: AtomicBool,
+    /// The number of blocked writers in a Raft group: the log and the state machine.
+    waiters: AtomicUsize,
+    /// The error that blocked the last of them.
+    cause: Mutex<(Shortage, String)>,
+    /// The number of pending log writes that must not wait behind a blocked writer.
+    urgent_writes: AtomicUsize,
+}
+
+impl DiskSpace {
+    /// Returns whether a draft may use the space above the usage limit.
+    pub(crate) fn fits_reserve(&self, reserve: Reserve) -> bool {
+        let fits = match reserve {
+            Reserve::None => false,
+            Reserve::Half => !self.reserve_is_low.load(Ordering::Relaxed),
+            Reserve::All => true,
+        };
+        fits && !self.is_out_of_space()
     }
 
-    /// Returns whether messages are refused for lack of room, also where only the next segment has none.
-    pub fn refuses_messages(&self) -> bool {
+    pub(crate) fn has_urgent_writes(&self) -> bool {
+        self.urgent_writes.load(Ordering::SeqCst) > 0
+    }
+
+    pub(super) fn set_lacks_segment(&self, lacks: bool) {
+        self.lacks_segment.store(lacks, Ordering::Relaxed);
+    }
+
+    /// Records that the next segment could not be created. Returns whether that is a change.
+    pub(crate) fn start_refusing(&self) -> bool {
+        !self.refuses.swap(true, Ordering::Relaxed)
+    }
+
+    /// Notes that there is a next segment for messages.
+    pub(crate) fn accept_again(&self) {
+        if self.refuses.swap(false, Ordering::Relaxed) {
+            info!(target: SEGMENTS_LOG_TARGET, "accepting messages again: the next segment is available");
+        }
+    }
+
+    /// Starts or stops rejecting messages, and returns the used share of the fullest disk.
+    pub(super) fn measure(&self, files: &Files, retention: &Retention) -> Result<f64> {
+        let (path, used) = fullest(files)?;
+        let full = used * 100.0 > retention.warning_percent as f64;
+        let reserve_is_low = used * 100.0 > (retention.warning_percent as f64).midpoint(100.0);
+        self.reserve_is_low.store(reserve_is_low, Ordering::Relaxed);
+        if self.full.swap(full, Ordering::Relaxed) != full {
+            let percent = (used * 100.0).round();
+            if full {
+                error!(
+                    target: LOG_TARGET,
+                    path = %path.display(),
+                    percent,
+                    limit = retention.warning_percent,
+                    "disk full: rejecting messages"
+                );
+            } else {
+                info!(target: LOG_TARGET, percent, "disk space is available: accepting messages again");
+            }
+        }
+        Ok(used)
+    }
+
+    /// Returns whether the next segment could not be created for lack of space.
+    pub(super) fn still_lacks_segment(&self, files: &Files) -> bool {
+        let lacked = self.lacks_segment.swap(false, Ordering::Relaxed);
+        if !lacked || !files.entries {
+            return lacked;
+        }
+        // A replica must report the condition for as long as it lasts, or a majority might never report it at the same time.
+        let usage = files.disk.usage(&files.config.commit_log);
+        let lacks = usage.is_ok_and(|usage| !usage.has_room_for(files.config.segment_bytes));
+        self.lacks_segment.fetch_or(lacks, Ordering::Relaxed);
+        lacks
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
+        self.full.load(Ordering::Relaxed) || self.is_out_of_space()
+    }
+
+    pub(crate) fn refuses_messages(&self) -> bool {
         self.is_full() || self.refuses.load(Ordering::Relaxed)
     }
 
-    /// Returns why messages are rejected, if they are. Does not touch the disk.
-    #[doc(hidden)]
-    pub fn refusal(&self) -> Option<String> {
-        let lacks_descriptors = || self.is_waited_for_room() && error::lacks_descriptors(&lock(&self.lack));
+    pub(crate) fn refusal(&self) -> Option<String> {
+        let lacks_descriptors = || self.is_out_of_space() && lock(&self.cause).0 == Shortage::Descriptors;
         let reason = || if lacks_descriptors() { "the store cannot open more files" } else { DISK_FULL };
         self.refuses_messages().then(|| reason().to_owned())
     }
 
-    pub(super) fn is_waited_for_room(&self) -> bool {
-        self.waiting_for_room.load(Ordering::SeqCst) > 0
+    pub(crate) fn is_out_of_space(&self) -> bool {
+        self.waiters.load(Ordering::SeqCst) > 0
     }
 
-    /// Says that somebody waits for room on the disk because of `error`, until the answer is dropped. The log of a group takes no
-    /// further entries meanwhile, unless somebody presses: they would be acknowledged, and pile up.
-    pub fn wait_for_room(&self, error: &dyn std::fmt::Display) -> UnderWay<'_> {
-        *lock(&self.lack) = error.to_string();
-        UnderWay::begin(&self.waiting_for_room)
+    pub(crate) fn wait_for(&self, shortage: Shortage, error: &dyn std::fmt::Display) -> UnderWay<'_> {
+        *lock(&self.cause) = (shortage, error.to_string());
+        UnderWay::begin(&self.waiters)
     }
 
-    /// Describes an error of the operating system that [`quorate_base::env::lacks_room`].
-    #[doc(hidden)]
-    pub fn lack_of_room(&self, error: std::io::Error) -> Error {
-        Error::io("write Raft state", &self.config.root, error)
+    pub(crate) fn begin_urgent_write(&self) -> UnderWay<'_> {
+        UnderWay::begin(&self.urgent_writes)
     }
 
-    /// Says that something waits for the log which may be what makes room, such as a vote for another leader, until the answer is
-    /// dropped.
-    pub fn press(&self) -> UnderWay<'_> {
-        UnderWay::begin(&self.pressing)
-    }
-
-    /// Refuses if the disk is too full to take more messages, and says how full it is and what to change.
-    pub fn check_room(&self) -> Result<()> {
-        if !self.is_full() {
-            return Ok(());
-        }
-        let (path, used) = self.fullest()?;
-        let (used, limit) = ((used * 100.0).round(), self.retention().warning_percent);
+    /// Fails with the reason for which messages are rejected. `limit` is the maximum disk usage in percent.
+    pub(crate) fn reject(&self, files: &Files, limit: u64) -> Result<()> {
+        let (path, used) = fullest(files)?;
+        let used = (used * 100.0).round();
         let is_disk = self.full.load(Ordering::Relaxed) || self.lacks_segment.load(Ordering::Relaxed);
-        let reason = if !is_disk && self.is_waited_for_room() {
-            // Such as a limit on open files.
-            let lack = lock(&self.lack);
-            format!("messages are rejected until this error clears: {lack}")
-        } else {
-            format!(
-                "disk usage is {used}%; messages are accepted only up to {limit}% \
-                 (diskSpaceWarningLevelRatio) and while another segment fits. Free disk space or lower \
-                 fileReservedTime"
-            )
-        };
+        if !is_disk && self.is_out_of_space() {
+            let (shortage, cause) = &*lock(&self.cause);
+            let reason = format!("messages are rejected until this error clears: {cause}");
+            return Err(shortage.rejection(path, reason));
+        }
+        let reason = format!(
+            "disk usage is {used}%; messages are accepted only up to {limit}% \
+             (diskSpaceWarningLevelRatio) and while another segment fits. Free disk space or lower \
+             fileReservedTime"
+        );
         Err(Error::Full { path: path.to_owned(), reason })
     }
+}
 
-    /// Returns the used share of the log's disk, 0.0 to 1.0.
-    pub fn used_ratio(&self) -> Result<f64> {
-        self.used_ratio_of(&self.config.commit_log)
-    }
+/// Returns the folder whose disk is the fullest, and the used share of that. The queues and the index may be on another disk than the
+/// log, and only a shorter log makes them shorter.
+fn fullest(files: &Files) -> Result<(&Path, f64)> {
+    let (log, root) = (&files.config.commit_log, &files.config.root);
+    let (of_log, of_root) = (used_ratio_of(files, log)?, used_ratio_of(files, root)?);
+    Ok(if of_root > of_log { (root, of_root) } else { (log, of_log) })
+}
 
-    /// Returns the folder whose disk is the fullest, and the used share of that. The queues and the index may be on another disk than the
-    /// log, and only a shorter log makes them shorter.
-    pub(super) fn fullest(&self) -> Result<(&Path, f64)> {
-        let (log, root) = (&self.config.commit_log, &self.config.root);
-        let (of_log, of_root) = (self.used_ratio_of(log)?, self.used_ratio_of(root)?);
-        Ok(if of_root > of_log { (root, of_root) } else { (log, of_log) })
-    }
-
-    fn used_ratio_of(&self, path: &Path) -> Result<f64> {
-        Ok(self.disk.usage(path).map_err(|error| Error::io("stat file system", path, error))?.ratio())
-    }
+pub(crate) fn used_ratio_of(files: &Files, path: &Path) -> Result<f64> {
+    Ok(files.disk.usage(path).map_err(|error| Error::io("stat file system", path, error))?.ratio())
 }

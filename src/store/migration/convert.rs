@@ -12,10 +12,13 @@ use quorate_base::message::{BLANK_MIN, Record, patch_record};
 use quorate_base::model::{PhysicalOffset, Topic};
 
 use super::dledger::{DledgerStore, End, LedgerId, LeftOut};
-use crate::consume_queue::{ENTRY_LEN, Span, entries_of_deleted, has_queue, list_found, positions_in};
-use crate::recovery::refuse_batch_queues;
-use crate::segment::{Segment, base_of};
-use crate::{Error, LIGHT_QUEUE, QueueEntry, Result, Retention, light};
+use crate::common::retention::Retention;
+use crate::files::batch_queues::refuse_batch_queues;
+use crate::files::consume_queue::queues::{Span, list_found, positions_in};
+use crate::files::consume_queue::{ENTRY_LEN, QueueEntry, entries_of_deleted};
+use crate::files::segment::{Segment, base_of};
+use crate::record::{has_queue, light};
+use crate::{Error, LIGHT_QUEUE, Result};
 
 /// Bytes that are written at a time.
 const WRITE_BYTES: usize = 4 << 20;
@@ -76,7 +79,7 @@ impl DledgerStore {
             let reason = "is inside the source store; choose another directory".into();
             return Err(Error::Corrupt { path: to.to_owned(), reason });
         }
-        self.check_room(&folder)?;
+        self.check_space(&folder)?;
         Ok(folder)
     }
 
@@ -105,19 +108,19 @@ impl DledgerStore {
         Ok(tally.finish(end))
     }
 
-    /// Checks that the new log fits, and that no broker deletes old messages for want of room at its first start. The heads that it
-    /// leaves out make room for queues and index.
-    fn check_room(&self, folder: &NewFolder) -> Result<()> {
+    /// Checks that the new log fits, and that no broker deletes old messages for want of space at its first start. The heads that it
+    /// leaves out make space for queues and index.
+    fn check_space(&self, folder: &NewFolder) -> Result<()> {
         let percent = Retention::default().forced_percent;
-        let room = room_for(folder, &self.disk, self.file_bytes(), percent)?;
-        if room >= self.bytes() {
+        let space = space_for(folder, &self.disk, self.file_bytes(), percent)?;
+        if space >= self.bytes() {
             return Ok(());
         }
         let reason = format!(
             "{} MiB are needed, but only {} MiB are available below {percent}% disk usage, above which a \
              broker deletes old messages",
             self.bytes() >> 20,
-            room >> 20
+            space >> 20
         );
         Err(Error::Full { path: folder.name().to_owned(), reason })
     }
@@ -162,9 +165,9 @@ impl DledgerStore {
     }
 }
 
-/// Returns how many bytes may be written to a new store before a broker deletes old messages for want of room, when what an earlier call left
+/// Returns how many bytes may be written to a new store before a broker deletes old messages for want of space, when what an earlier call left
 /// unfinished is gone.
-pub fn room_for(folder: &NewFolder, disk: &Disk, segment_bytes: u64, percent: u64) -> Result<u64> {
+pub fn space_for(folder: &NewFolder, disk: &Disk, segment_bytes: u64, percent: u64) -> Result<u64> {
     let there = folder.name().ancestors().find(|folder| disk.exists(folder).unwrap_or(false));
     let there = there.unwrap_or(folder.name());
     let usage = disk.usage(there).map_err(|error| Error::io("stat", there, error))?;

@@ -21,7 +21,7 @@ use quorate_base::env::{Disk, Lock, Map};
 use quorate_base::message::{Record, RecordError, Scanned, scan};
 use quorate_base::model::PhysicalOffset;
 
-use crate::segment::base_of;
+use crate::files::segment::base_of;
 use crate::{Error, Result};
 
 const HEAD_BYTES: usize = 48;

@@ -12,10 +12,16 @@ use quorate_base::message::{Message, Record, RecordError, Scanned, encode_record
 use quorate_base::model::{PhysicalOffset, QueueId, QueueOffset, Topic, system_topic};
 
 use super::convert::copy_config;
-use crate::consume_queue::has_queue;
-use crate::index::file_bytes;
-use crate::recovery_plan::exists;
-use crate::{Draft, Error, Listener, QueueSeed, Result, Retention, Store, StoreConfig, light};
+use crate::api::store::Store;
+use crate::common::config::StoreConfig;
+use crate::common::listener::Listener;
+use crate::common::retention::Retention;
+use crate::files::consume_queue::queues::QueueSeed;
+use crate::files::directory::exists;
+use crate::files::index::file::file_bytes;
+use crate::record::draft::Draft;
+use crate::record::{has_queue, light};
+use crate::{Error, Result};
 
 /// A store that is read out. Nobody else can open it meanwhile.
 #[derive(Debug)]
@@ -76,7 +82,7 @@ impl Export {
         let closed = !exists(&disk, &root.join("abort"))?;
         let opened = Store::open(config, disk, Clock::system(), Listener::new(|_| {}))?;
         let mut queues: HashMap<Topic, BTreeMap<u32, Bounds>> = HashMap::new();
-        for (topic, QueueId(id), queue) in opened.store.queues.all() {
+        for (topic, QueueId(id), queue) in opened.store.queues().all() {
             let (min, max) = (queue.min_offset(), queue.max_offset());
             if max.0 == 0 || topic.as_str() == system_topic::RAFT_LOG {
                 continue;
@@ -94,14 +100,14 @@ impl Export {
 
     /// Returns where the log ends.
     pub fn end(&self) -> PhysicalOffset {
-        self.store.log.committed()
+        self.store.log().committed()
     }
 
     /// Returns when the first record was stored, milliseconds since 1970.
     pub fn begin_ms(&self) -> i64 {
-        let first = self.store.log.record(self.store.log.min());
+        let first = self.store.log().record(self.store.log().min());
         let time = first.and_then(|bytes| Some(Record::decode(&bytes).ok()?.store_timestamp));
-        time.unwrap_or_else(|| self.store.clock.now_ms())
+        time.unwrap_or_else(|| self.store.clock().now_ms())
     }
 
     /// Counts what there is.
@@ -112,7 +118,7 @@ impl Export {
         Exported {
             messages: queues().map(|queue| queue.max - queue.min).sum(),
             topics: self.queues.values().filter(has_messages).count(),
-            log_bytes: self.end().0.saturating_sub(self.store.log.min().0),
+            log_bytes: self.end().0.saturating_sub(self.store.log().min().0),
         }
     }
 
@@ -133,7 +139,7 @@ impl Export {
     pub fn first_difference(&self, other: &Store) -> Option<QueueSeed> {
         let is_same = |topic: &Topic, id, queue: &Bounds| {
             let bounds =
-                other.queues.get(topic, id).map(|queue| (queue.min_offset().0, queue.max_offset().0));
+                other.queues().get(topic, id).map(|queue| (queue.min_offset().0, queue.max_offset().0));
             bounds == Some((queue.min, queue.max))
         };
         let mut queues = self.queues();
@@ -154,7 +160,7 @@ impl Export {
             next.entry(topic.as_str()).or_default().insert(id, queue.min);
         }
         let mut waiting: Option<(Draft, i64)> = None;
-        for segment in self.store.log.segments() {
+        for segment in self.store.log().segments() {
             let mut at = segment.base();
             while at < end.min(segment.end()) {
                 let rest = segment.tail(at);
@@ -198,15 +204,15 @@ impl Export {
 
     /// Copies the tables, those that only Java knows too, to another store's folder. Not durably.
     pub fn copy_tables(&self, to: &Path) -> Result<()> {
-        copy_config(&self.store.disk, &self.store.config.root, to)
+        copy_config(&self.store.files.disk, &self.store.config().root, to)
     }
 
     /// Leaves the store as it was found: closed, or to be recovered by whoever opens it next.
     pub fn close(&self) -> Result<()> {
-        match self.store.checkpoint.state().ours {
+        match self.store.files.checkpoint.state().ours {
             _ if !self.closed => Ok(()),
             // Its group may go on with it, for which entries must not count as committed because they were read here.
-            Some(ours) if ours.of_group => self.store.mark_closed(),
+            Some(ours) if ours.of_group => self.store.files.mark_closed(),
             _ => self.store.close(),
         }
     }
@@ -233,7 +239,7 @@ impl Export {
         // Most messages of a light queue are other topics'.
         if record.queue_offset.0 != *next && !Topic::new(record.topic).is_light() {
             return Err(Error::Corrupt {
-                path: self.store.config.commit_log.clone(),
+                path: self.store.config().commit_log.clone(),
                 reason: format!(
                     "found offset {} of queue {} of {} at position {}, expected offset {next}",
                     record.queue_offset, record.queue_id, record.topic, record.physical_offset
@@ -263,7 +269,7 @@ impl Export {
     /// Unlike in a group there is no other replica that it is fetched from.
     fn damaged(&self, position: PhysicalOffset, reason: RecordError) -> Error {
         Error::Corrupt {
-            path: self.store.config.commit_log.clone(),
+            path: self.store.config().commit_log.clone(),
             reason: format!(
                 "the data at {position} is corrupt: {reason}. Use the store of a slave with an intact \
                  copy, or run the old broker until that data expires (fileReservedTime) and retry"

@@ -13,7 +13,9 @@ use std::net::{Ipv4Addr, SocketAddr};
 use quorate_base::message::{Message, Properties, Record, SysFlag};
 use quorate_base::model::{QueueId, QueueOffset, Topic, system_topic};
 
-use crate::{Draft, Result, Store};
+use crate::Result;
+use crate::api::store::Store;
+use crate::record::draft::Draft;
 
 const PART: &str = "QUORATE_RESTORE_PART";
 /// The size at which a record is full, unless segments are small.

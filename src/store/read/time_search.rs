@@ -1,61 +1,19 @@
 //! Finds queue offsets by store timestamp, also in a log that was written with a wrong clock for a while.
 
+use quorate_base::message::Record;
 use quorate_base::model::{PhysicalOffset, QueueId, QueueOffset, Topic};
 
-use super::clock_steps::{SKEW_MAX_MS, Step, corrected};
-use super::integrity::Place;
-use super::{Boundary, Result, Store};
+use super::{Boundary, Reader};
+use crate::files::clock_steps::{SKEW_MAX_MS, Step, corrected};
+use crate::integrity::queue_repair::Place;
+use crate::{Error, Result};
 
 /// A search for the current time treats a timestamp as wrong if it is further than this in the future. A smaller
 /// difference may be the error of this replica's own clock.
 const FUTURE_MS: i64 = 600_000;
 
-impl Store {
-    /// Returns the offset that belongs to a time. The queue's min if it has no messages.
-    ///
-    /// A message with a wrong timestamp counts as stored when the clock was corrected, if the clock was ahead, and
-    /// when the error began, if it was behind.
-    ///
-    /// Source: RocketMQ `ConsumeQueue.binarySearchInQueueByTime`. May block on the disk.
-    pub fn offset_by_time(
-        &self,
-        topic: &Topic,
-        queue_id: QueueId,
-        timestamp: i64,
-        boundary: Boundary,
-    ) -> Result<QueueOffset> {
-        let Some(queue) = self.queues.get(topic, queue_id) else { return Ok(QueueOffset(0)) };
-        let (min, max) = (queue.min_offset().0, queue.max_offset().0);
-        let limit_ms = match boundary {
-            Boundary::Lower => timestamp,
-            Boundary::Upper => timestamp.saturating_add(1),
-        };
-        let first = Search::new(self, Place { queue: &queue, queue_id }, max, limit_ms).first_from(min)?;
-        Ok(QueueOffset(match boundary {
-            Boundary::Lower => first,
-            Boundary::Upper => first.saturating_sub(1).max(min),
-        }))
-    }
-
-    /// Returns the steps of the clock whose records are still in the log.
-    pub(super) fn confirmed_steps(&self) -> Vec<Step> {
-        let mut steps = self.clock_steps.all();
-        steps.retain(|step| self.store_timestamp(PhysicalOffset(step.position)) == Some(step.to_ms));
-        steps
-    }
-
-    /// Returns the lowest timestamp that a record can have if it was written after one with `stored_ms`.
-    #[doc(hidden)]
-    pub fn earliest_timestamp_after(&self, stored_ms: i64) -> i64 {
-        let steps = self.clock_steps.all();
-        steps.iter().fold(stored_ms, |earliest, step| {
-            if step.from_ms >= earliest { earliest.min(step.to_ms) } else { earliest }
-        })
-    }
-}
-
 struct Search<'a> {
-    store: &'a Store,
+    reader: Reader<'a>,
     place: Place<'a>,
     max: u64,
     limit_ms: i64,
@@ -68,11 +26,11 @@ struct Search<'a> {
 }
 
 impl<'a> Search<'a> {
-    fn new(store: &'a Store, place: Place<'a>, max: u64, limit_ms: i64) -> Self {
-        let now_ms = store.clock.now_ms();
+    fn new(reader: Reader<'a>, place: Place<'a>, max: u64, limit_ms: i64) -> Self {
+        let now_ms = reader.files.clock.now_ms();
         let is_for_now = limit_ms.abs_diff(now_ms) <= SKEW_MAX_MS.unsigned_abs();
-        let last_ms = store.clock_steps.last_ms();
-        let mut steps = store.confirmed_steps();
+        let last_ms = reader.files.clock_steps.last_ms();
+        let mut steps = reader.confirmed_steps();
         for step in &mut steps {
             if let Some(last_ms) = last_ms {
                 // The clock may have been corrected since the last record, or only the caller's clock may be right.
@@ -87,7 +45,7 @@ impl<'a> Search<'a> {
         if is_for_now {
             horizon_ms = horizon_ms.min(now_ms.saturating_add(FUTURE_MS));
         }
-        Self { store, place, max, limit_ms, is_for_now, steps, horizon_ms }
+        Self { reader, place, max, limit_ms, is_for_now, steps, horizon_ms }
     }
 
     /// Returns the first offset that was stored at or after the limit.
@@ -112,8 +70,52 @@ impl<'a> Search<'a> {
 
     /// Returns the corrected timestamp of a message. One that has been deleted is before every time.
     fn time_ms(&self, offset: u64) -> Result<i64> {
-        let found = self.store.verified_timestamp(self.place, QueueOffset(offset))?;
+        let found = self.reader.verified_timestamp(self.place, QueueOffset(offset))?;
         Ok(found.map_or(i64::MIN, |(position, stored_ms)| corrected(&self.steps, position, stored_ms)))
+    }
+}
+
+impl Reader<'_> {
+    /// Returns the position and store time of a message; `None` if it has expired, or is corrupt and cannot be repaired.
+    pub(crate) fn verified_timestamp(
+        &self,
+        place: Place<'_>,
+        offset: QueueOffset,
+    ) -> Result<Option<(PhysicalOffset, i64)>> {
+        match self.verifier.resolve(self.files, place, offset) {
+            Ok(found) => Ok(found.and_then(|(entry, bytes)| {
+                Some((entry.position, Record::decode(&bytes).ok()?.store_timestamp))
+            })),
+            Err(Error::Damaged { .. }) if !self.files.entries => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    pub(crate) fn offset_by_time(
+        &self,
+        topic: &Topic,
+        queue_id: QueueId,
+        timestamp: i64,
+        boundary: Boundary,
+    ) -> Result<QueueOffset> {
+        let Some(queue) = self.files.queues.get(topic, queue_id) else { return Ok(QueueOffset(0)) };
+        let (min, max) = (queue.min_offset().0, queue.max_offset().0);
+        let limit_ms = match boundary {
+            Boundary::Lower => timestamp,
+            Boundary::Upper => timestamp.saturating_add(1),
+        };
+        let first = Search::new(*self, Place { queue: &queue, queue_id }, max, limit_ms).first_from(min)?;
+        Ok(QueueOffset(match boundary {
+            Boundary::Lower => first,
+            Boundary::Upper => first.saturating_sub(1).max(min),
+        }))
+    }
+
+    /// Returns the steps of the clock whose records are still in the log.
+    pub(crate) fn confirmed_steps(&self) -> Vec<Step> {
+        let mut steps = self.files.clock_steps.all();
+        steps.retain(|step| self.files.store_timestamp(PhysicalOffset(step.position)) == Some(step.to_ms));
+        steps
     }
 }
 
@@ -125,6 +127,3 @@ fn partition_point(mut from: u64, mut to: u64, is_before: impl Fn(u64) -> Result
     }
     Ok(from)
 }
-
-#[cfg(test)]
-mod tests;

@@ -1,13 +1,13 @@
 //! Messages on their way into the log.
 
 use std::ops::Range;
-use std::sync::atomic::Ordering;
 
 use quorate_base::message::{Message, Record, encode_record, move_record, patch_record};
 use quorate_base::model::{PhysicalOffset, QueueId, QueueOffset, Topic, system_topic};
 
-use super::consume_queue::has_queue;
-use super::{Result, SendMark, Store, light};
+use super::send_mark::SendMark;
+use super::{has_queue, light};
+use crate::Result;
 
 /// One or more encoded records, appended as one piece. Offsets are still blank.
 ///
@@ -15,7 +15,7 @@ use super::{Result, SendMark, Store, light};
 #[derive(Debug, Clone)]
 pub struct Draft {
     to: Queue,
-    pub(super) bytes: Vec<u8>,
+    pub(crate) bytes: Vec<u8>,
     /// Where each record starts in `bytes`.
     starts: Vec<u32>,
     /// What is joined, with the number of its first record.
@@ -24,7 +24,7 @@ pub struct Draft {
     light: Box<[(usize, light::Blank)]>,
     /// Set if the records were in another log and keep what they are.
     kept: Option<Vec<Kept>>,
-    reserve: Reserve,
+    pub(crate) reserve: Reserve,
 }
 
 /// Where a draft went.
@@ -42,7 +42,7 @@ pub struct Appended {
 
 /// How much of the disk space above `diskSpaceWarningLevelRatio` a draft may use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Reserve {
+pub(crate) enum Reserve {
     None,
     /// For retries and dead letters. A failing consumer must not use up the space that lets retention delete a segment.
     Half,
@@ -174,7 +174,7 @@ impl Draft {
         mark.write(&mut self.bytes);
     }
 
-    /// Makes room for so many further bytes of records.
+    /// Makes space for so many further bytes of records.
     pub fn reserve(&mut self, bytes: usize) {
         self.bytes.reserve(bytes);
     }
@@ -213,17 +213,6 @@ impl Draft {
         Self { reserve: Reserve::Half, ..self }
     }
 
-    /// Rejects the draft if the disk of `store` is too full for it.
-    #[doc(hidden)]
-    pub fn check_room(&self, store: &Store) -> Result<()> {
-        let fits_reserve = match self.reserve {
-            Reserve::None => false,
-            Reserve::Half => !store.reserve_is_low.load(Ordering::Relaxed),
-            Reserve::All => true,
-        };
-        if fits_reserve && !store.is_waited_for_room() { Ok(()) } else { store.check_room() }
-    }
-
     /// Returns the number of bytes that the draft adds to the log.
     pub fn len(&self) -> usize {
         self.bytes.len()
@@ -236,7 +225,7 @@ impl Draft {
 
     /// Fills in where the records stand. `take` returns the next offset of a queue, and moves it on by a number of
     /// records. Returns where the draft's own records are, not those that were joined.
-    pub(super) fn place(
+    pub(crate) fn place(
         &mut self,
         position: PhysicalOffset,
         store_timestamp: i64,
@@ -277,7 +266,7 @@ impl Draft {
     }
 
     /// Gives the offsets back that [`Draft::place`] took.
-    pub(super) fn unplace(&self, mut give_back: impl FnMut(&Topic, QueueId, u64)) {
+    pub(crate) fn unplace(&self, mut give_back: impl FnMut(&Topic, QueueId, u64)) {
         if let Some(kept) = &self.kept {
             kept.iter().rev().for_each(|record| give_back(&record.topic, record.queue_id, record.moved));
             return;

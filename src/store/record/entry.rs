@@ -22,7 +22,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
-use bytes::Buf;
+use bytes::{Buf, Bytes};
 use quorate_base::message::{Message, Record, RecordError, Scanned, SysFlag, encode_record, scan};
 use quorate_base::model::{LogIndex, PhysicalOffset, Term, Topic, system_topic};
 
@@ -33,6 +33,27 @@ const UNKNOWN_VERSION: &str = "unknown format version";
 const UNKNOWN_KIND: &str = "unknown entry type";
 /// Longest name of a forgotten topic, in bytes.
 pub const FORGOTTEN_MAX: usize = 255;
+
+/// Names an entry and everything before it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct EntryId {
+    /// Its place in the Raft log.
+    pub index: LogIndex,
+    /// Its term.
+    pub term: Term,
+    /// Its CRC, which covers those of all entries before it.
+    pub crc: u32,
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct TailEntry {
+    pub(crate) id: EntryId,
+    pub(crate) kind: EntryKind,
+    pub(crate) position: PhysicalOffset,
+    pub(crate) len: usize,
+    /// `None` for entries that are read from the file.
+    pub(crate) bytes: Option<Bytes>,
+}
 
 /// What an entry is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -134,6 +155,30 @@ pub(crate) struct EntryParts<'a> {
     pub(crate) store_timestamp: i64,
 }
 
+/// Returns the position that an entry record says it has.
+pub fn position_of(bytes: &[u8]) -> Option<PhysicalOffset> {
+    let position = bytes.get(28..36)?.try_into().ok()?;
+    Some(PhysicalOffset(u64::from_be_bytes(position)))
+}
+
+/// Checks that an entry is the one behind `last`.
+pub(crate) fn follows(head: &EntryHead<'_>, last: Option<&EntryId>) -> std::result::Result<(), EntryError> {
+    let Some(last) = last else { return Ok(()) };
+    if head.index.0 != last.index.0 + 1 {
+        return Err(EntryError::Order(format!("index {} follows {}", head.index, last.index)));
+    }
+    if head.term < last.term {
+        return Err(EntryError::Order(format!("term {} follows {}", head.term, last.term)));
+    }
+    if head.previous_crc != last.crc {
+        return Err(EntryError::Order(format!(
+            "entry {} has the CRC of a different predecessor",
+            head.index
+        )));
+    }
+    Ok(())
+}
+
 /// Returns how long the entry record will be.
 pub(crate) fn entry_record_len(forgotten: &[Topic], command: &[u8]) -> usize {
     let names: usize = forgotten.iter().map(|topic| 1 + topic.as_str().len()).sum();
@@ -195,7 +240,7 @@ pub(crate) fn encode_entry(parts: &EntryParts<'_>, out: &mut Vec<u8>) -> u32 {
     );
     assert!(
         record_len == entry_record_len(parts.forgotten, parts.command),
-        "the room was reckoned with this length"
+        "the space was reckoned with this length"
     );
     quorate_base::message::crc32(&body)
 }

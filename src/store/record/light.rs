@@ -12,7 +12,7 @@
 use quorate_base::message::{Properties, PropertiesRef, Record, key};
 use quorate_base::model::{QueueId, QueueOffset, Topic, system_topic};
 
-use super::consume_queue::has_queue;
+use super::has_queue;
 
 /// The queue id of every light queue.
 pub const QUEUE: QueueId = QueueId(0);
@@ -25,15 +25,15 @@ const PREFIX: &str = "%LMQ%";
 
 /// A light queue of a message on its way into the log.
 #[derive(Debug, Clone)]
-pub(super) struct Blank {
-    pub(super) topic: Topic,
+pub(crate) struct Blank {
+    pub(crate) topic: Topic,
     /// Where its offset's digits begin, counted from the end of the properties backwards.
     from_end: usize,
 }
 
 impl Blank {
     /// Writes the offset into an encoded record, of which the properties are the end.
-    pub(super) fn fill(&self, record: &mut [u8], offset: QueueOffset) {
+    pub(crate) fn fill(&self, record: &mut [u8], offset: QueueOffset) {
         let at = record.len() - self.from_end;
         record[at..at + DIGITS].copy_from_slice(format!("{:0DIGITS$}", offset.0).as_bytes());
     }
@@ -60,7 +60,7 @@ fn names(topic: &str, properties: PropertiesRef<'_>) -> Vec<Topic> {
 }
 
 /// Takes offsets away that a client sent: only brokers give them.
-pub(super) fn without_offsets(properties: &str) -> Properties<'_> {
+pub(crate) fn without_offsets(properties: &str) -> Properties<'_> {
     let mut properties = Properties::new(properties);
     if properties.as_str().contains(key::INNER_MULTI_QUEUE_OFFSET) {
         properties.remove(key::INNER_MULTI_QUEUE_OFFSET);
@@ -69,7 +69,7 @@ pub(super) fn without_offsets(properties: &str) -> Properties<'_> {
 }
 
 /// Adds the property with the offsets, blank, and returns the light queues; nothing if the message has none.
-pub(super) fn prepare(topic: &str, properties: &mut Properties<'_>) -> Vec<Blank> {
+pub(crate) fn prepare(topic: &str, properties: &mut Properties<'_>) -> Vec<Blank> {
     let names = names(topic, PropertiesRef(properties.as_str()));
     if names.is_empty() {
         return Vec::new();
@@ -103,7 +103,7 @@ pub(super) fn prepare(topic: &str, properties: &mut Properties<'_>) -> Vec<Blank
 }
 
 /// Returns the light queues that a stored message stands in, and its offsets in them.
-pub(super) fn places(record: &Record<'_>) -> Vec<(Topic, QueueOffset)> {
+pub(crate) fn places(record: &Record<'_>) -> Vec<(Topic, QueueOffset)> {
     let properties = record.properties();
     if !properties.0.contains(key::INNER_MULTI_QUEUE_OFFSET) {
         return Vec::new();

@@ -65,7 +65,7 @@ impl SendMark {
     }
 
     /// Marks the encoded record at the start of `bytes`.
-    pub(super) fn write(self, bytes: &mut [u8]) {
+    pub(crate) fn write(self, bytes: &mut [u8]) {
         let sys_flag = SysFlag((&bytes[SYS_FLAG_AT..]).get_i32());
         let ipv6_hosts =
             [SysFlag::BORN_HOST_V6, SysFlag::STORE_HOST_V6].into_iter().filter(|host| sys_flag.has(*host));

@@ -12,7 +12,7 @@ type Messages = BTreeMap<(String, u32, u64), Bytes>;
 static MESSAGES: Mutex<Messages> = Mutex::new(BTreeMap::new());
 
 /// Notes the messages of an entry.
-pub(super) fn note(messages: &Bytes) {
+pub(crate) fn note(messages: &Bytes) {
     let mut known = lock(&MESSAGES);
     let mut at = 0;
     for record in records(messages).flatten() {
@@ -23,7 +23,7 @@ pub(super) fn note(messages: &Bytes) {
 }
 
 /// Returns the message at an offset.
-pub(super) fn find(topic: &str, queue_id: u32, offset: u64) -> Option<Bytes> {
+pub(crate) fn find(topic: &str, queue_id: u32, offset: u64) -> Option<Bytes> {
     let known = lock(&MESSAGES);
     known.get(&(topic.to_owned(), queue_id, offset)).cloned()
 }

@@ -1,5 +1,4 @@
-//! Opening a store whose log is a Raft log: finds the last whole entry, cuts off what a crash left, and brings what is
-//! derived from committed entries up to date.
+//! Recovers a Raft log: truncates it after the last complete entry, and dispatches the committed entries.
 //!
 //! Entries are checked one by one from the checkpoint on: CRCs, position, and that each is the one behind the one
 //! before. The first that fails ends the log. If that is before what this replica knew to be committed, it may have
@@ -7,21 +6,23 @@
 //! group that syncs, a majority has every committed entry, so there is always one that may vote.
 
 use std::collections::VecDeque;
-use std::sync::atomic::Ordering;
 
 use quorate_base::message::records;
-use quorate_base::model::{LogIndex, PhysicalOffset, QueueId, QueueOffset, Topic, system_topic};
+use quorate_base::model::{LogIndex, PhysicalOffset, QueueOffset, Topic};
 use quorate_base::{error, info};
 
-use super::log::{EntryId, TailEntry, follows};
-use super::record::{EntryError, EntryHead, decode_entry, decode_head};
-use crate::checkpoint::CheckpointState;
-use crate::dispatch::Announce;
-use crate::integrity::SnapshotBefore;
-use crate::recovery::EntryOptions;
-use crate::recovery_plan::{Plan, WRITTEN_BACK};
-use crate::segment::{Ahead, Segment};
-use crate::{Error, Result, Store};
+use super::Recovery;
+use super::plan::{Plan, WRITTEN_BACK};
+use super::queue_ends::SnapshotBefore;
+use crate::files::checkpoint::CheckpointState;
+use crate::files::consume_queue::queues::QueueSeed;
+use crate::files::dispatch::Announce;
+use crate::files::segment::{Ahead, Segment};
+use crate::files::truncate::truncate_log;
+use crate::record::entry::{EntryError, EntryHead, EntryId, TailEntry, decode_entry, decode_head, follows};
+use crate::{Error, Result};
+
+const LOG_TARGET: &str = "quorate::store::entry::recovery";
 
 /// What was found in a log.
 pub(crate) struct FoundEntries {
@@ -33,52 +34,70 @@ pub(crate) struct FoundEntries {
     pub(crate) damaged_below: Option<LogIndex>,
 }
 
-impl Store {
+/// What the layer above knows of a Raft log before it is opened.
+#[derive(Debug, Default)]
+pub struct EntryOptions {
+    /// Whether entries are synced before they count as flushed.
+    pub sync: bool,
+    /// Entries that end at or below are committed for sure.
+    pub committed: PhysicalOffset,
+    /// The last entry that this replica knew to be committed, as far as it remembers.
+    pub committed_index: Option<LogIndex>,
+    /// The entry that the first segment follows, if entries were in the log before it.
+    pub before: Option<EntryId>,
+    /// The queue offsets at the start of the log, so that an empty queue keeps its offset.
+    pub queues: Vec<QueueSeed>,
+    /// Throw everything away and begin at this position: a snapshot was being installed.
+    pub restart_at: Option<PhysicalOffset>,
+}
+
+impl Recovery<'_> {
     pub(crate) fn recover_entries(
         &self,
         clean: bool,
         options: &EntryOptions,
         snapshot_before: SnapshotBefore<'_>,
     ) -> Result<FoundEntries> {
-        let started = self.clock.instant();
-        let state = self.checkpoint.state();
-        let min = self.log.min();
+        let started = self.files.clock.instant();
+        let state = self.files.checkpoint.state();
+        let min = self.files.log.min();
         let all = Plan { scan_from: min, dispatch_from: min, strict: false };
         let mut plan = match state.ours {
             Some(ours) if ours.of_group => self.plan(clean, &state)?,
             // Another broker used the store, and made entries visible that may not be committed.
             _ => all,
         };
-        if self.log.segments().is_empty() {
+        if self.files.log.segments().is_empty() {
             // Its disk was replaced: what is left of the queues would keep the entries out that come again.
-            self.index.clear()?;
-            self.queues.clear()?;
+            self.files.index.clear()?;
+            self.files.queues.clear()?;
         }
         self.refuse_foreign_records(plan.scan_from)?;
         self.distrust(&plan, PhysicalOffset(0))?;
-        if self.config.index {
-            self.index.load(plan.dispatch_from)?;
+        if self.files.config.index {
+            self.files.index.load(plan.dispatch_from)?;
         }
-        self.queues.load(plan.dispatch_from, min)?;
+        self.files.queues.load(plan.dispatch_from, min)?;
         self.restore_entry_queue_ends(&plan, &options.queues, snapshot_before)?;
         if !clean {
-            self.queues.distrust();
+            self.files.queues.distrust();
         }
         if plan.scan_from > min && !self.knows_entry_before(plan.scan_from)? {
             self.refuse_foreign_records(min)?;
             error!(
+                target: LOG_TARGET,
                 position = %plan.scan_from,
                 "the index of the Raft log is corrupt; scanning the whole log"
             );
             plan = all;
             self.distrust(&plan, PhysicalOffset(0))?;
-            self.index.clear()?;
-            self.queues.clear()?;
+            self.files.index.clear()?;
+            self.files.queues.clear()?;
         }
         for seed in &options.queues {
-            self.queues.seed(&seed.topic, seed.queue_id, seed.offset);
+            self.files.queues.seed(&seed.topic, seed.queue_id, seed.offset);
         }
-        self.dispatched_timestamp.store(state.log_timestamp, Ordering::Relaxed);
+        self.dispatcher.set_timestamp(state.log_timestamp);
         let visible = plan.dispatch_from.max(options.committed);
         let (end, last) = self.entry_before(plan.scan_from)?;
         let last = last.or_else(|| options.before.filter(|_| end == min));
@@ -91,7 +110,7 @@ impl Store {
             records += 1 + u64::from(head.count);
             if records >= WRITTEN_BACK {
                 records = 0;
-                self.queues.write_back()?;
+                self.files.queues.write_back()?;
             }
             let end = head.position.plus(head.len() as u64);
             if end > visible {
@@ -111,57 +130,58 @@ impl Store {
         let end = found.end;
         scan.finish(end);
         let closed_here = clean && state.ours.is_some_and(|ours| ours.flushed == end);
-        self.load_tail_cut()?;
+        self.tail_cut.load(self.files)?;
         if !closed_here {
             // A power failure can leave any part of what was not synced, and none of that was acknowledged. So only what
             // was known to be committed counts, and what is corrupt rather than torn.
             let missing = |index: &LogIndex| found.last.is_none_or(|last| *index > last.index);
-            let corrupt = if options.sync { self.find_corrupt_tail(end) } else { None };
+            let corrupt = if options.sync { self.tail_cut.find_corrupt_tail(self.files, end) } else { None };
             found.damaged_below = options.committed_index.max(corrupt).filter(missing);
             if options.sync {
-                self.mark_tail_cut(end, state.ours.unwrap_or_default().flushed)?;
+                self.tail_cut.mark(self.files, end, state.ours.unwrap_or_default().flushed)?;
             }
-            self.cut(end, &reason)?;
+            truncate_log(self.files, end, &reason)?;
         }
         let visible = if end < visible {
             error!(
+                target: LOG_TARGET,
                 %end, committed = %visible, reason,
                 "the log is corrupt before the committed position"
             );
-            self.queues.cut(end)?;
-            self.checkpoint.write(CheckpointState::default())?;
+            self.files.queues.cut(end)?;
+            self.files.checkpoint.write(CheckpointState::default())?;
             end
         } else {
             visible
         };
-        self.index.clip(visible);
-        self.log.start_entries_at(end, plan.scan_from, visible);
-        self.dispatched.store(visible.0, Ordering::Release);
+        self.files.index.clip(visible);
+        self.files.log.start_at(end, plan.scan_from, visible);
+        self.dispatcher.reset(visible);
         if !clean || entries > 0 {
-            let elapsed_ms = self.clock.elapsed(started).as_millis();
+            let elapsed_ms = self.files.clock.elapsed(started).as_millis();
             let uncommitted = found.tail.len();
-            info!(%from, %end, entries, uncommitted, elapsed_ms, clean, "recovered the Raft log");
+            info!(target: LOG_TARGET, %from, %end, entries, uncommitted, elapsed_ms, clean, "recovered the Raft log");
         }
         Ok(found)
     }
 
     /// Makes an entry visible whose effects on the queues are not yet there.
     fn dispatch_entry(&self, head: &EntryHead<'_>, bytes: &[u8]) -> Result<()> {
-        self.integrity.checksums.put_records(head.position, bytes);
+        self.files.checksums.put_records(head.position, bytes);
         for record in records(bytes) {
             let record = record.map_err(|error| Error::Corrupt {
-                path: self.config.commit_log.clone(),
+                path: self.files.config.commit_log.clone(),
                 reason: format!("a message of entry {} cannot be read: {error}", head.index),
             })?;
-            self.dispatch_record(&record, Announce::No)?;
+            self.dispatcher.dispatch_record(self.files, &record, Announce::No)?;
         }
-        head.forgotten.iter().try_for_each(|topic| self.queues.remove_topic(&Topic::new(topic)))
+        head.forgotten.iter().try_for_each(|topic| self.files.queues.remove_topic(&Topic::new(topic)))
     }
 
     /// Rejects a log that has, from `position` on, messages of a non-Raft broker or entries of a newer release. Recovery would
     /// take them for a torn tail and truncate them. Must run before any file changes, so that their writer can still use the store.
     fn refuse_foreign_records(&self, mut position: PhysicalOffset) -> Result<()> {
-        while let Some(segment) = self.log.segment(position) {
+        while let Some(segment) = self.files.log.segment(position) {
             match head_at(&segment, position) {
                 Ok(head) => position = position.plus(head.len() as u64),
                 Err(EntryError::Blank) => {
@@ -193,7 +213,7 @@ impl Store {
         Ok(())
     }
 
-    /// Goes through the entries from `found.end` on; `each` says which belong to the tail. Returns why the log ends.
+    /// Scans the entries from `found.end` on; `each` selects those of the tail. Returns why the log ends.
     fn scan_entries(
         &self,
         found: &mut FoundEntries,
@@ -201,7 +221,7 @@ impl Store {
     ) -> Result<String> {
         let mut position = found.end;
         let mut ahead = Ahead::default();
-        while let Some(segment) = self.log.segment(position) {
+        while let Some(segment) = self.files.log.segment(position) {
             let rest = segment.readable_tail(position, &mut ahead);
             let head = match decode_entry(rest, position) {
                 Ok(head) => head,
@@ -229,7 +249,7 @@ impl Store {
     /// Returns whether the queue of the Raft log leads to the entry that ends at `position`, damaged or not. If it does not,
     /// it is the queue that is damaged, and must not decide where the log ends.
     fn knows_entry_before(&self, position: PhysicalOffset) -> Result<bool> {
-        let Some(queue) = self.queues.get(&Topic::new(system_topic::RAFT_LOG), QueueId(0)) else {
+        let Some(queue) = self.files.raft_queue() else {
             return Ok(false);
         };
         let (min, max) = (queue.min_offset().0, queue.max_offset().0);
@@ -239,7 +259,7 @@ impl Store {
             if entry.position >= position {
                 continue;
             }
-            let Some(segment) = self.log.segment(entry.position) else { return Ok(false) };
+            let Some(segment) = self.files.log.segment(entry.position) else { return Ok(false) };
             match head_at(&segment, entry.position) {
                 Ok(head) => {
                     // A filler may follow it.
@@ -250,13 +270,13 @@ impl Store {
                 Err(_) => end = entry.position,
             }
         }
-        Ok(end == self.log.min())
+        Ok(end == self.files.log.min())
     }
 
     /// Returns `position` and the entry that ends there, as the queue of the Raft log knows it. If that entry is damaged,
     /// it is where the scan begins instead, so that it ends the log, and what is returned is the one before.
     fn entry_before(&self, position: PhysicalOffset) -> Result<(PhysicalOffset, Option<EntryId>)> {
-        let Some(queue) = self.queues.get(&Topic::new(system_topic::RAFT_LOG), QueueId(0)) else {
+        let Some(queue) = self.files.raft_queue() else {
             return Ok((position, None));
         };
         let mut from = position;
@@ -267,14 +287,14 @@ impl Store {
             if entry.position >= position {
                 continue;
             }
-            let Some(segment) = self.log.segment(entry.position) else { break };
+            let Some(segment) = self.files.log.segment(entry.position) else { break };
             match head_at(&segment, entry.position) {
                 Ok(head) => {
                     let last = EntryId { index: head.index, term: head.term, crc: head.crc };
                     return Ok((from, Some(last)));
                 }
                 Err(error) => {
-                    error!(log_index = index, %error, "cannot read a previously valid entry");
+                    error!(target: LOG_TARGET, log_index = index, %error, "cannot read a previously valid entry");
                     from = entry.position;
                 }
             }

@@ -1,42 +1,59 @@
 //! Decides where recovery begins to scan the log and to dispatch its records.
 
-use std::path::Path;
 use std::sync::Arc;
 
-use quorate_base::env::Disk;
 use quorate_base::message::{Scanned, scan};
 use quorate_base::model::{PhysicalOffset, QueueOffset};
 use quorate_base::warn;
 
-use super::checkpoint::CheckpointState;
-use super::clock_steps::is_step;
-use super::consume_queue::has_queues;
-use super::segment::{Ahead, Segment};
-use super::{ConsumeQueues, Error, Result, Store};
+use super::Recovery;
+use crate::Result;
+use crate::files::checkpoint::CheckpointState;
+use crate::files::clock_steps::is_step;
+use crate::files::consume_queue::queues::{ConsumeQueues, has_queues};
+use crate::files::directory::{exists, write_abort};
+use crate::files::segment::{Ahead, Segment};
 
-/// Recovery writes the queues after so many records, as nobody else does.
-pub(super) const WRITTEN_BACK: u64 = 1 << 20;
+const LOG_TARGET: &str = "quorate::store::recovery_plan";
+/// Recovery writes the queues after this many records, because the flush thread is not running yet.
+pub(crate) const WRITTEN_BACK: u64 = 1 << 20;
 
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Plan {
+pub(crate) struct Plan {
     /// Start of a record, or the end of the log.
-    pub(super) scan_from: PhysicalOffset,
+    pub(crate) scan_from: PhysicalOffset,
     /// Records below are in the derived files. Not below `scan_from`.
-    pub(super) dispatch_from: PhysicalOffset,
+    pub(crate) dispatch_from: PhysicalOffset,
     /// True if the queues are known up to `dispatch_from`, so that the offsets from there on can be checked.
-    pub(super) strict: bool,
+    pub(crate) strict: bool,
 }
 
-impl Store {
+impl Recovery<'_> {
+    /// Invalidates the checkpoint's queue position before a rebuild, which a crash can interrupt. Keeps its log position.
+    pub(crate) fn distrust(&self, plan: &Plan, durable: PhysicalOffset) -> Result<()> {
+        let ours = self.files.checkpoint.state().ours;
+        let has_java_queues = ours.is_none() && plan.dispatch_from > self.files.log.min();
+        if plan.strict || has_java_queues || self.files.log.segments().is_empty() {
+            return Ok(());
+        }
+        // Without a checkpoint of ours and `abort`, Java would have closed the store.
+        write_abort(&self.files.disk, &self.files.config.root.join("abort"))?;
+        match self.files.checkpoint.write(CheckpointState::without_queues(durable)) {
+            // There is no checkpoint to invalidate.
+            Err(error) if error.is_shortage() && ours.is_none() => Ok(()),
+            written => written,
+        }
+    }
+
     /// Decides where to begin.
-    pub(super) fn plan(&self, clean: bool, state: &CheckpointState) -> Result<Plan> {
-        let segments = self.log.segments();
-        let min = self.log.min();
+    pub(crate) fn plan(&self, clean: bool, state: &CheckpointState) -> Result<Plan> {
+        let segments = self.files.log.segments();
+        let min = self.files.log.min();
         let last = segments.last().map_or(min, |segment| segment.end());
-        // Operators remove them, all or all that is in the folder, so that they are made again.
+        // Operators remove or empty the directory to force a rebuild.
         let may_be_gone = state.ours.is_none_or(|ours| ours.has_queues() && ours.had_queues);
-        let folder = self.config.root.join("consumequeue");
-        if !exists(&self.disk, &folder)? || (may_be_gone && !has_queues(&self.disk, &folder)?) {
+        let folder = self.files.config.root.join("consumequeue");
+        if !exists(&self.files.disk, &folder)? || (may_be_gone && !has_queues(&self.files.disk, &folder)?) {
             return Ok(Plan { scan_from: min, dispatch_from: min, strict: false });
         }
         if let Some(ours) = state.ours {
@@ -47,7 +64,7 @@ impl Store {
             if from >= min && from <= last && ours.dispatched <= last {
                 return Ok(Plan { scan_from: from, dispatch_from: ours.dispatched, strict: true });
             }
-            warn!(%from, %min, "the checkpoint does not match the log; scanning the whole log");
+            warn!(target: LOG_TARGET, %from, %min, "the checkpoint does not match the log; scanning the whole log");
             return Ok(Plan { scan_from: min, dispatch_from: min, strict: false });
         }
         if clean {
@@ -66,11 +83,11 @@ impl Store {
     /// Returns the end of what Java had dispatched when it closed the store.
     fn java_dispatched(&self, scan_from: PhysicalOffset) -> Result<PhysicalOffset> {
         let queues = ConsumeQueues::new(
-            self.config.root.join("consumequeue"),
-            self.config.queue_file_entries,
-            self.disk.clone(),
+            self.files.config.root.join("consumequeue"),
+            self.files.config.queue_file_entries,
+            self.files.disk.clone(),
         );
-        queues.load(PhysicalOffset(u64::MAX), self.log.min())?;
+        queues.load(PhysicalOffset(u64::MAX), self.files.log.min())?;
         let mut end = scan_from;
         for (_, _, queue) in queues.all() {
             let Some(last) = queue.max_offset().0.checked_sub(1) else { continue };
@@ -86,9 +103,9 @@ impl Store {
     fn java_scan_start(&self, segments: &[Arc<Segment>], state: &CheckpointState) -> PhysicalOffset {
         // Not that of the index, which Java notes when a file of 20 million keys is full, and leaves out here, too.
         let stored = state.log_timestamp.min(state.queue_timestamp);
-        if is_step(stored, self.clock.now_ms()) {
+        if is_step(stored, self.files.clock.now_ms()) {
             // The clock was ahead at the checkpoint, so segments written after it have earlier timestamps.
-            return self.log.min();
+            return self.files.log.min();
         }
         let stored = stored.saturating_sub(3000);
         segments
@@ -98,10 +115,6 @@ impl Store {
                 matches!(scan(segment.readable_tail(segment.base(), &mut Ahead::default()), segment.base()),
                     Scanned::Record(record) if record.store_timestamp <= stored)
             })
-            .map_or(self.log.min(), |segment| segment.base())
+            .map_or(self.files.log.min(), |segment| segment.base())
     }
-}
-
-pub(super) fn exists(disk: &Disk, path: &Path) -> Result<bool> {
-    disk.exists(path).map_err(|error| Error::io("stat", path, error))
 }

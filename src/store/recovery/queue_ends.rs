@@ -1,91 +1,48 @@
-//! The file `queueends`: the offsets that each ConsumeQueue had at the checkpoint.
-//!
-//! A queue's end is found by searching its files, so corruption there would shorten the queue, and its offsets would be
-//! assigned again. This list reveals that at startup. It is only a hint: the missing entries come from the log. It is
-//! not synced, and is ignored if its CRC or its checkpoint position does not match. A Raft log then
-//! derives the list from its last snapshot and the entries behind it.
-//!
-//! The content is a CRC-32, big-endian, and the bincode of [`Ends`].
+//! Restores ConsumeQueues that are shorter than the file `queueends` records.
 
 use std::collections::BTreeMap;
 
-use quorate_base::env::{from_binary, to_binary};
+use quorate_base::env::from_binary;
 use quorate_base::model::{PhysicalOffset, QueueId, QueueOffset, Topic};
-use quorate_base::{debug, error, info, warn};
-use serde::{Deserialize, Serialize};
+use quorate_base::{error, info, warn};
 
-use super::Place;
-use super::records::{copy_entry, records_of};
-use crate::consume_queue::has_queue;
-use crate::recovery_plan::{Plan, WRITTEN_BACK};
-use crate::{EntryError, QueueSeed, Result, Store, decode_head, light};
+use super::Recovery;
+use super::plan::{Plan, WRITTEN_BACK};
+use crate::Result;
+use crate::files::consume_queue::queues::QueueSeed;
+use crate::files::dispatch::queue_entry_of;
+use crate::files::queue_ends::{End, Ends, FILE};
+use crate::integrity::queue_repair::{Place, last_valid, walk};
+use crate::integrity::records::{copy_entry, records_of};
+use crate::record::entry::{EntryError, decode_head};
+use crate::record::{has_queue, light};
 
-const FILE: &str = "queueends";
+const LOG_TARGET: &str = "quorate::store::integrity::queue_ends";
 
 /// Returns the last segment start at or below a position for which the offsets of all queues are known, and these offsets.
 pub(crate) type SnapshotBefore<'a> = &'a dyn Fn(PhysicalOffset) -> Option<(PhysicalOffset, Vec<QueueSeed>)>;
 
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Ends {
-    /// The checkpoint's position. The offsets count the records below it.
-    dispatched: u64,
-    queues: Vec<End>,
-}
-
-#[derive(Debug, Serialize, Deserialize)]
-struct End {
-    topic: String,
-    queue_id: u32,
-    min: u64,
-    max: u64,
-    /// The record at `min` is not below this position.
-    floor: u64,
-}
-
-impl Store {
-    /// Lists the queues that have messages below `dispatched`, except those of the topic `going`.
-    pub(crate) fn queue_ends(&self, dispatched: PhysicalOffset, going: Option<&Topic>) -> Ends {
-        let queues = self.queues.all().into_iter().filter(|(topic, ..)| Some(topic) != going);
-        let queues = queues.filter_map(|(topic, QueueId(queue_id), queue)| {
-            let (floor, min, max) = (queue.floor().0, queue.min_offset().0, queue.end_below(dispatched)?);
-            (min < max).then(|| End { topic: topic.as_str().to_owned(), queue_id, min, max, floor })
-        });
-        Ends { dispatched: dispatched.0, queues: queues.collect() }
-    }
-
-    /// Saves the list for the checkpoint that is about to be written. A failure only disables the check at startup.
-    pub(crate) fn save_queue_ends(&self, ends: &Ends) {
-        let content = to_binary(ends);
-        let bytes = [&crc32fast::hash(&content).to_be_bytes()[..], &content].concat();
-        let saved = self.disk.open(&self.config.root.join(FILE), true).and_then(|file| {
-            file.write_all_at(&bytes, 0)?;
-            if file.len()? > bytes.len() as u64 { file.set_len(bytes.len() as u64) } else { Ok(()) }
-        });
-        if let Err(error) = saved {
-            debug!(%error, "cannot save the queue ends");
-        }
-    }
-
+impl Recovery<'_> {
     /// Returns whether the checkpoint at which recovery starts has a list, which version 0.1.0 does not write.
-    pub(crate) fn has_queue_ends(&self, plan: &Plan) -> bool {
+    pub(super) fn has_queue_ends(&self, plan: &Plan) -> bool {
         self.read_queue_ends(plan).is_some()
     }
 
     fn read_queue_ends(&self, plan: &Plan) -> Option<Ends> {
-        let bytes = self.disk.read(&self.config.root.join(FILE)).ok().filter(|_| plan.strict)?;
+        let bytes = self.files.disk.read(&self.files.config.root.join(FILE)).ok().filter(|_| plan.strict)?;
         let (crc, content) = bytes.split_first_chunk()?;
         let content = Some(content).filter(|content| crc32fast::hash(content).to_be_bytes() == *crc)?;
         from_binary::<Ends>(content).ok().filter(|ends| ends.dispatched == plan.dispatch_from.0)
     }
 
     /// Compares the loaded queues with the list, and restores their missing entries with one scan of the log.
-    pub(crate) fn restore_queue_ends(&self, plan: &Plan, clean: bool) -> Result<()> {
+    pub(super) fn restore_queue_ends(&self, plan: &Plan, clean: bool) -> Result<()> {
         self.read_queue_ends(plan).map_or(Ok(()), |ends| self.restore_ends(&ends, plan, clean))
     }
 
     /// Like [`Store::restore_queue_ends`] for a Raft log, which does not depend on the file. `first` holds the offsets at
     /// the start of the log.
-    pub(crate) fn restore_entry_queue_ends(
+    pub(super) fn restore_entry_queue_ends(
         &self,
         plan: &Plan,
         first: &[QueueSeed],
@@ -107,7 +64,7 @@ impl Store {
         first: &[QueueSeed],
         snapshot_before: SnapshotBefore<'_>,
     ) -> Ends {
-        let floor = self.log.min();
+        let floor = self.files.log.min();
         let (mut at, seeds) = snapshot_before(dispatched).unwrap_or((floor, Vec::new()));
         let first: BTreeMap<_, _> =
             first.iter().map(|seed| ((&seed.topic, seed.queue_id), seed.offset.0)).collect();
@@ -120,8 +77,8 @@ impl Store {
                 .or_default()
                 .insert(seed.queue_id.0, (min, seed.offset.0));
         }
-        info!(from = %at, to = %dispatched, "deriving the queue ends from the log");
-        while let Some(segment) = self.log.segment(at).filter(|_| at < dispatched) {
+        info!(target: LOG_TARGET, from = %at, to = %dispatched, "deriving the queue ends from the log");
+        while let Some(segment) = self.files.log.segment(at).filter(|_| at < dispatched) {
             if decode_head(segment.readable_record(at), at) == Err(EntryError::Blank) {
                 segment.release_memory();
                 at = segment.end();
@@ -129,7 +86,7 @@ impl Store {
             }
             let Ok(entry) = copy_entry(&segment, at) else {
                 // The entry may have extended any queue or deleted any topic. The scrub repairs it later.
-                error!(phy_offset = %at, "found a corrupt entry; only queues with later messages are checked");
+                error!(target: LOG_TARGET, phy_offset = %at, "found a corrupt entry; only queues with later messages are checked");
                 topics.clear();
                 let mut later = (at.0 + 1..segment.end().0.min(dispatched.0)).map(PhysicalOffset);
                 let next = later.find(|at| decode_head(segment.readable_record(*at), *at).is_ok());
@@ -175,18 +132,18 @@ impl Store {
             }
         }
         let mut count = 0u64;
-        self.walk(from..plan.dispatch_from, |record| {
+        walk(self.files, from..plan.dispatch_from, |record| {
             let mut put = |topic: &str, queue_id: QueueId, offset: QueueOffset| {
                 let Some(last) = short.get(&(topic, queue_id.0)).copied() else { return Ok(()) };
-                let queue = self.queues.get_or_create(topic, queue_id);
+                let queue = self.files.queues.get_or_create(topic, queue_id);
                 if last.is_some_and(|last| record.physical_offset < last || offset != queue.max_offset()) {
                     return Ok(());
                 }
                 count += 1;
                 if count.is_multiple_of(WRITTEN_BACK) {
-                    self.queues.write_back()?;
+                    self.files.queues.write_back()?;
                 }
-                queue.put(offset, self.queue_entry_of(record))
+                queue.put(offset, queue_entry_of(self.files, record))
             };
             if !record.sys_flag.is_queued() {
                 return Ok(());
@@ -197,11 +154,11 @@ impl Store {
         })?;
         for end in ends.queues.iter().filter(|end| short.contains_key(&(&end.topic[..], end.queue_id))) {
             // All its messages may have expired since the checkpoint.
-            self.queues.seed(&Topic::new(&end.topic), QueueId(end.queue_id), QueueOffset(end.max));
+            self.files.queues.seed(&Topic::new(&end.topic), QueueId(end.queue_id), QueueOffset(end.max));
         }
         if count > 0 {
-            self.count_rebuilt(count);
-            warn!(queues = short.len(), count, "rebuilt missing queue entries from the log");
+            self.verifier.count_rebuilt(count);
+            warn!(target: LOG_TARGET, queues = short.len(), count, "rebuilt missing queue entries from the log");
         }
         Ok(())
     }
@@ -209,23 +166,24 @@ impl Store {
     /// Returns `Some` if a queue lacks entries, after truncating it to its last valid entry, whose position is inside.
     fn check_end(&self, end: &End, clean: bool) -> Result<Option<Option<PhysicalOffset>>> {
         let queue_id = QueueId(end.queue_id);
-        let loaded = self.queues.get(&Topic::new(&end.topic), queue_id);
+        let loaded = self.files.queues.get(&Topic::new(&end.topic), queue_id);
         let (min, max) = loaded.as_ref().map_or((0, 0), |queue| (queue.min_offset().0, queue.max_offset().0));
-        let lacks_start = min > end.min && end.floor >= self.log.min().0;
+        let lacks_start = min > end.min && end.floor >= self.files.log.min().0;
         if max == end.max && !lacks_start {
             return Ok(None);
         }
         let mut last = None;
         if let Some(queue) = &loaded {
-            last = self.last_valid(Place { queue, queue_id }, min..max)?;
+            last = last_valid(self.files, Place { queue, queue_id }, min..max)?;
             if max > end.max && last.is_none_or(|(offset, _)| offset >= end.max) {
                 return Ok(None);
             }
         }
         // The topic may have been deleted since the checkpoint, and even recreated. A Raft log replays that.
-        let folder = self.config.root.join("consumequeue").join(&end.topic);
-        let is_same_topic =
-            self.entries || last.is_some() || (clean && self.disk.exists(&folder).unwrap_or(false));
+        let folder = self.files.config.root.join("consumequeue").join(&end.topic);
+        let is_same_topic = self.files.entries
+            || last.is_some()
+            || (clean && self.files.disk.exists(&folder).unwrap_or(false));
         if !is_same_topic {
             return Ok(None);
         }

@@ -8,16 +8,21 @@
 //! empty file `tailcut`, which stays until the other replicas have shown that no committed entry is missing.
 
 use std::path::PathBuf;
-use std::sync::atomic::Ordering;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use quorate_base::message::{MAGIC_V1, RECORD_MIN, Record};
 use quorate_base::model::{LogIndex, PhysicalOffset, Term};
 use quorate_base::{error, warn};
 
-use super::records::copy_entry;
-use crate::segment::{Ahead, Segment};
-use crate::{Error, Result, Store, decode_head};
+use crate::files::Files;
+use crate::files::segment::{Ahead, Segment};
+use crate::files::truncate::is_used;
+use crate::integrity::records::copy_entry;
+use crate::record::entry::decode_head;
+use crate::{Error, Result};
 
+const LOG_TARGET: &str = "quorate::store::integrity::tail";
 const TAIL_CUT: &str = "tailcut";
 const SECTOR: usize = 512;
 /// The longest run of zero bytes that message properties may contain. A longer one looks like a lost sector.
@@ -25,50 +30,41 @@ pub const ZERO_RUN_MAX: usize = SECTOR - 1;
 /// Bytes behind an invalid entry that are searched for the next valid one. No entry is longer.
 const SEARCHED: usize = 8 << 20;
 
-/// Returns whether `bytes`, which start at `position`, contain a whole sector of zeros.
-fn has_hole(position: PhysicalOffset, bytes: &[u8]) -> bool {
-    let (sectors, _) = bytes.get(to_boundary(position)..).unwrap_or_default().as_chunks::<SECTOR>();
-    sectors.iter().any(|sector| is_zero(sector))
+/// What recovery truncated from a Raft log.
+#[derive(Debug, Default)]
+pub(crate) struct TailCut {
+    /// The last entry that was truncated because of corruption.
+    truncated: OnceLock<(LogIndex, Term)>,
+    /// The truncated data may have been acknowledged.
+    is_cut: AtomicBool,
 }
 
-impl Store {
-    /// Returns whether recovery must treat a record as a torn write because a sector of its properties is missing.
-    pub(crate) fn is_torn(&self, record: &Record<'_>) -> bool {
-        let start = record.physical_offset.plus((record.total_size - record.properties.len()) as u64);
-        has_hole(start, record.properties.as_bytes())
+impl TailCut {
+    pub(crate) fn truncated_entry(&self) -> Option<(LogIndex, Term)> {
+        self.truncated.get().copied()
     }
 
-    /// Returns the last entry that recovery truncated because of corruption. This replica may have acknowledged it.
-    #[doc(hidden)]
-    pub fn truncated_entry(&self) -> Option<(LogIndex, Term)> {
-        self.integrity.truncated.get().copied()
+    pub(crate) fn is_cut(&self) -> bool {
+        self.is_cut.load(Ordering::Relaxed)
     }
 
-    /// Returns whether recovery has truncated data that this replica may have acknowledged, at this start or an earlier one.
-    #[doc(hidden)]
-    pub fn is_tail_cut(&self) -> bool {
-        self.integrity.tail_cut.load(Ordering::Relaxed)
-    }
-
-    /// Returns the file that records the truncation.
-    #[doc(hidden)]
-    pub fn tail_cut_path(&self) -> PathBuf {
-        self.config.root.join(TAIL_CUT)
+    pub(crate) fn path(&self, files: &Files) -> PathBuf {
+        files.config.root.join(TAIL_CUT)
     }
 
     /// Records durably that the log is about to be truncated to `end`, if anything was written behind it.
     /// `flushed` is the end of the log at the checkpoint.
-    pub(crate) fn mark_tail_cut(&self, end: PhysicalOffset, flushed: PhysicalOffset) -> Result<()> {
-        let path = self.tail_cut_path();
-        if flushed <= end && !self.is_used(end, PhysicalOffset(u64::MAX)) {
+    pub(super) fn mark(&self, files: &Files, end: PhysicalOffset, flushed: PhysicalOffset) -> Result<()> {
+        let path = self.path(files);
+        if flushed <= end && !is_used(files, end, PhysicalOffset(u64::MAX)) {
             return Ok(());
         }
-        self.integrity.tail_cut.store(true, Ordering::Relaxed);
-        let marked = self.disk.open(&path, true).and_then(|_| self.disk.sync_folder(&self.config.root));
+        self.is_cut.store(true, Ordering::Relaxed);
+        let marked = files.disk.open(&path, true).and_then(|_| files.disk.sync_folder(&files.config.root));
         match marked.map_err(|error| Error::io("create", &path, error)) {
             // Only a running replica can free space.
-            Err(error @ Error::Full { .. }) => {
-                warn!(%error, "cannot record the truncation; do not restart this replica before it has caught up");
+            Err(error) if error.is_shortage() => {
+                warn!(target: LOG_TARGET, %error, "cannot record the truncation; do not restart this replica before it has caught up");
                 Ok(())
             }
             marked => marked,
@@ -76,27 +72,25 @@ impl Store {
     }
 
     /// Loads the record of a truncation at an earlier start.
-    pub(crate) fn load_tail_cut(&self) -> Result<()> {
-        let path = self.tail_cut_path();
-        let is_marked = self.disk.exists(&path).map_err(|error| Error::io("stat", &path, error))?;
-        self.integrity.tail_cut.store(is_marked, Ordering::Relaxed);
+    pub(crate) fn load(&self, files: &Files) -> Result<()> {
+        let path = self.path(files);
+        let is_marked = files.disk.exists(&path).map_err(|error| Error::io("stat", &path, error))?;
+        self.is_cut.store(is_marked, Ordering::Relaxed);
         Ok(())
     }
 
-    /// Removes the record of the truncation. Blocks on the disk.
-    #[doc(hidden)]
-    pub fn clear_tail_cut(&self) -> Result<()> {
-        let path = self.tail_cut_path();
-        let removed = self.disk.remove(&path).and_then(|()| self.disk.sync_folder(&self.config.root));
+    pub(crate) fn clear(&self, files: &Files) -> Result<()> {
+        let path = self.path(files);
+        let removed = files.disk.remove(&path).and_then(|()| files.disk.sync_folder(&files.config.root));
         removed.map_err(|error| Error::io("remove", &path, error))?;
-        self.integrity.tail_cut.store(false, Ordering::Relaxed);
+        self.is_cut.store(false, Ordering::Relaxed);
         Ok(())
     }
 
     /// Examines the invalid entry behind `end`, the end of the last valid one. If it is corrupt rather than torn, returns
     /// the last entry that was written completely, and remembers it for [`Store::truncated_entry`].
-    pub(crate) fn find_corrupt_tail(&self, end: PhysicalOffset) -> Option<LogIndex> {
-        let (segment, start) = self.skip_padding(end)?;
+    pub(super) fn find_corrupt_tail(&self, files: &Files, end: PhysicalOffset) -> Option<LogIndex> {
+        let (segment, start) = skip_padding(files, end)?;
         let rest = segment.readable_tail(start, &mut Ahead::default());
         let rest = &rest[..rest.len().min(SEARCHED)];
         // An intact entry that does not follow the last one is a remnant of another history.
@@ -121,25 +115,37 @@ impl Store {
         }
         // Without a valid entry behind it, trailing zeros can be the end of a killed write.
         last = last.filter(|_| invalid.last() != Some(&0));
-        while let Some((segment, at)) = self.skip_padding(next)
+        while let Some((segment, at)) = skip_padding(files, next)
             && let Ok(entry) = copy_entry(&segment, at)
             && let Ok(head) = decode_head(&entry, at)
         {
             (last, next) = (Some((head.index, head.term)), at.plus(entry.len() as u64));
         }
         let (index, term) = last?;
-        error!(phy_offset = %start, log_index = %index, "the tail of the log is corrupt, not torn by a crash");
-        Some(self.integrity.truncated.get_or_init(|| (index, term)).0)
+        error!(target: LOG_TARGET, phy_offset = %start, log_index = %index, "the tail of the log is corrupt, not torn by a crash");
+        Some(self.truncated.get_or_init(|| (index, term)).0)
     }
+}
 
-    /// Returns where the entry behind `end` starts.
-    fn skip_padding(&self, end: PhysicalOffset) -> Option<(std::sync::Arc<Segment>, PhysicalOffset)> {
-        let segment = self.log.segment(end)?;
-        if decode_head(segment.readable_record(end), end) == Err(crate::EntryError::Blank) {
-            return Some((self.log.segment(segment.end())?, segment.end()));
-        }
-        Some((segment, end))
+/// Returns whether `bytes`, which start at `position`, contain a whole sector of zeros.
+fn has_hole(position: PhysicalOffset, bytes: &[u8]) -> bool {
+    let (sectors, _) = bytes.get(to_boundary(position)..).unwrap_or_default().as_chunks::<SECTOR>();
+    sectors.iter().any(|sector| is_zero(sector))
+}
+
+/// Returns whether recovery must treat a record as a torn write because a sector of its properties is missing.
+pub(super) fn is_torn(record: &Record<'_>) -> bool {
+    let start = record.physical_offset.plus((record.total_size - record.properties.len()) as u64);
+    has_hole(start, record.properties.as_bytes())
+}
+
+/// Returns where the entry behind `end` starts.
+fn skip_padding(files: &Files, end: PhysicalOffset) -> Option<(std::sync::Arc<Segment>, PhysicalOffset)> {
+    let segment = files.log.segment(end)?;
+    if decode_head(segment.readable_record(end), end) == Err(crate::EntryError::Blank) {
+        return Some((files.log.segment(segment.end())?, segment.end()));
     }
+    Some((segment, end))
 }
 
 /// Returns the bytes from `position` to the next sector boundary.

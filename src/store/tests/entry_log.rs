@@ -593,7 +593,7 @@ fn a_segment_that_is_just_being_made_does_not_come_behind_those_of_a_snapshot() 
             is_done.recv().unwrap().unwrap();
             grown.join().unwrap().unwrap();
         });
-        let segments: Vec<u64> = open.store.log.segments().iter().map(|segment| segment.base().0).collect();
+        let segments: Vec<u64> = open.store.log().segments().iter().map(|segment| segment.base().0).collect();
         assert_eq!(segments, [base.0], "round {round}");
         let files = Disk::real().list(&fixture.config().commit_log).unwrap();
         assert_eq!(files, [fixture.segment(base.0)]);
@@ -661,9 +661,9 @@ fn a_truncation_that_a_crash_interrupts_is_done_or_not_begun() {
     }
 }
 
-/// Some file systems need room to make bytes zero.
+/// Some file systems need space to make bytes zero.
 #[test]
-fn a_truncation_waits_for_room() {
+fn a_truncation_waits_for_space() {
     let mut fixture = Fixture::new();
     let open = fixture.open();
     put_numbered(&open, 0..5, 1);
@@ -935,7 +935,7 @@ fn a_deferred_write_that_cannot_be_done_at_once_is_left_to_the_thread() {
 
     fixture.faults.full.store(true, Ordering::Relaxed);
     let deferred = open.log.defer_write();
-    open.put(1, 1, &["no room"]);
+    open.put(1, 1, &["no space"]);
     assert!(deferred.is_small());
     deferred.write();
     assert!(!is_written());

@@ -10,7 +10,6 @@ use quorate_base::message::{Message, Record};
 use quorate_base::model::{LogIndex, PhysicalOffset, QueueId, QueueOffset, Term, Topic, system_topic};
 use tempfile::TempDir;
 
-use super::VerifiedEnd;
 use crate::*;
 
 const SEGMENT: u64 = 8192;
@@ -258,11 +257,11 @@ fn checksums_reach_their_files_while_the_log_grows_and_expire_with_it() {
     let mut fixture = Fixture::new(Mode::Raft);
     let mut bytes = Vec::new();
     quorate_base::message::encode_record(&Message::plain("T", 0, &text(0), ""), &mut bytes).unwrap();
-    let checksums = &fixture.store().integrity.checksums;
+    let checksums = &fixture.store().files.checksums;
     let positions = || (0..20).map(|number| PhysicalOffset(number * (1 << 20) + 77));
     positions().for_each(|position| checksums.put_records(position, &bytes));
     fixture.start();
-    let checksums = &fixture.store().integrity.checksums;
+    let checksums = &fixture.store().files.checksums;
     let known = || positions().filter(|position| checksums.reader().has_record(*position, &bytes)).count();
     assert!(known() >= 17, "{}", known());
     checksums.trim(PhysicalOffset(21 << 20));
@@ -436,7 +435,7 @@ fn the_scrub_rebuilds_queues_and_the_index() {
         for at in bytes.step_by(3) {
             flip(&path, at, 1);
             fixture.scrub();
-            fixture.store().index.flush().unwrap();
+            fixture.store().index().flush().unwrap();
             assert!(Disk::real().read(&path).unwrap() == good, "byte {at} of {}", path.display());
         }
     }
@@ -555,7 +554,7 @@ fn keys_survive_a_failed_sync_of_the_index() {
     fixture.store().flush_log().unwrap();
     let path = Disk::real().list(&fixture.path("index")).unwrap().remove(0);
     let old = Disk::real().read(&path).unwrap();
-    fixture.store().index.flush().unwrap();
+    fixture.store().index().flush().unwrap();
     let new = Disk::real().read(&path).unwrap();
     // The cache has the new content, and the disk the old one.
     Disk::real().open(&path, false).unwrap().write_all_at(&old, 0).unwrap();

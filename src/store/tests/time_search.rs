@@ -50,7 +50,7 @@ impl Fixture {
         let draft = Draft::new(&Message::plain(topic, 0, "body", "KEYS\u{1}key\u{2}")).unwrap();
         let len = draft.len();
         let appended = writer.append(&mut [draft]).remove(0).unwrap();
-        let bytes = store.log.segment(appended.position).unwrap().slice(appended.position, len).unwrap();
+        let bytes = store.log().segment(appended.position).unwrap().slice(appended.position, len).unwrap();
         committer.commit(appended.position, &bytes).unwrap();
         appended.store_timestamp
     }
@@ -244,7 +244,7 @@ fn the_checkpoint_keeps_apache_rocketmq_from_losing_keys_or_messages() {
     fixture.store().checkpoint_now().unwrap();
     fixture.send(1);
     fixture.store().flush_once().unwrap();
-    let checkpoint = fixture.store().checkpoint.state();
+    let checkpoint = fixture.store().files.checkpoint.state();
     assert!(checkpoint.queue_timestamp <= fixture.clock.now_ms(), "{checkpoint:?}");
     assert!(checkpoint.index_timestamp > START_MS + YEAR_MS, "{checkpoint:?}");
 }

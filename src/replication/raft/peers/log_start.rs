@@ -114,7 +114,7 @@ impl LogStart {
         let store = &self.context.shared.store;
         // Before the agreed start is read, so that a deletion never shows without the agreement that caused it.
         let start = self.own().0;
-        let (wish, leads) = (store.own_wish(), self.context.is_leader());
+        let (wish, leads) = (store.local_target(), self.context.is_leader());
         let known = lock(&self.known);
         RetentionReport {
             start,

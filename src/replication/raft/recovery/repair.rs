@@ -7,7 +7,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_base::model::LogIndex;
 use quorate_base::{error, info, warn};
-use quorate_store as store;
 use tokio::time::Instant;
 
 use crate::raft::context::Context;
@@ -65,7 +64,7 @@ async fn scrub_once(context: &Context) -> io::Result<()> {
             };
             match result {
                 // A lack of file descriptors or disk space is transient.
-                Err(store::Error::Full { .. }) => Ok((next, true)),
+                Err(error) if error.is_shortage() => Ok((next, true)),
                 result => result.map_err(io::Error::other),
             }
         });

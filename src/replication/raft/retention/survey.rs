@@ -139,7 +139,7 @@ impl<'a> Surveyor<'a> {
         log_start.surveyed(survey.starts(), survey.gone());
         context.connections.allow_snapshots(log_start.is_complete());
         let wanted = survey.wanted();
-        context.shared.store.set_group_wish(wanted, survey.depends_on_full_disk(context.id()));
+        context.shared.store.set_group_target(wanted, survey.depends_on_full_disk(context.id()));
         if let Some(limit) = self.deletion_limit(&survey, wanted) {
             log_start.agree(wanted.position.0.min(limit), wanted.forced);
         }
@@ -219,7 +219,7 @@ impl<'a> Surveyor<'a> {
 
     fn warn_if_outvoted(&mut self, wanted: WantedStart) {
         let start = self.log_start.own();
-        let is_outvoted = self.context.shared.store.own_wish().is_some_and(|wish| wish.forced)
+        let is_outvoted = self.context.shared.store.local_target().is_some_and(|wish| wish.forced)
             && wanted.position.max(self.log_start.agreed()) <= start;
         if is_outvoted && !self.was_outvoted {
             warn!(

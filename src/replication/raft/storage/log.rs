@@ -1,6 +1,6 @@
 //! openraft's log storage over the CommitLog.
 //!
-//! `append` runs on the Raft task and does no I/O; see `store/entry/log.rs`. Entries that are no longer in memory are read on a
+//! `append` runs on the Raft task and does no I/O; see `store/api/entry_log/`. Entries that are no longer in memory are read on a
 //! blocking thread.
 
 use std::fmt::Debug;
@@ -239,8 +239,10 @@ impl Log {
     ) -> io::Result<T> {
         loop {
             match self.on_disk(read).await? {
-                Err(quorate_store::Error::Damaged { .. } | quorate_store::Error::Full { .. })
-                    if !self.0.stopped.load(Ordering::SeqCst) && self.0.store.failure().is_none() => {}
+                Err(error)
+                    if (error.is_shortage() || matches!(error, quorate_store::Error::Damaged { .. }))
+                        && !self.0.stopped.load(Ordering::SeqCst)
+                        && self.0.store.failure().is_none() => {}
                 other_result => return other_result.map_err(other),
             }
             tokio::time::sleep(REPAIR_POLL).await;

@@ -19,7 +19,9 @@ use quorate_base::metrics::Histogram;
 use quorate_base::model::{LogIndex, PhysicalOffset, QueueOffset, Topic};
 use quorate_base::{error, info, warn};
 use quorate_metadata::{Metadata, MetadataCommand, MetadataImage};
-use quorate_store::{Check, Committer, ConsumeQueue, EntryHead, EntryLog, Store, StoredEntry, decode_head};
+use quorate_store::{
+    Check, Committer, ConsumeQueue, EntryHead, EntryLog, Shortage, Store, StoredEntry, decode_head,
+};
 use tokio::sync::{oneshot, watch};
 
 use super::blocking::{blocking, tell, wait};
@@ -638,23 +640,23 @@ impl<'a> RoomWait<'a> {
 
     /// Waits a moment if that was all that was wrong, and the replica is not to stop; else gives the error back.
     async fn wait(&mut self, error: io::Error) -> io::Result<()> {
-        if !is_full(&error) || self.shared.entries.hurries() {
+        let Some(shortage) = shortage_of(&error).filter(|_| !self.shared.entries.hurries()) else {
             return Err(error);
-        }
+        };
         self.waiting.get_or_insert_with(|| {
             let error = match error.raw_os_error() {
-                Some(_) => self.shared.store.lack_of_room(error).to_string(),
+                Some(_) => self.shared.store.raft_state_error(error).to_string(),
                 None => error.to_string(),
             };
-            error!(%error, "cannot apply entries; waiting for {}", quorate_store::shortage(&error));
-            self.shared.store.wait_for_room(&error)
+            error!(%error, "cannot apply entries; waiting for {shortage}");
+            self.shared.store.wait_for(shortage, &error)
         });
         tokio::time::sleep(FULL_WAIT).await;
         Ok(())
     }
 }
 
-fn is_full(error: &io::Error) -> bool {
+fn shortage_of(error: &io::Error) -> Option<Shortage> {
     let store = error.get_ref().and_then(|inner| inner.downcast_ref::<quorate_store::Error>());
-    lacks_room(error) || matches!(store, Some(quorate_store::Error::Full { .. }))
+    Shortage::of(error).or_else(|| store?.shortage())
 }

@@ -65,12 +65,12 @@ async fn conditions_of_single_replicas_delete_nothing_until_a_majority_has_one_a
     fill_disk(&cluster.node(leader));
     assert_start_stays(&cluster, 0).await;
     empty_disk(&cluster.node(leader));
-    eventually("the wish ends", || cluster.node(leader).store().own_wish().is_none().then_some(())).await;
+    eventually("the wish ends", || cluster.node(leader).store().local_target().is_none().then_some(())).await;
 
     // A clock that is a year ahead, and an operator's request.
     cluster.clocks[one].jump_ms(365 * 86_400_000);
     cluster.node(one).store().delete_old_segments().unwrap();
-    assert!(cluster.node(one).store().own_wish().is_some());
+    assert!(cluster.node(one).store().local_target().is_some());
     assert_start_stays(&cluster, 0).await;
 
     fill_disk(&cluster.node(other));

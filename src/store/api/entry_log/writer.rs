@@ -10,7 +10,12 @@ use quorate_base::model::PhysicalOffset;
 use quorate_base::{error, info};
 
 use super::zeros::zeros_ahead;
-use crate::{Error, INLINE_BYTES_MAX, InlineWrites, Result, Store, shortage};
+use crate::api::store::Store;
+use crate::common::inline::{INLINE_BYTES_MAX, InlineWrites};
+use crate::files::truncate::truncate_written;
+use crate::{Error, Result};
+
+const LOG_TARGET: &str = "quorate::store::entry::writer";
 
 /// Told once what became of a write, on the thread that wrote or synced it. Must be quick.
 pub type Flushed = Box<dyn FnOnce(std::result::Result<(), String>) + Send>;
@@ -32,7 +37,7 @@ pub(crate) enum Job {
 pub(crate) struct EntryWriter {
     jobs: Arc<Queue<Job>>,
     syncs: Arc<Queue<Flushed>>,
-    /// Nobody waits for room on the disk any more.
+    /// Nobody waits for space on the disk any more.
     hurries: Arc<AtomicBool>,
     /// Held by whoever writes.
     end: Arc<Mutex<Writer>>,
@@ -95,7 +100,7 @@ impl EntryWriter {
         }
     }
 
-    /// What finds no room on the disk fails from now on.
+    /// What finds no space on the disk fails from now on.
     pub(crate) fn hurry(&self) {
         self.hurries.store(true, Ordering::Release);
     }
@@ -136,7 +141,7 @@ impl DeferredWrite {
         are_small(&lock(&self.jobs.waiting).items)
     }
 
-    /// Does the pending jobs if they are small, and the disk is fast and has room. Blocks on the disk, but never for a sync.
+    /// Does the pending jobs if they are small, and the disk is fast and has space. Blocks on the disk, but never for a sync.
     pub fn write(self) {
         if let Ok(mut end) = self.end.try_lock() {
             let store = Arc::clone(&end.store);
@@ -228,7 +233,7 @@ fn spawn(
     let broken = Arc::clone(store);
     let work = Box::new(move || poison_on_panic(&broken, &mut turn).unwrap_or(Turn::Over));
     let thread = store.threads().start(name, bell, work);
-    thread.map_err(|error| Error::io("start thread for", &store.config.root, error))
+    thread.map_err(|error| Error::io("start thread for", &store.files.config.root, error))
 }
 
 fn poison_on_panic<T>(store: &Store, work: impl FnOnce() -> T) -> Option<T> {
@@ -261,11 +266,11 @@ impl Writer {
     }
 
     fn write_inline(&mut self) {
-        let clock = self.store.clock.clone();
+        let clock = self.store.files.clock.clone();
         if self.failure.is_some()
             || self.stale_until > 0
             || self.inline.are_slow(&clock)
-            || self.store.is_waited_for_room()
+            || self.store.is_out_of_space()
         {
             return;
         }
@@ -283,8 +288,10 @@ impl Writer {
         });
         match self.write_once(&run.collect::<Vec<_>>()) {
             Ok(()) => jobs.retain(|job| !matches!(job, Job::Write { .. })),
-            // Only the thread waits for room.
-            Err(Error::Full { .. }) => return drop(lock(&self.jobs.waiting).items.splice(..0, jobs)),
+            // Only the thread waits for space.
+            Err(error) if error.is_shortage() => {
+                return drop(lock(&self.jobs.waiting).items.splice(..0, jobs));
+            }
             Err(error) => self.fail(&error),
         }
         self.carry_out_or_fail(jobs);
@@ -339,10 +346,10 @@ impl Writer {
             self.leave_out_stale(run);
         }
         if run.is_empty() {
-            self.store.log.set_written(end);
+            self.store.files.log.set_written(end);
             return Ok(());
         }
-        self.with_room(|| self.write_once(run))?;
+        self.with_space(|| self.write_once(run))?;
         run.clear();
         Ok(())
     }
@@ -350,7 +357,7 @@ impl Writer {
     fn write_once(&self, run: &[(PhysicalOffset, Bytes)]) -> Result<()> {
         let (Some(&(start, _)), Some((last, last_bytes))) = (run.first(), run.last()) else { return Ok(()) };
         let segment = self.store.ensure_segment_of(start)?;
-        let started = self.store.clock.instant();
+        let started = self.store.files.clock.instant();
         let mut parts: Vec<&[u8]> = run.iter().map(|(_, bytes)| &bytes[..]).collect();
         let end = last.plus(last_bytes.len() as u64);
         if self.syncs.is_some() {
@@ -360,8 +367,8 @@ impl Writer {
             .file()
             .write_all_vectored_at(&parts, start.0 - segment.base().0)
             .map_err(|error| Error::io("write segment", segment.path(), error))?;
-        self.store.latencies.write.observe(self.store.clock.elapsed(started));
-        self.store.log.set_written(end);
+        self.store.files.latencies.write.observe(self.store.files.clock.elapsed(started));
+        self.store.files.log.set_written(end);
         Ok(())
     }
 
@@ -376,32 +383,32 @@ impl Writer {
 
     /// Fills the rest of a segment.
     fn fill(&self, at: PhysicalOffset) -> Result<()> {
-        self.with_room(|| self.store.ensure_segment_of(at)?.fill_from(at))?;
-        self.store.log.set_written(self.store.segment_end(at));
+        self.with_space(|| self.store.ensure_segment_of(at)?.fill_from(at))?;
+        self.store.files.log.set_written(self.store.files.segment_end(at));
         Ok(())
     }
 
-    /// Tries until the disk has room, or the replica is about to stop: an entry that has its place must not be lost for the group.
-    fn with_room(&self, mut write: impl FnMut() -> Result<()>) -> Result<()> {
+    /// Tries until the disk has space, or the replica is about to stop: an entry that has its place must not be lost for the group.
+    fn with_space(&self, mut write: impl FnMut() -> Result<()>) -> Result<()> {
         let hurries = || self.hurries.load(Ordering::Acquire);
-        let may_wait = || self.store.pressing.load(Ordering::SeqCst) == 0 && !hurries();
-        while self.store.is_waited_for_room() && may_wait() {
+        let may_wait = || !self.store.space.has_urgent_writes() && !hurries();
+        while self.store.is_out_of_space() && may_wait() {
             std::thread::sleep(FULL_WAIT);
         }
         let mut waiting = None;
         loop {
             match write() {
-                Err(error @ Error::Full { .. }) if !hurries() => {
+                Err(error) if error.is_shortage() && !hurries() => {
                     waiting.get_or_insert_with(|| {
-                        let resource = shortage(&error.to_string());
-                        error!(%error, "cannot write the log; waiting for {resource}");
-                        self.store.wait_for_room(&error)
+                        let resource = error.shortage().unwrap_or_default();
+                        error!(target: LOG_TARGET, %error, "cannot write the log; waiting for {resource}");
+                        self.store.wait_for(resource, &error)
                     });
                     std::thread::sleep(FULL_WAIT);
                 }
                 other => {
                     if waiting.is_some() && other.is_ok() {
-                        info!("log writes resumed");
+                        info!(target: LOG_TARGET, "log writes resumed");
                     }
                     return other;
                 }
@@ -422,11 +429,11 @@ impl Writer {
                 None => tell(Ok(())),
             },
             Job::Truncate { to, done } if KnownBad::TruncationNotWritten.is_on() => {
-                self.stale_until = self.store.log.written().0;
-                self.store.log.unwrite(to);
+                self.stale_until = self.store.files.log.written().0;
+                self.store.files.log.unwrite(to);
                 done(Ok(()));
             }
-            Job::Truncate { to, done } => match self.with_room(|| self.store.cut_written(to)) {
+            Job::Truncate { to, done } => match self.with_space(|| truncate_written(&self.store.files, to)) {
                 Ok(()) => done(Ok(())),
                 Err(error) => {
                     done(Err(error.to_string()));

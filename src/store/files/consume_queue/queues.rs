@@ -9,13 +9,9 @@ use quorate_base::env::{Disk, read_lock, write_lock};
 use quorate_base::model::{PhysicalOffset, QueueId, QueueOffset, Topic, system_topic};
 
 use super::{ConsumeQueue, ENTRY_BYTES, ENTRY_LEN, LOOKED_AT, QueueEntry};
-use crate::segment::base_of;
+use crate::files::segment::base_of;
+use crate::record::has_queue;
 use crate::{Error, Result};
-
-/// No topic has more queues; bounds the table against a folder with a huge number as its name.
-const QUEUES_MAX: u32 = 1 << 20;
-/// Longest name of a folder.
-const NAME_MAX: usize = 255;
 
 /// The next offset of a queue.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -131,9 +127,9 @@ impl ConsumeQueues {
         for (.., queue) in self.all() {
             queue.lock().active = false;
             match queue.flush() {
-                // A start makes room later.
-                Ok(_) | Err(Error::Full { .. }) => {}
-                Err(error) => return Err(error),
+                // A start makes space later.
+                Err(error) if error.is_shortage() => {}
+                flushed => drop(flushed?),
             }
         }
         Ok(())
@@ -145,7 +141,7 @@ impl ConsumeQueues {
         for (.., queue) in queues {
             match queue.keep_end() {
                 // A broker can stop without that.
-                Err(Error::Full { .. }) => return Ok(()),
+                Err(error) if error.is_shortage() => return Ok(()),
                 kept => kept?,
             }
         }
@@ -355,13 +351,6 @@ pub(crate) fn list_found(disk: &Disk, found: &Path) -> Result<Vec<PathBuf>> {
 
 fn list(disk: &Disk, folder: &Path) -> Result<Vec<PathBuf>> {
     disk.list(folder).map_err(|error| Error::io("list", folder, error))
-}
-
-/// Returns whether there can be a queue of that number of that topic. The name of a topic is that of a folder, so one
-/// that leads elsewhere has no queues, whoever wrote it into a record or wants it deleted.
-pub(crate) fn has_queue(topic: &str, queue_id: u32) -> bool {
-    let is_name = !matches!(topic, "" | "." | "..") && !topic.contains(['/', '\0']);
-    is_name && topic.len() <= NAME_MAX && queue_id < QUEUES_MAX
 }
 
 fn name_of(path: &Path) -> Option<&str> {

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use quorate_base::message::Record;
 use quorate_base::model::PhysicalOffset;
 
-use super::{ENTRY_LEN, Entry, Index, IndexFile, LOADED_SLOTS, SLOT_LEN, seconds_since};
+use super::Index;
+use super::file::{ENTRY_LEN, Entry, IndexFile, LOADED_SLOTS, SLOT_LEN, seconds_since};
 use crate::{Error, Result};
 
 /// Entries that are read together.

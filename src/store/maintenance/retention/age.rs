@@ -2,40 +2,38 @@
 
 use std::io::ErrorKind;
 
-use crate::clock_steps::is_step;
-use crate::segment::Segment;
-use crate::{Error, Result, Store};
+use crate::files::Files;
+use crate::files::clock_steps::is_step;
+use crate::files::segment::Segment;
+use crate::{Error, Result};
 
-impl Store {
-    /// Returns when a segment was last written, or `None` if its file is gone.
-    pub(super) fn last_written_ms(&self, segment: &Segment) -> Result<Option<i64>> {
-        let Some(mut written_ms) = self.modified_ms(segment)? else { return Ok(None) };
-        let now_ms = self.clock.now_ms();
-        if is_step(written_ms, now_ms) {
-            // A time in the future would keep this segment and all later ones. They were written after it.
-            for later in self.log.segments().iter().filter(|later| later.base() > segment.base()) {
-                if let Some(later_ms) =
-                    self.modified_ms(later)?.filter(|later_ms| !is_step(*later_ms, now_ms))
-                {
-                    written_ms = later_ms;
-                    break;
-                }
+/// Returns when a segment was last written, or `None` if its file is gone.
+pub(super) fn last_written_ms(files: &Files, segment: &Segment) -> Result<Option<i64>> {
+    let Some(mut written_ms) = modified_ms(files, segment)? else { return Ok(None) };
+    let now_ms = files.clock.now_ms();
+    if is_step(written_ms, now_ms) {
+        // A time in the future would keep this segment and all later ones. They were written after it.
+        for later in files.log.segments().iter().filter(|later| later.base() > segment.base()) {
+            if let Some(later_ms) = modified_ms(files, later)?.filter(|later_ms| !is_step(*later_ms, now_ms))
+            {
+                written_ms = later_ms;
+                break;
             }
         }
-        for step in self.clock_steps.all() {
-            // A clock that was behind would make the segment expire early.
-            if step.was_behind && step.position <= segment.end().0 && !is_step(step.to_ms, written_ms) {
-                written_ms = written_ms.max(step.from_ms);
-            }
-        }
-        Ok(Some(written_ms))
     }
-
-    fn modified_ms(&self, segment: &Segment) -> Result<Option<i64>> {
-        match self.disk.modified_ms(segment.path()) {
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-            modified => modified.map(Some).map_err(|error| Error::io("stat segment", segment.path(), error)),
+    for step in files.clock_steps.all() {
+        // A clock that was behind would make the segment expire early.
+        if step.was_behind && step.position <= segment.end().0 && !is_step(step.to_ms, written_ms) {
+            written_ms = written_ms.max(step.from_ms);
         }
+    }
+    Ok(Some(written_ms))
+}
+
+fn modified_ms(files: &Files, segment: &Segment) -> Result<Option<i64>> {
+    match files.disk.modified_ms(segment.path()) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        modified => modified.map(Some).map_err(|error| Error::io("stat segment", segment.path(), error)),
     }
 }
 
@@ -65,12 +63,12 @@ mod tests {
                 let len = draft.len();
                 let position = writer.append(&mut [draft]).remove(0).unwrap().position;
                 committer
-                    .commit(position, &store.log.segment(position).unwrap().slice(position, len).unwrap())
+                    .commit(position, &store.log().segment(position).unwrap().slice(position, len).unwrap())
                     .unwrap();
             }
             store.checkpoint_now().unwrap();
             for (segment, time_ms) in
-                store.log.segments().iter().zip([START_MS + error_ms, START_MS, START_MS])
+                store.log().segments().iter().zip([START_MS + error_ms, START_MS, START_MS])
             {
                 let time = Timespec { tv_sec: time_ms / 1000, tv_nsec: 0 };
                 let times = Timestamps { last_access: time, last_modification: time };

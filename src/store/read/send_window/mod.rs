@@ -13,7 +13,7 @@ use quorate_base::env::{Clock, lock};
 use quorate_base::message::Record;
 use quorate_base::model::PhysicalOffset;
 
-use super::{SendKey, SendMark};
+use crate::record::send_mark::{SendKey, SendMark};
 
 /// How long a send is remembered, unless `RECENT` is full.
 const WINDOW_MS: i64 = 60_000;
@@ -132,12 +132,12 @@ pub struct SendWindow {
 }
 
 impl SendWindow {
-    pub(super) fn new(clock: &Clock) -> Self {
+    pub(crate) fn new(clock: &Clock) -> Self {
         Self { tables: Mutex::new(Tables::new()), clock: clock.clone(), opened: clock.instant() }
     }
 
     /// Adds a committed record if it is marked.
-    pub(super) fn observe(&self, record: &Record<'_>) {
+    pub(crate) fn observe(&self, record: &Record<'_>) {
         if let Some(mark) = SendMark::decode(record.prepared_transaction_offset) {
             self.lock().insert(mark, record.physical_offset, self.now_ms());
         }
@@ -189,12 +189,12 @@ impl SendWindow {
     }
 
     /// Records that the log has skipped records, which may include any send that is committed by now.
-    pub(super) fn note_gap(&self) {
+    pub(crate) fn note_gap(&self) {
         self.lock().recent.forgotten_ms = self.now_ms();
     }
 
     /// Frees the memory of expired sends.
-    pub(super) fn expire(&self) {
+    pub(crate) fn expire(&self) {
         self.lock().recent.trim(self.now_ms());
     }
 

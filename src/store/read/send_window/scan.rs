@@ -2,29 +2,33 @@
 
 use std::cmp::Reverse;
 
-use bytes::Bytes;
-use quorate_base::message::{Record, RecordError};
+use quorate_base::message::RecordError;
 use quorate_base::model::{PhysicalOffset, QueueOffset, system_topic};
 use quorate_base::warn;
 
 use super::{SendWindow, Tables, WINDOW_MS};
-use crate::clock_steps::SKEW_MAX_MS;
-use crate::{Boundary, Result, SendMark, Store};
+use crate::Result;
+use crate::files::Files;
+use crate::files::clock_steps::SKEW_MAX_MS;
+use crate::files::dispatch::Dispatcher;
+use crate::integrity::Verifier;
+use crate::read::{Boundary, Reader};
+use crate::record::send_mark::SendMark;
 
-impl Store {
-    /// The window is complete only after [`Store::load_send_window`].
-    #[doc(hidden)]
-    pub fn send_window(&self) -> &SendWindow {
-        &self.send_window
-    }
+const LOG_TARGET: &str = "quorate::store::send_window::scan";
 
-    /// Adds the sends that were stored before the store was opened. Blocks on the disk.
-    #[doc(hidden)]
-    pub fn load_send_window(&self) {
-        let window = &self.send_window;
+impl SendWindow {
+    pub(crate) fn load(
+        &self,
+        files: &Files,
+        dispatcher: &Dispatcher,
+        verifier: &Verifier,
+        reader: &Reader<'_>,
+    ) {
         let mut older = Tables::new();
-        let scanned = (window.now_ms() <= WINDOW_MS).then(|| self.scan_sends(&mut older));
-        let (mut tables, now_ms) = (window.lock(), window.now_ms());
+        let scanned = (self.now_ms() <= WINDOW_MS)
+            .then(|| self.scan_sends(files, dispatcher, verifier, reader, &mut older));
+        let (mut tables, now_ms) = (self.lock(), self.now_ms());
         match scanned {
             Some(Ok(end_ms)) => {
                 tables.recent.prepend(older.recent, now_ms - end_ms, now_ms);
@@ -32,50 +36,31 @@ impl Store {
                 return;
             }
             Some(Err(error)) => {
-                warn!(%error, "cannot read the end of the log; replays of sends from before the restart are rejected");
+                warn!(target: LOG_TARGET, %error, "cannot read the end of the log; replays of sends from before the restart are rejected");
             }
             None => {}
         }
         tables.recent.forgotten_ms = tables.recent.forgotten_ms.max(0);
     }
 
-    /// Returns the wanted records from a position on, or `None` if more than `bytes_max` follow it. Blocks on the disk.
-    #[doc(hidden)]
-    pub fn search_log(
-        &self,
-        from: PhysicalOffset,
-        bytes_max: u64,
-        is_wanted: impl Fn(&Record<'_>) -> bool,
-    ) -> Result<Option<Vec<Bytes>>> {
-        let end = self.dispatched();
-        if end.0.saturating_sub(from.0) > bytes_max {
-            return Ok(None);
-        }
-        let mut positions = Vec::new();
-        let (reached, _) = self.scan_log(from, end, |record| {
-            if record.physical_offset >= end {
-                return Ok(Err(RecordError::Short));
-            }
-            positions.extend(is_wanted(record).then_some(record.physical_offset));
-            Ok(Ok(()))
-        })?;
-        if reached < end {
-            return Ok(None);
-        }
-        positions.into_iter().map(|position| self.record_at(position)).collect()
-    }
-
     /// Reads the marks at the end of the log into `tables`. Their times count from the first record that is read, and the
     /// result is the time of the last one.
-    fn scan_sends(&self, tables: &mut Tables) -> Result<i64> {
-        let dispatched = self.dispatched();
-        let end = self.send_window.lock().first.map_or(dispatched, |first| first.min(dispatched));
-        let start = self.send_window_start()?;
+    fn scan_sends(
+        &self,
+        files: &Files,
+        dispatcher: &Dispatcher,
+        verifier: &Verifier,
+        reader: &Reader<'_>,
+        tables: &mut Tables,
+    ) -> Result<i64> {
+        let dispatched = dispatcher.position();
+        let end = self.lock().first.map_or(dispatched, |first| first.min(dispatched));
+        let start = send_window_start(files, reader)?;
         if start.0 > 0 {
             tables.recent.forgotten_ms = 0;
         }
         let (mut previous_ms, mut elapsed_ms) = (None, 0);
-        let (reached, error) = self.scan_log(start, end, |record| {
+        let (reached, error) = verifier.scan_log(files, start, end, |record| {
             if record.physical_offset >= dispatched {
                 return Ok(Err(RecordError::Short));
             }
@@ -92,43 +77,43 @@ impl Store {
             Ok(Ok(()))
         })?;
         match error {
-            Some(error) if reached < end => Err(self.corrupt(reached, error)),
+            Some(error) if reached < end => Err(verifier.corrupt(reached, error)),
             _ => Ok(elapsed_ms),
         }
     }
+}
 
-    /// Returns the position of a record that is `WINDOW_MS` older than the last one, or the start of the log.
-    ///
-    /// Goes back in several steps, so that a jump of the clock shortens only one of them.
-    fn send_window_start(&self) -> Result<PhysicalOffset> {
-        let mut queues = Vec::new();
-        for (topic, queue_id, queue) in self.queues.all() {
-            // In a Raft log, the entry records alone cover all messages.
-            if (!self.entries || topic.as_str() == system_topic::RAFT_LOG)
-                && let Some(last) = queue.entry(QueueOffset(queue.max_offset().0.saturating_sub(1)))?
-            {
-                queues.push((last.position, topic, queue_id, queue));
-            }
+/// Returns the position of a record that is `WINDOW_MS` older than the last one, or the start of the log.
+///
+/// Goes back in several steps, so that a jump of the clock shortens only one of them.
+fn send_window_start(files: &Files, reader: &Reader<'_>) -> Result<PhysicalOffset> {
+    let mut queues = Vec::new();
+    for (topic, queue_id, queue) in files.queues.all() {
+        // In a Raft log, the entry records alone cover all messages.
+        if (!files.entries || topic.as_str() == system_topic::RAFT_LOG)
+            && let Some(last) = queue.entry(QueueOffset(queue.max_offset().0.saturating_sub(1)))?
+        {
+            queues.push((last.position, topic, queue_id, queue));
         }
-        queues.sort_unstable_by_key(|(last, ..)| Reverse(*last));
-        let min = self.log.min();
-        let mut start = queues.first().map_or(min, |(last, ..)| *last);
-        for _ in 0..WINDOW_MS / SKEW_MAX_MS {
-            let Some(start_ms) = self.store_timestamp(start) else { return Ok(min) };
-            let mut earlier = min;
-            for (last, topic, queue_id, queue) in &queues {
-                if *last <= earlier {
-                    break;
-                }
-                let next = self.offset_by_time(topic, *queue_id, start_ms - SKEW_MAX_MS, Boundary::Lower)?;
-                if let Some(offset) = next.0.checked_sub(1)
-                    && let Some(entry) = queue.entry(QueueOffset(offset))?
-                {
-                    earlier = earlier.max(entry.position);
-                }
-            }
-            start = start.min(earlier);
-        }
-        Ok(start)
     }
+    queues.sort_unstable_by_key(|(last, ..)| Reverse(*last));
+    let min = files.log.min();
+    let mut start = queues.first().map_or(min, |(last, ..)| *last);
+    for _ in 0..WINDOW_MS / SKEW_MAX_MS {
+        let Some(start_ms) = files.store_timestamp(start) else { return Ok(min) };
+        let mut earlier = min;
+        for (last, topic, queue_id, queue) in &queues {
+            if *last <= earlier {
+                break;
+            }
+            let next = reader.offset_by_time(topic, *queue_id, start_ms - SKEW_MAX_MS, Boundary::Lower)?;
+            if let Some(offset) = next.0.checked_sub(1)
+                && let Some(entry) = queue.entry(QueueOffset(offset))?
+            {
+                earlier = earlier.max(entry.position);
+            }
+        }
+        start = start.min(earlier);
+    }
+    Ok(start)
 }

@@ -621,7 +621,7 @@ async fn a_replica_that_opens_on_a_full_disk_keeps_its_log() {
     let faults = Arc::new(Faults::default());
     faults.used_percent.store(95, Ordering::Relaxed);
     let mut replica = Replica::open(&root, &faults).unwrap();
-    assert!(replica.store.own_wish().is_some_and(|wish| wish.forced));
+    assert!(replica.store.local_target().is_some_and(|wish| wish.forced));
     assert_eq!(replica.store.log().min().0, 0);
     assert_eq!(replica.log.get_log_state().await.unwrap().last_purged_log_id, None);
     check_applied(&replica, &history, 0);

@@ -1,0 +1,191 @@
+//! The methods of [`Store`] for disk space and retention.
+
+use quorate_base::env::UnderWay;
+use quorate_base::model::PhysicalOffset;
+
+use super::store::Store;
+use crate::common::error::Shortage;
+use crate::common::retention::Retention;
+use crate::maintenance::retention::bounds::WantedStart;
+use crate::maintenance::space::used_ratio_of;
+use crate::record::draft::Draft;
+use crate::{Error, Result};
+
+impl Store {
+    /// Registers a write that waits for disk space, until the guard is dropped. Meanwhile a Raft log writes no entries, except
+    /// under [`Store::press`], because they would be acknowledged and accumulate.
+    pub fn wait_for_room(&self, error: &dyn std::fmt::Display) -> UnderWay<'_> {
+        self.wait_for(Shortage::DiskSpace, error)
+    }
+
+    /// Describes an error of the operating system that [`quorate_base::env::lacks_room`].
+    #[doc(hidden)]
+    pub fn raft_state_error(&self, error: std::io::Error) -> Error {
+        Error::io("write Raft state", &self.files.config.root, error)
+    }
+
+    /// Fails with the disk usage and a remedy if the disk is too full for more messages.
+    pub fn check_room(&self) -> Result<()> {
+        if self.is_full() {
+            self.space.reject(&self.files, self.cleaner.retention().warning_percent)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Rejects a draft if the disk is too full for it.
+    #[doc(hidden)]
+    pub fn check_space_for(&self, draft: &Draft) -> Result<()> {
+        if self.space.fits_reserve(draft.reserve) { Ok(()) } else { self.check_room() }
+    }
+
+    /// Returns the used share of the log's disk, 0.0 to 1.0.
+    pub fn used_ratio(&self) -> Result<f64> {
+        used_ratio_of(&self.files, &self.files.config.commit_log)
+    }
+
+    /// Runs one retention check: starts or stops rejecting messages, and deletes eligible segments.
+    pub fn clean(&self) -> Result<()> {
+        self.cleaner.clean(&self.files, &self.space)
+    }
+
+    /// Deletes the segments that are older than the reserved time, at any hour. Returns how many.
+    ///
+    /// Segments that are held, or that a Raft group has to agree on, follow if that becomes possible within a minute.
+    pub fn delete_old_segments(&self) -> Result<usize> {
+        self.cleaner.delete_old_segments(&self.files)
+    }
+
+    /// Sets the oldest position that the broker still has to deliver. `None` means that nothing is pending.
+    ///
+    /// - Only segments that end at or below `position` are deleted, by age or by force. The store never overrides the hold: to
+    ///   keep the disk from filling, the caller watches [`Store::wanted_start`], copies pending records forward or gives them up,
+    ///   and then raises the hold. Deletion follows at the next retention check (`cleanResourceInterval`), or within about a second
+    ///   in a Raft group.
+    /// - Each call replaces the previous one. The hold may move backwards, but that does not cancel a deletion that is already
+    ///   decided. The call does not block on the disk.
+    /// - The hold is not persisted. A store starts without one, unless it was opened with [`crate::Listener::holding_log`]. Then
+    ///   it deletes nothing, not even while it opens, until the first call. A slave delivers nothing, so it must either not be
+    ///   opened that way or call this with `None`.
+    /// - In a Raft group only the leader's hold counts, and it binds all replicas. A store opened with `holding_log` forgets its
+    ///   hold at every role change, and the group deletes nothing more until the new leader has called this. So call it
+    ///   periodically while leading, and only with a value that covers the whole committed log.
+    /// - One exception prevents a deadlock: a group that is out of disk space and cannot elect a leader deletes without a hold,
+    ///   but only what is in the tier if it has one.
+    ///   Callers must therefore tolerate pending records below the start of the log.
+    #[doc(hidden)]
+    pub fn hold_from(&self, position: Option<PhysicalOffset>) {
+        self.cleaner.hold_from(position);
+    }
+
+    /// Returns where retention would start the log if there were no hold, as of its last check.
+    ///
+    /// In a Raft group this is what a majority wants, and it is meaningful only on the leader. The position is never below the start
+    /// of the log. It falls back when the cause ends, for example when disk space is freed.
+    #[doc(hidden)]
+    pub fn wanted_start(&self) -> WantedStart {
+        self.cleaner.wanted_start(&self.files)
+    }
+
+    /// Returns how far this store alone would delete, if it would delete anything.
+    #[doc(hidden)]
+    pub fn local_target(&self) -> Option<WantedStart> {
+        self.cleaner.local_target(&self.files)
+    }
+
+    /// Records what a majority of the Raft group wants, for [`Store::wanted_start`], and whether every majority includes
+    /// another replica that is short of disk space.
+    #[doc(hidden)]
+    pub fn set_group_target(&self, wanted: WantedStart, peers_lack_space: bool) {
+        self.cleaner.set_group_target(wanted, peers_lack_space);
+    }
+
+    /// Returns whether disk usage, here or in the Raft group, forces a deletion or is about to stop sends.
+    #[doc(hidden)]
+    pub fn is_under_disk_pressure(&self) -> bool {
+        self.cleaner.is_under_disk_pressure(&self.files, &self.space)
+    }
+
+    /// Records that the Raft group deletes the log below `position` because of disk usage.
+    #[doc(hidden)]
+    pub fn set_forced_below(&self, position: PhysicalOffset) {
+        self.cleaner.set_forced_below(position);
+    }
+
+    /// Resets the hold to what it was when the store was opened.
+    #[doc(hidden)]
+    pub fn forget_hold(&self) {
+        self.cleaner.forget_hold();
+    }
+
+    /// Returns the position below which the hold allows deletion, or `None` while the broker has not reported its hold.
+    #[doc(hidden)]
+    pub fn released_below(&self) -> Option<PhysicalOffset> {
+        self.cleaner.released_below()
+    }
+
+    /// Returns how many segments were deleted before they expired since the store was opened.
+    #[doc(hidden)]
+    pub fn forced_deletions(&self) -> u64 {
+        self.cleaner.forced_deletions()
+    }
+
+    /// Takes what belongs to deleted segments out of the ConsumeQueues and the Index. Blocks on the disk.
+    pub fn delete_expired_entries(&self) -> Result<()> {
+        self.cleaner.delete_expired_entries(&self.files)
+    }
+
+    /// Returns how far this store would delete the log by its age and by disk usage. A Raft log is deleted only as far as the group
+    /// agrees.
+    pub fn wanted_min(&self) -> PhysicalOffset {
+        self.cleaner.wanted_min()
+    }
+
+    /// Like [`Store::set_retention`], but a change also cancels the deletions that the old settings selected.
+    pub fn change_retention(&self, retention: Retention) {
+        self.cleaner.change_retention(retention);
+    }
+
+    /// Deletes the segments that end at or below `min`. Blocks on the disk.
+    pub fn delete_below(&self, min: PhysicalOffset) -> Result<usize> {
+        self.cleaner.delete_below(&self.files, min)
+    }
+
+    /// Returns whether the disk is too full to take more messages.
+    pub fn is_full(&self) -> bool {
+        self.space.is_full()
+    }
+
+    /// Returns whether messages are rejected because the disk is full or the next segment does not fit.
+    pub fn refuses_messages(&self) -> bool {
+        self.space.refuses_messages()
+    }
+
+    /// Returns why messages are rejected, if they are. Does not touch the disk.
+    #[doc(hidden)]
+    pub fn refusal(&self) -> Option<String> {
+        self.space.refusal()
+    }
+
+    /// Returns whether a write is waiting for disk space or file descriptors.
+    #[doc(hidden)]
+    pub fn is_out_of_space(&self) -> bool {
+        self.space.is_out_of_space()
+    }
+
+    /// Like [`Store::wait_for_room`], for any resource.
+    #[doc(hidden)]
+    pub fn wait_for(&self, shortage: Shortage, error: &dyn std::fmt::Display) -> UnderWay<'_> {
+        self.space.wait_for(shortage, error)
+    }
+
+    /// Marks log writes as urgent until the guard is dropped, because they may free space, as a vote for another leader can.
+    pub fn press(&self) -> UnderWay<'_> {
+        self.space.begin_urgent_write()
+    }
+
+    /// Replaces the retention settings from the next check on. The check interval does not change.
+    pub fn set_retention(&self, retention: Retention) {
+        self.cleaner.set_retention(retention);
+    }
+}

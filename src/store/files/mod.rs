@@ -1,0 +1,195 @@
+//! The file formats, and [`Files`], which opens them together.
+
+pub(crate) mod batch_queues;
+pub(crate) mod checkpoint;
+pub(crate) mod checksums;
+pub(crate) mod clock_steps;
+pub(crate) mod commit_log;
+pub(crate) mod consume_queue;
+pub(crate) mod directory;
+pub(crate) mod dispatch;
+pub(crate) mod format;
+pub(crate) mod index;
+pub(crate) mod own_from;
+pub(crate) mod queue_ends;
+pub(crate) mod segment;
+pub(crate) mod truncate;
+
+use std::sync::{Arc, OnceLock};
+
+use quorate_base::env::{Clock, Disk, Lock};
+use quorate_base::message::Record;
+use quorate_base::metrics::Histogram;
+use quorate_base::model::{PhysicalOffset, QueueId, Topic, system_topic};
+use quorate_base::{error, warn};
+
+use self::batch_queues::refuse_batch_queues;
+use self::checkpoint::Checkpoint;
+use self::checksums::Checksums;
+use self::clock_steps::ClockSteps;
+use self::commit_log::CommitLog;
+use self::consume_queue::ConsumeQueue;
+use self::consume_queue::queues::{ConsumeQueues, entries_of_files};
+use self::directory::{lock_directories, open_segments};
+use self::format::check_format;
+use self::index::Index;
+use self::segment::Segment;
+use crate::common::config::StoreConfig;
+use crate::common::listener::{Event, Listener};
+use crate::{Error, Result};
+
+const LOG_TARGET: &str = "quorate::store::recovery";
+const STATE_LOG_TARGET: &str = "quorate::store::state";
+
+/// The open files of a store, which each synchronize themselves, and whether they may still be written.
+#[derive(Debug)]
+pub(crate) struct Files {
+    pub(crate) config: StoreConfig,
+    pub(crate) disk: Disk,
+    pub(crate) clock: Clock,
+    /// The log consists of Raft entries.
+    pub(crate) entries: bool,
+    pub(crate) log: CommitLog,
+    pub(crate) queues: ConsumeQueues,
+    pub(crate) index: Index,
+    pub(crate) checkpoint: Checkpoint,
+    pub(crate) clock_steps: ClockSteps,
+    pub(crate) checksums: Checksums,
+    pub(crate) latencies: Latencies,
+    pub(crate) listener: Listener,
+    failure: OnceLock<String>,
+    /// Keeps other brokers out of the directories. Dropped last.
+    _locks: Vec<Lock>,
+}
+
+/// How long the disk takes.
+#[derive(Debug)]
+pub struct Latencies {
+    /// One write of records, to the page cache.
+    pub write: Histogram,
+    /// One sync of all that was written since the last.
+    pub sync: Histogram,
+}
+
+impl Files {
+    /// Returns the end of the segment that `position` is in.
+    pub(crate) fn segment_end(&self, position: PhysicalOffset) -> PhysicalOffset {
+        let size = self.config.segment_bytes;
+        let origin = self.log.min().0 % size;
+        PhysicalOffset((position.0 - origin) / size * size + size + origin)
+    }
+
+    pub(crate) fn raft_queue(&self) -> Option<Arc<ConsumeQueue>> {
+        self.queues.get(&Topic::new(system_topic::RAFT_LOG), QueueId(0))
+    }
+
+    pub(crate) fn flush_log(&self) -> Result<PhysicalOffset> {
+        self.check_usable()?;
+        let started = self.clock.instant();
+        let dirty = self.log.flushed() < self.log.written();
+        let flushed = self.log.flush().inspect_err(|error| self.poison(error.to_string()));
+        if dirty {
+            self.latencies.sync.observe(self.clock.elapsed(started));
+        }
+        flushed
+    }
+
+    /// Syncs a repaired segment; a failure poisons the store. Blocks on the disk.
+    pub(crate) fn sync_repaired(&self, segment: &Segment) -> Result<()> {
+        self.log.sync(segment).inspect_err(|error| self.poison(error.to_string()))
+    }
+
+    /// Records that the store needs no recovery.
+    pub(crate) fn mark_closed(&self) -> Result<()> {
+        let abort = self.config.root.join("abort");
+        self.disk.remove(&abort).map_err(|error| Error::io("remove", &abort, error))
+    }
+
+    pub(crate) fn poison_unless_shortage(&self, error: &Error) {
+        if !error.is_shortage() {
+            self.poison(error.to_string());
+        }
+    }
+
+    pub(crate) fn store_timestamp(&self, position: PhysicalOffset) -> Option<i64> {
+        let bytes = self.log.bytes_of(position)?;
+        Some(Record::decode(&bytes).ok()?.store_timestamp)
+    }
+
+    pub(crate) fn open(
+        mut config: StoreConfig,
+        disk: Disk,
+        clock: Clock,
+        listener: Listener,
+        entries: bool,
+    ) -> Result<Self> {
+        let root = config.root.clone();
+        check_format(&root, &disk)?;
+        for folder in [&root, &config.commit_log] {
+            disk.make_folder(folder).map_err(|error| Error::io("create directory", folder, error))?;
+        }
+        let locks = lock_directories(&config, &disk)?;
+        let checkpoint = Checkpoint::open(root.join("checkpoint"), disk.clone())?;
+        let clock_steps = ClockSteps::open(root.join("clocksteps"), disk.clone(), &checkpoint.state())?;
+        let log = CommitLog::new(open_segments(&config, &disk)?, config.segment_bytes);
+        refuse_batch_queues(&root, &disk, log.min())?;
+        let queue_folder = root.join("consumequeue");
+        let of_files = entries_of_files(&disk, &queue_folder, config.queue_file_entries)?;
+        if of_files != config.queue_file_entries {
+            warn!(
+                target: LOG_TARGET,
+                entries = of_files,
+                configured = config.queue_file_entries,
+                "mappedFileSizeConsumeQueue is ignored: the existing queue files have a different size"
+            );
+            config.queue_file_entries = of_files;
+        }
+        let queues = ConsumeQueues::new(queue_folder, config.queue_file_entries, disk.clone());
+        let index = Index::new(
+            root.join("index"),
+            disk.clone(),
+            clock.clone(),
+            config.index_slots,
+            config.index_entries,
+        );
+        Ok(Self {
+            checksums: Checksums::new(root.join("checksums"), disk.clone(), config.segment_bytes),
+            config,
+            disk,
+            clock,
+            log,
+            queues,
+            index,
+            checkpoint,
+            clock_steps,
+            entries,
+            failure: OnceLock::new(),
+            latencies: Latencies { write: Histogram::of_latencies(), sync: Histogram::of_latencies() },
+            listener,
+            _locks: locks,
+        })
+    }
+
+    pub(crate) fn checkpointed(&self) -> PhysicalOffset {
+        self.checkpoint.state().ours.unwrap_or_default().dispatched
+    }
+
+    pub(crate) fn failure(&self) -> Option<&str> {
+        self.failure.get().map(String::as_str)
+    }
+
+    pub(crate) fn poison(&self, reason: impl Into<String>) {
+        let reason = reason.into();
+        if self.failure.set(reason.clone()).is_ok() {
+            error!(target: STATE_LOG_TARGET, reason, "store failed; the broker must stop");
+            self.listener.tell(Event::Failed(&reason));
+        }
+    }
+
+    pub(crate) fn check_usable(&self) -> Result<()> {
+        match self.failure() {
+            Some(reason) => Err(Error::Poisoned(reason.into())),
+            None => Ok(()),
+        }
+    }
+}

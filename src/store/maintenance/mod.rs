@@ -1,0 +1,6 @@
+//! Disk space, segment allocation, checkpoints and retention.
+
+pub(crate) mod allocator;
+pub(crate) mod checkpointer;
+pub(crate) mod retention;
+pub(crate) mod space;
