@@ -11,7 +11,7 @@ use quorate_base::message::{Message, RECORD_MIN, Record};
 use quorate_base::model::{LogIndex, PhysicalOffset, QueueId, QueueOffset, Term, Topic, system_topic};
 use tempfile::TempDir;
 
-use crate::tests::{copy_of, restore};
+use crate::tests::{copy_of, memory_dir, restore};
 use crate::*;
 
 const SEGMENT: u64 = 4096;
@@ -187,7 +187,7 @@ fn put_numbered(open: &Open, range: std::ops::Range<u64>, term: u64) -> Vec<u64>
 
 #[test]
 fn a_log_cut_at_any_byte_keeps_the_whole_entries_before() {
-    let mut fixture = Fixture::new();
+    let mut fixture = Fixture { folder: memory_dir(), ..Fixture::new() };
     let open = fixture.open();
     let ends = put_numbered(&open, 0..7, 1);
     open.flush().unwrap();
@@ -233,7 +233,7 @@ fn queues_of_a_log_that_is_gone_keep_none_of_its_entries_out() {
 
 #[test]
 fn a_flipped_bit_anywhere_ends_the_log_and_what_was_committed_is_missed() {
-    let mut fixture = Fixture::new();
+    let mut fixture = Fixture { folder: memory_dir(), ..Fixture::new() };
     let open = fixture.open();
     let ends = put_numbered(&open, 0..5, 1);
     open.flush().unwrap();
@@ -301,7 +301,7 @@ fn an_entry_that_is_not_applied_is_mended_too() {
 
 #[test]
 fn the_scrub_finds_damage_anywhere_in_entries_and_between_them() {
-    let fixture = Fixture::new();
+    let fixture = Fixture { folder: memory_dir(), ..Fixture::new() };
     let open = fixture.open();
     // Of sizes that leave fillers of all lengths.
     for index in 1..30 {
@@ -604,7 +604,10 @@ fn a_segment_that_is_just_being_made_does_not_come_behind_those_of_a_snapshot() 
 fn what_a_power_failure_left_of_unsynced_entries_does_not_count_as_damage() {
     let mut random = fastrand::Rng::with_seed(7);
     for round in 0..60 {
-        let mut fixture = Fixture { faults: Arc::new(Faults::with_power()), ..Fixture::new() };
+        let mut fixture = Fixture {
+            faults: Arc::new(Faults::with_power()),
+            ..Fixture { folder: memory_dir(), ..Fixture::new() }
+        };
         let open = fixture.open();
         let synced = random.u64(0..20);
         put_numbered(&open, 0..synced, 1);
@@ -876,7 +879,7 @@ proptest! {
     /// Whatever is done to a log and whenever it is killed, it holds what a list would.
     #[test]
     fn a_log_is_what_a_list_would_be(steps in proptest::collection::vec((0u8..10, 0u64..600), 1..60)) {
-        let mut fixture = Fixture::new();
+        let mut fixture = Fixture { folder: memory_dir(), ..Fixture::new() };
         let mut open = fixture.open();
         let (mut model, mut applied, mut term) = (Vec::<(u64, u64, Vec<String>)>::new(), 0u64, 1u64);
         for (step, number) in steps {

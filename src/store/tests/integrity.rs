@@ -59,8 +59,7 @@ fn flip(path: &Path, at: u64, mask: u8) {
 
 impl Fixture {
     fn new(mode: Mode) -> Self {
-        let mut fixture =
-            Self { open: None, folder: tempfile::tempdir().unwrap(), mode, faults: Arc::default() };
+        let mut fixture = Self { open: None, folder: super::memory_dir(), mode, faults: Arc::default() };
         fixture.start();
         fixture
     }

@@ -475,19 +475,32 @@ fn store_times_hide_a_small_step_back_of_the_clock() {
     assert_eq!(fixture.open().send("T", 0, "m2").unwrap().store_timestamp, first);
 }
 
-pub(crate) fn copy_of(folder: &Path) -> TempDir {
-    let copy = tempfile::tempdir().expect("a temporary folder");
+/// Returns a directory in memory, if possible, for a test that would otherwise wait for thousands of syncs.
+fn memory_dir() -> TempDir {
+    tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap()
+}
+
+fn copy_of(folder: &Path) -> TempDir {
+    let copy = memory_dir();
     copy_folder(folder, copy.path());
     copy
 }
 
-pub(crate) fn restore(saved: &TempDir, folder: &Path) {
+fn restore(saved: &TempDir, folder: &Path) {
     Disk::real().remove_folder(folder).unwrap();
     Disk::real().make_folder(folder).unwrap();
     copy_folder(saved.path(), folder);
 }
 
 fn copy_folder(from: &Path, to: &Path) {
-    let copied = std::process::Command::new("cp").arg("-a").arg(from.join(".")).arg(to).status().unwrap();
-    assert!(copied.success());
+    let disk = Disk::real();
+    for path in disk.list(from).unwrap() {
+        let target = to.join(path.file_name().unwrap());
+        if path.is_dir() {
+            disk.make_folder(&target).unwrap();
+            copy_folder(&path, &target);
+        } else {
+            disk.open(&target, true).unwrap().write_all_at(&disk.read(&path).unwrap(), 0).unwrap();
+        }
+    }
 }

@@ -77,7 +77,7 @@ fn messages_survive_a_killed_process() {
 
 #[test]
 fn a_tail_cut_at_any_byte_loses_only_the_messages_that_it_hits() {
-    let fixture = Fixture::new();
+    let fixture = Fixture { folder: memory_dir(), ..Fixture::new() };
     let mut store = fixture.open();
     let mut ends = vec![];
     for n in 0..6 {
@@ -601,7 +601,7 @@ proptest! {
         after in 1usize..30,
         damage in proptest::collection::vec((0u64..4096, any::<u8>()), 1..6),
     ) {
-        let fixture = Fixture::new();
+        let fixture = Fixture { folder: memory_dir(), ..Fixture::new() };
         let mut store = fixture.open();
         for n in 0..before {
             store.send("T", 0, &format!("m{n}")).unwrap();
@@ -630,7 +630,7 @@ proptest! {
     /// Queues kept through kills and checkpoints equal queues rebuilt from the log.
     #[test]
     fn kept_queues_equal_rebuilt_queues(steps in proptest::collection::vec(0u8..10, 1..120)) {
-        let fixture = Fixture::new();
+        let fixture = Fixture { folder: memory_dir(), ..Fixture::new() };
         let mut store = fixture.open();
         for (n, step) in steps.iter().enumerate() {
             match step {
