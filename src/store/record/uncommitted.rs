@@ -1,4 +1,4 @@
-//! For builds that make the mistake [`KnownBad::UncommittedReads`]: messages that are in the log and not committed.
+//! For builds that make the mistake `KnownBad::UncommittedReads`: messages that are in the log and not committed.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;

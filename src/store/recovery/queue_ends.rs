@@ -40,7 +40,7 @@ impl Recovery<'_> {
         self.read_queue_ends(plan).map_or(Ok(()), |ends| self.restore_ends(&ends, plan, clean))
     }
 
-    /// Like [`Store::restore_queue_ends`] for a Raft log, which does not depend on the file. `first` holds the offsets at
+    /// Like [`Self::restore_queue_ends`] for a Raft log, which does not depend on the file. `first` holds the offsets at
     /// the start of the log.
     pub(super) fn restore_entry_queue_ends(
         &self,

@@ -1,5 +1,4 @@
-//! Opening a store: finds the end of the log, cuts off what a crash left, and brings the derived files up
-//! to date.
+//! Recovers a log without Raft entries: finds its end, truncates a torn tail, and updates the derived files.
 //!
 //! The log below the checkpoint's `flushed` is valid and durable. The first invalid record after it ends the log. The rest was
 //! never acknowledged under SYNC_FLUSH. It is saved in `cut/` and zeroed before any append, so that no stale record can follow a

@@ -88,7 +88,7 @@ impl TailCut {
     }
 
     /// Examines the invalid entry behind `end`, the end of the last valid one. If it is corrupt rather than torn, returns
-    /// the last entry that was written completely, and remembers it for [`Store::truncated_entry`].
+    /// the last entry that was written completely, and remembers it for [`Self::truncated_entry`].
     pub(super) fn find_corrupt_tail(&self, files: &Files, end: PhysicalOffset) -> Option<LogIndex> {
         let (segment, start) = skip_padding(files, end)?;
         let rest = segment.readable_tail(start, &mut Ahead::default());
