@@ -1,32 +1,14 @@
-//! Breaks a Quorate cluster on purpose, and checks what its clients saw. See README.md.
+//! Injects faults into a Quorate cluster, and checks the client histories. README.md has the code map.
 
-mod bucket_ports;
-mod cgroup;
 mod checker;
 mod client;
 mod cluster;
-mod corrupt;
-mod disk;
-mod edn;
-mod grpc;
-mod history;
+mod host;
+mod model;
 mod nemesis;
-mod net;
-mod pair;
-mod plan;
-mod quotas;
-mod recovery;
 mod report;
-mod resources;
 mod run;
-mod scenarios;
-mod second_group;
-mod security;
-mod series;
-mod stalls;
-mod sys;
-mod table;
-mod tier;
+mod suite;
 mod workload;
 
 use std::path::PathBuf;
@@ -35,11 +17,14 @@ use std::process::ExitCode;
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::{Args, Parser, Subcommand};
 
-use crate::cluster::Setup;
-use crate::history::Workload;
-use crate::plan::Kind;
-use crate::run::{Outcome, Spec, Tools};
-use crate::series::{Series, summary};
+use crate::host::disk;
+use crate::model::history::Workload;
+use crate::model::plan::{Fault, Kind};
+use crate::model::spec::{Setup, Spec};
+use crate::report::{Outcome, table};
+use crate::run::Tools;
+use crate::suite::scenarios;
+use crate::suite::series::{Series, summary};
 
 #[derive(Parser)]
 #[command(
@@ -93,8 +78,12 @@ enum Mode {
         #[arg(value_name = "BUG")]
         mistakes: Vec<String>,
     },
-    /// Update the result tables in docs/start/chaos-testing.md and docs/develop/failover.md from the runs in --results
-    Table,
+    /// Replace the results in the manual with a summary of the runs in --results
+    Table {
+        /// Version of the release that the most recent run tested [default: name only its commit]
+        #[arg(long, value_name = "VERSION")]
+        release: Option<String>,
+    },
 }
 
 impl Mode {
@@ -105,7 +94,7 @@ impl Mode {
             | Self::Nightly(Selection { choice, .. })
             | Self::Soak { choice, .. }
             | Self::KnownBad { choice, .. } => choice.classic,
-            Self::Gray { .. } | Self::Replay { .. } | Self::Table => false,
+            Self::Gray { .. } | Self::Replay { .. } | Self::Table { .. } => false,
         }
     }
 
@@ -175,8 +164,8 @@ struct Choice {
 
 fn main() -> Result<ExitCode> {
     let cli = Cli::parse();
-    if let Mode::Table = cli.command {
-        table::add(&cli.results)?;
+    if let Mode::Table { release } = &cli.command {
+        table::update(&cli.results, release.as_deref())?;
         return Ok(ExitCode::SUCCESS);
     }
     std::fs::create_dir_all(&cli.results)?;
@@ -204,7 +193,7 @@ fn main() -> Result<ExitCode> {
         Mode::KnownBad { choice, mistakes } => {
             known_bad(&choice_of(&choice)?, &mistakes, &cli.results, &tools)?
         }
-        Mode::Table => unreachable!("handled above"),
+        Mode::Table { .. } => unreachable!("handled above"),
     };
     Ok(if good { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
@@ -273,7 +262,7 @@ fn tools(programs: &std::path::Path, mode: &Mode) -> Result<Tools> {
     let commit = std::process::Command::new("git").args(["describe", "--always", "--dirty"]).output()?;
     let worker = PathBuf::from("jepsen/java-worker");
     let java = mode.needs_java().then(|| workload::queue::build(&worker)).transpose()?;
-    let porcupine = if mode.is_classic() { PathBuf::new() } else { build_porcupine()? };
+    let porcupine = if mode.is_classic() { PathBuf::new() } else { checker::porcupine::build()? };
     Ok(Tools {
         programs: programs.canonicalize()?,
         java,
@@ -282,23 +271,9 @@ fn tools(programs: &std::path::Path, mode: &Mode) -> Result<Tools> {
     })
 }
 
-/// Builds the second opinion.
-fn build_porcupine() -> Result<PathBuf> {
-    let program = std::path::absolute("target/porcupine")?;
-    let built = std::process::Command::new("go")
-        .args(["build", "-o"])
-        .arg(&program)
-        .arg(".")
-        .current_dir("jepsen/porcupine")
-        .status()
-        .context("cannot run go; install the Debian package golang-go")?;
-    ensure!(built.success(), "failed to build jepsen/porcupine");
-    Ok(program)
-}
-
 fn run_one(
     spec: &Spec,
-    plan: Option<Vec<plan::Fault>>,
+    plan: Option<Vec<Fault>>,
     results: &std::path::Path,
     tools: &Tools,
 ) -> Result<Outcome> {
@@ -320,29 +295,8 @@ fn run_one(
     };
     println!("== {} seed {}: {length}, {} nodes", spec.name, spec.seed, spec.nodes);
     let outcome = run::run(spec, plan, &folder, tools)?;
-    print(&outcome);
+    outcome.print();
     Ok(outcome)
-}
-
-fn print(outcome: &Outcome) {
-    println!(
-        "   {}: {} acknowledged, {} faults, {} leader changes, longest stall {:.1} s; {}/timeline.html",
-        outcome.verdict.name().to_uppercase(),
-        outcome.acknowledged,
-        outcome.faults,
-        outcome.leader_changes,
-        outcome.longest_stall,
-        outcome.folder
-    );
-    for (anomaly, finding) in &outcome.findings.0 {
-        println!("   {anomaly}: {}", finding.count);
-        for example in finding.examples.iter().take(3) {
-            println!("     {}", example.chars().take(400).collect::<String>());
-        }
-    }
-    for reason in &outcome.not_covered {
-        println!("   not covered: {reason}");
-    }
 }
 
 fn replay(run: &std::path::Path, results: &std::path::Path, tools: &Tools) -> Result<bool> {
@@ -357,7 +311,7 @@ fn replay(run: &std::path::Path, results: &std::path::Path, tools: &Tools) -> Re
     Ok(summary(&[outcome.into()]))
 }
 
-/// Every mistake must be caught by one of its runs, by what was stored or shown: a stall may have other reasons.
+/// Each bug must cause a safety anomaly in one of its runs. A stall may have other causes.
 fn known_bad(
     choice: &scenarios::Choice,
     only: &[String],

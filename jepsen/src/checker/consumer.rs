@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use super::Findings;
 use super::log::Stored;
-use crate::cluster::or_none;
-use crate::history::{Kind, Op, Polled, Value};
-use crate::workload::log::DAMAGED;
+use crate::model::contract::DAMAGED;
+use crate::model::history::{Kind, Op, Polled, Value};
+use crate::model::text::or_none;
 
 /// Checks the `consume` operations of a `log` history, and returns the number of messages that they received.
 ///
@@ -78,7 +78,7 @@ pub(crate) fn check(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::Stored as Answered;
+    use crate::model::history::Stored as Answered;
 
     const ALL: [(u64, u64); 3] = [(0, 8), (1, 16), (2, 24)];
     const NONE: [&str; 0] = [];

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use super::Findings;
-use crate::history::{Kind, Op, Polled, Value};
+use crate::model::history::{Kind, Op, Polled, Value};
 
 /// A store that claims to hold the log up to a position.
 pub(crate) struct LogCopy {
@@ -47,7 +47,7 @@ pub(crate) fn check(ops: &[Op], copy: &LogCopy, findings: &mut Findings) -> usiz
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::{Histories, Stored, Workload};
+    use crate::model::history::{Histories, Stored, Workload};
 
     /// Messages 0 to 3 were acknowledged at the positions 0, 100, 200 and 300.
     fn anomalies(ids: &[u64], end: u64, may_start_late: bool) -> (Vec<&'static str>, usize) {

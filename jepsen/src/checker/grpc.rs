@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use super::Findings;
 use super::sent::Drained;
-use crate::grpc::INVISIBLE_TIME;
-use crate::history::{Kind, Op, Value};
+use crate::model::contract::INVISIBLE_TIME;
+use crate::model::history::{Kind, Op, Value};
 
 /// The message group of an id is its remainder. One producer sends the ids of a group in ascending order.
 pub(crate) const MESSAGE_GROUPS: u64 = 4;

@@ -4,13 +4,11 @@
 use std::time::Duration;
 
 use super::{Findings, progress};
-use crate::history::{self, Op};
-use crate::nemesis::Window;
-use crate::plan::Kind;
-use crate::stalls::Stalls;
-use crate::workload::liveness::OPERATIONS;
+use crate::model::contract::{DEADLINE, OPERATIONS};
+use crate::model::history::{self, Op};
+use crate::model::plan::Kind;
+use crate::model::window::{Stalls, Window};
 
-pub(crate) const DEADLINE: Duration = Duration::from_secs(5);
 const HUNG_DISK_DEADLINE: Duration = Duration::from_secs(3);
 /// A replica that is unfit logs a warning with this text.
 pub(crate) const WARNING: &str = "unfit to lead";
@@ -83,8 +81,8 @@ mod tests {
     use std::ops::Range;
 
     use super::*;
-    use crate::history::Value;
-    use crate::nemesis::Symptoms;
+    use crate::model::history::Value;
+    use crate::model::window::Symptoms;
 
     /// A history of 60 s in which each operation succeeds every 0.5 s, but fails during its outage.
     fn history(outages: [Range<f64>; 2]) -> Vec<Op> {

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::Duration;
 
 use super::Findings;
-use crate::cluster::or_none;
-use crate::history::{Kind, Op, Polled, Stored as Answered, Value};
-use crate::pair::Change;
-use crate::workload::log::{DAMAGED, QUEUES};
+use crate::model::contract::{DAMAGED, QUEUES};
+use crate::model::history::{Kind, Op, Polled, Stored as Answered, Value};
+use crate::model::text::or_none;
+use crate::model::window::Change;
 
 /// What a master may lose that has answered with anything but SEND_OK.
 #[derive(Debug, Default, Clone)]

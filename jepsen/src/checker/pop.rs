@@ -7,7 +7,7 @@ use serde::Serialize;
 use super::Findings;
 use super::queue;
 use super::sent::Drained;
-use crate::history::{Op, Value};
+use crate::model::history::{Op, Value};
 
 /// What was counted.
 #[derive(Debug, Default, Clone, Copy, Serialize)]
@@ -59,7 +59,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::history::Kind;
+    use crate::model::history::Kind;
 
     fn op(f: &'static str, value: Value) -> Op {
         Op { index: 0, kind: Kind::Ok, process: Some(0), f, value, time: Duration::ZERO, node: None }

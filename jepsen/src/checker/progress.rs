@@ -4,16 +4,18 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::Findings;
-use crate::history::Kind;
-use crate::nemesis::Window;
-use crate::stalls::Stalls;
+use crate::model::history::Kind;
+use crate::model::window::{Stalls, Window};
 
 /// How long nobody may be acknowledged while a majority is well.
 pub(crate) const STALL_MAX: f64 = 10.0;
 
 /// Seconds from the begin of each fault that hit the leader, or the group as a whole, to the first acknowledgement of a
 /// send that began after it.
-pub(crate) fn recovery_times(sends: &[(f64, f64)], windows: &[Window]) -> Vec<(crate::plan::Kind, f64)> {
+pub(crate) fn recovery_times(
+    sends: &[(f64, f64)],
+    windows: &[Window],
+) -> Vec<(crate::model::plan::Kind, f64)> {
     let hit = windows.iter().filter(|window| {
         (window.hit_leader || window.fault.kind.is_of_the_group()) && window.ineffective.is_none()
     });

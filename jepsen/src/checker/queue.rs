@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::Findings;
 use super::sent::{AllSent, Drained};
-use crate::history::{Kind, Op};
+use crate::model::history::{Kind, Op};
 
 /// A stock producer sends a message once more, twice at most, when an attempt failed.
 const ATTEMPTS_MAX: usize = 3;
@@ -116,7 +116,7 @@ pub(crate) fn check_repeats(ops: &[Op], drained: &Drained, findings: &mut Findin
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::Value;
+    use crate::model::history::Value;
 
     fn op(kind: Kind, f: &'static str, id: u64) -> Op {
         let value = Value::Element(id);

@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::{Duration, Instant};
 
 use super::Findings;
-use crate::cluster::or_none;
-use crate::history::{Kind, Op, Value};
+use crate::model::history::{Kind, Op, Value};
+use crate::model::text::or_none;
 
 /// How long the search for one key may take.
 const LIMIT: Duration = Duration::from_secs(120);

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::Findings;
-use crate::cluster::names;
-use crate::history::{Kind, Op, Value};
-use crate::nemesis::Window;
-use crate::plan;
+use crate::model::history::{Kind, Op, Value};
+use crate::model::plan;
+use crate::model::text::names;
+use crate::model::window::Window;
 
 /// How late a route may be.
 const ROUTE_LIMIT: Duration = Duration::from_secs(2);

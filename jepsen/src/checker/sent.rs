@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::time::Duration;
 
 use super::Findings;
-use crate::history::{Kind, Op, Value};
-use crate::nemesis::Window;
+use crate::model::history::{Kind, Op, Value};
+use crate::model::window::Window;
 
 /// How soon a replica notices that its disk has room again, and deletes nothing any more.
 const ROOM_NOTICED: Duration = Duration::from_secs(5);
@@ -93,7 +93,7 @@ impl AllSent {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::plan;
+    use crate::model::plan;
 
     fn window(kind: plan::Kind, stop: f64, victims: &[usize]) -> Window {
         Window { victims: victims.iter().copied().collect(), ..Window::of(kind, stop - 1.0, stop) }

@@ -7,9 +7,8 @@ use serde::Serialize;
 
 use super::Findings;
 use super::progress::longest_well;
-use crate::history::{Kind, Op, Value, Workload};
-use crate::nemesis::Window;
-use crate::stalls::Stalls;
+use crate::model::history::{Kind, Op, Value, Workload};
+use crate::model::window::{Stalls, Window};
 
 /// The longest time in seconds without an acknowledged send while only the bucket is faulty.
 const GAP_MAX: f64 = 3.0;
@@ -122,8 +121,8 @@ impl Counts {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::Polled;
-    use crate::plan::Kind::{BucketDown, Kill};
+    use crate::model::history::Polled;
+    use crate::model::plan::Kind::{BucketDown, Kill};
 
     #[test]
     fn only_another_fault_or_the_host_disk_excuses_a_gap() {

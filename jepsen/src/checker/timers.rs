@@ -10,8 +10,8 @@ use serde::Serialize;
 
 use super::Findings;
 use super::sent::{AllSent, Drained};
-use crate::cluster::or_none;
-use crate::history::{Kind, Op, Value};
+use crate::model::history::{Kind, Op, Value};
+use crate::model::text::or_none;
 
 /// How often a message comes back before it is a dead letter.
 const RETRIES_MAX: u32 = 2;

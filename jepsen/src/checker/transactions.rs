@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::Findings;
 use super::sent::{AllSent, Drained};
-use crate::history::{Kind, Op, Value};
+use crate::model::history::{Kind, Op, Value};
 
 /// What becomes of a transaction, as `java-worker/Worker.java` has it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

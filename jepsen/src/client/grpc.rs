@@ -3,19 +3,16 @@
 use std::time::Duration;
 
 use futures_util::Stream;
+use quorate_grpc::pb;
+use quorate_grpc::pb::messaging_service_client::MessagingServiceClient;
+use quorate_grpc::pb::receive_message_response::Content;
 use tokio::time::timeout;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Streaming};
 
-use crate::history::Kind;
-use crate::security;
-use pb::messaging_service_client::MessagingServiceClient;
-use pb::receive_message_response::Content;
-
-#[allow(clippy::all, clippy::pedantic, dead_code, reason = "generated code")]
-pub(crate) mod pb {
-    tonic::include_proto!("apache.rocketmq.v2");
-}
+use crate::client::security;
+use crate::model::contract::INVISIBLE_TIME;
+use crate::model::history::Kind;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(400);
 /// A connection to a paused or partitioned server is replaced after a ping has been unanswered for this long.
@@ -24,8 +21,6 @@ const PING_INTERVAL: Duration = Duration::from_secs(2);
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// The shortest long poll that a broker accepts.
 const POLL_TIME: Duration = Duration::from_secs(5);
-/// The shortest invisible time that a broker accepts in a receive.
-pub(crate) const INVISIBLE_TIME: Duration = Duration::from_secs(10);
 const BATCH_SIZE: i32 = 16;
 
 /// One client's connection to one server.
@@ -87,7 +82,7 @@ impl Connection {
 
     /// Returns the messages of one long poll, or `None` if it failed.
     pub(crate) async fn receive(&mut self, topic: &str, group: &str) -> Option<Vec<Received>> {
-        let broker = pb::Broker { name: crate::cluster::GROUP.to_owned(), ..pb::Broker::default() };
+        let broker = pb::Broker { name: crate::model::spec::GROUP.to_owned(), ..pb::Broker::default() };
         let queue = pb::MessageQueue {
             topic: resource(topic),
             id: -1,

@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use quorate::message::{BatchMessage, OffsetMessageId, Record, encode_batch};
-use quorate::model::{Group, Topic};
-use quorate::remoting::header::{
+use quorate_base::message::{BatchMessage, OffsetMessageId, Record, encode_batch};
+use quorate_base::model::{Group, Topic};
+use quorate_protocol::remoting::header::{
     PullMessageRequestHeader, SendMessageHeader, SendMessageHeaderV2, SendMessageResponseHeader,
 };
-use quorate::remoting::{CallError, Client, ClientConfig, Command, RequestCode};
+use quorate_protocol::remoting::{CallError, Client, ClientConfig, Command, RequestCode};
 
-use crate::history::Stored;
-use crate::security::signed;
+use crate::client::security::signed;
+use crate::model::history::Stored;
 
 /// How long opening a connection may take.
 const CONNECT: Duration = Duration::from_millis(400);

@@ -6,20 +6,15 @@
 
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
-use anyhow::Result;
 use hmac::{Hmac, KeyInit as _, Mac as _};
-use quorate::remoting::signature::{self, Credentials};
-use quorate::remoting::{Command, RequestCode};
+use quorate_protocol::remoting::signature::{self, Credentials};
+use quorate_protocol::remoting::{Command, RequestCode};
 use serde_json::json;
 use sha1::Sha1;
 
-use crate::cluster::Cluster;
-
 pub(crate) const APPLICATION: (&str, &str) = ("application", "secret-of-application");
 const ADMIN: (&str, &str) = ("admin", "secret-of-admin");
-const CREATE_LIMIT: Duration = Duration::from_secs(20);
 
 /// Runs are sequential, and every client of a run needs this.
 static IS_ENABLED: AtomicBool = AtomicBool::new(false);
@@ -90,19 +85,17 @@ pub(crate) fn java_options() -> Vec<String> {
     ])
 }
 
-/// Creates the user of the Java clients if the run is secure.
-pub(crate) async fn create_user(cluster: &Cluster) -> Result<()> {
+/// Returns the requests that create the user of the Java clients if the run is secure.
+pub(crate) fn user_requests() -> Vec<Command> {
     if !is_enabled() {
-        return Ok(());
+        return Vec::new();
     }
     let ((user, password), subject) = (APPLICATION, format!("User:{}", APPLICATION.0));
     let request = Command::request(RequestCode::AuthCreateUser).with_field("username", user);
-    cluster
-        .operate(request.with_json(&json!({ "username": user, "password": password })), CREATE_LIMIT)
-        .await?;
+    let create = request.with_json(&json!({ "username": user, "password": password }));
     let entries = ["Topic:*", "Group:*"]
         .map(|resource| json!({ "resource": resource, "actions": ["Pub", "Sub"], "decision": "Allow" }));
     let acl = json!({ "subject": subject, "policies": [{ "entries": entries }] });
     let request = Command::request(RequestCode::AuthCreateAcl).with_field("subject", &subject);
-    cluster.operate(request.with_json(&acl), CREATE_LIMIT).await
+    vec![create, request.with_json(&acl)]
 }

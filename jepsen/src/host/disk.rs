@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, Result, bail, ensure};
 
-use crate::sys;
+use crate::host::sys;
 
 /// A disk. Unmounted when dropped; the image stays.
 #[derive(Debug)]

@@ -479,7 +479,7 @@ pub(crate) fn draw_gray(kinds: &[Kind], length_ms: u64, seed: u64) -> Vec<Fault>
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::checker::liveness::DEADLINE;
+    use crate::model::contract::DEADLINE;
 
     #[test]
     fn a_long_plan_has_few_bursts_and_spreads_them() {

@@ -1,13 +1,15 @@
 //! Whether the replicas can vote, and whether the group still elects a leader.
 
+use std::cell::Cell;
 use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use tokio::time::{Instant, sleep};
 
-use super::{HEALTH_LIMIT, Nemesis};
-use crate::cluster::poll;
+use super::context::Context;
+use crate::cluster::{Cluster, HEALTH_LIMIT, poll};
+use crate::model::spec::Setup;
 
 /// A replica does not vote while its store has one of these files: its log may lack committed entries.
 const VOTE_RESTRICTIONS: [&str; 2] = ["tailcut", "raft/barrier"];
@@ -15,57 +17,66 @@ const VOTE_RESTRICTIONS: [&str; 2] = ["tailcut", "raft/barrier"];
 const LEADERLESS_LIMIT: Duration = Duration::from_secs(20);
 const PACE: Duration = Duration::from_millis(500);
 
-impl Nemesis {
-    /// Waits until every replica may vote. Until then, damage to another store would be a fault of a majority.
-    pub(super) async fn wait_for_votes(&self) -> Result<()> {
-        let lifted = async || self.restrictions().is_empty().then_some(());
-        let lifted = poll("all replicas to regain their votes", HEALTH_LIMIT, lifted).await;
-        lifted.with_context(|| self.restrictions().join(", "))
-    }
+/// Allows only one damaged store at a time.
+#[derive(Default)]
+pub(super) struct DamageLock(tokio::sync::Mutex<()>);
 
+impl DamageLock {
     /// Returns the permission to damage a store, once no other store is damaged.
-    pub(super) async fn may_damage(&self) -> Result<tokio::sync::MutexGuard<'_, ()>> {
-        let damaging = self.damaging.lock().await;
-        self.wait_for_votes().await?;
-        Ok(damaging)
+    pub(super) async fn acquire(&self, cluster: &Cluster) -> Result<tokio::sync::MutexGuard<'_, ()>> {
+        let guard = self.0.lock().await;
+        wait_for_votes(cluster).await?;
+        Ok(guard)
     }
+}
 
-    fn restrictions(&self) -> Vec<String> {
-        let nodes = (0..self.cluster.options.nodes).filter(|_| !self.is_pair());
-        nodes
-            .filter_map(|node| {
-                Some(format!("n{node} has the file {}", restriction(&self.cluster.store(node))?))
-            })
-            .collect()
-    }
+/// Measures how long the group has had no leader without a fault that explains it.
+#[derive(Default)]
+pub(super) struct LeaderlessTimer(Cell<Duration>);
 
-    /// Returns the vote restrictions and the status of the replicas, for a report.
-    pub(crate) async fn describe(&self) -> String {
-        let statuses = serde_json::json!(self.cluster.statuses().await);
-        [self.restrictions(), vec![format!("replica status: {statuses}")]].concat().join("; ")
-    }
-
-    /// Completes when the group has had no leader for too long, and no fault explains that.
-    pub(crate) async fn leaderless(&self) {
-        if self.is_pair() {
+impl LeaderlessTimer {
+    /// Completes when that time exceeds the limit.
+    pub(super) async fn expired(&self, context: &Context) {
+        if context.is_pair() {
             return std::future::pending().await;
         }
         loop {
             let start = Instant::now();
             sleep(PACE).await;
-            let statuses = self.cluster.statuses().await;
+            let statuses = context.cluster.group.statuses().await;
             let responds = |node| statuses.iter().any(|(responder, _)| *responder == node);
-            let mut state = self.lock();
             if statuses.iter().any(|(_, status)| status.state == "LEADER") {
-                state.leaderless = Duration::ZERO;
-            } else if state.cuts == 0 && (0..self.cluster.options.nodes).all(responds) {
-                state.leaderless += start.elapsed();
-                if state.leaderless > LEADERLESS_LIMIT {
+                self.0.set(Duration::ZERO);
+            } else if context.cuts.get() == 0 && (0..context.cluster.options.nodes).all(responds) {
+                self.0.update(|time| time + start.elapsed());
+                if self.0.get() > LEADERLESS_LIMIT {
                     return;
                 }
             }
         }
     }
+}
+
+/// Waits until every replica may vote. Until then, damage to another store would be a fault of a majority.
+pub(super) async fn wait_for_votes(cluster: &Cluster) -> Result<()> {
+    let lifted = async || restrictions(cluster).is_empty().then_some(());
+    let lifted = poll("all replicas to regain their votes", HEALTH_LIMIT, lifted).await;
+    lifted.with_context(|| restrictions(cluster).join(", "))
+}
+
+fn restrictions(cluster: &Cluster) -> Vec<String> {
+    let nodes = (0..cluster.options.nodes).filter(|_| cluster.options.setup == Setup::Group);
+    nodes
+        .filter_map(|node| {
+            Some(format!("n{node} has the file {}", restriction(&cluster.layout.store(node))?))
+        })
+        .collect()
+}
+
+/// Returns the vote restrictions and the status of the replicas, for a report.
+pub(crate) async fn describe(cluster: &Cluster) -> String {
+    let statuses = serde_json::json!(cluster.group.statuses().await);
+    [restrictions(cluster), vec![format!("replica status: {statuses}")]].concat().join("; ")
 }
 
 /// Returns the file that keeps a replica from voting.

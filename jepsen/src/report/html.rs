@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use crate::run::{Outcome, Verdict};
+use super::markup::escape;
+use super::outcome::{Outcome, Verdict};
 
 const STYLE: &str = "body{font:14px/1.45 sans-serif;margin:24px;max-width:1540px;color:#222}\
                      table{border-collapse:collapse;margin:8px 0}td,th{border:1px solid #ccc;padding:3px 8px;\
@@ -94,10 +95,6 @@ pub(super) fn page(outcome: &Outcome, svg: &str) -> String {
         let _ = write!(text, "<a href=\"history-{name}.edn\">{name}</a> ");
     }
     text.push_str("; <a href=\"resources.csv\">resources</a>");
-    text.push_str(", <a href=\"plan.json\">plan</a>, <a href=\"logs\">logs</a>, <a href=\"timeline.png\">timeline</a></p></html>\n");
+    text.push_str(", <a href=\"plan.json\">plan</a>, <a href=\"logs\">logs</a>, <a href=\"timeline.svg\">timeline</a></p></html>\n");
     text
-}
-
-pub(super) fn escape(text: &str) -> String {
-    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
 }

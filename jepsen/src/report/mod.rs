@@ -1,24 +1,12 @@
-//! What a person reads: pages with a picture, and the same picture as PNG.
+//! The results of runs: their files, their HTML report and the summary in the manual.
 
-mod canvas;
+mod edn;
 mod html;
-mod picture;
+mod markup;
+mod outcome;
+pub(crate) mod results;
+pub(crate) mod table;
+mod timeline;
 
-use std::fs;
-use std::path::Path;
-
-use anyhow::Result;
-
-use crate::run::Outcome;
-pub(crate) use picture::Picture;
-
-/// Writes `timeline.html` and `timeline.png` of a run.
-pub(crate) fn write(folder: &Path, outcome: &Outcome, picture: &Picture) -> Result<()> {
-    let mut svg = canvas::Svg::new(picture.size());
-    picture.draw(&mut svg);
-    fs::write(folder.join("timeline.html"), html::page(outcome, &svg.finish()))?;
-    let mut png = canvas::Pixels::new(picture.size());
-    picture.draw(&mut png);
-    fs::write(folder.join("timeline.png"), png.finish()?)?;
-    Ok(())
-}
+pub(crate) use outcome::{Outcome, Verdict};
+pub(crate) use timeline::Timeline;

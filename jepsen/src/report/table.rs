@@ -1,319 +1,166 @@
-//! The result tables in `docs/start/chaos-testing.md`: one row per scenario, and recovery times per fault. Also the table
-//! of gaps in `docs/develop/failover.md`.
-//!
-//! Result directories are not committed, so the page itself is the record. It is parsed, merged with the
-//! local runs and rewritten.
+//! Summarizes runs in Markdown: a release for the manual, and the gaps of gray failures for the terminal.
 
-use std::collections::BTreeMap;
-use std::fmt;
+use std::collections::HashSet;
 use std::path::Path;
 use std::time::SystemTime;
 
 use anyhow::{Context as _, Result};
 use serde_json::Value;
 
-use crate::plan::Kind;
-use crate::scenarios::{read_dated, text};
+use super::outcome::Verdict;
+use super::results::{read_dated, text};
+use crate::model::plan::Kind;
 
 const PAGE: &str = "docs/start/chaos-testing.md";
 const BEGIN: &str = "<!-- results: jepsen/run table -->";
 const END: &str = "<!-- end of results -->";
-const RUNS: &str = "| Scenario | Commit | Seeds | Minutes | Acknowledged | Faults | Leader changes | \
-                    Longest stall | Verdicts |";
-const TIMES: &str = "| Fault | Samples | p50 | p90 | p99 | Max |";
+const HEADER: &str = "| Servers | Runs | Minutes | Acknowledged operations | Faults | Leader changes | \
+                      Longest stall |\n|---|---|--:|--:|--:|--:|--:|\n";
 
-const GAPS_PAGE: &str = "docs/develop/failover.md";
-const GAPS_BEGIN: &str = "<!-- liveness -->";
-const GAPS_END: &str = "<!-- end of liveness -->";
-
-/// Updates the tables from the runs in a result directory.
-pub(crate) fn add(results: &Path) -> Result<()> {
-    let runs = latest(read_dated(results)?);
-    rewrite(PAGE, (BEGIN, END), |published| {
-        let mut tables = Tables::parse(published)?;
-        tables.add(&runs);
-        Ok(tables.to_string())
-    })?;
-    let gaps = latest_gaps(&runs)?;
-    if !gaps.is_empty() {
-        rewrite(GAPS_PAGE, (GAPS_BEGIN, GAPS_END), |_| Ok(of_gaps(&gaps)))?;
-    }
-    Ok(())
-}
-
-/// Replaces the text between two markers of a page, and prints the new text.
-fn rewrite(path: &str, (begin, end): (&str, &str), new: impl FnOnce(&str) -> Result<String>) -> Result<()> {
-    let page = std::fs::read_to_string(path).with_context(|| format!("cannot read {path}"))?;
-    let (before, rest) = page.split_once(begin).with_context(|| format!("{path} has no line {begin}"))?;
-    let (published, after) = rest.split_once(end).with_context(|| format!("{path} has no line {end}"))?;
-    let new = new(published)?;
-    std::fs::write(path, format!("{before}{begin}\n{new}{end}{after}"))?;
+/// Replaces the summary with that of a result directory. `release` names the commit that was tested last.
+pub(crate) fn update(results: &Path, release: Option<&str>) -> Result<()> {
+    let runs = distinct(read_dated(results)?);
+    let table =
+        summary(&runs, release).with_context(|| format!("{} has no completed run", results.display()))?;
+    let new = table + &gray_summary(&runs)?;
+    let page = std::fs::read_to_string(PAGE).with_context(|| format!("cannot read {PAGE}"))?;
+    let (before, rest) = page.split_once(BEGIN).with_context(|| format!("{PAGE} has no line {BEGIN}"))?;
+    let (_, after) = rest.split_once(END).with_context(|| format!("{PAGE} has no line {END}"))?;
+    std::fs::write(PAGE, format!("{before}{BEGIN}\n{new}{END}{after}"))?;
     print!("{new}");
     Ok(())
 }
 
-/// Returns the gaps of all runs on the commit of the last gray failure run, whether they passed or not.
-fn latest_gaps(runs: &[Value]) -> Result<Vec<(Kind, f64)>> {
+/// Summarizes the gaps of all runs on the commit of the last gray failure run, whether they passed or not.
+fn gray_summary(runs: &[Value]) -> Result<String> {
     let gray = runs.iter().filter(|run| run["gaps"].as_array().is_some_and(|gaps| !gaps.is_empty()));
-    let commit = gray.clone().next_back().map(|run| &run["program"]);
+    let Some(last) = gray.clone().next_back() else { return Ok(String::new()) };
     let mut gaps = Vec::new();
-    for run in gray.filter(|run| Some(&run["program"]) == commit) {
+    for run in gray.filter(|run| run["program"] == last["program"]) {
         gaps.extend(serde_json::from_value::<Vec<(Kind, f64)>>(run["gaps"].clone())?);
     }
-    Ok(gaps)
+    gaps.sort_by(|a, b| a.1.total_cmp(&b.1));
+    let (count, commit) = (gaps.len(), text(last, "program"));
+    let ((_, median), (kind, worst)) = (gaps[count / 2], gaps[count - 1]);
+    Ok(format!(
+        "\nOver {count} gray failures on commit {commit}, the median gap was {median:.2} s and the longest \
+         {worst:.2} s (`{}`).\n",
+        kind.name()
+    ))
 }
 
 /// Returns the table of the `liveness` client's gaps, with one row per kind of fault.
 pub(crate) fn of_gaps(gaps: &[(Kind, f64)]) -> String {
     let mut table = "| Fault | Faults | Median gap, s | Worst gap, s |\n|---|--:|--:|--:|\n".to_owned();
     for (kind, description) in Kind::GRAY {
-        let seconds: Vec<_> = gaps.iter().filter(|(of, _)| *of == kind).map(|(_, gap)| *gap).collect();
-        if !seconds.is_empty() {
-            let Times { count, at: [median, .., worst] } = Times::of(seconds);
+        let mut seconds: Vec<_> = gaps.iter().filter(|(of, _)| *of == kind).map(|(_, gap)| *gap).collect();
+        seconds.sort_by(f64::total_cmp);
+        if let Some(worst) = seconds.last() {
+            let (count, median) = (seconds.len(), seconds[seconds.len() / 2]);
             table += &format!("| {description} (`{}`) | {count} | {median:.2} | {worst:.2} |\n", kind.name());
         }
     }
     table
 }
 
-/// Keeps, for each scenario, the runs of the commit that was tested last. Returns them oldest first.
-fn latest(mut runs: Vec<(SystemTime, Value)>) -> Vec<Value> {
+/// Returns the runs oldest first, without those of known-bad servers. A repetition counts only if it did not
+/// pass, so it can neither
+/// inflate the totals nor hide a failure.
+fn distinct(mut runs: Vec<(SystemTime, Value)>) -> Vec<Value> {
     runs.sort_by_key(|(time, _)| *time);
-    let commits: BTreeMap<_, _> =
-        runs.iter().map(|(_, run)| (text(run, "name"), text(run, "program"))).collect();
-    let runs = runs.into_iter().map(|(_, run)| run);
-    runs.filter(|run| commits[&text(run, "name")] == text(run, "program")).collect()
+    let mut seen = HashSet::new();
+    let runs = runs.into_iter().map(|(_, run)| run).filter(|run| !text(run, "name").starts_with("bad-"));
+    let key = |run: &Value| (text(run, "program"), run["spec"].to_string());
+    runs.filter(|run| seen.insert(key(run)) || run["verdict"] != Verdict::Pass.name()).collect()
 }
 
-#[derive(Debug, Default)]
-struct Tables {
-    /// The commit and the totals of each scenario, by its name.
-    rows: BTreeMap<String, (String, Row)>,
-    /// By the fault's name.
-    times: BTreeMap<String, Times>,
+/// Returns one row for the commit of the last run, and one for all other commits.
+fn summary(runs: &[Value], release: Option<&str>) -> Option<String> {
+    let commit = text(runs.last()?, "program");
+    let (last, others): (Vec<_>, Vec<_>) = runs.iter().partition(|run| run["program"] == commit);
+    let name =
+        release.map_or_else(|| format!("Commit {commit}"), |release| format!("Release {release} ({commit})"));
+    let others = if others.is_empty() { String::new() } else { row("Development builds", &others) };
+    Some(format!("{HEADER}{}{others}", row(&name, &last)))
 }
 
-/// Runs of one name and commit.
-#[derive(Debug, Default, Clone, PartialEq)]
-struct Row {
-    seeds: Vec<u64>,
-    minutes: f64,
-    acknowledged: u64,
-    faults: u64,
-    leader_changes: u64,
-    longest_stall: f64,
-    /// Pass, fail, unknown.
-    verdicts: [u64; 3],
+fn row(name: &str, runs: &[&Value]) -> String {
+    let values = |key: &'static str| runs.iter().filter_map(move |run| run[key].as_f64());
+    let [seconds, acknowledged, faults, changes] =
+        ["seconds", "acknowledged", "faults", "leader-changes"].map(|key| values(key).sum::<f64>());
+    let (minutes, stall) = (seconds / 60.0, values("longest-stall").fold(0.0, f64::max));
+    let verdicts = [Verdict::Pass, Verdict::Fail, Verdict::Unknown].into_iter().filter_map(|verdict| {
+        let count = runs.iter().filter(|run| run["verdict"] == verdict.name()).count();
+        (count > 0).then(|| format!("{count} {}", verdict.name()))
+    });
+    let numbers = [minutes, acknowledged, faults, changes].map(with_separators).join(" | ");
+    format!("| {name} | {} | {numbers} | {stall:.1} s |\n", Vec::from_iter(verdicts).join(", "))
 }
 
-const VERDICTS: [&str; 3] = ["pass", "fail", "unknown"];
-
-/// Seconds to recovery after one kind of fault: how many, and at these shares of them.
-#[derive(Debug, Clone, PartialEq)]
-struct Times {
-    count: usize,
-    at: [f64; 4],
-}
-
-const SHARES: [f64; 4] = [0.5, 0.9, 0.99, 1.0];
-
-impl Tables {
-    /// Reads what `fmt` wrote.
-    fn parse(published: &str) -> Result<Self> {
-        let mut tables = Self::default();
-        for line in
-            published.lines().filter(|line| !line.starts_with("|--") && *line != RUNS && *line != TIMES)
-        {
-            let Some(cells) = line.strip_prefix("| ") else { continue };
-            let cells: Vec<_> = cells.trim_end_matches('|').split('|').map(str::trim).collect();
-            let wrong = || format!("malformed table row in {PAGE}: {line}");
-            match cells[..] {
-                ["**all**", ..] => {}
-                [name, commit, ref numbers @ ..] if numbers.len() == 7 => {
-                    let row = Row::parse(numbers).with_context(wrong)?;
-                    tables.rows.insert(name.to_owned(), (commit.to_owned(), row));
-                }
-                [fault, count, ref at @ ..] if at.len() == SHARES.len() => {
-                    let mut times = Times { count: count.parse().with_context(wrong)?, at: [0.0; 4] };
-                    for (time, cell) in times.at.iter_mut().zip(at) {
-                        *time = cell.parse().with_context(wrong)?;
-                    }
-                    tables.times.insert(fault.to_owned(), times);
-                }
-                _ => anyhow::bail!(wrong()),
-            }
-        }
-        Ok(tables)
+/// Rounds a number, and separates its thousands.
+fn with_separators(number: f64) -> String {
+    let mut text = format!("{number:.0}");
+    for at in (1..text.len().saturating_sub(2)).rev().step_by(3) {
+        text.insert(at, ',');
     }
-
-    /// Merges runs, except those of known-bad servers. A run of another commit replaces the row of its
-    /// scenario. Seeds of one commit are summed, so a later pass cannot hide a failure. Percentiles cannot be
-    /// merged, so the larger set of recovery times is kept.
-    fn add(&mut self, runs: &[Value]) {
-        let mut times: BTreeMap<String, Vec<f64>> = BTreeMap::new();
-        for run in runs.iter().filter(|run| !text(run, "name").starts_with("bad-")) {
-            let (commit, row) = self.rows.entry(text(run, "name")).or_default();
-            if *commit != text(run, "program") {
-                (*commit, *row) = (text(run, "program"), Row::default());
-            }
-            let seed = run["spec"]["seed"].as_u64().unwrap_or_default();
-            if !row.seeds.contains(&seed) {
-                row.add(&Row::of(run, seed));
-            }
-            let is_pair = run["spec"]["setup"] == "pair";
-            for pair in run["recoveries"].as_array().into_iter().flatten() {
-                let (Some(kind), Some(seconds)) = (pair[0].as_str(), pair[1].as_f64()) else { continue };
-                // Nobody takes a dead master's place by himself: only what the operator does can be compared.
-                if !is_pair || kind == Kind::Promote.name() {
-                    times.entry(kind.to_owned()).or_default().push(seconds);
-                }
-            }
-        }
-        for (kind, seconds) in times {
-            let times = Times::of(seconds);
-            if self.times.get(&kind).is_none_or(|published| published.count <= times.count) {
-                self.times.insert(kind, times);
-            }
-        }
-    }
-}
-
-impl Row {
-    fn of(run: &Value, seed: u64) -> Self {
-        let number = |key: &str| run[key].as_u64().unwrap_or_default();
-        let windows = run["windows"].as_array().into_iter().flatten();
-        let verdict = text(run, "verdict");
-        Self {
-            seeds: vec![seed],
-            minutes: run["seconds"].as_f64().unwrap_or_default() / 60.0,
-            acknowledged: number("acknowledged"),
-            faults: windows.filter(|window| window["ineffective"].is_null()).count() as u64,
-            leader_changes: number("leader-changes"),
-            longest_stall: run["longest-stall"].as_f64().unwrap_or_default(),
-            verdicts: VERDICTS.map(|name| u64::from(verdict == name)),
-        }
-    }
-
-    fn parse(cells: &[&str]) -> Result<Self> {
-        let [seeds, minutes, acknowledged, faults, changes, stall, verdicts] = cells else {
-            anyhow::bail!("expected 7 cells after the commit, found {}", cells.len());
-        };
-        let seeds = seeds.split_whitespace().map(str::parse).collect::<Result<_, _>>()?;
-        let counted = |name: &str| {
-            let one = verdicts.split(", ").find_map(|part| part.strip_suffix(name));
-            one.map_or(Ok(0), |count| count.trim().parse())
-        };
-        Ok(Self {
-            seeds,
-            minutes: minutes.parse()?,
-            acknowledged: acknowledged.parse()?,
-            faults: faults.parse()?,
-            leader_changes: changes.parse()?,
-            longest_stall: stall.trim_end_matches(" s").parse()?,
-            verdicts: [counted(VERDICTS[0])?, counted(VERDICTS[1])?, counted(VERDICTS[2])?],
-        })
-    }
-
-    fn add(&mut self, other: &Self) {
-        self.seeds.extend(&other.seeds);
-        self.minutes += other.minutes;
-        self.acknowledged += other.acknowledged;
-        self.faults += other.faults;
-        self.leader_changes += other.leader_changes;
-        self.longest_stall = self.longest_stall.max(other.longest_stall);
-        for (count, more) in self.verdicts.iter_mut().zip(other.verdicts) {
-            *count += more;
-        }
-    }
-}
-
-impl Times {
-    fn of(mut seconds: Vec<f64>) -> Self {
-        seconds.sort_by(f64::total_cmp);
-        let count = seconds.len();
-        Self { count, at: SHARES.map(|share| seconds[((count as f64 * share) as usize).min(count - 1)]) }
-    }
-}
-
-impl fmt::Display for Row {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let verdicts = self.verdicts.iter().zip(VERDICTS).filter(|(count, _)| **count > 0);
-        let verdicts: Vec<_> = verdicts.map(|(count, name)| format!("{count} {name}")).collect();
-        let Self { minutes, acknowledged, faults, leader_changes, longest_stall, .. } = self;
-        write!(f, "| {minutes:.0} | {acknowledged} | {faults} | {leader_changes} | {longest_stall:.1} s | ")?;
-        writeln!(f, "{} |", verdicts.join(", "))
-    }
-}
-
-impl fmt::Display for Tables {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "{RUNS}\n|---|---|---|---|---|---|---|---|---|")?;
-        let mut all = Row::default();
-        for (name, (commit, row)) in &self.rows {
-            let seeds: Vec<_> = row.seeds.iter().map(u64::to_string).collect();
-            write!(f, "| {name} | {commit} | {} {row}", seeds.join(" "))?;
-            all.add(row);
-            // The sum of what is printed, which is all that is known of published runs.
-            all.minutes += row.minutes.round_ties_even() - row.minutes;
-        }
-        write!(f, "| **all** |  |  {all}")?;
-        writeln!(
-            f,
-            "\nRecovery time in seconds, from the start of a fault on the leader or the whole group to the \
-             first acknowledgement of a send issued after that start:\n\n{TIMES}\n|---|---|---|---|---|---|"
-        )?;
-        for (fault, Times { count, at }) in &self.times {
-            writeln!(f, "| {fault} | {count} | {:.2} | {:.2} | {:.2} | {:.2} |", at[0], at[1], at[2], at[3])?;
-        }
-        Ok(())
-    }
+    text
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn run(name: &str, seed: u64, recoveries: &[(&str, f64)]) -> Value {
-        serde_json::json!({
-            "name": name, "program": "abc", "verdict": "pass", "seconds": 120.0, "acknowledged": 7, "leader-changes": 2,
-            "longest-stall": 0.5, "windows": [{"ineffective": null}, {"ineffective": "nobody there"}],
-            "spec": {"seed": seed, "setup": if name.contains("classic") { "pair" } else { "group" }},
-            "recoveries": recoveries,
-        })
+    fn run(second: u64, commit: &str, name: &str, seed: u64, verdict: &str) -> (SystemTime, Value) {
+        let run = serde_json::json!({
+            "name": name, "program": commit, "verdict": verdict, "spec": {"name": name, "seed": seed},
+            "seconds": 120.0, "acknowledged": 700_000, "faults": 1, "leader-changes": 2, "longest-stall": seed,
+        });
+        (SystemTime::UNIX_EPOCH + std::time::Duration::from_secs(second), run)
+    }
+
+    fn rows(runs: &[(SystemTime, Value)], release: Option<&str>) -> Vec<String> {
+        summary(&distinct(runs.to_vec()), release).unwrap().lines().skip(2).map(str::to_owned).collect()
     }
 
     #[test]
-    fn what_is_published_stays_and_each_run_counts_once() {
-        let page = std::fs::read_to_string("src/table_fixture.txt").unwrap();
-        let published = page.split_once(BEGIN).unwrap().1.split_once(END).unwrap().0;
-        let tables = Tables::parse(published).unwrap();
-        assert!(tables.rows.contains_key("nightly-classic-disks"));
-        assert_eq!(tables.to_string(), published.trim_start());
-
-        let mut more = Tables::parse(published).unwrap();
-        let old = more.times["kill"].clone();
+    fn each_run_counts_once_and_known_bad_runs_do_not() {
         let runs = [
-            run("nightly-new", 1, &[("kill", 9.0), ("novel", 3.0), ("novel", 1.0)]),
-            run("nightly-new", 2, &[]),
-            run("nightly-classic-new", 1, &[("new-classic", 1.0), ("promote", 2.5)]),
-            run("bad-vote", 1, &[("bad", 1.0)]),
+            run(1, "abc", "soak", 1, "pass"),
+            run(2, "abc", "soak", 2, "pass"),
+            run(3, "abc", "soak", 1, "pass"),
+            run(4, "abd", "bad-vote", 1, "fail"),
         ];
-        more.add(&runs);
-        more.add(&runs[..1]);
-        let (commit, row) = &more.rows["nightly-new"];
-        assert_eq!(commit, "abc");
-        assert!(tables.rows.iter().all(|(name, published)| more.rows[name] == *published));
-        let text = "| 4 | 14 | 2 | 4 | 0.5 s | 2 pass |\n";
-        assert_eq!((row.seeds.as_slice(), row.to_string().as_str()), ([1, 2].as_slice(), text));
-        assert_eq!(more.rows.len(), tables.rows.len() + 2);
-        assert_eq!(more.times["kill"], old, "fewer times than published");
-        assert_eq!(more.times["novel"], Times { count: 2, at: [3.0; 4] });
-        assert!(!more.times.contains_key("new-classic") && more.times.contains_key("promote"));
-        assert!(Tables::parse("| a | b |").is_err());
+        assert_eq!(rows(&runs, None), ["| Commit abc | 2 pass | 4 | 1,400,000 | 2 | 4 | 2.0 s |"]);
+        assert_eq!(summary(&distinct(runs[3..].to_vec()), None), None);
     }
 
     #[test]
-    fn the_table_of_gaps_has_all_runs_of_the_last_commit() {
+    fn a_repetition_hides_no_failure() {
+        for (first, second, expected) in
+            [("fail", "pass", "| 1 fail |"), ("pass", "fail", "| 1 pass, 1 fail |")]
+        {
+            let runs = [run(1, "abc", "soak", 1, first), run(2, "abc", "soak", 1, second)];
+            assert!(rows(&runs, None)[0].contains(expected));
+        }
+    }
+
+    #[test]
+    fn only_the_last_commit_counts_for_the_release() {
+        // The time of a run decides, not its seed, its commit name or its place in the list.
+        let runs = [
+            run(3, "new", "soak", 1, "pass"),
+            run(1, "older", "soak", 1, "unknown"),
+            run(2, "old", "soak", 9, "pass"),
+        ];
+        let expected = [
+            "| Release 1.0.0 (new) | 1 pass | 2 | 700,000 | 1 | 2 | 1.0 s |",
+            "| Development builds | 1 pass, 1 unknown | 4 | 1,400,000 | 2 | 4 | 9.0 s |",
+        ];
+        assert_eq!(rows(&runs, Some("1.0.0")), expected);
+    }
+
+    #[test]
+    fn the_gaps_are_those_of_all_runs_of_the_last_commit() {
         let run = |commit: &str, gaps: &[(&str, f64)]| serde_json::json!({ "program": commit, "gaps": gaps });
         let runs = [
             run("old", &[("kill", 9.0), ("pause", 9.0)]),
@@ -321,33 +168,18 @@ mod tests {
             run("new", &[("kill", 0.25), ("kill", 7.0)]),
             run("newer", &[]),
         ];
-        let table = of_gaps(&latest_gaps(&runs).unwrap());
-        let rows: Vec<_> = table.lines().skip(2).collect();
-        let hung = "| Leader's disk hangs (`hung-disk`) | 1 | 2.00 | 2.00 |";
-        assert_eq!(rows, ["| Leader killed (`kill`) | 3 | 0.50 | 7.00 |", hung]);
-        assert_eq!(latest_gaps(&runs[3..]).unwrap(), []);
+        let expected =
+            "4 gray failures on commit new, the median gap was 2.00 s and the longest 7.00 s (`kill`)";
+        assert!(gray_summary(&runs).unwrap().contains(expected));
+        assert_eq!(gray_summary(&runs[3..]).unwrap(), "");
     }
 
     #[test]
-    fn a_newer_commit_replaces_the_row_of_its_scenario() {
-        let dated = |second, commit: &str, seed| {
-            let mut run = run("nightly-new", seed, &[]);
-            run["program"] = commit.into();
-            (SystemTime::UNIX_EPOCH + std::time::Duration::from_secs(second), run)
-        };
-        let row = |tables: &Tables| {
-            let (commit, row) = &tables.rows["nightly-new"];
-            (commit.clone(), row.seeds.clone(), row.acknowledged)
-        };
-        let mut tables = Tables::default();
-        tables.add(&latest(vec![dated(1, "old", 8), dated(2, "old", 9)]));
-        assert_eq!(row(&tables), ("old".into(), vec![8, 9], 14));
-        // The time of a run decides, not its seed, its commit name or its place in the list.
-        tables.add(&latest(vec![dated(3, "new", 1), dated(1, "old", 8), dated(2, "old", 9)]));
-        assert_eq!(row(&tables), ("new".into(), vec![1], 7));
-        // A stale result directory does not discard the published seeds of the current commit.
-        tables.add(&latest(vec![dated(4, "new", 2), dated(2, "old", 9)]));
-        assert_eq!(row(&tables), ("new".into(), vec![1, 2], 14));
-        assert_eq!(tables.rows.len(), 1);
+    fn the_table_of_gaps_has_one_row_per_kind() {
+        let table =
+            of_gaps(&[(Kind::HungDisk, 2.0), (Kind::Kill, 0.5), (Kind::Kill, 0.25), (Kind::Kill, 7.0)]);
+        let rows: Vec<_> = table.lines().skip(2).collect();
+        let hung = "| Leader's disk hangs (`hung-disk`) | 1 | 2.00 | 2.00 |";
+        assert_eq!(rows, ["| Leader killed (`kill`) | 3 | 0.50 | 7.00 |", hung]);
     }
 }

@@ -1,11 +1,13 @@
-//! The quotas of a combined run. They are below the rates of its clients, which must be delayed but lose nothing.
+//! The quotas of a combined run. They are below the rates of its clients, which must be delayed but lose
+//! nothing.
 
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
-use quorate::remoting::{Command, RequestCode};
+use quorate_protocol::remoting::{Command, RequestCode};
 use serde_json::{Value, json};
 
+use crate::client::security;
 use crate::cluster::{Cluster, poll};
 use crate::workload::{log, queue};
 
@@ -22,7 +24,7 @@ impl Quotas {
         Self([
             json!({ "kind": "topic", "name": log::TOPIC, "rates": { "sendRate": send_rate } }),
             // These two apply while consumers catch up on a backlog.
-            json!({ "kind": "user", "name": crate::security::APPLICATION.0, "rates": { "consumeRate": 500 } }),
+            json!({ "kind": "user", "name": security::APPLICATION.0, "rates": { "consumeRate": 500 } }),
             json!({ "kind": "group", "name": queue::POP_GROUP, "rates": { "consumeRate": 100 } }),
         ])
     }
@@ -32,9 +34,10 @@ impl Quotas {
         for quotas in SEND_RATES.map(Self::new) {
             for quota in &quotas.0 {
                 let request = Command::request(RequestCode::UpdateQuota).with_json(quota);
-                crate::run::operate(cluster, "a quota to be set", &request).await?;
+                cluster.group.configure("a quota to be set", &request).await?;
             }
-            let throttled = async || list(cluster, cluster.leader_now().await?, "throttled").await?.pop();
+            let throttled =
+                async || list(cluster, cluster.group.leader_now().await?, "throttled").await?.pop();
             if poll("a throttled client", TRIAL, throttled).await.is_ok() {
                 return Ok(quotas);
             }
@@ -54,6 +57,6 @@ impl Quotas {
 }
 
 async fn list(cluster: &Cluster, node: usize, member: &str) -> Option<Vec<Value>> {
-    let response = cluster.ask_soon(node, Command::request(RequestCode::GetQuotas)).await?;
+    let response = cluster.group.query(node, Command::request(RequestCode::GetQuotas)).await?;
     serde_json::from_slice::<Value>(&response.body.to_bytes()).ok()?[member].as_array().cloned()
 }

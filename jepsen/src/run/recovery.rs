@@ -15,11 +15,10 @@ use tokio::time::sleep;
 use crate::checker::Findings;
 use crate::checker::copy::{self, LogCopy};
 use crate::client::topic_request;
-use crate::cluster::{ARCHIVE_URL, Cluster, GROUP, QUEUE_FILE_BYTES, poll};
-use crate::history::{Histories, Op, Polled, Workload};
-use crate::nemesis::HEALTH_LIMIT;
-use crate::net::{Effect, Rule};
-use crate::run::queue_ends;
+use crate::cluster::{ARCHIVE_URL, Cluster, HEALTH_LIMIT, QUEUE_FILE_BYTES, file_sizes, poll};
+use crate::host::net::{Effect, Rule};
+use crate::model::history::{Histories, Op, Polled, Workload};
+use crate::model::spec::GROUP;
 use crate::workload::{Context, Servers, log};
 
 /// Restores of random entries. The newest entry is restored too.
@@ -40,9 +39,10 @@ pub(crate) struct Counts {
 
 /// Starts the spare replica, and adds it as a standby.
 pub(crate) async fn add_standby(cluster: &Cluster) -> Result<()> {
-    let (standby, voter) = (cluster.brokers() - 1, cluster.broker_address(0));
-    cluster.start_broker(standby).await?;
-    let add = format!("addPeer -b {voter} -i n{standby} -p {} --standby", cluster.raft_address(standby));
+    let (standby, voter) = (cluster.brokers.count() - 1, cluster.layout.broker_address(0));
+    cluster.brokers.start(standby).await?;
+    let add =
+        format!("addPeer -b {voter} -i n{standby} -p {} --standby", cluster.layout.raft_address(standby));
     cluster.mqadmin(&add).await.map(drop)
 }
 
@@ -62,16 +62,17 @@ impl Recovery<'_> {
         if let Err(error) = self.run(&mut counts, findings).await {
             findings.add("recovery failed", format!("{error:#}"));
         }
-        (0..self.cluster.brokers()).for_each(|node| self.cluster.kill_broker(node));
+        (0..self.cluster.brokers.count()).for_each(|node| self.cluster.brokers.kill(node));
         counts
     }
 
     async fn run(&mut self, counts: &mut Counts, findings: &mut Findings) -> Result<()> {
-        let (cluster, standby) = (self.cluster, self.cluster.brokers() - 1);
-        futures_util::future::try_join_all((0..standby).map(|node| cluster.start_broker(node))).await?;
-        let leader = cluster.healthy(HEALTH_LIMIT).await?;
-        let committed = cluster.status(leader).await.context("the leader does not respond")?.committed_index;
-        let archived = async || cluster.status(cluster.leader_now().await?).await?.archived_index;
+        let (cluster, standby) = (self.cluster, self.cluster.brokers.count() - 1);
+        futures_util::future::try_join_all((0..standby).map(|node| cluster.brokers.start(node))).await?;
+        let leader = cluster.group.healthy(HEALTH_LIMIT).await?;
+        let committed =
+            cluster.group.status(leader).await.context("the leader does not respond")?.committed_index;
+        let archived = async || cluster.group.status(cluster.group.leader_now().await?).await?.archived_index;
         poll("the archive to catch up", HEALTH_LIMIT, async || {
             archived().await.filter(|index| *index >= committed)
         })
@@ -94,14 +95,14 @@ impl Recovery<'_> {
         let indexes: Vec<u64> =
             (0..RANDOM_RESTORES).map(|_| random.u64(known..=last)).chain([last]).collect();
         for index in indexes {
-            cluster.kill_broker(standby);
-            let store = cluster.store(standby);
+            cluster.brokers.kill(standby);
+            let store = cluster.layout.store(standby);
             fs::remove_dir_all(&store)?;
             let from = format!("-g {GROUP} --from {ARCHIVE_URL} --incarnation {incarnation} --until {index}");
-            fs::write(store.with_extension("conf"), cluster.layout().join("\n"))?;
+            fs::write(store.with_extension("conf"), file_sizes().join("\n"))?;
             let (to, file) = (store.display(), store.with_extension("conf"));
             cluster.mqadmin(&format!("restore {from} --to {to} -i n{standby} -c {}", file.display())).await?;
-            cluster.start_broker(standby).await?;
+            cluster.brokers.start(standby).await?;
             let copy =
                 self.read(format!("the restore of entry {index}"), self.position_of(index + 1)?).await?;
             copy::check(&self.ops, &copy, findings);
@@ -127,10 +128,11 @@ impl Recovery<'_> {
         end
     }
 
-    /// Switches to the standby and back. Then it isolates the standby and promotes it, while the voters still acknowledge sends.
+    /// Switches to the standby and back. Then it isolates the standby and promotes it, while the voters still
+    /// acknowledge sends.
     async fn take_over(&self) -> Result<u64> {
-        let (cluster, standby) = (self.cluster, self.cluster.brokers() - 1);
-        let (address, voters) = (cluster.broker_address(standby), BTreeSet::from_iter(0..standby));
+        let (cluster, standby) = (self.cluster, self.cluster.brokers.count() - 1);
+        let (address, voters) = (cluster.layout.broker_address(standby), BTreeSet::from_iter(0..standby));
         let all = Vec::from_iter(voters.iter().map(|node| format!("n{node}"))).join(",");
         for ids in [format!("n{standby}"), all] {
             sleep(STEP).await;
@@ -146,7 +148,7 @@ impl Recovery<'_> {
         cluster.net.switch.remove(&rules);
         for node in voters {
             let what = format!("n{node} to exit, because it is fenced");
-            let status = poll(&what, HEALTH_LIMIT, async || cluster.broker_ended(node)).await?;
+            let status = poll(&what, HEALTH_LIMIT, async || cluster.brokers.take_exit(node)).await?;
             ensure!(!status.success(), "the fenced n{node} exited with success");
         }
         number(&promoted["logEnd"])
@@ -154,12 +156,13 @@ impl Recovery<'_> {
 
     /// Reads the store of the spare replica, once it leads.
     async fn read(&self, name: String, end: u64) -> Result<LogCopy> {
-        let address = self.cluster.broker_address(self.cluster.leader(HEALTH_LIMIT).await?);
+        let address = self.cluster.layout.broker_address(self.cluster.group.leader(HEALTH_LIMIT).await?);
         // A restore of an early entry lacks the topic.
         self.cluster
+            .group
             .operate(topic_request(log::TOPIC, log::QUEUES.into(), log::QUEUES.into()), HEALTH_LIMIT)
             .await?;
-        let ends = queue_ends(self.cluster, (log::TOPIC, log::QUEUES), HEALTH_LIMIT).await?;
+        let ends = self.cluster.group.queue_ends((log::TOPIC, log::QUEUES), HEALTH_LIMIT).await?;
         let stored = log::read_all(&address, log::TOPIC, &ends, READ_FAILURES_MAX)
             .await
             .map_err(anyhow::Error::msg)?;
@@ -171,7 +174,7 @@ impl Recovery<'_> {
     /// Returns where an entry starts in the log of the first voter.
     fn position_of(&self, index: u64) -> Result<u64> {
         let at = index * QUEUE_ENTRY_BYTES;
-        let directory = self.cluster.store(0).join("consumequeue/RMQ_SYS_RAFT_LOG/0");
+        let directory = self.cluster.layout.store(0).join("consumequeue/RMQ_SYS_RAFT_LOG/0");
         let path = directory.join(format!("{:020}", at - at % QUEUE_FILE_BYTES));
         let mut position = [0; 8];
         fs::File::open(&path)?.read_exact_at(&mut position, at % QUEUE_FILE_BYTES)?;

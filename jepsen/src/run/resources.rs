@@ -14,7 +14,7 @@ use anyhow::Result;
 
 use crate::checker::growth::{Resource, Sample};
 use crate::cluster::Cluster;
-use crate::history::Histories;
+use crate::model::history::Histories;
 
 const PACE: Duration = Duration::from_secs(5);
 /// A server closes a silent remoting connection within 150 s, and pings the others.
@@ -29,7 +29,7 @@ pub(crate) struct Sampler {
 impl Sampler {
     pub(crate) fn start(cluster: &Arc<Cluster>, histories: Arc<Histories>) -> Self {
         // A run that ends with an error must be able to drop the cluster, which kills the servers.
-        let (path, cluster) = (cluster.folder.join("resources.csv"), Arc::downgrade(cluster));
+        let (path, cluster) = (cluster.layout.folder.join("resources.csv"), Arc::downgrade(cluster));
         let (stop, stopped) = mpsc::channel();
         let thread = std::thread::spawn(move || {
             let mut samples = Vec::new();
@@ -50,7 +50,7 @@ impl Sampler {
     /// Writes `resources.csv`, and returns its rows.
     pub(crate) async fn stop(self) -> Result<Vec<Sample>> {
         drop(self.stop);
-        crate::workload::join(self.thread).await
+        crate::host::thread::join(self.thread).await
     }
 }
 
@@ -58,11 +58,14 @@ impl Sampler {
 fn servers(cluster: &Cluster) -> Vec<(String, u32, Vec<PathBuf>)> {
     let stores = |pid| {
         // An open directory would keep a fault from unmounting a disk image.
-        let node =
-            (0..cluster.brokers()).find(|node| cluster.pid(*node) == Some(pid) && !cluster.options.disks);
-        cluster.groups().filter_map(|group| Some(group.store(node?))).collect()
+        let node = (0..cluster.brokers.count())
+            .find(|node| cluster.brokers.pid(*node) == Some(pid) && !cluster.options.disks);
+        cluster.layout.groups().filter_map(|group| Some(group.store(node?))).collect()
     };
-    cluster.processes().map(|(name, pid)| (name.to_owned(), pid, stores(pid))).collect()
+    cluster
+        .servers()
+        .filter_map(|server| server.pid().map(|pid| (server.name.clone(), pid, stores(pid))))
+        .collect()
 }
 
 /// Returns `None` if the process has exited.

@@ -1,42 +1,48 @@
-//! The second Raft group of a combined run. It shares the processes, gateways and bucket of the first, and so suffers its faults.
+//! The second Raft group of a combined run. It shares the processes, gateways and bucket of the first, and so
+//! suffers its faults.
 //!
-//! The Java clients use both groups. The `log` workload runs here a second time, with a history of its own and without a quota.
+//! The Java clients use both groups. The `log` workload runs here a second time, with a history of its own
+//! and without a quota.
 
 use std::fs;
 use std::sync::Arc;
 
 use anyhow::Result;
 
-use crate::checker::log::Counts;
+use super::clients::Clients;
+use super::context::Tally;
+use super::fault_phase::write_through_each;
+use super::final_state::acknowledged_ends;
 use crate::checker::{self, Findings};
-use crate::cluster::Cluster;
-use crate::history::{Histories, Workload};
-use crate::nemesis::HEALTH_LIMIT;
-use crate::run::{Clients, Spec, ends, settled, write_through_each};
+use crate::cluster::{Cluster, Group, HEALTH_LIMIT};
+use crate::model::history::{Histories, Workload};
+use crate::model::spec::Spec;
 use crate::workload::{Servers, log};
 
 const READ_FAILURES_MAX: u32 = 20;
 
-pub(crate) struct SecondGroup {
-    group: Cluster,
+pub(super) struct SecondGroup {
+    group: Group,
     histories: Arc<Histories>,
     clients: Clients,
 }
 
 impl SecondGroup {
-    pub(crate) fn start(group: Cluster, spec: &Spec) -> Self {
+    pub(super) fn start(cluster: &Cluster, spec: &Spec) -> Option<Self> {
+        let group = cluster.second_group.clone()?;
         let spec = Spec { workloads: vec![Workload::Log], ..spec.clone() };
-        let (histories, namespace) = (Arc::new(Histories::new()), group.net.namespace(group.hosts().rust()));
-        let clients = Clients::start(&spec, namespace, &histories, &Arc::new(Servers::of(&group)));
-        Self { group, histories, clients }
+        let (histories, namespace) = (Arc::new(Histories::new()), cluster.client_namespace());
+        let clients = Clients::start(&spec, namespace, &histories, &Arc::new(Servers::of(&group.layout)));
+        Some(Self { group, histories, clients })
     }
 
     /// Stops the clients after the last fault, and checks their history against every replica.
-    pub(crate) async fn check(self, findings: &mut Findings) -> Result<Counts> {
+    pub(super) async fn check(self, tally: &mut Tally) -> Result<()> {
         let Self { group, histories, clients } = self;
         clients.stop().await?;
-        fs::write(group.folder.join("history-second-log.edn"), histories.edn(Workload::Log))?;
+        fs::write(group.layout.folder.join("history-second-log.edn"), histories.edn(Workload::Log))?;
         let ops = histories.of(Workload::Log);
+        let ends = acknowledged_ends(&ops);
         let (mut own, mut replicas) = (Findings::default(), Vec::new());
         let read = async {
             group.healthy(HEALTH_LIMIT).await?;
@@ -45,12 +51,12 @@ impl SecondGroup {
                 &Vec::new(),
                 &mut own,
             );
-            for node in 0..group.options.nodes {
+            for node in 0..group.layout.options.nodes {
                 // A follower may redirect a read of the tier.
                 group.make_leader(node, HEALTH_LIMIT).await?;
-                settled(&group, HEALTH_LIMIT).await?;
+                group.settled(HEALTH_LIMIT).await?;
                 let stored =
-                    log::read_all(&group.broker_address(node), log::TOPIC, &ends(&ops), READ_FAILURES_MAX)
+                    log::read_all(&group.layout.broker_address(node), log::TOPIC, &ends, READ_FAILURES_MAX)
                         .await;
                 replicas.push((node, log::ids(stored.map_err(anyhow::Error::msg)?)));
             }
@@ -60,7 +66,12 @@ impl SecondGroup {
             own.add("cannot be read", format!("{error:#}"));
         }
         let counts = checker::log::check(&ops, &replicas, None, None, &mut own);
-        findings.extend(group.name(), own);
-        Ok(counts)
+        tally.findings.extend(group.layout.name(), own);
+        tally.acknowledged += counts.acknowledged;
+        tally.messages += counts.acknowledged;
+        if counts.acknowledged == 0 {
+            tally.not_covered.push("the second group acknowledged no send".to_owned());
+        }
+        tally.count("second-log", counts)
     }
 }

@@ -9,14 +9,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use crate::history::Histories;
+use crate::model::history::Histories;
+use crate::model::window::Stalls;
 
 const PACE: Duration = Duration::from_millis(200);
 /// A sync that takes longer counts.
 const NOTED: Duration = Duration::from_secs(1);
-
-/// When syncs of a few bytes began and ended that took long, in seconds of the histories' time.
-pub(crate) type Stalls = Vec<(f64, f64)>;
 
 /// Syncs a few bytes all the time.
 pub(crate) struct Watch {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use quorate::remoting::{Command, RequestCode};
+use quorate_protocol::remoting::{Command, RequestCode};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -12,9 +12,8 @@ use tokio::time::sleep;
 use crate::checker::Findings;
 use crate::checker::tier::{Counts, LocalLog};
 use crate::client::{Caller, Message};
-use crate::cluster::{Cluster, SEGMENT_BYTES, poll};
-use crate::history::{Histories, Workload};
-use crate::nemesis::HEALTH_LIMIT;
+use crate::cluster::{Cluster, HEALTH_LIMIT, SEGMENT_BYTES, poll};
+use crate::model::history::{Histories, Workload};
 use crate::workload::{consumer, log};
 
 const SAMPLE_PACE: Duration = Duration::from_millis(250);
@@ -74,7 +73,8 @@ impl Tier {
         self.paused.send_replace(false);
     }
 
-    /// Reads the topic of the `log` workload from one replica. It becomes the leader first, because a follower may redirect.
+    /// Reads the topic of the `log` workload from one replica. It becomes the leader first, because a
+    /// follower may redirect.
     pub(crate) async fn read_all(
         &mut self,
         node: usize,
@@ -82,13 +82,13 @@ impl Tier {
         (within, tries): (Duration, u32),
         findings: &mut Findings,
     ) -> Result<Vec<Vec<Message>>> {
-        let (cluster, address) = (&self.cluster, self.cluster.broker_address(node));
-        cluster.make_leader(node, within).await?;
+        let (cluster, address) = (&self.cluster, self.cluster.layout.broker_address(node));
+        cluster.group.make_leader(node, within).await?;
         for queue in 0..log::QUEUES {
             let request = Command::request(RequestCode::GetMinOffset)
                 .with_field("topic", log::TOPIC)
                 .with_field("queueId", queue.to_string());
-            let ask = async || cluster.ask(&address, request.clone(), REQUEST_TIMEOUT).await.ok();
+            let ask = async || cluster.group.call(&address, request.clone(), REQUEST_TIMEOUT).await.ok();
             let response = poll("the minimum offset of a queue", within, ask).await?;
             let min = response.ext_fields.get("offset").context("the response has no offset")?;
             if min != "0" {
@@ -118,11 +118,11 @@ impl Tier {
 }
 
 async fn log_end(cluster: &Cluster) -> Option<u64> {
-    Some(cluster.status(cluster.leader_now().await?).await?.log_end)
+    Some(cluster.group.status(cluster.group.leader_now().await?).await?.log_end)
 }
 
 async fn local_log(cluster: &Cluster, histories: &Histories) -> Option<LocalLog> {
-    let (start, time) = (cluster.local_start(), histories.now());
+    let (start, time) = (cluster.layout.local_start(), histories.now());
     Some(LocalLog { time, start, end: log_end(cluster).await? })
 }
 
@@ -141,18 +141,18 @@ async fn evict(cluster: &Cluster) -> Result<()> {
         (end.next_multiple_of(SEGMENT_BYTES), Caller::new(), vec![b's'; FILLER_BYTES]);
     let what = format!("every replica to delete its segments before position {next}");
     let deleted = poll(&what, HEALTH_LIMIT, async || {
-        if cluster.local_start() >= next {
+        if cluster.layout.local_start() >= next {
             return Some(());
         }
-        let leader = cluster.leader_now().await?;
-        if cluster.status(leader).await?.log_end <= next {
-            caller.send(&cluster.broker_address(leader), "Storm", 0, &filler, REQUEST_TIMEOUT).await;
+        let leader = cluster.group.leader_now().await?;
+        if cluster.group.status(leader).await?.log_end <= next {
+            caller.send(&cluster.layout.broker_address(leader), "Storm", 0, &filler, REQUEST_TIMEOUT).await;
         } else {
             sleep(SAMPLE_PACE).await;
         }
         None
     });
-    deleted.await.with_context(|| format!("a local log still starts at {}", cluster.local_start()))
+    deleted.await.with_context(|| format!("a local log still starts at {}", cluster.layout.local_start()))
 }
 
 /// Resumes the consumers for a while, then pauses them until the start of their backlog is only in the tier.
@@ -168,7 +168,7 @@ async fn alternate(cluster: Arc<Cluster>, paused: watch::Sender<bool>) {
                     break end;
                 }
             };
-            while cluster.local_start() <= end {
+            while cluster.layout.local_start() <= end {
                 sleep(SAMPLE_PACE).await;
             }
         };

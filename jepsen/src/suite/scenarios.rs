@@ -1,14 +1,8 @@
-//! Which runs a command makes, and the results of earlier runs.
+//! The scenarios of each command.
 
-use std::path::Path;
-use std::time::SystemTime;
-
-use anyhow::{Context as _, Result};
-
-use crate::cluster::Setup;
-use crate::history::Workload;
-use crate::plan::Kind;
-use crate::run::Spec;
+use crate::model::history::Workload;
+use crate::model::plan::Kind;
+use crate::model::spec::{Setup, Spec};
 
 /// What the command line chose.
 #[derive(Debug, Clone)]
@@ -419,29 +413,6 @@ pub(crate) fn known_bad(choice: &Choice) -> Vec<(&'static str, Vec<Spec>)> {
         Setup::Pair => vec![awaits_nobody],
         Setup::Group => chosen.chain([awaits_nobody]).collect(),
     }
-}
-
-/// Returns the results of each completed run, by name and seed, with the time at which it wrote them.
-pub(crate) fn read_dated(results: &Path) -> Result<Vec<(SystemTime, serde_json::Value)>> {
-    let mut all = Vec::new();
-    let Ok(entries) = std::fs::read_dir(results) else { return Ok(all) };
-    let mut folders = entries.map(|entry| Ok(entry?.path())).collect::<Result<Vec<_>>>()?;
-    // Of runs with one name and seed the last comes last.
-    folders.sort();
-    for folder in folders {
-        let path = folder.join("results.json");
-        if let Ok(bytes) = std::fs::read(&path) {
-            let run: serde_json::Value =
-                serde_json::from_slice(&bytes).with_context(|| path.display().to_string())?;
-            all.push((path.metadata()?.modified()?, run));
-        }
-    }
-    all.sort_by_key(|(_, run)| (text(run, "name"), run["spec"]["seed"].as_u64()));
-    Ok(all)
-}
-
-pub(crate) fn text(run: &serde_json::Value, key: &str) -> String {
-    run[key].as_str().unwrap_or_default().to_owned()
 }
 
 #[cfg(test)]

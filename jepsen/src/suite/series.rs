@@ -8,10 +8,10 @@ use std::path::Path;
 use anyhow::{Context as _, Result};
 use serde::Deserialize;
 
-use crate::plan::Kind;
-use crate::run::{Outcome, Spec, Verdict};
-use crate::scenarios::read_dated;
-use crate::table;
+use crate::model::plan::Kind;
+use crate::model::spec::Spec;
+use crate::report::results::read_dated;
+use crate::report::{Outcome, Verdict, table};
 
 /// The part of an [`Outcome`] that a summary needs.
 #[derive(Debug, Clone, Deserialize)]
@@ -113,8 +113,8 @@ impl Series<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::scenarios::soak;
-    use crate::scenarios::tests::choice;
+    use crate::suite::scenarios::soak;
+    use crate::suite::scenarios::tests::choice;
 
     fn record(series: &Series<'_>, spec: &Spec, verdict: &str) -> Totals {
         let run = serde_json::json!({

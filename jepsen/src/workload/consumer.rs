@@ -13,7 +13,8 @@ use tokio::time::{Instant, sleep};
 use super::log;
 use crate::client::{Caller, PullResponse};
 use crate::cluster::Cluster;
-use crate::history::{Histories, Kind, Value, Workload};
+use crate::model::contract::DAMAGED;
+use crate::model::history::{Histories, Kind, Value, Workload};
 
 /// How long a queue may be unreadable. It covers a repair, and other faults that take down a majority meanwhile.
 const BLOCKED_LIMIT: Duration = Duration::from_secs(60);
@@ -41,7 +42,7 @@ pub(crate) async fn catch_up(
     let deadline = Instant::now() + BLOCKED_LIMIT;
     let (mut from, mut asked, mut is_intact) = (offsets.start, node, true);
     while from < offsets.end {
-        let address = cluster.broker_address(asked);
+        let address = cluster.layout.broker_address(asked);
         let pulled = caller.consume(&address, (log::TOPIC, queue), &subscription, from, PULL_TIMEOUT).await;
         let pulled = pulled.and_then(|response| {
             let (messages, next) = response.progress()?;
@@ -50,7 +51,7 @@ pub(crate) async fn catch_up(
         let reason = match pulled {
             Ok((messages, next)) if next > from => {
                 is_intact &= messages.iter().map(|message| message.offset).eq(from..next)
-                    && messages.iter().all(|message| message.id != log::DAMAGED);
+                    && messages.iter().all(|message| message.id != DAMAGED);
                 let node = u32::try_from(asked).ok();
                 process.invoke("consume", Value::None, node);
                 process.end(Kind::Ok, "consume", Value::Consumed { queue, from, next, messages }, node);
@@ -59,7 +60,7 @@ pub(crate) async fn catch_up(
             }
             Ok(_) => {
                 // A follower redirects a consumer to the leader for offsets that it does not have.
-                asked = cluster.leader_now().await.unwrap_or(node);
+                asked = cluster.group.leader_now().await.unwrap_or(node);
                 "no message".to_owned()
             }
             Err(error) => {
@@ -85,7 +86,8 @@ pub(crate) async fn lag(cluster: Arc<Cluster>, histories: Arc<Histories>, node: 
         let newest = &mut tiered[queue as usize];
         let from = if fastrand::bool() { *newest } else { fastrand::u64(..=*newest) };
         let response = read_tiered(&caller, &cluster, &histories, node, (queue, from)).await;
-        let (messages, start) = (response.and_then(|response| response.messages), cluster.local_start());
+        let (messages, start) =
+            (response.and_then(|response| response.messages), cluster.layout.local_start());
         let offsets = messages.iter().flatten().filter(|message| message.position < start);
         *newest = offsets.map(|message| message.offset).fold(*newest, u64::max);
         sleep(LAG_PACE).await;
@@ -100,7 +102,7 @@ pub(crate) async fn read_tiered(
     node: usize,
     (queue, from): (u32, u64),
 ) -> Option<PullResponse> {
-    let (address, subscription) = (cluster.broker_address(node), log::TAGS.join("||"));
+    let (address, subscription) = (cluster.layout.broker_address(node), log::TAGS.join("||"));
     let response =
         caller.consume(&address, (log::TOPIC, queue), &subscription, from, PULL_TIMEOUT).await.ok()?;
     let (mut process, node) = (histories.process(Workload::Log), u32::try_from(node).ok());

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use futures_util::future::{LocalBoxFuture, join_all};
 use futures_util::{FutureExt as _, StreamExt as _, stream};
-use quorate::remoting::{Command, RequestCode};
+use quorate_grpc::pb;
+use quorate_grpc::pb::telemetry_command::Command as Telemetry;
+use quorate_protocol::remoting::{Command, RequestCode};
 use serde_json::json;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -14,10 +16,9 @@ use super::Context;
 use super::queue::QUEUES;
 use crate::checker::grpc::MESSAGE_GROUPS;
 use crate::checker::pop::is_put_back;
+use crate::client::grpc::{self, Connection};
 use crate::client::topic_request;
-use crate::grpc::pb::telemetry_command::Command as Telemetry;
-use crate::grpc::{self, Connection, pb};
-use crate::history::{Kind, Process, Value, Workload};
+use crate::model::history::{Kind, Process, Value, Workload};
 
 /// A gRPC workload and its topic, whose name is also that of its consumer group.
 #[derive(Debug, Clone, Copy)]

@@ -9,13 +9,12 @@ use tokio::time::sleep;
 
 use super::{Context, routes};
 use crate::client::{Caller, Pulled, Sent};
-use crate::history::{Kind, Value, Workload};
+use crate::model::contract::OPERATIONS;
+use crate::model::history::{Kind, Value, Workload};
 
 pub(crate) const TOPIC: &str = "Liveness";
 /// The topic of the large messages that faults send.
 pub(crate) const LARGE_TOPIC: &str = "Large";
-/// The operations of the client. Each one has its own gaps.
-pub(crate) const OPERATIONS: [&str; 2] = ["send", "pull"];
 /// The send timeout of stock clients.
 const TIMEOUT: Duration = Duration::from_secs(3);
 /// The pause after each operation, which a gap includes.

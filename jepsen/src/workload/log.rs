@@ -5,16 +5,15 @@
 
 use std::time::Duration;
 
-use quorate::message::BatchMessage;
+use quorate_base::message::BatchMessage;
 
 use super::{Context, routes};
 use crate::client::{Caller, Message, Pulled, Sent, encode_properties};
-use crate::cluster::Setup;
-use crate::history::{Kind, Polled, Stored, Value, Workload};
+use crate::model::contract::DAMAGED;
+pub(crate) use crate::model::contract::{QUEUES, TOPIC};
+use crate::model::history::{Kind, Polled, Stored, Value, Workload};
+use crate::model::spec::Setup;
 
-pub(crate) const TOPIC: &str = "Log";
-/// Senders, and queues.
-pub(crate) const QUEUES: u32 = 8;
 /// Each message has one of these tags.
 pub(crate) const TAGS: [&str; 2] = ["red", "green"];
 /// Bodies are of any length below this.
@@ -63,9 +62,6 @@ pub(crate) fn ids(queues: Vec<Vec<Message>>) -> Vec<Vec<(u64, u64)>> {
     let id = |message: Message| (message.offset, polled(&message).id);
     queues.into_iter().map(|queue| queue.into_iter().map(id).collect()).collect()
 }
-
-/// Ids that no message can have: what was read was never sent so.
-pub(crate) const DAMAGED: u64 = u64::MAX;
 
 /// Sends to one queue; ids are its own. Its requests have 1 to `batch` messages in turn.
 pub(crate) async fn send(mut context: Context, queue: u32, pace: Duration, batch: u32) {

@@ -14,7 +14,7 @@ use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
 use tokio::process::{Child, ChildStdin, ChildStdout};
 
 use super::Context;
-use crate::history::{Kind, Process, Value, Workload};
+use crate::model::history::{Kind, Process, Value, Workload};
 
 /// A workload of Java clients: roles are those of `java-worker/Worker.java`.
 #[derive(Debug, Clone, Copy)]
@@ -116,7 +116,7 @@ impl Java {
                 "-cp",
                 &self.class_path,
             ])
-            .args(crate::security::java_options())
+            .args(crate::client::security::java_options())
             .args(["Worker", role, &self.namesrvs, topic])
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())

@@ -7,11 +7,11 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::Context as _;
-use quorate::remoting::{Command, RequestCode};
+use quorate_protocol::remoting::{Command, RequestCode};
 
 use super::{Context, Servers};
 use crate::client::{Answer, Caller, topic_request};
-use crate::history::{Histories, Kind, Op, Process, Value, Workload};
+use crate::model::history::{Histories, Kind, Op, Process, Value, Workload};
 
 /// Operations on a key; then the next one has its turn. The search for an order grows with them.
 const KEY_OPS: u64 = 120;
@@ -176,11 +176,11 @@ fn offset_request(code: RequestCode, key: u64) -> Command {
 
 #[cfg(test)]
 mod tests {
-    use quorate::remoting::{self, Connection, ResponseCode, Server, ServerConfig, Service};
+    use quorate_protocol::remoting::{self, Connection, ResponseCode, Server, ServerConfig, Service};
 
     use super::*;
     use crate::checker::{self, Findings};
-    use crate::cluster::Setup;
+    use crate::model::spec::Setup;
 
     /// A name server that has lost key 1; its first answer says nothing.
     #[derive(Default)]
@@ -221,7 +221,7 @@ mod tests {
         let namesrvs = vec![server.local_addr().to_string()];
         tokio::spawn(server.serve(Arc::new(Forgetful::default()), std::future::pending::<()>()));
         let servers = Servers {
-            group: crate::cluster::GROUP,
+            group: crate::model::spec::GROUP,
             placement: crate::cluster::Placement::new(3),
             setup: Setup::Group,
             brokers: Vec::new(),

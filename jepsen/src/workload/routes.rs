@@ -4,14 +4,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use quorate::remoting::body::TopicRouteData;
-use quorate::remoting::{Command, RequestCode, json};
+use quorate_protocol::remoting::body::TopicRouteData;
+use quorate_protocol::remoting::{Command, RequestCode, json};
 
-use super::log::TOPIC;
 use super::{Context, Servers};
 use crate::client::{Answer, Caller};
-use crate::cluster::{Cluster, or_none, poll};
-use crate::history::{Kind, Value, Workload};
+use crate::cluster::{Cluster, poll};
+use crate::model::contract::TOPIC;
+use crate::model::history::{Kind, Value, Workload};
+use crate::model::text::or_none;
 
 const PATIENCE: Duration = Duration::from_millis(1000);
 const PACE: Duration = Duration::from_millis(50);
@@ -49,7 +50,7 @@ pub(crate) async fn all_name_the_leader(
     let caller = Caller::new();
     let mut seen = None;
     let known = poll("all name servers to route to the leader", within, async || {
-        let leader = cluster.leader_now().await?;
+        let leader = cluster.group.leader_now().await?;
         let mut named = Vec::new();
         for namesrv in 0..servers.namesrvs.len() {
             let host = ask(&caller, servers, namesrv).await.ok().flatten();

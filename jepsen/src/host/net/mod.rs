@@ -1,23 +1,19 @@
 //! Hosts of our own: network namespaces whose only way to each other is a switch in this process.
 
+mod addresses;
 pub(crate) mod dns;
 mod frame;
 mod switch;
 
 use std::io::Write as _;
-use std::net::Ipv4Addr;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, Result, ensure};
 
-use crate::sys;
+use crate::host::sys;
+use addresses::mac;
+pub(crate) use addresses::{HostId, UNUSED, address};
 pub(crate) use switch::{Effect, Rule, Switch};
-
-/// An address in the subnet that no host has.
-pub(crate) const UNUSED: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 250);
-
-/// A host's number in its net.
-pub(crate) type HostId = usize;
 
 /// The hosts of a run and the switch between them. Removed when dropped.
 pub(crate) struct Net {
@@ -87,16 +83,6 @@ impl Drop for Net {
             (0..self.hosts.len()).map(|host| format!("netns del {}\n", self.namespace(host))).collect();
         let _ = ip(&["-force"], &names);
     }
-}
-
-/// The address of a host.
-pub(crate) fn address(host: HostId) -> Ipv4Addr {
-    Ipv4Addr::new(10, 77, 0, u8::try_from(host + 1).expect("few hosts"))
-}
-
-/// The number of a host in its Ethernet address.
-fn mac(host: HostId) -> [u8; 6] {
-    [2, 0, 10, 77, 0, u8::try_from(host + 1).expect("few hosts")]
 }
 
 fn mac_text(host: HostId) -> String {

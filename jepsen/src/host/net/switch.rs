@@ -14,7 +14,8 @@ use std::time::{Duration, Instant};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use serde::{Deserialize, Serialize};
 
-use super::{HostId, frame, mac};
+use super::addresses::{HostId, mac};
+use super::frame;
 
 /// Longest frame, with room.
 const FRAME_MAX: usize = 2048;

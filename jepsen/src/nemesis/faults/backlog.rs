@@ -1,4 +1,5 @@
-//! Faults of one replica that only a consumer with a backlog notices: retention pressure and corrupt messages.
+//! Faults of one replica that only a consumer with a backlog notices: retention pressure and corrupt
+//! messages.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -6,16 +7,18 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use tokio::time::sleep;
 
-use super::{ANSWER_LIMIT, Active, LEADER_WAIT, Nemesis};
-use crate::checker::sent::full_until;
+use super::corrupt::Victim;
+use super::{files, limits};
 use crate::client::Caller;
 use crate::cluster::{SEGMENT_BYTES, poll};
-use crate::corrupt::Victim;
-use crate::history::Workload;
-use crate::plan::{Fault, Kind};
+use crate::model::history::Workload;
+use crate::model::plan::{Fault, Kind};
+use crate::nemesis::context::{Context, LEADER_WAIT, RESPONSE_LIMIT};
+use crate::nemesis::journal::Active;
 use crate::workload::consumer;
 
-/// Disk usage in percent: above the ratio that forces deletion (85), and below the one that rejects sends (90).
+/// Disk usage in percent: above the ratio that forces deletion (85), and below the one that rejects sends
+/// (90).
 const PRESSURE_PERCENT: u64 = 87;
 /// A clock offset in seconds that exceeds `fileReservedTime` (72 hours).
 const PAST_RETENTION: &str = "+345600";
@@ -24,141 +27,129 @@ const TRANSFER_LIMIT: Duration = Duration::from_secs(20);
 /// The number of latest operations among which a message is chosen.
 const RECENT_OPS: usize = 2000;
 
-impl Nemesis {
-    pub(super) async fn hit_backlog(
-        &self,
-        fault: Fault,
-        random: &mut fastrand::Rng,
-        active: &mut Active,
-    ) -> Result<()> {
-        let _damaging = self.may_damage().await?;
-        if fault.kind.urges_deletion() {
-            self.seal_segments().await?;
+pub(crate) async fn hit_backlog(
+    context: &Context,
+    fault: Fault,
+    random: &mut fastrand::Rng,
+    active: &mut Active,
+) -> Result<()> {
+    if fault.kind.urges_deletion() {
+        seal_segments(context).await?;
+    }
+    // The leader may have changed during the waits.
+    let leader = context.cluster.group.leader(LEADER_WAIT).await.ok();
+    let taken = context.choose(fault.target, leader, random)?;
+    context.journal.begin_on(fault.kind, &taken, leader, active);
+    let (node, lasts) = (taken.nodes[0], Duration::from_millis(fault.for_ms));
+    match fault.kind {
+        Kind::RetentionDisk => retention_disk(context, node, lasts).await,
+        Kind::RetentionClock => retention_clock(context, node, lasts).await,
+        Kind::CorruptRecord => corrupt_record(context, node, random, active).await,
+        Kind::CorruptQueue => corrupt_queue(context, node, random, active).await,
+        other => unreachable!("{other:?} is not a backlog fault"),
+    }
+}
+
+/// Sends filler until the log has sealed segments, because retention never deletes the active one.
+async fn seal_segments(context: &Context) -> Result<()> {
+    let (caller, filler) = (Caller::new(), vec![b's'; 200_000]);
+    poll("two sealed segments", TRANSFER_LIMIT, async || {
+        let leader = context.cluster.group.leader_now().await?;
+        let status = context.cluster.group.status(leader).await?;
+        if status.log_end > status.log_min + 2 * SEGMENT_BYTES {
+            return Some(());
         }
-        // The leader may have changed during the waits.
-        let leader = self.cluster.leader(LEADER_WAIT).await.ok();
-        let taken = self.choose(fault.target, leader, random)?;
-        self.began(fault.kind, &taken, leader, active);
-        let (node, lasts) = (taken.nodes[0], Duration::from_millis(fault.for_ms));
-        match fault.kind {
-            Kind::RetentionDisk => self.retention_disk(node, lasts).await,
-            Kind::RetentionClock => self.retention_clock(node, lasts).await,
-            Kind::CorruptRecord => self.corrupt_record(node, random, active).await,
-            Kind::CorruptQueue => self.corrupt_queue(node, random, active).await,
-            other => unreachable!("{other:?} is not a backlog fault"),
-        }
-    }
+        caller.send(&context.cluster.layout.broker_address(leader), "Storm", 0, &filler, LEADER_WAIT).await;
+        None
+    })
+    .await
+}
 
-    /// Waits until earlier pressure to delete has worn off, and keeps further pressure away while the guard is held.
-    /// Separate faults on two replicas would otherwise add up to a majority, which excuses deletions.
-    pub(super) async fn wait_for_relief(&self) -> tokio::sync::MutexGuard<'_, ()> {
-        let pressing = self.pressing.lock().await;
-        if let Some(until) = full_until(&self.result().0, 1) {
-            sleep(until.saturating_sub(self.histories.now())).await;
-        }
-        pressing
-    }
-
-    /// Sends filler until the log has sealed segments, because retention never deletes the active one.
-    async fn seal_segments(&self) -> Result<()> {
-        let (caller, filler) = (Caller::new(), vec![b's'; 200_000]);
-        poll("two sealed segments", TRANSFER_LIMIT, async || {
-            let leader = self.cluster.leader_now().await?;
-            let status = self.cluster.status(leader).await?;
-            if status.log_end > status.log_min + 2 * SEGMENT_BYTES {
-                return Some(());
-            }
-            caller.send(&self.cluster.broker_address(leader), "Storm", 0, &filler, LEADER_WAIT).await;
-            None
-        })
-        .await
-    }
-
-    async fn retention_disk(&self, node: usize, lasts: Duration) -> Result<()> {
-        let volume = self.cluster.volumes.get(node).context("this run has no disk images")?;
-        let done = async {
-            volume.fill_to(PRESSURE_PERCENT)?;
-            sleep(lasts).await;
-            self.lead_and_serve_backlog(node).await
-        };
-        let done = done.await;
-        volume.make_room()?;
-        done
-    }
-
-    async fn retention_clock(&self, node: usize, lasts: Duration) -> Result<()> {
-        let before = [self.uptime(node).await];
-        self.cluster.set_clock(node, PAST_RETENTION)?;
+async fn retention_disk(context: &Context, node: usize, lasts: Duration) -> Result<()> {
+    let volume = context.cluster.brokers.volumes.get(node).context("this run has no disk images")?;
+    let done = async {
+        volume.fill_to(PRESSURE_PERCENT)?;
         sleep(lasts).await;
-        let moved = self.moved(&[node], &before).await;
-        let done = self.lead_and_serve_backlog(node).await;
-        self.cluster.set_clock(node, "+0")?;
-        ensure!(moved > 0, "the replica did not observe the clock change");
-        done
-    }
+        lead_and_serve_backlog(context, node).await
+    };
+    let done = done.await;
+    volume.make_room()?;
+    done
+}
 
-    /// Makes a replica the leader, and consumes the start of each queue from it.
-    async fn lead_and_serve_backlog(&self, node: usize) -> Result<()> {
-        let mut queues: Vec<_> = self.recent_messages().iter().map(|message| message.queue).collect();
-        queues.sort_unstable();
-        queues.dedup();
-        ensure!(!queues.is_empty(), "no message was acknowledged recently");
-        self.cluster.make_leader(node, TRANSFER_LIMIT).await?;
-        for queue in queues {
-            self.consume(node, queue, 0..1).await;
-        }
-        Ok(())
-    }
+async fn retention_clock(context: &Context, node: usize, lasts: Duration) -> Result<()> {
+    let before = [limits::uptime(context, node).await];
+    context.cluster.brokers.set_clock(node, PAST_RETENTION)?;
+    sleep(lasts).await;
+    let moved = limits::count_moved(context, &[node], &before).await;
+    let done = lead_and_serve_backlog(context, node).await;
+    context.cluster.brokers.set_clock(node, "+0")?;
+    ensure!(moved > 0, "the replica did not observe the clock change");
+    done
+}
 
-    /// Corrupts a record while the replica runs.
-    async fn corrupt_record(
-        &self,
-        node: usize,
-        random: &mut fastrand::Rng,
-        active: &mut Active,
-    ) -> Result<()> {
-        let victim = random.choice(self.recent_messages()).context("no message was acknowledged recently")?;
-        let log_end = poll("a status", ANSWER_LIMIT, async || self.cluster.status(node).await).await?.log_end;
-        let field = victim.flip_record(&self.cluster.store(node), random)?;
-        active.text += &format!(": {field} of queue {} offset {}", victim.queue, victim.stored.offset);
-        // A replica that served the corrupt record has not detected it, and the run has already failed.
-        if self.consume_around(node, &victim).await {
-            self.is_repaired(node, victim.segment(), log_end).await;
-        }
-        Ok(())
+/// Makes a replica the leader, and consumes the start of each queue from it.
+async fn lead_and_serve_backlog(context: &Context, node: usize) -> Result<()> {
+    let mut queues: Vec<_> = recent_messages(context).iter().map(|message| message.queue).collect();
+    queues.sort_unstable();
+    queues.dedup();
+    ensure!(!queues.is_empty(), "no message was acknowledged recently");
+    context.cluster.group.make_leader(node, TRANSFER_LIMIT).await?;
+    for queue in queues {
+        consume(context, node, queue, 0..1).await;
     }
+    Ok(())
+}
 
-    /// Corrupts a ConsumeQueue entry of a replica that then becomes the leader.
-    async fn corrupt_queue(
-        &self,
-        node: usize,
-        random: &mut fastrand::Rng,
-        active: &mut Active,
-    ) -> Result<()> {
-        let victim = random.choice(self.recent_messages()).context("no message was acknowledged recently")?;
-        // After a crash, recovery would rewrite the recent entries.
-        self.shut_down(node).await;
-        let flipped = victim.flip_entry(&self.cluster.store(node), random);
-        self.start(node).await;
-        active.text += &format!(": {} of queue {} offset {}", flipped?, victim.queue, victim.stored.offset);
-        let leads = self.cluster.make_leader(node, TRANSFER_LIMIT).await;
-        self.consume_around(node, &victim).await;
-        leads
+/// Corrupts a record while the replica runs.
+async fn corrupt_record(
+    context: &Context,
+    node: usize,
+    random: &mut fastrand::Rng,
+    active: &mut Active,
+) -> Result<()> {
+    let victim = random.choice(recent_messages(context)).context("no message was acknowledged recently")?;
+    let log_end =
+        poll("a status", RESPONSE_LIMIT, async || context.cluster.group.status(node).await).await?.log_end;
+    let field = victim.flip_record(&context.cluster.layout.store(node), random)?;
+    active.text += &format!(": {field} of queue {} offset {}", victim.queue, victim.stored.offset);
+    // A replica that served the corrupt record has not detected it, and the run has already failed.
+    if consume_around(context, node, &victim).await {
+        files::wait_for_repair(context, node, victim.segment(), log_end).await;
     }
+    Ok(())
+}
 
-    /// Returns messages of the `log` workload that were acknowledged recently.
-    pub(super) fn recent_messages(&self) -> Vec<Victim> {
-        Victim::acknowledged(self.histories.latest(Workload::Log, RECENT_OPS))
-    }
+/// Corrupts a ConsumeQueue entry of a replica that then becomes the leader.
+async fn corrupt_queue(
+    context: &Context,
+    node: usize,
+    random: &mut fastrand::Rng,
+    active: &mut Active,
+) -> Result<()> {
+    let victim = random.choice(recent_messages(context)).context("no message was acknowledged recently")?;
+    // After a crash, recovery would rewrite the recent entries.
+    context.shut_down(node).await;
+    let flipped = victim.flip_entry(&context.cluster.layout.store(node), random);
+    context.start(node).await;
+    active.text += &format!(": {} of queue {} offset {}", flipped?, victim.queue, victim.stored.offset);
+    let leads = context.cluster.group.make_leader(node, TRANSFER_LIMIT).await;
+    consume_around(context, node, &victim).await;
+    leads
+}
 
-    async fn consume_around(&self, node: usize, victim: &Victim) -> bool {
-        let offset = victim.stored.offset;
-        self.consume(node, victim.queue, offset.saturating_sub(2)..offset + 1).await
-    }
+/// Returns messages of the `log` workload that were acknowledged recently.
+pub(crate) fn recent_messages(context: &Context) -> Vec<Victim> {
+    Victim::acknowledged(context.histories.latest(Workload::Log, RECENT_OPS))
+}
 
-    /// Returns whether a consumer received all of `offsets` intact. The checker reports the details.
-    async fn consume(&self, node: usize, queue: u32, offsets: Range<u64>) -> bool {
-        let consumed = consumer::catch_up(&self.cluster, &self.histories, node, queue, offsets).await;
-        consumed.inspect_err(|error| self.wrong(format!("n{node}: {error:#}"))).unwrap_or(false)
-    }
+async fn consume_around(context: &Context, node: usize, victim: &Victim) -> bool {
+    let offset = victim.stored.offset;
+    consume(context, node, victim.queue, offset.saturating_sub(2)..offset + 1).await
+}
+
+/// Returns whether a consumer received all of `offsets` intact. The checker reports the details.
+async fn consume(context: &Context, node: usize, queue: u32, offsets: Range<u64>) -> bool {
+    let consumed = consumer::catch_up(&context.cluster, &context.histories, node, queue, offsets).await;
+    consumed.inspect_err(|error| context.journal.anomaly(format!("n{node}: {error:#}"))).unwrap_or(false)
 }

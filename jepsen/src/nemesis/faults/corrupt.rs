@@ -6,10 +6,10 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
-use quorate::message::Record;
+use quorate_base::message::Record;
 
 use crate::cluster::{QUEUE_FILE_BYTES, SEGMENT_BYTES};
-use crate::history::{Op, Stored, Value};
+use crate::model::history::{Op, Stored, Value};
 use crate::workload::log;
 
 const ENTRY_BYTES: u64 = 20;

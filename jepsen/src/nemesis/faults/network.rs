@@ -1,21 +1,28 @@
-//! Faults of the net, as rules of the switch.
+//! Network faults, as rules of the switch.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
-use crate::cluster::{Hosts, names};
-use crate::net::{Effect, HostId, Rule};
-use crate::plan::Kind;
+use anyhow::{Context as _, Result, ensure};
+use tokio::time::sleep;
 
-/// Rules, whom they hinder, and what they are in words.
-pub(super) struct Cuts {
-    pub(super) rules: Vec<Rule>,
-    /// Replicas of which the others need not expect anything while it lasts.
-    pub(super) impaired: BTreeSet<usize>,
-    pub(super) text: String,
+use crate::cluster::Hosts;
+use crate::host::net::{Effect, HostId, Rule};
+use crate::model::plan::{Fault, Kind, Target};
+use crate::model::text::names;
+use crate::nemesis::context::Context;
+use crate::nemesis::journal::Active;
+
+/// The rules of a fault, and its description.
+struct Cuts {
+    rules: Vec<Rule>,
+    /// The replicas that count as unavailable meanwhile.
+    impaired: BTreeSet<usize>,
+    text: String,
 }
 
-/// Returns what a fault of the net does. `voters` are the members, `leader` one of them.
-pub(super) fn cuts(
+/// Returns the rules of a network fault.
+fn cuts(
     kind: Kind,
     hosts: &Hosts,
     voters: &[usize],
@@ -97,7 +104,7 @@ pub(super) fn cuts(
             impaired: one,
         },
         Kind::DropResponse => {
-            // Followers have nothing to say to each other.
+            // Followers exchange no traffic.
             let peer = match leader {
                 Some(leader) if leader != chosen => leader,
                 _ => *shuffled.iter().find(|node| **node != chosen)?,
@@ -195,4 +202,46 @@ pub(super) fn cuts(
         },
         _ => return None,
     })
+}
+
+/// Applies the rules of a network fault for its duration.
+pub(crate) async fn cut(
+    context: &Context,
+    fault: Fault,
+    leader: Option<usize>,
+    random: &mut fastrand::Rng,
+    active: &mut Active,
+) -> Result<()> {
+    let voters: Vec<usize> = (0..context.cluster.options.nodes).collect();
+    let chosen = match fault.target {
+        Target::Leader => leader.unwrap_or(0),
+        // Followers rarely contact the name servers.
+        _ if fault.kind == Kind::FromNamesrvs => leader.unwrap_or(0),
+        Target::Follower => {
+            let followers: Vec<_> = voters.iter().copied().filter(|node| Some(*node) != leader).collect();
+            followers[random.usize(..followers.len())]
+        }
+        _ => random.usize(..voters.len()),
+    };
+    let hosts = context.cluster.layout.hosts();
+    let cuts = cuts(fault.kind, &hosts, &voters, chosen, leader, random);
+    let mut cuts = cuts.context("the group has no leader")?;
+    for side in cuts.rules.iter_mut().flat_map(|rule| [&mut rule.from, &mut rule.to]) {
+        *side = side.iter().map(|node| context.cluster.layout.placement.host(*node)).collect();
+    }
+    active.text = cuts.text;
+    active.hit_leader = leader.is_some_and(|leader| cuts.impaired.contains(&leader));
+    // A master keeps serving without its slave.
+    let is_between = !matches!(fault.kind, Kind::FromClients | Kind::Loss | Kind::Reorder);
+    active.impaired = if context.is_pair() && is_between { BTreeSet::new() } else { cuts.impaired };
+    context.journal.begin(fault.kind, active);
+    context.cuts.update(|count| count + 1);
+    let numbers = context.cluster.net.switch.add(cuts.rules);
+    sleep(Duration::from_millis(fault.for_ms)).await;
+    let counts = context.cluster.net.switch.remove(&numbers);
+    context.cuts.update(|count| count - 1);
+    let (seen, met) = counts.iter().fold((0, 0), |(seen, met), one| (seen + one.seen, met + one.met));
+    active.text += &format!("; {met} of {seen} frames affected");
+    ensure!(met > 0, "no frame was affected");
+    Ok(())
 }

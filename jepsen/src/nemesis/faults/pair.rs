@@ -1,122 +1,147 @@
-//! What the operator of a master and its slave does, and disks that are lost for good.
+//! Promotions and lost disks in a master-slave pair.
 
+use std::fs;
+use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
+use quorate_base::message::{Scanned, scan};
+use quorate_base::model::PhysicalOffset;
 use tokio::time::sleep;
 
-use super::{Active, HEALTH_LIMIT, Nemesis, Taken};
-use crate::cluster::{poll, printed_since};
-use crate::pair::{self, Change};
-use crate::plan::Kind;
+use crate::cluster::{HEALTH_LIMIT, poll, printed_since};
+use crate::model::plan::Kind;
+use crate::model::window::Change;
+use crate::nemesis::context::Context;
+use crate::nemesis::journal::Active;
+use crate::nemesis::reservations::Reserved;
 
-/// How soon it is noticed that a slave refuses its master.
-const REFUSAL_LOOK: Duration = Duration::from_millis(500);
+/// How often a slave's log is searched for a rejection of its master.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-impl Nemesis {
-    /// The master goes, for good if `loses_disk`; its slave is started again as the master, and it comes back as the slave.
-    pub(super) async fn promote(
-        &self,
-        kind: Kind,
-        lasts: Duration,
-        loses_disk: bool,
-        random: &mut fastrand::Rng,
-        active: &mut Active,
-    ) -> Result<()> {
-        let roles = &self.cluster.roles;
-        let taken = self.take_pair()?;
-        let (master, slave) = (roles.master(), 1 - roles.master());
-        ensure!(roles.may_lead(slave), "n{slave} has not been in sync yet");
-        self.began(kind, &taken, Some(master), active);
-        active.text = format!("n{slave} replaces master n{master}");
-        self.end(master, random).await;
-        self.end(slave, random).await;
-        let end = pair::log_end(&self.cluster.store(slave))?;
-        roles.change(slave, Change { time: self.histories.now(), end });
-        if loses_disk {
-            std::fs::remove_dir_all(self.cluster.store(master))?;
-            active.text += ", which lost its disk";
-        }
-        self.start(slave).await;
-        active.relieved = Some(self.histories.now());
-        sleep(lasts).await;
-        let printed = self.printed(master).len();
-        self.start(master).await;
-        drop(taken);
-        tokio::select! {
-            () = self.must_follow(master) => {}
-            () = self.refuses(master, printed) => {
-                // Full disks took all that both had. An operator does what it says.
-                let what = "both brokers to be running and free of faults";
-                let taken = poll(what, HEALTH_LIMIT, async || self.take_pair().ok()).await?;
-                self.cluster.kill_broker(master);
-                std::fs::remove_dir_all(self.cluster.store(master))?;
-                self.start(master).await;
-                drop(taken);
-                self.must_follow(master).await;
-            }
-        }
-        Ok(())
+/// Restarts the slave as master, and later the former master as its slave.
+pub(crate) async fn promote(
+    context: &Context,
+    kind: Kind,
+    lasts: Duration,
+    loses_disk: bool,
+    random: &mut fastrand::Rng,
+    active: &mut Active,
+) -> Result<()> {
+    let roles = &context.cluster.brokers.roles;
+    let taken = take_pair(context)?;
+    let (master, slave) = (roles.master(), 1 - roles.master());
+    ensure!(roles.may_lead(slave), "n{slave} has not been in sync yet");
+    context.journal.begin_on(kind, &taken, Some(master), active);
+    active.text = format!("n{slave} replaces master n{master}");
+    kill_or_stop(context, master, random).await;
+    kill_or_stop(context, slave, random).await;
+    let end = log_end(&context.cluster.layout.store(slave))?;
+    roles.change(slave, Change { time: context.histories.now(), end });
+    if loses_disk {
+        std::fs::remove_dir_all(context.cluster.layout.store(master))?;
+        active.text += ", which lost its disk";
     }
-
-    /// The slave starts with an empty disk.
-    pub(super) async fn wipe_slave(&self, lasts: Duration, active: &mut Active) -> Result<()> {
-        let roles = &self.cluster.roles;
-        let taken = self.take_pair()?;
-        let slave = 1 - roles.master();
-        active.text = format!("n{slave}, the slave");
-        self.note(Kind::Wipe, active);
-        self.cluster.kill_broker(slave);
-        std::fs::remove_dir_all(self.cluster.store(slave))?;
-        roles.lost_disk(slave);
-        sleep(lasts).await;
-        self.start(slave).await;
-        drop(taken);
-        self.must_follow(slave).await;
-        Ok(())
-    }
-
-    /// Waits until a slave says that it has nothing in common with its master.
-    async fn refuses(&self, slave: usize, printed: usize) {
-        let refuses = |said: &str| {
-            // A master that has lost what it promised is no reason to empty its slave.
-            // The second form is that of release 0.1.0.
-            let lost = ["has lost acknowledged messages", "has lost what it acknowledged"];
-            said.contains("with an empty store") && !lost.iter().any(|text| said.contains(text))
-        };
-        while !refuses(&self.printed(slave)[printed..]) {
-            sleep(REFUSAL_LOOK).await;
+    context.start(slave).await;
+    active.relieved = Some(context.histories.now());
+    sleep(lasts).await;
+    let printed = output(context, master).len();
+    context.start(master).await;
+    drop(taken);
+    tokio::select! {
+        () = must_follow(context, master) => {}
+        () = refuses(context, master, printed) => {
+            // Retention deleted their common history. The error tells the operator to empty the store.
+            let what = "both brokers to be running and free of faults";
+            let taken = poll(what, HEALTH_LIMIT, async || take_pair(context).ok()).await?;
+            context.cluster.brokers.kill(master);
+            std::fs::remove_dir_all(context.cluster.layout.store(master))?;
+            context.start(master).await;
+            drop(taken);
+            must_follow(context, master).await;
         }
     }
+    Ok(())
+}
 
-    fn printed(&self, node: usize) -> String {
-        let name = format!("n{node}");
-        let log = self.cluster.logs().find(|(known, _)| *known == name);
-        log.map(|(_, log)| printed_since(log, 0)).unwrap_or_default()
+/// The slave starts with an empty disk.
+pub(crate) async fn wipe_slave(context: &Context, lasts: Duration, active: &mut Active) -> Result<()> {
+    let roles = &context.cluster.brokers.roles;
+    let taken = take_pair(context)?;
+    let slave = 1 - roles.master();
+    active.text = format!("n{slave}, the slave");
+    context.journal.begin(Kind::Wipe, active);
+    context.cluster.brokers.kill(slave);
+    std::fs::remove_dir_all(context.cluster.layout.store(slave))?;
+    roles.lost_disk(slave);
+    sleep(lasts).await;
+    context.start(slave).await;
+    drop(taken);
+    must_follow(context, slave).await;
+    Ok(())
+}
+
+/// Waits until a slave logs that it shares no history with its master.
+async fn refuses(context: &Context, slave: usize, printed: usize) {
+    let refuses = |said: &str| {
+        // If the master has lost acknowledged messages, the slave's store must be kept.
+        // The second form is that of release 0.1.0.
+        let lost = ["has lost acknowledged messages", "has lost what it acknowledged"];
+        said.contains("with an empty store") && !lost.iter().any(|text| said.contains(text))
+    };
+    while !refuses(&output(context, slave)[printed..]) {
+        sleep(POLL_INTERVAL).await;
     }
+}
 
-    async fn must_follow(&self, slave: usize) {
-        if let Err(error) = self.cluster.in_step(HEALTH_LIMIT).await {
-            self.wrong(format!("slave n{slave} did not catch up: {error:#}"));
+fn output(context: &Context, node: usize) -> String {
+    printed_since(context.cluster.brokers.log(node), 0)
+}
+
+async fn must_follow(context: &Context, slave: usize) {
+    if let Err(error) = context.cluster.group.in_sync(HEALTH_LIMIT).await {
+        context.journal.anomaly(format!("slave n{slave} did not catch up: {error:#}"));
+    }
+}
+
+/// Stops a broker with SIGKILL or SIGTERM.
+async fn kill_or_stop(context: &Context, node: usize, random: &mut fastrand::Rng) {
+    if random.bool() {
+        context.cluster.brokers.kill(node);
+    } else if let Err(error) = context.cluster.brokers.terminate(node).await {
+        context.journal.anomaly(format!("n{node} after SIGTERM: {error:#}"));
+    }
+}
+
+/// Reserves both brokers.
+fn take_pair(context: &Context) -> Result<Reserved<'_>> {
+    context.try_take(vec![0, 1]).context("the master or the slave is down or in use by another fault")
+}
+
+/// Returns the end of the last complete record of a stopped store.
+fn log_end(store: &Path) -> Result<u64> {
+    let mut segments: Vec<(u64, _)> = Vec::new();
+    for entry in fs::read_dir(store.join("commitlog"))? {
+        let path = entry?.path();
+        let base = path.file_name().and_then(|name| name.to_str()).and_then(|name| name.parse().ok());
+        segments.extend(base.map(|base| (base, path)));
+    }
+    segments.sort();
+    let first = segments.first().with_context(|| format!("no commit log in {}", store.display()))?.0;
+    for (base, path) in segments.into_iter().rev() {
+        let bytes = fs::read(path)?;
+        let mut at = 0;
+        while at < bytes.len() {
+            at += match scan(&bytes[at..], PhysicalOffset(base + at as u64)) {
+                Scanned::Record(record) => record.total_size,
+                Scanned::Blank(len) => len,
+                Scanned::End(_) => break,
+            };
+        }
+        // Segments are preallocated.
+        if at > 0 {
+            return Ok(base + at as u64);
         }
     }
-
-    /// Ends a broker as a crash does, or as an operator does.
-    async fn end(&self, node: usize, random: &mut fastrand::Rng) {
-        if random.bool() {
-            self.cluster.kill_broker(node);
-        } else if let Err(error) = self.cluster.terminate_broker(node).await {
-            self.wrong(format!("n{node} after SIGTERM: {error:#}"));
-        }
-    }
-
-    /// Takes both, if both run and no other fault has one of them.
-    fn take_pair(&self) -> Result<Taken<'_>> {
-        let mut state = self.lock();
-        let is_free = |node: usize| !state.busy.contains(&node) && self.cluster.is_running(node);
-        ensure!(is_free(0) && is_free(1), "the master or the slave is down or in use by another fault");
-        state.busy.extend([0, 1]);
-        drop(state);
-        Ok(Taken { nemesis: self, nodes: vec![0, 1] })
-    }
+    Ok(first)
 }

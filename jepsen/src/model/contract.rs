@@ -1,0 +1,18 @@
+//! The constants on which clients, faults and checkers must agree.
+
+use std::time::Duration;
+
+/// The topic of the `log` workload.
+pub(crate) const TOPIC: &str = "Log";
+/// Its number of queues. Each has one producer.
+pub(crate) const QUEUES: u32 = 8;
+/// The id of a message that was read but differs from what was sent.
+pub(crate) const DAMAGED: u64 = u64::MAX;
+
+/// The shortest invisible time that a broker accepts in a gRPC receive.
+pub(crate) const INVISIBLE_TIME: Duration = Duration::from_secs(10);
+
+/// The operations of the `liveness` client. Each one has its own gaps.
+pub(crate) const OPERATIONS: [&str; 2] = ["send", "pull"];
+/// How soon that client must be served during a gray failure.
+pub(crate) const DEADLINE: Duration = Duration::from_secs(5);

@@ -1,0 +1,8 @@
+//! The data that all parts share: scenarios, fault plans, histories and the record of injected faults.
+
+pub(crate) mod contract;
+pub(crate) mod history;
+pub(crate) mod plan;
+pub(crate) mod spec;
+pub(crate) mod text;
+pub(crate) mod window;

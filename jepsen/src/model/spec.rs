@@ -1,0 +1,90 @@
+//! The parameters of one run.
+
+use serde::{Deserialize, Serialize};
+
+use super::history::Workload;
+use super::plan::{self, Fault, Kind};
+
+/// The `brokerName` of the first group.
+pub(crate) const GROUP: &str = "broker-a";
+/// By this factor the observer and all clients but `liveness` are slower in a gray failure run, to leave the
+/// CPU idle.
+const GRAY_SLOWDOWN: u32 = 8;
+
+/// How brokers replicate.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Setup {
+    /// A Raft group.
+    #[default]
+    Group,
+    /// A synchronous master and its slave. The suite acts as their operator.
+    Pair,
+}
+
+/// A scenario, as stored in `spec.json`.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) struct Spec {
+    pub(crate) name: String,
+    pub(crate) seed: u64,
+    #[serde(default)]
+    pub(crate) setup: Setup,
+    /// See `client::security`.
+    #[serde(default)]
+    pub(crate) secure: bool,
+    pub(crate) nodes: usize,
+    /// The period in which faults start.
+    pub(crate) length_ms: u64,
+    pub(crate) workloads: Vec<Workload>,
+    pub(crate) kinds: Vec<Kind>,
+    /// Milliseconds between two sends of one sender.
+    pub(crate) pace_ms: u64,
+    /// The most messages in a request of the `log` workload.
+    #[serde(default = "one")]
+    pub(crate) batch: u32,
+    /// Multiplies the pauses of all clients.
+    #[serde(default = "one")]
+    pub(crate) slowdown: u32,
+    /// The deliberate bug of known-bad servers.
+    pub(crate) known_bad: Option<String>,
+    /// Settings of all brokers, `key=value`.
+    pub(crate) settings: Vec<String>,
+    /// The bucket holds a tier but no archive, and the group has no standby.
+    #[serde(default)]
+    pub(crate) tier_only: bool,
+    /// The run also has gateways, quotas and a second group.
+    #[serde(default)]
+    pub(crate) combined: bool,
+}
+
+fn one() -> u32 {
+    1
+}
+
+impl Spec {
+    pub(crate) fn has_tier(&self) -> bool {
+        self.kinds.iter().any(|kind| kind.needs_tier())
+    }
+
+    /// Whether the run injects gray failures and checks liveness.
+    pub(crate) fn is_gray(&self) -> bool {
+        self.workloads.contains(&Workload::Liveness)
+    }
+
+    pub(crate) fn slowdown(&self) -> u32 {
+        if self.is_gray() { GRAY_SLOWDOWN } else { self.slowdown }
+    }
+
+    /// Derives the fault plan from the seed.
+    pub(crate) fn plan(&self) -> Vec<Fault> {
+        let draw = if self.is_gray() {
+            plan::draw_gray
+        } else if self.has_tier() {
+            plan::draw_tier
+        } else {
+            plan::draw
+        };
+        draw(&self.kinds, self.length_ms, self.seed)
+    }
+}

@@ -1,0 +1,42 @@
+//! Evidence from the servers' log output.
+
+use crate::checker::Findings;
+use crate::cluster::{Cluster, printed_since};
+
+/// Returns each term with a replica whose log says that it leads it.
+pub(super) fn leaders(cluster: &Cluster) -> Vec<(u64, usize)> {
+    let of = |node| {
+        let text = printed_since(cluster.brokers.log(node), 0);
+        let own =
+            text.lines().filter(|line| !cluster.options.second_group || line.contains(cluster.layout.name()));
+        Vec::from_iter(own.filter_map(leader_term).map(|term| (term, node)))
+    };
+    (0..cluster.brokers.count()).flat_map(of).collect()
+}
+
+pub(super) fn check_panics(cluster: &Cluster, findings: &mut Findings) {
+    for server in cluster.servers() {
+        for line in printed_since(&server.log, 0).lines().filter(|line| line.contains("panicked")) {
+            findings.add("panic", format!("{}: {line}", server.name));
+        }
+    }
+}
+
+/// Returns the term of a log line in which a replica reports that it leads. The second form is that of
+/// release 0.1.0.
+fn leader_term(line: &str) -> Option<u64> {
+    let (_, rest) = line.split_once("role=leader term=").or_else(|| line.split_once("role=Leader(Term("))?;
+    rest.split([' ', ')']).next()?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_role_line_is_parsed_in_both_forms() {
+        assert_eq!(leader_term("INFO role=leader term=12 id=1"), Some(12));
+        assert_eq!(leader_term("INFO role=Leader(Term(12))"), Some(12));
+        assert_eq!(leader_term("INFO role=follower term=12"), None);
+    }
+}
