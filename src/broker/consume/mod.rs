@@ -3,10 +3,10 @@
 pub(crate) mod assignment;
 mod cold;
 pub(crate) mod locks;
+mod long_polls;
 pub(crate) mod numbers;
 pub(crate) mod offsets;
 pub(crate) mod pop;
 pub(crate) mod pull;
 pub(crate) mod redelivered;
 pub(crate) mod retry;
-mod wakeups;

@@ -1,54 +1,56 @@
 //! Pops and notification requests that are held until a message arrives. Source: RocketMQ `PopLongPollingService`.
 
-use std::collections::{BTreeMap, HashMap};
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::collections::HashMap;
+use std::mem::take;
+use std::sync::Arc;
 
-use quorate_base::env::lock;
 use quorate_base::filter::Filter;
 use quorate_base::model::limits::HELD_POPS;
-use quorate_base::model::shares::{Holder, Share, Shares};
-use quorate_base::model::{Group, QueueId, Topic};
+use quorate_base::model::shares::Holder;
+use quorate_base::model::{Group, QueueId, QueueOffset, Topic};
 use quorate_config::BrokerConfig;
 use quorate_store::Arrival;
-use tokio::sync::oneshot;
 
 use super::receipt::Retry;
-use crate::consume::wakeups::{EXAMINED_MAX, Wakeups};
+use crate::consume::long_polls::{EXAMINED_MAX, Hold, LongPolls, Place, Rule, Table, Waiter, Waiters};
 use crate::context::tombstones;
 
 /// The reason why no request is held at shutdown.
 pub(super) const SHUTTING_DOWN: &str = "the broker is shutting down";
 
 /// Requests of one kind that wait for a message.
-#[derive(Debug)]
-pub(crate) struct PopHolds {
-    table: Mutex<Table>,
-    count: AtomicUsize,
-    places: Shares,
-    wakeups: Wakeups,
-    /// Whether a message wakes all requests of a group, or only one.
-    all: bool,
-}
+pub(crate) type PopHolds = LongPolls<PopRule>;
+pub(super) type PopHold = Hold<PopRule>;
 
+/// A message wakes the oldest request of each group that wants it.
 #[derive(Debug, Default)]
-struct Table {
-    next_id: u64,
-    by_topic: HashMap<Topic, HashMap<Group, Waiters>>,
+pub(crate) struct PopRule {
+    /// Whether it also wakes the other requests of the group.
+    all: bool,
     /// The broker is shutting down and holds no more requests.
     closed: bool,
     /// For each retry topic: the origin topic, the group and the number of its held requests.
     retries: HashMap<Topic, (Topic, Group, usize)>,
 }
 
-/// The queue that a request waits for, or `None` for any, and a number that gives the order of arrival.
-type Place = (Option<QueueId>, u64);
-type Waiters = BTreeMap<Place, Waiter>;
+impl Rule for PopRule {
+    type Key = Group;
 
-#[derive(Debug)]
-struct Waiter {
-    filter: Filter,
-    wake: oneshot::Sender<()>,
+    fn released(table: &mut Table<Self>, hold: &mut PopHold) {
+        for retry in [Retry::V1, Retry::V2] {
+            let topic = retry.topic(&hold.topic, &hold.key);
+            if let Some((.., count)) = table.rule.retries.get_mut(&topic) {
+                *count -= 1;
+                if *count == 0 {
+                    table.rule.retries.remove(&topic);
+                }
+            }
+        }
+        // A request that ends without having seen its wake-up passes it on.
+        if hold.woken.try_recv().is_ok() && !table.rule.all {
+            hold.polls.wake_group(table, &hold.topic, &hold.key, hold.place.0);
+        }
+    }
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -57,17 +59,6 @@ pub(super) struct Limits {
     pub(super) all: usize,
     /// For one topic, group and queue (`popPollingSize`).
     pub(super) each: usize,
-}
-
-/// Registers a held request until it is dropped.
-#[derive(Debug)]
-pub(super) struct PopHold {
-    holds: Arc<PopHolds>,
-    topic: Topic,
-    group: Group,
-    place: Place,
-    woken: oneshot::Receiver<()>,
-    _share: Share,
 }
 
 impl Limits {
@@ -79,22 +70,11 @@ impl Limits {
 
 impl PopHolds {
     pub(crate) fn one_for_a_message() -> Self {
-        Self {
-            table: Mutex::default(),
-            count: AtomicUsize::new(0),
-            places: Shares::default(),
-            wakeups: Wakeups::new(),
-            all: false,
-        }
+        Self::with_rule(PopRule::default())
     }
 
     pub(crate) fn all_for_a_message() -> Self {
-        Self { all: true, ..Self::one_for_a_message() }
-    }
-
-    /// Returns the number of held requests.
-    pub(super) fn count(&self) -> usize {
-        self.count.load(Ordering::Relaxed)
+        Self::with_rule(PopRule { all: true, ..PopRule::default() })
     }
 
     /// Holds a request, or describes the limit that prevents it. The caller must scan the queues again afterwards.
@@ -107,23 +87,20 @@ impl PopHolds {
         filter: Filter,
         limits: Limits,
     ) -> Result<PopHold, String> {
-        let (wake, woken) = oneshot::channel();
         let mut table = self.lock();
-        if table.closed {
+        if table.rule.closed {
             return Err(SHUTTING_DOWN.into());
         }
-        let held = self.count.load(Ordering::Relaxed);
+        let held = self.count();
         if held >= limits.all {
             return Err(format!(
                 "{held} POP requests are pending and maxPopPollingSize is {}; raise it",
                 limits.all
             ));
         }
-        let _share =
-            self.places.take(holder, 1, HELD_POPS.at(limits.all)).map_err(|exceeded| exceeded.to_string())?;
-        let place = (queue_id, table.next_id);
-        let waiters = table.by_topic.entry(topic.clone()).or_default().entry(group.clone()).or_default();
-        let held = of_queue(waiters, queue_id).count();
+        let share =
+            self.shares.take(holder, 1, HELD_POPS.at(limits.all)).map_err(|exceeded| exceeded.to_string())?;
+        let held = count_held(&table, topic, group, queue_id);
         if held > limits.each {
             return Err(format!(
                 "{held} POP requests of group {group} are pending on topic {topic} and popPollingSize is \
@@ -131,26 +108,16 @@ impl PopHolds {
                 limits.each
             ));
         }
-        waiters.insert(place, Waiter { filter, wake });
-        table.next_id += 1;
         for retry in [Retry::V1, Retry::V2] {
-            let known = table.retries.entry(retry.topic(topic, group));
+            let known = table.rule.retries.entry(retry.topic(topic, group));
             known.or_insert_with(|| (topic.clone(), group.clone(), 0)).2 += 1;
         }
-        self.count.fetch_add(1, Ordering::SeqCst);
-        Ok(PopHold {
-            holds: Arc::clone(self),
-            topic: topic.clone(),
-            group: group.clone(),
-            place,
-            woken,
-            _share,
-        })
+        Ok(self.register(table, (topic.clone(), group.clone(), queue_id), (QueueOffset(0), filter), share))
     }
 
     /// Wakes the requests that may want this message.
     pub(crate) fn arrived(&self, arrival: Arrival<'_>) {
-        if self.count.load(Ordering::SeqCst) == 0 {
+        if self.count() == 0 {
             return;
         }
         if tombstones::announced_by(arrival).is_some() {
@@ -158,33 +125,41 @@ impl PopHolds {
             return self.wake_all();
         }
         let mut table = self.lock();
-        let table = &mut *table;
-        let mut budget = EXAMINED_MAX;
-        if let Some((topic, group, _)) = table.retries.get(arrival.topic)
-            && let Some(waiters) = table.by_topic.get_mut(topic).and_then(|groups| groups.get_mut(group))
-            && self.wake(waiters, None, |_| true, &mut budget).is_none()
-        {
-            self.wakeups.drop_later(std::mem::take(waiters).into_values());
-        }
+        let mut budget = match table.rule.retries.get(arrival.topic).cloned() {
+            Some((topic, group, _)) => self.wake_group(&mut table, &topic, &group, None),
+            None => EXAMINED_MAX,
+        };
+        let all = table.rule.all;
         let Some(groups) = table.by_topic.get_mut(arrival.topic) else { return };
         let may_want = |waiter: &Waiter| waiter.filter.wants_code(arrival.tags_code);
-        let wake = |waiters| self.wake(waiters, Some(arrival.queue_id), may_want, &mut budget);
+        let wake = |waiters| wake(waiters, all, Some(arrival.queue_id), may_want, &mut budget);
         if groups.values_mut().try_for_each(wake).is_none() {
-            self.wakeups.drop_later(std::mem::take(groups).into_values().flatten());
+            self.drop_later(take(groups).into_values().flatten());
         }
     }
 
     /// Wakes a request of a group that waits for this queue or for any queue. `None` matches every request.
     pub(super) fn wake_one(&self, topic: &Topic, group: &Group, queue_id: Option<QueueId>) {
-        if self.count.load(Ordering::SeqCst) == 0 {
-            return;
+        if self.count() > 0 {
+            self.wake_group(&mut self.lock(), topic, group, queue_id);
         }
-        let (mut table, mut budget) = (self.lock(), EXAMINED_MAX);
-        if let Some(waiters) = table.by_topic.get_mut(topic).and_then(|groups| groups.get_mut(group))
-            && self.wake(waiters, queue_id, |_| true, &mut budget).is_none()
-        {
-            self.wakeups.drop_later(std::mem::take(waiters).into_values());
-        }
+    }
+
+    /// Returns what remains of [`EXAMINED_MAX`].
+    fn wake_group(
+        &self,
+        table: &mut Table<PopRule>,
+        topic: &Topic,
+        group: &Group,
+        queue_id: Option<QueueId>,
+    ) -> usize {
+        let (all, mut budget) = (table.rule.all, EXAMINED_MAX);
+        table.update(topic, group, |waiters| {
+            if wake(waiters, all, queue_id, |_| true, &mut budget).is_none() {
+                self.drop_later(take(waiters).into_values());
+            }
+        });
+        budget
     }
 
     pub(crate) fn wake_all(&self) {
@@ -194,101 +169,56 @@ impl PopHolds {
 
     /// Wakes all requests and holds no new ones.
     pub(crate) fn close(&self) {
-        self.lock().closed = true;
+        self.lock().rule.closed = true;
         self.wake_all();
     }
 
     /// Counts the requests that are held for exactly this topic, group and `queue_id`.
     pub(super) fn held(&self, topic: &Topic, group: &Group, queue_id: Option<QueueId>) -> usize {
-        let table = self.lock();
-        let waiters = table.by_topic.get(topic).and_then(|groups| groups.get(group));
-        waiters.map_or(0, |all| of_queue(all, queue_id).count())
+        count_held(&self.lock(), topic, group, queue_id)
     }
+}
 
-    /// Wakes the oldest wanted request for a queue, or all of them. Returns `None` if it would have to examine more requests
-    /// than `budget`.
-    fn wake(
-        &self,
-        waiters: &mut Waiters,
-        queue_id: Option<QueueId>,
-        is_wanted: impl Fn(&Waiter) -> bool,
-        budget: &mut usize,
-    ) -> Option<()> {
-        loop {
-            *budget = budget.checked_sub(1)?;
-            let mut first_wanted = |queue_id| {
-                for (place, waiter) in of_queue(waiters, queue_id) {
-                    if is_wanted(waiter) {
-                        return Some(Some(*place));
-                    }
-                    *budget = budget.checked_sub(1)?;
-                }
-                Some(None)
-            };
-            let oldest = match queue_id {
-                Some(_) => {
-                    first_wanted(None)?.into_iter().chain(first_wanted(queue_id)?).min_by_key(|(_, id)| *id)
-                }
-                None => waiters.keys().next().copied(),
-            };
-            let Some(waiter) = oldest.and_then(|place| waiters.remove(&place)) else { return Some(()) };
-            if waiter.wake.send(()).is_ok() && !self.all {
-                return Some(());
-            }
-        }
-    }
+fn count_held(table: &Table<PopRule>, topic: &Topic, group: &Group, queue_id: Option<QueueId>) -> usize {
+    let waiters = table.by_topic.get(topic).and_then(|groups| groups.get(group));
+    waiters.map_or(0, |all| of_queue(all, queue_id).count())
+}
 
-    fn release(&self, hold: &PopHold) {
-        let mut table = self.lock();
-        if let Some(groups) = table.by_topic.get_mut(&hold.topic) {
-            if let Some(waiters) = groups.get_mut(&hold.group) {
-                waiters.remove(&hold.place);
-                if waiters.is_empty() {
-                    groups.remove(&hold.group);
+/// Wakes the oldest wanted request for a queue, or all of them. Returns `None` if it would have to examine more requests
+/// than `budget`.
+fn wake(
+    waiters: &mut Waiters,
+    all: bool,
+    queue_id: Option<QueueId>,
+    is_wanted: impl Fn(&Waiter) -> bool,
+    budget: &mut usize,
+) -> Option<()> {
+    loop {
+        *budget = budget.checked_sub(1)?;
+        let mut first_wanted = |queue_id| {
+            for (place, waiter) in of_queue(waiters, queue_id) {
+                if is_wanted(waiter) {
+                    return Some(Some(*place));
                 }
+                *budget = budget.checked_sub(1)?;
             }
-            if groups.is_empty() {
-                table.by_topic.remove(&hold.topic);
+            Some(None)
+        };
+        let oldest = match queue_id {
+            Some(_) => {
+                first_wanted(None)?.into_iter().chain(first_wanted(queue_id)?).min_by_key(|(_, id)| *id)
             }
+            None => waiters.keys().next().copied(),
+        };
+        let Some(waiter) = oldest.and_then(|place| waiters.remove(&place)) else { return Some(()) };
+        if waiter.wake.send(()).is_ok() && !all {
+            return Some(());
         }
-        for retry in [Retry::V1, Retry::V2] {
-            let topic = retry.topic(&hold.topic, &hold.group);
-            if let Some((.., count)) = table.retries.get_mut(&topic) {
-                *count -= 1;
-                if *count == 0 {
-                    table.retries.remove(&topic);
-                }
-            }
-        }
-        self.count.fetch_sub(1, Ordering::SeqCst);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Table> {
-        lock(&self.table)
     }
 }
 
 fn of_queue(waiters: &Waiters, queue_id: Option<QueueId>) -> impl Iterator<Item = (&Place, &Waiter)> {
     waiters.range((queue_id, 0)..=(queue_id, u64::MAX))
-}
-
-impl PopHold {
-    /// Waits until a message may be available.
-    pub(super) async fn woken(&mut self) {
-        // A dropped sender also counts as a wake-up.
-        let _ = (&mut self.woken).await;
-    }
-}
-
-impl Drop for PopHold {
-    fn drop(&mut self) {
-        let holds = Arc::clone(&self.holds);
-        holds.release(self);
-        // A request that ends without having seen its wake-up passes it on.
-        if self.woken.try_recv().is_ok() && !holds.all {
-            holds.wake_one(&self.topic, &self.group, self.place.0);
-        }
-    }
 }
 
 #[cfg(test)]
@@ -303,7 +233,7 @@ mod tests {
         holds.arrived(Arrival {
             topic: &Topic::new(topic),
             queue_id: QueueId(queue_id),
-            queue_offset: quorate_base::model::QueueOffset(0),
+            queue_offset: QueueOffset(0),
             tags_code: tags_code(Some(tag)),
             properties: PropertiesRef(""),
             size: 1,
@@ -335,8 +265,8 @@ mod tests {
         second.woken().await;
         drop((first, second, other));
         let table = holds.lock();
-        assert!(table.by_topic.is_empty() && table.retries.is_empty());
-        assert_eq!(holds.count.load(Ordering::SeqCst), 0);
+        assert!(table.by_topic.is_empty() && table.rule.retries.is_empty());
+        assert_eq!(holds.count(), 0);
     }
 
     #[tokio::test]

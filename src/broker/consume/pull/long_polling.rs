@@ -1,158 +1,113 @@
 //! Pulls that are held until a message arrives. Source: RocketMQ `PullRequestHoldService`.
 
-use std::collections::{BTreeMap, HashMap};
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
+use std::collections::HashMap;
+use std::mem::take;
+use std::sync::Arc;
 
-use quorate_base::env::lock;
 use quorate_base::filter::Filter;
-use quorate_base::model::limits::{self, Limit};
-use quorate_base::model::shares::{Holder, Share, Shares};
+use quorate_base::model::limits::{HELD_PULLS, Limit};
+use quorate_base::model::shares::Holder;
 use quorate_base::model::{QueueId, QueueOffset, Topic};
 use quorate_store::Arrival;
-use tokio::sync::oneshot;
 
-use crate::consume::wakeups::{EXAMINED_MAX, Wakeups};
+use crate::consume::long_polls::{self, EXAMINED_MAX, LongPolls, Place, Rule, Waiter};
 use crate::context::tombstones;
 
-#[derive(Debug)]
-pub(crate) struct Holds {
-    table: Mutex<Table>,
-    /// Lets an arrival skip the lock when no pull is held.
-    count: AtomicUsize,
-    places: Shares,
-    limit: Limit,
-    wakeups: Wakeups,
-}
+pub(crate) type Holds = LongPolls<PullRule>;
 
-#[derive(Debug, Default)]
-struct Table {
-    by_queue: HashMap<(Topic, QueueId), BTreeMap<u64, Held>>,
-    next_id: u64,
+/// A message wakes every pull of its queue that wants it.
+#[derive(Debug)]
+pub(crate) struct PullRule {
+    limit: Limit,
     /// Counts the wake-ups that no message caused. A pull that is applying its filter is not in the table to get them.
     interruptions: u64,
 }
 
-#[derive(Debug)]
-struct Held {
-    offset: QueueOffset,
-    filter: Filter,
-    /// A value makes the pull respond. Dropping the sender makes it apply its filter.
-    wake: oneshot::Sender<()>,
+impl Rule for PullRule {
+    type Key = QueueId;
 }
 
 /// Registers a held pull until it is dropped.
 #[derive(Debug)]
 pub(crate) struct Hold {
-    holds: Arc<Holds>,
-    key: (Topic, QueueId),
-    id: u64,
+    entry: long_polls::Hold<PullRule>,
     interruptions: u64,
-    woken: oneshot::Receiver<()>,
-    _place: Share,
 }
 
 impl Holds {
     pub(crate) fn new(max: usize) -> Self {
-        Self {
-            table: Mutex::default(),
-            count: AtomicUsize::new(0),
-            places: Shares::default(),
-            limit: limits::HELD_PULLS.at(max),
-            wakeups: Wakeups::new(),
-        }
+        Self::with_rule(PullRule { limit: HELD_PULLS.at(max), interruptions: 0 })
     }
 
-    /// Holds a pull for messages from `offset`, or returns `None` if the share of `holder` is full. The caller must check
-    /// the queue again afterwards, because an earlier arrival wakes nothing.
+    /// Holds a pull for messages from `offset`, or returns `None` if the share of `holder` is full.
     pub(crate) fn hold(
         self: &Arc<Self>,
         holder: Holder,
-        key: (Topic, QueueId),
+        (topic, queue_id): (Topic, QueueId),
         offset: QueueOffset,
         filter: Filter,
     ) -> Option<Hold> {
-        let _place = self.places.take(holder, 1, self.limit).ok()?;
-        let (wake, woken) = oneshot::channel();
-        let mut table = lock(&self.table);
-        let (id, interruptions) = (table.next_id, table.interruptions);
-        table.next_id += 1;
-        table.by_queue.entry(key.clone()).or_default().insert(id, Held { offset, filter, wake });
-        self.count.fetch_add(1, Ordering::SeqCst);
-        Some(Hold { holds: Arc::clone(self), key, id, interruptions, woken, _place })
+        let table = self.lock();
+        let PullRule { limit, interruptions } = table.rule;
+        let share = self.shares.take(holder, 1, limit).ok()?;
+        let entry = self.register(table, (topic, queue_id, Some(queue_id)), (offset, filter), share);
+        Some(Hold { entry, interruptions })
     }
 
     /// Wakes the pulls that may want this message, or that wait for the topic whose deletion it announces.
     pub(crate) fn arrived(&self, arrival: Arrival<'_>) {
-        if self.count.load(Ordering::SeqCst) == 0 {
+        if self.count() == 0 {
             return;
         }
-        let mut table = lock(&self.table);
+        let mut table = self.lock();
         if let Some(deleted) = tombstones::announced_by(arrival) {
-            table.interruptions += 1;
-            let ended = table.by_queue.extract_if(|(topic, _), _| topic.as_str() == deleted);
-            respond(ended.flat_map(|(_, held)| held));
+            table.rule.interruptions += 1;
+            respond(table.by_topic.remove(deleted).into_iter().flat_map(HashMap::into_values).flatten());
         }
-        let key = (arrival.topic.clone(), arrival.queue_id);
-        let Some(held) = table.by_queue.get_mut(&key) else { return };
-        if held.len() > EXAMINED_MAX {
-            self.wakeups.drop_later(std::mem::take(held).into_values());
-        }
-        let may_want = |_: &u64, one: &mut Held| {
-            one.offset <= arrival.queue_offset && one.filter.wants_code(arrival.tags_code)
-        };
-        respond(held.extract_if(.., may_want).filter(|(_, one)| one.filter.sql().is_none()));
-        if held.is_empty() {
-            table.by_queue.remove(&key);
-        }
+        table.update(arrival.topic, &arrival.queue_id, |waiters| {
+            if waiters.len() > EXAMINED_MAX {
+                self.drop_later(take(waiters).into_values());
+            }
+            let may_want = |_: &Place, waiter: &mut Waiter| {
+                waiter.offset <= arrival.queue_offset && waiter.filter.wants_code(arrival.tags_code)
+            };
+            respond(waiters.extract_if(.., may_want).filter(|(_, waiter)| waiter.filter.sql().is_none()));
+        });
     }
 
     /// Wakes the pulls of one queue.
     pub(crate) fn wake(&self, topic: &Topic, queue_id: QueueId) {
-        let mut table = lock(&self.table);
-        table.interruptions += 1;
-        respond(table.by_queue.remove(&(topic.clone(), queue_id)).into_iter().flatten());
+        let mut table = self.lock();
+        table.rule.interruptions += 1;
+        table.update(topic, &queue_id, |waiters| respond(take(waiters).into_iter()));
     }
 
     pub(crate) fn wake_all(&self) {
-        let mut table = lock(&self.table);
-        table.interruptions += 1;
-        respond(table.by_queue.drain().flat_map(|(_, held)| held));
+        let mut table = self.lock();
+        table.rule.interruptions += 1;
+        respond(table.by_topic.drain().flat_map(|(_, queues)| queues.into_values()).flatten());
     }
 }
 
-fn respond(removed: impl Iterator<Item = (u64, Held)>) {
-    for (_, held) in removed {
+fn respond(removed: impl Iterator<Item = (Place, Waiter)>) {
+    for (_, waiter) in removed {
         // The pull may just have timed out. It reads again anyway.
-        let _ = held.wake.send(());
+        let _ = waiter.wake.send(());
     }
 }
 
 impl Hold {
     /// Waits for a wake-up. Returns false if a message has arrived that the pull's filter has yet to see.
     pub(crate) async fn woken(&mut self) -> bool {
-        (&mut self.woken).await.is_ok()
+        self.entry.woken().await
     }
 
     /// Holds a woken pull again. Returns false if it has to respond instead.
     pub(crate) fn renew(&mut self, offset: QueueOffset, filter: Filter) -> bool {
-        let (wake, woken) = oneshot::channel();
-        let mut table = lock(&self.holds.table);
-        table.by_queue.entry(self.key.clone()).or_default().insert(self.id, Held { offset, filter, wake });
-        self.woken = woken;
-        table.interruptions == self.interruptions
-    }
-}
-
-impl Drop for Hold {
-    fn drop(&mut self) {
-        self.holds.count.fetch_sub(1, Ordering::SeqCst);
-        let mut table = lock(&self.holds.table);
-        let Some(held) = table.by_queue.get_mut(&self.key) else { return };
-        held.remove(&self.id);
-        if held.is_empty() {
-            table.by_queue.remove(&self.key);
-        }
+        let entry = &mut self.entry;
+        let mut table = entry.polls.lock();
+        entry.woken = table.insert(&entry.topic, &entry.key, entry.place, (offset, filter));
+        table.rule.interruptions == self.interruptions
     }
 }
 
@@ -183,10 +138,10 @@ mod tests {
         arrive(&holds, &Topic::new("U"), 5, "A");
         arrive(&holds, &topic, 4, "A");
         arrive(&holds, &topic, 5, "B");
-        assert!(wanted.woken.try_recv().is_err());
+        assert!(wanted.entry.woken.try_recv().is_err());
         arrive(&holds, &topic, 6, "A");
         assert!(wanted.woken().await);
-        assert!(lock(&holds.table).by_queue.is_empty());
+        assert!(holds.lock().by_topic.is_empty());
     }
 
     #[tokio::test]
