@@ -94,7 +94,8 @@ impl Replication {
         auth: Option<Arc<PeerAuth>>,
     ) -> Result<Self, Error> {
         let sockets = auth.map_or(raft::Sockets::Tcp, raft::Sockets::Authenticated);
-        let start = raft::Start { store, listener, metadata, settings, limits, disk, clock, sockets };
+        let links = raft::Links::default();
+        let start = raft::Start { store, listener, metadata, settings, limits, disk, clock, sockets, links };
         Self::start_replica(start).await
     }
 

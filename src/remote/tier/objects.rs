@@ -1,9 +1,11 @@
 //! The requests to the bucket, counted.
 
 use std::ops::Range;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use bytes::Bytes;
 use tokio::sync::OnceCell;
 
@@ -30,23 +32,21 @@ pub struct Objects {
     requests: [AtomicU64; Request::ALL.len()],
     fetched_bytes: AtomicU64,
     uploaded_bytes: AtomicU64,
-    #[cfg(test)]
-    pub(super) faults: super::tests::faults::Faults,
+    /// If set, it is called before each request.
+    pub(super) faults: OnceLock<Box<dyn Fn() -> Option<Fault> + Send + Sync>>,
+}
+
+/// An injected fault of one request.
+pub(super) struct Fault {
+    pub(super) delay: Duration,
+    pub(super) loses_request: bool,
+    pub(super) loses_response: bool,
 }
 
 impl Objects {
     pub(super) fn new(TierSettings { location, access, .. }: TierSettings) -> Self {
         let (bucket, requests, fetched_bytes, uploaded_bytes) = Default::default();
-        Self {
-            location,
-            access,
-            bucket,
-            requests,
-            fetched_bytes,
-            uploaded_bytes,
-            #[cfg(test)]
-            faults: Default::default(),
-        }
+        Self { location, access, bucket, requests, fetched_bytes, uploaded_bytes, faults: OnceLock::new() }
     }
 
     pub fn requests(&self, kind: Request) -> u64 {
@@ -97,9 +97,12 @@ impl Objects {
 
     async fn request<T>(&self, kind: Request, request: impl Future<Output = Result<T>>) -> Result<T> {
         self.requests[kind as usize].fetch_add(1, Ordering::Relaxed);
-        #[cfg(test)]
-        let request = self.faults.inject(request);
-        request.await
+        let Some(fault) = self.faults.get().and_then(|next| next()) else { return request.await };
+        tokio::time::sleep(fault.delay).await;
+        ensure!(!fault.loses_request, "the bucket is down");
+        let response = request.await?;
+        ensure!(!fault.loses_response, "the response was lost");
+        Ok(response)
     }
 
     async fn bucket(&self) -> Result<&Bucket> {

@@ -27,7 +27,7 @@ use super::retention::{Purger, Surveyor};
 use super::service::Service;
 use super::status::status_of;
 use super::storage::{Log, Machine, Opened, Raft, Shared, StateImage, blocking, open};
-use super::transport::{Connections, Replica, Sockets, Timing, serve};
+use super::transport::{Connections, Links, Replica, Sockets, Timing, serve};
 use crate::tables::save;
 use crate::{Error, FlushMode, GroupSettings, GroupStatus, QueueLimits, Role};
 
@@ -46,6 +46,7 @@ pub(crate) struct Start {
     pub(crate) disk: Disk,
     pub(crate) clock: Clock,
     pub(crate) sockets: Sockets,
+    pub(crate) links: Links,
 }
 
 /// The parts, lowest first. `Replication` calls them directly.
@@ -81,7 +82,7 @@ type Task = for<'a> fn(&'a Group) -> BoxFuture<'a, ()>;
 impl Group {
     /// Opens the store, listens on the Raft port, and joins the group as soon as that is safe.
     pub(crate) async fn start(start: Start) -> Result<Arc<Self>, Error> {
-        let Start { store, listener, metadata, settings, limits, disk, clock, sockets } = start;
+        let Start { store, listener, metadata, settings, limits, disk, clock, sockets, links } = start;
         let own = settings
             .address_of(settings.id)
             .ok_or_else(|| Error::Group(format!("dLegerPeers does not list n{}", settings.id)))?;
@@ -110,8 +111,9 @@ impl Group {
 
         let who = Replica { group: settings.group.clone(), id, identity: replica.identity };
         let (strand, timing) = (Strand::default(), Timing::new(settings.heartbeat(), settings.lease()));
-        let connections =
-            Connections::new(who.clone(), timing, sockets, strand.clone()).with_store(&shared.store);
+        let connections = Connections::new(who.clone(), timing, sockets, strand.clone())
+            .with_store(&shared.store)
+            .with_links(links);
         let (role, published) = watch::channel(Role::Follower { term: Term(0), leader: None });
         let context = Arc::new(Context::new(settings, shared, log, connections, published));
         let ctx = || context.clone();

@@ -29,4 +29,4 @@ mod types;
 pub(super) use group::{Group, Start};
 pub use promote::{Founder, Promotion};
 pub use restore::{Restoration, RestoreTarget, snapshot_end};
-pub(super) use transport::Sockets;
+pub(super) use transport::{Links, Sockets};

@@ -184,6 +184,7 @@ impl Promotion {
             // The entries get the times of their messages, so that times in the log go forward.
             clock: Clock::manual(self.export.begin_ms()),
             sockets: Sockets::default(),
+            links: Default::default(),
         };
         let group = Group::start(start).await?;
         let mut role = group.role.subscribe();

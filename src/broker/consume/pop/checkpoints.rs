@@ -1,5 +1,5 @@
-//! What is handed out and not done, of one queue of the revive topic: a function of the records of that queue, from its
-//! progress on. So every leader finds the same, whatever it did itself.
+//! The unacknowledged deliveries of one revive queue. They depend only on the queue's records from its progress on, so every
+//! leader computes the same set.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::{Duration, Instant};
@@ -10,9 +10,9 @@ use quorate_store::ConsumeQueues;
 
 use super::records::{CheckPoint, Entry, Identity};
 
-/// A check point is put again when so many records stand behind it, and so many times as many as there are open ones: so
-/// at most every fourth record is one that was put again.
-const PUT_AGAIN_RECORDS: u64 = if cfg!(test) { 8 } else { 1024 };
+/// A checkpoint is appended again when this many records follow it, and `PUT_AGAIN_FACTOR` times the number of open ones.
+/// At most every fourth record is therefore a copy.
+pub(super) const PUT_AGAIN_RECORDS: u64 = 1024;
 const PUT_AGAIN_FACTOR: u64 = 4;
 /// A clock that goes back by less is being adjusted.
 pub(super) const CLOCK_SLACK_MS: i64 = 1000;
@@ -213,9 +213,9 @@ impl Book {
     }
 
     /// Returns the check points that keep a new leader reading for long, as they are to be put again.
-    pub(super) fn to_put_again(&self, most: usize) -> Vec<CheckPoint> {
+    pub(super) fn to_put_again(&self, records_min: u64, most: usize) -> Vec<CheckPoint> {
         let open = u64::try_from(self.open.len()).unwrap_or(u64::MAX);
-        let far = PUT_AGAIN_RECORDS.max(open.saturating_mul(PUT_AGAIN_FACTOR));
+        let far = records_min.max(open.saturating_mul(PUT_AGAIN_FACTOR));
         let old = self.by_place.iter().take_while(|(at, _)| self.next.0 - at.0 >= far);
         self.renewable(old.map(|(_, identity)| identity)).take(most).collect()
     }

@@ -259,15 +259,15 @@ impl Reviving {
 
     /// Appends old checkpoints again, so that a new leader has less to read.
     async fn put_again(&self, lane: &Arc<Lane>) -> Result<(), Error> {
-        let context = &self.pop.context;
-        if look(context, lane, |book| book.to_put_again(1)).await?.is_empty() {
+        let (context, records) = (&self.pop.context, self.pop.put_again_records);
+        if look(context, lane, move |book| book.to_put_again(records, 1)).await?.is_empty() {
             return Ok(());
         }
         // The gate excludes acknowledgements that the copy would miss, except abandoned ones, which `busy` covers.
         let _gate = lane.gate.write().await;
         // Before the read, which then includes everything that has completed since.
         let busy = lane.busy();
-        let points = look(context, lane, |book| book.to_put_again(PUT_AGAIN_MAX)).await?;
+        let points = look(context, lane, move |book| book.to_put_again(records, PUT_AGAIN_MAX)).await?;
         let config = context.config();
         let place = self.place(&config);
         let mut pending = Vec::new();

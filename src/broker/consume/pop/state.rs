@@ -5,6 +5,7 @@ use std::sync::atomic::AtomicU32;
 
 use quorate_base::model::{Perm, TopicConfig};
 
+use super::checkpoints::PUT_AGAIN_RECORDS;
 use super::long_polling::PopHolds;
 use super::order;
 use super::queue_locks::{Key, QueueLocks};
@@ -36,6 +37,7 @@ pub(crate) struct Pop {
     pub(super) pops: AtomicU32,
     /// The start time, in milliseconds since 1970. Deliveries of an Apache RocketMQ broker are older.
     pub(super) since_ms: i64,
+    pub(super) put_again_records: u64,
 }
 
 impl Pop {
@@ -57,6 +59,7 @@ impl Pop {
             readers: Readers::default(),
             popped_ahead: order::PoppedAhead::default(),
             pops: AtomicU32::new(0),
+            put_again_records: PUT_AGAIN_RECORDS,
         }
     }
 

@@ -220,7 +220,8 @@ impl World {
 fn leader(context: &Arc<Context>) -> Arc<Pop> {
     let stats = Arc::new(Stats::new(context.clock.clone(), "c"));
     let holds = (Arc::new(PopHolds::one_for_a_message()), Arc::new(PopHolds::all_for_a_message()));
-    Arc::new(Pop::new(Arc::new(Deferred::new(Arc::clone(context), stats)), Arc::<Resets>::default(), holds))
+    let pop = Pop::new(Arc::new(Deferred::new(Arc::clone(context), stats)), Arc::<Resets>::default(), holds);
+    Arc::new(Pop { put_again_records: 8, ..pop })
 }
 
 /// Pops; an error is the code of a refusal.

@@ -1,4 +1,3 @@
-pub(super) mod faults;
 mod fixture;
 mod simulation;
 

@@ -1,6 +1,7 @@
 //! Seeded runs of sends, uploads, leader changes, expiry and reads while the bucket fails.
 
 use std::path::PathBuf;
+use std::sync::Mutex;
 use std::time::Duration;
 
 use quorate_base::env::Disk;
@@ -9,6 +10,7 @@ use quorate_base::model::{QueueId, Topic};
 use quorate_store::ReadStatus;
 
 use super::fixture::{Fixture, overwrite};
+use crate::tier::objects::Fault;
 
 const TOPICS: [&str; 3] = ["A", "Bb", "Cc"];
 
@@ -33,10 +35,21 @@ async fn check_read(fixture: &Fixture, queue: &(Topic, QueueId), random: &mut fa
     true
 }
 
+/// Makes about one request in seven slow, fail, or lose its response.
+fn inject_faults(fixture: &Fixture, seed: u64) {
+    let random = Mutex::new(fastrand::Rng::with_seed(seed));
+    let next = move || {
+        let kind = random.lock().unwrap().u8(..21);
+        let delay = Duration::from_secs(if kind == 0 { 5 } else { 0 });
+        (kind < 3).then_some(Fault { delay, loses_request: kind == 1, loses_response: kind == 2 })
+    };
+    assert!(fixture.tier.objects.faults.set(Box::new(next)).is_ok());
+}
+
 async fn run(seed: u64) {
     let (mut fixture, mut random) = (Fixture::new(16 << 10), fastrand::Rng::with_seed(seed));
     let (mut hidden, mut reads, mut oldest_ms) = (None::<(PathBuf, Vec<u8>)>, 0, i64::MIN);
-    fixture.tier.objects.faults.set(Some(seed));
+    inject_faults(&fixture, seed);
     for _ in 0..300 {
         match random.u8(..20) {
             0..6 => {
@@ -54,7 +67,7 @@ async fn run(seed: u64) {
             11 => fixture.delete_uploaded(),
             12 => {
                 fixture.change_replica();
-                fixture.tier.objects.faults.set(Some(random.u64(..)));
+                inject_faults(&fixture, random.u64(..));
             }
             13 => {
                 oldest_ms = fixture.clock.now_ms() - 300_000;

@@ -16,11 +16,11 @@ use quorate_store::{
     Draft, EntryError, Event, Listener, ReadLimits, Retention, Store, StoreConfig, decode_entry,
 };
 use tempfile::TempDir;
+use tokio::sync::watch;
 
 use crate::handle::Mode;
-use crate::raft::Group;
 use crate::raft::storage::codec::decode_content;
-use crate::raft::transport::links;
+use crate::raft::{Group, Links, Sockets, Start};
 use crate::{Error, FlushMode, GroupSettings, Peer, QueueLimits, Replication, Role};
 
 /// How long anything may take that must come about by itself.
@@ -83,7 +83,7 @@ pub(super) struct Cluster {
     nodes: Mutex<Vec<Option<Arc<Node>>>>,
     /// What time each replica has, over its restarts.
     pub(super) clocks: Vec<Clock>,
-    cut: Mutex<HashSet<(u64, u64)>>,
+    cut: watch::Sender<HashSet<(u64, u64)>>,
 }
 
 pub(super) struct Node {
@@ -140,7 +140,7 @@ impl Cluster {
             holds_log: false,
             nodes: Mutex::new((0..shape.nodes).map(|_| None).collect()),
             clocks: vec![Clock::system(); shape.nodes],
-            cut: Mutex::default(),
+            cut: watch::Sender::default(),
             shape,
         }
     }
@@ -218,14 +218,17 @@ impl Cluster {
             }
         });
         let listener = if self.holds_log { listener.holding_log() } else { listener };
-        let replication = Replication::start_group(
-            self.store_config(id),
+        let replication = Replication::start_replica(Start {
+            store: self.store_config(id),
             listener,
-            Arc::clone(&metadata),
+            metadata: Arc::clone(&metadata),
             settings,
             limits,
-            (disk, self.clocks[id].clone()),
-        )
+            disk,
+            clock: self.clocks[id].clone(),
+            sockets: Sockets::Tcp,
+            links: Links(Some(self.cut.subscribe())),
+        })
         .await?;
         self.lock()[id] = Some(Arc::new(Node { id, replication, metadata, faults, failure }));
         Ok(())
@@ -273,9 +276,7 @@ impl Cluster {
 
     /// Cuts these ways, too.
     pub(super) fn cut(&self, ways: impl IntoIterator<Item = (usize, usize)>) {
-        let mut cut = self.cut.lock().unwrap();
-        cut.extend(ways.into_iter().map(|(from, to)| (from as u64, to as u64)));
-        links::cut(&self.group, cut.iter().copied());
+        self.cut.send_modify(|cut| cut.extend(ways.into_iter().map(|(from, to)| (from as u64, to as u64))));
     }
 
     /// Cuts all ways from and to a node.
@@ -285,8 +286,7 @@ impl Cluster {
     }
 
     pub(super) fn heal(&self) {
-        self.cut.lock().unwrap().clear();
-        links::cut(&self.group, []);
+        self.cut.send_modify(HashSet::clear);
     }
 
     /// Returns a node that says that it leads, of the highest term.

@@ -1,53 +1,60 @@
-//! The ways between the replicas of the groups in tests, which can be cut, each direction for itself.
+//! Injected partitions between replicas, in each direction separately.
 //!
-//! What is on a way that is cut waits there, as it would in a socket: until the way is whole again, or until whoever sent
-//! it gives up.
+//! A message on a cut link waits, as it would in a socket, until the link heals or its sender gives up.
 
-use std::collections::{HashMap, HashSet};
-use std::pin::Pin;
-use std::sync::LazyLock;
+use std::collections::HashSet;
 
 use futures_util::{Stream, StreamExt};
 use tokio::sync::watch;
 
-use super::wire;
+use super::wire::Target;
 
-type Ways = HashSet<(u64, u64)>;
+/// The links that are cut, as pairs of sender and receiver. The default never cuts one.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Links(pub(crate) Option<watch::Receiver<HashSet<(u64, u64)>>>);
 
-/// By group. Of the whole process, since product code has no place for it; each test has groups of its own.
-static CUT: LazyLock<watch::Sender<HashMap<String, Ways>>> =
-    LazyLock::new(|| watch::channel(HashMap::new()).0);
+impl Links {
+    /// Runs a call whose request and response both pass their links.
+    pub(super) async fn call<T>(&self, target: &Target, call: impl Future<Output = T>) -> T {
+        self.pass(target.from, target.to).await;
+        let response = call.await;
+        self.pass(target.to, target.from).await;
+        response
+    }
 
-/// Cuts these ways of a group, and no other ones.
-pub(crate) fn cut(group: &str, ways: impl IntoIterator<Item = (u64, u64)>) {
-    let ways: Ways = ways.into_iter().collect();
-    CUT.send_modify(|cut| {
-        if ways.is_empty() {
-            cut.remove(group);
-        } else {
-            cut.insert(group.to_owned(), ways);
+    /// Waits for one response of a stream.
+    pub(super) async fn response<T>(&self, target: &Target, response: impl Future<Output = T>) -> T {
+        let response = response.await;
+        self.pass(target.to, target.from).await;
+        response
+    }
+
+    /// Makes each request of a stream pass its link.
+    pub(super) fn requests<S>(
+        &self,
+        target: &Target,
+        requests: S,
+    ) -> impl Stream<Item = S::Item> + Send + Unpin + use<S>
+    where
+        S: Stream<Item: Send> + Send + Unpin + 'static,
+    {
+        if self.0.is_none() {
+            return requests.left_stream();
         }
-    });
-}
+        let (links, from, to) = (self.clone(), target.from, target.to);
+        let delayed = requests.then(move |request| {
+            let links = links.clone();
+            async move {
+                links.pass(from, to).await;
+                request
+            }
+        });
+        delayed.boxed().right_stream()
+    }
 
-/// Waits until the way is whole.
-pub(crate) async fn pass(group: &str, from: u64, to: u64) {
-    let mut cut = CUT.subscribe();
-    let whole = |cut: &HashMap<String, Ways>| cut.get(group).is_none_or(|ways| !ways.contains(&(from, to)));
-    let _ = cut.wait_for(whole).await;
-}
-
-/// Sends each item when the way is whole.
-pub(crate) fn through<S>(items: S, target: &wire::Target) -> Pin<Box<dyn Stream<Item = S::Item> + Send>>
-where
-    S: Stream<Item: Send> + Send + 'static,
-{
-    let target = target.clone();
-    Box::pin(items.then(move |item| {
-        let target = target.clone();
-        async move {
-            pass(&target.group, target.from, target.to).await;
-            item
+    async fn pass(&self, from: u64, to: u64) {
+        if let Some(mut cut) = self.0.clone() {
+            let _ = cut.wait_for(|cut| !cut.contains(&(from, to))).await;
         }
-    }))
+    }
 }

@@ -2,8 +2,7 @@
 
 mod channel;
 mod lease;
-#[cfg(test)]
-pub(super) mod links;
+mod links;
 mod network;
 mod server;
 mod sockets;
@@ -12,6 +11,7 @@ pub(super) mod wire;
 
 pub(crate) use self::channel::MESSAGE_MAX;
 pub(crate) use self::lease::{LeaseAck, LeaseGrant};
+pub(crate) use self::links::Links;
 pub(crate) use self::network::{Connections, Replica, Timing};
 pub(crate) use self::server::{Local, serve};
 pub(crate) use self::sockets::Sockets;

@@ -157,6 +157,7 @@ impl World {
             disk,
             clock: self.clocks[id].clone(),
             sockets: Sockets::Simulated(self.net.host(id)),
+            links: Default::default(),
         };
         let started = Replication::start_replica(start).await;
         let replication = started.map_err(|error| (error, Arc::clone(&faults)))?;

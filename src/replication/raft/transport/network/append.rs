@@ -13,7 +13,7 @@ use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult
 use tokio::sync::mpsc;
 use tonic::Streaming;
 
-use super::peer::{Lane, Peer, carried, carried_back, describe};
+use super::peer::{Lane, Peer, describe};
 use crate::raft::transport::window::{Requests, Window};
 use crate::raft::transport::{window, wire};
 use crate::raft::types::Types;
@@ -142,7 +142,7 @@ where
                 .map_err(|reason| peer.unreachable(reason))?;
         let answers = tokio::select! {
             biased;
-            response = carried(&peer.target, client.append(requests)) => {
+            response = peer.links.call(&peer.target, client.append(requests)) => {
                 response.map_err(|status| peer.unreachable(describe(&status)))?.into_inner()
             }
             () = window.overdue(patience) => return Err(peer.timeout(RPCTypes::AppendEntries, patience).into()),
@@ -153,7 +153,7 @@ where
     async fn next(mut self: Box<Self>) -> Option<(Appended, Session<S>)> {
         let answer = tokio::select! {
             biased;
-            answer = carried_back(&self.peer.target, self.answers.message()) => {
+            answer = self.peer.links.response(&self.peer.target, self.answers.message()) => {
                 answer.map_err(|status| describe(&status))
             }
             () = self.window.overdue(self.patience) => {

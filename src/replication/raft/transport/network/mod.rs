@@ -39,9 +39,10 @@ use tonic::{Response, Status};
 
 use self::append::{Appended, Heartbeats, append};
 use self::commits::WithoutRedundantCommits;
-use self::peer::{Acks, Lane, Peer, carried, client, describe};
+use self::peer::{Acks, Lane, Peer, client, describe};
 use super::channel::Channel;
 use super::lease::LeaseAck;
+use super::links::Links;
 use super::sockets::Sockets;
 use super::wire;
 use super::wire::raft_client::RaftClient;
@@ -137,6 +138,7 @@ pub(crate) struct Connections {
     withholds_snapshots: Arc<AtomicBool>,
     store: Weak<Store>,
     sockets: Sockets,
+    links: Links,
     /// Runs the connections.
     strand: Strand,
 }
@@ -146,13 +148,17 @@ type Addresses = Vec<(Arc<Peer>, Instant)>;
 
 impl Connections {
     pub(crate) fn new(replica: Replica, timing: Timing, sockets: Sockets, strand: Strand) -> Self {
-        let (peers, relocated, acks, withholds_snapshots, store) = Default::default();
-        Self { replica, timing, peers, relocated, acks, withholds_snapshots, store, sockets, strand }
+        let (peers, relocated, acks, withholds_snapshots, store, links) = Default::default();
+        Self { replica, timing, peers, relocated, acks, withholds_snapshots, store, links, sockets, strand }
     }
 
     /// Sets the store whose replayed sends accompany each snapshot.
     pub(crate) fn with_store(self, store: &Arc<Store>) -> Self {
         Self { store: Arc::downgrade(store), ..self }
+    }
+
+    pub(crate) fn with_links(self, links: Links) -> Self {
+        Self { links, ..self }
     }
 
     /// Sets whether this replica may send snapshots.
@@ -201,7 +207,7 @@ impl Connections {
         let peer = self.peer(to, address);
         let mut client = peer.client(Lane::Beat)?;
         let request = wire::HelloRequest { target: Some(peer.target.clone()) };
-        within(limit, carried(&peer.target, client.hello(request))).await
+        within(limit, peer.links.call(&peer.target, client.hello(request))).await
     }
 
     /// Reconnects after a response to Hello came from another store than the member's.
@@ -217,7 +223,7 @@ impl Connections {
         let Ok(channel) = Channel::new(&self.sockets, &self.strand, address, 2 * limit) else { return false };
         let (mut client, target) = (client(channel), self.replica.target(to));
         let hello = client.hello(wire::HelloRequest { target: Some(target.clone()) });
-        let Ok(Err(status)) = tokio::time::timeout(limit, carried(&target, hello)).await else {
+        let Ok(Err(status)) = tokio::time::timeout(limit, self.links.call(&target, hello)).await else {
             return false;
         };
         let causes = std::iter::successors(status.source(), |&error| error.source());
@@ -229,7 +235,7 @@ impl Connections {
         let peer = self.peer(to, address);
         let mut client = peer.client(Lane::Beat)?;
         let request = wire::ReadIndexRequest { target: Some(peer.target.clone()) };
-        let response = within(limit, carried(&peer.target, client.read_index(request))).await?;
+        let response = within(limit, peer.links.call(&peer.target, client.read_index(request))).await?;
         Ok(response.index)
     }
 
@@ -246,7 +252,10 @@ impl Connections {
         // A replica that lost entries responds only to a candidate that has them.
         let request = VoteRequest::new(Vote::new(0, self.replica.id), Some(log_id(u64::MAX, u64::MAX)));
         let request = wire::vote_request(peer.target.clone(), &request);
-        Ok(within(limit, carried(&peer.target, client.pre_vote(request))).await?.last_log_id.map(Into::into))
+        Ok(within(limit, peer.links.call(&peer.target, client.pre_vote(request)))
+            .await?
+            .last_log_id
+            .map(Into::into))
     }
 
     /// Fetches committed entries: the first of those asked for, as many as go into an answer.
@@ -264,7 +273,7 @@ impl Connections {
             first_index: *indexes.start(),
             last_index: *indexes.end(),
         };
-        Ok(within(limit, carried(&peer.target, client.fetch(request))).await?.entries)
+        Ok(within(limit, peer.links.call(&peer.target, client.fetch(request))).await?.entries)
     }
 
     /// Each address has its own connections, so trying another one does not disturb those in use.
@@ -278,7 +287,8 @@ impl Connections {
         }
         let target = self.replica.target(id);
         let channel = || Channel::new(&self.sockets, &self.strand, address, self.timing.connect);
-        let peer = Arc::new(Peer::new(channel, target, address, self.timing.lease, self.acks.clone()));
+        let (links, acks) = (self.links.clone(), self.acks.clone());
+        let peer = Arc::new(Peer::new(channel, target, address, self.timing.lease, links, acks));
         addresses.push((peer.clone(), Instant::now()));
         peer
     }
@@ -355,7 +365,7 @@ impl Network {
         limit: Duration,
         call: impl Future<Output = Result<Response<T>, Status>>,
     ) -> Result<T, RPCError<Types>> {
-        match tokio::time::timeout(limit, carried(&self.peer.target, call)).await {
+        match tokio::time::timeout(limit, self.peer.links.call(&self.peer.target, call)).await {
             Ok(Ok(response)) => Ok(response.into_inner()),
             Ok(Err(status)) => Err(self.peer.unreachable(describe(&status)).into()),
             Err(_) => Err(self.peer.timeout(action, limit).into()),
@@ -428,8 +438,7 @@ impl NetStreamAppend<Types> for Network {
         S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
     {
         self.follow_member();
-        #[cfg(test)]
-        let input = super::links::through(input, &self.peer.target);
+        let input = self.peer.links.requests(&self.peer.target, input);
         // All work is done when the answers are polled: openraft can give up waiting for an answer, but not waiting
         // for the stream of them.
         let (peer, patience) = (self.peer.clone(), self.patience);
@@ -467,7 +476,7 @@ impl NetSnapshot<Types> for Network {
         let response = tokio::select! {
             biased;
             closed = cancel => return Err(closed.into()),
-            response = carried(&self.peer.target, client.install_snapshot(chunks)) => response,
+            response = self.peer.links.call(&self.peer.target, client.install_snapshot(chunks)) => response,
             () = stalled(&moved, limit) => {
                 return Err(self.peer.timeout(RPCTypes::InstallSnapshot, limit).into());
             }

@@ -11,6 +11,7 @@ use tonic::Status;
 
 use crate::raft::transport::channel::{Channel, MESSAGE_MAX};
 use crate::raft::transport::lease::LeaseAck;
+use crate::raft::transport::links::Links;
 use crate::raft::transport::wire;
 use crate::raft::transport::wire::raft_client::RaftClient;
 use crate::raft::types::Types;
@@ -33,6 +34,7 @@ pub(super) struct Peer {
     pub(super) target: wire::Target,
     pub(super) channels: Result<Channels, String>,
     pub(super) lease: Duration,
+    pub(super) links: Links,
     acks: Acks,
 }
 
@@ -49,11 +51,12 @@ impl Peer {
         target: wire::Target,
         address: &str,
         lease: Duration,
+        links: Links,
         acks: Acks,
     ) -> Self {
         let channels =
             channel().and_then(|entries| Ok(Channels { entries, beat: channel()?, bulk: channel()? }));
-        Self { address: address.to_owned(), target, channels, lease, acks }
+        Self { address: address.to_owned(), target, channels, lease, links, acks }
     }
 
     pub(super) fn record(&self, ack: LeaseAck) {
@@ -80,28 +83,6 @@ impl Peer {
     pub(super) fn timeout(&self, action: RPCTypes, timeout: Duration) -> Timeout<Types> {
         Timeout { action, id: self.target.from, target: self.target.to, timeout }
     }
-}
-
-/// Makes a call. Tests can cut the way there and the way back.
-pub(super) async fn carried<T>(target: &wire::Target, call: impl Future<Output = T>) -> T {
-    #[cfg(test)]
-    crate::raft::transport::links::pass(&target.group, target.from, target.to).await;
-    let answer = call.await;
-    #[cfg(test)]
-    crate::raft::transport::links::pass(&target.group, target.to, target.from).await;
-    #[cfg(not(test))]
-    let _ = target;
-    answer
-}
-
-/// Waits for one of several answers, likewise.
-pub(super) async fn carried_back<T>(target: &wire::Target, answer: impl Future<Output = T>) -> T {
-    let answer = answer.await;
-    #[cfg(test)]
-    crate::raft::transport::links::pass(&target.group, target.to, target.from).await;
-    #[cfg(not(test))]
-    let _ = target;
-    answer
 }
 
 /// Returns what a failed call says, and its first cause.
