@@ -14,7 +14,7 @@ use super::counters::Counters;
 use super::name_servers::NameServers;
 use super::request::SendIds;
 use super::security::Security;
-use super::strangers::Strangers;
+use super::unauthenticated::Unauthenticated;
 use super::view::GrpcTarget;
 
 /// The replicas that serve gRPC, by group.
@@ -39,7 +39,7 @@ pub(super) struct Context {
     pub(super) request_pool: Arc<Pool>,
     pub(super) response_pool: Arc<Pool>,
     /// `None` if the gateway has no credentials, so that its brokers serve anyone.
-    pub(super) strangers: Option<Strangers>,
+    pub(super) unauthenticated: Option<Unauthenticated>,
     /// One permit for each session.
     pub(super) sessions: Arc<Semaphore>,
     pub(super) grpc_targets: watch::Sender<GrpcTargets>,
@@ -62,9 +62,9 @@ impl Context {
             leader_wait: limits.leader_wait,
             advertised,
             name_servers: NameServers::new(name_servers, &security),
-            strangers: security
+            unauthenticated: security
                 .has_credentials()
-                .then(|| Strangers::new(limits.buffer_bytes / 2, limits.connections_max)),
+                .then(|| Unauthenticated::new(limits.buffer_bytes / 2, limits.connections_max)),
             security,
             request_pool: Pool::new(limits.buffer_bytes / 2),
             response_pool: Pool::new(limits.buffer_bytes / 2),

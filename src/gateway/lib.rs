@@ -25,7 +25,7 @@ mod routes;
 mod security;
 mod session;
 mod socket;
-mod strangers;
+mod unauthenticated;
 mod view;
 
 pub use process::run_main;

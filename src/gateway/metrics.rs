@@ -59,11 +59,12 @@ pub(super) fn metrics(context: &Context, directory: &Directory) -> String {
     {
         page.sample(&metric, &none, counter.get());
     }
-    let of_strangers = context.strangers.as_ref().map_or(0, |strangers| strangers.pool.used());
+    let of_unauthenticated =
+        context.unauthenticated.as_ref().map_or(0, |unauthenticated| unauthenticated.pool.used());
     page.sample(
         &BUFFER_BYTES,
         &none,
-        context.request_pool.used() + context.response_pool.used() + of_strangers,
+        context.request_pool.used() + context.response_pool.used() + of_unauthenticated,
     );
     page.sample(&GRPC_CONNECTIONS, &none, context.grpc_connections.load(Ordering::Relaxed));
     for validity in quorate_protocol::tls::validities() {

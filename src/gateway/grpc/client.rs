@@ -23,7 +23,7 @@ use crate::directory::Directory;
 use crate::group::Group;
 use crate::replicas::{BYPASS_AFTER, UNREACHABLE_AFTER};
 use crate::session::{RECONNECT_PAUSE, RESPONSE_BYTES_MAX};
-use crate::strangers::Strangers;
+use crate::unauthenticated::Unauthenticated;
 use crate::view::GrpcTarget;
 
 /// The pause between attempts to connect to an avoided replica.
@@ -41,7 +41,7 @@ pub(super) struct Client {
     connection: Connection,
     requests: Arc<Account>,
     /// Replaces `requests` until the connection has authenticated.
-    stranger_requests: Option<Arc<Account>>,
+    unauthenticated_requests: Option<Arc<Account>>,
     /// Responses that are buffered until they are complete.
     pub(super) held: Arc<Account>,
     /// Responses that only wait for the client. Held ones cannot take their memory, so waiting for it cannot deadlock.
@@ -86,7 +86,7 @@ impl Client {
         Self {
             peer: (peer.address(), peer.connection().is_tls()),
             requests: context.request_pool.share().account(REQUEST_BYTES_MAX),
-            stranger_requests: context.strangers.as_ref().map(Strangers::account),
+            unauthenticated_requests: context.unauthenticated.as_ref().map(Unauthenticated::account),
             connection: peer.connection().clone(),
             backlog: Backlog::new(peer.connection().clone(), [Arc::clone(&held), Arc::clone(&streamed)]),
             held,
@@ -100,13 +100,13 @@ impl Client {
 
     /// Returns the account for a request.
     pub(super) fn requests(&self) -> &Arc<Account> {
-        self.stranger_requests
+        self.unauthenticated_requests
             .as_ref()
             .filter(|_| !self.connection.is_authenticated())
             .unwrap_or(&self.requests)
     }
 
-    /// Lifts the limits of a stranger unless the broker has denied the call. A broker authenticates a call before anything else.
+    /// Lifts the limits of an unauthenticated client unless the broker has denied the call. A broker authenticates a call before anything else.
     pub(super) fn note_response(&self, code: impl FnOnce() -> Option<Code>) {
         if !self.connection.is_authenticated() && code().is_some_and(|code| code != Code::Unauthorized) {
             self.connection.mark_authenticated();

@@ -31,7 +31,7 @@ use super::link::Link;
 use super::replicas::FAST_INTERVAL;
 use super::request::Request;
 use super::socket::{Frame, Socket};
-use super::strangers::Strangers;
+use super::unauthenticated::Unauthenticated;
 use super::view::{Target, View};
 
 /// Neither side is read while more than this waits for the client.
@@ -59,10 +59,10 @@ pub(super) struct Endpoint {
 pub(super) async fn run(context: Arc<Context>, endpoint: Endpoint, stream: TcpStream, peer: SocketAddr) {
     let Endpoint { group, id, lookup_port } = endpoint;
     let local = stream.local_addr().ok();
-    let stranger = context.strangers.as_ref().map(Strangers::admit);
+    let admission = context.unauthenticated.as_ref().map(Unauthenticated::admit);
     let mut displaced = pin!(async {
-        match stranger {
-            Some(stranger) => stranger.displaced().await,
+        match admission {
+            Some(admission) => admission.displaced().await,
             None => pending().await,
         }
     });
@@ -75,12 +75,12 @@ pub(super) async fn run(context: Arc<Context>, endpoint: Endpoint, stream: TcpSt
     let Ok(Ok((stream, mut input))) = accepted else { return };
     let header = proxy::take(&mut input).filter(|_| context.security.trusts_proxy(peer.ip()));
     let mut changes = group.subscribe();
-    let requests = match &context.strangers {
-        Some(strangers) => strangers.account(),
+    let requests = match &context.unauthenticated {
+        Some(unauthenticated) => unauthenticated.account(),
         None => group.request_memory.account(REQUEST_BYTES_MAX),
     };
     let mut session = Session {
-        is_stranger: context.strangers.is_some(),
+        is_unauthenticated: context.unauthenticated.is_some(),
         is_tls: stream.is_tls(),
         client: Some(Socket::with_input(stream, input, requests)),
         peer: header.and_then(|header| proxy::client(&header)).unwrap_or(peer),
@@ -107,7 +107,7 @@ pub(super) async fn run(context: Arc<Context>, endpoint: Endpoint, stream: TcpSt
     session.follow(&mut changes);
     let mut stopping = context.stopping.subscribe();
     let mut is_displaced = false;
-    while !(is_displaced && session.is_stranger) {
+    while !(is_displaced && session.is_unauthenticated) {
         if *stopping.borrow_and_update() {
             session.drain();
         }
@@ -130,8 +130,8 @@ struct Session {
     peer: SocketAddr,
     /// Whether the client uses TLS.
     is_tls: bool,
-    /// Whether the limits of [`Strangers`] still apply.
-    is_stranger: bool,
+    /// Whether the limits of [`Unauthenticated`] still apply.
+    is_unauthenticated: bool,
     store_host: Option<SocketAddr>,
     responses: Arc<Account>,
     view: View,
@@ -264,8 +264,10 @@ impl Session {
             });
         }
         let mut flushed = self.client.as_mut().map_or(Ok(false), |client| client.flush(task));
-        // A stranger gets only short errors, so it has ignored many if the kernel's buffers are full.
-        if self.is_stranger && self.client.as_ref().is_some_and(|client| client.blocked_since().is_some()) {
+        // An unauthenticated client gets only short errors, so it has ignored many if the kernel's buffers are full.
+        if self.is_unauthenticated
+            && self.client.as_ref().is_some_and(|client| client.blocked_since().is_some())
+        {
             flushed = Err(io::Error::other("it has not authenticated and does not read"));
         }
         has_progress

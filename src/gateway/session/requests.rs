@@ -10,7 +10,7 @@ use crate::advertised::replace_store_host;
 use crate::heartbeats::SUPPORTS_V2;
 use crate::request::{Request, Written};
 use crate::socket::{Frame, Socket};
-use crate::strangers::proves_authentication;
+use crate::unauthenticated::proves_authentication;
 use crate::view::Role;
 
 /// Requests keep waiting while a link has more output than this, so that those which time out can still be dropped.
@@ -84,8 +84,8 @@ impl Session {
 
     pub(super) fn receive(&mut self, link: usize, response: Frame) {
         let Some(request) = self.links[link].take(response.command.opaque) else { return };
-        if self.is_stranger && proves_authentication(&response.command) {
-            self.is_stranger = false;
+        if self.is_unauthenticated && proves_authentication(&response.command) {
+            self.is_unauthenticated = false;
             if let Some(client) = &mut self.client {
                 client.set_account(self.group.request_memory.account(REQUEST_BYTES_MAX));
             }

@@ -38,9 +38,9 @@ impl Pop {
         let queues = context.metadata.topics().get(&topic).map_or(0, |config| config.read_queue_nums);
         let mut positions = Vec::new();
         for id in (0..queues).map(QueueId) {
-            let oldest = self.lanes.get(id).look(context, |book| {
-                let mut oldest = book.oldest_messages(context.store().queues());
-                oldest.push((topic.clone(), id, book.progress()));
+            let oldest = self.lanes.get(id).look(context, |table| {
+                let mut oldest = table.oldest_messages(context.store().queues());
+                oldest.push((topic.clone(), id, table.progress()));
                 oldest
             })?;
             for (topic, queue_id, offset) in oldest {
@@ -59,7 +59,7 @@ impl Pop {
             .get(&self.lanes.topic(context))
             .map_or(0, |config| config.read_queue_nums);
         for id in (0..queues).map(QueueId) {
-            if self.lanes.get(id).look(context, |book| book.needs_below(topic, starts))? {
+            if self.lanes.get(id).look(context, |table| table.needs_below(topic, starts))? {
                 return Ok(true);
             }
         }
@@ -121,9 +121,9 @@ pub(super) async fn carry_forward(
 /// Returns open check points that are about to be deleted, or whose messages are.
 async fn endangered(deferred: &Arc<Deferred>, lane: &Arc<Lane>) -> Result<Vec<CheckPoint>, Error> {
     let (reader, revive, revive_id) = (Arc::clone(deferred), lane.topic(&deferred.context), lane.id);
-    look(&deferred.context, lane, move |book| {
+    look(&deferred.context, lane, move |table| {
         let queues = reader.context.store().queues();
-        book.to_carry(BATCH, (&revive, revive_id), queues, |topic, queue_id, offset| {
+        table.to_carry(BATCH, (&revive, revive_id), queues, |topic, queue_id, offset| {
             // The hold reports a queue entry that cannot be read.
             let position = position_from(&reader.context, topic, queue_id, offset).ok().flatten();
             position.is_some_and(|position| reader.pending.must_carry(position))

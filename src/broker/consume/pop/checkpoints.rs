@@ -23,7 +23,7 @@ const FROM_TIMER_WAIT_MS: i64 = 3000;
 
 /// The open check points of a queue.
 #[derive(Debug, Default)]
-pub(super) struct Book {
+pub(super) struct OpenCheckpoints {
     /// The first record that was not read.
     next: QueueOffset,
     /// The latest time at which records were read, milliseconds since 1970.
@@ -70,8 +70,8 @@ impl Open {
     }
 }
 
-impl Book {
-    /// Makes the book of a queue whose records from `next` on are to be read.
+impl OpenCheckpoints {
+    /// Makes the checkpoint table of a queue whose records from `next` on are to be read.
     pub(super) fn new(next: QueueOffset) -> Self {
         Self { next, ..Self::default() }
     }
@@ -313,16 +313,16 @@ mod tests {
         let start = quorate_base::env::Clock::system().instant();
         let point = popped(1000);
         let read = |came_ms: i64, now_ms: i64| {
-            let mut book = Book::new(QueueOffset(0));
+            let mut table = OpenCheckpoints::new(QueueOffset(0));
             let entry = Entry::FromTimer(point.clone(), came_ms);
-            book.take(QueueOffset(0), Some(entry), (now_ms, start));
-            book
+            table.take(QueueOffset(0), Some(entry), (now_ms, start));
+            table
         };
-        let mut book = read(5000, 5000);
-        assert_eq!(book.due(8999, start).count(), 0);
-        assert_eq!(book.due(9000, start).count(), 1);
-        book.take(QueueOffset(1), Some(Entry::Ack(point.identity(), vec![7])), (7000, start));
-        assert_eq!((book.next_due(), book.progress()), (None, QueueOffset(2)));
+        let mut table = read(5000, 5000);
+        assert_eq!(table.due(8999, start).count(), 0);
+        assert_eq!(table.due(9000, start).count(), 1);
+        table.take(QueueOffset(1), Some(Entry::Ack(point.identity(), vec![7])), (7000, start));
+        assert_eq!((table.next_due(), table.progress()), (None, QueueOffset(2)));
         assert_eq!(read(60_000, 60_000).next_due(), Some(63_000), "no broker ran at its time");
         assert_eq!(read(60_000, 61_000).next_due(), Some(63_000), "the next leader finds the same");
     }
@@ -335,20 +335,20 @@ mod tests {
         let start = quorate_base::env::Clock::system().instant();
         let after = |ms| start + Duration::from_millis(ms);
         let read = |now_ms| {
-            let mut book = Book::new(QueueOffset(0));
-            book.take(QueueOffset(0), Some(Entry::CheckPoint(point.clone())), (now_ms, start));
-            book
+            let mut table = OpenCheckpoints::new(QueueOffset(0));
+            table.take(QueueOffset(0), Some(Entry::CheckPoint(point.clone())), (now_ms, start));
+            table
         };
         // By the leader itself, whose clock then goes back.
-        let book = read(day_ms);
-        assert_eq!(book.due(day_ms + 4999, after(9000)).count(), 0, "the clock tells");
-        assert_eq!(book.due(1000, after(4999)).count(), 0);
-        assert_eq!(book.due(1000, after(5000)).count(), 1);
+        let table = read(day_ms);
+        assert_eq!(table.due(day_ms + 4999, after(9000)).count(), 0, "the clock tells");
+        assert_eq!(table.due(1000, after(4999)).count(), 0);
+        assert_eq!(table.due(1000, after(5000)).count(), 1);
         // By the next leader.
-        let mut book = read(1000);
-        assert_eq!(book.next_due(), Some(6000));
-        book.take(QueueOffset(1), Some(Entry::CheckPoint(point.clone())), (4000, after(3000)));
-        assert_eq!(book.next_due(), Some(6000), "put again");
-        assert_eq!(book.due(6000, after(5000)).count(), 1);
+        let mut table = read(1000);
+        assert_eq!(table.next_due(), Some(6000));
+        table.take(QueueOffset(1), Some(Entry::CheckPoint(point.clone())), (4000, after(3000)));
+        assert_eq!(table.next_due(), Some(6000), "put again");
+        assert_eq!(table.due(6000, after(5000)).count(), 1);
     }
 }

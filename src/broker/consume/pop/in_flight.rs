@@ -13,7 +13,7 @@ use tokio::runtime::Handle;
 use crate::context::Context;
 
 /// How often is looked whether an entry was applied in the end that no majority confirmed in time.
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A guard, and what it is kept for. Dropped too early, the two go on in a task, which ends with the log at the latest.
 pub(super) struct Guarded<G: Send + 'static> {
@@ -79,6 +79,6 @@ async fn applied(context: &Weak<Context>, term: Term) {
         && status.term == term
         && status.applied_index < *last.get_or_insert(status.last_index)
     {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -40,8 +40,8 @@ impl Pop {
         }
         let revive = context.metadata.topics().get(&self.lanes.topic(context));
         for id in (0..revive.map_or(0, |revive| revive.read_queue_nums)).map(QueueId) {
-            self.lanes.get(id).look(context, |book| {
-                for (point, count) in book.open_points() {
+            self.lanes.get(id).look(context, |table| {
+                for (point, count) in table.open_points() {
                     if only.is_none_or(|group| *group == point.group) && !point.is_void(context) {
                         let key = (point.group.clone(), point.topic.clone(), QueueId(point.queue_id));
                         *unacked.0.entry(key).or_default() += count as u64;
@@ -60,12 +60,12 @@ impl Pop {
         }
         let now_ms = self.context.delivery_now_ms();
         let mut unacked = BTreeMap::new();
-        self.lanes.for_each_book(|queue_id, book| {
+        self.lanes.for_each_table(|queue_id, table| {
             let labels = labels.and("queue_id", queue_id);
-            page.sample(&REVIVE_LAG, &labels, book.next().0.saturating_sub(book.progress().0));
-            let overdue_ms = book.next_due().map_or(0, |due_ms| now_ms.saturating_sub(due_ms).max(0));
+            page.sample(&REVIVE_LAG, &labels, table.next().0.saturating_sub(table.progress().0));
+            let overdue_ms = table.next_due().map_or(0, |due_ms| now_ms.saturating_sub(due_ms).max(0));
             page.sample(&REVIVE_LATENCY, &labels, overdue_ms);
-            for (point, count) in book.open_points() {
+            for (point, count) in table.open_points() {
                 let key = (point.group.clone(), normal_topic(&point.topic, &point.group));
                 *unacked.entry(key).or_insert(0) += count;
             }

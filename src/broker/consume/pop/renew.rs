@@ -61,7 +61,7 @@ impl Pop {
             .begin(permit.term(), identity, &[], Kind::Renew)
             .ok_or_else(|| Error::Busy("another request for the same messages is in flight; retry".into()))?;
         let wanted = identity.clone();
-        let open = look(&self.context, &lane, move |book| book.to_renew(&wanted)).await?;
+        let open = look(&self.context, &lane, move |table| table.to_renew(&wanted)).await?;
         let Some(point) = open.filter(|point| !point.is_void(&self.context)) else { return Ok(None) };
         let now_ms = self.context.delivery_now_ms();
         let mut invisible_time = now_ms.saturating_sub(point.pop_time).max(0).saturating_add(left_ms);

@@ -121,8 +121,8 @@ impl Reviving {
         // First, because a full disk rejects redeliveries until this has freed a segment.
         let carried = carry_forward(&self.pop.deferred, self.permit, &lane).await;
         let (now_ms, now) = (context.delivery_now_ms(), context.clock.instant());
-        let due = look(context, &lane, move |book| {
-            book.due(now_ms, now).take(SCAN_MAX).cloned().collect::<Vec<_>>()
+        let due = look(context, &lane, move |table| {
+            table.due(now_ms, now).take(SCAN_MAX).cloned().collect::<Vec<_>>()
         });
         let due = due.await?;
         // Marked first, so that the read below sees all earlier acknowledgements and no later one is missed.
@@ -140,7 +140,7 @@ impl Reviving {
         self.commit_progress(&lane).await?;
         outcome?;
         let is_more = carried? || is_more;
-        let next = look(context, &lane, |book| book.next_due()).await?;
+        let next = look(context, &lane, |table| table.next_due()).await?;
         let interval = i64::try_from(context.config().revive_interval.max(10)).unwrap_or(i64::MAX);
         // Due checkpoints that were skipped wait for requests in flight.
         let wait = next.map_or(interval, |due_ms| (due_ms - context.delivery_now_ms()).max(50).min(interval));
@@ -154,8 +154,8 @@ impl Reviving {
 
     async fn revive(&self, lane: &Arc<Lane>, due: Vec<Due>) -> Result<(), Error> {
         let identities: Vec<Identity> = due.iter().map(|due| due.identity.clone()).collect();
-        let points = look(&self.pop.context, lane, move |book| {
-            identities.iter().map(|identity| book.open(identity)).collect::<Vec<_>>()
+        let points = look(&self.pop.context, lane, move |table| {
+            identities.iter().map(|identity| table.open(identity)).collect::<Vec<_>>()
         });
         let mut in_flight = Vec::new();
         let mut bytes = 0;
@@ -260,14 +260,14 @@ impl Reviving {
     /// Appends old checkpoints again, so that a new leader has less to read.
     async fn put_again(&self, lane: &Arc<Lane>) -> Result<(), Error> {
         let (context, records) = (&self.pop.context, self.pop.put_again_records);
-        if look(context, lane, move |book| book.to_put_again(records, 1)).await?.is_empty() {
+        if look(context, lane, move |table| table.to_put_again(records, 1)).await?.is_empty() {
             return Ok(());
         }
         // The gate excludes acknowledgements that the copy would miss, except abandoned ones, which `busy` covers.
         let _gate = lane.gate.write().await;
         // Before the read, which then includes everything that has completed since.
         let busy = lane.busy();
-        let points = look(context, lane, move |book| book.to_put_again(records, PUT_AGAIN_MAX)).await?;
+        let points = look(context, lane, move |table| table.to_put_again(records, PUT_AGAIN_MAX)).await?;
         let config = context.config();
         let place = self.place(&config);
         let mut pending = Vec::new();
@@ -290,7 +290,7 @@ impl Reviving {
     /// Records the progress of the queue. As in Apache RocketMQ, the offset is that of the last finished record.
     async fn commit_progress(&self, lane: &Arc<Lane>) -> Result<(), Error> {
         let context = &self.pop.context;
-        let first = look(context, lane, |book| book.progress()).await?;
+        let first = look(context, lane, |table| table.progress()).await?;
         let Some(done) = first.0.checked_sub(1).map(QueueOffset) else { return Ok(()) };
         let (group, topic, queue_id) = (Group::new(REVIVE_GROUP), self.topic.clone(), self.queue_id);
         if context.metadata.offsets().get(&group, &topic, queue_id) < Some(done) {

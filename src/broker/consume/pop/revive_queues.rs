@@ -1,4 +1,4 @@
-//! The queues of the revive topic on the leader: the book of each, and what is on its way into it.
+//! The queues of the revive topic on the leader: the checkpoint table of each, and what is on its way into it.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex};
@@ -13,7 +13,7 @@ use quorate_replication::LeaderPermit;
 use quorate_store::{ReadLimits, ReadStatus};
 use tokio::sync::RwLock;
 
-use super::checkpoints::Book;
+use super::checkpoints::OpenCheckpoints;
 use super::records::{Entry, Identity, revive_topic};
 use crate::context::{Context, blocking};
 use crate::error::Error;
@@ -28,7 +28,7 @@ const INLINE_RECORDS_MAX: u64 = 128;
 pub(super) struct Lane {
     pub(super) id: QueueId,
     name: Arc<Name>,
-    book: Mutex<Option<Book>>,
+    table: Mutex<Option<OpenCheckpoints>>,
     underway: Mutex<Underway>,
     /// Held for reading while something is on its way that closes messages; for writing while a check point is put
     /// again, which has to carry along all that is acknowledged before it.
@@ -106,7 +106,7 @@ pub(super) struct Running {
 
 impl Lane {
     fn new(id: QueueId, name: Arc<Name>) -> Self {
-        Self { id, name, book: Mutex::default(), underway: Mutex::default(), gate: RwLock::default() }
+        Self { id, name, table: Mutex::default(), underway: Mutex::default(), gate: RwLock::default() }
     }
 
     /// Returns the revive topic.
@@ -147,23 +147,31 @@ impl Lane {
         lock(&self.underway).works.keys().cloned().collect()
     }
 
-    /// Reads the queue to its end, and looks into its book. May block on the disk.
-    pub(super) fn look<T>(&self, context: &Context, look: impl FnOnce(&Book) -> T) -> Result<T, Error> {
+    /// Reads the queue to its end, and looks into its checkpoint table. May block on the disk.
+    pub(super) fn look<T>(
+        &self,
+        context: &Context,
+        look: impl FnOnce(&OpenCheckpoints) -> T,
+    ) -> Result<T, Error> {
         let topic = self.topic(context);
-        let mut book = lock(&self.book);
-        let book = book.get_or_insert_with(|| Book::new(progress(context, &topic, self.id)));
-        read_on(context, &topic, self.id, book)?;
-        Ok(look(book))
+        let mut table = lock(&self.table);
+        let table = table.get_or_insert_with(|| OpenCheckpoints::new(progress(context, &topic, self.id)));
+        read_on(context, &topic, self.id, table)?;
+        Ok(look(table))
     }
 
-    /// Like [`Self::look`] without blocking. Returns `None` if the book is in use, or lacks more than the newest records.
-    pub(super) fn look_now<T>(&self, context: &Context, look: impl FnOnce(&Book) -> T) -> Option<T> {
-        let mut book = self.book.try_lock().ok()?;
-        let (book, topic) = (book.as_mut()?, self.topic(context));
+    /// Like [`Self::look`] without blocking. Returns `None` if the checkpoint table is in use, or lacks more than the newest records.
+    pub(super) fn look_now<T>(
+        &self,
+        context: &Context,
+        look: impl FnOnce(&OpenCheckpoints) -> T,
+    ) -> Option<T> {
+        let mut table = self.table.try_lock().ok()?;
+        let (table, topic) = (table.as_mut()?, self.topic(context));
         let end = context.store().queues().get(&topic, self.id)?.max_offset();
-        (end <= book.next().plus(INLINE_RECORDS_MAX)).then_some(())?;
-        read_on(context, &topic, self.id, book).ok()?;
-        Some(look(book))
+        (end <= table.next().plus(INLINE_RECORDS_MAX)).then_some(())?;
+        read_on(context, &topic, self.id, table).ok()?;
+        Some(look(table))
     }
 }
 
@@ -197,34 +205,34 @@ impl Lanes {
         self.name.get(context)
     }
 
-    /// Visits the books that exist, without reading their queues. Waits for a read in progress.
-    pub(super) fn for_each_book(&self, mut visit: impl FnMut(QueueId, &Book)) {
+    /// Visits the checkpoint tables that exist, without reading their queues. Waits for a read in progress.
+    pub(super) fn for_each_table(&self, mut visit: impl FnMut(QueueId, &OpenCheckpoints)) {
         let lanes: Vec<Arc<Lane>> = lock(&self.all).values().cloned().collect();
         for lane in lanes {
-            if let Some(book) = &*lock(&lane.book) {
-                visit(lane.id, book);
+            if let Some(table) = &*lock(&lane.table) {
+                visit(lane.id, table);
             }
         }
     }
 
-    /// Gives the memory back when another replica leads. Books can be made again at any time.
+    /// Frees the checkpoint tables when another replica leads. They can be rebuilt at any time.
     ///
-    /// Does not wait: who reads a long queue has its book for as long.
-    pub(super) fn forget_books(&self) {
+    /// Does not wait: who reads a long queue has its checkpoint table for as long.
+    pub(super) fn forget_tables(&self) {
         let lanes: Vec<Arc<Lane>> = lock(&self.all).values().cloned().collect();
         spawn_blocking(move || {
             for lane in lanes {
-                *lock(&lane.book) = None;
+                *lock(&lane.table) = None;
             }
         });
     }
 }
 
-/// Reads a queue to its end, then looks into its book.
+/// Reads a queue to its end, then looks into its checkpoint table.
 pub(super) async fn look<T: Send + 'static>(
     context: &Arc<Context>,
     lane: &Arc<Lane>,
-    look: impl FnOnce(&Book) -> T + Send + 'static,
+    look: impl FnOnce(&OpenCheckpoints) -> T + Send + 'static,
 ) -> Result<T, Error> {
     let (context, lane) = (Arc::clone(context), Arc::clone(lane));
     blocking(move || lane.look(&context, look)).await
@@ -236,14 +244,19 @@ fn progress(context: &Context, topic: &Topic, queue_id: QueueId) -> QueueOffset 
     done.map_or(QueueOffset(0), |done| done.plus(1))
 }
 
-fn read_on(context: &Context, topic: &Topic, queue_id: QueueId, book: &mut Book) -> Result<(), Error> {
+fn read_on(
+    context: &Context,
+    topic: &Topic,
+    queue_id: QueueId,
+    table: &mut OpenCheckpoints,
+) -> Result<(), Error> {
     let limits = ReadLimits::same(TURN, 4 << 20);
     loop {
         let Some(queue) = context.store().queues().get(topic, queue_id) else { return Ok(()) };
-        if queue.max_offset() <= book.next() {
+        if queue.max_offset() <= table.next() {
             return Ok(());
         }
-        let read = context.read_own(topic, queue_id, book.next(), limits)?;
+        let read = context.read_own(topic, queue_id, table.next(), limits)?;
         for bytes in &read.records {
             let record = Record::decode(bytes).map_err(|error| Error::System(error.to_string()))?;
             let entry = Entry::read(&record);
@@ -255,17 +268,17 @@ fn read_on(context: &Context, topic: &Topic, queue_id: QueueId, book: &mut Book)
                     "skipping a record that is not a POP record"
                 );
             }
-            book.take(record.queue_offset, entry, (context.delivery_now_ms(), context.clock.instant()));
+            table.take(record.queue_offset, entry, (context.delivery_now_ms(), context.clock.instant()));
         }
         match read.status {
             ReadStatus::Found => {}
             ReadStatus::OffsetTooSmall | ReadStatus::MessageWasRemoving => {
-                // A book can outlive its leadership. The records that it has missed since may have closed its checkpoints.
+                // A checkpoint table can outlive its leadership. The records that it has missed since may have closed its checkpoints.
                 let progress = progress(context, topic, queue_id);
-                if progress > book.next() {
-                    *book = Book::new(progress);
+                if progress > table.next() {
+                    *table = OpenCheckpoints::new(progress);
                 } else {
-                    book.skip_to(read.next.max(read.min).max(book.next().plus(1)));
+                    table.skip_to(read.next.max(read.min).max(table.next().plus(1)));
                 }
             }
             _ => return Ok(()),
@@ -281,22 +294,22 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn books_are_forgotten_without_waiting_for_who_reads() {
+    async fn tables_are_freed_without_waiting_for_a_reader() {
         let lanes = Lanes::default();
         let lane = lanes.get(QueueId(0));
         let ((begin, begun), (go_on, wait)) = (channel(), channel());
         let read = Arc::clone(&lane);
         let reading = spawn_blocking(move || {
-            let mut book = lock(&read.book);
-            *book = Some(Book::new(QueueOffset(0)));
+            let mut table = lock(&read.table);
+            *table = Some(OpenCheckpoints::new(QueueOffset(0)));
             begin.send(()).unwrap();
             wait.recv_timeout(Duration::from_secs(10))
         });
         begun.recv().unwrap();
-        lanes.forget_books();
+        lanes.forget_tables();
         go_on.send(()).expect("it is still being read");
         reading.await.unwrap().unwrap();
-        while lock(&lane.book).is_some() {
+        while lock(&lane.table).is_some() {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     }

@@ -111,8 +111,8 @@ impl Skip<'_> {
         let _gate = lane.gate.write().await;
         // Before the read: a change of the invisible time that completes after it opens a checkpoint that the read lacks.
         let busy = lane.busy();
-        let points = look(context, lane, move |book| {
-            let points = book.open_points().map(|(point, _)| point).filter(|point| point.group == group);
+        let points = look(context, lane, move |table| {
+            let points = table.open_points().map(|(point, _)| point).filter(|point| point.group == group);
             let points = points.filter(|point| queues.contains(&(point.topic.clone(), point.queue_id)));
             points.cloned().collect::<Vec<_>>()
         });

@@ -68,7 +68,7 @@ impl Pop {
         self.holds.wake_all();
         self.notifications.wake_all();
         if !self.context.leads() {
-            self.lanes.forget_books();
+            self.lanes.forget_tables();
         }
     }
 

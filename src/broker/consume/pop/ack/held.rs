@@ -15,7 +15,7 @@ use tokio::sync::RwLockReadGuard;
 use tokio::time::{Instant, sleep};
 
 use crate::consume::numbers::signed;
-use crate::consume::pop::checkpoints::Book;
+use crate::consume::pop::checkpoints::OpenCheckpoints;
 use crate::consume::pop::order::{self, Acked};
 use crate::consume::pop::queue_locks::{Key, Locked};
 use crate::consume::pop::receipt::normal_topic;
@@ -80,18 +80,18 @@ impl Pop {
             let gate = lane.gate.read().await;
             let permit = self.context.replication.permit()?;
             if let Some(running) = lane.begin(permit.term(), identity, offsets, Kind::Change) {
-                let state = |book: &Book, identity: &Identity, offsets: &[i64]| {
-                    let held = offsets.iter().copied().filter(|offset| book.is_open(identity, *offset));
-                    (book.open(identity).map(|(point, _)| point), held.collect())
+                let state = |table: &OpenCheckpoints, identity: &Identity, offsets: &[i64]| {
+                    let held = offsets.iter().copied().filter(|offset| table.is_open(identity, *offset));
+                    (table.open(identity).map(|(point, _)| point), held.collect())
                 };
-                let (point, held) = match lane.look_now(&self.context, |book| state(book, identity, offsets))
-                {
-                    Some(state) => state,
-                    None => {
-                        let (identity, offsets) = (identity.clone(), offsets.to_vec());
-                        look(&self.context, lane, move |book| state(book, &identity, &offsets)).await?
-                    }
-                };
+                let (point, held) =
+                    match lane.look_now(&self.context, |table| state(table, identity, offsets)) {
+                        Some(state) => state,
+                        None => {
+                            let (identity, offsets) = (identity.clone(), offsets.to_vec());
+                            look(&self.context, lane, move |table| state(table, &identity, &offsets)).await?
+                        }
+                    };
                 return Ok(Examined { gate, permit, running, point, held });
             }
             drop(gate);

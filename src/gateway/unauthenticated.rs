@@ -1,6 +1,6 @@
 //! The limits of clients that have not authenticated, at a gateway that has credentials.
 //!
-//! The gateway cannot verify a signature, so a connection is a stranger until a broker has served one of its requests. Strangers
+//! The gateway cannot verify a signature, so a connection is unauthenticated until a broker has served one of its requests. Such connections
 //! have a memory pool of their own, and newer connections displace them, as at a broker.
 
 use std::collections::VecDeque;
@@ -17,32 +17,32 @@ use super::budget::{Account, Pool, REQUEST_BYTES_MAX, Share};
 const ALLOWANCE_BYTES: usize = 16 << 10;
 
 #[derive(Debug)]
-pub(super) struct Strangers {
+pub(super) struct Unauthenticated {
     pub(super) pool: Arc<Pool>,
     memory: Arc<Share>,
-    /// The newest remoting connections. One that is still a stranger is closed when it drops out.
+    /// The newest remoting connections. One that is still unauthenticated is closed when it drops out.
     newest: Mutex<VecDeque<watch::Sender<()>>>,
     newest_max: usize,
 }
 
 /// A remoting connection that has not authenticated.
 #[derive(Debug)]
-pub(super) struct Stranger(watch::Receiver<()>);
+pub(super) struct Admission(watch::Receiver<()>);
 
-impl Strangers {
+impl Unauthenticated {
     pub(super) fn new(bytes_max: usize, connections_max: usize) -> Self {
         let (pool, newest_max) = (Pool::new(bytes_max), share_of_connections(connections_max));
         Self { memory: pool.share(), pool, newest: Mutex::default(), newest_max }
     }
 
     /// Registers a new remoting connection.
-    pub(super) fn admit(&self) -> Stranger {
-        let ((place, stranger), mut newest) = (watch::channel(()), lock(&self.newest));
+    pub(super) fn admit(&self) -> Admission {
+        let ((place, admission), mut newest) = (watch::channel(()), lock(&self.newest));
         newest.push_back(place);
         if newest.len() > self.newest_max {
             newest.pop_front();
         }
-        Stranger(stranger)
+        Admission(admission)
     }
 
     /// Returns the account for the requests of one connection.
@@ -51,7 +51,7 @@ impl Strangers {
     }
 }
 
-impl Stranger {
+impl Admission {
     /// Resolves when newer connections have taken its place.
     pub(super) async fn displaced(mut self) {
         let _ = self.0.changed().await;
