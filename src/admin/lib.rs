@@ -10,5 +10,5 @@ pub mod ops;
 pub mod program;
 pub mod up;
 
-pub use cli::main;
+pub use cli::{command, main};
 pub use program::Format;

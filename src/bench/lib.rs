@@ -101,6 +101,11 @@ struct Target {
     access: AccessOptions,
 }
 
+/// Returns the parser, for completions and manual pages.
+pub fn command() -> clap::Command {
+    <Options as clap::CommandFactory>::command()
+}
+
 /// Runs `quorate bench` with its arguments, the program's name first.
 pub fn main(args: Vec<OsString>) -> ExitCode {
     run_program(args, async |options: Options| run(options.what).await.map(|()| true))

@@ -21,6 +21,6 @@ mod throttle;
 
 pub use server::endpoints::Endpoints;
 pub use server::error::StartError;
-pub use server::process::run_main;
+pub use server::process::{command, run_main};
 pub use server::running::Running;
 pub use server::start::start;

@@ -28,4 +28,4 @@ mod socket;
 mod unauthenticated;
 mod view;
 
-pub use process::run_main;
+pub use process::{command, run_main};

@@ -87,6 +87,11 @@ struct Options {
     security: security::Options,
 }
 
+/// Returns the parser, for completions and manual pages.
+pub fn command() -> clap::Command {
+    <Options as clap::CommandFactory>::command()
+}
+
 /// Runs `quorate gateway` with its arguments, the program's name first.
 pub fn run_main(args: Vec<OsString>) -> ExitCode {
     let options: Options = match quorate_base::env::parse_options(args) {

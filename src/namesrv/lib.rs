@@ -18,7 +18,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::{Duration, Instant};
 
-pub use process::run_main;
+pub use process::{command, run_main};
 use quorate_base::env::{Clock, lock, read_lock, spawn_blocking, write_lock};
 use quorate_base::model::limits;
 use quorate_base::{debug, warn};

@@ -36,6 +36,11 @@ struct Options {
     overrides: Vec<String>,
 }
 
+/// Returns the parser, for completions and manual pages.
+pub fn command() -> clap::Command {
+    <Options as clap::CommandFactory>::command()
+}
+
 /// Runs the program with its arguments, the first of which is its name.
 pub fn run_main(args: Vec<OsString>) -> ExitCode {
     raise_file_limit();

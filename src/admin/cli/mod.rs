@@ -59,3 +59,4 @@ mod upgrade;
 mod user;
 
 pub use run::main;
+pub use table::command;

@@ -274,7 +274,7 @@ commands! {
 }
 
 /// Returns the commands and options of `mqadmin`.
-pub(super) fn command() -> clap::Command {
+pub fn command() -> clap::Command {
     parser::build(SUBJECTS)
 }
 

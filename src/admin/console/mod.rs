@@ -86,6 +86,11 @@ fn host_name(text: &str) -> Result<String, &'static str> {
     is_name.then(|| text.to_owned()).ok_or("expected a host name without a scheme, port or wildcard")
 }
 
+/// Returns the parser, for completions and manual pages.
+pub fn command() -> clap::Command {
+    <Options as clap::CommandFactory>::command()
+}
+
 /// Runs `quorate console` with its arguments, the program's name first.
 pub fn main(args: Vec<OsString>) -> ExitCode {
     run_program(args, async |options| run(options).await.map(|()| true))

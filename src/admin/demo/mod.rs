@@ -69,6 +69,11 @@ struct Options {
     overrides: Vec<String>,
 }
 
+/// Returns the parser, for completions and manual pages.
+pub fn command() -> clap::Command {
+    <Options as clap::CommandFactory>::command()
+}
+
 /// Runs `quorate demo` with its arguments, the program's name first.
 pub fn main(args: Vec<OsString>) -> ExitCode {
     run_program(args, async |options| run(&options).await)

@@ -27,6 +27,11 @@ pub(super) use plan::Plan;
 use self::gateway::Gateway;
 use super::program::{Signals, run_program, say};
 
+/// Returns the parser, for completions and manual pages.
+pub fn command() -> clap::Command {
+    <Options as clap::CommandFactory>::command()
+}
+
 /// Runs `quorate up` with its arguments, the program's name first. The executable that runs must know the
 /// commands `namesrv`, `broker` and `gateway`, which the children are.
 pub fn main(args: Vec<OsString>) -> ExitCode {

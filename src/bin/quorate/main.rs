@@ -1,7 +1,6 @@
 //! The front door: one executable for a newcomer, `quorate up` first of all.
 
 mod completion;
-mod help;
 mod man;
 
 use std::ffi::OsString;
@@ -9,29 +8,62 @@ use std::io::Write;
 use std::path::Path;
 use std::process::ExitCode;
 
+use clap::{Command, CommandFactory as _};
+
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-const HELP: &str = "\
-Quorate: a Raft-replicated message broker for Apache RocketMQ clients
+const ABOUT: &str = "Quorate: a Raft-replicated message broker for Apache RocketMQ clients";
+const USAGE: &str = "quorate <COMMAND> [OPTIONS]";
+const HINT: &str = "Run 'quorate <COMMAND> --help' for the options of a command.";
 
-Usage: quorate <COMMAND> [OPTIONS]
+/// A command's name, summary, parser and entry point.
+type Row = (&'static str, &'static str, fn() -> Command, fn(Vec<OsString>) -> ExitCode);
 
-Commands:
-  up          Start a local cluster: a name server and a replicated broker group
-  demo        Kill a leader under load and verify that no acknowledged message is lost
-  bench       Measure the throughput and latency of a cluster
-  namesrv     Run a name server (same as mqnamesrv)
-  broker      Run one or more brokers (same as mqbroker)
-  gateway     Run a gateway that gives clients fast failover
-  console     Run a web console and a JSON API for a cluster
-  mqadmin     Inspect and administer a cluster (same as mqadmin)
-  completion  Print a shell completion script
-  man         Print a manual page
-  help        Print this help
-
-Run 'quorate <COMMAND> --help' for the options of a command.
-";
+const COMMANDS: &[Row] = &[
+    (
+        "up",
+        "Start a local cluster: a name server and a replicated broker group",
+        quorate_admin::up::command,
+        quorate_admin::up::main,
+    ),
+    (
+        "demo",
+        "Kill a leader under load and verify that no acknowledged message is lost",
+        quorate_admin::demo::command,
+        quorate_admin::demo::main,
+    ),
+    ("bench", "Measure the throughput and latency of a cluster", quorate_bench::command, quorate_bench::main),
+    ("namesrv", "Run a name server (same as mqnamesrv)", quorate_namesrv::command, quorate_namesrv::run_main),
+    (
+        "broker",
+        "Run one or more brokers (same as mqbroker)",
+        quorate_broker::command,
+        quorate_broker::run_main,
+    ),
+    (
+        "gateway",
+        "Run a gateway that gives clients fast failover",
+        quorate_gateway::command,
+        quorate_gateway::run_main,
+    ),
+    (
+        "console",
+        "Run a web console and a JSON API for a cluster",
+        quorate_admin::console::command,
+        quorate_admin::console::main,
+    ),
+    (
+        "mqadmin",
+        "Inspect and administer a cluster (same as mqadmin)",
+        quorate_admin::command,
+        quorate_admin::main,
+    ),
+    ("completion", "Print a shell completion script", completion::Options::command, |args| {
+        completion::main(args, describe())
+    }),
+    ("man", "Print a manual page", man::Options::command, |args| man::main(args, describe())),
+];
 
 fn main() -> ExitCode {
     quorate::admin::up::follow_parent();
@@ -44,23 +76,16 @@ fn main() -> ExitCode {
         _ => {}
     }
     if args.len() < 2 {
-        return print(HELP, ExitCode::from(2));
+        return print(&help(), ExitCode::from(2));
     }
     // Each command takes the rest as if it were a program of its own.
     let command = args.remove(1);
     args.extend(quorate::admin::up::secret_settings());
+    if let Some((.., run)) = COMMANDS.iter().find(|(name, ..)| command == *name) {
+        return run(args);
+    }
     match command.to_str() {
-        Some("up") => quorate::admin::up::main(args),
-        Some("demo") => quorate::admin::demo::main(args),
-        Some("bench") => quorate::admin::bench::main(args),
-        Some("console") => quorate::admin::console::main(args),
-        Some("namesrv") => quorate::namesrv::run_main(args),
-        Some("broker") => quorate::broker::run_main(args),
-        Some("gateway") => quorate::gateway::run_main(args),
-        Some("mqadmin") => quorate::admin::main(args),
-        Some("completion") => completion::main(args),
-        Some("man") => man::main(args),
-        Some("help" | "-h" | "--help") => print(HELP, ExitCode::SUCCESS),
+        Some("help" | "-h" | "--help") => print(&help(), ExitCode::SUCCESS),
         Some("-V" | "--version") => {
             print(concat!("quorate ", env!("CARGO_PKG_VERSION"), "\n"), ExitCode::SUCCESS)
         }
@@ -70,9 +95,26 @@ fn main() -> ExitCode {
                 "quorate: unknown command \"{}\"",
                 command.to_string_lossy().escape_debug()
             );
-            print(HELP, ExitCode::from(2))
+            print(&help(), ExitCode::from(2))
         }
     }
+}
+
+fn help() -> String {
+    let rows =
+        COMMANDS.iter().map(|&(name, summary, ..)| (name, summary)).chain([("help", "Print this help")]);
+    let rows: String = rows.map(|(name, summary)| format!("  {name:<10}  {summary}\n")).collect();
+    format!("{ABOUT}\n\nUsage: {USAGE}\n\nCommands:\n{rows}\n{HINT}\n")
+}
+
+/// Returns `quorate` with all its commands, for completions and manual pages.
+fn describe() -> Command {
+    let commands = COMMANDS.iter().map(|(name, summary, parser, _)| {
+        let command = parser();
+        let description = command.get_long_about().or(command.get_about()).cloned().unwrap_or_default();
+        command.name(name).about(summary).long_about(description)
+    });
+    Command::new("quorate").about(ABOUT).override_usage(USAGE).after_help(HINT).subcommands(commands)
 }
 
 fn print(text: &str, code: ExitCode) -> ExitCode {

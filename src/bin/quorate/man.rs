@@ -8,13 +8,15 @@ use std::process::ExitCode;
 use clap::{Command, Parser};
 use clap_mangen::Man;
 
-use crate::help::{self, PROGRAMS};
+/// The commands that are also programs of their own, with the names of those.
+const PROGRAMS: [(&str, &str); 3] =
+    [("namesrv", "mqnamesrv"), ("broker", "mqbroker"), ("mqadmin", "mqadmin")];
 
 /// Print a manual page, or write all of them to a directory
 #[derive(Debug, Parser)]
 #[command(name = "quorate man", bin_name = "quorate man")]
 #[command(after_help = "Example: quorate man mqadmin health | man -l -")]
-struct Options {
+pub(crate) struct Options {
     /// The command to describe, such as gateway or mqadmin health [default: quorate itself]
     command: Vec<String>,
     /// Write all pages to this directory, such as /usr/local/share/man/man1
@@ -22,8 +24,8 @@ struct Options {
     output: Option<PathBuf>,
 }
 
-pub(crate) fn main(args: Vec<OsString>) -> ExitCode {
-    match run(Options::parse_from(args)) {
+pub(crate) fn main(args: Vec<OsString>, quorate: Command) -> ExitCode {
+    match run(Options::parse_from(args), quorate) {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
             let _ = writeln!(io::stderr(), "quorate man: {error}");
             ExitCode::FAILURE
@@ -32,10 +34,10 @@ pub(crate) fn main(args: Vec<OsString>) -> ExitCode {
     }
 }
 
-fn run(options: Options) -> io::Result<()> {
-    let mut quorate = help::describe("--help")?.disable_help_subcommand(true);
+fn run(options: Options, quorate: Command) -> io::Result<()> {
+    let mut quorate = quorate.disable_help_subcommand(true);
     for (name, program) in PROGRAMS {
-        quorate = quorate.mut_subcommand(name, |command| command.display_name(program));
+        quorate = quorate.mut_subcommand(name, |command| command.display_name(program).bin_name(program));
     }
     quorate.build();
     if let Some(directory) = &options.output {

@@ -46,6 +46,11 @@ struct Options {
     overrides: Vec<String>,
 }
 
+/// Returns the parser, for completions and manual pages.
+pub fn command() -> clap::Command {
+    <Options as clap::CommandFactory>::command()
+}
+
 /// Runs the program with its arguments, the first of which is its name, until SIGTERM, which is patient with clients, or
 /// SIGINT, which is not; neither is a second signal.
 pub fn run_main(args: Vec<OsString>) -> ExitCode {
