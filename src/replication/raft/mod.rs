@@ -12,6 +12,7 @@ mod group;
 mod leadership;
 mod membership;
 mod new_store;
+mod offline;
 mod peers;
 mod promote;
 mod proposer;

@@ -1,44 +1,39 @@
-//! The store of a broker without replicas becomes that of a group's first member.
+//! Converts the store of a broker without Raft into that of a group's first member.
 //!
-//! The new store begins as if a snapshot had been installed: it has the tables, the one member, and where the queues begin. The
-//! messages then go through the log of a real group of one. So later members find what they find in any group: a snapshot in front
-//! of the first segment, and entries.
+//! The new store begins as if a snapshot had been installed, with the metadata, the one member, and the start of each queue. The
+//! messages follow as entries. Later members therefore find the same layout as in any other group.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
 use quorate_base::env::{Clock, Disk, Random, spawn_blocking};
 use quorate_base::model::{
     FeatureLevel, LogIndex, PhysicalOffset, QueueId, QueueOffset, Topic, system_topic,
 };
 use quorate_metadata::{Metadata, MetadataImage};
-use quorate_store::{Draft, Export, Exported, Listener, QueueSeed, RestorePoint, StoreConfig};
+use quorate_store::{Draft, Export, Exported, QueueSeed, RestorePoint, StoreConfig};
 use tokio::sync::mpsc;
 
-use super::group::{Group, Start};
 use super::membership::set_level;
 use super::new_store::{NewStore, failed};
-use super::storage::{Files, ReplicaFile, StateImage};
-use super::transport::Sockets;
-use super::types::{Member, Membership, StoredMembership, log_id};
-use crate::{Error, FlushMode, GroupSettings, Peer, PendingAppend, QueueLimits, Role};
+use super::offline::OfflineReplica;
+use super::proposer::check_len;
+use super::storage::{ReplicaFile, StateImage};
+use super::types::{Batch, Entry, Member, Membership, Payload, Proposal, StoredMembership, log_id};
+use crate::Error;
 
 /// Bytes of messages in one entry, as `raftEntryBytesMax` is by default.
 const ENTRY_BYTES: usize = 512 << 10;
-/// Drafts that are read and not yet in the queue.
+/// Drafts that are read but not yet appended.
 const READ_AHEAD: usize = 8;
-/// Drafts that are in the queue and not yet committed.
-const IN_FLIGHT: usize = 32;
-/// How long the group may be without progress: the disk may have much to write.
-const PATIENCE: Duration = Duration::from_secs(600);
-/// Time between two looks at a slow disk.
-const LOOK: Duration = Duration::from_millis(50);
+/// The term of all entries.
+const TERM: u64 = 1;
 /// Bytes of the queue entry and the index entries of a message, at most two keys.
 const DERIVED_BYTES: u64 = 60;
 
-/// Who the first member is.
+/// The first member of the new group.
 #[derive(Debug, Clone)]
 pub struct Founder {
     /// Name of the group, which is the brokerName.
@@ -49,18 +44,18 @@ pub struct Founder {
     pub address: String,
 }
 
-/// A store on its way into a group.
+/// A store that is being converted.
 #[derive(Debug)]
 pub struct Promotion {
     export: Arc<Export>,
     tables: MetadataImage,
-    /// What the new store is opened with, but for its place.
+    /// The settings of the new store, except for its paths.
     config: StoreConfig,
     disk: Disk,
 }
 
 impl Promotion {
-    /// Opens the store of a broker that has ended, and recovers it if it was killed. Blocks.
+    /// Opens the store of a stopped broker, and recovers it if it was killed. Blocks.
     pub fn open(config: StoreConfig, disk: Disk) -> Result<Self, Error> {
         let folder = config.root.join("config");
         let export = Export::open(config.clone(), disk.clone())?;
@@ -83,7 +78,7 @@ impl Promotion {
         Ok(Self { export: Arc::new(export), tables, config, disk })
     }
 
-    /// Counts what there is.
+    /// Counts the messages, topics and bytes of the source.
     pub fn summary(&self) -> Exported {
         self.export.summary()
     }
@@ -100,30 +95,29 @@ impl Promotion {
         log_bytes + log_bytes / 100 + messages * DERIVED_BYTES + 2 * self.config.segment_bytes
     }
 
-    /// Returns how many bytes there may be before a broker deletes old messages for want of room, when what an earlier call left
+    /// Returns how many bytes there may be before a broker deletes old messages for lack of space, when what an earlier call left
     /// unfinished is gone. `to` may be absent.
     pub fn room(&self, to: &Path) -> Result<u64, Error> {
         NewStore::room(to, &self.config, &self.disk)
     }
 
-    /// Makes the store of the first member in `to`, which must be empty or absent. It gets its name when all is durable.
+    /// Creates the store of the first member in `to`, which must be empty or absent. It gets its name when all is durable.
     ///
     /// `progress` is told how many bytes of the log are read.
     pub async fn run(&self, to: &Path, founder: &Founder, progress: impl FnMut(u64)) -> Result<(), Error> {
         let directory = NewStore::create(to, self.bytes_needed(), &self.config, &self.disk)?;
-        let partial = directory.path();
-        self.export.copy_tables(partial)?;
-        self.prepare(partial, founder).map_err(failed("prepare", partial))?;
-        let group = self.start(directory.config(&self.config), founder).await?;
-        let copied = async {
-            self.copy(&group, progress).await?;
-            mark_restore_point(&group).await
-        };
-        let copied = copied.await;
-        let stopped = group.stop().await;
-        drop(group);
-        copied.and(stopped)?;
-        directory.finish()
+        self.export.copy_tables(directory.path())?;
+        let mut replica = self.prepare(directory, founder).map_err(failed("prepare", to))?;
+        // A term begins with a blank entry.
+        let blank = Entry { log_id: log_id(TERM, 1), payload: Payload::Blank };
+        replica.log.append_one(blank).map_err(failed("write", to))?;
+        self.copy(&mut replica, to, progress).await?;
+        // Consumers may have read further in the log that this store is a copy of.
+        for draft in RestorePoint::drafts(&replica.shared.store)? {
+            append(&mut replica, to, draft).await?;
+        }
+        replica.commit(founder.id).await.map_err(failed("write", to))?;
+        replica.finish()
     }
 
     /// Leaves the old store as it was found. Blocks.
@@ -131,15 +125,14 @@ impl Promotion {
         Ok(self.export.close()?)
     }
 
-    /// Writes the snapshot that the group begins with, to be installed at its start.
-    fn prepare(&self, folder: &Path, founder: &Founder) -> std::io::Result<()> {
+    /// Opens the new store with the snapshot that the group begins with.
+    fn prepare(&self, directory: NewStore, founder: &Founder) -> io::Result<OfflineReplica> {
         let Founder { group, id, address } = founder.clone();
         let identity = Random::from_machine().next_u128();
-        let files = Files::open(folder.join("raft"), self.disk.clone())?;
-        files.save_replica(&ReplicaFile { group, id, identity, joined: true })?;
+        let replica = ReplicaFile { group, id, identity, joined: true };
         let member = Member { raft_address: address, identity };
         let membership = Membership::new(vec![BTreeSet::from([id])], BTreeMap::from([(id, member)]))
-            .map_err(std::io::Error::other)?;
+            .map_err(io::Error::other)?;
         // Behind the old log, so that no old position leads to another message.
         let size = self.config.segment_bytes;
         let base = PhysicalOffset(self.export.end().0.next_multiple_of(size).max(size));
@@ -152,53 +145,18 @@ impl Promotion {
             offset: QueueOffset(LogIndex(first.index() + 1).0),
         });
         let image = StateImage::new(Some(first), 0, base, size, &membership, self.tables.clone());
-        files.save_install(&image.with_queues(by_topic(seeds)))
+        // The entries get the times of their messages, so that the times in the log increase.
+        let env = (self.disk.clone(), Clock::manual(self.export.begin_ms()));
+        OfflineReplica::open(directory, &self.config, &replica, Some(image.with_queues(by_topic(seeds))), env)
     }
 
-    /// Starts the group of one, and waits until it leads.
-    async fn start(&self, config: StoreConfig, founder: &Founder) -> Result<Arc<Group>, Error> {
-        let settings = GroupSettings {
-            group: founder.group.clone(),
-            id: founder.id,
-            // Nobody shall come yet.
-            peers: vec![Peer { id: founder.id, address: "127.0.0.1:0".into() }],
-            preferred_leaders: Vec::new(),
-            client_address: String::new(),
-            bind_address: "127.0.0.1".into(),
-            flush: FlushMode::Async,
-            heartbeat_ms: 50,
-            election_min_ms: 150,
-            election_max_ms: 300,
-            entry_bytes_max: ENTRY_BYTES,
-            in_flight_max: IN_FLIGHT,
-            offset_commit_interval_ms: 1000,
-        };
-        let metadata = Metadata::open(&config.root.join("config"), self.disk.clone())?;
-        let start = Start {
-            store: config,
-            listener: Listener::new(|_| {}),
-            metadata: Arc::new(metadata),
-            settings,
-            limits: QueueLimits { bytes_max: IN_FLIGHT * ENTRY_BYTES, wait_max: PATIENCE },
-            disk: self.disk.clone(),
-            // The entries get the times of their messages, so that times in the log go forward.
-            clock: Clock::manual(self.export.begin_ms()),
-            sockets: Sockets::default(),
-            links: Default::default(),
-        };
-        let group = Group::start(start).await?;
-        let mut role = group.role.subscribe();
-        let leads = tokio::time::timeout(PATIENCE, role.wait_for(Role::is_leader)).await;
-        if !matches!(leads, Ok(Ok(_))) {
-            let reason = group.store().failure().unwrap_or("the replica did not become leader").to_owned();
-            let _ = group.stop().await;
-            return Err(Error::Failed(format!("cannot start a single-replica group: {reason}")));
-        }
-        Ok(group)
-    }
-
-    /// Hands all messages in, in their order, and checks that the queues are the same in the end.
-    async fn copy(&self, group: &Group, mut progress: impl FnMut(u64)) -> Result<(), Error> {
+    /// Appends all messages in order, and verifies that the queues of both stores end at the same offsets.
+    async fn copy(
+        &self,
+        replica: &mut OfflineReplica,
+        to: &Path,
+        mut progress: impl FnMut(u64),
+    ) -> Result<(), Error> {
         let (drafts, mut read) = mpsc::channel::<(Draft, PhysicalOffset, i64)>(READ_AHEAD);
         let export = Arc::clone(&self.export);
         let begin = export.end().0 - export.summary().log_bytes;
@@ -208,23 +166,14 @@ impl Promotion {
         let reader = spawn_blocking(move || {
             export.read(entry_bytes, |draft, end, time| drafts.blocking_send((draft, end, time)).is_ok())
         });
-        let term = group.context.leader_term().ok_or(Error::NotLeader)?;
-        let mut pending = VecDeque::with_capacity(IN_FLIGHT);
         while let Some((draft, end, time)) = read.recv().await {
-            group.store().clock().set_ms(time);
-            pending.push_back(group.proposer.append(term, draft, None).await?);
-            if pending.len() >= IN_FLIGHT
-                && let Some(oldest) = pending.pop_front()
-            {
-                committed(group, &oldest).await?;
-            }
+            replica.shared.store.clock().set_ms(time);
+            append(replica, to, draft).await?;
             progress(end.0 - begin);
         }
-        for rest in pending {
-            committed(group, &rest).await?;
-        }
+        replica.apply().await.map_err(failed("write", to))?;
         reader.await.map_err(|error| Error::Failed(error.to_string()))??;
-        match self.export.first_difference(group.store()) {
+        match self.export.first_difference(&replica.shared.store) {
             None => Ok(()),
             Some(QueueSeed { topic, queue_id, offset }) => Err(Error::Failed(format!(
                 "queue {queue_id} of {topic} ends at offset {offset} in the source store but not in the \
@@ -234,31 +183,17 @@ impl Promotion {
     }
 }
 
-/// Records where the queues end, because consumers may have read further in the log that the store is a copy of.
-async fn mark_restore_point(group: &Group) -> Result<(), Error> {
-    let term = group.context.leader_term().ok_or(Error::NotLeader)?;
-    for draft in RestorePoint::drafts(group.store())? {
-        committed(group, &group.proposer.append(term, draft, None).await?).await?;
-    }
-    Ok(())
-}
-
-/// Waits until a draft is committed, however long the disk takes.
-async fn committed(group: &Group, pending: &PendingAppend) -> Result<(), Error> {
-    let Err(error) = pending.committed().await else { return Ok(()) };
-    let store = group.store();
-    if matches!(error, Error::Unconfirmed) {
-        // Senders are not kept waiting that long; it has its place, and nobody can take it back.
-        let position = pending.written().await?.position;
-        let began = tokio::time::Instant::now();
-        while store.dispatched() <= position && store.failure().is_none() && began.elapsed() < PATIENCE {
-            tokio::time::sleep(LOOK).await;
-        }
-        if store.dispatched() > position {
-            return Ok(());
-        }
-    }
-    Err(store.failure().map_or(error, |reason| Error::Failed(reason.to_owned())))
+/// Appends a draft as one entry, and applies the previous entry while this one is written.
+async fn append(replica: &mut OfflineReplica, to: &Path, draft: Draft) -> Result<(), Error> {
+    check_len(&replica.shared.entries, draft.len())?;
+    replica.shared.store.check_space_for(&draft)?;
+    let previous = replica.log.last().expect("the log begins with a blank entry");
+    let mut batch = Batch::default();
+    batch.drafts.push(draft);
+    let payload = Payload::Proposal(Proposal::new(batch));
+    let entry = Entry { log_id: log_id(TERM, previous.index() + 1), payload };
+    replica.log.append_one(entry).map_err(failed("write", to))?;
+    replica.apply_through(previous).await.map_err(failed("write", to))
 }
 
 /// Returns the offsets in the form of an image: by topic, in the order of the queues.
@@ -280,11 +215,11 @@ mod tests {
     use quorate_base::env::{Change, Faults};
     use quorate_base::message::Message;
     use quorate_metadata::MetadataCommand;
-    use quorate_store::Store;
+    use quorate_store::{Listener, Store};
 
     use super::*;
 
-    /// Makes the store of a broker that had one message.
+    /// Creates the store of a broker that had one message.
     fn old_store(folder: &Path) -> StoreConfig {
         let config = StoreConfig {
             segment_bytes: 64 << 10,

@@ -8,7 +8,7 @@ use quorate_base::env::lock;
 use quorate_base::error;
 use quorate_base::model::Term;
 use quorate_metadata::MetadataCommand;
-use quorate_store::{Draft, FORGOTTEN_MAX};
+use quorate_store::{Draft, EntryLog, FORGOTTEN_MAX};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
@@ -51,7 +51,8 @@ impl Proposer {
         command: Option<MetadataCommand>,
     ) -> Result<PendingAppend, Error> {
         command.iter().try_for_each(|command| self.check_level(command))?;
-        let len = self.check_len(draft.len() + command.as_ref().map_or(0, encoded_len))?;
+        let len =
+            check_len(&self.context.shared.entries, draft.len() + command.as_ref().map_or(0, encoded_len))?;
         self.context.shared.store.check_space_for(&draft)?;
         let room = self.queue.room(&draft).await?;
         let _in_order = command.as_ref().and_then(|command| self.supersede_buffered(command));
@@ -60,7 +61,7 @@ impl Proposer {
 
     pub(crate) fn change(&self, term: Term, command: MetadataCommand) -> Result<PendingChange, Error> {
         self.check_level(&command)?;
-        let len = self.check_len(encoded_len(&command))?;
+        let len = check_len(&self.context.shared.entries, encoded_len(&command))?;
         if let MetadataCommand::DeleteTopic(topic) = &command
             && topic.as_str().len() > FORGOTTEN_MAX
         {
@@ -123,17 +124,6 @@ impl Proposer {
     }
 
     /// Returns `len` if it fits into one entry.
-    fn check_len(&self, len: usize) -> Result<usize, Error> {
-        let max = self.context.shared.entries.draft_max().min(DRAFT_MAX);
-        if len <= max {
-            return Ok(len);
-        }
-        Err(Error::Refused(format!(
-            "an entry of {len} bytes exceeds the maximum of {max} bytes (limited by \
-             mappedFileSizeCommitLog, at most 63 MiB)"
-        )))
-    }
-
     /// Proposes the queued items in batches, with a bounded number of entries in flight, until the queue is closed.
     pub(crate) async fn run(&self, raft: &Raft) {
         let Context { settings, shared, .. } = &*self.context;
@@ -242,6 +232,18 @@ impl Proposer {
             let _ = change.committed().await;
         }
     }
+}
+
+/// Rejects a payload that does not fit in one entry.
+pub(super) fn check_len(entries: &EntryLog, len: usize) -> Result<usize, Error> {
+    let max = entries.draft_max().min(DRAFT_MAX);
+    if len <= max {
+        return Ok(len);
+    }
+    Err(Error::Refused(format!(
+        "an entry of {len} bytes exceeds the maximum of {max} bytes (limited by \
+         mappedFileSizeCommitLog, at most 63 MiB)"
+    )))
 }
 
 /// Waits until no entry is in flight, or until `deadline`. The caller holds one of the `in_flight_max` permits.
