@@ -32,6 +32,10 @@ const CRATES: [(&str, &[&str]); 4] = [
 const LAYERS: &[(&str, &[&str])] = &[
     ("base", &["log", "fields", "metrics", "env", "model", "message", "filter"]),
     ("protocol", &["net", "tls", "http", "remoting"]),
+    (
+        "store",
+        &["common", "record", "files", "integrity", "read", "maintenance", "recovery", "api", "migration"],
+    ),
     ("remote", &["bucket", "tier", "archive"]),
     ("admin", &["client", "ops", "program", "console", "up", "demo", "cli"]),
     (
@@ -60,7 +64,6 @@ const LAYERS: &[(&str, &[&str])] = &[
             "export",
             "service",
             "group",
-            "new_store",
             "offline",
             "restore",
             "promote",

@@ -11,7 +11,6 @@ pub(super) mod fuzz;
 mod group;
 mod leadership;
 mod membership;
-mod new_store;
 mod offline;
 mod peers;
 mod promote;

@@ -1,13 +1,13 @@
 //! The store of a new group's first member, written and applied as on a follower while Raft does not run.
 
 use std::io;
+use std::path::Path;
 use std::sync::Arc;
 
 use quorate_base::env::{Clock, Disk};
 use quorate_metadata::Metadata;
-use quorate_store::{Listener, OpenedEntries, StoreConfig, Threads};
+use quorate_store::{Listener, NewStore, OpenedEntries, StoreConfig, Threads};
 
-use super::new_store::NewStore;
 use super::storage::{Files, Log, Machine, Opened, ReplicaFile, Shared, StateImage, open};
 use super::types::{LeaderId, LogId, Vote, term_of};
 use crate::Error;
@@ -62,7 +62,7 @@ impl OfflineReplica {
         self.stop();
         save(&self.shared.metadata, &self.shared.store)?;
         self.shared.store.close()?;
-        self.directory.finish()
+        Ok(self.directory.finish()?)
     }
 
     /// Stops the store's threads. Later calls do nothing.
@@ -122,4 +122,24 @@ fn open_storage(
     )?;
     let machine = Machine::new(shared.clone(), committer, log.clone());
     Ok((shared, log, machine, maintenance))
+}
+
+/// Like [`NewStore::create`]. A working directory that is in use is a rejection, not a failure.
+pub(super) fn create_directory(
+    to: &Path,
+    needed: u64,
+    config: &StoreConfig,
+    disk: &Disk,
+) -> Result<NewStore, Error> {
+    NewStore::create(to, needed, config, disk).map_err(|error| match error {
+        quorate_store::Error::Locked(path) => {
+            Error::Refused(format!("another process is already creating {}", path.display()))
+        }
+        quorate_store::Error::Corrupt { .. } => Error::Refused(error.to_string()),
+        other => other.into(),
+    })
+}
+
+pub(super) fn failed<'a>(action: &'a str, path: &'a Path) -> impl Fn(io::Error) -> Error + 'a {
+    move |error| Error::Failed(format!("cannot {action} {}: {error}", path.display()))
 }

@@ -13,12 +13,11 @@ use quorate_base::model::{
     FeatureLevel, LogIndex, PhysicalOffset, QueueId, QueueOffset, Topic, system_topic,
 };
 use quorate_metadata::{Metadata, MetadataImage};
-use quorate_store::{Draft, Export, Exported, QueueSeed, RestorePoint, StoreConfig};
+use quorate_store::{Draft, Export, Exported, NewStore, QueueSeed, RestorePoint, StoreConfig};
 use tokio::sync::mpsc;
 
 use super::membership::set_level;
-use super::new_store::{NewStore, failed};
-use super::offline::OfflineReplica;
+use super::offline::{OfflineReplica, create_directory, failed};
 use super::proposer::check_len;
 use super::storage::{ReplicaFile, StateImage};
 use super::types::{Batch, Entry, Member, Membership, Payload, Proposal, StoredMembership, log_id};
@@ -98,14 +97,14 @@ impl Promotion {
     /// Returns how many bytes there may be before a broker deletes old messages for lack of space, when what an earlier call left
     /// unfinished is gone. `to` may be absent.
     pub fn room(&self, to: &Path) -> Result<u64, Error> {
-        NewStore::room(to, &self.config, &self.disk)
+        Ok(NewStore::space(to, &self.config, &self.disk)?)
     }
 
     /// Creates the store of the first member in `to`, which must be empty or absent. It gets its name when all is durable.
     ///
     /// `progress` is told how many bytes of the log are read.
     pub async fn run(&self, to: &Path, founder: &Founder, progress: impl FnMut(u64)) -> Result<(), Error> {
-        let directory = NewStore::create(to, self.bytes_needed(), &self.config, &self.disk)?;
+        let directory = create_directory(to, self.bytes_needed(), &self.config, &self.disk)?;
         self.export.copy_tables(directory.path())?;
         let mut replica = self.prepare(directory, founder).map_err(failed("prepare", to))?;
         // A term begins with a blank entry.

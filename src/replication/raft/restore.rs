@@ -12,8 +12,7 @@ use quorate_base::model::PhysicalOffset;
 use quorate_store::StoreConfig;
 
 use super::membership::refounding;
-use super::new_store::{NewStore, failed};
-use super::offline::OfflineReplica;
+use super::offline::{OfflineReplica, create_directory, failed};
 use super::storage::{ReplicaFile, decode_snapshot};
 use super::types::{Member, term_of};
 use crate::Error;
@@ -55,7 +54,7 @@ impl Restoration {
         let disk = Disk::real().private();
         // A segment is allocated as a whole, and the next one early.
         let needed = log_bytes + log_bytes / 100 * DERIVED_PERCENT + 2 * target.store.segment_bytes;
-        let directory = NewStore::create(&target.to, needed, &target.store, &disk)?;
+        let directory = create_directory(&target.to, needed, &target.store, &disk)?;
         let identity = Random::from_machine().next_u128();
         let replica = ReplicaFile { group: target.group.clone(), id: target.id, identity, joined: true };
         let replica =

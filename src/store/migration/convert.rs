@@ -7,12 +7,13 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use quorate_base::env::{Disk, Lock, NewFolder};
+use quorate_base::env::{Disk, NewFolder};
 use quorate_base::message::{BLANK_MIN, Record, patch_record};
 use quorate_base::model::{PhysicalOffset, Topic};
 
 use super::dledger::{DledgerStore, End, LedgerId, LeftOut};
-use crate::common::retention::Retention;
+use super::new_store::{CONVERTING, NewStore};
+use crate::common::config::StoreConfig;
 use crate::files::batch_queues::refuse_batch_queues;
 use crate::files::consume_queue::queues::{Span, list_found, positions_in};
 use crate::files::consume_queue::{ENTRY_LEN, QueueEntry, entries_of_deleted};
@@ -24,8 +25,6 @@ use crate::{Error, LIGHT_QUEUE, Result};
 const WRITE_BYTES: usize = 4 << 20;
 /// Where `timercheck` has the second of its offsets (`masterTimerQueueOffset`).
 const TIMER_MASTER_OFFSET_AT: u64 = 24;
-/// What `abort` holds while a store is being made and until a broker opens it.
-const UNFINISHED: &[u8] = b"being converted";
 
 /// What was found in a store, and went into the new one if one was made.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -68,10 +67,6 @@ impl DledgerStore {
 
     /// Refuses what [`DledgerStore::convert`] would refuse before it writes anything.
     pub fn check(&self, to: &Path) -> Result<()> {
-        self.plan(to).map(drop)
-    }
-
-    fn plan(&self, to: &Path) -> Result<NewFolder> {
         self.check_queues()?;
         let folder = NewFolder::plan(to, &self.disk).map_err(|error| Error::io("create", to, error))?;
         let from = std::path::absolute(&self.root).map_err(|error| Error::io("find", &self.root, error))?;
@@ -79,8 +74,12 @@ impl DledgerStore {
             let reason = "is inside the source store; choose another directory".into();
             return Err(Error::Corrupt { path: to.to_owned(), reason });
         }
-        self.check_space(&folder)?;
-        Ok(folder)
+        // The queues and the index take the space of DLedger's entry headers.
+        NewStore::check_space(to, self.bytes(), &self.config(to), &self.disk)
+    }
+
+    fn config(&self, to: &Path) -> StoreConfig {
+        StoreConfig { segment_bytes: self.file_bytes(), ..StoreConfig::new(to.to_owned()) }
     }
 
     /// Makes an ordinary store in `to`, which must be empty or absent. What an earlier call left unfinished is replaced.
@@ -88,9 +87,10 @@ impl DledgerStore {
     /// Takes all whole entries, as this member would commit them if it led: which of the last ones had a majority is not
     /// known for sure, since the check point is written every 3 s only.
     pub fn convert(&self, to: &Path, progress: &mut dyn FnMut(u64)) -> Result<Converted> {
-        let folder = self.plan(to)?;
-        let partial = folder.partial();
-        let _lock = begin(partial, &self.disk)?;
+        self.check(to)?;
+        let directory = NewStore::create(to, self.bytes(), &self.config(to), &self.disk)?;
+        let partial = directory.path();
+        write(&self.disk, &partial.join("abort"), CONVERTING)?;
         let served = self.served()?;
         let mut log = NewLog::create(self, partial.join("commitlog"))?;
         let mut tally = Tally::default();
@@ -104,25 +104,8 @@ impl DledgerStore {
         log.finish()?;
         copy_config(&self.disk, &self.root, partial)?;
         self.keep_queue_ends(&tally, &partial.join("consumequeue"))?;
-        folder.finish().map_err(|error| Error::io("finish", partial, error))?;
+        directory.finish()?;
         Ok(tally.finish(end))
-    }
-
-    /// Checks that the new log fits, and that no broker deletes old messages for want of space at its first start. The heads that it
-    /// leaves out make space for queues and index.
-    fn check_space(&self, folder: &NewFolder) -> Result<()> {
-        let percent = Retention::default().forced_percent;
-        let space = space_for(folder, &self.disk, self.file_bytes(), percent)?;
-        if space >= self.bytes() {
-            return Ok(());
-        }
-        let reason = format!(
-            "{} MiB are needed, but only {} MiB are available below {percent}% disk usage, above which a \
-             broker deletes old messages",
-            self.bytes() >> 20,
-            space >> 20
-        );
-        Err(Error::Full { path: folder.name().to_owned(), reason })
     }
 
     /// Finds out which messages the old broker still served.
@@ -165,17 +148,6 @@ impl DledgerStore {
     }
 }
 
-/// Returns how many bytes may be written to a new store before a broker deletes old messages for want of space, when what an earlier call left
-/// unfinished is gone.
-pub fn space_for(folder: &NewFolder, disk: &Disk, segment_bytes: u64, percent: u64) -> Result<u64> {
-    let there = folder.name().ancestors().find(|folder| disk.exists(folder).unwrap_or(false));
-    let there = there.unwrap_or(folder.name());
-    let usage = disk.usage(there).map_err(|error| Error::io("stat", there, error))?;
-    let log = folder.partial().join("commitlog");
-    let unfinished = disk.list(&log).map_err(|error| Error::io("list", &log, error))?.len() as u64;
-    Ok(usage.room_below(percent) + unfinished * segment_bytes)
-}
-
 /// Tells messages that consumers could get from those of deleted topics, which are in the log, too. They would come back, and Apache's broker
 /// would lose new ones that have their places.
 #[derive(Debug, Default)]
@@ -208,31 +180,6 @@ fn expired(old: &[u8], log_min: PhysicalOffset) -> Option<Vec<u8>> {
     let mut new = entries_of_deleted(count);
     new.resize(old.len(), 0);
     (count > 0).then_some(new)
-}
-
-/// Makes the folder for an unfinished store, and empties it if one was left there.
-fn begin(folder: &Path, disk: &Disk) -> Result<Lock> {
-    let mark = folder.join("abort");
-    let failed = |error| Error::io("prepare", folder, error);
-    let there = disk.list(folder).map_err(failed)?;
-    // The mark is the first file, and may be torn if it is the only one.
-    let is_ours =
-        |content: Vec<u8>| content == UNFINISHED || there.len() == 1 && UNFINISHED.starts_with(&content);
-    if !there.is_empty() && !disk.read(&mark).is_ok_and(is_ours) {
-        let reason = "is needed as a working directory but contains other files; move it elsewhere".into();
-        return Err(Error::Corrupt { path: folder.into(), reason });
-    }
-    disk.make_folder(folder).map_err(failed)?;
-    write(disk, &mark, UNFINISHED)?;
-    disk.sync_file_system(folder).map_err(failed)?;
-    let lock = disk.lock(&folder.join("lock")).map_err(|error| match error.kind() {
-        ErrorKind::WouldBlock => Error::Locked(folder.into()),
-        _ => failed(error),
-    })?;
-    for part in ["commitlog", "config", "consumequeue"] {
-        disk.remove_folder(&folder.join(part)).map_err(failed)?;
-    }
-    Ok(lock)
 }
 
 /// Copies a folder of small files, not durably.
