@@ -55,7 +55,6 @@ impl From<store::Error> for Error {
         let text = error.to_string();
         match error {
             store::Error::Full { .. } => Self::Full(text),
-            store::Error::Io { .. } if error.is_shortage() => Self::Full(text),
             store::Error::TooLarge { .. } | store::Error::Encode(_) => Self::Refused(text),
             store::Error::Io { .. }
             | store::Error::Locked(_)

@@ -13,8 +13,8 @@ pub type Result<T> = std::result::Result<T, Error>;
 /// A failure of the store.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// A system call failed. If the cause is the open file limit, the error is transient like [`Error::Full`].
-    #[error("{}", describe_io(action, path, source))]
+    /// A system call failed.
+    #[error("cannot {action} {}: {source}", path.display())]
     Io {
         /// What was tried: verb and object.
         action: &'static str,
@@ -23,8 +23,8 @@ pub enum Error {
         /// The error of the operating system.
         source: io::Error,
     },
-    /// The disk has no space for another message. The error clears when space is freed.
-    #[error("not enough disk space for {}: {reason}", path.display())]
+    /// Disk space or file descriptors are exhausted. The error clears when some are freed.
+    #[error("not enough {} for {}: {reason}", Shortage::decode(reason), path.display())]
     Full {
         /// The folder that is full.
         path: PathBuf,
@@ -68,6 +68,8 @@ pub enum Error {
 
 /// Why a store rejects messages when its disk has no space.
 pub const DISK_FULL: &str = "the disk is full";
+/// Ends the reason of an [`Error::Full`] for [`Shortage::Descriptors`]. The released variant cannot gain a field.
+const DESCRIPTORS_REMEDY: &str = "; raise the open file limit";
 
 /// An exhausted resource. The operation that needed it can be retried.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, thiserror::Error)]
@@ -85,37 +87,19 @@ impl Shortage {
         if is_full(error) {
             return Some(Self::DiskSpace);
         }
-        (lacks_room(error) || awaits_descriptors(error)).then_some(Self::Descriptors)
+        lacks_room(error).then_some(Self::Descriptors)
     }
 
     /// Returns the error for a message that is rejected because of this shortage.
-    pub(crate) fn rejection(self, path: &Path, reason: String) -> Error {
-        match self {
-            Self::DiskSpace => Error::Full { path: path.to_owned(), reason },
-            Self::Descriptors => Error::io("append to", path, io::Error::other(AwaitsDescriptors(reason))),
+    pub(crate) fn rejection(self, path: &Path, mut reason: String) -> Error {
+        if self == Self::Descriptors && Self::decode(&reason) != self {
+            reason.push_str(DESCRIPTORS_REMEDY);
         }
+        Error::Full { path: path.to_owned(), reason }
     }
-}
 
-/// The payload of an [`Error::Io`] that rejects a message because another write waits for file descriptors.
-#[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-struct AwaitsDescriptors(String);
-
-fn awaits_descriptors(error: &io::Error) -> bool {
-    error.get_ref().is_some_and(|payload| payload.is::<AwaitsDescriptors>())
-}
-
-fn describe_io(action: &str, path: &Path, source: &io::Error) -> String {
-    let path = path.display();
-    if awaits_descriptors(source) {
-        format!("not enough file descriptors for {path}: {source}")
-    } else if Shortage::of(source) == Some(Shortage::Descriptors) {
-        format!(
-            "not enough file descriptors for {path}: cannot {action}: {source}; raise the open file limit"
-        )
-    } else {
-        format!("cannot {action} {path}: {source}")
+    fn decode(reason: &str) -> Self {
+        if reason.ends_with(DESCRIPTORS_REMEDY) { Self::Descriptors } else { Self::DiskSpace }
     }
 }
 
@@ -134,10 +118,10 @@ pub(crate) fn is_full(error: &io::Error) -> bool {
 }
 
 impl Error {
-    /// Wraps an error of the operating system. A full disk becomes [`Error::Full`].
+    /// Wraps an error of the operating system. A shortage becomes [`Error::Full`].
     pub(crate) fn io(action: &'static str, path: &Path, source: io::Error) -> Self {
-        if is_full(&source) {
-            return Self::Full { path: path.to_owned(), reason: format!("cannot {action}: {source}") };
+        if let Some(shortage) = Shortage::of(&source) {
+            return shortage.rejection(path, format!("cannot {action}: {source}"));
         }
         Self::Io { action, path: path.to_owned(), source }
     }
@@ -146,16 +130,15 @@ impl Error {
     #[doc(hidden)]
     pub fn shortage(&self) -> Option<Shortage> {
         match self {
-            Self::Full { .. } => Some(Shortage::DiskSpace),
-            Self::Io { source, .. } => Shortage::of(source),
+            Self::Full { reason, .. } => Some(Shortage::decode(reason)),
             _ => None,
         }
     }
 
-    /// Returns whether the operation can be retried. A match on [`Error::Full`] would miss the open file limit.
+    /// Returns whether the operation can be retried.
     #[doc(hidden)]
     pub fn is_shortage(&self) -> bool {
-        self.shortage().is_some()
+        matches!(self, Self::Full { .. })
     }
 }
 

@@ -319,7 +319,12 @@ fn a_send_is_rejected_as_transient_while_a_write_waits_for_descriptors() {
     let error = store.send("T", 0, "rejected").unwrap_err();
     assert_eq!(error.shortage(), Some(Shortage::Descriptors));
     assert!(error.to_string().starts_with("not enough file descriptors for "), "{error}");
-    assert!(error.to_string().ends_with(": messages are rejected until this error clears: the cause"));
+    assert!(
+        error.to_string().ends_with(
+            ": messages are rejected until this error clears: the cause; raise the open file limit"
+        )
+    );
+    assert!(matches!(error, Error::Full { .. }));
     assert_eq!(shared.refusal().unwrap(), "the store cannot open more files");
     drop(waiting);
     store.send("T", 0, "accepted").unwrap();

@@ -37,7 +37,6 @@ impl Error {
             },
             Self::NotLeading(_) => ResponseCode::ServiceNotAvailable,
             Self::Store(error) => match error {
-                store::Error::Io { .. } if error.is_shortage() => ResponseCode::ServiceNotAvailable,
                 store::Error::Full { .. } | store::Error::Poisoned(_) => ResponseCode::ServiceNotAvailable,
                 store::Error::TooLarge { .. } | store::Error::Encode(_) => ResponseCode::MessageIllegal,
                 store::Error::Io { .. }
