@@ -102,9 +102,7 @@ class Cluster(ABC):
         for group in groups:
             remoting.call(leader, remoting.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP, {"groupName": group})
         for topic in [*topics, *(f"%RETRY%{group}" for group in groups)]:
-            count = queues if topic in topics else 1
-            remoting.call(leader, remoting.UPDATE_AND_CREATE_TOPIC, topic=topic, defaultTopic="TBW102", readQueueNums=count,
-                          writeQueueNums=count, perm=6, topicFilterType="SINGLE_TAG", topicSysFlag=0, order="false")
+            remoting.create_topic(leader, topic, queues if topic in topics else 1)
         wait_for("the routes", lambda: all(remoting.call(self.namesrv, remoting.GET_ROUTEINFO_BY_TOPIC, topic=topic) for topic in topics))
         # Apache RocketMQ's followers copy topics periodically.
         wait_for("every replica to have the topics", lambda: all(

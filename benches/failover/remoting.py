@@ -1,9 +1,10 @@
-"""The few remoting requests with which the driver prepares and inspects a cluster of either system."""
+"""A remoting client with JSON headers, for the benchmarks and for the tests in Python."""
 
 import json
 import re
 import socket
 import struct
+from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
@@ -16,9 +17,11 @@ GET_BROKER_CLUSTER_INFO = 106
 UPDATE_AND_CREATE_SUBSCRIPTIONGROUP = 200
 GET_TOPIC_CONFIG = 351
 SET_MESSAGE_REQUEST_MODE = 401
+GET_BROKER_HA_STATUS = 907
 CONTROLLER_GET_SYNC_STATE_DATA = 1006
 GET_RAFT_STATUS = 30001
 PULL_NOT_FOUND = 19
+RESPONSE_FLAG = 1
 
 
 class Rejected(OSError):
@@ -30,7 +33,11 @@ class Rejected(OSError):
 
 
 @dataclass
-class Response:
+class Frame:
+    code: int
+    opaque: int
+    flag: int
+    remark: str
     fields: dict[str, str]
     body: bytes
 
@@ -59,23 +66,45 @@ def receive(connection: socket.socket, size: int) -> bytes:
     return data
 
 
-def exchange(connection: socket.socket, code: int, body: object = None, **fields: object) -> Response:
-    """Sends one request, with `body` as JSON, and returns its successful response."""
+def encode(code: int, fields: Mapping[str, object], body: object = b"", opaque: int = 1, flag: int = 0) -> bytes:
+    """Encodes a frame. A body of any type but bytes is written as JSON."""
     ext_fields = {key: str(value) for key, value in fields.items()}
-    header = json.dumps({"code": code, "language": "OTHER", "version": 455, "opaque": 1, "flag": 0, "extFields": ext_fields}).encode()
-    payload = b"" if body is None else json.dumps(body).encode()
-    connection.sendall(struct.pack(">II", 4 + len(header) + len(payload), len(header)) + header + payload)
+    header = json.dumps({"code": code, "language": "JAVA", "version": 475, "opaque": opaque, "flag": flag, "extFields": ext_fields}).encode()
+    payload = body if isinstance(body, bytes) else json.dumps(body).encode()
+    return struct.pack(">II", 4 + len(header) + len(payload), len(header)) + header + payload
+
+
+def read_frame(connection: socket.socket) -> Frame:
     size, header_size = struct.unpack(">II", receive(connection, 8))
-    frame = receive(connection, size - 4)
-    response = json.loads(frame[:header_size])
-    if response["code"] != 0:
-        raise Rejected(response["code"], response.get("remark", ""))
-    return Response(response.get("extFields") or {}, frame[header_size:])
+    data = receive(connection, size - 4)
+    header = json.loads(data[:header_size])
+    return Frame(header["code"], header["opaque"], header["flag"], header.get("remark", ""), header.get("extFields") or {}, data[header_size:])
 
 
-def call(port: int, code: int, body: object = None, **fields: object) -> Response:
+def request(connection: socket.socket, code: int, fields: Mapping[str, object], body: object = b"") -> Frame:
+    """Sends one request and returns its response. Requests from the server are ignored."""
+    connection.sendall(encode(code, fields, body))
+    while True:
+        if (frame := read_frame(connection)).flag & RESPONSE_FLAG:
+            return frame
+
+
+def exchange(connection: socket.socket, code: int, body: object = b"", **fields: object) -> Frame:
+    """Sends one request, and raises `Rejected` unless it succeeds."""
+    response = request(connection, code, fields, body)
+    if response.code != 0:
+        raise Rejected(response.code, response.remark)
+    return response
+
+
+def call(port: int, code: int, body: object = b"", **fields: object) -> Frame:
     with connect(port) as connection:
         return exchange(connection, code, body, **fields)
+
+
+def create_topic(port: int, topic: str, queues: int) -> None:
+    call(port, UPDATE_AND_CREATE_TOPIC, topic=topic, defaultTopic="TBW102", readQueueNums=queues, writeQueueNums=queues, perm=6,
+         topicFilterType="SINGLE_TAG", topicSysFlag=0, order="false")
 
 
 def members(namesrv: int) -> dict[int, int]:

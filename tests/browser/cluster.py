@@ -6,8 +6,8 @@ import random
 import re
 import signal
 import socket
-import struct
 import subprocess
+import sys
 import tempfile
 import threading
 import time
@@ -15,7 +15,11 @@ import uuid
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
-from typing import Any, BinaryIO, TypeVar
+from typing import Any, TypeVar
+
+sys.path.append(str(Path(__file__).resolve().parents[2] / "benches/failover"))
+
+import remoting
 
 QUORATE = os.environ["QUORATE"]
 TIMEOUT_S = 90
@@ -42,17 +46,6 @@ def free_ports(count: int) -> int:
             return first
         except OSError:
             continue
-
-
-def frame(code: int, fields: dict[str, Any], body: bytes, opaque: int = 1, flag: int = 0) -> bytes:
-    texts = {name: str(value) for name, value in fields.items()}
-    header = json.dumps({"code": code, "language": "JAVA", "version": 475, "opaque": opaque, "flag": flag, "extFields": texts}).encode()
-    return struct.pack(">II", 4 + len(header) + len(body), len(header)) + header + body
-
-
-def read_header(reader: BinaryIO) -> dict[str, Any]:
-    length, header_length = struct.unpack(">II", reader.read(8))
-    return dict(json.loads(reader.read(length - 4)[:header_length]))
 
 
 class Process:
@@ -119,12 +112,8 @@ class Cluster:
 
     def call(self, code: int, fields: dict[str, Any], body: bytes = b"") -> dict[str, str]:
         """Sends one remoting request to the first broker, and returns the fields of the response."""
-        with socket.create_connection(("127.0.0.1", self.broker_port), TIMEOUT_S) as connection, connection.makefile("rb") as reader:
-            connection.sendall(frame(code, fields, body))
-            response = read_header(reader)
-        if response["code"] != 0:
-            raise RuntimeError(f"request {code} failed: {response}")
-        return dict(response.get("extFields", {}))
+        with socket.create_connection(("127.0.0.1", self.broker_port), TIMEOUT_S) as connection:
+            return remoting.exchange(connection, code, body, **fields).fields
 
     @contextmanager
     def consumer(self, client: str, group: str, topic: str, queues: list[int]) -> Iterator[None]:
@@ -133,16 +122,15 @@ class Cluster:
         data = {"groupName": group, "consumeType": "CONSUME_PASSIVELY", "messageModel": "CLUSTERING", "subscriptionDataSet": subscriptions}
         table = {json.dumps({"topic": topic, "brokerName": "broker-a", "queueId": queue}): {"droped": False} for queue in queues}
         info = json.dumps({"mqTable": table, "subscriptionSet": subscriptions}).encode()
-        with socket.create_connection(("127.0.0.1", self.broker_port), TIMEOUT_S) as connection, connection.makefile("rb") as reader:
+        with socket.create_connection(("127.0.0.1", self.broker_port), TIMEOUT_S) as connection:
 
             def respond() -> None:
-                # The end of the connection is a short read.
-                with suppress(struct.error):
+                with suppress(ConnectionError):
                     while True:
-                        if (request := read_header(reader))["code"] == 307:
-                            connection.sendall(frame(0, {}, info, request["opaque"], flag=1))
+                        if (request := remoting.read_frame(connection)).code == 307:
+                            connection.sendall(remoting.encode(0, {}, info, request.opaque, remoting.RESPONSE_FLAG))
 
-            connection.sendall(frame(34, {}, json.dumps({"clientID": client, "consumerDataSet": [data]}).encode()))
+            connection.sendall(remoting.encode(34, {}, {"clientID": client, "consumerDataSet": [data]}))
             responder = threading.Thread(target=respond)
             responder.start()
             try:
