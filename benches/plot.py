@@ -1,10 +1,9 @@
 #!/usr/bin/env python3
-"""Draws docs/images/throughput.png and latency.png from the tables in docs/start/performance.md.
+"""Draws docs/images/throughput.png from the tables in docs/start/performance.md.
 
 A table is plotted if the line above it is `<!-- plot: TITLE -->`. Its first
 column is the label, and its last column is `RATIO` or `RATIO (LOW to HIGH)`.
-A table below `<!-- curves: TITLE -->` has a rate in its first column, and each
-column named `NAME, p99 ms` becomes a curve. Requires matplotlib.
+Tables with the same title share a panel. Requires matplotlib.
 """
 
 import io
@@ -19,10 +18,8 @@ from PIL import Image
 DOCS = Path(__file__).resolve().parent.parent / "docs"
 SOURCE = DOCS / "start" / "performance.md"
 PICTURE = DOCS / "images" / "throughput.png"
-LATENCY_PICTURE = DOCS / "images" / "latency.png"
 
 TABLE = re.compile(r"^<!-- plot: (.+) -->\n((?:\|.*\n)+)", re.MULTILINE)
-CURVES = re.compile(r"^<!-- curves: (.+) -->\n((?:\|.*\n)+)", re.MULTILINE)
 RATIO = re.compile(r"(\d+(?:\.\d+)?)(?: \((\d+(?:\.\d+)?) to (\d+(?:\.\d+)?)\))?")
 FASTER, SLOWER, INK = "#8fb8de", "#f0a868", "#222222"
 
@@ -43,10 +40,10 @@ def split_cells(line: str) -> list[str]:
     return [cell.strip() for cell in line.strip("|").split("|")]
 
 
-def parse_row(line: str, column: int = -1) -> Row:
-    """Reads the first and one other cell of a table row."""
+def parse_row(line: str) -> Row:
+    """Reads the first and the last cell of a table row."""
     cells = split_cells(line)
-    match = RATIO.fullmatch(cells[column].replace(",", ""))
+    match = RATIO.fullmatch(cells[-1].replace(",", ""))
     if match is None:
         raise SystemExit(f"{SOURCE}: expected RATIO or RATIO (LOW to HIGH) in {line!r}")
     ratio, low, high = (float(number) for number in match.groups(default=match[1]))
@@ -55,10 +52,10 @@ def parse_row(line: str, column: int = -1) -> Row:
 
 def parse_tables(page: str) -> dict[str, list[Row]]:
     """Returns the rows of each marked table by title, without its two header lines."""
-    return {
-        title: [parse_row(line) for line in table.splitlines()[2:]]
-        for title, table in TABLE.findall(page)
-    }
+    tables: dict[str, list[Row]] = {}
+    for title, table in TABLE.findall(page):
+        tables.setdefault(title, []).extend(map(parse_row, table.splitlines()[2:]))
+    return tables
 
 
 def draw(axes: Axes, title: str, rows: list[Row]) -> None:
@@ -89,30 +86,9 @@ def save(figure: Figure, path: Path) -> None:
     palette.save(path, optimize=True)
 
 
-def draw_latency(title: str, table: str) -> None:
-    """Draws p99 latency against throughput, with a band for the range."""
-    header, _, *lines = table.splitlines()
-    figure = Figure(figsize=(7.5, 3.8), layout="constrained")
-    axes = figure.add_subplot()
-    for column, name in enumerate(split_cells(header)):
-        if name.endswith(", p99 ms"):
-            rows = [parse_row(line, column) for line in lines if split_cells(line)[column] != "-"]
-            rates = [int(row.label.replace(",", "")) / 1000 for row in rows]
-            axes.plot(rates, [row.ratio for row in rows], marker="o", label=name.partition(",")[0])
-            axes.fill_between(rates, [row.low for row in rows], [row.high for row in rows], alpha=0.15)
-    axes.set_title(title, loc="left", fontsize=10, fontweight="bold")
-    axes.set(xlabel="Throughput, thousand msg/s", ylabel="p99 latency, ms (median and range)")
-    axes.set(xlim=(0, None), ylim=(0, None))
-    axes.spines[["top", "right"]].set_visible(False)
-    axes.legend(frameon=False)
-    save(figure, LATENCY_PICTURE)
-
-
 def main() -> None:
-    """Writes the pictures."""
+    """Writes the picture."""
     page = SOURCE.read_text(encoding="utf-8")
-    if curves := CURVES.search(page):
-        draw_latency(curves[1], curves[2])
     tables = parse_tables(page)
     if not tables:
         raise SystemExit(f"{SOURCE}: no table follows a <!-- plot: TITLE --> line")

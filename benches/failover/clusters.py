@@ -1,4 +1,4 @@
-"""One group of three replicas on the loopback interface, in each of the setups that the benchmark compares."""
+"""Starts the servers of all benchmarks on the loopback interface. A `Cluster` is a group of three whose replicas can be restarted."""
 
 import os
 import random
@@ -78,6 +78,54 @@ def kill(process: subprocess.Popen[bytes]) -> None:
     process.wait()
 
 
+class Servers:
+    """Processes that log to `directory`, and are stopped when `cleanup` closes."""
+
+    def __init__(self, directory: Path, cleanup: ExitStack, stop: Callable[[subprocess.Popen[bytes]], None] = kill) -> None:
+        self.directory, self.cleanup, self.stop = directory, cleanup, stop
+
+    def spawn(self, name: str, *command: object) -> subprocess.Popen[bytes]:
+        with (self.directory / f"{name}.log").open("ab") as log:
+            process = subprocess.Popen(list(map(str, command)), stdin=subprocess.DEVNULL, stdout=log, stderr=log,
+                                       env={**os.environ, "HOME": str(self.directory)})
+        self.cleanup.callback(self.stop, process)
+        return process
+
+    def boot(self, name: str, *command: object, ready: bytes = b"boot success") -> subprocess.Popen[bytes]:
+        log = self.directory / f"{name}.log"
+        start = log.stat().st_size if log.exists() else 0
+        process = self.spawn(name, *command)
+        wait_for(f"{name} to start", lambda: ready in log.read_bytes()[start:] or process.poll() is not None)
+        if process.poll() is not None:
+            raise RuntimeError(f"{name} exited during startup; {log} ends with:\n{log.read_text()[-2000:]}")
+        return process
+
+
+class PeerKit:
+    """Apache RocketMQ in one of the peer kit's modes. `environment` has the kit's variables."""
+
+    def __init__(self, mode: str, namesrv: int, logs: Path, cleanup: ExitStack, **environment: str) -> None:
+        self.namesrv, self.logs = namesrv, logs
+        self.environment = {**os.environ, **environment, "PEER_BASE_PORT": str(namesrv)}
+        self.directory = Path(os.environ.get("ROCKETMQ_PEER_DIR", ROOT / "target/peer")) / "run" / str(namesrv)
+        cleanup.callback(self.stop)
+        self.peer("up", mode)
+
+    def peer(self, *arguments: str, check: bool = True) -> str:
+        result = subprocess.run([PEER, *arguments], env=self.environment, stdin=subprocess.DEVNULL, capture_output=True, text=True)
+        if check and result.returncode != 0:
+            raise RuntimeError(f"peer {' '.join(arguments)} failed: {result.stderr}")
+        return result.stdout
+
+    def stop(self) -> None:
+        for file in self.directory.glob("*.pid"):
+            self.peer("kill-one", file.stem, check=False)
+        self.peer("down")
+        # The logs move to the setup's directory, which is kept only on request or after an error.
+        if self.directory.exists():
+            shutil.move(self.directory, self.logs)
+
+
 class Cluster(ABC):
     """Its processes are killed when `cleanup` closes."""
 
@@ -114,12 +162,13 @@ class Cluster(ABC):
             remoting.call(port, remoting.SET_MESSAGE_REQUEST_MODE, mode)
 
 
-class Quorate(Cluster):
+class Quorate(Servers, Cluster):
     # The ports are those of conf/raft and conf/haproxy, shifted into a free block.
     FIRST_PORT = 10890
 
     def __init__(self, setup: str, programs: Path, directory: Path, cleanup: ExitStack, settings: Sequence[str] = ()) -> None:
-        self.programs, self.directory, self.cleanup = programs, directory, cleanup
+        super().__init__(directory, cleanup)
+        self.programs = programs
         self.shift = free_ports() - self.FIRST_PORT
         self.brokers = [10911 + 10 * replica + self.shift for replica in REPLICAS]
         self.namesrv = self.real_namesrv = 10890 + self.shift
@@ -140,22 +189,6 @@ class Quorate(Cluster):
             self.namesrv = 10950 + self.shift
             self.gateway = self.boot("gateway", programs / "quorate", "gateway", "-n", f"127.0.0.1:{self.real_namesrv}",
                                      "--listen", f"127.0.0.1:{self.namesrv}", "--ports", f"{self.namesrv + 2}-{self.namesrv + 65}")
-
-    def spawn(self, name: str, *command: str | Path) -> subprocess.Popen[bytes]:
-        with (self.directory / f"{name}.log").open("ab") as log:
-            process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log,
-                                       env={**os.environ, "HOME": str(self.directory)})
-        self.cleanup.callback(kill, process)
-        return process
-
-    def boot(self, name: str, *command: str | Path) -> subprocess.Popen[bytes]:
-        log = self.directory / f"{name}.log"
-        start = log.stat().st_size if log.exists() else 0
-        process = self.spawn(name, *command)
-        wait_for(f"{name} to start", lambda: b"boot success" in log.read_bytes()[start:] or process.poll() is not None)
-        if process.poll() is not None:
-            raise RuntimeError(f"{name} exited during startup; see {log}")
-        return process
 
     def start(self, replica: int) -> subprocess.Popen[bytes]:
         port = self.brokers[replica]
@@ -190,31 +223,13 @@ class Quorate(Cluster):
         self.replicas[replica] = self.start(replica)
 
 
-class Apache(Cluster):
+class Apache(PeerKit, Cluster):
     def __init__(self, setup: str, logs: Path, cleanup: ExitStack) -> None:
-        self.logs = logs
-        self.namesrv = free_ports()
+        super().__init__(f"{setup}3", free_ports(), logs, cleanup, PEER_JAVA_OPTS=" ".join(SMALL_JVM),
+                         PEER_LOAD_HEAP="-Xmx256m -XX:TieredStopAtLevel=1", PEER_BROKER_CONF=f"{TRANSACTION_CHECKS}\n{TIMER_FLUSHES}")
         self.brokers = [self.namesrv + 100 + 20 * replica for replica in REPLICAS]
         self.has_controller = setup == "controller"
-        self.directory = Path(os.environ.get("ROCKETMQ_PEER_DIR", ROOT / "target/peer")) / "run" / str(self.namesrv)
         self.topics: Sequence[str] = []
-        cleanup.callback(self.stop)
-        self.peer("up", f"{setup}3")
-
-    def peer(self, *arguments: str, check: bool = True) -> None:
-        environment = {**os.environ, "PEER_BASE_PORT": str(self.namesrv), "PEER_JAVA_OPTS": " ".join(SMALL_JVM),
-                       "PEER_LOAD_HEAP": "-Xmx256m -XX:TieredStopAtLevel=1", "PEER_BROKER_CONF": f"{TRANSACTION_CHECKS}\n{TIMER_FLUSHES}"}
-        result = subprocess.run([PEER, *arguments], env=environment, stdin=subprocess.DEVNULL, capture_output=True, text=True)
-        if check and result.returncode != 0:
-            raise RuntimeError(f"peer {' '.join(arguments)} failed: {result.stderr}")
-
-    def stop(self) -> None:
-        for file in self.directory.glob("*.pid"):
-            self.peer("kill-one", file.stem, check=False)
-        self.peer("down")
-        # The logs move to the setup's directory, which is kept only on request or after an error.
-        if self.directory.exists():
-            shutil.move(self.directory, self.logs)
 
     def create(self, topics: Sequence[str], groups: Sequence[str], queues: int = 1) -> None:
         super().create(topics, groups, queues)

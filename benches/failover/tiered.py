@@ -1,4 +1,4 @@
-"""SeaweedFS, and a Raft group that can use it as its tier. Shared by benches/tier and tests/tier/run."""
+"""SeaweedFS, and a Raft group that can use it as its tier."""
 
 import http.client
 import json
@@ -7,8 +7,6 @@ from collections.abc import Sequence
 from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Any
-from urllib.parse import quote
-from xml.etree import ElementTree
 
 import remoting
 from clusters import ROOT, Quorate, free_ports, kill, wait_for
@@ -43,22 +41,6 @@ class Bucket:
     def settings(self, prefix: str) -> list[str]:
         return ["tieredStorageLevel=NOT_IN_DISK", f"objectStoreBucket=quorate/{prefix}", f"objectStoreEndpoint={self.endpoint}",
                 f"objectStoreAccessKey={ACCESS_KEY}", f"objectStoreSecretKey={SECRET_KEY}"]
-
-    def curl(self, *paths: str) -> list[str]:
-        """Returns a command that gets these paths of the bucket in sequence, over one connection."""
-        return ["curl", "--silent", "--show-error", "--fail", "--fail-early", "--noproxy", "*", "--max-time", "60", "--aws-sigv4",
-                "aws:amz:us-east-1:s3", "--user", f"{ACCESS_KEY}:{SECRET_KEY}", "--header", "x-amz-content-sha256: UNSIGNED-PAYLOAD",
-                *(f"{self.endpoint}/quorate{path}" for path in paths)]
-
-    def objects(self, prefix: str) -> dict[str, int]:
-        """Returns the size of each object by its key."""
-        sizes: dict[str, int] = {}
-        while True:
-            query = f"?marker={quote(max(sizes, default=''), safe='')}&prefix={prefix}%2F"
-            page = ElementTree.fromstring(subprocess.check_output(self.curl(query)))
-            sizes |= {item.findtext("{*}Key", ""): int(item.findtext("{*}Size", "")) for item in page.iterfind("{*}Contents")}
-            if page.findtext("{*}IsTruncated") != "true":
-                return sizes
 
 
 class Group(Quorate):

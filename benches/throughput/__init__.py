@@ -1,4 +1,4 @@
-"""The modules of benches/headline. They use the remoting client and the table helpers of benches/failover."""
+"""The modules of benches/headline. They use the servers, the remoting client and the table helpers of benches/failover."""
 
 import sys
 from pathlib import Path

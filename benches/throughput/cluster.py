@@ -1,25 +1,25 @@
-"""A Quorate cluster on the loopback interface, and the loads that run against it."""
+"""The setups of both systems, and the loads that run against them."""
 
 import ctypes
 import json
 import os
-import shutil
+import signal
 import subprocess
+import tempfile
 import time
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
 import remoting
-from clusters import PEER, wait_for
+from clusters import PEER, PeerKit, Servers, kill, wait_for
 from gaps import Row
 
-from .probes import DISTANT_HOST
-
 TOPIC, BACKLOG, QUEUES = "Orders", "Backlog", 4
-GET_BROKER_HA_STATUS = 907
+# A peer or a second build listens this far above the base port.
+PEER_PORT_OFFSET = 1000
 # CPU time is sampled this far inside the measured period, so that it excludes opening and closing connections.
 MARGIN_S = 0.2
 
@@ -27,26 +27,29 @@ MARGIN_S = 0.2
 @dataclass(frozen=True)
 class Options:
     quorate: Path
+    baseline: Path | None
     scratch: Path
     base_port: int
     seconds: int
     warmup: int
     jvm_warmup: int
-    rates: Sequence[int]
+
+
+def terminate(process: subprocess.Popen[bytes]) -> None:
+    """Stops a process, with SIGTERM so that it can stop its children."""
+    process.terminate()
+    try:
+        process.wait(30)
+    except subprocess.TimeoutExpired:
+        kill(process)
 
 
 @contextmanager
 def running(process: subprocess.Popen[bytes]) -> Iterator[subprocess.Popen[bytes]]:
-    """Stops a process on exit, with SIGTERM so that it can stop its children."""
     try:
         yield process
     finally:
-        process.terminate()
-        try:
-            process.wait(30)
-        except subprocess.TimeoutExpired:
-            process.kill()
-            process.wait()
+        terminate(process)
 
 
 def output(*command: object, **environment: str) -> str:
@@ -71,10 +74,14 @@ def proc_value(pid: int, file: str, key: str) -> int:
     return int(Path(f"/proc/{pid}/{file}").read_text().split(f"\n{key}:")[1].split()[0])
 
 
+def block_device(directory: Path) -> Path:
+    device = directory.stat().st_dev
+    return Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}").resolve()
+
+
 def device_bytes_written(directory: Path) -> int:
     """Returns 0 if the file system has no single block device."""
-    device = directory.stat().st_dev
-    counters = Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/stat")
+    counters = block_device(directory) / "stat"
     return 512 * int(counters.read_text().split()[6]) if counters.exists() else 0
 
 
@@ -89,33 +96,21 @@ def bench_result(process: subprocess.Popen[bytes]) -> Row:
             "failed": result["failed"]}
 
 
-class Cluster:
-    def __init__(self, options: Options, cleanup: ExitStack) -> None:
-        self.options, self.cleanup = options, cleanup
-        self.namesrv, self.first_broker = options.base_port, options.base_port + 11
-        self.address = f"127.0.0.1:{self.namesrv}"
-        self.pids: list[int] = []
+class Target:
+    """A running cluster of either system. `pids` are its brokers."""
 
-    def boot(self, name: str, ready: bytes, *arguments: object) -> int:
-        log = self.options.scratch / f"{name}.log"
-        with log.open("wb") as file:
-            process = subprocess.Popen([self.options.quorate, *map(str, arguments)], stdin=subprocess.DEVNULL, stdout=file, stderr=file,
-                                       env=os.environ | {"HOME": str(self.options.scratch)})
-        self.cleanup.enter_context(running(process))
-        wait_for(f"{name} to start", lambda: ready in log.read_bytes() or process.poll() is not None)
-        if process.poll() is not None:
-            raise RuntimeError(f"{name} exited during startup:\n{log.read_text()[-2000:]}")
-        return process.pid
+    def __init__(self, options: Options, namesrv: int, pids: list[int]) -> None:
+        self.options, self.namesrv, self.pids = options, namesrv, pids
+        self.address = f"127.0.0.1:{namesrv}"
 
     def masters(self) -> list[int]:
         groups = remoting.call(self.namesrv, remoting.GET_BROKER_CLUSTER_INFO).json()["brokerAddrTable"].values()
         return [int(group["brokerAddrs"]["0"].rpartition(":")[2]) for group in groups if "0" in group["brokerAddrs"]]
 
-    def create_topics(self, groups: int) -> None:
+    def create_topics(self, groups: int, queues: int = QUEUES) -> None:
         def create(topic: str) -> bool:
             for port in self.masters():
-                remoting.call(port, remoting.UPDATE_AND_CREATE_TOPIC, topic=topic, defaultTopic="TBW102", readQueueNums=QUEUES,
-                              writeQueueNums=QUEUES, perm=6, topicFilterType="SINGLE_TAG", topicSysFlag=0, order="false")
+                remoting.create_topic(port, topic, queues)
             return len(remoting.call(self.namesrv, remoting.GET_ROUTEINFO_BY_TOPIC, topic=topic).json()["queueDatas"]) == groups
 
         wait_for("the topics", lambda: create(TOPIC) and create(BACKLOG))
@@ -127,12 +122,12 @@ class Cluster:
         with running(subprocess.Popen(command, stdout=subprocess.PIPE)) as process:
             yield process
 
-    def send(self, warmup: int | None = None, **flags: int) -> Row:
+    def send(self, **flags: int) -> Row:
         """Runs `quorate bench send`, and adds what a message cost the brokers."""
         def usage() -> tuple[float, list[float], int]:
             return time.monotonic(), [cpu_seconds(pid) for pid in self.pids], device_bytes_written(self.options.scratch)
 
-        warmup = self.options.warmup if warmup is None else warmup
+        warmup = self.options.warmup
         os.sync()
         with self.bench("send", TOPIC, warmup=warmup, seconds=self.options.seconds, **flags) as process:
             time.sleep(warmup + MARGIN_S)
@@ -153,14 +148,35 @@ class Cluster:
         time.sleep(self.options.seconds)
         return 100 * (sum(map(cpu_seconds, self.pids)) - before) / self.options.seconds
 
-    def send_with_java(self, threads: int, batch: int, warmup: int) -> Row:
+    def read(self, topic: str, seconds: int) -> Row:
+        """Reads a topic with eight consumers, which start again at its end until `seconds` have passed."""
+        passes: list[Row] = []
+
+        def total(key: str) -> float:
+            return float(sum(row[key] for row in passes))
+
+        cpu_before = sum(map(cpu_seconds, self.pids))
+        while (remaining := round(seconds - total("seconds"))) > 0:
+            with self.bench("read", topic, consumers=8, connections=8, seconds=remaining) as process:
+                passes.append(bench_result(process))
+            if not passes[-1]["messages"]:
+                raise RuntimeError(f"no message of {topic} was read")
+        return {"msgs_per_s": total("messages") / total("seconds"), "failed": int(total("failed")),
+                "mib_per_s": sum(row["mib_per_s"] * row["seconds"] for row in passes) / total("seconds"),
+                "cpu_us": (sum(map(cpu_seconds, self.pids)) - cpu_before) * 1e6 / total("messages")}
+
+    def send_with_java(self, operation: str, **keys: int) -> Row:
+        """Runs the peer kit's load driver."""
         os.sync()
         result = json.loads(output(
-            PEER, "load", "batch", f"ns={self.address}", f"pids={','.join(map(str, self.pids))}", f"topic={TOPIC}", "size=1024",
-            f"threads={threads}", f"batch={batch}", f"warmup={warmup}", f"seconds={self.options.seconds}",
+            PEER, "load", operation, f"ns={self.address}", f"pids={','.join(map(str, self.pids))}", f"topic={TOPIC}", "size=1024",
+            f"disk={block_device(self.options.scratch).name}", *(f"{key}={value}" for key, value in keys.items()),
         ).splitlines()[-1])
-        return {"msgs_per_s": result["msgs_per_s"], "cpu_us": result.get("broker_cpu_s_per_million"),
-                "failed": sum(result["errors"].values()) + sum(result["not_ok"].values())}
+        if not result["msgs"]:
+            raise RuntimeError(f"no send was acknowledged: {result['errors'] | result['not_ok']}")
+        return {"msgs_per_s": result["msgs_per_s"], "p99_ms": result["p99_us"] / 1000, "p999_ms": result["p999_us"] / 1000,
+                "cpu_us": result["broker_cpu_s_per_million"], "disk_bytes": result["device_bytes_per_msg"] / len(self.pids),
+                "rss_mib": result["rss_anon_mb"], "failed": sum(result["errors"].values()) + sum(result["not_ok"].values())}
 
     def fill(self, messages: int) -> None:
         """Sends at least this many messages to the backlog topic."""
@@ -172,33 +188,37 @@ class Cluster:
             messages -= sent
         os.sync()
 
-    def disk_bytes_read(self) -> int:
-        return sum(proc_value(pid, "io", "read_bytes") for pid in self.pids)
+    @contextmanager
+    def suspended(self) -> Iterator[None]:
+        try:
+            for pid in self.pids:
+                os.kill(pid, signal.SIGSTOP)
+            yield
+        finally:
+            for pid in self.pids:
+                os.kill(pid, signal.SIGCONT)
 
 
 @contextmanager
-def data_directory(options: Options) -> Iterator[Path]:
-    data = options.scratch / "data"
+def new_servers(options: Options) -> Iterator[Servers]:
     # Writeback of earlier stores would delay the new cluster's syncs.
     os.sync()
-    try:
-        yield data
-    finally:
-        shutil.rmtree(data, ignore_errors=True)
+    with tempfile.TemporaryDirectory(dir=options.scratch) as directory, ExitStack() as cleanup:
+        yield Servers(Path(directory), cleanup, terminate)
 
 
 @contextmanager
-def up(options: Options, flush: str, replicas: int = 3, groups: int = 1, data: Path | None = None) -> Iterator[Cluster]:
-    """Runs `quorate up`, on new stores unless `data` is given."""
-    with ExitStack() as cleanup:
-        data = data or cleanup.enter_context(data_directory(options))
-        cluster = Cluster(options, cleanup)
-        parent = cluster.boot("up", b"is up", "up", "--data", data, "--replicas", replicas, "--groups", groups, "--namesrv-port",
-                              cluster.namesrv, "--broker-port", cluster.first_broker, f"flushDiskType={flush}")
-        children = [int(pid) for file in Path(f"/proc/{parent}/task").glob("*/children") for pid in file.read_text().split()]
-        cluster.pids = [pid for pid in children if Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")[1] == b"broker"]
-        if len(cluster.pids) != replicas:
-            raise RuntimeError(f"expected {replicas} broker processes, found {len(cluster.pids)}")
+def up(options: Options, flush: str, replicas: int = 3, groups: int = 1, queues: int = QUEUES, baseline: bool = False) -> Iterator[Target]:
+    """Runs `quorate up` on new stores. `baseline` selects the other build for the servers, but not for the load generator."""
+    program, namesrv = (options.baseline, options.base_port + PEER_PORT_OFFSET) if baseline else (options.quorate, options.base_port)
+    with new_servers(options) as servers:
+        parent = servers.boot("up", program, "up", "--data", servers.directory / "data", "--replicas", replicas, "--groups", groups,
+                              "--namesrv-port", namesrv, "--broker-port", namesrv + 11, f"flushDiskType={flush}", ready=b"is up")
+        children = [int(pid) for file in Path(f"/proc/{parent.pid}/task").glob("*/children") for pid in file.read_text().split()]
+        pids = [pid for pid in children if Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")[1] == b"broker"]
+        if len(pids) != replicas:
+            raise RuntimeError(f"expected {replicas} broker processes, found {len(pids)}")
+        cluster = Target(options, namesrv, pids)
 
         def leaders_are_spread() -> bool:
             # The ports of one process differ by multiples of 100.
@@ -206,46 +226,31 @@ def up(options: Options, flush: str, replicas: int = 3, groups: int = 1, data: P
             return leaders.total() == groups and max(leaders.values()) <= -(-groups // replicas)
 
         wait_for("the leaders to spread over the processes", leaders_are_spread)
-        cluster.create_topics(groups)
+        cluster.create_topics(groups, queues)
         yield cluster
 
 
 @contextmanager
-def master_and_slave(options: Options, role: str) -> Iterator[Cluster]:
-    with data_directory(options) as data, ExitStack() as cleanup:
-        cluster = Cluster(options, cleanup)
-        cluster.boot("namesrv", b"boot success", "namesrv", "bindAddress=127.0.0.1", f"listenPort={cluster.namesrv}")
+def master_and_slave(options: Options, role: str) -> Iterator[Target]:
+    cluster, master = Target(options, options.base_port, []), options.base_port + 11
+    with new_servers(options) as servers:
+        servers.boot("namesrv", options.quorate, "namesrv", "bindAddress=127.0.0.1", f"listenPort={cluster.namesrv}")
         for number, broker_role in enumerate([role, "SLAVE"]):
-            cluster.pids.append(cluster.boot(
-                broker_role, b"boot success", "broker", "-n", cluster.address, "bindAddress=127.0.0.1", "brokerIP1=127.0.0.1",
-                "brokerIP2=127.0.0.1", f"listenPort={cluster.first_broker + 10 * number}", "brokerName=broker-a", f"brokerId={number}",
-                f"brokerRole={broker_role}", "flushDiskType=ASYNC_FLUSH", f"storePathRootDir={data / broker_role}"))
+            cluster.pids.append(servers.boot(
+                broker_role, options.quorate, "broker", "-n", cluster.address, "bindAddress=127.0.0.1", "brokerIP1=127.0.0.1",
+                "brokerIP2=127.0.0.1", f"listenPort={master + 10 * number}", "brokerName=broker-a", f"brokerId={number}",
+                f"brokerRole={broker_role}", "flushDiskType=ASYNC_FLUSH", f"storePathRootDir={servers.directory / broker_role}").pid)
         cluster.create_topics(1)
-        wait_for("the slave to connect", lambda: remoting.call(cluster.first_broker, GET_BROKER_HA_STATUS).json()["haConnectionInfo"])
+        wait_for("the slave to connect", lambda: remoting.call(master, remoting.GET_BROKER_HA_STATUS).json()["haConnectionInfo"])
         yield cluster
 
 
 @contextmanager
-def distant_group(options: Options, raft_ports: Sequence[int]) -> Iterator[Cluster]:
-    """Runs a Raft group with SYNC_FLUSH whose replicas reach each other at DISTANT_HOST."""
-    peers = ";".join(f"n{number}-{DISTANT_HOST}:{port}" for number, port in enumerate(raft_ports))
-    with data_directory(options) as data, ExitStack() as cleanup:
-        cluster = Cluster(options, cleanup)
-        cluster.boot("namesrv", b"boot success", "namesrv", "bindAddress=127.0.0.1", f"listenPort={cluster.namesrv}")
-        for number in range(len(raft_ports)):
-            cluster.pids.append(cluster.boot(
-                f"n{number}", b"boot success", "broker", "-n", cluster.address, "bindAddress=127.0.0.1", "brokerIP1=127.0.0.1",
-                f"listenPort={cluster.first_broker + 10 * number}", "brokerName=broker-a", "enableDLegerCommitLog=true", "dLegerGroup=broker-a",
-                f"dLegerPeers={peers}", f"dLegerSelfId=n{number}", "flushDiskType=SYNC_FLUSH", f"storePathRootDir={data / f'n{number}'}"))
-        wait_for("a leader", cluster.masters)
-        cluster.create_topics(1)
+def apache(options: Options, mode: str, queues: int) -> Iterator[Target]:
+    """Runs Apache RocketMQ with its settings for comparisons, and sends to it until its JVMs have compiled the send path."""
+    with ExitStack() as cleanup:
+        kit = PeerKit(mode, options.base_port + PEER_PORT_OFFSET, options.scratch, cleanup, PEER_TUNED="1")
+        cluster = Target(options, kit.namesrv, [int(pid) for pid in kit.peer("pids").split(",")])
+        cluster.create_topics(1, queues)
+        cluster.send_with_java("sync", threads=64, warmup=0, seconds=options.jvm_warmup * (len(cluster.pids) + 1))
         yield cluster
-
-
-def evict(directory: Path) -> None:
-    """Drops a directory's files from the page cache. The kernel keeps pages that a process has mapped."""
-    os.sync()
-    for path in directory.rglob("*"):
-        if path.is_file():
-            with path.open("rb") as file:
-                os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)

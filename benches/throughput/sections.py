@@ -1,19 +1,21 @@
 """Formats result rows as the marked sections of docs/start/performance.md. A section includes its method, so that the two always agree."""
 
+import re
 import textwrap
 from collections.abc import Callable, Mapping, Sequence
+from math import comb
 from pathlib import Path
 from statistics import median
 
 from gaps import Row
 from tables import select, table
 
-from .parts import BATCH_THREADS, CLIENT_WARMUP_S, COLD_SEND_RATE, DISTANT_RATE, DISTANT_ROUND_TRIP_MS, FLUSH, STEADY_RATE
+from .parts import FLUSH, PUBLISHED, STEADY_RATE
 
+SIDES = ("baseline", "subject")
 LOADS = {"window1024": "1,024 in flight", "sync64": "64 connections"}
-MEASURES = {"msgs_per_s": "Throughput, msg/s", "mib_per_s": "Throughput, MiB/s", "p50_ms": "p50 latency, ms", "p99_ms": "p99 latency, ms",
+MEASURES = {"msgs_per_s": "Throughput, msg/s", "mib_per_s": "Throughput, MiB/s", "p99_ms": "p99 latency, ms",
             "cpu_us": "Broker CPU per message, µs", "rss_mib": "Memory, MiB", "idle_cpu_percent": "Idle CPU, % of a core"}
-STEAL_NOTABLE = 0.03
 
 Rows = Sequence[Row]
 
@@ -26,6 +28,8 @@ def figure(value: float) -> str:
 
 def spread(values: Sequence[float]) -> str:
     """Formats the median, with the range if there are several values."""
+    if not values:
+        return "-"
     return figure(median(values)) + (f" ({figure(min(values))} to {figure(max(values))})" if len(values) > 1 else "")
 
 
@@ -33,11 +37,26 @@ def middle(rows: Rows, key: str) -> float:
     return float(median(row[key] for row in rows))
 
 
+def ratios(rows: Rows, key: str) -> list[float]:
+    """Divides the subject by the baseline within each run."""
+    baseline, subject = ({row["number"]: row[key] for row in select(rows, side=side)} for side in SIDES)
+    return [subject[run] / baseline[run] for run in baseline if baseline[run]]
+
+
+def confidence_interval(values: Sequence[float]) -> str:
+    """Formats the sign test's interval, which contains the true median with at least 95 % confidence. It needs six values."""
+    ordered, size = sorted(values), len(values)
+    rank = max(rank for rank in range(size + 1) if sum(comb(size, below) for below in range(rank)) / 2**size <= 0.025)
+    return f"{figure(ordered[rank - 1])} to {figure(ordered[-rank])}" if rank else "-"
+
+
 def compare(rows: Rows, key: str) -> list[str]:
-    """Returns the cells for the baseline, the subject and their ratio. Ratios are taken within each run."""
-    baseline, subject = ({row["number"]: row[key] for row in select(rows, side=side)} for side in ("baseline", "subject"))
-    ratios = [subject[run] / baseline[run] for run in baseline if baseline[run]]
-    return [spread(list(baseline.values())), spread(list(subject.values())), spread(ratios) if ratios else "-"]
+    """Returns the cells for the baseline, the subject and their ratio."""
+    return [*(spread([row[key] for row in select(rows, side=side)]) for side in SIDES), spread(ratios(rows, key))]
+
+
+def by_load(rows: Rows) -> dict[str, Rows]:
+    return {load: select(rows, load=load) for load in dict.fromkeys(row["load"] for row in rows)}
 
 
 def comparison(rows: Rows, baseline: str, subject: str, *keys: str) -> str:
@@ -51,9 +70,18 @@ def paragraph(text: str) -> str:
 def origin(rows: Rows, warmup: str = "warmup") -> str:
     first, runs, failed = rows[0], len({row["number"] for row in rows}), sum(row.get("failed", 0) for row in rows)
     command = f"benches/headline {first['part']} --runs {runs} --seconds {first['measured']} --{warmup.replace('_', '-')} {first[warmup]}"
-    steal = max(row.get("steal", 0) for row in rows)
-    return (f"Measured with `{command}` at {first['commit']} on {first['cores']} cores." + (f" Failed requests: {failed:,}." if failed else "")
-            + (f"\nThe hypervisor took up to {100 * steal:.0f} % of the CPU time of a run." if steal >= STEAL_NOTABLE else ""))
+    if first["part"] == "builds":
+        command += " --baseline DIR"
+    return f"To reproduce: `{command}`." + (f" Failed requests: {failed:,}." if failed else "")
+
+
+def rocketmq(rows: Rows) -> list[str]:
+    loads = by_load(rows).items()
+    costs = [[load, *(spread(ratios(own, key)) for key in ("p99_ms", "p999_ms", "cpu_us", "disk_bytes", "rss_mib"))] for load, own in loads]
+    return ["<!-- plot: Apache RocketMQ 5.5.0 (Java client, 1 KiB) -->\n"
+            + table(["Setup", "Apache RocketMQ, msg/s", "Quorate, msg/s", "Ratio (range)"],
+                    [[load, *compare(own, "msgs_per_s")] for load, own in loads]),
+            table(["Setup", "p99 latency", "p99.9 latency", "CPU per message", "Disk writes", "Memory"], costs), origin(rows, "jvm_warmup")]
 
 
 def nats(rows: Rows) -> list[str]:
@@ -63,14 +91,6 @@ def nats(rows: Rows) -> list[str]:
             + table(["Load", "NATS JetStream, msg/s", "Quorate, msg/s", "Ratio (range)"], lines),
             paragraph("The load tools are `nats bench` and `quorate bench send`. Both systems start on empty stores in each run, and "
                       "each load has a warm-up."), origin(rows)]
-
-
-def kafka(rows: Rows) -> list[str]:
-    return ["<!-- plot: Kafka 4.4 (three replicas, 1 KiB, Java clients) -->\n"
-            + table(["Load", "Kafka, msg/s", "Quorate, msg/s", "Ratio (range)"], [["Page cache, batches of 32", *compare(rows, "msgs_per_s")]]),
-            paragraph(f"Kafka runs under `ProducerPerformance`, and Quorate under the Apache RocketMQ Java client with {BATCH_THREADS} "
-                      f"threads. Both have at most {BATCH_THREADS} batches in flight. Kafka's JVMs warm up for "
-                      f"{rows[0]['jvm_warmup']} s, and Quorate's client for at most {CLIENT_WARMUP_S} s."), origin(rows, "jvm_warmup")]
 
 
 def groups(rows: Rows) -> list[str]:
@@ -86,39 +106,10 @@ def backlog(rows: Rows) -> list[str]:
             comparison(rows, "Plain loopback copy", "Quorate", "mib_per_s"), origin(rows)]
 
 
-def cold(rows: Rows) -> list[str]:
-    beside = select(rows, side="subject")
-    return [paragraph(f"A Raft group with `SYNC_FLUSH` receives {COLD_SEND_RATE:,} msg/s. One consumer reads a backlog that was evicted from "
-                      f"the page cache, at {figure(middle(beside, 'reader_mib_per_s'))} MiB/s, for {middle(beside, 'reader_seconds'):.1f} s "
-                      f"of the {rows[0]['measured']} s. The brokers read {figure(middle(beside, 'disk_mib_per_s'))} MiB/s from disk "
-                      "meanwhile. Latency is that of the sends, from their intended send time."),
-            comparison(rows, "No reader", "Cold reader", "p50_ms", "p99_ms"), origin(rows)]
-
-
-def connections(rows: Rows) -> list[str]:
-    return [paragraph("A single broker with `ASYNC_FLUSH` receives 1 KiB messages from 256 senders, spread over the connections."),
-            comparison(rows, "100 connections", "10,000 connections", "cpu_us", "msgs_per_s", "rss_mib"), origin(rows)]
-
-
 def slave(rows: Rows) -> list[str]:
     lines = [[title, MEASURES[key], *compare(select(rows, load=load), key)] for load, title in LOADS.items() for key in ("msgs_per_s", "p99_ms")]
     return [paragraph("A master and a slave, both with `ASYNC_FLUSH`, receive 1 KiB messages from `quorate bench send`."),
             table(["Load", "Measure", "`ASYNC_MASTER`", "`SYNC_MASTER`", "Ratio (range)"], lines, 2), origin(rows)]
-
-
-def latency(rows: Rows) -> list[str]:
-    runs = len({row["number"] for row in rows})
-
-    def cell(durability: str, rate: int, key: str) -> str:
-        found = select(rows, load=durability, rate=rate, sustained=True)
-        return spread([row[key] for row in found]) if len(found) == runs else "-"
-
-    header = [f"{FLUSH[durability]}, {quantile} ms" for durability in FLUSH for quantile in ("p50", "p99")]
-    lines = [[rate, *(cell(durability, rate, key) for durability in FLUSH for key in ("p50_ms", "p99_ms"))]
-             for rate in sorted({row["rate"] for row in rows})]
-    return ["![p99 send latency against throughput](../images/latency.png)",
-            "<!-- curves: p99 send latency of a Raft group of three (1 KiB) -->\n" + table(["Rate, msg/s", *header], lines, 0),
-            paragraph("A dash means that at least one run had failed requests or reached less than 95 % of the rate."), origin(rows)]
 
 
 def steady(rows: Rows) -> list[str]:
@@ -133,12 +124,6 @@ def steady(rows: Rows) -> list[str]:
             origin(rows)]
 
 
-def distance(rows: Rows) -> list[str]:
-    return [paragraph(f"A proxy adds a round trip of {DISTANT_ROUND_TRIP_MS} ms between the replicas of a group with `SYNC_FLUSH`, which receives "
-                      f"{DISTANT_RATE:,} msg/s from a client beside its leader. The baseline is the median round trip through the idle proxy."),
-            comparison(rows, "Round trip", "Send", "p50_ms", "p99_ms"), origin(rows)]
-
-
 def sizing(rows: Rows) -> list[str]:
     found = {load: select(rows, side="subject", load=f"fsync, {load}") for load in ("sync64", "window1024")}
     costs = [[LOADS[load], figure(middle(runs, "cpu_us")), figure(middle(runs, "busiest_cpu_us")),
@@ -147,14 +132,35 @@ def sizing(rows: Rows) -> list[str]:
             table(["Load", "CPU of all replicas, µs", "CPU of the leader, µs", "Disk writes per replica, KiB"], costs), origin(rows)]
 
 
+def builds(rows: Rows) -> list[str]:
+    lines = [[load, MEASURES[key], *compare(own, key), confidence_interval(ratios(own, key))]
+             for load, own in by_load(rows).items() for key in ("msgs_per_s", "cpu_us")]
+    return [paragraph("A Raft group of three with `SYNC_FLUSH` receives 1 KiB messages, with 1,024 in flight. Eight consumers then read them "
+                      "from the page cache."),
+            table(["Load", "Measure", "`--baseline`", "`--programs`", "Ratio (range)", "95 % interval of the median"], lines, 2), origin(rows)]
+
+
 SECTIONS: dict[str, Callable[[Rows], list[str]]] = {
-    section.__name__: section for section in (nats, kafka, groups, backlog, cold, connections, slave, latency, steady, distance, sizing)}
+    "controller": rocketmq, "single": rocketmq, **{section.__name__: section for section in (nats, groups, backlog, slave, steady, sizing, builds)}}
 
 
 def sections(rows: Rows) -> dict[str, str]:
     """Returns the sections for which there are results."""
     found = {name: select(rows, part="nats" if name == "sizing" else name) for name in SECTIONS}
     return {name: "\n\n".join(SECTIONS[name](own)) for name, own in found.items() if own}
+
+
+def publish(page: Path, rows: Rows) -> None:
+    """Writes the results to the page. The page names one build, so results of another build must replace all of its sections."""
+    rows = [row for row in rows if row["part"] in PUBLISHED]
+    commits, missing = {row["commit"] for row in rows}, PUBLISHED.keys() - {row["part"] for row in rows}
+    if len(commits) != 1:
+        raise RuntimeError(f"the page needs results of exactly one build (found: {', '.join(sorted(commits)) or 'none'})")
+    build = f"The figures on this page are from a release build of {commits.pop()}"
+    is_named = re.search(rf"{re.escape(build)}[.,]\s", page.read_text(encoding="utf-8"))
+    if missing and not is_named:
+        raise RuntimeError(f"{page} has the figures of another build; also measure: {' '.join(sorted(missing))}")
+    replace_sections(page, sections(rows) | ({} if is_named else {"build": f"{build}."}))
 
 
 def replace_sections(page: Path, formatted: Mapping[str, str]) -> None:

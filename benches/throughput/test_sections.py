@@ -9,13 +9,14 @@ from gaps import Row
 from tables import latest
 
 from . import sections
-from .parts import PARTS, alternate
+from .parts import PUBLISHED, alternate
 
 ORIGIN = {"run": 1, "commit": "abc1234", "cores": 2, "measured": 5, "warmup": 2, "jvm_warmup": 30}
+COSTS = {"load": "64 threads", "p99_ms": 1, "p999_ms": 1, "cpu_us": 1, "disk_bytes": 0, "rss_mib": 1}
 
 
 def pairs(part: str, *rates: tuple[float, float], **fields: object) -> list[Row]:
-    return [{**ORIGIN, "part": part, "number": number, "side": side, "msgs_per_s": rate, **fields}
+    return [{**ORIGIN, **COSTS, "part": part, "number": number, "side": side, "msgs_per_s": rate, **fields}
             for number, pair in enumerate(rates) for side, rate in zip(("baseline", "subject"), pair)]
 
 
@@ -24,7 +25,7 @@ class Sections(unittest.TestCase):
         self.assertEqual([sections.figure(value) for value in (46149, 99.97, 12.34, 9.999, 0.724)], ["46,100", "100", "12.3", "10.0", "0.72"])
 
     def test_the_ratio_is_the_median_of_the_ratios_within_runs(self) -> None:
-        rows = pairs("kafka", (100, 400), (200, 200), (400, 1200))
+        rows = pairs("single", (100, 400), (200, 200), (400, 1200))
         self.assertEqual(sections.compare(rows[::-1], "msgs_per_s"), ["200 (100 to 400)", "400 (200 to 1,200)", "3.00 (1.00 to 4.00)"])
 
     def test_the_sides_swap_their_order_and_keep_their_names(self) -> None:
@@ -33,14 +34,23 @@ class Sections(unittest.TestCase):
         self.assertEqual(runs[1], runs[0][::-1])
 
     def test_a_section_names_its_command_and_its_failed_requests(self) -> None:
-        text = sections.sections(pairs("kafka", (1, 2), (1, 2), failed=3))["kafka"]
-        self.assertIn("`benches/headline kafka --runs 2 --seconds 5 --jvm-warmup 30` at abc1234 on 2 cores. Failed requests: 12.", text)
+        text = sections.sections(pairs("single", (1, 2), (1, 2), failed=3))["single"]
+        self.assertIn("`benches/headline single --runs 2 --seconds 5 --jvm-warmup 30`. Failed requests: 12.", text)
 
-    def test_a_rate_is_shown_only_if_every_run_sustained_it(self) -> None:
-        rows = [{**ORIGIN, "part": "latency", "number": number, "load": "fsync", "rate": rate, "sustained": sustained, "p50_ms": 1,
-                 "p99_ms": 2 + number} for number, rate, sustained in [(0, 1000, True), (0, 2000, True), (1, 1000, True), (1, 2000, False)]]
-        text = sections.sections(rows)["latency"]
-        self.assertIn("| 1,000 | - | - | 1.00 (1.00 to 1.00) | 2.50 (2.00 to 3.00) |\n| 2,000 | - | - | - | - |", text)
+    def test_the_confidence_interval_has_the_ranks_of_the_sign_test(self) -> None:
+        intervals = [sections.confidence_interval(range(size, 0, -1)) for size in (5, 6, 10, 20)]
+        self.assertEqual(intervals, ["-", "1.00 to 6.00", "2.00 to 9.00", "6.00 to 15.0"])
+
+    def test_the_page_never_mixes_builds(self) -> None:
+        with tempfile.TemporaryDirectory() as directory:
+            page = Path(directory) / "page.md"
+            page.write_text("The figures on this page are from a release build of abc1234.\n<!-- single -->\n<!-- end of single -->\n")
+            with self.assertRaisesRegex(RuntimeError, "another build; also measure: backlog controller"):
+                sections.publish(page, pairs("single", (1, 2), commit="def5678"))
+            with self.assertRaisesRegex(RuntimeError, "found: abc1234, def5678"):
+                sections.publish(page, pairs("single", (1, 2)) + pairs("controller", (1, 2), commit="def5678"))
+            sections.publish(page, pairs("single", (1, 2)) + pairs("builds", (1, 2), commit="def5678"))
+            self.assertIn("| 64 threads | 1.00 | 2.00 | 2.00 |", page.read_text())
 
     def test_the_tail_at_a_steady_rate_is_shown_beside_the_plain_loop(self) -> None:
         rows = [{**ORIGIN, "part": "steady", "number": 0, "load": load, "side": side, "p50_ms": 2, "p99_ms": p99}
@@ -54,18 +64,18 @@ class Sections(unittest.TestCase):
         self.assertIn("| 64 connections | 120 | 10.0 | 2.00 |\n| 1,024 in flight | 30.0 | 10.0 | 2.00 |", sections.sections(rows)["sizing"])
 
     def test_only_sections_with_results_are_replaced_by_the_latest_run(self) -> None:
-        rows = latest(pairs("kafka", (1, 7)) + pairs("kafka", (1, 3), run=2))
+        rows = latest(pairs("single", (1, 7)) + pairs("single", (1, 3), run=2))
         with tempfile.TemporaryDirectory() as directory:
             page = Path(directory) / "page.md"
-            page.write_text("<!-- nats -->\nkept\n<!-- end of nats -->\n<!-- kafka -->\nstale\n<!-- end of kafka -->\n")
+            page.write_text("<!-- nats -->\nkept\n<!-- end of nats -->\n<!-- single -->\nstale\n<!-- end of single -->\n")
             sections.replace_sections(page, sections.sections(rows))
             text = page.read_text()
         self.assertIn("kept", text)
         self.assertNotIn("stale", text)
-        self.assertIn("| Page cache, batches of 32 | 1.00 | 3.00 | 3.00 |", text)
+        self.assertIn("| 64 threads | 1.00 | 3.00 | 3.00 |", text)
 
     def test_each_part_has_a_section_on_the_page(self) -> None:
         page = (ROOT / "docs/start/performance.md").read_text()
-        self.assertLessEqual(PARTS.keys(), sections.SECTIONS.keys())
-        for name in sections.SECTIONS:
+        self.assertLessEqual(PUBLISHED.keys(), sections.SECTIONS.keys())
+        for name in sections.SECTIONS.keys() - {"builds"} | {"build"}:
             self.assertRegex(page, f"(?s)<!-- {name} -->\n.*<!-- end of {name} -->")
