@@ -1,6 +1,6 @@
 //! The broker: protocol adapters (`api`) over typed operations, with one folder per feature.
 //!
-//! ARCHITECTURE.md shows the order of the folders, and `tests/architecture.rs` enforces it.
+//! ARCHITECTURE.md shows the order of the folders, and `tests/architecture/` enforces it.
 
 mod api;
 mod caller;
