@@ -36,6 +36,10 @@ const LAYERS: &[(&str, &[&str])] = &[
         "store",
         &["common", "record", "files", "integrity", "read", "maintenance", "recovery", "api", "migration"],
     ),
+    (
+        "jepsen",
+        &["model", "host", "checker", "client", "cluster", "workload", "nemesis", "report", "run", "suite"],
+    ),
     ("remote", &["bucket", "tier", "archive"]),
     ("admin", &["client", "ops", "program", "console", "up", "demo", "cli"]),
     (
