@@ -187,7 +187,14 @@ async fn apaches_slave_copies_what_a_raft_leader_has_committed() {
     let raft_port = crate::harness::free_port();
     let leader_store = store(folder.path(), "leader");
     let peers = format!("dLegerPeers=n0-127.0.0.1:{raft_port}");
-    let group = ["enableDLegerCommitLog=true", "dLegerGroup=broker-a", "dLegerSelfId=n0", &peers, SEGMENT];
+    let group = [
+        "enableDLegerCommitLog=true",
+        "dLegerGroup=broker-a",
+        "dLegerSelfId=n0",
+        &peers,
+        SEGMENT,
+        "raftLeaderWaitMs=15000",
+    ];
     let mut leader = start_broker(namesrv, port, &leader_store, &group);
     let peer = Peer::new(format!("127.0.0.1:{port}"));
     let mut sent = Vec::new();

@@ -116,7 +116,9 @@ impl<'a> Waiting<'a> {
     /// Returns the pause before the next check. Fails the test if the time is up.
     fn pause(&self) -> BoxFuture<'static, ()> {
         assert!(is_before(self.deadline), "not within {PATIENCE:?}: {}", self.what);
-        Box::pin(tokio::time::sleep(Duration::from_millis(10)))
+        // Most checks send requests, so a long wait polls less often.
+        let waited = (self.deadline - PATIENCE).elapsed();
+        Box::pin(tokio::time::sleep((waited / 8).clamp(Duration::from_millis(10), Duration::from_millis(80))))
     }
 }
 
@@ -252,7 +254,9 @@ impl Java {
     /// Returns a call of `AckedLoad`.
     pub(crate) fn load(&self, arguments: &[&str]) -> Process {
         let mut process = Process::new("java");
-        process.args(["-Xmx256m", "-cp", &self.class_path, "quorate.clients.AckedLoad"]).args(arguments);
+        // The client runs for seconds, so the optimizing compiler would only cost CPU time.
+        process.args(["-Xmx256m", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"]);
+        process.args(["-cp", &self.class_path, "quorate.clients.AckedLoad"]).args(arguments);
         process
     }
 }

@@ -14,7 +14,7 @@ use super::group::RaftGroup;
 use super::load::Load;
 use super::verify::Report;
 use super::watch::{ReadWatch, RouteWatch};
-use super::{alone, files, rounds};
+use super::{alone, beside_others, files, rounds};
 use crate::harness::net::{Cut, Net};
 use crate::harness::{Peer, Pull, next_begin, wait};
 
@@ -32,19 +32,19 @@ enum Fault {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_acknowledged_is_lost_when_the_leader_is_killed() {
-    let _alone = alone().await;
+    let _others = beside_others().await;
     survive(RaftGroup::start(&[]).await, Fault::Kill, rounds("QUORATE_KILLS", 5)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_acknowledged_is_lost_when_the_leader_is_paused() {
-    let _alone = alone().await;
+    let _others = beside_others().await;
     survive(RaftGroup::start(&[]).await, Fault::Pause, rounds("QUORATE_PAUSES", 2)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_acknowledged_is_lost_when_the_leader_is_cut_off() {
-    let _alone = alone().await;
+    let _others = beside_others().await;
     let Some(net) = Net::make() else { return };
     let group = RaftGroup::start_in(Some(net), &[]).await;
     let cuts = &[Cut::FromReplicas, Cut::FromAll, Cut::Refused, Cut::Deaf, Cut::Mute];
@@ -75,7 +75,7 @@ async fn a_leader_that_was_replaced_sends_no_consumer_back() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_acknowledged_is_lost_when_all_replicas_are_killed_at_once() {
-    let _alone = alone().await;
+    let _others = beside_others().await;
     let mut group = RaftGroup::start(&[]).await;
     let load = Load::start(&group).await;
     let (mut first_acks, start) = (Times::default(), Instant::now());
