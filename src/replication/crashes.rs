@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use quorate_base::env::test_tier::rounds;
 use quorate_base::env::{Change, Faults};
 use quorate_store::ReadLimits;
 use tempfile::TempDir;
@@ -64,11 +65,12 @@ pub(super) fn folder() -> TempDir {
     if memory.is_dir() { tempfile::tempdir_in(memory) } else { tempfile::tempdir() }.unwrap()
 }
 
-/// Calls `crash` for each of `changes`, from 1 on, and each kind of loss; all of them must pass.
+/// Calls `crash` for each of `changes`, from 1 on. The quick tier rotates the kinds of loss, and the full tier tries each.
 pub(super) fn at_every_change(changes: &[(Change, PathBuf)], crash: impl Fn(u64, Loss) + Sync) {
     let mut kinds: BTreeMap<Change, usize> = BTreeMap::new();
     changes.iter().for_each(|(change, _)| *kinds.entry(*change).or_default() += 1);
-    println!("crashes in {} changes, each with 3 kinds of loss: {kinds:?}", changes.len());
+    let losses = rounds("QUORATE_LOSSES", 1, 3);
+    println!("crashes in {} changes, each with {losses} kinds of loss: {kinds:?}", changes.len());
     let count = changes.len() as u64;
     let crash = &crash;
     let failed = std::thread::scope(|scope| {
@@ -76,7 +78,8 @@ pub(super) fn at_every_change(changes: &[(Change, PathBuf)], crash: impl Fn(u64,
             scope.spawn(move || {
                 let mut failed = Vec::new();
                 for change in (1..=count).filter(|change| change % 2 == part) {
-                    for loss in [Loss::Nothing, Loss::AllUnsynced, Loss::Some] {
+                    let kinds = [Loss::Nothing, Loss::AllUnsynced, Loss::Some].into_iter().cycle();
+                    for loss in kinds.skip(change as usize % 3).take(losses) {
                         let once = std::panic::AssertUnwindSafe(|| crash(change, loss));
                         if std::panic::catch_unwind(once).is_err() {
                             failed.push((change, loss));
@@ -88,5 +91,10 @@ pub(super) fn at_every_change(changes: &[(Change, PathBuf)], crash: impl Fn(u64,
         });
         parts.map(|part| part.join().unwrap()).concat()
     });
-    assert!(failed.is_empty(), "{} of {} crashes lost something: {failed:?}", failed.len(), 3 * count);
+    assert!(
+        failed.is_empty(),
+        "{} of {} crashes lost something: {failed:?}",
+        failed.len(),
+        losses * changes.len()
+    );
 }

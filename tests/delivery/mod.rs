@@ -88,7 +88,7 @@ fn seeds_deliver_every_accepted_message() {
         return assert_pass(&[("the script".into(), serde_json::from_str(&json).unwrap())]);
     }
     let first = rounds("QUORATE_DELIVERY_FIRST_SEED", 0, fastrand::usize(..1 << 40));
-    let seeds = first..first + rounds("QUORATE_DELIVERY_SEEDS", 12, 300);
+    let seeds = first..first + rounds("QUORATE_DELIVERY_SEEDS", 6, 300);
     eprintln!("seeds {seeds:?}");
     assert_pass(
         &seeds.map(|seed| (format!("seed {seed}"), Script::of_seed(seed as u64))).collect::<Vec<_>>(),

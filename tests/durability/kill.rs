@@ -43,7 +43,7 @@ fn a_killed_broker_resets_its_connections_and_a_stopped_one_closes_them() {
 
 fn survive_kills(flush: &str) {
     let Some(java) = Java::find() else { return };
-    let kills = rounds("QUORATE_KILLS", 5, 50);
+    let kills = rounds("QUORATE_KILLS", 3, 50);
     let folder = tempfile::tempdir().expect("a temporary folder");
     let store = folder.path().join("store");
     let acked = folder.path().join("acked");

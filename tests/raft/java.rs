@@ -9,9 +9,6 @@ use super::group::RaftGroup;
 use super::{beside_others, files, rounds};
 use crate::harness::{ChildProcess, Java, wait};
 
-/// Messages of the round trip.
-const MESSAGES: &str = "1500";
-
 #[tokio::test(flavor = "multi_thread")]
 async fn a_java_producer_loses_nothing_acknowledged_when_leaders_are_killed() {
     let _others = beside_others().await;
@@ -22,7 +19,7 @@ async fn a_java_producer_loses_nothing_acknowledged_when_leaders_are_killed() {
     let mut sender =
         ChildProcess::start("sender", &mut java.load(&["send", &namesrv, "KillTopic", "4", &file]));
     grown(&acked, 50).await;
-    for _ in 0..rounds("QUORATE_KILLS", 2) {
+    for _ in 0..rounds("QUORATE_KILLS", 1, 2) {
         let leader = group.healthy().await;
         grown(&acked, 50).await;
         group.kill(leader);
@@ -50,11 +47,12 @@ async fn a_java_consumer_gets_everything_while_the_leader_is_killed() {
     let namesrv = group.namesrv_addr.to_string();
     let leader = group.healthy().await;
     let before = group.status(leader).await.expect("a status").last_index;
-    let arguments = ["roundtrip", &namesrv, "RoundTrip", MESSAGES];
+    let messages = rounds("QUORATE_MESSAGES", 600, 1500) as u64;
+    let arguments = ["roundtrip", &namesrv, "RoundTrip", &messages.to_string()];
     let mut client = ChildProcess::start("client", &mut java.load(&arguments));
     wait("messages", async || {
         let status = group.status(leader).await?;
-        (status.last_index > before + 400).then_some(())
+        (status.last_index > before + messages / 4).then_some(())
     })
     .await;
     group.kill(leader);

@@ -50,6 +50,8 @@ mod watch;
 
 use tokio::sync::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 
+use crate::harness::rounds;
+
 /// Held by each test with a group.
 static GROUPS: RwLock<()> = RwLock::const_new(());
 
@@ -61,9 +63,4 @@ async fn alone() -> RwLockWriteGuard<'static, ()> {
 /// Waits until nobody measures: for tests that bear other groups beside theirs.
 async fn beside_others() -> RwLockReadGuard<'static, ()> {
     GROUPS.read().await
-}
-
-/// Returns a number from the environment.
-fn rounds(variable: &str, usual: usize) -> usize {
-    std::env::var(variable).ok().and_then(|text| text.parse().ok()).unwrap_or(usual)
 }

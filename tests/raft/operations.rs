@@ -25,7 +25,7 @@ async fn a_rolling_restart_fails_no_send() {
     let routes = RouteWatch::start(&group);
     let reads = ReadWatch::start(&group, &load.ledger);
     let start = Instant::now();
-    for round in 0..rounds("QUORATE_ROLLING", 1) {
+    for round in 0..rounds("QUORATE_ROLLING", 1, 1) {
         for replica in 0..3 {
             let began = Instant::now();
             group.terminate(replica).await;
@@ -134,7 +134,7 @@ async fn a_leader_that_moves_every_second_fails_no_send() {
     let reads = ReadWatch::start(&group, &load.ledger);
     let start = Instant::now();
     let mut transfers = Times::default();
-    for round in 0..rounds("QUORATE_TRANSFERS", 5) {
+    for round in 0..rounds("QUORATE_TRANSFERS", 2, 5) {
         let leader = group.healthy().await;
         let to = (leader + 1 + round % 2) % 3;
         let began = Instant::now();

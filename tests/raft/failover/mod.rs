@@ -33,13 +33,13 @@ enum Fault {
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_acknowledged_is_lost_when_the_leader_is_killed() {
     let _others = beside_others().await;
-    survive(RaftGroup::start(&[]).await, Fault::Kill, rounds("QUORATE_KILLS", 5)).await;
+    survive(RaftGroup::start(&[]).await, Fault::Kill, rounds("QUORATE_KILLS", 2, 5)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_acknowledged_is_lost_when_the_leader_is_paused() {
     let _others = beside_others().await;
-    survive(RaftGroup::start(&[]).await, Fault::Pause, rounds("QUORATE_PAUSES", 2)).await;
+    survive(RaftGroup::start(&[]).await, Fault::Pause, rounds("QUORATE_PAUSES", 1, 2)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -48,7 +48,7 @@ async fn nothing_acknowledged_is_lost_when_the_leader_is_cut_off() {
     let Some(net) = Net::make() else { return };
     let group = RaftGroup::start_in(Some(net), &[]).await;
     let cuts = &[Cut::FromReplicas, Cut::FromAll, Cut::Refused, Cut::Deaf, Cut::Mute];
-    survive(group, Fault::Cut(cuts), rounds("QUORATE_PARTITIONS", 3)).await;
+    survive(group, Fault::Cut(cuts), rounds("QUORATE_PARTITIONS", 3, 5)).await;
 }
 
 /// Who is cut off believes for some seconds that it leads, and its queues end too early.
@@ -79,7 +79,7 @@ async fn nothing_acknowledged_is_lost_when_all_replicas_are_killed_at_once() {
     let mut group = RaftGroup::start(&[]).await;
     let load = Load::start(&group).await;
     let (mut first_acks, start) = (Times::default(), Instant::now());
-    for _ in 0..rounds("QUORATE_KILLS", 2) {
+    for _ in 0..rounds("QUORATE_KILLS", 1, 2) {
         load.ledger.grown_by(300).await;
         (0..3).for_each(|replica| group.kill(replica));
         let killed = Instant::now();
@@ -99,7 +99,7 @@ async fn a_killed_follower_fails_no_send() {
     let mut group = RaftGroup::start(&[]).await;
     let load = Load::start(&group).await;
     let start = Instant::now();
-    for _ in 0..rounds("QUORATE_KILLS", 2) {
+    for _ in 0..rounds("QUORATE_KILLS", 1, 2) {
         let follower = (group.healthy().await + 1) % 3;
         group.kill(follower);
         load.ledger.grown_by(300).await;

@@ -47,7 +47,7 @@ async fn nothing_acknowledged_is_lost_in_random_schedules_with_power_failures() 
 
 async fn run_all(kind: Kind, first: u64) {
     let number = |name: &str| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
-    let count = quorate_base::env::test_tier::rounds("QUORATE_SCHEDULES", 10, 100) as u64;
+    let count = quorate_base::env::test_tier::rounds("QUORATE_SCHEDULES", 4, 100) as u64;
     let seeds = match number("QUORATE_SEED") {
         Some(seed) if (seed >= 1000) != (kind == Kind::Power) => return,
         Some(seed) => {

@@ -56,7 +56,7 @@ fn simulations_of_many_seeds_keep_all_promises() {
         return;
     }
     let first = number("QUORATE_SIM_FIRST").unwrap_or(0);
-    let count = rounds("QUORATE_SIM_SEEDS", 10, 200) as u64;
+    let count = rounds("QUORATE_SIM_SEEDS", 4, 200) as u64;
     run_all((first..first + count).collect());
 }
 
