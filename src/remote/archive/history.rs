@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use bytes::Bytes;
+use futures_util::future::LocalBoxFuture;
 use futures_util::stream::BoxStream;
 use futures_util::{StreamExt, stream};
 use quorate_base::env::{spawn, spawn_blocking};
@@ -114,16 +115,19 @@ impl History {
     }
 
     /// Returns the topic deletions, oldest first. It reads only the chunks that have one.
-    pub async fn deletions(&self) -> Result<Vec<Deletion>> {
-        let mut deletions = BTreeMap::new();
-        let chunks = self.catalog.runs.iter().flat_map(|run| &run.chunks);
-        for stored in chunks.filter(|stored| stored.chunk.deletions > 0) {
-            for entry in download(self.bucket.clone(), stored.chunk).await? {
-                let point = Point { index: entry.index, time_ms: entry.time_ms };
-                deletions.extend(entry.deleted_topics.into_iter().map(|topic| ((point.index, topic), point)));
+    pub fn deletions(&self) -> LocalBoxFuture<'_, Result<Vec<Deletion>>> {
+        Box::pin(async move {
+            let mut deletions = BTreeMap::new();
+            let chunks = self.catalog.runs.iter().flat_map(|run| &run.chunks);
+            for stored in chunks.filter(|stored| stored.chunk.deletions > 0) {
+                for entry in download(self.bucket.clone(), stored.chunk).await? {
+                    let point = Point { index: entry.index, time_ms: entry.time_ms };
+                    deletions
+                        .extend(entry.deleted_topics.into_iter().map(|topic| ((point.index, topic), point)));
+                }
             }
-        }
-        Ok(deletions.into_iter().map(|((_, topic), point)| Deletion { topic, point }).collect())
+            Ok(deletions.into_iter().map(|((_, topic), point)| Deletion { topic, point }).collect())
+        })
     }
 
     /// Returns the bytes that [`Self::verify`] reads.
@@ -132,27 +136,32 @@ impl History {
     }
 
     /// Reads every object, and fails at the first that is missing or corrupt. `progress` receives the bytes read so far.
-    pub async fn verify(&self, progress: &mut dyn FnMut(u64)) -> Result<()> {
-        let mut read = 0;
-        for (number, run) in self.catalog.runs.iter().enumerate() {
-            if number > 0 && !run.is_self_contained() {
-                let from = self.catalog.runs[number - 1].newest().last + 1;
-                let reason =
-                    anyhow!("{} lacks the entries {from} to {}, or a snapshot", self.bucket, run.first() - 1);
-                return Err(self.with_last_point(reason, from));
-            }
-            let mut reader = Reader::new(self, &run.chunks);
-            for stored in &run.chunks {
-                let position = stored.chunk.position;
-                if self.catalog.snapshots.contains(&position) {
-                    reader.snapshot(&stored.chunk).await?;
+    pub fn verify<'f>(&'f self, progress: &'f mut dyn FnMut(u64)) -> LocalBoxFuture<'f, Result<()>> {
+        Box::pin(async move {
+            let mut read = 0;
+            for (number, run) in self.catalog.runs.iter().enumerate() {
+                if number > 0 && !run.is_self_contained() {
+                    let from = self.catalog.runs[number - 1].newest().last + 1;
+                    let reason = anyhow!(
+                        "{} lacks the entries {from} to {}, or a snapshot",
+                        self.bucket,
+                        run.first() - 1
+                    );
+                    return Err(self.with_last_point(reason, from));
                 }
-                reader.next().await?;
-                read += stored.bytes;
-                progress(read);
+                let mut reader = Reader::new(self, &run.chunks);
+                for stored in &run.chunks {
+                    let position = stored.chunk.position;
+                    if self.catalog.snapshots.contains(&position) {
+                        reader.snapshot(&stored.chunk).await?;
+                    }
+                    reader.next().await?;
+                    read += stored.bytes;
+                    progress(read);
+                }
             }
-        }
-        self.resolve(Until::Newest).await.map(drop)
+            self.resolve(Until::Newest).await.map(drop)
+        })
     }
 
     /// Returns the index of the last entry to restore, if the listing has all objects for it.

@@ -2,6 +2,8 @@
 //!
 //! The log holds messages and metadata in one order, so a snapshot and the entries that follow it determine the group's state at
 //! every entry. A backup and the continuous archive write the same objects (`format.rs`).
+//!
+//! The long loops return boxed futures. An `async fn` would be compiled in `admin`, which is not optimized.
 
 mod catalog;
 mod continuous;

@@ -1,6 +1,7 @@
 //! Builds a store from an archive.
 
 use anyhow::{Context as _, Result};
+use futures_util::future::LocalBoxFuture;
 use quorate_replication::{Restoration, RestoreTarget};
 
 use super::catalog::Stored;
@@ -30,20 +31,26 @@ impl<'a> Restore<'a> {
     }
 
     /// Creates the store, or nothing at all. `progress` receives the bytes read so far. Returns the last entry of the old log.
-    pub async fn run(&self, mut target: RestoreTarget, progress: &mut dyn FnMut(u64)) -> Result<Point> {
-        let (base, mut reader) = (self.chunks[0].chunk, Reader::new(self.history, self.chunks));
-        let snapshot = if base.position == 0 { None } else { Some(reader.snapshot(&base).await?) };
-        target.store.segment_bytes = base.segment_bytes;
-        let mut restoration = Restoration::begin(target, snapshot, self.bytes())?;
-        let (mut point, mut read) = (Point { index: self.last, time_ms: 0 }, 0);
-        while let Some(mut entries) = reader.next().await? {
-            entries.retain(|entry| entry.index <= self.last);
-            point.time_ms = entries.last().map_or(point.time_ms, |entry| entry.time_ms);
-            read += entries.iter().map(|entry| entry.bytes.len() as u64).sum::<u64>();
-            restoration.append(entries.into_iter().map(|entry| entry.bytes).collect()).await?;
-            progress(read);
-        }
-        restoration.finish().await?;
-        Ok(point)
+    pub fn run<'f>(
+        &'f self,
+        mut target: RestoreTarget,
+        progress: &'f mut dyn FnMut(u64),
+    ) -> LocalBoxFuture<'f, Result<Point>> {
+        Box::pin(async move {
+            let (base, mut reader) = (self.chunks[0].chunk, Reader::new(self.history, self.chunks));
+            let snapshot = if base.position == 0 { None } else { Some(reader.snapshot(&base).await?) };
+            target.store.segment_bytes = base.segment_bytes;
+            let mut restoration = Restoration::begin(target, snapshot, self.bytes())?;
+            let (mut point, mut read) = (Point { index: self.last, time_ms: 0 }, 0);
+            while let Some(mut entries) = reader.next().await? {
+                entries.retain(|entry| entry.index <= self.last);
+                point.time_ms = entries.last().map_or(point.time_ms, |entry| entry.time_ms);
+                read += entries.iter().map(|entry| entry.bytes.len() as u64).sum::<u64>();
+                restoration.append(entries.into_iter().map(|entry| entry.bytes).collect()).await?;
+                progress(read);
+            }
+            restoration.finish().await?;
+            Ok(point)
+        })
     }
 }

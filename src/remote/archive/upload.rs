@@ -112,24 +112,29 @@ impl<'a> Upload<'a> {
 
     /// Copies the entries up to the end of the extent. Whenever the archive has grown, `progress` receives its newest entry and the
     /// bytes copied so far. Returns the newest entry.
-    pub async fn run(&self, progress: &mut (dyn FnMut(Point, u64) + Send)) -> Result<Option<Point>> {
-        let point = |chunk: Chunk| Point { index: chunk.last, time_ms: chunk.time_ms };
-        let chunks = stream::try_unfold(self.previous, |previous| self.read(previous));
-        let mut uploads =
-            chunks.map_ok(|(chunk, bytes)| self.put(chunk, bytes)).try_buffered(UPLOADS).boxed();
-        let (mut newest, mut copied, mut count) = (self.previous, 0, 0);
-        while let Some((chunk, bytes)) = uploads.try_next().await? {
-            (newest, copied, count) = (Some(chunk), copied + bytes, count + 1);
-            if count % MANIFEST_INTERVAL == 0 {
-                self.bucket.put(MANIFEST, encode_manifest(&chunk)).await?;
+    pub fn run<'f>(
+        &'f self,
+        progress: &'f mut (dyn FnMut(Point, u64) + Send),
+    ) -> BoxFuture<'f, Result<Option<Point>>> {
+        Box::pin(async move {
+            let point = |chunk: Chunk| Point { index: chunk.last, time_ms: chunk.time_ms };
+            let chunks = stream::try_unfold(self.previous, |previous| self.read(previous));
+            let mut uploads =
+                chunks.map_ok(|(chunk, bytes)| self.put(chunk, bytes)).try_buffered(UPLOADS).boxed();
+            let (mut newest, mut copied, mut count) = (self.previous, 0, 0);
+            while let Some((chunk, bytes)) = uploads.try_next().await? {
+                (newest, copied, count) = (Some(chunk), copied + bytes, count + 1);
+                if count % MANIFEST_INTERVAL == 0 {
+                    self.bucket.put(MANIFEST, encode_manifest(&chunk)).await?;
+                }
+                progress(point(chunk), copied);
             }
-            progress(point(chunk), copied);
-        }
-        // Also without new chunks, because the previous upload may have ended before its manifest.
-        if let Some(newest) = &newest {
-            self.bucket.put(MANIFEST, encode_manifest(newest)).await?;
-        }
-        Ok(newest.map(point))
+            // Also without new chunks, because the previous upload may have ended before its manifest.
+            if let Some(newest) = &newest {
+                self.bucket.put(MANIFEST, encode_manifest(newest)).await?;
+            }
+            Ok(newest.map(point))
+        })
     }
 
     /// Reads the chunk that follows `previous`.
