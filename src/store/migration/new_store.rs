@@ -98,16 +98,15 @@ fn claim(folder: &Path, disk: &Disk) -> Result<Lock> {
     let failed = failed("prepare", folder);
     let mark = folder.join(MARK);
     let there = disk.list(folder).map_err(&failed)?;
-    let is_converting = || disk.read(&folder.join("abort")).is_ok_and(|content| content == CONVERTING);
-    if !there.is_empty() && !there.contains(&mark) && !is_converting() {
+    let is_converting = disk.read(&folder.join("abort")).is_ok_and(|content| content == CONVERTING);
+    if !there.is_empty() && !there.contains(&mark) && !is_converting {
         let reason = "is needed as a working directory but contains other files; move it elsewhere".into();
         return Err(Error::Corrupt { path: folder.into(), reason });
     }
+    // A conversion holds this lock until its rename, which follows the removal of the mark.
+    let _conversion = is_converting.then(|| lock_file(folder, "lock", disk)).transpose()?;
     disk.make_folder(folder).map_err(&failed)?;
-    let lock = disk.lock(&mark).map_err(|error| match error.kind() {
-        ErrorKind::WouldBlock => Error::Locked(folder.into()),
-        _ => failed(error),
-    })?;
+    let lock = lock_file(folder, MARK, disk)?;
     disk.sync_folder(folder).map_err(&failed)?;
     for path in there.iter().filter(|path| **path != mark) {
         match disk.remove_folder(path) {
@@ -116,6 +115,13 @@ fn claim(folder: &Path, disk: &Disk) -> Result<Lock> {
         }
     }
     Ok(lock)
+}
+
+pub(super) fn lock_file(folder: &Path, name: &str, disk: &Disk) -> Result<Lock> {
+    disk.lock(&folder.join(name)).map_err(|error| match error.kind() {
+        ErrorKind::WouldBlock => Error::Locked(folder.into()),
+        _ => Error::io("prepare", folder, error),
+    })
 }
 
 fn failed(action: &'static str, path: &Path) -> impl Fn(std::io::Error) -> Error {
