@@ -245,7 +245,7 @@ pub mod remoting {
     }
 }
 
-/// Turns an append into a committed append, and knows who leads.
+/// Commits appends and metadata changes, and reports the leader.
 pub mod replication {
     pub use quorate_replication::{
         Copied, CopyStatus, Error, FlushMode, Founder, GroupSettings, GroupStatus, HaSettings, LeaderPermit,
@@ -253,7 +253,7 @@ pub mod replication {
         Replication, Role, Slave, SlaveStatus, Slaves,
     };
 
-    /// Doors for `tests/fuzz`: what reads bytes in here and is not public.
+    /// Entry points for `tests/fuzz`.
     #[doc(hidden)]
     pub mod fuzz {
         pub use quorate_replication::fuzz::{commands, entry, file, handshake, message};

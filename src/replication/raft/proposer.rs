@@ -123,7 +123,6 @@ impl Proposer {
         )))
     }
 
-    /// Returns `len` if it fits into one entry.
     /// Proposes the queued items in batches, with a bounded number of entries in flight, until the queue is closed.
     pub(crate) async fn run(&self, raft: &Raft) {
         let Context { settings, shared, .. } = &*self.context;

@@ -1,4 +1,4 @@
-//! The queues of the revive topic on the leader: the checkpoint table of each, and what is on its way into it.
+//! The queues of the revive topic on the leader: the checkpoint table of each, and its appends in flight.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex};

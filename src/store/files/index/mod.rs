@@ -97,7 +97,7 @@ impl Index {
             match file.filter(is_used) {
                 Some(file) => files.push_back(Arc::new(file)),
                 // The whole file is of records that are dispatched again, or was only begun: behind it the one before
-                // may not be flushed, and only the last one is mended.
+                // may not be flushed, and only the last one is repaired.
                 None => self.remove(&path)?,
             }
         }
