@@ -13,8 +13,10 @@ impl FeatureLevel {
     pub const V2: Self = Self(2);
     /// Adds quotas, the drain, placement, standbys, refounding, the updates file, the forks of queues, and the progress of timer and delayed messages that overtake a burst.
     pub const V3: Self = Self(3);
+    /// Adds the lineage, and the state that docs/reference/formats.md lists for version 4.
+    pub const V4: Self = Self(4);
     /// The highest level that this release supports.
-    pub const HIGHEST: Self = Self::V3;
+    pub const HIGHEST: Self = Self::V4;
 
     /// Interprets a field that release 0.1.0 leaves at 0.
     pub fn from_field(level: u32) -> Self {
