@@ -241,11 +241,12 @@ impl Group {
                 raft: None,
             });
         };
-        if status.group != self.name {
+        if status.group != self.name || status.unrouted.is_some() {
             return Outcome::Gone;
         }
         let raft = RaftReport {
             is_in_maintenance: status.is_in_maintenance(),
+            claim: status.incarnation.map(|own| status.lineage.unwrap_or_default().claim(&own, None)),
             broker_id: status.id.cast_signed().saturating_add(1),
             term: status.term,
             is_leader: status.state == "LEADER",

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use quorate_auth::UserChange;
+use quorate_base::model::lineage::{LINEAGE_KEY, Lineage};
 use quorate_base::model::placement::{PLACEMENT_KEY, Placement};
 use quorate_base::model::quota::QuotaChange;
 use quorate_base::model::{
@@ -123,6 +124,13 @@ impl MetadataCommand {
         Self::PutSettings(BTreeMap::from([(DRAIN.to_owned(), drain.map(Drain::encode).unwrap_or_default())]))
     }
 
+    /// Returns the command that replaces the lineage of a Raft group.
+    #[doc(hidden)]
+    pub fn put_lineage(lineage: &Lineage) -> Self {
+        let text = serde_json::to_string(lineage).expect("numbers and strings can be serialized");
+        Self::PutSettings([(LINEAGE_KEY.to_owned(), text)].into())
+    }
+
     /// Returns the command that replaces the placement of a Raft group.
     #[doc(hidden)]
     pub fn put_placement(placement: &Placement) -> Self {
@@ -134,6 +142,8 @@ impl MetadataCommand {
     #[doc(hidden)]
     pub fn feature_level(&self) -> FeatureLevel {
         match self {
+            Self::PutSettings(items) if items.contains_key(LINEAGE_KEY) => FeatureLevel::V4,
+            Self::ChangeHistory(change) if change.is_purge => FeatureLevel::V4,
             Self::PutSettings(items) if items.contains_key(DRAIN) => FeatureLevel::V3,
             Self::PutSettings(items) if items.contains_key(PLACEMENT_KEY) => FeatureLevel::V3,
             Self::PutTopic(_)

@@ -71,6 +71,10 @@ pub struct HistoryChange {
     pub forgotten: Vec<Topic>,
     #[doc(hidden)]
     pub starts: BTreeMap<Topic, Starts>,
+    /// An operator has asked for these starts. Feature level 4.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_purge: bool,
     #[doc(hidden)]
     pub upload: Option<Upload>,
     #[doc(hidden)]

@@ -6,7 +6,9 @@ use std::sync::{Arc, OnceLock, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use quorate_base::env::{read_lock, write_lock};
 use quorate_base::model::Drain;
+use quorate_base::model::lineage::{LINEAGE_KEY, Lineage};
 use quorate_base::model::placement::{PLACEMENT_KEY, Placement};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::dirty::Dirty;
@@ -14,12 +16,14 @@ use super::dirty::Dirty;
 /// Holds the group's [`Drain`], or an empty text. It is no configuration key, and needs feature level 3.
 pub(super) const DRAIN: &str = "quorate.drain";
 
-/// Settings by key, as they were updated at run time. What they mean is not known here, except for the placement.
+/// Settings by key, as they were updated at run time. What they mean is not known here, except for the placement and the lineage.
 #[derive(Debug)]
 pub struct Settings {
     table: RwLock<BTreeMap<String, String>>,
     /// The decoded entry of `table`, which pulls and elections read.
     placement: RwLock<Arc<Placement>>,
+    /// Likewise, for sends.
+    lineage: RwLock<Arc<Lineage>>,
     dirty: Dirty,
     listener: OnceLock<Listener>,
 }
@@ -42,8 +46,9 @@ impl fmt::Debug for Listener {
 
 impl Settings {
     pub(super) fn new(saved: SavedSettings) -> Self {
-        let placement = RwLock::new(placement_in(&saved.config_table));
+        let placement = RwLock::new(decoded(&saved.config_table, PLACEMENT_KEY));
         Self {
+            lineage: RwLock::new(decoded(&saved.config_table, LINEAGE_KEY)),
             table: RwLock::new(saved.config_table),
             placement,
             dirty: Dirty::default(),
@@ -54,6 +59,7 @@ impl Settings {
     /// Returns all configuration keys.
     pub fn all(&self) -> BTreeMap<String, String> {
         let mut all = self.read().clone();
+        all.remove(LINEAGE_KEY);
         all.remove(DRAIN);
         all.remove(PLACEMENT_KEY);
         all
@@ -67,6 +73,11 @@ impl Settings {
     #[doc(hidden)]
     pub fn placement(&self) -> Arc<Placement> {
         Arc::clone(&read_lock(&self.placement))
+    }
+
+    #[doc(hidden)]
+    pub fn lineage(&self) -> Arc<Lineage> {
+        Arc::clone(&read_lock(&self.lineage))
     }
 
     /// Has `listener` called after each change; of several listeners the first one counts.
@@ -103,7 +114,9 @@ impl Settings {
     }
 
     fn changed_now(&self) {
-        let placement = placement_in(&self.read());
+        let lineage = decoded(&self.read(), LINEAGE_KEY);
+        *write_lock(&self.lineage) = lineage;
+        let placement = decoded(&self.read(), PLACEMENT_KEY);
         *write_lock(&self.placement) = placement;
         self.dirty.mark();
         if let Some(Listener(listener)) = self.listener.get() {
@@ -120,6 +133,6 @@ impl Settings {
     }
 }
 
-fn placement_in(table: &BTreeMap<String, String>) -> Arc<Placement> {
-    Arc::new(table.get(PLACEMENT_KEY).and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default())
+fn decoded<T: DeserializeOwned + Default>(table: &BTreeMap<String, String>, key: &str) -> Arc<T> {
+    Arc::new(table.get(key).and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default())
 }

@@ -35,11 +35,13 @@ fn kind(code: RequestCode) -> Kind {
         | Code::GetUnitTopicList
         | Code::GetHasUnitSubTopicList
         | Code::GetHasUnitSubUnunitTopicList
+        | Code::GetClaims
         | Code::GetKvConfig
         | Code::GetKvlistByNamespace
         | Code::GetNamesrvConfig => Kind::Read,
         // The last two renew a registration.
         Code::RegisterBroker
+        | Code::AnnounceClaim
         | Code::UnregisterBroker
         | Code::RegisterTopicInNamesrv
         | Code::BrokerHeartbeat

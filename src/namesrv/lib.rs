@@ -1,13 +1,14 @@
 //! The name server: tells clients where topics are, as brokers registered them.
 //!
-//! Each name server stands alone: brokers register with all of them, and a client asks one. Nothing but kv config and
-//! the settings is on disk. `Namesrv::answer` is the table of requests; `routes.rs` is what it is all about.
+//! Each name server stands alone: brokers register with all of them, and a client asks one. Only the KV config, the settings
+//! and the owners of names are on disk. `Namesrv::answer` is the table of requests; `routes.rs` is what it is all about.
 
 mod access;
 mod handlers;
 mod http;
 mod kv;
 mod meter;
+mod owners_file;
 mod process;
 mod refusal;
 mod routes;
@@ -22,6 +23,7 @@ pub use process::{command, run_main};
 use quorate_base::env::{Clock, lock, read_lock, spawn_blocking, write_lock};
 use quorate_base::model::limits;
 use quorate_base::{debug, warn};
+use quorate_protocol::remoting::body::Claimant;
 use quorate_protocol::remoting::budget::InputBudget;
 use quorate_protocol::remoting::header::{REGISTRATION_IGNORED, RegisterBrokerResponseHeader};
 use quorate_protocol::remoting::request_metrics::RequestMetrics;
@@ -33,6 +35,7 @@ use self::access::Access;
 use self::handlers::{broker, settings as config_requests, topic};
 use self::kv::{KvStore, ORDER_TOPICS};
 use self::meter::Meter;
+use self::owners_file::OwnersFile;
 use self::refusal::Refusal;
 use self::routes::{MinIdChange, RouteTable, UnitFilter};
 use self::settings::Settings;
@@ -46,6 +49,7 @@ const LONG_BODY_BYTES: usize = 32 << 10;
 struct Namesrv {
     routes: Arc<RwLock<RouteTable>>,
     kv: KvStore,
+    owners: OwnersFile,
     access: Access,
     settings: Settings,
     /// Connections over which brokers registered, by id, to close those of silent ones.
@@ -108,6 +112,10 @@ impl Namesrv {
 
             Code::RegisterBroker => self.register_broker(connection, request).await,
             Code::UnregisterBroker => self.unregister_broker(connection, request),
+            Code::AnnounceClaim => self.announce_claim(connection, request).await,
+            Code::GetClaims => {
+                Ok(Command::response(ResponseCode::Success).with_json(&self.routes().all_claims(now_ms)))
+            }
             Code::BrokerHeartbeat => broker::heartbeat(&mut self.routes_mut(), request, now_ms),
             Code::QueryDataVersion => broker::data_version(&mut self.routes_mut(), request, now_ms),
             Code::GetBrokerClusterInfo => Ok(broker::clusters(&self.routes())),
@@ -167,6 +175,7 @@ impl Namesrv {
             register(json::UNMETERED)?
         };
         self.tell(registered.change);
+        self.owners.save(&self.routes).await;
         if let Some(exceeded) = left_out {
             warn!(peer = %connection.peer(), "rejected a broker's new routes: {exceeded}");
             return Err(exceeded.into());
@@ -184,6 +193,15 @@ impl Namesrv {
             Some(table) => response.with_json(&table),
             None => response,
         })
+    }
+
+    async fn announce_claim(&self, connection: &Connection, request: &Command) -> Result<Command, Refusal> {
+        let claimant: Claimant = request.json()?;
+        let (name, now_ms) = (claimant.broker_name.clone(), self.clock.now_ms());
+        self.brokers().insert(connection.id(), connection.clone());
+        self.routes_mut().announce(claimant, connection.id(), now_ms)?;
+        self.owners.save(&self.routes).await;
+        Ok(Command::response(ResponseCode::Success).with_json(&self.routes().claims_to(&name, now_ms)))
     }
 
     fn unregister_broker(&self, connection: &Connection, request: &Command) -> Result<Command, Refusal> {

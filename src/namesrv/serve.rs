@@ -21,6 +21,7 @@ use tokio::task::JoinHandle;
 use super::Namesrv;
 use super::access::{self, Access};
 use super::kv::KvStore;
+use super::owners_file::OwnersFile;
 use super::routes::{MinIdChange, RouteTable};
 use super::settings::Settings;
 
@@ -149,8 +150,10 @@ pub async fn start(
     }
 
     let (changes, to_tell) = mpsc::channel(CHANGES_MAX);
+    let owners = OwnersFile::beside(&config.kv_config_path, disk.clone());
     let namesrv = Arc::new(Namesrv {
-        routes: Arc::new(RwLock::new(RouteTable::default())),
+        routes: Arc::new(RwLock::new(RouteTable::with_owners(owners.load(), clock.now_ms()))),
+        owners,
         kv,
         access,
         turns: Semaphore::new(config.requests_in_flight_max.min(Semaphore::MAX_PERMITS)),

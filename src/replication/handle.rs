@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_base::env::{Clock, Disk, spawn_blocking};
+use quorate_base::env::{Clock, Disk, lock, spawn_blocking};
 use quorate_base::metrics::Histogram;
 use quorate_base::model::placement::Preference;
-use quorate_base::model::{LogExtent, QueueOffset, Takeover, Term};
+use quorate_base::model::{LogExtent, QueueOffset, Site, Takeover, Term};
 use quorate_metadata::{Metadata, MetadataCommand, OffsetTable};
 use quorate_store::{Draft, Listener, Opened, Store, StoreConfig};
 use tokio::sync::watch;
@@ -17,6 +17,7 @@ use super::{
     Error, FlushMode, GroupSettings, GroupStatus, PeerAuth, PendingAppend, PendingChange, Probed,
     QueueLimits, Role, Slave, Unfit, none, raft,
 };
+use crate::TakeoverPlan;
 
 /// As many changes of one caller are under way at a time; the queues for them have room for more.
 const CHANGES_AT_A_TIME: usize = 1000;
@@ -368,14 +369,24 @@ impl Replication {
 
     /// Makes this replica a new group of one, and fences the other members.
     #[doc(hidden)]
-    pub async fn promote_by_force(&self) -> Result<Takeover, Error> {
-        self.group()?.forced_promotion.run().await
+    pub async fn promote_by_force(&self, plan: TakeoverPlan<'_>) -> Result<Takeover, Error> {
+        self.group()?.forced_promotion.run(plan).await
     }
 
     /// Returns the committed part of a Raft log.
     #[doc(hidden)]
     pub fn log_extent(&self) -> Result<LogExtent, Error> {
-        raft::export::extent(&self.group()?.context)
+        let group = self.group()?;
+        let site = lock(&group.addresses.site).clone();
+        raft::export::extent(&group.context, site)
+    }
+
+    /// Sets where this replica registers, for the label of its backups.
+    #[doc(hidden)]
+    pub fn set_site(&self, site: Site) {
+        if let Ok(group) = self.group() {
+            *lock(&group.addresses.site) = site;
+        }
     }
 
     /// Returns committed entries from `first` on: at least one, at most up to `last`, and all of one segment.

@@ -132,6 +132,7 @@ const OTHER_REQUESTS: &[(&str, &str)] = &[
         "RAFT_FINALIZE_UPGRADE RAFT_REJOIN RAFT_REMOVE_PEER RAFT_ADD_STANDBY RAFT_SET_STANDBYS RAFT_PROMOTE_BY_FORCE \
          RAFT_GET_LOG_EXTENT RAFT_READ_LOG",
     ),
+    ("the ownership of a name: tests/operator", "ANNOUNCE_CLAIM RAFT_CLAIM_NAME"),
     (
         "repairs whose effect the operator chooses: tests/server/broker_admin/mod.rs, tests/produce/transactions.rs",
         "CLONE_GROUP_OFFSET RESUME_CHECK_HALF_MESSAGE",

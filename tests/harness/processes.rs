@@ -22,7 +22,7 @@ pub(crate) struct ProcessCluster {
     /// The arguments of brokers that start from now on. They take precedence over a replica's own.
     pub(crate) settings: Vec<String>,
     pub(crate) namesrv_addr: SocketAddr,
-    _namesrv: ChildProcess,
+    namesrv: Option<ChildProcess>,
     java_opt: String,
     pub(crate) folder: TempDir,
     pub(crate) net: Option<Net>,
@@ -69,17 +69,23 @@ impl ProcessCluster {
     pub(crate) fn new_in(net: Option<Net>, java_opt: &str, settings: &[&str]) -> Self {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let host = net.as_ref().map_or(Ipv4Addr::LOCALHOST, Net::host);
-        let (_namesrv, namesrv_addr) = start_namesrv_at(host, folder.path(), java_opt);
+        let (namesrv, namesrv_addr) = start_namesrv_at((host, broker_port()).into(), folder.path(), java_opt);
         let settings = settings.iter().map(|&text| text.to_owned()).collect();
         Self {
             replicas: Vec::new(),
             settings,
             namesrv_addr,
-            _namesrv,
+            namesrv: Some(namesrv),
             java_opt: java_opt.into(),
             folder,
             net,
         }
+    }
+
+    /// Kills the name server, and starts it again.
+    pub(crate) fn restart_namesrv(&mut self) {
+        self.namesrv = None;
+        self.namesrv = Some(start_namesrv_at(self.namesrv_addr, self.folder.path(), &self.java_opt).0);
     }
 
     /// Assigns addresses and a store to a broker, and returns its index. It is not started.
@@ -363,14 +369,15 @@ fn boot(name: &str, process: &mut Process) -> ChildProcess {
 
 /// Starts `mqnamesrv` on a free port.
 pub(crate) fn start_namesrv(folder: &Path) -> (ChildProcess, SocketAddr) {
-    start_namesrv_at(Ipv4Addr::LOCALHOST, folder, "")
+    start_namesrv_at((Ipv4Addr::LOCALHOST, broker_port()).into(), folder, "")
 }
 
-fn start_namesrv_at(host: Ipv4Addr, folder: &Path, java_opt: &str) -> (ChildProcess, SocketAddr) {
-    let (port, mut process) = (broker_port(), Process::new(env!("CARGO_BIN_EXE_mqnamesrv")));
+fn start_namesrv_at(address: SocketAddr, folder: &Path, java_opt: &str) -> (ChildProcess, SocketAddr) {
+    let (host, port, mut process) =
+        (address.ip(), address.port(), Process::new(env!("CARGO_BIN_EXE_mqnamesrv")));
     process.env("HOME", folder).env("JAVA_OPT_EXT", java_opt);
     process.args([format!("bindAddress={host}"), format!("listenPort={port}")]);
-    (boot("mqnamesrv", &mut process), SocketAddr::from((host, port)))
+    (boot("mqnamesrv", &mut process), address)
 }
 
 /// Starts `mqbroker` with overrides on a port and store of choice.

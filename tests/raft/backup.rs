@@ -21,7 +21,7 @@ use crate::security::users::{self, SECURED, create_producer, outcome};
 const TOPIC_NOT_EXIST: i32 = 17;
 
 /// Starts a group that archives to the returned directory.
-async fn archiving(settings: &[&str]) -> (RaftGroup, PathBuf) {
+pub(super) async fn archiving(settings: &[&str]) -> (RaftGroup, PathBuf) {
     let mut group = RaftGroup::prepare(None, settings).await;
     let archive = group.folder.path().join("archive");
     Disk::real().make_folder(&archive).unwrap();
@@ -32,7 +32,7 @@ async fn archiving(settings: &[&str]) -> (RaftGroup, PathBuf) {
 }
 
 /// Waits until everything that is committed now is archived.
-async fn archived(group: &RaftGroup) {
+pub(super) async fn archived(group: &RaftGroup) {
     let leader = async || group.status(group.leader().await).await;
     let wanted = wait("a status", leader).await.applied_index;
     wait("the archive", async || leader().await?.archived_index.filter(|index| *index >= wanted)).await;
@@ -278,4 +278,7 @@ async fn only_a_super_user_makes_a_backup_and_users_are_restored() {
     let copy = restored(&directory, "", &settings).await;
     assert_eq!(outcome(&copy.peer(0), "alice", Outgoing::default().v2()).await.0, 0);
     assert_ne!(users::private_files_with(&copy.replicas[0].store, "alice-password").len(), 0);
+    let earlier = format!("restore --from {0} --to {0}.store --until 1 --dry-run", directory.display());
+    exits(&group, &earlier, 0, "reverts a change of the user alice");
+    assert!(!directory.with_extension("store").exists());
 }

@@ -11,7 +11,7 @@ use super::beside_others;
 use super::group::{GROUP, RaftGroup};
 use crate::harness::wait;
 
-async fn master(group: &RaftGroup) -> Option<String> {
+pub(super) async fn master(group: &RaftGroup) -> Option<String> {
     routed(group).await?.remove(&0)
 }
 

@@ -26,6 +26,7 @@ mod idempotence;
 mod identity;
 mod java;
 mod light_queues;
+mod lineage;
 mod load;
 mod locks;
 mod members;

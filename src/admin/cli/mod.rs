@@ -8,6 +8,7 @@ mod allocate;
 mod backup;
 mod broker;
 mod charset;
+mod claim;
 mod cleanup;
 mod cluster;
 mod cold_data;

@@ -122,6 +122,7 @@ fn print_remarks(group: &RaftGroup, out: &mut Output<'_>) -> Result<()> {
     for Replica { status, .. } in &group.replicas {
         let remarks = [
             status.outside_reason.as_ref().map(|reason| format!("is not participating: {reason}")),
+            status.unrouted.as_ref().map(|reason| format!("is not routed: {reason}")),
             status.unfit.as_ref().map(|reason| format!("is unfit to lead: {reason}")),
             status.voting_restriction.as_ref().map(|reason| format!("cannot vote: {reason}")),
             (status.state == "LEADER_NOT_READY").then(|| "is elected but not yet serving requests".into()),
@@ -140,6 +141,13 @@ fn print_remarks(group: &RaftGroup, out: &mut Output<'_>) -> Result<()> {
     let Some(leader) = group.leader() else { return Ok(()) };
     for member in leader.members.iter().filter(|member| member.maintenance) {
         remark(member.id, "is in maintenance")?;
+    }
+    // Scripts count the lines of a plain healthy group.
+    let is_shown = out.is_terminal() || leader.lineage.is_some() || leader.archive_lag_ms.is_some();
+    if let Some(incarnation) = leader.incarnation.as_ref().filter(|_| is_shown) {
+        let origin = leader.lineage.as_ref().and_then(|lineage| lineage.origin());
+        let origin = origin.map(|origin| format!(", which {origin}")).unwrap_or_default();
+        out.line(format_args!("{}: the incarnation is {incarnation}{origin}", group.group))?;
     }
     if let Some(list) = &leader.preferred_leaders {
         out.line(format_args!("{}: the preferred leaders are {list}", group.group))?;

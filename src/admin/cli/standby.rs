@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, bail};
+use quorate_protocol::remoting::header::RaftPromoteByForceRequestHeader;
 use quorate_remote::archive::Point;
 
 use super::raft::Target;
@@ -19,9 +20,15 @@ pub(super) struct PromoteStandby {
     /// The replicas that vote from now on, for example n3,n4,n5; the other voters become standbys [default: all standbys]
     #[arg(short = 'i', long = "peerIds", value_parser = peer_id, value_delimiter = ',', conflicts_with = "force")]
     ids: Vec<u64>,
-    /// The majority is lost: make the replica at -b a new group of one, and fence all other members. What it has not copied is lost
+    /// The majority is lost: make the replica at -b a new group of one, and fence all other members. What neither it nor the archive has is lost
     #[arg(long)]
     force: bool,
+    /// With --force, do not apply the entries that only the archive has
+    #[arg(long = "skipArchive", requires = "force")]
+    skip_archive: bool,
+    /// With --force, show what the new group would keep, without changing anything
+    #[arg(long, requires = "force")]
+    dry_run: bool,
     /// Seconds to wait for each step
     #[arg(short = 'w', long = "timeout", default_value_t = 120)]
     timeout: u64,
@@ -34,7 +41,13 @@ impl PromoteStandby {
             let RaftTarget { group, broker: Some(address) } = target else {
                 bail!("--force needs the address of the replica to promote: -b HOST:PORT");
             };
-            return print_promoted(&promote_by_force(session, group, address, within).await?, out);
+            let header =
+                RaftPromoteByForceRequestHeader { dry_run: self.dry_run, skip_archive: self.skip_archive };
+            return print_promoted(
+                &promote_by_force(session, group, address, header, within).await?,
+                self.dry_run,
+                out,
+            );
         }
         let done = switch(session, target, &self.ids, within).await?;
         let leader = &done.leader;
@@ -51,9 +64,24 @@ impl PromoteStandby {
     }
 }
 
-fn print_promoted(promoted: &Promoted, out: &mut Output<'_>) -> Result<()> {
+fn print_promoted(promoted: &Promoted, dry_run: bool, out: &mut Output<'_>) -> Result<()> {
     let Promoted { group, peer_id, takeover } = promoted;
     let last = Point { index: takeover.last_index, time_ms: takeover.last_stored_ms };
+    if let Some(error) = &takeover.archive_error {
+        out.notice(format_args!("cannot read the archive, which may hold later entries: {error}"));
+    }
+    if let Some(reason) = &takeover.unrouted {
+        out.notice(format_args!("the new group is not routed until you run mqadmin claimName: {reason}"));
+    }
+    if dry_run {
+        out.line(format_args!(
+            "n{peer_id} has the log of {group} up to {last}, and would add {} entries from the archive. Everything later would be \
+             lost. It would fence: {}.",
+            takeover.archived_entries,
+            names(&takeover.fenced)
+        ))?;
+        return out.json(promoted);
+    }
     out.line(format_args!(
         "n{peer_id} is the only member of a new incarnation of {group}; add members with addPeer."
     ))?;
@@ -61,13 +89,19 @@ fn print_promoted(promoted: &Promoted, out: &mut Output<'_>) -> Result<()> {
         "It had copied the log up to {last}, which ends at position {}.",
         takeover.log_end
     ))?;
+    if takeover.archived_entries > 0 {
+        out.line(format_args!("The last {} entries came from the archive.", takeover.archived_entries))?;
+    }
+    let lost = match takeover.missing_entries_min {
+        0 => "an unknown number of".into(),
+        count => format!("at least {count}"),
+    };
     let contact = match takeover.leader_silent_ms {
         Some(ms) => format!("last heard from a leader {:.1} s ago", ms as f64 / 1000.0),
         None => "has not heard from a leader since it started".into(),
     };
     out.line(format_args!(
-        "Everything that the old group stored later is lost: at least {} entries. n{peer_id} {contact}.",
-        takeover.missing_entries_min
+        "Everything that the old group stored later is lost: {lost} entries. n{peer_id} {contact}."
     ))?;
     out.line(format_args!(
         "Fenced stores: {}. These replicas can return only with empty stores.",

@@ -6,10 +6,10 @@ use clap::{ArgMatches, FromArgMatches};
 use super::offline::{convert, promote, restore};
 use super::parser::{self, Row, Running, Subject};
 use super::{
-    acl, allocate, backup, broker, cleanup, cluster, cold_data, completion, connection, consumer_status,
-    dead_letters, drain, export, group, group_config, ha, health, history, leaders, maintenance, message,
-    namesrv, offset, order_conf, print, producer, query_cq, quota, raft, send, send_latency, standby, stats,
-    sync, topic, trace, upgrade, user,
+    acl, allocate, backup, broker, claim, cleanup, cluster, cold_data, completion, connection,
+    consumer_status, dead_letters, drain, export, group, group_config, ha, health, history, leaders,
+    maintenance, message, namesrv, offset, order_conf, print, producer, query_cq, quota, raft, send,
+    send_latency, standby, stats, sync, topic, trace, upgrade, user,
 };
 use crate::client::Session;
 use crate::program::Output;
@@ -98,6 +98,8 @@ commands! {
         restore => restore::RestoreStore::run,
         /// Move a Raft group to its standbys, or start a new group from one replica after a disaster
         promoteStandby => standby::PromoteStandby::run,
+        /// Make a Raft group the owner of its brokerName, in place of every other group of that name
+        claimName => claim::ClaimName::run,
     }
     "Broker group commands" {
         /// Copy the topics, consumer groups, users, ACLs, quotas and shared settings of one broker group to another

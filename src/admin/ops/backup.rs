@@ -8,7 +8,7 @@ use futures_util::future::BoxFuture;
 use quorate_base::model::LogExtent;
 use quorate_protocol::remoting::header::{RaftReadLogRequestHeader, RaftReadLogResponseHeader};
 use quorate_protocol::remoting::{Command, RequestCode, ResponseCode};
-use quorate_remote::archive::{Point, Resume, Source, Upload};
+use quorate_remote::archive::{Point, Resume, Source, Upload, write_label};
 use quorate_remote::bucket::Bucket;
 use serde::Serialize;
 
@@ -87,6 +87,7 @@ async fn copy(
     let extent: LogExtent =
         replica.session.read(replica.address, Command::request(RequestCode::RaftGetLogExtent)).await?;
     let upload = Upload::plan(bucket, replica, &extent, Resume::FromListing).await?;
+    write_label(bucket, &extent).await?;
     if let Some(point) = upload.gap_after {
         problems.notice(format_args!(
             "the backup has a gap after {point}, because retention has deleted the next entries; back up more often than fileReservedTime"

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
-use quorate_base::model::Takeover;
-use quorate_protocol::remoting::header::RaftMembersRequestHeader;
+use quorate_base::model::{FeatureLevel, Takeover};
+use quorate_protocol::remoting::header::{RaftMembersRequestHeader, RaftPromoteByForceRequestHeader};
 use quorate_protocol::remoting::{Command, RequestCode};
 use serde::Serialize;
 
@@ -77,12 +77,18 @@ pub(crate) async fn promote_by_force(
     session: &Session,
     group: Option<&str>,
     address: &str,
+    header: RaftPromoteByForceRequestHeader,
     within: Duration,
 ) -> Result<Promoted> {
     let status = status_of(session, address).await?;
+    if header.dry_run && status.supported_feature_level < Some(FeatureLevel::V4.0) {
+        bail!("{address} does not support --dry-run; upgrade it");
+    }
     let (peer_id, name) = (status.id, status.group.clone());
     RaftTarget { group, broker: Some(address) }.check_name(&[(address.to_owned(), status)])?;
-    let response = session.call(address, Command::request(RequestCode::RaftPromoteByForce), within).await;
+    let response = session
+        .call(address, Command::request(RequestCode::RaftPromoteByForce).with_header(&header), within)
+        .await;
     let response =
         response.context("the promotion may still be in progress (check mqadmin raftStatus -b)")?;
     Ok(Promoted { group: name, peer_id, takeover: body(address, &accept(address, response)?)? })

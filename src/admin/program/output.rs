@@ -42,6 +42,10 @@ impl<'a> Output<'a> {
         Self { is_terminal, ..self }
     }
 
+    pub(crate) fn is_terminal(&self) -> bool {
+        self.is_terminal
+    }
+
     pub(crate) fn is_table(&self) -> bool {
         self.format == Format::Table
     }

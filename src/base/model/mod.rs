@@ -9,6 +9,7 @@ mod drain;
 mod feature_level;
 mod group;
 pub mod limits;
+pub mod lineage;
 mod name;
 mod number;
 mod number_map;
@@ -29,7 +30,7 @@ pub use group::{
 pub use name::{Group, NameError, Topic};
 pub use number::{LogIndex, PhysicalOffset, QueueId, QueueOffset, Term};
 pub use number_map::NumberMap;
-pub use recovery::{LogExtent, Takeover};
+pub use recovery::{Label, LogExtent, Site, Takeover};
 pub use tier_level::TierLevel;
 pub use topic::{MessageQueue, Perm, TopicConfig, system_topic};
 

@@ -1,6 +1,10 @@
 //! What a replica reports for a backup, and after a forced promotion.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
+
+use super::lineage::Lineage;
 
 /// The committed part of a replica's log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -17,6 +21,26 @@ pub struct LogExtent {
     pub last_index: u64,
     pub term: u64,
     pub end: u64,
+    /// Absent below feature level 4.
+    pub label: Option<Label>,
+}
+
+/// What distinguishes an incarnation from the others in a backup location.
+#[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Label {
+    pub site: Site,
+    /// As in `dLegerPeers`.
+    pub members: Vec<String>,
+    pub lineage: Lineage,
+}
+
+/// Where a replica registers.
+#[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Site {
+    pub cluster: String,
+    pub name_servers: BTreeSet<String>,
 }
 
 /// What a replica had copied when it was promoted by force. Everything that the old group committed later is lost.
@@ -34,4 +58,11 @@ pub struct Takeover {
     pub leader_silent_ms: Option<u64>,
     /// The members whose stores are fenced.
     pub fenced: Vec<u64>,
+    /// How many of the entries came from the archive.
+    #[serde(default)]
+    pub archived_entries: u64,
+    /// Why the archive could not be read, if there is one.
+    pub archive_error: Option<String>,
+    /// Why the new group does not own its name either.
+    pub unrouted: Option<String>,
 }

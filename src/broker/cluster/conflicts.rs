@@ -52,7 +52,7 @@ pub(crate) async fn check_master(
     config: &BrokerConfig,
     address: SocketAddr,
 ) -> Result<(), Conflict> {
-    // In a Raft group, the term decides which replica leads.
+    // A Raft group starts in any case, and `ownership` keeps it out of the routes.
     if config.enable_dleger_commit_log || config.broker_role == BrokerRole::Slave {
         return Ok(());
     }

@@ -19,6 +19,7 @@ use tokio::sync::watch;
 
 use super::announcer::Announcer;
 use super::delivery_clock::DeliveryClock;
+use super::ownership::Ownership;
 use super::polls::Polls;
 use super::reads::CopyBudget;
 use super::tombstone_table::Deletions;
@@ -70,8 +71,7 @@ pub(crate) struct Context {
     pub(crate) archiver: Option<Archiver>,
     /// Present if the settings name a location for the tier.
     pub(crate) tier: Option<Tier>,
-    /// The group's incarnation before this process was promoted by force. Name servers expire it anyway within 2 minutes.
-    pub(crate) superseded_incarnation: Arc<Mutex<Option<String>>>,
+    pub(crate) ownership: Ownership,
 }
 
 impl Context {
@@ -115,7 +115,7 @@ impl Context {
             outgoing: ClientSecurity::default(),
             archiver: None,
             tier: None,
-            superseded_incarnation: Arc::default(),
+            ownership: Ownership::default(),
             config: RwLock::new(Arc::new(config)),
         }
     }
@@ -134,7 +134,7 @@ impl Context {
 
     /// Returns how far the log is archived, if this replica leads and archives it.
     pub(crate) fn archive_status(&self) -> Option<ArchiveStatus> {
-        self.archiver.as_ref().filter(|_| self.leads())?.status()
+        self.archiver.as_ref().filter(|_| self.leads() && self.may_upload())?.status()
     }
 
     /// Returns the current configuration.

@@ -11,6 +11,7 @@ mod handles;
 pub(crate) mod history_change;
 pub(crate) mod limits;
 pub(crate) mod lite_topics;
+pub(crate) mod ownership;
 pub(crate) mod polls;
 pub(crate) mod queues;
 pub(crate) mod reads;

@@ -35,6 +35,7 @@ pub(crate) async fn purge(context: Arc<Context>, header: PurgeTopicRequestHeader
     }
     let mut guarded = Guarded::default();
     let messages = plan(&context, &topic, before_timestamp, &mut guarded).await?;
+    guarded.change.is_purge = messages > 0 && context.is_in_group() && context.may_write(FeatureLevel::V4);
     guarded.commit(&context).await?;
     Ok(Purged { messages })
 }

@@ -70,7 +70,8 @@ pub(crate) fn status(context: &Context) -> Option<TierStatus> {
 
 /// Returns the folder of this group's objects.
 pub(super) fn folder(context: &Context) -> Option<String> {
-    let (config, incarnation) = (context.config(), context.metadata.group_incarnation()?);
+    let (config, incarnation) =
+        (context.config(), context.metadata.group_incarnation().filter(|_| context.may_upload())?);
     Some(format!("{}/{}/{incarnation}", config.broker_cluster_name, config.broker_name))
 }
 

@@ -44,6 +44,10 @@ fn store(context: &Context) -> Result<String, String> {
     }
 }
 
+fn check_owner(context: &Context) -> Result<(), String> {
+    context.exclusion().map_or(Ok(()), |exclusion| Err(format!("the group is not routed: {exclusion}")))
+}
+
 async fn role(context: &Context) -> Result<String, String> {
     store(context)?;
     if let Ha::Slave(slave) = &context.ha {
@@ -57,6 +61,7 @@ async fn role(context: &Context) -> Result<String, String> {
             .map(|_| format!("standby in term {term}"))
             .ok_or(format!("standby in term {term}, no known leader"));
     }
+    check_owner(context)?;
     let serves = of_replica(&status)?;
     if serves == Serves::Reads {
         // Only the leader knows the current commit index; a follower's own view may be stale.
@@ -87,6 +92,7 @@ async fn leadership(context: &Context) -> Result<String, String> {
     if of_replica(&status)? == Serves::Reads {
         return Err(format!("follower in term {term}"));
     }
+    check_owner(context)?;
     let replication = &context.replication;
     if replication.holds_lease()
         || matches!(tokio::time::timeout(CATCH_UP_MAX, replication.confirm_leader()).await, Ok(Ok(())))

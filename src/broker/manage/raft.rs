@@ -2,17 +2,25 @@
 //!
 //! Every replica reports its own status. All other operations but `accept_loss` and `promote_by_force` require the leader.
 
-use quorate_base::env::{lock, spawn};
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_base::env::spawn;
+use quorate_base::model::lineage::Lineage;
 use quorate_base::model::placement::Preference;
 use quorate_base::model::{FeatureLevel, Takeover};
 use quorate_base::{info, warn};
 use quorate_config::is_host_and_port;
 use quorate_protocol::remoting::body::{RaftMember, RaftStatus};
-use quorate_protocol::remoting::header::RaftMembersRequestHeader;
-use quorate_replication::{self as replication, Replication, Role};
+use quorate_protocol::remoting::header::{RaftMembersRequestHeader, RaftPromoteByForceRequestHeader};
+use quorate_remote::archive::ArchiveTail;
+use quorate_replication::{self as replication, Replication, Role, Tail, TakeoverPlan};
 
 use crate::context::Context;
 use crate::error::Error;
+
+/// The bucket may have been lost with the old site, and must not block a forced promotion.
+const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// `busy` is what a replica in maintenance still does for clients.
 pub(crate) fn status(context: &Context, busy: Option<&str>) -> Result<RaftStatus, Error> {
@@ -45,10 +53,13 @@ pub(crate) fn status(context: &Context, busy: Option<&str>) -> Result<RaftStatus
         first_index: status.first_index.0,
         group: status.group,
         id: status.id,
+        incarnation: context.metadata.group_incarnation(),
         last_index: status.last_index.0,
         leader_address: status.leader_address,
         leader_changes: status.leader_changes,
         leader_id: status.leader,
+        lineage: Some(Lineage::clone(&context.metadata.settings().lineage()))
+            .filter(|own| *own != Lineage::default()),
         log_end: status.log_end.0,
         log_min: status.log_min.0,
         members: members.collect(),
@@ -61,6 +72,7 @@ pub(crate) fn status(context: &Context, busy: Option<&str>) -> Result<RaftStatus
         term: status.term.0,
         unfit_cause: unfit.as_ref().map(|unfit| unfit.cause.name().to_owned()),
         unfit: unfit.map(|unfit| unfit.reason),
+        unrouted: context.unrouted(),
         voting_restriction: context.replication.voting_restriction(),
     })
 }
@@ -134,11 +146,40 @@ pub(crate) fn set_standbys(
 }
 
 /// Completes when this replica leads a new group of one.
-pub(crate) fn promote_by_force(context: &Context) -> impl Future<Output = Result<Takeover, Error>> + use<> {
-    let (before, superseded) = (context.metadata.group_incarnation(), context.superseded_incarnation.clone());
-    in_task(context, async move |group: Replication| {
-        group.promote_by_force().await.inspect(|_| *lock(&superseded) = before)
+pub(crate) fn promote_by_force(
+    context: &Arc<Context>,
+    header: RaftPromoteByForceRequestHeader,
+) -> impl Future<Output = Result<Takeover, Error>> + use<> {
+    let shared = Arc::clone(context);
+    in_task(context, move |group: Replication| async move {
+        let tail = if header.skip_archive { Ok(None) } else { archive_tail(&shared).await };
+        // Without a verdict, the new group's own survey applies.
+        let _ = shared.await_verdict().await;
+        let exclusion = shared.exclusion();
+        let unrouted = exclusion.as_ref().map(ToString::to_string);
+        let plan = TakeoverPlan {
+            tail: tail.as_ref().ok().and_then(Option::as_ref).map(|tail| tail as &dyn Tail),
+            exclusion,
+            now_ms: shared.clock.now_ms(),
+            dry_run: header.dry_run,
+        };
+        let takeover = group.promote_by_force(plan).await?;
+        // The survey announces the new claim.
+        let _ = shared.await_verdict().await;
+        Ok(Takeover { archive_error: tail.err(), unrouted, ..takeover })
     })
+}
+
+async fn archive_tail(context: &Context) -> Result<Option<ArchiveTail>, String> {
+    let (Some(archiver), Some(incarnation)) = (&context.archiver, context.metadata.group_incarnation())
+    else {
+        return Ok(None);
+    };
+    let listed =
+        tokio::time::timeout(ARCHIVE_TIMEOUT, archiver.tail(&context.config().broker_name, &incarnation))
+            .await;
+    let listed = listed.map_err(|_| format!("its listing took more than {} s", ARCHIVE_TIMEOUT.as_secs()))?;
+    listed.map_err(|error| format!("{error:#}"))
 }
 
 /// Completes when the change is committed. Leadership moves afterwards.

@@ -42,6 +42,7 @@ pub(crate) async fn send(
 ) -> Result<impl Future<Output = Result<SendResult, Error>> + use<>, Error> {
     let (Deferred { context, stats, .. }, SendRequest { header, body, .. }) = (deferred, request);
     check_not_empty(body)?;
+    context.check_owner().await?;
     let config = context.config();
     let mut claim = None;
     // Precedes validation, whose result may have changed since the first attempt. Boxed because the future is large.

@@ -14,7 +14,7 @@ use tokio::task::JoinHandle;
 use super::leadership;
 use crate::api::remoting::commits;
 use crate::clients::{heartbeat, session_sync};
-use crate::cluster::subscribers;
+use crate::cluster::{ownership, subscribers};
 use crate::consume::pop;
 use crate::context::Context;
 use crate::deferred::{delay, pending, timer, transaction};
@@ -91,6 +91,7 @@ pub(super) fn spawn_tasks(broker: &Arc<Broker>, stopping: &watch::Receiver<bool>
     if context.is_in_group() {
         tasks.extend([
             spawn(leadership::watch(Arc::clone(broker), stopping.clone())),
+            spawn(ownership::run(Arc::clone(context), stopping.clone())),
             spawn(commits::run(Arc::clone(broker), stopping.clone())),
             spawn(settings::run(Arc::clone(context), Arc::clone(&broker.settings), stopping.clone())),
             spawn(leadership::while_leading(Arc::clone(context), stopping.clone(), system_topics::keep)),
@@ -119,7 +120,7 @@ async fn archive(context: Arc<Context>, mut stop: watch::Receiver<bool>) {
     let Some(archiver) = &context.archiver else { return };
     tokio::select! {
         _ = stop.wait_for(|stop| *stop) => {}
-        () = archiver.run(&context.replication) => {}
+        () = ownership::while_uploading(&context, || archiver.run(&context.replication)) => {}
     }
 }
 

@@ -192,6 +192,33 @@ impl Replicas {
         }
     }
 
+    /// Treats the replicas of other incarnations as gone, because their terms cannot be compared. The current incarnation is that
+    /// of the listed master, or its successor.
+    fn exclude_other_incarnations(&mut self) {
+        let listed = self.addresses.get(&LEADER_ID).and_then(|address| self.replicas.get(address));
+        // A new member at that address reports earlier incarnations while it copies the log.
+        let listed = listed.and_then(Replica::raft).filter(|raft| raft.is_leader);
+        let Some(listed) = listed.and_then(|raft| raft.claim.as_ref()) else { return };
+        let responsive = self.replicas.values().filter(|replica| !replica.has_failed);
+        let successors = responsive
+            .filter_map(|replica| replica.raft()?.claim.as_ref())
+            .filter(|claim| claim.supersedes(listed));
+        let current = successors.max_by_key(|claim| claim.epoch).unwrap_or(listed).incarnation.clone();
+        for (address, replica) in &mut self.replicas {
+            if replica
+                .raft()
+                .and_then(|raft| raft.claim.as_ref())
+                .is_some_and(|claim| claim.incarnation != current)
+            {
+                (replica.has_failed, replica.is_gone) = (true, true);
+                replica.silent_since = replica.silent_since.or(Some(replica.listed));
+                if self.leader.as_ref() == Some(address) {
+                    self.term = 0;
+                }
+            }
+        }
+    }
+
     /// A Raft leader stays the target until another replica leads, because it forwards requests if it is alive.
     fn choose_leader(&mut self) {
         let listed = self.addresses.get(&LEADER_ID).cloned();
@@ -199,6 +226,7 @@ impl Replicas {
             (self.leader, self.term) = (listed, 0);
             return;
         }
+        self.exclude_other_incarnations();
         let responsive = || {
             let replicas = self.replicas.iter().filter(|(_, replica)| !replica.has_failed);
             replicas.filter_map(|(address, replica)| Some((address, replica.raft()?)))

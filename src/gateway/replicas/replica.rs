@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use quorate_base::model::lineage::Claim;
 use tokio::time::Instant;
 
 /// A leader is suspect when a probe, or its own contact with a majority, takes longer.
@@ -22,6 +23,7 @@ pub(crate) struct Report {
 pub(crate) struct RaftReport {
     /// Its broker id while it is a follower.
     pub(crate) broker_id: i64,
+    pub(crate) claim: Option<Claim>,
     pub(crate) term: u64,
     pub(crate) is_leader: bool,
     pub(crate) is_unfit: bool,

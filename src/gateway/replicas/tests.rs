@@ -1,8 +1,11 @@
+use quorate_base::model::lineage::Claim;
+
 use super::*;
 
 /// Three replicas `a`, `b` and `c` with the follower ids 1 to 3, and a clock.
 struct World {
     replicas: Replicas,
+    claims: [Option<Claim>; 3],
     now: Instant,
 }
 
@@ -22,7 +25,8 @@ use State::{Dead, Maintained, Sees, Silent, TimesOut, Unfit};
 
 impl World {
     fn led_by_a() -> Self {
-        let mut world = Self { replicas: Replicas::default(), now: Instant::now() };
+        let mut world =
+            Self { replicas: Replicas::default(), claims: Default::default(), now: Instant::now() };
         let listing = [(0, "a"), (2, "b"), (3, "c")].map(|(id, address)| (id, address.to_owned()));
         world.replicas.list(&listing.into(), world.now);
         world.run(100, [Sees(1, Some("a")); 3]);
@@ -51,6 +55,7 @@ impl World {
                             grpc_port: Some(8081),
                             raft: Some(RaftReport {
                                 broker_id: i64::from(at) + 1,
+                                claim: self.claims[usize::from(at)].clone(),
                                 term,
                                 is_leader: leader == Some(&address) && !is_unfit,
                                 is_unfit,
@@ -196,4 +201,15 @@ fn a_silent_group_has_no_target_until_it_responds() {
     let (view, _) = world.run(2000, [TimesOut; 3]);
     assert!(view.target(0).is_none() && !view.expects_leader);
     assert!(world.run(300, [Sees(1, Some("a")); 3]).0.target(0).is_some());
+}
+
+#[test]
+fn the_incarnation_takes_precedence_over_the_term() {
+    let successor = Claim { incarnation: "new".into(), epoch: 1, replaces: vec!["old".into()] };
+    for (claim, term, expected) in [(Claim::plain("stranger"), 9, "a"), (successor, 2, "c")] {
+        let mut world = World::led_by_a();
+        world.claims = [Some(Claim::plain("old")), Some(Claim::plain("old")), Some(claim)];
+        let (view, _) = world.run(2000, [Sees(5, Some("a")), Sees(5, Some("a")), Sees(term, Some("c"))]);
+        assert_eq!([0, 3].map(|id| view.target(id).unwrap().address), [expected; 2]);
+    }
 }

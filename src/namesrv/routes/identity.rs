@@ -9,15 +9,25 @@ use super::{Life, MASTER_ID, Member, Registration, RouteTable};
 const WARNING_INTERVAL_MS: i64 = 60_000;
 
 impl RouteTable {
-    /// Removes the members of the group that a forced promotion has replaced. A lost site closes no connection.
+    /// Removes the members of the group that the registering one has replaced. A lost site closes no connection.
     pub(super) fn remove_superseded(&mut self, registration: &Registration) {
         let Registration { broker_name, superseded, .. } = registration;
-        let members = self.live_members(broker_name);
-        if superseded.is_none() || members.iter().all(|(.., life)| life.incarnation != *superseded) {
-            return;
+        if superseded.is_some()
+            && self.routed_incarnation(broker_name) == *superseded
+            && self.claims.refusal(registration).is_none()
+        {
+            self.remove_members(broker_name);
         }
-        // All of them, because a follower may have registered before it applied the incarnation.
-        let members: Vec<Member> = members
+    }
+
+    pub(super) fn routed_incarnation(&self, broker_name: &str) -> Option<String> {
+        self.live_members(broker_name).into_iter().find_map(|(.., life)| life.incarnation.clone())
+    }
+
+    /// Removes all members, because a follower may have registered before it applied the incarnation.
+    pub(super) fn remove_members(&mut self, broker_name: &str) {
+        let members: Vec<Member> = self
+            .live_members(broker_name)
             .into_iter()
             .map(|(_, address, cluster, _)| Member {
                 cluster: cluster.to_owned(),
@@ -32,7 +42,8 @@ impl RouteTable {
     /// Returns and logs why a registration must not be routed.
     pub(super) fn refusal(&mut self, registration: &Registration) -> Option<String> {
         let Registration { member, broker_name, broker_id, now_ms, .. } = registration;
-        let Some(reason) = self.other_group(registration) else {
+        let Some(reason) = self.claims.refusal(registration).or_else(|| self.other_group(registration))
+        else {
             return self.stale_term(registration).inspect(|reason| {
                 warn!(broker_name, peer = member.address, reason, "ignored a master's registration");
             });
@@ -44,6 +55,7 @@ impl RouteTable {
         {
             return Some("this replica has not yet applied the group's incarnation, or belongs to another group of this name".into());
         }
+        self.record_rival(registration, &reason);
         let warned_ms = self.conflict_warned_ms.get(broker_name);
         if warned_ms.is_none_or(|at| !(0..WARNING_INTERVAL_MS).contains(&(now_ms - at))) {
             self.conflict_warned_ms.insert(broker_name.clone(), *now_ms);

@@ -4,12 +4,15 @@
 //! Source: RocketMQ `RouteInfoManager`.
 
 mod capacity;
+mod claims;
 mod identity;
 mod registration;
 mod zones;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
+use claims::Claims;
+pub(super) use claims::Owners;
 use quorate_base::model::{DataVersion, Perm, Topic};
 use quorate_base::{info, warn};
 use quorate_protocol::remoting::body::{
@@ -93,6 +96,7 @@ pub(super) struct RouteTable {
     static_topics: BTreeMap<Topic, BTreeMap<String, TopicQueueMappingInfo>>,
     /// The highest term in which a master of a group registered, by brokerName, for as long as the group has members.
     master_terms: BTreeMap<String, MasterTerm>,
+    claims: Claims,
     /// The zone of each member, by brokerName and address.
     zones: BTreeMap<String, BTreeMap<String, String>>,
     /// When a second group with this brokerName was last logged.
@@ -138,6 +142,7 @@ impl RouteTable {
     ///
     /// Java takes out one; but a process with several broker groups registers all of them over one connection.
     pub(super) fn disconnected(&mut self, connection: u64) -> Vec<MinIdChange> {
+        self.claims.disconnected(connection);
         let gone = self.lives.iter().filter(|(_, life)| life.connection == connection);
         let gone: BTreeSet<Member> = gone.map(|(member, _)| member.clone()).collect();
         gone.iter().flat_map(|member| self.remove_member(member)).collect()

@@ -20,7 +20,7 @@ pub(crate) struct Registration {
     pub(crate) zone_name: Option<String>,
     /// Of its Raft group.
     pub(crate) incarnation: Option<String>,
-    /// The incarnation that its forced promotion has ended.
+    /// The incarnation that its group replaces.
     pub(crate) superseded: Option<String>,
     /// How long it may be silent, in milliseconds.
     pub(crate) silence_ms: Option<i64>,
@@ -127,9 +127,12 @@ impl RouteTable {
                     "ignored a registration: a leader with a newer term holds this broker ID"
                 );
                 self.lives.remove(member);
-                return Ok(Registered::ignored(format!(
-                    "{holder} holds broker ID {broker_id} with a newer term than {version}"
-                )));
+                let reason = format!("{holder} holds broker ID {broker_id} with a newer term than {version}");
+                // A master without a term is no former leader of this group.
+                if version == 0 {
+                    self.record_rival(&registration, &reason);
+                }
+                return Ok(Registered::ignored(reason));
             }
         }
         if !group.broker_addrs.contains_key(&broker_id) && registration.table.topic_config_table.len() == 1 {
@@ -159,6 +162,7 @@ impl RouteTable {
             let new = new_group || holder.is_none();
             self.take_topics(&registration, new, prime_slave && acting_master);
         }
+        self.claims.routed(&registration);
         self.record_zone(&registration);
         Ok(self.finish(registration, previous_min, &everybody))
     }

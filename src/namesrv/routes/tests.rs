@@ -1,5 +1,6 @@
 use quorate_base::model::TopicConfig;
-use quorate_protocol::remoting::body::TopicConfigAndMappingSerializeWrapper;
+use quorate_base::model::lineage::Claim;
+use quorate_protocol::remoting::body::{Claimant, TopicConfigAndMappingSerializeWrapper};
 
 use super::registration::Registered;
 use super::*;
@@ -143,6 +144,48 @@ fn a_forced_promotion_takes_the_route_from_its_own_predecessor_only() {
     }
     assert!(table.register(replica(0, "a", 9, Some("old"))).unwrap().ignored.is_some());
     assert_ne!(perms(&table, "T"), "");
+}
+
+fn announce(table: &mut RouteTable, incarnation: &str, epoch: i64, replaced: &str) {
+    let claim = Claim { incarnation: incarnation.into(), epoch, replaces: vec![replaced.into()] };
+    let claimant = Claimant { broker_name: "broker".into(), claim: Some(claim), ..Claimant::default() };
+    table.announce(claimant, 9, NOW).unwrap();
+}
+
+fn restarted(table: &RouteTable) -> RouteTable {
+    RouteTable::with_owners(table.owners_after(0).unwrap().1, NOW)
+}
+
+#[test]
+fn a_replaced_group_stays_unrouted_without_its_successor_until_it_reclaims_the_name() {
+    let mut table = RouteTable::default();
+    table.register(replica(0, "a", 6, Some("old"))).unwrap();
+    assert_eq!(table.owners_after(0), None, "an ordinary group needs no file");
+    announce(&mut table, "new", 5, "old");
+    assert_eq!(group(&table), "");
+    let mut table = restarted(&table);
+    assert!(table.register(replica(0, "a", 9, Some("old"))).unwrap().ignored.unwrap().contains("replaced"));
+    assert_eq!(table.claims_to("broker", NOW).claimants[0].address, "a");
+
+    announce(&mut table, "old", 6, "new");
+    table.register(replica(0, "a", 9, Some("old"))).unwrap();
+    announce(&mut table, "new", 5, "old");
+    table
+        .register(Registration { superseded: Some("old".into()), ..replica(0, "x", 10, Some("new")) })
+        .unwrap();
+    assert_eq!(group(&table), "0=a");
+}
+
+#[test]
+fn a_contested_name_waits_for_its_owner_after_a_restart() {
+    let mut table = RouteTable::default();
+    table.register(replica(0, "a", 6, Some("production"))).unwrap();
+    table.register(replica(0, "x", 7, Some("staging"))).unwrap();
+    let mut table = restarted(&table);
+    for (now_ms, expected) in [(NOW + 1000, ""), (NOW + 11_000, "0=x")] {
+        table.register(Registration { now_ms, ..replica(0, "x", 7, Some("staging")) }).unwrap();
+        assert_eq!(group(&table), expected);
+    }
 }
 
 #[test]

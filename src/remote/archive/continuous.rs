@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Result, anyhow, ensure};
 use quorate_base::env::{Clock, lock};
-use quorate_base::model::PhysicalOffset;
+use quorate_base::model::{Label, PhysicalOffset};
 use quorate_base::{error, info, warn};
 use quorate_config::BrokerConfig;
 use quorate_replication::Replication;
@@ -14,6 +14,8 @@ use tokio::sync::OnceCell;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::history::{History, Point, Until};
+use super::label::write_label;
+use super::tail::ArchiveTail;
 use super::upload::{Resume, Upload, incarnation_of};
 use crate::bucket::{Access, Bucket, Location};
 
@@ -75,6 +77,8 @@ pub struct Archiver {
     needs_repair: AtomicBool,
     failures: AtomicU64,
     archived_below: AtomicU64,
+    /// The last one that this leadership has written.
+    label: Mutex<Option<Label>>,
 }
 
 impl std::fmt::Debug for Archiver {
@@ -86,7 +90,16 @@ impl std::fmt::Debug for Archiver {
 impl Archiver {
     pub fn new(settings: ArchiveSettings, clock: Clock) -> Self {
         let (bucket, progress, needs_repair, failures, archived_below) = Default::default();
-        Self { settings, clock, bucket, progress, needs_repair, failures, archived_below }
+        Self {
+            settings,
+            clock,
+            bucket,
+            progress,
+            needs_repair,
+            failures,
+            archived_below,
+            label: Mutex::default(),
+        }
     }
 
     /// Is meaningful only while this replica leads.
@@ -107,10 +120,16 @@ impl Archiver {
         self.failures.load(Ordering::Relaxed)
     }
 
+    /// Lists the archive of the replica's incarnation.
+    pub async fn tail(&self, group: &str, incarnation: &str) -> Result<Option<ArchiveTail>> {
+        ArchiveTail::load(self.bucket().await?, group, incarnation).await
+    }
+
     /// Archives the log until the future is dropped, which must happen when the leadership ends.
     pub async fn run(&self, log: &Replication) {
         *lock(&self.progress) =
             Some(Progress { index: None, complete_at_ms: self.clock.now_ms(), error: None });
+        *lock(&self.label) = None;
         tokio::join!(self.upload_periodically(log), self.maintain_periodically(log));
     }
 
@@ -144,6 +163,10 @@ impl Archiver {
         if needs_repair || !is_current {
             let resume = if needs_repair { Resume::FromListing } else { Resume::FromManifest };
             let upload = Upload::plan(self.bucket().await?, log, &extent, resume).await?;
+            if needs_repair || *lock(&self.label) != extent.label {
+                write_label(self.bucket().await?, &extent).await?;
+                lock(&self.label).clone_from(&extent.label);
+            }
             if let Some(point) = upload.gap_after {
                 error!(
                     "the archive has a gap after {point}, because retention deleted entries that were not archived; \

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `log/CHUNK` | Consecutive entries of one segment, as they stand in the CommitLog. [`Chunk`] describes the name. |
 //! | `snapshot/POSITION` | The snapshot at the start of a segment, as replicas send it to each other. |
+//! | `label` | From feature level 4, JSON: the cluster, name servers, members and lineage. |
 //! | `manifest` | JSON: the `format` version, and the `newest` chunk up to which all uploads have completed. |
 //!
 //! Committed entries are the same on all replicas, so chunks may overlap, and a deposed leader's upload is harmless.
@@ -13,7 +14,8 @@ use std::fmt;
 use anyhow::{Context as _, Result, bail, ensure};
 use bytes::Bytes;
 use quorate_base::model::PhysicalOffset;
-use quorate_store::{decode_entry, position_of};
+use quorate_metadata::{MetadataCommand, decode_commands};
+use quorate_store::{EntryKind, decode_entry, decode_head, position_of};
 use serde::{Deserialize, Serialize};
 
 const VERSION: u32 = 1;
@@ -40,7 +42,7 @@ pub(super) struct Chunk {
     /// The store time and the CRC of its last entry.
     pub(super) time_ms: i64,
     pub(super) crc: u32,
-    /// How many topics its entries delete.
+    /// How many topics its entries delete. From feature level 4, it counts every [`Change`].
     pub(super) deletions: usize,
 }
 
@@ -105,6 +107,37 @@ pub(super) struct Entry {
     pub(super) previous_crc: u32,
     pub(super) deleted_topics: Vec<String>,
     pub(super) bytes: Bytes,
+}
+
+/// What an operator may want to undo, or must know that a restore undoes.
+pub(super) enum Change {
+    Deletion(String),
+    Purge(String),
+    User { user: String, is_deletion: bool },
+}
+
+impl Entry {
+    pub(super) fn changes(&self) -> Vec<Change> {
+        let mut changes = Vec::from_iter(self.deleted_topics.iter().cloned().map(Change::Deletion));
+        let head = decode_head(&self.bytes, PhysicalOffset(self.position))
+            .ok()
+            .filter(|head| head.kind == EntryKind::Data);
+        for command in head.and_then(|head| decode_commands(head.command).ok()).unwrap_or_default() {
+            match command {
+                MetadataCommand::ChangeHistory(change) if change.is_purge => {
+                    changes.extend(change.starts.keys().map(|topic| Change::Purge(topic.to_string())));
+                }
+                MetadataCommand::ChangeUser(change) => {
+                    changes.push(Change::User {
+                        user: change.0.name().to_owned(),
+                        is_deletion: change.is_deletion(),
+                    });
+                }
+                _ => {}
+            }
+        }
+        changes
+    }
 }
 
 /// Splits the content of a chunk into at least one entry, and verifies all CRCs and the order.

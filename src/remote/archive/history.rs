@@ -1,18 +1,18 @@
 //! Reads and verifies the archive of one incarnation of a group.
 
-use std::collections::BTreeMap;
-
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 use futures_util::stream::BoxStream;
 use futures_util::{StreamExt, stream};
 use quorate_base::env::{spawn, spawn_blocking};
+use quorate_base::model::Label;
 use quorate_replication::snapshot_end;
 use serde::Serialize;
 
 use super::catalog::{Catalog, Stored};
 use super::format::{Chunk, Entry, LOG, MANIFEST, SNAPSHOTS, decode_manifest, snapshot_key};
+use super::label::read_label;
 use crate::bucket::Bucket;
 
 /// Downloads in flight. Each holds one chunk in memory.
@@ -48,17 +48,11 @@ pub enum Until {
     TimeMs(i64),
 }
 
-/// An entry that deletes a topic.
-#[derive(Debug, Clone, Serialize)]
-pub struct Deletion {
-    pub topic: String,
-    #[serde(flatten)]
-    pub point: Point,
-}
-
 pub struct History {
     pub group: String,
     pub incarnation: String,
+    /// Absent below feature level 4.
+    pub label: Option<Label>,
     pub(super) bucket: Bucket,
     pub(super) catalog: Catalog,
     /// The newest chunk according to the manifest, unless that is missing or corrupt.
@@ -94,7 +88,8 @@ impl History {
         let completed = read_manifest(&bucket).await?;
         let (chunks, snapshots) = (bucket.list(LOG).await?, bucket.list(SNAPSHOTS).await?);
         let catalog = Catalog::new(&chunks, &snapshots, completed.map_or(u64::MAX, |chunk| chunk.last));
-        Ok(Self { group: group.into(), incarnation: incarnation.into(), bucket, catalog, completed })
+        let label = read_label(&bucket).await?;
+        Ok(Self { group: group.into(), incarnation: incarnation.into(), label, bucket, catalog, completed })
     }
 
     /// Returns the last entry that can be restored, as far as the listing tells.
@@ -107,26 +102,16 @@ impl History {
         let mut ranges = Vec::new();
         for run in &self.catalog.runs {
             let (Some(first), [stored, ..]) = (run.first_restorable(), run.restorable()) else { continue };
-            let entries = download(self.bucket.clone(), stored.chunk).await?;
-            let time_ms = entries.iter().find(|entry| entry.index == first).map_or(0, |entry| entry.time_ms);
-            ranges.push((Point { index: first, time_ms }, Point::last_of(run.newest())));
+            ranges.push((self.point(stored.chunk, first).await?, Point::last_of(run.newest())));
         }
         Ok(ranges)
     }
 
-    /// Returns the topic deletions, oldest first. It reads only the chunks that have one.
-    pub fn deletions(&self) -> LocalBoxFuture<'_, Result<Vec<Deletion>>> {
-        Box::pin(async move {
-            let mut deletions = BTreeMap::new();
-            let chunks = self.catalog.runs.iter().flat_map(|run| &run.chunks);
-            for stored in chunks.filter(|stored| stored.chunk.deletions > 0) {
-                for entry in download(self.bucket.clone(), stored.chunk).await? {
-                    let point = Point { index: entry.index, time_ms: entry.time_ms };
-                    deletions
-                        .extend(entry.deleted_topics.into_iter().map(|topic| ((point.index, topic), point)));
-                }
-            }
-            Ok(deletions.into_iter().map(|((_, topic), point)| Deletion { topic, point }).collect())
+    pub(super) async fn point(&self, chunk: Chunk, index: u64) -> Result<Point> {
+        let entries = download(self.bucket.clone(), chunk).await?;
+        Ok(Point {
+            index,
+            time_ms: entries.iter().find(|entry| entry.index == index).map_or(0, |entry| entry.time_ms),
         })
     }
 
@@ -290,7 +275,7 @@ pub(super) async fn read_manifest(bucket: &Bucket) -> Result<Option<Chunk>> {
     decode_manifest(&bytes).with_context(|| format!("cannot use {bucket}"))
 }
 
-async fn download(bucket: Bucket, chunk: Chunk) -> Result<Vec<Entry>> {
+pub(super) async fn download(bucket: Bucket, chunk: Chunk) -> Result<Vec<Entry>> {
     let key = chunk.key();
     let bytes = bucket.get(&key).await?.with_context(|| format!("{bucket}/{key} is missing"))?;
     let entries = spawn_blocking(move || chunk.entries(bytes)).await?;

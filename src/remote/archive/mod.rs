@@ -7,12 +7,18 @@
 
 mod catalog;
 mod continuous;
+mod events;
 mod format;
 mod history;
+mod label;
 mod restore;
+mod tail;
 mod upload;
 
 pub use self::continuous::{ArchiveSettings, ArchiveStatus, Archiver};
-pub use self::history::{Deletion, History, Point, Until};
+pub use self::events::{Deletion, Events, UserEvent};
+pub use self::history::{History, Point, Until};
+pub use self::label::write_label;
 pub use self::restore::Restore;
+pub use self::tail::ArchiveTail;
 pub use self::upload::{Resume, Source, Upload};

@@ -26,6 +26,11 @@ impl<'a> Restore<'a> {
         self.chunks.iter().map(|stored| stored.bytes).sum()
     }
 
+    /// Returns the last entry to restore.
+    pub async fn last(&self) -> Result<Point> {
+        self.history.point(self.chunks[self.chunks.len() - 1].chunk, self.last).await
+    }
+
     pub fn segment_bytes(&self) -> u64 {
         self.chunks[0].chunk.segment_bytes
     }

@@ -162,7 +162,10 @@ impl<'a> Upload<'a> {
             log_start: if tail.index == last_index { known_start.max(start) } else { known_start },
             time_ms: tail.time_ms,
             crc: tail.crc,
-            deletions: entries.iter().map(|entry| entry.deleted_topics.len()).sum(),
+            deletions: match self.extent.label {
+                Some(_) => entries.iter().map(|entry| entry.changes().len()).sum(),
+                None => entries.iter().map(|entry| entry.deleted_topics.len()).sum(),
+            },
         };
         Ok(Some(((chunk, bytes), Some(chunk))))
     }

@@ -3,7 +3,8 @@
 use std::io;
 
 use bytes::Bytes;
-use quorate_base::model::{LogExtent, LogIndex, PhysicalOffset};
+use quorate_base::model::lineage::Lineage;
+use quorate_base::model::{FeatureLevel, Label, LogExtent, LogIndex, PhysicalOffset, Site};
 use quorate_store::{Check, StoredEntry};
 
 use super::context::Context;
@@ -13,7 +14,7 @@ use crate::Error;
 /// The size of one read, unless a single entry is larger.
 const READ_BYTES: usize = 4 << 20;
 
-pub(crate) fn extent(context: &Context) -> Result<LogExtent, Error> {
+pub(crate) fn extent(context: &Context, site: Site) -> Result<LogExtent, Error> {
     let shared = &context.shared;
     let not_ready = || {
         Error::Group(format!(
@@ -36,6 +37,15 @@ pub(crate) fn extent(context: &Context) -> Result<LogExtent, Error> {
         last_index: last.index(),
         term: term_of(&last),
         end: end.0,
+        label: (shared.metadata.feature_level() >= FeatureLevel::V4).then(|| Label {
+            site,
+            members: shared
+                .membership()
+                .nodes()
+                .map(|(id, member)| format!("n{id}-{}", member.raft_address))
+                .collect(),
+            lineage: Lineage::clone(&shared.metadata.settings().lineage()),
+        }),
     })
 }
 

@@ -27,6 +27,7 @@ mod transport;
 mod types;
 
 pub(super) use group::{Group, Start};
+pub use membership::{Tail, TakeoverPlan};
 pub use promote::{Founder, Promotion};
 pub use restore::{Restoration, RestoreTarget, snapshot_end};
 pub(super) use transport::{Links, Sockets};

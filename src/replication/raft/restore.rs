@@ -3,12 +3,14 @@
 //! The entries are written and applied as on a follower, so positions and message IDs stay valid. Raft does not run, because the
 //! old memberships name servers that may still exist.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::PathBuf;
 
 use bytes::Bytes;
 use quorate_base::env::{Clock, Disk, Random};
 use quorate_base::model::PhysicalOffset;
+use quorate_base::model::lineage::{Parent, Purpose};
 use quorate_store::StoreConfig;
 
 use super::membership::refounding;
@@ -31,6 +33,9 @@ pub struct RestoreTarget {
     pub id: u64,
     /// By default, the address that this member had in the old group.
     pub address: Option<String>,
+    pub purpose: Purpose,
+    /// Those of the old group; empty if they are unknown.
+    pub parent_name_servers: BTreeSet<String>,
 }
 
 /// A store that is being restored. Dropping it before [`Self::finish`] removes it.
@@ -83,7 +88,20 @@ impl Restoration {
         let known = membership.get_node(&id).map_or(UNKNOWN_ADDRESS, |member| member.raft_address.as_str());
         let raft_address = self.target.address.as_deref().unwrap_or(known).to_owned();
         let member = Member { raft_address, identity: self.identity };
-        for entry in refounding(&self.replica.shared.store, last, term, (id, member))? {
+        let shared = &self.replica.shared;
+        let parent = Parent {
+            incarnation: shared.metadata.group_incarnation(),
+            fork_index: last.index(),
+            name_servers: self.target.parent_name_servers.clone(),
+        };
+        let stores = Vec::from_iter(membership.nodes().map(|(_, member)| member.identity));
+        let lineage = shared.metadata.settings().lineage().child(
+            parent,
+            self.target.purpose,
+            &stores,
+            Clock::system().now_ms(),
+        );
+        for entry in refounding(&shared.store, last, term, (id, member), &lineage)? {
             self.replica.log.append_one(entry)?;
         }
         self.replica.commit(id).await

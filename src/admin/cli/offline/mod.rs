@@ -4,3 +4,4 @@ pub(super) mod convert;
 mod features;
 pub(super) mod promote;
 pub(super) mod restore;
+mod restore_list;

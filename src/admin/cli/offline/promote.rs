@@ -104,6 +104,10 @@ impl PromoteToRaft {
     fn settings(&self, disk: &Disk) -> Result<Loaded<BrokerConfig>> {
         let overrides = vec![
             format!("storePathRootDir={}", self.from.display()),
+            // The file can be that of the old broker.
+            "enableControllerMode=false".into(),
+            "enableSlaveActingMaster=false".into(),
+            "brokerRole=ASYNC_MASTER".into(),
             "enableDLegerCommitLog=true".into(),
             format!("dLegerGroup={}", self.group),
             format!("dLegerSelfId=n{}", self.id),

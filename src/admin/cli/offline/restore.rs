@@ -2,45 +2,64 @@
 
 use std::path::PathBuf;
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
+use quorate_base::model::lineage::Purpose;
 use quorate_config::{BrokerConfig, is_host_and_port};
-use quorate_remote::archive::{Deletion, History, Restore, Until};
+use quorate_remote::archive::{History, Point, Restore, Until, UserEvent};
 use quorate_remote::bucket::{Access, Bucket, Location};
 use quorate_replication::RestoreTarget;
 use quorate_store::StoreConfig;
 use serde_json::json;
 
 use super::promote::store_config;
+use super::restore_list::{describe, list};
 use crate::cli::backup::broker_config;
 use crate::cli::{progress, time};
 use crate::client::Session;
 use crate::ops::raft::peer_id;
 use crate::program::Output;
 
+/// The history to restore, and its last entry.
+#[derive(Debug, clap::Args)]
+pub(in crate::cli) struct Source {
+    /// Directory or s3://BUCKET/PREFIX, as given to backup --to or in archiveUrl
+    #[arg(long = "from", value_name = "DIR|URL")]
+    pub(in crate::cli) from: Location,
+    /// Last entry to restore: an index, or a time such as 2026-01-31T23:59:59Z or 2026-01-31#23:59:59:999 [default: the newest]
+    #[arg(long, value_name = "TIME|INDEX", value_parser = until)]
+    pub(in crate::cli) until: Option<Until>,
+    /// The group to restore, if the location has several
+    #[arg(short = 'g', long = "groupName")]
+    pub(in crate::cli) group: Option<String>,
+    /// The incarnation to restore, if the location has several [default: the one that replaced the others, without --until]
+    #[arg(long, value_name = "ID")]
+    pub(in crate::cli) incarnation: Option<String>,
+}
+
 /// Options of `restore`.
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct RestoreStore {
-    /// Directory or s3://BUCKET/PREFIX, as given to backup --to or in archiveUrl
-    #[arg(long = "from", value_name = "DIR|URL")]
-    from: Location,
+    #[command(flatten)]
+    source: Source,
     /// Directory for the new store; must be empty or not exist
     #[arg(long = "to", value_name = "STORE_DIR", required_unless_present = "list")]
     to: Option<PathBuf>,
-    /// Last entry to restore: an index, or a time such as 2026-01-31T23:59:59Z or 2026-01-31#23:59:59:999 [default: the newest]
-    #[arg(long, value_name = "TIME|INDEX", value_parser = until)]
-    until: Option<Until>,
-    /// Restore nothing, but list the restorable ranges and the topic deletions
-    #[arg(long, conflicts_with_all = ["to", "until"])]
+    /// The new group replaces the old one, even if that is running, and fences its stores [default: it does if the name is unused at
+    /// its first start]
+    #[arg(long, conflicts_with = "copy")]
+    replace: bool,
+    /// The new group is a copy, for a drill: it never takes the old one's routes, archives nothing and expires nothing
+    #[arg(long)]
+    copy: bool,
+    /// Show the restore point and what it omits, without creating the store
+    #[arg(long)]
+    dry_run: bool,
+    /// Restore nothing, but list the incarnations with their restorable ranges, topic deletions and purges
+    #[arg(long, conflicts_with_all = ["to", "until", "replace", "copy", "dry_run"])]
     list: bool,
-    /// With --list, show only the deletions of this topic
+    /// With --list, show only the deletions and purges of this topic
     #[arg(short = 't', long, requires = "list", conflicts_with = "to")]
     topic: Option<String>,
-    /// The group to restore, if the location has several
-    #[arg(short = 'g', long = "groupName")]
-    group: Option<String>,
-    /// The incarnation to restore, if the group was restored or promoted by force before [default: the newest, without --until]
-    #[arg(long, value_name = "ID")]
-    incarnation: Option<String>,
     /// Config file of the broker that will run the store; gives its ID and address, the objectStore* keys, messageDelayLevel,
     /// maxHashSlotNum and maxIndexNum
     #[arg(short = 'c', long = "configFile", value_name = "FILE")]
@@ -61,42 +80,115 @@ fn until(text: &str) -> Result<Until, &'static str> {
     time_ms.map(Until::TimeMs).ok_or("expected an entry's index, a time with its zone such as 2026-01-31T23:59:59+08:00, or yyyy-MM-dd#HH:mm:ss:SSS in local time")
 }
 
-impl RestoreStore {
-    pub(in crate::cli) async fn run(self, _: &Session, out: &mut Output<'_>) -> Result<()> {
-        let config = broker_config(self.config.as_deref())?;
-        let bucket = Bucket::open(&self.from, &Access::of(&config)).await?;
-        let configured =
-            (config.enable_dleger_commit_log && !self.list).then_some(config.broker_name.as_str());
-        let mut histories = History::all(&bucket, self.group.as_deref().or(configured)).await?;
+impl Source {
+    /// Lists the histories that the options allow. `group` applies without `-g`.
+    pub(in crate::cli) async fn histories(
+        &self,
+        config: &BrokerConfig,
+        group: Option<&str>,
+    ) -> Result<Vec<History>> {
+        let bucket = Bucket::open(&self.from, &Access::of(config)).await?;
+        let mut histories = History::all(&bucket, self.group.as_deref().or(group)).await?;
         if let Some(wanted) = &self.incarnation {
             histories.retain(|history| history.incarnation == *wanted);
             ensure!(!histories.is_empty(), "{bucket} has no incarnation {wanted}; see restore --list");
         }
-        match &self.to {
-            Some(to) => self.restore(self.choose(&histories)?, to.clone(), &config, out).await,
-            None => self.list(&histories, out).await,
-        }
+        Ok(histories)
     }
 
-    fn choose<'a>(&self, histories: &'a [History]) -> Result<&'a History> {
-        match histories {
-            [first, .., last] if first.group != last.group => {
-                bail!(
-                    "{} holds several groups, such as {} and {}; choose one with -g",
-                    self.from,
-                    first.group,
-                    last.group
+    pub(in crate::cli) fn choose<'a>(&self, histories: &'a [History]) -> Result<&'a History> {
+        let (first, last) = histories
+            .first()
+            .zip(histories.last())
+            .with_context(|| format!("{} holds no backup", self.from))?;
+        if first.group != last.group {
+            bail!(
+                "{} holds several groups, such as {} and {}; choose one with -g",
+                self.from,
+                first.group,
+                last.group
+            );
+        }
+        // The indexes and times of incarnations overlap.
+        History::current(histories).filter(|_| self.until.is_none() || histories.len() == 1).with_context(
+            || {
+                let choices = histories
+                    .iter()
+                    .map(|history| format!("{} ({})", history.incarnation, describe(history).join("; ")));
+                format!(
+                    "{} has several incarnations; choose one with --incarnation: {}",
+                    last.group,
+                    Vec::from_iter(choices).join(", ")
                 )
-            }
-            // Their indexes and times overlap.
-            [_, .., last] if self.until.is_some() => {
-                bail!(
-                    "{} has several incarnations; choose one of restore --list with --incarnation",
-                    last.group
-                )
-            }
-            [.., last] => Ok(last),
-            [] => bail!("{} holds no backup", self.from),
+            },
+        )
+    }
+}
+
+/// Returns the store of the member that `config` describes, or of `id`.
+pub(in crate::cli) fn target(
+    history: &History,
+    to: PathBuf,
+    config: &BrokerConfig,
+    id: Option<u64>,
+    purpose: Purpose,
+) -> RestoreTarget {
+    let id = id.or(config.raft_self_id()).unwrap_or(0);
+    let queue_file_entries = u64::from(config.mapped_file_size_consume_queue) / 20;
+    RestoreTarget {
+        to,
+        store: StoreConfig { queue_file_entries, ..store_config(config) },
+        group: history.group.clone(),
+        id,
+        address: config.raft_peers().into_iter().find(|peer| peer.id == id).map(|peer| peer.address),
+        purpose,
+        parent_name_servers: history
+            .label
+            .as_ref()
+            .map(|label| label.site.name_servers.clone())
+            .unwrap_or_default(),
+    }
+}
+
+/// Prints what a restore up to `last` omits. Returns the changes of users that it reverts.
+pub(in crate::cli) async fn print_omitted(
+    history: &History,
+    until: Until,
+    last: Point,
+    out: &mut Output<'_>,
+) -> Vec<UserEvent> {
+    match history.newest().filter(|newest| newest.index > last.index) {
+        Some(newest) => out.notice(format_args!(
+            "the restore omits {} later entries, up to {newest}",
+            newest.index - last.index
+        )),
+        None if matches!(until, Until::TimeMs(_)) => out.notice(format_args!(
+            "the archive has nothing after {last}, so it may lack entries up to the requested time"
+        )),
+        None => {}
+    }
+    let users = history.events(last.index + 1).await.map(|events| events.users).unwrap_or_else(|error| {
+        out.notice(format_args!("cannot list the later changes of users and ACLs: {error:#}"));
+        Vec::new()
+    });
+    for UserEvent { user, is_deletion, point } in &users {
+        let change = if *is_deletion { "deletion" } else { "change" };
+        out.notice(format_args!(
+            "the restore reverts a {change} of the user {user} or its ACL at {point}; repeat it afterwards"
+        ));
+    }
+    users
+}
+
+impl RestoreStore {
+    pub(in crate::cli) async fn run(self, _: &Session, out: &mut Output<'_>) -> Result<()> {
+        let config = broker_config(self.config.as_deref())?;
+        let configured =
+            (config.enable_dleger_commit_log && !self.list).then_some(config.broker_name.as_str());
+        let histories = self.source.histories(&config, configured).await?;
+        match &self.to {
+            Some(to) => self.restore(self.source.choose(&histories)?, to.clone(), &config, out).await,
+            None => list(&histories, self.topic.as_deref(), out).await,
         }
     }
 
@@ -107,55 +199,38 @@ impl RestoreStore {
         config: &BrokerConfig,
         out: &mut Output<'_>,
     ) -> Result<()> {
-        let id = self.id.or(config.raft_self_id()).unwrap_or(0);
-        let configured = config.raft_peers().into_iter().find(|peer| peer.id == id).map(|peer| peer.address);
-        let address = self.address.clone().or(configured);
-        ensure!(address.as_deref().is_none_or(is_host_and_port), "-p: expected HOST:PORT");
-        let until = self.until.unwrap_or(Until::Newest);
+        let (purpose, effect) = match (self.replace, self.copy) {
+            (true, _) => (Purpose::Replace, "It replaces the old group, whose later messages are then lost."),
+            (_, true) => {
+                (Purpose::Copy, "It is a copy: it takes no route from the old group, and expires nothing.")
+            }
+            _ => (
+                Purpose::Undeclared,
+                "If the old group is running at its first start, it stays an unrouted copy. Otherwise it replaces that group, whose \
+                 later messages are then lost. To decide now, use --copy or --replace.",
+            ),
+        };
+        let mut target = target(history, to.clone(), config, self.id, purpose);
+        target.address = self.address.clone().or(target.address);
+        ensure!(target.address.as_deref().is_none_or(is_host_and_port), "-p: expected HOST:PORT");
+        let until = self.source.until.unwrap_or(Until::Newest);
         let restore = Restore::plan(history, until).await?;
-        let queue_file_entries = u64::from(config.mapped_file_size_consume_queue) / 20;
-        let store = StoreConfig { queue_file_entries, ..store_config(config) };
-        let (group, segment_bytes) = (&history.group, restore.segment_bytes());
-        let target = RestoreTarget { to: to.clone(), store, group: group.clone(), id, address };
-        let last = restore.run(target, &mut progress::log(restore.bytes())).await?;
-        if matches!(until, Until::TimeMs(_)) && history.newest() == Some(last) {
-            out.notice(format_args!(
-                "the archive has nothing after {last}, so it may lack entries up to the requested time"
-            ));
-        }
+        let (group, id, segment_bytes) = (&history.group, target.id, restore.segment_bytes());
+        let (last, verb) = match self.dry_run {
+            true => (restore.last().await?, "would hold"),
+            false => (restore.run(target, &mut progress::log(restore.bytes())).await?, "holds"),
+        };
+        let reverted = print_omitted(history, until, last, out).await;
         out.line(format_args!(
-            "{} holds {group} as of {last}, from incarnation {}.",
+            "{} {verb} {group} as of {last}, from incarnation {}.",
             to.display(),
             history.incarnation
         ))?;
         out.line(format_args!("It starts as a new group of one, with dLegerSelfId=n{id} and mappedFileSizeCommitLog={segment_bytes}."))?;
+        out.line(effect)?;
         out.json(&json!({
             "group": group, "incarnation": history.incarnation, "last": last, "bytes": restore.bytes(), "peerId": id,
-            "mappedFileSizeCommitLog": segment_bytes,
+            "mappedFileSizeCommitLog": segment_bytes, "purpose": purpose, "revertedUsers": reverted, "done": !self.dry_run,
         }))
-    }
-
-    async fn list(&self, histories: &[History], out: &mut Output<'_>) -> Result<()> {
-        let mut documents = Vec::new();
-        for history in histories {
-            let History { group, incarnation, .. } = history;
-            out.line(format_args!("{group}, incarnation {incarnation}:"))?;
-            let ranges = out.or_problem(history.ranges().await).unwrap_or_default();
-            for (first, last) in &ranges {
-                out.line(format_args!("  restorable from {first} to {last}"))?;
-            }
-            let mut deletions = out.or_problem(history.deletions().await).unwrap_or_default();
-            deletions.retain(|deletion| self.topic.as_ref().is_none_or(|topic| *topic == deletion.topic));
-            for Deletion { topic, point } in &deletions {
-                out.line(format_args!(
-                    "  {point} deletes the topic {topic}; --until {} precedes it",
-                    point.index.saturating_sub(1)
-                ))?;
-            }
-            let ranges =
-                Vec::from_iter(ranges.iter().map(|(first, last)| json!({ "first": first, "last": last })));
-            documents.push(json!({ "group": group, "incarnation": incarnation, "ranges": ranges, "deletions": deletions }));
-        }
-        out.json(&documents)
     }
 }

@@ -23,7 +23,7 @@ use super::health::rules::{self as health, FITNESS, QUORUM, REACHABILITY, REPLIC
 use super::health::survey::{Scope, Survey};
 use crate::client::Session;
 
-const CHECKS: [&str; 16] = [
+const CHECKS: [&str; 17] = [
     REACHABILITY,
     ROUTES,
     QUORUM,
@@ -40,6 +40,7 @@ const CHECKS: [&str; 16] = [
     drift::DRIFT,
     placement::PLACEMENT,
     tier::TIER,
+    super::health::names::NAME_CONFLICT,
 ];
 
 /// The result of [`examine`].

@@ -1,6 +1,7 @@
 //! Checks whether every broker group is available and fully replicated.
 
 pub(crate) mod finding;
+pub(crate) mod names;
 pub(crate) mod rules;
 pub(super) mod stop;
 pub(crate) mod survey;

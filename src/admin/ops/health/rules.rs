@@ -6,6 +6,7 @@ use quorate_replication::UnfitCause;
 
 use super::finding::Finding;
 use super::finding::Severity::{Critical, Error, Warning};
+use super::names;
 use super::survey::{BrokerGroup, Member, Scope, Survey};
 
 pub(crate) const REACHABILITY: &str = "reachability";
@@ -45,10 +46,11 @@ pub(crate) fn of_cluster(survey: &Survey, scope: &Scope) -> Vec<Finding> {
 }
 
 pub(crate) fn of_group(survey: &Survey, group: &BrokerGroup, scope: &Scope) -> Vec<Finding> {
+    let mut findings = names::conflicts(survey, group);
     if group.members.is_empty() && group.failed.is_empty() {
-        return vec![Critical.finding(ROUTES, &group.name, "no broker is registered", CHECK_NAMESRV_ADDR)];
+        findings.push(Critical.finding(ROUTES, &group.name, "no broker is registered", CHECK_NAMESRV_ADDR));
+        return findings;
     }
-    let mut findings = Vec::new();
     for (address, error) in &group.failed {
         findings.push(Error.finding(REACHABILITY, format!("{} {address}", group.name), error, CHECK_SERVER));
     }

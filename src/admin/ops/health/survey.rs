@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Result, bail};
 use futures_util::future::join_all;
 use quorate_base::model::Drain;
-use quorate_protocol::remoting::body::{ClusterInfo, HaRuntimeInfo, RaftStatus};
+use quorate_protocol::remoting::body::{ClaimsByName, ClusterInfo, HaRuntimeInfo, RaftStatus};
 use quorate_protocol::remoting::{Command, RequestCode, ResponseCode};
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
@@ -34,6 +34,8 @@ pub(crate) struct Scope {
 pub(crate) struct Survey {
     /// The routes of each name server, or why it did not return them.
     pub(crate) name_servers: Vec<(String, Result<ClusterInfo, String>)>,
+    /// From the name servers that keep claims.
+    pub(crate) claims: Vec<ClaimsByName>,
     pub(crate) groups: Vec<BrokerGroup>,
 }
 
@@ -68,7 +70,12 @@ impl Survey {
             (address.clone(), routes.map_err(|error| format!("{error:#}")))
         }))
         .await;
-        let mut survey = Self { name_servers, groups: Vec::new() };
+        let mut survey = Self { name_servers, ..Self::default() };
+        let requests = survey
+            .routes()
+            .map(|(address, _)| session.read(address, Command::request(RequestCode::GetClaims)));
+        let claims: Vec<Result<ClaimsByName>> = join_all(Vec::from_iter(requests)).await;
+        survey.claims = claims.into_iter().flatten().collect();
         let registered = survey.registered(scope).into_iter();
         survey.groups = join_all(registered.map(|(group, addresses)| group.query(session, addresses))).await;
         Ok(survey)
@@ -100,6 +107,14 @@ impl Survey {
         let named = || scope.groups.iter().map(|name| name.trim());
         for name in named() {
             groups.entry(name).or_default();
+        }
+        // A group that runs without routes accepts no sends.
+        for claimant in self.claims.iter().flat_map(BTreeMap::values).flat_map(|claims| &claims.claimants) {
+            let is_in_scope = scope.groups.is_empty()
+                && scope.cluster.as_ref().is_none_or(|cluster| cluster.trim() == claimant.cluster);
+            if is_in_scope && claimant.unrouted.is_some() && !claimant.is_copy {
+                groups.entry(&claimant.broker_name).or_default();
+            }
         }
         for data in self.routes().flat_map(|(_, routes)| routes.broker_addr_table.values()) {
             if scope.cluster.as_ref().is_some_and(|cluster| cluster.trim() != data.cluster)

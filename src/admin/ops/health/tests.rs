@@ -49,6 +49,7 @@ fn survey(mut members: Vec<Member>) -> Survey {
     }
     let routes = ClusterInfo { broker_addr_table: [("a".into(), data)].into(), ..ClusterInfo::default() };
     Survey {
+        claims: Vec::new(),
         name_servers: vec![("s0".into(), Ok(routes.clone())), ("s1".into(), Ok(routes))],
         groups: vec![BrokerGroup { name: "a".into(), members, ..BrokerGroup::default() }],
     }
@@ -135,7 +136,7 @@ fn every_name_server_must_respond_and_route_every_broker() {
         |s| second_route(s).broker_addrs.extend([(0, "h1:10911".into()), (1, "h0:10911".into())]),
         "s1 does not route writes to h0:10911",
     );
-    let none = Survey { name_servers: vec![("s0".into(), Err("refused".into()))], groups: Vec::new() };
+    let none = Survey { name_servers: vec![("s0".into(), Err("refused".into()))], ..Survey::default() };
     check(none, |_| {}, State::Unavailable, "name server s0: refused");
 }
 

@@ -11,12 +11,13 @@ use quorate_protocol::remoting::header::{
     GetAllSubscriptionGroupResponseHeader, GetAllTopicConfigRequestHeader, GetAllTopicConfigResponseHeader,
     GetBrokerConfigResponseHeader, GetSubscriptionGroupConfigRequestHeader, GetTopicConfigRequestHeader,
     QueryTopicsByConsumerRequestHeader, RaftAcceptLossRequestHeader, RaftAddPeerRequestHeader,
-    RaftFinalizeUpgradeRequestHeader, RaftPeerRequestHeader, RaftReadLogResponseHeader,
-    RaftSetPreferredLeadersRequestHeader, RaftTransferLeaderRequestHeader,
+    RaftClaimNameRequestHeader, RaftFinalizeUpgradeRequestHeader, RaftPeerRequestHeader,
+    RaftReadLogResponseHeader, RaftSetPreferredLeadersRequestHeader, RaftTransferLeaderRequestHeader,
 };
 
 use super::request::{self, Request, Response, body_text, json, later, now, success};
 use crate::clients::idempotence;
+use crate::cluster::ownership;
 use crate::context::attributes;
 use crate::manage::paging::Page;
 use crate::manage::{
@@ -198,7 +199,17 @@ pub(super) fn raft_set_standbys(request: Request<'_>) -> Response {
 }
 
 pub(super) fn raft_promote_by_force(request: Request<'_>) -> Response {
-    later(raft::promote_by_force(request.context()), json)
+    later(raft::promote_by_force(request.context(), request.header()?), json)
+}
+
+pub(super) fn raft_claim_name(request: Request<'_>) -> Response {
+    let RaftClaimNameRequestHeader { dry_run } = request.header()?;
+    later(ownership::claim_name(Arc::clone(request.context()), dry_run), json)
+}
+
+pub(super) fn announce_claim(request: Request<'_>) -> Response {
+    ownership::record_claim(request.context(), request.command.json()?);
+    now(success(()))
 }
 
 pub(super) fn raft_get_log_extent(request: Request<'_>) -> Response {

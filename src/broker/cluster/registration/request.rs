@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate_base::env::lock;
+use quorate_base::model::lineage::Purpose;
 use quorate_base::model::{DataVersion, Perm, TopicConfig};
 use quorate_base::warn;
 use quorate_config::{BrokerConfig, Environment};
@@ -89,9 +89,13 @@ fn register_as(context: &Context, config: &BrokerConfig, identity: Identity) -> 
             zone_name: Environment::of_process().zone,
         },
     );
+    let lineage = context.metadata.settings().lineage();
     let incarnations = [
         (GROUP_INCARNATION, context.metadata.group_incarnation()),
-        (SUPERSEDED_INCARNATION, lock(&context.superseded_incarnation).clone()),
+        (
+            SUPERSEDED_INCARNATION,
+            lineage.replaces.last().filter(|_| lineage.purpose == Purpose::Replace).cloned(),
+        ),
     ];
     let known = incarnations.into_iter().filter_map(|(field, incarnation)| Some((field, incarnation?)));
     known.fold(request, |request, (field, incarnation)| request.with_field(field, incarnation))

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_base::info;
+use quorate_base::model::lineage::Purpose;
 use quorate_base::model::{Term, Topic, TopicConfig};
 use quorate_config::BrokerConfig;
 use quorate_metadata::MetadataCommand;
@@ -30,11 +31,11 @@ use crate::context::role::changed;
 /// failed silently.
 const URGENT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How often a replica checks whether it has become a standby or a voter.
-const STANDBY_POLL: Duration = Duration::from_secs(1);
+/// How often a replica checks whether it may register.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Registers as soon as the role is known, every `registerNameServerPeriod`, and whenever the role or the topics
-/// change. Unregisters at shutdown, and when the replica becomes a standby.
+/// change. Unregisters at shutdown, and when the replica becomes a standby or its group loses the name.
 pub(crate) async fn run(
     context: Arc<Context>,
     client: Client,
@@ -43,6 +44,7 @@ pub(crate) async fn run(
     mut stop: watch::Receiver<bool>,
 ) {
     let mut role = context.role();
+    let mut verdicts = context.ownership.verdict.subscribe();
     let mut role_since = Instant::now();
     let mut known_leader = leader_of(&role.borrow());
     // The newest term that is known to have had a leader.
@@ -74,22 +76,30 @@ pub(crate) async fn run(
             }
             identity(&role, term, ids, led, now - role_since)
         };
-        let is_standby = context.is_standby();
-        if is_standby && registered.take().is_some() {
+        verdicts.mark_unchanged();
+        let has_verdict = context.has_verdict();
+        let is_withheld = context.is_standby() || context.unrouted().is_some();
+        if is_withheld {
+            rounds.done.send_replace(topics);
+        }
+        if is_withheld && registered.take().is_some() {
             calls.shutdown().await;
             losses.shutdown().await;
             let addresses = Vec::from_iter(std::mem::take(&mut servers).into_keys());
             request::unregister(&context, &client, context.follower_id().unwrap_or_default(), &addresses)
                 .await;
         }
-        if let Some(identity) = identity.filter(|_| !is_standby) {
+        if let Some(identity) = identity.filter(|_| has_verdict && !is_withheld) {
             if registered != Some(identity) {
                 servers.values_mut().for_each(|server| server.role_changed(now));
                 registered = Some(identity);
             }
+            let (lineage, mut names) =
+                (context.metadata.settings().lineage(), name_servers::addresses(&config));
+            names.retain(|name| lineage.purpose != Purpose::Copy || lineage.is_admitted_at(name));
             let addresses = match config.fetch_name_srv_addr_by_dns_lookup {
-                true => behind_names.values().flatten().cloned().collect(),
-                false => name_servers::addresses(&config),
+                true => names.iter().filter_map(|name| behind_names.get(name)).flatten().cloned().collect(),
+                false => names,
             };
             update_servers(&mut servers, addresses, now);
             let mut request = None;
@@ -126,8 +136,8 @@ pub(crate) async fn run(
         }
         let next = servers.values().filter(|server| server.call.is_none()).map(|server| server.due).min();
         let next = match identity {
-            _ if is_standby => now + STANDBY_POLL,
-            Some(_) if context.is_in_group() => next.unwrap_or(now + STANDBY_POLL).min(now + STANDBY_POLL),
+            _ if is_withheld || !has_verdict => now + POLL_INTERVAL,
+            Some(_) if context.is_in_group() => next.unwrap_or(now + POLL_INTERVAL).min(now + POLL_INTERVAL),
             Some(_) => next.unwrap_or(now + period(&config)),
             None if now < role_since + HANDED_OVER => role_since + HANDED_OVER,
             None => role_since + LEADERLESS,
@@ -139,6 +149,7 @@ pub(crate) async fn run(
                 Err(_) => break,
             },
             () = changed(&mut role) => {}
+            _ = verdicts.changed() => {}
             Some(called) = calls.join_next() => if let Ok(((address, number), accepted)) = called
                 && let Some(server) = servers.get_mut(&address).filter(|server| server.number == number)
             {

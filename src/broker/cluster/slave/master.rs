@@ -84,6 +84,12 @@ fn check_settings(address: &str, answer: Command, segment_bytes: u64) -> Result<
     let settings = successful(address, RequestCode::GetBrokerConfig, answer)?.body.to_bytes();
     let settings = String::from_utf8_lossy(&settings);
     let value = |key: &str| value_of(&settings, key);
+    if value("enableControllerMode") == Some("true") {
+        return Err(format!(
+            "{address} runs in controller mode, whose replication protocol is not supported; convert its store with mqadmin \
+             promoteToRaft instead"
+        ));
+    }
     let theirs =
         value("mappedFileSizeCommitLog").and_then(|value| value.parse().ok()).unwrap_or(segment_bytes);
     if theirs != segment_bytes {
@@ -126,6 +132,7 @@ mod tests {
                 Some(true),
             ),
             (says("mappedFileSizeCommitLog=8192\n"), None),
+            (says("brokerRole=SYNC_MASTER\nenableControllerMode=true\n"), None),
             (Command::not_supported(26), Some(false)),
             (Command::response(ResponseCode::SystemBusy).with_remark("[TIMEOUT_CLEAN_QUEUE]"), None),
             (Command::response(ResponseCode::SystemError), None),

@@ -2,6 +2,7 @@
 
 mod admin;
 mod auth;
+mod claims;
 mod client;
 mod diagnostics;
 mod drain;
@@ -22,6 +23,7 @@ use std::slice;
 pub use admin::*;
 pub use auth::*;
 use bytes::Bytes;
+pub use claims::*;
 pub use client::*;
 pub use diagnostics::*;
 pub use drain::*;

@@ -1,5 +1,6 @@
 //! A Raft group as GET_RAFT_STATUS (30001) shows it.
 
+use quorate_base::model::lineage::Lineage;
 use serde::{Deserialize, Serialize};
 
 /// Answer to GET_RAFT_STATUS: one replica's view of its group.
@@ -28,6 +29,9 @@ pub struct RaftStatus {
     pub group: String,
     /// This replica's number: 1 for `n1`.
     pub id: u64,
+    /// Distinguishes the group from others of its name. Absent at feature level 1.
+    #[doc(hidden)]
+    pub incarnation: Option<String>,
     /// Last entry in its log.
     pub last_index: u64,
     /// Where clients reach the leader.
@@ -36,6 +40,9 @@ pub struct RaftStatus {
     pub leader_changes: u64,
     /// The leader's number, if it knows one.
     pub leader_id: Option<u64>,
+    /// Absent if it is the default.
+    #[doc(hidden)]
+    pub lineage: Option<Lineage>,
     /// End of its CommitLog.
     pub log_end: u64,
     /// First retained byte of its CommitLog.
@@ -60,6 +67,9 @@ pub struct RaftStatus {
     pub unfit: Option<String>,
     /// The kind of that cause: `stalled`, `storage_full`, `client_port_unreachable` or `name_servers_unreachable`.
     pub unfit_cause: Option<String>,
+    /// Why its group stays out of the routes, if it does.
+    #[doc(hidden)]
+    pub unrouted: Option<String>,
     /// Why it votes only for some candidates after damage to its log, if it does.
     pub voting_restriction: Option<String>,
 }

@@ -215,7 +215,7 @@ pub struct BrokerHeartbeatRequestHeader {
 
 /// An extra field of REGISTER_BROKER, which Apache's name servers ignore: distinguishes Raft groups of the same name.
 pub const GROUP_INCARNATION: &str = "groupIncarnation";
-/// Another one: the incarnation that a forced promotion has ended. Its members lose their routes at once.
+/// Another one: the incarnation that the group replaces. Its members lose their routes at once.
 pub const SUPERSEDED_INCARNATION: &str = "supersededIncarnation";
 /// An extra field of the response: why the name server ignored the registration. The code is SUCCESS, as in RocketMQ.
 pub const REGISTRATION_IGNORED: &str = "ignored";

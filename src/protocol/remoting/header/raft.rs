@@ -48,6 +48,23 @@ pub struct RaftFinalizeUpgradeRequestHeader {
     pub dry_run: bool,
 }
 
+/// RAFT_PROMOTE_BY_FORCE (30054).
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct RaftPromoteByForceRequestHeader {
+    /// Only reports what the promotion would keep.
+    pub dry_run: bool,
+    pub skip_archive: bool,
+}
+
+/// RAFT_CLAIM_NAME (30072).
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct RaftClaimNameRequestHeader {
+    /// Only reports which groups would lose the name.
+    pub dry_run: bool,
+}
+
 /// RAFT_SET_MAINTENANCE (30050) and RAFT_SET_STANDBYS (30053).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]

@@ -11,3 +11,4 @@ pub(crate) use self::join::Join;
 pub(crate) use self::members::Members;
 pub(crate) use self::refound::refounding;
 pub(crate) use self::takeover::ForcedPromotion;
+pub use self::takeover::{Tail, TakeoverPlan};

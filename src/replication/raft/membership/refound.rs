@@ -4,12 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use quorate_base::env::Random;
+use quorate_base::model::FeatureLevel;
+use quorate_base::model::lineage::Lineage;
 use quorate_metadata::MetadataCommand;
 use quorate_store::{RestorePoint, Store};
 
 use crate::raft::types::{Batch, Entry, LogId, Member, Membership, Payload, Proposal, log_id};
 
-/// Returns the entries of `term` that follow `last`, which must be applied: the restore point, a new incarnation, and the membership.
+/// Returns the entries of `term` that follow `last`, which must be applied: the restore point, a new incarnation with its lineage, and the membership.
 ///
 /// The membership comes last, so a replica that crashes in between cannot lead without the other two.
 pub(crate) fn refounding(
@@ -17,6 +19,7 @@ pub(crate) fn refounding(
     last: LogId,
     term: u64,
     (id, member): (u64, Member),
+    lineage: &Lineage,
 ) -> io::Result<Vec<Entry>> {
     let mut batches = Vec::new();
     for draft in RestorePoint::drafts(store).map_err(io::Error::other)? {
@@ -25,9 +28,12 @@ pub(crate) fn refounding(
         batches.push(batch);
     }
     let mut batch = Batch::default();
-    batch.commands.push(MetadataCommand::Refound {
-        incarnation: format!("{:032x}", Random::from_machine().next_u128()),
-    });
+    let incarnation = format!("{:032x}", Random::from_machine().next_u128());
+    batch.commands.extend([
+        MetadataCommand::SetFeatureLevel { level: FeatureLevel::V4.0, incarnation: incarnation.clone() },
+        MetadataCommand::Refound { incarnation },
+        MetadataCommand::put_lineage(lineage),
+    ]);
     batches.push(batch);
     let membership = Membership::new(vec![BTreeSet::from([id])], BTreeMap::from([(id, member)]))
         .map_err(io::Error::other)?;

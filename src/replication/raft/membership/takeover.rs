@@ -3,11 +3,16 @@
 //! The replica acts as the follower of an absent leader of the next term, which commits the whole log and appends a new
 //! membership. Raft's ordinary rules then apply: the replica is the only voter, and elects itself.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+use futures_util::StreamExt;
 use futures_util::future::join_all;
+use futures_util::stream::BoxStream;
 use openraft::raft::AppendEntriesRequest;
+use quorate_base::model::lineage::{Exclusion, Lineage, Parent, Purpose};
 use quorate_base::model::{FeatureLevel, LogIndex, Takeover};
 use quorate_base::warn;
 use quorate_store::{Check, decode_head};
@@ -19,14 +24,32 @@ use crate::Error;
 use crate::raft::context::Context;
 use crate::raft::peers::{Contact, Fence};
 use crate::raft::recovery::Restrictions;
-use crate::raft::storage::Raft;
+use crate::raft::storage::{Raft, stored_entry};
 use crate::raft::transport::wire;
-use crate::raft::types::{Entry, LeaderId, LogId, Member, Membership, Vote};
+use crate::raft::types::{Entry, LeaderId, LogId, Member, Membership, Vote, log_id};
 
 /// The ID of the absent leader.
 const NOBODY: u64 = u64::MAX;
 /// How long the replica may take to apply the rest of its log, and to become the leader.
 const STEP_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Committed entries of the old group in its archive.
+pub trait Tail: Sync {
+    /// Returns the term and the index of the last one.
+    fn last(&self) -> (u64, u64);
+
+    /// Returns the entries after the one with this index and CRC, in batches.
+    fn after(&self, index: u64, crc: u32) -> Result<BoxStream<'_, Result<Vec<Bytes>, String>>, String>;
+}
+
+pub struct TakeoverPlan<'a> {
+    pub tail: Option<&'a dyn Tail>,
+    /// That of the old group, which the new one inherits.
+    pub exclusion: Option<Exclusion>,
+    pub now_ms: i64,
+    /// Changes nothing. The report's position is then that of the replica's own log.
+    pub dry_run: bool,
+}
 
 pub(crate) struct ForcedPromotion {
     context: Arc<Context>,
@@ -49,35 +72,62 @@ impl ForcedPromotion {
     }
 
     /// Returns when this replica leads. After an error or a crash, it can be repeated.
-    pub(crate) async fn run(&self) -> Result<Takeover, Error> {
+    pub(crate) async fn run(&self, plan: TakeoverPlan<'_>) -> Result<Takeover, Error> {
         let _promoting = self.promoting.lock().await;
         let context = &self.context;
         // A replica that has just restarted first applies its log.
         self.wait_until(|| context.raft().is_some() || context.log.last().is_none()).await;
         let raft = context.raft_or_reason()?;
-        let (id, membership) = (context.id(), context.newest_membership());
-        self.check(&membership).await?;
-        let former: Vec<(u64, u128)> = membership
-            .nodes()
-            .filter(|(other, _)| **other != id)
-            .map(|(id, member)| (*id, member.identity))
-            .collect();
+        let id = context.id();
+        self.check(&context.newest_membership()).await?;
+        let empty = || Error::Group(format!("n{id} has an empty log"));
+        let own_last = context.log.last().ok_or_else(empty)?;
+        let tail = plan.tail.filter(|tail| log_id(tail.last().0, tail.last().1) > own_last);
+        let (archived_term, archived_index) = tail.map_or((0, 0), Tail::last);
+        let archived_entries = archived_index.saturating_sub(own_last.index());
+        // Later entries may be uncommitted, and the archive then replaces them.
+        let (mut previous, crc) = context.shared.applied_with_crc().ok_or_else(empty)?;
+        let unusable = |reason: String| {
+            Error::Group(format!(
+                "the archive ends at entry {archived_index} and n{id} at entry {}, but {reason}; restore the archive instead, \
+                 or use --skipArchive to accept the loss",
+                own_last.index()
+            ))
+        };
+        let mut batches = tail.map(|tail| tail.after(previous.index(), crc)).transpose().map_err(unusable)?;
+        let mut former = self.other_members();
+        if plan.dry_run {
+            return self.report(own_last, &former, archived_entries).await;
+        }
         self.fence.exclude(former.iter().map(|(_, identity)| *identity).collect()).await?;
 
         // The new term also ends the append streams that are open.
-        let term = context.log.term().max(self.contact.newest_sender().map_or(0, |leader| leader.term)) + 1;
+        let known_term = context.log.term().max(self.contact.newest_sender().map_or(0, |leader| leader.term));
+        let term = known_term.max(archived_term) + 1;
         let vote = Vote { leader_id: LeaderId { term, voted_for: NOBODY }, committed: true };
         append(raft, vote, None, Vec::new()).await?;
-        let last = context.log.last().ok_or_else(|| Error::Group(format!("n{id} has an empty log")))?;
+        while let Some(batches) = &mut batches
+            && let Some(batch) = batches.next().await
+        {
+            let entries: Result<Vec<Entry>, _> =
+                batch.map_err(unusable)?.into_iter().map(stored_entry).collect();
+            let entries = entries.map_err(|error| unusable(error.to_string()))?;
+            let end = entries.last().map_or(previous, |entry| entry.log_id);
+            append(raft, vote, Some(std::mem::replace(&mut previous, end)), entries).await?;
+        }
+        let last = context.log.last().ok_or_else(empty)?;
         append(raft, vote, Some(last), Vec::new()).await?;
         let applied =
             raft.wait(Some(STEP_TIMEOUT)).applied_index_at_least(Some(last.index()), "a promotion").await;
         applied.map_err(|_| Error::Group(format!("n{id} is still applying its log; retry")))?;
-        let report = self.report(last, former.iter().map(|(id, _)| *id).collect()).await?;
+        // The archive can have added members.
+        former.extend(self.other_members());
+        let report = self.report(last, &former, archived_entries).await?;
 
         let member =
             Member { raft_address: context.raft_address(id).unwrap_or_default(), identity: self.identity };
-        let entries = refounding(&context.shared.store, last, term, (id, member));
+        let entries =
+            refounding(&context.shared.store, last, term, (id, member), &self.lineage(last, &former, &plan));
         append(raft, vote, Some(last), entries.map_err(|error| Error::Failed(error.to_string()))?).await?;
         warn!(
             group = context.settings.group,
@@ -90,6 +140,31 @@ impl ForcedPromotion {
         // The report is returned in any case, because a repetition could not tell what was lost.
         self.wait_until(|| context.is_leader()).await;
         Ok(report)
+    }
+
+    /// Returns the IDs and the store identities.
+    fn other_members(&self) -> BTreeSet<(u64, u128)> {
+        let membership = self.context.newest_membership();
+        let members = membership.nodes().map(|(id, member)| (*id, member.identity));
+        members.filter(|(_, identity)| *identity != self.identity).collect()
+    }
+
+    fn lineage(&self, last: LogId, former: &BTreeSet<(u64, u128)>, plan: &TakeoverPlan<'_>) -> Lineage {
+        let metadata = &self.context.shared.metadata;
+        let old = metadata.settings().lineage();
+        let parent = Parent {
+            incarnation: metadata.group_incarnation(),
+            fork_index: last.index(),
+            ..old.parent.clone().unwrap_or_default()
+        };
+        // A promotion within a drill must not replace production.
+        let purpose = if old.is_copy() || old.is_isolated() { old.purpose } else { Purpose::Replace };
+        let stores = Vec::from_iter(former.iter().map(|(_, identity)| *identity));
+        Lineage {
+            admitted_at: old.admitted_at.clone(),
+            exclusion: plan.exclusion.clone(),
+            ..old.child(parent, purpose, &stores, plan.now_ms)
+        }
     }
 
     /// Waits for at most [`STEP_TIMEOUT`].
@@ -137,7 +212,12 @@ impl ForcedPromotion {
         Ok(())
     }
 
-    async fn report(&self, last: LogId, fenced: Vec<u64>) -> Result<Takeover, Error> {
+    async fn report(
+        &self,
+        last: LogId,
+        former: &BTreeSet<(u64, u128)>,
+        archived_entries: u64,
+    ) -> Result<Takeover, Error> {
         let index = last.index();
         let time = self.context.blocking(move |shared| {
             let entries = shared
@@ -157,7 +237,10 @@ impl ForcedPromotion {
                 .contact
                 .newest_sender()
                 .map(|_| wire::millis(self.contact.last_append().elapsed())),
-            fenced,
+            fenced: BTreeSet::from_iter(former.iter().map(|(id, _)| *id)).into_iter().collect(),
+            archived_entries,
+            archive_error: None,
+            unrouted: None,
         })
     }
 }

@@ -11,6 +11,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use openraft::async_runtime::WatchReceiver as _;
 use quorate_base::env::lock;
+use quorate_base::model::Site;
 use quorate_base::{error, info};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -35,6 +36,8 @@ pub(crate) struct Addresses {
     advertised: Mutex<HashMap<u64, String>>,
     /// The zone of each replica, likewise.
     zones: Mutex<HashMap<u64, String>>,
+    /// Of this replica.
+    pub(crate) site: Mutex<Site>,
 }
 
 impl Addresses {
@@ -45,6 +48,7 @@ impl Addresses {
             client: watch::Sender::default(),
             advertised: Mutex::default(),
             zones: Mutex::default(),
+            site: Mutex::default(),
         }
     }
 

@@ -1,6 +1,6 @@
-//! Keeps the members of a group apart from the group that a forced promotion has founded in its place.
+//! Keeps the members of a group apart from the group that a forced promotion or a restore has founded in its place.
 //!
-//! The promoted replica rejects the requests of their stores, and lists them in its Hello response. A replica that finds its own
+//! The new members reject the requests of their stores, and list them in their Hello responses. A replica that finds its own
 //! store there marks it and exits, so the old site stops accepting writes as soon as it reaches the new one.
 
 use std::collections::BTreeSet;
@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use quorate_base::env::lock;
 use quorate_base::error;
+use quorate_base::model::lineage::Lineage;
 
 use crate::Error;
 use crate::raft::context::Context;
@@ -41,12 +42,21 @@ impl Fence {
     }
 
     pub(crate) fn excludes(&self, identity: &[u8]) -> bool {
-        wire::identity_from_bytes(identity).is_ok_and(|identity| lock(&self.excluded).contains(&identity))
+        wire::identity_from_bytes(identity).is_ok_and(|identity| {
+            lock(&self.excluded).contains(&identity)
+                || self.lineage().fenced_stores().any(|fenced| fenced == identity)
+        })
     }
 
     /// Returns this replica's part of a Hello response.
     pub(crate) fn report(&self) -> Vec<Bytes> {
-        lock(&self.excluded).iter().copied().map(wire::identity_to_bytes).collect()
+        let mut fenced = lock(&self.excluded).clone();
+        fenced.extend(self.lineage().fenced_stores());
+        fenced.into_iter().map(wire::identity_to_bytes).collect()
+    }
+
+    fn lineage(&self) -> Arc<Lineage> {
+        self.context.shared.metadata.settings().lineage()
     }
 
     /// Stops this replica for good if member `id` has fenced it.
@@ -55,7 +65,7 @@ impl Fence {
             return;
         }
         let reason = format!(
-            "this store is fenced, because n{id} was promoted by force and leads a new incarnation of {}. The store may hold the \
+            "this store is fenced, because n{id} belongs to an incarnation of {} that has replaced this one. The store may hold the \
              only copy of some messages: move it aside, start the replica with an empty store and run mqadmin addPeer",
             self.context.settings.group
         );

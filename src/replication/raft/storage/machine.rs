@@ -154,6 +154,11 @@ impl Shared {
         PhysicalOffset(self.lock().end.0 / segment_bytes * segment_bytes)
     }
 
+    pub(crate) fn applied_with_crc(&self) -> Option<(LogId, u32)> {
+        let applied = self.lock();
+        Some((applied.last?, applied.crc))
+    }
+
     /// Returns index and CRC of the last applied entry, and where it ends.
     #[cfg(test)]
     pub(crate) fn applied_to(&self) -> Option<(u64, u32, u64)> {

@@ -272,7 +272,7 @@ impl Service {
 fn check_fence(local: &dyn Local, target: Option<&wire::Target>) -> Result<(), Status> {
     let Some(target) = target.filter(|target| local.is_fenced(&target.from_identity)) else { return Ok(()) };
     Err(Status::failed_precondition(format!(
-        "the store of n{} is fenced, because n{} was promoted by force",
+        "the store of n{} is fenced, because n{} belongs to a later incarnation",
         target.from, target.to
     )))
 }

@@ -1,0 +1,158 @@
+//! What a survey means for the group's lineage. No I/O happens here.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use quorate_base::model::lineage::{Claim, Exclusion, Lineage, Purpose};
+use tokio::time::Instant;
+
+use super::survey::{Rival, Survey};
+
+/// A running broker registers within this time at a name server that has restarted.
+const REGISTRATION_TIME: Duration = Duration::from_secs(3);
+/// A waiting group does not take the name during a restart of its owner.
+const VACANCY: Duration = Duration::from_secs(10);
+
+/// What a replica has observed during one incarnation.
+#[derive(Debug, Default)]
+pub(super) struct Observations {
+    /// A group that has been routed yields only to a successor.
+    pub(super) was_routed: bool,
+    /// Since when the name servers have responded and no other broker has used the name.
+    vacant_since: Option<Instant>,
+}
+
+impl Observations {
+    /// Returns the lineage that follows from `survey`.
+    pub(super) fn decide(
+        &mut self,
+        incarnation: &str,
+        lineage: &Lineage,
+        survey: &Survey,
+        now_ms: i64,
+    ) -> Lineage {
+        let excluded = |exclusion| Lineage { exclusion: Some(exclusion), ..lineage.clone() };
+        if matches!(lineage.exclusion, Some(Exclusion::Copy(_) | Exclusion::Replaced(_))) {
+            return lineage.clone();
+        }
+        let own = lineage.whole_claim(incarnation);
+        let mut claims = survey.successors.iter().chain(survey.rivals.iter().flat_map(|rival| &rival.claim));
+        if let Some(successor) = claims.find(|claim| !lineage.is_copy() && claim.supersedes(&own)) {
+            return excluded(Exclusion::Replaced(successor.incarnation.clone()));
+        }
+        let is_replacement = !lineage.is_copy() && !lineage.is_isolated();
+        let is_replaced =
+            |rival: &Rival| is_replacement && rival.claim.as_ref().is_some_and(|claim| own.supersedes(claim));
+        let rivals = Vec::from_iter(survey.rivals.iter().filter(|rival| !is_replaced(rival)));
+        let is_informed = survey.uptime.is_some() || survey.name_servers.is_empty();
+        let is_vacant = is_informed && rivals.is_empty() && !survey.has_silent_broker;
+        self.vacant_since = self.vacant_since.or(Some(Instant::now())).filter(|_| is_vacant);
+        let vacant_for = self.vacant_since.map(|since| since.elapsed());
+        self.was_routed |= survey.is_routed && lineage.exclusion.is_none();
+
+        if lineage.purpose != Purpose::Copy && !self.was_routed {
+            match rivals.iter().find(|rival| rival.is_leader) {
+                Some(leader) if !is_replacement => return excluded(Exclusion::Copy(leader.address.clone())),
+                _ if !rivals.is_empty() => {
+                    let owners = BTreeSet::from_iter(rivals.iter().map(|rival| rival.address.clone()));
+                    return match &lineage.exclusion {
+                        Some(Exclusion::Waiting(known)) if known.is_superset(&owners) => lineage.clone(),
+                        _ => excluded(Exclusion::Waiting(owners)),
+                    };
+                }
+                _ if lineage.exclusion.is_some() && vacant_for < Some(VACANCY) && !survey.is_routed => {
+                    return lineage.clone();
+                }
+                _ => {}
+            }
+        }
+        let is_certain = vacant_for
+            .is_some_and(|time| time.max(survey.uptime.unwrap_or(Duration::MAX)) >= REGISTRATION_TIME);
+        let may_register =
+            lineage.purpose != Purpose::Copy || lineage.is_apart_from_parent(&survey.name_servers);
+        if lineage.is_admitted() || !is_certain || !may_register {
+            return Lineage { exclusion: None, ..lineage.clone() };
+        }
+        let latest = Claim { epoch: i64::MAX, ..own };
+        let related =
+            Vec::from_iter(survey.successors.iter().filter(|claim| latest.supersedes(claim)).cloned());
+        Lineage { admitted_at: Some(survey.name_servers.clone()), ..lineage.superseding(&related, now_ms) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_base::model::lineage::Parent;
+
+    use super::*;
+
+    fn restored(purpose: Purpose) -> Lineage {
+        let parent =
+            Parent { incarnation: Some("old".into()), fork_index: 9, name_servers: ["prod".into()].into() };
+        Lineage::default().child(parent, purpose, &[], 100)
+    }
+
+    fn vacant(name_server: &str) -> Survey {
+        Survey {
+            name_servers: [name_server.into()].into(),
+            uptime: Some(Duration::from_secs(60)),
+            ..Survey::default()
+        }
+    }
+
+    fn owned() -> Survey {
+        let rival = Rival { address: "a".into(), claim: Some(Claim::plain("old")), is_leader: true };
+        Survey { rivals: vec![rival], ..vacant("prod") }
+    }
+
+    fn decide(lineage: &Lineage, survey: &Survey) -> Lineage {
+        Observations::default().decide("new", lineage, survey, 200)
+    }
+
+    #[test]
+    fn an_undeclared_restore_replaces_only_a_group_that_is_known_to_be_gone() {
+        let lineage = restored(Purpose::Undeclared);
+        for doubtful in [
+            Survey { uptime: None, ..vacant("prod") },
+            Survey { uptime: Some(Duration::from_millis(500)), ..vacant("prod") },
+            Survey { has_silent_broker: true, ..vacant("prod") },
+        ] {
+            assert_eq!(decide(&lineage, &doubtful), lineage, "{doubtful:?}");
+        }
+        let replacement = decide(&lineage, &vacant("prod"));
+        assert!(!replacement.is_copy() && decide(&replacement, &owned()) == replacement);
+        for drill in [decide(&lineage, &vacant("own")), lineage] {
+            let copy = decide(&drill, &owned());
+            assert_eq!(decide(&copy, &vacant("prod")).exclusion, Some(Exclusion::Copy("a".into())));
+        }
+    }
+
+    #[test]
+    fn a_declared_copy_registers_only_at_name_servers_of_its_own() {
+        let copy = restored(Purpose::Copy);
+        assert_eq!((decide(&copy, &vacant("prod")), decide(&copy, &owned())), (copy.clone(), copy.clone()));
+        assert!(decide(&copy, &vacant("own")).is_admitted_at("own"));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_new_group_waits_for_the_owner_to_stay_away_and_then_yields_only_to_a_successor() {
+        let (mut seen, mut lineage) = (Observations::default(), Lineage::default());
+        let successor = Claim { incarnation: "next".into(), epoch: 1, replaces: vec!["new".into()] };
+        for (survey, is_excluded) in [
+            (owned(), true),
+            (vacant("prod"), true),
+            (owned(), true),
+            (vacant("prod"), true),
+            (vacant("prod"), true),
+            (vacant("prod"), false),
+            (Survey { is_routed: true, ..vacant("prod") }, false),
+            (owned(), false),
+            (Survey { successors: vec![successor], ..vacant("prod") }, true),
+            (vacant("prod"), true),
+        ] {
+            lineage = seen.decide("new", &lineage, &survey, 0);
+            assert_eq!(lineage.exclusion.is_some(), is_excluded, "{survey:?}");
+            tokio::time::advance(Duration::from_secs(6)).await;
+        }
+    }
+}

@@ -1,0 +1,221 @@
+//! Announces the group's claim, and finds the other brokers that use its name.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use quorate_base::env::lock;
+use quorate_base::model::lineage::{Claim, Exclusion, Purpose};
+use quorate_protocol::remoting::body::{Claimant, ClusterInfo, NameClaims, RaftStatus};
+use quorate_protocol::remoting::{Client, Command, RequestCode, ResponseCode};
+use quorate_replication::Role;
+
+use crate::cluster::name_servers;
+use crate::cluster::slave::value_of;
+use crate::context::{Context, peer_address};
+
+const TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A running broker outside the group that uses its name.
+#[derive(Debug, Clone)]
+pub(super) struct Rival {
+    pub(super) address: String,
+    /// Absent without an incarnation.
+    pub(super) claim: Option<Claim>,
+    pub(super) is_leader: bool,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Survey {
+    /// The configured name servers.
+    pub(super) name_servers: BTreeSet<String>,
+    /// The shortest uptime of those that responded, which is 0 if one does not report it.
+    pub(super) uptime: Option<Duration>,
+    /// Some name server keeps claims, so it reports a successor without a request to any broker.
+    pub(super) has_claims: bool,
+    /// A name server routes to a member of this group.
+    pub(super) is_routed: bool,
+    /// A name server routes to an address that did not respond.
+    pub(super) has_silent_broker: bool,
+    pub(super) rivals: Vec<Rival>,
+    pub(super) successors: Vec<Claim>,
+}
+
+enum Probed {
+    Member,
+    Rival(Rival),
+    /// A slave, an empty replica, a group that is not routed, or a broker of another name.
+    Harmless,
+    Silent,
+}
+
+/// A name server that lists an address.
+type Listing<'a> = Option<(&'a str, &'a NameClaims)>;
+
+impl Survey {
+    /// `watched` is the time since the first survey. A broker that announced its claim in that time counts as running.
+    pub(super) async fn take(context: &Context, client: &Client, watched: Duration) -> Self {
+        let (config, incarnation) = (context.config(), context.metadata.group_incarnation());
+        let mut survey = Self { name_servers: name_servers::addresses(&config), ..Self::default() };
+        let mut calls = Vec::new();
+        for name in &survey.name_servers {
+            calls.push(exchange_with_all(context, client, name.clone()));
+        }
+        let responses = Vec::from_iter(join_all(calls).await.into_iter().flatten());
+        survey.successors.extend(lock(&context.ownership.announced).clone());
+        let mut listed: BTreeMap<String, Listing<'_>> = BTreeMap::new();
+        // A name server that has just restarted does not list them yet.
+        if let Some(Exclusion::Waiting(owners)) = context.exclusion() {
+            listed.extend(owners.into_iter().map(|address| (address, None)));
+        }
+        for (server, claims) in &responses {
+            let uptime = Duration::from_millis(claims.uptime_ms);
+            survey.uptime = Some(survey.uptime.map_or(uptime, |known| known.min(uptime)));
+            survey.has_claims |= claims.uptime_ms > 0;
+            survey.successors.extend(claims.successors.iter().cloned());
+            if incarnation.is_some() && claims.routed_incarnation == incarnation {
+                survey.is_routed = true;
+            } else {
+                listed.extend(
+                    claims.routed.iter().map(|address| (address.clone(), Some((server.as_str(), claims)))),
+                );
+            }
+        }
+        for own in [&context.advertised, &peer_address(&config, context.address)] {
+            // Before this replica has registered, the entry is that of an earlier broker at its address.
+            let is_master =
+                listed.remove(own).flatten().is_some_and(|(_, claims)| claims.master.as_ref() == Some(own));
+            survey.is_routed |= is_master && context.has_verdict() && context.unrouted().is_none();
+        }
+        let mut probes = Vec::new();
+        for (address, listing) in &listed {
+            probes.push(probe(context, client, address, *listing, watched));
+        }
+        for (probed, listing) in join_all(probes).await.into_iter().zip(listed.values()) {
+            match probed {
+                Probed::Member => survey.is_routed |= listing.is_some(),
+                Probed::Rival(rival) => survey.rivals.push(rival),
+                Probed::Harmless => {}
+                Probed::Silent => survey.has_silent_broker |= listing.is_some(),
+            }
+        }
+        survey
+    }
+
+    /// Sends the claim to the groups that it supersedes. Apache RocketMQ's name servers would keep routing to them.
+    pub(super) async fn notify_predecessors(&self, context: &Context, client: &Client) {
+        let own = claimant(context, None);
+        let Some(claim) = &own.claim else { return };
+        let request = Command::request(RequestCode::AnnounceClaim).with_json(&own);
+        for rival in &self.rivals {
+            if rival.claim.as_ref().is_some_and(|theirs| claim.supersedes(theirs)) {
+                // The next survey repeats it.
+                let _ = client.call(&rival.address, request.clone(), TIMEOUT).await;
+            }
+        }
+    }
+}
+
+fn claimant(context: &Context, name_server: Option<&str>) -> Claimant {
+    let (config, lineage) = (context.config(), context.metadata.settings().lineage());
+    // A follower's state can be that of an earlier incarnation, whose entries it is still copying.
+    let follows = matches!(*context.role().borrow(), Role::Follower { leader: Some(_), .. });
+    let incarnation = context.metadata.group_incarnation().filter(|_| !follows);
+    Claimant {
+        broker_name: config.broker_name.clone(),
+        cluster: config.broker_cluster_name.clone(),
+        address: context.advertised.clone(),
+        claim: incarnation.map(|incarnation| lineage.claim(&incarnation, name_server)),
+        is_leader: context.leads(),
+        is_copy: lineage.purpose == Purpose::Copy,
+        unrouted: context.unrouted(),
+        age_ms: 0,
+    }
+}
+
+/// With `fetchNameSrvAddrByDnsLookup`, one name stands for several servers.
+async fn exchange_with_all(context: &Context, client: &Client, name: String) -> Vec<(String, NameClaims)> {
+    let mut addresses = vec![name.clone()];
+    if context.config().fetch_name_srv_addr_by_dns_lookup
+        && let Ok(Ok(found)) = tokio::time::timeout(TIMEOUT, tokio::net::lookup_host(name.clone())).await
+    {
+        addresses = found.map(|address| address.to_string()).collect();
+    }
+    let own = claimant(context, Some(&name));
+    let responses = join_all(addresses.into_iter().map(|address| exchange(client, address, &own))).await;
+    responses.into_iter().flatten().map(|claims| (name.clone(), claims)).collect()
+}
+
+async fn exchange(client: &Client, server: String, own: &Claimant) -> Option<NameClaims> {
+    let request = Command::request(RequestCode::AnnounceClaim).with_json(own);
+    let response = client.call(&server, request, TIMEOUT).await.ok()?;
+    if response.response_code() == Some(ResponseCode::Success) {
+        return response.json().ok();
+    }
+    let response =
+        client.call(&server, Command::request(RequestCode::GetBrokerClusterInfo), TIMEOUT).await.ok()?;
+    let mut known: ClusterInfo = response.json().ok()?;
+    let routed = known.broker_addr_table.remove(&own.broker_name).unwrap_or_default().broker_addrs;
+    Some(NameClaims {
+        master: routed.get(&0).cloned(),
+        routed: routed.into_values().collect(),
+        ..NameClaims::default()
+    })
+}
+
+async fn probe(
+    context: &Context,
+    client: &Client,
+    address: &str,
+    listing: Listing<'_>,
+    watched: Duration,
+) -> Probed {
+    let rival = |claim, is_leader| Probed::Rival(Rival { address: address.to_owned(), claim, is_leader });
+    let claims = listing.map(|(_, claims)| claims);
+    let routed_claim = claims.and_then(|claims| claims.routed_incarnation.as_deref()).map(Claim::plain);
+    let (own, name) = (context.metadata.group_incarnation(), context.config().broker_name.clone());
+    let Ok(response) = client.call(address, Command::request(RequestCode::GetRaftStatus), TIMEOUT).await
+    else {
+        // A firewall can hide a broker that still reaches the name server.
+        let announced =
+            claims.and_then(|claims| claims.claimants.iter().find(|claimant| claimant.address == address));
+        let is_recent =
+            |claimant: &&Claimant| Duration::from_millis(claimant.age_ms.unsigned_abs()) < watched;
+        let running = announced.filter(is_recent).filter(|_| own.is_some() && routed_claim.is_some());
+        return running.map_or(Probed::Silent, |claimant| rival(claimant.claim.clone(), claimant.is_leader));
+    };
+    if let (Some(ResponseCode::Success), Ok(status)) =
+        (response.response_code(), response.json::<RaftStatus>())
+    {
+        let (lineage, server) = (status.lineage.unwrap_or_default(), listing.map(|(server, _)| server));
+        let claim = status.incarnation.map(|theirs| lineage.claim(&theirs, server)).or(routed_claim);
+        let may_be_member = status.supported_feature_level.unwrap_or(1) >= context.metadata.feature_level().0;
+        return match (&own, &claim) {
+            _ if status.group != name || status.unrouted.is_some() || status.members.is_empty() => {
+                Probed::Harmless
+            }
+            (Some(own), Some(claim)) if *own == claim.incarnation => Probed::Member,
+            (None, _) | (_, None) if may_be_member => Probed::Member,
+            _ => rival(claim, status.state == "LEADER"),
+        };
+    }
+    if response.response_code() == Some(ResponseCode::RequestCodeNotSupported) {
+        let Ok(response) =
+            client.call(address, Command::request(RequestCode::GetBrokerConfig), TIMEOUT).await
+        else {
+            return Probed::Silent;
+        };
+        if response.response_code() == Some(ResponseCode::Success) {
+            let settings = String::from_utf8_lossy(&response.body.to_bytes()).into_owned();
+            let has = |key, value| value_of(&settings, key) == Some(value);
+            let is_master = !has("brokerRole", "SLAVE");
+            let can_be_elected = has("enableControllerMode", "true") || has("enableDLegerCommitLog", "true");
+            let is_rival = has("brokerName", name.as_str()) && (is_master || can_be_elected);
+            return if is_rival { rival(None, is_master) } else { Probed::Harmless };
+        }
+    }
+    // It rejects this broker's credentials, so only its route tells what it is.
+    let is_master = claims.is_none_or(|claims| claims.master.as_deref() == Some(address));
+    let is_member = context.other_replicas().iter().any(|member| member == address);
+    if is_master && !is_member && own.is_some() { rival(routed_claim, true) } else { Probed::Harmless }
+}

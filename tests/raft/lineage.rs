@@ -1,0 +1,178 @@
+//! Two histories under one name: drills, replacements, old hosts that boot, and conversions beside a live master.
+
+use std::path::Path;
+
+use quorate::env::Disk;
+
+use super::backup::{archived, archiving};
+use super::beside_others;
+use super::commands::{exits, json, prints};
+use super::group::{GROUP, RaftGroup, STABLE_LEADER};
+use super::identity::master;
+use super::standby::add_standby;
+use crate::harness::{Outgoing, SMALL_INDEXES, texts, wait};
+
+const SERVICE_NOT_AVAILABLE: i32 = 14;
+
+/// Returns the command that restores the store of a replica.
+fn restore(group: &RaftGroup, replica: usize, from: &Path) -> String {
+    let (file, replica) = (group.folder.path().join("layout.conf"), &group.replicas[replica]);
+    Disk::real().replace(&file, SMALL_INDEXES.replace(' ', "\n").as_bytes()).unwrap();
+    let (from, to, file) = (from.display(), replica.store.display(), file.display());
+    format!("restore --from {from} --to {to} -i n{} -p {} -c {file}", replica.id, replica.raft_address)
+}
+
+async fn becomes_master(group: &RaftGroup, replica: usize) {
+    wait("the route", async || master(group).await.filter(|address| *address == group.address(replica)))
+        .await;
+}
+
+/// Waits until the replica's group has committed that it does not own its name.
+async fn is_excluded(group: &RaftGroup, replica: usize, reason: &str) {
+    wait(reason, async || {
+        group.status(replica).await?.lineage?.exclusion.filter(|why| why.to_string().contains(reason))
+    })
+    .await;
+    assert_eq!(group.peer(replica).call(Outgoing::default().v2()).await.code, SERVICE_NOT_AVAILABLE);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_drill_with_the_production_file_takes_neither_the_route_nor_the_archive() {
+    let _others = beside_others().await;
+    let (mut group, archive) = archiving(&STABLE_LEADER).await;
+    group.peer(0).send_texts("T", &["kept"]).await;
+    group.peer(0).send_texts("P", &["purged"]).await;
+    becomes_master(&group, group.leader().await).await;
+    prints(&group, "purgeTopic -t P", "purged 1").await;
+    archived(&group).await;
+    let drill = group.place(3);
+    json(&group, &restore(&group, drill, &archive));
+    group.restart(drill).await;
+    is_excluded(&group, drill, "it is a copy").await;
+    prints(&group, "health", "a second group named broker-a").await;
+    exits(&group, "doctor", 1, "name-conflict");
+
+    (0..4).for_each(|replica| group.kill(replica));
+    group.restart_namesrv();
+    group.restart(drill).await;
+    prints(&group, "health", "it is a copy").await;
+    assert_eq!(master(&group).await, None);
+    let listed = json(&group, &format!("restore --list --from {}", archive.display()));
+    assert_eq!((listed.as_array().unwrap().len(), &listed[0]["purges"][0]["topic"]), (1, &"P".into()));
+
+    let claim = format!("claimName -b {}", group.address(drill));
+    exits(&group, &format!("{claim} --dry-run"), 0, listed[0]["incarnation"].as_str().unwrap());
+    is_excluded(&group, drill, "it is a copy").await;
+    exits(&group, &claim, 0, "owns the name");
+    becomes_master(&group, drill).await;
+    group.peer(drill).send_texts("T", &["new"]).await;
+    assert_eq!(texts(&group.peer(drill).queue("T", 0).await), ["kept", "new"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_old_majority_that_boots_while_its_replacement_is_down_stays_unrouted() {
+    let _others = beside_others().await;
+    let (mut group, archive) = archiving(&STABLE_LEADER).await;
+    group.peer(0).send_texts("T", &["old"]).await;
+    archived(&group).await;
+    (0..3).for_each(|replica| group.kill(replica));
+    Disk::real().remove_folder(&group.replicas[0].store).unwrap();
+    json(&group, &restore(&group, 0, &archive));
+    group.restart(0).await;
+    becomes_master(&group, 0).await;
+    group.peer(0).send_texts("T", &["new"]).await;
+    archived(&group).await;
+    let current = json(&group, &format!("{} --dry-run", restore(&group, 0, &archive)));
+    exits(&group, "raftStatus", 0, &format!("{}, which replaces", current["incarnation"].as_str().unwrap()));
+
+    group.kill(0);
+    group.restart_namesrv();
+    for replica in 1..3 {
+        group.restart(replica).await;
+    }
+    is_excluded(&group, group.leader().await, "has replaced it").await;
+    assert_eq!(master(&group).await, None);
+
+    // A declared replacement also fences the stores of all its ancestors.
+    Disk::real().remove_folder(&group.replicas[0].store).unwrap();
+    let incarnation = current["incarnation"].as_str().unwrap();
+    json(&group, &format!("{} --replace --incarnation {incarnation}", restore(&group, 0, &archive)));
+    group.restart(0).await;
+    becomes_master(&group, 0).await;
+    assert_eq!(texts(&group.peer(0).queue("T", 0).await), ["old", "new"]);
+    for replica in 1..3 {
+        wait("the exit of a fenced replica", async || group.ended(replica)).await;
+        assert!(group.printed(replica).contains("this store is fenced"));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_does_not_guess_between_unrelated_groups() {
+    let _others = beside_others().await;
+    let (group, archive) = archiving(&STABLE_LEADER).await;
+    let url = format!("archiveUrl={}", archive.display());
+    let staging = RaftGroup::start(&[&url, "brokerClusterName=staging"]).await;
+    archived(&group).await;
+    archived(&staging).await;
+    exits(&group, &format!("{} --dry-run", restore(&group, 0, &archive)), 1, "cluster staging, members n0-");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_forced_promotion_applies_the_archive_and_outlasts_its_own_restart() {
+    let _others = beside_others().await;
+    let (mut group, _) = archiving(&STABLE_LEADER).await;
+    add_standby(&mut group).await;
+    group.settled().await;
+    group.terminate(3).await;
+    // More than a segment, in a later term.
+    group.transfer((group.leader().await + 1) % 3).await.unwrap();
+    for _ in 0..12 {
+        group.peer(0).send(&Outgoing { body: &[b'x'; 100 << 10], ..Outgoing::default() }).await;
+    }
+    archived(&group).await;
+    (0..3).for_each(|replica| group.kill(replica));
+    group.restart(3).await;
+    let promote = format!("promoteStandby --force -g {GROUP} -b {}", group.address(3));
+    assert_eq!(json(&group, &format!("{promote} --dry-run --skipArchive"))["archivedEntries"], 0);
+    assert!(json(&group, &format!("{promote} --dry-run"))["archivedEntries"].as_u64().unwrap() >= 12);
+    exits(&group, &promote, 0, "an unknown number of entries");
+    assert_eq!(group.peer(3).queue("T", 0).await.len(), 12);
+    becomes_master(&group, 3).await;
+
+    group.kill(3);
+    for replica in 0..2 {
+        group.restart(replica).await;
+    }
+    is_excluded(&group, group.leader().await, "has replaced it").await;
+    group.restart(3).await;
+    becomes_master(&group, 3).await;
+    assert_eq!(group.peer(3).queue("T", 0).await.len(), 12);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_converted_group_waits_for_a_live_master_of_its_name() {
+    let _others = beside_others().await;
+    let mut group = RaftGroup::prepare(None, &[]).await;
+    let (source, elected) = (group.add_broker(8), group.add_broker(9));
+    group.restart(source).await;
+    group.peer(source).send_texts("T", &["old"]).await;
+    group.terminate(source).await;
+    group.restart(elected).await;
+    becomes_master(&group, elected).await;
+    let file = group.folder.path().join("controller.conf");
+    let settings =
+        format!("{SMALL_INDEXES} brokerName={GROUP} enableControllerMode=true brokerRole=SLAVE brokerId=-1");
+    Disk::real().replace(&file, settings.replace(' ', "\n").as_bytes()).unwrap();
+    let (from, to) = (group.replicas[source].store.display(), group.replicas[0].store.display());
+    let member = format!("-g {GROUP} -i n0 -p {}", group.replicas[0].raft_address);
+    json(&group, &format!("promoteToRaft --from {from} --to {to} {member} -c {}", file.display()));
+
+    group.restart(0).await;
+    is_excluded(&group, 0, &group.address(elected)).await;
+    prints(&group, "health", "a second group named broker-a").await;
+    exits(&group, &format!("claimName -b {}", group.address(0)), 1, "stop it first");
+    assert_eq!(master(&group).await, Some(group.address(elected)));
+    group.kill(elected);
+    becomes_master(&group, 0).await;
+    group.peer(0).send_texts("T", &["new"]).await;
+}
