@@ -45,19 +45,16 @@ impl Pop {
             let id = self.pops.fetch_add(1, Ordering::Relaxed) % topic.read_queue_nums.max(1);
             Some((topic.topic_name.clone(), QueueId(id)))
         };
-        // Ordered queues correct for clock steps themselves (`order.rs`).
-        let pop_time =
-            if request.order { self.context.clock.now_ms() } else { self.context.delivery_now_ms() };
-        let scan = Scan { permit, pop_time, revive };
+        let mut scan = Scan::new(permit, self.pop_time(request), revive);
         let mut popped = Popped::default();
         let mut taken: Vec<Taken> = Vec::new();
-        let mut failed = None;
+        let (mut failed, mut unreadable) = (None, None);
         let mut is_full = false;
         for (topic, queue_id) in self.queues(request) {
             let room = room(request, count_max, &taken, &topic);
             let room = Room { count: if is_full { 0 } else { room.count }, ..room };
             let left_for = request.queue_id.filter(|_| topic == request.topic.topic_name);
-            let rest = match self.take(request, &scan, topic, queue_id, room).await {
+            let rest = match self.take(request, &mut scan, topic, queue_id, room).await {
                 Ok(Step::Taken(one)) => {
                     let rest = signed(one.read.max.0.saturating_sub(one.read.next.0));
                     taken.push(*one);
@@ -70,6 +67,10 @@ impl Pop {
                 }
                 Ok(Step::Skipped { rest }) => {
                     popped.has_more = true;
+                    rest
+                }
+                Ok(Step::Unreadable { rest, error }) => {
+                    unreadable.get_or_insert(error);
                     rest
                 }
                 Ok(Step::Blocked { until_ms }) => {
@@ -92,7 +93,7 @@ impl Pop {
                 failed = failed.filter(|before| !before.is_not_leader()).or(Some(error));
             }
         }
-        match failed {
+        match failed.or(unreadable.filter(|_| !popped.has_more)) {
             Some(error) if popped.bodies.is_empty() => Err(error),
             _ => Ok((scan, popped)),
         }

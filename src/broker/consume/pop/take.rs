@@ -1,9 +1,12 @@
 //! Takes messages from one queue: locks it, reads, and proposes the checkpoint or the order state.
 
+use std::time::Duration;
+
 use quorate_base::model::{Group, QueueId, QueueOffset, Topic};
 use quorate_metadata::OrderInfo;
 use quorate_replication::LeaderPermit;
 use quorate_store::{Read, ReadStatus};
+use tokio::time::{Instant, timeout_at};
 
 use super::in_flight::{Guarded, committed};
 use super::order;
@@ -19,16 +22,27 @@ use crate::context::limits::check_offset;
 use crate::context::tombstones;
 use crate::error::Error;
 
+/// How long one scan waits for the tier in total, and once the invisible time of a message runs. Downloads continue for the next scan.
+const TIER_WAIT: Duration = Duration::from_millis(2600);
+const TIER_WAIT_WITH_MESSAGES: Duration = Duration::from_millis(50);
+
 /// The values that all queues of one scan share.
 #[derive(Debug)]
 pub(super) struct Scan {
     pub(super) permit: LeaderPermit,
+    /// When the first messages were read. The invisible time of all messages starts then.
     pub(super) pop_time: i64,
+    has_messages: bool,
+    tier_deadline: Instant,
     /// The revive queue for the checkpoints. `None` for ordered POP.
     pub(super) revive: Option<(Topic, QueueId)>,
 }
 
 impl Scan {
+    pub(super) fn new(permit: LeaderPermit, pop_time: i64, revive: Option<(Topic, QueueId)>) -> Self {
+        Self { permit, pop_time, has_messages: false, tier_deadline: Instant::now() + TIER_WAIT, revive }
+    }
+
     pub(super) fn revive_qid(&self) -> i32 {
         self.revive.as_ref().map_or(ORDER_REVIVE_QID, |(_, id)| i32::try_from(id.0).unwrap_or(i32::MAX))
     }
@@ -66,6 +80,11 @@ pub(super) enum Step {
     TooLarge {
         rest: i64,
     },
+    /// The queue cannot be read at the moment, but others may be.
+    Unreadable {
+        rest: i64,
+        error: Error,
+    },
     /// Unacknowledged messages of an ordered POP block the queue.
     Blocked {
         until_ms: i64,
@@ -76,7 +95,7 @@ impl Pop {
     pub(super) async fn take(
         &self,
         request: &PopRequest,
-        scan: &Scan,
+        scan: &mut Scan,
         topic: Topic,
         queue_id: QueueId,
         room: Room,
@@ -119,7 +138,19 @@ impl Pop {
         }
         let before_acked = held.as_ref().and_then(|held| order::room_before_acked(held, signed(offset.0)));
         let count = room.count.min(before_acked.unwrap_or(usize::MAX));
-        let (start, read) = self.read(&key, offset, count, &request.filter, request.holder).await?;
+        let read = self.read(&key, offset, count, &request.filter, request.holder);
+        let read = if context.is_only_tiered(&key.topic, queue_id, offset) {
+            // Boxed because the future is large and most reads are local.
+            Box::pin(timeout_at(scan.tier_deadline, read)).await.unwrap_or_else(|_| {
+                Err(Error::Unavailable("cannot read from the tier: the bucket is unreachable or slow".into()))
+            })
+        } else {
+            read.await
+        };
+        let (start, read) = match read {
+            Ok(read) => read,
+            Err(error) => return Ok(Step::Unreadable { rest: self.rest(&key), error }),
+        };
         if read.records.is_empty() {
             // Messages that the filter skipped need not be read again.
             let moves = matches!(read.status, ReadStatus::NoMatchedMessage | ReadStatus::MessageWasRemoving);
@@ -136,6 +167,10 @@ impl Pop {
         }
         if read.bytes > room.bytes {
             return Ok(Step::TooLarge { rest: self.rest(&key) });
+        }
+        if !std::mem::replace(&mut scan.has_messages, true) {
+            (scan.pop_time, scan.tier_deadline) =
+                (self.pop_time(request), Instant::now() + TIER_WAIT_WITH_MESSAGES);
         }
         let mut order = None;
         let locked = if let Some((topic, revive_qid)) = &scan.revive {
@@ -163,6 +198,11 @@ impl Pop {
         };
         let taken = Taken { locked, start: start.0, read, order, topic: key.topic };
         Ok(Step::Taken(Box::new(taken)))
+    }
+
+    pub(super) fn pop_time(&self, request: &PopRequest) -> i64 {
+        // Ordered queues correct for clock steps themselves (`order.rs`).
+        if request.order { self.context.clock.now_ms() } else { self.context.delivery_now_ms() }
     }
 
     /// For ordered POP, returns the messages that the group holds and until when they block the queue.
