@@ -84,6 +84,22 @@ groups:
           summary: "Consumers of {{ $labels.node_id }} cannot read tiered messages"
           description: "mqadmin doctor shows the last error. Check the bucket, and restore a missing or corrupt object."
 
+      - alert: QuorateTierChecksFailing
+        expr: sum by (cluster, node_id) (increase(rocketmq_tier_failures_total{operation=~"check|verify"}[5m])) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.node_id }} cannot check its tier, and keeps the segments that it cannot verify"
+          description: "mqadmin doctor shows the last error. Check the bucket and its credentials before the disks fill."
+
+      - alert: QuorateTierDamaged
+        expr: max by (cluster, node_id) (rocketmq_tier_damaged_segments) > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "The tier of {{ $labels.node_id }} has missing or corrupt objects"
+          description: "mqadmin health names an object and the affected topics."
+
       - alert: QuorateTierGap
         expr: increase(rocketmq_tier_gaps_total[10m]) > 0
         labels: {severity: critical}

@@ -146,6 +146,7 @@ impl MetadataCommand {
             Self::ChangeHistory(change) if change.is_purge => FeatureLevel::V4,
             Self::PutSettings(items) if items.contains_key(DRAIN) => FeatureLevel::V3,
             Self::PutSettings(items) if items.contains_key(PLACEMENT_KEY) => FeatureLevel::V3,
+            Self::ChangeHistory(change) => change.feature_level(),
             Self::PutTopic(_)
             | Self::MakeTopic(_)
             | Self::DeleteTopic(_)
@@ -162,7 +163,7 @@ impl MetadataCommand {
             | Self::PutLocks { .. } => FeatureLevel::V1,
             Self::SetFeatureLevel { level, .. } => FeatureLevel(*level).max(FeatureLevel::V2),
             Self::ChangeUser(_) => FeatureLevel::V2,
-            Self::ChangeQuota(_) | Self::ChangeHistory(_) | Self::Refound { .. } => FeatureLevel::V3,
+            Self::ChangeQuota(_) | Self::Refound { .. } => FeatureLevel::V3,
         }
     }
 

@@ -1,7 +1,7 @@
 //! Where each topic starts, and which segments of the log are in the tier.
 //!
-//! The size of the table depends on the number of queues and of leader changes, not on the length of the history. Every change only
-//! raises values, so it can be repeated after an unknown outcome.
+//! The size of the table depends on the number of queues, leader changes and topic deletions, not on the number of messages. Every
+//! change can be repeated after an unknown outcome.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, RwLock};
 
 use quorate_base::env::{read_lock, write_lock};
-use quorate_base::model::{QueueId, QueueOffset, TierLevel, Topic};
+use quorate_base::model::{FeatureLevel, QueueId, QueueOffset, TierLevel, Topic};
 use serde::{Deserialize, Serialize};
 
 use super::dirty::Dirty;
@@ -31,6 +31,29 @@ pub struct HistoryTable {
     pub end: u64,
     /// The time of its newest message.
     pub end_ms: i64,
+    /// Feature level 4.
+    #[serde(skip_serializing_if = "KeptForks::is_unused")]
+    pub forks: KeptForks,
+}
+
+/// Copies of records from the topic of the tombstones. Tiered messages need them after they have left the local log.
+#[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct KeptForks {
+    /// By queue offset.
+    pub records: BTreeMap<u64, ForkRecord>,
+    /// The queue offset at which copying continues.
+    pub end: u64,
+}
+
+/// A tombstone, a part of a restore point, or a consumer's confirmation.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct ForkRecord {
+    pub position: u64,
+    pub born_ms: i64,
+    pub properties: String,
+    pub body: String,
 }
 
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -66,7 +89,7 @@ pub struct Run {
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct HistoryChange {
-    /// Topics whose entries are removed first. Only a slave uses it, to follow its master.
+    /// Topics whose entries are removed first. Only a slave commits it, to follow its master.
     #[doc(hidden)]
     pub forgotten: Vec<Topic>,
     #[doc(hidden)]
@@ -82,6 +105,17 @@ pub struct HistoryChange {
     /// The offset of a dead letter, by its topic.
     #[doc(hidden)]
     pub redelivered: BTreeMap<Topic, u64>,
+    /// One listed segment that was uploaded again. Feature level 4, like the following fields.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub repair: Option<Run>,
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "KeptForks::is_unused")]
+    pub forks: KeptForks,
+    /// Keys of [`KeptForks::records`].
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub expired_forks: Vec<u64>,
 }
 
 /// A segment whose objects are complete.
@@ -110,6 +144,29 @@ pub struct Release {
     pub released_bytes: u64,
 }
 
+impl KeptForks {
+    pub fn is_unused(&self) -> bool {
+        self.end == 0
+    }
+}
+
+impl Run {
+    /// Orders the uploads of one segment. Only a later one can replace a listed one.
+    pub fn generation(&self) -> (u64, u32) {
+        (self.term, self.attempt)
+    }
+}
+
+impl HistoryChange {
+    pub(super) fn feature_level(&self) -> FeatureLevel {
+        if self.repair.is_none() && self.forks.is_unused() && self.expired_forks.is_empty() {
+            FeatureLevel::V3
+        } else {
+            FeatureLevel::V4
+        }
+    }
+}
+
 impl TopicHistory {
     pub fn start(&self, queue_id: QueueId) -> QueueOffset {
         QueueOffset(self.starts.get(&queue_id.0).copied().unwrap_or(0))
@@ -126,6 +183,10 @@ impl TopicHistory {
 
     pub fn tiered_bytes(&self) -> u64 {
         self.uploaded_bytes.saturating_sub(self.released_bytes)
+    }
+
+    pub fn released_bytes(&self) -> u64 {
+        self.released_bytes
     }
 
     pub fn is_redelivered(&self, offset: u64) -> bool {
@@ -154,7 +215,7 @@ impl TopicHistory {
 
 impl HistoryTable {
     pub(crate) fn is_empty(&self) -> bool {
-        self.topics.is_empty() && self.end == 0
+        self.topics.is_empty() && self.end == 0 && self.forks.is_unused()
     }
 
     pub fn runs(&self) -> &[Run] {
@@ -163,6 +224,15 @@ impl HistoryTable {
 
     pub fn is_tiered(&self, topic: &Topic) -> bool {
         self.topics.get(topic).is_some_and(TopicHistory::is_tiered)
+    }
+
+    /// Returns only what determines the objects that the table needs.
+    pub fn manifest(&self) -> Self {
+        let tiered = self.topics.iter().filter(|(_, history)| history.is_tiered());
+        let topics = tiered.map(|(topic, history)| {
+            (topic.clone(), TopicHistory { from: history.from, to: history.to, ..TopicHistory::default() })
+        });
+        Self { topics: topics.collect(), runs: self.runs.clone(), end: self.end, ..Self::default() }
     }
 
     /// Returns the topic starts alone.
@@ -212,6 +282,15 @@ impl HistoryTable {
         for (topic, offset) in change.redelivered.iter().filter(|(topic, _)| exists(topic)) {
             self.topics.entry(topic.clone()).or_default().add_redelivered(*offset);
         }
+        if let Some(repair) = &change.repair {
+            self.replace_segment(repair);
+        }
+        let added = change.forks.records.range(self.forks.end..);
+        self.forks.records.extend(added.map(|(number, record)| (*number, record.clone())));
+        self.forks.end = self.forks.end.max(change.forks.end);
+        for number in &change.expired_forks {
+            self.forks.records.remove(number);
+        }
         self.trim();
     }
 
@@ -224,11 +303,28 @@ impl HistoryTable {
             }
             (history.to, history.uploaded_bytes) = (run.to, uploaded.uploaded_bytes);
         }
-        match self.runs.last_mut() {
-            Some(last) if *run == (Run { from: last.to, to: run.to, ..last.clone() }) => last.to = run.to,
-            _ => self.runs.push(run.clone()),
-        }
+        self.push(run.clone());
         (self.end, self.end_ms) = (run.to, *end_ms);
+    }
+
+    fn push(&mut self, run: Run) {
+        match self.runs.last_mut() {
+            _ if run.from >= run.to => {}
+            Some(last) if run == (Run { from: last.to, to: run.to, ..last.clone() }) => last.to = run.to,
+            _ => self.runs.push(run),
+        }
+    }
+
+    fn replace_segment(&mut self, repair: &Run) {
+        for run in std::mem::take(&mut self.runs) {
+            if run.from <= repair.from && repair.to <= run.to && run.generation() < repair.generation() {
+                self.push(Run { to: repair.from, ..run.clone() });
+                self.push(repair.clone());
+                self.push(Run { from: repair.to, ..run });
+            } else {
+                self.push(run);
+            }
+        }
     }
 
     /// Removes the oldest segments if no topic needs them.

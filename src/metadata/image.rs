@@ -68,6 +68,12 @@ impl MetadataImage {
         tables.iter().map(|table| table.len() as u64).sum()
     }
 
+    /// Returns the topic starts and the manifest of the tier.
+    #[doc(hidden)]
+    pub fn history(&self) -> Result<HistoryTable, String> {
+        parse::<SettingsAndMore>(&self.settings).map(|more| more.history)
+    }
+
     /// Returns the feature level that is needed to read this image, or an error if this release does not support it.
     #[doc(hidden)]
     pub fn feature_level(&self) -> Result<FeatureLevel, String> {

@@ -37,7 +37,9 @@ pub use handle::{LeaderPermit, Replication};
 pub use peer_auth::{Denial, PeerAuth, PeerPolicy, Port};
 pub use pending::{PendingAppend, PendingChange};
 pub use queue::QueueLimits;
-pub use raft::{Founder, Promotion, Restoration, RestoreTarget, Tail, TakeoverPlan, snapshot_end};
+pub use raft::{
+    Founder, Promotion, Restoration, RestoreTarget, Tail, TakeoverPlan, snapshot_end, snapshot_history,
+};
 pub use role::Role;
 pub use settings::{FlushMode, GroupSettings, Peer};
 pub use status::{GroupStatus, MemberStatus, ReplicaState};

@@ -47,6 +47,10 @@ const OTHER_SETTINGS: &[(&str, &str)] = &[
          raftLeaderWaitMs reviveInterval transactionCheckInterval transactionCheckMax transactionTimeOut",
     ),
     (
+        "they keep unused objects of the tier: tests/raft/tier_recovery.rs",
+        "PIN_TIER GET_TIER_PINS DELETE_TIER_PIN",
+    ),
+    (
         "retention, which may delete messages: tests/durability/pending.rs",
         "deleteWhen diskMaxUsedSpaceRatio diskSpaceCleanForciblyRatio diskSpaceWarningLevelRatio fileReservedTime",
     ),

@@ -18,6 +18,8 @@ tests:
       - {series: 'rocketmq_tier_failures_total{cluster="c",node_id="a",operation="upload"}', values: 0x20 5x10}
       - {series: 'rocketmq_tier_failures_total{cluster="c",node_id="a",operation="read"}', values: 0x20 9x10}
       - {series: 'rocketmq_tier_gaps_total{cluster="c",node_id="a"}', values: 1x30}
+      - {series: 'rocketmq_tier_damaged_segments{cluster="c",node_id="a"}', values: 0x30}
+      - {series: 'rocketmq_tier_failures_total{cluster="c",node_id="a",operation="verify"}', values: 9x30}
       - {series: 'rocketmq_slave_copies{cluster="c",node_id="a"}', values: 1x30}
       - {series: 'rocketmq_slave_lag_bytes{cluster="c",node_id="a"}', values: 4096x30}
       - {series: 'rocketmq_storage_full{cluster="c",node_id="a"}', values: 0x30}
@@ -57,6 +59,8 @@ tests:
       - {series: 'rocketmq_tier_failures_total{cluster="c",node_id="a",operation="upload"}', values: 0+20x30}
       - {series: 'rocketmq_tier_failures_total{cluster="c",node_id="a",operation="read"}', values: 0+60x30}
       - {series: 'rocketmq_tier_gaps_total{cluster="c",node_id="a"}', values: 0x25 1x5}
+      - {series: 'rocketmq_tier_damaged_segments{cluster="c",node_id="a"}', values: 1x30}
+      - {series: 'rocketmq_tier_failures_total{cluster="c",node_id="a",operation="verify"}', values: 0+30x30}
       - {series: 'rocketmq_slave_copies{cluster="c",node_id="a"}', values: 0x30}
       - {series: 'rocketmq_slave_lag_bytes{cluster="c",node_id="a"}', values: 300000000x30}
       - {series: 'rocketmq_storage_full{cluster="c",node_id="a"}', values: 1x30}
@@ -92,6 +96,8 @@ tests:
           - {labels: '{alertname="QuorateTierUploadsStalled"}', value: 1}
           - {labels: '{alertname="QuorateTierReadsFailing"}', value: 1}
           - {labels: '{alertname="QuorateTierGap"}', value: 1}
+          - {labels: '{alertname="QuorateTierChecksFailing"}', value: 1}
+          - {labels: '{alertname="QuorateTierDamaged"}', value: 1}
           - {labels: '{alertname="QuorateSlaveNotReplicating"}', value: 1}
           - {labels: '{alertname="QuorateSlaveLagging"}', value: 1}
           - {labels: '{alertname="QuorateStorageFull"}', value: 1}

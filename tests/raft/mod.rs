@@ -43,6 +43,7 @@ mod roles;
 mod settings;
 mod standby;
 pub(crate) mod tier;
+mod tier_recovery;
 mod timers;
 mod transactions;
 mod users;

@@ -39,7 +39,7 @@ async fn tiered(settings: &[&str]) -> (RaftGroup, PathBuf) {
     (group, directory)
 }
 
-async fn prepare_tiered(settings: &[&str]) -> (RaftGroup, PathBuf) {
+pub(super) async fn prepare_tiered(settings: &[&str]) -> (RaftGroup, PathBuf) {
     let settings =
         [&DELETE_AT_ONCE, &["raftLeaderWaitMs=8000", "enablePropertyFilter=true"][..], settings].concat();
     let mut group = RaftGroup::prepare(None, &settings).await;
@@ -51,7 +51,7 @@ async fn prepare_tiered(settings: &[&str]) -> (RaftGroup, PathBuf) {
 }
 
 /// Sends messages of 32 KiB with alternating tags, and returns the sequence number of each.
-async fn fill(peer: &Peer, topic: &str, numbers: std::ops::Range<usize>) -> Vec<String> {
+pub(super) async fn fill(peer: &Peer, topic: &str, numbers: std::ops::Range<usize>) -> Vec<String> {
     for number in numbers.clone() {
         let (body, number_text) = (format!("{number:<32768}"), number.to_string());
         let properties = [("TAGS", ["even", "odd"][number % 2]), ("n", &number_text)];
@@ -61,16 +61,16 @@ async fn fill(peer: &Peer, topic: &str, numbers: std::ops::Range<usize>) -> Vec<
     numbers.map(|number| number.to_string()).collect()
 }
 
-fn numbers<'a>(messages: impl IntoIterator<Item = &'a Received>) -> Vec<String> {
+pub(super) fn numbers<'a>(messages: impl IntoIterator<Item = &'a Received>) -> Vec<String> {
     messages.into_iter().map(|message| message.text().trim_end().to_owned()).collect()
 }
 
-async fn pad(group: &RaftGroup) {
+pub(super) async fn pad(group: &RaftGroup) {
     fill(&group.peer(group.leader().await), "Padding", 0..33).await;
 }
 
 /// Completes the current segment, and waits until every running replica has deleted it.
-async fn move_to_tier(group: &RaftGroup) {
+pub(super) async fn move_to_tier(group: &RaftGroup) {
     let end = wait("a status", async || group.status(group.leader().await).await).await.log_end;
     pad(group).await;
     let is_deleted =
@@ -78,17 +78,17 @@ async fn move_to_tier(group: &RaftGroup) {
     wait("the deletion of the uploaded segments", is_deleted).await;
 }
 
-async fn size(peer: &Peer, topic: &str) -> Value {
+pub(super) async fn size(peer: &Peer, topic: &str) -> Value {
     peer.ok(request(RequestCode::GetTopicSizes, &[("topic", topic)])).await.json::<Value>().unwrap()["topics"]
         [0]
     .clone()
 }
 
-async fn metric(group: &RaftGroup, replica: usize, name: &str, labels: &[&str]) -> f64 {
+pub(super) async fn metric(group: &RaftGroup, replica: usize, name: &str, labels: &[&str]) -> f64 {
     sample(&get(group.replicas[replica].http, "/metrics").await.1, name, labels)
 }
 
-async fn pull_all(peer: &Peer, pull: Pull<'_>) -> Vec<Received> {
+pub(super) async fn pull_all(peer: &Peer, pull: Pull<'_>) -> Vec<Received> {
     let (mut offset, mut found, end) = (0, Vec::new(), peer.max_offset("T", 0).await);
     while offset < end {
         let response = peer.pull(&Pull { offset, ..pull }).await;
@@ -100,7 +100,7 @@ async fn pull_all(peer: &Peer, pull: Pull<'_>) -> Vec<Received> {
 }
 
 /// Returns the packs and indexes of the only incarnation.
-fn objects(directory: &Path) -> Vec<PathBuf> {
+pub(super) fn objects(directory: &Path) -> Vec<PathBuf> {
     let incarnations = Disk::real().list(&directory.join("DefaultCluster").join(GROUP)).unwrap();
     let mut objects = Disk::real().list(&incarnations[0].join("data")).unwrap();
     objects.sort();

@@ -10,6 +10,8 @@ use quorate_remote::bucket::{Access, Bucket, Location};
 use serde_json::json;
 
 use super::progress;
+use super::tier_check::{self, TierVerdict};
+use super::tier_pins::BackupPin;
 use crate::client::{RaftTarget, Session};
 use crate::ops::backup::backup;
 use crate::program::Output;
@@ -32,6 +34,8 @@ pub(super) struct Backup {
     /// Broker config file with objectStore* keys [default: $AWS_ACCESS_KEY_ID, $AWS_SECRET_ACCESS_KEY, $AWS_ENDPOINT_URL, $AWS_REGION]
     #[arg(short = 'c', long = "configFile", value_name = "FILE")]
     config: Option<PathBuf>,
+    #[command(flatten)]
+    pin: BackupPin,
 }
 
 impl Backup {
@@ -40,12 +44,14 @@ impl Backup {
         if let (Location::Directory(path), false) = (&self.to, self.verify) {
             Disk::real().make_folder(path).with_context(|| format!("cannot create {}", path.display()))?;
         }
-        let bucket = Bucket::open(&self.to, &Access::of(&*broker_config(self.config.as_deref())?)).await?;
+        let config = broker_config(self.config.as_deref())?;
+        let bucket = Bucket::open(&self.to, &Access::of(&config)).await?;
         if self.verify {
-            return verify(&bucket, group, out).await;
+            return verify(&bucket, group, &config, out).await;
         }
         let progress = |total| Box::new(progress::log(total)) as Box<dyn FnMut(u64) + Send>;
         let done = backup(session, RaftTarget { group, broker }, &bucket, &progress, out).await?;
+        self.pin.create(session, &done.source, &bucket, out).await;
         out.line(format_args!(
             "Copied {} bytes from {}. {bucket} holds {} up to {}.",
             done.copied_bytes, done.source, done.group, done.newest
@@ -54,19 +60,29 @@ impl Backup {
     }
 }
 
-async fn verify(bucket: &Bucket, group: Option<&str>, out: &mut Output<'_>) -> Result<()> {
+async fn verify(
+    bucket: &Bucket,
+    group: Option<&str>,
+    config: &BrokerConfig,
+    out: &mut Output<'_>,
+) -> Result<()> {
     let mut results = Vec::new();
     for history in History::all(bucket, group).await? {
         let verified = history.verify(&mut progress::log(history.bytes())).await;
         let History { group, incarnation, .. } = &history;
         let (is_intact, newest) = (out.or_problem(verified).is_some(), history.newest());
+        let tier = match newest.filter(|_| is_intact) {
+            Some(newest) => tier_check::check((&history, newest.index), config, None, out).await,
+            None => TierVerdict::NotChecked,
+        };
+        let is_intact = is_intact && tier != TierVerdict::Damaged;
         if let Some(newest) = newest.filter(|_| is_intact) {
             out.line(format_args!(
                 "{group}, incarnation {incarnation}: {} bytes are intact, up to {newest}.",
                 history.bytes()
             ))?;
         }
-        results.push(json!({ "group": group, "incarnation": incarnation, "intact": is_intact, "bytes": history.bytes(), "newest": newest }));
+        results.push(json!({ "group": group, "incarnation": incarnation, "intact": is_intact, "bytes": history.bytes(), "newest": newest, "tier": tier }));
     }
     out.json(&results)
 }

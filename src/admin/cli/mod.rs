@@ -53,6 +53,8 @@ mod sync;
 mod table;
 #[cfg(test)]
 mod tests;
+mod tier_check;
+mod tier_pins;
 mod time;
 mod topic;
 mod trace;

@@ -9,7 +9,7 @@ use super::{
     acl, allocate, backup, broker, claim, cleanup, cluster, cold_data, completion, connection,
     consumer_status, dead_letters, drain, export, group, group_config, ha, health, history, leaders,
     maintenance, message, namesrv, offset, order_conf, print, producer, query_cq, quota, raft, send,
-    send_latency, standby, stats, sync, topic, trace, upgrade, user,
+    send_latency, standby, stats, sync, tier_pins, topic, trace, upgrade, user,
 };
 use crate::client::Session;
 use crate::program::Output;
@@ -94,6 +94,10 @@ commands! {
     "Backup and recovery commands" {
         /// Copy the log of a running Raft group to a directory or a bucket, or verify such a copy
         backup => backup::Backup::run,
+        /// List the pins that keep objects of a group's tier for backups and restored groups
+        listTierPins => tier_pins::ListTierPins::run,
+        /// Delete such a pin before it expires
+        deleteTierPin => tier_pins::DeleteTierPin::run,
         /// Create a store from a backup or an archive, as of any point in it
         restore => restore::RestoreStore::run,
         /// Move a Raft group to its standbys, or start a new group from one replica after a disaster

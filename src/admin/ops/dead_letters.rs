@@ -5,7 +5,7 @@
 //! The first copy is the only record of the redelivery, and it is found through
 //! the message index. It follows the dead letter in the CommitLog and therefore never expires first, so an
 //! interrupted or repeated run needs no state of its own. A send ID covers attempts that are still in flight.
-//! The index does not cover the tier, so a broker with a tier also records the redelivery itself.
+//! In a tier the copy can expire first and is slow to find, so a broker with a tier also records the redelivery itself.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use quorate_base::model::{Group, Topic, system_topic};
 use quorate_protocol::remoting::body::{BrokerData, Redelivered};
 use quorate_protocol::remoting::header::idempotence::SEND_ID;
 use quorate_protocol::remoting::header::{
-    ConsumerSendMsgBackRequestHeader, GetRedeliveredRequestHeader, ViewMessageRequestHeader,
+    ConsumerSendMsgBackRequestHeader, GetRedeliveredRequestHeader, LOCAL_ONLY, ViewMessageRequestHeader,
 };
 use quorate_protocol::remoting::{Command, RequestCode, ResponseCode};
 use serde::Serialize;
@@ -315,11 +315,22 @@ pub(crate) async fn has_copy(
     }
 }
 
-/// Returns the newest messages of a topic with this unique ID.
+/// Returns the newest local messages of a topic with this unique ID.
 async fn by_key(session: &Session, brokers: &BrokerData, topic: &Topic, id: &str) -> Result<Vec<Stored>> {
+    query(session, brokers, topic, id, true).await
+}
+
+async fn query(
+    session: &Session,
+    brokers: &BrokerData,
+    topic: &Topic,
+    id: &str,
+    is_local: bool,
+) -> Result<Vec<Stored>> {
     let query =
         Query { topic, route_of: topic, key: id, unique: true, max: QUERY_MAX, from: 0, to: i64::MAX };
-    match session.ask_group(brokers, &query.request(None)).await {
+    match session.ask_group(brokers, &query.request(None).with_field(LOCAL_ONLY, is_local.to_string())).await
+    {
         Ok((_, response)) => {
             let mut messages = Stored::decode_all(&response.body.to_bytes())?;
             messages.retain(|message| message.msg_id == id && message.topic == topic.as_str());
@@ -415,7 +426,8 @@ async fn by_ids(
 ) -> Result<Vec<Stored>> {
     let mut found = Vec::new();
     for id in ids {
-        let mut letters = by_key(session, brokers, topic, id).await?;
+        let searched = query(session, brokers, topic, id, false).await;
+        let mut letters = searched.as_ref().cloned().unwrap_or_default();
         // A unique ID can look like an offset message ID, so a rejected position is no error.
         let position = OffsetMessageId::parse(id).and_then(|id| i64::try_from(id.offset.0).ok());
         if let Some(offset) = position.filter(|_| letters.is_empty()) {
@@ -423,6 +435,9 @@ async fn by_ids(
             let request = Command::request(RequestCode::ViewMessageById).with_header(&header);
             let (_, response) = session.call_group(brokers, &request, CALL_TIMEOUT).await?;
             letters = Stored::decode_all(&response.body.to_bytes()).unwrap_or_default();
+        }
+        if letters.is_empty() {
+            searched?;
         }
         found.extend(
             letters.into_iter().filter(|letter| letter.topic == topic.as_str() && has_id(letter, id)),

@@ -2,14 +2,20 @@
 //!
 //! Otherwise the only record of a redelivery is its copy in the message index, which covers the local log alone.
 
-use quorate_base::message::Record;
-use quorate_base::model::{FeatureLevel, Topic};
+use std::ops::Range;
+use std::sync::Arc;
+
+use quorate_base::message::{Record, key};
+use quorate_base::model::{FeatureLevel, Group, QueueId, QueueOffset, Topic};
 use quorate_protocol::remoting::body::Redelivered;
 use quorate_protocol::remoting::header::GetRedeliveredRequestHeader;
 
 use crate::context::history_change::Guarded;
-use crate::context::{Context, tombstones};
+use crate::context::{Context, blocking, tombstones};
 use crate::error::Error;
+
+/// The only queue of a dead-letter topic.
+const QUEUE: QueueId = QueueId(0);
 
 fn is_recorded(context: &Context, topic: &Topic) -> bool {
     context.may_write(FeatureLevel::V3)
@@ -24,6 +30,53 @@ pub(super) async fn record(context: &Context, letter: &Record<'_>) -> Result<(),
         guarded.change.redelivered.insert(topic, letter.queue_offset.0);
     }
     guarded.commit(context).await
+}
+
+/// Records the redeliveries of the dead letters in a part of the local log that only the message index knows. They precede the tier,
+/// or their leader failed after it had stored the copy.
+pub(crate) async fn record_from_index(context: &Arc<Context>, positions: Range<u64>) -> Result<(), Error> {
+    for group in context.metadata.groups().all() {
+        let (group, mut guarded) = (group.group_name.clone(), Guarded::default());
+        let topic = Topic::dlq_of(&group);
+        if context.store().queues().get(&topic, QUEUE).is_none() {
+            continue;
+        }
+        guarded.watch(context, &topic);
+        let (reader, positions) = (Arc::clone(context), positions.clone());
+        for offset in blocking(move || unrecorded(&reader, &group, &positions)).await? {
+            guarded.change.redelivered.insert(topic.clone(), offset);
+            guarded.clone().commit(context).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Blocks on the disk.
+fn unrecorded(context: &Context, group: &Group, positions: &Range<u64>) -> Result<Vec<u64>, Error> {
+    let (topic, retry, table) =
+        (Topic::dlq_of(group), Topic::retry_of(group), context.metadata.history().view());
+    let Some(queue) = context.store().queues().get(&topic, QUEUE) else { return Ok(Vec::new()) };
+    let is_recorded = |offset| table.topics.get(&topic).is_some_and(|history| history.is_redelivered(offset));
+    let mut offsets = Vec::new();
+    for offset in
+        context.store().offsets_between(&queue, QUEUE, positions)?.filter(|offset| !is_recorded(*offset))
+    {
+        let Some(bytes) = context.own_record(&topic, QUEUE, QueueOffset(offset))? else { continue };
+        let letter = Record::decode(&bytes).map_err(|error| Error::System(error.to_string()))?;
+        let [Some(id), origin] = letter.properties().get_all([key::UNIQ_KEY, key::ORIGIN_MESSAGE_ID]) else {
+            continue;
+        };
+        let is_copy = |copy: Record<'_>| {
+            copy.physical_offset > letter.physical_offset
+                && copy.reconsume_times > letter.reconsume_times
+                && (origin.is_none() || copy.properties().get(key::ORIGIN_MESSAGE_ID) == origin)
+        };
+        if context.with_unique_key(&retry, id, 0)?.iter().any(|copy| Record::decode(copy).is_ok_and(is_copy))
+        {
+            offsets.push(offset);
+        }
+    }
+    Ok(offsets)
 }
 
 pub(crate) fn get(

@@ -11,7 +11,7 @@ use super::handles::Context;
 use crate::error::Error;
 
 /// A change whose offsets must not reach a topic that was deleted and recreated while they were computed.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct Guarded {
     pub(crate) change: HistoryChange,
     /// A queue of each topic. A recreated topic has other queues.

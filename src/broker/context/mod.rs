@@ -9,6 +9,7 @@ mod groups;
 pub(crate) mod ha;
 mod handles;
 pub(crate) mod history_change;
+pub(crate) mod kept_forks;
 pub(crate) mod limits;
 pub(crate) mod lite_topics;
 pub(crate) mod ownership;

@@ -12,7 +12,7 @@ use quorate_base::message::Record;
 use quorate_base::model::shares::Holder;
 use quorate_base::model::{PhysicalOffset, QueueId, QueueOffset, Topic};
 use quorate_metadata::history::HistoryTable;
-use quorate_remote::tier::{self, Fetched, Operation, Tier};
+use quorate_remote::tier::{self, Fetched, KeyQuery, Operation, Tier};
 use quorate_store::{Boundary, Read, ReadLimits, ReadStatus};
 use tokio::runtime::Handle;
 use tokio::time::timeout;
@@ -23,6 +23,8 @@ use crate::error::Error;
 
 /// How long a report waits for the time of a tiered message.
 const ESTIMATE_WAIT: Duration = Duration::from_secs(1);
+/// How long a query by key searches the tier. `mqadmin` waits for 5 s.
+const QUERY_WAIT: Duration = Duration::from_secs(4);
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct QueueRead<'a> {
@@ -163,6 +165,23 @@ impl Context {
         Box::pin(tier.record_at(&table, position)).await.map_err(|error| unavailable(tier, &error))
     }
 
+    /// Adds older messages with a key from the tier. An incomplete search is an error only if `found` stays empty.
+    pub(crate) async fn query_tier(&self, query: &KeyQuery<'_>, found: &mut Vec<Bytes>) -> Result<(), Error> {
+        let table =
+            self.tiered(query.topic).filter(|table| table.topics[query.topic].tiered().start < query.below);
+        let Some(table) = table else { return Ok(()) };
+        let search = async {
+            let tier = self.configured_tier()?;
+            tier.query(&table, query, found).await.map_err(|error| unavailable(tier, &error))
+        };
+        let result = timeout(QUERY_WAIT, search).await.unwrap_or_else(|_| {
+            Err(Error::Unavailable(format!(
+                "the search of the tier did not complete within {QUERY_WAIT:?}; query a shorter time range"
+            )))
+        });
+        if found.is_empty() { result } else { Ok(()) }
+    }
+
     /// Returns the offset that belongs to a store time.
     pub(crate) async fn offset_by_time(
         &self,
@@ -237,7 +256,7 @@ impl Context {
             .map_err(|error| unavailable(tier, &error))
     }
 
-    fn configured_tier(&self) -> Result<&Tier, Error> {
+    pub(crate) fn configured_tier(&self) -> Result<&Tier, Error> {
         self.tier.as_ref().ok_or_else(|| {
             Error::Unavailable("the messages are in the tier, but this replica has neither objectStoreBucket nor tieredStoreFilePath".into())
         })

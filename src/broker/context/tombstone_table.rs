@@ -5,8 +5,9 @@ use std::fmt::Write;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::{Arc, Mutex};
 
-use quorate_base::message::{Record, key};
+use quorate_base::message::{Message, Record, encode_record, key, patch_record};
 use quorate_base::model::{Group, PhysicalOffset, QueueId, QueueOffset, Topic, system_topic};
+use quorate_metadata::history::{ForkRecord, KeptForks};
 use quorate_store::RestorePoint;
 use tokio::sync::{RwLock, RwLockReadGuard};
 
@@ -106,7 +107,7 @@ impl Tombstone {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Confirmation {
     /// Its queue offset.
-    number: u64,
+    pub(super) number: u64,
     pub(super) seen: u64,
 }
 
@@ -117,7 +118,7 @@ pub(super) fn reader_hash(reader: &(Group, Topic, QueueId), client_id: Option<&s
     hasher.finish()
 }
 
-/// The tombstones of the retained log, and the deletion in progress.
+/// The tombstones of the retained log and of the tier, and the deletion in progress.
 #[derive(Debug)]
 pub(crate) struct Deletions {
     pub(super) topic: Topic,
@@ -138,6 +139,8 @@ pub(super) struct Loaded {
     /// The part of the queue that the tables reflect.
     min: QueueOffset,
     pub(super) next: QueueOffset,
+    /// The end and the count of the kept records that they reflect.
+    kept: (u64, usize),
 }
 
 impl Loaded {
@@ -170,16 +173,37 @@ impl Loaded {
         }
     }
 
-    /// Forgets the records that retention has deleted.
-    pub(super) fn start_at(&mut self, min: QueueOffset) {
-        if self.min < min {
-            self.by_topic.retain(|_, tombstone| tombstone.number >= min.0);
-            self.light_queues.retain(|_, tombstone| tombstone.number >= min.0);
-            self.restores.retain(|(number, _)| *number >= min.0);
-            self.confirmations.retain(|_, confirmation| confirmation.number >= min.0);
-            self.min = min;
+    /// Makes the tables reflect only the `kept` records below the start of the queue.
+    pub(super) fn start_at(&mut self, min: QueueOffset, kept: &KeptForks) {
+        let version = (kept.end, kept.records.len());
+        if (self.min, self.kept) == (min, version) {
+            return;
         }
-        self.next = self.next.max(min);
+        if kept.records.range(self.kept.0..).next().is_some_and(|(number, _)| *number < self.min.0) {
+            // This replica deleted a record before it received the copy.
+            *self = Self::default();
+        }
+        let is_retained = |number: u64| number >= min.0 || kept.records.contains_key(&number);
+        self.by_topic.retain(|_, tombstone| is_retained(tombstone.number));
+        self.light_queues.retain(|_, tombstone| is_retained(tombstone.number));
+        self.restores.retain(|(number, _)| is_retained(*number));
+        self.confirmations.retain(|_, confirmation| is_retained(confirmation.number));
+        for (number, record) in kept.records.range(self.next.min(min).0..min.0) {
+            self.add_kept(*number, record);
+        }
+        (self.min, self.next, self.kept) = (min, self.next.max(min), version);
+    }
+
+    fn add_kept(&mut self, number: u64, ForkRecord { position, born_ms, properties, body }: &ForkRecord) {
+        let message = Message {
+            born_timestamp: *born_ms,
+            ..Message::plain(system_topic::TOMBSTONES, 0, body, properties)
+        };
+        let mut bytes = Vec::new();
+        if encode_record(&message, &mut bytes).is_ok() {
+            patch_record(&mut bytes, QueueOffset(number), PhysicalOffset(*position), *born_ms);
+            Record::decode(&bytes).iter().for_each(|record| self.add(record));
+        }
     }
 
     /// Returns the newest deletion of a topic or a light queue.
@@ -203,5 +227,34 @@ impl Deletions {
     /// Waits for the deletion in progress. The guard must be held while a topic is created.
     pub(crate) async fn creating(&self) -> RwLockReadGuard<'_, ()> {
         self.gate.read().await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_kept_tombstone_applies_whenever_its_copy_arrives_and_until_it_expires() {
+        let record = ForkRecord {
+            position: 70,
+            born_ms: 5,
+            properties: "REAL_TOPIC\u{1}T\u{2}".into(),
+            body: "ends:0=9,\n".into(),
+        };
+        let (kept, topic) = (KeptForks { records: [(3, record)].into(), end: 4 }, Topic::new("T"));
+        for is_late in [false, true] {
+            let mut loaded = Loaded::default();
+            if is_late {
+                loaded.start_at(QueueOffset(4), &KeptForks::default());
+            }
+            loaded.start_at(QueueOffset(4), &kept);
+            loaded.start_at(QueueOffset(6), &kept);
+            let tombstone = loaded.last_deletion(&topic).unwrap();
+            assert_eq!((tombstone.number, tombstone.position.0, tombstone.deleted_ms), (3, 70, 5));
+            assert_eq!(tombstone.reach(&Group::new("G"), QueueId(0)), QueueOffset(9));
+            loaded.start_at(QueueOffset(6), &KeptForks { end: 4, ..KeptForks::default() });
+            assert!(loaded.last_deletion(&topic).is_none());
+        }
     }
 }

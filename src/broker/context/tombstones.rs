@@ -2,7 +2,7 @@
 //!
 //! Whatever refers to a topic from before its newest tombstone belongs to the deleted topic. Because the tombstone is a message, it
 //! needs no format of its own: replication, snapshots and `promoteToRaft` keep its order relative to all other records, and retention
-//! deletes it only after everything that it voids.
+//! deletes it only after everything that it voids. With a tier, `kept_forks.rs` keeps it for longer.
 //!
 //! The property `REAL_TOPIC` names the topic. The body says what consumers may remember of it. The records of `forks.rs` share the
 //! system topic, and lack that property.
@@ -22,10 +22,10 @@ pub(crate) use super::tombstone_table::Tombstone;
 use super::tombstone_table::{LIGHT_QUEUE, Loaded, Remains};
 use crate::error::Error;
 
-const QUEUE: QueueId = QueueId(0);
+pub(super) const QUEUE: QueueId = QueueId(0);
 /// Tombstones and bytes of one read.
-const READ_COUNT: usize = 256;
-const READ_BYTES: u64 = 1 << 20;
+pub(super) const READ_COUNT: usize = 256;
+pub(super) const READ_BYTES: u64 = 1 << 20;
 /// The size of a tombstone's body from which on further consumer offsets are omitted.
 const BODY_BYTES_MAX: u64 = 256 << 10;
 /// How often a topic is deleted at most if writes that were in flight keep recreating its queues.
@@ -64,7 +64,7 @@ pub(super) fn refreshed(context: &Context) -> Option<MutexGuard<'_, Loaded>> {
         // A slave has truncated its log.
         *loaded = Loaded::default();
     }
-    loaded.start_at(min);
+    loaded.start_at(min, &context.metadata.history().view().forks);
     while loaded.next < max {
         let limits = ReadLimits::same(READ_COUNT, READ_BYTES);
         // The store reports a corrupt record, and the next lookup retries. Until then that deletion voids nothing.

@@ -15,7 +15,7 @@ use super::clock::agreed_now_ms;
 use super::uploads::folder;
 use crate::consume::pop::Pop;
 use crate::context::history_change::Guarded;
-use crate::context::{Context, blocking};
+use crate::context::{Context, blocking, kept_forks};
 
 /// The longest wait for the first round of a leadership, and for the round after a failure.
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
@@ -28,10 +28,7 @@ pub(crate) async fn run(context: &Context, pop: &Arc<Pop>, replicas: &Client) {
     let (mut wait_max, mut swept_at) = (RETRY_INTERVAL, None::<Instant>);
     let interval = || Duration::from_millis(context.config().tiered_store_delete_file_interval);
     loop {
-        let idle_since = Instant::now();
-        while idle_since.elapsed() < interval().min(wait_max) {
-            tokio::time::sleep(interval().min(CONFIG_POLL_INTERVAL)).await;
-        }
+        pause(context, wait_max).await;
         if context.metadata.history().view().end == 0 {
             continue;
         }
@@ -54,6 +51,15 @@ pub(crate) async fn run(context: &Context, pop: &Arc<Pop>, replicas: &Client) {
     }
 }
 
+/// Waits for `tieredStoreDeleteFileInterval`, or for `wait_max` if that is shorter.
+pub(super) async fn pause(context: &Context, wait_max: Duration) {
+    let interval = || Duration::from_millis(context.config().tiered_store_delete_file_interval);
+    let idle_since = Instant::now();
+    while idle_since.elapsed() < interval().min(wait_max) {
+        tokio::time::sleep(interval().min(CONFIG_POLL_INTERVAL)).await;
+    }
+}
+
 async fn release(context: &Context, tier: &Tier, pop: &Arc<Pop>, replicas: &Client) -> Result<()> {
     let now_ms = agreed_now_ms(context, replicas).await.context("a majority has not reported its clocks")?;
     let (mut guarded, mut result) = (Guarded::default(), Ok(()));
@@ -62,6 +68,7 @@ async fn release(context: &Context, tier: &Tier, pop: &Arc<Pop>, replicas: &Clie
         // A topic with a damaged index must not stop the others.
         result = result.and(plan(context, tier, pop, (topic, now_ms), &mut guarded).await);
     }
+    guarded.change.expired_forks = kept_forks::expired(context, now_ms);
     guarded.commit(context).await?;
     result
 }
@@ -76,9 +83,9 @@ async fn plan(
     guarded.watch(context, topic);
     let Some(config) = context.metadata.topics().get(topic) else { return Ok(()) };
     let reserved_ms = i64::try_from(reserve_time(&config, &context.config()).as_millis()).unwrap_or(i64::MAX);
-    let (table, local_start) = (context.metadata.history().view(), context.store().log().min().0);
+    let table = context.metadata.history().view();
     let Some((release, starts)) =
-        tier.expired(&table, topic, now_ms.saturating_sub(reserved_ms), local_start).await?
+        tier.expired(&table, topic, now_ms.saturating_sub(reserved_ms), context.store()).await?
     else {
         return Ok(());
     };
@@ -103,7 +110,7 @@ async fn sweep(context: &Context, tier: &Tier) -> Result<()> {
 }
 
 /// Every restorable point of the archive needs its objects. `None` if the archive never expires.
-fn deletion_delay(config: &BrokerConfig) -> Option<Duration> {
+pub(super) fn deletion_delay(config: &BrokerConfig) -> Option<Duration> {
     let delay = Duration::from_millis(config.tiered_store_delete_file_delay);
     match config.archive_reserved_time {
         _ if config.archive_url.is_empty() => Some(delay),

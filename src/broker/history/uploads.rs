@@ -1,4 +1,4 @@
-//! The leader's uploads to the tier, and the hold that keeps each segment until its upload is committed.
+//! The leader's uploads to the tier, and the hold that keeps each segment until its upload is committed and verified.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,18 +6,19 @@ use std::time::Duration;
 
 use anyhow::Result;
 use quorate_base::env::tick;
-use quorate_base::model::{FeatureLevel, PhysicalOffset, TierLevel};
+use quorate_base::model::{FeatureLevel, PhysicalOffset, TierLevel, Topic};
 use quorate_protocol::remoting::Client;
 use quorate_protocol::remoting::body::TierStatus;
 use quorate_remote::tier::{Operation, Uploader, reserve_time};
 
 use super::clock::agreed_now_ms;
 use super::starts::has_history;
-use crate::context::Context;
+use crate::consume::redelivered;
 use crate::context::history_change::Guarded;
+use crate::context::{Context, kept_forks};
 
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
-const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(200);
+pub(super) const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Returns the position from which the log must stay, because the tier lacks it.
 ///
@@ -28,14 +29,21 @@ fn hold(context: &Context) -> Option<PhysicalOffset> {
 
 /// Like [`hold`], but it also keeps what the archive lacks while the disks have room. A tier can release a segment within seconds,
 /// so any delay of the archive would otherwise leave a gap in it.
-pub(crate) fn hold_with_archive(context: &Context) -> Option<PhysicalOffset> {
+pub(super) fn copied_below(context: &Context) -> Option<PhysicalOffset> {
     let tiered = hold(context)?;
     let archiver = context.archiver.as_ref().filter(|_| !context.store().is_under_disk_pressure());
     Some(archiver.map_or(tiered, |archiver| tiered.min(archiver.archived_below())))
 }
 
+/// Returns the position below which retention may delete: the log is copied, and `checks.rs` has just verified the copy.
+pub(crate) fn verified_below(context: &Context) -> Option<PhysicalOffset> {
+    let (start, segment_bytes) = (context.store().log().min().0, context.store().config().segment_bytes);
+    let verified = context.tier.as_ref().map_or(start, |tier| tier.first_unverified(start, segment_bytes));
+    Some(copied_below(context)?.min(PhysicalOffset(verified)))
+}
+
 /// Returns whether this broker uploads while it leads.
-fn is_enabled(context: &Context) -> bool {
+pub(super) fn is_enabled(context: &Context) -> bool {
     context.tier.is_some() && context.config().has_tier() && context.may_write(FeatureLevel::V3)
 }
 
@@ -65,6 +73,7 @@ pub(crate) fn status(context: &Context) -> Option<TierStatus> {
         upload_error,
         read_error: error(Operation::Read),
         expire_error: error(Operation::Expire),
+        check_error: error(Operation::Verify).or_else(|| error(Operation::Check)),
     })
 }
 
@@ -76,7 +85,7 @@ pub(super) fn folder(context: &Context) -> Option<String> {
 }
 
 /// Uploads segments until the future is dropped, which must happen when the leadership ends.
-pub(crate) async fn run(context: &Context, replicas: &Client, term: u64) {
+pub(crate) async fn run(context: &Arc<Context>, replicas: &Client, term: u64) {
     let Some(tier) = &context.tier else { return };
     let mut uploader = Uploader::new(tier, Arc::clone(context.store()), term);
     loop {
@@ -98,23 +107,34 @@ pub(crate) async fn run(context: &Context, replicas: &Client, term: u64) {
 }
 
 async fn upload(
-    context: &Context,
+    context: &Arc<Context>,
     replicas: &Client,
     uploader: &mut Uploader<'_>,
     folder: String,
 ) -> Result<()> {
+    keep_facts(context, Uploader::pending(context.store(), &context.metadata.history().view()).start).await?;
     // The time only limits timestamps from the future, so an upload does not wait for the followers' clocks.
     let now_ms = agreed_now_ms(context, replicas).await.unwrap_or_else(|| context.delivery_now_ms());
-    let (config, mut guarded, mut classes) = (context.config(), Guarded::default(), BTreeMap::new());
-    for topic in context.metadata.topics().all().iter().filter(|topic| has_history(&topic.topic_name)) {
-        guarded.watch(context, &topic.topic_name);
-        // Times within a factor of two share a class, which bounds the number of packs.
-        classes.insert(
-            topic.topic_name.clone(),
-            reserve_time(topic, &config).as_secs().checked_ilog2().map_or(0, u64::from),
-        );
-    }
+    let (mut guarded, classes) = (Guarded::default(), classes(context));
+    classes.keys().for_each(|topic| guarded.watch(context, topic));
+    uploader.indexes_keys = context.may_write(FeatureLevel::V4) && context.config().message_index_enable;
     guarded.change.upload =
         Some(uploader.upload(folder, context.metadata.history().view(), classes, now_ms).await?);
     Ok(guarded.commit(context).await?)
+}
+
+/// Returns the retention class of each topic that belongs in the tier.
+pub(super) fn classes(context: &Context) -> BTreeMap<Topic, u64> {
+    let (config, topics) = (context.config(), context.metadata.topics().all());
+    let tiered = topics.iter().filter(|topic| has_history(&topic.topic_name));
+    // Times within a factor of two share a class, which bounds the number of packs.
+    let class = |time: Duration| time.as_secs().checked_ilog2().map_or(0, u64::from);
+    tiered.map(|topic| (topic.topic_name.clone(), class(reserve_time(topic, &config)))).collect()
+}
+
+/// Commits what only the local log knows about the messages of a segment, and what must last as long as they do.
+pub(super) async fn keep_facts(context: &Arc<Context>, position: u64) -> Result<()> {
+    let end = position + context.store().config().segment_bytes;
+    kept_forks::keep_below(context, end).await?;
+    Ok(redelivered::record_from_index(context, position..end).await?)
 }

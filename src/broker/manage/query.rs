@@ -6,11 +6,12 @@ use bytes::Bytes;
 use quorate_base::message::{Record, key};
 use quorate_base::model::PhysicalOffset;
 use quorate_protocol::remoting::header::{QueryMessageRequestHeader, QueryMessageResponseHeader};
+use quorate_remote::tier::KeyQuery;
 use quorate_store::IndexQuery;
 
 use super::admin::Admin;
-use crate::context::blocking;
 use crate::context::requester::RecordPermission;
+use crate::context::{Context, blocking};
 use crate::error::Error;
 
 /// The maximum total size of the records in one response.
@@ -22,44 +23,75 @@ pub(crate) async fn by_key(
     admin: Arc<Admin>,
     header: QueryMessageRequestHeader,
     unique: bool,
+    is_local: bool,
 ) -> Result<(QueryMessageResponseHeader, Vec<Bytes>), Error> {
     let config = admin.context.config();
     // A query by unique key ignores the client's limit.
     let wanted =
         if unique { config.default_query_max_num } else { u32::try_from(header.max_num).unwrap_or(0) };
     let count_max = wanted.min(config.default_query_max_num.max(64)) as usize;
-    blocking(move || {
-        let store = admin.context.store();
-        let by_tag = header.index_type.as_deref() == Some("T");
-        let index_key = if by_tag { format!("T#{}", header.key) } else { header.key.clone() };
-        let positions = store.index().query(&IndexQuery {
+    let by_tag = header.index_type.as_deref() == Some("T");
+    let (context, local_query) = (Arc::clone(&admin.context), header.clone());
+    let (indexed, mut records) = blocking(move || in_log(&context, &local_query, by_tag, count_max)).await?;
+    let is_complete = records.len() >= count_max || (unique && !records.is_empty());
+    if config.message_index_enable && !is_local && !is_complete {
+        // After the local search, so that a segment that is deleted meanwhile is neither missed nor searched twice.
+        let positions = records.iter().filter_map(|bytes| Some(Record::decode(bytes).ok()?.physical_offset));
+        let below = positions.fold(admin.context.store().log().min(), PhysicalOffset::min).0;
+        let query = KeyQuery {
             topic: &header.topic,
-            key: &index_key,
+            key: &header.key,
+            is_tag: by_tag,
+            times: header.begin_timestamp..=header.end_timestamp,
+            below,
+            is_unique: unique,
             count_max,
-            begin_timestamp: header.begin_timestamp,
-            end_timestamp: header.end_timestamp,
-        })?;
-        let mut records: Vec<Bytes> = Vec::new();
-        let mut bytes = 0;
-        for position in positions {
-            let Some(found) = store.record_at(position)? else { continue };
-            let matches = Record::decode(&found).is_ok_and(|record| has_key(&record, &header, by_tag))
-                && !admin.context.is_purged(&found);
-            if matches && (records.is_empty() || bytes + found.len() <= RESPONSE_BYTES_MAX) {
-                bytes += found.len();
-                records.push(found);
-            }
-        }
-        // The index returns the newest first, so the size limit drops the oldest.
-        records.reverse();
-        let (timestamp, position) = store.index().newest();
-        let indexed = QueryMessageResponseHeader {
-            index_last_update_timestamp: timestamp,
-            index_last_update_phyoffset: i64::try_from(position.0).unwrap_or(i64::MAX),
+            bytes_max: RESPONSE_BYTES_MAX,
+            has_key: &|record| has_key(record, &header, by_tag),
         };
-        Ok((indexed, records))
-    })
-    .await
+        // Boxed because the future is large.
+        Box::pin(admin.context.query_tier(&query, &mut records)).await?;
+        if records.len() > 1 && records.iter().map(Bytes::len).sum::<usize>() > RESPONSE_BYTES_MAX {
+            records.pop();
+        }
+    }
+    records.reverse();
+    Ok((indexed, records))
+}
+
+/// Returns the newest records first, so the limits drop the oldest. Blocks on the disk.
+fn in_log(
+    context: &Context,
+    header: &QueryMessageRequestHeader,
+    by_tag: bool,
+    count_max: usize,
+) -> Result<(QueryMessageResponseHeader, Vec<Bytes>), Error> {
+    let store = context.store();
+    let index_key = if by_tag { format!("T#{}", header.key) } else { header.key.clone() };
+    let positions = store.index().query(&IndexQuery {
+        topic: &header.topic,
+        key: &index_key,
+        count_max,
+        begin_timestamp: header.begin_timestamp,
+        end_timestamp: header.end_timestamp,
+    })?;
+    let mut records: Vec<Bytes> = Vec::new();
+    let mut bytes = 0;
+    for position in positions {
+        let Some(found) = store.record_at(position)? else { continue };
+        let matches = Record::decode(&found).is_ok_and(|record| has_key(&record, header, by_tag))
+            && !context.is_purged(&found);
+        if matches && (records.is_empty() || bytes + found.len() <= RESPONSE_BYTES_MAX) {
+            bytes += found.len();
+            records.push(found);
+        }
+    }
+    let (timestamp, position) = store.index().newest();
+    let indexed = QueryMessageResponseHeader {
+        index_last_update_timestamp: timestamp,
+        index_last_update_phyoffset: i64::try_from(position.0).unwrap_or(i64::MAX),
+    };
+    Ok((indexed, records))
 }
 
 /// The index stores only hashes, so a match must be confirmed against the record.

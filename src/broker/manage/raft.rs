@@ -47,6 +47,7 @@ pub(crate) fn status(context: &Context, busy: Option<&str>) -> Result<RaftStatus
         archive_lag_ms: archive.as_ref().map(|archive| archive.lag_ms),
         archived_index: archive.as_ref().and_then(|archive| archive.index),
         archive_error: archive.and_then(|archive| archive.error),
+        tier_damage: crate::history::checks::damage(context).map(|damage| damage.to_string()),
         busy: busy.map(str::to_owned),
         committed_index: status.committed_index.0,
         feature_level: Some(context.metadata.feature_level().0),

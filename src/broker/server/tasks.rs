@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join3;
+use futures_util::future::join4;
 use quorate_auth::changes;
 use quorate_base::env::{Reload, reload_on_hangup, spawn, spawn_blocking};
 use quorate_base::error;
@@ -18,7 +18,7 @@ use crate::cluster::{ownership, subscribers};
 use crate::consume::pop;
 use crate::context::Context;
 use crate::deferred::{delay, pending, timer, transaction};
-use crate::history::{expiry, starts, uploads};
+use crate::history::{checks, expiry, starts, uploads};
 use crate::manage::users::UserAdmin;
 use crate::manage::{settings, system_topics};
 use crate::state::Broker;
@@ -65,7 +65,7 @@ pub(super) fn spawn_tasks(broker: &Arc<Broker>, stopping: &watch::Receiver<bool>
                 pending::hold::run(
                     Arc::clone(&broker.deferred),
                     popped(&broker),
-                    uploads::hold_with_archive,
+                    uploads::verified_below,
                     stop,
                 )
             }
@@ -105,9 +105,10 @@ pub(super) fn spawn_tasks(broker: &Arc<Broker>, stopping: &watch::Receiver<bool>
 
 async fn keep_history(broker: Arc<Broker>, permit: LeaderPermit, mut stop: watch::Receiver<bool>) {
     let (context, replicas) = (&broker.context, &broker.relay.replicas);
-    let services = join3(
+    let services = join4(
         starts::retain(context, replicas),
         uploads::run(context, replicas, permit.term().0),
+        checks::run(context, permit.term().0),
         expiry::run(context, &broker.pop, replicas),
     );
     tokio::select! {

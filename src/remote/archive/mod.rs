@@ -13,6 +13,7 @@ mod history;
 mod label;
 mod restore;
 mod tail;
+mod tier_state;
 mod upload;
 
 pub use self::continuous::{ArchiveSettings, ArchiveStatus, Archiver};
@@ -21,4 +22,5 @@ pub use self::history::{History, Point, Until};
 pub use self::label::write_label;
 pub use self::restore::Restore;
 pub use self::tail::ArchiveTail;
+pub use self::tier_state::TierState;
 pub use self::upload::{Resume, Source, Upload};

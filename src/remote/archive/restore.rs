@@ -54,6 +54,7 @@ impl<'a> Restore<'a> {
                 restoration.append(entries.into_iter().map(|entry| entry.bytes).collect()).await?;
                 progress(read);
             }
+            restoration.complete_with(self.history.late_uploads(self.last).await?);
             restoration.finish().await?;
             Ok(point)
         })

@@ -20,8 +20,8 @@ const PENDING_MAX: usize = 256;
 /// Read-ahead pauses for this long after the cache has dropped an entry that nobody had read.
 const THRASHING_PAUSE: Duration = Duration::from_secs(5);
 
-/// The position of a segment, and the number of a block in it.
-pub(super) type Key = (u64, u32);
+/// The position of a segment, the generation of its upload, and the number of a block in it.
+pub(super) type Key = (u64, (u64, u32), u32);
 
 pub(super) struct Cache<V> {
     bytes_max: usize,

@@ -4,11 +4,17 @@
 //! the broker commits the changes that it returns. docs/design/tier.md has the format and the reasons.
 
 mod cache;
+mod check;
+mod damage;
+mod directory;
 mod error;
 mod expiry;
 mod format;
+mod keys;
+mod needs;
 mod objects;
 mod pack;
+mod pins;
 mod read;
 mod search;
 mod segments;
@@ -19,8 +25,11 @@ mod sweep;
 mod tests;
 mod upload;
 
+pub use damage::DamageReport;
 pub use error::Error;
+pub use keys::KeyQuery;
 pub use objects::Request;
+pub use pins::{PIN_HOURS, Pin, StoredPin};
 pub use read::Fetched;
 pub use settings::{TierSettings, reserve_time};
 pub use state::{Operation, Tier};

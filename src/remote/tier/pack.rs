@@ -11,13 +11,17 @@ use quorate_base::message::{Record, key, tags_code};
 use quorate_base::model::{QueueId, QueueOffset, Topic};
 use quorate_store::{ReadLimits, ReadStatus, Store};
 
-use super::format::{Block, Chunk, Index, encode_locators, tag_bit};
+use super::format::{Block, Chunk, Index, encode_page, key_hash, tag_bit};
 
 /// The size limit of a block, unless it has only one record.
 pub(super) const BLOCK_BYTES: usize = 1 << 20;
 /// A pack ends with the block that reaches this size.
 const PACK_BYTES: usize = 8 << 20;
 const PAGE_LOCATORS: usize = 16_384;
+/// A query reads one key page of every segment, so they are smaller.
+const PAGE_KEYS: usize = 4096;
+/// A segment with more keys gets no key pages, which bounds the memory of its upload.
+const KEYS_MAX: usize = 1 << 24;
 
 /// The messages of a queue that remain to be packed.
 pub(super) struct Source {
@@ -41,13 +45,15 @@ pub(super) struct Packer {
     index: Index,
     /// The distance of each record from the start of the segment, and its block.
     locators: Vec<(u32, u32)>,
+    /// The hash of each key that is not in a page yet, and its block.
+    keys: VecDeque<(u32, u32)>,
     pack: Vec<u8>,
     pack_number: u32,
     block_start: usize,
 }
 
 impl Packer {
-    /// `index` lists the queues, without chunks.
+    /// `index` lists the queues, without chunks. It gets key pages unless its `keys` are `None`.
     pub(super) fn new(
         store: Arc<Store>,
         (positions, times): (Range<u64>, RangeInclusive<i64>),
@@ -56,11 +62,23 @@ impl Packer {
     ) -> Self {
         sources.sort_by_key(|source| source.class);
         let (time_of, sources) = (Box::new(store.search_times()), sources.into());
-        let (locators, pack, pack_number, block_start) = Default::default();
-        Self { store, time_of, times, positions, sources, index, locators, pack, pack_number, block_start }
+        let (locators, keys, pack, pack_number, block_start) = Default::default();
+        Self {
+            store,
+            time_of,
+            times,
+            positions,
+            sources,
+            index,
+            locators,
+            keys,
+            pack,
+            pack_number,
+            block_start,
+        }
     }
 
-    /// Returns the next pack with its number. The last one holds the locator pages.
+    /// Returns the next pack with its number. The last ones hold the locator and key pages.
     pub(super) fn next_pack(&mut self) -> Result<Option<(u32, Bytes)>> {
         let class = self.sources.front().map(|source| source.class);
         while let Some(mut source) = self.sources.pop_front_if(|source| Some(source.class) == class) {
@@ -83,6 +101,7 @@ impl Packer {
         }
         if class.is_none() {
             self.add_locator_pages()?;
+            self.add_key_pages()?;
         }
         self.end_block()?;
         if self.pack.is_empty() {
@@ -133,9 +152,17 @@ impl Packer {
             );
             let time_ms = (self.time_of)(&record).min(*self.times.end()).max(*self.times.start());
             (first_ms, last_ms) = (first_ms.min(time_ms), last_ms.max(time_ms));
-            tags |= tag_bit(tags_code(record.properties().get(key::TAGS)));
+            let [tag, unique, keys] = record.properties().get_all([key::TAGS, key::UNIQ_KEY, key::KEYS]);
+            tags |= tag_bit(tags_code(tag));
+            if self.index.keys.is_some() {
+                let words = keys.unwrap_or_default().split(' ').filter(|word| !word.is_empty());
+                self.keys.extend(words.chain(unique).map(|key| (key_hash(record.topic, key), block)));
+            }
             self.locators.push((u32::try_from(record.physical_offset.0 - self.positions.start)?, block));
             self.pack.extend_from_slice(bytes);
+        }
+        if self.keys.len() > KEYS_MAX {
+            (self.keys, self.index.keys) = Default::default();
         }
         let bytes = u32::try_from(start)?..u32::try_from(self.pack.len() - self.block_start)?;
         self.index.end_ms = self.index.end_ms.max(last_ms);
@@ -150,7 +177,20 @@ impl Packer {
         locators.sort_unstable();
         for page in locators.chunks(PAGE_LOCATORS) {
             self.index.locators.push((page[0].0, u32::try_from(self.index.blocks.len())?));
-            self.pack.extend(encode_locators(page));
+            self.pack.extend(encode_page(page));
+            self.end_block()?;
+        }
+        Ok(())
+    }
+
+    fn add_key_pages(&mut self) -> Result<()> {
+        self.keys.make_contiguous().sort_unstable();
+        while !self.keys.is_empty() && self.pack.len() < PACK_BYTES {
+            let mut page: Vec<_> = self.keys.drain(..PAGE_KEYS.min(self.keys.len())).collect();
+            page.dedup();
+            let block = u32::try_from(self.index.blocks.len())?;
+            self.index.keys.get_or_insert_default().push((page[0].0, block));
+            self.pack.extend(encode_page(&page));
             self.end_block()?;
         }
         Ok(())

@@ -12,7 +12,7 @@ use quorate_store::{RESPONSE_BYTES_MAX, Read, ReadLimits, ReadStatus};
 
 use super::error::Error;
 use super::format::{Chunk, Index, locate, split_records};
-use super::search::{Found, before_if};
+use super::search::{Around, Found, before_if};
 use super::segments::Segments;
 use super::state::Tier;
 
@@ -65,7 +65,7 @@ impl Tier {
         let Some(page) = index.locator_page(distance).filter(|_| needed().next().is_some()) else {
             return Ok(None);
         };
-        let number = locate(&self.block(segment, &index, page).await?, distance);
+        let number = locate(&self.block(segment, &index, page).await?, distance).next();
         let Some(number) = number.filter(|number| needed().any(|chunk| chunk.block == *number)) else {
             return Ok(None);
         };
@@ -117,9 +117,22 @@ impl<'a> TieredQueue<'a> {
     }
 
     /// Returns the first offset that was stored at or after a time, or `None` if the whole tier is older.
+    ///
+    /// If a damaged object hides that offset, it returns the earliest possible one. A consumer then skips nothing, and a purge hides
+    /// nothing newer.
     pub async fn first_from(&self, time_ms: i64) -> Result<Option<QueueOffset>, Error> {
         let compare = |index: &Index| before_if(index.end_ms < time_ms);
-        let Some(found) = self.tier.search(&self.segments, &[0], compare).await? else { return Ok(None) };
+        let Around { before, damaged, after } = self.tier.search(&self.segments, &[0], compare).await?;
+        if let Some((last, error)) = damaged
+            && self.tier.newest_before(self.table, last.end()).await? >= time_ms
+        {
+            // At a wrong location every index is missing, and the result would be the start of the queue.
+            self.tier.check_owner(&last.run.folder).await.map_err(|_| error)?;
+            let end =
+                before.and_then(|found| Some(found.index.queue(self.topic, self.queue_id)?.offsets.end));
+            return Ok(Some(QueueOffset(end.unwrap_or(0))));
+        }
+        let Some(found) = after else { return Ok(None) };
         let Some(queue) = found.index.queue(self.topic, self.queue_id) else {
             return Ok(Some(QueueOffset(0)));
         };
@@ -127,7 +140,13 @@ impl<'a> TieredQueue<'a> {
             None => queue.offsets.end,
             Some(chunk) if chunk.first_ms >= time_ms => chunk.offsets.start,
             Some(chunk) => {
-                let bytes = self.bytes_of(&found, chunk).await?;
+                let bytes = match self.bytes_of(&found, chunk).await {
+                    Err(error @ Error::Damaged(_)) => {
+                        self.tier.check_owner(&found.segment.run.folder).await.map_err(|_| error)?;
+                        return Ok(Some(QueueOffset(chunk.offsets.start)));
+                    }
+                    bytes => bytes?,
+                };
                 let mut records = split_records(&bytes).filter_map(|record| Record::decode(record).ok());
                 // A timestamp outside the chunk's times is from a wrong clock.
                 let first =
@@ -160,7 +179,11 @@ impl<'a> TieredQueue<'a> {
             Some(queue) if queue.offsets.contains(&offset.0) => Ordering::Equal,
             queue => before_if(queue.is_none_or(|queue| queue.offsets.end <= offset.0)),
         };
-        let found = self.tier.search(&self.segments, &[hint, hint + 1], compare).await?;
+        let Around { damaged, after: found, .. } =
+            self.tier.search(&self.segments, &[hint, hint + 1], compare).await?;
+        if let Some((_, error)) = damaged {
+            return Err(error);
+        }
         if let Some(found) = found.as_ref().filter(|found| last != Some(found.segment.position)) {
             lock(&self.tier.cursors).insert(cursor, found.segment.position);
         }

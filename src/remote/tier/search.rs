@@ -5,6 +5,8 @@ use std::iter::successors;
 use std::ops::Range;
 use std::sync::Arc;
 
+use quorate_metadata::history::HistoryTable;
+
 use super::error::Error;
 use super::format::Index;
 use super::segments::{Segment, Segments};
@@ -16,28 +18,50 @@ pub(super) struct Found<'a> {
     pub(super) index: Arc<Index>,
 }
 
+/// The intact segments next to the target of a search.
+pub(super) struct Around<'a> {
+    pub(super) before: Option<Found<'a>>,
+    /// The last of the segments between the two, and why one of them is unreadable.
+    pub(super) damaged: Option<(Segment<'a>, Error)>,
+    /// The first one that is not before the target.
+    pub(super) after: Option<Found<'a>>,
+}
+
 impl Tier {
-    /// Returns the first segment that `compare` does not find `Less` than the target. `Equal` ends the search at once.
+    /// Finds the first segment that `compare` does not find `Less` than the target. `Equal` ends the search at once.
     ///
-    /// It tries the segments numbered `hints` first. It fails if only damaged indexes remain to be tried.
+    /// It tries the segments numbered `hints` first. It also ends if only damaged indexes remain to be tried.
     pub(super) async fn search<'a>(
         &self,
         segments: &Segments<'a>,
         hints: &[u64],
         compare: impl Fn(&Index) -> Ordering,
-    ) -> Result<Option<Found<'a>>, Error> {
-        let (mut range, mut first, mut hints) = (0..segments.len(), None, hints.iter());
+    ) -> Result<Around<'a>, Error> {
+        let (mut range, mut hints) = (0..segments.len(), hints.iter());
+        let mut around = Around { before: None, damaged: None, after: None };
         while !range.is_empty() {
             let middle =
                 hints.find(|hint| range.contains(hint)).copied().unwrap_or(range.start.midpoint(range.end));
-            let found = self.first_readable(segments, probes(&range, middle)).await?;
+            let found = match self.first_readable(segments, probes(&range, middle)).await {
+                Err(error @ Error::Damaged(_)) => {
+                    return Ok(Around { damaged: segments.get(range.end - 1).zip(Some(error)), ..around });
+                }
+                found => found?,
+            };
             match compare(&found.index) {
-                Ordering::Less => range.start = found.number + 1,
-                Ordering::Equal => return Ok(Some(found)),
-                Ordering::Greater => (range.end, first) = (found.number, Some(found)),
+                Ordering::Less => (range.start, around.before) = (found.number + 1, Some(found)),
+                Ordering::Equal => return Ok(Around { after: Some(found), ..around }),
+                Ordering::Greater => (range.end, around.after) = (found.number, Some(found)),
             }
         }
-        Ok(first)
+        Ok(around)
+    }
+
+    /// Returns a time that no tiered message before a position exceeds. It needs none of their indexes.
+    pub(super) async fn newest_before(&self, table: &HistoryTable, position: u64) -> Result<i64, Error> {
+        let later =
+            self.search(&Segments::new(table, position..u64::MAX), &[0], |_| Ordering::Greater).await?;
+        Ok(later.after.map_or(table.end_ms, |found| found.index.start_ms()))
     }
 
     /// `numbers` must not be empty.

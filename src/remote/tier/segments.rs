@@ -4,8 +4,14 @@ use std::ops::Range;
 
 use quorate_metadata::history::{HistoryTable, Run};
 
+use super::cache::Key;
+
 pub(super) const DATA: &str = "data";
 pub(super) const INDEX: &str = "index";
+pub(super) const MANIFESTS: &str = "manifests";
+pub(super) const PINS: &str = "pins";
+/// The object that marks a group's folder.
+pub(super) const OWNER: &str = "owner";
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Segment<'a> {
@@ -21,6 +27,16 @@ impl Segment<'_> {
     /// Returns what the names of its objects have before the dot.
     pub(super) fn name(self) -> String {
         format!("{:020}-{}-{}", self.position, self.run.term, self.run.attempt)
+    }
+
+    /// Returns the position and the generation in a [`Self::name`].
+    pub(super) fn parse_name(name: &str) -> Option<(u64, (u64, u32))> {
+        let [position, term, attempt] = name.split('-').collect::<Vec<_>>()[..] else { return None };
+        Some((position.parse().ok()?, (term.parse().ok()?, attempt.parse().ok()?)))
+    }
+
+    pub(super) fn cache_key(self, block: u32) -> Key {
+        (self.position, self.run.generation(), block)
     }
 
     /// Returns the key of its index, or of the pack with a number.
@@ -49,6 +65,10 @@ impl<'a> Segments<'a> {
 
     pub(super) fn len(&self) -> u64 {
         self.parts.iter().map(|(run, part)| (part.end - part.start) / run.segment_bytes).sum()
+    }
+
+    pub(super) fn all(&self) -> Vec<Segment<'a>> {
+        (0..self.len()).filter_map(|number| self.get(number)).collect()
     }
 
     pub(super) fn get(&self, mut number: u64) -> Option<Segment<'a>> {

@@ -23,7 +23,8 @@ impl TierSettings {
         Self::parse(config).or_else(|error| if config.has_tier() { Err(error) } else { Ok(None) })
     }
 
-    fn parse(config: &BrokerConfig) -> Result<Option<Self>> {
+    /// Like [`Self::of`], but unusable settings are always an error.
+    pub fn parse(config: &BrokerConfig) -> Result<Option<Self>> {
         let location = match (config.object_store_bucket.as_str(), config.tiered_store_file_path.as_str()) {
             ("", "") => return Ok(None),
             ("", path) => Location::Directory(path.into()),

@@ -12,10 +12,11 @@ use quorate_base::warn;
 use tokio::time::Instant;
 
 use super::cache::Cache;
+use super::damage::{Damage, Findings};
 use super::error::Error;
 use super::format::Index;
 use super::objects::Objects;
-use super::segments::{INDEX, Segment};
+use super::segments::{INDEX, OWNER, Segment};
 use super::settings::TierSettings;
 
 /// Indexes get this fraction of the cache.
@@ -31,11 +32,20 @@ pub enum Operation {
     Upload,
     Read,
     Expire,
+    /// The comparison of the bucket with the manifest, and the renewal of pins.
+    Check,
+    /// The verification and repair of local segments.
+    Verify,
 }
 
 impl Operation {
-    pub const ALL: [(Self, &str); 3] =
-        [(Self::Upload, "upload"), (Self::Read, "read"), (Self::Expire, "expire")];
+    pub const ALL: [(Self, &str); 5] = [
+        (Self::Upload, "upload"),
+        (Self::Read, "read"),
+        (Self::Expire, "expire"),
+        (Self::Check, "check"),
+        (Self::Verify, "verify"),
+    ];
 }
 
 pub struct Tier {
@@ -48,6 +58,7 @@ pub struct Tier {
     /// The current error of each operation, and since when.
     errors: Mutex<[Option<(String, Instant)>; Operation::ALL.len()]>,
     pub(super) gaps: AtomicU64,
+    pub(super) findings: Mutex<Findings>,
 }
 
 impl std::fmt::Debug for Tier {
@@ -68,6 +79,7 @@ impl Tier {
             failures,
             errors,
             gaps,
+            findings: Mutex::default(),
         }
     }
 
@@ -98,6 +110,12 @@ impl Tier {
                 Operation::Read => {
                     warn!(%location, error, "cannot read from the tier; consumers will retry")
                 }
+                Operation::Check => {
+                    warn!(%location, error, "cannot check the tier; will retry")
+                }
+                Operation::Verify => {
+                    warn!(%location, error, "cannot verify or repair a tiered segment; keeping its local copy")
+                }
                 Operation::Expire => {
                     warn!(%location, error, "cannot expire tiered messages; will retry")
                 }
@@ -111,13 +129,28 @@ impl Tier {
         lock(&self.errors)[operation as usize] = None;
     }
 
+    pub async fn has_folder(&self, folder: &str) -> anyhow::Result<bool> {
+        Ok(self.objects.get(&format!("{folder}/{OWNER}"), None).await?.is_some())
+    }
+
+    /// Fails if this location is not the one that holds a folder, for example an empty mount point.
+    pub(super) async fn check_owner(&self, folder: &str) -> anyhow::Result<()> {
+        anyhow::ensure!(
+            self.has_folder(folder).await?,
+            "{}/{folder}/{OWNER} is missing, so this is not where the group's tier is; check objectStoreBucket or \
+             tieredStoreFilePath, or create that object if the tier is lost",
+            self.objects.location
+        );
+        Ok(())
+    }
+
     pub(super) async fn index(&self, segment: Segment<'_>) -> Result<Arc<Index>, Error> {
-        self.indexes.get((segment.position, 0), || self.download_index(segment)).await
+        self.indexes.get(segment.cache_key(0), || self.download_index(segment)).await
     }
 
     /// Returns the index if it is cached, and otherwise may start its download.
     pub(super) fn prefetch_index(&self, segment: Segment<'_>) -> Option<Arc<Index>> {
-        self.indexes.prefetch((segment.position, 0), || self.download_index(segment))
+        self.indexes.prefetch(segment.cache_key(0), || self.download_index(segment))
     }
 
     /// Returns a verified block.
@@ -127,11 +160,17 @@ impl Tier {
         index: &Index,
         number: u32,
     ) -> Result<Bytes, Error> {
-        self.blocks.get((segment.position, number), || self.download_block(segment, index, number)).await
+        let block =
+            self.blocks.get(segment.cache_key(number), || self.download_block(segment, index, number)).await;
+        if let Err(Error::Damaged(reason)) = &block {
+            let damage = Damage::of_content(index, index.blocks[number as usize].pack, reason.clone());
+            lock(&self.findings).add(segment, damage);
+        }
+        block
     }
 
     pub(super) fn prefetch_block(&self, segment: Segment<'_>, index: &Index, number: u32) {
-        self.blocks.prefetch((segment.position, number), || self.download_block(segment, index, number));
+        self.blocks.prefetch(segment.cache_key(number), || self.download_block(segment, index, number));
     }
 
     pub(super) fn download_index(
@@ -155,28 +194,22 @@ impl Tier {
         let (objects, block) = (Arc::clone(&self.objects), index.blocks[number as usize]);
         let key = segment.key(block.pack);
         async move {
-            let bytes = found(
-                &objects,
-                &key,
-                objects.get(&key, Some(block.at..block.at + u64::from(block.len))).await,
-            )?;
-            if bytes.len() != block.len as usize || crc32fast::hash(&bytes) != block.crc {
-                return Err(corrupt(
-                    &objects,
-                    &key,
-                    &format!("the checksum of the block at {} does not match", block.at),
-                ));
-            }
+            let bytes = found(&objects, &key, objects.get(&key, Some(block.bytes())).await)?;
+            block.check(&bytes).map_err(|reason| corrupt(&objects, &key, &reason))?;
             Ok((bytes, block.len as usize))
         }
     }
 }
 
-fn found(objects: &Objects, key: &str, response: anyhow::Result<Option<Bytes>>) -> Result<Bytes, Error> {
+pub(super) fn found(
+    objects: &Objects,
+    key: &str,
+    response: anyhow::Result<Option<Bytes>>,
+) -> Result<Bytes, Error> {
     let bytes = response.map_err(|error| Error::Unreachable(format!("{error:#}")))?;
     bytes.ok_or_else(|| Error::Damaged(format!("{}/{key} is missing", objects.location)))
 }
 
-fn corrupt(objects: &Objects, key: &str, reason: &str) -> Error {
+pub(super) fn corrupt(objects: &Objects, key: &str, reason: &str) -> Error {
     Error::Damaged(format!("{}/{key} is corrupt: {reason}", objects.location))
 }

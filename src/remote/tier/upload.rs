@@ -10,18 +10,19 @@ use bytes::Bytes;
 use futures_util::{TryStreamExt, stream};
 use quorate_base::env::spawn_blocking;
 use quorate_base::error;
-use quorate_base::model::Topic;
+use quorate_base::model::{PhysicalOffset, Topic};
 use quorate_metadata::history::{HistoryTable, Run, Upload, UploadedTopic};
 use quorate_store::Store;
 
+use super::error::Error;
 use super::format::{Index, QueueIndex, TopicIndex};
 use super::pack::{Packer, Source};
-use super::segments::{INDEX, Segment};
+use super::segments::{INDEX, OWNER, Segment, Segments};
 use super::state::Tier;
 
 const PACKS_IN_FLIGHT: usize = 4;
-/// The object that marks a group's folder.
-const OWNER: &str = "owner";
+/// Repairs count their attempts from here, so that their keys follow those of all first uploads of the term.
+const FIRST_REPAIR: u32 = 1_000_000_000;
 
 /// The uploads of one leadership.
 pub struct Uploader<'a> {
@@ -31,11 +32,19 @@ pub struct Uploader<'a> {
     attempt: u32,
     /// The position of the segment that was attempted last.
     attempted: Option<u64>,
+    /// Whether the segments get key pages, which need feature level 4.
+    pub indexes_keys: bool,
+}
+
+/// What the index of a segment continues.
+struct Earlier {
+    end_ms: i64,
+    uploaded_bytes: BTreeMap<Topic, u64>,
 }
 
 impl<'a> Uploader<'a> {
     pub fn new(tier: &'a Tier, store: Arc<Store>, term: u64) -> Self {
-        Self { tier, store, term, attempt: 0, attempted: None }
+        Self { tier, store, term, attempt: 0, attempted: None, indexes_keys: false }
     }
 
     /// Returns the positions of the full segments that are not in the tier.
@@ -64,15 +73,13 @@ impl<'a> Uploader<'a> {
                 "the tier has a gap, because segments were deleted before their upload"
             );
         }
-        self.check_owner(&folder, &table).await?;
+        self.claim_folder(&folder, &table).await?;
         let (term, attempt) = (self.term, self.attempt);
         let run = Run { folder, term, attempt, segment_bytes, from, to: from + segment_bytes };
-        let segment = Segment { run: &run, position: from };
-
-        let (store, planned, positions) = (Arc::clone(&self.store), Arc::clone(&table), run.from..run.to);
-        let packer = spawn_blocking(move || plan(store, &planned, &classes, positions, now_ms)).await??;
-        let index = self.put_packs(segment, packer).await?;
-        self.tier.objects.put(&segment.key(INDEX), index.encode().into()).await?;
+        let uploaded_bytes =
+            table.topics.iter().map(|(topic, history)| (topic.clone(), history.uploaded_bytes)).collect();
+        let earlier = Earlier { end_ms: table.end_ms, uploaded_bytes };
+        let index = self.put_segment(&run, Arc::clone(&table), classes, earlier, now_ms).await?;
 
         let describe = |listed: &TopicIndex| {
             let topic = Topic::new(&listed.name);
@@ -85,17 +92,75 @@ impl<'a> Uploader<'a> {
         Ok(Upload { run, end_ms: index.end_ms, topics })
     }
 
-    /// Fails if this replica's location is not the one that holds the earlier segments, for example an empty mount point.
-    async fn check_owner(&self, folder: &str, table: &HistoryTable) -> Result<()> {
+    /// Uploads a listed, local segment again, under new keys. An uploader serves either this or [`Self::upload`].
+    pub async fn repair(
+        &mut self,
+        folder: String,
+        table: Arc<HistoryTable>,
+        mut classes: BTreeMap<Topic, u64>,
+        from: u64,
+    ) -> Result<Run> {
+        self.attempt += u32::from(self.attempted.replace(from).is_some_and(|last| last >= from));
+        self.claim_folder(&folder, &table).await?;
+        // Also topics whose messages end earlier, because a search passes this segment once they have later ones.
+        classes.retain(|topic, _| table.is_tiered(topic) && table.topics[topic].tiered().start <= from);
+        let (term, attempt, segment_bytes) =
+            (self.term, FIRST_REPAIR + self.attempt, self.store.config().segment_bytes);
+        let run = Run { folder, term, attempt, segment_bytes, from, to: from + segment_bytes };
+        let (earlier, end_ms) = (self.earlier(&table, from).await?, table.end_ms);
+        self.put_segment(&run, table, classes, earlier, end_ms).await?;
+        Ok(run)
+    }
+
+    /// Without the previous index, the sizes are too low. The release of a later segment corrects them.
+    async fn earlier(&self, table: &HistoryTable, position: u64) -> Result<Earlier> {
+        let previous = match Segments::new(table, 0..position).all().pop() {
+            Some(segment) => match self.tier.index(segment).await {
+                Err(Error::Damaged(_)) => None,
+                index => Some(index?),
+            },
+            None => None,
+        };
+        let store = Arc::clone(&self.store);
+        let end_ms = match &previous {
+            Some(index) => index.end_ms,
+            None => {
+                let first_ms =
+                    spawn_blocking(move || store.store_timestamp(PhysicalOffset(position))).await?;
+                first_ms.map_or(table.end_ms, |first_ms| first_ms.min(table.end_ms))
+            }
+        };
+        let uploaded_bytes = table.topics.iter().map(|(topic, history)| {
+            let index = previous.as_ref().filter(|index| history.tiered().start <= index.position);
+            let listed = index.and_then(|index| index.topic(topic));
+            (topic.clone(), listed.map_or(history.released_bytes(), |listed| listed.uploaded_bytes))
+        });
+        Ok(Earlier { end_ms, uploaded_bytes: uploaded_bytes.collect() })
+    }
+
+    async fn put_segment(
+        &self,
+        run: &Run,
+        table: Arc<HistoryTable>,
+        classes: BTreeMap<Topic, u64>,
+        Earlier { end_ms, uploaded_bytes }: Earlier,
+        now_ms: i64,
+    ) -> Result<Index> {
+        let (store, segment) = (Arc::clone(&self.store), Segment { run, position: run.from });
+        let empty =
+            Index { position: run.from, end_ms, keys: self.indexes_keys.then(Vec::new), ..Index::default() };
+        let packer =
+            spawn_blocking(move || plan(store, &table, &classes, &uploaded_bytes, empty, now_ms)).await??;
+        let index = self.put_packs(segment, packer).await?;
+        self.tier.objects.put(&segment.key(INDEX), index.encode().into()).await?;
+        Ok(index)
+    }
+
+    /// Marks a new folder. Fails if this replica's location is not the one that holds the earlier segments.
+    async fn claim_folder(&self, folder: &str, table: &HistoryTable) -> Result<()> {
         let objects = &self.tier.objects;
         if let Some(last) = table.runs().last() {
-            let key = format!("{}/{OWNER}", last.folder);
-            ensure!(
-                objects.get(&key, None).await?.is_some(),
-                "{}/{key} is missing, so this is not where the group's tier is; check objectStoreBucket or \
-                 tieredStoreFilePath, or create that object if the tier is lost",
-                objects.location
-            );
+            self.tier.check_owner(&last.folder).await?;
             if last.folder == folder {
                 return Ok(());
             }
@@ -125,11 +190,12 @@ fn plan(
     store: Arc<Store>,
     table: &HistoryTable,
     classes: &BTreeMap<Topic, u64>,
-    positions: Range<u64>,
+    earlier_bytes: &BTreeMap<Topic, u64>,
+    mut index: Index,
     now_ms: i64,
 ) -> Result<Packer> {
+    let positions = index.position..index.position + store.config().segment_bytes;
     store.preload(positions.clone());
-    let mut index = Index { position: positions.start, end_ms: table.end_ms, ..Index::default() };
     let mut sources = Vec::new();
     for (topic, &class) in classes {
         let (mut ids, mut queues) = (store.queues().ids(topic), Vec::new());
@@ -150,11 +216,11 @@ fn plan(
             queues.push(QueueIndex { id: queue_id.0, offsets, chunks: Vec::new() });
         }
         if queues.iter().any(|queue| !queue.offsets.is_empty()) || table.is_tiered(topic) {
-            let uploaded_bytes = table.topics.get(topic).map_or(0, |history| history.uploaded_bytes);
+            let uploaded_bytes = earlier_bytes.get(topic).copied().unwrap_or(0);
             index.topics.push(TopicIndex { name: topic.to_string(), uploaded_bytes, queues });
         }
     }
     // The queues of a segment that is being deleted look empty.
     ensure!(store.log().min().0 <= positions.start, "the segment was deleted during its upload");
-    Ok(Packer::new(store, (positions, table.end_ms..=now_ms), index, sources))
+    Ok(Packer::new(store, (positions, index.end_ms..=now_ms), index, sources))
 }

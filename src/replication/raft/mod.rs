@@ -29,5 +29,5 @@ mod types;
 pub(super) use group::{Group, Start};
 pub use membership::{Tail, TakeoverPlan};
 pub use promote::{Founder, Promotion};
-pub use restore::{Restoration, RestoreTarget, snapshot_end};
+pub use restore::{Restoration, RestoreTarget, snapshot_end, snapshot_history};
 pub(super) use transport::{Links, Sockets};

@@ -11,12 +11,14 @@ use bytes::Bytes;
 use quorate_base::env::{Clock, Disk, Random};
 use quorate_base::model::PhysicalOffset;
 use quorate_base::model::lineage::{Parent, Purpose};
+use quorate_metadata::MetadataCommand;
+use quorate_metadata::history::HistoryTable;
 use quorate_store::StoreConfig;
 
 use super::membership::refounding;
 use super::offline::{OfflineReplica, create_directory, failed};
 use super::storage::{ReplicaFile, decode_snapshot};
-use super::types::{Member, term_of};
+use super::types::{Batch, Entry, LogId, Member, Payload, Proposal, log_id, term_of};
 use crate::Error;
 
 /// The derived files of small messages take up to this share of the log, in percent.
@@ -43,11 +45,17 @@ pub struct Restoration {
     target: RestoreTarget,
     identity: u128,
     replica: OfflineReplica,
+    commands: Vec<MetadataCommand>,
 }
 
 /// Verifies a snapshot. Returns the position that follows it, and the CRC of its last entry.
 pub fn snapshot_end(bytes: &[u8]) -> io::Result<(PhysicalOffset, u32)> {
     decode_snapshot(bytes).map(|image| (PhysicalOffset(image.position), image.crc))
+}
+
+/// Returns the topic starts and the manifest of the tier in a snapshot.
+pub fn snapshot_history(bytes: &[u8]) -> io::Result<HistoryTable> {
+    decode_snapshot(bytes)?.metadata.history().map_err(io::Error::other)
 }
 
 impl Restoration {
@@ -65,7 +73,7 @@ impl Restoration {
         let replica =
             OfflineReplica::open(directory, &target.store, &replica, snapshot, (disk, Clock::system()))
                 .map_err(failed("create", &target.to))?;
-        Ok(Self { target, identity, replica })
+        Ok(Self { target, identity, replica, commands: Vec::new() })
     }
 
     /// Appends the next entries. They are applied during the next call, while its entries are written.
@@ -74,6 +82,23 @@ impl Restoration {
         entries.into_iter().try_for_each(|bytes| self.replica.shared.entries.append_stored(bytes))?;
         let Some(written) = written else { return Ok(()) };
         self.replica.apply_through(written).await.map_err(failed("write", &self.target.to))
+    }
+
+    /// Sets commands that the old log lacks. They become the first entries of the new group.
+    pub fn complete_with(&mut self, commands: Vec<MetadataCommand>) {
+        self.commands = commands;
+    }
+
+    fn append_commands(&self, mut last: LogId, term: u64) -> io::Result<LogId> {
+        for command in &self.commands {
+            let mut batch = Batch::default();
+            batch.commands.push(command.clone());
+            last = log_id(term, last.index() + 1);
+            self.replica
+                .log
+                .append_one(Entry { log_id: last, payload: Payload::Proposal(Proposal::new(batch)) })?;
+        }
+        Ok(last)
     }
 
     /// Starts a new incarnation with this store as its only member, and gives the store its name.
@@ -101,6 +126,7 @@ impl Restoration {
             &stores,
             Clock::system().now_ms(),
         );
+        let last = self.append_commands(last, term)?;
         for entry in refounding(&shared.store, last, term, (id, member), &lineage)? {
             self.replica.log.append_one(entry)?;
         }

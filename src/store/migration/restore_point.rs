@@ -76,6 +76,10 @@ impl RestorePoint {
         }
     }
 
+    pub fn ends(&self) -> impl Iterator<Item = (&Topic, QueueId, QueueOffset)> {
+        self.0.iter().flat_map(|(topic, queues)| queues.iter().map(move |(id, end)| (topic, *id, *end)))
+    }
+
     pub fn end_of(&self, topic: &Topic, queue_id: QueueId) -> QueueOffset {
         self.0.get(topic).and_then(|queues| queues.get(&queue_id)).copied().unwrap_or_default()
     }

@@ -134,6 +134,7 @@ pub(super) const CASES: &[Case] = &[
     // A reset of an existing queue would wait for the consumer to pull.
     case(&[222, 353], Grants(&[(Topic, "Update"), (Group, "Update")]), |_| fields("topic=T group=G queueId=9999")),
     case(&[314], Grants(&[(Topic, "Update"), (Group, "Update")]), |_| fields("topic=T srcGroup=G destGroup=G")),
+    case(&[30080, 30081, 30082], Super, |_| fields("holder=test hours=1 name=absent")),
     case(&[30063], Grants(&[(Topic, "Sub Get")]), |_| fields("topic=T offset=0")),
     case(&[30060], Grants(&[(Topic, "Delete")]), |_| fields("topic=T")),
     case(&[215], Grants(&[(Topic, "Delete")]), |_| fields("topic=T")),

@@ -14,7 +14,7 @@ use serde_json::json;
 use super::promote::store_config;
 use super::restore_list::{describe, list};
 use crate::cli::backup::broker_config;
-use crate::cli::{progress, time};
+use crate::cli::{progress, tier_check, time};
 use crate::client::Session;
 use crate::ops::raft::peer_id;
 use crate::program::Output;
@@ -220,6 +220,8 @@ impl RestoreStore {
             true => (restore.last().await?, "would hold"),
             false => (restore.run(target, &mut progress::log(restore.bytes())).await?, "holds"),
         };
+        let holder = (!self.dry_run).then(|| format!("the restored store {}", to.display()));
+        let tier = tier_check::check((history, last.index), config, holder, out).await;
         let reverted = print_omitted(history, until, last, out).await;
         out.line(format_args!(
             "{} {verb} {group} as of {last}, from incarnation {}.",
@@ -231,6 +233,7 @@ impl RestoreStore {
         out.json(&json!({
             "group": group, "incarnation": history.incarnation, "last": last, "bytes": restore.bytes(), "peerId": id,
             "mappedFileSizeCommitLog": segment_bytes, "purpose": purpose, "revertedUsers": reverted, "done": !self.dry_run,
+            "tier": tier,
         }))
     }
 }

@@ -227,6 +227,7 @@ fn failures_and_a_backlog_of_the_tier_are_reported() {
     with(1, TierStatus { upload_error: error(), ..healthy() }).finds(Error, "tier", "log grows: denied");
     with(1, TierStatus { read_error: error(), ..healthy() }).finds(Error, "tier", "wait: denied");
     with(1, TierStatus { expire_error: error(), ..healthy() }).finds(Warning, "tier", "tier grows: denied");
+    with(1, TierStatus { check_error: error(), ..healthy() }).finds(Error, "tier", "repair the tier: denied");
     with(1, TierStatus { gaps: 2, ..healthy() }).finds(Error, "tier", "gaps since startup: 2");
 
     let mut cluster = with(3, healthy());

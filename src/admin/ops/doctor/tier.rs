@@ -4,8 +4,7 @@ use super::rules::Broker;
 use crate::client::LEADER;
 use crate::ops::health::finding::Finding;
 use crate::ops::health::finding::Severity::{Error, Warning};
-
-pub(super) const TIER: &str = "tier";
+pub(super) use crate::ops::health::rules::TIER;
 
 /// Under load, a segment or two are always pending.
 const BACKLOG_WARNING_SEGMENTS: u64 = 4;
@@ -29,6 +28,14 @@ pub(super) fn find(broker: &Broker<'_>) -> Vec<Finding> {
             format!("cannot read from the tier, so consumers of tiered messages wait: {error}"),
             "Check the bucket or directory. Restore a missing or corrupt object, or skip its messages with \
              mqadmin resetOffsetByTime.",
+        ));
+    }
+    if let Some(error) = &tier.check_error {
+        findings.push(Error.finding(
+            TIER,
+            name,
+            format!("cannot check or repair the tier: {error}"),
+            "Check that the broker may list, read and write objects. It deletes no local segment that it cannot verify.",
         ));
     }
     if tier.gaps > 0 {

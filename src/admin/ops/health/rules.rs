@@ -13,6 +13,7 @@ pub(crate) const REACHABILITY: &str = "reachability";
 pub(crate) const QUORUM: &str = "quorum";
 pub(crate) const REPLICATION: &str = "replication";
 pub(crate) const FITNESS: &str = "fitness";
+pub(crate) const TIER: &str = "tier";
 pub(crate) const ROUTES: &str = "routes";
 
 /// The thresholds of the corresponding alerts.
@@ -63,6 +64,7 @@ pub(crate) fn of_group(survey: &Survey, group: &BrokerGroup, scope: &Scope) -> V
     if let Some(leader) = group.leader() {
         findings.extend(group.members.iter().filter_map(|member| replication(group, leader, member)));
         findings.extend(leader.raft.iter().flat_map(remote_copies));
+        findings.extend(leader.raft.iter().filter_map(tier_damage));
         findings.extend(slave_count(group, leader, scope.slaves));
         findings.extend(survey.routes().filter_map(|(server, routes)| route(group, leader, server, routes)));
     }
@@ -117,6 +119,12 @@ fn fitness(group: &BrokerGroup, member: &Member, status: &RaftStatus) -> Option<
     let severity = if blocks_sends { Critical } else { Error };
     let remedy = format!("On its host, {}.", cause.map_or("check the broker's log", UnfitCause::remedy));
     Some(severity.finding(FITNESS, subject(group, member), problem, remedy))
+}
+
+fn tier_damage(leader: &RaftStatus) -> Option<Finding> {
+    let remedy = "Check the tier's location and lifecycle rules. The leader uploads local segments again. Restore the other \
+                  objects, or give up their messages: see \"Repair a damaged tier\" in docs/operate/tiered-storage.md.";
+    Some(Error.finding(TIER, &leader.group, leader.tier_damage.as_ref()?, remedy))
 }
 
 fn voting_restriction(group: &BrokerGroup, member: &Member, status: &RaftStatus) -> Option<Finding> {

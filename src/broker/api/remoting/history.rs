@@ -1,4 +1,4 @@
-//! Purges, the sizes and starts of topics, and redelivered dead letters.
+//! Purges, the sizes and starts of topics, redelivered dead letters, and the pins of the tier.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use quorate_protocol::remoting::header::GetTopicSizesRequestHeader;
 
 use super::request::{Request, Response, json, later, now};
 use crate::consume::redelivered;
-use crate::history::{sizes, starts};
+use crate::history::{pins, sizes, starts};
 
 pub(super) fn purge_topic(request: Request<'_>) -> Response {
     later(starts::purge(Arc::clone(request.context()), request.header()?), json)
@@ -27,4 +27,16 @@ pub(super) fn get_topic_starts(request: Request<'_>) -> Response {
 
 pub(super) fn get_redelivered(request: Request<'_>) -> Response {
     now(json(redelivered::get(request.context(), &request.header()?)))
+}
+
+pub(super) fn pin_tier(request: Request<'_>) -> Response {
+    later(pins::create(Arc::clone(request.context()), request.header()?), json)
+}
+
+pub(super) fn get_tier_pins(request: Request<'_>) -> Response {
+    later(pins::list(Arc::clone(request.context())), json)
+}
+
+pub(super) fn delete_tier_pin(request: Request<'_>) -> Response {
+    later(pins::delete(Arc::clone(request.context()), request.header()?), json)
 }

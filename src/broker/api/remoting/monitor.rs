@@ -4,9 +4,10 @@ use quorate_protocol::remoting::Command;
 use quorate_protocol::remoting::body::{DIAGNOSTICS, LAG_AGES};
 use quorate_protocol::remoting::header::{
     GetConsumeStatsInBrokerHeader, GetConsumerConnectionListRequestHeader,
-    GetProducerConnectionListRequestHeader, GetTopicStatsInfoRequestHeader, QueryConsumeQueueRequestHeader,
-    QueryConsumeTimeSpanRequestHeader, QuerySubscriptionByConsumerRequestHeader,
-    QueryTopicConsumeByWhoRequestHeader, ViewBrokerStatsDataRequestHeader, ViewMessageRequestHeader,
+    GetProducerConnectionListRequestHeader, GetTopicStatsInfoRequestHeader, LOCAL_ONLY,
+    QueryConsumeQueueRequestHeader, QueryConsumeTimeSpanRequestHeader,
+    QuerySubscriptionByConsumerRequestHeader, QueryTopicConsumeByWhoRequestHeader,
+    ViewBrokerStatsDataRequestHeader, ViewMessageRequestHeader,
 };
 
 use super::request::{self, Request, Response, json, later, now, success};
@@ -18,7 +19,8 @@ use crate::manage::{connections, diagnostics, ha_status, lag, lag_ages, query, r
 pub(super) fn query_message(request: Request<'_>) -> Response {
     let header = request.header()?;
     let unique = request.command.ext_fields.get("_UNIQUE_KEY_QUERY") == Some("true");
-    later(query::by_key(request.admin(), header, unique), |(index, records)| {
+    let is_local = request.command.ext_fields.get(LOCAL_ONLY) == Some("true");
+    later(query::by_key(request.admin(), header, unique, is_local), |(index, records)| {
         if records.is_empty() {
             let error = Error::QueryNotFound("can not find message, maybe time range not correct".into());
             return Command::from(error).with_header(&index);

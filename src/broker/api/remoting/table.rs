@@ -132,6 +132,9 @@ requests! {
     GetTopicSizes => AnyReplica, [OnCluster(GET)], history::get_topic_sizes(request);
     GetTopicStarts => AnyReplica, [UnlessListedSlave, OnCluster(GET)], history::get_topic_starts(request);
     GetRedelivered => Leader(Repeatable), [OnTopic(SUB_OR_GET)], history::get_redelivered(request);
+    PinTier => AnyReplica, [Super], history::pin_tier(request);
+    GetTierPins => AnyReplica, [Super], history::get_tier_pins(request);
+    DeleteTierPin => AnyReplica, [Super], history::delete_tier_pin(request);
     GetTopicSummaries => AnyReplica, [OnCluster(GET)], manage::get_topic_summaries(request);
     QueryTopicsByConsumer => Leader(Repeatable), [OnGroup("group", GET)], manage::query_topics_by_consumer(request);
     CleanExpiredConsumequeue => AnyReplica, [OnCluster(UPDATE)], manage::clean_expired_consume_queue(request);

@@ -59,4 +59,22 @@ pub struct TierStatus {
     /// Of a read within the last minute.
     pub read_error: Option<String>,
     pub expire_error: Option<String>,
+    /// Why the leader cannot verify, repair or pin objects.
+    pub check_error: Option<String>,
+}
+
+/// The response to PIN_TIER (30080), GET_TIER_PINS (30081) and DELETE_TIER_PIN (30082).
+#[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TierPinList {
+    pub pins: Vec<TierPin>,
+}
+
+/// A claim of a backup or of another incarnation on objects of the tier.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct TierPin {
+    pub name: String,
+    pub holder: String,
+    /// By the bucket's clock. Absent if the pin is corrupt.
+    pub expires_ms: Option<i64>,
 }

@@ -63,6 +63,8 @@ pub struct RaftStatus {
     pub supported_feature_level: Option<u32>,
     /// Its term.
     pub term: u64,
+    /// Describes the missing or corrupt objects of the tier. From a leader only.
+    pub tier_damage: Option<String>,
     /// Why it is unfit to lead, if it is.
     pub unfit: Option<String>,
     /// The kind of that cause: `stalled`, `storage_full`, `client_port_unreachable` or `name_servers_unreachable`.

@@ -26,3 +26,20 @@ pub struct GetRedeliveredRequestHeader {
     pub topic: Topic,
     pub offset: u64,
 }
+
+/// PIN_TIER (30080).
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PinTierRequestHeader {
+    /// What needs the objects, for the operator.
+    pub holder: String,
+    pub hours: u32,
+}
+
+/// DELETE_TIER_PIN (30082).
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeleteTierPinRequestHeader {
+    pub name: String,
+}
+
+/// The field of QUERY_MESSAGE that excludes the tier if it is `true`.
+pub const LOCAL_ONLY: &str = "localOnly";

@@ -16,6 +16,7 @@ use quorate_store::{Draft, Listener, Opened, Read, ReadLimits, Store, StoreConfi
 use tempfile::TempDir;
 
 use crate::bucket::{Access, Location};
+use crate::tier::segments::Segments;
 use crate::tier::{Error, Tier, TierSettings, Uploader};
 
 pub(super) const FOLDER: &str = "cluster/group/1";
@@ -36,6 +37,7 @@ pub(super) struct Fixture {
     pub(super) table: HistoryTable,
     pub(super) sent: BTreeMap<(Topic, QueueId), Vec<Sent>>,
     term: u64,
+    pub(super) indexes_keys: bool,
 }
 
 impl Fixture {
@@ -47,7 +49,7 @@ impl Fixture {
         let opened = Store::open(config, Disk::real(), clock.clone(), Listener::new(|_| {})).unwrap();
         Disk::real().make_folder(&root.path().join("tier")).unwrap();
         let (tier, table, sent) = (Self::tier_in(&root), HistoryTable::default(), BTreeMap::new());
-        Self { root, clock, opened, tier, table, sent, term: 0 }
+        Self { root, clock, opened, tier, table, sent, term: 0, indexes_keys: true }
     }
 
     fn tier_in(root: &TempDir) -> Arc<Tier> {
@@ -64,11 +66,12 @@ impl Fixture {
         &self.opened.store
     }
 
-    /// Appends a message a second after the last one.
+    /// Appends a message a second after the last one. Its keys are `all` and its time.
     pub(super) fn send(&mut self, topic: &str, queue_id: u32, tag: &str, len: usize) {
         self.clock.jump_ms(1000);
         let Opened { writer, committer, .. } = &mut self.opened;
-        let (body, properties) = ("x".repeat(len), format!("TAGS\u{1}{tag}\u{2}"));
+        let (body, properties) =
+            ("x".repeat(len), format!("TAGS\u{1}{tag}\u{2}KEYS\u{1}all {}\u{2}", self.clock.now_ms()));
         let draft = Draft::new(&Message::plain(topic, queue_id, &body, &properties)).unwrap();
         let mut drafts = [draft];
         let appended = writer.append(&mut drafts).remove(0).unwrap();
@@ -87,13 +90,26 @@ impl Fixture {
         !Uploader::pending(self.store(), &self.table).is_empty()
     }
 
-    /// Uploads a segment in a new term. The length of a topic's name is its class.
+    /// Uploads a segment in a new term.
     pub(super) async fn upload(&mut self) -> anyhow::Result<Upload> {
         self.term += 1;
-        let classes =
-            self.sent.keys().map(|(topic, _)| (topic.clone(), topic.as_str().len() as u64)).collect();
-        let mut uploader = Uploader::new(&self.tier, Arc::clone(self.store()), self.term);
+        let (mut uploader, classes) = self.uploader();
         uploader.upload(FOLDER.into(), Arc::new(self.table.clone()), classes, self.clock.now_ms()).await
+    }
+
+    /// Uploads a segment again, and returns the change to commit.
+    pub(super) async fn repair(&mut self, position: u64) -> anyhow::Result<HistoryChange> {
+        self.term += 1;
+        let (mut uploader, classes) = self.uploader();
+        let run = uploader.repair(FOLDER.into(), Arc::new(self.table.clone()), classes, position).await?;
+        Ok(HistoryChange { repair: Some(run), ..HistoryChange::default() })
+    }
+
+    /// The length of a topic's name is its class.
+    fn uploader(&self) -> (Uploader<'_>, BTreeMap<Topic, u64>) {
+        let mut uploader = Uploader::new(&self.tier, Arc::clone(self.store()), self.term);
+        uploader.indexes_keys = self.indexes_keys;
+        (uploader, self.sent.keys().map(|(topic, _)| (topic.clone(), topic.as_str().len() as u64)).collect())
     }
 
     pub(super) fn commit(&mut self, upload: Upload) {
@@ -102,20 +118,24 @@ impl Fixture {
 
     /// Uploads all full segments, and deletes them locally.
     pub(super) async fn move_to_tier(&mut self) {
+        self.upload_all().await;
+        self.delete_uploaded();
+    }
+
+    pub(super) async fn upload_all(&mut self) {
         while self.is_pending() {
             let upload = self.upload().await.unwrap();
             self.commit(upload);
         }
-        self.delete_uploaded();
     }
 
     pub(super) fn delete_uploaded(&self) {
         self.store().delete_below(PhysicalOffset(self.table.end)).unwrap();
     }
 
-    pub(super) async fn expire(&mut self, topic: &Topic, oldest_ms: i64) -> Result<(), Error> {
-        let local_start = self.store().log().min().0;
-        if let Some((release, starts)) = self.tier.expired(&self.table, topic, oldest_ms, local_start).await?
+    pub(super) async fn expire(&mut self, topic: &Topic, oldest_ms: i64) -> anyhow::Result<()> {
+        if let Some((release, starts)) =
+            self.tier.expired(&self.table, topic, oldest_ms, self.store()).await?
         {
             let (starts, releases) = ([(topic.clone(), starts)].into(), [(topic.clone(), release)].into());
             self.table.apply(&HistoryChange { starts, releases, ..HistoryChange::default() }, |_| true);
@@ -183,6 +203,14 @@ impl Fixture {
         paths.retain(|path| !path.to_str().unwrap().contains('#'));
         paths.sort();
         paths
+    }
+
+    /// Returns an object of the listed segment at a position.
+    pub(super) fn object(&self, position: u64, extension: &str) -> PathBuf {
+        self.root
+            .path()
+            .join("tier")
+            .join(Segments::containing(&self.table, position).unwrap().key(extension))
     }
 
     pub(super) fn folder(&self) -> PathBuf {

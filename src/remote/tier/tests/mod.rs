@@ -1,4 +1,7 @@
+mod damage;
 mod fixture;
+mod keys;
+mod pins;
 mod simulation;
 
 use std::path::PathBuf;

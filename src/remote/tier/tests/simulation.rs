@@ -1,4 +1,4 @@
-//! Seeded runs of sends, uploads, leader changes, expiry and reads while the bucket fails.
+//! Seeded runs of sends, uploads, repairs, leader changes, expiry and reads while the bucket fails.
 
 use std::path::PathBuf;
 use std::sync::Mutex;
@@ -15,7 +15,12 @@ use crate::tier::objects::Fault;
 const TOPICS: [&str; 3] = ["A", "Bb", "Cc"];
 
 /// A read may fail, but it returns nothing wrong and skips nothing. Returns whether it succeeded.
-async fn check_read(fixture: &Fixture, queue: &(Topic, QueueId), random: &mut fastrand::Rng) -> bool {
+async fn check_read(
+    fixture: &Fixture,
+    queue: &(Topic, QueueId),
+    is_damaged: bool,
+    random: &mut fastrand::Rng,
+) -> bool {
     let (start, end) = (fixture.start(queue), fixture.end(queue));
     if start >= end {
         return false;
@@ -27,7 +32,8 @@ async fn check_read(fixture: &Fixture, queue: &(Topic, QueueId), random: &mut fa
     }
     if let Ok(found) = fixture.tier.queue(&fixture.table, &queue.0, queue.1).first_from(sent[0].time_ms).await
     {
-        assert_eq!(found.map(|found| found.0), Some(offset as u64));
+        let found = usize::try_from(found.unwrap().0).unwrap();
+        assert!(found == offset || (is_damaged && found < offset), "{found} for {offset}");
     }
     let Ok(read) = fixture.read(queue, offset, &Filter::All).await else { return false };
     assert_eq!((read.status, read.next.0), (ReadStatus::Found, (offset + read.count) as u64));
@@ -76,7 +82,11 @@ async fn run(seed: u64) {
             14 if hidden.is_none() => drop(fixture.sweep(Duration::ZERO).await),
             // An object goes missing or is corrupted, and is repaired later.
             15 => match hidden.take() {
-                Some((path, bytes)) => overwrite(path, bytes).unwrap(),
+                Some((path, bytes)) => {
+                    overwrite(path, bytes).unwrap();
+                    // The cache remembers a failure for a second.
+                    tokio::time::sleep(Duration::from_secs(2)).await;
+                }
                 None => {
                     let Some(path) = random.choice(fixture.objects()) else { continue };
                     let bytes = Disk::real().read(&path).unwrap();
@@ -87,9 +97,15 @@ async fn run(seed: u64) {
                     hidden = Some((path, bytes));
                 }
             },
+            16 if fixture.store().log().min().0 < fixture.table.end => {
+                let position = random.u64(fixture.store().log().min().0..fixture.table.end) >> 14 << 14;
+                if let Some(repair) = fixture.repair(position).await.ok().filter(|_| random.u8(..5) > 0) {
+                    fixture.table.apply(&repair, |_| true);
+                }
+            }
             _ => {
                 let Some(queue) = random.choice(fixture.sent.keys()).cloned() else { continue };
-                reads += usize::from(check_read(&fixture, &queue, &mut random).await);
+                reads += usize::from(check_read(&fixture, &queue, hidden.is_some(), &mut random).await);
             }
         }
     }
