@@ -12,7 +12,7 @@ use quorate_base::model::{
 };
 use quorate_protocol::remoting::body::SetMessageRequestModeRequestBody;
 
-use super::settings::DRAIN;
+use super::settings::{DRAIN, RETENTION};
 use super::{HistoryChange, OrderInfo, TimerClaim};
 
 /// A change of the tables.
@@ -131,6 +131,12 @@ impl MetadataCommand {
         Self::PutSettings([(LINEAGE_KEY.to_owned(), text)].into())
     }
 
+    /// Returns the command that replaces the record of a Raft group's retention settings.
+    #[doc(hidden)]
+    pub fn put_retention(record: String) -> Self {
+        Self::PutSettings([(RETENTION.to_owned(), record)].into())
+    }
+
     /// Returns the command that replaces the placement of a Raft group.
     #[doc(hidden)]
     pub fn put_placement(placement: &Placement) -> Self {
@@ -144,6 +150,7 @@ impl MetadataCommand {
         match self {
             Self::PutSettings(items) if items.contains_key(LINEAGE_KEY) => FeatureLevel::V4,
             Self::ChangeHistory(change) if change.is_purge => FeatureLevel::V4,
+            Self::PutSettings(items) if items.contains_key(RETENTION) => FeatureLevel::V4,
             Self::PutSettings(items) if items.contains_key(DRAIN) => FeatureLevel::V3,
             Self::PutSettings(items) if items.contains_key(PLACEMENT_KEY) => FeatureLevel::V3,
             Self::ChangeHistory(change) => change.feature_level(),

@@ -13,6 +13,8 @@ use serde::{Deserialize, Serialize};
 
 use super::dirty::Dirty;
 
+/// Holds the retention settings that the members have agreed on. It is no configuration key, and needs feature level 4.
+pub(super) const RETENTION: &str = "quorate.retention";
 /// Holds the group's [`Drain`], or an empty text. It is no configuration key, and needs feature level 3.
 pub(super) const DRAIN: &str = "quorate.drain";
 
@@ -60,9 +62,15 @@ impl Settings {
     pub fn all(&self) -> BTreeMap<String, String> {
         let mut all = self.read().clone();
         all.remove(LINEAGE_KEY);
+        all.remove(RETENTION);
         all.remove(DRAIN);
         all.remove(PLACEMENT_KEY);
         all
+    }
+
+    #[doc(hidden)]
+    pub fn retention(&self) -> Option<String> {
+        self.read().get(RETENTION).cloned()
     }
 
     #[doc(hidden)]

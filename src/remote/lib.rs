@@ -2,4 +2,5 @@
 
 pub mod archive;
 pub mod bucket;
+pub mod probe;
 pub mod tier;

@@ -303,6 +303,27 @@ impl Replication {
         }
     }
 
+    /// Sets the text that the other members get from [`Self::report_of`].
+    #[doc(hidden)]
+    pub fn publish_report(&self, text: String) {
+        if let Ok(group) = self.group() {
+            group.addresses.reports.publish(text);
+        }
+    }
+
+    #[doc(hidden)]
+    pub fn report_of(&self, id: u64) -> Option<crate::status::BrokerReport> {
+        self.group().ok()?.addresses.reports.of(id)
+    }
+
+    /// Requests the reports of the other members now. It waits up to a second for one that does not respond.
+    #[doc(hidden)]
+    pub async fn refresh_reports(&self) {
+        if let Ok(group) = self.group() {
+            group.addresses.reports.refresh().await;
+        }
+    }
+
     /// Returns the zone that a replica has reported.
     #[doc(hidden)]
     pub fn zone_of(&self, id: u64) -> Option<String> {

@@ -42,4 +42,4 @@ pub use raft::{
 };
 pub use role::Role;
 pub use settings::{FlushMode, GroupSettings, Peer};
-pub use status::{GroupStatus, MemberStatus, ReplicaState};
+pub use status::{BrokerReport, GroupStatus, MemberStatus, ReplicaState};

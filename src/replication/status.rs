@@ -90,3 +90,12 @@ pub struct MemberStatus {
     /// Time since it last answered. Known to the leader alone.
     pub heard_ms: Option<u64>,
 }
+
+/// The last text that another member's broker has published.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct BrokerReport {
+    /// `None` if its release publishes none.
+    pub text: Option<String>,
+    /// Whether the member responded to the last request.
+    pub is_current: bool,
+}

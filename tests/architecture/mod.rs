@@ -40,7 +40,7 @@ const LAYERS: &[(&str, &[&str])] = &[
         "jepsen",
         &["model", "host", "checker", "client", "cluster", "workload", "nemesis", "report", "run", "suite"],
     ),
-    ("remote", &["bucket", "tier", "archive"]),
+    ("remote", &["bucket", "probe", "tier", "archive"]),
     ("admin", &["client", "ops", "program", "console", "up", "demo", "cli"]),
     (
         "broker",

@@ -38,6 +38,7 @@ mod placement;
 mod pop;
 mod promote;
 mod restore;
+mod retention_settings;
 mod retries;
 mod roles;
 mod settings;

@@ -43,6 +43,7 @@ mod quota;
 mod raft;
 mod record;
 mod resend;
+mod retention;
 mod run;
 mod running_info;
 mod send;

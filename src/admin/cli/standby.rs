@@ -29,6 +29,9 @@ pub(super) struct PromoteStandby {
     /// With --force, show what the new group would keep, without changing anything
     #[arg(long, requires = "force")]
     dry_run: bool,
+    /// Switch even if a new voter's retention settings differ, or it cannot use the tier or the archive
+    #[arg(long, conflicts_with = "force")]
+    skip_checks: bool,
     /// Seconds to wait for each step
     #[arg(short = 'w', long = "timeout", default_value_t = 120)]
     timeout: u64,
@@ -49,7 +52,7 @@ impl PromoteStandby {
                 out,
             );
         }
-        let done = switch(session, target, &self.ids, within).await?;
+        let done = switch(session, target, &self.ids, self.skip_checks, within).await?;
         let leader = &done.leader;
         out.line(format_args!(
             "n{} at {} leads {} in term {}.",

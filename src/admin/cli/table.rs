@@ -8,8 +8,8 @@ use super::parser::{self, Row, Running, Subject};
 use super::{
     acl, allocate, backup, broker, claim, cleanup, cluster, cold_data, completion, connection,
     consumer_status, dead_letters, drain, export, group, group_config, ha, health, history, leaders,
-    maintenance, message, namesrv, offset, order_conf, print, producer, query_cq, quota, raft, send,
-    send_latency, standby, stats, sync, tier_pins, topic, trace, upgrade, user,
+    maintenance, message, namesrv, offset, order_conf, print, producer, query_cq, quota, raft, retention,
+    send, send_latency, standby, stats, sync, tier_pins, topic, trace, upgrade, user,
 };
 use crate::client::Session;
 use crate::program::Output;
@@ -188,6 +188,8 @@ commands! {
         getBrokerConfig => broker::GetBrokerConfig::run,
         /// Update a broker configuration key
         updateBrokerConfig => broker::UpdateBrokerConfig::run,
+        /// Make the retention settings in the members' files those of a restored or promoted Raft group
+        acceptRetention => retention::AcceptRetention::run,
         /// Delete ConsumeQueues whose messages have all expired
         cleanExpiredCQ => cleanup::Scope::expired_queues,
         /// Delete the ConsumeQueues of topics that no longer exist

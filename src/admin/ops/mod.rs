@@ -25,6 +25,7 @@ pub(crate) mod queue;
 pub(crate) mod quota;
 pub(crate) mod raft;
 pub(crate) mod record;
+pub(crate) mod retention;
 pub(crate) mod running_info;
 pub mod send;
 pub(crate) mod standby;

@@ -9,6 +9,7 @@ use quorate_protocol::remoting::{Command, RequestCode};
 use serde::Serialize;
 
 use super::raft::{Leader, transfer_leader};
+use super::retention::check_members;
 use crate::client::{RaftTarget, Session, accept, body, status_of};
 
 /// The result of a planned switch.
@@ -28,14 +29,18 @@ pub(crate) async fn switch(
     session: &Session,
     target: RaftTarget<'_>,
     ids: &[u64],
+    skip_checks: bool,
     within: Duration,
 ) -> Result<Switch> {
-    let (_, status) = target.leader(session).await?;
+    let (address, status) = target.leader(session).await?;
     let standbys = status.members.iter().filter(|member| member.standby).map(|member| member.id);
     let voters: Vec<u64> = if ids.is_empty() { standbys.collect() } else { ids.to_vec() };
     let Some(&first) = voters.first() else {
         bail!("{} has no standby; add one with mqadmin addPeer --standby", status.group);
     };
+    if !skip_checks {
+        check_members(session, &address, &voters).await?;
+    }
     let former = status.members.iter().filter(|member| member.voter && !voters.contains(&member.id));
     let former: Vec<u64> = former.map(|member| member.id).collect();
     let set = |ids: &[u64], is_standby| {

@@ -11,7 +11,9 @@ use quorate_base::model::FeatureLevel;
 use quorate_config::{BrokerConfig, Loaded};
 use quorate_metadata::{Metadata, MetadataCommand};
 use quorate_protocol::remoting::ClientSecurity;
-use quorate_remote::archive::{ArchiveSettings, ArchiveStatus, Archiver};
+use quorate_protocol::remoting::body::LocationAccess;
+use quorate_remote::archive::{ArchiveSettings, Archiver};
+use quorate_remote::probe::Probe;
 use quorate_remote::tier::{Tier, TierSettings};
 use quorate_replication::{Replication, Role, Slave, Slaves};
 use quorate_store::Store;
@@ -67,6 +69,7 @@ pub(crate) struct Context {
     pub(crate) announcer: Announcer,
     /// The credentials and TLS settings of every client for other brokers and name servers.
     pub(crate) outgoing: ClientSecurity,
+    pub(crate) locations: Locations,
     /// Present if `archiveUrl` is set.
     pub(crate) archiver: Option<Archiver>,
     /// Present if the settings name a location for the tier.
@@ -113,6 +116,7 @@ impl Context {
             address,
             announcer,
             outgoing: ClientSecurity::default(),
+            locations: Locations::default(),
             archiver: None,
             tier: None,
             ownership: Ownership::default(),
@@ -124,17 +128,14 @@ impl Context {
         Self { outgoing, ..self }
     }
 
-    pub(crate) fn with_archive(self, settings: Option<ArchiveSettings>) -> Self {
+    pub(crate) fn with_archive(mut self, settings: Option<ArchiveSettings>) -> Self {
+        self.locations.archive = settings.as_ref().map(ArchiveSettings::probe);
         Self { archiver: settings.map(|settings| Archiver::new(settings, self.clock.clone())), ..self }
     }
 
-    pub(crate) fn with_tier(self, settings: Option<TierSettings>) -> Self {
+    pub(crate) fn with_tier(mut self, settings: Option<TierSettings>) -> Self {
+        self.locations.tier = settings.as_ref().map(TierSettings::probe);
         Self { tier: settings.map(Tier::new), ..self }
-    }
-
-    /// Returns how far the log is archived, if this replica leads and archives it.
-    pub(crate) fn archive_status(&self) -> Option<ArchiveStatus> {
-        self.archiver.as_ref().filter(|_| self.leads() && self.may_upload())?.status()
     }
 
     /// Returns the current configuration.
@@ -240,6 +241,17 @@ impl Context {
         let permit = self.replication.permit()?;
         Ok(self.replication.change(permit, command)?.committed().await?)
     }
+}
+
+/// Where this replica's settings put the tier and the archive.
+#[derive(Debug, Default)]
+pub(crate) struct Locations {
+    pub(crate) tier: Option<Probe>,
+    pub(crate) archive: Option<Probe>,
+    /// `None` until the first probes have completed.
+    pub(crate) access: Mutex<Option<LocationAccess>>,
+    /// When this replica last became the leader.
+    pub(crate) leading_since: Mutex<Option<std::time::Instant>>,
 }
 
 /// Numbers replicas as DLedger does: `n0` is 1, because 0 is the leader.

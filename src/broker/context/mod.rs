@@ -2,6 +2,7 @@
 
 pub(crate) mod announcer;
 pub(crate) mod attributes;
+pub(crate) mod deletion_gate;
 mod delivery_clock;
 mod drain;
 pub(crate) mod forks;
@@ -18,6 +19,7 @@ pub(crate) mod queues;
 pub(crate) mod reads;
 mod records;
 pub(crate) mod requester;
+pub(crate) mod retention_record;
 pub(crate) mod rights;
 pub(crate) mod role;
 pub(crate) mod store_config;

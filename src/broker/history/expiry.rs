@@ -29,7 +29,7 @@ pub(crate) async fn run(context: &Context, pop: &Arc<Pop>, replicas: &Client) {
     let interval = || Duration::from_millis(context.config().tiered_store_delete_file_interval);
     loop {
         pause(context, wait_max).await;
-        if context.metadata.history().view().end == 0 {
+        if context.metadata.history().view().end == 0 || context.deletion_block().is_some() {
             continue;
         }
         let mut result = release(context, tier, pop, replicas).await;

@@ -67,7 +67,7 @@ async fn expire(
         has_history(&config.topic_name).then(|| (config.topic_name.clone(), retention_ms))
     });
     let topics: Vec<_> = topics.collect();
-    if topics.is_empty() || !context.may_write(FeatureLevel::V3) {
+    if topics.is_empty() || !context.may_write(FeatureLevel::V3) || context.deletion_block().is_some() {
         return Ok(());
     }
     let now_ms = agreed_now_ms(context, replicas).await;

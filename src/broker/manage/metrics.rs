@@ -147,6 +147,8 @@ const ARCHIVE_FAILURES: Metric = Metric::counter(
     "rocketmq_archive_failures_total",
     "Failed attempts to upload to the archive or to expire it",
 );
+const RETENTION_PAUSED: Metric =
+    Metric::gauge("rocketmq_retention_paused", "1 while the group deletes nothing; from the leader");
 const RAFT_TERM: Metric = Metric::gauge("rocketmq_raft_term", "Current Raft term of the replica");
 const RAFT_FIRST: Metric =
     Metric::gauge("rocketmq_raft_log_first_index", "Index of the first retained entry");
@@ -235,6 +237,9 @@ pub(crate) fn collect(admin: &Admin, page: &mut Page) {
         }
         if let Some(archive) = context.archive_status() {
             page.sample(&ARCHIVE_LAG, &replica, archive.lag_ms as f64 / 1000.0);
+        }
+        if context.leads() {
+            page.sample(&RETENTION_PAUSED, &replica, u8::from(context.deletion_block().is_some()));
         }
         history::metrics::add(context, page, &replica);
     }

@@ -7,6 +7,7 @@ use futures_util::future::join4;
 use quorate_auth::changes;
 use quorate_base::env::{Reload, reload_on_hangup, spawn, spawn_blocking};
 use quorate_base::error;
+use quorate_base::model::PhysicalOffset;
 use quorate_replication::LeaderPermit;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -20,7 +21,7 @@ use crate::context::Context;
 use crate::deferred::{delay, pending, timer, transaction};
 use crate::history::{checks, expiry, starts, uploads};
 use crate::manage::users::UserAdmin;
-use crate::manage::{settings, system_topics};
+use crate::manage::{probes, retention, settings, system_topics};
 use crate::state::Broker;
 use crate::stats;
 
@@ -62,12 +63,7 @@ pub(super) fn spawn_tasks(broker: &Arc<Broker>, stopping: &watch::Receiver<bool>
         spawn(leadership::while_leading(Arc::clone(context), stopping.clone(), {
             let broker = Arc::clone(broker);
             move |_, _, stop| {
-                pending::hold::run(
-                    Arc::clone(&broker.deferred),
-                    popped(&broker),
-                    uploads::verified_below,
-                    stop,
-                )
+                pending::hold::run(Arc::clone(&broker.deferred), popped(&broker), kept_from, stop)
             }
         })),
         spawn(leadership::while_leading(Arc::clone(context), stopping.clone(), {
@@ -92,6 +88,10 @@ pub(super) fn spawn_tasks(broker: &Arc<Broker>, stopping: &watch::Receiver<bool>
         tasks.extend([
             spawn(leadership::watch(Arc::clone(broker), stopping.clone())),
             spawn(ownership::run(Arc::clone(context), stopping.clone())),
+            spawn(probes::run(Arc::clone(context), stopping.clone())),
+            spawn(leadership::while_leading(Arc::clone(context), stopping.clone(), |context, _, stop| {
+                retention::run(context, stop)
+            })),
             spawn(commits::run(Arc::clone(broker), stopping.clone())),
             spawn(settings::run(Arc::clone(context), Arc::clone(&broker.settings), stopping.clone())),
             spawn(leadership::while_leading(Arc::clone(context), stopping.clone(), system_topics::keep)),
@@ -101,6 +101,11 @@ pub(super) fn spawn_tasks(broker: &Arc<Broker>, stopping: &watch::Receiver<bool>
         ]);
     }
     tasks
+}
+
+/// Returns the position from which the log stays, even on a full disk.
+fn kept_from(context: &Context) -> Option<PhysicalOffset> {
+    context.deletion_block().map(|_| PhysicalOffset(0)).or_else(|| uploads::verified_below(context))
 }
 
 async fn keep_history(broker: Arc<Broker>, permit: LeaderPermit, mut stop: watch::Receiver<bool>) {
@@ -119,9 +124,10 @@ async fn keep_history(broker: Arc<Broker>, permit: LeaderPermit, mut stop: watch
 
 async fn archive(context: Arc<Context>, mut stop: watch::Receiver<bool>) {
     let Some(archiver) = &context.archiver else { return };
+    let may_expire = || context.deletion_block().is_none();
     tokio::select! {
         _ = stop.wait_for(|stop| *stop) => {}
-        () = ownership::while_uploading(&context, || archiver.run(&context.replication)) => {}
+        () = ownership::while_uploading(&context, || archiver.run(&context.replication, &may_expire)) => {}
     }
 }
 

@@ -235,6 +235,8 @@ codes! {
         AnnounceClaim = 30070 "ANNOUNCE_CLAIM",
         GetClaims = 30071 "GET_CLAIMS",
         RaftClaimName = 30072 "RAFT_CLAIM_NAME",
+        GetRetentionStatus = 30075 "GET_RETENTION_STATUS",
+        AcceptRetention = 30076 "ACCEPT_RETENTION",
         PinTier = 30080 "PIN_TIER",
         GetTierPins = 30081 "GET_TIER_PINS",
         DeleteTierPin = 30082 "DELETE_TIER_PIN",

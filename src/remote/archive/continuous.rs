@@ -18,6 +18,7 @@ use super::label::write_label;
 use super::tail::ArchiveTail;
 use super::upload::{Resume, Upload, incarnation_of};
 use crate::bucket::{Access, Bucket, Location};
+use crate::probe::Probe;
 
 /// Time between two listings of the archive, which expire old objects and find missing ones.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(3600);
@@ -32,6 +33,10 @@ pub struct ArchiveSettings {
 }
 
 impl ArchiveSettings {
+    pub fn probe(&self) -> Probe {
+        Probe::new(&self.location, &self.access)
+    }
+
     /// Returns `None` without `archiveUrl`. It checks the settings, but not the bucket, which must not delay a start.
     pub fn of(config: &BrokerConfig) -> Result<Option<Self>> {
         if config.archive_url.is_empty() {
@@ -126,11 +131,12 @@ impl Archiver {
     }
 
     /// Archives the log until the future is dropped, which must happen when the leadership ends.
-    pub async fn run(&self, log: &Replication) {
+    /// It deletes objects only while `may_expire` returns true.
+    pub async fn run(&self, log: &Replication, may_expire: &(dyn Fn() -> bool + Sync)) {
         *lock(&self.progress) =
             Some(Progress { index: None, complete_at_ms: self.clock.now_ms(), error: None });
         *lock(&self.label) = None;
-        tokio::join!(self.upload_periodically(log), self.maintain_periodically(log));
+        tokio::join!(self.upload_periodically(log), self.maintain_periodically(log, may_expire));
     }
 
     async fn upload_periodically(&self, log: &Replication) {
@@ -192,14 +198,19 @@ impl Archiver {
         Ok(())
     }
 
-    async fn maintain_periodically(&self, log: &Replication) {
+    async fn maintain_periodically(&self, log: &Replication, may_expire: &(dyn Fn() -> bool + Sync)) {
         loop {
             // The uploads report a bucket that cannot be reached.
             while self.status().is_none_or(|status| status.index.is_none() || status.error.is_some()) {
                 sleep(self.settings.interval).await;
             }
-            let Err(error) = self.maintain(log).await else {
-                sleep(MAINTENANCE_INTERVAL).await;
+            let expires = may_expire();
+            let Err(error) = self.maintain(log, expires).await else {
+                let next = Instant::now() + MAINTENANCE_INTERVAL;
+                // An expiry that was skipped follows as soon as it is allowed.
+                while Instant::now() < next && (expires || !may_expire()) {
+                    sleep(self.settings.interval).await;
+                }
                 continue;
             };
             self.failures.fetch_add(1, Ordering::Relaxed);
@@ -208,7 +219,7 @@ impl Archiver {
         }
     }
 
-    async fn maintain(&self, log: &Replication) -> Result<()> {
+    async fn maintain(&self, log: &Replication, expires: bool) -> Result<()> {
         let extent = log.log_extent()?;
         let history = History::load(self.bucket().await?, &extent.group, incarnation_of(&extent)).await?;
         if let Err(error) = history.resolve(Until::Newest).await {
@@ -217,7 +228,7 @@ impl Archiver {
                 "the archive is incomplete; uploading the missing entries again"
             );
             self.needs_repair.store(true, Ordering::Relaxed);
-        } else if let Some(keep) = self.settings.keep {
+        } else if let Some(keep) = self.settings.keep.filter(|_| expires) {
             let expired = history.catalog.expired(keep.as_millis().try_into().unwrap_or(i64::MAX));
             if !expired.is_empty() {
                 history.bucket.delete(&expired).await?;

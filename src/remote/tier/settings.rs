@@ -7,6 +7,7 @@ use quorate_base::model::TopicConfig;
 use quorate_config::BrokerConfig;
 
 use crate::bucket::{Access, Location};
+use crate::probe::Probe;
 
 /// The settings that apply at startup.
 pub struct TierSettings {
@@ -21,6 +22,10 @@ impl TierSettings {
     /// A broker that uploads nothing may still have to read. It ignores unusable settings, which can be meant for Apache RocketMQ.
     pub fn of(config: &BrokerConfig) -> Result<Option<Self>> {
         Self::parse(config).or_else(|error| if config.has_tier() { Err(error) } else { Ok(None) })
+    }
+
+    pub fn probe(&self) -> Probe {
+        Probe::new(&self.location, &self.access)
     }
 
     /// Like [`Self::of`], but unusable settings are always an error.

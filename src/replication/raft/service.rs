@@ -63,6 +63,7 @@ impl Local for Service {
             vacancy: self.early_election.vacancy(),
             fitness: Some(self.fitness.report()),
             advertised_address: self.addresses.advertised(context.id()).unwrap_or_default(),
+            broker_report: Some(self.addresses.reports.own()),
             zone: self.addresses.zone(context.id()).unwrap_or_default(),
             fenced: self.fence.report(),
         }

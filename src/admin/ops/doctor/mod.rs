@@ -4,6 +4,7 @@ mod drift;
 mod placement;
 mod rules;
 mod settings;
+mod standbys;
 #[cfg(test)]
 mod tests;
 mod tier;
@@ -19,11 +20,12 @@ use quorate_protocol::remoting::{Command, RequestCode};
 
 use self::rules::{Broker, Runtime};
 use super::health::finding::{Finding, Severity};
+use super::health::retention;
 use super::health::rules::{self as health, FITNESS, QUORUM, REACHABILITY, REPLICATION, ROUTES};
 use super::health::survey::{Scope, Survey};
 use crate::client::Session;
 
-const CHECKS: [&str; 17] = [
+const CHECKS: [&str; 18] = [
     REACHABILITY,
     ROUTES,
     QUORUM,
@@ -41,6 +43,7 @@ const CHECKS: [&str; 17] = [
     placement::PLACEMENT,
     tier::TIER,
     super::health::names::NAME_CONFLICT,
+    retention::RETENTION,
 ];
 
 /// The result of [`examine`].
@@ -56,12 +59,14 @@ pub(crate) struct Diagnosis {
 
 /// Runs all checks once.
 pub(crate) async fn examine(session: &Session, scope: &Scope) -> Result<Diagnosis> {
-    let survey = Survey::take(session, scope).await?;
-    let members = survey.groups.iter().flat_map(|group| &group.members);
+    let mut survey = Survey::take(session, scope).await?.with_retention(session).await;
+    let unreachable = join_all(survey.groups.iter_mut().map(|group| standbys::query(session, group))).await;
+    let members = survey.groups.iter().flat_map(|group| group.members.iter().chain(&group.standbys));
     let queries =
         members.map(async |member| (member.address.clone(), runtime(session, &member.address).await));
     let runtimes: BTreeMap<_, _> = join_all(queries).await.into_iter().collect();
     let mut findings = diagnose(&survey, scope, &runtimes);
+    findings.extend(unreachable.into_iter().flatten());
     findings.extend(drift::find(session, &survey.groups).await);
     findings.sort_by_key(|finding| Reverse(finding.severity));
     let has_diagnostics = runtimes.values().flatten().any(|runtime| runtime.diagnostics.is_some());
@@ -92,7 +97,8 @@ fn diagnose(survey: &Survey, scope: &Scope, runtimes: &BTreeMap<String, Result<R
         findings.extend(drift::draining(group));
         findings.extend(placement::zones(group));
         findings.extend(placement::maintenance(group));
-        for member in &group.members {
+        findings.extend(retention::find(group, Severity::Error));
+        for member in group.members.iter().chain(&group.standbys) {
             let name = health::subject(group, member);
             match runtimes.get(&member.address) {
                 Some(Ok(runtime)) => brokers.push(Broker { name, member, runtime }),

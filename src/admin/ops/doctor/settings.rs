@@ -10,6 +10,8 @@ pub(super) const SETTINGS: &str = "settings";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Among {
+    /// The Raft replicas of a group, without the standbys at other sites.
+    Site,
     /// The Raft replicas of a group.
     Replicas,
     Group,
@@ -17,7 +19,7 @@ enum Among {
 }
 
 /// The keys that should be equal, and the consequence if they are not.
-const RULES: [(Among, Severity, &[&str], &str); 10] = [
+const RULES: [(Among, Severity, &[&str], &str); 11] = [
     (Among::Group, Error, &["mappedFileSizeCommitLog"], "replication fails at the end of a segment"),
     (
         Among::Cluster,
@@ -31,9 +33,9 @@ const RULES: [(Among, Severity, &[&str], &str); 10] = [
         &["flushDiskType"],
         "durability depends on which replicas acknowledge a message",
     ),
-    (Among::Replicas, Warning, &["dLegerPeers"], "a replica that loses its store may not find its group"),
+    (Among::Site, Warning, &["dLegerPeers"], "a replica that loses its store may not find its group"),
     (
-        Among::Replicas,
+        Among::Site,
         Warning,
         &["preferredLeaderId", "preferredLeaderIds", "advertisedLeaderAddress"],
         "the leader or its route changes unexpectedly",
@@ -44,6 +46,12 @@ const RULES: [(Among, Severity, &[&str], &str); 10] = [
         Warning,
         &["tieredStorageLevel", "objectStoreBucket", "tieredStoreFilePath", "tieredStoreFileReservedTime"],
         "a failover can stop uploads or change which tiered messages are readable",
+    ),
+    (
+        Among::Replicas,
+        Warning,
+        &["archiveUrl", "archiveReservedTime"],
+        "a failover can stop or move the archive",
     ),
     (Among::Group, Warning, &["fileReservedTime"], "the brokers keep different messages"),
     (
@@ -70,13 +78,12 @@ pub(super) fn mismatches(groups: &[BrokerGroup]) -> Vec<Finding> {
     let mut findings = Vec::new();
     let mut clusters: BTreeMap<&str, Vec<&Member>> = BTreeMap::new();
     for group in groups {
-        findings.extend(compare(
-            Among::Replicas,
-            &group.name,
-            group.replicas().map(|(member, _)| member).collect(),
-        ));
-        findings.extend(compare(Among::Group, &group.name, group.members.iter().collect()));
-        clusters.entry(&group.cluster).or_default().extend(&group.members);
+        let replicas = || group.replicas().map(|(member, _)| member);
+        let all = || group.members.iter().chain(&group.standbys);
+        findings.extend(compare(Among::Replicas, &group.name, replicas().chain(&group.standbys).collect()));
+        findings.extend(compare(Among::Site, &group.name, replicas().collect()));
+        findings.extend(compare(Among::Group, &group.name, all().collect()));
+        clusters.entry(&group.cluster).or_default().extend(all());
     }
     for (name, members) in clusters {
         findings.extend(compare(Among::Cluster, &format!("cluster {name}"), members));

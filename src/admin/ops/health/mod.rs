@@ -2,6 +2,7 @@
 
 pub(crate) mod finding;
 pub(crate) mod names;
+pub(crate) mod retention;
 pub(crate) mod rules;
 pub(super) mod stop;
 pub(crate) mod survey;
@@ -50,7 +51,7 @@ pub(crate) struct GroupReport {
 
 /// Surveys the cluster once, and reports its state.
 pub(crate) async fn check(session: &Session, scope: &Scope) -> Result<Report> {
-    Ok(Report::of(&Survey::take(session, scope).await?, scope))
+    Ok(Report::of(&Survey::take(session, scope).await?.with_retention(session).await, scope))
 }
 
 impl State {
@@ -76,13 +77,15 @@ impl Report {
         let mut findings = rules::of_cluster(survey, scope);
         let mut groups = Vec::new();
         for group in &survey.groups {
-            let own = rules::of_group(survey, group, scope);
+            let mut own = rules::of_group(survey, group, scope);
             let mode = match &group.members[..] {
                 [] => None,
                 _ if group.replicas().next().is_some() => Some("raft"),
                 [only] if !only.is_slave() && own.is_empty() => Some("single"),
                 _ => Some("master-slave"),
             };
+            // These must not stop the rolling restart that changes or corrects the settings.
+            own.extend(retention::find(group, Severity::Warning));
             groups.push(GroupReport {
                 group: group.name.clone(),
                 state: State::of(&own),

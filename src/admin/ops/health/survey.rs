@@ -7,13 +7,16 @@ use std::time::Duration;
 use anyhow::{Result, bail};
 use futures_util::future::join_all;
 use quorate_base::model::Drain;
-use quorate_protocol::remoting::body::{ClaimsByName, ClusterInfo, HaRuntimeInfo, RaftStatus};
+use quorate_protocol::remoting::body::{
+    ClaimsByName, ClusterInfo, HaRuntimeInfo, RaftStatus, RetentionStatus,
+};
 use quorate_protocol::remoting::{Command, RequestCode, ResponseCode};
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
 use crate::client::{Session, is_refused, only};
 use crate::ops::broker::{group_state, settings};
+use crate::ops::retention;
 
 /// How long a follower or slave may take to reach the position that its leader reported. Under load, it is always
 /// slightly behind.
@@ -49,6 +52,10 @@ pub(crate) struct BrokerGroup {
     pub(crate) failed: Vec<(String, String)>,
     /// As the leader reports it.
     pub(crate) drain: Option<Drain>,
+    /// As the leader reports it, after [`Survey::with_retention`].
+    pub(crate) retention: Option<Result<RetentionStatus, String>>,
+    /// They do not register, and only `doctor` queries them.
+    pub(crate) standbys: Vec<Member>,
 }
 
 /// A broker that reported its state.
@@ -79,6 +86,17 @@ impl Survey {
         let registered = survey.registered(scope).into_iter();
         survey.groups = join_all(registered.map(|(group, addresses)| group.query(session, addresses))).await;
         Ok(survey)
+    }
+
+    /// Adds what each leader reports about the retention of its group.
+    pub(crate) async fn with_retention(mut self, session: &Session) -> Self {
+        join_all(self.groups.iter_mut().map(async |group| {
+            let Some(leader) = group.leader() else { return };
+            let status = retention::status(session, &leader.address).await;
+            group.retention = status.map_err(|error| format!("{error:#}")).transpose();
+        }))
+        .await;
+        self
     }
 
     /// Returns the name servers that responded, with their routes.
@@ -206,7 +224,7 @@ impl BrokerGroup {
 }
 
 impl Member {
-    async fn query(session: &Session, address: &str) -> Result<Self> {
+    pub(crate) async fn query(session: &Session, address: &str) -> Result<Self> {
         let config = settings(session, address, RequestCode::GetBrokerConfig);
         let (config, (raft, ha)) = tokio::try_join!(config, replication(session, address))?;
         Ok(Self { address: address.into(), alias: None, config, raft, ha })

@@ -20,6 +20,7 @@ mod quotas;
 mod request;
 mod requesters;
 pub(super) mod response;
+mod retention;
 pub(crate) mod service;
 pub(super) mod table;
 mod users;

@@ -17,7 +17,9 @@ use super::permission::{
     self as names, CREATE, CREATE_OR_UPDATE, DELETE, GET, PUB, SUB, SUB_OR_GET, SUB_OR_UPDATE, UPDATE,
 };
 use super::request::{Request, Response};
-use super::{clients, consume, deferred, drain, history, manage, monitor, pop, produce, quotas, users};
+use super::{
+    clients, consume, deferred, drain, history, manage, monitor, pop, produce, quotas, retention, users,
+};
 use crate::cluster::forward::Effect::{self, Change, Repeatable, Store};
 use crate::error::Error;
 
@@ -137,6 +139,8 @@ requests! {
     DeleteTierPin => AnyReplica, [Super], history::delete_tier_pin(request);
     GetTopicSummaries => AnyReplica, [OnCluster(GET)], manage::get_topic_summaries(request);
     QueryTopicsByConsumer => Leader(Repeatable), [OnGroup("group", GET)], manage::query_topics_by_consumer(request);
+    GetRetentionStatus => AnyReplica, [OnCluster(GET)], retention::get_status(request);
+    AcceptRetention => Leader(Change), [OnCluster(UPDATE)], retention::accept(request);
     CleanExpiredConsumequeue => AnyReplica, [OnCluster(UPDATE)], manage::clean_expired_consume_queue(request);
     CleanUnusedTopic => Leader(Change), [OnCluster(UPDATE)], manage::clean_unused_topic(request);
     DeleteExpiredCommitlog => AnyReplica, [OnCluster(UPDATE)], manage::delete_expired_commitlog(request);

@@ -35,11 +35,11 @@ pub(crate) async fn start(deferred: Arc<Deferred>, popped: impl Fn() -> Needed +
     }
 }
 
-/// Updates the hold while this broker leads, until told to stop. The log from `not_tiered` on is never given up.
+/// Updates the hold while this broker leads, until told to stop. The log from `kept_from` on is never given up.
 pub(crate) async fn run(
     deferred: Arc<Deferred>,
     popped: impl Fn() -> Needed + Clone + Send + 'static,
-    not_tiered: fn(&Context) -> Option<PhysicalOffset>,
+    kept_from: fn(&Context) -> Option<PhysicalOffset>,
     mut stop: watch::Receiver<bool>,
 ) {
     let (mut policy, mut failures) = (Policy::default(), LogOnce::default());
@@ -53,7 +53,7 @@ pub(crate) async fn run(
         held = first.unwrap_or_default();
         let reader = Arc::clone(&deferred);
         if let Ok(mut observed) = blocking(move || Ok(observe(&reader, held))).await {
-            let limit = not_tiered(&deferred.context).unwrap_or(PhysicalOffset(u64::MAX));
+            let limit = kept_from(&deferred.context).unwrap_or(PhysicalOffset(u64::MAX));
             observed.wanted = observed.wanted.min(limit.max(observed.start));
             let plan = policy.plan(&observed, deferred.context.clock.instant());
             let below = plan.carry_below.map_or(0, |below| below.0);

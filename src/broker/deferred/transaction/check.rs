@@ -168,7 +168,9 @@ async fn serve(
 fn limits(context: &Context, rest: Duration) -> Limits {
     let config = context.config();
     // The leader's clock alone must not discard anything: a majority has to have deleted the first record.
-    let expired_below = if context.is_in_group() {
+    let expired_below = if context.deletion_block().is_some() {
+        QueueOffset(0)
+    } else if context.is_in_group() {
         let queue = context.store().queues().get(&records::half_topic(), records::QUEUE);
         queue.map_or(QueueOffset(0), |queue| queue.min_offset())
     } else {

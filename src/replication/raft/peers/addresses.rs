@@ -18,6 +18,7 @@ use tokio::time::Instant;
 
 use super::contact::Contact;
 use super::fence::Fence;
+use super::reports::Reports;
 use crate::raft::context::Context;
 use crate::raft::storage::Raft;
 use crate::raft::transport::wire::HelloResponse;
@@ -38,11 +39,13 @@ pub(crate) struct Addresses {
     zones: Mutex<HashMap<u64, String>>,
     /// Of this replica.
     pub(crate) site: Mutex<Site>,
+    pub(crate) reports: Reports,
 }
 
 impl Addresses {
     pub(crate) fn new(context: Arc<Context>, fence: Arc<Fence>) -> Self {
         Self {
+            reports: Reports::new(Arc::clone(&context)),
             context,
             fence,
             client: watch::Sender::default(),
@@ -150,7 +153,9 @@ impl Addresses {
 
     /// Returns whether the replica responded.
     async fn poll(&self, id: u64) -> bool {
-        let Some(hello) = self.locate(id).await else { return false };
+        let hello = self.locate(id).await;
+        self.reports.observe(id, hello.as_ref());
+        let Some(hello) = hello else { return false };
         self.fence.observe(id, &hello).await;
         lock(&self.advertised).insert(id, hello.advertised_address.clone());
         lock(&self.zones).insert(id, hello.zone.clone());

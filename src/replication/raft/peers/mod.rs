@@ -4,6 +4,7 @@ mod addresses;
 mod contact;
 mod fence;
 mod log_start;
+mod reports;
 
 pub(crate) use self::addresses::Addresses;
 pub(crate) use self::contact::{Contact, Leader, QUORUM_LOST};

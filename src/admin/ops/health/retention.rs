@@ -1,0 +1,58 @@
+//! Reports a group whose retention is paused, and members that cannot use the tier or the archive.
+
+use quorate_protocol::remoting::body::RetentionStatus;
+
+use super::finding::{Finding, Severity};
+use super::survey::BrokerGroup;
+
+pub(crate) const RETENTION: &str = "retention";
+
+const CHECK_LOCATION: &str = "On its host, check the location, its mount or endpoint, and the credentials. Until then, let another replica lead.";
+
+/// `risk` is the severity of the problems that do not affect clients yet.
+pub(crate) fn find(group: &BrokerGroup, risk: Severity) -> Vec<Finding> {
+    let (name, mut findings) = (&group.name, Vec::new());
+    let status = match &group.retention {
+        None => return findings,
+        Some(Ok(status)) => status,
+        Some(Err(error)) => {
+            let problem = format!("the retention settings were not checked: {error}");
+            return vec![Severity::Warning.finding(RETENTION, name, problem, "Repeat the check.")];
+        }
+    };
+    if let Some(reason) = &status.paused {
+        let problem = format!("nothing is deleted, so the disks can fill, because {reason}");
+        findings.push(risk.finding(RETENTION, name, problem, remedy(name, status)));
+    }
+    let leader = group.leader().and_then(|leader| Some(leader.raft.as_ref()?.id));
+    for (id, access) in status.members.iter().filter_map(|member| Some((member.id, member.access.as_ref()?)))
+    {
+        let subject = format!("{name} n{id}");
+        if let Some(error) = &access.tier_error {
+            let fails_reads = leader == Some(id) && status.has_tiered_messages;
+            let severity = if fails_reads { Severity::Error } else { risk };
+            let problem = format!("the replica cannot use the tier: {error}");
+            findings.push(severity.finding(RETENTION, &subject, problem, CHECK_LOCATION));
+        }
+        if let Some(error) = &access.archive_error {
+            let problem = format!("the replica cannot use the archive: {error}");
+            findings.push(risk.finding(RETENTION, &subject, problem, CHECK_LOCATION));
+        }
+    }
+    findings
+}
+
+fn remedy(name: &str, status: &RetentionStatus) -> String {
+    if status.awaits_acceptance {
+        format!(
+            "Put the group's values in each member's file, and restart it. To delete by the files' values instead, run: \
+             mqadmin acceptRetention -g {name}"
+        )
+    } else if status.members.iter().any(|member| member.differences.is_some()) {
+        "Set the same values in the files of all members, including standbys, and restart those that change. Start or remove \
+         a member that is down."
+            .into()
+    } else {
+        "See \"Retention in a Raft group\" in docs/operate/retention.md.".into()
+    }
+}

@@ -1,0 +1,34 @@
+//! What a broker reports about its deletions. Apache RocketMQ has no equivalent.
+
+use serde::{Deserialize, Serialize};
+
+/// The response to GET_RETENTION_STATUS (30075).
+#[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct RetentionStatus {
+    /// Why the group deletes nothing.
+    pub paused: Option<String>,
+    /// Whether all members have equal settings, which differ from the group's.
+    pub awaits_acceptance: bool,
+    pub has_tiered_messages: bool,
+    /// Includes standbys. Empty outside a Raft group.
+    pub members: Vec<MemberRetention>,
+}
+
+#[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct MemberRetention {
+    pub id: u64,
+    /// The member's settings that differ from the group's, with both values.
+    pub differences: Option<String>,
+    /// Absent if the member does not respond, or has not completed its first probe.
+    pub access: Option<LocationAccess>,
+}
+
+/// The result of a replica's last probe of its locations.
+#[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct LocationAccess {
+    pub tier_error: Option<String>,
+    pub archive_error: Option<String>,
+}

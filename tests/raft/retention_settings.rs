@@ -1,0 +1,128 @@
+//! Members whose files differ: the group deletes nothing, and says why.
+
+use quorate::env::Disk;
+
+use super::backup::restored;
+use super::beside_others;
+use super::commands::{exits, mqadmin, prints};
+use super::group::{GROUP, RaftGroup, STABLE_LEADER};
+use super::standby::add_standby;
+use super::tier::{DELETE_AT_ONCE, fill, move_to_tier, tier_settings};
+use crate::harness::http::{get, sample};
+use crate::harness::{update_topic, wait};
+
+const PAUSED: &str = "nothing is deleted";
+
+async fn restart_with(group: &mut RaftGroup, replica: usize, settings: &[String]) {
+    group.terminate(replica).await;
+    Disk::real().replace(&group.file(replica), settings.join("\n").as_bytes()).unwrap();
+    group.restart(replica).await;
+    group.healthy().await;
+}
+
+async fn has_no_finding(group: &RaftGroup) {
+    wait("health without a warning", async || {
+        let (code, printed) = mqadmin(group, "health");
+        (code == Some(0) && !printed.contains("WARNING")).then_some(())
+    })
+    .await;
+}
+
+/// Waits until a leader without `archiveUrl` reports this lag. Retention checks run every 200 ms meanwhile.
+async fn archive_lags(group: &RaftGroup, leader: usize, lag_ms: u64) {
+    wait("the archive's lag", async || group.status(leader).await?.archive_lag_ms.filter(|ms| *ms >= lag_ms))
+        .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_without_the_locations_deletes_nothing_until_all_files_agree() {
+    let _others = beside_others().await;
+    let (tier, archive) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let mut group = RaftGroup::prepare(None, &[&DELETE_AT_ONCE[..], &STABLE_LEADER].concat()).await;
+    let file = format!("{}\narchiveUrl={}", tier_settings(tier.path()).join("\n"), archive.path().display());
+    (1..3).for_each(|replica| Disk::real().replace(&group.file(replica), file.as_bytes()).unwrap());
+    group.replicas[0].open_grpc_and_http();
+    group.start_all().await;
+    group.transfer(0).await.unwrap();
+    let peer = group.peer(0);
+    peer.ok(update_topic("Brief", 1, "+retention.ms=1000")).await;
+    peer.send_texts("Brief", &["m"]).await;
+    fill(&peer, "T", 0..40).await;
+    prints(&group, "health", "n0 has no archiveUrl").await;
+    exits(&group, "health --wait 60", 0, "the leader has no archiveUrl");
+    exits(&group, "doctor", 1, PAUSED);
+    exits(&group, &format!("acceptRetention -g {GROUP}"), 1, "nothing can be accepted");
+    // A deletion waits for a checkpoint, which follows within 10 s.
+    let lag_ms = wait("a status", async || group.status(0).await?.archive_lag_ms).await;
+    archive_lags(&group, 0, lag_ms + 13_000).await;
+    let metrics = get(group.replicas[0].http, "/metrics").await.1;
+    assert!(sample(&metrics, "rocketmq_archive_lag_seconds", &[]) >= 13.0);
+    assert_eq!(sample(&metrics, "rocketmq_retention_paused", &[]), 1.0);
+    assert_eq!((peer.min_offset("T", 0).await, peer.min_offset("Brief", 0).await), (0, 0));
+
+    // The running members have equal files, and none has heard from n2 since its start.
+    group.kill(2);
+    restart_with(&mut group, 1, &[]).await;
+    restart_with(&mut group, 0, &[]).await;
+    prints(&group, "health", "n1 has no archiveUrl").await;
+    assert_eq!(group.peer(0).min_offset("T", 0).await, 0);
+
+    Disk::real().remove(&group.file(2)).unwrap();
+    group.restart(2).await;
+    has_no_finding(&group).await;
+    wait("the expiry", async || (group.peer(0).min_offset("T", 0).await > 0).then_some(())).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_file_of_a_standby_or_a_restored_host_expires_nothing() {
+    let _others = beside_others().await;
+    let (tier, archive) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let common = [&DELETE_AT_ONCE[..], &STABLE_LEADER, &["tieredStoreDeleteFileInterval=200"]].concat();
+    let mut group = RaftGroup::prepare(None, &common).await;
+    let with_tier = |setting: String| [&tier_settings(tier.path())[..], &[setting]].concat();
+    let right = with_tier(format!("archiveUrl={}", archive.path().display()));
+    let short = with_tier("tieredStoreFileReservedTime=0".into());
+    group.replicas.iter_mut().for_each(|replica| replica.settings.extend(right.clone()));
+    group.start_all().await;
+    fill(&group.peer(group.leader().await), "T", 0..3).await;
+    move_to_tier(&group).await;
+    add_standby(&mut group).await;
+    let switch = format!("promoteStandby -g {GROUP}");
+    prints(&group, "health", "cannot use the tier: it has neither").await;
+    exits(&group, &switch, 1, "n3 cannot use the tier");
+
+    // A volume that is not mounted, and a directory that does not exist.
+    let empty = tempfile::tempdir().unwrap();
+    let others = [format!("archiveUrl={}/absent", empty.path().display()), "maxMessageSize=65536".into()];
+    restart_with(&mut group, 3, &[tier_settings(empty.path()), others].concat()).await;
+    for problem in ["has none of the group's objects", "cannot use the archive", "maxMessageSize differs"] {
+        prints(&group, "doctor", problem).await;
+    }
+    exits(&group, &format!("{switch} --skip-checks"), 0, "Voters: n3.");
+    prints(&group, "health -o json", r#""severity":"error","check":"retention""#).await;
+    exits(&group, &format!("{switch} -i n0,n1,n2"), 0, "New standbys: n3.");
+
+    restart_with(&mut group, 3, &short).await;
+    exits(&group, &switch, 1, "tieredStoreFileReservedTime=0 (group: 72)");
+    let backup = group.folder.path().join("backup");
+    prints(&group, &format!("backup -g {GROUP} --to {}", backup.display()), "Copied").await;
+    (0..3).for_each(|replica| group.kill(replica));
+    prints(&group, &format!("promoteStandby --force -b {}", group.address(3)), "is the only member").await;
+    restart_with(&mut group, 3, &short).await;
+    let copy = restored(&backup, "", &[common, short.iter().map(String::as_str).collect()].concat()).await;
+    let accept = format!("acceptRetention -g {GROUP}");
+    for (group, leader) in [(&group, 3), (&copy, 0)] {
+        prints(group, "health", &accept).await;
+        exits(group, &format!("{accept} --dry-run"), 0, "tieredStoreFileReservedTime=0 (group: 72)");
+        archive_lags(group, leader, 2000).await;
+        assert_eq!(group.peer(leader).queue("T", 0).await.len(), 3);
+    }
+
+    let update = "updateBrokerConfig -k tieredStoreFileReservedTime -v 720";
+    exits(&copy, &format!("{update} -b {}", copy.address(0)), 0, "success");
+    let printed = mqadmin(&copy, "health").1;
+    assert!(printed.contains(PAUSED) && !printed.contains("tieredStoreFileReservedTime"), "{printed}");
+    exits(&group, &accept, 0, "has accepted");
+    wait("the expiry", async || (group.peer(3).min_offset("T", 0).await == 3).then_some(())).await;
+    has_no_finding(&group).await;
+}
