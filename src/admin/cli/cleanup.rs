@@ -1,10 +1,13 @@
 //! `cleanExpiredCQ`, `cleanUnusedTopic`, `deleteExpiredCommitLog`.
 
 use anyhow::{Result, bail};
+use quorate_protocol::remoting::body::CleanupPreview;
 use quorate_protocol::remoting::{Command, RequestCode};
 use serde_json::json;
 
-use crate::client::Session;
+use super::effect::{DryRun, Effect};
+use crate::client::{Session, some_names};
+use crate::ops::history::preview_cleanup;
 use crate::program::Output;
 
 /// The brokers to clean.
@@ -16,22 +19,30 @@ pub(super) struct Scope {
     /// Clean all brokers of this cluster [default: all clusters]
     #[arg(short = 'c', long = "cluster")]
     cluster: Option<String>,
+    #[command(flatten)]
+    mode: DryRun,
 }
 
 impl Scope {
     pub(super) async fn expired_queues(self, session: &Session, out: &mut Output<'_>) -> Result<()> {
-        self.clean(RequestCode::CleanExpiredConsumequeue, session, out).await
+        self.clean(RequestCode::CleanExpiredConsumequeue, describe_queues, session, out).await
     }
 
     pub(super) async fn unused_topics(self, session: &Session, out: &mut Output<'_>) -> Result<()> {
-        self.clean(RequestCode::CleanUnusedTopic, session, out).await
+        self.clean(RequestCode::CleanUnusedTopic, describe_topics, session, out).await
     }
 
     pub(super) async fn expired_log(self, session: &Session, out: &mut Output<'_>) -> Result<()> {
-        self.clean(RequestCode::DeleteExpiredCommitlog, session, out).await
+        self.clean(RequestCode::DeleteExpiredCommitlog, describe_log, session, out).await
     }
 
-    async fn clean(self, code: RequestCode, session: &Session, out: &mut Output<'_>) -> Result<()> {
+    async fn clean(
+        self,
+        code: RequestCode,
+        describe: fn(&CleanupPreview) -> String,
+        session: &Session,
+        out: &mut Output<'_>,
+    ) -> Result<()> {
         let addresses = match &self.broker {
             Some(address) => vec![address.trim().to_owned()],
             None => {
@@ -44,8 +55,37 @@ impl Scope {
                 "no broker is registered with the name server; use -b HOST:PORT to contact a broker directly"
             );
         }
-        let cleaned = session.ask_all(&addresses, &Command::request(code), out).await;
-        out.line(if out.all_well() { "success" } else { "false" })?;
-        out.json(&json!({ "cleaned": cleaned }))
+        let count = async {
+            let (mut lines, mut brokers) = (Vec::new(), json!({}));
+            for address in &addresses {
+                let preview = preview_cleanup(session, address).await?;
+                lines.push(format!("deletes on {address} {}", describe(&preview)));
+                brokers[address] = json!(preview);
+            }
+            Ok(Effect { lines, document: json!({ "brokers": brokers }) })
+        };
+        let execute = async |out: &mut Output<'_>| {
+            let cleaned = session.ask_all(&addresses, &Command::request(code), out).await;
+            out.line(if out.all_well() { "success" } else { "false" })?;
+            out.json(&json!({ "cleaned": cleaned }))
+        };
+        self.mode.run(out, Box::pin(count), execute).await
+    }
+}
+
+fn describe_queues(preview: &CleanupPreview) -> String {
+    format!("no message, only the index entries below position {}, where the log starts", preview.log_min)
+}
+
+fn describe_topics(CleanupPreview { unused_topics, .. }: &CleanupPreview) -> String {
+    let names: Vec<_> = unused_topics.keys().map(|topic| topic.as_str()).collect();
+    let list = if names.is_empty() { String::new() } else { format!(": {}", some_names(&names)) };
+    format!("{} messages of {} unused topics{list}", unused_topics.values().sum::<u64>(), names.len())
+}
+
+fn describe_log(CleanupPreview { paused, expired_segments, reserved_hours, .. }: &CleanupPreview) -> String {
+    match paused {
+        Some(reason) => format!("none of {expired_segments} expired segments, because {reason}"),
+        None => format!("up to {expired_segments} segments that are older than {reserved_hours} hours"),
     }
 }

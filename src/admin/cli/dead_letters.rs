@@ -19,7 +19,7 @@ struct Filter {
     /// Only these unique message IDs or offset message IDs, comma-separated
     #[arg(short = 'i', long = "msgId", value_delimiter = ',', conflicts_with_all = ["begin", "end"])]
     ids: Vec<String>,
-    /// Only dead letters stored at or after this time: Unix milliseconds, or yyyy-MM-dd#HH:mm:ss:SSS in local time
+    /// Only dead letters stored at or after this time: now, Unix milliseconds, RFC 3339, or local yyyyMMddHHmmss or yyyy-MM-dd#HH:mm:ss:SSS
     #[arg(short = 'b', long = "beginTimestamp", value_parser = time::parse_option)]
     begin: Option<i64>,
     /// Only dead letters stored before this time

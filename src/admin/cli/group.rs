@@ -9,14 +9,15 @@ use quorate_protocol::remoting::{ResponseCode, version};
 use serde::Serialize;
 use serde_json::json;
 
+use super::effect::{DryRun, Effect};
 use super::java::{java_map, java_name};
 use super::json_input;
 use super::options::Where;
 use super::time::timestamp_s;
 use super::topic::parse_attributes;
-use crate::client::{Session, is_refused};
-use crate::ops::consumers::{clients_of_queues, connections, consume_stats};
-use crate::ops::group;
+use crate::client::{Session, is_refused, only};
+use crate::ops::consumers::{clients_of_queues, connections, consume_stats, consume_stats_in};
+use crate::ops::{group, topic};
 use crate::program::{Output, front};
 
 /// Options of `updateSubGroup`.
@@ -156,6 +157,8 @@ pub(super) struct DeleteSubGroup {
     /// Also delete the group's consumer offsets [default: false]
     #[arg(short = 'r', long = "removeOffset")]
     remove_offset: Option<bool>,
+    #[command(flatten)]
+    mode: DryRun,
 }
 
 impl DeleteSubGroup {
@@ -164,9 +167,31 @@ impl DeleteSubGroup {
         let clean_offset = self.remove_offset.unwrap_or(false);
         let masters = self.target.masters(session, out).await?;
         let cluster = self.target.cluster.as_deref().filter(|_| self.target.broker.is_none()).map(str::trim);
-        let deleted = group::delete(session, cluster, &masters, &group, clean_offset, out).await?;
-        for address in &deleted {
-            match cluster {
+        let count = async {
+            let (mut offsets, mut messages) = (0, json!({}));
+            for address in masters.iter().filter(|_| clean_offset) {
+                offsets += consume_stats_in(session, &only(address), &group, None).await?.offset_table.len();
+            }
+            let mut lines = vec![match clean_offset {
+                true => format!("deletes group {group} with its offsets in {offsets} queues"),
+                false => format!("deletes group {group}, and keeps its offsets"),
+            }];
+            for topic in [Topic::retry_of(&group), Topic::dlq_of(&group)].iter().filter(|_| cluster.is_some())
+            {
+                if let Some(count) = topic::count_messages(session, &masters, topic).await? {
+                    lines.push(format!("deletes topic {topic} with {count} messages"));
+                    messages[topic.as_str()] = count.into();
+                }
+            }
+            Ok(Effect {
+                lines,
+                document: json!({ "group": group, "offsets": offsets, "messages": messages }),
+            })
+        };
+        let execute = async |out: &mut Output<'_>| {
+            let deleted = group::delete(session, cluster, &masters, &group, clean_offset, out).await?;
+            for address in &deleted {
+                match cluster {
                 Some(cluster) => out.line(format_args!(
                     "delete subscription group [{group}] from broker [{address}] in cluster [{cluster}] success."
                 ))?,
@@ -174,8 +199,10 @@ impl DeleteSubGroup {
                     "delete subscription group [{group}] from broker [{address}] success."
                 ))?,
             }
-        }
-        out.json(&json!({ "group": group, "deletedFrom": deleted }))
+            }
+            out.json(&json!({ "group": group, "deletedFrom": deleted }))
+        };
+        self.mode.run(out, Box::pin(count), execute).await
     }
 }
 

@@ -6,6 +6,7 @@ use quorate_protocol::remoting::body::{BrokerData, TopicSize};
 use serde::Serialize;
 use serde_json::json;
 
+use super::effect::{DryRun, Effect};
 use super::time;
 use crate::client::{Session, master, only};
 use crate::ops::history;
@@ -51,12 +52,14 @@ pub(super) struct PurgeTopic {
     /// Topic name
     #[arg(short = 't', long)]
     topic: String,
-    /// Purge only messages stored before this time: Unix milliseconds, or yyyy-MM-dd#HH:mm:ss:SSS in local time
+    /// Purge only messages stored before this time: now, Unix milliseconds, RFC 3339, or local yyyyMMddHHmmss or yyyy-MM-dd#HH:mm:ss:SSS
     /// [default: all stored messages]
-    #[arg(long, value_name = "TIME", value_parser = time::parse_option)]
+    #[arg(long, value_name = "TIME", value_parser = time::parse_past)]
     before: Option<i64>,
     #[command(flatten)]
     scope: Scope,
+    #[command(flatten)]
+    mode: DryRun,
 }
 
 impl PurgeTopic {
@@ -64,16 +67,31 @@ impl PurgeTopic {
         let (topic, mut purged) = (Topic::new(self.topic.trim()), Vec::new());
         for group in self.scope.groups(session, Some(&topic)).await? {
             let Some(address) = out.or_problem(master(&group)) else { continue };
-            let result = history::purge(session, address, &topic, self.before).await;
+            let result = match self.mode.dry_run {
+                true => history::preview_purge(session, address, &topic, self.before).await,
+                false => history::purge(session, address, &topic, self.before).await,
+            };
             purged.extend(out.or_problem(result).map(|messages| (group.broker_name, messages)));
+        }
+        let groups =
+            purged.iter().map(|(name, messages)| json!({ "brokerName": name, "messages": messages }));
+        let document = json!({ "topic": topic, "before": self.before, "purged": Vec::from_iter(groups) });
+        let before = self.before.map(time::describe);
+        if self.mode.dry_run {
+            let stored = before.map(|time| format!(", stored before {time}")).unwrap_or_default();
+            let lines = purged.iter().map(|(name, messages)| {
+                format!("purges {messages} messages of topic {topic} from {name}{stored}")
+            });
+            return Effect { lines: lines.collect(), document }.print_dry_run(out);
+        }
+        if let Some(time) = before {
+            out.note(format_args!("--before is {time}"));
         }
         // Printed last, so that a closed pipe cannot end the purge between two groups.
         for (name, messages) in &purged {
             out.line(format_args!("purged {messages} messages of topic {topic} from {name}"))?;
         }
-        let groups =
-            purged.iter().map(|(name, messages)| json!({ "brokerName": name, "messages": messages }));
-        out.json(&json!({ "topic": topic, "before": self.before, "purged": Vec::from_iter(groups) }))
+        out.json(&document)
     }
 }
 

@@ -200,11 +200,11 @@ pub(super) struct QueryMsgByKey {
     /// Message key
     #[arg(short = 'k', long = "msgKey")]
     key: String,
-    /// Earliest store time, in Unix milliseconds
-    #[arg(short = 'b', long = "beginTimestamp", default_value_t = 0)]
+    /// Earliest store time: now, Unix milliseconds, RFC 3339, or local yyyyMMddHHmmss or yyyy-MM-dd#HH:mm:ss:SSS
+    #[arg(short = 'b', long = "beginTimestamp", value_parser = super::time::parse_option, default_value_t = 0)]
     begin: i64,
-    /// Latest store time, in Unix milliseconds
-    #[arg(short = 'e', long = "endTimestamp", default_value_t = i64::MAX)]
+    /// Latest store time: now, Unix milliseconds, RFC 3339, or local yyyyMMddHHmmss or yyyy-MM-dd#HH:mm:ss:SSS
+    #[arg(short = 'e', long = "endTimestamp", value_parser = super::time::parse_option, default_value_t = i64::MAX)]
     end: i64,
     /// Maximum number of messages per broker group
     #[arg(short = 'm', long = "maxNum", default_value_t = 64)]
@@ -268,11 +268,11 @@ pub(super) struct QueryMsgByUniqueKey {
     /// Locate the brokers by this cluster name, or by the parent topic of a light message queue
     #[arg(short = 'c', long = "cluster")]
     cluster: Option<String>,
-    /// Earliest store time, in Unix milliseconds; requires -e [default: 36 hours ago]
-    #[arg(short = 's', long = "startTime", requires = "end")]
+    /// Earliest store time: now, Unix milliseconds, RFC 3339, or local yyyyMMddHHmmss or yyyy-MM-dd#HH:mm:ss:SSS; requires -e [default: 36 hours ago]
+    #[arg(short = 's', long = "startTime", value_parser = super::time::parse_option, requires = "end")]
     start: Option<i64>,
-    /// Latest store time, in Unix milliseconds
-    #[arg(short = 'e', long = "endTime", requires = "start")]
+    /// Latest store time: now, Unix milliseconds, RFC 3339, or local yyyyMMddHHmmss or yyyy-MM-dd#HH:mm:ss:SSS
+    #[arg(short = 'e', long = "endTime", value_parser = super::time::parse_option, requires = "start")]
     end: Option<i64>,
 }
 

@@ -17,6 +17,7 @@ mod connection;
 mod consumer_status;
 mod dead_letters;
 mod drain;
+mod effect;
 mod export;
 mod group;
 mod group_config;

@@ -1,15 +1,15 @@
 //! `resetOffsetByTime`, `skipAccumulatedMessage`, `cloneGroupOffset`.
 
 use anyhow::{Result, bail};
-use quorate_base::env::Clock;
 use quorate_base::model::{Group, Topic};
 use quorate_protocol::remoting::header::CloneGroupOffsetRequestHeader;
 use quorate_protocol::remoting::{Command, RequestCode};
 use serde_json::json;
 
+use super::effect::{DryRun, Effect};
 use super::time;
 use crate::client::{Session, master, route_of};
-use crate::ops::offset_reset::{Position, Reset, ResetOffsets};
+use crate::ops::offset_reset::{Move, Position, Reset, ResetOffsets, preview_clone};
 use crate::program::{Output, front};
 
 /// The options that both reset commands have.
@@ -27,6 +27,8 @@ struct Subscription {
     /// Locate the brokers by this cluster name, or by the parent topic of a light message queue
     #[arg(short = 'c', long = "cluster")]
     cluster: Option<String>,
+    #[command(flatten)]
+    mode: DryRun,
 }
 
 impl Subscription {
@@ -35,9 +37,30 @@ impl Subscription {
         Reset { group, topic, position, may_skip: self.force }
     }
 
+    async fn count(&self, session: &Session, reset: &Reset) -> Result<Effect> {
+        let moves = reset.preview(session, Some(&route_of(&reset.topic, self.cluster.as_ref()))).await?;
+        Ok(effect(&reset.group, &reset.topic, &describe(reset.position), &moves))
+    }
+
     async fn apply(&self, session: &Session, reset: &Reset) -> Result<ResetOffsets> {
         reset.apply(session, &route_of(&reset.topic, self.cluster.as_ref())).await
     }
+}
+
+fn describe(position: Position) -> String {
+    match position {
+        Position::Time(ms) => time::describe(ms),
+        Position::End => "the end".into(),
+    }
+}
+
+fn effect(group: &Group, topic: &Topic, to: &str, moves: &[Move]) -> Effect {
+    let (skipped, repeated) = Move::totals(moves);
+    let line = format!(
+        "moves group {group} in topic {topic} to {to}: it skips {skipped} messages, and repeats {repeated}"
+    );
+    let document = json!({ "group": group, "topic": topic, "to": to, "skipped": skipped, "repeated": repeated, "queues": moves });
+    Effect { lines: vec![line], document }
 }
 
 /// Options of `resetOffsetByTime`.
@@ -45,7 +68,7 @@ impl Subscription {
 pub(super) struct ResetOffsetByTime {
     #[command(flatten)]
     subscription: Subscription,
-    /// Continue at this store time: now, Unix milliseconds, or yyyy-MM-dd#HH:mm:ss:SSS in local time
+    /// Continue at this store time: now, Unix milliseconds, RFC 3339, or local yyyyMMddHHmmss or yyyy-MM-dd#HH:mm:ss:SSS
     #[arg(short = 's', long = "timestamp", value_parser = parse_timestamp, allow_negative_numbers = true)]
     #[arg(required_unless_present = "offset")]
     timestamp: Option<(String, i64)>,
@@ -64,10 +87,7 @@ pub(super) struct ResetOffsetByTime {
 }
 
 fn parse_timestamp(text: &str) -> Result<(String, i64), String> {
-    let text = text.trim();
-    let ms =
-        if text.eq_ignore_ascii_case("now") { Clock::system().now_ms() } else { time::parse_option(text)? };
-    Ok((text.to_owned(), ms))
+    Ok((text.trim().to_owned(), time::parse_past(text)?))
 }
 
 impl ResetOffsetByTime {
@@ -77,16 +97,29 @@ impl ResetOffsetByTime {
         let Reset { group, topic, may_skip, .. } = &reset;
         let start = format!("start reset consumer offset by specified, group[{group}], topic[{topic}]");
         let time = format!("timestamp(string)[{text}], timestamp(long)[{ms}]");
-        if let Some((broker, queue_id)) = self.broker.as_deref().map(str::trim).zip(self.queue) {
-            out.line(format_args!("{start}, queueId[{queue_id}], broker[{broker}], {time}"))?;
-            let offset = reset.apply_to_queue(session, broker, queue_id, self.offset).await?;
-            out.line(format_args!("reset consumer offset to {offset}"))?;
-            let queues = [json!({ "brokerAddr": broker, "queueId": queue_id, "offset": offset })];
-            return out.json(&json!({ "group": group, "topic": topic, "queues": queues }));
-        }
-        let result = self.subscription.apply(session, &reset).await?;
-        out.line(format_args!("{start}, force[{may_skip}], {time}"))?;
-        print(&reset, &result, out)
+        let queue = self.broker.as_deref().map(str::trim).zip(self.queue);
+        let count = async {
+            let Some((broker, queue_id)) = queue else {
+                return self.subscription.count(session, &reset).await;
+            };
+            let moved = reset.preview_queue(session, broker, queue_id, self.offset).await?;
+            let to =
+                self.offset.map_or_else(|| describe(reset.position), |offset| format!("offset {offset}"));
+            Ok(effect(group, topic, &format!("{to} in queue {queue_id}"), &[moved]))
+        };
+        let execute = async |out: &mut Output<'_>| {
+            if let Some((broker, queue_id)) = queue {
+                out.line(format_args!("{start}, queueId[{queue_id}], broker[{broker}], {time}"))?;
+                let offset = reset.apply_to_queue(session, broker, queue_id, self.offset).await?;
+                out.line(format_args!("reset consumer offset to {offset}"))?;
+                let queues = [json!({ "brokerAddr": broker, "queueId": queue_id, "offset": offset })];
+                return out.json(&json!({ "group": group, "topic": topic, "queues": queues }));
+            }
+            let result = self.subscription.apply(session, &reset).await?;
+            out.line(format_args!("{start}, force[{may_skip}], {time}"))?;
+            print(&reset, &result, out)
+        };
+        self.subscription.mode.run(out, Box::pin(count), execute).await
     }
 }
 
@@ -100,7 +133,9 @@ pub(super) struct SkipAccumulatedMessage {
 impl SkipAccumulatedMessage {
     pub(super) async fn run(self, session: &Session, out: &mut Output<'_>) -> Result<()> {
         let reset = self.subscription.reset(Position::End);
-        print(&reset, &self.subscription.apply(session, &reset).await?, out)
+        let execute =
+            async |out: &mut Output<'_>| print(&reset, &self.subscription.apply(session, &reset).await?, out);
+        self.subscription.mode.run(out, Box::pin(self.subscription.count(session, &reset)), execute).await
     }
 }
 
@@ -130,6 +165,8 @@ pub(super) struct CloneGroupOffset {
     /// Accepted for compatibility and ignored; the source group may be online or offline
     #[arg(short = 'o', long = "offline")]
     offline: Option<bool>,
+    #[command(flatten)]
+    mode: DryRun,
 }
 
 impl CloneGroupOffset {
@@ -152,12 +189,21 @@ impl CloneGroupOffset {
             masters.extend(out.or_problem(master(brokers)).map(str::to_owned));
         }
         let request = Command::request(RequestCode::CloneGroupOffset).with_header(&header);
-        let updated = session.ask_all(&masters, &request, out).await;
-        if out.all_well() {
-            out.line(format_args!(
+        let count = async {
+            let moves = preview_clone(session, &topic, &source, &destination).await?;
+            Ok(effect(&destination, &topic, &format!("the offsets of {source}"), &moves))
+        };
+        let execute = async |out: &mut Output<'_>| {
+            let updated = session.ask_all(&masters, &request, out).await;
+            if out.all_well() {
+                out.line(format_args!(
                 "clone group offset success. srcGroup[{source}], destGroup=[{destination}], topic[{topic}]"
             ))?;
-        }
-        out.json(&json!({ "srcGroup": source, "destGroup": destination, "topic": topic, "updated": updated }))
+            }
+            out.json(
+                &json!({ "srcGroup": source, "destGroup": destination, "topic": topic, "updated": updated }),
+            )
+        };
+        self.mode.run(out, Box::pin(count), execute).await
     }
 }

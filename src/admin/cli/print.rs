@@ -25,10 +25,10 @@ struct Filter {
     /// Tag filter expression, for example "TagA || TagB"
     #[arg(short = 's', long = "subExpression", default_value = "*")]
     expression: String,
-    /// Start at this store time: Unix milliseconds, or yyyy-MM-dd#HH:mm:ss:SSS in local time
+    /// Start at this store time: now, Unix milliseconds, RFC 3339, or local yyyyMMddHHmmss or yyyy-MM-dd#HH:mm:ss:SSS
     #[arg(short = 'b', long = "beginTimestamp", value_parser = parse_time)]
     begin: Option<i64>,
-    /// Stop before this store time: Unix milliseconds, or yyyy-MM-dd#HH:mm:ss:SSS in local time
+    /// Stop before this store time: now, Unix milliseconds, RFC 3339, or local yyyyMMddHHmmss or yyyy-MM-dd#HH:mm:ss:SSS
     #[arg(short = 'e', long = "endTimestamp", value_parser = parse_time)]
     end: Option<i64>,
 }
@@ -144,10 +144,10 @@ pub(super) struct ConsumeMessage {
     /// Accepted for compatibility and ignored; no offsets are committed
     #[arg(short = 'g', long = "consumerGroup")]
     group: Option<String>,
-    /// Start at this store time: Unix milliseconds, or yyyy-MM-dd#HH:mm:ss:SSS in local time
+    /// Start at this store time: now, Unix milliseconds, RFC 3339, or local yyyyMMddHHmmss or yyyy-MM-dd#HH:mm:ss:SSS
     #[arg(short = 's', long = "beginTimestamp", value_parser = parse_time)]
     begin: Option<i64>,
-    /// Stop before this store time: Unix milliseconds, or yyyy-MM-dd#HH:mm:ss:SSS in local time
+    /// Stop before this store time: now, Unix milliseconds, RFC 3339, or local yyyyMMddHHmmss or yyyy-MM-dd#HH:mm:ss:SSS
     #[arg(short = 'e', long = "endTimestamp", value_parser = parse_time)]
     end: Option<i64>,
     /// Maximum total number of messages

@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use anyhow::{Result, anyhow, bail};
+use anyhow::{Context as _, Result, anyhow, bail};
+use quorate_base::env::Clock;
 use quorate_base::model::{Group, MessageQueue, Perm, Topic, TopicConfig};
 use quorate_protocol::remoting::body::{
     ClusterInfo, CreateTopicListRequestBody, TopicOffset, TopicRouteData, TopicStatsTable,
@@ -12,12 +13,14 @@ use quorate_protocol::remoting::json::{self, Style};
 use quorate_protocol::remoting::{Command, RequestCode, ResponseCode};
 use serde_json::json;
 
+use super::effect::{DryRun, Effect};
 use super::java::java_map;
 use super::namesrv::put_kv;
 use super::options::Where;
-use super::time::timestamp;
+use super::time::{self, timestamp};
 use crate::client::{Session, is_refused, route_of};
 use crate::ops::broker::{group_state, settings};
+use crate::ops::history::preview_purge;
 use crate::ops::order::{ORDER_NAMESPACE, order_conf};
 use crate::ops::topic::{self, put_topic};
 use crate::program::{Output, front};
@@ -54,18 +57,31 @@ pub(super) struct UpdateTopic {
     /// Set the topic's unit subscription flag (RocketMQ unit mode)
     #[arg(short = 's', long = "hasUnitSub", default_value_t = false, action = clap::ArgAction::Set)]
     has_unit_sub: bool,
+    #[command(flatten)]
+    mode: DryRun,
 }
 
 impl UpdateTopic {
     pub(super) async fn run(self, session: &Session, out: &mut Output<'_>) -> Result<()> {
         let config = self.config()?;
         let masters = self.target.masters(session, out).await?;
+        let count = Box::pin(expired_by(session, &masters, &config));
+        self.mode.run(out, count, async |out| self.update(session, &masters, &config, out).await).await
+    }
+
+    async fn update(
+        &self,
+        session: &Session,
+        masters: &[String],
+        config: &TopicConfig,
+        out: &mut Output<'_>,
+    ) -> Result<()> {
         let before = match self.read_queue_nums.and(self.write_queue_nums) {
             Some(_) => None,
             // A new topic has no route.
             None => session.route(&config.topic_name).await.ok(),
         };
-        let updated = topic::update(session, &masters, &config, out).await?;
+        let updated = topic::update(session, masters, config, out).await?;
         if let Some(before) = before {
             self.warn_of_resize(&before, &updated, out);
         }
@@ -80,7 +96,7 @@ impl UpdateTopic {
             self.put_order(session, out).await?;
         }
         if !updated.is_empty() {
-            out.line(describe(&config))?;
+            out.line(describe(config))?;
         }
         out.json(&json!({ "topic": config, "updated": updated }))
     }
@@ -143,6 +159,30 @@ impl UpdateTopic {
         out.line(format_args!("set {what} orderConf. isOrder=true, orderConf=[{order}]"))?;
         Ok(())
     }
+}
+
+/// Counts the messages that are older than the `retention.ms` or `reserve.time` that an update sets.
+async fn expired_by(session: &Session, masters: &[String], config: &TopicConfig) -> Result<Effect> {
+    let (topic, mut lines, mut expired) = (&config.topic_name, Vec::new(), json!({}));
+    for (key, unit_ms, place) in [("retention.ms", 1, ""), ("reserve.time", 3_600_000, " from the tier")] {
+        let Some(text) = config.attributes.get(&format!("+{key}")) else { continue };
+        let age: i64 = text.parse().ok().with_context(|| format!("{key}={text}: expected a number"))?;
+        if age <= 0 {
+            continue;
+        }
+        let (before_ms, mut messages) = ((Clock::system().now_ms() - age.saturating_mul(unit_ms)).max(0), 0);
+        for address in masters {
+            match preview_purge(session, address, topic, Some(before_ms)).await {
+                Err(error) if is_refused(&error, ResponseCode::TopicNotExist) => {}
+                count => messages += count?,
+            }
+        }
+        let before = time::describe(before_ms);
+        lines
+            .push(format!("lets {messages} messages of topic {topic} expire{place}, stored before {before}"));
+        expired[key] = json!({ "before": before_ms, "messages": messages });
+    }
+    Ok(Effect { lines, document: json!({ "topic": config, "expired": expired }) })
 }
 
 /// Options of `updateTopicList`.
@@ -314,19 +354,37 @@ pub(super) struct DeleteTopic {
     /// Cluster to delete the topic from
     #[arg(short = 'c', long = "clusterName")]
     cluster: String,
+    #[command(flatten)]
+    mode: DryRun,
 }
 
 impl DeleteTopic {
     pub(super) async fn run(self, session: &Session, out: &mut Output<'_>) -> Result<()> {
         let (topic, cluster) = (Topic::new(self.topic.trim()), self.cluster.trim());
         let masters = session.masters(cluster, out).await?;
-        if topic::delete(session, cluster, &masters, &topic, out).await? {
-            out.line(format_args!("delete topic [{topic}] from cluster [{cluster}] success."))?;
-        }
-        if out.all_well() {
-            out.line(format_args!("delete topic [{topic}] from NameServer success."))?;
-        }
-        out.json(&json!({ "topic": topic, "cluster": cluster }))
+        let count = async {
+            let messages = topic::count_messages(session, &masters, &topic).await?;
+            let line = match messages {
+                Some(messages) => {
+                    format!("deletes topic {topic} with {messages} messages and its consumer offsets")
+                }
+                None => format!("deletes no message, because no master of {cluster} has topic {topic}"),
+            };
+            Ok(Effect {
+                lines: vec![line],
+                document: json!({ "topic": topic, "cluster": cluster, "messages": messages }),
+            })
+        };
+        let execute = async |out: &mut Output<'_>| {
+            if topic::delete(session, cluster, &masters, &topic, out).await? {
+                out.line(format_args!("delete topic [{topic}] from cluster [{cluster}] success."))?;
+            }
+            if out.all_well() {
+                out.line(format_args!("delete topic [{topic}] from NameServer success."))?;
+            }
+            out.json(&json!({ "topic": topic, "cluster": cluster }))
+        };
+        self.mode.run(out, Box::pin(count), execute).await
     }
 }
 

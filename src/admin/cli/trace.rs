@@ -29,11 +29,11 @@ pub(super) struct QueryMsgTraceById {
     /// Topic that receives the traces
     #[arg(short = 't', long = "traceTopic", default_value = system_topic::TRACE)]
     topic: String,
-    /// Earliest store time of a trace, in Unix milliseconds
-    #[arg(short = 'b', long = "beginTimestamp", default_value_t = 0)]
+    /// Earliest store time of a trace: now, Unix milliseconds, RFC 3339, or local yyyyMMddHHmmss or yyyy-MM-dd#HH:mm:ss:SSS
+    #[arg(short = 'b', long = "beginTimestamp", value_parser = super::time::parse_option, default_value_t = 0)]
     begin: i64,
-    /// Latest store time of a trace, in Unix milliseconds
-    #[arg(short = 'e', long = "endTimestamp", default_value_t = i64::MAX)]
+    /// Latest store time of a trace: now, Unix milliseconds, RFC 3339, or local yyyyMMddHHmmss or yyyy-MM-dd#HH:mm:ss:SSS
+    #[arg(short = 'e', long = "endTimestamp", value_parser = super::time::parse_option, default_value_t = i64::MAX)]
     end: i64,
     /// Maximum number of trace messages per broker group
     #[arg(short = 'c', long = "maxNum", default_value_t = 64)]

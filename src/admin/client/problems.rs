@@ -37,6 +37,11 @@ impl Problems {
         self.warnings.push(format!("warning: {notice}"));
     }
 
+    /// Records a line for the operator that scripts must not find on standard output.
+    pub(crate) fn note(&mut self, note: impl Display) {
+        self.warnings.push(format!("note: {note}"));
+    }
+
     /// Returns whether there was no problem so far.
     pub(crate) fn all_well(&self) -> bool {
         self.errors.is_empty()

@@ -19,7 +19,8 @@ use super::listing::Listing;
 use super::tables::{GroupRow, GroupTable, Progress};
 use crate::client::{Session, is_refused};
 use crate::ops::consumers::{connections_in, progress_in, running_infos};
-use crate::ops::offset_reset::{Position, Reset};
+use crate::ops::offset_reset::{Move, Position, Reset};
+use crate::ops::time;
 
 /// How long searches and page changes reuse the list.
 const TABLE_AGE_MAX: Duration = Duration::from_secs(2);
@@ -165,36 +166,32 @@ pub(super) async fn readers(call: &mut Call, Named { name }: Named) -> Result<Va
 pub(super) struct ResetRequest {
     group: Group,
     topic: Topic,
-    /// `"earliest"`, `"latest"` or a store time in Unix milliseconds.
+    /// `"earliest"`, `"latest"` or a store time.
     to: Value,
 }
 
 impl ResetRequest {
     fn reset(self) -> Result<Reset> {
         let Self { group, topic, to } = self;
-        let position = match (to.as_str(), to.as_i64()) {
-            (Some("earliest"), _) => Position::Time(0),
-            (Some("latest"), _) => Position::End,
-            (_, Some(time @ 0..)) => Position::Time(time),
-            _ => {
-                return Err(Error::bad_request(
-                    "to must be \"earliest\", \"latest\" or a time in Unix milliseconds",
-                ));
-            }
+        let invalid = |reason: &str| {
+            Error::bad_request(format!("to must be \"earliest\", \"latest\" or a time: {reason}"))
+        };
+        let position = match to.as_str().map_or_else(|| to.to_string(), str::to_owned).as_str() {
+            "earliest" => Position::Time(0),
+            "latest" => Position::End,
+            text => match time::parse_past(text).map_err(|reason| invalid(&reason))? {
+                ..0 => return Err(invalid("it is negative")),
+                ms => Position::Time(ms),
+            },
         };
         Ok(Reset { group, topic, position, may_skip: true })
     }
 }
 
 /// Returns how many messages a reset would skip and repeat.
-pub(super) async fn preview_reset(call: &mut Call, mut request: ResetRequest) -> Result<Value> {
-    // A query parameter is always text.
-    if let Some(time) = request.to.as_str().and_then(|text| text.parse::<i64>().ok()) {
-        request.to = time.into();
-    }
-    let moves = request.reset()?.preview(&call.session()).await?;
-    let skipped: i64 = moves.iter().map(|one| (one.to - one.from).max(0)).sum();
-    let repeated: i64 = moves.iter().map(|one| (one.from - one.to).max(0)).sum();
+pub(super) async fn preview_reset(call: &mut Call, request: ResetRequest) -> Result<Value> {
+    let moves = request.reset()?.preview(&call.session(), None).await?;
+    let (skipped, repeated) = Move::totals(&moves);
     Ok(json!({ "skipped": skipped, "repeated": repeated, "queues": moves }))
 }
 

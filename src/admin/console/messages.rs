@@ -42,7 +42,9 @@ pub(super) struct Search {
     pub(super) id: Option<String>,
     pub(super) key: Option<String>,
     /// The range of store times, in Unix milliseconds. The end is exclusive.
+    #[serde(default, deserialize_with = "time")]
     pub(super) from: Option<i64>,
+    #[serde(default, deserialize_with = "time")]
     pub(super) to: Option<i64>,
     pub(super) limit: Option<usize>,
     /// The `next` value of the previous page of a search by time.
@@ -50,6 +52,10 @@ pub(super) struct Search {
     pub(super) tag: Option<String>,
     /// Text that the body must contain, in the same case.
     pub(super) contains: Option<String>,
+}
+
+fn time<'de, D: serde::Deserializer<'de>>(parameter: D) -> std::result::Result<Option<i64>, D::Error> {
+    crate::ops::time::parse(&String::deserialize(parameter)?).map(Some).map_err(serde::de::Error::custom)
 }
 
 impl Search {

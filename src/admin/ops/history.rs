@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use quorate_base::model::Topic;
-use quorate_protocol::remoting::body::{BrokerData, Purged, TopicSize, TopicSizeList};
+use quorate_protocol::remoting::body::{BrokerData, CleanupPreview, Purged, TopicSize, TopicSizeList};
 use quorate_protocol::remoting::header::{GetTopicSizesRequestHeader, PurgeTopicRequestHeader};
 use quorate_protocol::remoting::{Command, RequestCode, ResponseCode};
 
@@ -26,6 +26,26 @@ pub(crate) async fn purge(
     let response = response.context("the purge is not confirmed (check mqadmin topicSize)")?;
     let response = accept(address, response).map_err(|error| explain(error, "purge topics"))?;
     Ok(body::<Purged>(address, &response)?.messages)
+}
+
+/// Returns what [`purge`] would return, and changes nothing.
+pub(crate) async fn preview_purge(
+    session: &Session,
+    address: &str,
+    topic: &Topic,
+    before_ms: Option<i64>,
+) -> Result<u64> {
+    let header = PurgeTopicRequestHeader { topic: topic.clone(), before_timestamp: before_ms };
+    let request = Command::request(RequestCode::PreviewPurge).with_header(&header);
+    let response = session.call(address, request, PURGE_TIMEOUT).await?;
+    let response = accept(address, response).map_err(|error| explain(error, "preview a purge"))?;
+    Ok(body::<Purged>(address, &response)?.messages)
+}
+
+/// Returns what the cleanup commands would delete on one broker.
+pub(crate) async fn preview_cleanup(session: &Session, address: &str) -> Result<CleanupPreview> {
+    let preview = session.read(address, Command::request(RequestCode::PreviewCleanup)).await;
+    preview.map_err(|error| explain(error, "preview a cleanup"))
 }
 
 /// Returns the size of one topic in a broker group, or of all its topics that have messages.

@@ -30,4 +30,5 @@ pub(crate) mod running_info;
 pub mod send;
 pub(crate) mod standby;
 pub(crate) mod sync;
+pub(crate) mod time;
 pub(crate) mod topic;

@@ -57,30 +57,105 @@ pub(crate) struct Move {
     pub(crate) to: i64,
 }
 
+impl Move {
+    /// Returns how many messages the group skips, and how many it receives again.
+    pub(crate) fn totals(moves: &[Self]) -> (i64, i64) {
+        let sum = |sign: i64| moves.iter().map(|one| ((one.to - one.from) * sign).max(0)).sum();
+        (sum(1), sum(-1))
+    }
+}
+
+/// Returns what copying the offsets of `source` to `destination` would do, and changes nothing.
+pub(crate) async fn preview_clone(
+    session: &Session,
+    topic: &Topic,
+    source: &Group,
+    destination: &Group,
+) -> Result<Vec<Move>> {
+    let mut moves = Vec::new();
+    for brokers in &session.route(topic).await?.broker_datas {
+        let before = offsets(session, brokers, destination, topic).await?;
+        for (id, to) in offsets(session, brokers, source, topic).await? {
+            let queue = Queue::new(brokers, topic, id);
+            let first = queue.bounds(session, None, None).await?.0;
+            let from = before.get(&id).map_or(first, |committed| first.max(*committed));
+            moves.push(Move { queue: queue.name, from, to: to.max(first) });
+        }
+    }
+    Ok(moves)
+}
+
+/// Returns the queues that a reset of the whole topic covers.
+async fn queues(session: &Session, topic: &Topic, route_of: &Topic) -> Result<Vec<Queue>> {
+    let (route, mut queues) = (session.route(route_of).await?, Vec::new());
+    for brokers in &route.broker_datas {
+        let data = route.queue_datas.iter().find(|data| data.broker_name == brokers.broker_name);
+        let count = if topic.is_light() { 1 } else { data.map_or(0, |data| data.read_queue_nums) };
+        queues.extend((0..count.cast_signed()).map(|id| Queue::new(brokers, topic, id)));
+    }
+    Ok(queues)
+}
+
+/// Returns a group's offsets by queue ID, with 0 if it has none.
+async fn offsets(
+    session: &Session,
+    brokers: &BrokerData,
+    group: &Group,
+    topic: &Topic,
+) -> Result<BTreeMap<i32, i64>> {
+    let queues = consume_stats_in(session, brokers, group, Some(topic)).await?.offset_table.into_iter();
+    let of_topic = queues.filter(|(queue, _)| queue.topic == *topic);
+    Ok(of_topic.map(|(queue, offsets)| (queue.queue_id, offsets.consumer_offset)).collect())
+}
+
 impl Reset {
     /// Returns what [`Self::apply`] would do now, and changes nothing. Fails unless every queue can be read.
-    pub(crate) async fn preview(&self, session: &Session) -> Result<Vec<Move>> {
+    pub(crate) async fn preview(&self, session: &Session, route_of: Option<&Topic>) -> Result<Vec<Move>> {
         const CONCURRENT_QUEUES_MAX: usize = 16;
-        let route = session.route(&self.topic).await?;
+        let queues = queues(session, &self.topic, route_of.unwrap_or(&self.topic)).await?;
         let mut moves = Vec::new();
-        for brokers in &route.broker_datas {
-            let data = route.queue_datas.iter().find(|data| data.broker_name == brokers.broker_name);
-            let ids = 0..data.map_or(0, |data| data.read_queue_nums).cast_signed();
-            let queues: Vec<_> = ids.map(|id| Queue::new(brokers, &self.topic, id)).collect();
-            let stats = consume_stats_in(session, brokers, &self.group, Some(&self.topic)).await?;
-            let of_queue = async |queue: &Queue| -> Result<Move> {
-                let first = queue.bounds(session, None, None).await?.0;
-                let committed =
-                    stats.offset_table.get(&queue.name).map_or(0, |offsets| offsets.consumer_offset);
-                let (from, target) = (committed.max(first), self.target(session, queue).await?);
-                let to = if self.may_skip { target } else { target.min(from) };
-                Ok(Move { queue: queue.name.clone(), from, to })
-            };
-            for batch in queues.chunks(CONCURRENT_QUEUES_MAX) {
-                moves.extend(try_join_all(batch.iter().map(&of_queue)).await?);
+        for of_group in queues.chunk_by(|one, next| one.name.broker_name == next.name.broker_name) {
+            let offsets = offsets(session, &of_group[0].brokers, &self.group, &self.topic).await?;
+            for batch in of_group.chunks(CONCURRENT_QUEUES_MAX) {
+                moves.extend(
+                    try_join_all(batch.iter().map(|queue| self.plan(session, queue, &offsets, None))).await?,
+                );
             }
         }
         Ok(moves)
+    }
+
+    /// Like [`Self::preview`], for [`Self::apply_to_queue`].
+    pub(crate) async fn preview_queue(
+        &self,
+        session: &Session,
+        address: &str,
+        queue_id: i32,
+        offset: Option<i64>,
+    ) -> Result<Move> {
+        let brokers = BrokerData { broker_name: address.to_owned(), ..only(address) };
+        let offsets = offsets(session, &brokers, &self.group, &self.topic).await?;
+        self.plan(session, &Queue::new(&brokers, &self.topic, queue_id), &offsets, offset).await
+    }
+
+    async fn plan(
+        &self,
+        session: &Session,
+        queue: &Queue,
+        offsets: &BTreeMap<i32, i64>,
+        offset: Option<i64>,
+    ) -> Result<Move> {
+        let (first, end) = queue.bounds(session, None, None).await?;
+        let from = offsets.get(&queue.name.queue_id).map_or(first, |committed| first.max(*committed));
+        let target = match offset {
+            Some(offset) => offset,
+            None => self.target(session, queue).await?,
+        };
+        let to = if self.may_skip { target } else { target.min(from) };
+        if offset.is_some() && !(first..=end + 1).contains(&to) {
+            bail!("offset {to} is not in the queue's range, {first} to {end}");
+        }
+        Ok(Move { queue: queue.name.clone(), from, to })
     }
 
     /// Resets all queues of the topic, whether the group is online or not. `route_of` is the topic itself, or the

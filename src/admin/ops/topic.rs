@@ -11,9 +11,9 @@ use quorate_protocol::remoting::header::{
     CreateTopicRequestHeader, DRAINING, DeleteTopicFromNamesrvRequestHeader, DeleteTopicRequestHeader,
     GetTopicStatsInfoRequestHeader, QueryTopicConsumeByWhoRequestHeader,
 };
-use quorate_protocol::remoting::{Command, RequestCode};
+use quorate_protocol::remoting::{Command, RequestCode, ResponseCode};
 
-use crate::client::{CALL_TIMEOUT, Problems, Session, accept};
+use crate::client::{CALL_TIMEOUT, Problems, Session, accept, is_refused, only};
 
 /// The attribute that says which kind of messages a topic accepts.
 pub(crate) const MESSAGE_TYPE: &str = "message.type";
@@ -43,6 +43,24 @@ pub(crate) async fn user_topics(
 pub(crate) async fn stats(session: &Session, brokers: &BrokerData, topic: &Topic) -> Result<TopicStatsTable> {
     let header = GetTopicStatsInfoRequestHeader { topic: topic.clone() };
     session.read_group(brokers, &Command::request(RequestCode::GetTopicStatsInfo).with_header(&header)).await
+}
+
+/// Returns the number of a topic's readable messages on these masters, or `None` if none of them has the topic.
+pub(crate) async fn count_messages(
+    session: &Session,
+    masters: &[String],
+    topic: &Topic,
+) -> Result<Option<i64>> {
+    let mut count = None;
+    for address in masters {
+        let queues = match stats(session, &only(address), topic).await {
+            Err(error) if is_refused(&error, ResponseCode::TopicNotExist) => continue,
+            stats => stats?.offset_table.into_values(),
+        };
+        *count.get_or_insert(0) +=
+            queues.map(|queue| (queue.max_offset - queue.min_offset).max(0)).sum::<i64>();
+    }
+    Ok(count)
 }
 
 /// Returns the configuration of one topic in a broker group.

@@ -21,10 +21,33 @@ use crate::error::Error;
 
 /// A start advances this often within `retention.ms` at most, because each step may read a block of every queue from the tier.
 const STEPS: i64 = 100;
+/// How far the time of a purge may be ahead of this broker's clock.
+const CLOCK_SKEW_MAX_MS: i64 = 60_000;
 
 /// Hides the messages that were stored before a time, or all that are stored now.
 pub(crate) async fn purge(context: Arc<Context>, header: PurgeTopicRequestHeader) -> Result<Purged, Error> {
+    let (guarded, purged) = plan_purge(&context, header).await?;
+    guarded.commit(&context).await?;
+    Ok(purged)
+}
+
+/// Returns what [`purge`] would return, and changes nothing.
+pub(crate) async fn preview_purge(
+    context: Arc<Context>,
+    header: PurgeTopicRequestHeader,
+) -> Result<Purged, Error> {
+    Ok(plan_purge(&context, header).await?.1)
+}
+
+async fn plan_purge(context: &Context, header: PurgeTopicRequestHeader) -> Result<(Guarded, Purged), Error> {
     let PurgeTopicRequestHeader { topic, before_timestamp } = header;
+    let now_ms = context.clock.now_ms();
+    if let Some(before_ms) = before_timestamp.filter(|ms| *ms > now_ms.saturating_add(CLOCK_SKEW_MAX_MS)) {
+        return Err(Error::InvalidParameter(format!(
+            "beforeTimestamp={before_ms} is in the future (the broker's time is {now_ms} in Unix milliseconds); omit \
+             the time to purge all messages"
+        )));
+    }
     context.replication.permit()?;
     context.require_level(FeatureLevel::V3, "purges")?;
     context.topic(&topic)?;
@@ -34,10 +57,9 @@ pub(crate) async fn purge(context: Arc<Context>, header: PurgeTopicRequestHeader
         )));
     }
     let mut guarded = Guarded::default();
-    let messages = plan(&context, &topic, before_timestamp, &mut guarded).await?;
+    let messages = plan(context, &topic, before_timestamp, &mut guarded).await?;
     guarded.change.is_purge = messages > 0 && context.is_in_group() && context.may_write(FeatureLevel::V4);
-    guarded.commit(&context).await?;
-    Ok(Purged { messages })
+    Ok((guarded, Purged { messages }))
 }
 
 /// Returns whether a topic can have a start and a tier. The broker's own topics expire only with the local log.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use quorate_base::info;
 use quorate_base::model::{Topic, system_topic};
 use quorate_metadata::MetadataCommand;
+use quorate_protocol::remoting::body::CleanupPreview;
 
 use super::admin::Admin;
 use super::topics;
@@ -29,17 +30,39 @@ pub(crate) async fn expired_segments(admin: Arc<Admin>) -> Result<(), Error> {
 /// Deletes the queues of topics that no longer exist.
 pub(crate) async fn unused_topics(admin: Arc<Admin>) -> Result<(), Error> {
     let context = &admin.context;
-    if context.is_slave() {
-        // The master deletes topics. A slave may also receive messages before their topic's configuration.
-        return Ok(());
-    }
     for topic in context.store().queues().topics() {
-        if context.metadata.topics().get(&topic).is_none() && !is_kept(context, &topic) {
+        if is_unused(context, &topic) {
             info!(%topic, "deleting the queues of a topic that no longer exists");
             context.change(MetadataCommand::DeleteTopic(topic)).await?;
         }
     }
     Ok(())
+}
+
+/// Returns what the other operations of this module would delete.
+pub(crate) async fn preview(context: Arc<Context>) -> Result<CleanupPreview, Error> {
+    blocking(move || {
+        let store = context.store();
+        let with_messages = |topic: Topic| {
+            let bounds = store.queues().ids(&topic).into_iter().map(|id| context.bounds(&topic, id));
+            let messages: u64 = bounds.map(|(min, max)| max.0.saturating_sub(min.0)).sum();
+            (topic, messages)
+        };
+        let unused = store.queues().topics().into_iter().filter(|topic| is_unused(&context, topic));
+        Ok(CleanupPreview {
+            reserved_hours: context.config().file_reserved_time,
+            expired_segments: store.count_old_segments()?,
+            paused: context.deletion_block(),
+            log_min: store.log().min().0,
+            unused_topics: unused.map(with_messages).collect(),
+        })
+    })
+    .await
+}
+
+/// The master deletes topics. A slave may also receive messages before their topic's configuration.
+fn is_unused(context: &Context, topic: &Topic) -> bool {
+    !context.is_slave() && context.metadata.topics().get(topic).is_none() && !is_kept(context, topic)
 }
 
 /// Light queues and the broker's own queues are kept even without a topic configuration.

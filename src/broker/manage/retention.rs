@@ -4,16 +4,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_base::env::{lock, tick};
-use quorate_base::model::FeatureLevel;
+use quorate_base::model::{FeatureLevel, TopicConfig};
 use quorate_base::{debug, info, warn};
 use quorate_metadata::MetadataCommand;
 use quorate_protocol::remoting::body::{MemberRetention, RetentionStatus};
+use quorate_remote::tier::reserve_time;
 use tokio::sync::watch;
 
 use crate::context::Context;
+use crate::context::attributes::RETENTION_MS;
 use crate::context::retention_record::{Record, differences};
 use crate::error::Error;
 
+/// Bounds the size of the status.
+const TOPIC_WARNINGS_MAX: usize = 20;
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The interval until a majority has reported. A backup from before the first record has no settings.
 const FIRST_INTERVAL: Duration = Duration::from_millis(100);
@@ -69,6 +73,7 @@ async fn commit(context: &Context, stored: Option<&Record>, next: &Record) -> Re
 
 /// Makes the settings that all members have the group's.
 pub(crate) async fn accept(context: Arc<Context>) -> Result<(), Error> {
+    context.replication.status().ok_or(quorate_replication::Error::NoGroup)?;
     context.replication.permit()?;
     context.replication.refresh_reports().await;
     let found = context.compare_retention().map_err(Error::IllegalOperation)?;
@@ -92,10 +97,31 @@ pub(crate) async fn status(context: Arc<Context>) -> Result<RetentionStatus, Err
             .report_of(member.id)
             .and_then(|(report, responds)| report.access.filter(|_| responds)),
     });
+    let topics = context.metadata.topics().all();
+    let warnings = topics.iter().filter_map(|topic| topic_warning(&context, topic));
     Ok(RetentionStatus {
+        topic_warnings: warnings.take(TOPIC_WARNINGS_MAX).collect(),
         members: members.collect(),
         paused: context.deletion_block(),
         awaits_acceptance: found.is_some_and(|found| found.acceptable.is_some()),
         has_tiered_messages: !context.metadata.history().view().runs().is_empty(),
+    })
+}
+
+/// Returns a warning if the `retention.ms` of a topic is longer than the broker keeps its messages.
+pub(crate) fn topic_warning(context: &Context, topic: &TopicConfig) -> Option<String> {
+    let (retention_ms, config): (u64, _) =
+        (topic.attributes.get(RETENTION_MS)?.parse().ok()?, context.config());
+    let (hours, key) = match reserve_time(topic, &config).as_secs() / 3600 {
+        hours if config.has_tier() && hours > config.file_reserved_time => {
+            (hours, "reserve.time or tieredStoreFileReservedTime")
+        }
+        _ => (config.file_reserved_time, "fileReservedTime"),
+    };
+    (retention_ms > hours.saturating_mul(3_600_000)).then(|| {
+        format!(
+            "retention.ms={retention_ms} cannot extend the retention of topic {}: its messages expire after {hours} hours ({key})",
+            topic.topic_name
+        )
     })
 }

@@ -237,6 +237,8 @@ codes! {
         RaftClaimName = 30072 "RAFT_CLAIM_NAME",
         GetRetentionStatus = 30075 "GET_RETENTION_STATUS",
         AcceptRetention = 30076 "ACCEPT_RETENTION",
+        PreviewPurge = 30077 "PREVIEW_PURGE",
+        PreviewCleanup = 30078 "PREVIEW_CLEANUP",
         PinTier = 30080 "PIN_TIER",
         GetTierPins = 30081 "GET_TIER_PINS",
         DeleteTierPin = 30082 "DELETE_TIER_PIN",

@@ -56,6 +56,12 @@ impl Store {
         self.cleaner.delete_old_segments(&self.files)
     }
 
+    /// Returns how many segments [`Store::delete_old_segments`] can delete at most. Blocks on the disk.
+    #[doc(hidden)]
+    pub fn count_old_segments(&self) -> Result<u64> {
+        self.cleaner.count_old_segments(&self.files)
+    }
+
     /// Sets the oldest position that the broker still has to deliver. `None` means that nothing is pending.
     ///
     /// - Only segments that end at or below `position` are deleted, by age or by force. The store never overrides the hold: to

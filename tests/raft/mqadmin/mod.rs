@@ -2,6 +2,7 @@
 
 mod consumers;
 mod dead_letters;
+mod effects;
 mod messages;
 mod metadata;
 mod offsets;
@@ -96,7 +97,8 @@ impl Admin {
     /// Returns the output of a command that succeeds without a warning.
     async fn prints(&self, line: &str) -> String {
         let ran = self.run(line).await;
-        assert_eq!((ran.code, ran.err.as_str()), (Some(0), ""), "{line}");
+        let warning = ran.err.lines().find(|line| !line.starts_with("mqadmin: note: "));
+        assert_eq!((ran.code, warning), (Some(0), None), "{line}");
         ran.out
     }
 

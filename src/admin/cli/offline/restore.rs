@@ -72,12 +72,15 @@ pub(in crate::cli) struct RestoreStore {
     address: Option<String>,
 }
 
-fn until(text: &str) -> Result<Until, &'static str> {
-    if let Ok(index) = text.parse() {
-        return Ok(Until::Index(index));
-    }
-    let time_ms = text.parse().map(jiff::Timestamp::as_millisecond).ok().or_else(|| time::parse(text));
-    time_ms.map(Until::TimeMs).ok_or("expected an entry's index, a time with its zone such as 2026-01-31T23:59:59+08:00, or yyyy-MM-dd#HH:mm:ss:SSS in local time")
+fn until(text: &str) -> Result<Until, String> {
+    // Unix milliseconds have 13 digits, and yyyyMMddHHmmss has 14.
+    const INDEX_END: u64 = 1_000_000_000_000;
+    let time_ms = match text.trim().parse() {
+        Ok(index @ ..INDEX_END) => return Ok(Until::Index(index)),
+        Ok(_) => time::parse_past(text),
+        Err(_) => time::parse_option(text),
+    };
+    time_ms.map(Until::TimeMs).map_err(|reason| format!("expected an entry's index or a time: {reason}"))
 }
 
 impl Source {

@@ -40,3 +40,20 @@ async fn a_broker_without_the_requests_is_named() {
         assert!(ran.err.contains("ADDRESS returned CODE: 3"), "{}", ran.err);
     }
 }
+
+#[tokio::test]
+async fn a_dry_run_sends_no_change_to_an_older_broker() {
+    for (line, code) in [
+        ("purgeTopic -t T", RequestCode::PurgeTopic),
+        ("updateTopic -c DefaultCluster -t T -a +retention.ms=1000", RequestCode::UpdateAndCreateTopic),
+        ("deleteExpiredCommitLog", RequestCode::DeleteExpiredCommitlog),
+        ("cleanUnusedTopic", RequestCode::CleanUnusedTopic),
+        ("cleanExpiredCQ", RequestCode::CleanExpiredConsumequeue),
+    ] {
+        let answers = || cluster().into_iter().chain([(code, text(r#"{"messages":7}"#))]).collect();
+        let ran = mqadmin(answers(), &format!("{line} -n ADDRESS --dry-run")).await;
+        assert!(ran.code == FAILED && ran.err.contains("cannot preview"), "{line}: {}", ran.err);
+        assert!(ran.seen.iter().all(|request| request.request_code() != Some(code)), "{line}");
+        assert_eq!(mqadmin(answers(), &format!("{line} -n ADDRESS")).await.code, 0, "{line}");
+    }
+}

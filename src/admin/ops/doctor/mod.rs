@@ -98,6 +98,7 @@ fn diagnose(survey: &Survey, scope: &Scope, runtimes: &BTreeMap<String, Result<R
         findings.extend(placement::zones(group));
         findings.extend(placement::maintenance(group));
         findings.extend(retention::find(group, Severity::Error));
+        findings.extend(retention::of_topics(group));
         for member in group.members.iter().chain(&group.standbys) {
             let name = health::subject(group, member);
             match runtimes.get(&member.address) {

@@ -42,6 +42,13 @@ pub(crate) fn find(group: &BrokerGroup, risk: Severity) -> Vec<Finding> {
     findings
 }
 
+/// Reports the topics whose `retention.ms` has no effect.
+pub(crate) fn of_topics(group: &BrokerGroup) -> Vec<Finding> {
+    let warnings = group.retention.iter().flatten().flat_map(|status| &status.topic_warnings);
+    let remedy = "Raise that setting, or remove the attribute with mqadmin updateTopic.";
+    warnings.map(|warning| Severity::Warning.finding(RETENTION, &group.name, warning, remedy)).collect()
+}
+
 fn remedy(name: &str, status: &RetentionStatus) -> String {
     if status.awaits_acceptance {
         format!(

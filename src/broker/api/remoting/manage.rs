@@ -21,7 +21,7 @@ use crate::cluster::ownership;
 use crate::context::attributes;
 use crate::manage::paging::Page;
 use crate::manage::{
-    backup, cleanup, cold_data, groups, offset_reset, raft, settings, topic_summaries, topics,
+    backup, cleanup, cold_data, groups, offset_reset, raft, retention, settings, topic_summaries, topics,
 };
 
 pub(super) fn update_topic(request: Request<'_>) -> Response {
@@ -39,8 +39,12 @@ fn update_topics(request: Request<'_>, configs: Vec<TopicConfig>) -> Response {
         .iter()
         .find_map(|config| attributes::without_effect(&config.attributes))
         .filter(|_| !request.context().config().has_tier());
+    let context = Arc::clone(request.context());
+    let names: Vec<_> = configs.iter().map(|config| config.topic_name.clone()).collect();
     later(topics::update(request.admin(), request.caller(), configs), move |()| {
-        success(()).with_warnings(warning.as_slice())
+        let mut updated = names.iter().filter_map(|name| context.metadata.topics().get(name));
+        let too_long = updated.find_map(|topic| retention::topic_warning(&context, &topic));
+        success(()).with_warnings(&Vec::from_iter(warning.into_iter().chain(too_long)))
     })
 }
 

@@ -141,6 +141,8 @@ requests! {
     QueryTopicsByConsumer => Leader(Repeatable), [OnGroup("group", GET)], manage::query_topics_by_consumer(request);
     GetRetentionStatus => AnyReplica, [OnCluster(GET)], retention::get_status(request);
     AcceptRetention => Leader(Change), [OnCluster(UPDATE)], retention::accept(request);
+    PreviewPurge => Leader(Repeatable), [OnTopic(GET)], retention::preview_purge(request);
+    PreviewCleanup => AnyReplica, [OnCluster(GET)], retention::preview_cleanup(request);
     CleanExpiredConsumequeue => AnyReplica, [OnCluster(UPDATE)], manage::clean_expired_consume_queue(request);
     CleanUnusedTopic => Leader(Change), [OnCluster(UPDATE)], manage::clean_unused_topic(request);
     DeleteExpiredCommitlog => AnyReplica, [OnCluster(UPDATE)], manage::delete_expired_commitlog(request);

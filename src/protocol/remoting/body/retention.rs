@@ -1,5 +1,8 @@
 //! What a broker reports about its deletions. Apache RocketMQ has no equivalent.
 
+use std::collections::BTreeMap;
+
+use quorate_base::model::Topic;
 use serde::{Deserialize, Serialize};
 
 /// The response to GET_RETENTION_STATUS (30075).
@@ -11,6 +14,8 @@ pub struct RetentionStatus {
     /// Whether all members have equal settings, which differ from the group's.
     pub awaits_acceptance: bool,
     pub has_tiered_messages: bool,
+    /// One warning for each of the first topics whose `retention.ms` has no effect.
+    pub topic_warnings: Vec<String>,
     /// Includes standbys. Empty outside a Raft group.
     pub members: Vec<MemberRetention>,
 }
@@ -31,4 +36,20 @@ pub struct MemberRetention {
 pub struct LocationAccess {
     pub tier_error: Option<String>,
     pub archive_error: Option<String>,
+}
+
+/// The response to PREVIEW_CLEANUP (30078).
+#[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct CleanupPreview {
+    /// `fileReservedTime`.
+    pub reserved_hours: u64,
+    /// The segments that are older. A hold or the other replicas can keep them.
+    pub expired_segments: u64,
+    /// Why the group deletes no segment.
+    pub paused: Option<String>,
+    /// The position at which the CommitLog starts.
+    pub log_min: u64,
+    /// The number of messages in the queues of each topic that no longer exists.
+    pub unused_topics: BTreeMap<Topic, u64>,
 }

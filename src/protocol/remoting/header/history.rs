@@ -3,7 +3,7 @@
 use quorate_base::model::Topic;
 use serde::{Deserialize, Serialize};
 
-/// PURGE_TOPIC (30060).
+/// PURGE_TOPIC (30060) and PREVIEW_PURGE (30077).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct PurgeTopicRequestHeader {

@@ -76,6 +76,17 @@ impl Cleaner {
         Ok(deleted)
     }
 
+    pub(crate) fn count_old_segments(&self, files: &Files) -> Result<u64> {
+        let (segments, mut count) = (files.log.segments(), 0);
+        for segment in segments.iter().take(segments.len().saturating_sub(1)) {
+            if !self.is_old(files, segment)? {
+                break;
+            }
+            count += 1;
+        }
+        Ok(count)
+    }
+
     pub(crate) fn hold_from(&self, position: Option<PhysicalOffset>) {
         self.bounds().hold = position.map_or(Hold::Nothing, Hold::From);
     }
