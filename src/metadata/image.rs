@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use quorate_auth::{SavedUsers, Users};
 use quorate_base::env::lock;
-use quorate_base::model::{DataVersion, FeatureLevel};
-use quorate_protocol::remoting::body::DelayOffsetSerializeWrapper;
+use quorate_base::model::{DataVersion, FeatureLevel, Topic, TopicConfig};
+use quorate_protocol::remoting::body::{DelayOffsetSerializeWrapper, TopicConfigSerializeWrapper};
 use quorate_protocol::remoting::json;
 use serde::{Deserialize, Serialize};
 
@@ -59,6 +59,18 @@ impl MetadataImage {
     #[doc(hidden)]
     pub fn tables_mut(&mut self) -> [&mut Vec<u8>; 5] {
         [&mut self.topics, &mut self.groups, &mut self.offsets, &mut self.delay, &mut self.settings]
+    }
+
+    /// Returns the incarnation of the group, if the image has a readable one.
+    #[doc(hidden)]
+    pub fn incarnation(&self) -> Option<String> {
+        parse::<SettingsAndMore>(&self.settings).ok()?.features?.incarnation
+    }
+
+    /// Returns the configuration of a topic.
+    #[doc(hidden)]
+    pub fn topic(&self, topic: &Topic) -> Result<Option<TopicConfig>, String> {
+        Ok(parse::<TopicConfigSerializeWrapper>(&self.topics)?.topic_config_table.remove(topic))
     }
 
     /// Returns the size of all tables.

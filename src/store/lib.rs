@@ -43,8 +43,10 @@ pub use migration::convert::Converted;
 pub use migration::dledger::{DledgerStore, LedgerId, LeftOut};
 pub use migration::export::{Export, Exported};
 pub use migration::new_store::NewStore;
+pub use migration::replacement::{Replacement, StoreDirectory};
 pub use migration::restore_point::RestorePoint;
 pub use read::{Boundary, RESPONSE_BYTES_MAX, Read, ReadLimits, ReadStatus};
+pub use record::digest::{Digest, digest};
 pub use record::draft::{Appended, Draft};
 pub use record::entry::{
     EntryError, EntryHead, EntryId, EntryKind, FORGOTTEN_MAX, decode_entry, decode_head, position_of,

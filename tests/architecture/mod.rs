@@ -54,6 +54,7 @@ const LAYERS: &[(&str, &[&str])] = &[
         &[
             "types",
             "storage",
+            "inspect",
             "transport",
             "context",
             "fitness",

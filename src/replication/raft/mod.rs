@@ -9,6 +9,7 @@ pub(super) mod export;
 mod fitness;
 pub(super) mod fuzz;
 mod group;
+mod inspect;
 mod leadership;
 mod membership;
 mod offline;
@@ -27,6 +28,7 @@ mod transport;
 mod types;
 
 pub(super) use group::{Group, Start};
+pub use inspect::{SavedReplica, snapshot_content};
 pub use membership::{Tail, TakeoverPlan};
 pub use promote::{Founder, Promotion};
 pub use restore::{Restoration, RestoreTarget, snapshot_end, snapshot_history};

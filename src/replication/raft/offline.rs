@@ -124,20 +124,15 @@ fn open_storage(
     Ok((shared, log, machine, maintenance))
 }
 
-/// Like [`NewStore::create`]. A working directory that is in use is a rejection, not a failure.
-pub(super) fn create_directory(
-    to: &Path,
-    needed: u64,
-    config: &StoreConfig,
-    disk: &Disk,
-) -> Result<NewStore, Error> {
-    NewStore::create(to, needed, config, disk).map_err(|error| match error {
+/// Converts the error of a [`NewStore`]. A working directory that is in use is a rejection, not a failure.
+pub(super) fn not_created(error: quorate_store::Error) -> Error {
+    match error {
         quorate_store::Error::Locked(path) => {
             Error::Refused(format!("another process is already creating {}", path.display()))
         }
         quorate_store::Error::Corrupt { .. } => Error::Refused(error.to_string()),
         other => other.into(),
-    })
+    }
 }
 
 pub(super) fn failed<'a>(action: &'a str, path: &'a Path) -> impl Fn(io::Error) -> Error + 'a {

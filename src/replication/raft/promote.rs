@@ -17,7 +17,7 @@ use quorate_store::{Draft, Export, Exported, NewStore, QueueSeed, RestorePoint, 
 use tokio::sync::mpsc;
 
 use super::membership::set_level;
-use super::offline::{OfflineReplica, create_directory, failed};
+use super::offline::{OfflineReplica, failed, not_created};
 use super::proposer::check_len;
 use super::storage::{ReplicaFile, StateImage};
 use super::types::{Batch, Entry, Member, Membership, Payload, Proposal, StoredMembership, log_id};
@@ -104,7 +104,8 @@ impl Promotion {
     ///
     /// `progress` is told how many bytes of the log are read.
     pub async fn run(&self, to: &Path, founder: &Founder, progress: impl FnMut(u64)) -> Result<(), Error> {
-        let directory = create_directory(to, self.bytes_needed(), &self.config, &self.disk)?;
+        let directory =
+            NewStore::create(to, self.bytes_needed(), &self.config, &self.disk).map_err(not_created)?;
         self.export.copy_tables(directory.path())?;
         let mut replica = self.prepare(directory, founder).map_err(failed("prepare", to))?;
         // A term begins with a blank entry.

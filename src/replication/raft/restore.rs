@@ -10,13 +10,13 @@ use std::path::PathBuf;
 use bytes::Bytes;
 use quorate_base::env::{Clock, Disk, Random};
 use quorate_base::model::PhysicalOffset;
-use quorate_base::model::lineage::{Parent, Purpose};
+use quorate_base::model::lineage::{Claim, Parent, Purpose};
 use quorate_metadata::MetadataCommand;
 use quorate_metadata::history::HistoryTable;
-use quorate_store::StoreConfig;
+use quorate_store::{NewStore, StoreConfig};
 
 use super::membership::refounding;
-use super::offline::{OfflineReplica, create_directory, failed};
+use super::offline::{OfflineReplica, failed, not_created};
 use super::storage::{ReplicaFile, decode_snapshot};
 use super::types::{Batch, Entry, LogId, Member, Payload, Proposal, log_id, term_of};
 use crate::Error;
@@ -38,6 +38,8 @@ pub struct RestoreTarget {
     pub purpose: Purpose,
     /// Those of the old group; empty if they are unknown.
     pub parent_name_servers: BTreeSet<String>,
+    /// Incarnations that the new one replaces besides its ancestors.
+    pub superseded: Vec<Claim>,
 }
 
 /// A store that is being restored. Dropping it before [`Self::finish`] removes it.
@@ -66,8 +68,9 @@ impl Restoration {
         // The log can contain passwords.
         let disk = Disk::real().private();
         // A segment is allocated as a whole, and the next one early.
-        let needed = log_bytes + log_bytes / 100 * DERIVED_PERCENT + 2 * target.store.segment_bytes;
-        let directory = create_directory(&target.to, needed, &target.store, &disk)?;
+        let needed = (log_bytes + 2 * target.store.segment_bytes, log_bytes / 100 * DERIVED_PERCENT);
+        let directory =
+            NewStore::with_configured_log(&target.to, needed, &target.store, &disk).map_err(not_created)?;
         let identity = Random::from_machine().next_u128();
         let replica = ReplicaFile { group: target.group.clone(), id: target.id, identity, joined: true };
         let replica =
@@ -126,6 +129,7 @@ impl Restoration {
             &stores,
             Clock::system().now_ms(),
         );
+        let lineage = lineage.superseding(&self.target.superseded, lineage.epoch);
         let last = self.append_commands(last, term)?;
         for entry in refounding(&shared.store, last, term, (id, member), &lineage)? {
             self.replica.log.append_one(entry)?;

@@ -4,6 +4,7 @@ pub(crate) mod convert;
 pub(crate) mod dledger;
 pub(crate) mod export;
 pub(crate) mod new_store;
+pub(crate) mod replacement;
 pub(crate) mod restore_point;
 #[cfg(test)]
 mod tests;

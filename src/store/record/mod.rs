@@ -1,5 +1,6 @@
 //! The encoding of messages and Raft entries. Nothing here performs I/O.
 
+pub(crate) mod digest;
 pub(crate) mod draft;
 pub(crate) mod entry;
 pub(crate) mod light;

@@ -126,7 +126,7 @@ impl PromoteToRaft {
 }
 
 /// Returns what the files of a store do not say by themselves.
-pub(super) fn store_config(config: &BrokerConfig) -> StoreConfig {
+pub(in crate::cli) fn store_config(config: &BrokerConfig) -> StoreConfig {
     StoreConfig {
         commit_log: config.store_path_commit_log.clone(),
         index: config.message_index_enable,

@@ -61,7 +61,7 @@ pub(in crate::cli) struct RestoreStore {
     #[arg(short = 't', long, requires = "list", conflicts_with = "to")]
     topic: Option<String>,
     /// Config file of the broker that will run the store; gives its ID and address, the objectStore* keys, messageDelayLevel,
-    /// maxHashSlotNum and maxIndexNum
+    /// storePathCommitLog, maxHashSlotNum and maxIndexNum
     #[arg(short = 'c', long = "configFile", value_name = "FILE")]
     config: Option<PathBuf>,
     /// ID of the new group's first member [default: dLegerSelfId, or n0]
@@ -72,7 +72,7 @@ pub(in crate::cli) struct RestoreStore {
     address: Option<String>,
 }
 
-fn until(text: &str) -> Result<Until, String> {
+pub(in crate::cli) fn until(text: &str) -> Result<Until, String> {
     // Unix milliseconds have 13 digits, and yyyyMMddHHmmss has 14.
     const INDEX_END: u64 = 1_000_000_000_000;
     let time_ms = match text.trim().parse() {
@@ -145,6 +145,7 @@ pub(in crate::cli) fn target(
         id,
         address: config.raft_peers().into_iter().find(|peer| peer.id == id).map(|peer| peer.address),
         purpose,
+        superseded: Vec::new(),
         parent_name_servers: history
             .label
             .as_ref()

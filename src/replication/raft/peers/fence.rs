@@ -66,7 +66,7 @@ impl Fence {
         }
         let reason = format!(
             "this store is fenced, because n{id} belongs to an incarnation of {} that has replaced this one. The store may hold the \
-             only copy of some messages: move it aside, start the replica with an empty store and run mqadmin addPeer",
+             only copy of some messages: run mqadmin joinGroup on this host, which sets it aside",
             self.context.settings.group
         );
         let saved = reason.clone();

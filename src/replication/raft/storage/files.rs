@@ -93,6 +93,13 @@ impl Files {
         Ok(files)
     }
 
+    /// Opens the files of a replica that may be running.
+    pub(crate) fn read_only(folder: PathBuf) -> Self {
+        let (disk, format) = (Disk::dry_run(), Mutex::new(FeatureLevel::V1));
+        let tables = TableFiles::new(folder.join("tables"), disk.clone());
+        Self { folder, disk, committed: Mutex::new(None), vote: Mutex::new(None), format, tables }
+    }
+
     pub(crate) fn folder(&self) -> &std::path::Path {
         &self.folder
     }
