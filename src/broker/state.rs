@@ -20,6 +20,7 @@ use super::deferred::state::Deferred;
 use super::deferred::transaction::Transactions;
 use super::manage::admin::Admin;
 use super::manage::settings::Settings;
+use super::produce::restore::Restores;
 use super::stats::Stats;
 
 /// How long no client may have used an old route before a replica is idle, or stops.
@@ -45,6 +46,7 @@ pub(crate) struct Broker {
     pub(crate) transactions: Arc<Transactions>,
     pub(crate) idempotence: Arc<Idempotence>,
     pub(crate) relay: Arc<Relay>,
+    pub(crate) restores: Arc<Restores>,
 }
 
 impl Broker {

@@ -147,6 +147,7 @@ const OTHER_REQUESTS: &[(&str, &str)] = &[
         "REMOVE_COLD_DATA_FLOW_CTR_CONFIG UPDATE_COLD_DATA_FLOW_CTR_CONFIG",
     ),
     ("it only causes leadership transfers: tests/raft/placement.rs", "RAFT_SET_PREFERRED_LEADERS"),
+    ("it copies messages from a backup: tests/raft/restore_topic.rs", "RESTORE_MESSAGES"),
     ("it has no effect on messages", "SyncLiteSubscription"),
 ];
 

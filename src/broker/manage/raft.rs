@@ -69,6 +69,7 @@ pub(crate) fn status(context: &Context, busy: Option<&str>) -> Result<RaftStatus
         quorum_age_ms: status.quorum_age_ms,
         snapshot_index: status.snapshot_index.map(|index| index.0),
         state: status.state.name().to_owned(),
+        stopped_replicas: super::stopped::all(),
         supported_feature_level: Some(FeatureLevel::HIGHEST.0),
         term: status.term.0,
         unfit_cause: unfit.as_ref().map(|unfit| unfit.cause.name().to_owned()),

@@ -12,4 +12,5 @@ mod proxy_options;
 mod raft_settings;
 pub(super) mod running;
 pub(super) mod start;
+mod supervisor;
 mod tasks;

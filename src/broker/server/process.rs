@@ -7,8 +7,8 @@ use std::process::ExitCode;
 use clap::Parser;
 use futures_util::future::select_all;
 use quorate_base::env::{
-    Clock, Disk, Escaped, LogOptions, ServerSignals, Stop, announce_boot, notify_ready, print_lines,
-    raise_file_limit, report_error, report_warnings, spawn, without_start_timeout,
+    Disk, LogOptions, ServerSignals, Stop, announce_boot, notify_ready, print_lines, raise_file_limit,
+    report_error, report_warnings, spawn, without_start_timeout,
 };
 use quorate_base::{error, warn};
 use quorate_config::{self as config, BrokerConfig, Environment, Loaded, ProxyConfig, Sources};
@@ -18,8 +18,7 @@ use super::endpoints::Endpoints;
 use super::error::StartError;
 use super::prepare;
 use super::proxy_options::{self, ProxyOptions};
-use super::running::Running;
-use super::start::start_reporting;
+use super::supervisor::{Load, Supervisor};
 
 /// Runs one or several brokers in this process.
 #[derive(Debug, Parser)]
@@ -72,10 +71,11 @@ pub fn run_main(args: Vec<OsString>) -> ExitCode {
     ignored.iter().for_each(warn);
     let loaded = options.proxy.load().and_then(|proxy| {
         proxy.warnings.iter().for_each(warn);
-        load(&options, &proxy)
+        let configs = (0..options.config_files.len().max(1)).map(|index| load(&options, &proxy, index));
+        Ok((configs.collect::<Result<Vec<_>, _>>()?, proxy))
     });
-    let configs = match loaded {
-        Ok(configs) => configs,
+    let (configs, proxy) = match loaded {
+        Ok(loaded) => loaded,
         Err(error) => {
             report_error(&error);
             return ExitCode::from(error.exit_code());
@@ -124,7 +124,8 @@ pub fn run_main(args: Vec<OsString>) -> ExitCode {
                 return ExitCode::FAILURE;
             }
         };
-    let served = runtime.block_on(serve(configs, options.proxy.enable_proxy));
+    let served =
+        runtime.block_on(serve(configs, &|index| load(&options, &proxy, index), options.proxy.enable_proxy));
     // Dropping it would wait for the thread of a recovery that was given up; the next start recovers again.
     runtime.shutdown_background();
     match served {
@@ -136,25 +137,15 @@ pub fn run_main(args: Vec<OsString>) -> ExitCode {
     }
 }
 
-/// Loads one configuration for each file, or the defaults.
-fn load(options: &Options, proxy: &ProxyConfig) -> Result<Vec<Loaded<BrokerConfig>>, config::Error> {
-    let files: Vec<Option<PathBuf>> = match options.config_files.is_empty() {
-        true => vec![proxy.broker_file.clone()],
-        false => options.config_files.iter().cloned().map(Some).collect(),
+/// Loads the configuration of one file, or the defaults.
+fn load(options: &Options, proxy: &ProxyConfig, index: usize) -> Result<Loaded<BrokerConfig>, config::Error> {
+    let sources = Sources {
+        file: options.config_files.get(index).or(proxy.broker_file.as_ref()).cloned(),
+        namesrv_addr: options.namesrv_addr.clone(),
+        overrides: options.overrides.clone(),
+        environment: Environment::of_process(),
     };
-    files
-        .into_iter()
-        .enumerate()
-        .map(|(index, file)| {
-            let sources = Sources {
-                file,
-                namesrv_addr: options.namesrv_addr.clone(),
-                overrides: options.overrides.clone(),
-                environment: Environment::of_process(),
-            };
-            config::load_with_proxy(&sources, &proxy.for_broker(index), &Disk::real())
-        })
-        .collect()
+    config::load_with_proxy(&sources, &proxy.for_broker(index), &Disk::real())
 }
 
 /// Returns the errors that prevent a start although each value is valid.
@@ -186,7 +177,7 @@ fn check_files(configs: &[Loaded<BrokerConfig>]) -> Vec<String> {
     Endpoints::check(&settings, &tls).err().iter().map(StartError::to_string).collect()
 }
 
-async fn serve(configs: Vec<Loaded<BrokerConfig>>, is_proxy: bool) -> Result<(), String> {
+async fn serve(configs: Vec<Loaded<BrokerConfig>>, load: Load<'_>, is_proxy: bool) -> Result<(), String> {
     let mut signals = ServerSignals::install()?;
     let settings: Vec<_> = configs.iter().map(|config| &**config).collect();
     let tls: Vec<_> = configs.iter().map(Loaded::tls).collect();
@@ -194,11 +185,11 @@ async fn serve(configs: Vec<Loaded<BrokerConfig>>, is_proxy: bool) -> Result<(),
     let mut running = Vec::new();
     let serving = async {
         without_start_timeout(start_all(configs, &endpoints, &mut running)).await?;
-        if is_proxy && running.iter().any(|broker| broker.config().grpc_port().is_some()) {
+        if is_proxy && running.iter().any(|broker| broker.config.grpc_port().is_some()) {
             announce_boot(proxy_options::BOOT_LINE);
         }
         notify_ready();
-        Ok::<_, String>(any_failed(&running).await)
+        Ok::<_, String>(select_all(running.iter_mut().map(|broker| Box::pin(broker.run(load)))).await.0)
     };
     let (hurry, hurried) = watch::channel(false);
     // A signal may also come while a store recovers: that broker is given up, and those that run are stopped.
@@ -210,7 +201,7 @@ async fn serve(configs: Vec<Loaded<BrokerConfig>>, is_proxy: bool) -> Result<(),
             Ok(reason) => {
                 // Nothing may be written any more, so there is nothing to close: the next start recovers. Waiting for
                 // threads would wait for the disk that failed.
-                report_error(format_args!("mqbroker: the store failed: {reason}"));
+                report_error(format_args!("mqbroker: {reason}"));
                 std::process::exit(1);
             }
             Err(reason) => {
@@ -225,48 +216,42 @@ async fn serve(configs: Vec<Loaded<BrokerConfig>>, is_proxy: bool) -> Result<(),
         stopped = &mut stopping => stopped,
         _ = signals.stop() => {
             hurry.send_replace(true);
-            stopping.await
+            (&mut stopping).await
         }
     };
+    drop(stopping);
     endpoints.close().await;
     stopped
 }
 
 /// Starts one after the other; those that run are in `running`, also if this is dropped or fails. One whose name has another master by now does
 /// not keep the others from it.
-async fn start_all(
+async fn start_all<'a>(
     configs: Vec<Loaded<BrokerConfig>>,
-    endpoints: &Endpoints,
-    running: &mut Vec<Running>,
+    endpoints: &'a Endpoints,
+    running: &mut Vec<Supervisor<'a>>,
 ) -> Result<(), String> {
     let count = configs.len();
     for (index, config) in configs.into_iter().enumerate() {
         let name = config.broker_name.clone();
-        let broker =
-            match start_reporting(config, Disk::real(), Clock::system(), endpoints.recovery(index)).await {
-                Ok(broker) => broker,
-                Err(error @ StartError::MasterThere { .. }) if index + 1 < count || !running.is_empty() => {
-                    error!(broker_name = name, %error, "cannot start the broker");
-                    endpoints.refused(index, error.to_string());
-                    continue;
-                }
-                Err(error) => return Err(format!("broker {name}: {error}")),
-            };
-        endpoints.started(index, &broker);
-        announce_boot(Escaped(boot_line(&broker)));
-        running.push(broker);
+        let mut broker = Supervisor { index, config, endpoints, is_alone: count == 1, running: None };
+        match broker.start().await {
+            Ok(()) => running.push(broker),
+            Err(error @ StartError::MasterThere { .. }) if index + 1 < count || !running.is_empty() => {
+                error!(broker_name = name, %error, "cannot start the broker");
+                endpoints.refused(index, error.to_string());
+            }
+            Err(error) => return Err(format!("broker {name}: {error}")),
+        }
     }
     Ok(())
 }
 
-async fn any_failed(running: &[Running]) -> String {
-    select_all(running.iter().map(|broker| Box::pin(broker.failed()))).await.0
-}
-
 /// Stops all at the same time: each may wait for another replica to take over what it leads.
-async fn stop(running: Vec<Running>, hurry: watch::Receiver<bool>) -> Result<(), String> {
+async fn stop(brokers: Vec<Supervisor<'_>>, hurry: watch::Receiver<bool>) -> Result<(), String> {
+    let running = brokers.into_iter().filter_map(|broker| broker.running);
     let stopping: Vec<_> =
-        running.into_iter().map(|broker| (broker.address(), spawn(broker.leave(hurry.clone())))).collect();
+        running.map(|broker| (broker.address(), spawn(broker.leave(hurry.clone())))).collect();
     let mut result = Ok(());
     for (address, stopped) in stopping {
         let stopped = match stopped.await {
@@ -277,18 +262,4 @@ async fn stop(running: Vec<Running>, hurry: watch::Receiver<bool>) -> Result<(),
             result.and(stopped.map_err(|error| format!("cannot shut down the broker at {address}: {error}")));
     }
     result
-}
-
-/// The line that RocketMQ's start scripts and tests wait for.
-fn boot_line(broker: &Running) -> String {
-    let config = broker.config();
-    let namesrv = match config.namesrv_addr.as_deref() {
-        Some(addresses) if !addresses.is_empty() => format!(" and name server is {addresses}"),
-        _ => String::new(),
-    };
-    format!(
-        "The broker[{}, {}] boot success. serializeType=JSON{namesrv}",
-        config.broker_name,
-        broker.address()
-    )
 }

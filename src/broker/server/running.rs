@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_base::env::{Escaped, announce_boot};
 use quorate_base::{info, warn};
 use quorate_config::{BrokerConfig, Loaded};
 use quorate_replication::{self as replication, Role};
@@ -43,6 +44,19 @@ impl Running {
     /// Returns the current configuration.
     pub fn config(&self) -> Arc<Loaded<BrokerConfig>> {
         self.broker.context.config()
+    }
+
+    /// Prints the line that RocketMQ's start scripts and tests wait for.
+    pub(super) fn announce(&self) {
+        let config = self.config();
+        let namesrv = match config.namesrv_addr.as_deref() {
+            Some(addresses) if !addresses.is_empty() => format!(" and name server is {addresses}"),
+            _ => String::new(),
+        };
+        let (name, address) = (&config.broker_name, self.address);
+        announce_boot(Escaped(format!(
+            "The broker[{name}, {address}] boot success. serializeType=JSON{namesrv}"
+        )));
     }
 
     /// Waits until the store fails, and returns the cause. The broker must then exit at once.

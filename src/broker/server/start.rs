@@ -156,6 +156,7 @@ pub(super) async fn start_reporting(
         clients,
         locks: Arc::new(Locks::new(clock)),
         resets,
+        restores: Arc::default(),
         settings,
         stats,
         pulls: Arc::new(pulls),

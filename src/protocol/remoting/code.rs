@@ -242,6 +242,7 @@ codes! {
         PinTier = 30080 "PIN_TIER",
         GetTierPins = 30081 "GET_TIER_PINS",
         DeleteTierPin = 30082 "DELETE_TIER_PIN",
+        RestoreMessages = 30085 "RESTORE_MESSAGES",
         PopMessage = 200050 "POP_MESSAGE",
         AckMessage = 200051 "ACK_MESSAGE",
         PeekMessage = 200052 "PEEK_MESSAGE",

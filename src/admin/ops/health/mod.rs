@@ -2,6 +2,7 @@
 
 pub(crate) mod finding;
 pub(crate) mod names;
+mod recovery;
 pub(crate) mod retention;
 pub(crate) mod rules;
 pub(super) mod stop;

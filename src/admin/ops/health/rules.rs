@@ -7,6 +7,7 @@ use quorate_replication::UnfitCause;
 use super::finding::Finding;
 use super::finding::Severity::{Critical, Error, Warning};
 use super::names;
+use super::recovery;
 use super::survey::{BrokerGroup, Member, Scope, Survey};
 
 pub(crate) const REACHABILITY: &str = "reachability";
@@ -28,7 +29,7 @@ const WAIT_FOR_CATCH_UP: &str = "Wait for it to catch up. If the lag grows, chec
 pub(crate) fn of_cluster(survey: &Survey, scope: &Scope) -> Vec<Finding> {
     let any_responds = survey.routes().next().is_some();
     let severity = if any_responds { Error } else { Critical };
-    let mut findings = Vec::new();
+    let mut findings = recovery::stopped(survey, scope);
     for (address, routes) in &survey.name_servers {
         if let Err(error) = routes {
             findings.push(severity.finding(
@@ -57,6 +58,7 @@ pub(crate) fn of_group(survey: &Survey, group: &BrokerGroup, scope: &Scope) -> V
     }
     findings.extend(leadership(group));
     findings.extend(membership(group));
+    findings.extend(recovery::unjoined(group));
     for (member, status) in group.replicas() {
         findings.extend(fitness(group, member, status));
         findings.extend(voting_restriction(group, member, status));

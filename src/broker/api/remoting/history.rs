@@ -1,11 +1,11 @@
-//! Purges, the sizes and starts of topics, redelivered dead letters, and the pins of the tier.
+//! Purges, restored messages, the sizes and starts of topics, redelivered dead letters, and the pins of the tier.
 
 use std::sync::Arc;
 
 use quorate_protocol::remoting::body::TopicStartTable;
 use quorate_protocol::remoting::header::GetTopicSizesRequestHeader;
 
-use super::request::{Request, Response, json, later, now};
+use super::request::{Request, Response, header, json, later, now};
 use crate::consume::redelivered;
 use crate::history::{pins, sizes, starts};
 
@@ -39,4 +39,11 @@ pub(super) fn get_tier_pins(request: Request<'_>) -> Response {
 
 pub(super) fn delete_tier_pin(request: Request<'_>) -> Response {
     later(pins::delete(Arc::clone(request.context()), request.header()?), json)
+}
+
+pub(super) fn restore_messages(request: Request<'_>) -> Response {
+    let (restores, context) = (Arc::clone(&request.broker.restores), Arc::clone(request.context()));
+    let stored =
+        restores.store(context, request.caller().holder, request.header()?, request.command.body.to_bytes());
+    later(stored, |(response, digests)| header(response).with_body(digests.into_flattened()))
 }

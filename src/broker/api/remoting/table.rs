@@ -137,6 +137,7 @@ requests! {
     PinTier => AnyReplica, [Super], history::pin_tier(request);
     GetTierPins => AnyReplica, [Super], history::get_tier_pins(request);
     DeleteTierPin => AnyReplica, [Super], history::delete_tier_pin(request);
+    RestoreMessages => Leader(Repeatable), [Super], history::restore_messages(request);
     GetTopicSummaries => AnyReplica, [OnCluster(GET)], manage::get_topic_summaries(request);
     QueryTopicsByConsumer => Leader(Repeatable), [OnGroup("group", GET)], manage::query_topics_by_consumer(request);
     GetRetentionStatus => AnyReplica, [OnCluster(GET)], retention::get_status(request);

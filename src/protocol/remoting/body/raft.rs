@@ -59,6 +59,10 @@ pub struct RaftStatus {
     pub snapshot_index: Option<u64>,
     /// LEADER, LEADER_NOT_READY, FOLLOWER, CANDIDATE, LEARNER or OUTSIDE.
     pub state: String,
+    /// The other replicas of its process that are stopped.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub stopped_replicas: Vec<StoppedReplica>,
     /// The highest feature level that this replica supports. Absent from release 0.1.0.
     pub supported_feature_level: Option<u32>,
     /// Its term.
@@ -102,6 +106,15 @@ pub struct RaftMember {
     pub voter: bool,
     /// Its zone, if it has reported one.
     pub zone: Option<String>,
+}
+
+/// A replica that does not run although its process does.
+#[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct StoppedReplica {
+    pub group: String,
+    pub id: u64,
+    pub reason: String,
 }
 
 impl RaftMember {

@@ -43,3 +43,23 @@ pub struct DeleteTierPinRequestHeader {
 
 /// The field of QUERY_MESSAGE that excludes the tier if it is `true`.
 pub const LOCAL_ONLY: &str = "localOnly";
+
+/// RESTORE_MESSAGES (30085). The body has stored records, or is empty.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct RestoreMessagesRequestHeader {
+    pub topic: Topic,
+    pub queue_id: u32,
+    /// The sender knows the messages below this offset.
+    pub offset: u64,
+}
+
+/// The response to RESTORE_MESSAGES. The body has a digest of 16 bytes for each message that the queue had from `offset` on.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct RestoreMessagesResponseHeader {
+    /// The `offset` of the next request.
+    pub next_offset: u64,
+    /// Whether the digests reach the end of the queue and the records are stored. Otherwise none is stored.
+    pub complete: bool,
+}

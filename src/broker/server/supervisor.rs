@@ -1,0 +1,142 @@
+//! Runs one broker of a process. A Raft replica stops by itself while its store is fenced or a tool replaces it, and then starts again.
+
+use std::io::ErrorKind;
+use std::time::Duration;
+
+use quorate_base::env::{Clock, Disk, spawn_blocking};
+use quorate_base::{error, info, warn};
+use quorate_config::{self as config, BrokerConfig, Loaded};
+use quorate_replication::SavedReplica;
+use quorate_store::StoreDirectory;
+
+use super::endpoints::Endpoints;
+use super::error::{StartError, log_failed};
+use super::running::Running;
+use super::start::start_reporting;
+use crate::manage::stopped;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The pause after a failed start.
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+const CLAIMED: &str = "mqadmin is replacing its store";
+
+/// Loads the configuration of the broker with an index.
+pub(super) type Load<'a> = &'a dyn Fn(usize) -> Result<Loaded<BrokerConfig>, config::Error>;
+
+pub(super) struct Supervisor<'a> {
+    pub(super) index: usize,
+    pub(super) config: Loaded<BrokerConfig>,
+    pub(super) endpoints: &'a Endpoints,
+    /// Whether the process has no other broker. It then exits instead of waiting for an operator.
+    pub(super) is_alone: bool,
+    pub(super) running: Option<Running>,
+}
+
+impl Supervisor<'_> {
+    /// Starts the broker, unless it has to wait for another store.
+    pub(super) async fn start(&mut self) -> Result<(), StartError> {
+        let _no_replacement = match self.directory().prepare_to_open() {
+            Ok(gate) => gate,
+            Err(error) if error.kind() == ErrorKind::WouldBlock => {
+                self.report(CLAIMED);
+                return Ok(());
+            }
+            Err(error) => {
+                return Err(log_failed(format!("cannot complete the replacement of the store: {error}")));
+            }
+        };
+        if let Some(reason) = self.fence() {
+            self.report(&reason);
+            return Ok(());
+        }
+        let recovery = self.endpoints.recovery(self.index);
+        let broker = start_reporting(self.config.clone(), Disk::real(), Clock::system(), recovery).await?;
+        self.endpoints.started(self.index, &broker);
+        stopped::set(&self.config, None);
+        broker.announce();
+        self.running = Some(broker);
+        Ok(())
+    }
+
+    /// Returns why the process must exit.
+    pub(super) async fn run(&mut self, load: Load<'_>) -> String {
+        loop {
+            if let Some(broker) = &self.running {
+                let reason = tokio::select! {
+                    failure = broker.failed() => {
+                        // The disk of a failed store may hang, so only a fence's failure leads to a read.
+                        match failure.contains("is fenced").then(|| self.fence()).flatten() {
+                            Some(reason) => reason,
+                            None => return format!("the store failed: {failure}"),
+                        }
+                    }
+                    () = self.until(StoreDirectory::is_claimed), if self.config.enable_dleger_commit_log => CLAIMED.to_owned(),
+                };
+                self.stop(&reason).await;
+            }
+            // A directory that an operator has moved away must not become an empty store.
+            self.until(|directory| directory.exists() && !directory.is_claimed()).await;
+            if let Err(reason) = self.restart(load).await {
+                if self.is_alone {
+                    return format!("broker {}: {reason}", self.config.broker_name);
+                }
+                self.report(&reason);
+                tokio::time::sleep(RETRY_INTERVAL).await;
+            }
+        }
+    }
+
+    async fn stop(&mut self, reason: &str) {
+        self.report(reason);
+        let Some(broker) = self.running.take() else { return };
+        // A fenced store rejects the last checkpoint.
+        if let (Err(error), CLAIMED) = (broker.stop().await, reason) {
+            warn!(broker_name = self.config.broker_name, %error, "the store did not close cleanly");
+        }
+    }
+
+    /// Reads the configuration again, as a new process would.
+    async fn restart(&mut self, load: Load<'_>) -> Result<(), String> {
+        if self.fence().is_none() {
+            self.config = load(self.index).map_err(|error| error.to_string())?;
+        }
+        self.start().await.map_err(|error| error.to_string())
+    }
+
+    /// Returns why the store is fenced, if the process continues without this replica.
+    fn fence(&self) -> Option<String> {
+        let continues = self.config.enable_dleger_commit_log && !self.is_alone;
+        continues.then(|| SavedReplica::fence(&self.config.store_path_root_dir)).flatten()
+    }
+
+    fn directory(&self) -> StoreDirectory {
+        StoreDirectory::new(
+            &self.config.store_path_root_dir,
+            &self.config.store_path_commit_log,
+            Disk::real(),
+        )
+    }
+
+    async fn until(&self, condition: fn(&StoreDirectory) -> bool) {
+        loop {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            let directory = self.directory();
+            if spawn_blocking(move || condition(&directory)).await.unwrap_or(false) {
+                return;
+            }
+        }
+    }
+
+    fn report(&self, reason: &str) {
+        let broker_name = &self.config.broker_name;
+        self.endpoints.refused(self.index, reason.to_owned());
+        match (stopped::set(&self.config, Some(reason)), reason) {
+            (false, _) => {}
+            (true, CLAIMED) => info!(broker_name, reason, "the replica is stopped"),
+            (true, _) => error!(
+                broker_name,
+                reason, "the replica is stopped; the other brokers of this process continue"
+            ),
+        }
+    }
+}
