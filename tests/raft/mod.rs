@@ -38,6 +38,8 @@ mod placement;
 mod pop;
 mod promote;
 mod restore;
+mod restore_group;
+mod restore_topic;
 mod retention_settings;
 mod retries;
 mod roles;

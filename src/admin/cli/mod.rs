@@ -43,6 +43,7 @@ mod query_cq;
 mod quota;
 mod raft;
 mod record;
+mod recover;
 mod resend;
 mod retention;
 mod run;

@@ -27,7 +27,20 @@ fn bar(label: &'static str, total: u64, template: &str) -> ProgressBar {
 
 /// Returns a function that reports the bytes read: as a progress bar on a terminal, and otherwise as log lines.
 pub(super) fn log(total: u64) -> impl FnMut(u64) {
-    let bar = io::stderr().is_terminal().then(|| bytes("reading the log", total));
+    reporter(bytes("reading the log", total), move |read| {
+        format!("read {} of {} MiB", read >> 20, total >> 20)
+    })
+}
+
+/// Like [`log`], for a number of messages.
+pub(super) fn messages(total: u64) -> impl FnMut(u64) {
+    reporter(items("messages", usize::try_from(total).unwrap_or(usize::MAX)), move |read| {
+        format!("processed {read} of {total} messages")
+    })
+}
+
+fn reporter(bar: ProgressBar, line: impl Fn(u64) -> String) -> impl FnMut(u64) {
+    let bar = io::stderr().is_terminal().then_some(bar);
     let clock = Clock::system();
     let mut told = None;
     move |read| {
@@ -35,7 +48,7 @@ pub(super) fn log(total: u64) -> impl FnMut(u64) {
             bar.set_position(read);
         } else if told.is_none_or(|told| clock.elapsed(told) >= PROGRESS_INTERVAL) {
             told = Some(clock.instant());
-            let _ = writeln!(io::stderr(), "read {} of {} MiB", read >> 20, total >> 20);
+            let _ = writeln!(io::stderr(), "{}", line(read));
         }
     }
 }

@@ -198,10 +198,10 @@ fn progress(leader: &RaftStatus, member: &RaftMember) -> String {
 pub(super) struct Target {
     /// Raft group name (its brokerName); required unless -b is given
     #[arg(short = 'g', long = "groupName", required_unless_present = "broker")]
-    group: Option<String>,
+    pub(super) group: Option<String>,
     /// Contact this replica (HOST:PORT) directly instead of querying the name server
     #[arg(short = 'b', long = "brokerAddr")]
-    broker: Option<String>,
+    pub(super) broker: Option<String>,
 }
 
 impl Target {
@@ -213,7 +213,7 @@ impl Target {
     }
 
     /// Sends a request to the leader, and prints the progress of replica `id` until it completes.
-    async fn ask_with_progress(
+    pub(super) async fn ask_with_progress(
         &self,
         session: &Session,
         request: &Command,

@@ -5,6 +5,7 @@ use clap::{ArgMatches, FromArgMatches};
 
 use super::offline::{convert, promote, restore};
 use super::parser::{self, Row, Running, Subject};
+use super::recover::{join_group, restore_group, restore_topic};
 use super::{
     acl, allocate, backup, broker, claim, cleanup, cluster, cold_data, completion, connection,
     consumer_status, dead_letters, drain, export, group, group_config, ha, health, history, leaders,
@@ -100,6 +101,12 @@ commands! {
         deleteTierPin => tier_pins::DeleteTierPin::run,
         /// Create a store from a backup or an archive, as of any point in it
         restore => restore::RestoreStore::run,
+        /// Copy one topic from a backup or an archive into the running cluster
+        restoreTopic => restore_topic::RestoreTopic::run,
+        /// Replace a Raft group by its backup, with the replica on this host as the first member
+        restoreGroup => restore_group::RestoreGroup::run,
+        /// Add the replica on this host to a restored, promoted or converted group, and set its old store aside
+        joinGroup => join_group::JoinGroup::run,
         /// Move a Raft group to its standbys, or start a new group from one replica after a disaster
         promoteStandby => standby::PromoteStandby::run,
         /// Make a Raft group the owner of its brokerName, in place of every other group of that name

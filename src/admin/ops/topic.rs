@@ -117,7 +117,7 @@ pub(crate) async fn put_topic(session: &Session, address: &str, config: &TopicCo
     Ok(())
 }
 
-fn put_request(config: &TopicConfig) -> Result<Command> {
+pub(super) fn put_request(config: &TopicConfig) -> Result<Command> {
     let attributes = config.attributes.iter().map(|(key, value)| match value.as_str() {
         "" => key.clone(),
         value => format!("{key}={value}"),

@@ -14,6 +14,7 @@ mod label;
 mod restore;
 mod tail;
 mod tier_state;
+mod topic;
 mod upload;
 
 pub use self::continuous::{ArchiveSettings, ArchiveStatus, Archiver};
@@ -23,4 +24,5 @@ pub use self::label::write_label;
 pub use self::restore::Restore;
 pub use self::tail::ArchiveTail;
 pub use self::tier_state::TierState;
+pub use self::topic::{ArchivedMessage, ArchivedTopic};
 pub use self::upload::{Resume, Source, Upload};

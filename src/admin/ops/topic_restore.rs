@@ -1,0 +1,166 @@
+//! Appends archived messages to a topic of a running broker group, unless it has them.
+
+use std::collections::{BTreeMap, HashMap};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use quorate_base::model::{Topic, TopicConfig};
+use quorate_protocol::remoting::body::BrokerData;
+use quorate_protocol::remoting::header::{RestoreMessagesRequestHeader, RestoreMessagesResponseHeader};
+use quorate_protocol::remoting::{Command, RequestCode, ResponseCode};
+use quorate_remote::archive::ArchivedMessage;
+use quorate_store::Digest;
+use tokio::time::Instant;
+
+use super::topic::put_request;
+use crate::client::{LEADER_PAUSE, Refused, Session, accept, is_refused};
+
+/// A larger message is sent alone.
+const BATCH_BYTES: usize = 256 << 10;
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long a request is repeated while the group is unavailable.
+const RETRY_TIME: Duration = Duration::from_secs(30);
+/// An unconfirmed append is a system error.
+const TRANSIENT: [ResponseCode; 3] =
+    [ResponseCode::SystemError, ResponseCode::SystemBusy, ResponseCode::ServiceNotAvailable];
+
+/// The topic that receives the messages.
+pub(crate) struct Destination<'a> {
+    session: &'a Session,
+    brokers: BrokerData,
+    topic: Topic,
+    is_dry_run: bool,
+    /// The topic to create, if it does not exist.
+    pub(crate) missing: Option<TopicConfig>,
+    queues: BTreeMap<u32, Queue>,
+    pub(crate) copied: u64,
+    pub(crate) present: u64,
+}
+
+#[derive(Default)]
+struct Queue {
+    /// The queue is known below this offset.
+    offset: u64,
+    /// How often it has each message, less those that an archived message has matched. A producer can send equal messages.
+    unmatched: HashMap<Digest, u32>,
+    batch: Vec<ArchivedMessage>,
+    batch_bytes: usize,
+}
+
+impl<'a> Destination<'a> {
+    /// Checks that the group can take the messages of the first `queues` queues. Changes nothing.
+    pub(crate) async fn check(
+        session: &'a Session,
+        brokers: BrokerData,
+        config: TopicConfig,
+        queues: u32,
+        is_dry_run: bool,
+    ) -> Result<Self> {
+        let topic = config.topic_name.clone();
+        let mut to = Self {
+            session,
+            brokers,
+            topic,
+            is_dry_run,
+            missing: None,
+            queues: BTreeMap::new(),
+            copied: 0,
+            present: 0,
+        };
+        match to.ask(&to.request(0, 0)).await {
+            Err(error) if is_refused(&error, ResponseCode::TopicNotExist) => {
+                let attributes =
+                    config.attributes.iter().map(|(key, value)| (format!("+{key}"), value.clone())).collect();
+                to.missing = Some(TopicConfig {
+                    attributes,
+                    read_queue_nums: config.read_queue_nums.max(queues),
+                    ..config
+                });
+                return Ok(to);
+            }
+            Err(error) if is_refused(&error, ResponseCode::RequestCodeNotSupported) => {
+                return Err(error.context("the broker does not support restoreTopic; upgrade it"));
+            }
+            response => drop(response?),
+        }
+        let request = Command::request(RequestCode::GetTopicConfig).with_field("topic", to.topic.as_str());
+        let found = to.ask(&request).await?.json::<TopicConfig>()?.read_queue_nums;
+        ensure!(
+            found >= queues,
+            "{} has {found} read queues, but its archived messages need {queues}; add queues with updateTopic, or use --toTopic",
+            to.topic
+        );
+        Ok(to)
+    }
+
+    pub(crate) async fn create_topic(&self) -> Result<()> {
+        if let Some(config) = self.missing.as_ref().filter(|_| !self.is_dry_run) {
+            self.ask(&put_request(config)?).await.with_context(|| format!("cannot create {}", self.topic))?;
+        }
+        Ok(())
+    }
+
+    /// Takes the next message of its queue.
+    pub(crate) async fn add(&mut self, message: ArchivedMessage) -> Result<()> {
+        let (id, bytes) = (message.queue_id, message.record.len());
+        // The first, empty batch reads what the queue has.
+        if self.queues.get(&id).is_none_or(|queue| queue.batch_bytes + bytes > BATCH_BYTES) {
+            self.flush(id).await?;
+        }
+        let queue = self.queues.entry(id).or_default();
+        queue.batch_bytes += bytes;
+        queue.batch.push(message);
+        Ok(())
+    }
+
+    pub(crate) async fn finish(&mut self) -> Result<()> {
+        for id in Vec::from_iter(self.queues.keys().copied()) {
+            self.flush(id).await?;
+        }
+        Ok(())
+    }
+
+    async fn flush(&mut self, id: u32) -> Result<()> {
+        let mut queue = self.queues.remove(&id).unwrap_or_default();
+        let mut is_complete = self.is_dry_run && self.missing.is_some();
+        while !is_complete {
+            let before = queue.batch.len();
+            queue.batch.retain(|message| {
+                let count = queue.unmatched.get_mut(&message.digest).filter(|count| **count > 0);
+                count.map(|count| *count -= 1).is_none()
+            });
+            self.present += (before - queue.batch.len()) as u64;
+            let sent = queue.batch.iter().filter(|_| !self.is_dry_run);
+            let body = Vec::from_iter(sent.map(|message| message.record.as_slice())).concat();
+            let response = self.ask(&self.request(id, queue.offset).with_body(body)).await?;
+            RestoreMessagesResponseHeader { next_offset: queue.offset, complete: is_complete } =
+                response.header()?;
+            for digest in response.body.to_bytes().as_chunks().0 {
+                *queue.unmatched.entry(*digest).or_default() += 1;
+            }
+        }
+        self.copied += queue.batch.len() as u64;
+        self.queues.insert(id, Queue { batch: Vec::new(), batch_bytes: 0, ..queue });
+        Ok(())
+    }
+
+    fn request(&self, queue_id: u32, offset: u64) -> Command {
+        let header = RestoreMessagesRequestHeader { topic: self.topic.clone(), queue_id, offset };
+        Command::request(RequestCode::RestoreMessages).with_header(&header)
+    }
+
+    /// Sends a repeatable request to any replica, which forwards it to the leader.
+    async fn ask(&self, request: &Command) -> Result<Command> {
+        let deadline = Instant::now() + RETRY_TIME;
+        let is_transient = |refused: &Refused| TRANSIENT.into_iter().any(|code| refused.is(code));
+        loop {
+            let response = self.session.call_group(&self.brokers, request, REQUEST_TIMEOUT).await;
+            match response.and_then(|(address, response)| accept(&address, response)) {
+                Err(error) if error.downcast_ref().is_none_or(is_transient) && Instant::now() < deadline => {
+                    tokio::time::sleep(LEADER_PAUSE).await;
+                }
+                result => return result,
+            }
+        }
+    }
+}

@@ -1,0 +1,130 @@
+//! `mqadmin restoreTopic`.
+
+use quorate::env::Disk;
+use quorate::remoting::RequestCode;
+
+use super::beside_others;
+use super::commands::{exits, json, prints};
+use super::group::RaftGroup;
+use super::tier::{DELETE_AT_ONCE, fill, move_to_tier, numbers, tier_settings};
+use crate::consume::purge::purge;
+use crate::harness::{Outgoing, Peer, Pull, Received, request, texts, update_topic, wait};
+use crate::produce::transactions::{COMMIT, Half};
+
+/// Backs the group up, and returns the command that restores `T`.
+async fn back_up(group: &RaftGroup) -> String {
+    let directory = group.folder.path().join("backup");
+    json(group, &format!("backup -b {} --to {}", group.address(0), directory.display()));
+    prints(group, "clusterList", &group.address(0)).await;
+    format!("restoreTopic -t T --from {}", directory.display())
+}
+
+async fn delete(peer: &Peer) {
+    peer.ok(request(RequestCode::DeleteTopicInBroker, &[("topic", "T")])).await;
+}
+
+/// Returns the messages of two queues, without what depends on their place in the log.
+async fn content(peer: &Peer, topic: &str) -> Vec<String> {
+    let describe = |one: Received| {
+        format!(
+            "{:?}",
+            (one.queue_id, one.text(), one.flag, one.sys_flag, one.born_timestamp, one.properties)
+        )
+    };
+    peer.queue(topic, 0).await.into_iter().chain(peer.queue(topic, 5).await).map(describe).collect()
+}
+
+async fn start_one(mut group: RaftGroup) -> RaftGroup {
+    group.replicas.truncate(1);
+    let peers = format!("dLegerPeers=n0-{}", group.replicas[0].raft_address);
+    group.settings.push(peers);
+    group.start_all().await;
+    group
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_deleted_topic_returns_as_its_consumers_saw_it() {
+    let _others = beside_others().await;
+    let group = start_one(RaftGroup::prepare(None, &[]).await).await;
+    let peer = group.peer(0);
+    peer.send_texts("T", &["of an earlier topic"]).await;
+    delete(&peer).await;
+    peer.ok(update_topic("T", 6, "+retention.ms=86400000")).await;
+    let properties = &[("UNIQ_KEY", "id"), ("KEYS", "k"), ("TAGS", "t"), ("own", "1")];
+    for body in ["twice", "twice", "last"] {
+        peer.send(&Outgoing {
+            queue_id: 5,
+            flag: 7,
+            body: body.as_bytes(),
+            properties,
+            ..Outgoing::default()
+        })
+        .await;
+    }
+    for delay_ms in ["1", "3600000"] {
+        peer.send(&Outgoing { properties: &[("TIMER_DELAY_MS", delay_ms)], ..Outgoing::default() }).await;
+    }
+    Half::send(&peer, "T", "open", &[]).await;
+    peer.ok(Half::send(&peer, "T", "committed", &[]).await.end(COMMIT)).await;
+    wait("the timer", async || (peer.max_offset("T", 0).await == 2).then_some(())).await;
+    let before = content(&peer, "T").await;
+    delete(&peer).await;
+    delete(&peer).await;
+    let restore = back_up(&group).await;
+
+    exits(&group, &format!("{restore} --dry-run"), 0, "would copy 5 messages to the new topic T");
+    peer.send_texts("T", &["in a topic of four queues"]).await;
+    exits(&group, &restore, 1, "need 6; add queues");
+    delete(&peer).await;
+    exits(&group, &restore.replace("-t T", "-t Unknown"), 1, "has no topic Unknown");
+    exits(&group, &restore, 0, "1 delayed or timer messages had not been delivered");
+    exits(&group, &restore, 0, "copied 0 messages to T, which already had 5");
+    assert_eq!(content(&peer, "T").await, before);
+    assert_eq!(peer.by_key("T", "committed", true).await.len(), 1);
+    let config = peer.ok(request(RequestCode::GetTopicConfig, &[("topic", "T")])).await;
+    assert_eq!(config.json::<serde_json::Value>().unwrap()["attributes"]["retention.ms"], "86400000");
+
+    let copy = json(&group, &format!("{restore} --toTopic Copy"));
+    assert_eq!(content(&peer, "Copy").await, before);
+    exits(&group, &format!("{restore} --until {}", copy[0]["point"]["index"]), 1, "has no topic T");
+
+    // A request whose response was lost, and one with a corrupt record.
+    let records = peer.pull(&Pull { queue_id: 5, ..Pull::default() }).await.body.to_bytes();
+    let batch =
+        request(RequestCode::RestoreMessages, &[("topic", "Copy"), ("queueId", "1"), ("offset", "0")]);
+    assert_eq!(peer.call(batch.clone().with_body(records.slice(..records.len() - 1))).await.code, 13);
+    for is_stored in [true, false] {
+        assert_eq!(
+            peer.ok(batch.clone().with_body(records.clone())).await.ext_fields.is_true("complete"),
+            is_stored
+        );
+    }
+    assert_eq!(texts(&peer.queue("Copy", 1).await), ["twice", "twice", "last"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn purged_messages_return_from_the_tier_and_the_backup_once_although_two_commands_run() {
+    let _others = beside_others().await;
+    let mut group = RaftGroup::prepare(None, &DELETE_AT_ONCE).await;
+    let (tier, file) = (group.folder.path().join("tier"), group.folder.path().join("tier.conf"));
+    Disk::real().make_folder(&tier).unwrap();
+    Disk::real().replace(&file, tier_settings(&tier)[1].as_bytes()).unwrap();
+    group.settings.extend(tier_settings(&tier));
+    let group = start_one(group).await;
+    let peer = group.peer(0);
+    let mut sent = fill(&peer, "T", 0..40).await;
+    move_to_tier(&group).await;
+    sent.extend(fill(&peer, "T", 40..46).await);
+    let purged = purge(&peer, Some(peer.queue("T", 0).await[43].store_timestamp)).await;
+    let restore = back_up(&group).await;
+
+    exits(&group, &restore, 1, "40 messages are in the tier");
+    exits(&group, &format!("{restore} --skipTier --toTopic Recent"), 0, "copied 6 messages");
+    let restore = || json(&group, &format!("{restore} -c {}", file.display()))[0]["copied"].as_u64().unwrap();
+    let copied = std::thread::scope(|scope| {
+        [scope.spawn(restore), scope.spawn(restore)].map(|run| run.join().unwrap())
+    });
+    assert_eq!(copied[0] + copied[1], purged);
+    sent.rotate_left(purged.try_into().unwrap());
+    assert_eq!(numbers(&peer.queue("T", 0).await), sent);
+}
