@@ -4,7 +4,7 @@ use std::path::Path;
 
 use quorate::env::Disk;
 
-use super::backup::{archived, archiving};
+use super::backup::{archived, archiving, restored};
 use super::beside_others;
 use super::commands::{exits, json, prints};
 use super::group::{GROUP, RaftGroup, STABLE_LEADER};
@@ -103,6 +103,27 @@ async fn an_old_majority_that_boots_while_its_replacement_is_down_stays_unrouted
     for replica in 1..3 {
         wait("the exit of a fenced replica", async || group.ended(replica)).await;
         assert!(group.printed(replica).contains("this store is fenced"));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_copy_with_its_own_name_server_expires_nothing_until_it_gets_the_name() {
+    let _others = beside_others().await;
+    let (mut group, archive) = archiving(&STABLE_LEADER).await;
+    group.peer(0).send_texts("T", &["old"]).await;
+    archived(&group).await;
+    (0..3).for_each(|replica| group.kill(replica));
+    let url = format!("archiveUrl={}", archive.display());
+    for (options, reason) in [("--copy", "is a restored copy"), ("", "has other name servers")] {
+        let copy = restored(&archive, options, &["cleanResourceInterval=100", &url]).await;
+        exits(&copy, &format!("updateTopic -b {} -t T -a +retention.ms=1000", copy.address(0)), 0, "success");
+        becomes_master(&copy, 0).await;
+        prints(&copy, "health", reason).await;
+        assert_eq!(texts(&copy.peer(0).queue("T", 0).await), ["old"]);
+        if options.is_empty() {
+            exits(&copy, &format!("claimName -b {}", copy.address(0)), 0, "owns the name");
+            wait("the expiry", async || (copy.peer(0).min_offset("T", 0).await == 1).then_some(())).await;
+        }
     }
 }
 

@@ -37,7 +37,7 @@ impl Context {
         if !self.is_in_group() {
             return None;
         }
-        self.unadopted_setting().or_else(|| self.disagreement())
+        self.lineage_hold().or_else(|| self.unadopted_setting()).or_else(|| self.disagreement())
     }
 
     /// A replica adopts a group-wide update shortly after it has applied the entry.

@@ -82,6 +82,24 @@ impl Context {
         )))
     }
 
+    /// Returns why the group must keep all its data: it may exist only for that data, or hold its only copy.
+    pub(super) fn lineage_hold(&self) -> Option<String> {
+        let lineage = self.metadata.settings().lineage();
+        let reason = if !self.has_verdict() {
+            "the replica is still checking who owns its brokerName"
+        } else if lineage.is_copy() {
+            "the group is a restored copy"
+        } else if self.exclusion().is_some() {
+            "the group does not own its brokerName"
+        } else if lineage.is_isolated() {
+            "the group was restored without --replace and has other name servers than the original; if it replaces the original, \
+             run mqadmin claimName"
+        } else {
+            return None;
+        };
+        Some(reason.into())
+    }
+
     /// Returns whether the group may write to its archive and its tier. A replaced group completes its own copies.
     pub(crate) fn may_upload(&self) -> bool {
         self.has_verdict()

@@ -33,6 +33,8 @@ pub(crate) async fn run(context: Arc<Context>, mut stop: watch::Receiver<bool>) 
 
 async fn record_periodically(context: &Context) {
     let (mut logged, mut retry) = (None, FIRST_INTERVAL);
+    // Otherwise every start would log a pause.
+    let _ = context.await_verdict().await;
     context.replication.refresh_reports().await;
     loop {
         match context.compare_retention() {
