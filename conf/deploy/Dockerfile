@@ -7,8 +7,8 @@ RUN cargo build --release --locked --bin quorate && strip target/release/quorate
 RUN conf/package/licenses > THIRD-PARTY-LICENSES.txt
 
 FROM debian:bookworm-slim
-# The Helm chart's scripts call the Kubernetes API.
-RUN apt-get update && apt-get install --yes --no-install-recommends curl jq && rm -rf /var/lib/apt/lists/*
+# The Helm chart's scripts call the Kubernetes API. A bucket with HTTPS needs the root certificates.
+RUN apt-get update && apt-get install --yes --no-install-recommends ca-certificates curl jq && rm -rf /var/lib/apt/lists/*
 COPY --from=build /src/target/release/quorate /usr/local/bin/quorate
 COPY --from=build /src/LICENSE /src/THIRD-PARTY-LICENSES.txt /usr/share/doc/quorate/
 RUN for name in mqadmin mqbroker mqnamesrv; do ln -s quorate "/usr/local/bin/$name"; done
