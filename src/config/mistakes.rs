@@ -16,6 +16,10 @@ const QUOTES: [char; 7] = ['"', '\'', '`', '“', '”', '‘', '’'];
 /// Keys whose value is a list with `;` between items that contain no other separator.
 const LISTS: [&str; 2] = ["namesrvAddr", "configBlackList"];
 
+/// Keys that locate a bucket or something in its service.
+const LOCATIONS: [&str; 5] =
+    ["archiveUrl", "objectStoreBucket", "objectStoreEndpoint", "objectStoreKmsKeyId", "objectStoreRegion"];
+
 /// Keys of Apache RocketMQ 3 and 4, or of their tutorials, that Apache RocketMQ 5 no longer has.
 const LEGACY_KEYS: [&str; 13] = [
     "abortFile",
@@ -61,7 +65,9 @@ pub(super) fn corrected_list(key: &str, value: &str) -> Option<String> {
 
 /// Returns the warning for a valid value that is probably not what its author meant.
 pub(super) fn in_text(key: &str, value: &str) -> Option<String> {
-    if !is_path(key) && !is_name(key) && !LISTS.contains(&key) {
+    // The warning shows the value, and a URL can contain a password.
+    let is_location = LOCATIONS.contains(&key) && !value.contains('@');
+    if !is_path(key) && !is_name(key) && !is_location && !LISTS.contains(&key) {
         return None;
     }
     let mistake = if is_path(key) && has_drive_letter(value) {
