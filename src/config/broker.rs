@@ -601,8 +601,20 @@ settings! {
         object_store_access_key: String = String::new(),
         /// Secret key for the bucket. If both keys are empty: `AWS_SECRET_ACCESS_KEY`.
         object_store_secret_key: String = String::new(),
-        /// Without keys, get credentials from the cloud's instance metadata, container or web identity service.
+        /// Without keys, get credentials from AWS's instance metadata, container or web identity service.
         object_store_use_instance_role: bool = false,
+        /// File with the keys for the bucket, in the format of `~/.aws/credentials`. It is read for each request, and takes
+        /// precedence over all other keys.
+        object_store_key_file: String = String::new(),
+        /// Where a request names the bucket: `PATH` or `VIRTUAL_HOSTED`. `AUTO` means `VIRTUAL_HOSTED` for Alibaba Cloud OSS and
+        /// Tencent COS, and otherwise `PATH`.
+        object_store_addressing_style: String = "AUTO".into(),
+        /// PEM file with CA certificates that are trusted for the endpoint, in addition to the system's.
+        object_store_ca_file: String = String::new(),
+        /// Server-side encryption that each upload requests: `AES256` or `aws:kms`. Empty: the bucket's default.
+        object_store_encryption: String = String::new(),
+        /// The KMS key for `objectStoreEncryption=aws:kms`. Empty: the provider's default key.
+        object_store_kms_key_id: String = String::new(),
     }
 }
 

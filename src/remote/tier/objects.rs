@@ -1,16 +1,17 @@
 //! The requests to the bucket, counted.
 
 use std::ops::Range;
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use bytes::Bytes;
+use quorate_base::warn;
 use tokio::sync::OnceCell;
 
 use super::settings::TierSettings;
-use crate::bucket::{Access, Bucket, Location, Object};
+use crate::bucket::{Access, Bucket, Location, Object, Retries};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Request {
@@ -29,6 +30,8 @@ pub struct Objects {
     pub(super) location: Location,
     access: Access,
     bucket: OnceCell<Bucket>,
+    /// Of [`Self::put_with_long_retries`].
+    pub(super) put_retries: Arc<Retries>,
     requests: [AtomicU64; Request::ALL.len()],
     fetched_bytes: AtomicU64,
     uploaded_bytes: AtomicU64,
@@ -46,7 +49,17 @@ pub(super) struct Fault {
 impl Objects {
     pub(super) fn new(TierSettings { location, access, .. }: TierSettings) -> Self {
         let (bucket, requests, fetched_bytes, uploaded_bytes) = Default::default();
-        Self { location, access, bucket, requests, fetched_bytes, uploaded_bytes, faults: OnceLock::new() }
+        let put_retries = Retries::new(|error| warn!(error, "cannot upload to the tier; will retry"));
+        Self {
+            location,
+            access,
+            bucket,
+            put_retries,
+            requests,
+            fetched_bytes,
+            uploaded_bytes,
+            faults: OnceLock::new(),
+        }
     }
 
     pub fn requests(&self, kind: Request) -> u64 {
@@ -72,8 +85,17 @@ impl Objects {
     }
 
     pub(super) async fn put(&self, key: &str, bytes: Bytes) -> Result<()> {
+        self.put_to(self.bucket().await?, key, bytes).await
+    }
+
+    /// For the objects of a segment, whose upload would otherwise start again.
+    pub(super) async fn put_with_long_retries(&self, key: &str, bytes: Bytes) -> Result<()> {
+        self.put_to(&self.bucket().await?.with_long_retries(&self.put_retries)?, key, bytes).await
+    }
+
+    async fn put_to(&self, bucket: &Bucket, key: &str, bytes: Bytes) -> Result<()> {
         let len = bytes.len() as u64;
-        self.request(Request::Put, self.bucket().await?.put(key, bytes)).await?;
+        self.request(Request::Put, bucket.put(key, bytes)).await?;
         self.uploaded_bytes.fetch_add(len, Ordering::Relaxed);
         Ok(())
     }

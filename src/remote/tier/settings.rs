@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Result, anyhow};
 use quorate_base::model::TopicConfig;
+use quorate_base::warn;
 use quorate_config::BrokerConfig;
 
 use crate::bucket::{Access, Location};
@@ -21,7 +22,13 @@ impl TierSettings {
     ///
     /// A broker that uploads nothing may still have to read. It ignores unusable settings, which can be meant for Apache RocketMQ.
     pub fn of(config: &BrokerConfig) -> Result<Option<Self>> {
-        Self::parse(config).or_else(|error| if config.has_tier() { Err(error) } else { Ok(None) })
+        match Self::parse(config) {
+            Err(error) if !config.has_tier() => {
+                warn!(%error, "objectStoreBucket is ignored, so this broker cannot read from a tier");
+                Ok(None)
+            }
+            result => result,
+        }
     }
 
     pub fn probe(&self) -> Probe {

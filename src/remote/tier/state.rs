@@ -84,7 +84,8 @@ impl Tier {
     }
 
     pub fn failures(&self, operation: Operation) -> u64 {
-        self.failures[operation as usize].load(Ordering::Relaxed)
+        let retried = if operation == Operation::Upload { self.objects.put_retries.failures() } else { 0 };
+        self.failures[operation as usize].load(Ordering::Relaxed) + retried
     }
 
     /// Returns how often this process found that segments had been deleted before their upload.
@@ -94,6 +95,11 @@ impl Tier {
 
     /// Returns why an operation is failing.
     pub fn error(&self, operation: Operation) -> Option<String> {
+        if operation == Operation::Upload
+            && let Some(error) = self.objects.put_retries.error()
+        {
+            return Some(error);
+        }
         let (error, since) = lock(&self.errors)[operation as usize].clone()?;
         (operation != Operation::Read || since.elapsed() < READ_ERROR_LIFETIME).then_some(error)
     }

@@ -152,7 +152,7 @@ impl<'a> Uploader<'a> {
         let packer =
             spawn_blocking(move || plan(store, &table, &classes, &uploaded_bytes, empty, now_ms)).await??;
         let index = self.put_packs(segment, packer).await?;
-        self.tier.objects.put(&segment.key(INDEX), index.encode().into()).await?;
+        self.tier.objects.put_with_long_retries(&segment.key(INDEX), index.encode().into()).await?;
         Ok(index)
     }
 
@@ -179,7 +179,9 @@ impl<'a> Uploader<'a> {
             };
             anyhow::Ok(Some((pack, (packer, index))))
         });
-        let put = |(number, bytes)| async move { self.tier.objects.put(&segment.key(number), bytes).await };
+        let put = |(number, bytes)| async move {
+            self.tier.objects.put_with_long_retries(&segment.key(number), bytes).await
+        };
         packs.try_for_each_concurrent(PACKS_IN_FLIGHT, put).await?;
         Ok(index)
     }

@@ -1,0 +1,168 @@
+//! [`Bucket`]: reads, writes, lists and deletes objects.
+
+use std::fmt;
+use std::ops::Range;
+use std::os::unix::fs::FileExt as _;
+use std::sync::Arc;
+
+use anyhow::{Context as _, Result};
+use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use memmap2::MmapMut;
+use object_store::local::LocalFileSystem;
+use object_store::path::Path;
+use object_store::{GetOptions, GetResult, GetResultPayload, ObjectStore, ObjectStoreExt};
+use quorate_base::env::{Disk, spawn_blocking};
+
+use super::access::Access;
+use super::client::Client;
+use super::failure::explain;
+use super::location::Location;
+use super::retries::Retries;
+use super::transfer::MAPPED_MIN;
+
+/// An entry of a listing.
+#[derive(Debug, Clone)]
+pub(crate) struct Object {
+    pub(crate) name: String,
+    pub(crate) bytes: u64,
+    /// By the bucket's clock.
+    pub(crate) modified_ms: i64,
+}
+
+/// The objects below a prefix. A write is atomic and durable. A failed request is retried for about a second.
+#[derive(Clone)]
+pub struct Bucket {
+    store: Arc<dyn ObjectStore>,
+    /// `None` for a directory.
+    client: Option<Arc<Client>>,
+    prefix: Path,
+    location: Location,
+}
+
+impl Bucket {
+    /// A directory must exist, so that a volume that is not mounted is an error.
+    pub async fn open(location: &Location, access: &Access) -> Result<Self> {
+        let (location, access) = (location.clone(), access.clone());
+        let open = move || match &location {
+            Location::Directory(path) => {
+                let location = Location::Directory(std::path::absolute(path)?);
+                let path = path.canonicalize().with_context(|| format!("cannot open {location}"))?;
+                let store = Arc::new(LocalFileSystem::new_with_prefix(path)?.with_fsync(true));
+                Ok(Self { store, client: None, prefix: Path::default(), location })
+            }
+            Location::S3 { bucket, prefix } => {
+                let (client, prefix) = (access.client(bucket)?, Path::parse(prefix)?);
+                Ok(Self { store: client.store(None)?, client: Some(client), prefix, location })
+            }
+        };
+        spawn_blocking(open).await?
+    }
+
+    /// Returns a handle that retries each request for minutes, and meanwhile reports its errors to `retries`. A wrong setting
+    /// still fails at once.
+    pub fn with_long_retries(&self, retries: &Arc<Retries>) -> Result<Self> {
+        let Some(client) = &self.client else { return Ok(self.clone()) };
+        Ok(Self { store: client.store(Some(Arc::clone(retries)))?, ..self.clone() })
+    }
+
+    /// Returns the objects below `name/`.
+    pub(crate) fn folder(&self, name: &str) -> Result<Self> {
+        let prefix = self.path(name)?;
+        let location = match &self.location {
+            Location::Directory(path) => Location::Directory(path.join(name)),
+            Location::S3 { bucket, .. } => {
+                Location::S3 { bucket: bucket.clone(), prefix: prefix.to_string() }
+            }
+        };
+        Ok(Self { store: Arc::clone(&self.store), client: self.client.clone(), prefix, location })
+    }
+
+    /// In a directory, creates this folder for its owner alone, unless it exists. Its parent must exist.
+    pub(crate) async fn create_private(&self) -> Result<()> {
+        let Location::Directory(path) = self.location.clone() else { return Ok(()) };
+        let created = spawn_blocking(move || Disk::real().make_private_folder(&path)).await?;
+        created.with_context(|| format!("cannot create {self}"))
+    }
+
+    /// Returns `None` if the object or the bucket does not exist.
+    pub(crate) async fn get(&self, key: &str) -> Result<Option<Bytes>> {
+        self.get_with(key, GetOptions::new()).await
+    }
+
+    /// Like [`Bucket::get`], for a part of an object. The result is shorter if the object is.
+    pub(crate) async fn get_range(&self, key: &str, range: Range<u64>) -> Result<Option<Bytes>> {
+        self.get_with(key, GetOptions::new().with_range(Some(range))).await
+    }
+
+    async fn get_with(&self, key: &str, options: GetOptions) -> Result<Option<Bytes>> {
+        match self.store.get_opts(&self.path(key)?, options).await {
+            Ok(object) => {
+                content(object).await.map(Some).with_context(|| format!("cannot read {self}/{key}"))
+            }
+            Err(object_store::Error::NotFound { .. }) => Ok(None),
+            Err(error) => Err(explain(format!("cannot read {self}/{key}"), &error)),
+        }
+    }
+
+    pub(crate) async fn put(&self, key: &str, bytes: Bytes) -> Result<()> {
+        let written = self.store.put(&self.path(key)?, bytes.into()).await;
+        written.map(drop).map_err(|error| explain(format!("cannot write {self}/{key}"), &error))
+    }
+
+    /// Lists the objects in a folder, in no particular order.
+    pub(crate) async fn list(&self, folder: &str) -> Result<Vec<Object>> {
+        let objects = self.store.list(Some(&self.path(folder)?)).map_ok(|meta| Object {
+            name: meta.location.filename().unwrap_or_default().to_owned(),
+            bytes: meta.size,
+            modified_ms: meta.last_modified.timestamp_millis(),
+        });
+        objects.try_collect().await.map_err(|error| explain(format!("cannot list {self}/{folder}"), &error))
+    }
+
+    /// Returns the names of the folders, sorted.
+    pub(crate) async fn folders(&self) -> Result<Vec<String>> {
+        let listing = self.store.list_with_delimiter(Some(&self.prefix)).await;
+        let prefixes =
+            listing.map_err(|error| explain(format!("cannot list {self}"), &error))?.common_prefixes;
+        let mut names: Vec<String> = prefixes.iter().filter_map(Path::filename).map(str::to_owned).collect();
+        names.sort();
+        Ok(names)
+    }
+
+    /// Deletes the objects that exist.
+    pub(crate) async fn delete(&self, keys: &[String]) -> Result<()> {
+        let paths: Vec<Path> = keys.iter().map(|key| self.path(key)).collect::<Result<_>>()?;
+        let mut results = self.store.delete_stream(stream::iter(paths).map(Ok).boxed());
+        while let Some(result) = results.next().await {
+            match result {
+                Ok(_) | Err(object_store::Error::NotFound { .. }) => {}
+                Err(error) => return Err(explain(format!("cannot delete from {self}"), &error)),
+            }
+        }
+        Ok(())
+    }
+
+    fn path(&self, key: &str) -> Result<Path> {
+        Ok(Path::parse(format!("{}/{key}", self.prefix))?)
+    }
+}
+
+/// Reads a large file into a mapping of its own. A response is one buffer already.
+async fn content(object: GetResult) -> Result<Bytes> {
+    let (start, len) = (object.range.start, usize::try_from(object.range.end - object.range.start)?);
+    match object.payload {
+        GetResultPayload::File(file, _) if len >= MAPPED_MIN => {
+            let mut buffer = MmapMut::map_anon(len)?;
+            let read = move || file.read_exact_at(&mut buffer, start).map(|()| Bytes::from_owner(buffer));
+            Ok(spawn_blocking(read).await??)
+        }
+        _ => Ok(object.bytes().await?),
+    }
+}
+
+impl fmt::Display for Bucket {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.location.fmt(f)
+    }
+}
