@@ -220,6 +220,13 @@ async fn the_archive_catches_up_after_an_outage_and_expires_what_no_point_needs(
         fill(&peer).await;
     }
     prints(&group, "health", "Check archiveUrl").await;
+    // The next leader cannot know when the outage began.
+    group.settled().await;
+    let next = (group.leader().await + 1) % 3;
+    group.transfer(next).await.unwrap();
+    prints(&group, "health", "lag is unknown").await;
+    let metrics = get(group.replicas[next].http, "/metrics").await.1;
+    assert!(sample(&metrics, "rocketmq_archive_lag_seconds", &[]).is_infinite());
     exchange();
     archived(&group).await;
     exits(&group, &format!("backup --verify --to {}", archive.display()), 0, "are intact");
@@ -234,6 +241,11 @@ async fn the_archive_catches_up_after_an_outage_and_expires_what_no_point_needs(
     peer.send_texts("T", &["old"]).await;
     archived(&group).await;
     let old = objects(&archive, "log");
+    let (verify, aside) =
+        (format!("backup --verify --to {}", archive.display()), away.with_file_name("aside"));
+    renameat_with(CWD, &old[0], CWD, &aside, RenameFlags::empty()).unwrap();
+    exits(&group, &verify, 1, "has lost the points before entry");
+    renameat_with(CWD, &aside, CWD, &old[0], RenameFlags::empty()).unwrap();
     old.iter().for_each(|object| make_old(object));
     peer.send_texts("T", &["new"]).await;
     archived(&group).await;

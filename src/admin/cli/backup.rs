@@ -1,12 +1,14 @@
 //! `backup`.
 
+use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, bail};
 use quorate_base::env::Disk;
 use quorate_config::{BrokerConfig, Environment, Loaded, Sources, load};
 use quorate_remote::archive::History;
-use quorate_remote::bucket::{Access, Bucket, Location};
+use quorate_remote::bucket::{Access, Bucket, Location, Retries};
 use serde_json::json;
 
 use super::progress;
@@ -31,7 +33,7 @@ pub(super) struct Backup {
     /// Copy nothing, but read and check the backup; needs no broker
     #[arg(long)]
     verify: bool,
-    /// Broker config file with objectStore* keys [default: $AWS_ACCESS_KEY_ID, $AWS_SECRET_ACCESS_KEY, $AWS_ENDPOINT_URL, $AWS_REGION]
+    /// Broker config file with archiveReservedTime for --verify, and objectStore* keys [default: $AWS_ACCESS_KEY_ID, $AWS_SECRET_ACCESS_KEY, $AWS_ENDPOINT_URL, $AWS_REGION]
     #[arg(short = 'c', long = "configFile", value_name = "FILE")]
     config: Option<PathBuf>,
     #[command(flatten)]
@@ -45,7 +47,7 @@ impl Backup {
             Disk::real().make_folder(path).with_context(|| format!("cannot create {}", path.display()))?;
         }
         let config = broker_config(self.config.as_deref())?;
-        let bucket = Bucket::open(&self.to, &Access::of(&config)).await?;
+        let bucket = open_bucket(&self.to, &config).await?;
         if self.verify {
             return verify(&bucket, group, &config, out).await;
         }
@@ -69,6 +71,7 @@ async fn verify(
     let mut results = Vec::new();
     for history in History::all(bucket, group).await? {
         let verified = history.verify(&mut progress::log(history.bytes())).await;
+        let verified = verified.and_then(|()| check_points(&history, config, out));
         let History { group, incarnation, .. } = &history;
         let (is_intact, newest) = (out.or_problem(verified).is_some(), history.newest());
         let tier = match newest.filter(|_| is_intact) {
@@ -85,6 +88,32 @@ async fn verify(
         results.push(json!({ "group": group, "incarnation": incarnation, "intact": is_intact, "bytes": history.bytes(), "newest": newest, "tier": tier }));
     }
     out.json(&results)
+}
+
+/// Reports the points that cannot be restored, although all listed objects are intact.
+fn check_points(history: &History, config: &BrokerConfig, out: &mut Output<'_>) -> Result<()> {
+    for gap in history.gaps() {
+        out.notice(format_args!(
+            "{}: the entries {} to {} are not restorable",
+            history.group,
+            gap.start(),
+            gap.end()
+        ));
+    }
+    match history.loss(Duration::from_secs(config.archive_reserved_time.saturating_mul(3600))) {
+        Some(loss) if loss.resembles_expiry && config.archive_url.is_empty() => {
+            out.notice(format_args!("{loss}. If the brokers have a shorter time, pass their file with -c"));
+        }
+        Some(loss) => bail!("{loss}"),
+        None => {}
+    }
+    Ok(())
+}
+
+/// Opens a bucket for a command that should outlast an outage.
+pub(super) async fn open_bucket(location: &Location, config: &BrokerConfig) -> Result<Bucket> {
+    let retries = Retries::new(|error| drop(writeln!(io::stderr(), "warning: {error}; retrying")));
+    Bucket::open(location, &Access::of(config)).await?.with_long_retries(&retries)
 }
 
 /// Loads a broker's file, or the defaults.

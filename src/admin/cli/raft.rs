@@ -13,6 +13,7 @@ use serde_json::json;
 use tokio::time::Instant;
 
 use crate::client::{CALL_TIMEOUT, RaftTarget, Refused, Session, addresses_of, statuses_of};
+use crate::ops::backup::archive_lag;
 use crate::ops::raft::{self, RaftGroup, Replica, group_of_replica, peer_id, transfer_leader};
 use crate::program::Output;
 
@@ -153,12 +154,8 @@ fn print_remarks(group: &RaftGroup, out: &mut Output<'_>) -> Result<()> {
         out.line(format_args!("{}: the preferred leaders are {list}", group.group))?;
     }
     if let Some(lag_ms) = leader.archive_lag_ms {
-        let cause = leader.archive_error.as_ref().map(|error| format!(": {error}")).unwrap_or_default();
-        out.line(format_args!(
-            "{}: the archive is {:.1} s behind{cause}",
-            group.group,
-            lag_ms as f64 / 1000.0
-        ))?;
+        let lag = archive_lag(leader, format_args!("{:.1}", lag_ms as f64 / 1000.0));
+        out.line(format_args!("{}: {lag}", group.group))?;
     }
     for member in leader.members.iter().filter(|member| member.id != leader.id) {
         if !member.voter || member.lag.is_some_and(|lag| lag >= LAG_WORTH_A_LINE) {

@@ -6,10 +6,11 @@ use anyhow::{Result, anyhow, bail, ensure};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use quorate_base::model::LogExtent;
+use quorate_protocol::remoting::body::RaftStatus;
 use quorate_protocol::remoting::header::{RaftReadLogRequestHeader, RaftReadLogResponseHeader};
 use quorate_protocol::remoting::{Command, RequestCode, ResponseCode};
 use quorate_remote::archive::{Point, Resume, Source, Upload, write_label};
-use quorate_remote::bucket::Bucket;
+use quorate_remote::bucket::{Bucket, is_request_failure};
 use serde::Serialize;
 
 use crate::client::{CALL_TIMEOUT, LEADER, Problems, RaftTarget, Session, accept, is_refused, statuses_of};
@@ -46,6 +47,8 @@ pub(crate) async fn backup(
     let mut attempts = sources.iter().cycle().take(ATTEMPTS_MAX).peekable();
     while let Some(address) = attempts.next() {
         match copy(&Replica { session, address }, bucket, progress, problems).await {
+            // The request has had its retries, and another replica would not help.
+            Err(error) if is_request_failure(&error) => return Err(error),
             Err(error) if attempts.peek().is_some() && !is_refused(&error, ResponseCode::NoPermission) => {
                 problems.notice(format_args!("{error:#}; trying again"));
             }
@@ -53,6 +56,17 @@ pub(crate) async fn backup(
         }
     }
     bail!("the group has no registered replica")
+}
+
+/// Describes the lag that a leader reports, and its cause. A new leader does not know how far its predecessor got.
+pub(crate) fn archive_lag(leader: &RaftStatus, seconds: impl std::fmt::Display) -> String {
+    let cause = leader.archive_error.as_ref().map(|error| format!(": {error}")).unwrap_or_default();
+    match leader.archived_index {
+        Some(_) => format!("the archive is {seconds} s behind{cause}"),
+        None => format!(
+            "the archive's lag is unknown until this leader completes an upload; it is at least {seconds} s behind{cause}"
+        ),
+    }
 }
 
 /// Returns the replicas that respond: first the followers that have applied the most, then the leader.

@@ -236,7 +236,11 @@ pub(crate) fn collect(admin: &Admin, page: &mut Page) {
             page.sample(&ARCHIVE_FAILURES, &replica, archiver.failures());
         }
         if let Some(archive) = context.archive_status() {
-            page.sample(&ARCHIVE_LAG, &replica, archive.lag_ms as f64 / 1000.0);
+            if archive.is_lag_unbounded() {
+                page.sample(&ARCHIVE_LAG, &replica, "+Inf");
+            } else {
+                page.sample(&ARCHIVE_LAG, &replica, archive.lag_ms as f64 / 1000.0);
+            }
         }
         if context.leads() {
             page.sample(&RETENTION_PAUSED, &replica, u8::from(context.deletion_block().is_some()));

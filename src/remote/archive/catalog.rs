@@ -89,9 +89,28 @@ impl Catalog {
         let chunks = self.all.iter().filter(|stored| stored.chunk.last < base.chunk.first);
         snapshots.chain(chunks.map(|stored| stored.chunk.key())).collect()
     }
+
+    /// Returns the first restorable entry, if earlier ones were archived and cannot have expired: expiry always leaves a point
+    /// that is older than `keep_ms`.
+    pub(super) fn lost_before(&self, keep_ms: i64) -> Option<u64> {
+        let newest = self.restorable().next()?;
+        // A copy of an archive has new modification times.
+        let is_old = |stored: &Stored| {
+            (newest.modified_ms - stored.modified_ms)
+                .max(newest.chunk.time_ms.saturating_sub(stored.chunk.time_ms))
+                > keep_ms
+        };
+        let is_complete = self.runs[0].is_self_contained() || self.restorable().any(is_old);
+        self.runs.iter().find_map(Run::first_restorable).filter(|_| !is_complete)
+    }
 }
 
 impl Run {
+    /// Returns whether it starts as it does after expiry.
+    pub(super) fn starts_at_base(&self) -> bool {
+        self.bases.first() == Some(&0)
+    }
+
     pub(super) fn first(&self) -> u64 {
         self.chunks[0].chunk.first
     }
@@ -214,6 +233,17 @@ mod tests {
     fn an_interrupted_upload_leaves_no_gap() {
         let catalog = catalog(&[(0, 2, 1, 0), (3, 4, 1, 0), (7, 8, 1, 0)], &[], 2);
         assert_eq!(Vec::from_iter(catalog.runs.iter().map(|run| run.newest().last)), [4]);
+    }
+
+    #[test]
+    fn the_loss_of_the_oldest_objects_differs_from_their_expiry() {
+        assert_eq!(catalog(&RETAINING, &[100, 200, 300], 31).lost_before(100), None);
+        let shortened = catalog(&RETAINING[1..], &[100, 200, 300], 31);
+        assert_eq!([100, 12, 11].map(|keep_ms| shortened.lost_before(keep_ms)), [Some(19), Some(19), None]);
+        assert!(shortened.runs[0].starts_at_base());
+        assert!(!catalog(&RETAINING[2..], &[100, 200, 300], 31).runs[0].starts_at_base());
+        let started_late = catalog(&[(10, 19, 1, 100), (20, 29, 1, 100)], &[100, 200], 29);
+        assert_eq!(started_late.lost_before(100), None);
     }
 
     #[test]

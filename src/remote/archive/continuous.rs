@@ -1,7 +1,7 @@
 //! The leader's continuous archive. It only reads the committed log, so no send waits for the bucket.
 
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::{Result, anyhow, ensure};
@@ -17,7 +17,7 @@ use super::history::{History, Point, Until};
 use super::label::write_label;
 use super::tail::ArchiveTail;
 use super::upload::{Resume, Upload, incarnation_of};
-use crate::bucket::{Access, Bucket, Location};
+use crate::bucket::{Access, Bucket, Location, Retries};
 use crate::probe::Probe;
 
 /// Time between two listings of the archive, which expire old objects and find missing ones.
@@ -57,12 +57,19 @@ impl ArchiveSettings {
 /// How far the leader has archived its log.
 #[derive(Debug, Clone)]
 pub struct ArchiveStatus {
-    /// The newest archived entry. `None` until this leader has reached the bucket.
+    /// The newest archived entry. `None` until this leader has completed an upload.
     pub index: Option<u64>,
-    /// The recovery point: what was committed longer ago is archived.
+    /// The recovery point: what was committed longer ago is archived. Without `index`, it is only a lower bound.
     pub lag_ms: u64,
     /// Why the last attempt failed, if it did.
     pub error: Option<String>,
+}
+
+impl ArchiveStatus {
+    /// Returns whether this leader has only failed so far. The outage can be much older than its leadership.
+    pub fn is_lag_unbounded(&self) -> bool {
+        self.index.is_none() && self.error.is_some()
+    }
 }
 
 struct Progress {
@@ -76,6 +83,7 @@ pub struct Archiver {
     settings: ArchiveSettings,
     clock: Clock,
     bucket: OnceCell<Bucket>,
+    retries: Arc<Retries>,
     /// Of the current or the last leadership.
     progress: Mutex<Option<Progress>>,
     /// Set when a listing has shown that the newest entry cannot be restored.
@@ -99,6 +107,7 @@ impl Archiver {
             settings,
             clock,
             bucket,
+            retries: Retries::new(|error| warn!(error, "cannot archive the log; will retry")),
             progress,
             needs_repair,
             failures,
@@ -112,7 +121,7 @@ impl Archiver {
         lock(&self.progress).as_ref().map(|progress| ArchiveStatus {
             index: progress.index,
             lag_ms: (self.clock.now_ms() - progress.complete_at_ms).try_into().unwrap_or(0),
-            error: progress.error.clone(),
+            error: self.retries.error().or_else(|| progress.error.clone()),
         })
     }
 
@@ -122,12 +131,14 @@ impl Archiver {
     }
 
     pub fn failures(&self) -> u64 {
-        self.failures.load(Ordering::Relaxed)
+        self.failures.load(Ordering::Relaxed) + self.retries.failures()
     }
 
     /// Lists the archive of the replica's incarnation.
     pub async fn tail(&self, group: &str, incarnation: &str) -> Result<Option<ArchiveTail>> {
-        ArchiveTail::load(self.bucket().await?, group, incarnation).await
+        // Without long retries, because a promotion waits for the result.
+        let bucket = Bucket::open(&self.settings.location, &self.settings.access).await?;
+        ArchiveTail::load(&bucket, group, incarnation).await
     }
 
     /// Archives the log until the future is dropped, which must happen when the leadership ends.
@@ -229,6 +240,9 @@ impl Archiver {
             );
             self.needs_repair.store(true, Ordering::Relaxed);
         } else if let Some(keep) = self.settings.keep.filter(|_| expires) {
+            if let Some(loss) = history.loss(keep) {
+                warn!("{loss}");
+            }
             let expired = history.catalog.expired(keep.as_millis().try_into().unwrap_or(i64::MAX));
             if !expired.is_empty() {
                 history.bucket.delete(&expired).await?;
@@ -239,7 +253,9 @@ impl Archiver {
     }
 
     async fn bucket(&self) -> Result<&Bucket> {
-        self.bucket.get_or_try_init(|| Bucket::open(&self.settings.location, &self.settings.access)).await
+        let ArchiveSettings { location, access, .. } = &self.settings;
+        let open = async { Bucket::open(location, access).await?.with_long_retries(&self.retries) };
+        self.bucket.get_or_try_init(|| open).await
     }
 
     fn update(&self, change: impl FnOnce(&mut Progress)) {

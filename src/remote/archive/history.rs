@@ -13,7 +13,7 @@ use serde::Serialize;
 use super::catalog::{Catalog, Stored};
 use super::format::{Chunk, Entry, LOG, MANIFEST, SNAPSHOTS, decode_manifest, snapshot_key};
 use super::label::read_label;
-use crate::bucket::Bucket;
+use crate::bucket::{Bucket, is_request_failure};
 
 /// Downloads in flight. Each holds one chunk in memory.
 const DOWNLOADS: usize = 4;
@@ -56,7 +56,7 @@ pub struct History {
     pub(super) bucket: Bucket,
     pub(super) catalog: Catalog,
     /// The newest chunk according to the manifest, unless that is missing or corrupt.
-    completed: Option<Chunk>,
+    pub(super) completed: Option<Chunk>,
 }
 
 impl History {
@@ -170,8 +170,11 @@ impl History {
 
     fn newest_index(&self) -> Result<u64> {
         let Some(completed) = self.completed else {
-            let reason =
-                anyhow!("{}/{MANIFEST} is missing or corrupt, so the newest entry is unknown", self.bucket);
+            let reason = anyhow!(
+                "the first backup did not finish, or {}/{MANIFEST} is missing or corrupt, so the newest entry is unknown; \
+                 run the backup again if the group still exists",
+                self.bucket
+            );
             return Err(self.with_last_point(reason, u64::MAX));
         };
         Ok(self.catalog.runs.last().map_or(0, |run| run.newest().last).max(completed.last))
@@ -201,6 +204,10 @@ impl History {
         error: anyhow::Error,
         is_intact: impl Fn(&Chunk) -> bool,
     ) -> anyhow::Error {
+        // The objects may be intact, so an earlier point would discard data for no reason.
+        if is_request_failure(&error) {
+            return error;
+        }
         match self.catalog.restorable().find(|stored| is_intact(&stored.chunk)) {
             Some(Stored { chunk, .. }) => anyhow!(
                 "{error:#}. The last restorable point before that is {}; use --until {}",
@@ -235,9 +242,8 @@ impl<'a> Reader<'a> {
     pub(super) async fn snapshot(&mut self, chunk: &Chunk) -> Result<Bytes> {
         let (bucket, key) = (&self.history.bucket, snapshot_key(chunk.position));
         let read = async {
-            let bytes = bucket.get(&key).await?.with_context(|| format!("{bucket}/{key} is missing"))?;
-            let (position, crc) =
-                snapshot_end(&bytes).with_context(|| format!("{bucket}/{key} is corrupt"))?;
+            let ((position, crc), bytes) =
+                get_decoded(bucket, &key, |bytes| Ok((snapshot_end(&bytes)?, bytes))).await?;
             let fits =
                 position.0 == chunk.position && self.previous_crc.is_none_or(|previous| previous == crc);
             ensure!(fits, "{bucket}/{key} belongs to another log");
@@ -276,8 +282,22 @@ pub(super) async fn read_manifest(bucket: &Bucket) -> Result<Option<Chunk>> {
 }
 
 pub(super) async fn download(bucket: Bucket, chunk: Chunk) -> Result<Vec<Entry>> {
-    let key = chunk.key();
-    let bytes = bucket.get(&key).await?.with_context(|| format!("{bucket}/{key} is missing"))?;
-    let entries = spawn_blocking(move || chunk.entries(bytes)).await?;
-    entries.with_context(|| format!("{bucket}/{key} is truncated or corrupt"))
+    get_decoded(&bucket, &chunk.key(), move |bytes| chunk.entries(bytes)).await
+}
+
+/// Reads an object a second time before it reports corruption, which can also happen in transit.
+async fn get_decoded<T: Send + 'static>(
+    bucket: &Bucket,
+    key: &str,
+    decode: impl Fn(Bytes) -> Result<T> + Copy + Send + 'static,
+) -> Result<T> {
+    let mut is_repeated = false;
+    loop {
+        let bytes = bucket.get(key).await?.with_context(|| format!("{bucket}/{key} is missing"))?;
+        let decoded = spawn_blocking(move || decode(bytes)).await?;
+        if decoded.is_ok() || is_repeated {
+            return decoded.with_context(|| format!("{bucket}/{key} is truncated or corrupt"));
+        }
+        is_repeated = true;
+    }
 }

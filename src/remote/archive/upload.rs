@@ -50,6 +50,8 @@ pub struct Upload<'a> {
     bucket: Bucket,
     /// The chunk that the upload continues. Without one, it starts at the start of the source's log.
     previous: Option<Chunk>,
+    /// The first upload writes the manifest only at its end, so that an interrupted one does not look complete.
+    is_first: bool,
     /// The newest archived entry, if the source has already deleted the entries after it.
     pub gap_after: Option<Point>,
 }
@@ -64,8 +66,14 @@ impl<'a> Upload<'a> {
         let (group, incarnation) = (root.folder(&extent.group)?, incarnation_of(extent));
         // The log contains passwords.
         group.create_private().await?;
-        let mut upload =
-            Self { source, extent, bucket: group.folder(incarnation)?, previous: None, gap_after: None };
+        let mut upload = Self {
+            source,
+            extent,
+            bucket: group.folder(incarnation)?,
+            previous: None,
+            is_first: false,
+            gap_after: None,
+        };
         if resume == Resume::FromManifest
             && let Some(newest) = read_manifest(&upload.bucket).await?
             && upload.continues(&newest).await?
@@ -73,6 +81,7 @@ impl<'a> Upload<'a> {
             return Ok(Self { previous: Some(newest), ..upload });
         }
         let history = History::load(root, &extent.group, incarnation).await?;
+        upload.is_first = history.completed.is_none();
         let mut differs = false;
         for stored in history.catalog.restorable() {
             if stored.chunk.last + 1 < extent.first_index {
@@ -124,7 +133,7 @@ impl<'a> Upload<'a> {
             let (mut newest, mut copied, mut count) = (self.previous, 0, 0);
             while let Some((chunk, bytes)) = uploads.try_next().await? {
                 (newest, copied, count) = (Some(chunk), copied + bytes, count + 1);
-                if count % MANIFEST_INTERVAL == 0 {
+                if count % MANIFEST_INTERVAL == 0 && !self.is_first {
                     self.bucket.put(MANIFEST, encode_manifest(&chunk)).await?;
                 }
                 progress(point(chunk), copied);

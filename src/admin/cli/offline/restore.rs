@@ -6,14 +6,14 @@ use anyhow::{Context as _, Result, bail, ensure};
 use quorate_base::model::lineage::Purpose;
 use quorate_config::{BrokerConfig, is_host_and_port};
 use quorate_remote::archive::{History, Point, Restore, Until, UserEvent};
-use quorate_remote::bucket::{Access, Bucket, Location};
+use quorate_remote::bucket::Location;
 use quorate_replication::RestoreTarget;
 use quorate_store::StoreConfig;
 use serde_json::json;
 
 use super::promote::store_config;
 use super::restore_list::{describe, list};
-use crate::cli::backup::broker_config;
+use crate::cli::backup::{broker_config, open_bucket};
 use crate::cli::{progress, tier_check, time};
 use crate::client::Session;
 use crate::ops::raft::peer_id;
@@ -90,7 +90,7 @@ impl Source {
         config: &BrokerConfig,
         group: Option<&str>,
     ) -> Result<Vec<History>> {
-        let bucket = Bucket::open(&self.from, &Access::of(config)).await?;
+        let bucket = open_bucket(&self.from, config).await?;
         let mut histories = History::all(&bucket, self.group.as_deref().or(group)).await?;
         if let Some(wanted) = &self.incarnation {
             histories.retain(|history| history.incarnation == *wanted);

@@ -9,6 +9,7 @@ use super::finding::Severity::{Critical, Error, Warning};
 use super::names;
 use super::recovery;
 use super::survey::{BrokerGroup, Member, Scope, Survey};
+use crate::ops::backup::archive_lag;
 
 pub(crate) const REACHABILITY: &str = "reachability";
 pub(crate) const QUORUM: &str = "quorum";
@@ -192,8 +193,7 @@ fn remote_copies(leader: &RaftStatus) -> Vec<Finding> {
     if let Some(lag_ms) =
         leader.archive_lag_ms.filter(|ms| *ms >= ARCHIVE_LAG_MAX_MS || leader.archive_error.is_some())
     {
-        let cause = leader.archive_error.as_ref().map(|error| format!(": {error}")).unwrap_or_default();
-        let problem = format!("the archive is {} s behind{cause}", lag_ms / 1000);
+        let problem = archive_lag(leader, lag_ms / 1000);
         findings.push(Warning.finding(
             REPLICATION,
             &leader.group,
