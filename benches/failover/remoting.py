@@ -113,7 +113,7 @@ def members(namesrv: int) -> dict[int, int]:
     return {int(id): int(address.rsplit(":", 1)[1]) for group in groups for id, address in group["brokerAddrs"].items()}
 
 
-def send(connection: socket.socket, topic: str, value: int) -> None:
+def send(connection: socket.socket, topic: str, value: int | bytes) -> None:
     exchange(connection, SEND_MESSAGE, value, producerGroup="driver", topic=topic, defaultTopic="TBW102", defaultTopicQueueNums=1,
              queueId=0, sysFlag=0, bornTimestamp=1, flag=0)
 
