@@ -11,6 +11,7 @@ mod fuzz;
 mod gateway;
 mod grpc;
 mod harness;
+mod operator;
 mod produce;
 mod raft;
 mod reference;

@@ -20,14 +20,12 @@ mod script;
 mod shrink;
 mod world;
 
+use std::env;
 use std::path::Path;
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::{env, thread};
 
 use quorate::env::Disk;
 
-use crate::harness::rounds;
+use crate::harness::{self, rounds};
 use script::Script;
 use world::{Patience, Report};
 
@@ -36,22 +34,7 @@ const REGRESSIONS: &str = include_str!("regressions.jsonl");
 
 /// Applies `work` to all items on a few threads, because a script mostly waits.
 fn in_parallel<T: Sync, R: Send>(items: &[T], work: impl Fn(&T) -> R + Sync) -> Vec<R> {
-    let (next, results) = (AtomicUsize::new(0), Mutex::new(Vec::new()));
-    thread::scope(|scope| {
-        for _ in 0..rounds("QUORATE_DELIVERY_THREADS", 3, 6) {
-            scope.spawn(|| {
-                loop {
-                    let index = next.fetch_add(1, Ordering::Relaxed);
-                    let Some(item) = items.get(index) else { return };
-                    let result = work(item);
-                    results.lock().unwrap().push((index, result));
-                }
-            });
-        }
-    });
-    let mut results = results.into_inner().unwrap();
-    results.sort_by_key(|(index, _)| *index);
-    results.into_iter().map(|(_, result)| result).collect()
+    harness::in_parallel(rounds("QUORATE_DELIVERY_THREADS", 3, 6), items, work)
 }
 
 /// Runs named scripts, and fails with the first failure in its shortest form.
