@@ -117,7 +117,7 @@ async fn a_backup_and_a_restored_group_keep_their_objects_until_their_pins_end()
     let first = json(&group, &format!("restore --list --from {}", backup.display()))[0]["ranges"][0]["first"]
         ["index"]
         .clone();
-    let mut copy = restored(&backup, &format!("--until {first}"), &[&settings[1]]).await;
+    let mut copy = restored(&backup, &format!("--copy --until {first}"), &[&settings[1]]).await;
     let list = format!("listTierPins -g {GROUP}");
     prints(&group, &list, "incarnation-").await;
     let unpin = |kind: &str| {
@@ -161,7 +161,7 @@ async fn a_restore_point_and_a_deletion_last_as_long_as_the_messages_after_them(
     let settings = tier_settings(&directory);
     let settings: Vec<&str> =
         settings.iter().map(String::as_str).chain(DELETE_AT_ONCE).chain([FAST_ROUNDS]).collect();
-    let mut group = restored(&backup, "", &settings).await;
+    let mut group = restored(&backup, "--replace", &settings).await;
     let peer = group.peer(0);
     fill(&peer, "Recreated", 0..4).await;
     peer.commit("G", "Recreated", 0, 4).await;

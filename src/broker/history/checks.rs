@@ -58,7 +58,7 @@ fn next_to_verify(context: &Context, tier: &Tier) -> Option<u64> {
     let (start, segment_bytes) = (store.log().min().0, store.config().segment_bytes);
     let wanted = store.wanted_start().position.min(copied_below(context)?).0;
     let next = tier.first_unverified(start, segment_bytes);
-    if next + segment_bytes <= wanted && next - start < AHEAD_BYTES {
+    if next + segment_bytes <= wanted && next - start < AHEAD_BYTES && context.deletion_block().is_none() {
         return Some(next);
     }
     tier.first_damaged(&context.metadata.history().view(), start)
@@ -101,18 +101,20 @@ async fn verify(
 
 async fn check_periodically(context: &Context, tier: &Tier) {
     let interval = || Duration::from_millis(context.config().tiered_store_delete_file_interval);
-    let (mut completed_at, mut reported) = (None::<Instant>, 0);
+    let is_due = |last: Option<Instant>| last.is_none_or(|at| at.elapsed() >= interval());
+    let (mut pinned_at, mut checked_at, mut reported) = (None, None, 0);
     loop {
-        let table = context.metadata.history().view();
-        let result = if completed_at.is_none_or(|at| at.elapsed() >= interval()) {
-            let pinned = pins::renew_inherited(context, tier, &table).await;
-            let result = tier.check(&table, u64::MAX).await.and(pinned);
-            completed_at = result.is_ok().then(Instant::now);
-            result
+        let (table, mut pinned) = (context.metadata.history().view(), Ok(()));
+        if is_due(pinned_at) {
+            pinned = pins::renew_inherited(context, tier, &table).await;
+            pinned_at = pinned.is_ok().then(Instant::now);
+        }
+        let checked = if is_due(checked_at) {
+            tier.check(&table, u64::MAX).await.map(|_| checked_at = Some(Instant::now()))
         } else {
             tier.check_damaged(&table).await
         };
-        match result {
+        match checked.and(pinned.context("cannot pin the objects of an earlier incarnation")) {
             Ok(()) => tier.recovered(Operation::Check),
             Err(error) => tier.failed(Operation::Check, &error),
         }

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use quorate_base::info;
 use quorate_base::model::Topic;
+use quorate_base::{info, warn};
 use quorate_config::BrokerConfig;
 use quorate_protocol::remoting::Client;
 use quorate_remote::tier::{Operation, Tier, reserve_time};
@@ -24,7 +24,7 @@ const CONFIG_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs until the future is dropped, which must happen when the leadership ends.
 pub(crate) async fn run(context: &Context, pop: &Arc<Pop>, replicas: &Client) {
-    let Some(tier) = &context.tier else { return };
+    let Some(tier) = &context.tier else { return expire_forks(context, replicas).await };
     let (mut wait_max, mut swept_at) = (RETRY_INTERVAL, None::<Instant>);
     let interval = || Duration::from_millis(context.config().tiered_store_delete_file_interval);
     loop {
@@ -48,6 +48,22 @@ pub(crate) async fn run(context: &Context, pop: &Arc<Pop>, replicas: &Client) {
                 RETRY_INTERVAL
             }
         };
+    }
+}
+
+/// The kept forks can outlast a tier that was switched off.
+async fn expire_forks(context: &Context, replicas: &Client) {
+    while !context.metadata.history().view().forks.records.is_empty() {
+        pause(context, Duration::MAX).await;
+        let mut guarded = Guarded::default();
+        if context.deletion_block().is_none()
+            && let Some(now_ms) = agreed_now_ms(context, replicas).await
+        {
+            guarded.change.expired_forks = kept_forks::expired(context, now_ms);
+        }
+        if let Err(error) = guarded.commit(context).await {
+            warn!(%error, "cannot expire tombstones and restore points; will retry");
+        }
     }
 }
 

@@ -152,7 +152,7 @@ impl Tier {
 
     async fn read_pack(&self, segment: Segment<'_>, index: &Index, pack: u32) -> Result<Option<Damage>> {
         let key = segment.key(pack);
-        let bytes = match found(&self.objects, &key, self.objects.get(&key, None).await) {
+        let bytes = match found(&self.objects, &key, self.objects.get_with_long_retries(&key).await) {
             Err(Error::Damaged(reason)) => return Ok(Some(Damage::of_content(index, pack, reason))),
             bytes => bytes?,
         };

@@ -32,6 +32,8 @@ pub struct Objects {
     bucket: OnceCell<Bucket>,
     /// Of [`Self::put_with_long_retries`].
     pub(super) put_retries: Arc<Retries>,
+    /// Of [`Self::get_with_long_retries`].
+    pub(super) get_retries: Arc<Retries>,
     requests: [AtomicU64; Request::ALL.len()],
     fetched_bytes: AtomicU64,
     uploaded_bytes: AtomicU64,
@@ -55,6 +57,7 @@ impl Objects {
             access,
             bucket,
             put_retries,
+            get_retries: Retries::new(|error| warn!(error, "cannot verify a tiered segment; will retry")),
             requests,
             fetched_bytes,
             uploaded_bytes,
@@ -76,9 +79,18 @@ impl Objects {
 
     /// Returns an object or a part of it, or `None` if it is missing.
     pub(super) async fn get(&self, key: &str, range: Option<Range<u64>>) -> Result<Option<Bytes>> {
+        self.get_from(self.bucket().await?, key, range).await
+    }
+
+    /// For the packs of a segment, whose verification would otherwise start again.
+    pub(super) async fn get_with_long_retries(&self, key: &str) -> Result<Option<Bytes>> {
+        self.get_from(&self.bucket().await?.with_long_retries(&self.get_retries)?, key, None).await
+    }
+
+    async fn get_from(&self, bucket: &Bucket, key: &str, range: Option<Range<u64>>) -> Result<Option<Bytes>> {
         let bytes = match range {
-            Some(range) => self.request(Request::Get, self.bucket().await?.get_range(key, range)).await?,
-            None => self.request(Request::Get, self.bucket().await?.get(key)).await?,
+            Some(range) => self.request(Request::Get, bucket.get_range(key, range)).await?,
+            None => self.request(Request::Get, bucket.get(key)).await?,
         };
         self.fetched_bytes.fetch_add(bytes.as_ref().map_or(0, Bytes::len) as u64, Ordering::Relaxed);
         Ok(bytes)

@@ -18,6 +18,7 @@ use super::format::Index;
 use super::objects::Objects;
 use super::segments::{INDEX, OWNER, Segment};
 use super::settings::TierSettings;
+use crate::bucket::Retries;
 
 /// Indexes get this fraction of the cache.
 const INDEX_DIVISOR: usize = 4;
@@ -83,8 +84,16 @@ impl Tier {
         }
     }
 
+    fn retries(&self, operation: Operation) -> Option<&Retries> {
+        match operation {
+            Operation::Upload => Some(&self.objects.put_retries),
+            Operation::Verify => Some(&self.objects.get_retries),
+            Operation::Read | Operation::Expire | Operation::Check => None,
+        }
+    }
+
     pub fn failures(&self, operation: Operation) -> u64 {
-        let retried = if operation == Operation::Upload { self.objects.put_retries.failures() } else { 0 };
+        let retried = self.retries(operation).map_or(0, Retries::failures);
         self.failures[operation as usize].load(Ordering::Relaxed) + retried
     }
 
@@ -95,9 +104,7 @@ impl Tier {
 
     /// Returns why an operation is failing.
     pub fn error(&self, operation: Operation) -> Option<String> {
-        if operation == Operation::Upload
-            && let Some(error) = self.objects.put_retries.error()
-        {
+        if let Some(error) = self.retries(operation).and_then(Retries::error) {
             return Some(error);
         }
         let (error, since) = lock(&self.errors)[operation as usize].clone()?;
