@@ -49,9 +49,12 @@ pub(crate) async fn preview(context: Arc<Context>) -> Result<CleanupPreview, Err
             (topic, messages)
         };
         let unused = store.queues().topics().into_iter().filter(|topic| is_unused(&context, topic));
+        // With `fileReservedTime=0`, the active segment is old too.
+        let full_segments =
+            store.dispatched().0.saturating_sub(store.log().min().0) / store.config().segment_bytes;
         Ok(CleanupPreview {
             reserved_hours: context.config().file_reserved_time,
-            expired_segments: store.count_old_segments()?,
+            expired_segments: store.count_old_segments()?.min(full_segments),
             paused: context.deletion_block(),
             log_min: store.log().min().0,
             unused_topics: unused.map(with_messages).collect(),
