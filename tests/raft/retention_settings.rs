@@ -104,25 +104,29 @@ async fn the_file_of_a_standby_or_a_restored_host_expires_nothing() {
 
     restart_with(&mut group, 3, &short).await;
     exits(&group, &switch, 1, "tieredStoreFileReservedTime=0 (group: 72)");
-    let backup = group.folder.path().join("backup");
-    prints(&group, &format!("backup -g {GROUP} --to {}", backup.display()), "Copied").await;
     (0..3).for_each(|replica| group.kill(replica));
     prints(&group, &format!("promoteStandby --force -b {}", group.address(3)), "is the only member").await;
     restart_with(&mut group, 3, &short).await;
-    let copy = restored(&backup, "", &[common, short.iter().map(String::as_str).collect()].concat()).await;
     let accept = format!("acceptRetention -g {GROUP}");
-    for (group, leader) in [(&group, 3), (&copy, 0)] {
+    let keeps_all = async |group: &RaftGroup, leader: usize| {
         prints(group, "health", &accept).await;
         exits(group, &format!("{accept} --dry-run"), 0, "tieredStoreFileReservedTime=0 (group: 72)");
         archive_lags(group, leader, 2000).await;
         assert_eq!(group.peer(leader).queue("T", 0).await.len(), 3);
-    }
-
+    };
+    keeps_all(&group, 3).await;
+    let backup = group.folder.path().join("backup");
+    prints(&group, &format!("backup -g {GROUP} --to {}", backup.display()), "Copied").await;
     let update = "updateBrokerConfig -k tieredStoreFileReservedTime -v 720";
-    exits(&copy, &format!("{update} -b {}", copy.address(0)), 0, "success");
-    let printed = mqadmin(&copy, "health").1;
+    exits(&group, &format!("{update} -b {}", group.address(3)), 0, "success");
+    let printed = mqadmin(&group, "health").1;
     assert!(printed.contains(PAUSED) && !printed.contains("tieredStoreFileReservedTime"), "{printed}");
-    exits(&group, &accept, 0, "has accepted");
-    wait("the expiry", async || (group.peer(3).min_offset("T", 0).await == 3).then_some(())).await;
-    has_no_finding(&group).await;
+
+    group.kill(3);
+    let settings = [common, short.iter().map(String::as_str).collect()].concat();
+    let replacement = restored(&backup, "--replace", &settings).await;
+    keeps_all(&replacement, 0).await;
+    exits(&replacement, &accept, 0, "has accepted");
+    wait("the expiry", async || (replacement.peer(0).min_offset("T", 0).await == 3).then_some(())).await;
+    has_no_finding(&replacement).await;
 }

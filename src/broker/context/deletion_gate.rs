@@ -37,7 +37,8 @@ impl Context {
         if !self.is_in_group() {
             return None;
         }
-        self.lineage_hold().or_else(|| self.unadopted_setting()).or_else(|| self.disagreement())
+        let reasons = [self.lineage_hold(), self.unadopted_setting(), self.disagreement()];
+        reasons.into_iter().flatten().reduce(|all, next| format!("{all}; and {next}"))
     }
 
     /// A replica adopts a group-wide update shortly after it has applied the entry.
