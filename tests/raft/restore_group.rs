@@ -137,7 +137,7 @@ async fn one_command_per_host_restores_a_group_while_the_other_groups_keep_runni
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn restore_writes_the_log_to_store_path_commit_log() {
+async fn a_stopped_broker_is_restored_with_its_store_path_commit_log() {
     let _others = beside_others().await;
     let mut group = RaftGroup::prepare(None, &[]).await;
     let (log, backup) = (group.folder.path().join("log"), group.folder.path().join("backup"));
@@ -155,6 +155,14 @@ async fn restore_writes_the_log_to_store_path_commit_log() {
     exits(&group, &restore, 1, "storePathCommitLog already holds a log");
     Disk::real().remove_folder(&log).unwrap();
     exits(&group, &restore, 0, "starts as a new group of one");
+    group.start_all().await;
+    group.peer(0).send_texts("T", &["new"]).await;
+    assert_eq!(texts(&group.peer(0).queue("T", 0).await), ["saved", "new"]);
+
+    group.kill(0);
+    let restore = format!("restoreGroup -c {file} --from {}", backup.display());
+    exits(&group, &restore, 1, "which is not that of the backup");
+    exits(&group, &format!("{restore} --force"), 0, "Start the broker");
     group.start_all().await;
     assert_eq!(texts(&group.peer(0).queue("T", 0).await), ["saved"]);
 }

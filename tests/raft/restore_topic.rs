@@ -80,12 +80,12 @@ async fn a_deleted_topic_returns_as_its_consumers_saw_it() {
     exits(&group, &restore, 0, "1 delayed or timer messages had not been delivered");
     exits(&group, &restore, 0, "copied 0 messages to T, which already had 5");
     assert_eq!(content(&peer, "T").await, before);
-    assert_eq!(peer.by_key("T", "committed", true).await.len(), 1);
     let config = peer.ok(request(RequestCode::GetTopicConfig, &[("topic", "T")])).await;
     assert_eq!(config.json::<serde_json::Value>().unwrap()["attributes"]["retention.ms"], "86400000");
 
     let copy = json(&group, &format!("{restore} --toTopic Copy"));
     assert_eq!(content(&peer, "Copy").await, before);
+    assert_eq!(peer.by_key("Copy", "committed", true).await.len(), 1);
     exits(&group, &format!("{restore} --until {}", copy[0]["point"]["index"]), 1, "has no topic T");
 
     // A request whose response was lost, and one with a corrupt record.

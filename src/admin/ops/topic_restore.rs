@@ -1,5 +1,6 @@
 //! Appends archived messages to a topic of a running broker group, unless it has them.
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
@@ -33,6 +34,7 @@ pub(crate) struct Destination<'a> {
     /// The topic to create, if it does not exist.
     pub(crate) missing: Option<TopicConfig>,
     queues: BTreeMap<u32, Queue>,
+    retries: Cell<u64>,
     pub(crate) copied: u64,
     pub(crate) present: u64,
 }
@@ -64,6 +66,7 @@ impl<'a> Destination<'a> {
             is_dry_run,
             missing: None,
             queues: BTreeMap::new(),
+            retries: Cell::new(0),
             copied: 0,
             present: 0,
         };
@@ -123,13 +126,16 @@ impl<'a> Destination<'a> {
     async fn flush(&mut self, id: u32) -> Result<()> {
         let mut queue = self.queues.remove(&id).unwrap_or_default();
         let mut is_complete = self.is_dry_run && self.missing.is_some();
+        let retries = self.retries.get();
         while !is_complete {
             let before = queue.batch.len();
             queue.batch.retain(|message| {
                 let count = queue.unmatched.get_mut(&message.digest).filter(|count| **count > 0);
                 count.map(|count| *count -= 1).is_none()
             });
-            self.present += (before - queue.batch.len()) as u64;
+            // An attempt whose response was lost may have stored them.
+            let count = if self.retries.get() > retries { &mut self.copied } else { &mut self.present };
+            *count += (before - queue.batch.len()) as u64;
             let sent = queue.batch.iter().filter(|_| !self.is_dry_run);
             let body = Vec::from_iter(sent.map(|message| message.record.as_slice())).concat();
             let response = self.ask(&self.request(id, queue.offset).with_body(body)).await?;
@@ -157,6 +163,7 @@ impl<'a> Destination<'a> {
             let response = self.session.call_group(&self.brokers, request, REQUEST_TIMEOUT).await;
             match response.and_then(|(address, response)| accept(&address, response)) {
                 Err(error) if error.downcast_ref().is_none_or(is_transient) && Instant::now() < deadline => {
+                    self.retries.set(self.retries.get() + 1);
                     tokio::time::sleep(LEADER_PAUSE).await;
                 }
                 result => return result,

@@ -21,7 +21,7 @@ use super::history::{History, Point, Reader, Until};
 use crate::tier::{Fetched, Tier};
 
 /// Takes the bytes of a pass over the log, and returns the function that receives the bytes read so far.
-pub type Passes<'a> = &'a dyn Fn(u64) -> Box<dyn FnMut(u64)>;
+type Passes<'a> = &'a dyn Fn(u64) -> Box<dyn FnMut(u64)>;
 
 /// A topic at one point of an archive.
 #[derive(Clone)]

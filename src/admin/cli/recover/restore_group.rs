@@ -77,12 +77,12 @@ impl RestoreGroup {
             "{group} returns to {last} of incarnation {}, with n{id} as its only member.",
             history.incarnation
         ))?;
-        out.line(format_args!(
-            "All later messages and changes are lost: {} entries{}.",
-            lost.filter(|count| *count > 0 || existing.has_leader)
-                .map_or("an unknown number of".into(), |count| format!("at least {count}")),
-            if existing.has_leader { ", and what the group accepts until the restore completes" } else { "" }
-        ))?;
+        let count = lost
+            .filter(|count| *count > 0)
+            .map_or("an unknown number of".into(), |count| format!("at least {count}"));
+        let running =
+            if existing.has_leader { ", including what the group accepts during the restore" } else { "" };
+        out.line(format_args!("All later messages and changes are lost: {count} entries{running}."))?;
         for claim in existing.claims.iter().filter(|claim| claim.incarnation != history.incarnation) {
             out.line(format_args!("The messages that only incarnation {} has are lost.", claim.incarnation))?;
         }
