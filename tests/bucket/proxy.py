@@ -58,6 +58,8 @@ class Request(BaseHTTPRequestHandler):
             upstream.request(self.command, self.path, body or None, dict(self.headers))
             response = upstream.getresponse()
             content = bytearray(response.read())
+        if response.status == 200:
+            self.server.accepted_methods.add(self.command)
         if fault is Fault.FLIP_BIT and not body:
             content[len(content) // 2] ^= 1
         self.respond(response.status, response.getheaders(), bytes(content), fault)
@@ -111,6 +113,7 @@ class Proxy(ThreadingHTTPServer):
         with self.lock:
             self.rule, self.faults = rule, 0
             self.requests: Counter[str] = Counter()
+            self.accepted_methods: set[str] = set()
 
     def draw(self, request: Request) -> Fault | None:
         with self.lock:
