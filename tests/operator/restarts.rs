@@ -1,5 +1,7 @@
 //! Steps that start and stop processes: restarts, old hosts that boot, and a second group of the same name.
 
+use std::time::Duration;
+
 use super::checks::Via;
 use super::ledger::{Numbers, Role};
 use super::script::Target;
@@ -7,7 +9,8 @@ use super::server::Server;
 use super::violation::Verdict;
 use super::world::{World, select};
 
-const PROBES_OF_A_REBOOT: usize = 12;
+const REBOOT_TIME: Duration = Duration::from_secs(15);
+const ELECTION_TIME: Duration = Duration::from_secs(3);
 
 impl World {
     /// Starts hosts. Only those of a replaced history may exit.
@@ -63,9 +66,8 @@ impl World {
         let (members, others): (Vec<_>, Vec<_>) =
             hosts.iter().partition(|host| self.role(**host) == Role::Production);
         self.start(&others)?;
-        for _ in 0..if slow && !members.is_empty() { PROBES_OF_A_REBOOT } else { 1 } {
-            self.probe()?;
-        }
+        if slow && !members.is_empty() { self.probe_for(REBOOT_TIME)?; }
+self.probe()?;
         self.start(&members)
     }
 
@@ -78,10 +80,8 @@ impl World {
         self.stop(&down, false)?;
         let hosts = self.site.hosts_of(self.site.hosts[host].history);
         self.start(&hosts)?;
-        // Several hosts first need the time for an election.
-        for _ in &hosts {
-            self.probe()?;
-        }
+        if hosts.len() > 1 { self.probe_for(ELECTION_TIME)?; }
+self.probe()?;
         if production_down {
             self.expect_outage()?;
         }

@@ -14,9 +14,9 @@ use super::server::{Server, executable};
 use crate::harness::{GROUP, SMALL_INDEXES, broker_port, free_port, port_with_room};
 
 pub(super) const SEGMENT_BYTES: usize = 128 << 10;
-/// Deletions and uploads follow within a step. Heartbeats are rare, because they dominate the CPU time of an idle group.
+/// Deletions and uploads follow within a step. Heartbeats are rare, because their interval is also their timeout.
 const SETTINGS: &str = "cleanResourceInterval=500 tieredStoreDeleteFileInterval=1000 archiveIntervalMs=500 \
-    raftHeartbeatIntervalMs=300 raftElectionTimeoutMinMs=800 raftElectionTimeoutMaxMs=1600 raftLeaderWaitMs=200 raftLeaveWaitMs=0 \
+    raftHeartbeatIntervalMs=700 raftElectionTimeoutMinMs=1500 raftElectionTimeoutMaxMs=3000 raftLeaveWaitMs=0 \
     raftEntryBytesMax=32768 maxMessageSize=32768 mappedFileSizeTimerLog=65536 cleanFileForciblyEnable=false fileReservedTime=72";
 const GATEWAY_PORTS: u16 = 64;
 
@@ -94,7 +94,7 @@ impl Site {
             (format!("{}:{port}", self.ip), format!("{}-{}", port + 2, port + 1 + GATEWAY_PORTS));
         let mut command = program(self.directory.path(), "quorate");
         command.args(["gateway", "-n", &self.namesrv.address, "--listen", &address, "--ports", &ports]);
-        command.args(["--leader-wait-ms", "300"]);
+        command.args(["--leader-wait-ms", "2000"]);
         if self.setup.secure {
             command.args(["--credentials-file", &self.path("admin.yml")]);
         }
