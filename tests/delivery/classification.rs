@@ -47,10 +47,6 @@ const OTHER_SETTINGS: &[(&str, &str)] = &[
          raftLeaderWaitMs reviveInterval transactionCheckInterval transactionCheckMax transactionTimeOut",
     ),
     (
-        "they keep unused objects of the tier: tests/raft/tier_recovery.rs",
-        "PIN_TIER GET_TIER_PINS DELETE_TIER_PIN",
-    ),
-    (
         "retention, which may delete messages: tests/durability/pending.rs",
         "deleteWhen diskMaxUsedSpaceRatio diskSpaceCleanForciblyRatio diskSpaceWarningLevelRatio fileReservedTime",
     ),
@@ -122,6 +118,10 @@ const OTHER_REQUESTS: &[(&str, &str)] = &[
         "sessions and locks of clients: tests/consume/consumers.rs, tests/grpc, tests/produce/replies.rs",
         "ANNOUNCE_SESSIONS CONSUME_MESSAGE_DIRECTLY RELAY_TO_SESSION SEND_REPLY_MESSAGE SEND_REPLY_MESSAGE_V2 \
          UNLOCK_BATCH_MQ UNREGISTER_CLIENT Heartbeat NotifyClientTermination Telemetry",
+    ),
+    (
+        "they keep unused objects of the tier: tests/raft/tier_recovery.rs",
+        "PIN_TIER GET_TIER_PINS DELETE_TIER_PIN",
     ),
     (
         "they only make the broker reject requests: tests/security/access",

@@ -148,9 +148,11 @@ impl World {
     }
 
     /// Sends on every path for a while, if another history is running. The sends may fail.
-    pub(super) fn probe(&mut self) -> Verdict { self.probe_for(EXPOSURE) }
+    pub(super) fn probe(&mut self) -> Verdict {
+        self.probe_for(EXPOSURE)
+    }
 
-pub(super) fn probe_for(&mut self, time: Duration) -> Verdict {
+    pub(super) fn probe_for(&mut self, time: Duration) -> Verdict {
         let start = Instant::now();
         while start.elapsed() < time && !self.others().is_empty() {
             let cached = self.others().into_iter().filter(|host| self.site.hosts[*host].was_routed);

@@ -66,8 +66,10 @@ impl World {
         let (members, others): (Vec<_>, Vec<_>) =
             hosts.iter().partition(|host| self.role(**host) == Role::Production);
         self.start(&others)?;
-        if slow && !members.is_empty() { self.probe_for(REBOOT_TIME)?; }
-self.probe()?;
+        if slow && !members.is_empty() {
+            self.probe_for(REBOOT_TIME)?;
+        }
+        self.probe()?;
         self.start(&members)
     }
 
@@ -80,8 +82,10 @@ self.probe()?;
         self.stop(&down, false)?;
         let hosts = self.site.hosts_of(self.site.hosts[host].history);
         self.start(&hosts)?;
-        if hosts.len() > 1 { self.probe_for(ELECTION_TIME)?; }
-self.probe()?;
+        if hosts.len() > 1 {
+            self.probe_for(ELECTION_TIME)?;
+        }
+        self.probe()?;
         if production_down {
             self.expect_outage()?;
         }

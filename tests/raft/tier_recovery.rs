@@ -171,7 +171,9 @@ async fn a_restore_point_and_a_deletion_last_as_long_as_the_messages_after_them(
     }
     move_to_tier(&group).await;
     let peer = restart(&mut group).await;
-    assert_eq!(peer.committed("G", "Recreated", 0).await, Ok(0), "the group is not new to the topic");
+    let fields = [("consumerGroup", "G"), ("topic", "Recreated"), ("queueId", "0")];
+    let start = peer.call(request(RequestCode::QueryConsumerOffset, &fields)).await;
+    assert_eq!(start.ext_fields.get("offset"), Some("0"), "the group is not new to the topic");
     let stale =
         async |topic, offset| peer.pull(&Pull { group: "Away", topic, offset, ..Pull::default() }).await;
     for (topic, fork) in [("T", 2), ("Recreated", 0)] {
