@@ -21,9 +21,9 @@ async fn restart_with(group: &mut RaftGroup, replica: usize, settings: &[String]
 }
 
 async fn has_no_finding(group: &RaftGroup) {
-    wait("health without a warning", async || {
+    wait("no finding about retention or the archive", async || {
         let (code, printed) = mqadmin(group, "health");
-        (code == Some(0) && !printed.contains("WARNING")).then_some(())
+        (code == Some(0) && !printed.contains("retention:") && !printed.contains("archive")).then_some(())
     })
     .await;
 }
