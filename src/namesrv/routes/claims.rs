@@ -45,6 +45,8 @@ pub(super) struct Claims {
     /// Counts the changes of `owners`.
     revision: u64,
     started_ms: i64,
+    /// The owners of the names that were contested before the start, until they have registered.
+    reserved: BTreeMap<String, String>,
     announcements: BTreeMap<String, Vec<Announcement>>,
 }
 
@@ -65,7 +67,7 @@ impl Claims {
         if let Some(successor) = self.successor_of(name, incarnation) {
             return Some(format!("incarnation {} has replaced this group", successor.incarnation));
         }
-        let owner = self.owners.get(name)?.contested.as_deref()?;
+        let owner = self.reserved.get(name)?;
         let is_reserved = (0..RESERVED_MS).contains(&(registration.now_ms - self.started_ms));
         (is_reserved && owner != incarnation && self.successor_of(name, owner).is_none())
             .then(|| format!("incarnation {owner} owned {name} before the name server restarted"))
@@ -114,6 +116,7 @@ impl Claims {
                 || claimant.claim.as_ref().map(|claim| &claim.incarnation) != incarnation.as_ref()
         });
         if incarnation.is_some() {
+            self.reserved.remove(broker_name);
             self.update(broker_name, |owner| {
                 drop(owner.contested.take_if(|owner| Some(&*owner) != incarnation.as_ref()))
             });
@@ -123,7 +126,11 @@ impl Claims {
 
 impl RouteTable {
     pub(crate) fn with_owners(owners: Owners, started_ms: i64) -> Self {
-        Self { claims: Claims { owners, started_ms, ..Claims::default() }, ..Self::default() }
+        let reserved = owners
+            .iter()
+            .filter_map(|(name, owner)| Some((name.clone(), owner.contested.clone()?)))
+            .collect();
+        Self { claims: Claims { owners, started_ms, reserved, ..Claims::default() }, ..Self::default() }
     }
 
     /// Returns the owners and their revision, unless that is `known`.
