@@ -196,4 +196,11 @@ async fn a_converted_group_waits_for_a_live_master_of_its_name() {
     group.kill(elected);
     becomes_master(&group, 0).await;
     group.peer(0).send_texts("T", &["new"]).await;
+
+    group.kill(0);
+    group.spawn(source);
+    wait("the exit of the old master", async || group.ended(source)).await;
+    assert!(group.printed(source).contains("was converted to a Raft group"));
+    Disk::real().remove(&group.replicas[source].store.join("converted")).unwrap();
+    group.restart(source).await;
 }

@@ -7,9 +7,11 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use quorate_base::env::Disk;
 use quorate_config::{BrokerConfig, BrokerRole, is_own_address};
-use quorate_protocol::remoting::body::ClusterInfo;
+use quorate_protocol::remoting::body::{ClaimsByName, ClusterInfo};
 use quorate_protocol::remoting::{Client, ClientSecurity, Command, RequestCode};
+use quorate_replication::CONVERTED_FILE;
 
 use super::name_servers;
 use super::slave::value_of;
@@ -22,7 +24,12 @@ const MASTER_ID: i64 = 0;
 #[derive(Debug)]
 pub(crate) enum Conflict {
     AddressTaken(SocketAddr),
-    MasterThere { name: String, address: String },
+    MasterThere {
+        name: String,
+        address: String,
+    },
+    /// With its explanation.
+    Converted(String),
 }
 
 /// Must be called before this broker listens on `address`.
@@ -70,6 +77,29 @@ pub(crate) async fn check_master(
             && is_master(&client, &master, &config.broker_name).await
         {
             return Err(Conflict::MasterThere { name: config.broker_name.clone(), address: master });
+        }
+    }
+    check_not_converted(&client, config).await
+}
+
+/// Fails if a name server knows that a Raft group has taken over from this store, even if that group is down.
+async fn check_not_converted(client: &Client, config: &BrokerConfig) -> Result<(), Conflict> {
+    let path = config.store_path_root_dir.join(CONVERTED_FILE);
+    let Ok(names) = Disk::real().read(&path) else { return Ok(()) };
+    let names = String::from_utf8_lossy(&names);
+    for server in name_servers::addresses(config) {
+        let response = ask(client, &server, RequestCode::GetClaims).await;
+        let claims =
+            response.and_then(|response| response.json::<ClaimsByName>().ok()?.remove(&config.broker_name));
+        let mut replaced =
+            claims.iter().flat_map(|claims| &claims.successors).flat_map(|claim| &claim.replaces);
+        if replaced.any(|replaced| names.lines().any(|name| name == replaced)) {
+            return Err(Conflict::Converted(format!(
+                "this store was converted to a Raft group that has since served {}, so it lacks that group's messages; to abandon \
+                 them, stop the group and delete {}",
+                config.broker_name,
+                path.display()
+            )));
         }
     }
     Ok(())

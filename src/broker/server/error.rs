@@ -81,6 +81,7 @@ impl From<Conflict> for StartError {
     fn from(conflict: Conflict) -> Self {
         match conflict {
             Conflict::AddressTaken(address) => Self::AddressTaken(address),
+            Conflict::Converted(reason) => Self::Unsupported(reason),
             Conflict::MasterThere { name, address } => Self::MasterThere { name, address },
         }
     }

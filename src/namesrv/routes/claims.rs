@@ -227,6 +227,11 @@ impl RouteTable {
     }
 
     pub(crate) fn all_claims(&self, now_ms: i64) -> ClaimsByName {
-        self.claims.announcements.keys().map(|name| (name.clone(), self.claims_to(name, now_ms))).collect()
+        self.claims
+            .announcements
+            .keys()
+            .chain(self.claims.owners.keys())
+            .map(|name| (name.clone(), self.claims_to(name, now_ms)))
+            .collect()
     }
 }

@@ -30,6 +30,6 @@ mod types;
 pub(super) use group::{Group, Start};
 pub use inspect::{SavedReplica, snapshot_content};
 pub use membership::{Tail, TakeoverPlan};
-pub use promote::{Founder, Promotion};
+pub use promote::{CONVERTED_FILE, Founder, Promotion};
 pub use restore::{Restoration, RestoreTarget, snapshot_end, snapshot_history};
 pub(super) use transport::{Links, Sockets};

@@ -9,10 +9,11 @@ use std::path::Path;
 use std::sync::Arc;
 
 use quorate_base::env::{Clock, Disk, Random, spawn_blocking};
+use quorate_base::model::lineage::Lineage;
 use quorate_base::model::{
     FeatureLevel, LogIndex, PhysicalOffset, QueueId, QueueOffset, Topic, system_topic,
 };
-use quorate_metadata::{Metadata, MetadataImage};
+use quorate_metadata::{Metadata, MetadataCommand, MetadataImage};
 use quorate_store::{Draft, Export, Exported, NewStore, QueueSeed, RestorePoint, StoreConfig};
 use tokio::sync::mpsc;
 
@@ -32,6 +33,9 @@ const TERM: u64 = 1;
 /// Bytes of the queue entry and the index entries of a message, at most two keys.
 const DERIVED_BYTES: u64 = 60;
 
+/// A file in the source store with one line per conversion: the name under which that group's lineage replaces the store.
+pub const CONVERTED_FILE: &str = "converted";
+
 /// The first member of the new group.
 #[derive(Debug, Clone)]
 pub struct Founder {
@@ -48,6 +52,8 @@ pub struct Founder {
 pub struct Promotion {
     export: Arc<Export>,
     tables: MetadataImage,
+    /// See [`CONVERTED_FILE`].
+    source_name: String,
     /// The settings of the new store, except for its paths.
     config: StoreConfig,
     disk: Disk,
@@ -71,10 +77,18 @@ impl Promotion {
         tables.limit_progress(|topic, queue_id| export.end_of(topic, queue_id));
         let identity = Random::from_machine().next_u128();
         tables.apply(&set_level(FeatureLevel::HIGHEST, identity), 0);
+        let source_name = format!("source-of-{identity:032x}");
+        tables.apply(
+            &MetadataCommand::put_lineage(&Lineage {
+                replaces: vec![source_name.clone()],
+                ..Lineage::default()
+            }),
+            0,
+        );
         let tables = tables.image();
         let &StoreConfig { segment_bytes, queue_file_entries, .. } = export.config();
         let config = StoreConfig { segment_bytes, queue_file_entries, ..config };
-        Ok(Self { export: Arc::new(export), tables, config, disk })
+        Ok(Self { export: Arc::new(export), tables, source_name, config, disk })
     }
 
     /// Counts the messages, topics and bytes of the source.
@@ -117,10 +131,14 @@ impl Promotion {
             append(&mut replica, to, draft).await?;
         }
         replica.commit(founder.id).await.map_err(failed("write", to))?;
+        let mark = self.config.root.join(CONVERTED_FILE);
+        let earlier = self.disk.read(&mark).unwrap_or_default();
+        let lines = [&earlier[..], self.source_name.as_bytes(), b"\n"].concat();
+        self.disk.replace_without_backup(&mark, &lines).map_err(failed("write", &mark))?;
         replica.finish()
     }
 
-    /// Leaves the old store as it was found. Blocks.
+    /// Leaves the data of the old store as it was found. Blocks.
     pub fn close(&self) -> Result<(), Error> {
         Ok(self.export.close()?)
     }

@@ -1,6 +1,7 @@
 //! Announces the group's claim, and finds the other brokers that use its name.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -121,11 +122,16 @@ fn claimant(context: &Context, name_server: Option<&str>) -> Claimant {
     // A follower's state can be that of an earlier incarnation, whose entries it is still copying.
     let follows = matches!(*context.role().borrow(), Role::Follower { leader: Some(_), .. });
     let incarnation = context.metadata.group_incarnation().filter(|_| !follows);
+    // A converted group replaces its source only once it has found the name unused.
+    let lineage = if lineage.parent.is_none() && !context.has_verdict() { Arc::default() } else { lineage };
     Claimant {
         broker_name: config.broker_name.clone(),
         cluster: config.broker_cluster_name.clone(),
         address: context.advertised.clone(),
-        claim: incarnation.map(|incarnation| lineage.claim(&incarnation, name_server)),
+        claim: incarnation.map(|incarnation| match context.exclusion() {
+            Some(_) => Claim::plain(&incarnation),
+            None => lineage.claim(&incarnation, name_server),
+        }),
         is_leader: context.leads(),
         is_copy: lineage.purpose == Purpose::Copy,
         unrouted: context.unrouted(),

@@ -111,7 +111,7 @@ impl State {
             && self.committed == context.metadata.settings().lineage()
     }
 
-    /// Returns `None` if the lineage has changed meanwhile.
+    /// Returns `None` if the lineage or the verdict has changed, which the next round must announce.
     async fn round(&mut self, context: &Context, client: &Client) -> Option<Survey> {
         let _deciding = context.ownership.deciding.lock().await;
         if !self.is_current(context) {
@@ -128,7 +128,7 @@ impl State {
         self.exclusion.clone_from(&next.exclusion);
         let verdict =
             Some(Verdict { incarnation: self.incarnation.clone(), exclusion: next.exclusion.clone() });
-        context
+        let is_new = context
             .ownership
             .verdict
             .send_if_modified(|known| std::mem::replace(known, verdict.clone()) != verdict);
@@ -139,6 +139,6 @@ impl State {
             return None;
         }
         survey.notify_predecessors(context, client).await;
-        Some(survey)
+        (!is_new).then_some(survey)
     }
 }
