@@ -164,7 +164,7 @@ async fn a_restore_point_and_a_deletion_last_as_long_as_the_messages_after_them(
     let mut group = restored(&backup, "--replace", &settings).await;
     let peer = group.peer(0);
     fill(&peer, "Recreated", 0..4).await;
-    peer.commit("G", "Recreated", 0, 4).await;
+    assert_eq!(peer.commit("G", "Recreated", 0, 0).await.code, 0);
     peer.ok(request(RequestCode::DeleteTopicInBroker, &[("topic", "Recreated")])).await;
     for topic in ["T", "Recreated"] {
         fill(&peer, topic, 10..16).await;
