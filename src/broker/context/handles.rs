@@ -21,10 +21,10 @@ use tokio::sync::watch;
 
 use super::announcer::Announcer;
 use super::delivery_clock::DeliveryClock;
-use super::ownership::Ownership;
 use super::polls::Polls;
 use super::reads::CopyBudget;
 use super::tombstone_table::Deletions;
+use super::verdict::Ownership;
 use crate::error::Error;
 use crate::throttle::state::Throttle;
 

@@ -13,7 +13,7 @@ pub(crate) mod history_change;
 pub(crate) mod kept_forks;
 pub(crate) mod limits;
 pub(crate) mod lite_topics;
-pub(crate) mod ownership;
+mod ownership;
 pub(crate) mod polls;
 pub(crate) mod queues;
 pub(crate) mod reads;
@@ -26,6 +26,7 @@ pub(crate) mod store_config;
 mod tombstone_table;
 pub(crate) mod tombstones;
 mod topics;
+pub(crate) mod verdict;
 
 pub(crate) use groups::is_system_group;
 pub(crate) use handles::{Context, peer_address};

@@ -1,34 +1,15 @@
 //! What a Raft group may do under its `brokerName`. `cluster/ownership/` decides it.
 
-use std::sync::Mutex;
 use std::time::Duration;
 
-use quorate_base::model::lineage::{Claim, Exclusion, Purpose};
-use tokio::sync::{Notify, watch};
+use quorate_base::model::lineage::{Exclusion, Purpose};
 
 use super::handles::Context;
+use super::verdict::Verdict;
 use crate::error::Error;
 
 /// How long a send waits for the first verdict. A survey takes less, even if no server responds.
 const VERDICT_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// This replica's conclusion from its last survey. The leader also commits it, from feature level 4.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Verdict {
-    pub(crate) incarnation: Option<String>,
-    pub(crate) exclusion: Option<Exclusion>,
-}
-
-#[derive(Debug, Default)]
-pub(crate) struct Ownership {
-    pub(crate) verdict: watch::Sender<Option<Verdict>>,
-    /// Requests a survey.
-    pub(crate) wake: Notify,
-    /// The last claim that a successor has sent to this replica.
-    pub(crate) announced: Mutex<Option<Claim>>,
-    /// Held from a survey to the commit of its result.
-    pub(crate) deciding: tokio::sync::Mutex<()>,
-}
 
 impl Context {
     /// Returns whether this replica has looked for other owners since it started, or since its incarnation changed.

@@ -14,10 +14,18 @@ impl RouteTable {
         let Registration { broker_name, superseded, .. } = registration;
         if superseded.is_some()
             && self.routed_incarnation(broker_name) == *superseded
-            && self.claims.refusal(registration).is_none()
+            && self.claim_refusal(registration).is_none()
         {
             self.remove_members(broker_name);
         }
+    }
+
+    fn claim_refusal(&self, registration: &Registration) -> Option<String> {
+        self.claims.refusal(
+            &registration.broker_name,
+            registration.incarnation.as_deref()?,
+            registration.now_ms,
+        )
     }
 
     pub(super) fn routed_incarnation(&self, broker_name: &str) -> Option<String> {
@@ -42,8 +50,7 @@ impl RouteTable {
     /// Returns and logs why a registration must not be routed.
     pub(super) fn refusal(&mut self, registration: &Registration) -> Option<String> {
         let Registration { member, broker_name, broker_id, now_ms, .. } = registration;
-        let Some(reason) = self.claims.refusal(registration).or_else(|| self.other_group(registration))
-        else {
+        let Some(reason) = self.claim_refusal(registration).or_else(|| self.other_group(registration)) else {
             return self.stale_term(registration).inspect(|reason| {
                 warn!(broker_name, peer = member.address, reason, "ignored a master's registration");
             });

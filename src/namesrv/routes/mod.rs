@@ -3,6 +3,7 @@
 //! Knows no sockets and no clock: times come in, the connections to close and the brokers to tell go out.
 //! Source: RocketMQ `RouteInfoManager`.
 
+mod announcements;
 mod capacity;
 mod claims;
 mod identity;

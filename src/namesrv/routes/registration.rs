@@ -162,7 +162,7 @@ impl RouteTable {
             let new = new_group || holder.is_none();
             self.take_topics(&registration, new, prime_slave && acting_master);
         }
-        self.claims.routed(&registration);
+        self.claims.routed(broker_name, &member.address, registration.incarnation.as_ref());
         self.record_zone(&registration);
         Ok(self.finish(registration, previous_min, &everybody))
     }

@@ -1,52 +1,19 @@
-//! The label of an incarnation's archive, and which of several incarnations is the current one.
+//! The label of an incarnation's archive.
 
 use anyhow::Result;
-use quorate_base::model::lineage::{Exclusion, Lineage, Purpose};
 use quorate_base::model::{Label, LogExtent};
 
-use super::history::History;
-use super::upload::incarnation_of;
 use crate::bucket::Bucket;
 
 const LABEL: &str = "label";
 
 /// Does nothing below feature level 4.
 pub async fn write_label(root: &Bucket, extent: &LogExtent) -> Result<()> {
-    let Some(label) = &extent.label else { return Ok(()) };
-    root.folder(&extent.group)?
-        .folder(incarnation_of(extent))?
-        .put(LABEL, serde_json::to_vec(label)?.into())
-        .await
+    let (Some(label), Some(incarnation)) = (&extent.label, &extent.incarnation) else { return Ok(()) };
+    root.folder(&extent.group)?.folder(incarnation)?.put(LABEL, serde_json::to_vec(label)?.into()).await
 }
 
 /// A corrupt label counts as absent, because a restore does not need it.
 pub(super) async fn read_label(bucket: &Bucket) -> Result<Option<Label>> {
     Ok(bucket.get(LABEL).await?.and_then(|bytes| serde_json::from_slice(&bytes).ok()))
-}
-
-impl History {
-    /// Returns the history that has replaced all others of one group, or `None` if the labels do not prove that of any.
-    pub fn current(histories: &[Self]) -> Option<&Self> {
-        let originals =
-            || histories.iter().filter(|history| histories.len() == 1 || !history.lineage().is_copy());
-        originals()
-            .find(|one| originals().all(|other| one.incarnation == other.incarnation || one.succeeds(other)))
-    }
-
-    fn lineage(&self) -> Lineage {
-        self.label.as_ref().map(|label| label.lineage.clone()).unwrap_or_default()
-    }
-
-    fn succeeds(&self, other: &Self) -> bool {
-        let (own, theirs) = (self.lineage(), other.lineage());
-        // An undeclared restore was a drill if it ran elsewhere, or if the other group continued.
-        let has_ended =
-            other.label.is_some() && other.newest().is_none_or(|point| point.time_ms <= own.epoch);
-        let is_replacement = own.purpose == Purpose::Replace
-            || matches!(theirs.exclusion, Some(Exclusion::Replaced(_)))
-            || (has_ended && !own.is_isolated());
-        is_replacement
-            && own.exclusion.is_none()
-            && own.whole_claim(&self.incarnation).supersedes(&theirs.whole_claim(&other.incarnation))
-    }
 }

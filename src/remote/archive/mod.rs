@@ -13,6 +13,7 @@ mod history;
 mod label;
 mod loss;
 mod restore;
+mod succession;
 mod tail;
 mod tier_state;
 mod topic;

@@ -151,7 +151,9 @@ pub(super) const CASES: &[Case] = &[
     case(&[30076], UPDATE_CLUSTER, |_| fields("")),
     case(&[30050, 30051, 30053], UPDATE_CLUSTER, |_| fields("peerIds=99 enabled=false")),
     // Both fail after the check: the address is empty, and the group has a leader.
-    case(&[30052, 30054, 30070, 30072], UPDATE_CLUSTER, |_| fields("")),
+    case(&[30052, 30054], UPDATE_CLUSTER, |_| fields("")),
+    case(&[30070], UPDATE_CLUSTER, |_| body(json!({ "brokerName": "other" }))),
+    case(&[30072], UPDATE_CLUSTER, |_| fields("dryRun=true")),
     case(&[30085], Super, |_| fields("topic=T queueId=0 offset=0")),
     case(&[30055, 30056], Super, |_| fields("firstIndex=1 lastIndex=1 skip=0")),
     case(&[30010], UPDATE_CLUSTER, |_| body(json!({ "kind": "topic", "name": "T", "rates": { "sendRate": "default" } }))),

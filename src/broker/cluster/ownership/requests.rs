@@ -14,7 +14,7 @@ use quorate_replication as replication;
 
 use super::survey::Survey;
 use crate::context::Context;
-use crate::context::ownership::Verdict;
+use crate::context::verdict::Verdict;
 use crate::error::Error;
 
 /// Makes this group replace all others of its name.

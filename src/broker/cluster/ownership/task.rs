@@ -17,8 +17,8 @@ use super::rules::Observations;
 use super::survey::Survey;
 use crate::cluster::name_servers;
 use crate::context::Context;
-use crate::context::ownership::Verdict;
 use crate::context::role::changed;
+use crate::context::verdict::Verdict;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// For the followers of a routed group, and where each survey has to fetch all routes.

@@ -1,0 +1,24 @@
+//! What a replica has concluded about its `brokerName`.
+
+use std::sync::Mutex;
+
+use quorate_base::model::lineage::{Claim, Exclusion};
+use tokio::sync::{Notify, watch};
+
+/// This replica's conclusion from its last survey. The leader also commits it, from feature level 4.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Verdict {
+    pub(crate) incarnation: Option<String>,
+    pub(crate) exclusion: Option<Exclusion>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Ownership {
+    pub(crate) verdict: watch::Sender<Option<Verdict>>,
+    /// Requests a survey.
+    pub(crate) wake: Notify,
+    /// The last claim that a successor has sent to this replica.
+    pub(crate) announced: Mutex<Option<Claim>>,
+    /// Held from a survey to the commit of its result.
+    pub(crate) deciding: tokio::sync::Mutex<()>,
+}
