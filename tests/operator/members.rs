@@ -40,7 +40,7 @@ impl World {
         let old_host = (0..self.site.hosts.len())
             .rfind(|host| place != Place::SpareHost && self.role(*host) == Role::Replaced);
         let old_id = old_host.map(|host| self.site.hosts[host].id).filter(is_free);
-        let id = old_id.or_else(|| (0..).find(is_free)).unwrap();
+        let id = old_id.or_else(|| (0..u64::MAX).find(is_free)).unwrap();
         match old_host {
             Some(host) if place == Place::OldStore && old_id.is_some() && *HAS_LINEAGE => {
                 return self.join(host, slip);

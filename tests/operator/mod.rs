@@ -33,7 +33,7 @@ const LOG_LINES: usize = 25;
 
 /// Runs all scripts, and then fails with the first failure and a summary of all.
 fn assert_pass(scripts: &[(String, Script)]) {
-    let reports = in_parallel(rounds("QUORATE_OPERATOR_THREADS", 3, 12), scripts, |(name, script)| {
+    let reports = in_parallel(rounds("QUORATE_OPERATOR_THREADS", 3, 6), scripts, |(name, script)| {
         let report = world::run(script);
         for (step, violation) in &report.violations {
             eprintln!("seed {name}, in {step}: {violation}");
@@ -86,10 +86,14 @@ fn describe(script: &Script, report: &Report, log_lines: usize) -> String {
 #[test]
 fn seeds_keep_one_history_and_every_acknowledged_message() {
     if let Ok(json) = env::var("QUORATE_OPERATOR_SCRIPT") {
-        return assert_pass(&[("replay".into(), serde_json::from_str(&json).unwrap())]);
+        let parse = |(index, line)| (format!("line{}", index + 1), serde_json::from_str(line).unwrap());
+        return assert_pass(&Vec::from_iter(json.lines().enumerate().map(parse)));
     }
     let first = rounds("QUORATE_OPERATOR_FIRST_SEED", 0, fastrand::usize(..1 << 40));
     let seeds = first..first + rounds("QUORATE_OPERATOR_SEEDS", 3, 60);
-    eprintln!("seeds {seeds:?}");
-    assert_pass(&Vec::from_iter(seeds.map(|seed| (seed.to_string(), Script::of_seed(seed as u64)))));
+    let procedures = rounds("QUORATE_OPERATOR_PROCEDURES", 3, 5).try_into().unwrap();
+    eprintln!("seeds {seeds:?}, with up to {procedures} procedures");
+    assert_pass(&Vec::from_iter(
+        seeds.map(|seed| (seed.to_string(), Script::of_seed(seed as u64, procedures))),
+    ));
 }

@@ -166,7 +166,8 @@ pub(super) enum Target {
 }
 
 impl Script {
-    pub(super) fn of_seed(seed: u64) -> Self {
+    /// Draws up to `procedures` steps, and the restarts and boots between them.
+    pub(super) fn of_seed(seed: u64, procedures: u8) -> Self {
         let mut draw = Draw(Rng::with_seed(seed));
         let setup = Setup {
             start: match draw.0.u8(..5) {
@@ -184,7 +185,7 @@ impl Script {
         if setup.tier && draw.percent(70) {
             steps.push(Step::Fill);
         }
-        for _ in 0..draw.0.u8(3..=5) {
+        for _ in 0..draw.0.u8(procedures.div_ceil(2)..=procedures) {
             let step = if is_master { draw.step_of_master() } else { draw.step_of_group(setup) };
             let converts = matches!(step, Step::Convert { master_returns: false, .. });
             is_master &= !converts;

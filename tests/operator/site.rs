@@ -15,9 +15,10 @@ use crate::harness::{GROUP, SMALL_INDEXES, broker_port, free_port, port_with_roo
 
 pub(super) const SEGMENT_BYTES: usize = 128 << 10;
 /// Deletions and uploads follow within a step. Heartbeats are rare, because their interval is also their timeout.
-const SETTINGS: &str = "cleanResourceInterval=500 tieredStoreDeleteFileInterval=1000 archiveIntervalMs=500 \
+const SETTINGS: &str = "cleanResourceInterval=500 tieredStoreDeleteFileInterval=1500 archiveIntervalMs=500 \
     raftHeartbeatIntervalMs=700 raftElectionTimeoutMinMs=1500 raftElectionTimeoutMaxMs=3000 raftLeaveWaitMs=0 \
-    raftEntryBytesMax=32768 maxMessageSize=32768 mappedFileSizeTimerLog=65536 cleanFileForciblyEnable=false fileReservedTime=72";
+    raftEntryBytesMax=32768 maxMessageSize=32768 mappedFileSizeTimerLog=65536 cleanFileForciblyEnable=false \
+    raftOffsetCommitIntervalMs=2000 reviveQueueNum=1";
 const GATEWAY_PORTS: u16 = 64;
 
 pub(super) struct Host {
