@@ -262,7 +262,7 @@ async fn a_restored_group_and_a_promoted_survivor_continue_the_tier() {
 
     let settings = tier_settings(&directory);
     let settings: Vec<&str> = settings.iter().map(String::as_str).chain(DELETE_AT_ONCE).collect();
-    let copy = restored(&backup, "", &settings).await;
+    let copy = restored(&backup, "--replace", &settings).await;
     let survivor = (group.leader().await + 1) % 3;
     (0..3).filter(|replica| *replica != survivor).for_each(|replica| group.kill(replica));
     let promote = format!("promoteStandby --force -b {}", group.address(survivor));

@@ -184,8 +184,7 @@ async fn a_restore_point_and_a_deletion_last_as_long_as_the_messages_after_them(
     set(&peer, "tieredStoreFileReservedTime=0").await;
     let file = group.replicas[0].store.join("config/history.json");
     wait("the expiry of the forks", async || {
-        let table: serde_json::Value = serde_json::from_slice(&Disk::real().read(&file).ok()?).ok()?;
-        table["forks"]["records"].as_object()?.is_empty().then_some(())
+        String::from_utf8(Disk::real().read(&file).ok()?).ok()?.contains(r#""records":{}"#).then_some(())
     })
     .await;
 }
