@@ -24,10 +24,11 @@ use crate::server::quotas;
 /// The stores date from 2020, so everything pending in them is due, and must not count as expired.
 const SETTINGS: [&str; 3] =
     ["fileReservedTime=8760000", "transactionCheckInterval=200", "reviveInterval=100"];
+const TIER_RETENTION: &str = "tieredStoreFileReservedTime=8760000";
 
 #[tokio::test]
 async fn the_store_of_a_single_broker_opens_whole() {
-    for fixture in ["0.1.0-single", "0.2.0-single"] {
+    for fixture in ["0.1.0-single", "0.2.0-single", "0.3.0-single"] {
         open_single(fixture).await;
     }
 }
@@ -47,7 +48,7 @@ async fn open_single(fixture: &str) {
 
 #[tokio::test]
 async fn the_store_of_a_slave_opens_whole_and_can_become_a_master() {
-    for fixture in ["0.1.0-slave", "0.2.0-slave"] {
+    for fixture in ["0.1.0-slave", "0.2.0-slave", "0.3.0-slave"] {
         open_slave(fixture).await;
     }
 }
@@ -91,14 +92,43 @@ async fn the_stores_of_a_raft_group_at_format_version_3_open_whole() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_stores_of_a_raft_group_of_release_0_3_0_open_whole() {
+    open_group("0.3.0-raft", 3).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_stores_of_a_raft_group_at_format_version_4_open_whole() {
+    open_group("format4-raft", 4).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_backup_of_archive_format_1_restores_whole() {
+    for fixture in ["format3-raft", "0.3.0-raft", "format4-raft"] {
+        assert_pending_messages_are_delivered(&restore(fixture, "backup").await.address(0)).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_archive_restores_whole_with_its_tier() {
+    for fixture in ["0.3.0-tiered", "format4-tiered"] {
+        restore(fixture, "archive").await;
+    }
+}
+
+/// Restores a fixture's directory, and checks what the new group serves.
+async fn restore(fixture: &str, directory: &str) -> ProcessCluster {
     let mut cluster = ProcessCluster::new(&[]);
-    let unpacked = tempfile::tempdir().unwrap();
-    let manifest = Manifest::unpack("format3-raft", unpacked.path());
-    cluster.settings = manifest.settings(&[]).into_iter().map(str::to_owned).collect();
+    let unpacked = cluster.folder.path().join("unpacked");
+    Disk::real().make_folder(&unpacked).unwrap();
+    let manifest = Manifest::unpack(fixture, &unpacked);
+    cluster.settings = manifest.settings(&[TIER_RETENTION]).into_iter().map(str::to_owned).collect();
+    if unpacked.join("tier").exists() {
+        cluster.settings.extend(tier_settings(&unpacked.join("tier")));
+    }
     cluster.add_raft_replicas(0..1);
-    let (from, file) = (unpacked.path().join("backup"), cluster.file(0));
-    Disk::real().replace(&file, manifest.settings.join("\n").as_bytes()).unwrap();
+    let (from, file) = (unpacked.join(directory), cluster.file(0));
+    let settings = [&cluster.settings[..], &cluster.replicas[0].settings].concat();
+    Disk::real().replace(&file, settings.join("\n").as_bytes()).unwrap();
     let (from, to) = (from.display(), cluster.replicas[0].store.display());
     for line in [
         format!("backup --verify --to {from}"),
@@ -109,13 +139,19 @@ async fn a_backup_of_archive_format_1_restores_whole() {
     }
     start_alone(&mut cluster, 0).await;
     manifest.assert_served_by(&cluster.peer(0)).await;
-    assert_pending_messages_are_delivered(&cluster.address(0)).await;
+    cluster
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_stores_of_a_forced_promotion_keep_their_fence_placement_and_drain() {
+    for fixture in ["format3-promoted", "0.3.0-promoted", "format4-promoted"] {
+        open_promoted(fixture).await;
+    }
+}
+
+async fn open_promoted(fixture: &str) {
     let mut cluster = ProcessCluster::new(&[]);
-    let manifest = Manifest::unpack("format3-promoted", cluster.folder.path());
+    let manifest = Manifest::unpack(fixture, cluster.folder.path());
     cluster.settings = manifest.settings(&[]).into_iter().map(str::to_owned).collect();
     cluster.add_raft_replicas(0..3);
     let with = |file| cluster.replicas.iter().position(|replica| replica.store.join(file).exists()).unwrap();
@@ -128,6 +164,10 @@ async fn the_stores_of_a_forced_promotion_keep_their_fence_placement_and_drain()
     assert_fenced(&mut cluster).await;
 
     let status = start_alone(&mut cluster, promoted).await;
+    assert_eq!(
+        status.lineage.map(|lineage| lineage.replaced_stores.len()),
+        (fixture == "format4-promoted").then_some(2)
+    );
     assert_eq!(status.preferred_leaders, Some(format!("n{promoted}")));
     manifest.assert_served_by(&cluster.peer(promoted)).await;
     let response =
@@ -139,10 +179,15 @@ async fn the_stores_of_a_forced_promotion_keep_their_fence_placement_and_drain()
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_store_with_a_tier_serves_its_history_from_the_start_of_each_topic() {
+    for fixture in ["format3-tiered", "0.3.0-tiered", "format4-tiered"] {
+        open_tiered(fixture).await;
+    }
+}
+
+async fn open_tiered(fixture: &str) {
     let mut cluster = ProcessCluster::new(&[]);
-    let manifest = Manifest::unpack("format3-tiered", cluster.folder.path());
-    cluster.settings =
-        manifest.settings(&["tieredStoreFileReservedTime=8760000"]).into_iter().map(str::to_owned).collect();
+    let manifest = Manifest::unpack(fixture, cluster.folder.path());
+    cluster.settings = manifest.settings(&[TIER_RETENTION]).into_iter().map(str::to_owned).collect();
     cluster.settings.extend(tier_settings(&cluster.folder.path().join("tier")));
     cluster.add_raft_replicas(0..1);
     let local_start = start_alone(&mut cluster, 0).await.log_min;
