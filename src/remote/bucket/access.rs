@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use object_store::ClientConfigKey;
 use object_store::RetryConfig;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 use quorate_base::env::{Disk, decode_text};
@@ -37,6 +38,18 @@ pub struct Access {
     pub(super) encryption: String,
     pub(super) kms_key_id: String,
     pub(super) timing: Timing,
+}
+
+/// Returns the proxy of `AWS_PROXY_URL` and `AWS_PROXY_EXCLUDES`, which apply with an instance role.
+fn proxy(builder: &AmazonS3Builder) -> Result<Option<reqwest::Proxy>> {
+    let value = |key| builder.get_config_value(&AmazonS3ConfigKey::Client(key));
+    let Some(url) = value(ClientConfigKey::ProxyUrl) else { return Ok(None) };
+    let excludes =
+        value(ClientConfigKey::ProxyExcludes).and_then(|list| reqwest::NoProxy::from_string(&list));
+    // The URL can contain a password.
+    Ok(Some(
+        reqwest::Proxy::all(url).map_err(|_| anyhow!("AWS_PROXY_URL is not a valid URL"))?.no_proxy(excludes),
+    ))
 }
 
 impl Access {
@@ -91,7 +104,7 @@ impl Access {
         let builder = if keys.is_some() { AmazonS3Builder::new() } else { AmazonS3Builder::from_env() };
         let builder = self.with_encryption(self.with_address(builder, bucket)?)?;
         let endpoint = builder.get_config_value(&AmazonS3ConfigKey::Endpoint);
-        let http = self.http(endpoint.and_then(|endpoint| endpoint.parse().ok()))?;
+        let http = self.http(endpoint.and_then(|endpoint| endpoint.parse().ok()), proxy(&builder)?)?;
         let keys = keys.map_or_else(|| role(builder.clone()), Ok)?;
         Ok(Client::new(builder, http, keys, self.timing))
     }
@@ -172,11 +185,14 @@ impl Access {
         }
     }
 
-    fn http(&self, endpoint: Option<Url>) -> Result<reqwest::Client> {
+    fn http(&self, endpoint: Option<Url>, proxy: Option<reqwest::Proxy>) -> Result<reqwest::Client> {
         let mut http = reqwest::Client::builder()
             .user_agent(concat!("quorate/", env!("CARGO_PKG_VERSION")))
             .connect_timeout(CONNECT_TIMEOUT)
             .http1_only();
+        if let Some(proxy) = proxy {
+            http = http.proxy(proxy);
+        }
         // RFC 6761 reserves these names for loopback, but the C library would send them to a DNS server.
         if let Some(host) =
             endpoint.as_ref().and_then(Url::domain).filter(|host| host.ends_with(".localhost"))
