@@ -129,6 +129,7 @@ impl PromoteToRaft {
 pub(in crate::cli) fn store_config(config: &BrokerConfig) -> StoreConfig {
     StoreConfig {
         commit_log: config.store_path_commit_log.clone(),
+        queue_file_entries: u64::from(config.mapped_file_size_consume_queue) / 20,
         index: config.message_index_enable,
         index_slots: config.max_hash_slot_num,
         index_entries: config.max_index_num,

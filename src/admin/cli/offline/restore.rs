@@ -8,7 +8,6 @@ use quorate_config::{BrokerConfig, is_host_and_port};
 use quorate_remote::archive::{History, Point, Restore, Until, UserEvent};
 use quorate_remote::bucket::Location;
 use quorate_replication::RestoreTarget;
-use quorate_store::StoreConfig;
 use serde_json::json;
 
 use super::promote::store_config;
@@ -137,10 +136,9 @@ pub(in crate::cli) fn target(
     purpose: Purpose,
 ) -> RestoreTarget {
     let id = id.or(config.raft_self_id()).unwrap_or(0);
-    let queue_file_entries = u64::from(config.mapped_file_size_consume_queue) / 20;
     RestoreTarget {
         to,
-        store: StoreConfig { queue_file_entries, ..store_config(config) },
+        store: store_config(config),
         group: history.group.clone(),
         id,
         address: config.raft_peers().into_iter().find(|peer| peer.id == id).map(|peer| peer.address),
