@@ -58,6 +58,8 @@ pub enum Purpose {
 pub enum Exclusion {
     /// Brokers at these addresses own the name. It ends when they have stopped.
     Waiting(BTreeSet<String>),
+    /// The leader of another incarnation owned the name at this address, and may only be down. Only an operator ends it.
+    Taken(String),
     /// The group was restored while the broker at this address owned the name. Only an operator ends it.
     Copy(String),
     /// This incarnation has replaced the group. Only an operator ends it.
@@ -198,6 +200,10 @@ impl fmt::Display for Exclusion {
                 "another broker group owns its brokerName, at {}; this group is routed when that one has stopped, and lacks the \
                  messages stored there",
                 Vec::from_iter(owners.iter().map(String::as_str)).join(", ")
+            ),
+            Self::Taken(owner) => write!(
+                f,
+                "{owner} is a member of another Raft group that owns its brokerName; to replace that group, run mqadmin claimName"
             ),
             Self::Copy(owner) => write!(
                 f,

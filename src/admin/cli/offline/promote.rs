@@ -84,6 +84,10 @@ impl PromoteToRaft {
         line("bytes needed", needed.to_string())?;
         line("bytes that may be used", room.to_string())?;
         line("mappedFileSizeCommitLog", promotion.segment_bytes().to_string())?;
+        line(
+            "if the old master runs",
+            "the group is not routed; messages that the master stores are lost when it stops".into(),
+        )?;
         if self.dry_run && needed > room {
             out.problem(&anyhow!(
                 "not enough disk space: {needed} bytes required, {room} usable (diskSpaceCleanForciblyRatio)"

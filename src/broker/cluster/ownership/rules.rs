@@ -18,6 +18,8 @@ const VACANCY: Duration = Duration::from_secs(10);
 pub(super) struct Observations {
     /// A group that has been routed yields only to a successor.
     pub(super) was_routed: bool,
+    /// The replica leads a group at feature level 4.
+    pub(super) can_commit: bool,
     /// Since when the name servers have responded and no other broker has used the name.
     vacant_since: Option<Instant>,
 }
@@ -32,7 +34,10 @@ impl Observations {
         now_ms: i64,
     ) -> Lineage {
         let excluded = |exclusion| Lineage { exclusion: Some(exclusion), ..lineage.clone() };
-        if matches!(lineage.exclusion, Some(Exclusion::Copy(_) | Exclusion::Replaced(_))) {
+        if matches!(
+            lineage.exclusion,
+            Some(Exclusion::Taken(_) | Exclusion::Copy(_) | Exclusion::Replaced(_))
+        ) {
             return lineage.clone();
         }
         let own = lineage.whole_claim(incarnation);
@@ -53,6 +58,10 @@ impl Observations {
         if lineage.purpose != Purpose::Copy && !self.was_routed {
             match rivals.iter().find(|rival| rival.is_leader) {
                 Some(leader) if !is_replacement => return excluded(Exclusion::Copy(leader.address.clone())),
+                // Only a committed exclusion can be permanent, because `claimName` must be able to end it.
+                Some(leader) if leader.claim.is_some() && self.can_commit => {
+                    return excluded(Exclusion::Taken(leader.address.clone()));
+                }
                 _ if !rivals.is_empty() => {
                     let owners = BTreeSet::from_iter(rivals.iter().map(|rival| rival.address.clone()));
                     return match &lineage.exclusion {
@@ -132,6 +141,17 @@ mod tests {
         let copy = restored(Purpose::Copy);
         assert_eq!((decide(&copy, &vacant("prod")), decide(&copy, &owned())), (copy.clone(), copy.clone()));
         assert!(decide(&copy, &vacant("own")).is_admitted_at("own"));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_second_raft_group_does_not_take_the_name_during_an_outage_of_its_owner() {
+        let mut seen = Observations { can_commit: true, ..Observations::default() };
+        let mut lineage = Lineage::default();
+        for survey in [owned(), vacant("prod"), vacant("prod")] {
+            lineage = seen.decide("new", &lineage, &survey, 0);
+            assert_eq!(lineage.exclusion, Some(Exclusion::Taken("a".into())));
+            tokio::time::advance(2 * VACANCY).await;
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -124,6 +124,7 @@ impl State {
         }
         let known = Lineage { exclusion: self.exclusion.clone(), ..Lineage::clone(&self.committed) };
         let incarnation = self.incarnation.as_deref().unwrap_or_default();
+        self.observations.can_commit = permit.is_some();
         let next = self.observations.decide(incarnation, &known, &survey, context.clock.now_ms());
         self.exclusion.clone_from(&next.exclusion);
         let verdict =
