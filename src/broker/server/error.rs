@@ -7,7 +7,7 @@ use quorate_metadata as metadata;
 use quorate_protocol::tls;
 use quorate_store as store;
 
-use crate::cluster::conflicts::Conflict;
+use crate::cluster::conflicts::{CONVERTED, Conflict};
 
 /// Why a broker did not start.
 #[derive(Debug, thiserror::Error)]
@@ -75,6 +75,17 @@ pub(super) fn log_failed(error: impl ToString) -> StartError {
 
 pub(super) fn tls_failed(error: tls::Error) -> StartError {
     StartError::Unsupported(format!("TLS: {error}"))
+}
+
+impl StartError {
+    /// Returns whether another broker has taken this master's place. The other brokers of the process then continue.
+    pub(super) fn is_replaced(&self) -> bool {
+        match self {
+            Self::MasterThere { .. } => true,
+            Self::Unsupported(reason) => reason.starts_with(CONVERTED),
+            _ => false,
+        }
+    }
 }
 
 impl From<Conflict> for StartError {

@@ -237,7 +237,7 @@ async fn start_all<'a>(
         let mut broker = Supervisor { index, config, endpoints, is_alone: count == 1, running: None };
         match broker.start().await {
             Ok(()) => running.push(broker),
-            Err(error @ StartError::MasterThere { .. }) if index + 1 < count || !running.is_empty() => {
+            Err(error) if error.is_replaced() && (index + 1 < count || !running.is_empty()) => {
                 error!(broker_name = name, %error, "cannot start the broker");
                 endpoints.refused(index, error.to_string());
             }
