@@ -21,12 +21,14 @@ pub(crate) struct Fence {
     /// The identity of this replica's store.
     identity: u128,
     excluded: Mutex<BTreeSet<u128>>,
+    /// Several polls can find the fence at once, and would share one temporary file.
+    marking: tokio::sync::Mutex<()>,
 }
 
 impl Fence {
     pub(crate) fn open(context: Arc<Context>, identity: u128) -> io::Result<Self> {
         let excluded = Mutex::new(context.shared.files.excluded()?);
-        Ok(Self { context, identity, excluded })
+        Ok(Self { context, identity, excluded, marking: tokio::sync::Mutex::default() })
     }
 
     /// Rejects these stores from now on, also after a restart.
@@ -69,6 +71,7 @@ impl Fence {
              only copy of some messages: run mqadmin joinGroup on this host, which sets it aside",
             self.context.settings.group
         );
+        let _marking = self.marking.lock().await;
         let saved = reason.clone();
         if let Err(error) = self.context.blocking(move |shared| shared.files.save_fenced(&saved)).await {
             error!(%error, "cannot mark the store as fenced; do not start it again");
