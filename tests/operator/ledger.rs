@@ -25,7 +25,7 @@ pub(super) struct History {
     pub(super) role: Role,
     pub(super) is_master: bool,
     pub(super) owed: Numbers,
-    parent: Option<usize>,
+    pub(super) parent: Option<usize>,
 }
 
 /// An acknowledged message. Its store time lies between the two times.

@@ -11,7 +11,7 @@ use crate::harness::GROUP;
 impl World {
     /// Gives up hosts of production.
     pub(super) fn lose(&mut self, hosts: &[usize], fate: Fate) -> Verdict {
-        // A rival may take a name whose owner is gone for good, so the operator first acts on the finding about it.
+        // The operator first acts on the finding about a rival.
         self.stop_others(&|role| role == Role::Rival);
         self.note(&format!("hosts {hosts:?} are given up: {fate:?}"));
         self.mistake.take_if(|(host, _)| hosts.contains(host));
@@ -86,8 +86,33 @@ impl World {
         Ok(())
     }
 
+    /// A group that waits for a master takes over when that one stops, and `doctor` must announce the loss. The operator either
+    /// `accepts` it for a converted group, or stops the waiting group first.
+    pub(super) fn heed_takeover_warning(&mut self, accepts: bool) -> Verdict {
+        for host in self.others() {
+            if self.role(host) != Role::Rival {
+                continue;
+            }
+            self.expect_finding("stopping the master loses messages", &|_| true, &|finding| {
+                finding.contains("lacks the messages")
+            });
+            let history = self.site.hosts[host].history;
+            if accepts && self.ledger.histories[history].parent.is_some() {
+                self.stop(&self.members(), true)?;
+                self.ledger.make_production(history);
+                self.await_route()?;
+                self.deliver(Via::NameServer, 0)?;
+            }
+        }
+        self.stop_others(&|role| role == Role::Rival);
+        Ok(())
+    }
+
     pub(super) fn convert(&mut self, master_returns: bool, slip: Slip) -> Verdict {
         let (master, old) = (self.leader()?, self.ledger.production);
+        if !self.ledger.histories[old].is_master {
+            return Ok(());
+        }
         self.stop_others(&|role| role == Role::Rival);
         self.stop(&[master], true)?;
         let history = self.ledger.add_history(Role::Rival, Some(old), self.ledger.owed());

@@ -47,13 +47,17 @@ impl World {
     }
 
     pub(super) fn restart(&mut self, target: Target, graceful: bool, slow: bool) -> Verdict {
-        let hosts = match target {
+        let mut hosts = match target {
             Target::NameServer | Target::Gateway => Vec::new(),
             Target::Leader => vec![self.leader()?],
             Target::Host(number) => Vec::from_iter(select(&self.site.running(), number)),
             Target::Production => self.members(),
             Target::Everything => self.site.running(),
         };
+        if self.ledger.histories[self.ledger.production].is_master && hosts.contains(&self.leader()?) {
+            self.heed_takeover_warning(slow)?;
+            hosts.retain(|host| self.role(*host) != Role::Rival);
+        }
         self.stop(&hosts, graceful)?;
         let restart = |server: &mut Server| server.stop(graceful).and_then(|()| server.start());
         if matches!(target, Target::NameServer | Target::Everything) {
