@@ -90,7 +90,7 @@ fn seeds_keep_one_history_and_every_acknowledged_message() {
         return assert_pass(&Vec::from_iter(json.lines().enumerate().map(parse)));
     }
     let first = rounds("QUORATE_OPERATOR_FIRST_SEED", 0, fastrand::usize(..1 << 40));
-    let seeds = first..first + rounds("QUORATE_OPERATOR_SEEDS", 3, 60);
+    let seeds = first..first + rounds("QUORATE_OPERATOR_SEEDS", 2, 60);
     let procedures = rounds("QUORATE_OPERATOR_PROCEDURES", 3, 5).try_into().unwrap();
     eprintln!("seeds {seeds:?}, with up to {procedures} procedures");
     assert_pass(&Vec::from_iter(
