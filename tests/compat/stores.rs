@@ -664,6 +664,7 @@ async fn promote_what_java_wrote(kind: &str) {
     assert!(broker.terminate().success(), "{}", broker.output());
 
     // The old store still has everything, the index included.
+    Disk::real().remove(&old.join("converted")).unwrap();
     cluster.config = config;
     cluster.start_broker().await;
     verify_java(&manifest, &cluster.peer(), 0).await;
