@@ -73,6 +73,8 @@ fn a_load_ends_although_its_requests_are_rejected_before_they_are_written() {
     let (_namesrv, namesrv) = start_namesrv(directory.path());
     let _broker =
         start_broker(namesrv, broker_port(), &directory.path().join("store"), &["inputBytesMax=8000000"]);
+    // Waits for the registration, which can follow the boot line.
+    figures(&bench("first", namesrv, &["-t", "First"]));
     let load =
         ["--senders", "1", "--connections", "1", "--size", "15000000", "--warmup", "0", "--seconds", "1"];
     let rejected = bench("send", namesrv, &load);

@@ -9,7 +9,7 @@ use On::{AllGroups, AllTopics, Cluster, Group, Record, Topic};
 use Rule::{Grants, Peer, Super};
 
 /// The requests that a name server with authentication rejects unless they are signed.
-pub(crate) const NAMESRV_WRITES: [i32; 11] = [100, 102, 103, 104, 205, 216, 217, 318, 322, 327, 904];
+pub(crate) const NAMESRV_WRITES: [i32; 12] = [100, 102, 103, 104, 205, 216, 217, 318, 322, 327, 904, 30070];
 
 #[derive(Debug, Clone, Copy)]
 pub(super) enum On {
@@ -168,7 +168,8 @@ pub(super) const CASES: &[Case] = &[
 
 /// Describes the permission that a request needs, for the reference page.
 pub(crate) fn permission(code: i32) -> Option<String> {
-    if NAMESRV_WRITES.contains(&code) {
+    // Brokers serve 30070 too, and the table shows their rule.
+    if NAMESRV_WRITES.contains(&code) && code != 30070 {
         return Some("name server credentials".into());
     }
     let grant = |(on, actions): &(On, &str)| {
