@@ -7,10 +7,10 @@ use std::sync::Arc;
 use quorate_base::info;
 use quorate_base::model::{Group, SubscriptionGroupConfig, limits};
 use quorate_metadata::MetadataCommand;
-use quorate_protocol::remoting::body::{GroupForbidden, SubscriptionGroupWrapper};
-use quorate_protocol::remoting::header::{
-    DeleteSubscriptionGroupRequestHeader, UpdateGroupForbiddenRequestHeader,
+use quorate_protocol::remoting::body::{
+    DeleteSubscriptionGroupListRequestBody, GroupForbidden, SubscriptionGroupWrapper,
 };
+use quorate_protocol::remoting::header::UpdateGroupForbiddenRequestHeader;
 
 use super::admin::Admin;
 use super::paging::Page;
@@ -46,21 +46,44 @@ pub(crate) fn update(
     })
 }
 
-/// Deletes a group. Its retry and dead-letter topics remain; tools delete them separately.
+/// Deletes groups. Their retry and dead-letter topics remain; tools delete them separately.
 pub(crate) async fn delete(
     admin: Arc<Admin>,
     caller: Caller,
-    request: DeleteSubscriptionGroupRequestHeader,
+    groups: Vec<Group>,
+    clean_offset: bool,
 ) -> Result<(), Error> {
-    let DeleteSubscriptionGroupRequestHeader { group_name: group, clean_offset } = request;
-    let command = MetadataCommand::DeleteGroup { group: group.clone(), clean_offsets: clean_offset };
-    admin.context.change(command).await?;
-    info!(%group, clean_offset, caller = %caller.address, "group deleted");
-    if clean_offset {
-        admin.resets.forget_group(&group);
+    for group in groups {
+        let command = MetadataCommand::DeleteGroup { group: group.clone(), clean_offsets: clean_offset };
+        admin.context.change(command).await?;
+        info!(%group, clean_offset, caller = %caller.address, "group deleted");
+        if clean_offset {
+            admin.resets.forget_group(&group);
+        }
+        admin.stats.forget_group(&group);
     }
-    admin.stats.forget_group(&group);
     Ok(())
+}
+
+/// Like [`delete`], after validating all names.
+pub(crate) async fn delete_list(
+    admin: Arc<Admin>,
+    caller: Caller,
+    body: DeleteSubscriptionGroupListRequestBody,
+) -> Result<(), Error> {
+    let mut groups = body.group_name_list;
+    if groups.is_empty() {
+        return Err(Error::InvalidParameter("The specified group name list is blank.".into()));
+    }
+    for group in &groups {
+        if group.as_str().trim().is_empty() {
+            return Err(Error::InvalidParameter("The specified group name is blank.".into()));
+        }
+        limits::GROUP_NAME.check_len(group.as_str())?;
+    }
+    groups.sort();
+    groups.dedup();
+    delete(admin, caller, groups, body.clean_offset).await
 }
 
 /// Returns a group. Creates it if automatic creation is allowed, as Apache RocketMQ does.

@@ -3,6 +3,7 @@
 //! A change completes when the name servers have it, so a tool can request the route immediately.
 //! Source: RocketMQ `AdminBrokerProcessor`, `TopicConfigManager`, `TopicValidator`.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use quorate_base::info;
@@ -87,29 +88,31 @@ pub(crate) async fn update(admin: Arc<Admin>, caller: Caller, wanted: Vec<TopicC
     Ok(())
 }
 
-/// Deletes a topic with its messages, offsets, statistics and POP retry topics.
-pub(crate) fn delete(admin: Arc<Admin>, caller: Caller, topic: Topic) -> Result<Outcome<()>, Error> {
+/// Deletes topics with their messages, offsets, statistics and POP retry topics. All names are validated first.
+pub(crate) fn delete(admin: Arc<Admin>, caller: Caller, topics: Vec<Topic>) -> Result<Outcome<()>, Error> {
     let context = &admin.context;
-    if topic.as_str().trim().is_empty() {
-        return Err(Error::InvalidParameter("The specified topic is blank.".into()));
+    if topics.is_empty() {
+        return Err(Error::InvalidParameter("The specified topic list is blank.".into()));
     }
-    // Reject invalid names, which could match a directory. POP retry topics may contain `+`.
-    Topic::new(&topic.as_str().replace('+', "_"))
-        .check()
-        .map_err(|error| Error::InvalidParameter(error.to_string()))?;
-    check_not_system(&context.config(), &topic)?;
+    topics.iter().try_for_each(|topic| check_deletable(&context.config(), topic))?;
     if context.is_slave() {
         // Tools send the request to every broker of a cluster. Metadata sync restores a topic that the master still
         // has.
-        context.replication.follow(&MetadataCommand::DeleteTopic(topic))?;
+        for topic in topics {
+            context.replication.follow(&MetadataCommand::DeleteTopic(topic))?;
+        }
         return Ok(Outcome::Ready(()));
     }
     Ok(Outcome::pending(async move {
         let context = &admin.context;
-        let mut deleted = vec![topic.clone()];
-        if context.config().clear_retry_topic_when_delete_topic {
-            deleted.extend(pop_retry_topics(context, &topic));
+        let (mut deleted, mut seen) = (Vec::new(), HashSet::new());
+        for topic in topics {
+            deleted.push(topic.clone());
+            if context.config().clear_retry_topic_when_delete_topic {
+                deleted.extend(pop_retry_topics(context, &topic));
+            }
         }
+        deleted.retain(|topic| seen.insert(topic.clone()));
         for topic in deleted {
             info!(%topic, caller = %caller.address, "topic deleted");
             tombstones::delete(context, &topic).await?;
@@ -201,6 +204,18 @@ fn check(context: &Context, wanted: TopicConfig) -> Result<TopicConfig, Error> {
     let wanted = TopicConfig { attributes, ..wanted };
     check_config(limits::TOPIC_CONFIG, known.as_deref(), &wanted)?;
     Ok(wanted)
+}
+
+fn check_deletable(config: &BrokerConfig, topic: &Topic) -> Result<(), Error> {
+    if topic.as_str().trim().is_empty() {
+        return Err(Error::InvalidParameter("The specified topic is blank.".into()));
+    }
+    limits::TOPIC_NAME.check_len(topic.as_str())?;
+    // Reject invalid names, which could match a directory. POP retry topics may contain `+`.
+    Topic::new(&topic.as_str().replace('+', "_"))
+        .check()
+        .map_err(|error| Error::InvalidParameter(error.to_string()))?;
+    check_not_system(config, topic)
 }
 
 fn check_not_system(config: &BrokerConfig, topic: &Topic) -> Result<(), Error> {

@@ -1,10 +1,10 @@
 //! The numbers that say what a request asks for and how it ended.
 //!
-//! Source: RocketMQ 5.5.0 `RequestCode`, `ResponseCode`, `RemotingSysResponseCode`. All of them are listed, also
+//! Source: RocketMQ 5.5.1 `RequestCode`, `ResponseCode`, `RemotingSysResponseCode`. All of them are listed, also
 //! those that neither broker nor name server serves, so that logs can name what a client asked for.
 //!
 //! Requests 30001 to 30099 are ours: operations that RocketMQ does not have. RocketMQ has used
-//! 10 to 5001 and 200050 to 200151 so far; the binary header has 16 bits for the number, so ours stays below 32768.
+//! 10 to 5003 and 200050 to 200151 so far; the binary header has 16 bits for the number, so ours stays below 32768.
 
 use std::fmt;
 
@@ -206,6 +206,8 @@ codes! {
         AuthGetAcl = 3009 "AUTH_GET_ACL",
         AuthListAcl = 3010 "AUTH_LIST_ACL",
         SwitchTimerEngine = 5001 "SWITCH_TIMER_ENGINE",
+        DeleteTopicInBrokerList = 5002 "DELETE_TOPIC_IN_BROKER_LIST",
+        DeleteSubscriptionGroupList = 5003 "DELETE_SUBSCRIPTION_GROUP_LIST",
         GetRaftStatus = 30001 "GET_RAFT_STATUS",
         RaftAddPeer = 30002 "RAFT_ADD_PEER",
         RaftRemovePeer = 30003 "RAFT_REMOVE_PEER",

@@ -4,16 +4,18 @@ use std::sync::Arc;
 
 use quorate_base::model::TopicConfig;
 use quorate_protocol::remoting;
-use quorate_protocol::remoting::body::{CreateTopicListRequestBody, REDELIVERIES, SubscriptionGroupList};
+use quorate_protocol::remoting::body::{
+    CreateTopicListRequestBody, REDELIVERIES, SubscriptionGroupList, TopicList,
+};
 use quorate_protocol::remoting::header::idempotence::IDEMPOTENT_SENDS;
 use quorate_protocol::remoting::header::{
-    DeleteTopicRequestHeader, GRPC_PORT, GetAllSubscriptionGroupRequestHeader,
-    GetAllSubscriptionGroupResponseHeader, GetAllTopicConfigRequestHeader, GetAllTopicConfigResponseHeader,
-    GetBrokerConfigResponseHeader, GetSubscriptionGroupConfigRequestHeader, GetTopicConfigRequestHeader,
-    QueryTopicsByConsumerRequestHeader, RaftAcceptLossRequestHeader, RaftAddPeerRequestHeader,
-    RaftClaimNameRequestHeader, RaftFinalizeUpgradeRequestHeader, RaftPeerRequestHeader,
-    RaftReadLogResponseHeader, RaftSetPreferredLeadersRequestHeader, RaftTransferLeaderRequestHeader,
-    STAND_IN,
+    DeleteSubscriptionGroupRequestHeader, DeleteTopicRequestHeader, GRPC_PORT,
+    GetAllSubscriptionGroupRequestHeader, GetAllSubscriptionGroupResponseHeader,
+    GetAllTopicConfigRequestHeader, GetAllTopicConfigResponseHeader, GetBrokerConfigResponseHeader,
+    GetSubscriptionGroupConfigRequestHeader, GetTopicConfigRequestHeader, QueryTopicsByConsumerRequestHeader,
+    RaftAcceptLossRequestHeader, RaftAddPeerRequestHeader, RaftClaimNameRequestHeader,
+    RaftFinalizeUpgradeRequestHeader, RaftPeerRequestHeader, RaftReadLogResponseHeader,
+    RaftSetPreferredLeadersRequestHeader, RaftTransferLeaderRequestHeader, STAND_IN,
 };
 
 use super::request::{self, Request, Response, body_text, json, later, now, success};
@@ -53,7 +55,12 @@ fn update_topics(request: Request<'_>, configs: Vec<TopicConfig>) -> Response {
 
 pub(super) fn delete_topic(request: Request<'_>) -> Response {
     let DeleteTopicRequestHeader { topic } = request.header()?;
-    Ok(topics::delete(request.admin(), request.caller(), topic)?.map(success))
+    Ok(topics::delete(request.admin(), request.caller(), vec![topic])?.map(success))
+}
+
+pub(super) fn delete_topic_list(request: Request<'_>) -> Response {
+    let body: TopicList = request.command.json()?;
+    Ok(topics::delete(request.admin(), request.caller(), body.topic_list)?.map(success))
 }
 
 pub(super) fn get_topic_config(request: Request<'_>) -> Response {
@@ -104,7 +111,12 @@ pub(super) fn update_group_list(request: Request<'_>) -> Response {
 }
 
 pub(super) fn delete_group(request: Request<'_>) -> Response {
-    later(groups::delete(request.admin(), request.caller(), request.header()?), success)
+    let DeleteSubscriptionGroupRequestHeader { group_name, clean_offset } = request.header()?;
+    later(groups::delete(request.admin(), request.caller(), vec![group_name], clean_offset), success)
+}
+
+pub(super) fn delete_group_list(request: Request<'_>) -> Response {
+    later(groups::delete_list(request.admin(), request.caller(), request.command.json()?), success)
 }
 
 pub(super) fn get_group_config(request: Request<'_>) -> Response {

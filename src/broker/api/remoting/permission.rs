@@ -7,9 +7,9 @@ use quorate_auth::{Denied, Resource};
 use quorate_base::message::PropertiesRef;
 use quorate_base::model::{Group, SubscriptionGroupConfig, Topic};
 use quorate_protocol::remoting::body::{
-    BatchAckMessageRequestBody, CheckClientRequestBody, CreateTopicListRequestBody, HeartbeatData,
-    LockBatchRequestBody, QueryAssignmentRequestBody, SetMessageRequestModeRequestBody,
-    SubscriptionGroupList,
+    BatchAckMessageRequestBody, CheckClientRequestBody, CreateTopicListRequestBody,
+    DeleteSubscriptionGroupListRequestBody, HeartbeatData, LockBatchRequestBody, QueryAssignmentRequestBody,
+    SetMessageRequestModeRequestBody, SubscriptionGroupList, TopicList,
 };
 use quorate_protocol::remoting::{Command, RequestCode, json};
 
@@ -197,6 +197,15 @@ pub(super) fn group_config(request: &Command) -> Names {
 pub(super) fn group_configs(request: &Command) -> Names {
     let configs = request.json::<SubscriptionGroupList>()?.group_config_list.into_iter();
     Ok(configs.map(|config| (Some(config.group_name), Vec::new())).collect())
+}
+
+pub(super) fn deleted_topics(request: &Command) -> Names {
+    Ok(vec![(None, request.json::<TopicList>()?.topic_list)])
+}
+
+pub(super) fn deleted_groups(request: &Command) -> Names {
+    let groups = request.json::<DeleteSubscriptionGroupListRequestBody>()?.group_name_list.into_iter();
+    Ok(groups.map(|group| (Some(group), Vec::new())).collect())
 }
 
 /// The topics in the header field `topicList`.

@@ -130,6 +130,8 @@ requests! {
     UpdateAndCreateTopicList => Leader(Change), [OnEach(names::topic_configs, CREATE)],
         manage::update_topic_list(request);
     DeleteTopicInBroker => Leader(Change), [OnTopic(DELETE)], manage::delete_topic(request);
+    DeleteTopicInBrokerList => Leader(Change), [OnEach(names::deleted_topics, DELETE)],
+        manage::delete_topic_list(request);
     GetTopicConfig => Leader(Repeatable), [OnTopic(GET)], manage::get_topic_config(request);
     GetAllTopicConfig => AnyReplica, [UnlessListedSlave, ListTopics], manage::get_all_topic_config(request);
     GetSystemTopicListFromBroker => AnyReplica, [OnCluster(GET)], manage::get_system_topics(request);
@@ -157,6 +159,8 @@ requests! {
     UpdateAndCreateSubscriptiongroupList => Leader(Change), [OnEach(names::group_configs, CREATE_OR_UPDATE)],
         manage::update_group_list(request);
     DeleteSubscriptiongroup => Leader(Change), [OnGroup("groupName", DELETE)], manage::delete_group(request);
+    DeleteSubscriptionGroupList => Leader(Change), [OnEach(names::deleted_groups, DELETE)],
+        manage::delete_group_list(request);
     GetSubscriptiongroupConfig => Leader(Repeatable), [OnGroup("group", GET)], manage::get_group_config(request);
     GetAllSubscriptiongroupConfig => AnyReplica, [UnlessListedSlave, ListGroups], manage::get_all_group_config(request);
     UpdateAndGetGroupForbidden => Leader(Change), [OnTopic(UPDATE), OnGroup("group", UPDATE)],

@@ -32,6 +32,16 @@ pub struct SubscriptionGroupList {
     pub group_config_list: Vec<SubscriptionGroupConfig>,
 }
 
+/// Body of DELETE_SUBSCRIPTION_GROUP_LIST (5003).
+#[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct DeleteSubscriptionGroupListRequestBody {
+    /// Whether their offsets are deleted too.
+    pub clean_offset: bool,
+    /// The groups.
+    pub group_name_list: Vec<Group>,
+}
+
 /// Answer to UPDATE_AND_GET_GROUP_FORBIDDEN (353).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
