@@ -80,6 +80,11 @@ pub(crate) enum Error {
     /// No topic of that name.
     #[error("topic[{0}] not exist, apply first please! Create it with mqadmin updateTopic")]
     TopicNotExist(Topic),
+    /// The logical queue of a static topic is in another group, or does not exist.
+    #[error(
+        "this group does not host queue {1} of the static topic {0}; refresh the route, with a Java client of version 5"
+    )]
+    NotHosted(Topic, i32),
     /// No group of that name.
     #[error("subscription group not exist, {0}; create it with mqadmin updateSubGroup")]
     GroupNotExist(Group),

@@ -42,6 +42,7 @@ enum Wire {
     DeleteRequestMode { topic: String, group: String },
     RenewLocks { group: String, client_id: String, connection: u32, fingerprint: u32, queues: Vec<u8> },
     Replayed(u64),
+    PutMappedTopic(Vec<u8>),
 }
 
 /// Encodes changes in their order.
@@ -76,6 +77,7 @@ fn to_wire(command: &MetadataCommand) -> Wire {
     match command {
         MetadataCommand::PutTopic(config) => Wire::PutTopic(json::to_vec(config)),
         MetadataCommand::MakeTopic(config) => Wire::MakeTopic(json::to_vec(config)),
+        MetadataCommand::PutMappedTopic(topic) => Wire::PutMappedTopic(json::to_vec(topic)),
         MetadataCommand::DeleteTopic(topic) => Wire::DeleteTopic(topic.as_str().into()),
         MetadataCommand::PutGroup(config) => Wire::PutGroup(json::to_vec(config)),
         MetadataCommand::MakeGroup(config) => Wire::MakeGroup(json::to_vec(config)),
@@ -144,6 +146,9 @@ fn from_wire(wire: Wire) -> Result<MetadataCommand, String> {
     Ok(match wire {
         Wire::PutTopic(text) => {
             MetadataCommand::PutTopic(json::from_slice(&text).map_err(|error| error.to_string())?)
+        }
+        Wire::PutMappedTopic(text) => {
+            MetadataCommand::PutMappedTopic(json::from_slice(&text).map_err(|error| error.to_string())?)
         }
         Wire::MakeGroup(text) => {
             MetadataCommand::MakeGroup(json::from_slice(&text).map_err(|error| error.to_string())?)

@@ -10,10 +10,20 @@ use quorate_base::model::{
     Drain, FeatureLevel, Group, MessageQueue, QueueId, QueueOffset, SubscriptionGroupConfig, Topic,
     TopicConfig,
 };
-use quorate_protocol::remoting::body::SetMessageRequestModeRequestBody;
+use quorate_protocol::remoting::body::{SetMessageRequestModeRequestBody, TopicQueueMappingDetail};
+use serde::{Deserialize, Serialize};
 
 use super::settings::{DRAIN, RETENTION};
 use super::{ClientChange, HistoryChange, OrderInfo, TimerClaim};
+
+/// A topic with the mapping that makes it static.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MappedTopic {
+    /// Counts the physical queues.
+    pub config: TopicConfig,
+    /// `None` makes it an ordinary topic.
+    pub mapping: Option<TopicQueueMappingDetail>,
+}
 
 /// A change of the tables.
 #[derive(Debug, Clone, PartialEq)]
@@ -124,6 +134,8 @@ pub enum MetadataCommand {
     },
     /// Renews queue locks, or records a replayed send.
     ChangeClients(Box<ClientChange>),
+    /// Creates or updates a topic, and replaces its mapping. `PutTopic` keeps the mapping.
+    PutMappedTopic(Box<MappedTopic>),
 }
 
 impl MetadataCommand {
@@ -179,7 +191,7 @@ impl MetadataCommand {
             | Self::PutLocks { .. } => FeatureLevel::V1,
             Self::SetFeatureLevel { level, .. } => FeatureLevel(*level).max(FeatureLevel::V2),
             Self::DeleteRequestMode { .. } => FeatureLevel::V4,
-            Self::ChangeClients(_) => FeatureLevel::V4,
+            Self::ChangeClients(_) | Self::PutMappedTopic(_) => FeatureLevel::V4,
             Self::ChangeUser(_) => FeatureLevel::V2,
             Self::ChangeQuota(_) | Self::Refound { .. } => FeatureLevel::V3,
         }

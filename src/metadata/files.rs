@@ -13,6 +13,7 @@ use super::Error;
 use super::journal::{Change, Fingerprint, Journal};
 
 pub(super) const TOPICS: &str = "topics.json";
+pub(super) const MAPPINGS: &str = "topicQueueMapping.json";
 pub(super) const GROUPS: &str = "subscriptionGroup.json";
 pub(super) const OFFSETS: &str = "consumerOffset.json";
 /// What RocketMQ's broker has in its place while `enableLmq` is set: it never looks at the other one.
@@ -122,6 +123,8 @@ impl Files {
 
 #[derive(Debug)]
 pub(super) struct Journals {
+    /// Only rewrites its file.
+    pub(super) mappings: Journal,
     pub(super) topics: Journal,
     pub(super) groups: Journal,
     pub(super) modes: Journal,

@@ -149,7 +149,7 @@ impl MetadataView {
         let mut image =
             unchanged.iter().any(Option::is_some).then(read_earlier).flatten().unwrap_or_default();
         let tables: [(_, &dyn Fn() -> Vec<u8>); 3] = [
-            (&mut image.topics, &|| json::to_vec(&self.topics.saved())),
+            (&mut image.topics, &|| json::to_vec(&self.topics.with_mappings())),
             (&mut image.groups, &|| json::to_vec(&self.groups.saved())),
             (&mut image.offsets, &|| json::to_vec(&self.offsets.saved())),
         ];

@@ -32,7 +32,7 @@ mod users;
 
 pub use clients::{ClientChange, ClientInstance, Replays};
 pub use codec::{decode_commands, encode_commands};
-pub use command::MetadataCommand;
+pub use command::{MappedTopic, MetadataCommand};
 pub use error::Error;
 pub use groups::{Groups, is_readable};
 pub use history::HistoryChange;

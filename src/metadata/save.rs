@@ -16,6 +16,7 @@ use super::{Error, Metadata, MetadataCommand, offsets};
 /// A table with a journal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Table {
+    Mappings,
     Topics,
     Groups,
     Modes,
@@ -24,7 +25,9 @@ enum Table {
 }
 
 impl Table {
-    const ALL: [Self; 5] = [Self::Topics, Self::Groups, Self::Modes, Self::Users, Self::Quotas];
+    /// Mappings precede topics, so that a crash cannot leave a new static topic as an ordinary one.
+    const ALL: [Self; 6] =
+        [Self::Mappings, Self::Topics, Self::Groups, Self::Modes, Self::Users, Self::Quotas];
 
     /// Returns the table in whose journal a command can be recorded.
     fn of(command: &MetadataCommand) -> Option<Self> {
@@ -48,6 +51,8 @@ impl Metadata {
         if changes.iter().any(|(command, _)| Table::of(command).is_none()) {
             return self.save_settings();
         }
+        // A mapping that was dropped at startup must not apply to a new topic after a crash.
+        self.rewrite(Table::Mappings)?;
         for table in Table::ALL {
             let own: Vec<_> =
                 changes.iter().filter(|(command, _)| Table::of(command) == Some(table)).collect();
@@ -113,6 +118,7 @@ impl Metadata {
 
     fn journal(&self, table: Table) -> &Journal {
         match table {
+            Table::Mappings => &self.journals.mappings,
             Table::Topics => &self.journals.topics,
             Table::Groups => &self.journals.groups,
             Table::Modes => &self.journals.modes,
@@ -123,6 +129,7 @@ impl Metadata {
 
     fn rewrite(&self, table: Table) -> Result<(), Error> {
         let dirty = match table {
+            Table::Mappings => self.topics.mappings_dirty(),
             Table::Topics => self.topics.dirty(),
             Table::Groups => self.groups.dirty(),
             Table::Modes => self.request_modes.dirty(),
@@ -130,6 +137,7 @@ impl Metadata {
             Table::Quotas => self.quotas.dirty(),
         };
         self.journal(table).rewrite(dirty, || match table {
+            Table::Mappings => to_vec_styled(&self.topics.saved_mappings(), Style::Pretty),
             Table::Topics => to_vec_styled(&self.topics.snapshot(), Style::Pretty),
             Table::Groups => to_vec_styled(&self.groups.snapshot(), Style::Pretty),
             Table::Modes => to_vec_styled(&self.request_modes.snapshot(), Style::Pretty),

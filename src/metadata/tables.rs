@@ -12,8 +12,8 @@ use quorate_protocol::remoting::body::UnsupportedFeature;
 use super::clients::{ClientChange, Replays};
 use super::features::Features;
 use super::files::{
-    DELAY, Files, GROUPS, HISTORY, Journals, LMQ_OFFSETS, MODES, ORDERS, QUOTAS, SETTINGS, TIMERS, TOPICS,
-    USERS, refuse_rocksdb,
+    DELAY, Files, GROUPS, HISTORY, Journals, LMQ_OFFSETS, MAPPINGS, MODES, ORDERS, QUOTAS, SETTINGS, TIMERS,
+    TOPICS, USERS, refuse_rocksdb,
 };
 use super::history::History;
 use super::settings::SavedSettings;
@@ -63,12 +63,15 @@ impl Metadata {
         let has_lmq_file = files.saved_ms(LMQ_OFFSETS)?.is_some();
         let mut replay = Vec::new();
         let (topics, topics_journal) = files.read_journaled(TOPICS, &mut replay)?;
+        let (mappings, mappings_journal) = files.read_journaled(MAPPINGS, &mut replay)?;
         let (groups, groups_journal) = files.read_journaled(GROUPS, &mut replay)?;
         let (modes, modes_journal) = files.read_journaled(MODES, &mut replay)?;
         let (users, users_journal) = files.read_journaled(USERS, &mut replay)?;
         let (quotas, quotas_journal) = files.read_journaled(QUOTAS, &mut replay)?;
         let (topics, offsets) = (Topics::new(topics), Offsets::new(files.read_offsets()?));
-        let spared = offsets.topics().into_iter().filter(|topic| topics.get(topic).is_none()).collect();
+        let spared: BTreeSet<Topic> =
+            offsets.topics().into_iter().filter(|topic| topics.get(topic).is_none()).collect();
+        topics.load_mappings(mappings, &spared);
         let tables = Self {
             spared: Mutex::new(spared),
             topics,
@@ -87,6 +90,7 @@ impl Metadata {
             features: Features::standalone(),
             files,
             journals: Journals {
+                mappings: mappings_journal,
                 topics: topics_journal,
                 groups: groups_journal,
                 modes: modes_journal,
@@ -243,15 +247,12 @@ impl Metadata {
         match command {
             MetadataCommand::MakeTopic(config) if self.topics.get(&config.topic_name).is_some() => {}
             MetadataCommand::PutTopic(config) | MetadataCommand::MakeTopic(config) => {
-                let name = &config.topic_name;
-                let is_spared = lock(&self.spared).remove(name);
-                if self.topics.get(name).is_none() && !is_spared && !system_topic::is_system(name.as_str()) {
-                    // What was still committed while a topic of that name was being deleted.
-                    self.offsets.remove_topic(name);
-                    self.orders.remove_topic(name);
-                    self.history.remove_topic(name);
-                }
+                self.clear_if_new(&config.topic_name);
                 self.topics.put(config.clone(), now_ms);
+            }
+            MetadataCommand::PutMappedTopic(topic) => {
+                self.clear_if_new(&topic.config.topic_name);
+                self.topics.put_mapped(topic, now_ms);
             }
             MetadataCommand::DeleteTopic(topic) => {
                 self.topics.remove(topic, now_ms);
@@ -312,6 +313,16 @@ impl Metadata {
                 self.features.refound(incarnation);
                 self.settings.clear_placement();
             }
+        }
+    }
+
+    /// Removes what was still committed while an earlier topic of this name was being deleted.
+    fn clear_if_new(&self, name: &Topic) {
+        let is_spared = lock(&self.spared).remove(name);
+        if self.topics.get(name).is_none() && !is_spared && !system_topic::is_system(name.as_str()) {
+            self.offsets.remove_topic(name);
+            self.orders.remove_topic(name);
+            self.history.remove_topic(name);
         }
     }
 

@@ -1,13 +1,15 @@
-//! The topics of a broker.
+//! The topics of a broker, and the mappings of the static ones.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, RwLock, RwLockReadGuard};
 
 use quorate_base::env::{lock, read_lock, write_lock};
 use quorate_base::model::limits::Usage;
 use quorate_base::model::{DataVersion, Topic, TopicConfig};
-use quorate_protocol::remoting::body::TopicConfigSerializeWrapper;
+use quorate_protocol::remoting::body::{TopicConfigSerializeWrapper, TopicQueueMappingDetail, TopicTable};
+use serde::{Deserialize, Serialize};
 
+use super::command::{MappedTopic, MetadataCommand};
 use super::dirty::Dirty;
 use super::shared_map::SharedMap;
 
@@ -24,13 +26,36 @@ pub struct Topics {
     /// Locked after `table`.
     recent: Mutex<Recent>,
     dirty: Dirty,
+    mappings_dirty: Dirty,
 }
 
 /// All topics at one moment. A clone takes constant time and is not affected by later changes.
 #[derive(Debug, Clone)]
 pub(super) struct Table {
     topics: SharedMap<Topic, Arc<TopicConfig>>,
+    mappings: SharedMap<Topic, Mapping>,
     version: DataVersion,
+}
+
+#[derive(Debug, Clone)]
+struct Mapping {
+    detail: Arc<TopicQueueMappingDetail>,
+    /// Such a mapping is only kept for a return to Apache RocketMQ.
+    is_remapped: bool,
+}
+
+impl From<TopicQueueMappingDetail> for Mapping {
+    fn from(detail: TopicQueueMappingDetail) -> Self {
+        Self { is_remapped: detail.is_remapped(), detail: Arc::new(detail) }
+    }
+}
+
+/// topicQueueMapping.json.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(super) struct SavedMappings {
+    data_version: DataVersion,
+    topic_queue_mapping_info_map: BTreeMap<Topic, TopicQueueMappingDetail>,
 }
 
 /// The latest changes of the table.
@@ -38,7 +63,8 @@ pub(super) struct Table {
 struct Recent {
     /// Number of changes since the process started.
     revision: u64,
-    /// The topics that the latest changes created, updated or deleted, oldest first. Replacing the table clears it.
+    /// The topics that the latest changes created, updated or deleted, oldest first. Replacing the table or changing a mapping
+    /// clears it.
     changed: VecDeque<Topic>,
 }
 
@@ -68,11 +94,20 @@ impl Table {
                 (name, Arc::new(config.with_simple_queues()))
             })
             .collect();
-        Self { topics, version: saved.data_version }
+        Self { topics, mappings: SharedMap::default(), version: saved.data_version }
+    }
+
+    pub(super) fn with_mappings(&self) -> TopicTable {
+        let TopicConfigSerializeWrapper { data_version, topic_config_table } = self.saved();
+        TopicTable { data_version, topic_config_table, topic_queue_mapping_detail_map: self.details() }
+    }
+
+    fn details(&self) -> BTreeMap<Topic, TopicQueueMappingDetail> {
+        self.mappings.iter().map(|(name, mapping)| (name.clone(), (*mapping.detail).clone())).collect()
     }
 
     /// Returns the table in the form of topics.json.
-    pub(super) fn saved(&self) -> TopicConfigSerializeWrapper {
+    fn saved(&self) -> TopicConfigSerializeWrapper {
         let topics = self.topics.iter().map(|(name, config)| (name.clone(), TopicConfig::clone(config)));
         TopicConfigSerializeWrapper { data_version: self.version, topic_config_table: topics.collect() }
     }
@@ -89,13 +124,32 @@ impl Topics {
             table: RwLock::new(Table::new(saved)),
             recent: Mutex::default(),
             dirty,
+            mappings_dirty: Dirty::default(),
+        }
+    }
+
+    /// Adds the mappings of the topics that exist, or whose configuration was `lost`.
+    pub(super) fn load_mappings(&self, saved: SavedMappings, lost: &BTreeSet<Topic>) {
+        let mut table = write_lock(&self.table);
+        for (name, detail) in saved.topic_queue_mapping_info_map {
+            if table.topics.get(&name).is_some() || lost.contains(&name) {
+                table.mappings.insert(name, detail.into());
+            } else {
+                self.mappings_dirty.mark();
+            }
         }
     }
 
     /// Replaces all topics.
-    pub(super) fn replace(&self, saved: TopicConfigSerializeWrapper) {
-        let new = Table::new(saved);
+    pub(super) fn replace(&self, saved: TopicTable) {
+        let TopicTable { data_version, topic_config_table, topic_queue_mapping_detail_map: details } = saved;
+        let mut new = Table::new(TopicConfigSerializeWrapper { data_version, topic_config_table });
+        new.mappings = details.into_iter().map(|(name, detail)| (name, Mapping::from(detail))).collect();
         let mut table = write_lock(&self.table);
+        // A group that has never had a static topic gets no file.
+        if !(table.mappings.is_empty() && new.mappings.is_empty()) {
+            self.mappings_dirty.mark();
+        }
         *table = new;
         self.recent().record_other();
         self.dirty.mark();
@@ -121,6 +175,44 @@ impl Topics {
         self.view().saved()
     }
 
+    /// Like [`Topics::snapshot`], with all mappings.
+    #[doc(hidden)]
+    pub fn table(&self) -> TopicTable {
+        self.view().with_mappings()
+    }
+
+    /// Returns the mapping of a static topic. One that Apache RocketMQ has remapped is served as an ordinary topic.
+    #[doc(hidden)]
+    pub fn mapping(&self, topic: &Topic) -> Option<Arc<TopicQueueMappingDetail>> {
+        self.read()
+            .mappings
+            .get(topic)
+            .filter(|mapping| !mapping.is_remapped)
+            .map(|mapping| Arc::clone(&mapping.detail))
+    }
+
+    /// Like [`Topics::mapping`], also for a remapped topic.
+    #[doc(hidden)]
+    pub fn stored_mapping(&self, topic: &Topic) -> Option<Arc<TopicQueueMappingDetail>> {
+        self.read().mappings.get(topic).map(|mapping| Arc::clone(&mapping.detail))
+    }
+
+    /// Returns the commands that copy another broker's topics. They delete no topic.
+    #[doc(hidden)]
+    pub fn changes_to(&self, mut theirs: TopicTable) -> Vec<MetadataCommand> {
+        let mut changes = Vec::new();
+        for (name, config) in theirs.topic_config_table {
+            let config = config.with_simple_queues();
+            let mapping = theirs.topic_queue_mapping_detail_map.remove(&name);
+            if self.stored_mapping(&name).as_deref() != mapping.as_ref() {
+                changes.push(MetadataCommand::PutMappedTopic(Box::new(MappedTopic { config, mapping })));
+            } else if self.get(&name).is_none_or(|known| *known != config) {
+                changes.push(MetadataCommand::PutTopic(config));
+            }
+        }
+        changes
+    }
+
     /// Returns the number of topics.
     #[doc(hidden)]
     pub fn count(&self) -> usize {
@@ -136,7 +228,7 @@ impl Topics {
 
     /// Returns the topics that were created or updated after `revision`, and still exist.
     ///
-    /// Returns `None` if the table was replaced, or if there were too many changes.
+    /// Returns `None` if the table was replaced, if a mapping changed, or if there were too many changes.
     #[doc(hidden)]
     pub fn put_since(&self, revision: u64) -> Option<Vec<Arc<TopicConfig>>> {
         let (table, recent) = (self.read(), self.recent());
@@ -158,8 +250,25 @@ impl Topics {
         self.dirty.mark();
     }
 
+    pub(super) fn put_mapped(&self, MappedTopic { config, mapping }: &MappedTopic, now_ms: i64) {
+        let (mut table, name) = (write_lock(&self.table), &config.topic_name);
+        self.recent().record_other();
+        match mapping {
+            Some(detail) => table.mappings.insert(name.clone(), detail.clone().into()),
+            None => drop(table.mappings.remove(name)),
+        }
+        table.topics.insert(name.clone(), Arc::new(config.clone().with_simple_queues()));
+        table.version.advance(now_ms, 0);
+        self.mappings_dirty.mark();
+        self.dirty.mark();
+    }
+
     pub(super) fn remove(&self, topic: &Topic, now_ms: i64) {
         let mut table = write_lock(&self.table);
+        if table.mappings.remove(topic).is_some() {
+            self.recent().record_other();
+            self.mappings_dirty.mark();
+        }
         if table.topics.remove(topic).is_some() {
             self.recent().record(topic.clone());
             table.version.advance(now_ms, 0);
@@ -169,6 +278,15 @@ impl Topics {
 
     pub(super) fn dirty(&self) -> &Dirty {
         &self.dirty
+    }
+
+    pub(super) fn mappings_dirty(&self) -> &Dirty {
+        &self.mappings_dirty
+    }
+
+    pub(super) fn saved_mappings(&self) -> SavedMappings {
+        let table = self.view();
+        SavedMappings { data_version: table.version, topic_queue_mapping_info_map: table.details() }
     }
 
     fn recent(&self) -> MutexGuard<'_, Recent> {
@@ -214,7 +332,7 @@ mod tests {
         assert_eq!(since(deleted), None);
 
         let before = topics.revision();
-        topics.replace(topics.snapshot());
+        topics.replace(topics.table());
         assert_eq!(since(before), None);
     }
 }

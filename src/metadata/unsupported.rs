@@ -1,6 +1,6 @@
 //! Finds what a store from Apache RocketMQ relies on and Quorate does not implement.
 //!
-//! Source of the files: RocketMQ `TopicQueueMappingManager`, `DefaultMetadataStore`.
+//! Source of the file: RocketMQ `DefaultMetadataStore`.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -13,52 +13,22 @@ use quorate_protocol::remoting::json;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
+use super::files::MAPPINGS;
 use super::topics::Topics;
 
-const STATIC_TOPICS_FILE: &str = "topicQueueMapping.json";
 const TIER_FILE: &str = "tieredStoreMetadata.json";
 const NAMES_MAX: usize = 20;
 
-/// The tables by topic in both files.
+/// The part of [`TIER_FILE`] that names topics.
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 struct Tables {
-    topic_queue_mapping_info_map: BTreeMap<String, IgnoredAny>,
     topic_metadata_table: BTreeMap<String, IgnoredAny>,
 }
 
 pub(super) fn find(topics: &Topics, has_tier: bool, folder: &Path, disk: &Disk) -> Vec<UnsupportedFeature> {
-    let mut found = Vec::new();
-    for (name, feature, consequence, remedy) in [
-        (
-            STATIC_TOPICS_FILE,
-            "static topics are not supported",
-            "clients get physical instead of logical queues, so queue IDs and offsets change, keys move to other \
-             queues, and consumers can miss or repeat messages",
-            "Stop their producers and let their consumers finish on Apache RocketMQ",
-        ),
-        (
-            TIER_FILE,
-            "the tiered storage of Apache RocketMQ is not supported",
-            "messages that exist only in the tier are unreachable, and consumers skip them",
-            "Let their consumers read the tiered messages on Apache RocketMQ",
-        ),
-    ] {
-        let path = folder.join(name);
-        let (subject, is_listed) = match listed_topics(&path, disk) {
-            Ok(mut names) => {
-                names.retain(|name| topics.get(&Topic::new(name)).is_some());
-                let Some(subject) = describe(&names) else { continue };
-                (subject, true)
-            }
-            Err(reason) => (format!("the topics in {name}, which is unreadable ({reason})"), false),
-        };
-        found.push(UnsupportedFeature {
-            problem: format!("{feature}: for {subject}, {consequence}"),
-            remedy: format!("{remedy}. Then remove {} to serve them as ordinary topics.", path.display()),
-            prevents_conversion: is_listed && name == STATIC_TOPICS_FILE,
-        });
-    }
+    let mut found: Vec<_> =
+        remapped(topics, folder).into_iter().chain(tiered(topics, folder, disk)).collect();
     let mut by_attribute: BTreeMap<_, Vec<String>> = BTreeMap::new();
     for config in topics.all() {
         for ignored in ignored_attributes(&config, has_tier) {
@@ -74,6 +44,45 @@ pub(super) fn find(topics: &Topics, has_tier: bool, folder: &Path, disk: &Disk) 
         Some(UnsupportedFeature { problem, remedy: remedy.into(), prevents_conversion: false })
     }));
     found
+}
+
+fn remapped(topics: &Topics, folder: &Path) -> Option<UnsupportedFeature> {
+    Some(UnsupportedFeature {
+        problem: format!(
+            "remapped static topics are not supported: for {}, clients get physical instead of logical queues, so queue \
+             IDs and offsets change, keys move to other queues, and consumers can miss or repeat messages",
+            describe(&topics.table().remapped())?
+        ),
+        remedy: format!(
+            "Stop their producers and let their consumers finish on Apache RocketMQ. Then delete them, or remove their \
+             entries from {} to serve them as ordinary topics.",
+            folder.join(MAPPINGS).display()
+        ),
+        prevents_conversion: true,
+    })
+}
+
+fn tiered(topics: &Topics, folder: &Path, disk: &Disk) -> Option<UnsupportedFeature> {
+    let path = folder.join(TIER_FILE);
+    let subject = match listed_topics(&path, disk) {
+        Ok(mut names) => {
+            names.retain(|name| topics.get(&Topic::new(name)).is_some());
+            describe(&names)?
+        }
+        Err(reason) => format!("the topics in {TIER_FILE}, which is unreadable ({reason})"),
+    };
+    Some(UnsupportedFeature {
+        problem: format!(
+            "the tiered storage of Apache RocketMQ is not supported: for {subject}, messages that exist only in the tier \
+             are unreachable, and consumers skip them"
+        ),
+        remedy: format!(
+            "Let their consumers read the tiered messages on Apache RocketMQ. Then remove {} to serve them as ordinary \
+             topics.",
+            path.display()
+        ),
+        prevents_conversion: false,
+    })
 }
 
 /// Returns the attributes of a topic that change its retention in Apache RocketMQ, each with a remedy.
@@ -103,11 +112,7 @@ fn listed_topics(path: &Path, disk: &Disk) -> Result<Vec<String>, String> {
         Err(error) if error.kind() == ErrorKind::NotFound => Tables::default(),
         Err(error) => return Err(error.to_string()),
     };
-    Ok(tables
-        .topic_queue_mapping_info_map
-        .into_keys()
-        .chain(tables.topic_metadata_table.into_keys())
-        .collect())
+    Ok(tables.topic_metadata_table.into_keys().collect())
 }
 
 fn describe(names: &[String]) -> Option<String> {

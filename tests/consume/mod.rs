@@ -9,3 +9,4 @@ pub(crate) mod purge;
 pub(crate) mod recreated;
 mod retries;
 mod starts;
+mod static_topics;

@@ -100,8 +100,10 @@ const OTHER_REQUESTS: &[(&str, &str)] = &[
     (
         "other forms of a modelled request, which share its operation",
         "BATCH_ACK_MESSAGE LITE_PULL_MESSAGE UPDATE_AND_CREATE_SUBSCRIPTIONGROUP_LIST UPDATE_AND_CREATE_TOPIC_LIST \
+         DELETE_SUBSCRIPTION_GROUP_LIST DELETE_TOPIC_IN_BROKER_LIST \
          DELETE_MESSAGE_REQUEST_MODE GetOffset PullMessage QueryOffset UpdateOffset",
     ),
+    ("it only renumbers queues: tests/consume/static_topics.rs", "UPDATE_AND_CREATE_STATIC_TOPIC"),
     (
         "they only read",
         "AUTH_GET_ACL AUTH_GET_USER AUTH_LIST_ACL AUTH_LIST_USER CHECK_CLIENT_CONFIG GET_ALL_CONSUMER_OFFSET \

@@ -190,7 +190,7 @@ async fn a_name_server_keeps_an_update_without_a_file() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn tiered_storage_and_static_topics_are_reported() {
+async fn tiered_storage_and_remapped_topics_are_reported() {
     const PLUG_IN: &str = "messageStorePlugIn=org.apache.rocketmq.tieredstore.TieredMessageStore";
     let mut servers = Processes::start(&[SMALL, PLUG_IN]);
     let (home, address) = (servers.folder.path().to_owned(), servers.broker_addr());
@@ -198,11 +198,11 @@ async fn tiered_storage_and_static_topics_are_reported() {
     expect(&home, &create, 0, &["reserve.time=720 has no effect"]);
     servers.peer().send_texts("Old", &["a"]).await;
     assert!(servers.broker.terminate().success());
-    let mapping = r#"{"topicQueueMappingInfoMap":{"Old":{"hostedQueues":{3:[{"gen":0}]}},"Deleted":{}}}"#;
+    let mapping = r#"{"topicQueueMappingInfoMap":{"Old":{"hostedQueues":{3:[{"gen":1,"logicOffset":10000}]}},"Deleted":{}}}"#;
     write(&home, "store/config/topicQueueMapping.json", mapping);
     write(&home, "store/config/tieredStoreMetadata.json", r#"{"topicMetadataTable":{"Old":{"topicId":1}}}"#);
     let all = [
-        "static topics are not supported: for the topic Old, clients get physical",
+        "remapped static topics are not supported: for the topic Old, clients get physical",
         "the tiered storage of Apache RocketMQ is not supported: for the topic Old, messages that exist only in the tier",
         "the messages of the topic Old are deleted after fileReservedTime",
         "no message is uploaded",
@@ -225,6 +225,6 @@ async fn tiered_storage_and_static_topics_are_reported() {
     })
     .await;
     assert!(servers.broker.terminate().success());
-    Disk::real().remove(&home.join("store/config/topicQueueMapping.json")).unwrap();
+    write(&home, "store/config/topicQueueMapping.json", "{}");
     expect(&home, "mqadmin checkStore --from store", 0, &all[1..3]);
 }

@@ -22,8 +22,8 @@ const COMMANDS: [(&[&str], &str); 16] = [
         "a slave never acts as master, so it keeps no master flush offset; use a Raft group for failover",
     ),
     (
-        &["updateStaticTopic", "remappingStaticTopic"],
-        "static topics (logical queues) are not supported; use updateTopic",
+        &["remappingStaticTopic"],
+        "a logical queue stays in its group; use addPeer and removePeer to move a Raft group with its queues to other hosts",
     ),
     (
         &["exportMetadataInRocksDB", "rocksDBConfigToJson"],

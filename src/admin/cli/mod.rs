@@ -51,6 +51,7 @@ mod running_info;
 mod send;
 mod send_latency;
 mod standby;
+mod static_topic;
 mod stats;
 mod sync;
 mod table;

@@ -12,6 +12,10 @@ use futures_util::future::LocalBoxFuture;
 use crate::client::Session;
 use crate::program::{AccessOptions, Format, Output};
 
+/// The short options of Apache RocketMQ that clap cannot express: the command, the option and its long form.
+const TWO_LETTER_OPTIONS: [(&str, &str, &str); 2] =
+    [("updateStaticTopic", "-qn", "--totalQueueNum"), ("updateStaticTopic", "-fr", "--forceReplace")];
+
 /// The commands under one heading of `mqadmin --help`.
 pub(super) struct Subject {
     pub(super) heading: &'static str,
@@ -58,6 +62,11 @@ pub(super) fn parse(subjects: &'static [Subject], mut args: Vec<OsString>) -> Re
     }
     if args.len() <= named {
         return Err(Stop::Help(overview(subjects)));
+    }
+    for (command, short, long) in TWO_LETTER_OPTIONS {
+        if args[named] == command {
+            args.iter_mut().filter(|arg| **arg == short).for_each(|arg| *arg = long.into());
+        }
     }
     let mut matches = build(subjects).try_get_matches_from(args).map_err(|error| match error.kind() {
         ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => Stop::Help(error.to_string()),

@@ -10,7 +10,7 @@ use super::{
     acl, allocate, backup, broker, claim, cleanup, cluster, cold_data, completion, connection,
     consumer_status, dead_letters, drain, export, group, group_config, ha, health, history, leaders,
     maintenance, message, namesrv, offset, order_conf, print, producer, query_cq, quota, raft, retention,
-    send, send_latency, standby, stats, sync, tier_pins, topic, trace, upgrade, user,
+    send, send_latency, standby, static_topic, stats, sync, tier_pins, topic, trace, upgrade, user,
 };
 use crate::client::Session;
 use crate::program::Output;
@@ -43,6 +43,8 @@ commands! {
         updateTopicList => topic::UpdateTopicList::run,
         /// Update the read and write permissions of a topic
         updateTopicPerm => topic::UpdateTopicPerm::run,
+        /// Create a static topic, or add logical queues to it
+        updateStaticTopic => static_topic::UpdateStaticTopic::run,
         /// Delete a topic from brokers and name servers
         deleteTopic => topic::DeleteTopic::run,
         /// Hide the messages of a topic, or those stored before a time, without erasing them from disk

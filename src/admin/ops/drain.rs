@@ -11,7 +11,7 @@ use serde::Serialize;
 
 use super::broker::{group_state, needs_upgrade};
 use super::catalog::writable_queues;
-use super::{dead_letters, order, topic};
+use super::{dead_letters, order, static_topic, topic};
 use crate::client::{Session, accept, body, some_names};
 
 /// The broker waits for the name servers, or visits every queue.
@@ -54,6 +54,7 @@ pub(crate) async fn start(session: &Session, group: &str, options: Start) -> Res
     let ordered = ordered(&writable, &state);
     if state.drain.is_none() {
         if !options.force {
+            static_topic::check_drainable(session, &brokers).await?;
             check_other_groups(session, group, &writable).await?;
         }
         check_order(&ordered, options.allow_reorder)?;

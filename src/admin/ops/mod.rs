@@ -31,6 +31,7 @@ pub(crate) mod retention;
 pub(crate) mod running_info;
 pub mod send;
 pub(crate) mod standby;
+pub(crate) mod static_topic;
 pub(crate) mod sync;
 pub(crate) mod time;
 pub(crate) mod topic;

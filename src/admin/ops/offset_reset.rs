@@ -247,7 +247,7 @@ impl Reset {
             set_zero_if_not_found: None,
         };
         match session
-            .ask(address, Command::request(RequestCode::QueryConsumerOffset).with_header(&header))
+            .ask(address, Command::request(RequestCode::QueryConsumerOffset).with_header(&header).physical())
             .await
         {
             Ok(response) => Ok(response.header::<OffsetResponseHeader>()?.offset),
@@ -267,7 +267,7 @@ impl Reset {
             commit_offset: offset,
         };
         session
-            .ask(address, Command::request(RequestCode::UpdateConsumerOffset).with_header(&header))
+            .ask(address, Command::request(RequestCode::UpdateConsumerOffset).with_header(&header).physical())
             .await?;
         Ok(())
     }

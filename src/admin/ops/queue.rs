@@ -120,7 +120,7 @@ impl Queue {
     }
 
     async fn offset(&self, session: &Session, request: Command) -> Result<i64> {
-        let (address, response) = session.ask_group(&self.brokers, &request).await?;
+        let (address, response) = session.ask_group(&self.brokers, &request.physical()).await?;
         let header: OffsetResponseHeader =
             response.header().map_err(|error| anyhow!("decode the response from {address}: {error}"))?;
         Ok(header.offset)
@@ -137,7 +137,7 @@ impl Queue {
         let count = BATCH.min(i32::try_from(end.saturating_sub(at)).unwrap_or(BATCH));
         let header =
             PullMessageRequestHeader::at(GROUP, &self.name.topic, self.name.queue_id, at, count, expression);
-        let request = Command::request(RequestCode::PullMessage).with_header(&header);
+        let request = Command::request(RequestCode::PullMessage).with_header(&header).physical();
         let (address, response) = session.call_group(&self.brokers, &request, CALL_TIMEOUT).await?;
         let (code, response) = match response.response_code() {
             Some(

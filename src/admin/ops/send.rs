@@ -66,8 +66,10 @@ impl Outgoing {
             flag: self.flag,
             ..SendMessageHeaderV2::new(&self.group, queue, properties.as_str(), born_timestamp)
         };
-        let request =
-            Command::request(RequestCode::SendMessageV2).with_header(&header).with_body(self.body.clone());
+        let request = Command::request(RequestCode::SendMessageV2)
+            .with_header(&header)
+            .physical()
+            .with_body(self.body.clone());
         let response = session.call(address, request, CALL_TIMEOUT).await?;
         let (status, response) = match response.response_code() {
             Some(ResponseCode::FlushDiskTimeout) => ("FLUSH_DISK_TIMEOUT", response),

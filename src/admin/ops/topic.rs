@@ -4,9 +4,7 @@ use std::collections::BTreeMap;
 
 use anyhow::Result;
 use quorate_base::model::{Group, Topic, TopicConfig, system_topic};
-use quorate_protocol::remoting::body::{
-    BrokerData, GroupList, TopicConfigSerializeWrapper, TopicList, TopicStatsTable,
-};
+use quorate_protocol::remoting::body::{BrokerData, GroupList, TopicList, TopicStatsTable, TopicTable};
 use quorate_protocol::remoting::header::{
     CreateTopicRequestHeader, DRAINING, DeleteTopicFromNamesrvRequestHeader, DeleteTopicRequestHeader,
     GetTopicStatsInfoRequestHeader, QueryTopicConsumeByWhoRequestHeader,
@@ -20,21 +18,25 @@ pub(crate) const MESSAGE_TYPE: &str = "message.type";
 
 /// Returns the configuration of every topic of a broker group, with its attributes.
 pub(crate) async fn configs(session: &Session, brokers: &BrokerData) -> Result<BTreeMap<Topic, TopicConfig>> {
-    let request = Command::request(RequestCode::GetAllTopicConfig);
-    Ok(session.read_group::<TopicConfigSerializeWrapper>(brokers, &request).await?.topic_config_table)
+    Ok(table(session, brokers).await?.topic_config_table)
 }
 
-/// Like [`configs`], without system, retry and dead-letter topics.
+pub(super) async fn table(session: &Session, brokers: &BrokerData) -> Result<TopicTable> {
+    session.read_group(brokers, &Command::request(RequestCode::GetAllTopicConfig)).await
+}
+
+/// Like [`configs`], without system, retry and dead-letter topics. Static topics are omitted too, because they differ between groups.
 pub(crate) async fn user_topics(
     session: &Session,
     brokers: &BrokerData,
 ) -> Result<BTreeMap<Topic, TopicConfig>> {
     let request = Command::request(RequestCode::GetSystemTopicListFromBroker);
     let system: TopicList = session.read_group(brokers, &request).await?;
-    let mut topics = configs(session, brokers).await?;
+    let TopicTable { topic_config_table: mut topics, topic_queue_mapping_detail_map: mappings, .. } =
+        table(session, brokers).await?;
     topics.retain(|topic, _| {
         let is_system = system.topic_list.contains(topic) || system_topic::is_system(topic.as_str());
-        !(is_system || topic.is_retry() || topic.is_dlq())
+        !(is_system || topic.is_retry() || topic.is_dlq() || mappings.contains_key(topic))
     });
     Ok(topics)
 }

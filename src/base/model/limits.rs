@@ -39,6 +39,7 @@ pub const RENEWALS: Limit = Limit::fixed("the number of renewed deliveries", 50_
 pub const SESSION: Limit =
     Limit::fixed("the size of the gRPC client's topics and subscriptions in bytes", 1 << 20);
 pub const TOPIC_CONFIG: Limit = Limit::fixed("the size of the topic configuration in bytes", 4 << 10);
+pub const STATIC_QUEUES: Limit = Limit::fixed("the number of a static topic's queues in one group", 1024);
 pub const GROUP_CONFIG: Limit = Limit::fixed("the size of the group configuration in bytes", 32 << 10);
 pub const RETRY_QUEUES: Limit = Limit::fixed("retryQueueNums", 65_535);
 pub const REQUEST_MODES: Limit = Limit::fixed("the number of message request modes", 500_000);

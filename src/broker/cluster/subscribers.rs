@@ -174,7 +174,7 @@ async fn subscribers(context: &Context, client: &Client, address: &str, topic: &
             queue_id: 0,
             set_zero_if_not_found: Some(false),
         };
-        let request = Command::request(RequestCode::QueryConsumerOffset).with_header(&header);
+        let request = Command::request(RequestCode::QueryConsumerOffset).with_header(&header).physical();
         match client.call(address, request, CALL_TIMEOUT).await.ok()?.response_code()? {
             ResponseCode::Success => found.push(group),
             ResponseCode::QueryNotFound => {}

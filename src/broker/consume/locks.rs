@@ -111,13 +111,15 @@ pub(crate) fn lock(
     }))
 }
 
-/// Returns whether this broker has the queue. A topic that has shrunk keeps those with messages.
+/// Returns whether this broker has the physical or logical queue. A topic that has shrunk keeps those with messages.
 fn exists(context: &Context, queue: &MessageQueue) -> bool {
     let (Ok(topic), Ok(id)) = (context.topic(&queue.topic), u32::try_from(queue.queue_id)) else {
         return false;
     };
     id < topic.read_queue_nums.max(topic.write_queue_nums)
         || context.store().queues().get(&queue.topic, QueueId(id)).is_some()
+        || (context.metadata.topics().mapping(&queue.topic))
+            .is_some_and(|mapping| mapping.physical(queue.queue_id).is_some())
 }
 
 fn check_lengths(group: &Group, client_id: &str, queues: &[MessageQueue]) -> Result<(), Exceeded> {

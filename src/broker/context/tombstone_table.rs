@@ -9,7 +9,7 @@ use quorate_base::message::{Message, Record, encode_record, key, patch_record};
 use quorate_base::model::{Group, PhysicalOffset, QueueId, QueueOffset, Topic, system_topic};
 use quorate_metadata::history::{ForkRecord, KeptForks};
 use quorate_store::RestorePoint;
-use tokio::sync::{RwLock, RwLockReadGuard};
+use tokio::sync::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 /// The property that names a deleted light queue. Such a record forks the queue, but voids nothing.
 pub(super) const LIGHT_QUEUE: &str = "QUORATE_LIGHT_QUEUE";
@@ -240,6 +240,11 @@ impl Deletions {
     /// Waits for the deletion in progress. The guard must be held while a topic is created.
     pub(crate) async fn creating(&self) -> RwLockReadGuard<'_, ()> {
         self.gate.read().await
+    }
+
+    /// Like [`Self::creating`], and also excludes other creations and updates.
+    pub(crate) async fn exclusive(&self) -> RwLockWriteGuard<'_, ()> {
+        self.gate.write().await
     }
 
     /// Waits for the deletion in progress. The guard must be held from the check that a record is not void until its copy is

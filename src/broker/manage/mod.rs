@@ -26,6 +26,7 @@ pub(crate) mod raft;
 pub(crate) mod retention;
 pub(crate) mod runtime_info;
 pub(crate) mod settings;
+pub(crate) mod static_topics;
 pub(crate) mod stopped;
 pub(crate) mod system_topics;
 pub(crate) mod topic_summaries;

@@ -206,7 +206,7 @@ async fn notify_remaining(
         queues = remaining.len(),
         "sending the reset offsets to consumers that read from other replicas"
     );
-    let body = reset_body(admin, topic, remaining);
+    let body = notification(admin, topic, &remaining);
     for member in consumers.members.values().filter(|m| m.version >= version::V3_0_7_SNAPSHOT) {
         member.channel.reset_offset(header, &body, member.language);
     }
@@ -243,11 +243,11 @@ async fn on_clients(
     if is_skip(&header) {
         void_retries::skip(&admin.context, group, topic).await?;
     }
-    let body = reset_body(admin, topic, targets);
+    let body = notification(admin, topic, &targets);
     for member in consumers.members.values() {
         member.channel.reset_offset(&header, &body, language);
     }
-    Ok(body)
+    Ok(reset_body(admin, topic, targets))
 }
 
 /// Validates an explicit target offset.
@@ -282,6 +282,19 @@ fn reset_body(admin: &Admin, topic: &Topic, offsets: Vec<(QueueId, QueueOffset)>
         |id| MessageQueue { broker_name: broker_name.clone(), queue_id: number(id), topic: topic.clone() };
     let offset_table = offsets.into_iter().map(|(id, offset)| (queue(id), signed(offset))).collect();
     ResetOffsetBody { offset_table }
+}
+
+/// Like [`reset_body`], for consumers, which know the queues of a static topic by their logical names.
+fn notification(admin: &Admin, topic: &Topic, offsets: &[(QueueId, QueueOffset)]) -> ResetOffsetBody {
+    let mut body = reset_body(admin, topic, offsets.to_vec());
+    if let Some(mapping) = admin.context.metadata.topics().mapping(topic) {
+        body.offset_table.extend(
+            (offsets.iter()).filter_map(|(id, offset)| {
+                Some((mapping.client_queue(mapping.logical(*id)?), signed(*offset)))
+            }),
+        );
+    }
+    body
 }
 
 /// Commits the results of [`put`], so that no offset that a follower has buffered until now overwrites them.

@@ -10,7 +10,7 @@ use quorate_base::info;
 use quorate_base::model::{FeatureLevel, Group, Perm, Topic, TopicConfig, limits, system_topic};
 use quorate_config::BrokerConfig;
 use quorate_metadata::MetadataCommand;
-use quorate_protocol::remoting::body::{TopicConfigAndMappingSerializeWrapper, TopicList};
+use quorate_protocol::remoting::body::{TopicList, TopicQueueMappingDetail, TopicTable};
 use quorate_protocol::remoting::header::CreateTopicRequestHeader;
 
 use super::admin::Admin;
@@ -24,7 +24,7 @@ use crate::error::Error;
 use crate::outcome::Outcome;
 
 /// The maximum number of queues per topic. Apache RocketMQ has no limit, but clients cannot use a larger route.
-const QUEUES_MAX: u32 = 65_535;
+pub(super) const QUEUES_MAX: u32 = 65_535;
 
 /// System topics of unsupported features. Their names are still reserved.
 const FURTHER_SYSTEM_TOPICS: [&str; 3] =
@@ -49,7 +49,11 @@ pub(crate) fn config_of(header: CreateTopicRequestHeader) -> Result<TopicConfig,
 /// in the list does not prevent changes to the others.
 pub(crate) async fn update(admin: Arc<Admin>, caller: Caller, wanted: Vec<TopicConfig>) -> Result<(), Error> {
     let context = &admin.context;
-    let wanted = wanted.into_iter().map(|config| check(context, config)).collect::<Result<Vec<_>, _>>()?;
+    let checked = |config: TopicConfig| {
+        let mapping = context.metadata.topics().mapping(&config.topic_name);
+        check(context, config, mapping.as_deref())
+    };
+    let wanted = wanted.into_iter().map(checked).collect::<Result<Vec<_>, _>>()?;
     let new = wanted.iter().filter(|config| context.metadata.topics().get(&config.topic_name).is_none());
     let new: Vec<Topic> = new.map(|config| config.topic_name.clone()).collect();
     new.iter().try_for_each(|topic| context.check_may_create(topic))?;
@@ -125,15 +129,12 @@ pub(crate) fn delete(admin: Arc<Admin>, caller: Caller, topics: Vec<Topic>) -> R
 }
 
 /// Returns a page of the topic table and the total number of topics.
-pub(crate) fn list(context: &Context, page: &Page) -> (TopicConfigAndMappingSerializeWrapper, usize) {
-    let table = context.metadata.topics().snapshot();
+pub(crate) fn list(context: &Context, page: &Page) -> (TopicTable, usize) {
+    let mut table = context.metadata.topics().table();
     let total = table.topic_config_table.len();
-    let body = TopicConfigAndMappingSerializeWrapper {
-        data_version: table.data_version,
-        topic_config_table: page.of(table.topic_config_table, table.data_version),
-        ..TopicConfigAndMappingSerializeWrapper::default()
-    };
-    (body, total)
+    let topics = page.of(table.topic_config_table, table.data_version);
+    table.topic_queue_mapping_detail_map.retain(|topic, _| topics.contains_key(topic));
+    (TopicTable { topic_config_table: topics, ..table }, total)
 }
 
 pub(crate) fn list_system(context: &Context) -> TopicList {
@@ -165,16 +166,22 @@ pub(crate) fn is_system(config: &BrokerConfig, topic: &Topic) -> bool {
 }
 
 /// Validates a topic configuration and returns it with its attribute changes applied.
-fn check(context: &Context, wanted: TopicConfig) -> Result<TopicConfig, Error> {
+pub(super) fn check(
+    context: &Context,
+    wanted: TopicConfig,
+    mapping: Option<&TopicQueueMappingDetail>,
+) -> Result<TopicConfig, Error> {
     let config = context.config();
     wanted.topic_name.check()?;
     check_not_system(&config, &wanted.topic_name)?;
+    let (least, reason) = mapping
+        .map_or((1, ""), |mapping| (mapping.queues_needed(), ", to include the queues of this static topic"));
     for (name, number) in
         [("readQueueNums", wanted.read_queue_nums), ("writeQueueNums", wanted.write_queue_nums)]
     {
-        if !(1..=QUEUES_MAX).contains(&number) {
+        if !(least..=QUEUES_MAX).contains(&number) {
             return Err(Error::InvalidParameter(format!(
-                "{name}[{number}] must be between 1 and {QUEUES_MAX}"
+                "{name}[{number}] must be between {least} and {QUEUES_MAX}{reason}"
             )));
         }
     }

@@ -67,18 +67,23 @@ pub(super) fn choose_queue(
 ) -> Result<QueueId, Error> {
     let queues = topic.read_queue_nums.max(topic.write_queue_nums);
     match u32::try_from(header.queue_id) {
-        Ok(id) if id < queues => Ok(readable(topic, id)),
+        Ok(id) if id < queues => readable(context, topic, id),
         Ok(id) => Err(Error::InvalidParameter(format!(
             "request queueId[{id}] is illegal, topic[{}] has {} read queues and {} write queues",
             topic.topic_name, topic.read_queue_nums, topic.write_queue_nums
         ))),
-        Err(_) => Ok(readable(topic, context.random.below(topic.write_queue_nums))),
+        Err(_) => readable(context, topic, context.random.below(topic.write_queue_nums)),
     }
 }
 
-/// Replaces a queue that no consumer reads, which exists if `writeQueueNums` exceeds `readQueueNums`.
-fn readable(topic: &TopicConfig, id: u32) -> QueueId {
-    QueueId(id.checked_rem(topic.read_queue_nums).unwrap_or(id))
+/// Replaces a queue that no consumer reads, which exists if `writeQueueNums` exceeds `readQueueNums`, or if a static topic has more
+/// physical than logical queues.
+pub(super) fn readable(context: &Context, topic: &TopicConfig, id: u32) -> Result<QueueId, Error> {
+    let id = QueueId(id.checked_rem(topic.read_queue_nums).unwrap_or(id));
+    let mapping = context.metadata.topics().mapping(&topic.topic_name);
+    let Some(mapping) = mapping.filter(|mapping| mapping.logical(id).is_none()) else { return Ok(id) };
+    let mapped = mapping.queues().nth(id.0 as usize % mapping.hosted_queues.len().max(1));
+    mapped.map(|(_, id)| id).ok_or_else(|| Error::NotHosted(topic.topic_name.clone(), id.0.cast_signed()))
 }
 
 /// Returns the queue for a normal message with a priority, whatever the topic's type. Removes the priority from other

@@ -81,8 +81,9 @@ pub(crate) async fn send(
     } else {
         let mut properties = properties;
         let unique_key = set_broker_properties(context, &config, is_dead, &mut properties);
-        target.queue_id =
-            routing::queue_of_priority(&topic, message_type, &mut properties).unwrap_or(target.queue_id);
+        if let Some(id) = routing::queue_of_priority(&topic, message_type, &mut properties) {
+            target.queue_id = routing::readable(context, &topic, id.0)?;
+        }
         let queue_id = target.queue_id;
         let (draft, recall_handle) =
             single(deferred, transactions, &encoder, &config, &mut target, body, properties)?;

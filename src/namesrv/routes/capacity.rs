@@ -57,7 +57,13 @@ impl RouteTable {
                 return Err(Refused::Limit(exceeded));
             }
             table.topic_config_table.retain(|_, config| self.has_route(&config.topic_name, &broker_name));
-            table.topic_queue_mapping_info_map.retain(|topic, info| self.mapping_growth(topic, info) == 0);
+            table.topic_queue_mapping_info_map.retain(|topic, info| {
+                let known = self.static_topics.get(topic).and_then(|mappings| mappings.get(&broker_name));
+                if let Some(known) = known.filter(|known| weight(known) < weight(info)) {
+                    info.clone_from(known);
+                }
+                known.is_some()
+            });
             mapped = 0;
         }
         let registered = self.register(registration)?;

@@ -6,7 +6,9 @@ use quorate_base::env::KnownBad;
 use quorate_base::model::limits::Exceeded;
 use quorate_base::model::{Perm, Topic, TopicConfig};
 use quorate_base::{debug, info, warn};
-use quorate_protocol::remoting::body::{BrokerData, QueueData, TopicConfigAndMappingSerializeWrapper};
+use quorate_protocol::remoting::body::{
+    BrokerData, QueueData, TopicConfigAndMappingSerializeWrapper, TopicQueueMappingInfo,
+};
 
 use super::{Life, MASTER_ID, MasterTerm, Member, MinIdChange, RouteTable, SILENCE_MS};
 
@@ -187,12 +189,23 @@ impl RouteTable {
             let queues = self.topics.get(&config.topic_name);
             if changed || !queues.is_some_and(|queues| queues.contains_key(broker_name)) {
                 self.take_topic(broker_name, config, read_only);
+                let topic = &config.topic_name;
+                self.set_mapping(topic, broker_name, table.topic_queue_mapping_info_map.get(topic));
             }
         }
-        if changed {
-            for (topic, mapping) in &table.topic_queue_mapping_info_map {
-                let Some(name) = &mapping.bname else { continue };
-                self.static_topics.entry(topic.clone()).or_default().insert(name.clone(), mapping.clone());
+    }
+
+    /// A static topic can be deleted and recreated as an ordinary one, so a registration without a mapping removes it.
+    fn set_mapping(&mut self, topic: &Topic, broker_name: &str, mapping: Option<&TopicQueueMappingInfo>) {
+        if let Some(mapping) = mapping.filter(|mapping| mapping.bname.as_deref() == Some(broker_name)) {
+            self.static_topics
+                .entry(topic.clone())
+                .or_default()
+                .insert(broker_name.to_owned(), mapping.clone());
+        } else if let Some(mappings) = self.static_topics.get_mut(topic) {
+            mappings.remove(broker_name);
+            if mappings.is_empty() {
+                self.static_topics.remove(topic);
             }
         }
     }

@@ -252,6 +252,18 @@ impl Command {
         self
     }
 
+    /// Marks the request's queue ID as physical. Otherwise it is logical if the topic is static.
+    #[doc(hidden)]
+    pub fn physical(self) -> Self {
+        self.with_field("lo", "false")
+    }
+
+    /// See [`Command::physical`].
+    #[doc(hidden)]
+    pub fn is_physical(&self) -> bool {
+        self.ext_fields.get("lo").is_some() && !self.ext_fields.is_true("lo")
+    }
+
     /// Reads the header's fields as a struct. Unknown fields are ignored; a value which is not of its field's type
     /// and a required field that is absent are errors.
     pub fn header<H: DeserializeOwned>(&self) -> Result<H, HeaderError> {

@@ -175,6 +175,9 @@ impl<'a> ArchivedTopic<'a> {
                 {
                     self.config = Some(config);
                 }
+                MetadataCommand::PutMappedTopic(mapped) if mapped.config.topic_name == self.topic => {
+                    self.config = Some(mapped.config);
+                }
                 MetadataCommand::DeleteTopic(topic) if topic == self.topic => {
                     // The broker repeats a deletion if sends have raced with it.
                     if self.config.is_some() {

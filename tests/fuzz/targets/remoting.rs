@@ -10,6 +10,9 @@ use quorate::model::{DataVersion, SubscriptionGroupConfig, TopicConfig};
 use quorate::remoting::body::*;
 use quorate::remoting::header::*;
 use quorate::remoting::{Command, RequestCode, frame, json, version};
+use quorate_protocol::remoting::body::{
+    DeleteSubscriptionGroupListRequestBody, TopicQueueMappingDetail, TopicTable,
+};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -128,7 +131,7 @@ pub(super) fn body(data: &[u8]) {
         ResetOffsetBodyForC, SetMessageRequestModeRequestBody, SubscriptionData,
         SubscriptionGroupList, SubscriptionGroupWrapper, TopicConfigAndMappingSerializeWrapper,
         TopicConfigSerializeWrapper, TopicList, TopicOffset, TopicQueueMappingInfo, TopicRouteData,
-        TopicStatsTable,
+        TopicStatsTable, DeleteSubscriptionGroupListRequestBody, TopicQueueMappingDetail, TopicTable,
     );
 }
 

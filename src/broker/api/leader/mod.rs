@@ -163,7 +163,7 @@ impl Origin<'_> {
     ) -> Result<O::Output, Error> {
         let (context, code) = (&self.broker.context, operation.code());
         let mut request =
-            access::on_behalf_of(operation.encode(Command::request(code)), self.user().as_deref());
+            access::on_behalf_of(operation.encode(Command::request(code)).physical(), self.user().as_deref());
         let mut effect = match table::served_by(code) {
             Some(ServedBy::Leader(effect)) => effect,
             Some(ServedBy::AnyReplica) => Effect::Repeatable,

@@ -10,6 +10,7 @@ use quorate_protocol::remoting::{Command, RequestCode};
 use tokio::sync::watch;
 
 use super::request::Request;
+use super::static_topics::QueueIds;
 use crate::cluster::forward::forwarded_in;
 use crate::consume::numbers::{queue_id, signed};
 use crate::consume::offsets::commits::{Arrival, Found, Key, Stamp, Waiting};
@@ -40,27 +41,29 @@ fn with_found(commit: Command, found: Found) -> Command {
 }
 
 /// Returns `None` for another request, and for an invalid commit, which the operation rejects.
-fn as_commit(command: &Command) -> Option<(Key, i64)> {
+fn as_commit(broker: &Broker, command: &Command) -> Option<(Key, i64)> {
     command.request_code().filter(|code| *code == RequestCode::UpdateConsumerOffset)?;
     let header: UpdateConsumerOffsetRequestHeader = command.header().ok()?;
-    Some(((header.consumer_group, header.topic, queue_id(header.queue_id).ok()?), header.commit_offset))
+    let id = QueueIds::of(&broker.context, command, &header.topic).physical(header.queue_id).ok()?;
+    Some(((header.consumer_group, header.topic, queue_id(id).ok()?), header.commit_offset))
 }
 
 /// Also returns whether a consumer asks for its start.
-fn as_query(command: &Command) -> Option<(Key, bool)> {
+fn as_query(broker: &Broker, command: &Command) -> Option<(Key, bool)> {
     command.request_code().filter(|code| *code == RequestCode::QueryConsumerOffset)?;
     let header: QueryConsumerOffsetRequestHeader = command.header().ok()?;
     let is_consumer = header.set_zero_if_not_found != Some(false);
-    Some(((header.consumer_group, header.topic, queue_id(header.queue_id).ok()?), is_consumer))
+    let id = QueueIds::of(&broker.context, command, &header.topic).physical(header.queue_id).ok()?;
+    Some(((header.consumer_group, header.topic, queue_id(id).ok()?), is_consumer))
 }
 
 /// Updates the connection's cursor. Returns the response to a commit of a stale offset.
 pub(super) fn intercept(request: Request<'_>) -> Option<Command> {
     let cursors = &request.broker.offsets.cursors;
-    if let Some((key, true)) = as_query(request.command) {
+    if let Some((key, true)) = as_query(request.broker, request.command) {
         cursors.queried(&request.caller(), key);
     }
-    let (key, offset) = as_commit(request.command)?;
+    let (key, offset) = as_commit(request.broker, request.command)?;
     let offset = QueueOffset(u64::try_from(offset).ok()?);
     let (caller, is_unjudged) = (request.caller(), request.command.ext_fields.get(OF_CONSUMER).is_some());
     let puller = if is_unjudged { Puller::of(&caller) } else { Puller::direct(&caller)? };
@@ -70,7 +73,7 @@ pub(super) fn intercept(request: Request<'_>) -> Option<Command> {
 /// Discards the buffered commits that a commit or a reset replaces. A later flush would overwrite its offset.
 pub(super) fn discard_replaced(broker: &Broker, command: &Command) {
     let commits = &broker.offsets.commits;
-    if let Some((key, _)) = as_commit(command) {
+    if let Some((key, _)) = as_commit(broker, command) {
         commits.discard(&key);
     } else if command.request_code() == Some(RequestCode::InvokeBrokerToResetOffset)
         && let Ok(reset) = command.header::<ResetOffsetRequestHeader>()
@@ -84,7 +87,7 @@ pub(super) fn discard_replaced(broker: &Broker, command: &Command) {
 
 /// Adds the found offset to a commit, unless the forwarding replica has added it.
 pub(super) fn marked(broker: &Broker, command: Command) -> Command {
-    match as_commit(&command) {
+    match as_commit(broker, &command) {
         Some((key, _)) if forwarded_in(&command).is_none() || found(&command).is_none() => {
             with_found(command, broker.offsets.commits.found(broker.context.metadata.offsets(), &key))
         }
@@ -93,11 +96,11 @@ pub(super) fn marked(broker: &Broker, command: Command) -> Command {
 }
 
 pub(super) fn wait_for_leader(broker: &Broker, command: &Command) -> Option<Waiting> {
-    Some(broker.offsets.commits.wait_for_leader(as_commit(command)?.0))
+    Some(broker.offsets.commits.wait_for_leader(as_commit(broker, command)?.0))
 }
 
 pub(super) fn ahead_of(broker: &Broker, command: &Command) -> Option<impl Future<Output = ()> + use<>> {
-    broker.offsets.commits.ahead_of(&as_query(command)?.0)
+    broker.offsets.commits.ahead_of(&as_query(broker, command)?.0)
 }
 
 /// Forwards the commits that pulls carried to this follower, until stopped.
@@ -106,7 +109,7 @@ pub(crate) async fn run(broker: Arc<Broker>, stop: watch::Receiver<bool>) {
     let send = |(consumer_group, topic, queue_id): Key, offset: QueueOffset, (found, stamp): Arrival| async move {
         let (queue_id, commit_offset) = (i32::try_from(queue_id.0).unwrap_or(i32::MAX), signed(offset.0));
         let header = UpdateConsumerOffsetRequestHeader { consumer_group, topic, queue_id, commit_offset };
-        let commit = Command::request(RequestCode::UpdateConsumerOffset).with_header(&header);
+        let commit = Command::request(RequestCode::UpdateConsumerOffset).with_header(&header).physical();
         let commit = commit.with_field(BUFFERED_AT, format!("{}:{}", stamp.term.0, stamp.position.0));
         forward.send(&with_found(commit, found)).await
     };

@@ -3,8 +3,9 @@
 use quorate_base::model::QueueOffset;
 use quorate_protocol::remoting::body::LockBatchResponseBody;
 use quorate_protocol::remoting::header::{
-    GetEarliestMsgStoretimeResponseHeader, GetMaxOffsetRequestHeader, OffsetResponseHeader,
-    PullMessageRequestHeader, SearchOffsetRequestHeader, ZONE_NAME,
+    GetEarliestMsgStoretimeResponseHeader, GetMaxOffsetRequestHeader, GetMinOffsetRequestHeader,
+    OffsetResponseHeader, PullMessageRequestHeader, QueryConsumerOffsetRequestHeader,
+    SearchOffsetRequestHeader, UpdateConsumerOffsetRequestHeader, ZONE_NAME,
 };
 use quorate_protocol::remoting::{Command, Language, ResponseCode};
 
@@ -17,13 +18,25 @@ use crate::consume::offsets::queue;
 use crate::consume::pull::response::PullResult;
 use crate::consume::pull::verdict::PullStatus;
 use crate::consume::{assignment, locks};
+use crate::error::Error;
 
 pub(super) async fn pull(request: Request<'_>) -> Response {
     let misses_close = request.command.language == Language::Go;
-    let header: PullMessageRequestHeader = request.header()?;
+    let mut header: PullMessageRequestHeader = request.header()?;
+    header.queue_id = pulled_queue(request, &header)?;
     request.broker.pop.note_pull(&header.consumer_group, &header.topic);
     let zone = request.command.ext_fields.get(ZONE_NAME);
     request.broker.pulls.pull(&request.caller(), header, misses_close, request.reader(), zone).await
+}
+
+/// Returns the physical queue of a pull. A follower may not have applied the topic's mapping yet. It then returns an invalid ID, for
+/// which the pull is redirected to the leader.
+fn pulled_queue(request: Request<'_>, header: &PullMessageRequestHeader) -> Result<i32, Error> {
+    let physical = || request.queue_ids(&header.topic).physical(header.queue_id);
+    if request.context().leads() {
+        return physical();
+    }
+    Ok(request.context().topic(&header.topic).and_then(|_| physical()).unwrap_or(-1))
 }
 
 impl From<PullStatus> for ResponseCode {
@@ -61,24 +74,27 @@ pub(super) fn get_all_message_request_mode(request: Request<'_>) -> Response {
 }
 
 pub(super) fn query_consumer_offset(request: Request<'_>) -> Response {
-    let (offsets, header) = (&request.broker.offsets, request.header()?);
+    let mut header: QueryConsumerOffsetRequestHeader = request.header()?;
+    header.queue_id = request.queue_ids(&header.topic).physical(header.queue_id)?;
+    let offsets = &request.broker.offsets;
     let is_consumer = request.command.ext_fields.get(OF_CONSUMER).is_some();
     Ok(if is_consumer { offsets.query_as(header, true) } else { offsets.query(header) }?.map(offset))
 }
 
 pub(super) async fn update_consumer_offset(request: Request<'_>) -> Response {
+    let mut header: UpdateConsumerOffsetRequestHeader = request.header()?;
+    header.queue_id = request.queue_ids(&header.topic).physical(header.queue_id)?;
     let (caller, found) = (request.caller(), commits::found(request.command));
     let stamp = commits::stamp(request.command);
-    Ok(request.broker.offsets.commit(&caller, request.header()?, found, stamp).await?.map(|commit| {
-        match commit {
-            Commit::Accepted => success(()),
-            Commit::IgnoredAfterReset => success(()).with_remark("Offset has been previously reset"),
-        }
+    Ok(request.broker.offsets.commit(&caller, header, found, stamp).await?.map(|commit| match commit {
+        Commit::Accepted => success(()),
+        Commit::IgnoredAfterReset => success(()).with_remark("Offset has been previously reset"),
     }))
 }
 
 pub(super) fn search_offset_by_timestamp(request: Request<'_>) -> Response {
-    let header: SearchOffsetRequestHeader = request.header()?;
+    let mut header: SearchOffsetRequestHeader = request.header()?;
+    header.queue_id = request.queue_ids(&header.topic).physical(header.queue_id)?;
     let issued =
         request.broker.offsets.cursors.issuing(&request.caller(), &header.topic, queue_id(header.queue_id)?);
     let found = queue::search(request.context(), header)?;
@@ -86,18 +102,23 @@ pub(super) fn search_offset_by_timestamp(request: Request<'_>) -> Response {
 }
 
 pub(super) fn get_max_offset(request: Request<'_>) -> Response {
-    let header: GetMaxOffsetRequestHeader = request.header()?;
+    let mut header: GetMaxOffsetRequestHeader = request.header()?;
+    header.queue_id = request.queue_ids(&header.topic).physical(header.queue_id)?;
     let issued =
         request.broker.offsets.cursors.issuing(&request.caller(), &header.topic, queue_id(header.queue_id)?);
     now(offset(queue::max(request.context(), &header).inspect(|max| issued(*max))?))
 }
 
 pub(super) fn get_min_offset(request: Request<'_>) -> Response {
-    now(offset(queue::min(request.context(), &request.header()?)?))
+    let mut header: GetMinOffsetRequestHeader = request.header()?;
+    header.queue_id = request.queue_ids(&header.topic).physical(header.queue_id)?;
+    now(offset(queue::min(request.context(), &header)?))
 }
 
 pub(super) fn get_earliest_msg_storetime(request: Request<'_>) -> Response {
-    later(queue::earliest_store_time(request.context(), request.header()?)?, |time| {
+    let mut wanted: GetMinOffsetRequestHeader = request.header()?;
+    wanted.queue_id = request.queue_ids(&wanted.topic).physical(wanted.queue_id)?;
+    later(queue::earliest_store_time(request.context(), wanted)?, |time| {
         header(GetEarliestMsgStoretimeResponseHeader { timestamp: time.unwrap_or(-1) })
     })
 }

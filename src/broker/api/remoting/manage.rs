@@ -1,15 +1,17 @@
 //! Topics, groups, offset resets, settings, cleanup and Raft membership.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quorate_base::model::TopicConfig;
+use quorate_base::model::{Topic, TopicConfig};
 use quorate_protocol::remoting;
 use quorate_protocol::remoting::body::{
-    CreateTopicListRequestBody, REDELIVERIES, SubscriptionGroupList, TopicList,
+    CreateTopicListRequestBody, REDELIVERIES, SubscriptionGroupList, TopicConfigAndMappingSerializeWrapper,
+    TopicList, TopicQueueMappingDetail,
 };
 use quorate_protocol::remoting::header::idempotence::IDEMPOTENT_SENDS;
 use quorate_protocol::remoting::header::{
-    DeleteSubscriptionGroupRequestHeader, DeleteTopicRequestHeader, GRPC_PORT,
+    CreateTopicRequestHeader, DeleteSubscriptionGroupRequestHeader, DeleteTopicRequestHeader, GRPC_PORT,
     GetAllSubscriptionGroupRequestHeader, GetAllSubscriptionGroupResponseHeader,
     GetAllTopicConfigRequestHeader, GetAllTopicConfigResponseHeader, GetBrokerConfigResponseHeader,
     GetSubscriptionGroupConfigRequestHeader, GetTopicConfigRequestHeader, QueryTopicsByConsumerRequestHeader,
@@ -17,6 +19,7 @@ use quorate_protocol::remoting::header::{
     RaftFinalizeUpgradeRequestHeader, RaftPeerRequestHeader, RaftReadLogResponseHeader,
     RaftSetPreferredLeadersRequestHeader, RaftTransferLeaderRequestHeader, STAND_IN,
 };
+use serde::Serialize;
 
 use super::request::{self, Request, Response, body_text, json, later, now, success};
 use super::stand_in;
@@ -26,7 +29,8 @@ use crate::cluster::ownership;
 use crate::context::attributes;
 use crate::manage::paging::Page;
 use crate::manage::{
-    backup, cleanup, cold_data, groups, offset_reset, raft, retention, settings, topic_summaries, topics,
+    backup, cleanup, cold_data, groups, offset_reset, raft, retention, settings, static_topics,
+    topic_summaries, topics,
 };
 
 pub(super) fn update_topic(request: Request<'_>) -> Response {
@@ -53,6 +57,13 @@ fn update_topics(request: Request<'_>, configs: Vec<TopicConfig>) -> Response {
     })
 }
 
+pub(super) fn update_static_topic(request: Request<'_>) -> Response {
+    let header: CreateTopicRequestHeader = request.header()?;
+    let (context, force) = (Arc::clone(request.context()), header.force);
+    let (config, mapping) = (topics::config_of(header)?, request.command.json()?);
+    later(static_topics::update(context, request.caller(), config, mapping, force), success)
+}
+
 pub(super) fn delete_topic(request: Request<'_>) -> Response {
     let DeleteTopicRequestHeader { topic } = request.header()?;
     Ok(topics::delete(request.admin(), request.caller(), vec![topic])?.map(success))
@@ -64,14 +75,44 @@ pub(super) fn delete_topic_list(request: Request<'_>) -> Response {
 }
 
 pub(super) fn get_topic_config(request: Request<'_>) -> Response {
+    #[derive(Serialize)]
+    #[serde(rename_all = "camelCase")]
+    struct Mapped<'a> {
+        #[serde(flatten)]
+        config: &'a TopicConfig,
+        mapping_detail: TopicQueueMappingDetail,
+    }
     let GetTopicConfigRequestHeader { topic, .. } = request.header()?;
-    now(json(&*request.context().topic(&topic)?))
+    let context = request.context();
+    let config = context.topic(&topic)?;
+    now(
+        match context.metadata.topics().mapping(&topic).filter(|_| request.command.ext_fields.is_true("lo")) {
+            Some(mapping) => {
+                json(Mapped { config: &config, mapping_detail: mapping.named(&context.config().broker_name) })
+            }
+            None => json(&*config),
+        },
+    )
 }
 
 pub(super) fn get_all_topic_config(request: Request<'_>) -> Response {
+    #[derive(Serialize)]
+    #[serde(rename_all = "camelCase")]
+    struct Mapped {
+        #[serde(flatten)]
+        topics: TopicConfigAndMappingSerializeWrapper,
+        topic_queue_mapping_detail_map: BTreeMap<Topic, TopicQueueMappingDetail>,
+    }
     let header: GetAllTopicConfigRequestHeader = request.header()?;
     let page = Page { first: header.topic_seq, max: header.max_topic_num, version: header.data_version };
-    let (body, total) = topics::list(request.context(), &page);
+    let (table, total) = topics::list(request.context(), &page);
+    let topics = TopicConfigAndMappingSerializeWrapper {
+        data_version: table.data_version,
+        mapping_data_version: table.data_version,
+        topic_config_table: table.topic_config_table,
+        topic_queue_mapping_info_map: BTreeMap::new(),
+    };
+    let body = Mapped { topics, topic_queue_mapping_detail_map: table.topic_queue_mapping_detail_map };
     now(json(body).with_header(&GetAllTopicConfigResponseHeader { total_topic_num: total.try_into().ok() }))
 }
 

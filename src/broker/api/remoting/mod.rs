@@ -24,5 +24,6 @@ pub(super) mod response;
 mod retention;
 pub(crate) mod service;
 mod stand_in;
+mod static_topics;
 pub(super) mod table;
 mod users;

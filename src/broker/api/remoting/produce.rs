@@ -19,6 +19,11 @@ pub(super) async fn send(request: Request<'_>) -> Response {
     if let (Some(user), Some(properties)) = (access::user(request.command), &mut message.header.properties) {
         reply_address::bind(&broker.context, user, properties);
     }
+    let ids = request.queue_ids(&message.header.topic);
+    // A negative ID lets the broker choose.
+    if message.header.queue_id >= 0 {
+        message.header.queue_id = ids.physical(message.header.queue_id)?;
+    }
     let commit = send::send(
         &broker.deferred,
         &broker.transactions,
@@ -28,7 +33,10 @@ pub(super) async fn send(request: Request<'_>) -> Response {
         &message,
     )
     .await?;
-    later(commit, encode)
+    later(commit, move |mut result: SendResult| {
+        result.header.queue_id = ids.logical(result.header.queue_id);
+        encode(result)
+    })
 }
 
 pub(super) async fn send_reply(request: Request<'_>) -> Response {

@@ -3,12 +3,14 @@
 use std::sync::Arc;
 
 use futures_util::TryFutureExt;
+use quorate_base::model::Topic;
 use quorate_protocol::remoting::header::idempotence::{REPLAY_MS, SEND_ID};
 use quorate_protocol::remoting::{Command, Connection, ResponseCode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::access;
+use super::static_topics::QueueIds;
 use crate::caller::Caller;
 use crate::clients::idempotence::Attempt;
 use crate::cluster::forward;
@@ -64,6 +66,10 @@ impl<'a> Request<'a> {
             .get(SEND_ID)
             .map(|id| Attempt::parse(access::user(self.command), id, fields.get(REPLAY_MS)))
             .transpose()
+    }
+
+    pub(super) fn queue_ids(self, topic: &Topic) -> QueueIds {
+        QueueIds::of(self.context(), self.command, topic)
     }
 
     pub(super) fn header<H: DeserializeOwned>(self) -> Result<H, Error> {

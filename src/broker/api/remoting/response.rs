@@ -62,6 +62,7 @@ impl Error {
                 ResponseCode::NoPermission
             }
             Self::TopicNotExist(_) => ResponseCode::TopicNotExist,
+            Self::NotHosted(..) => ResponseCode::NotLeaderForQueue,
             Self::GroupNotExist(_) => ResponseCode::SubscriptionGroupNotExist,
             Self::SubscriptionNotExist(_) => ResponseCode::SubscriptionNotExist,
             Self::SubscriptionNotLatest => ResponseCode::SubscriptionNotLatest,

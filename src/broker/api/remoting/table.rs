@@ -129,6 +129,7 @@ requests! {
     UpdateAndCreateTopic => Leader(Change), [OnTopic(CREATE)], manage::update_topic(request);
     UpdateAndCreateTopicList => Leader(Change), [OnEach(names::topic_configs, CREATE)],
         manage::update_topic_list(request);
+    UpdateAndCreateStaticTopic => Leader(Change), [OnTopic(CREATE)], manage::update_static_topic(request);
     DeleteTopicInBroker => Leader(Change), [OnTopic(DELETE)], manage::delete_topic(request);
     DeleteTopicInBrokerList => Leader(Change), [OnEach(names::deleted_topics, DELETE)],
         manage::delete_topic_list(request);

@@ -74,6 +74,10 @@ impl Baseline {
             return None;
         }
         let changed = topics.put_since(self.origin.revision)?;
+        // The request cannot carry a mapping.
+        if changed.iter().any(|topic| topics.mapping(&topic.topic_name).is_some()) {
+            return None;
+        }
         // A small table is registered in full after a deletion too.
         let requests = changed.len().max(usize::from(self.origin.revision != origin.revision));
         (requests * TOPICS_PER_REQUEST < topics.count())

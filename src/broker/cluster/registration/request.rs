@@ -51,7 +51,11 @@ pub(super) fn register(
 
 fn register_as(context: &Context, config: &BrokerConfig, identity: Identity) -> Command {
     let Identity { broker_id, term } = identity;
-    let topics = context.metadata.topics().snapshot();
+    let topics = context.metadata.topics().table();
+    let topic_queue_mapping_info_map = (topics.topic_queue_mapping_detail_map.iter())
+        .filter(|(_, mapping)| !mapping.is_remapped())
+        .map(|(name, mapping)| (name.clone(), mapping.info(&config.broker_name)))
+        .collect();
     let broker_perm = context.route_perm().0;
     let topic_config_table = topics
         .topic_config_table
@@ -70,6 +74,7 @@ fn register_as(context: &Context, config: &BrokerConfig, identity: Identity) -> 
         topic_config_serialize_wrapper: TopicConfigAndMappingSerializeWrapper {
             data_version,
             topic_config_table,
+            topic_queue_mapping_info_map,
             ..TopicConfigAndMappingSerializeWrapper::default()
         },
     };

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use quorate_base::model::{QueueId, Topic, system_topic};
 use quorate_metadata::MetadataCommand;
-use quorate_protocol::remoting::body::TopicConfigSerializeWrapper;
+use quorate_protocol::remoting::body::TopicTable;
 use quorate_protocol::remoting::header::OffsetResponseHeader;
 use quorate_protocol::remoting::{Client, Command, RequestCode};
 use quorate_replication::Slave;
@@ -21,7 +21,7 @@ use crate::context::Context;
 pub(super) async fn follow(
     (context, slave): (&Context, &Slave),
     (client, address): (&Client, &str),
-    theirs: &TopicConfigSerializeWrapper,
+    theirs: &TopicTable,
     changes: &mut Vec<MetadataCommand>,
 ) -> Result<Vec<Topic>, String> {
     let is_ordinary = |topic: &Topic| !topic.is_light() && !system_topic::is_system(topic.as_str());
@@ -69,6 +69,7 @@ async fn has_any_queue(
     let code = RequestCode::GetMaxOffset;
     for queue_id in queues {
         let request = Command::request(code)
+            .physical()
             .with_field("topic", topic.to_string())
             .with_field("queueId", queue_id.to_string());
         let answer = call(client, address, request).await?;

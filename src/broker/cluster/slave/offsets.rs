@@ -95,12 +95,13 @@ impl Consumed {
                     continue;
                 }
                 let code = RequestCode::UpdateConsumerOffset;
-                let update = Command::request(code).with_header(&UpdateConsumerOffsetRequestHeader {
-                    consumer_group: group.clone(),
-                    topic: topic.clone(),
-                    queue_id: i32::try_from(queue_id.0).unwrap_or(i32::MAX),
-                    commit_offset: i64::try_from(offset.0).unwrap_or(i64::MAX),
-                });
+                let update =
+                    Command::request(code).physical().with_header(&UpdateConsumerOffsetRequestHeader {
+                        consumer_group: group.clone(),
+                        topic: topic.clone(),
+                        queue_id: i32::try_from(queue_id.0).unwrap_or(i32::MAX),
+                        commit_offset: i64::try_from(offset.0).unwrap_or(i64::MAX),
+                    });
                 if let Err(reason) = successful(master, code, call(client, master, update).await?) {
                     // The topic or the group may be gone.
                     warn!(

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate_base::model::{DataVersion, PhysicalOffset};
-use quorate_protocol::remoting::body::{KvTable, SubscriptionGroupWrapper, TopicConfigSerializeWrapper};
+use quorate_protocol::remoting::body::{KvTable, SubscriptionGroupWrapper, TopicTable};
 use quorate_protocol::remoting::{Client, Command, RequestCode, ResponseCode, json};
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
@@ -89,7 +89,7 @@ pub(super) trait Table: Default + DeserializeOwned {
     fn append(&mut self, part: Self);
 }
 
-impl Table for TopicConfigSerializeWrapper {
+impl Table for TopicTable {
     const CODE: RequestCode = RequestCode::GetAllTopicConfig;
     const WANTED: [&'static str; 2] = ["topicSeq", "maxTopicNum"];
     const TOTAL: &'static str = "totalTopicNum";
@@ -104,6 +104,7 @@ impl Table for TopicConfigSerializeWrapper {
 
     fn append(&mut self, part: Self) {
         self.topic_config_table.extend(part.topic_config_table);
+        self.topic_queue_mapping_detail_map.extend(part.topic_queue_mapping_detail_map);
     }
 }
 
@@ -193,7 +194,7 @@ mod tests {
         let master = Arc::new(Prepared { answers: Mutex::new(answers.into()), asked: Mutex::default() });
         spawn(server.serve(Arc::clone(&master), pending::<()>()));
         let client = Client::new(ClientConfig::default());
-        let table: TopicConfigSerializeWrapper = ask_in_parts(&client, &address).await.unwrap();
+        let table: TopicTable = ask_in_parts(&client, &address).await.unwrap();
         let asked = master.asked.lock().unwrap();
         let first = asked.iter().map(|request| request.ext_fields.get("topicSeq").unwrap().to_owned());
         (table.topic_config_table.into_keys().map(|topic| topic.to_string()).collect(), first.collect())
@@ -203,9 +204,10 @@ mod tests {
     async fn a_table_comes_in_parts_and_anew_if_it_changes_meanwhile() {
         let part = |version: i64, names: &[&str]| {
             let topics = names.iter().map(|name| TopicConfig::new(Topic::new(name), 1, Perm::READ_WRITE));
-            Command::response(ResponseCode::Success).with_json(&TopicConfigSerializeWrapper {
+            Command::response(ResponseCode::Success).with_json(&TopicTable {
                 data_version: DataVersion { counter: version, ..DataVersion::default() },
                 topic_config_table: topics.map(|topic| (topic.topic_name.clone(), topic)).collect(),
+                ..TopicTable::default()
             })
         };
         let of_three = |version: i64, names: &[&str]| part(version, names).with_field("totalTopicNum", "3");

@@ -6,7 +6,7 @@ use quorate_base::env::spawn_blocking;
 use quorate_base::model::Topic;
 use quorate_base::warn;
 use quorate_metadata::{MetadataCommand, is_readable};
-use quorate_protocol::remoting::body::{RequestModes, SubscriptionGroupWrapper, TopicConfigSerializeWrapper};
+use quorate_protocol::remoting::body::{RequestModes, SubscriptionGroupWrapper, TopicTable};
 use quorate_protocol::remoting::{Client, RequestCode};
 use quorate_replication::Slave;
 
@@ -22,7 +22,7 @@ pub(super) async fn copy(
     address: &str,
     reported_lost: &mut Vec<Topic>,
 ) -> Result<(), String> {
-    let topics: TopicConfigSerializeWrapper = ask_in_parts(client, address).await?;
+    let topics: TopicTable = ask_in_parts(client, address).await?;
     let groups: SubscriptionGroupWrapper = ask_in_parts(client, address).await?;
     // Masters before 5.0 do not support the request.
     let modes = answer(client, address, RequestCode::GetAllMessageRequestMode).await;
@@ -36,7 +36,7 @@ pub(super) async fn copy(
              config/topics.json, recreate them or restore the file from this slave"
         );
     }
-    follow_topics(context, topics, &mut changes);
+    changes.extend(context.metadata.topics().changes_to(topics));
     // A master that has lost its topics may have lost its groups too.
     follow_groups(context, groups, lost.is_empty(), &mut changes);
     if let Some(modes) = modes {
@@ -78,16 +78,6 @@ pub(super) fn change_all(context: &Context, changes: &[MetadataCommand]) -> Resu
         .iter()
         .try_for_each(|change| context.replication.follow(change))
         .map_err(|error| error.to_string())
-}
-
-fn follow_topics(context: &Context, theirs: TopicConfigSerializeWrapper, changes: &mut Vec<MetadataCommand>) {
-    let ours = context.metadata.topics();
-    for (name, config) in theirs.topic_config_table {
-        let config = config.with_simple_queues();
-        if ours.get(&name).is_none_or(|known| *known != config) {
-            changes.push(MetadataCommand::PutTopic(config));
-        }
-    }
 }
 
 fn follow_groups(

@@ -16,6 +16,7 @@ mod raft;
 mod register;
 mod retention;
 mod route;
+mod static_topic;
 mod stats;
 mod topic;
 
@@ -38,6 +39,7 @@ pub use raft::*;
 pub use register::*;
 pub use retention::*;
 pub use route::*;
+pub use static_topic::*;
 pub use stats::*;
 pub use topic::*;
 

@@ -26,7 +26,7 @@ pub struct CreateTopicRequestHeader {
     pub order: bool,
     /// `+key=value,-key`.
     pub attributes: Option<String>,
-    /// Carried; no effect.
+    /// For a static topic: accepts an older epoch or another scope.
     #[serde(default)]
     pub force: bool,
 }
