@@ -15,7 +15,7 @@ from pathlib import Path
 
 from clusters import ROOT, SMALL_JVM, kill
 
-CLIENTS = {"java": "Java 5.5.0", "java49": "Java 4.9.8", "go": "Go 2.1.2", "python": "Python 5.1.2 (gRPC)"}
+CLIENTS = {"java": "Java 5.5.1", "java49": "Java 4.9.8", "go": "Go 2.1.2", "python": "Python 5.1.2 (gRPC)"}
 REMOTING_CLIENTS = ["java", "java49", "go"]
 ROLES = {"ordered": "ordered producer", "transactional": "transactional producer", "push": "push consumer",
          "orderly": "orderly consumer", "pop": "POP consumer", "simple": "simple consumer", "idle": "idle push consumer",
