@@ -99,6 +99,9 @@ pub(crate) struct ClockSteps {
     next_position: AtomicU64,
     /// Timestamp of the last record seen; 1 or less if it is unknown.
     last_ms: AtomicI64,
+    /// The same of the last Raft entry record, and of the last message.
+    entry_ms: AtomicI64,
+    message_ms: AtomicI64,
     unsaved: AtomicBool,
     state: Mutex<State>,
 }
@@ -133,6 +136,8 @@ impl ClockSteps {
             disk,
             next_position: AtomicU64::new(checkpoint.ours.map_or(u64::MAX, |ours| ours.dispatched.0)),
             last_ms: AtomicI64::new(checkpoint.log_timestamp),
+            entry_ms: AtomicI64::new(0),
+            message_ms: AtomicI64::new(0),
             unsaved: AtomicBool::new(false),
             state: Mutex::new(State { steps, jumps: Vec::new() }),
         })
@@ -141,7 +146,16 @@ impl ClockSteps {
     /// Looks at the next dispatched record. Called by one thread at a time.
     pub(crate) fn observe(&self, record: &Record<'_>) {
         let (position, to_ms) = (record.physical_offset.0, record.store_timestamp);
-        let from_ms = self.last_ms.load(Ordering::Relaxed);
+        let mut from_ms = self.last_ms.load(Ordering::Relaxed);
+        if record.topic == system_topic::RAFT_LOG {
+            self.entry_ms.store(to_ms, Ordering::Relaxed);
+        } else {
+            if is_step(self.entry_ms.load(Ordering::Relaxed), to_ms) {
+                // A message that is older than its entry was copied from another log. Only its predecessor there counts.
+                from_ms = self.message_ms.load(Ordering::Relaxed);
+            }
+            self.message_ms.store(to_ms, Ordering::Relaxed);
+        }
         // Dispatch starts again further back after a rebuild or a truncation.
         let follows = from_ms > 1 && position >= self.next_position.load(Ordering::Relaxed);
         if !follows || to_ms.abs_diff(from_ms) > SKEW_MAX_MS.unsigned_abs() / 2 {

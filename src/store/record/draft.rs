@@ -1,8 +1,9 @@
 //! Messages on their way into the log.
 
+use std::net::SocketAddr;
 use std::ops::Range;
 
-use quorate_base::message::{Message, Record, encode_record, move_record, patch_record};
+use quorate_base::message::{Message, Record, encode_record, move_record, patch_record, set_store_host};
 use quorate_base::model::{PhysicalOffset, QueueId, QueueOffset, Topic, system_topic};
 
 use super::send_mark::SendMark;
@@ -172,6 +173,14 @@ impl Draft {
     #[doc(hidden)]
     pub fn mark(&mut self, mark: SendMark) {
         mark.write(&mut self.bytes);
+    }
+
+    /// Replaces the store host of the records whose own has the same IP version.
+    #[doc(hidden)]
+    pub fn set_store_host(&mut self, host: SocketAddr) {
+        for start in &self.starts {
+            set_store_host(&mut self.bytes[*start as usize..], host);
+        }
     }
 
     /// Makes space for so many further bytes of records.

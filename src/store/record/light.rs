@@ -103,7 +103,7 @@ pub(crate) fn prepare(topic: &str, properties: &mut Properties<'_>) -> Vec<Blank
 }
 
 /// Returns the light queues that a stored message stands in, and its offsets in them.
-pub(crate) fn places(record: &Record<'_>) -> Vec<(Topic, QueueOffset)> {
+pub fn places(record: &Record<'_>) -> Vec<(Topic, QueueOffset)> {
     let properties = record.properties();
     if !properties.0.contains(key::INNER_MULTI_QUEUE_OFFSET) {
         return Vec::new();

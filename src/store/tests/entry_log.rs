@@ -975,3 +975,28 @@ fn a_deferred_write_that_fails_fails_the_store_and_its_flush() {
     assert!(is_done.recv().unwrap().is_err());
     assert!(open.store.failure().is_some());
 }
+
+#[test]
+fn copied_messages_between_current_entries_are_found_by_their_own_times() {
+    let fixture = Fixture::new();
+    let open = fixture.open();
+    let time_of = |offset: u64| 1_600_000_000_000 + offset.cast_signed() * 60_000;
+    for offset in 0..4 {
+        let mut bytes = draft("T", "copied").bytes().to_vec();
+        quorate_base::message::patch_record(
+            &mut bytes,
+            QueueOffset(offset),
+            PhysicalOffset(0),
+            time_of(offset),
+        );
+        open.put(2 * offset, 1, &[]);
+        open.put_drafts(2 * offset + 1, 1, &mut [Draft::kept(&Record::decode(&bytes).unwrap(), &bytes)]);
+    }
+    open.put(8, 1, &["new"]);
+    (0..=8).for_each(|index| open.commit(index));
+    assert_eq!(open.store.files.clock_steps.all(), []);
+    for offset in 0..=4 {
+        let found = open.store.offset_by_time(&Topic::new("T"), QueueId(0), time_of(offset), Boundary::Lower);
+        assert_eq!(found.unwrap(), QueueOffset(offset));
+    }
+}

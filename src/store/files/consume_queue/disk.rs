@@ -44,7 +44,9 @@ impl ConsumeQueue {
 
     /// Returns the first offset of `from..to` whose record is at or behind `position`.
     pub(super) fn first_at_or_after(&self, from: u64, to: u64, position: PhysicalOffset) -> Result<u64> {
-        let is_before = |entry: &QueueEntry| entry.is_pre_blank() || entry.position < position;
+        let is_before = |entry: &QueueEntry| {
+            entry.is_pre_blank() || *entry == QueueEntry::DELETED || entry.position < position
+        };
         let in_files = {
             let state = self.lock();
             let in_tail = state.tail.partition_point(is_before) as u64;

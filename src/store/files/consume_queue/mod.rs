@@ -52,6 +52,9 @@ pub struct QueueEntry {
 }
 
 impl QueueEntry {
+    /// Stands for a message that this log never had.
+    const DELETED: Self = Self { position: PhysicalOffset(0), size: 1, tags_code: 0 };
+
     pub(crate) fn to_bytes(self) -> [u8; ENTRY_LEN] {
         let mut bytes = [0; ENTRY_LEN];
         bytes[..8].copy_from_slice(&self.position.0.to_be_bytes());
@@ -438,7 +441,7 @@ impl ConsumeQueue {
 
 /// Returns entries that show how many messages a queue has had, for brokers of both kinds: they lead in front of any log that has lost some.
 pub(crate) fn entries_of_deleted(count: usize) -> Vec<u8> {
-    QueueEntry { position: PhysicalOffset(0), size: 1, tags_code: 0 }.to_bytes().repeat(count)
+    QueueEntry::DELETED.to_bytes().repeat(count)
 }
 
 /// Fills a new file up to the first entry, so that Java's recovery does not take it for empty.
