@@ -11,6 +11,7 @@ use quorate_base::model::{FeatureLevel, Group, QueueId, QueueOffset, Topic};
 use quorate_protocol::remoting::json;
 use serde::{Deserialize, Serialize};
 
+use super::import::ImportChange;
 use super::{ClientChange, ClientInstance, MetadataCommand, TimerClaim};
 
 const VERSION: u8 = 1;
@@ -43,6 +44,7 @@ enum Wire {
     RenewLocks { group: String, client_id: String, connection: u32, fingerprint: u32, queues: Vec<u8> },
     Replayed(u64),
     PutMappedTopic(Vec<u8>),
+    Import(ImportChange),
 }
 
 /// Encodes changes in their order.
@@ -135,6 +137,7 @@ fn to_wire(command: &MetadataCommand) -> Wire {
             },
             ClientChange::Replayed(key) => Wire::Replayed(*key),
         },
+        MetadataCommand::Import(change) => Wire::Import((**change).clone()),
         MetadataCommand::ChangeUser(change) => Wire::ChangeUser(change.encode()),
         MetadataCommand::ChangeQuota(change) => Wire::ChangeQuota(json::to_vec(change)),
         MetadataCommand::ChangeHistory(change) => Wire::ChangeHistory(json::to_vec(change)),
@@ -215,6 +218,7 @@ fn from_wire(wire: Wire) -> Result<MetadataCommand, String> {
             }))
         }
         Wire::Replayed(key) => MetadataCommand::ChangeClients(Box::new(ClientChange::Replayed(key))),
+        Wire::Import(change) => change.into(),
         Wire::ChangeUser(text) => MetadataCommand::ChangeUser(Box::new(UserChange::decode(&text)?)),
         Wire::Refound { incarnation } => MetadataCommand::Refound { incarnation },
         Wire::ChangeHistory(text) => {

@@ -13,6 +13,7 @@ use quorate_base::model::{
 use quorate_protocol::remoting::body::{SetMessageRequestModeRequestBody, TopicQueueMappingDetail};
 use serde::{Deserialize, Serialize};
 
+use super::import::ImportChange;
 use super::settings::{DRAIN, RETENTION};
 use super::{ClientChange, HistoryChange, OrderInfo, TimerClaim};
 
@@ -132,10 +133,18 @@ pub enum MetadataCommand {
         /// The consumer group.
         group: Group,
     },
+    /// Records a step of the copy of a running broker.
+    Import(Box<ImportChange>),
     /// Renews queue locks, or records a replayed send.
     ChangeClients(Box<ClientChange>),
     /// Creates or updates a topic, and replaces its mapping. `PutTopic` keeps the mapping.
     PutMappedTopic(Box<MappedTopic>),
+}
+
+impl From<ImportChange> for MetadataCommand {
+    fn from(change: ImportChange) -> Self {
+        Self::Import(Box::new(change))
+    }
 }
 
 impl MetadataCommand {
@@ -190,6 +199,7 @@ impl MetadataCommand {
             | Self::PutRequestMode(_)
             | Self::PutLocks { .. } => FeatureLevel::V1,
             Self::SetFeatureLevel { level, .. } => FeatureLevel(*level).max(FeatureLevel::V2),
+            Self::Import(_) => FeatureLevel::V4,
             Self::DeleteRequestMode { .. } => FeatureLevel::V4,
             Self::ChangeClients(_) | Self::PutMappedTopic(_) => FeatureLevel::V4,
             Self::ChangeUser(_) => FeatureLevel::V2,

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::dirty::Dirty;
 use super::features::SavedFeatures;
 use super::history::HistoryTable;
+use super::import::SavedImport;
 use super::locks::SavedLocks;
 use super::modes::SavedModes;
 use super::orders::SavedOrders;
@@ -45,6 +46,9 @@ struct SettingsAndMore {
     /// Feature level 4.
     #[serde(skip_serializing_if = "VecDeque::is_empty")]
     replays: VecDeque<u64>,
+    /// Feature level 4.
+    #[serde(skip_serializing_if = "SavedImport::is_empty")]
+    import: SavedImport,
 }
 
 /// All tables as bytes.
@@ -201,6 +205,7 @@ impl Metadata {
             small: SettingsAndMore {
                 config_table: self.settings.snapshot().config_table,
                 features: self.features.snapshot(),
+                import: self.import.snapshot(),
                 ..SettingsAndMore::default()
             },
         }
@@ -223,6 +228,7 @@ impl Metadata {
         self.request_modes.replace(more.message_request_mode);
         self.queue_locks.replace(more.queue_locks);
         self.replays.replace(more.replays);
+        self.import.replace(more.import);
         self.users.replace(more.users);
         self.quotas.replace(more.quotas);
         self.history.replace(more.history);

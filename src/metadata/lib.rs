@@ -13,6 +13,7 @@ mod files;
 mod groups;
 pub mod history;
 mod image;
+pub mod import;
 mod journal;
 mod locks;
 mod modes;

@@ -16,6 +16,7 @@ use super::files::{
     TOPICS, USERS, refuse_rocksdb,
 };
 use super::history::History;
+use super::import::{Import, ImportChange};
 use super::settings::SavedSettings;
 use super::users::StoredUsers;
 use super::{
@@ -38,6 +39,7 @@ pub struct Metadata {
     pub(super) request_modes: RequestModes,
     pub(super) queue_locks: QueueLocks,
     pub(super) replays: Replays,
+    pub(super) import: Import,
     pub(super) users: StoredUsers,
     pub(super) quotas: Quotas,
     pub(super) history: History,
@@ -84,6 +86,7 @@ impl Metadata {
             request_modes: RequestModes::new(modes),
             queue_locks: QueueLocks::default(),
             replays: Replays::default(),
+            import: Import::default(),
             users: StoredUsers::new(users),
             quotas: Quotas::new(quotas),
             history: History::new(files.read(HISTORY)?),
@@ -179,6 +182,12 @@ impl Metadata {
         &self.replays
     }
 
+    /// Returns what a Raft group has copied from the source of a migration.
+    #[doc(hidden)]
+    pub fn import(&self) -> &Import {
+        &self.import
+    }
+
     /// Returns the users of ACL 2.0.
     #[doc(hidden)]
     pub fn users(&self) -> &UserTable {
@@ -259,6 +268,7 @@ impl Metadata {
                 self.offsets.remove_topic(topic);
                 self.orders.remove_topic(topic);
                 self.queue_locks.remove_topic(topic);
+                self.import.remove_topic(topic);
                 self.history.remove_topic(topic);
             }
             MetadataCommand::MakeGroup(config) if self.groups.get(&config.group_name).is_some() => {}
@@ -304,6 +314,12 @@ impl Metadata {
             MetadataCommand::SetFeatureLevel { level, incarnation } => {
                 self.features.raise(*level, incarnation)
             }
+            MetadataCommand::Import(change) => match &**change {
+                ImportChange::ForgetOffsets { topic, queue_id } => {
+                    self.offsets.remove_queue(topic, QueueId(*queue_id))
+                }
+                change => self.import.apply(change),
+            },
             MetadataCommand::ChangeUser(change) => self.users.apply(change),
             MetadataCommand::ChangeQuota(change) => self.quotas.apply(change),
             MetadataCommand::ChangeHistory(change) => {

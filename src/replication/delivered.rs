@@ -1,16 +1,16 @@
-//! Derives the progress of delayed and timer messages from the log when a slave is promoted.
+//! Derives the progress of delayed and timer messages from the log when a slave is promoted or a broker is migrated.
 //!
 //! A slave polls that progress, so its log has later deliveries. Apache RocketMQ even keeps delivering during its shutdown, when it
 //! no longer responds. The progress advances over each pending message whose copy is in its destination queue, and stops at the first
 //! one without. A message that cannot be recognized is therefore delivered again, and never skipped.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::{BuildHasher, RandomState};
 
 use quorate_base::message::{Record, key};
 use quorate_base::model::{PhysicalOffset, QueueId, QueueOffset, Topic, system_topic};
 use quorate_base::{info, warn};
-use quorate_metadata::{Metadata, MetadataCommand, TimerClaim};
+use quorate_metadata::{Metadata, MetadataCommand, TimerClaim, TimerProgress};
 use quorate_store::{Boundary, Error, ReadLimits, Store};
 
 const READ: ReadLimits = ReadLimits::same(512, 4 << 20);
@@ -32,54 +32,96 @@ pub(crate) fn at_promotion(metadata: &Metadata, store: &Store) {
 
 /// Returns the number of messages that the progress has passed.
 fn advance(metadata: &Metadata, store: &Store) -> Result<usize, Error> {
-    let (schedule, now_ms) = (Topic::new(system_topic::SCHEDULE), store.clock().now_ms());
-    let (mut search, mut levels) = (Search::default(), Vec::new());
-    for id in store.queues().ids(&schedule) {
-        let Some(queue) = store.queues().get(&schedule, id) else { continue };
-        let (level, mut due) = (id.0.saturating_add(1), Vec::new());
-        visit(store, (&schedule, id), metadata.delay().get(level), |record| {
-            // In this topic, the tag code is the delivery time.
-            let due_ms = queue.entry(record.queue_offset).ok().flatten().map(|entry| entry.tags_code);
-            let due_ms = due_ms.filter(|due_ms| *due_ms <= now_ms + EARLY_MS);
-            due.extend(due_ms.map(|due_ms| search.add(record, due_ms)));
-            due_ms.is_some()
-        })?;
-        levels.push((level, due));
-    }
-    let (progress, mut timers) = (metadata.timers().progress(), Vec::new());
-    let scanned =
-        visit(store, (&Topic::new(system_topic::TIMER), QueueId(0)), progress.first_pending, |record| {
-            let [due_ms, recalled] = record.properties().get_all([key::TIMER_OUT_MS, key::TIMER_DEL_UNIQKEY]);
-            match (due_ms.and_then(|due_ms| due_ms.parse::<i64>().ok()), recalled) {
-                (Some(due_ms), Some(recalled)) => search.add_recall(record, recalled, due_ms),
-                (Some(due_ms), None)
-                    if due_ms <= now_ms + EARLY_MS && !progress.is_done(due_ms, record.queue_offset) =>
-                {
-                    timers.push(search.add(record, due_ms));
-                }
-                _ => {}
-            }
-            true
-        })?;
-    timers.sort_unstable_by_key(|timer| (timer.due_ms, timer.offset));
-    search.find_copies(store)?;
-
-    let mut count = 0;
-    let mut last_done = |due: &[Due]| {
-        let done = due.iter().take_while(|due| search.is_done(due)).count();
-        count += done;
-        due[..done].last().copied()
-    };
-    for (level, due) in levels {
-        if let Some(last) = last_done(&due) {
-            metadata.apply(&MetadataCommand::CommitDelay { level, offset: last.offset.plus(1) }, now_ms);
-        }
-    }
-    if let Some(Due { due_ms, offset, .. }) = last_done(&timers) {
-        let (claim, first_pending) = (TimerClaim { due_ms, offset, scanned }, progress.first_pending);
-        metadata.apply(&MetadataCommand::CommitTimers { claim, first_pending }, now_ms);
-    }
+    let (changes, count) = Deliveries::default().find(metadata, store)?;
+    changes.iter().for_each(|change| metadata.apply(change, store.clock().now_ms()));
     Ok(count)
+}
+
+/// Finds deliveries in a growing log, without reading all timer messages each time.
+#[derive(Debug, Default)]
+pub struct Deliveries {
+    scanned: QueueOffset,
+    /// The due time and the offset of the pending timer records below `scanned`.
+    pending: BTreeSet<(i64, QueueOffset)>,
+}
+
+impl Deliveries {
+    /// Returns the changes that advance the progress, and the number of messages that they pass. Blocks on the disk.
+    pub fn find(
+        &mut self,
+        metadata: &Metadata,
+        store: &Store,
+    ) -> Result<(Vec<MetadataCommand>, usize), Error> {
+        let (schedule, now_ms) = (Topic::new(system_topic::SCHEDULE), store.clock().now_ms());
+        let (mut search, mut levels) = (Search::default(), Vec::new());
+        for id in store.queues().ids(&schedule) {
+            let Some(queue) = store.queues().get(&schedule, id) else { continue };
+            let (level, mut due) = (id.0.saturating_add(1), Vec::new());
+            visit(store, (&schedule, id), metadata.delay().get(level), |record| {
+                // In this topic, the tag code is the delivery time.
+                let due_ms = queue.entry(record.queue_offset).ok().flatten().map(|entry| entry.tags_code);
+                let due_ms = due_ms.filter(|due_ms| *due_ms <= now_ms + EARLY_MS);
+                due.extend(due_ms.map(|due_ms| search.add(record, due_ms)));
+                due_ms.is_some()
+            })?;
+            levels.push((level, due));
+        }
+        let progress = metadata.timers().progress();
+        let timers = self.due_timers(store, &progress, now_ms + EARLY_MS, &mut search)?;
+        search.find_copies(store)?;
+
+        let (mut changes, mut count) = (Vec::new(), 0);
+        let mut last_done = |due: &[Due]| {
+            let done = due.iter().take_while(|due| search.is_done(due)).count();
+            count += done;
+            due[..done].last().copied()
+        };
+        for (level, due) in levels {
+            if let Some(last) = last_done(&due) {
+                changes.push(MetadataCommand::CommitDelay { level, offset: last.offset.plus(1) });
+            }
+        }
+        if let Some(Due { due_ms, offset, .. }) = last_done(&timers) {
+            let claim = TimerClaim { due_ms, offset, scanned: self.scanned };
+            changes.push(MetadataCommand::CommitTimers { claim, first_pending: progress.first_pending });
+        }
+        Ok((changes, count))
+    }
+
+    /// Returns the pending timer messages up to a time, in the order of delivery.
+    fn due_timers(
+        &mut self,
+        store: &Store,
+        progress: &TimerProgress,
+        until_ms: i64,
+        search: &mut Search,
+    ) -> Result<Vec<Due>, Error> {
+        let topic = Topic::new(system_topic::TIMER);
+        self.scanned =
+            visit(store, (&topic, QueueId(0)), self.scanned.max(progress.first_pending), |record| {
+                let due_ms =
+                    record.properties().get(key::TIMER_OUT_MS).and_then(|text| text.parse::<i64>().ok());
+                let due_ms = due_ms.filter(|due_ms| !progress.is_done(*due_ms, record.queue_offset));
+                self.pending.extend(due_ms.map(|due_ms| (due_ms, record.queue_offset)));
+                true
+            })?;
+        let due: Vec<_> =
+            self.pending.iter().copied().take_while(|(due_ms, _)| *due_ms <= until_ms).collect();
+        let mut timers = Vec::new();
+        for (due_ms, offset) in due {
+            if offset < progress.first_pending || progress.is_done(due_ms, offset) {
+                self.pending.remove(&(due_ms, offset));
+                continue;
+            }
+            let read = store.read_copies(&topic, QueueId(0), offset, ReadLimits::same(1, 1))?;
+            let Some(Ok(record)) = read.records.first().map(|bytes| Record::decode(bytes)) else { continue };
+            match record.properties().get(key::TIMER_DEL_UNIQKEY) {
+                Some(recalled) => search.add_recall(&record, recalled, due_ms),
+                None => timers.push(search.add(&record, due_ms)),
+            }
+        }
+        Ok(timers)
+    }
 }
 
 /// A message that is due, and pending according to the saved progress.

@@ -31,6 +31,7 @@ pub mod fuzz {
     pub use super::raft::fuzz::{commands, entry, file, message};
 }
 
+pub use delivered::Deliveries;
 pub use error::Error;
 pub(crate) use fitness::Unfit;
 pub use fitness::{Probed, UnfitCause};

@@ -16,11 +16,12 @@ use openraft::storage::{EntryResponder, RaftLogStorage as _, RaftStateMachine};
 use openraft::{OptionalSend, RaftLogReader as _, RaftSnapshotBuilder};
 use quorate_base::env::{Clock, Threads, UnderWay, aside, lacks_room, lock};
 use quorate_base::metrics::Histogram;
-use quorate_base::model::{LogIndex, PhysicalOffset, QueueOffset, Topic};
+use quorate_base::model::{LogIndex, PhysicalOffset, QueueId, QueueOffset, Topic};
 use quorate_base::{error, info, warn};
+use quorate_metadata::import::ImportChange;
 use quorate_metadata::{Metadata, MetadataCommand, MetadataImage};
 use quorate_store::{
-    Check, Committer, ConsumeQueue, EntryHead, EntryLog, Shortage, Store, StoredEntry, decode_head,
+    Check, Committer, ConsumeQueue, EntryHead, EntryLog, QueueSeed, Shortage, Store, StoredEntry, decode_head,
 };
 use tokio::sync::{oneshot, watch};
 
@@ -388,6 +389,7 @@ impl Machine {
             let _no_image = lock(&self.shared.applying);
             for command in &commands {
                 self.shared.metadata.apply(command, head.store_timestamp);
+                self.seed(command, *position);
             }
             let mut applied = self.shared.lock();
             applied.last = Some(entry.log_id);
@@ -414,6 +416,17 @@ impl Machine {
             self.shared.congestion.committed(latency);
         }
         Ok(())
+    }
+
+    /// Sets the next offset of an imported queue. After a restart, its topic may already have been deleted by a later entry.
+    fn seed(&self, command: &MetadataCommand, position: PhysicalOffset) {
+        if let MetadataCommand::Import(change) = command
+            && let ImportChange::Seed { topic, queue_id, offset } = &**change
+            && !self.shared.lock().forgotten.iter().any(|(deleted, at)| deleted == topic && *at > position)
+        {
+            let (queue_id, offset) = (QueueId(*queue_id), QueueOffset(*offset));
+            self.committer.seed_queues(&[QueueSeed { topic: topic.clone(), queue_id, offset }]);
+        }
     }
 
     /// Adds an entry's records to the queues and the index.

@@ -5,7 +5,7 @@ use std::io;
 use quorate_base::env::{Clock, Disk, Random};
 use quorate_base::model::{LogIndex, PhysicalOffset};
 use quorate_metadata::{Metadata, MetadataImage};
-use quorate_store::{EntryOptions, Listener, OpenedEntries, Store, StoreConfig};
+use quorate_store::{EntryOptions, Listener, OpenedEntries, QueueSeed, Store, StoreConfig};
 
 use super::codec::StateImage;
 use super::files::{Files, ReplicaFile};
@@ -87,15 +87,16 @@ pub(crate) fn open(
     // A snapshot that is being installed knows all deletions before it, also those that the old log still has.
     let begin = restart_at.unwrap_or(min);
     let forgotten = image.as_ref().map(|image| image.forgotten_since(begin)).unwrap_or_default();
+    let imported = metadata.import().seeds().into_iter();
+    let imported = imported.map(|(topic, queue_id, offset)| QueueSeed { topic, queue_id, offset });
     let options = EntryOptions {
         sync,
         committed: PhysicalOffset(image.as_ref().map_or(0, |image| image.position)),
         // Without syncs a power failure takes committed entries from all replicas: none could vote.
         committed_index: committed.map(|id| LogIndex(id.index())).filter(|_| install.is_none() && sync),
         // A topic that was deleted since begins at 0 again.
-        queues: floor
-            .iter()
-            .flat_map(StateImage::seeds)
+        queues: imported
+            .chain(floor.iter().flat_map(StateImage::seeds))
             .filter(|seed| forgotten.iter().all(|(topic, _)| *topic != seed.topic))
             .collect(),
         before: floor.as_ref().and_then(StateImage::last_entry),
