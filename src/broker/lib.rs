@@ -11,6 +11,7 @@ mod context;
 mod deferred;
 mod error;
 mod history;
+mod import;
 mod manage;
 mod outcome;
 mod produce;

@@ -46,7 +46,7 @@ const LAYERS: &[(&str, &[&str])] = &[
         "broker",
         &[
             "error", "outcome", "caller", "throttle", "context", "stats", "cluster", "clients", "deferred",
-            "consume", "produce", "history", "manage", "state", "api", "server",
+            "consume", "produce", "history", "import", "manage", "state", "api", "server",
         ],
     ),
     (

@@ -91,9 +91,10 @@ pub(crate) fn consume_directly(
     }
     let id = header.msg_id.unwrap_or_default();
     let invalid = || Error::InvalidParameter(format!("msgId[{id}] is not an offset message ID"));
-    let position = OffsetMessageId::parse(&id).ok_or_else(invalid)?.offset;
+    let id = OffsetMessageId::parse(&id).ok_or_else(invalid)?;
     let context = Arc::clone(context);
     Ok(async move {
+        let position = context.resolve_id(id).await?;
         let record = context.message_at(position).await?;
         let record =
             record.ok_or_else(|| Error::System(format!("can not find message by the offset, {position}")))?;

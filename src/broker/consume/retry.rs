@@ -17,7 +17,7 @@ use crate::clients::registry::Clients;
 use crate::consume::pop::{normal_topic, retry_topics};
 use crate::context::limits::ensure_client_topic;
 use crate::context::requester::RecordPermission;
-use crate::context::{Context, tombstones};
+use crate::context::{Context, old_positions, tombstones};
 use crate::deferred::delay;
 use crate::deferred::redelivery::Redelivery;
 use crate::deferred::state::Deferred;
@@ -83,6 +83,10 @@ async fn store(
     };
     let missing = || Error::System(format!("look message by offset failed, {}", header.offset));
     let position = PhysicalOffset(u64::try_from(header.offset).map_err(|_| missing())?);
+    let is_meant = |record: &Record<'_>| {
+        header.origin_msg_id.as_deref().is_none_or(|id| old_positions::fits_id(record, position, id))
+    };
+    let position = context.resolve_position(position, is_meant).await?;
     let bytes = context.copy_consumed(position).await?.ok_or_else(missing)?;
     let record = Record::decode(&bytes).map_err(|error| Error::System(error.to_string()))?;
     permission.check(context, &record)?;

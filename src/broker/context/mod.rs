@@ -14,6 +14,7 @@ pub(crate) mod history_change;
 pub(crate) mod kept_forks;
 pub(crate) mod limits;
 pub(crate) mod lite_topics;
+pub(crate) mod old_positions;
 mod ownership;
 pub(crate) mod polls;
 pub(crate) mod queues;

@@ -5,12 +5,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_base::message::{Record, key};
 use quorate_base::model::PhysicalOffset;
-use quorate_protocol::remoting::header::{QueryMessageRequestHeader, QueryMessageResponseHeader};
+use quorate_protocol::remoting::header::{
+    QueryMessageRequestHeader, QueryMessageResponseHeader, ViewMessageRequestHeader,
+};
 use quorate_remote::tier::KeyQuery;
 use quorate_store::IndexQuery;
 
 use super::admin::Admin;
-use crate::context::requester::RecordPermission;
+use crate::context::requester::{RecordPermission, topic_of};
 use crate::context::{Context, blocking};
 use crate::error::Error;
 
@@ -111,10 +113,14 @@ fn has_key(record: &Record<'_>, header: &QueryMessageRequestHeader, by_tag: bool
 pub(crate) async fn by_offset(
     admin: Arc<Admin>,
     permission: RecordPermission,
-    offset: i64,
+    ViewMessageRequestHeader { topic, offset }: ViewMessageRequestHeader,
 ) -> Result<Bytes, Error> {
     let missing = || Error::System(format!("can not find message by the offset, {offset}"));
     let position = PhysicalOffset(u64::try_from(offset).map_err(|_| missing())?);
+    let is_meant = |record: &Record<'_>| {
+        topic.as_ref().is_none_or(|topic| [record.topic, topic_of(record)].contains(&topic.as_str()))
+    };
+    let position = admin.context.resolve_position(position, is_meant).await?;
     let record = admin.context.message_at(position).await?.ok_or_else(missing)?;
     permission.check_encoded(&admin.context, &record)?;
     Ok(record)

@@ -249,6 +249,7 @@ codes! {
         ReleaseLog = 30089 "RELEASE_LOG",
         DeleteMessageRequestMode = 30090 "DELETE_MESSAGE_REQUEST_MODE",
         GetFloatingAddresses = 30095 "GET_FLOATING_ADDRESSES",
+        ReadCommitLog = 30110 "READ_COMMIT_LOG",
         PopMessage = 200050 "POP_MESSAGE",
         AckMessage = 200051 "ACK_MESSAGE",
         PeekMessage = 200052 "PEEK_MESSAGE",

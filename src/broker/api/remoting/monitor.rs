@@ -19,7 +19,7 @@ use crate::cluster::{follower_reads, new_connections};
 use crate::context::requester::RecordPermission;
 use crate::error::Error;
 use crate::manage::{
-    connections, diagnostics, ha_status, lag, lag_ages, pull_positions, query, runtime_info,
+    backup, connections, diagnostics, ha_status, lag, lag_ages, pull_positions, query, runtime_info,
 };
 
 pub(super) fn query_message(request: Request<'_>) -> Response {
@@ -36,8 +36,16 @@ pub(super) fn query_message(request: Request<'_>) -> Response {
 }
 
 pub(super) fn view_message_by_id(request: Request<'_>, permission: RecordPermission) -> Response {
+    later(query::by_offset(request.admin(), permission, request.header()?), |record| {
+        success(()).with_body(record)
+    })
+}
+
+pub(super) fn read_commit_log(request: Request<'_>) -> Response {
     let ViewMessageRequestHeader { offset, .. } = request.header()?;
-    later(query::by_offset(request.admin(), permission, offset), |record| success(()).with_body(record))
+    later(backup::read_raw(request.context().replication.clone(), offset), |bytes| {
+        success(()).with_body(bytes)
+    })
 }
 
 pub(super) fn get_topic_stats_info(request: Request<'_>) -> Response {

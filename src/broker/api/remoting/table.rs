@@ -138,6 +138,7 @@ requests! {
     GetSystemTopicListFromBroker => AnyReplica, [OnCluster(GET)], manage::get_system_topics(request);
     PurgeTopic => Leader(Change), [OnTopic(DELETE)], history::purge_topic(request);
     GetTopicSizes => AnyReplica, [OnCluster(GET)], history::get_topic_sizes(request);
+    ReadCommitLog => AnyReplica, [Super], monitor::read_commit_log(request);
     GetTopicStarts => AnyReplica, [UnlessListedSlave, OnCluster(GET)], history::get_topic_starts(request);
     GetRedelivered => Leader(Repeatable), [OnTopic(SUB_OR_GET)], history::get_redelivered(request);
     PinTier => AnyReplica, [Super], history::pin_tier(request);

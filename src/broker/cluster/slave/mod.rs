@@ -5,12 +5,12 @@ mod drain;
 pub(crate) mod hold;
 mod master;
 pub(crate) mod offsets;
-mod progress;
-mod quotas;
-mod requests;
+pub(crate) mod progress;
+pub(crate) mod quotas;
+pub(crate) mod requests;
 mod starts;
 mod sync;
-mod tables;
+pub(crate) mod tables;
 pub(crate) mod users;
 
 pub(crate) use master::{Master, find, value_of};

@@ -4,6 +4,8 @@
 //! lacks would count as consumed or delivered. As in Apache RocketMQ, offsets that the master lacks are kept, because it
 //! may have lost that file.
 
+use std::collections::BTreeMap;
+
 use quorate_base::model::{PhysicalOffset, QueueOffset};
 use quorate_metadata::{MetadataCommand, TimerClaim, offset_table};
 use quorate_protocol::remoting::body::{ConsumerOffsetSerializeWrapper, DelayOffsetSerializeWrapper};
@@ -38,16 +40,20 @@ pub(super) async fn fetch(client: &Client, address: &str) -> Result<Progress, St
 
 pub(super) async fn apply(context: &Context, consumed: &Consumed, progress: Progress) -> Result<(), String> {
     let Progress { offsets, delay, timers, .. } = progress;
-    let levels = delay.offset_table.into_iter().filter_map(|(level, offset)| {
-        Some((u32::try_from(level).ok()?, QueueOffset(u64::try_from(offset).ok()?)))
-    });
     let mut offsets = offset_table(offsets);
     consumed.leave_out(&mut offsets);
-    context.replication.follow_progress(offsets, levels.collect());
+    context.replication.follow_progress(offsets, by_level(delay));
     consumed.taken_over();
     if let Some((claim, first_pending)) = timers {
         let first_pending = first_pending.unwrap_or(context.metadata.timers().progress().first_pending);
         change_all(context, &[MetadataCommand::CommitTimers { claim, first_pending }])?;
     }
     save(context).await
+}
+
+pub(crate) fn by_level(delay: DelayOffsetSerializeWrapper) -> BTreeMap<u32, QueueOffset> {
+    let levels = delay.offset_table.into_iter().filter_map(|(level, offset)| {
+        Some((u32::try_from(level).ok()?, QueueOffset(u64::try_from(offset).ok()?)))
+    });
+    levels.collect()
 }

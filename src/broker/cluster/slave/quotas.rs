@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use quorate_base::model::quota::QuotaChange;
+use quorate_base::model::quota::{Quota, QuotaChange};
 use quorate_metadata::MetadataCommand;
 use quorate_protocol::remoting::body::QuotaList;
 use quorate_protocol::remoting::{Client, RequestCode};
@@ -14,7 +14,10 @@ use crate::context::Context;
 /// Replaces this slave's quotas with the master's.
 pub(super) async fn copy(context: &Context, client: &Client, address: &str) -> Result<(), String> {
     let list: Option<QuotaList> = ask_if_supported(client, address, RequestCode::GetQuotas).await?;
-    let theirs = list.map(|list| list.quotas).unwrap_or_default();
+    tables::change_all(context, &changes_to(context, list.map(|list| list.quotas).unwrap_or_default()))
+}
+
+pub(crate) fn changes_to(context: &Context, theirs: Vec<Quota>) -> Vec<MetadataCommand> {
     let ours = context.metadata.quotas().view();
     let kept: BTreeSet<_> = theirs.iter().map(|quota| (quota.kind, quota.name.clone())).collect();
     let deleted =
@@ -23,6 +26,5 @@ pub(super) async fn copy(context: &Context, client: &Client, address: &str) -> R
     let changes = deleted
         .map(|(kind, name)| QuotaChange::deleting(kind, name))
         .chain(changed.map(QuotaChange::replacing));
-    let commands: Vec<_> = changes.map(|change| MetadataCommand::ChangeQuota(Box::new(change))).collect();
-    tables::change_all(context, &commands)
+    changes.map(|change| MetadataCommand::ChangeQuota(Box::new(change))).collect()
 }

@@ -1,4 +1,4 @@
-//! Requests from a slave to its master.
+//! Requests from a slave to its master, and from a Raft group to the source of its migration.
 
 use std::time::Duration;
 
@@ -24,7 +24,11 @@ pub(super) async fn ends_of_log(
     client: &Client,
     address: &str,
 ) -> Result<(PhysicalOffset, PhysicalOffset), String> {
-    let info: KvTable = ask(client, address, RequestCode::GetBrokerRuntimeInfo).await?;
+    ends_in(address, &ask::<KvTable>(client, address, RequestCode::GetBrokerRuntimeInfo).await?)
+}
+
+/// Finds the same in a response to GET_BROKER_RUNTIME_INFO.
+pub(crate) fn ends_in(address: &str, info: &KvTable) -> Result<(PhysicalOffset, PhysicalOffset), String> {
     let number = |key: &str| {
         let text = info.table.get(key).ok_or_else(|| format!("{address} did not report {key}"))?;
         let number: i64 =
@@ -35,7 +39,7 @@ pub(super) async fn ends_of_log(
     Ok((number("commitLogMinOffset")?, number("commitLogMaxOffset")?))
 }
 
-pub(super) async fn ask<T: DeserializeOwned>(
+pub(crate) async fn ask<T: DeserializeOwned>(
     client: &Client,
     address: &str,
     code: RequestCode,
@@ -44,7 +48,7 @@ pub(super) async fn ask<T: DeserializeOwned>(
 }
 
 /// Like [`ask`], but returns `None` if the master is Apache RocketMQ or a release that lacks the request.
-pub(super) async fn ask_if_supported<T: DeserializeOwned>(
+pub(crate) async fn ask_if_supported<T: DeserializeOwned>(
     client: &Client,
     address: &str,
     code: RequestCode,
@@ -56,7 +60,7 @@ pub(super) async fn ask_if_supported<T: DeserializeOwned>(
     read(address, code, &successful(address, code, response)?).map(Some)
 }
 
-pub(super) fn read<T: DeserializeOwned>(
+pub(crate) fn read<T: DeserializeOwned>(
     address: &str,
     code: RequestCode,
     answer: &Command,
@@ -64,11 +68,11 @@ pub(super) fn read<T: DeserializeOwned>(
     answer.json().map_err(|error| format!("invalid {} response from {address}: {error}", code.name()))
 }
 
-pub(super) async fn answer(client: &Client, address: &str, code: RequestCode) -> Result<Command, String> {
+pub(crate) async fn answer(client: &Client, address: &str, code: RequestCode) -> Result<Command, String> {
     successful(address, code, call(client, address, Command::request(code)).await?)
 }
 
-pub(super) fn successful(address: &str, code: RequestCode, answer: Command) -> Result<Command, String> {
+pub(crate) fn successful(address: &str, code: RequestCode, answer: Command) -> Result<Command, String> {
     if answer.code != ResponseCode::Success.number() {
         let remark = answer.remark.unwrap_or_default();
         return Err(format!("{address} responded to {} with code {}: {remark}", code.name(), answer.code));
@@ -77,7 +81,7 @@ pub(super) fn successful(address: &str, code: RequestCode, answer: Command) -> R
 }
 
 /// A table that the master returns in pages, because it can exceed the frame size.
-pub(super) trait Table: Default + DeserializeOwned {
+pub(crate) trait Table: Default + DeserializeOwned {
     const CODE: RequestCode;
     /// The request fields for the first entry and the page size.
     const WANTED: [&'static str; 2];
@@ -129,7 +133,7 @@ impl Table for SubscriptionGroupWrapper {
 
 /// Reads all pages of a table, and restarts if it changes meanwhile. Source: RocketMQ
 /// `BrokerOuterAPI.getAllTopicConfig`.
-pub(super) async fn ask_in_parts<T: Table>(client: &Client, address: &str) -> Result<T, String> {
+pub(crate) async fn ask_in_parts<T: Table>(client: &Client, address: &str) -> Result<T, String> {
     let until = Instant::now() + PARTS_WITHIN;
     let [first, most] = T::WANTED;
     let mut table = T::default();

@@ -46,7 +46,7 @@ pub(super) async fn copy(
     change_all(context, &changes)
 }
 
-fn follow_modes(
+pub(crate) fn follow_modes(
     context: &Context,
     theirs: RequestModes,
     is_complete: bool,
@@ -80,7 +80,7 @@ pub(super) fn change_all(context: &Context, changes: &[MetadataCommand]) -> Resu
         .map_err(|error| error.to_string())
 }
 
-fn follow_groups(
+pub(crate) fn follow_groups(
     context: &Context,
     theirs: SubscriptionGroupWrapper,
     is_complete: bool,

@@ -78,30 +78,41 @@ pub(super) async fn copy(context: &Context, client: &Client, address: &str) -> R
     }
     // A list that was fetched before a change through this slave must not be applied after it.
     let _no_change_meanwhile = context.user_changes.lock().await;
-    follow(context, &fetch(client, address).await?)
+    let UserList { users, invalid_acls } = fetch(client, address, true).await?;
+    for (user, reason) in invalid_acls {
+        warn!(user, reason, "cannot copy an ACL; the user has no permissions on this slave");
+    }
+    follow(context, &users)
 }
 
-async fn fetch(client: &Client, address: &str) -> Result<BTreeMap<String, User>, String> {
-    let mut users = BTreeMap::new();
+/// The users of another broker, by name.
+#[derive(Default)]
+pub(crate) struct UserList {
+    pub(crate) users: BTreeMap<String, User>,
+    /// Why these users have an empty ACL instead of their own.
+    pub(crate) invalid_acls: BTreeMap<String, String>,
+}
+
+pub(crate) async fn fetch(client: &Client, address: &str, has_acls: bool) -> Result<UserList, String> {
+    let (mut users, mut invalid_acls) = (BTreeMap::new(), BTreeMap::new());
     for info in list::<UserInfo>(client, address, RequestCode::AuthListUser).await? {
         let user = UserUpdate::try_from(info)?.into_user().map_err(|_| {
             format!("{address} withholds the passwords; set the same innerClientAuthenticationCredentials on both brokers")
         })?;
         users.insert(user.name.clone(), user);
     }
-    for acl in list::<AclInfo>(client, address, RequestCode::AuthListAcl).await? {
+    let acls =
+        if has_acls { list::<AclInfo>(client, address, RequestCode::AuthListAcl).await? } else { Vec::new() };
+    for acl in acls {
         if let Some(user) = users.get_mut(subject_name(acl.subject.as_deref().unwrap_or_default())?) {
             // One ACL that Apache RocketMQ accepted must not block the revocation of other users.
             user.acl = Acl::parse(&acl.policies).unwrap_or_else(|reason| {
-                warn!(
-                    user = user.name,
-                    reason, "cannot copy an ACL; the user has no permissions on this slave"
-                );
+                invalid_acls.insert(user.name.clone(), reason);
                 Acl::default()
             });
         }
     }
-    Ok(users)
+    Ok(UserList { users, invalid_acls })
 }
 
 async fn list<T: DeserializeOwned>(

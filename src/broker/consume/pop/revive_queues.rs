@@ -9,6 +9,7 @@ use quorate_base::model::system_topic::REVIVE_PREFIX;
 use quorate_base::model::{Group, QueueId, QueueOffset, Term, Topic};
 use quorate_base::warn;
 use quorate_metadata::REVIVE_GROUP;
+use quorate_metadata::import::Seal;
 use quorate_replication::LeaderPermit;
 use quorate_store::{ReadLimits, ReadStatus};
 use tokio::sync::RwLock;
@@ -29,6 +30,8 @@ pub(super) struct Lane {
     pub(super) id: QueueId,
     name: Arc<Name>,
     table: Mutex<Option<OpenCheckpoints>>,
+    /// The state of the import when `table` was last used. Locked after it.
+    seal: Mutex<Option<Seal>>,
     underway: Mutex<Underway>,
     /// Held for reading while something is on its way that closes messages; for writing while a check point is put
     /// again, which has to carry along all that is acknowledged before it.
@@ -106,7 +109,14 @@ pub(super) struct Running {
 
 impl Lane {
     fn new(id: QueueId, name: Arc<Name>) -> Self {
-        Self { id, name, table: Mutex::default(), underway: Mutex::default(), gate: RwLock::default() }
+        Self {
+            id,
+            name,
+            table: Mutex::default(),
+            seal: Mutex::default(),
+            underway: Mutex::default(),
+            gate: RwLock::default(),
+        }
     }
 
     /// Returns the revive topic.
@@ -147,6 +157,14 @@ impl Lane {
         lock(&self.underway).works.keys().cloned().collect()
     }
 
+    /// Drops a table from before the end of a migration. Only the copied progress shows what Apache RocketMQ has revived since.
+    fn drop_if_imported(&self, context: &Context, table: &mut Option<OpenCheckpoints>) {
+        let seal = context.metadata.import().seal();
+        if std::mem::replace(&mut *lock(&self.seal), seal) != seal {
+            *table = None;
+        }
+    }
+
     /// Reads the queue to its end, and looks into its checkpoint table. May block on the disk.
     pub(super) fn look<T>(
         &self,
@@ -155,6 +173,7 @@ impl Lane {
     ) -> Result<T, Error> {
         let topic = self.topic(context);
         let mut table = lock(&self.table);
+        self.drop_if_imported(context, &mut table);
         let table = table.get_or_insert_with(|| OpenCheckpoints::new(progress(context, &topic, self.id)));
         read_on(context, &topic, self.id, table)?;
         Ok(look(table))
@@ -167,6 +186,7 @@ impl Lane {
         look: impl FnOnce(&OpenCheckpoints) -> T,
     ) -> Option<T> {
         let mut table = self.table.try_lock().ok()?;
+        self.drop_if_imported(context, &mut table);
         let (table, topic) = (table.as_mut()?, self.topic(context));
         let end = context.store().queues().get(&topic, self.id)?.max_offset();
         (end <= table.next().plus(INLINE_RECORDS_MAX)).then_some(())?;

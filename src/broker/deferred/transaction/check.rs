@@ -19,6 +19,7 @@ use quorate_store::Appended;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::history::behind;
 use super::records;
 use super::table::{Half, Table};
 use super::tracker::{PROGRESS_GROUP, Taken, Transactions, committed_progress, first_needed};
@@ -231,7 +232,9 @@ async fn serve_one(
         transactions.deferred.pending.report_dropped(Kind::Half, 1, &pending::GONE);
         return Ok(());
     };
-    if destination::of(context, &record, None).is_none() {
+    // Apache RocketMQ 5 writes op records seconds after the commits, so a migration lacks the last ones.
+    let is_committed = context.is_imported(half.position) && behind(context, &record).await?.is_committed;
+    if is_committed || destination::of(context, &record, None).is_none() {
         let op = taken.op()?;
         return taken.settle(op.using_reserve()).await.map(drop);
     }

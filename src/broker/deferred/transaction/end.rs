@@ -53,6 +53,16 @@ pub(crate) fn end(
         let _rollback = rollback;
         let context = transactions.context();
         let until = Instant::now() + BUSY_TIMEOUT;
+        let is_meant = |record: &Record<'_>| {
+            record.topic == system_topic::TRANS_HALF
+                && i64::try_from(record.queue_offset.0) == Ok(header.tran_state_table_offset)
+        };
+        let (named, position) = (position, context.resolve_position(position, is_meant).await?);
+        let imported =
+            (!commit && position != named).then(|| Rollback::of(&transactions, position, is_awaited));
+        if let Some(None) = imported {
+            return Ok(());
+        }
         let original = context.copy_record(position).await?;
         let is_deleted = original.is_none() && position < context.store().log().min();
         let copy = match is_deleted {
@@ -133,7 +143,7 @@ pub(crate) fn resume(
         let text = header.msg_id.unwrap_or_default();
         let no_half =
             || Error::System(format!("msgId[{text}] is not the offset message ID of a half message"));
-        let position = OffsetMessageId::parse(&text).ok_or_else(no_half)?.offset;
+        let position = context.resolve_id(OffsetMessageId::parse(&text).ok_or_else(no_half)?).await?;
         let bytes = context.copy_record(position).await?.ok_or_else(no_half)?;
         let record = Record::decode(&bytes).map_err(|error| Error::System(error.to_string()))?;
         permission.check(context, &record)?;

@@ -16,13 +16,15 @@ use crate::error::Error;
 /// Limits of one read.
 pub(super) const READ: ReadLimits = ReadLimits::same(1024, 16 << 20);
 
-/// What later records say about a half message. Empty if it is committed.
+/// What later records say about a half message.
 #[derive(Debug, Default)]
 pub(super) struct Behind {
     /// The first offset of the transaction that the newest half record belongs to.
     pub(super) copy: Option<QueueOffset>,
     /// It was discarded and has not been resumed.
     pub(super) is_given_up: bool,
+    /// The index has the committed message.
+    pub(super) is_committed: bool,
 }
 
 pub(super) async fn behind(context: &Arc<Context>, half: &Record<'_>) -> Result<Behind, Error> {
@@ -55,12 +57,12 @@ pub(super) async fn behind(context: &Arc<Context>, half: &Record<'_>) -> Result<
         // A committed message with a delay is in a system topic first.
         for topic in [real.clone(), Topic::new(system_topic::SCHEDULE), Topic::new(system_topic::TIMER)] {
             if newest(&topic)?.is_some() {
-                return Ok(Behind::default());
+                return Ok(Behind { is_committed: true, ..Behind::default() });
             }
         }
         let copy = newest(&records::half_topic())?;
         let given_up = newest(&Topic::new(system_topic::TRANS_CHECK_MAX))?;
-        Ok(Behind { copy: copy.map(|(_, name)| name), is_given_up: given_up > copy })
+        Ok(Behind { copy: copy.map(|(_, name)| name), is_given_up: given_up > copy, is_committed: false })
     })
     .await
 }
@@ -90,5 +92,5 @@ fn behind_in_queues(
     };
     let copy = newest(&records::half_topic(), context.store().earliest_timestamp_after(given_up.stored_ms))?;
     let copy = copy.filter(|copy| copy.position > given_up.position);
-    Ok(Behind { copy: copy.map(|copy| copy.first), is_given_up: copy.is_none() })
+    Ok(Behind { copy: copy.map(|copy| copy.first), is_given_up: copy.is_none(), is_committed: false })
 }

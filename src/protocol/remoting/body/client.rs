@@ -378,7 +378,7 @@ pub struct SetMessageRequestModeRequestBody {
 }
 
 /// The response to `GET_ALL_MESSAGE_REQUEST_MODE`.
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Default, Clone, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct RequestModes {
     pub message_request_mode_map: BTreeMap<Topic, BTreeMap<Group, SetMessageRequestModeRequestBody>>,

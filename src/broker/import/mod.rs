@@ -1,0 +1,17 @@
+//! Copies a running broker into this Raft group, on the leader. docs/design/import.md explains the method.
+
+mod compare;
+mod copier;
+mod deletions;
+mod error;
+mod importer;
+mod prefetch;
+mod reader;
+mod source;
+mod survey;
+mod tables;
+mod writer;
+
+pub(crate) use error::ImportError;
+pub(crate) use importer::{Importer, check_empty};
+pub(crate) use prefetch::SOURCE_SETTINGS;

@@ -1,0 +1,89 @@
+//! Reads the offset range of every queue of the source.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use futures_util::future::try_join_all;
+use quorate_base::model::{QueueId, Topic, system_topic};
+use quorate_protocol::remoting::body::TopicStatsTable;
+use quorate_protocol::remoting::{Command, RequestCode, ResponseCode};
+
+use super::error::Result;
+use super::source::{Queue, Source};
+use super::tables::Tables;
+use crate::cluster::slave::requests::{read, successful};
+use crate::context::Context;
+
+const CONCURRENT_REQUESTS: usize = 32;
+
+#[derive(Debug)]
+pub(super) struct Survey {
+    /// The end of the log before the first request.
+    pub(super) since: u64,
+    /// The queues that have ever had a message.
+    pub(super) queues: BTreeMap<Queue, Range<u64>>,
+}
+
+impl Survey {
+    pub(super) async fn fetch(context: &Context, source: &Source, tables: &Tables) -> Result<Self> {
+        let since = source.extent().await?.end;
+        let mut queues = BTreeMap::new();
+        let topics: Vec<&Topic> = tables.topics.topic_config_table.keys().collect();
+        for topics in topics.chunks(CONCURRENT_REQUESTS) {
+            let requests: Vec<_> = topics.iter().map(|topic| of_topic(source, topic)).collect();
+            queues.extend(try_join_all(requests).await?.into_iter().flatten());
+        }
+        let others: Vec<Queue> =
+            known_queues(context, tables).into_iter().filter(|queue| !queues.contains_key(queue)).collect();
+        for others in others.chunks(CONCURRENT_REQUESTS) {
+            let requests: Vec<_> = others.iter().map(|queue| source.bounds(queue)).collect();
+            let bounds = try_join_all(requests).await?;
+            queues.extend(others.iter().cloned().zip(bounds));
+        }
+        queues.retain(|(topic, _), offsets| offsets.end > 0 && topic.as_str() != system_topic::RAFT_LOG);
+        Ok(Self { since, queues })
+    }
+
+    pub(super) fn end_of(&self, topic: &Topic, queue_id: QueueId) -> u64 {
+        self.queues.get(&(topic.clone(), queue_id)).map_or(0, |offsets| offsets.end)
+    }
+}
+
+async fn of_topic(source: &Source, topic: &Topic) -> Result<Vec<(Queue, Range<u64>)>> {
+    let code = RequestCode::GetTopicStatsInfo;
+    let response = source.call(Command::request(code).with_field("topic", topic.as_str())).await?;
+    if response.response_code() == Some(ResponseCode::TopicNotExist) {
+        return Ok(Vec::new());
+    }
+    let stats: TopicStatsTable = read(&source.address, code, &successful(&source.address, code, response)?)?;
+    let queues = stats.offset_table.into_iter().filter_map(|(queue, offsets)| {
+        let [min, max] =
+            [offsets.min_offset, offsets.max_offset].map(|offset| u64::try_from(offset).unwrap_or(0));
+        Some(((topic.clone(), QueueId(u32::try_from(queue.queue_id).ok()?)), min.min(max)..max))
+    });
+    Ok(queues.collect())
+}
+
+/// The statistics omit light queues, some system topics, and the queues above a topic's count.
+fn known_queues(context: &Context, tables: &Tables) -> BTreeSet<Queue> {
+    let mut queues: BTreeSet<Queue> =
+        context.store().queues().all().into_iter().map(|(topic, queue_id, _)| (topic, queue_id)).collect();
+    for ((topic, _), offsets) in &tables.offsets {
+        queues.extend(offsets.keys().map(|queue_id| (topic.clone(), *queue_id)));
+    }
+    for (topic, config) in &tables.topics.topic_config_table {
+        queues
+            .extend((config.write_queue_nums..config.read_queue_nums).map(|id| (topic.clone(), QueueId(id))));
+    }
+    let schedule = Topic::new(system_topic::SCHEDULE);
+    queues.extend(tables.delay.keys().map(|level| (schedule.clone(), QueueId(level.saturating_sub(1)))));
+    let system = [
+        system_topic::TIMER,
+        system_topic::TRANS_HALF,
+        system_topic::TRANS_OP_HALF,
+        system_topic::TOMBSTONES,
+    ];
+    queues.extend(system.map(|topic| (Topic::new(topic), QueueId(0))));
+    queues.retain(|(topic, _)| topic.as_str() != system_topic::RAFT_LOG);
+    queues
+}
