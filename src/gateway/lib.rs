@@ -2,7 +2,7 @@
 //!
 //! Clients use the gateway as their name server. It rewrites routes (`routes`) so that each broker id of each group has a port of
 //! the gateway (`ports`, `directory`). A client connection to such a port is a `session`, which relays frames over its own `link`
-//! to a broker. A monitor per group (`group`, `replicas`) finds the leader, and the session then replays `heartbeats` and pending
+//! to a broker. A monitor per group (`group`, `replicas`) finds the leader, and the session then replays heartbeats and pending
 //! requests (`request`) on a new link. gRPC clients use one further port (`grpc`). The gateway stores no messages.
 //! At a `restart`, a successor on the same host inherits its sockets (`handover`).
 
@@ -14,7 +14,6 @@ mod directory;
 mod group;
 mod grpc;
 mod handover;
-mod heartbeats;
 mod link;
 mod merge;
 mod metrics;

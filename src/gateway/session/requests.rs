@@ -3,11 +3,11 @@
 use std::mem::take;
 
 use quorate_protocol::remoting::{RequestCode, ResponseCode};
+use quorate_protocol::remoting::heartbeats::SUPPORTS_V2;
 use tokio::time::Instant;
 
 use super::{Parked, RECONNECT_PAUSE, REQUEST_BYTES_MAX, Session};
 use crate::advertised::replace_store_host;
-use crate::heartbeats::SUPPORTS_V2;
 use crate::request::{Request, Written};
 use crate::socket::{Frame, Socket};
 use crate::unauthenticated::proves_authentication;

@@ -14,6 +14,7 @@ pub mod connection_check;
 mod ext_fields;
 pub mod frame;
 pub mod header;
+pub mod heartbeats;
 pub mod json;
 pub mod pacing;
 pub mod request_metrics;

@@ -8,13 +8,15 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use quorate_base::model::Group;
-use quorate_protocol::remoting::body::HeartbeatData;
-use quorate_protocol::remoting::header::UnregisterClientRequestHeader;
-use quorate_protocol::remoting::{Command, RequestCode};
 use tokio::time::Instant;
 
+use super::body::HeartbeatData;
+use super::header::UnregisterClientRequestHeader;
+use super::code::RequestCode;
+use super::command::Command;
+
 /// In a heartbeat response of Apache RocketMQ: lets the client omit its subscriptions, which a new leader would then lack.
-pub(super) const SUPPORTS_V2: &str = "IS_SUPPORT_HEART_BEAT_V2";
+pub const SUPPORTS_V2: &str = "IS_SUPPORT_HEART_BEAT_V2";
 /// Brokers forget a client after this long without a heartbeat.
 const EXPIRY: Duration = Duration::from_secs(120);
 /// Stock clients need one heartbeat per connection.
@@ -37,11 +39,11 @@ struct Heartbeat {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Heartbeats(Vec<Heartbeat>);
+pub struct Heartbeats(Vec<Heartbeat>);
 
 impl Heartbeats {
     /// Records a HEART_BEAT or an UNREGISTER_CLIENT, and ignores other requests.
-    pub(super) fn record(&mut self, request: &Command) {
+    pub fn record(&mut self, request: &Command) {
         match request.request_code() {
             Some(RequestCode::HeartBeat) => self.register(request),
             Some(RequestCode::UnregisterClient) => self.unregister(request),
@@ -80,16 +82,16 @@ impl Heartbeats {
         });
     }
 
-    pub(super) fn expire(&mut self, now: Instant) {
+    pub fn expire(&mut self, now: Instant) {
         self.0.retain(|heartbeat| now < heartbeat.renewed + EXPIRY);
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
     /// Identifies a consumer's process across its connections. Client IDs can collide, but subscription versions are timestamps.
-    pub(super) fn fingerprint(&self, host: IpAddr) -> Option<u64> {
+    pub fn fingerprint(&self, host: IpAddr) -> Option<u64> {
         let data: HeartbeatData = self.0.last()?.requests.first()?.json().ok()?;
         let subscriptions =
             data.consumer_data_set.iter().flat_map(|consumer| &consumer.subscription_data_set);
@@ -103,7 +105,7 @@ impl Heartbeats {
     }
 
     /// Returns the requests to replay, in order.
-    pub(super) fn requests(&self) -> Vec<Command> {
+    pub fn requests(&self) -> Vec<Command> {
         self.0.iter().flat_map(|heartbeat| heartbeat.requests.iter().cloned()).collect()
     }
 }
