@@ -13,6 +13,7 @@ mod error;
 mod history;
 mod import;
 mod manage;
+mod migration;
 mod outcome;
 mod produce;
 mod server;

@@ -8,6 +8,7 @@ use super::clients::registry::Clients;
 use super::clients::relay::Relay;
 use super::cluster::floating::connections::Connections;
 use super::cluster::forward::Forward;
+use super::cluster::migration::links::Links;
 use super::cluster::remote_groups::RemoteGroups;
 use super::cluster::route_cache::RouteCache;
 use super::consume::assignment::Assignments;
@@ -48,6 +49,8 @@ pub(crate) struct Broker {
     pub(crate) idempotence: Arc<Idempotence>,
     pub(crate) relay: Arc<Relay>,
     pub(crate) restores: Arc<Restores>,
+    /// Empty except during an online migration.
+    pub(crate) links: Arc<Links>,
     /// Empty without `floatingAddress`.
     pub(crate) connections: Arc<Connections>,
 }

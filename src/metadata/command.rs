@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use quorate_auth::UserChange;
 use quorate_base::model::lineage::{LINEAGE_KEY, Lineage};
+use quorate_base::model::migration::{MIGRATION_KEY, Migration};
 use quorate_base::model::placement::{PLACEMENT_KEY, Placement};
 use quorate_base::model::quota::QuotaChange;
 use quorate_base::model::{
@@ -161,6 +162,13 @@ impl MetadataCommand {
         Self::PutSettings([(LINEAGE_KEY.to_owned(), text)].into())
     }
 
+    /// Returns the command that replaces the state of an online migration.
+    #[doc(hidden)]
+    pub fn put_migration(migration: &Migration) -> Self {
+        let text = serde_json::to_string(migration).expect("numbers and strings can be serialized");
+        Self::PutSettings([(MIGRATION_KEY.to_owned(), text)].into())
+    }
+
     /// Returns the command that replaces the record of a Raft group's retention settings.
     #[doc(hidden)]
     pub fn put_retention(record: String) -> Self {
@@ -181,6 +189,7 @@ impl MetadataCommand {
             Self::PutSettings(items) if items.contains_key(LINEAGE_KEY) => FeatureLevel::V4,
             Self::ChangeHistory(change) if change.is_purge => FeatureLevel::V4,
             Self::PutSettings(items) if items.contains_key(RETENTION) => FeatureLevel::V4,
+            Self::PutSettings(items) if items.contains_key(MIGRATION_KEY) => FeatureLevel::V4,
             Self::PutSettings(items) if items.contains_key(DRAIN) => FeatureLevel::V3,
             Self::PutSettings(items) if items.contains_key(PLACEMENT_KEY) => FeatureLevel::V3,
             Self::ChangeHistory(change) => change.feature_level(),

@@ -2,11 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use quorate_base::env::{read_lock, write_lock};
 use quorate_base::model::Drain;
 use quorate_base::model::lineage::{LINEAGE_KEY, Lineage};
+use quorate_base::model::migration::{MIGRATION_KEY, Migration};
 use quorate_base::model::placement::{PLACEMENT_KEY, Placement};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -26,6 +28,9 @@ pub struct Settings {
     placement: RwLock<Arc<Placement>>,
     /// Likewise, for sends.
     lineage: RwLock<Arc<Lineage>>,
+    migration: RwLock<Arc<Migration>>,
+    /// Lets requests skip the lock.
+    is_migrating: AtomicBool,
     dirty: Dirty,
     listener: OnceLock<Listener>,
 }
@@ -49,7 +54,10 @@ impl fmt::Debug for Listener {
 impl Settings {
     pub(super) fn new(saved: SavedSettings) -> Self {
         let placement = RwLock::new(decoded(&saved.config_table, PLACEMENT_KEY));
+        let migration: Arc<Migration> = decoded(&saved.config_table, MIGRATION_KEY);
         Self {
+            is_migrating: migration.phase.is_unfinished().into(),
+            migration: RwLock::new(migration),
             lineage: RwLock::new(decoded(&saved.config_table, LINEAGE_KEY)),
             table: RwLock::new(saved.config_table),
             placement,
@@ -62,6 +70,7 @@ impl Settings {
     pub fn all(&self) -> BTreeMap<String, String> {
         let mut all = self.read().clone();
         all.remove(LINEAGE_KEY);
+        all.remove(MIGRATION_KEY);
         all.remove(RETENTION);
         all.remove(DRAIN);
         all.remove(PLACEMENT_KEY);
@@ -86,6 +95,16 @@ impl Settings {
     #[doc(hidden)]
     pub fn lineage(&self) -> Arc<Lineage> {
         Arc::clone(&read_lock(&self.lineage))
+    }
+
+    #[doc(hidden)]
+    pub fn migration(&self) -> Arc<Migration> {
+        Arc::clone(&read_lock(&self.migration))
+    }
+
+    #[doc(hidden)]
+    pub fn is_migrating(&self) -> bool {
+        self.is_migrating.load(Ordering::SeqCst)
     }
 
     /// Has `listener` called after each change; of several listeners the first one counts.
@@ -122,6 +141,10 @@ impl Settings {
     }
 
     fn changed_now(&self) {
+        let migration: Arc<Migration> = decoded(&self.read(), MIGRATION_KEY);
+        // First, so that whoever sees the end of a cut also sees its result.
+        self.is_migrating.store(migration.phase.is_unfinished(), Ordering::SeqCst);
+        *write_lock(&self.migration) = migration;
         let lineage = decoded(&self.read(), LINEAGE_KEY);
         *write_lock(&self.lineage) = lineage;
         let placement = decoded(&self.read(), PLACEMENT_KEY);

@@ -143,6 +143,7 @@ const OTHER_REQUESTS: &[(&str, &str)] = &[
          RAFT_GET_LOG_EXTENT RAFT_READ_LOG",
     ),
     ("the ownership of a name: tests/operator", "ANNOUNCE_CLAIM RAFT_CLAIM_NAME"),
+    ("online migration: tests/migration", "UPDATE_MIGRATION"),
     (
         "repairs whose effect the operator chooses: tests/server/broker_admin/mod.rs, tests/produce/transactions.rs",
         "CLONE_GROUP_OFFSET RESUME_CHECK_HALF_MESSAGE",

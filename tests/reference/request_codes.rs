@@ -30,7 +30,8 @@ The last column applies with [access control](../operate/security.md). A request
 ";
 
 /// Requests that only the replicas of a Raft group serve.
-const RAFT_ONLY: [RangeInclusive<i32>; 4] = [30001..=30006, 30050..=30056, 30072..=30072, 30076..=30076];
+const RAFT_ONLY: [RangeInclusive<i32>; 5] =
+    [30001..=30006, 30050..=30056, 30072..=30072, 30076..=30076, 30100..=30100];
 
 /// Requests from the broker to its clients.
 const SENT_TO_CLIENTS: [i32; 5] = [39, 40, 220, 221, 326];

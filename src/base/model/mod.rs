@@ -11,6 +11,7 @@ mod group;
 pub mod limits;
 pub mod lineage;
 pub mod memory;
+pub mod migration;
 mod name;
 mod number;
 mod number_map;

@@ -57,7 +57,7 @@ pub(crate) async fn members(
     members
 }
 
-fn connected(clients: &Clients, group: &Group) -> BTreeSet<String> {
+pub(crate) fn connected(clients: &Clients, group: &Group) -> BTreeSet<String> {
     let members = clients.consumers(group);
     members.iter().flat_map(|group| group.members.values()).map(|member| member.client_id.clone()).collect()
 }

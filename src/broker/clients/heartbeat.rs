@@ -108,12 +108,12 @@ fn check_lengths(data: &HeartbeatData) -> Result<(), Exceeded> {
     Ok(())
 }
 
-/// Does nothing on a follower. If the topic was created, returns the registration round that announces it.
+/// Does nothing on a follower or during a migration. If the topic was created, returns the registration round that announces it.
 pub(super) async fn create_group_and_retry_topic(
     context: &Context,
     consumer: &ConsumerData,
 ) -> Result<Option<u64>, Error> {
-    if !context.leads() {
+    if !context.leads() || context.is_migrating() {
         return Ok(None);
     }
     let config = context.group(&consumer.group_name).await?;

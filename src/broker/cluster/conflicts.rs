@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use quorate_base::env::Disk;
 use quorate_config::{BrokerConfig, BrokerRole, is_own_address};
-use quorate_protocol::remoting::body::{ClaimsByName, ClusterInfo};
+use quorate_protocol::remoting::body::{ClaimsByName, ClusterInfo, RaftStatus};
 use quorate_protocol::remoting::{Client, ClientSecurity, Command, RequestCode};
 use quorate_replication::CONVERTED_FILE;
 
@@ -121,6 +121,12 @@ async fn master_of(client: &Client, server: &str, broker_name: &str) -> Option<S
 
 /// Asks the broker itself, because name servers list a failed broker for a while.
 async fn is_master(client: &Client, address: &str, broker_name: &str) -> bool {
+    // The leader of an unfinished migration only relays to this broker.
+    let status = ask(client, address, RequestCode::GetRaftStatus).await;
+    let migration = status.and_then(|status| status.json::<RaftStatus>().ok()?.migration);
+    if migration.is_some_and(|migration| migration.phase.is_unfinished()) {
+        return false;
+    }
     let Some(answer) = ask(client, address, RequestCode::GetBrokerConfig).await else { return false };
     let settings = answer.body.to_bytes();
     let settings = String::from_utf8_lossy(&settings);

@@ -23,6 +23,7 @@ use tokio::sync::watch;
 use super::admission::Admission;
 use super::announcer::Announcer;
 use super::floating::Floating;
+use super::migration_state::MigrationState;
 use super::polls::Polls;
 use super::reads::CopyBudget;
 use super::tombstone_table::Deletions;
@@ -79,6 +80,7 @@ pub(crate) struct Context {
     /// Present if the settings name a location for the tier.
     pub(crate) tier: Option<Tier>,
     pub(crate) ownership: Ownership,
+    pub(crate) migrating: MigrationState,
     /// Present if `floatingAddress` is set.
     pub(crate) floating: Option<Arc<Floating>>,
 }
@@ -128,6 +130,7 @@ impl Context {
             archiver: None,
             tier: None,
             ownership: Ownership::default(),
+            migrating: MigrationState::default(),
             floating: None,
             config: RwLock::new(Arc::new(config)),
         }

@@ -40,6 +40,7 @@ impl Context {
     pub(crate) fn unrouted(&self) -> Option<String> {
         let lineage = self.metadata.settings().lineage();
         match (self.exclusion(), lineage.purpose) {
+_ if let Some(reason) = self.unrouted_by_migration() => Some(reason),
             (Some(exclusion), _) => Some(exclusion.to_string()),
             _ if lineage.is_admitted() || !self.is_in_group() => None,
             (None, Purpose::Copy) => Some("it was restored with --copy; use it by its address, or give it a name server of its own".into()),
@@ -53,6 +54,7 @@ impl Context {
 
     /// Rejects a send that no consumer would find.
     pub(crate) async fn check_owner(&self) -> Result<(), Error> {
+        self.check_not_migrating()?;
         if !self.has_verdict() {
             Box::pin(self.await_verdict()).await?;
         }
@@ -68,6 +70,8 @@ impl Context {
         let lineage = self.metadata.settings().lineage();
         let reason = if !self.has_verdict() {
             "the replica is still checking who owns its brokerName"
+        } else if self.is_migrating() {
+            "the group has not completed its migration"
         } else if lineage.is_copy() {
             "the group is a restored copy"
         } else if self.exclusion().is_some() {

@@ -45,7 +45,8 @@ fn store(context: &Context) -> Result<String, String> {
 }
 
 fn check_owner(context: &Context) -> Result<(), String> {
-    context.exclusion().map_or(Ok(()), |exclusion| Err(format!("the group is not routed: {exclusion}")))
+    let reason = context.unrouted_by_migration().or_else(|| Some(context.exclusion()?.to_string()));
+    reason.map_or(Ok(()), |reason| Err(format!("the group is not routed: {reason}")))
 }
 
 async fn role(context: &Context) -> Result<String, String> {

@@ -66,6 +66,7 @@ pub(crate) fn status(context: &Context, busy: Option<&str>) -> Result<RaftStatus
         log_end: status.log_end.0,
         log_min: status.log_min.0,
         members: members.collect(),
+        migration: context.migration_status(),
         outside_reason: status.outside_reason,
         preferred_leaders: Some(placement.preference.to_string()).filter(|list| !list.is_empty()),
         quorum_age_ms: status.quorum_age_ms,

@@ -49,6 +49,8 @@ pub(crate) async fn update(
     let Changed { config, live, after_restart, mut warnings } = context.config().with_changes(&text)?;
     let items = config::update_items(&text)?;
     let keys = items.keys().cloned().collect();
+    // As in Apache RocketMQ, also if the value stays the same.
+    let registers = items.contains_key("brokerPermission");
     let (shared, own) = split(items);
     if context.is_in_group() && !shared.is_empty() {
         update_group(&context, &settings, shared, &own).await?;
@@ -57,6 +59,9 @@ pub(crate) async fn update(
         warnings.extend(unsaved);
         info!(live = live.join(","), after_restart = after_restart.join(","), "settings updated");
         apply(&context, &settings, config, &live).await;
+    }
+    if registers {
+        context.announcer.topics_changed();
     }
     for warning in &warnings {
         warn!("{warning}");
@@ -119,7 +124,11 @@ pub(crate) async fn catch_up(context: &Arc<Context>, settings: &Settings) {
 /// Adopts the group-wide settings at startup. They take precedence over the config file; each conflict is logged.
 pub(crate) async fn start_with_group(context: &Arc<Context>, settings: &Settings) {
     let applied = Arc::clone(&settings.applied);
-    context.metadata.settings().on_change(move || applied.notify_one());
+    let migration = context.migrating.changes.clone();
+    context.metadata.settings().on_change(move || {
+        applied.notify_one();
+        migration.send_replace(());
+    });
     let _one_at_a_time = settings.updating.lock().await;
     let before = context.config();
     for (key, origin) in adopt(context, settings).await {

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use quorate_base::model::migration::Phase;
 use quorate_replication::{LeaderPermit, Role};
 use tokio::sync::watch;
 
@@ -65,6 +66,41 @@ pub(crate) async fn while_leading<F>(
             biased;
             () = becomes(&mut role, |role| *role != Role::Leader(permit.term())) => {}
             () = run_and_stop => return,
+        }
+    }
+}
+
+/// Like [`while_leading`], for a service that changes messages or offsets. It does not run during an online migration.
+pub(crate) async fn while_serving<F>(
+    context: Arc<Context>,
+    mut stop: watch::Receiver<bool>,
+    service: impl Fn(Arc<Context>, LeaderPermit, watch::Receiver<bool>) -> F,
+) where
+    F: Future<Output = ()>,
+{
+    loop {
+        tokio::select! {
+            _ = stop.wait_for(|stop| *stop) => return,
+            _ = context.await_migration(|migration| !migration.phase.is_unfinished()) => {}
+        }
+        tokio::select! {
+            biased;
+            _ = context.await_migration(|migration| migration.phase.is_unfinished()) => {}
+            () = while_leading(Arc::clone(&context), stop.clone(), &service) => return,
+        }
+    }
+}
+
+/// Discards what the leader has derived from the queues before a migration fills them.
+pub(crate) async fn watch_migration(broker: Arc<Broker>, mut stop: watch::Receiver<bool>) {
+    let mut changes = broker.context.migrating.changes.subscribe();
+    loop {
+        tokio::select! {
+            _ = stop.wait_for(|stop| *stop) => return,
+            _ = changes.changed() => {}
+        }
+        if matches!(broker.context.migration().phase, Phase::Following | Phase::Relaying) {
+            broker.transactions.forget();
         }
     }
 }

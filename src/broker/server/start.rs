@@ -178,6 +178,7 @@ pub(super) async fn start_reporting(
         locks: Arc::new(Locks::new(clock)),
         resets,
         restores: Arc::default(),
+        links: Arc::default(),
         connections: Arc::default(),
         settings,
         stats,

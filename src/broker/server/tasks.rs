@@ -22,7 +22,7 @@ use crate::history::{checks, expiry, holds, starts, uploads};
 use crate::manage::users::UserAdmin;
 use crate::manage::{probes, retention, settings, system_topics};
 use crate::state::Broker;
-use crate::stats;
+use crate::{migration, stats};
 
 /// How often silent clients are expired. Source: RocketMQ `ClientHousekeepingService`.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(10);
@@ -43,34 +43,34 @@ pub(super) fn spawn_tasks(broker: &Arc<Broker>, stopping: &watch::Receiver<bool>
         spawn(session_sync::run(Arc::clone(context), Arc::clone(&broker.clients), stopping.clone())),
         spawn(new_connections::watch_reloads(Arc::clone(context), stopping.clone())),
         spawn(save_offsets(Arc::clone(context), stopping.clone())),
-        spawn(leadership::while_leading(Arc::clone(context), stopping.clone(), {
+        spawn(leadership::while_serving(Arc::clone(context), stopping.clone(), {
             let deferred = Arc::clone(&broker.deferred);
             move |_, permit, stop| delay::run(Arc::clone(&deferred), permit, stop)
         })),
-        spawn(leadership::while_leading(Arc::clone(context), stopping.clone(), {
+        spawn(leadership::while_serving(Arc::clone(context), stopping.clone(), {
             let transactions = Arc::clone(&broker.transactions);
             move |_, permit, stop| transaction::run(Arc::clone(&transactions), permit, stop)
         })),
         spawn(timer::run(Arc::clone(&broker.deferred), stopping.clone())),
-        spawn(leadership::while_leading(Arc::clone(context), stopping.clone(), {
+        spawn(leadership::while_serving(Arc::clone(context), stopping.clone(), {
             let pop = Arc::clone(&broker.pop);
             move |_, permit, stop| pop::run(Arc::clone(&pop), permit, stop)
         })),
-        spawn(leadership::while_leading(Arc::clone(context), stopping.clone(), {
+        spawn(leadership::while_serving(Arc::clone(context), stopping.clone(), {
             let (pop, clients) = (Arc::clone(&broker.pop), Arc::clone(&broker.clients));
             move |_, permit, stop| pop::relocate::run(Arc::clone(&pop), Arc::clone(&clients), permit, stop)
         })),
-        spawn(leadership::while_leading(Arc::clone(context), stopping.clone(), {
+        spawn(leadership::while_serving(Arc::clone(context), stopping.clone(), {
             let broker = Arc::clone(broker);
             move |_, _, stop| {
                 pending::hold::run(Arc::clone(&broker.deferred), popped(&broker), holds::update, stop)
             }
         })),
-        spawn(leadership::while_leading(Arc::clone(context), stopping.clone(), {
+        spawn(leadership::while_serving(Arc::clone(context), stopping.clone(), {
             let broker = Arc::clone(broker);
             move |_, permit, stop| keep_history(Arc::clone(&broker), permit, stop)
         })),
-        spawn(leadership::while_leading(Arc::clone(context), stopping.clone(), |context, _, stop| {
+        spawn(leadership::while_serving(Arc::clone(context), stopping.clone(), |context, _, stop| {
             subscribers::run(context, stop)
         })),
         spawn(sample_stats(Arc::clone(broker), stopping.clone())),
@@ -90,7 +90,10 @@ pub(super) fn spawn_tasks(broker: &Arc<Broker>, stopping: &watch::Receiver<bool>
     if context.is_in_group() {
         tasks.extend([
             spawn(leadership::watch(Arc::clone(broker), stopping.clone())),
+            spawn(leadership::watch_migration(Arc::clone(broker), stopping.clone())),
             spawn(ownership::run(Arc::clone(context), stopping.clone())),
+            spawn(leadership::while_leading(Arc::clone(context), stopping.clone(), migration::drive)),
+            spawn(migration::guard(Arc::clone(context), stopping.clone())),
             spawn(probes::run(Arc::clone(context), stopping.clone())),
             spawn(leadership::while_leading(Arc::clone(context), stopping.clone(), |context, _, stop| {
                 retention::run(context, stop)

@@ -2,8 +2,8 @@
 
 use std::mem::take;
 
-use quorate_protocol::remoting::{RequestCode, ResponseCode};
 use quorate_protocol::remoting::heartbeats::SUPPORTS_V2;
+use quorate_protocol::remoting::{RequestCode, ResponseCode};
 use tokio::time::Instant;
 
 use super::{Parked, RECONNECT_PAUSE, REQUEST_BYTES_MAX, Session};

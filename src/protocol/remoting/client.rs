@@ -1,18 +1,20 @@
 //! The calling end: one connection for each address, opened when it is needed.
 
 use std::collections::HashMap;
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use std::{future, io};
 
 use quorate_base::env::{lock, spawn};
+use tokio::io::AsyncWriteExt;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout, timeout_at};
 use tracing::{Instrument, debug_span};
 
 use super::command::Command;
-use super::connection::{Answer, CallError, Connection, Limits, Service, Socket, drive};
+use super::connection::{Answer, CallError, Connection, Limits, Service, Socket, drive, proxy};
 use super::signature::Credentials;
 use crate::net;
 use crate::tls::{Connector, Stream};
@@ -57,6 +59,54 @@ impl ClientSecurity {
     /// Creates a client with the default limits.
     pub fn client(&self) -> Client {
         Client::with_security(ClientConfig::default(), self.clone())
+    }
+
+    /// Opens a connection for a relayed client, which a PROXY header names as `origin`. `service` gets the server's requests. The
+    /// caller closes the connection.
+    pub async fn connect_for<S: Service>(
+        &self,
+        address: &str,
+        origin: Option<SocketAddr>,
+        service: Arc<S>,
+    ) -> io::Result<Connection> {
+        const CALLBACKS_MAX: usize = 4096;
+        Ok(self.open(&ClientConfig::default(), address, origin, (service, CALLBACKS_MAX)).await?.connection)
+    }
+
+    async fn open<S: Service>(
+        &self,
+        config: &ClientConfig,
+        address: &str,
+        origin: Option<SocketAddr>,
+        (service, inflight_max): (Arc<S>, usize),
+    ) -> io::Result<Open> {
+        let mut socket = net::connect(address, config.connect_timeout).await?;
+        let connection = Connection::of(&socket, config.outbound_bytes_max, Default::default())?;
+        if let Some(origin) = origin {
+            socket.write_all(proxy::header(origin, connection.peer()).as_bytes()).await?;
+        }
+        if let Some(credentials) = &self.credentials {
+            connection.sign_with(credentials.clone());
+        }
+        let socket = Socket::Connected(match &self.tls {
+            Some(tls) => tls.connect(address, socket).await?,
+            None => Stream::Plain(socket),
+        });
+        let limits = Limits {
+            frame_bytes_max: config.frame_bytes_max,
+            budget: None,
+            anonymous: None,
+            trusts_proxy: false,
+            idle: config.idle,
+            inflight_max,
+            outbound_bytes_max: config.outbound_bytes_max,
+            drain: Duration::ZERO,
+            resets_on_crash: false,
+        };
+        let span =
+            debug_span!(target: quorate_base::log_target!(), "client connection", peer = %connection.peer());
+        let running = drive(socket, connection.clone(), service, limits, future::pending());
+        Ok(Open { connection, task: spawn(running.instrument(span)) })
     }
 }
 
@@ -163,7 +213,7 @@ impl Client {
                 io::Error::new(io::ErrorKind::NotConnected, "a concurrent connection attempt failed");
             return Err(CallError::Connect { address: address.to_owned(), source });
         }
-        match self.0.connect(address).await {
+        match self.0.security.open(&self.0.config, address, None, (Arc::new(Refuse), 1)).await {
             Ok(new) => {
                 let connection = new.connection.clone();
                 *open = Some(new);
@@ -178,33 +228,6 @@ impl Client {
 }
 
 impl Inner {
-    async fn connect(&self, address: &str) -> io::Result<Open> {
-        let socket = net::connect(address, self.config.connect_timeout).await?;
-        let connection = Connection::of(&socket, self.config.outbound_bytes_max, Default::default())?;
-        if let Some(credentials) = &self.security.credentials {
-            connection.sign_with(credentials.clone());
-        }
-        let socket = Socket::Connected(match &self.security.tls {
-            Some(tls) => tls.connect(address, socket).await?,
-            None => Stream::Plain(socket),
-        });
-        let limits = Limits {
-            frame_bytes_max: self.config.frame_bytes_max,
-            budget: None,
-            anonymous: None,
-            trusts_proxy: false,
-            idle: self.config.idle,
-            inflight_max: 1,
-            outbound_bytes_max: self.config.outbound_bytes_max,
-            drain: Duration::ZERO,
-            resets_on_crash: false,
-        };
-        let span =
-            debug_span!(target: quorate_base::log_target!(), "client connection", peer = %connection.peer());
-        let running = drive(socket, connection.clone(), Arc::new(Refuse), limits, future::pending());
-        Ok(Open { connection, task: spawn(running.instrument(span)) })
-    }
-
     fn slot(&self, address: &str) -> Arc<Slot> {
         let mut slots = self.slots();
         if let Some(slot) = slots.get(address) {

@@ -3,7 +3,7 @@
 //! Source: RocketMQ 5.5.1 `RequestCode`, `ResponseCode`, `RemotingSysResponseCode`. All of them are listed, also
 //! those that neither broker nor name server serves, so that logs can name what a client asked for.
 //!
-//! Requests 30001 to 30099 are ours: operations that RocketMQ does not have. RocketMQ has used
+//! Requests 30001 to 30199 are ours: operations that RocketMQ does not have. RocketMQ has used
 //! 10 to 5003 and 200050 to 200151 so far; the binary header has 16 bits for the number, so ours stays below 32768.
 
 use std::fmt;
@@ -249,6 +249,7 @@ codes! {
         ReleaseLog = 30089 "RELEASE_LOG",
         DeleteMessageRequestMode = 30090 "DELETE_MESSAGE_REQUEST_MODE",
         GetFloatingAddresses = 30095 "GET_FLOATING_ADDRESSES",
+        UpdateMigration = 30100 "UPDATE_MIGRATION",
         ReadCommitLog = 30110 "READ_COMMIT_LOG",
         PopMessage = 200050 "POP_MESSAGE",
         AckMessage = 200051 "ACK_MESSAGE",

@@ -11,9 +11,9 @@ use quorate_base::model::Group;
 use tokio::time::Instant;
 
 use super::body::HeartbeatData;
-use super::header::UnregisterClientRequestHeader;
 use super::code::RequestCode;
 use super::command::Command;
+use super::header::UnregisterClientRequestHeader;
 
 /// In a heartbeat response of Apache RocketMQ: lets the client omit its subscriptions, which a new leader would then lack.
 pub const SUPPORTS_V2: &str = "IS_SUPPORT_HEART_BEAT_V2";

@@ -13,6 +13,7 @@ use quorate::remoting::{Command, RequestCode, frame, json, version};
 use quorate_protocol::remoting::body::{
     DeleteSubscriptionGroupListRequestBody, TopicQueueMappingDetail, TopicTable,
 };
+use quorate_protocol::remoting::header::UpdateMigrationRequestHeader;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -100,7 +101,7 @@ pub(super) fn header(data: &[u8]) {
         ResumeCheckHalfMessageRequestHeader, SearchOffsetRequestHeader, SendMessageHeader,
         SendMessageHeaderV2, SendMessageResponseHeader, UnregisterBrokerRequestHeader,
         UnregisterClientRequestHeader, UpdateConsumerOffsetRequestHeader,
-        UpdateGroupForbiddenRequestHeader, ViewBrokerStatsDataRequestHeader,
+        UpdateGroupForbiddenRequestHeader, UpdateMigrationRequestHeader, ViewBrokerStatsDataRequestHeader,
         ViewMessageRequestHeader, WipeWritePermOfBrokerResponseHeader,
     );
 }

@@ -157,6 +157,7 @@ pub(super) const CASES: &[Case] = &[
     case(&[30052, 30054], UPDATE_CLUSTER, |_| fields("")),
     case(&[30070], UPDATE_CLUSTER, |_| body(json!({ "brokerName": "other" }))),
     case(&[30072], UPDATE_CLUSTER, |_| fields("dryRun=true")),
+    case(&[30100], Super, |_| fields("action=abort")),
     case(&[30085], Super, |_| fields("topic=T queueId=0 offset=0")),
     case(&[30110], Super, |_| fields("offset=0")),
 case(&[30055, 30056], Super, |_| fields("firstIndex=1 lastIndex=1 skip=0")),

@@ -97,7 +97,7 @@ async fn poll_queue(
     end: Instant,
 ) -> Result<PullResult, Error> {
     let context = &consumer.broker.context;
-    if group == context.config().broker_name && !context.leads() {
+    if group == context.config().broker_name && !context.leads() && !context.is_migrating() {
         let origin = consumer.origin();
         let local = async { header.execute(&origin).await?.settled().await };
         // A follower delays the response that redirects a consumer to the leader.

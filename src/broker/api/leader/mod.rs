@@ -88,6 +88,11 @@ impl Origin<'_> {
         }
         let context = &self.broker.context;
         let is_own = group == context.config().broker_name && !context.is_slave();
+        if is_own && context.is_migrating() && !context.migration().was_routed {
+            return Err(context.migration_error());
+        }
+        // The routed master relays a forwarded request to the source of a migration.
+        let is_own = is_own && !context.is_migrating();
         if is_own && !context.is_in_group() {
             let outcome = operation.execute(self).await?;
             if table::is_send(operation.code()) {

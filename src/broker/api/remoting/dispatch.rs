@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout_at};
 use super::lease::Lease;
 use super::request::{Request, body_text};
 use super::table::{self, ServedBy};
-use super::{access, claimant, commits, long_polls, requesters, stand_in};
+use super::{access, claimant, commits, long_polls, relay, requesters, stand_in};
 use crate::clients::idempotence;
 use crate::cluster::forward::{self, Effect, Ticket};
 use crate::cluster::late_refusal;
@@ -39,6 +39,7 @@ pub(crate) async fn dispatch(broker: &Arc<Broker>, connection: &Connection, mut 
         }
         return Answer::Now(response);
     }
+    let original = broker.context.is_migrating().then(|| Box::new(request.clone()));
     let change = match access::admit(&broker.context, connection, (code, needs), &mut request) {
         Ok(change) => change,
         Err(denied) => {
@@ -56,7 +57,16 @@ pub(crate) async fn dispatch(broker: &Arc<Broker>, connection: &Connection, mut 
     let rights = long_polls::prepare(&broker.context, connection, code, &mut request);
     // A send reads nothing while it waits for its commit.
     let reader = (!table::is_send(code)).then(|| forward::caller_of(connection, &request).address);
-    let answer = match (route(broker, connection, code, request).await, reader) {
+    let answer = match original {
+        None => route(broker, connection, code, request).await,
+        Some(original) => {
+            let here: relay::Route =
+                |broker, connection, code, request| Box::pin(route(broker, connection, code, request));
+            // Boxed because the future is large and rarely needed.
+            Box::pin(relay::serve(broker, connection, code, (*original, request), here)).await
+        }
+    };
+    let answer = match (answer, reader) {
         (Answer::Later(answer), Some(client)) => Answer::later(reads::of_client(client, answer)),
         (answer, _) => answer,
     };

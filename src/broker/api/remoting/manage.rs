@@ -229,6 +229,10 @@ pub(super) fn get_raft_status(request: Request<'_>) -> Response {
     now(if deduplicates { response.with_field(IDEMPOTENT_SENDS, "true") } else { response })
 }
 
+pub(super) fn update_migration(request: Request<'_>) -> Response {
+    later(crate::migration::update(Arc::clone(request.context()), request.header()?), success)
+}
+
 pub(super) fn get_floating_addresses(request: Request<'_>) -> Response {
     now(exchange::respond(request.context(), &request.broker.connections, request.command))
 }

@@ -18,6 +18,7 @@ mod permission;
 pub(super) mod pop;
 mod produce;
 mod quotas;
+mod relay;
 mod request;
 mod requesters;
 pub(super) mod response;

@@ -228,6 +228,7 @@ requests! {
     RaftSetStandbys => AnyReplica, [OnCluster(UPDATE)], manage::raft_set_standbys(request);
     RaftPromoteByForce => AnyReplica, [OnCluster(UPDATE)], manage::raft_promote_by_force(request);
     RaftClaimName => AnyReplica, [OnCluster(UPDATE)], manage::raft_claim_name(request);
+    UpdateMigration => AnyReplica, [Super, OnCluster(UPDATE)], manage::update_migration(request);
     AnnounceClaim => AnyReplica, [OnCluster(UPDATE)], manage::announce_claim(request);
     RaftGetLogExtent => AnyReplica, [Super], manage::raft_get_log_extent(request);
     RaftReadLog => AnyReplica, [Super], manage::raft_read_log(request);

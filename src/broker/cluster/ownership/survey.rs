@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use quorate_base::env::lock;
 use quorate_base::model::lineage::{Claim, Exclusion, Purpose};
+use quorate_base::model::migration::Phase;
 use quorate_protocol::remoting::body::{Claimant, ClusterInfo, NameClaims, RaftStatus};
 use quorate_protocol::remoting::{Client, Command, RequestCode, ResponseCode};
 use quorate_replication::Role;
@@ -88,6 +89,8 @@ impl Survey {
                 listed.remove(own).flatten().is_some_and(|(_, claims)| claims.master.as_ref() == Some(own));
             survey.is_routed |= is_master && context.has_verdict() && context.unrouted().is_none();
         }
+        // The source of a migration is no rival: it serves until the cut, and is fenced from then on.
+        let has_source = context.migration().phase != Phase::None && context.owns(&context.migration());
         let mut probes = Vec::new();
         for (address, listing) in &listed {
             probes.push(probe(context, client, address, *listing, watched));
@@ -95,6 +98,7 @@ impl Survey {
         for (probed, listing) in join_all(probes).await.into_iter().zip(listed.values()) {
             match probed {
                 Probed::Member => survey.is_routed |= listing.is_some(),
+                Probed::Rival(Rival { claim: None, .. }) if has_source => {}
                 Probed::Rival(rival) => survey.rivals.push(rival),
                 Probed::Harmless => {}
                 Probed::Silent => survey.has_silent_broker |= listing.is_some(),
@@ -134,6 +138,7 @@ fn claimant(context: &Context, name_server: Option<&str>) -> Claimant {
         }),
         is_leader: context.leads(),
         is_copy: lineage.purpose == Purpose::Copy,
+        is_migrating: context.is_migrating(),
         unrouted: context.unrouted(),
         age_ms: 0,
     }

@@ -11,4 +11,5 @@ mod request;
 mod schedule;
 mod task;
 
+pub(crate) use request::address_under;
 pub(crate) use task::run;

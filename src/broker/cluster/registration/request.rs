@@ -18,6 +18,8 @@ use crate::context::Context;
 
 /// A larger registration is compressed. Name servers accept frames of 16 MiB, which is about 75,000 topics.
 const PLAIN_BYTES_MAX: usize = 8 << 20;
+/// Added to the term of a migrated group, so that it exceeds every DLedger term and controller epoch of the source.
+const MIGRATED_TERM: i64 = 1 << 32;
 const UNREGISTER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The broker's permission restricts that of its topics.
@@ -26,7 +28,7 @@ pub(super) fn registered_perm(topic: Perm, broker_perm: i32) -> Perm {
 }
 
 /// Returns the address that is registered under a broker ID.
-fn address_under(context: &Context, config: &BrokerConfig, broker_id: i64) -> String {
+pub(crate) fn address_under(context: &Context, config: &BrokerConfig, broker_id: i64) -> String {
     match &config.advertised_leader_address {
         shared if broker_id == 0 && !shared.is_empty() => shared.clone(),
         _ => context.routed_address().to_owned(),
@@ -64,11 +66,24 @@ fn register_as(context: &Context, config: &BrokerConfig, identity: Identity) -> 
         .collect();
     // Name servers apply topics only if the version differs, so it must also change with the broker's permission.
     let forbidden = Perm::READ_WRITE.without(Perm(broker_perm));
-    let data_version = DataVersion {
+    let mut data_version = DataVersion {
         state_version: i64::try_from(term.0).unwrap_or(i64::MAX),
         timestamp: topics.data_version.timestamp + i64::from(forbidden.0),
         ..topics.data_version
     };
+    let migration = context.migration();
+    if migration.was_routed {
+        data_version.state_version = data_version.state_version.saturating_add(MIGRATED_TERM);
+    }
+    let mut ha_address = format!("{}:{}", config.broker_ip2, config.ha_listen_port);
+    if !migration.members.is_empty() && context.owns(&migration) {
+        // The source may have replaced the topics since the last registration.
+        data_version.timestamp = context.clock.now_ms();
+        if context.migration_progress().running_sources != Some(Vec::new()) {
+            // Its slaves must not copy this group's log.
+            ha_address.clone_from(&migration.ha_address);
+        }
+    }
     let body = RegisterBrokerBody {
         filter_server_list: Vec::new(),
         topic_config_serialize_wrapper: TopicConfigAndMappingSerializeWrapper {
@@ -85,7 +100,7 @@ fn register_as(context: &Context, config: &BrokerConfig, identity: Identity) -> 
             broker_name: config.broker_name.clone(),
             broker_addr: address_under(context, config, broker_id),
             cluster_name: config.broker_cluster_name.clone(),
-            ha_server_addr: Some(format!("{}:{}", config.broker_ip2, config.ha_listen_port)),
+            ha_server_addr: Some(ha_address),
             broker_id,
             heartbeat_timeout_millis: None,
             enable_acting_master: Some(false),

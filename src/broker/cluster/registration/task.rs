@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quorate_base::info;
@@ -50,6 +51,7 @@ pub(crate) async fn run(
     // The newest term that is known to have had a leader.
     let mut term = Term::default();
     let mut registered = None;
+    let mut full_requests = 0;
     let mut registered_address = context.routed_address();
     let mut servers: BTreeMap<String, Server> = BTreeMap::new();
     let mut calls = JoinSet::new();
@@ -79,7 +81,13 @@ pub(crate) async fn run(
         };
         verdicts.mark_unchanged();
         let has_verdict = context.has_verdict();
-        let is_withheld = context.is_standby() || context.unrouted().is_some();
+        // Until the cut of a migration, the other broker IDs belong to the source.
+        let is_spare = context.is_migrating() && identity.is_some_and(|identity| identity.broker_id != 0);
+        let is_withheld = is_spare || context.is_standby() || context.unrouted().is_some();
+        let requested = context.migrating.registrations.load(Ordering::Relaxed);
+        if std::mem::replace(&mut full_requests, requested) != requested {
+            servers.values_mut().for_each(|server| server.baseline = None);
+        }
         if is_withheld {
             rounds.done.send_replace(topics);
         }
@@ -209,7 +217,7 @@ fn update_servers(servers: &mut BTreeMap<String, Server>, addresses: BTreeSet<St
 /// Source: RocketMQ `TopicConfigManager.updateOrderTopicConfig`.
 fn mark_ordered(context: &Context, topics: Vec<Topic>) {
     // Followers and slaves replicate the change.
-    let Ok(permit) = context.replication.permit() else { return };
+    let (Ok(permit), false) = (context.replication.permit(), context.is_migrating()) else { return };
     for topic in topics {
         let known = context.metadata.topics().get(&topic);
         let Some(known) = known.filter(|known| !known.order) else { continue };

@@ -72,6 +72,8 @@ impl Task {
             self.start().await?;
         }
         let deferred = Arc::clone(&self.deferred);
+        // Before the load and the progress, which are final only after the cut.
+        let is_migrating = deferred.context.is_migrating();
         // Before the load, which then finds the copies of all deleted records.
         let start = queue_start(&deferred.context);
         // On every replica, so that a new leader knows of a recent clock step.
@@ -81,7 +83,7 @@ impl Task {
             rate.measure(&deferred.context.clock);
         }
         deferred.timers.wheel().set_progress(deferred.context.metadata.timers().progress());
-        let Ok(permit) = deferred.context.replication.permit() else {
+        let (Ok(permit), false) = (deferred.context.replication.permit(), is_migrating) else {
             self.settled = None;
             return Ok(IDLE);
         };

@@ -188,6 +188,11 @@ impl Transactions {
         self.lock().take_if(|leadership| leadership.term < term);
     }
 
+    /// Drops the table of the empty group, whose queues and progress a migration replaces.
+    pub(crate) fn forget(&self) {
+        self.lock().take();
+    }
+
     /// Applies `work` to the table, if it belongs to the term of `permit`.
     pub(super) fn with<T>(&self, permit: LeaderPermit, work: impl FnOnce(&mut Table) -> T) -> Option<T> {
         self.lock().as_mut().filter(|known| known.term == permit.term()).map(|known| work(&mut known.table))
@@ -216,6 +221,7 @@ impl Transactions {
 
     /// Creates the table of a term, unless it or a later one exists.
     fn begin(&self, permit: LeaderPermit) -> Result<(), Error> {
+        self.context().check_not_migrating()?;
         let mut leadership = self.lock();
         match &*leadership {
             Some(known) if known.term == permit.term() => return Ok(()),

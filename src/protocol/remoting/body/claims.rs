@@ -17,6 +17,8 @@ pub struct Claimant {
     pub is_leader: bool,
     /// It was restored with `--copy`.
     pub is_copy: bool,
+    /// It copies the routed broker in an online migration.
+    pub is_migrating: bool,
     /// Why it is not routed, if it knows.
     pub unrouted: Option<String>,
     /// The time since its last announcement. The name server sets it.

@@ -3,6 +3,8 @@
 use quorate_base::model::lineage::Lineage;
 use serde::{Deserialize, Serialize};
 
+use super::migration::MigrationStatus;
+
 /// Answer to GET_RAFT_STATUS: one replica's view of its group.
 ///
 /// Members are declared in the order of their names, as those of Java's bodies.
@@ -53,6 +55,10 @@ pub struct RaftStatus {
     pub log_min: u64,
     /// The members, by number.
     pub members: Vec<RaftMember>,
+    /// Present from the start of an online migration.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub migration: Option<MigrationStatus>,
     /// Why it does not take part, if it does not.
     pub outside_reason: Option<String>,
     /// The group's preferred leaders, such as `n1;zone:east`. Absent if the replicas use `preferredLeaderIds`.

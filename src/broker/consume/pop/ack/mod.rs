@@ -200,7 +200,8 @@ impl Pop {
     async fn may_be_in_timer(&self, place: &Place<'_>, acked: &Acknowledged) -> Result<bool, Error> {
         let Acknowledged { identity, invisible_time, .. } = acked;
         let has_expired = identity.pop_time.saturating_add(*invisible_time) < place.now_ms;
-        if identity.pop_time >= self.since_ms || has_expired || !self.context.config().timer_wheel_enable {
+        let since_ms = self.since_ms.max(self.context.migration().cut_ms);
+        if identity.pop_time >= since_ms || has_expired || !self.context.config().timer_wheel_enable {
             return Ok(false);
         }
         // A checkpoint that has reached the revive topic is indexed under the key that every copy of it has.

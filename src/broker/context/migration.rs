@@ -1,0 +1,119 @@
+//! What a group may do during an online migration. `migration/` drives the phases.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, MutexGuard};
+
+use quorate_base::env::lock;
+use quorate_base::info;
+use quorate_base::model::migration::{Migration, Phase};
+use quorate_metadata::MetadataCommand;
+use quorate_protocol::remoting::body::MigrationStatus;
+use quorate_replication::LeaderPermit;
+
+use super::handles::Context;
+use crate::error::Error;
+
+impl Context {
+    pub(crate) fn migration(&self) -> Arc<Migration> {
+        if self.is_in_group() { self.metadata.settings().migration() } else { Arc::default() }
+    }
+
+    /// Returns whether only the copy of a source may change messages, topics and offsets.
+    pub(crate) fn is_migrating(&self) -> bool {
+        self.is_in_group() && self.metadata.settings().is_migrating()
+    }
+
+    /// Returns false for a group that was restored from the one that migrated.
+    pub(crate) fn owns(&self, migration: &Migration) -> bool {
+        migration.incarnation == self.metadata.group_incarnation()
+    }
+
+    pub(crate) fn check_not_migrating(&self) -> Result<(), Error> {
+        if self.is_migrating() { Err(self.migration_error()) } else { Ok(()) }
+    }
+
+    pub(crate) fn migration_error(&self) -> Error {
+        Error::Unavailable(format!(
+            "this group is a copy of {}, and serves this request after mqadmin migrate --cutover",
+            self.migration().source
+        ))
+    }
+
+    /// Returns why a migration keeps the whole group out of the routes, if it does.
+    pub(crate) fn unrouted_by_migration(&self) -> Option<String> {
+        let migration = self.migration();
+        let source = &migration.source;
+        Some(match migration.phase {
+            Phase::None | Phase::Done => return None,
+            _ if !self.owns(&migration) => {
+                format!(
+                    "it was restored during a migration from {source}; to continue that, run mqadmin migrate"
+                )
+            }
+            Phase::Relaying | Phase::Cutting => return None,
+            Phase::Following => format!("it copies {source} until mqadmin migrate --cutover"),
+            Phase::Aborting | Phase::Aborted => format!("its migration from {source} was aborted"),
+        })
+    }
+
+    /// Returns whether a cut holds the requests of clients.
+    pub(crate) fn is_cutting(&self) -> bool {
+        self.migrating.is_holding.load(Ordering::SeqCst) || self.migration().phase == Phase::Cutting
+    }
+
+    /// Waits until the migration meets a condition.
+    pub(crate) async fn await_migration(&self, condition: impl Fn(&Migration) -> bool) -> Arc<Migration> {
+        let mut changes = self.migrating.changes.subscribe();
+        loop {
+            let migration = self.migration();
+            if condition(&migration) {
+                return migration;
+            }
+            // The sender lives as long as this context.
+            let _ = changes.changed().await;
+        }
+    }
+
+    /// Applies `change` to the committed state, and commits the result.
+    pub(crate) async fn change_migration(
+        &self,
+        permit: LeaderPermit,
+        change: impl FnOnce(&mut Migration) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        let mut is_uncertain = self.migrating.changing.lock().await;
+        if *is_uncertain {
+            // Without this barrier, a cut that commits late would be overwritten.
+            self.replication
+                .change(permit, MetadataCommand::PutSettings(BTreeMap::new()))?
+                .committed()
+                .await?;
+        }
+        let before = self.migration();
+        let mut next = Migration::clone(&before);
+        change(&mut next)?;
+        *is_uncertain = true;
+        self.replication.change(permit, MetadataCommand::put_migration(&next))?.committed().await?;
+        *is_uncertain = false;
+        if next.phase != before.phase {
+            info!(phase = %next.phase, source = next.source, "the migration entered a new phase");
+            self.announcer.topics_changed();
+        }
+        Ok(())
+    }
+
+    pub(crate) fn migration_progress(&self) -> MutexGuard<'_, MigrationStatus> {
+        lock(&self.migrating.progress)
+    }
+
+    pub(crate) fn migration_status(&self) -> Option<MigrationStatus> {
+        let migration = self.migration();
+        (migration.phase != Phase::None).then(|| MigrationStatus {
+            phase: migration.phase,
+            source: migration.source.clone(),
+            members: migration.members.keys().cloned().collect(),
+            failure: migration.failure.clone(),
+            ..self.migration_progress().clone()
+        })
+    }
+}
