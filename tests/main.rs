@@ -11,6 +11,7 @@ mod fuzz;
 mod gateway;
 mod grpc;
 mod harness;
+mod migration;
 mod operator;
 mod produce;
 mod raft;

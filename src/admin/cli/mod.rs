@@ -30,6 +30,7 @@ mod json_input;
 mod leaders;
 mod maintenance;
 mod message;
+mod migrate;
 mod namesrv;
 mod offline;
 mod offset;

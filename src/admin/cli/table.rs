@@ -9,8 +9,9 @@ use super::recover::{join_group, restore_group, restore_topic};
 use super::{
     acl, allocate, backup, broker, claim, cleanup, cluster, cold_data, completion, connection,
     consumer_status, dead_letters, drain, export, group, group_config, ha, health, history, leaders,
-    maintenance, message, namesrv, offset, order_conf, print, producer, query_cq, quota, raft, retention,
-    send, send_latency, standby, static_topic, stats, sync, tier_pins, topic, trace, upgrade, user,
+    maintenance, message, migrate, namesrv, offset, order_conf, print, producer, query_cq, quota, raft,
+    retention, send, send_latency, standby, static_topic, stats, sync, tier_pins, topic, trace, upgrade,
+    user,
 };
 use crate::client::Session;
 use crate::program::Output;
@@ -115,6 +116,8 @@ commands! {
         claimName => claim::ClaimName::run,
     }
     "Broker group commands" {
+        /// Move a running Apache RocketMQ or Quorate broker into a Raft group, with its messages, offsets and clients
+        migrate => migrate::Migrate::run,
         /// Copy the topics, consumer groups, users, ACLs, quotas and shared settings of one broker group to another
         syncGroup => sync::SyncGroup::run,
         /// Move the producers of a broker group to the others, and show or wait until it can be stopped

@@ -3,6 +3,7 @@
 pub(super) mod connections;
 pub(crate) mod finding;
 mod floating;
+mod migration;
 pub(crate) mod names;
 mod recovery;
 pub(crate) mod retention;

@@ -6,6 +6,7 @@ use quorate_protocol::remoting::body::Claimant;
 
 use super::finding::Finding;
 use super::finding::Severity::{Critical, Error, Warning};
+use super::migration;
 use super::survey::{BrokerGroup, Survey};
 
 pub(crate) const NAME_CONFLICT: &str = "name-conflict";
@@ -45,6 +46,16 @@ pub(super) fn conflicts(survey: &Survey, group: &BrokerGroup) -> Vec<Finding> {
     let others = claims().flat_map(|claims| &claims.claimants).filter(is_other);
     for (address, other) in BTreeMap::from_iter(others.map(|other| (&other.address, other))) {
         let reason = other.unrouted.as_deref().unwrap_or("another incarnation is routed");
+        if other.is_migrating {
+            let problem = format!("a new group named {name} is not routed: {reason}");
+            findings.push(Warning.finding(
+                migration::MIGRATION,
+                format!("{name} {address}"),
+                problem,
+                migration::REMEDY,
+            ));
+            continue;
+        }
         let problem = format!(
             "a second group named {name}, in cluster {}, is running but not routed: {reason}",
             other.cluster

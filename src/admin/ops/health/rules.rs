@@ -6,6 +6,7 @@ use quorate_replication::UnfitCause;
 
 use super::finding::Finding;
 use super::finding::Severity::{Critical, Error, Warning};
+use super::migration;
 use super::names;
 use super::recovery;
 use super::survey::{BrokerGroup, Member, Scope, Survey};
@@ -49,7 +50,11 @@ pub(crate) fn of_cluster(survey: &Survey, scope: &Scope) -> Vec<Finding> {
 }
 
 pub(crate) fn of_group(survey: &Survey, group: &BrokerGroup, scope: &Scope) -> Vec<Finding> {
+    if let Some(finding) = migration::relaying(group) {
+        return vec![finding];
+    }
     let mut findings = names::conflicts(survey, group);
+    findings.extend(migration::leftovers(group));
     if group.members.is_empty() && group.failed.is_empty() {
         findings.push(Critical.finding(ROUTES, &group.name, "no broker is registered", CHECK_NAMESRV_ADDR));
         return findings;

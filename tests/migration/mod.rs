@@ -1,0 +1,6 @@
+//! Online migration, with Quorate's classic modes as the source. The script `run` migrates Apache RocketMQ.
+
+mod clients;
+mod failures;
+mod security;
+mod site;

@@ -1,0 +1,71 @@
+//! A source with access control and TLS.
+
+use quorate::env::Disk;
+use quorate::remoting::{Command, RequestCode};
+
+use super::site::{CUT, Site};
+use crate::harness::*;
+use crate::security::tls::pki::Pki;
+use crate::security::users::{SECURED, create, create_producer, signed};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn clients_keep_exactly_their_permissions_and_the_password_stays_secret() {
+    let pki = Pki::new("CA");
+    let tls = pki.settings(&["tls.client.authServer=true", "tls.enable=false"]);
+    let settings = Vec::from_iter(SECURED.iter().copied().chain(tls.iter().map(String::as_str)));
+    let mut site = Site::start(1, &settings, &[]).await;
+    let (index, source, group) = (site.source, site.peer(site.source), site.peer(0));
+    source.ok(signed("cluster", create("mover", "Super"))).await;
+    source.ok(signed("cluster", create("idle", "Normal"))).await;
+    wait("the first user", async || {
+        (source.call(signed("root", update_topic("T", 1, ""))).await.code == 0).then_some(())
+    })
+    .await;
+    create_producer(&source, "app").await;
+    site.terminate(index).await;
+    site.replicas[index].settings.push("tls.server.mode=enforcing".into());
+    site.restart(index).await;
+    site.routes_to(index).await;
+
+    let options = |password: &str| {
+        let file = site.folder.path().join("source.yml");
+        Disk::real().replace(&file, format!("accessKey: mover\nsecretKey: {password}\n").as_bytes()).unwrap();
+        format!("--sourceTls --sourceCredentialsFile {}", file.display())
+    };
+    let status = signed("root", Command::request(RequestCode::GetRaftStatus));
+    wait("the group's first user", async || (group.call(status.clone()).await.code == 0).then_some(())).await;
+    site.rejects("", "--sourceTls");
+    site.rejects(&options("wrong"), "check signature failed");
+    site.migrate(&options("mover-password"));
+    site.relay().await;
+    for step in ["--status", CUT] {
+        assert!(!site.migrate(step).to_string().contains("mover-password"));
+        let send = Outgoing::default().v2();
+        group.ok(signed("app", send.clone())).await;
+        for denied in [
+            signed("idle", send.clone()),
+            send,
+            signed("app", Command::request(RequestCode::UpdateMigration)),
+        ] {
+            assert_eq!(group.call(denied).await.code, 16);
+        }
+    }
+    assert_eq!(offset(&group.ok(signed("root", queue_request(RequestCode::GetMaxOffset, "T", 0))).await), 2);
+    // Exports are built from these responses.
+    use RequestCode::{
+        GetAllTopicConfig, GetBrokerRuntimeInfo, GetGroupState, GetRaftStatus, GetRetentionStatus,
+    };
+    for code in [GetAllTopicConfig, GetBrokerRuntimeInfo, GetGroupState, GetRaftStatus, GetRetentionStatus] {
+        let body = group.ok(signed("root", Command::request(code))).await.body.to_bytes();
+        assert!(!String::from_utf8_lossy(&body).contains("mover-password"), "{code}");
+    }
+    // The log has it, like the passwords of all users.
+    for read in [
+        Pull { topic: "RMQ_SYS_RAFT_LOG", ..Pull::default() }.request(),
+        Command::request(RequestCode::RaftReadLog),
+    ] {
+        assert_eq!(group.call(signed("app", read)).await.code, 16);
+    }
+    assert!(site.printed(0).contains("UPDATE_MIGRATION"));
+    assert!(!site.printed(0).contains("mover-password") && !site.config(0).await.contains("mover-password"));
+}
