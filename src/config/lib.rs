@@ -23,6 +23,7 @@ mod raft;
 mod schema;
 mod secrets;
 mod security;
+pub mod source;
 mod spelling;
 mod system_properties;
 #[cfg(test)]

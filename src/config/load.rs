@@ -13,7 +13,7 @@ use super::schema::{Environment, Refused, Settings, field_names, is_field};
 use super::spelling::edit_distance;
 use super::updates::{Update, UpdatesFile};
 use super::{
-    Error, Origin, TlsConfig, apache, mistakes, properties, protection, raft, system_properties, tier,
+    Error, Origin, TlsConfig, apache, mistakes, properties, protection, raft, source, system_properties, tier,
 };
 
 /// What is read, the strongest last: environment, file, options, overrides.
@@ -685,10 +685,6 @@ fn is_on(items: &BTreeMap<String, Item>, key: &str) -> bool {
     items.get(key).is_some_and(|item| protection::is_on(&item.value))
 }
 
-/// Keys with which RocketMQ keeps what is open elsewhere than in the log.
-const STATE_IN_ROCKSDB: [&str; 3] =
-    ["popConsumerKVServiceEnable", "timerRocksDBEnable", "transRocksDBEnable"];
-
 /// Returns one line each for unknown keys, obsolete keys, keys without effect, and keys that an operator has to act on.
 fn unknown_keys<T: Settings>(items: &BTreeMap<String, Item>) -> Vec<String> {
     let mut unknown = Vec::new();
@@ -707,7 +703,7 @@ fn unknown_keys<T: Settings>(items: &BTreeMap<String, Item>) -> Vec<String> {
             continue;
         }
         if is_known(key) || tier::is_tier_key(key) {
-            let is_elsewhere = STATE_IN_ROCKSDB.contains(&key.as_str()) && item.value.trim() == "true";
+            let is_elsewhere = source::selects_rocksdb(key) && item.value.trim() == "true";
             if is_elsewhere { &mut elsewhere } else { &mut without_effect }.push(key.clone());
             continue;
         }

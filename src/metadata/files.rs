@@ -138,7 +138,8 @@ pub(super) fn refuse_rocksdb(folder: &Path, disk: &Disk) -> Result<(), Error> {
         let path = folder.join(name);
         if disk.exists(&path.join("CURRENT")).unwrap_or(false) {
             let reason =
-                "this metadata is stored in RocksDB, which Quorate cannot read; export it as JSON with \
+                "this metadata is stored in RocksDB, which Quorate cannot read; start the broker with Apache RocketMQ \
+                 and use mqadmin migrate or a slave, or export the metadata as JSON with \
                  Apache RocketMQ's mqadmin rocksDBConfigToJson, then move this directory elsewhere"
                     .into();
             return Err(Error::Foreign { path, reason });

@@ -3,3 +3,4 @@
 mod mixed;
 mod promotion;
 mod slaves;
+mod sources;

@@ -6,6 +6,7 @@ use quorate_auth::AccessControl;
 use quorate_auth::audit::AuditLog;
 use quorate_base::env::Disk;
 use quorate_base::warn;
+use quorate_config::source::{self, Transfer};
 use quorate_config::{BrokerConfig, Loaded};
 use quorate_metadata::Metadata;
 use quorate_protocol::remoting::ClientSecurity;
@@ -13,7 +14,7 @@ use quorate_protocol::tls::{Acceptor, Connector};
 use quorate_remote::archive::ArchiveSettings;
 use quorate_remote::tier::TierSettings;
 use quorate_replication::PeerAuth;
-use quorate_store::check_format;
+use quorate_store::{check_format, was_last_used_by_apache};
 
 use super::error::{StartError, log_failed, tls_failed};
 use super::peer_auth::peer_auth;
@@ -39,6 +40,7 @@ impl Prepared {
             return Err(StartError::DledgerLog(log));
         }
         check_format(&config.store_path_root_dir, disk)?;
+        check_source(config, disk)?;
         let access = AccessControl::open(config, disk).map_err(StartError::Unsupported)?;
         AuditLog::check_path(&config.audit_log_path, disk).map_err(StartError::Unsupported)?;
         Ok(Self {
@@ -55,6 +57,17 @@ impl Prepared {
             access,
         })
     }
+}
+
+/// Rejects a store of Apache RocketMQ whose state is not all in the log. Once Quorate has used a store, that state is obsolete.
+fn check_source(config: &Loaded<BrokerConfig>, disk: &Disk) -> Result<(), StartError> {
+    let root = &config.store_path_root_dir;
+    if !was_last_used_by_apache(root, disk) {
+        return Ok(());
+    }
+    let settings = source::settings_of_store(root, |key| config.set_value(key), disk);
+    source::check(&settings, Transfer::Store, config)
+        .map_err(|obstacles| StartError::Unsupported(format!("{}: {obstacles}", root.display())))
 }
 
 pub(super) fn load_metadata(config: &BrokerConfig, disk: Disk) -> Result<Metadata, StartError> {

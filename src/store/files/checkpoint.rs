@@ -15,7 +15,7 @@
 //! first part: RocketMQ `StoreCheckpoint`.
 
 use std::io::ErrorKind;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
 use quorate_base::env::{Disk, lock};
@@ -99,6 +99,11 @@ struct Written {
     place: usize,
     /// This process has synced it.
     synced: bool,
+}
+
+/// Returns whether Apache RocketMQ was the last broker to use the store in `root`. Changes no file.
+pub fn was_last_used_by_apache(root: &Path, disk: &Disk) -> bool {
+    disk.read(&root.join("checkpoint")).is_ok_and(|bytes| decode(&bytes).0.ours.is_none())
 }
 
 impl Checkpoint {

@@ -33,7 +33,7 @@ pub(in crate::cli) struct ConvertDledger {
 
 impl ConvertDledger {
     pub(in crate::cli) async fn run(self, _: &Session, out: &mut Output<'_>) -> Result<()> {
-        features::check(&self.from, out)?;
+        features::check(&self.from, None, out)?;
         let work = move || {
             let store = DledgerStore::open(&self.from, &self.logs, Disk::real())?;
             let mut progress = progress::log(store.bytes());
@@ -68,19 +68,26 @@ pub(in crate::cli) struct CheckStore {
 
 impl CheckStore {
     pub(in crate::cli) async fn run(self, _: &Session, out: &mut Output<'_>) -> Result<()> {
-        if let Err(error) = features::check(&self.from, out) {
+        let mut obstacle = None;
+        if let Err(error) = features::check(&self.from, None, out) {
+            obstacle = error.downcast_ref::<features::Unreadable>().map(ToString::to_string);
             out.problem(&error);
         }
         let work = move || {
             let store = DledgerStore::open(&self.from, &self.logs, Disk::real())?;
             let found = store.examine(&mut progress::log(store.bytes()))?;
-            let opens_in = match store.check_queues() {
-                Ok(()) => opens_in(&found, store.was_closed()?).to_owned(),
-                Err(reason) => format!("Apache RocketMQ only: {reason}"),
-            };
-            Ok::<_, anyhow::Error>((store, found, opens_in))
+            let (queues, closed) = (store.check_queues(), store.was_closed()?);
+            Ok::<_, anyhow::Error>((store, found, queues, closed))
         };
-        let (store, found, opens_in) = spawn_blocking(work).await??;
+        let (store, found, queues, closed) = spawn_blocking(work).await??;
+        if let Err(error) = queues {
+            obstacle = Some(error.to_string());
+            out.problem(&anyhow!(error));
+        }
+        let opens_in = match obstacle {
+            None => opens_in(&found, closed).to_owned(),
+            Some(reason) => format!("Apache RocketMQ only: {reason}"),
+        };
         print(&store, &found, Some(&opens_in), out)?;
         if let Some(loss) = loss(store.committed(), &found) {
             out.problem(&anyhow!(

@@ -1,17 +1,37 @@
 //! Reports the features of Apache RocketMQ that a store relies on and Quorate lacks.
 
+use std::fmt;
 use std::path::Path;
 
-use anyhow::{Result, bail};
+use anyhow::{Context as _, Result, bail};
 use quorate_base::env::Disk;
-use quorate_metadata::Metadata;
+use quorate_config::source::{self, Transfer};
+use quorate_config::{BrokerConfig, Loaded};
+use quorate_metadata::{Error, Metadata};
+use quorate_store::was_last_used_by_apache;
 
 use crate::program::Output;
 
-/// Warns about each feature. Fails if one prevents a conversion.
-pub(super) fn check(store: &Path, out: &mut Output<'_>) -> Result<()> {
-    let features = match Metadata::open(&store.join("config"), Disk::dry_run()) {
+/// The context of an error for which a broker rejects the store too.
+#[derive(Debug)]
+pub(super) struct Unreadable;
+
+impl fmt::Display for Unreadable {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("Quorate cannot read all of this store")
+    }
+}
+
+/// Warns about each feature. Fails if one prevents a conversion. `config` has the source broker's file, if that is known.
+pub(super) fn check(store: &Path, config: Option<&Loaded<BrokerConfig>>, out: &mut Output<'_>) -> Result<()> {
+    let disk = Disk::dry_run();
+    if was_last_used_by_apache(store, &disk) {
+        let settings = source::settings_of_store(store, |key| config?.set_value(key), &disk);
+        source::check(&settings, Transfer::Store, &BrokerConfig::default()).context(Unreadable)?;
+    }
+    let features = match Metadata::open(&store.join("config"), disk) {
         Ok(metadata) => metadata.unsupported_features(false),
+        Err(error @ Error::Foreign { .. }) => return Err(error).context(Unreadable),
         Err(error) => {
             out.notice(format_args!("Quorate cannot load the store's metadata: {error}"));
             return Ok(());

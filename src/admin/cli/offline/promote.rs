@@ -50,7 +50,7 @@ impl PromoteToRaft {
         if let Some((problem, remedy)) = config.set_value(PLUG_IN_KEY).and_then(plug_in_problem) {
             out.notice(format_args!("{problem}. {remedy}"));
         }
-        features::check(&self.from, out)?;
+        features::check(&self.from, Some(&config), out)?;
         let store = store_config(&config);
         let opened = spawn_blocking(move || Promotion::open(store, disk));
         let promotion = opened.await??;

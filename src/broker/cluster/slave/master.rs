@@ -4,6 +4,8 @@
 
 use std::sync::Arc;
 
+use quorate_config::BrokerConfig;
+use quorate_config::source::{self, Transfer};
 use quorate_protocol::remoting::body::HaRuntimeInfo;
 use quorate_protocol::remoting::{Client, Command, RequestCode, ResponseCode};
 use quorate_replication::MasterLog;
@@ -37,7 +39,12 @@ pub(crate) fn find(
             let knows_who_compares = check_leads(&client, &address).await?;
             let (min, end) = ends_of_log(&client, &address).await?;
             let settings = call(&client, &address, Command::request(RequestCode::GetBrokerConfig)).await?;
-            let promised = check_settings(&address, settings, context.store().config().segment_bytes)?;
+            let promised = check_settings(
+                &address,
+                settings,
+                &context.config(),
+                context.store().config().segment_bytes,
+            )?;
             Ok(MasterLog {
                 address: copied_from(&context, ha_address),
                 min,
@@ -73,23 +80,23 @@ async fn check_leads(client: &Client, address: &str) -> Result<bool, String> {
     }
 }
 
-/// Rejects a master with another segment size, which would otherwise fail only at the end of the first segment. Returns
-/// whether the master acknowledges only what slaves have. If such a master has less than its slave, its disk has lost data.
-fn check_settings(address: &str, answer: Command, segment_bytes: u64) -> Result<bool, String> {
+/// Rejects a master whose state a slave cannot copy, or whose other segment size would fail only at the end of the first segment.
+/// Returns whether the master acknowledges only what slaves have. If such a master has less than its slave, its disk has lost data.
+fn check_settings(
+    address: &str,
+    answer: Command,
+    own: &BrokerConfig,
+    segment_bytes: u64,
+) -> Result<bool, String> {
     if answer.code == ResponseCode::RequestCodeNotSupported.number() {
         return Ok(false);
     }
     // An error proves nothing about the settings. It is not a missing permission, because `ends_of_log` needs the same
     // one.
     let settings = successful(address, RequestCode::GetBrokerConfig, answer)?.body.to_bytes();
-    let settings = String::from_utf8_lossy(&settings);
-    let value = |key: &str| value_of(&settings, key);
-    if value("enableControllerMode") == Some("true") {
-        return Err(format!(
-            "{address} runs in controller mode, whose replication protocol is not supported; convert its store with mqadmin \
-             promoteToRaft instead"
-        ));
-    }
+    let settings = source::settings(&String::from_utf8_lossy(&settings));
+    source::check(&settings, Transfer::Slave, own).map_err(|obstacles| format!("{address}: {obstacles}"))?;
+    let value = |key: &str| settings.get(key).map(String::as_str);
     let theirs =
         value("mappedFileSizeCommitLog").and_then(|value| value.parse().ok()).unwrap_or(segment_bytes);
     if theirs != segment_bytes {
@@ -98,11 +105,9 @@ fn check_settings(address: &str, answer: Command, segment_bytes: u64) -> Result<
              the slave with the master's value and an empty store"
         ));
     }
-    // Under SYNC_FLUSH, Apache RocketMQ replicates before it syncs, and can lose what it never acknowledged. Only
-    // Quorate has this key.
-    let is_ours = value("proposalQueueBytes").is_some();
+    // Under SYNC_FLUSH, Apache RocketMQ replicates before it syncs, and can lose what it never acknowledged.
     Ok(value("brokerRole") == Some("SYNC_MASTER")
-        && (is_ours || value("flushDiskType") == Some("ASYNC_FLUSH")))
+        && (!source::is_apache(&settings) || value("flushDiskType") == Some("ASYNC_FLUSH")))
 }
 
 /// Finds a value in a response to GET_BROKER_CONFIG.
@@ -133,12 +138,17 @@ mod tests {
             ),
             (says("mappedFileSizeCommitLog=8192\n"), None),
             (says("brokerRole=SYNC_MASTER\nenableControllerMode=true\n"), None),
+            (says("brokerRole=SYNC_MASTER\ntransRocksDBEnable=true\n"), None),
             (Command::not_supported(26), Some(false)),
             (Command::response(ResponseCode::SystemBusy).with_remark("[TIMEOUT_CLEAN_QUEUE]"), None),
             (Command::response(ResponseCode::SystemError), None),
         ] {
             let code = answer.code;
-            assert_eq!(check_settings("master", answer, 4096).ok(), promised, "{code}");
+            assert_eq!(
+                check_settings("master", answer, &BrokerConfig::default(), 4096).ok(),
+                promised,
+                "{code}"
+            );
         }
     }
 }

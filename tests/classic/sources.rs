@@ -1,0 +1,73 @@
+//! The paths that open a store of Apache RocketMQ reject one with state in RocksDB.
+
+use std::process::Command as Process;
+
+use quorate::env::Disk;
+
+use super::slaves::{prepare, store};
+use crate::harness::{broker_port, broker_process, texts};
+
+/// Returns the exit code and all output.
+fn run(process: &mut Process) -> (i32, String) {
+    let output = process.output().unwrap();
+    (output.status.code().unwrap(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
+}
+
+#[tokio::test]
+async fn every_path_rejects_a_store_with_state_in_rocksdb() {
+    let (pair, disk) = (prepare(), Disk::real());
+    let (root, target) = (store(&pair, "a"), store(&pair, "new"));
+    let (mut broker, peer) = pair.launch("a", &[]);
+    peer.send_texts("T", &["kept"]).await;
+    broker.terminate();
+    let write = |name: &str, content: &[u8]| {
+        disk.make_folder(root.join(name).parent().unwrap()).unwrap();
+        disk.replace(&root.join(name), content).unwrap();
+    };
+    let mqadmin = |line: &str| {
+        let mut process = Process::new(env!("CARGO_BIN_EXE_mqadmin"));
+        run(process.current_dir(pair.folder.path()).args(line.split(' ')).args(["--from", "a"]))
+    };
+    let check_start =
+        |settings: &[&str]| run(broker_process(pair.namesrv_addr, broker_port(), &root, settings).arg("-p"));
+    let rejected = |remedy: &str| {
+        let checked = mqadmin("checkStore");
+        assert!(checked.1.contains("Apache RocketMQ only"), "{checked:?}");
+        let promoted = mqadmin("promoteToRaft -g broker-a -i n0 -p 127.0.0.1:10913 --to new");
+        for (code, output) in [checked, promoted, mqadmin("convertDledger --to new"), check_start(&[])] {
+            assert!(code == 1 && output.contains(remedy), "{remedy}: {code} {output}");
+        }
+        assert!(!disk.exists(&target).unwrap());
+    };
+
+    // A store that Quorate already uses keeps opening.
+    write("kvStore/000004.log", b"state");
+    assert_eq!((check_start(&["timerRocksDBEnable=true"]).0, mqadmin("checkStore").0), (0, 0));
+
+    // Apache RocketMQ writes only the start of the checkpoint.
+    let mut checkpoint = disk.read(&root.join("checkpoint")).unwrap();
+    checkpoint[48..].fill(0);
+    write("checkpoint", &checkpoint);
+    rejected("exportPopRecord");
+    write("kvStore/000004.log", b"");
+
+    write("rocksdbstore/000012.sst", b"state");
+    assert_eq!(mqadmin("checkStore").0, 0, "an index in RocksDB is no pending state");
+    for (topic, remedy) in [
+        ("rmq_sys_wheel_timer", "switchTimerEngine"),
+        ("RMQ_SYS_ROCKSDB_TRANS_HALF_TOPIC", "transWriteOriginTransHalfEnable"),
+    ] {
+        disk.make_folder(&root.join("consumequeue").join(topic)).unwrap();
+        rejected(remedy);
+    }
+    disk.rename(&root.join("rocksdbstore"), &store(&pair, "moved")).unwrap();
+
+    write("config/topics/CURRENT", b"MANIFEST-000005\n");
+    rejected("mqadmin migrate");
+    disk.rename(&root.join("config/topics"), &store(&pair, "topics")).unwrap();
+
+    let (code, output) = check_start(&["transRocksDBEnable=true"]);
+    assert!(code == 1 && output.contains("transRocksDBEnable=false"), "{output}");
+    let (_broker, peer) = pair.launch("a", &[]);
+    assert_eq!(texts(&peer.queue("T", 0).await), ["kept"]);
+}
