@@ -87,16 +87,17 @@ settings! {
         // Network.
 
         /// TCP port for clients. The broker also listens on `listenPort` - 2. 0 selects free ports, for
-        /// tests.
+        /// tests. Without Raft, an update changes the routes at once.
         listen_port: u16 = 10_911,
         /// Local address that the broker listens on. `0.0.0.0` and `::` accept both IPv4 and IPv6.
         bind_address: String = "0.0.0.0".into(),
         /// IP address or host name that the broker advertises to clients. Its address is stored in each
-        /// message. If empty: the machine's own IPv4 address.
+        /// message. If empty: the machine's own IPv4 address. Without Raft, an update changes the routes at once.
         #[serde(rename = "brokerIP1")]
         broker_ip1: String = String::new(),
         /// Address at which clients reach this broker, as HOST:PORT, for example behind NAT. Replicas keep
         /// using `brokerIP1` and `listenPort` for each other. If empty: `brokerIP1` and `listenPort`.
+        /// Without Raft, an update changes the routes at once.
         advertised_address: String = String::new(),
         /// Address that this broker registers under broker ID 0 while it is the leader or master, as
         /// HOST:PORT. Set it on all replicas to a load balancer that follows `/leaderz`. If empty: the

@@ -10,6 +10,10 @@ use super::schema::{Environment, Refused, Settings};
 use super::{Error, apache, floating, listeners, machine, mistakes, raft, security};
 
 impl BrokerConfig {
+    /// Without Raft, an update of these keys changes the registered address at once. The listeners move at the next start.
+    #[doc(hidden)]
+    pub const ADDRESS_KEYS: [&str; 3] = ["advertisedAddress", "brokerIP1", "listenPort"];
+
     fn check_numbers(&self) -> Result<(), Refused> {
         let file_sizes = [
             ("mappedFileSizeCommitLog", self.mapped_file_size_commit_log),

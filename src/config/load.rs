@@ -437,7 +437,8 @@ impl<T: Settings> Loaded<T> {
     }
 
     /// Returns the value that a key should have after the next start.
-    fn next_value(&self, key: &str) -> Option<&str> {
+    #[doc(hidden)]
+    pub fn next_value(&self, key: &str) -> Option<&str> {
         self.pending.get(key).or_else(|| self.items.get(key)).map(|item| item.value.as_str())
     }
 

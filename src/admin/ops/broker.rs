@@ -64,7 +64,11 @@ pub(crate) async fn update_config(
     let text = properties::escape(key, value);
     let request = Command::request(RequestCode::UpdateBrokerConfig).with_body(format!("{text}\n"));
     let updated = session.ask_all(&addresses, &request, problems).await;
-    if !updated.is_empty() {
+    if !updated.is_empty() && BrokerConfig::ADDRESS_KEYS.contains(&key) {
+        problems.notice(format_args!(
+            "a broker without Raft advertises the new {key} at once; otherwise it takes effect only after a restart"
+        ));
+    } else if !updated.is_empty() {
         warn_of_restart::<BrokerConfig>(key, problems);
     }
     Ok(updated)

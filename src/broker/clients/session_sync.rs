@@ -101,7 +101,8 @@ async fn hosts_of(context: &Context, client: &Client, topic: Topic) -> (Topic, O
     let groups = route.broker_datas.into_iter();
     let groups = groups.filter(|group| !context.is_in_group() || group.broker_name != config.broker_name);
     let addresses = groups.flat_map(|group| group.broker_addrs.into_values());
-    (topic, Some(addresses.filter(|address| *address != context.advertised).collect()))
+    let own = [context.advertised.clone(), context.routed_address()];
+    (topic, Some(addresses.filter(|address| !own.contains(address)).collect()))
 }
 
 /// Keeps one link to each broker that needs any of this broker's sessions.

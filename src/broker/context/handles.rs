@@ -68,6 +68,8 @@ pub(crate) struct Context {
     pub(crate) address: SocketAddr,
     /// The same address unresolved, because a host name can resolve differently elsewhere.
     pub(crate) advertised: String,
+    /// Replaces `advertised` in routes after a run-time update. Always `None` in a Raft group.
+    pub(crate) updated_address: RwLock<Option<String>>,
     /// Signals that the topics have changed.
     pub(crate) announcer: Announcer,
     /// The credentials and TLS settings of every client for other brokers and name servers.
@@ -116,6 +118,7 @@ impl Context {
                 "" => peer_address(&config, address),
                 advertised => advertised.to_owned(),
             },
+            updated_address: RwLock::default(),
             unique_ids: UniqueIds::new(address.ip(), std::process::id(), clock.clone()),
             memory_bytes: memory_bytes(),
             polls: Polls::new(),
@@ -156,10 +159,10 @@ impl Context {
     }
 
     /// Returns the address for routes. It is the fixed one while the floating one does not lead to this replica.
-    pub(crate) fn routed_address(&self) -> &str {
+    pub(crate) fn routed_address(&self) -> String {
         match &self.floating {
-            Some(floating) if !floating.holds_own() => &floating.fixed_address,
-            _ => &self.advertised,
+            Some(floating) if !floating.holds_own() => floating.fixed_address.clone(),
+            _ => read_lock(&self.updated_address).as_ref().unwrap_or(&self.advertised).clone(),
         }
     }
 

@@ -11,11 +11,12 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use quorate_base::env::lock;
+use quorate_base::env::{lock, write_lock};
 use quorate_base::model::{DataVersion, FeatureLevel};
 use quorate_base::{debug, error, info, warn};
 use quorate_config::{self as config, BrokerConfig, Changed, Loaded, TakenOver};
 use quorate_metadata::MetadataCommand;
+use quorate_protocol::net;
 use tokio::sync::{Notify, watch};
 
 use super::system_topics;
@@ -59,6 +60,10 @@ pub(crate) async fn update(
         warnings.extend(unsaved);
         info!(live = live.join(","), after_restart = after_restart.join(","), "settings updated");
         apply(&context, &settings, config, &live).await;
+        if !context.is_in_group() && own.iter().any(|key| BrokerConfig::ADDRESS_KEYS.contains(&key.as_str()))
+        {
+            advertise(&context).await;
+        }
     }
     if registers {
         context.announcer.topics_changed();
@@ -67,6 +72,25 @@ pub(crate) async fn update(
         warn!("{warning}");
     }
     Ok(warnings)
+}
+
+/// Registers the address that the broker will have after its next start, as Apache RocketMQ does. A container learns its mapped
+/// port only when it runs. The listeners and the address in stored records stay.
+async fn advertise(context: &Context) {
+    let config = context.config();
+    let [advertised, host, port] =
+        BrokerConfig::ADDRESS_KEYS.map(|key| config.next_value(key).map(str::trim));
+    let address = match advertised.unwrap_or(&config.advertised_address) {
+        "" => {
+            let ports = [port.and_then(|port| port.parse().ok()).unwrap_or(0), config.listen_port];
+            let port = ports.into_iter().find(|port| *port != 0).unwrap_or(context.address.port());
+            net::join(host.filter(|host| !host.is_empty()).unwrap_or(&config.broker_ip1), port)
+        }
+        advertised => advertised.to_owned(),
+    };
+    info!(address, "advertising an updated address; the ports stay as they are until a restart");
+    *write_lock(&context.updated_address) = Some(address);
+    context.announcer.topics_changed_and_known().await;
 }
 
 /// Returns the version of the configuration and all its keys in properties format.

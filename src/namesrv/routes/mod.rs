@@ -173,6 +173,8 @@ impl RouteTable {
             expired.changes.extend(self.remove_member(&member));
             expired.connections.push(connection);
         }
+        // A broker that has changed its address keeps registering over the same connection.
+        expired.connections.retain(|closed| self.lives.values().all(|life| life.connection != *closed));
         expired
     }
 

@@ -636,6 +636,15 @@ fn silent_brokers_are_taken_out() {
 }
 
 #[test]
+fn the_expiry_of_a_former_address_leaves_the_connection_open() {
+    let mut table = RouteTable::default();
+    table.register(registration(0, "old", &["T", "U"])).unwrap();
+    table.register(Registration { now_ms: NOW + 60_000, ..registration(0, "new", &["T", "U"]) }).unwrap();
+    assert_eq!(look(&mut table, NOW + 60_000, NOW + 140_000), NOBODY);
+    assert_eq!((group(&table).as_str(), table.lives.len()), ("0=new", 1));
+}
+
+#[test]
 fn jump_of_the_clock_takes_nobody_out() {
     let mut table = RouteTable::default();
     table.register(registration(0, "m", &["T", "U"])).unwrap();

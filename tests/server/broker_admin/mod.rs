@@ -706,6 +706,36 @@ async fn what_a_broker_forbids_and_allows_again_is_in_the_route() {
     }
 }
 
+/// Testcontainers publishes a mapped port in this way.
+#[tokio::test]
+async fn an_updated_address_is_in_the_route_without_a_restart() {
+    let folder = tempfile::tempdir().unwrap();
+    let (_namesrv, address) = start_namesrv(folder.path());
+    let (port, mapped) = (broker_port(), broker_port());
+    let mut process = start_broker(address, port, &folder.path().join("store"), &[]);
+    let (broker, namesrv) = (Peer::new(format!("127.0.0.1:{port}")), Peer::new(address.to_string()));
+    broker.ok(update_topic("T", 1, "")).await;
+    let routed = async || {
+        let route = namesrv.call(request(RequestCode::GetRouteinfoByTopic, &[("topic", "T")])).await;
+        let route: TopicRouteData = (route.code == 0).then(|| route.json().unwrap())?;
+        Some(Vec::from_iter(route.broker_datas[0].broker_addrs.values().cloned()))
+    };
+    for (text, code, expected) in [
+        ("brokerIP1=localhost".to_owned(), 0, format!("localhost:{port}")),
+        (format!("listenPort={mapped}"), 0, format!("localhost:{mapped}")),
+        ("brokerIP1=two words".to_owned(), 29, format!("localhost:{mapped}")),
+        (format!("advertisedAddress=127.0.0.2:{port}"), 0, format!("127.0.0.2:{port}")),
+        ("advertisedAddress=\nbrokerIP1=::1".to_owned(), 0, format!("[::1]:{mapped}")),
+    ] {
+        let update = Command::request(RequestCode::UpdateBrokerConfig).with_body(text);
+        assert_eq!(broker.call(update).await.code, code, "{expected}");
+        wait(&expected, async || (routed().await? == [expected.as_str()]).then_some(())).await;
+        Peer::new(&broker.address).send_texts("T", &["at the old port"]).await;
+    }
+    process.terminate();
+    wait("the route is gone", async || routed().await.is_none().then_some(())).await;
+}
+
 #[tokio::test]
 async fn settings_change_at_once_and_in_the_file() {
     let folder = tempfile::tempdir().unwrap();
