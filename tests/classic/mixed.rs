@@ -16,7 +16,7 @@ use crate::harness::{
 const SEGMENT: &str = "mappedFileSizeCommitLog=1048576";
 
 /// Starts Apache's broker on the store `name` in `folder`, with our name server.
-fn start_java(
+pub(crate) fn start_java(
     jars: &Path,
     namesrv: SocketAddr,
     folder: &Path,

@@ -1,6 +1,6 @@
 //! Master-slave replication.
 
-mod mixed;
+pub(crate) mod mixed;
 mod promotion;
 mod slaves;
 mod sources;

@@ -8,6 +8,7 @@ use quorate::remoting::RequestCode;
 use quorate::remoting::body::TopicRouteData;
 use serde_json::{Value, json};
 
+use crate::classic::mixed::start_java;
 use crate::grpc::producer::{message, send};
 use crate::harness::grpc::Headers;
 use crate::harness::*;
@@ -239,4 +240,53 @@ async fn a_promoted_slave_continues_the_drain() {
     let (_process, promoted) = pair.launch("slave", &[]);
     let rejected = promoted.call(Outgoing::default().v2()).await;
     assert!(rejected.code == 14 && rejected.remark.unwrap().contains("draining"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_apache_broker_is_copied_and_drained() {
+    let Some(jars) = apache_jars() else { return };
+    let cluster = &mut InProcessCluster::prepare(1, &[]).await;
+    cluster.settings.push("brokerName=broker-b".into());
+    cluster.start_stopped().await;
+    let (folder, namesrv) = (tempfile::tempdir().unwrap(), cluster.namesrv_addr().parse().unwrap());
+    let settings =
+        ["transactionCheckInterval=200", "transactionOpBatchInterval=100", "transactionTimeOut=3600000"];
+    let (mut apache, peer) = start_java(&jars, namesrv, folder.path(), "apache", &settings);
+    apache.wait_for_line("boot success", PATIENCE);
+    for topic in ["T", "Ordered"] {
+        succeeds(cluster, &format!("updateTopic -b {} -t {topic} -r 1 -w 1", peer.address)).await;
+        await_perm(cluster, topic, "broker-a", 6).await;
+    }
+    await_perm(cluster, "TBW102", "broker-b", 7).await;
+    for (group, topic, is_orderly) in [("G", "T", false), ("O", "Ordered", true)] {
+        let config = json!({ "groupName": group, "consumeMessageOrderly": is_orderly }).to_string();
+        peer.ok(request(RequestCode::UpdateAndCreateSubscriptiongroup, &[]).with_body(config)).await;
+        assert_eq!(peer.commit(group, topic, 0, 0).await.code, 0);
+    }
+    fails(cluster, "syncGroup -g broker-b --from broker-a", "older ones: Ordered.").await;
+    succeeds(cluster, "syncGroup -g broker-b --from broker-a --grace 0 --allowReorder").await;
+    for topic in ["T", "Ordered"] {
+        await_perm(cluster, topic, "broker-b", 6).await;
+    }
+    assert_eq!(drift(cluster).await, "");
+
+    peer.send_texts("T", &["first"]).await;
+    let half = Half::send(&peer, "T", "half", &[]).await;
+    fails(cluster, "drainGroup -g broker-a", "older ones: Ordered.").await;
+    fails(cluster, "drainGroup -g broker-a --allowReorder --grace 0", "cannot be stopped yet").await;
+    await_perm(cluster, "T", "broker-a", 4).await;
+    assert_eq!(peer.call(Outgoing::default().v2()).await.code, 1);
+    await_remains(cluster, &["transactions - - 1", "lag T G 1"]).await;
+    peer.ok(half.end(COMMIT)).await;
+    await_remains(cluster, &["lag T G 2"]).await;
+    succeeds(cluster, "drainGroup -g broker-a --wait 60 --excludeGroups G").await;
+
+    succeeds(cluster, "drainGroup -g broker-a --cancel --allowReorder").await;
+    await_perm(cluster, "T", "broker-a", 6).await;
+    fails(cluster, "drainGroup -g broker-a --allowReorder --grace 3600", "it accepts sends until 2").await;
+    for property in [("DELAY", "18"), ("TIMER_DELAY_SEC", "3600")] {
+        peer.send(&Outgoing { properties: &[property], ..Outgoing::default() }).await;
+    }
+    peer.commit("G", "T", 0, 2).await;
+    await_remains(cluster, &["timers - - 1", "delayed - - 1"]).await;
 }

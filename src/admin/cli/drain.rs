@@ -97,8 +97,15 @@ impl DrainGroup {
                 shown = Some((line, Instant::now()));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
-            status = drain::status(session, self.group.trim(), &excluded).await;
+            status = self.poll(session, &excluded).await;
         }
+    }
+
+    async fn poll(&self, session: &Session, excluded: &Excluded) -> Result<Status> {
+        if !self.status {
+            drain::advance(session, self.group.trim()).await?;
+        }
+        drain::status(session, self.group.trim(), excluded).await
     }
 }
 
@@ -107,7 +114,9 @@ fn summary(Status { report, .. }: &Status) -> String {
     const NAMED_MAX: usize = 3;
     let Some(drain) = report.drain else { return "it is not draining".into() };
     let mut parts = Vec::new();
-    if report.accepts_sends {
+    if report.accepts_sends && report.now_ms > drain.closes_ms {
+        parts.push("it accepts sends until drainGroup runs without --status".to_owned());
+    } else if report.accepts_sends {
         parts.push(format!("it accepts sends until {}", timestamp_s(drain.closes_ms)));
     }
     for (name, pending) in report.pending.named().into_iter().filter(|(_, pending)| pending.count > 0) {

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use anyhow::{Context as _, Result};
 use quorate_base::model::quota::Quota;
 use quorate_base::model::{Group, SubscriptionGroupConfig, Topic, TopicConfig};
-use quorate_config::{BrokerConfig, is_shared};
+use quorate_config::{BrokerConfig, is_shared, source};
 use quorate_metadata::is_readable;
 use quorate_protocol::remoting::body::{
     AclInfo, BrokerData, GroupState, RequestModes, SetMessageRequestModeRequestBody,
@@ -119,12 +119,12 @@ impl Catalog {
                 catalog.add(Kind::Setting, key, Item::Setting(value));
             }
         }
-        for user in or_default(access::list::<UserInfo>(session, &master, Filter::default()).await)? {
+        for user in catalog.entries::<UserInfo>(session).await? {
             if !catalog.is_inner(user.name()) {
                 catalog.add(Kind::User, user.name().to_owned(), Item::User(user));
             }
         }
-        for acl in or_default(access::list::<AclInfo>(session, &master, Filter::default()).await)? {
+        for acl in catalog.entries::<AclInfo>(session).await? {
             catalog.add(Kind::Acl, acl.name().to_owned(), Item::Acl(acl));
         }
         for quota in or_default(quota::of_group(session, &master).await.map(|all| all.quotas))? {
@@ -138,6 +138,19 @@ impl Catalog {
         let groups = session.read(address, groups).await?;
         catalog.add_groups(groups, or_default(session.read(address, modes).await)?);
         Ok(catalog)
+    }
+
+    /// Lists users or ACLs. Without a metadata provider, Apache RocketMQ has none and returns a generic error. Its settings do not
+    /// show the provider, but one that is in use and fails would have failed the earlier requests too.
+    async fn entries<T: Entry>(&self, session: &Session) -> Result<Vec<T>> {
+        match access::list(session, &only(&self.master), Filter::default()).await {
+            Err(error)
+                if source::is_apache(&self.config) && is_refused(&error, ResponseCode::SystemError) =>
+            {
+                Ok(Vec::new())
+            }
+            listed => or_default(listed),
+        }
     }
 
     /// Omits the entries that have outlasted their topic or group.

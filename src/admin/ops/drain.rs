@@ -3,12 +3,14 @@
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use quorate_base::model::{Topic, TopicConfig};
+use quorate_base::model::{Drain, Topic, TopicConfig};
 use quorate_protocol::remoting::body::{Backlog, BacklogKind, BrokerData, DrainReport, GroupState};
 use quorate_protocol::remoting::header::{GetDrainReportRequestHeader, UpdateDrainRequestHeader};
 use quorate_protocol::remoting::{Command, RequestCode};
 use serde::Serialize;
 
+use super::apache::broker::ApacheBroker;
+use super::apache::{drain as apache_drain, remains};
 use super::broker::{group_state, needs_upgrade};
 use super::catalog::writable_queues;
 use super::{dead_letters, order, static_topic, topic};
@@ -68,7 +70,28 @@ pub(crate) async fn start(session: &Session, group: &str, options: Start) -> Res
     for config in ordered {
         order::set_queues(session, &config.topic_name, group, 0).await?;
     }
-    Ok(())
+    advance(session, group).await
+}
+
+/// Ends the grace period of an Apache RocketMQ broker if it is due. Quorate's brokers do that themselves.
+pub(crate) async fn advance(session: &Session, group: &str) -> Result<()> {
+    match ApacheBroker::find(session, &session.group_named(group).await?).await? {
+        Some(broker) => apache_drain::close_if_due(session, &broker).await,
+        None => Ok(()),
+    }
+}
+
+/// Like [`group_state`], but also finds the drain and the orderly consumers of an Apache RocketMQ broker. That takes a request for
+/// each consumer group.
+pub(super) async fn state(session: &Session, brokers: &BrokerData) -> Result<GroupState> {
+    let Some(broker) = ApacheBroker::find(session, brokers).await? else {
+        return group_state(session, brokers).await;
+    };
+    Ok(GroupState {
+        drain: apache_drain::get(session, &broker).await?,
+        consumed_in_order: broker.consumed_in_order(session).await?,
+        ..GroupState::default()
+    })
 }
 
 /// Makes a draining group writable again. Returns false if it was not draining.
@@ -122,6 +145,16 @@ async fn is_empty(session: &Session, group: &str, report: &mut DrainReport) -> R
 }
 
 async fn read_report(session: &Session, brokers: &BrokerData, excluded: &Excluded) -> Result<DrainReport> {
+    if let Some(broker) = ApacheBroker::find(session, brokers).await? {
+        let mut report = Box::pin(remains::report(session, &broker)).await?;
+        let has = |names: &[String], name: &str| names.iter().any(|listed| listed.trim() == name);
+        for backlog in &mut report.backlogs {
+            backlog.excluded = has(&excluded.topics, backlog.topic.as_str())
+                || backlog.group.as_ref().is_some_and(|group| has(&excluded.groups, group.as_str()));
+        }
+        report.backlogs.sort_by_key(|backlog| backlog.excluded);
+        return Ok(report);
+    }
     let header = GetDrainReportRequestHeader {
         excluded_groups: Some(excluded.groups.join(",")),
         excluded_topics: Some(excluded.topics.join(",")),
@@ -132,7 +165,17 @@ async fn read_report(session: &Session, brokers: &BrokerData, excluded: &Exclude
 }
 
 async fn update(session: &Session, brokers: &BrokerData, header: UpdateDrainRequestHeader) -> Result<()> {
-    ask(session, brokers, &Command::request(RequestCode::UpdateDrain).with_header(&header)).await.map(drop)
+    let Some(broker) = ApacheBroker::find(session, brokers).await? else {
+        let request = Command::request(RequestCode::UpdateDrain).with_header(&header);
+        return ask(session, brokers, &request).await.map(drop);
+    };
+    match (header.draining, apache_drain::get(session, &broker).await?) {
+        (true, None) => {
+            apache_drain::start(session, &broker, header.grace_seconds.unwrap_or(Drain::GRACE_SECONDS)).await
+        }
+        (false, Some(_)) => apache_drain::cancel(session, &broker).await,
+        _ => Ok(()),
+    }
 }
 
 async fn ask(session: &Session, brokers: &BrokerData, request: &Command) -> Result<(String, Command)> {
@@ -143,7 +186,7 @@ async fn ask(session: &Session, brokers: &BrokerData, request: &Command) -> Resu
 
 /// Returns a group's state, and the topics that are writable in it unless it drains.
 async fn writable_topics(session: &Session, brokers: &BrokerData) -> Result<(GroupState, Vec<TopicConfig>)> {
-    let state = group_state(session, brokers).await?;
+    let state = state(session, brokers).await?;
     let topics = topic::user_topics(session, brokers).await?.into_values();
     Ok((state, topics.filter(|config| config.perm.writable()).collect()))
 }

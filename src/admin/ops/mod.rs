@@ -4,6 +4,7 @@
 //! records them in the caller's `Problems`.
 
 pub(crate) mod access;
+mod apache;
 pub(crate) mod backup;
 pub(crate) mod broker;
 pub(crate) mod catalog;
@@ -15,6 +16,7 @@ pub(crate) mod group;
 pub(crate) mod health;
 pub(crate) mod history;
 mod host;
+mod kv;
 pub(crate) mod leaders;
 pub(crate) mod local_replica;
 pub(crate) mod maintenance;

@@ -1,14 +1,11 @@
 //! Ordered topics. Producers map a key to a writable queue, so a key moves when the writable queues change.
 
-use anyhow::{Result, anyhow, bail};
+use anyhow::{Context as _, Result, anyhow};
 use quorate_base::model::{Topic, TopicConfig};
 use quorate_protocol::remoting::body::GroupState;
-use quorate_protocol::remoting::header::{
-    GetKvConfigResponseHeader, KvConfigRequestHeader, PutKvConfigRequestHeader,
-};
-use quorate_protocol::remoting::{Command, RequestCode, ResponseCode};
 
-use crate::client::{Problems, Session, is_refused, some_names};
+use super::kv;
+use crate::client::{Session, some_names};
 
 /// Namespace of the key-value table in which the order of ordered topics is kept.
 pub(crate) const ORDER_NAMESPACE: &str = "ORDER_TOPIC_CONFIG";
@@ -32,13 +29,7 @@ pub(crate) fn reordering(topics: &[Topic], options: &str) -> anyhow::Error {
 
 /// Returns the queue layout that the name servers hold for an ordered topic.
 pub(crate) async fn order_conf(session: &Session, topic: &str) -> Result<Option<String>> {
-    let header = KvConfigRequestHeader { namespace: ORDER_NAMESPACE.into(), key: topic.into() };
-    let request = Command::request(RequestCode::GetKvConfig).with_header(&header);
-    match session.ask_name_server(request).await {
-        Ok((_, answer)) => Ok(answer.header::<GetKvConfigResponseHeader>()?.value),
-        Err(error) if is_refused(&error, ResponseCode::QueryNotFound) => Ok(None),
-        Err(error) => Err(error),
-    }
+    kv::get(session, ORDER_NAMESPACE, topic).await
 }
 
 /// Gives a broker group `queues` queues in a topic's layout, if it has one. Producers follow a layout whatever the permissions are.
@@ -48,15 +39,8 @@ pub(crate) async fn set_queues(session: &Session, topic: &Topic, group: &str, qu
     if value.is_empty() {
         return Ok(());
     }
-    let header =
-        PutKvConfigRequestHeader { namespace: ORDER_NAMESPACE.into(), key: topic.to_string(), value };
-    let (request, mut problems) =
-        (Command::request(RequestCode::PutKvConfig).with_header(&header), Problems::default());
-    session.ask_all_name_servers(&request, &mut problems).await?;
-    if !problems.all_well() {
-        bail!("cannot update the queue layout of {topic}: {}", problems.errors().join("; "));
-    }
-    Ok(())
+    let put = kv::put(session, ORDER_NAMESPACE, topic.as_str(), value).await;
+    put.with_context(|| format!("cannot update the queue layout of {topic}"))
 }
 
 /// Returns whether a layout sends all messages to one broker group.

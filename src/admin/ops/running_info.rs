@@ -105,6 +105,10 @@ impl RunningInfo {
         self.properties.get("PROP_CONSUME_TYPE").is_some_and(|kind| kind == "CONSUME_PASSIVELY")
     }
 
+    pub(crate) fn is_orderly(&self) -> bool {
+        self.properties.get("PROP_CONSUMEORDERLY").is_some_and(|value| value == "true")
+    }
+
     /// Returns the queues that the consumer reads.
     pub(crate) fn assigned(&self) -> impl Iterator<Item = &MessageQueue> {
         self.mq_table.iter().filter(|(_, state)| !state.droped).map(|(queue, _)| queue)
@@ -118,7 +122,7 @@ impl RunningInfo {
 
     /// Returns a line for each queue in which a push consumer makes no progress.
     pub(crate) fn stalls(&self, client_id: &str, now_ms: i64) -> Vec<String> {
-        let is_orderly = self.properties.get("PROP_CONSUMEORDERLY").is_some_and(|value| value == "true");
+        let is_orderly = self.is_orderly();
         let stall = |(queue, state): (&MessageQueue, &ProcessQueue)| {
             let idle_ms = now_ms.saturating_sub(state.last_consume_timestamp);
             let problem = if is_orderly && !state.locked {

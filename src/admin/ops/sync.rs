@@ -20,7 +20,7 @@ use quorate_protocol::remoting::{Command, RequestCode};
 
 use super::access::{self, Entry};
 use super::catalog::{Catalog, Difference, Item, Kind, writable_queues};
-use super::{order, quota};
+use super::{drain, order, quota};
 use crate::client::{Session, accept};
 
 /// The topics or consumer groups in one request.
@@ -58,8 +58,8 @@ impl Plan {
         if from == to {
             bail!("cannot copy {from} to itself; name two different groups");
         }
-        let source = Catalog::read(session, &session.group_named(from).await?).await?;
-        let target = Catalog::read(session, &session.group_named(to).await?).await?;
+        let source = read_catalog(session, from).await?;
+        let target = read_catalog(session, to).await?;
         if target.state.drain.is_some() {
             bail!("{to} is draining; to use it again, first run: mqadmin drainGroup -g {to} --cancel");
         }
@@ -229,6 +229,13 @@ impl Plan {
         let address = &self.target.master;
         accept(address, session.call(address, request, TIMEOUT).await?).map(drop)
     }
+}
+
+async fn read_catalog(session: &Session, group: &str) -> Result<Catalog> {
+    let brokers = session.group_named(group).await?;
+    let mut catalog = Catalog::read(session, &brokers).await?;
+    catalog.state = drain::state(session, &brokers).await?;
+    Ok(catalog)
 }
 
 fn opens(wanted: &TopicConfig, found: Option<&TopicConfig>) -> bool {
