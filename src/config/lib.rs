@@ -40,7 +40,7 @@ pub use listeners::{conflict, is_any_host};
 pub use load::{Changed, Loaded, Sources, TakenOver, is_shared, load, load_with_proxy, update_items};
 pub use mistakes::split_arguments;
 pub use namesrv::NamesrvConfig;
-pub use proxy::ProxyConfig;
+pub use proxy::{PROXY_BOOT_LINE, ProxyConfig, SeparateProxy};
 pub use raft::RaftPeer;
 pub use schema::{Environment, Settings};
 pub use secrets::masked;

@@ -1,6 +1,6 @@
-//! `rmq-proxy.json`, the configuration of Apache RocketMQ's gRPC proxy, which `mqbroker --enable-proxy` reads.
+//! `rmq-proxy.json`, the configuration of Apache RocketMQ's gRPC proxy, which `mqbroker --enable-proxy` and `mqproxy` read.
 //!
-//! The broker has no separate proxy. A key in the file sets the broker key of the same name, unless the broker's own
+//! In a broker, a key in the file sets the broker key of the same name, unless the broker's own
 //! configuration sets it. Access control that the file enables therefore applies to all ports of the broker.
 
 use std::collections::BTreeMap;
@@ -13,8 +13,13 @@ use serde::de::{MapAccess, Visitor};
 use serde_json::Value;
 
 use super::schema::is_field;
-use super::{BrokerConfig, Error, KeyFiles, Origin, protection};
+use super::{BrokerConfig, Environment, Error, KeyFiles, Origin, PROXY_FILE, protection};
 
+/// The line that scripts and test containers for Apache RocketMQ's proxy wait for.
+pub const PROXY_BOOT_LINE: &str = "rocketmq-proxy startup successfully";
+
+const DEFAULT_FILE: &str = "conf/rmq-proxy.json";
+const DEFAULT_REMOTING_PORT: u16 = 8080;
 const PORT_KEY: &str = "grpcServerPort";
 const DEFAULT_PORT: u16 = 8081;
 
@@ -74,6 +79,15 @@ pub struct ProxyConfig {
 }
 
 impl ProxyConfig {
+    /// Returns the file and the home directory for [`Self::load`], from `-pc` and the environment.
+    #[doc(hidden)]
+    pub fn locate(option: Option<&Path>) -> (Option<PathBuf>, Option<PathBuf>) {
+        let environment = Environment::of_process();
+        let file = option.or(environment.jvm_options.get(PROXY_FILE).map(Path::new)).map(Path::to_owned);
+        let home = std::env::var("RMQ_PROXY_HOME").ok().filter(|home| !home.is_empty());
+        (file, home.or(environment.rocketmq_home).map(PathBuf::from))
+    }
+
     /// Reads `file`, or else `conf/rmq-proxy.json` below `home` if it exists.
     pub fn load(file: Option<&Path>, home: Option<&Path>, disk: &Disk) -> Result<Self, Error> {
         let in_home = |name: &str| home.unwrap_or(Path::new("")).join(name);
@@ -81,7 +95,7 @@ impl ProxyConfig {
             Some(in_home(name)).filter(|path| home.is_some() && disk.exists(path).unwrap_or(true))
         };
         let mut warnings = Vec::new();
-        let mut all = match file.map(Path::to_owned).or_else(|| existing("conf/rmq-proxy.json")) {
+        let mut all = match file.map(Path::to_owned).or_else(|| existing(DEFAULT_FILE)) {
             Some(path) => read(&path, disk, &mut warnings)?,
             None => BTreeMap::new(),
         };
@@ -151,6 +165,59 @@ impl ProxyConfig {
             *value = (usize::from(port) + index).to_string();
         }
         config
+    }
+}
+
+/// The settings of `mqproxy`, for a gateway that takes the proxy's place.
+#[derive(Debug)]
+pub struct SeparateProxy {
+    pub mode: Option<String>,
+    pub name_servers: Option<String>,
+    pub grpc_port: u16,
+    pub remoting_port: u16,
+    pub advertised_host: Option<String>,
+    pub identity: Option<KeyFiles>,
+    /// A key that enables access control, with its origin.
+    pub access_switch: Option<String>,
+    pub warnings: Vec<String>,
+}
+
+impl SeparateProxy {
+    /// Reads the same file as [`ProxyConfig::load`].
+    pub fn load(file: Option<&Path>, home: Option<&Path>, disk: &Disk) -> Result<Self, Error> {
+        let ProxyConfig { items, identity, .. } = ProxyConfig::load(file, home, disk)?;
+        let default =
+            home.map(|home| home.join(DEFAULT_FILE)).filter(|path| disk.exists(path).unwrap_or(true));
+        let mut warnings = Vec::new();
+        let mut all = match file.or(default.as_deref()) {
+            Some(path) => read(path, disk, &mut warnings)?,
+            None => BTreeMap::new(),
+        };
+        let mut port = |key: &str, default: u16| {
+            let Some((value, origin)) = all.remove(key) else { return Ok(default) };
+            let port = value.parse::<u16>().ok().filter(|port| *port != 0);
+            let reason = "expected a port from 1 to 65535".to_owned();
+            port.ok_or(Error::Value { origin, key: key.to_owned(), value, reason })
+        };
+        let (grpc_port, remoting_port) =
+            (port(PORT_KEY, DEFAULT_PORT)?, port("remotingListenPort", DEFAULT_REMOTING_PORT)?);
+        let [mode, name_servers, advertised_host] = ["proxyMode", "namesrvAddr", "remotingAccessAddr"]
+            .map(|key| all.remove(key).map(|(value, _)| value));
+        for (key, (_, origin)) in all.iter().filter(|(key, _)| !OWN_KEYS.contains(&key.as_str())) {
+            let remedy = if items.contains_key(key) { "; set it on the brokers" } else { "" };
+            warnings.push(format!("{origin}: {key} is ignored{remedy}"));
+        }
+        let access_switch = SWITCHES.iter().find_map(|key| Some(format!("{}: {key}", items.get(*key)?.1)));
+        Ok(Self {
+            mode,
+            name_servers,
+            grpc_port,
+            remoting_port,
+            advertised_host,
+            identity,
+            access_switch,
+            warnings,
+        })
     }
 }
 

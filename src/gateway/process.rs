@@ -10,9 +10,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Parser;
-use quorate_base::env::{LogOptions, ServerSignals, notify_ready, raise_file_limit, report_error, spawn};
+use quorate_base::env::{
+    LogOptions, ServerSignals, announce_boot, notify_ready, raise_file_limit, report_error, spawn,
+};
 use quorate_base::{info, warn};
-use quorate_config::{is_host, is_host_and_port, is_own_address, split_list};
+use quorate_config::{PROXY_BOOT_LINE, is_host, is_host_and_port, is_own_address, split_list};
 use quorate_grpc::Listener;
 use quorate_protocol::remoting::{Server, ServerConfig};
 use quorate_protocol::{http, net};
@@ -92,6 +94,9 @@ struct Options {
     /// Worker threads
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..))]
     threads: u8,
+    /// Also print the boot line of Apache RocketMQ's proxy
+    #[arg(long, hide = true)]
+    as_proxy: bool,
     #[command(flatten)]
     log: LogOptions,
     #[command(flatten)]
@@ -180,6 +185,9 @@ async fn run(options: Options) -> Result<(), String> {
     }
     // Scripts wait for this line.
     let _ = writeln!(stdout(), "The gateway boot success. address {address}");
+    if options.as_proxy {
+        announce_boot(PROXY_BOOT_LINE);
+    }
     notify_ready();
     let shutdown = async {
         tokio::select! {

@@ -6,6 +6,7 @@ conf/deploy. The scripts that use this module must run in the private namespaces
 
 import json
 import os
+import pwd
 import re
 import shlex
 import subprocess
@@ -16,6 +17,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from itertools import count
 from pathlib import Path
+from string import Template
 
 DEPLOY = Path(__file__).resolve().parents[2] / "conf/deploy"
 # Read at once, because the mounts below can hide the checkout.
@@ -49,32 +51,42 @@ def set_address(name: str, ip: str) -> None:
 
 
 class Image:
-    """The last stage of the Dockerfile."""
+    """A target of the Dockerfile, by default the last one."""
 
-    def __init__(self) -> None:
-        text = DOCKERFILE.replace("\\\n", "")
-        stage = re.split(r"^FROM .*$", text, flags=re.MULTILINE)[-1]
-        self.steps: list[tuple[str, str]] = re.findall(r"^([A-Z]+) (.*)$", stage, flags=re.MULTILINE)
+    def __init__(self, target: str | None) -> None:
+        stages: dict[str, str] = {}
+        for stage in re.split(r"^FROM ", DOCKERFILE.replace("\\\n", ""), flags=re.MULTILINE)[1:]:
+            base, _, name, text = stage.split(maxsplit=3)
+            stages[name] = stages.get(base, "") + text
+        self.steps: list[tuple[str, str]] = re.findall(r"^([A-Z]+) (.*)$", stages[target or name], flags=re.MULTILINE)
         last = dict(self.steps)
         self.user, self.group = last["USER"].split(":")
         self.env = dict(value.split("=", 1) for name, value in self.steps if name == "ENV")
-        self.workdir = last["WORKDIR"]
+        self.workdir = Template(last["WORKDIR"]).substitute(self.env)
+        self.entrypoint: list[str] = json.loads(last.get("ENTRYPOINT", "[]"))
         self.command: list[str] = json.loads(last["CMD"])
 
     def build(self, executable: str) -> None:
         """Runs the COPY and RUN steps on private copies of the directories that they change. The host supplies the packages."""
         sh(f"""cp {shlex.quote(executable)} {WORK}/quorate
+            cp -r {shlex.quote(str(DEPLOY.parent))} {WORK}/conf
             cp -a /etc {WORK}/etc
             mount --bind {WORK}/etc /etc
-            sed -i /^quorate:/d /etc/passwd /etc/shadow /etc/group /etc/gshadow
+            sed -i -E '/^(quorate|rocketmq):/d' /etc/passwd /etc/shadow /etc/group /etc/gshadow
             rm -f /etc/hosts /etc/resolv.conf
             echo 'hosts: files' > /etc/nsswitch.conf
             for directory in /usr/local/bin /var/lib /var/log; do mount -t tmpfs -o mode=755 none $directory; done""")
+        if self.workdir.startswith("/home/"):
+            sh("mount -t tmpfs -o mode=755 none /home")
+        exports = "".join(f"export {name}={value}; " for name, value in self.env.items())
         for name, value in self.steps:
             if name == "COPY" and value.endswith("/bin/quorate"):
                 sh(f"install {WORK}/quorate {value.split()[-1]}")
+            elif name == "COPY" and not value.startswith("--from"):
+                sh(f"{exports}cd {WORK}; mkdir -p {value.split()[-1]}; cp {value}")
             elif name == "RUN" and "apt-get" not in value:
-                sh(value)
+                sh(exports + value)
+        self.env.setdefault("HOME", pwd.getpwuid(int(self.user)).pw_dir)
 
 
 @dataclass
@@ -140,7 +152,7 @@ class Container:
         return all(probe(self) for probe in self.probes)
 
 
-def create_host(executable: str, work: str) -> Image:
+def create_host(executable: str, work: str, target: str | None = None) -> Image:
     """Creates the containers' network and their image."""
     assert os.getppid() <= 1, "run this script with tests/package/run"
     sh(f"""mount --bind {shlex.quote(work)} {WORK}
@@ -148,6 +160,6 @@ def create_host(executable: str, work: str) -> Image:
         ip link add name br0 address 02:00:00:00:00:01 type bridge
         ip address add {BRIDGE_IP}/24 dev br0
         ip link set br0 up""")
-    image = Image()
+    image = Image(target)
     image.build(executable)
     return image

@@ -61,6 +61,24 @@ fn printing_the_settings_fails_where_a_start_would() {
     }
 }
 
+#[test]
+fn mqproxy_rejects_settings_that_it_cannot_honor() {
+    let folder = tempfile::tempdir().unwrap();
+    for (text, expected) in [
+        (r#"{"enableACL": true}"#, "only brokers enforce"),
+        (r#"{"authenticationEnabled": true}"#, "only brokers enforce"),
+        (r#"{"remotingListenPort": 70000}"#, "remotingListenPort=70000: expected a port"),
+        (r#"{"proxyMode": "remote"}"#, "expected cluster or local"),
+        ("{", "expected a JSON object"),
+        ("{}", "no name server is set"),
+    ] {
+        Disk::real().replace(&folder.path().join("proxy.json"), text.as_bytes()).unwrap();
+        let output =
+            quorate(folder.path(), "proxy -pc proxy.json").env_remove("NAMESRV_ADDR").output().unwrap();
+        assert!(output.status.code() == Some(1) && errors(&output).contains(expected), "{text}: {output:?}");
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_closed_pipe_ends_every_program_quietly() {
     let cluster = TestCluster::start().await;

@@ -2,6 +2,7 @@
 
 mod completion;
 mod man;
+mod proxy;
 
 use std::ffi::OsString;
 use std::io::Write;
@@ -48,6 +49,12 @@ const COMMANDS: &[Row] = &[
         quorate_gateway::run_main,
     ),
     (
+        "proxy",
+        "Run a gateway with the options of Apache RocketMQ's mqproxy",
+        proxy::Options::command,
+        proxy::main,
+    ),
+    (
         "console",
         "Run a web console and a JSON API for a cluster",
         quorate_admin::console::command,
@@ -74,6 +81,7 @@ fn main() -> ExitCode {
         Some("mqnamesrv") => return quorate::namesrv::run_main(args),
         Some("mqbroker") => return quorate::broker::run_main(args),
         Some("mqadmin") => return quorate::admin::main(args),
+        Some("mqproxy") => return proxy::main(args),
         _ => {}
     }
     if args.len() < 2 {

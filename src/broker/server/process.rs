@@ -165,13 +165,17 @@ fn runtime(brokers: usize) -> std::io::Result<tokio::runtime::Runtime> {
 
 /// Loads the configuration of one file, or the defaults.
 fn load(options: &Options, proxy: &ProxyConfig, index: usize) -> Result<Loaded<BrokerConfig>, config::Error> {
-    let sources = Sources {
+    let mut sources = Sources {
         file: options.config_files.get(index).or(proxy.broker_file.as_ref()).cloned(),
         namesrv_addr: options.namesrv_addr.clone(),
         overrides: options.overrides.clone(),
         environment: Environment::of_process(),
     };
-    config::load_with_proxy(&sources, &proxy.for_broker(index), &Disk::real())
+    let (proxy, disk) = (proxy.for_broker(index), Disk::real());
+    let loaded = config::load_with_proxy(&sources, &proxy, &disk)?;
+    let Some(port) = proxy_options::port_for_proxy(&loaded) else { return Ok(loaded) };
+    sources.overrides.push(format!("grpcServerPort={port}"));
+    config::load_with_proxy(&sources, &proxy, &disk)
 }
 
 /// Returns the errors that prevent a start although each value is valid.
@@ -224,7 +228,7 @@ async fn serve(
     let serving = async {
         without_start_timeout(start_all(configs, &endpoints, child.as_ref(), &mut running)).await?;
         if is_proxy && running.iter().any(|broker| broker.config.grpc_port().is_some()) {
-            announce_boot(proxy_options::BOOT_LINE);
+            announce_boot(config::PROXY_BOOT_LINE);
         }
         notify_ready();
         Ok::<_, String>(select_all(running.iter_mut().map(|broker| Box::pin(broker.run(load)))).await.0)

@@ -4,10 +4,10 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 
 use quorate_base::env::Disk;
-use quorate_config::{self as config, Environment, JvmOptions, PROXY_FILE, ProxyConfig};
+use quorate_config::{self as config, BrokerConfig, Loaded, ProxyConfig};
 
-/// The line that scripts and test containers for Apache RocketMQ's proxy wait for.
-pub(super) const BOOT_LINE: &str = "rocketmq-proxy startup successfully";
+/// The image with Apache RocketMQ's layout sets it, because `mqproxy` relays to the brokers' gRPC ports.
+const FOR_PROXY_VARIABLE: &str = "QUORATE_GRPC_FOR_PROXY";
 
 #[derive(Debug, clap::Args)]
 pub(super) struct ProxyOptions {
@@ -27,14 +27,15 @@ impl ProxyOptions {
         if !self.enable_proxy {
             return Ok(ProxyConfig::default());
         }
-        let home = std::env::var("RMQ_PROXY_HOME").ok().filter(|home| !home.is_empty());
-        let home = home.or_else(|| Environment::of_process().rocketmq_home).map(PathBuf::from);
-        let file = self
-            .proxy_config_path
-            .clone()
-            .or_else(|| JvmOptions::of_process().get(PROXY_FILE).map(PathBuf::from));
+        let (file, home) = ProxyConfig::locate(self.proxy_config_path.as_deref());
         ProxyConfig::load(file.as_deref(), home.as_deref(), &Disk::real())
     }
+}
+
+/// Returns the gRPC port to open for a separate `mqproxy`. It is not 8081, which that proxy may need on the same host.
+pub(super) fn port_for_proxy(config: &Loaded<BrokerConfig>) -> Option<u16> {
+    let is_wanted = std::env::var(FOR_PROXY_VARIABLE).is_ok_and(|value| value == "true");
+    config.listen_port.checked_sub(1).filter(|_| is_wanted && config.set_value("grpcServerPort").is_none())
 }
 
 fn local_mode(mode: &str) -> Result<String, &'static str> {
