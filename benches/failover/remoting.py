@@ -47,7 +47,7 @@ class Frame:
 
     def json(self) -> Any:
         # RocketMQ writes numeric map keys without quotes.
-        return json.loads(re.sub(rb"([{,])(\d+):", rb'\1"\2":', self.body))
+        return json.loads(re.sub(rb"([{,])(-?\d+):", rb'\1"\2":', self.body))
 
 
 @dataclass
