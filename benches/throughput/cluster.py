@@ -33,6 +33,7 @@ class Options:
     seconds: int
     warmup: int
     jvm_warmup: int
+    log_mib: int
 
 
 def terminate(process: subprocess.Popen[bytes]) -> None:

@@ -15,6 +15,7 @@ from gaps import Row
 
 from .cluster import BACKLOG, PEER_PORT_OFFSET, TOPIC, Options, Target, apache, master_and_slave, output, up
 from .links import private_network
+from .migration import migrated_group
 from .peaks import peak
 from .probes import write_loop
 
@@ -170,6 +171,14 @@ def overload(options: Options) -> Runs:
             yield alternate(run, rocketmq, quorate)
 
 
+def migration(options: Options) -> Runs:
+    # The sides cannot alternate, because only an empty group can copy.
+    while True:
+        with migrated_group(options) as (cluster, copied):
+            rows = alternate(0, lambda: [cluster.send(**SENDS["window1024"])], lambda: [copied])
+        yield rows
+
+
 def builds(options: Options) -> Runs:
     def send(cluster: Target) -> list[Row]:
         return [{"load": "Send", **cluster.send(**SENDS["window1024"])}]
@@ -187,4 +196,4 @@ def builds(options: Options) -> Runs:
 
 
 PUBLISHED = {part.__name__: part for part in (controller, single, nats, groups, backlog, slave, steady, overload)}
-PARTS = PUBLISHED | {"builds": builds}
+PARTS = PUBLISHED | {"migration": migration, "builds": builds}

@@ -73,6 +73,8 @@ def origin(rows: Rows, warmup: str = "warmup") -> str:
     command = f"benches/headline {first['part']} --runs {runs} --seconds {first['measured']} --{warmup.replace('_', '-')} {first[warmup]}"
     if first["part"] == "builds":
         command += " --baseline DIR"
+    if first["part"] == "migration":
+        command += f" --log-mib {select(rows, side='subject')[0]['log_mib']}"
     return f"To reproduce: `{command}`." + (f" Failed requests: {failed:,}." if failed else "")
 
 
@@ -147,6 +149,14 @@ def sizing(rows: Rows) -> list[str]:
             table(["Load", "CPU of all replicas, µs", "CPU of the leader, µs", "Disk writes per replica, KiB"], costs), origin(rows)]
 
 
+def migration(rows: Rows) -> list[str]:
+    copies = select(rows, side="subject")
+    return [paragraph(f"A Raft group of three with `SYNC_FLUSH` copies {figure(middle(copies, 'copied_mib'))} MiB of 1 KiB messages from an idle "
+                      f"Apache RocketMQ broker in {figure(middle(copies, 'seconds'))} s. The cutover holds requests for "
+                      f"{figure(middle(copies, 'pause_ms'))} ms. The same group then receives sends, with 1,024 in flight."),
+            comparison(rows, "Sends", "Copy", "msgs_per_s", "cpu_us"), origin(rows)]
+
+
 def builds(rows: Rows) -> list[str]:
     lines = [[load, MEASURES[key], *compare(own, key), confidence_interval(ratios(own, key))]
              for load, own in by_load(rows).items() for key in ("msgs_per_s", "cpu_us")]
@@ -157,7 +167,7 @@ def builds(rows: Rows) -> list[str]:
 
 SECTIONS: dict[str, Callable[[Rows], list[str]]] = {
     "controller": rocketmq, "single": rocketmq,
-    **{section.__name__: section for section in (nats, groups, backlog, slave, steady, overload, sizing, builds)}}
+    **{section.__name__: section for section in (nats, groups, backlog, slave, steady, overload, sizing, migration, builds)}}
 
 
 def sections(rows: Rows) -> dict[str, str]:
