@@ -4,9 +4,9 @@ use quorate_metadata::MetadataCommand;
 use quorate_protocol::remoting::body::{ComparedCount, Comparison};
 
 use super::error::Result;
-use super::source::Source;
 use super::survey::Survey;
-use super::tables::Tables;
+use crate::cluster::migration::source::Source;
+use crate::cluster::migration::tables::Tables;
 use crate::context::Context;
 
 /// The most differences that are listed for one row.

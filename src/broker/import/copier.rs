@@ -16,10 +16,10 @@ use tokio::time::Instant;
 use super::deletions::CopiedTopic;
 use super::error::{ImportError, Result, START_OVER};
 use super::reader::{Reader, check_extent, check_last, is_ledger_head};
-use super::source::{Extent, Source};
 use super::survey::Survey;
-use super::tables::Tables;
 use super::writer::Writer;
+use crate::cluster::migration::source::{Extent, Source};
+use crate::cluster::migration::tables::Tables;
 use crate::context::Context;
 
 /// How long the source may take to make its last records readable.

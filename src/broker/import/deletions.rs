@@ -6,7 +6,7 @@ use std::time::Duration;
 use quorate_base::model::{QueueId, Topic};
 
 use super::error::Result;
-use super::source::Source;
+use crate::cluster::migration::source::Source;
 
 const DISPATCH_POLL: Duration = Duration::from_millis(20);
 

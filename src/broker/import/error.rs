@@ -19,7 +19,7 @@ pub(super) type Result<T> = std::result::Result<T, ImportError>;
 /// The remedy for a copy that no longer matches its source.
 pub(super) const START_OVER: &str = "abort the migration, and repeat it with empty stores";
 
-/// The errors of the requests that a slave sends too.
+/// A failed request to the source.
 impl From<String> for ImportError {
     fn from(reason: String) -> Self {
         Self::Transient(reason)

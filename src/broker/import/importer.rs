@@ -16,9 +16,9 @@ use tokio::time::Instant;
 use super::compare;
 use super::copier::Copier;
 use super::error::{ImportError, Result};
-use super::source::Source;
 use super::survey::Survey;
-use super::tables::Tables;
+use crate::cluster::migration::source::Source;
+use crate::cluster::migration::tables::Tables;
 use crate::context::{Context, blocking};
 
 /// How often a copy that has caught up looks for new records. The cut has to copy those of one interval.

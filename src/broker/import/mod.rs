@@ -7,7 +7,6 @@ mod error;
 mod importer;
 mod prefetch;
 mod reader;
-mod source;
 mod survey;
 mod tables;
 mod writer;

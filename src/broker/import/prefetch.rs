@@ -9,15 +9,13 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use quorate_base::env::spawn;
-use quorate_base::message::{Record, records};
+use quorate_base::message::Record;
 use quorate_base::model::memory::{Charge, Pool};
 use quorate_base::model::{QueueId, Topic};
-use quorate_protocol::remoting::header::{PullMessageRequestHeader, PullMessageResponseHeader};
-use quorate_protocol::remoting::{Command, RequestCode, ResponseCode};
 use tokio::task::JoinHandle;
 
 use super::error::Result;
-use super::source::{Queue, Source};
+use crate::cluster::migration::source::{Pulled, Queue, Source, split};
 
 /// The settings of the source that allow large pulls. Only the speed depends on them.
 pub(crate) const SOURCE_SETTINGS: &[(&str, &str)] = &[
@@ -26,8 +24,6 @@ pub(crate) const SOURCE_SETTINGS: &[(&str, &str)] = &[
     ("maxTransferBytesOnMessageInDisk", "262144"),
 ];
 
-/// Every broker has this group.
-const GROUP: &str = "TOOLS_CONSUMER";
 const PULL_COUNT: usize = 1024;
 const PULL_BYTES: usize = 256 << 10;
 const PULLS_MAX: usize = 32;
@@ -56,15 +52,8 @@ struct Cursor {
     patience: u32,
 }
 
-#[derive(Debug)]
-struct Pulled {
-    records: Vec<(u64, Bytes)>,
-    next: u64,
-    has_more: bool,
-}
-
 /// The number of a cursor, and `None` if the source has rejected its pull.
-type Completion = (usize, Result<Option<Pulled>>);
+type Completion = (usize, std::result::Result<Option<Pulled>, String>);
 
 #[derive(Debug)]
 pub(super) struct Prefetch {
@@ -204,7 +193,7 @@ impl Prefetch {
             let count =
                 (PULL_BYTES.min(free / self.active.max(1)) / cursor.record_bytes).clamp(1, PULL_COUNT);
             let (source, queue, offset) = (Arc::clone(&self.source), cursor.queue.clone(), cursor.next);
-            self.pulls.push(spawn(async move { (number, pull(&source, &queue, offset, count).await) }));
+            self.pulls.push(spawn(async move { (number, source.pull(&queue, offset, count).await) }));
         }
     }
 
@@ -229,40 +218,4 @@ impl Prefetch {
             self.insert(position, bytes, Some(number));
         }
     }
-}
-
-async fn pull(
-    source: &Source,
-    (topic, queue_id): &Queue,
-    offset: u64,
-    count: usize,
-) -> Result<Option<Pulled>> {
-    let count = i32::try_from(count).unwrap_or(i32::MAX);
-    let header = PullMessageRequestHeader::at(
-        GROUP,
-        topic,
-        queue_id.0.cast_signed(),
-        offset.cast_signed(),
-        count,
-        "*",
-    );
-    let response =
-        source.call(Command::request(RequestCode::PullMessage).with_header(&header).physical()).await?;
-    let Ok(header) = response.header::<PullMessageResponseHeader>() else { return Ok(None) };
-    let records = match response.response_code() {
-        Some(ResponseCode::Success) => split(&response.body.to_bytes()),
-        Some(
-            ResponseCode::PullNotFound | ResponseCode::PullRetryImmediately | ResponseCode::PullOffsetMoved,
-        ) => Vec::new(),
-        _ => return Ok(None),
-    };
-    let has_more = header.next_begin_offset < header.max_offset;
-    Ok(Some(Pulled { records, next: header.next_begin_offset.cast_unsigned(), has_more }))
-}
-
-/// Returns the intact records at the start of `bytes`, with their positions.
-fn split(bytes: &Bytes) -> Vec<(u64, Bytes)> {
-    let mut rest = bytes.clone();
-    let intact = records(bytes).map_while(|record| record.ok().filter(|record| record.check_body().is_ok()));
-    intact.map(|record| (record.physical_offset.0, rest.split_to(record.total_size))).collect()
 }

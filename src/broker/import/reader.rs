@@ -5,13 +5,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_base::message::{BLANK_MAGIC, Record, crc32};
 use quorate_metadata::import::CopiedLog;
-use quorate_protocol::remoting::RequestCode;
-use quorate_protocol::remoting::body::TopicStartTable;
 
 use super::error::{ImportError, Result, START_OVER};
 use super::prefetch::Prefetch;
-use super::source::{Extent, Source};
-use crate::cluster::slave::requests::ask_if_supported;
+use crate::cluster::migration::source::{Extent, Source};
 
 /// What DLedger stores before each record; see `store/migration/dledger.rs`.
 const LEDGER_HEAD_BYTES: u64 = 48;
@@ -92,15 +89,11 @@ impl Reader {
         let source = Arc::clone(&self.source);
         let extent = source.extent().await?;
         check_extent(&source, extent, self.position)?;
-        if source.is_quorate() {
-            let starts: Option<TopicStartTable> =
-                ask_if_supported(&source.client, &source.address, RequestCode::GetTopicStarts).await?;
-            if starts.is_some_and(|table| !table.starts.is_empty()) {
-                return Err(ImportError::Fatal(format!(
-                    "{} has purged topics, and its release cannot export their part of the log; upgrade it first",
-                    source.address
-                )));
-            }
+        if source.topic_starts().await?.is_some_and(|table| !table.starts.is_empty()) {
+            return Err(ImportError::Fatal(format!(
+                "{} has purged topics, and its release cannot export their part of the log; upgrade it first",
+                source.address
+            )));
         }
         let filler_max = source.size("maxMessageSize")?.saturating_mul(BATCH_GROWTH_MAX);
         if segment_end > end || segment_end - self.position > filler_max {

@@ -5,13 +5,10 @@ use std::ops::Range;
 
 use futures_util::future::try_join_all;
 use quorate_base::model::{QueueId, Topic, system_topic};
-use quorate_protocol::remoting::body::TopicStatsTable;
-use quorate_protocol::remoting::{Command, RequestCode, ResponseCode};
 
 use super::error::Result;
-use super::source::{Queue, Source};
-use super::tables::Tables;
-use crate::cluster::slave::requests::{read, successful};
+use crate::cluster::migration::source::{Queue, Source};
+use crate::cluster::migration::tables::Tables;
 use crate::context::Context;
 
 const CONCURRENT_REQUESTS: usize = 32;
@@ -30,7 +27,7 @@ impl Survey {
         let mut queues = BTreeMap::new();
         let topics: Vec<&Topic> = tables.topics.topic_config_table.keys().collect();
         for topics in topics.chunks(CONCURRENT_REQUESTS) {
-            let requests: Vec<_> = topics.iter().map(|topic| of_topic(source, topic)).collect();
+            let requests: Vec<_> = topics.iter().map(|topic| source.queues_of(topic)).collect();
             queues.extend(try_join_all(requests).await?.into_iter().flatten());
         }
         let others: Vec<Queue> =
@@ -47,21 +44,6 @@ impl Survey {
     pub(super) fn end_of(&self, topic: &Topic, queue_id: QueueId) -> u64 {
         self.queues.get(&(topic.clone(), queue_id)).map_or(0, |offsets| offsets.end)
     }
-}
-
-async fn of_topic(source: &Source, topic: &Topic) -> Result<Vec<(Queue, Range<u64>)>> {
-    let code = RequestCode::GetTopicStatsInfo;
-    let response = source.call(Command::request(code).with_field("topic", topic.as_str())).await?;
-    if response.response_code() == Some(ResponseCode::TopicNotExist) {
-        return Ok(Vec::new());
-    }
-    let stats: TopicStatsTable = read(&source.address, code, &successful(&source.address, code, response)?)?;
-    let queues = stats.offset_table.into_iter().filter_map(|(queue, offsets)| {
-        let [min, max] =
-            [offsets.min_offset, offsets.max_offset].map(|offset| u64::try_from(offset).unwrap_or(0));
-        Some(((topic.clone(), QueueId(u32::try_from(queue.queue_id).ok()?)), min.min(max)..max))
-    });
-    Ok(queues.collect())
 }
 
 /// The statistics omit light queues, some system topics, and the queues above a topic's count.

@@ -1,77 +1,17 @@
-//! The source's metadata and progress, and the commands that make the group's equal to them.
+//! The commands that make the group's metadata and progress equal to the source's.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use futures_util::future::{try_join, try_join3, try_join4};
 use quorate_auth::Change;
-use quorate_base::model::{QueueId, QueueOffset, Topic, system_topic};
+use quorate_base::model::{QueueId, Topic, system_topic};
 use quorate_metadata::import::ImportChange;
-use quorate_metadata::{HistoryChange, MetadataCommand, OffsetTable, TimerClaim, offset_table};
-use quorate_protocol::remoting::RequestCode;
-use quorate_protocol::remoting::body::{
-    ConsumerOffsetSerializeWrapper, DelayOffsetSerializeWrapper, QuotaList, RequestModes,
-    SubscriptionGroupWrapper, TopicStartTable, TopicTable,
-};
+use quorate_metadata::{HistoryChange, MetadataCommand, offset_table};
 
-use super::error::Result;
-use super::source::Source;
-use crate::cluster::slave::requests::{answer, ask, ask_if_supported, ask_in_parts};
-use crate::cluster::slave::users::{self, UserList};
-use crate::cluster::slave::{progress, quotas, tables};
-use crate::cluster::timer_checkpoint;
+use crate::cluster::migration::tables::Tables;
+use crate::cluster::slave::{quotas, tables};
 use crate::context::Context;
 
-/// They may be applied only after the log has been copied up to an end that was read after them.
-pub(super) struct Tables {
-    pub(super) topics: TopicTable,
-    pub(super) groups: SubscriptionGroupWrapper,
-    pub(super) users: UserList,
-    pub(super) offsets: OffsetTable,
-    pub(super) delay: BTreeMap<u32, QueueOffset>,
-    modes: Option<RequestModes>,
-    quotas: Option<QuotaList>,
-    starts: Option<TopicStartTable>,
-    timers: Option<(TimerClaim, Option<QueueOffset>)>,
-}
-
 impl Tables {
-    pub(super) async fn fetch(source: &Source) -> Result<Self> {
-        let (client, address) = (&source.client, source.address.as_str());
-        let definitions = try_join4(
-            ask_in_parts::<TopicTable>(client, address),
-            ask_in_parts::<SubscriptionGroupWrapper>(client, address),
-            ask_if_supported::<RequestModes>(client, address, RequestCode::GetAllMessageRequestMode),
-            fetch_users(source),
-        );
-        let extensions = async {
-            if !source.is_quorate() {
-                return Ok((None, None));
-            }
-            let quotas = ask_if_supported::<QuotaList>(client, address, RequestCode::GetQuotas);
-            try_join(
-                quotas,
-                ask_if_supported::<TopicStartTable>(client, address, RequestCode::GetTopicStarts),
-            )
-            .await
-        };
-        let ((topics, groups, modes, users), (quotas, starts)) = try_join(definitions, extensions).await?;
-        // Last, because what the source redelivers from now on is delivered twice.
-        let (offsets, delay, timers) = try_join3(
-            ask::<ConsumerOffsetSerializeWrapper>(client, address, RequestCode::GetAllConsumerOffset),
-            ask::<DelayOffsetSerializeWrapper>(client, address, RequestCode::GetAllDelayOffset),
-            async {
-                if !source.has("timerWheelEnable") {
-                    return Ok(None);
-                }
-                let response = answer(client, address, RequestCode::GetTimerCheckPoint).await;
-                response.map(|response| timer_checkpoint::claim_of_master(&response.body.to_bytes()))
-            },
-        )
-        .await?;
-        let (offsets, delay) = (offset_table(offsets), progress::by_level(delay));
-        Ok(Self { topics, groups, users, offsets, delay, modes, quotas, starts, timers })
-    }
-
     /// Returns whether the source would list this topic if it existed there, and the group does not create it by itself.
     pub(super) fn lacks(&self, context: &Context, topic: &Topic) -> bool {
         if self.topics.topic_config_table.contains_key(topic) {
@@ -181,13 +121,4 @@ impl Tables {
         }
         changes
     }
-}
-
-/// A source without authentication has no users that matter, and ACL 1.0 has its accounts in files.
-async fn fetch_users(source: &Source) -> std::result::Result<UserList, String> {
-    if !source.has("authenticationEnabled") {
-        return Ok(UserList::default());
-    }
-    users::fetch(&source.client, &source.address, source.has("authorizationEnabled") || source.is_quorate())
-        .await
 }

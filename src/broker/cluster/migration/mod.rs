@@ -3,3 +3,5 @@
 pub(crate) mod links;
 pub(crate) mod members;
 pub(crate) mod routes;
+pub(crate) mod source;
+pub(crate) mod tables;

@@ -150,8 +150,10 @@ pub(crate) async fn ask_in_parts<T: Table>(client: &Client, address: &str) -> Re
             (table, version) = (T::default(), None);
             continue;
         }
-        version = Some(part.version());
-        table.append(part);
+        match version.replace(part.version()) {
+            Some(_) => table.append(part),
+            None => table = part,
+        }
         let total = answer.ext_fields.get(T::TOTAL).and_then(|total| total.parse().ok());
         // Older masters omit the total and return the whole table.
         if total.is_none_or(|total: usize| table.count() >= total) {
@@ -199,6 +201,7 @@ mod tests {
         spawn(server.serve(Arc::clone(&master), pending::<()>()));
         let client = Client::new(ClientConfig::default());
         let table: TopicTable = ask_in_parts(&client, &address).await.unwrap();
+        assert_ne!(table.data_version, DataVersion::default());
         let asked = master.asked.lock().unwrap();
         let first = asked.iter().map(|request| request.ext_fields.get("topicSeq").unwrap().to_owned());
         (table.topic_config_table.into_keys().map(|topic| topic.to_string()).collect(), first.collect())
