@@ -3,5 +3,6 @@
 mod clients;
 mod copied_state;
 mod failures;
+mod name_servers;
 mod security;
 mod site;

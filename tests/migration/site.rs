@@ -73,7 +73,7 @@ impl Site {
         .await
     }
 
-    async fn status(&self, replica: usize) -> Option<RaftStatus> {
+    pub(super) async fn status(&self, replica: usize) -> Option<RaftStatus> {
         let request = signed("cluster", Command::request(RequestCode::GetRaftStatus));
         self.peer(replica).try_call(request).await.ok()?.json().ok()
     }

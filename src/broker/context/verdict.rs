@@ -1,6 +1,7 @@
 //! What a replica has concluded about its `brokerName`.
 
 use std::sync::Mutex;
+use std::sync::atomic::AtomicBool;
 
 use quorate_base::model::lineage::{Claim, Exclusion};
 use tokio::sync::{Notify, watch};
@@ -15,6 +16,8 @@ pub(crate) struct Verdict {
 #[derive(Debug, Default)]
 pub(crate) struct Ownership {
     pub(crate) verdict: watch::Sender<Option<Verdict>>,
+    /// The last survey may have missed an owner, so the first registration waits for the next one.
+    pub(crate) is_unsure: AtomicBool,
     /// Requests a survey.
     pub(crate) wake: Notify,
     /// The last claim that a successor has sent to this replica.

@@ -9,7 +9,7 @@ use quorate_base::env::lock;
 use quorate_base::model::lineage::{Claim, Exclusion, Purpose};
 use quorate_base::model::migration::Phase;
 use quorate_protocol::remoting::body::{Claimant, ClusterInfo, NameClaims, RaftStatus};
-use quorate_protocol::remoting::{Client, Command, RequestCode, ResponseCode};
+use quorate_protocol::remoting::{CallError, Client, Command, RequestCode, ResponseCode};
 use quorate_replication::Role;
 
 use crate::cluster::name_servers;
@@ -39,6 +39,8 @@ pub(super) struct Survey {
     pub(super) is_routed: bool,
     /// A name server routes to an address that did not respond.
     pub(super) has_silent_broker: bool,
+    /// That name server knows no incarnation of the broker, so it would accept this group in its place.
+    pub(super) could_displace: bool,
     pub(super) rivals: Vec<Rival>,
     pub(super) successors: Vec<Claim>,
 }
@@ -101,10 +103,19 @@ impl Survey {
                 Probed::Rival(Rival { claim: None, .. }) if has_source => {}
                 Probed::Rival(rival) => survey.rivals.push(rival),
                 Probed::Harmless => {}
-                Probed::Silent => survey.has_silent_broker |= listing.is_some(),
+                Probed::Silent => {
+                    survey.has_silent_broker |= listing.is_some();
+                    survey.could_displace |=
+                        listing.is_some_and(|(_, claims)| claims.routed_incarnation.is_none());
+                }
             }
         }
         survey
+    }
+
+    /// Returns whether a running owner of the name would have been found, or would keep its route.
+    pub(super) fn is_conclusive(&self) -> bool {
+        self.is_routed || (self.uptime.is_some() && !self.could_displace)
     }
 
     /// Sends the claim to the groups that it supersedes. Apache RocketMQ's name servers would keep routing to them.
@@ -159,9 +170,13 @@ async fn exchange_with_all(context: &Context, client: &Client, name: String) -> 
 
 async fn exchange(client: &Client, server: String, own: &Claimant) -> Option<NameClaims> {
     let request = Command::request(RequestCode::AnnounceClaim).with_json(own);
-    let response = client.call(&server, request, TIMEOUT).await.ok()?;
-    if response.response_code() == Some(ResponseCode::Success) {
-        return response.json().ok();
+    match client.call(&server, request, TIMEOUT).await {
+        Ok(response) if response.response_code() == Some(ResponseCode::Success) => {
+            return response.json().ok();
+        }
+        // A name server of RocketMQ 4 does not respond to an unknown request.
+        Ok(_) | Err(CallError::Timeout { .. }) => {}
+        Err(_) => return None,
     }
     let response =
         client.call(&server, Command::request(RequestCode::GetBrokerClusterInfo), TIMEOUT).await.ok()?;
@@ -228,5 +243,9 @@ async fn probe(
     // It rejects this broker's credentials, so only its route tells what it is.
     let is_master = claims.is_none_or(|claims| claims.master.as_deref() == Some(address));
     let is_member = context.other_replicas().iter().any(|member| member == address);
-    if is_master && !is_member && own.is_some() { rival(routed_claim, true) } else { Probed::Harmless }
+    match (is_master && !is_member, own) {
+        (true, Some(_)) => rival(routed_claim, true),
+        (true, None) => Probed::Silent,
+        (false, _) => Probed::Harmless,
+    }
 }

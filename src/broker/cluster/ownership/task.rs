@@ -1,11 +1,12 @@
 //! The task that surveys a replica's name, publishes the verdict, and on the leader commits it.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quorate_base::env::tick;
 use quorate_base::model::lineage::{Exclusion, Lineage};
-use quorate_base::model::{FeatureLevel, Site};
+use quorate_base::model::{FeatureLevel, Site, system_topic};
 use quorate_base::{info, warn};
 use quorate_metadata::MetadataCommand;
 use quorate_protocol::remoting::Client;
@@ -85,6 +86,10 @@ async fn watch_name(context: &Context) {
     }
 }
 
+fn is_empty(context: &Context) -> bool {
+    context.store().queues().topics().iter().all(|topic| topic.as_str() == system_topic::RAFT_LOG)
+}
+
 /// It applies to one committed incarnation and lineage.
 struct State {
     incarnation: Option<String>,
@@ -127,6 +132,9 @@ impl State {
         self.observations.can_commit = permit.is_some();
         let next = self.observations.decide(incarnation, &known, &survey, context.clock.now_ms());
         self.exclusion.clone_from(&next.exclusion);
+        // A group without messages loses nothing by waiting, and may be the target of a migration.
+        let is_unsure = !survey.is_conclusive() && !context.migration().was_routed && is_empty(context);
+        context.ownership.is_unsure.store(is_unsure, Ordering::Relaxed);
         let verdict =
             Some(Verdict { incarnation: self.incarnation.clone(), exclusion: next.exclusion.clone() });
         let is_new = context

@@ -83,7 +83,8 @@ pub(crate) async fn run(
         let has_verdict = context.has_verdict();
         // Until the cut of a migration, the other broker IDs belong to the source.
         let is_spare = context.is_migrating() && identity.is_some_and(|identity| identity.broker_id != 0);
-        let is_withheld = is_spare || context.is_standby() || context.unrouted().is_some();
+        let is_unsure = registered.is_none() && context.ownership.is_unsure.load(Ordering::Relaxed);
+        let is_withheld = is_spare || is_unsure || context.is_standby() || context.unrouted().is_some();
         let requested = context.migrating.registrations.load(Ordering::Relaxed);
         if std::mem::replace(&mut full_requests, requested) != requested {
             servers.values_mut().for_each(|server| server.baseline = None);

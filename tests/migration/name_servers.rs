@@ -1,0 +1,62 @@
+//! An empty group beside its source, with a name server that behaves like one of RocketMQ 4.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+
+use quorate::remoting::{Answer, Command, Connection, RequestCode, Server, ServerConfig, Service, version};
+
+use super::site::Site;
+use crate::harness::{Peer, spawn, wait};
+
+/// Passes requests to a real name server, and ignores those that RocketMQ 4 does not know.
+struct OldNameServer {
+    real: Peer,
+    lists_brokers: AtomicBool,
+    surveys: AtomicUsize,
+}
+
+impl Service for OldNameServer {
+    async fn call(&self, _: &Connection, request: Command) -> Answer {
+        match request.request_code() {
+            Some(RequestCode::AnnounceClaim) => {
+                self.surveys.fetch_add(1, Ordering::Relaxed);
+                Answer::Never
+            }
+            Some(RequestCode::GetBrokerClusterInfo) if !self.lists_brokers.load(Ordering::Relaxed) => {
+                Answer::Never
+            }
+            _ => match self.real.try_call(request).await {
+                Ok(response) => Command { version: version::V4_9_4, ..response }.into(),
+                Err(_) => Answer::Never,
+            },
+        }
+    }
+
+    fn closed(&self, _: &Connection) {}
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_empty_group_leaves_the_route_to_a_source_that_it_has_not_found_yet() {
+    let mut site = Site::start(1, &[], &[]).await;
+    let server = Server::bind("127.0.0.1:0", ServerConfig::default()).await.unwrap();
+    site.kill(0);
+    site.replicas[0].store.set_extension("new");
+    site.replicas[0].settings.push(format!("namesrvAddr={}", server.local_addr()));
+    let old = Arc::new(OldNameServer {
+        real: Peer::new(site.namesrv_addr),
+        lists_brokers: false.into(),
+        surveys: 0.into(),
+    });
+    spawn(server.serve(Arc::clone(&old), std::future::pending::<()>()));
+    site.restart(0).await;
+    site.leader().await;
+    let before = old.surveys.load(Ordering::Relaxed);
+    wait("a complete survey", async || (old.surveys.load(Ordering::Relaxed) > before + 1).then_some(()))
+        .await;
+    old.lists_brokers.store(true, Ordering::Relaxed);
+    let source = site.address(site.source);
+    wait("the owner", async || site.status(0).await?.unrouted.filter(|reason| reason.contains(&source)))
+        .await;
+    assert_eq!(site.master().await, Some(source));
+    site.rejects("", "name servers of RocketMQ 4");
+}
