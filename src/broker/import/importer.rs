@@ -27,6 +27,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 const TABLES_INTERVAL: Duration = Duration::from_secs(1);
 /// Large tables are requested less often: the pause is this many times as long as their transfer.
 const TABLES_PAUSE_FACTOR: u32 = 10;
+const CLOSING_ROUNDS_MAX: usize = 4;
 const STEP_BYTES: u64 = 16 << 20;
 /// Under a rate limit.
 const STEPS_PER_SECOND: u64 = 10;
@@ -231,6 +232,16 @@ impl Importer {
             let (_, index) = self.context.local_bounds(&Topic::new(system_topic::RAFT_LOG), QueueId(0));
             let seal = Seal { index: index.0, position: self.context.store().dispatched().0 };
             run.copier.writer.change(vec![ImportChange::Seal(seal).into()]).await?;
+        } else {
+            // A cut may follow, and should not have to copy what has arrived during the comparison.
+            for _ in 0..CLOSING_ROUNDS_MAX {
+                let started = Instant::now();
+                run.copier.refresh().await?;
+                run.copier.copy(u64::MAX).await?;
+                if started.elapsed() <= POLL_INTERVAL {
+                    break;
+                }
+            }
         }
         self.publish(&run.copier);
         *slot = Some(run);
