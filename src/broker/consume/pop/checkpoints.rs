@@ -43,6 +43,7 @@ struct Open {
     acked: u32,
     at: QueueOffset,
     due_ms: i64,
+    is_from_timer: bool,
     seen: Instant,
     /// Its entries in `by_source`.
     sources: Vec<(Topic, QueueId, QueueOffset)>,
@@ -127,7 +128,15 @@ impl OpenCheckpoints {
                 seen = before.seen;
             }
         }
-        let mut open = Open { point, acked, at, due_ms, seen, sources: Vec::new() };
+        let mut open = Open {
+            point,
+            acked,
+            at,
+            due_ms,
+            is_from_timer: from_timer_ms.is_some(),
+            seen,
+            sources: Vec::new(),
+        };
         if open.unacked().next().is_some() {
             open.sources = open.oldest_sources();
             for (topic, queue_id, offset) in &open.sources {
@@ -184,6 +193,11 @@ impl OpenCheckpoints {
         };
         let others = others.filter(move |(_, open)| is_over(open));
         on_time.map(|(_, identity)| identity).chain(others.map(|(identity, _)| identity))
+    }
+
+    /// Returns whether acknowledgements of a checkpoint may still be in a timer that has delivered only up to `timer_ms`.
+    pub(super) fn awaits_timer(&self, identity: &Identity, timer_ms: i64) -> bool {
+        self.open.get(identity).is_some_and(|open| open.is_from_timer && timer_ms < open.due_ms)
     }
 
     /// Returns each open checkpoint with the number of its unacknowledged messages.
@@ -321,6 +335,7 @@ mod tests {
         let mut table = read(5000, 5000);
         assert_eq!(table.due(8999, start).count(), 0);
         assert_eq!(table.due(9000, start).count(), 1);
+        assert!(table.awaits_timer(&point.identity(), 6000) && !table.awaits_timer(&point.identity(), 9000));
         table.take(QueueOffset(1), Some(Entry::Ack(point.identity(), vec![7])), (7000, start));
         assert_eq!((table.next_due(), table.progress()), (None, QueueOffset(2)));
         assert_eq!(read(60_000, 60_000).next_due(), Some(63_000), "no broker ran at its time");

@@ -25,10 +25,10 @@ use super::revive_queues::{Kind, Lane, Running, look};
 use super::state::Pop;
 use crate::consume::numbers::unsigned;
 use crate::context::{Context, blocking};
-use crate::deferred::pending;
 use crate::deferred::redelivery::{Batch, Redelivery};
 use crate::deferred::state::Deferred;
 use crate::deferred::task::{AFTER_FAILURE, Retries, pause};
+use crate::deferred::{pending, timer};
 use crate::error::Error;
 use crate::stats::MessageType;
 
@@ -121,8 +121,12 @@ impl Reviving {
         // First, because a full disk rejects redeliveries until this has freed a segment.
         let carried = carry_forward(&self.pop.deferred, self.permit, &lane).await;
         let (now_ms, now) = (context.delivery_now_ms(), context.clock.instant());
+        let timer_lag_ms = timer::figures(&self.pop.deferred).behind_ms;
         let due = look(context, &lane, move |table| {
-            table.due(now_ms, now).take(SCAN_MAX).cloned().collect::<Vec<_>>()
+            let is_final = |identity: &&Identity| {
+                timer_lag_ms == 0 || !table.awaits_timer(identity, now_ms - timer_lag_ms)
+            };
+            table.due(now_ms, now).filter(is_final).take(SCAN_MAX).cloned().collect::<Vec<_>>()
         });
         let due = due.await?;
         // Marked first, so that the read below sees all earlier acknowledgements and no later one is missed.
