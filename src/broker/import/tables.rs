@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_auth::Change;
 use quorate_base::model::{QueueId, Topic, system_topic};
 use quorate_metadata::import::ImportChange;
-use quorate_metadata::{HistoryChange, MetadataCommand, offset_table};
+use quorate_metadata::{HistoryChange, MetadataCommand, TimerClaim, offset_table};
 
 use crate::cluster::migration::tables::Tables;
 use crate::cluster::slave::{quotas, tables};
@@ -102,10 +102,16 @@ impl Tables {
         }
         if let Some((claim, first_pending)) = self.timers {
             let ours = metadata.timers().progress();
-            let (mut merged, first_pending) = (ours.clone(), first_pending.unwrap_or(ours.first_pending));
-            merged.add(claim, first_pending);
-            if merged != ours {
-                changes.push(MetadataCommand::CommitTimers { claim, first_pending });
+            // Quorate's checkpoint omits the last delivered slot, and a loaded wheel drops only what a claim covers.
+            let last_slot =
+                first_pending.map(|scanned| TimerClaim { due_ms: claim.due_ms + 1, scanned, ..claim });
+            let first_pending = first_pending.unwrap_or(ours.first_pending);
+            for claim in last_slot.filter(|slot| slot.scanned.0 > 0).into_iter().chain([claim]) {
+                let mut merged = ours.clone();
+                merged.add(claim, first_pending);
+                if merged != ours {
+                    changes.push(MetadataCommand::CommitTimers { claim, first_pending });
+                }
             }
         }
         let history = metadata.history().view();
