@@ -25,6 +25,8 @@ use crate::context::Context;
 /// How long the source may take to make its last records readable.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(1);
 const SETTLE_POLL: Duration = Duration::from_millis(5);
+/// The pause after an expensive poll is this many times as long as the poll.
+const POLL_PAUSE_FACTOR: u32 = 3;
 
 pub(super) struct Copier {
     context: Arc<Context>,
@@ -32,6 +34,7 @@ pub(super) struct Copier {
     pub(super) writer: Writer,
     /// As last reported.
     pub(super) extent: Extent,
+    next_poll: Instant,
     reader: Reader,
     topics: HashMap<Topic, CopiedTopic>,
     /// A survey may describe these topics as they were before their deletion.
@@ -62,6 +65,7 @@ impl Copier {
             writer,
             extent,
             topics,
+            next_poll: Instant::now(),
             deleted: BTreeSet::new(),
         })
     }
@@ -73,6 +77,24 @@ impl Copier {
     /// Reads the end of the log, and verifies that it continues the copy.
     pub(super) async fn refresh(&mut self) -> Result<()> {
         let extent = self.source.extent().await?;
+        self.extend(extent).await
+    }
+
+    /// Like [`Self::refresh`], with less load on the source. It may leave the known end unchanged.
+    pub(super) async fn poll(&mut self) -> Result<()> {
+        let started = Instant::now();
+        if self.position() < self.extent.end || started < self.next_poll {
+            return Ok(());
+        }
+        if let Some(end) = self.source.replicated_end().await?.filter(|end| *end >= self.extent.end) {
+            return self.extend(Extent { end, ..self.extent }).await;
+        }
+        self.refresh().await?;
+        self.next_poll = Instant::now() + started.elapsed() * POLL_PAUSE_FACTOR;
+        Ok(())
+    }
+
+    async fn extend(&mut self, extent: Extent) -> Result<()> {
         check_extent(&self.source, extent, self.position())?;
         if let Some(copied) =
             self.context.metadata.import().copied().filter(|_| extent.end != self.extent.end)

@@ -28,7 +28,7 @@ const TABLES_INTERVAL: Duration = Duration::from_secs(1);
 /// Large tables are requested less often: the pause is this many times as long as their transfer.
 const TABLES_PAUSE_FACTOR: u32 = 10;
 const CLOSING_ROUNDS_MAX: usize = 4;
-const STEP_BYTES: u64 = 16 << 20;
+const STEP_BYTES: u64 = 4 << 20;
 /// Under a rate limit.
 const STEPS_PER_SECOND: u64 = 10;
 
@@ -118,7 +118,7 @@ impl Importer {
         let (status, copied) = (lock(&self.status).clone(), self.context.metadata.import().copied());
         let (copied_bytes, messages) =
             copied.map_or((0, 0), |copied| (copied.end - copied.start, copied.messages));
-        CopyStatus { copied_bytes, messages, total_bytes: copied_bytes + status.lag_bytes, ..status }
+        CopyStatus { copied_bytes, messages, total_bytes: status.total_bytes.max(copied_bytes), ..status }
     }
 
     /// Copies until the term ends or an error is fatal.
@@ -194,9 +194,11 @@ impl Importer {
         if run.report.is_none() && run.next_report <= Instant::now() {
             run.report = Some(self.fetch(&mut run, false).await?);
         } else {
-            run.copier.refresh().await?;
+            run.copier.poll().await?;
         }
         let from = run.copier.position();
+        let start = self.context.metadata.import().copied().map_or(from, |copied| copied.start);
+        lock(&self.status).total_bytes = run.copier.extent.end.saturating_sub(start);
         match self.bytes_per_second.load(Ordering::Relaxed) {
             0 => run.copier.copy(STEP_BYTES).await?,
             rate => {
@@ -235,8 +237,8 @@ impl Importer {
         } else {
             // A cut may follow, and should not have to copy what has arrived during the comparison.
             for _ in 0..CLOSING_ROUNDS_MAX {
-                let started = Instant::now();
                 run.copier.refresh().await?;
+                let started = Instant::now();
                 run.copier.copy(u64::MAX).await?;
                 if started.elapsed() <= POLL_INTERVAL {
                     break;
@@ -273,6 +275,7 @@ impl Importer {
 
     fn publish(&self, copier: &Copier) {
         let lag_bytes = copier.extent.end.saturating_sub(copier.position());
-        *lock(&self.status) = CopyStatus { lag_bytes, is_caught_up: lag_bytes == 0, ..CopyStatus::default() };
+        let mut status = lock(&self.status);
+        (status.lag_bytes, status.is_caught_up, status.trouble) = (lag_bytes, lag_bytes == 0, None);
     }
 }

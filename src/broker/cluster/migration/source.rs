@@ -11,7 +11,7 @@ use quorate_base::env::lock;
 use quorate_base::message::records;
 use quorate_base::model::{QueueId, Topic};
 use quorate_protocol::remoting::body::{
-    KvTable, QueryConsumeQueueResponseBody, TopicStartTable, TopicStatsTable,
+    HaRuntimeInfo, KvTable, QueryConsumeQueueResponseBody, TopicStartTable, TopicStatsTable,
 };
 use quorate_protocol::remoting::header::{
     OffsetResponseHeader, PullMessageRequestHeader, PullMessageResponseHeader,
@@ -116,6 +116,17 @@ impl Source {
         let has_buffered = self.has("transientStorePoolEnable")
             && info.table.get("remainHowManyDataToCommit").is_some_and(|text| text != "0 B");
         Ok(Extent { start: start.0, end: end.0, has_buffered })
+    }
+
+    /// Returns the end of the log, if a request cheaper than that of [`Self::extent`] reports it. For the latter, Apache
+    /// RocketMQ 5 scans its whole timer wheel.
+    pub(crate) async fn replicated_end(&self) -> Result<Option<u64>> {
+        if !self.has("timerWheelEnable") || self.has("enableDLegerCommitLog") {
+            return Ok(None);
+        }
+        let response = self.call(Command::request(RequestCode::GetBrokerHaStatus)).await?;
+        let status = response.json::<HaRuntimeInfo>().ok().filter(|status| status.master);
+        Ok(status.and_then(|status| u64::try_from(status.master_commit_log_max_offset).ok()))
     }
 
     /// Returns a position below which every record has reached its queue. [`Self::extent`] advances it.
