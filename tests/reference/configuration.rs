@@ -31,7 +31,7 @@ The Update column shows the effect of `mqadmin updateBrokerConfig` or `mqadmin u
 const IGNORED_INTRODUCTION: &str = "
 ## Ignored Apache RocketMQ keys
 
-Quorate accepts these keys of Apache RocketMQ 5.5.0, so that existing files load unchanged. They have no
+Quorate accepts these keys of Apache RocketMQ 5.5, so that existing files load unchanged. They have no
 effect, and the server lists the ones that are set in a warning at startup and after an update. The broker
 treats keys of the name server in the same way, and vice versa. Any other key causes a warning at startup and
 an error in an update.
