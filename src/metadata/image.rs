@@ -5,11 +5,12 @@ use std::sync::Arc;
 
 use quorate_auth::{SavedUsers, Users};
 use quorate_base::env::lock;
-use quorate_base::model::{DataVersion, FeatureLevel, Topic, TopicConfig};
-use quorate_protocol::remoting::body::{DelayOffsetSerializeWrapper, TopicConfigSerializeWrapper};
+use quorate_base::model::{DataVersion, FeatureLevel, Topic};
+use quorate_protocol::remoting::body::{DelayOffsetSerializeWrapper, TopicTable};
 use quorate_protocol::remoting::json;
 use serde::{Deserialize, Serialize};
 
+use super::command::MappedTopic;
 use super::dirty::Dirty;
 use super::features::SavedFeatures;
 use super::history::HistoryTable;
@@ -74,10 +75,12 @@ impl MetadataImage {
         parse::<SettingsAndMore>(&self.settings).ok()?.features?.incarnation
     }
 
-    /// Returns the configuration of a topic.
+    /// Returns the configuration and the mapping of a topic.
     #[doc(hidden)]
-    pub fn topic(&self, topic: &Topic) -> Result<Option<TopicConfig>, String> {
-        Ok(parse::<TopicConfigSerializeWrapper>(&self.topics)?.topic_config_table.remove(topic))
+    pub fn topic(&self, topic: &Topic) -> Result<Option<MappedTopic>, String> {
+        let mut table: TopicTable = parse(&self.topics)?;
+        let mapping = table.topic_queue_mapping_detail_map.remove(topic);
+        Ok(table.topic_config_table.remove(topic).map(|config| MappedTopic { config, mapping }))
     }
 
     /// Returns the size of all tables.

@@ -103,6 +103,26 @@ async fn a_deleted_topic_returns_as_its_consumers_saw_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_static_topic_returns_with_its_mapping() {
+    let _others = beside_others().await;
+    let group = start_one(RaftGroup::prepare(None, &[]).await).await;
+    let peer = group.peer(0);
+    let mapping = async || {
+        let config = peer.ok(request(RequestCode::GetTopicConfig, &[("topic", "T"), ("lo", "true")])).await;
+        config.json::<serde_json::Value>().unwrap()["mappingDetail"].clone()
+    };
+    prints(&group, "updateStaticTopic -c DefaultCluster -t T -qn 2", "broker-a").await;
+    peer.send_texts("T", &["kept"]).await;
+    let before = mapping().await;
+    assert_eq!(before["totalQueues"], 2);
+    delete(&peer).await;
+
+    exits(&group, &back_up(&group).await, 0, "copied 1 messages to the new topic T");
+    assert_eq!(mapping().await, before);
+    assert_eq!(texts(&peer.queue("T", 0).await), ["kept"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn purged_messages_return_from_the_tier_and_the_backup_once_although_two_commands_run() {
     let _others = beside_others().await;
     let mut group = RaftGroup::prepare(None, &DELETE_AT_ONCE).await;

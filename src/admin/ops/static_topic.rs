@@ -46,13 +46,17 @@ pub(crate) async fn update(
     for Part { mapping, config, master, .. } in &mut parts {
         (mapping.epoch, mapping.total_queues) = (epoch, total);
         mapping.scope = scope.clone().unwrap_or_default();
-        let mut request = topic::put_request(config)?.with_json(&*mapping);
-        request.code = RequestCode::UpdateAndCreateStaticTopic.number();
+        let request = put_request(config, mapping)?;
         let response =
             session.ask(master, request).await.map_err(|error| needs_upgrade(error, "serve static topics"));
         response.with_context(|| format!("update {topic} in {}", mapping.bname))?;
     }
     Ok(parts)
+}
+
+pub(super) fn put_request(config: &TopicConfig, mapping: &TopicQueueMappingDetail) -> Result<Command> {
+    let request = topic::put_request(config)?.with_json(mapping);
+    Ok(Command { code: RequestCode::UpdateAndCreateStaticTopic.number(), ..request })
 }
 
 /// Fails if a group hosts logical queues: their producers cannot use another group.

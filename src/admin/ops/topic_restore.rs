@@ -6,13 +6,14 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use quorate_base::model::{Topic, TopicConfig};
-use quorate_protocol::remoting::body::BrokerData;
+use quorate_protocol::remoting::body::{BrokerData, TopicQueueMappingDetail};
 use quorate_protocol::remoting::header::{RestoreMessagesRequestHeader, RestoreMessagesResponseHeader};
 use quorate_protocol::remoting::{Command, RequestCode, ResponseCode};
 use quorate_remote::archive::ArchivedMessage;
 use quorate_store::Digest;
 use tokio::time::Instant;
 
+use super::static_topic;
 use super::topic::put_request;
 use crate::client::{LEADER_PAUSE, Refused, Session, accept, is_refused};
 
@@ -96,9 +97,13 @@ impl<'a> Destination<'a> {
         Ok(to)
     }
 
-    pub(crate) async fn create_topic(&self) -> Result<()> {
+    pub(crate) async fn create_topic(&self, mapping: Option<TopicQueueMappingDetail>) -> Result<()> {
         if let Some(config) = self.missing.as_ref().filter(|_| !self.is_dry_run) {
-            self.ask(&put_request(config)?).await.with_context(|| format!("cannot create {}", self.topic))?;
+            let request = match mapping {
+                Some(mapping) => static_topic::put_request(config, &mapping)?,
+                None => put_request(config)?,
+            };
+            self.ask(&request).await.with_context(|| format!("cannot create {}", self.topic))?;
         }
         Ok(())
     }

@@ -11,7 +11,7 @@ use quorate_base::filter::Filter;
 use quorate_base::message::{Record, key, records};
 use quorate_base::model::{PhysicalOffset, QueueId, QueueOffset, Topic, TopicConfig, system_topic};
 use quorate_metadata::history::HistoryTable;
-use quorate_metadata::{HistoryChange, MetadataCommand, decode_commands};
+use quorate_metadata::{HistoryChange, MappedTopic, MetadataCommand, decode_commands};
 use quorate_replication::snapshot_content;
 use quorate_store::{Digest, EntryKind, decode_head, digest};
 
@@ -38,7 +38,7 @@ pub struct ArchivedTopic<'a> {
     /// The newest entry, if the topic has messages there that it received after the removal.
     pub later_messages: Option<Point>,
     /// `None` if the topic does not exist at the point.
-    pub config: Option<TopicConfig>,
+    pub definition: Option<MappedTopic>,
     table: HistoryTable,
     /// The first entry after the last deletion.
     first_index: u64,
@@ -129,7 +129,7 @@ impl<'a> ArchivedTopic<'a> {
             removal: None,
             earlier_removal: None,
             later_messages: None,
-            config: None,
+            definition: None,
             table: HistoryTable::default(),
             first_index: 0,
             queues: BTreeMap::new(),
@@ -138,7 +138,7 @@ impl<'a> ArchivedTopic<'a> {
         let mut reader = Reader::new(history, chunks);
         if chunks[0].chunk.position > 0 {
             let (image, seeds) = snapshot_content(&reader.snapshot(&chunks[0].chunk).await?)?;
-            state.config = image.topic(topic).map_err(Error::msg)?;
+            state.definition = image.topic(topic).map_err(Error::msg)?;
             state.table = image.history().map_err(Error::msg)?;
             for seed in seeds.iter().filter(|seed| seed.topic == *topic) {
                 state.queues.entry(seed.queue_id.0).or_default().logged = seed.offset.0..seed.offset.0;
@@ -169,29 +169,30 @@ impl<'a> ArchivedTopic<'a> {
         }
         for command in decode_commands(head.command).map_err(Error::msg)? {
             match command {
-                MetadataCommand::MakeTopic(_) if self.config.is_some() => {}
+                MetadataCommand::MakeTopic(_) if self.definition.is_some() => {}
                 MetadataCommand::PutTopic(config) | MetadataCommand::MakeTopic(config)
                     if config.topic_name == self.topic =>
                 {
-                    self.config = Some(config);
+                    let mapping = self.definition.take().and_then(|known| known.mapping);
+                    self.definition = Some(MappedTopic { config, mapping });
                 }
                 MetadataCommand::PutMappedTopic(mapped) if mapped.config.topic_name == self.topic => {
-                    self.config = Some(mapped.config);
+                    self.definition = Some(*mapped);
                 }
                 MetadataCommand::DeleteTopic(topic) if topic == self.topic => {
                     // The broker repeats a deletion if sends have raced with it.
-                    if self.config.is_some() {
+                    if self.definition.is_some() {
                         *removed = Some(self.before("deletion"));
                     }
                     self.table.topics.remove(&topic);
-                    (self.config, self.queues, self.waiting) = Default::default();
+                    (self.definition, self.queues, self.waiting) = Default::default();
                     self.first_index = entry.index + 1;
                 }
                 MetadataCommand::ChangeHistory(change) => {
                     if self.is_purge(&change) {
                         *removed = Some(self.before("purge"));
                     }
-                    self.table.apply(&change, |topic| *topic == self.topic && self.config.is_some());
+                    self.table.apply(&change, |topic| *topic == self.topic && self.definition.is_some());
                 }
                 _ => {}
             }
@@ -232,7 +233,7 @@ impl<'a> ArchivedTopic<'a> {
             config.attributes.contains_key("retention.ms") || change.releases.contains_key(&self.topic)
         };
         change.starts.contains_key(&self.topic)
-            && self.config.as_ref().is_some_and(|config| change.is_purge || !can_be_expiry(config))
+            && self.definition.as_ref().is_some_and(|known| change.is_purge || !can_be_expiry(&known.config))
     }
 
     fn start(&self, queue_id: u32) -> u64 {

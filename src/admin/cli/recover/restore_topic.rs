@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use quorate_base::model::{Topic, TopicConfig, system_topic};
+use quorate_metadata::MappedTopic;
 use quorate_remote::archive::{ArchivedTopic, Until};
 use quorate_remote::tier::{Tier, TierSettings};
 use serde_json::json;
@@ -107,7 +108,9 @@ impl RestoreTopic {
         tier: Option<&Tier>,
         out: &mut Output<'_>,
     ) -> Result<Option<serde_json::Value>> {
-        let Some(config) = archived.config.clone() else { return Ok(None) };
+        let Some(MappedTopic { config, mapping }) = archived.definition.clone() else { return Ok(None) };
+        // A copy can cover only some groups, and would then lack logical queues.
+        let mapping = mapping.filter(|mapping| self.to_topic.is_none() && !mapping.is_remapped());
         let (topic, to, point) = (&self.topic, self.to_topic.as_ref().unwrap_or(&self.topic), archived.point);
         let (counts, undelivered) = (archived.counts(), archived.undelivered_count());
         let (total, skipped) =
@@ -132,7 +135,7 @@ impl RestoreTopic {
         let (config, queues) =
             (TopicConfig { topic_name: to.clone(), ..config }, counts.keys().last().map_or(0, |id| id + 1));
         let mut destination = Destination::check(session, brokers, config, queues, self.dry_run).await?;
-        destination.create_topic().await?;
+        destination.create_topic(mapping.map(|mapping| mapping.named(group))).await?;
         let (mut reader, mut progress, mut read) =
             (archived.messages(tier), progress::messages(total - skipped), 0);
         let copying = async {
