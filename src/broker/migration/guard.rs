@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use super::requests::act;
 use super::source_settings::{self, is_fenced};
 use crate::cluster::migration::members::{Members, security};
-use crate::cluster::migration::routes::register_again;
+use crate::cluster::migration::routes::{Routes, register_again};
 use crate::context::Context;
 use crate::error::Error;
 
@@ -37,6 +37,7 @@ async fn guard(context: &Context) {
     loop {
         let migration = context.await_migration(is_guarded).await;
         let client = security(context, &migration).map(|security| security.client());
+        let name_servers = context.outgoing.client();
         context.migration_progress().trouble = None;
         if !context.leads() {
             // Leaves the first update to the leader.
@@ -44,7 +45,7 @@ async fn guard(context: &Context) {
         }
         while context.migration() == migration && context.owns(&migration) {
             let result = match &client {
-                Ok(client) => round(context, client, &migration).await,
+                Ok(client) => round(context, client, &name_servers, &migration).await,
                 Err(reason) => Err(reason.clone()),
             };
             failures.ok_or_log(result, |reason| warn!(%reason, "cannot fence the former source; stop it"));
@@ -54,9 +55,16 @@ async fn guard(context: &Context) {
     }
 }
 
-async fn round(context: &Context, client: &Client, migration: &Migration) -> Result<(), String> {
+async fn round(
+    context: &Context,
+    client: &Client,
+    name_servers: &Client,
+    migration: &Migration,
+) -> Result<(), String> {
     let members = Members::read(context, client, migration.members.keys().cloned().collect()).await;
-    let updated = source_settings::apply(context, client, &members, false).await;
+    let ignores_terms =
+        !members.running.is_empty() && Routes::read(context, name_servers).await.ignores_terms;
+    let updated = source_settings::apply(context, client, &members, ignores_terms).await;
     for member in members.running.iter().filter(|member| member.is_master() && !is_fenced(migration, member))
     {
         warn!(

@@ -16,6 +16,8 @@ pub(super) const FENCE: &str = "startAcceptSendRequestTimeStamp";
 pub(super) const PERMISSION: &str = "brokerPermission";
 /// With a negative value, Apache RocketMQ fails each registration before it sends it.
 const REGISTRATION_TIMEOUT: &str = "registerBrokerTimeoutMills";
+/// When a broker shuts down, a name server of RocketMQ 4 removes whichever address has its ID.
+const UNUSED_ID: &str = "1000000";
 
 /// Records the master, and the original settings of new members.
 pub(super) fn record(migration: &mut Migration, members: &Members) {
@@ -49,6 +51,7 @@ fn changes(migration: &Migration, member: &Member, ignores_terms: bool) -> Vec<(
         (FENCE, fence.as_str(), is_done || phase == Phase::Cutting),
         (PERMISSION, "0", is_done),
         (REGISTRATION_TIMEOUT, "-1", !member.is_quorate() && (is_done || (phase.is_relaying() && competes))),
+        ("brokerId", UNUSED_ID, is_done && ignores_terms && !member.is_quorate()),
     ];
     let limits = SOURCE_SETTINGS.iter().map(|&(key, value)| (key, value, phase.is_copying()));
     let mut changes = Vec::new();
