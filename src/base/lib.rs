@@ -1,7 +1,7 @@
 //! What every other crate uses: value types, stored records, filters, metrics, and access to the outside world.
 
-#[cfg(not(target_os = "linux"))]
-compile_error!("Quorate supports only Linux; on other systems, build and run it in a Linux container or VM");
+#[cfg(not(any(target_os = "linux", target_os = "macos")))]
+compile_error!("Quorate builds only on Linux and macOS; on other systems, use a Linux container or VM");
 
 pub mod env;
 pub mod fields;

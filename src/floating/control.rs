@@ -3,11 +3,15 @@
 //! Each is one line of JSON: a pair of a replica's own floating address and an [`Order`] or [`Event`].
 
 use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 /// The argument that makes a process the child. The next one is the list of scopes.
 pub(crate) const CHILD_OPTION: &str = "--floating-addresses";
+pub(crate) const LIFETIME_SECONDS: u32 = 3;
+/// The kernel removes an address that is not renewed in this time, even if both processes were killed.
+pub const LIFETIME: Duration = Duration::from_secs(LIFETIME_SECONDS as u64);
 
 /// What the child may touch for one replica. It is fixed before the broker opens a port.
 #[derive(Debug, Clone, Serialize, Deserialize)]

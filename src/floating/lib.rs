@@ -2,14 +2,22 @@
 //!
 //! An address only decides which replica a client reaches. Raft never uses one, so a conflict cannot lose a message.
 
+#[cfg(target_os = "linux")]
 mod child;
 mod claims;
 mod control;
+#[cfg(target_os = "linux")]
 mod launch;
 mod report;
+#[cfg(not(target_os = "linux"))]
+mod unsupported;
 
-pub use child::{LIFETIME, run_if_child};
+#[cfg(target_os = "linux")]
+pub use child::run_if_child;
 pub use claims::{Action, Claims, Group, QUIET};
-pub use control::{Event, Order, Scope};
+pub use control::{Event, LIFETIME, Order, Scope};
+#[cfg(target_os = "linux")]
 pub use launch::separate_privileges;
 pub use report::{Claim, Report};
+#[cfg(not(target_os = "linux"))]
+pub use unsupported::{run_if_child, separate_privileges};

@@ -7,7 +7,9 @@ use std::os::fd::AsFd;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate_base::env::{ServerSignals, has_descriptor_store, store_descriptors, take_stored_descriptors};
+use quorate_base::env::{
+    ServerSignals, has_descriptor_store, has_linux_calls, store_descriptors, take_stored_descriptors,
+};
 use quorate_base::{info, warn};
 use tokio::time::{Instant, sleep};
 
@@ -32,6 +34,9 @@ pub(super) struct Restart {
 impl Restart {
     /// Collects what the previous gateway at `address` passes on. A running one continues to serve.
     pub(super) async fn begin(address: SocketAddr, takes_over: bool) -> Result<(Self, Listeners), String> {
+        if takes_over && !has_linux_calls() {
+            return Err("--takeover needs Linux; stop the running gateway instead".into());
+        }
         let mut descriptors = take_stored_descriptors();
         let found = if takes_over { Predecessor::find(address, &mut descriptors).await } else { Ok(None) };
         let found =
@@ -49,7 +54,7 @@ impl Restart {
             let failed = |cause: String| format!("cannot take over from the gateway at {address}: {cause}");
             readiness(directory).map_err(failed)?;
             predecessor.send_ready().await.map_err(|error| failed(error.to_string()))?;
-        } else if !has_descriptor_store() {
+        } else if has_linux_calls() && !has_descriptor_store() {
             let log = |error: &io::Error| warn!(%error, "cannot open the socket for --takeover");
             self.control = ControlSocket::bind(address).inspect_err(log).ok();
         }

@@ -7,9 +7,14 @@ use rustix::process::{Pid, Signal, kill_process};
 
 /// Runs it, for two minutes at most.
 fn demo(args: &[&str]) -> Output {
+    demo_with(args, &[])
+}
+
+fn demo_with(args: &[&str], variables: &[(&str, &str)]) -> Output {
     let process = Command::new(env!("CARGO_BIN_EXE_quorate"))
         .arg("demo")
         .args(args)
+        .envs(variables.iter().copied())
         // Segments of a size that a small disk bears.
         .arg("mappedFileSizeCommitLog=16777216")
         .stdout(Stdio::piped())
@@ -56,6 +61,14 @@ fn a_group_goes_on_when_its_leader_is_killed() {
     let gap: f64 = gap.split_whitespace().next().unwrap().parse().unwrap();
     // It is a fraction of a second; machines that test are busy.
     assert!(gap < 10.0, "{printed}");
+}
+
+#[test]
+fn a_group_loses_nothing_without_the_calls_that_only_linux_has() {
+    let output = demo_with(&["--seconds", "4"], &[("QUORATE_PORTABLE", "1")]);
+    let printed = String::from_utf8_lossy(&output.stdout);
+    assert_eq!(output.status.code(), Some(0), "{printed}{}", String::from_utf8_lossy(&output.stderr));
+    assert!(count(&printed, "acknowledged") > 0, "{printed}");
 }
 
 #[test]

@@ -184,7 +184,7 @@ pub fn follow_parent() {
     let Some(parent) = std::env::var(PARENT_VARIABLE).ok().and_then(|text| text.parse::<i32>().ok()) else {
         return;
     };
-    let asked = rustix::process::set_parent_process_death_signal(Some(Signal::INT));
+    let asked = quorate_base::env::interrupt_when_orphaned(Pid::from_raw(parent.max(0)));
     // The parent may have gone before the kernel was told.
     let is_orphan = rustix::process::getppid().map(Pid::as_raw_nonzero).map(i32::from) != Some(parent);
     if asked.is_err() || is_orphan {

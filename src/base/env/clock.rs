@@ -98,7 +98,7 @@ impl Clock {
     pub fn boot_ms(&self) -> i64 {
         match &self.source {
             Source::System => {
-                let time = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
+                let time = super::portable::boot_time();
                 time.tv_sec * 1000 + time.tv_nsec / 1_000_000
             }
             Source::Manual(ms) | Source::Wrong(ms) => ms.load(Ordering::Relaxed),

@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering;
 use rustix::fs::{Access, FlockOperation};
 
 use super::faults::{Change, dead};
-use super::{Faults, KnownBad, Threads};
+use super::{Faults, KnownBad, Threads, portable};
 
 /// The kernel takes no more pieces in one call (`UIO_MAXIOV`).
 const IOVECS_MAX: usize = 1024;
@@ -185,9 +185,8 @@ impl Disk {
     #[doc(hidden)]
     pub fn allocate_unnamed(&self, folder: &Path, bytes: u64) -> io::Result<File> {
         self.one_more_file()?;
-        let unnamed = rustix::fs::OFlags::TMPFILE.bits().cast_signed();
-        let file = OpenOptions::new().write(true).mode(OWNER_ONLY).custom_flags(unnamed).open(folder)?;
-        rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, bytes)?;
+        let file = portable::unnamed_file(folder)?;
+        portable::allocate(&file, bytes)?;
         Ok(File { file, path: folder.to_owned(), faults: None })
     }
 
@@ -368,7 +367,7 @@ impl Disk {
         {
             return Ok(());
         }
-        Ok(rustix::fs::syncfs(fs::File::open(path)?)?)
+        portable::sync_tree(path)
     }
 
     /// Makes the entries of a folder durable.
@@ -492,7 +491,7 @@ impl File {
     /// Where the file system cannot, the missing bytes are written as zeros.
     pub fn allocate(&self, len: u64) -> io::Result<()> {
         self.before_write(Change::Allocate, 0, 0)?;
-        match rustix::fs::fallocate(&self.file, rustix::fs::FallocateFlags::empty(), 0, len) {
+        match portable::allocate(&self.file, len) {
             Ok(()) => Ok(()),
             Err(rustix::io::Errno::OPNOTSUPP | rustix::io::Errno::NOSYS) => {
                 let at = self.len()?;
@@ -562,7 +561,7 @@ impl File {
         if self.before_write(Change::Zero, offset, whole)? != whole {
             return Err(dead());
         }
-        match rustix::fs::fallocate(&self.file, rustix::fs::FallocateFlags::ZERO_RANGE, offset, len) {
+        match portable::zero_range(&self.file, offset, len) {
             Ok(()) => Ok(()),
             Err(rustix::io::Errno::OPNOTSUPP | rustix::io::Errno::NOSYS) => {
                 self.write_zeros(offset, offset + len)
@@ -610,8 +609,7 @@ impl File {
         if let Some(faults) = &self.faults {
             let _ = faults.drop_cache(&self.file);
         }
-        let len = std::num::NonZeroU64::new(len);
-        let _ = rustix::fs::fadvise(&self.file, offset, len, rustix::fs::Advice::DontNeed);
+        let _ = portable::drop_cache(&self.file, offset, len);
     }
 
     pub(super) fn as_std(&self) -> &fs::File {

@@ -6,7 +6,6 @@ use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::FileExt as _;
 
-use rustix::fs::{MemfdFlags, memfd_create};
 use rustix::net::{
     RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage,
     SendFlags, recvmsg, sendmsg,
@@ -14,6 +13,10 @@ use rustix::net::{
 
 /// Room for the two descriptors that a message may have.
 const CONTROL_BYTES: usize = rustix::cmsg_space!(ScmRights(2));
+#[cfg(target_os = "linux")]
+const FLAGS: (SendFlags, RecvFlags) = (SendFlags::NOSIGNAL, RecvFlags::CMSG_CLOEXEC);
+#[cfg(not(target_os = "linux"))]
+const FLAGS: (SendFlags, RecvFlags) = (SendFlags::empty(), RecvFlags::empty());
 
 /// Sends a datagram, or one byte of a stream, with up to two descriptors.
 pub fn send(socket: impl AsFd, message: &[u8], descriptors: &[BorrowedFd<'_>]) -> io::Result<()> {
@@ -22,7 +25,7 @@ pub fn send(socket: impl AsFd, message: &[u8], descriptors: &[BorrowedFd<'_>]) -
     if !descriptors.is_empty() && !control.push(SendAncillaryMessage::ScmRights(descriptors)) {
         return Err(io::Error::other("too many descriptors for one message"));
     }
-    sendmsg(socket, &[IoSlice::new(message)], &mut control, SendFlags::NOSIGNAL)?;
+    sendmsg(socket, &[IoSlice::new(message)], &mut control, FLAGS.0)?;
     Ok(())
 }
 
@@ -30,7 +33,7 @@ pub fn send(socket: impl AsFd, message: &[u8], descriptors: &[BorrowedFd<'_>]) -
 pub fn receive(socket: impl AsFd) -> io::Result<(u8, Vec<OwnedFd>)> {
     let (mut byte, mut space) = ([0], [MaybeUninit::uninit(); CONTROL_BYTES]);
     let mut control = RecvAncillaryBuffer::new(&mut space);
-    if recvmsg(socket, &mut [IoSliceMut::new(&mut byte)], &mut control, RecvFlags::CMSG_CLOEXEC)?.bytes == 0 {
+    if recvmsg(socket, &mut [IoSliceMut::new(&mut byte)], &mut control, FLAGS.1)?.bytes == 0 {
         return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the other process closed the connection"));
     }
     let mut descriptors = Vec::new();
@@ -44,7 +47,7 @@ pub fn receive(socket: impl AsFd) -> io::Result<(u8, Vec<OwnedFd>)> {
 
 /// Returns an anonymous file in memory with this content.
 pub fn to_memory_file(content: &[u8]) -> io::Result<OwnedFd> {
-    let file = File::from(memfd_create("quorate", MemfdFlags::CLOEXEC)?);
+    let file = super::portable::memory_file()?;
     file.write_all_at(content, 0)?;
     Ok(file.into())
 }

@@ -2,8 +2,7 @@
 
 /// Returns the memory available to this process in bytes: the machine's RAM, or its cgroup's limit if that is lower.
 pub fn memory_bytes() -> u64 {
-    let info = rustix::system::sysinfo();
-    let ram = (info.totalram as u64).saturating_mul(u64::from(info.mem_unit));
+    let ram = super::portable::ram_bytes();
     super::cgroup::memory_limit().map_or(ram, |limit| limit.min(ram))
 }
 
@@ -21,8 +20,10 @@ pub fn data_limit() -> Option<u64> {
 pub fn raise_file_limit() {
     use rustix::process::{Resource, getrlimit, setrlimit};
     let limit = getrlimit(Resource::Nofile);
-    if limit.current != limit.maximum {
+    // macOS reports no hard limit, but can reject more than OPEN_MAX.
+    let highest = limit.maximum.or(limit.current.map(|current| current.max(10_240)));
+    if limit.current != highest {
         // What it has will do if that is refused.
-        let _ = setrlimit(Resource::Nofile, rustix::process::Rlimit { current: limit.maximum, ..limit });
+        let _ = setrlimit(Resource::Nofile, rustix::process::Rlimit { current: highest, ..limit });
     }
 }

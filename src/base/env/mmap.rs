@@ -1,4 +1,4 @@
-//! Read-only maps of files: the one place with `unsafe`.
+//! Read-only maps of files.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -64,7 +64,7 @@ impl Map {
     /// the bytes would be. An empty or wrong range is none.
     pub fn load(&self, range: Range<usize>) -> io::Result<()> {
         let Some(bytes) = self.get(range.clone()).filter(|bytes| !bytes.is_empty()) else { return Ok(()) };
-        match self.map.advise_range(memmap2::Advice::PopulateRead, range.start, bytes.len()) {
+        match super::portable::populate(&self.map, range) {
             // Linux before 5.14 does not know it.
             Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
                 touch(bytes);

@@ -19,6 +19,7 @@ mod machine;
 mod mmap;
 mod mutex;
 mod new_folder;
+mod portable;
 mod process;
 mod random;
 mod service;
@@ -47,6 +48,7 @@ pub use machine::{data_limit, heap_bytes, memory_bytes, raise_file_limit};
 pub use mmap::{Map, prefetch, unmapped_bytes};
 pub use mutex::{lock, read_lock, unlocked, wait, write_lock};
 pub use new_folder::NewFolder;
+pub use portable::{has_linux_calls, interrupt_when_orphaned};
 pub use process::{CLOSED_PIPE, is_closed_pipe, own_command, parse_options, print_lines};
 pub use random::Random;
 pub use service::{

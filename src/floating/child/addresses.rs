@@ -2,16 +2,13 @@
 
 use std::io;
 use std::net::IpAddr;
-use std::time::Duration;
 
 use ipnet::IpNet;
 use netlink_bindings::rt_addr::{IfaCacheinfo, IfaFlags, Ifaddrmsg, Request};
 use netlink_socket2::NetlinkSocket;
 use nix::sys::socket::AddressFamily;
 
-const LIFETIME_SECONDS: u32 = 3;
-/// The kernel removes an address that is not renewed in this time, even if both processes were killed.
-pub const LIFETIME: Duration = Duration::from_secs(LIFETIME_SECONDS as u64);
+use crate::control::LIFETIME_SECONDS;
 
 /// An address of this host.
 pub(super) struct Assigned {

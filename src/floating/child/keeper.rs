@@ -6,10 +6,10 @@ use std::net::{IpAddr, SocketAddr};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::time::{Duration, Instant};
 
-use super::addresses::{self, Assigned, LIFETIME};
+use super::addresses::{self, Assigned};
 use super::link::{Interface, Link, Resetter};
 use super::packets::Mac;
-use crate::control::{Event, Order, Scope};
+use crate::control::{Event, LIFETIME, Order, Scope};
 
 /// How often the interface is inspected and the addresses are renewed.
 const REFRESH_INTERVAL: Duration = Duration::from_millis(500);

@@ -15,6 +15,7 @@ use bytes::Bytes;
 use prost::Message;
 use quorate_base::env::{fd_passing, store_descriptors};
 use rustix::fs::fstat;
+#[cfg(target_os = "linux")]
 use rustix::net::sockopt::socket_acceptconn;
 use takeover::Channel;
 
@@ -89,4 +90,10 @@ impl Inherited {
         });
         Self { listeners, connections: connections.collect() }
     }
+}
+
+/// Only Linux passes descriptors to a gateway.
+#[cfg(not(target_os = "linux"))]
+fn socket_acceptconn(_: &OwnedFd) -> io::Result<bool> {
+    Err(io::ErrorKind::Unsupported.into())
 }
