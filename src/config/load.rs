@@ -13,7 +13,8 @@ use super::schema::{Environment, Refused, Settings, field_names, is_field};
 use super::spelling::edit_distance;
 use super::updates::{Update, UpdatesFile};
 use super::{
-    Error, Origin, TlsConfig, apache, mistakes, properties, protection, raft, source, system_properties, tier,
+    Error, Origin, TlsConfig, apache, groups, mistakes, properties, protection, raft, source,
+    system_properties, tier,
 };
 
 /// What is read, the strongest last: environment, file, options, overrides.
@@ -127,14 +128,15 @@ pub fn load_with_proxy<T: Settings>(
     for setting in &of_jvm {
         set(setting.key, &setting.value, setting.origin.clone());
     }
-    if let Some(path) = &sources.file {
+    let layers = sources.file.as_ref().map(|file| groups::read_layers(file, disk)).transpose()?;
+    for groups::Layer { path, bytes, items: of_file } in layers.unwrap_or_default() {
         let at = |line| Origin::File(path.clone(), line);
-        let bytes = disk.read(path).map_err(|source| Error::Read { path: path.clone(), source })?;
-        let of_file = properties::parse_file(path, &bytes)?;
-        warnings.extend(apache::differences::<T>(path, &bytes, &of_file, disk)?);
+        warnings.extend(apache::differences::<T>(&path, &bytes, &of_file, disk)?);
         for item in of_file {
             let before = set(&item.key, &item.value, at(item.line()));
-            if let Some(Item { origin: Origin::File(_, line), value }) = before {
+            if let Some(Item { origin: Origin::File(earlier, line), value }) = before
+                && earlier == path
+            {
                 if item.key == PEERS && raft::drops_members(&value, &item.value) {
                     other_peers = Some(Origin::File(path.clone(), line));
                 }
@@ -391,9 +393,20 @@ impl<T: Settings> Loaded<T> {
     ) -> Result<Option<String>, Error> {
         // A pipe or a device can be neither read again nor replaced.
         let file = self.file.clone().filter(|path| path.metadata().ok().is_none_or(|found| found.is_file()));
-        let saved = file.as_deref().map_or(Ok(()), |path| self.save(keys, path, disk));
-        let in_file =
-            file.as_deref().and_then(|path| properties::parse_file(path, &disk.read(path).ok()?).ok());
+        let read = |path: &Path| properties::parse_file(path, &disk.read(path).ok()?).ok();
+        let shared = file.as_deref().and_then(groups::shared_file);
+        let mut own_keys = keys.to_vec();
+        if shared.is_some() && updates_file.is_ok() {
+            // A new key in the group's file would hide every later edit of the shared file.
+            let own = file.as_deref().and_then(read).unwrap_or_default();
+            own_keys.retain(|key| own.iter().any(|item| item.key == *key));
+        }
+        let changed = file.as_deref().filter(|_| !own_keys.is_empty());
+        let saved = changed.map_or(Ok(()), |path| self.save(&own_keys, path, disk));
+        let in_file = file
+            .as_deref()
+            .and_then(read)
+            .map(|own| shared.as_deref().and_then(read).into_iter().flatten().chain(own).collect::<Vec<_>>());
         let (mut updates, mut remaining) = (self.updates_file.updates.clone(), Vec::new());
         for key in keys {
             updates.remove(key);
@@ -418,6 +431,7 @@ impl<T: Settings> Loaded<T> {
         let cause = match file {
             None => "the server has no -c file",
             Some(_) if remaining.is_empty() => "an earlier update takes precedence over the -c file",
+            Some(_) if own_keys.len() < keys.len() => "the group's file does not set the key",
             Some(_) => "an argument takes precedence over the -c file",
         };
         let keys = if remaining.is_empty() { keys.join(", ") } else { remaining.join(", ") };
@@ -450,7 +464,10 @@ impl<T: Settings> Loaded<T> {
             (Some(Item { value, origin: Origin::CommandLine }), _) => Some(value),
             (_, Some(item)) => Some(&item.value),
             (Some(Item { origin: Origin::File(path, _), .. }), None)
-                if in_file.is_some() && self.file.as_ref() == Some(path) =>
+                if in_file.is_some()
+                    && self.file.as_ref().is_some_and(|own| {
+                        own == path || groups::shared_file(own).as_ref() == Some(path)
+                    }) =>
             {
                 None
             }

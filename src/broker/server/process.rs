@@ -30,7 +30,8 @@ struct Options {
     /// Name server addresses, separated by `;`
     #[arg(short = 'n', long = "namesrvAddr", value_name = "ADDRS")]
     namesrv_addr: Option<String>,
-    /// Broker config file (.properties); repeat the option to run several brokers
+    /// Broker config file (.properties); repeat the option to run several brokers. If FILE.groups/ has
+    /// .conf files, each of them is a broker, and FILE has their shared settings
     #[arg(short = 'c', long = "configFile", value_name = "FILE")]
     config_files: Vec<PathBuf>,
     /// Load the files that a start loads, print all settings, and exit
@@ -76,6 +77,7 @@ pub fn run_main(args: Vec<OsString>) -> ExitCode {
     options.overrides = overrides;
     let loaded = options.proxy.load().and_then(|proxy| {
         warnings.extend(proxy.warnings.iter().cloned());
+        options.config_files = broker_files(&options, &proxy)?;
         let configs = (0..options.config_files.len().max(1)).map(|index| load(&options, &proxy, index));
         Ok((configs.collect::<Result<Vec<_>, _>>()?, proxy))
     });
@@ -163,10 +165,22 @@ fn runtime(brokers: usize) -> std::io::Result<tokio::runtime::Runtime> {
     builder.enable_all().build()
 }
 
+/// Returns one file for each broker of this process.
+fn broker_files(options: &Options, proxy: &ProxyConfig) -> Result<Vec<PathBuf>, config::Error> {
+    let named =
+        if options.config_files.is_empty() { proxy.broker_file.as_slice() } else { &options.config_files };
+    let mut files = Vec::new();
+    for file in named {
+        let groups = config::group_files(file, &Disk::real())?;
+        files.extend(if groups.is_empty() { vec![file.clone()] } else { groups });
+    }
+    Ok(files)
+}
+
 /// Loads the configuration of one file, or the defaults.
 fn load(options: &Options, proxy: &ProxyConfig, index: usize) -> Result<Loaded<BrokerConfig>, config::Error> {
     let mut sources = Sources {
-        file: options.config_files.get(index).or(proxy.broker_file.as_ref()).cloned(),
+        file: options.config_files.get(index).cloned(),
         namesrv_addr: options.namesrv_addr.clone(),
         overrides: options.overrides.clone(),
         environment: Environment::of_process(),

@@ -1,3 +1,4 @@
+mod groups;
 mod inputs;
 
 use std::path::{Path, PathBuf};

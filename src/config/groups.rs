@@ -1,0 +1,85 @@
+//! The layout for any number of groups: a shared `broker.conf`, and one file per group in `broker.conf.groups/`.
+
+use std::path::{Path, PathBuf};
+
+use quorate_base::env::Disk;
+
+use super::properties::{self, Item};
+use super::{Error, Origin};
+
+const DIRECTORY_EXTENSION: &str = "groups";
+/// A shared file with one of these keys describes a broker, which would silently stop running or pass its identity to another.
+const OF_ONE_GROUP: [&str; 6] =
+    ["brokerName", "dLegerGroup", "dLegerPeers", "listenPort", "storePathCommitLog", "storePathRootDir"];
+/// Without these, a stray file would start a broker with a default name or store.
+const REQUIRED: [&str; 2] = ["brokerName", "storePathRootDir"];
+
+/// Returns the files of the groups that share this file, sorted by name.
+pub fn group_files(shared: &Path, disk: &Disk) -> Result<Vec<PathBuf>, Error> {
+    let directory = shared.with_added_extension(DIRECTORY_EXTENSION);
+    if directory == shared || !directory.is_dir() {
+        return Ok(Vec::new());
+    }
+    let mut files = disk.list(&directory).map_err(|source| Error::Read { path: directory, source })?;
+    files.retain(|file| {
+        let name = file.file_name().unwrap_or_default().to_string_lossy();
+        name.ends_with(".conf") && !name.starts_with('.')
+    });
+    Ok(files)
+}
+
+/// Returns the shared file of a group's file.
+pub(super) fn shared_file(file: &Path) -> Option<PathBuf> {
+    let beside = |file: PathBuf| {
+        let directory =
+            file.parent().filter(|parent| parent.extension() == Some(DIRECTORY_EXTENSION.as_ref()))?;
+        // A group must not start without its security settings, so a missing `.conf` file is an error later.
+        Some(directory.with_extension(""))
+            .filter(|shared| shared.is_file() || shared.extension() == Some("conf".as_ref()))
+    };
+    beside(std::path::absolute(file).ok()?).or_else(|| beside(file.canonicalize().ok()?))
+}
+
+/// A file with its content.
+pub(super) struct Layer {
+    pub(super) path: PathBuf,
+    pub(super) bytes: Vec<u8>,
+    pub(super) items: Vec<Item>,
+}
+
+impl Layer {
+    fn read(path: &Path, disk: &Disk) -> Result<Self, Error> {
+        let bytes = disk.read(path).map_err(|source| Error::Read { path: path.to_owned(), source })?;
+        Ok(Self { path: path.to_owned(), items: properties::parse_file(path, &bytes)?, bytes })
+    }
+
+    fn error(&self, line: usize, reason: String) -> Error {
+        Error::Syntax { origin: Origin::File(self.path.clone(), line), reason }
+    }
+}
+
+/// Reads the file of one server, after its shared file if it has one.
+pub(super) fn read_layers(file: &Path, disk: &Disk) -> Result<Vec<Layer>, Error> {
+    let own = Layer::read(file, disk)?;
+    let groups: Vec<_> = group_files(file, disk)?.iter().map(|file| file.display().to_string()).collect();
+    if !groups.is_empty() {
+        return Err(own.error(
+            1,
+            format!("this file has only shared settings; use a group's file: {}", groups.join(", ")),
+        ));
+    }
+    let Some(shared) = shared_file(file) else { return Ok(vec![own]) };
+    let shared = Layer::read(&shared, disk)?;
+    if let Some(item) = shared.items.iter().find(|item| OF_ONE_GROUP.contains(&item.key.as_str())) {
+        let reason = format!(
+            "{} describes one group, but all groups share this file; move it to that group's file in {}.{DIRECTORY_EXTENSION}",
+            item.key,
+            shared.path.display()
+        );
+        return Err(shared.error(item.line(), reason));
+    }
+    match REQUIRED.iter().find(|key| !own.items.iter().any(|item| item.key == **key)) {
+        Some(key) => Err(own.error(1, format!("a group's file must set {key}; add it, or remove the file"))),
+        None => Ok(vec![shared, own]),
+    }
+}
