@@ -10,3 +10,4 @@ pub mod log;
 pub mod message;
 pub mod metrics;
 pub mod model;
+pub mod timeline;

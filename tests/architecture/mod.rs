@@ -30,7 +30,7 @@ const CRATES: [(&str, &[&str]); 4] = [
 
 /// The parts of a folder, lowest first. Each may use only those before it.
 const LAYERS: &[(&str, &[&str])] = &[
-    ("base", &["log", "fields", "metrics", "env", "model", "message", "filter"]),
+    ("base", &["log", "fields", "metrics", "env", "model", "message", "filter", "timeline"]),
     ("protocol", &["net", "tls", "http", "remoting"]),
     (
         "store",

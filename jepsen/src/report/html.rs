@@ -3,13 +3,9 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use super::markup::escape;
-use super::outcome::{Outcome, Verdict};
+use quorate_base::timeline::{STYLE, escape};
 
-const STYLE: &str = "body{font:14px/1.45 sans-serif;margin:24px;max-width:1540px;color:#222}\
-                     table{border-collapse:collapse;margin:8px 0}td,th{border:1px solid #ccc;padding:3px 8px;\
-                     text-align:left;vertical-align:top}code,pre{background:#f4f4f4;padding:1px 4px}\
-                     .pass{color:#17803d}.fail{color:#b91c1c}.unknown{color:#b45309}h1 span{font-weight:bold}";
+use super::outcome::{Outcome, Verdict};
 
 /// Returns the page; `svg` is its picture.
 pub(super) fn page(outcome: &Outcome, svg: &str) -> String {

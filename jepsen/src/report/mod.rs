@@ -2,7 +2,6 @@
 
 mod edn;
 mod html;
-mod markup;
 mod outcome;
 pub(crate) mod results;
 pub(crate) mod table;

@@ -2,6 +2,12 @@
 
 use std::fmt::Write as _;
 
+/// The style sheet of a page around a plot.
+pub const STYLE: &str = "body{font:14px/1.45 sans-serif;margin:24px;max-width:1540px;color:#222}\
+                     table{border-collapse:collapse;margin:8px 0}td,th{border:1px solid #ccc;padding:3px 8px;\
+                     text-align:left;vertical-align:top}code,pre{background:#f4f4f4;padding:1px 4px}\
+                     .pass{color:#17803d}.fail{color:#b91c1c}.unknown{color:#b45309}h1 span{font-weight:bold}";
+
 /// Red, green, blue.
 pub(super) type Color = [u8; 3];
 
@@ -49,6 +55,7 @@ impl Svg {
     }
 }
 
-pub(super) fn escape(text: &str) -> String {
+/// Escapes the content of an element.
+pub fn escape(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
 }
