@@ -13,6 +13,7 @@ use super::advertised::Advertised;
 use super::budget::Pool;
 use super::counters::Counters;
 use super::handover::Successor;
+use super::intercept::Interceptor;
 use super::name_servers::NameServers;
 use super::request::SendIds;
 use super::security::Security;
@@ -49,6 +50,7 @@ pub(super) struct Context {
     pub(super) grpc_connections: AtomicUsize,
     pub(super) send_ids: SendIds,
     pub(super) counters: Counters,
+    pub(super) interceptor: Option<Arc<dyn Interceptor>>,
     /// Becomes true at shutdown.
     pub(super) stopping: watch::Sender<bool>,
     /// Set before `stopping`, if there is one.
@@ -79,6 +81,7 @@ impl Context {
             grpc_connections: AtomicUsize::new(0),
             send_ids: SendIds::new(&Random::from_machine(), &Clock::system()),
             counters: Counters::default(),
+            interceptor: None,
             stopping: watch::Sender::new(false),
             successor: OnceLock::new(),
             spares: Mutex::default(),

@@ -14,6 +14,7 @@ mod directory;
 mod group;
 mod grpc;
 mod handover;
+pub mod intercept;
 mod link;
 mod merge;
 mod metrics;
@@ -30,4 +31,4 @@ mod socket;
 mod unauthenticated;
 mod view;
 
-pub use process::{command, run_main};
+pub use process::{Embedding, command, embed, run_main};

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Parser;
+use futures_util::future::BoxFuture;
 use quorate_base::env::{
     LogOptions, ServerSignals, announce_boot, notify_ready, raise_file_limit, report_error, spawn,
 };
@@ -29,6 +30,7 @@ use super::directory::Directory;
 use super::grpc::Relay;
 use super::handover::Successor;
 use super::handover::listeners::{Listeners, OpenPort};
+use super::intercept::Interceptor;
 use super::metrics;
 use super::ports::{BLOCK_PORTS, Ports};
 use super::restart::Restart;
@@ -130,9 +132,43 @@ pub fn run_main(args: Vec<OsString>) -> ExitCode {
     }
 }
 
+/// A gateway inside another program.
+pub struct Embedding {
+    /// The arguments of `quorate gateway`, the program's name first.
+    pub args: Vec<OsString>,
+    /// Replaces the environment as the source of credentials.
+    pub variables: Vec<(&'static str, String)>,
+    pub interceptor: Arc<dyn Interceptor>,
+    pub stop: BoxFuture<'static, ()>,
+}
+
+/// Runs a gateway on this thread until its `stop` resolves. It handles no signal and prints nothing.
+pub fn embed(Embedding { args, variables, interceptor, stop }: Embedding) -> Result<(), String> {
+    let options = Options::try_parse_from(args).map_err(|error| error.to_string())?;
+    let variable = |name: &str| Some(variables.iter().find(|(key, _)| *key == name)?.1.clone());
+    raise_file_limit();
+    let runtime = Builder::new_current_thread().enable_all().build();
+    runtime.map_err(|error| format!("cannot start the runtime: {error}"))?.block_on(async {
+        let security = Security::load_with(&options.security, &variable)?;
+        serve(options, security, Some(interceptor), stop).await
+    })
+}
+
 async fn run(options: Options) -> Result<(), String> {
     let mut signals = ServerSignals::install()?;
     let security = Security::load(&options.security)?;
+    let stop = async move {
+        signals.stop().await;
+    };
+    serve(options, security, None, Box::pin(stop)).await
+}
+
+async fn serve(
+    options: Options,
+    security: Security,
+    interceptor: Option<Arc<dyn Interceptor>>,
+    stop: BoxFuture<'static, ()>,
+) -> Result<(), String> {
     let buffer_bytes = usize::from(options.buffer_mib) << 20;
     let config = ServerConfig {
         connections_max: options.connections_max.into(),
@@ -160,8 +196,8 @@ async fn run(options: Options) -> Result<(), String> {
         buffer_bytes,
         connections_max: options.connections_max.into(),
     };
-    let context =
-        Arc::new(Context::new(name_servers(&options, address).await?, advertised, security, &limits));
+    let context = Context::new(name_servers(&options, address).await?, advertised, security, &limits);
+    let context = Arc::new(Context { interceptor, ..context });
     let directory = Arc::new(Directory::new(Arc::clone(&context), address.ip(), ports, listeners));
     // Without a successor, probes are served until the exit, so that a load balancer does not reset the draining connections.
     let stop_http = watch::Sender::new(false);
@@ -183,15 +219,17 @@ async fn run(options: Options) -> Result<(), String> {
     if let Some(listener) = &grpc {
         info!(address = %listener.local_addr(), "serving gRPC clients");
     }
-    // Scripts wait for this line.
-    let _ = writeln!(stdout(), "The gateway boot success. address {address}");
-    if options.as_proxy {
-        announce_boot(PROXY_BOOT_LINE);
+    if context.interceptor.is_none() {
+        // Scripts wait for this line.
+        let _ = writeln!(stdout(), "The gateway boot success. address {address}");
+        if options.as_proxy {
+            announce_boot(PROXY_BOOT_LINE);
+        }
+        notify_ready();
     }
-    notify_ready();
     let shutdown = async {
         tokio::select! {
-            successor = restart.until_stop(&directory, &mut signals) => {
+            successor = restart.until_stop(&directory, stop) => {
                 if let Some(successor) = successor {
                     context.successor.get_or_init(|| successor);
                     stop_http.send_replace(true);

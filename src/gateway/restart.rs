@@ -7,9 +7,7 @@ use std::os::fd::AsFd;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate_base::env::{
-    ServerSignals, has_descriptor_store, has_linux_calls, store_descriptors, take_stored_descriptors,
-};
+use quorate_base::env::{has_descriptor_store, has_linux_calls, store_descriptors, take_stored_descriptors};
 use quorate_base::{info, warn};
 use tokio::time::{Instant, sleep};
 
@@ -65,10 +63,10 @@ impl Restart {
     pub(super) async fn until_stop(
         self,
         directory: &Directory,
-        signals: &mut ServerSignals,
+        stop: impl Future<Output = ()>,
     ) -> Option<Successor> {
         tokio::select! {
-            _ = signals.stop() => {}
+            () = stop => {}
             channel = self.until_takeover(directory) => {
                 info!("a successor has taken over the ports; shutting down");
                 return Some(Successor::Process(channel));

@@ -53,9 +53,16 @@ pub(super) struct Security {
 
 impl Security {
     pub(super) fn load(options: &Options) -> Result<Self, String> {
+        Self::load_with(options, &|name| std::env::var(name).ok().filter(|value| !value.is_empty()))
+    }
+
+    /// `variable` reads the environment.
+    pub(super) fn load_with(
+        options: &Options,
+        variable: &dyn Fn(&str) -> Option<String>,
+    ) -> Result<Self, String> {
         let disk = Disk::real();
-        let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
-        let file = CredentialsFile::load(options.credentials_file.as_deref(), None, &variable, &disk);
+        let file = CredentialsFile::load(options.credentials_file.as_deref(), None, variable, &disk);
         let CredentialsFile { credentials, tls: mut keys } = file.map_err(|error| format!("{error:#}"))?;
         for text in &options.tls {
             let (key, value) =

@@ -231,7 +231,7 @@ fn count_fields(mut bytes: &[u8]) -> usize {
 }
 
 /// Encodes messages with their prefixes.
-pub(crate) fn encode<T: Message>(messages: &[T]) -> Bytes {
+pub fn encode<T: Message>(messages: &[T]) -> Bytes {
     let length = messages.iter().map(|message| PREFIX_BYTES + message.encoded_len()).sum();
     let mut bytes = BytesMut::with_capacity(length);
     for message in messages {
@@ -271,7 +271,8 @@ pub fn metered_response<T: Message>(peer: &Arc<Peer>, messages: &[T]) -> Respons
     complete_response(peer.meter(encode(messages)))
 }
 
-fn complete_response(bytes: Bytes) -> Response<Body> {
+/// Returns a complete response with these encoded messages.
+pub fn complete_response(bytes: Bytes) -> Response<Body> {
     let trailers = ready(Some(Ok::<_, Infallible>(trailers(None))));
     with_headers(Body::new(Full::new(bytes).with_trailers(trailers)))
 }

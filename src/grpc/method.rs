@@ -60,6 +60,11 @@ impl Method {
         Self::ALL.iter().copied().find(|method| method.name() == name)
     }
 
+    /// Returns the path of its HTTP/2 requests.
+    pub fn path(self) -> String {
+        format!("{PATH_PREFIX}{}", self.name())
+    }
+
     /// Returns whether the server may hold the call until a message arrives.
     pub fn is_long_polling(self) -> bool {
         matches!(self, Self::ReceiveMessage | Self::PullMessage)

@@ -66,6 +66,23 @@ pub fn start_logging() {
     LogOptions::default().start();
 }
 
+/// Sends log lines only to this file, for a server inside a program that has its own use for the terminal.
+pub fn log_to_file(file: super::LogFile) {
+    struct Lines(super::LogFile);
+    impl std::io::Write for Lines {
+        fn write(&mut self, line: &[u8]) -> std::io::Result<usize> {
+            self.0.append(line).map(|()| line.len())
+        }
+
+        fn flush(&mut self) -> std::io::Result<()> {
+            Ok(())
+        }
+    }
+    let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(FILTER));
+    let writer = std::sync::Mutex::new(Lines(file));
+    let _ = tracing::subscriber::set_global_default(subscriber(LogFormat::Text, filter, false, writer));
+}
+
 /// Writes logged warnings to standard error as plain lines, for a program that only checks its files.
 pub fn report_warnings() {
     let inner = format::format().without_time().with_level(false).with_target(false);

@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, stream};
 use h2::RecvStream;
-use http_body_util::StreamBody;
+use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
 use hyper::header::HeaderValue;
 use hyper::http::response::Parts;
@@ -25,6 +25,7 @@ use tonic::body::Body;
 
 use super::client::{Client, Route};
 use super::link::{self, Head};
+use crate::intercept::{Interceptor, Next};
 use crate::replicas::FAST_INTERVAL;
 use crate::request::{ATTEMPTS_MAX, LONG_POLL_MAX};
 use crate::session::POP_GRACE;
@@ -43,7 +44,7 @@ pub(super) async fn relay(client: Arc<Client>, method: Method, head: Head, reade
     let relayed = async {
         let message = read_request(&client, reader).await?;
         let deadline = Instant::now() + wait;
-        Call {
+        let call = Call {
             client,
             method,
             head,
@@ -54,9 +55,11 @@ pub(super) async fn relay(client: Arc<Client>, method: Method, head: Head, reade
             attempts: 0,
             breaks: 0,
             is_marked: false,
+        };
+        match &context.interceptor {
+            Some(interceptor) => Box::pin(call.run_through(&**interceptor)).await,
+            None => call.run().await,
         }
-        .run()
-        .await
     };
     let result = tokio::select! {
         biased;
@@ -117,6 +120,28 @@ struct Call {
 }
 
 impl Call {
+    async fn run_through(mut self, interceptor: &dyn Interceptor) -> Result<Response<Body>, Status> {
+        let (client_id, method) = (self.head.metadata.client_id().to_owned(), self.method);
+        let message = self.message.slice_ref(frame::first_message(&self.message).unwrap_or_default().0);
+        let next: Next = Box::new(move |method, message| {
+            self.head.set_method(method);
+            (self.method, self.message) = (method, frame::with_prefix(&message));
+            Box::pin(async move {
+                let body = self.run().await?.into_body().collect().await.ok();
+                let is_ok = |trailers: &HeaderMap| {
+                    trailers.get(tonic::Status::GRPC_STATUS).is_some_and(|code| code == "0")
+                };
+                match body.filter(|body| body.trailers().is_some_and(is_ok)) {
+                    Some(body) => Ok(body.to_bytes()),
+                    None => {
+                        Err(Status::new(Code::InternalServerError, "the broker's response is incomplete"))
+                    }
+                }
+            })
+        });
+        interceptor.call(&client_id, method, message, next).await.map(frame::complete_response)
+    }
+
     async fn run(mut self) -> Result<Response<Body>, Status> {
         let client = Arc::clone(&self.client);
         let client_id = self.head.metadata.client_id().to_owned();

@@ -13,9 +13,9 @@ use hyper::{Request, Uri};
 use prost::Message;
 use quorate_base::debug;
 use quorate_base::env::spawn;
-use quorate_grpc::Metadata;
 use quorate_grpc::metadata::GATEWAY;
 use quorate_grpc::pb::{self, Code};
+use quorate_grpc::{Metadata, Method};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
@@ -45,6 +45,14 @@ impl Head {
         let authority = uri.authority().map_or("localhost", |authority| authority.as_str());
         let built = Uri::builder().scheme("http").authority(authority).path_and_query(uri.path()).build();
         Self { uri: built.unwrap_or_else(|_| uri.clone()), metadata }
+    }
+
+    pub(super) fn set_method(&mut self, method: Method) {
+        if let Ok(uri) =
+            hyper::http::uri::Builder::from(self.uri.clone()).path_and_query(method.path()).build()
+        {
+            self.uri = uri;
+        }
     }
 }
 

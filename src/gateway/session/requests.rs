@@ -3,11 +3,12 @@
 use std::mem::take;
 
 use quorate_protocol::remoting::heartbeats::SUPPORTS_V2;
-use quorate_protocol::remoting::{RequestCode, ResponseCode};
+use quorate_protocol::remoting::{Command, RequestCode, ResponseCode};
 use tokio::time::Instant;
 
 use super::{Parked, RECONNECT_PAUSE, REQUEST_BYTES_MAX, Session};
 use crate::advertised::replace_store_host;
+use crate::intercept::{Delivery, Exchange};
 use crate::request::{Request, Written};
 use crate::socket::{Frame, Socket};
 use crate::unauthenticated::proves_authentication;
@@ -23,6 +24,15 @@ impl Session {
         if self.redirects && !request.frame.command.is_unawaited() {
             if let Some(client) = &mut self.client {
                 client.push_command(&request.response(ResponseCode::GoAway));
+            }
+            return;
+        }
+        if let Some(response) =
+            self.context.interceptor.as_ref().and_then(|it| it.request(self.exchange(&request)))
+        {
+            let Command { opaque, serialize_type, .. } = request.frame.command;
+            if let Some(client) = self.complete(&request) {
+                client.push_command(&Command { opaque, serialize_type, ..response });
             }
             return;
         }
@@ -162,16 +172,32 @@ impl Session {
             (Some(code), Some(host)) => replace_store_host(code, &mut response.command, host),
             _ => false,
         };
+        let delivery = self.intercept(request, Some(&mut response.command));
         let Some(client) = self.complete(request) else { return };
-        if is_edited {
-            client.push_edited(response);
-        } else {
-            client.push(response.bytes);
+        match delivery {
+            Delivery::Dropped => {}
+            Delivery::Unchanged if !is_edited => client.push(response.bytes),
+            _ => client.push_edited(response),
+        }
+    }
+
+    fn intercept(&self, request: &Request, response: Option<&mut Command>) -> Delivery {
+        let interceptor = self.context.interceptor.as_ref();
+        interceptor.map_or(Delivery::Unchanged, |it| it.response(self.exchange(request), response))
+    }
+
+    fn exchange<'a>(&'a self, request: &'a Request) -> Exchange<'a> {
+        Exchange {
+            client: self.peer,
+            broker_name: &self.group.name,
+            request: &request.frame.command,
+            age: request.age(),
         }
     }
 
     pub(super) fn fail(&mut self, request: &Request, cause: &str) {
         self.context.counters.failures.increment();
+        self.intercept(request, None);
         let outcome = if request.was_sent() { "may or may not have been" } else { "was not" };
         let remark =
             format!("group {}: the gateway {cause}; the request {outcome} executed; retry", self.group.name);
