@@ -2,6 +2,7 @@
 //!
 //! The programs call the typed operations in `ops`, which reach the cluster through `client`.
 
+mod chaos;
 mod cli;
 pub mod client;
 pub mod console;

@@ -25,6 +25,7 @@ use super::guard::{self, Guard};
 use super::identity::{Identities, Identity, SESSION_LIFETIME};
 use super::routes::{ACTIONS, Input, QUERIES, Route};
 use super::sign_in_queue::SignInQueue;
+use crate::chaos::Journal;
 
 const BODY_BYTES_MAX: usize = 1 << 20;
 /// Anyone may send this body.
@@ -41,6 +42,7 @@ pub(super) struct Api {
     cookie_name: String,
     is_tls: bool,
     is_read_only: bool,
+    journal: Option<Arc<Journal>>,
     operations: Arc<Semaphore>,
     stop: watch::Receiver<bool>,
 }
@@ -50,6 +52,7 @@ pub(super) fn router(
     name_servers: Vec<String>,
     port: u16,
     guard: Guard,
+    journal: Option<Arc<Journal>>,
     stop: watch::Receiver<bool>,
 ) -> Router {
     let api = Api {
@@ -60,6 +63,7 @@ pub(super) fn router(
         is_tls: guard.is_tls,
         is_read_only: guard.is_read_only,
         operations: Arc::new(Semaphore::new(CONCURRENT_OPERATIONS_MAX)),
+        journal,
         stop,
     };
     let mut router = Router::new();
@@ -88,7 +92,8 @@ pub(super) fn router(
 async fn query(api: Arc<Api>, route: &'static Route, request: Request) -> Result<Json<Value>> {
     let (headers, input) = (request.headers().clone(), Input::Query(request.uri().clone()));
     let identity = api.identify(headers).await?;
-    api.run(move || execute(identity, route, input)).await.map(Json)
+    let journal = api.journal.clone();
+    api.run(move || execute(identity, journal, route, input)).await.map(Json)
 }
 
 async fn action(api: Arc<Api>, route: &'static Route, request: Request) -> Result<Json<Value>> {
@@ -102,7 +107,7 @@ async fn action(api: Arc<Api>, route: &'static Route, request: Request) -> Resul
         ));
     }
     let work = move || async move {
-        let result = execute(Arc::clone(&identity), route, input).await;
+        let result = execute(Arc::clone(&identity), None, route, input).await;
         let user = identity.user.as_deref().unwrap_or("");
         info!(?user, path = route.path, ok = result.is_ok(), "console action");
         // A failed action may have been applied in part.
@@ -114,8 +119,13 @@ async fn action(api: Arc<Api>, route: &'static Route, request: Request) -> Resul
     api.run(work).await.map(Json)
 }
 
-async fn execute(identity: Arc<Identity>, route: &'static Route, input: Input) -> Result<Value> {
-    let mut call = Call { identity, warnings: Vec::new() };
+async fn execute(
+    identity: Arc<Identity>,
+    journal: Option<Arc<Journal>>,
+    route: &'static Route,
+    input: Input,
+) -> Result<Value> {
+    let mut call = Call { identity, journal, warnings: Vec::new() };
     let mut response = (route.operation)(&mut call, input).await?;
     if let Some(fields) = response.as_object_mut() {
         fields.insert("warnings".into(), call.warnings.into());

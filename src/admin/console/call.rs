@@ -12,10 +12,13 @@ use serde_json::{Value, json};
 
 use super::error::{Error, Result};
 use super::identity::Identity;
+use crate::chaos::Journal;
 use crate::client::{Problems, Refused, Session};
 
 pub(super) struct Call {
     pub(super) identity: Arc<Identity>,
+    /// Present in the queries of `quorate up --chaos`.
+    pub(super) journal: Option<Arc<Journal>>,
     /// Failures that make the response incomplete.
     pub(super) warnings: Vec<String>,
 }

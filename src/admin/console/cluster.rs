@@ -18,6 +18,7 @@ use crate::ops::raft::{self, RaftGroup, peer_id, statuses_in};
 /// Short, so that a frozen replica does not delay the view of the election that replaces it.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(30);
+const FAULTS_MAX: usize = 50;
 const UNREACHABLE: &str = "UNREACHABLE";
 
 #[derive(Debug, Serialize)]
@@ -101,7 +102,11 @@ pub(super) async fn status(call: &mut Call, _: NoParameters) -> Result<Value> {
         return Err(denial.clone());
     }
     call.warnings.extend(denials.into_iter().map(|denial| denial.message));
-    Ok(json!({ "groups": groups }))
+    let mut status = json!({ "groups": groups });
+    if let Some(journal) = &call.journal {
+        status["faults"] = json!(journal.latest_faults(FAULTS_MAX));
+    }
+    Ok(status)
 }
 
 /// Fails only if the user may not see the group. A broker that does not respond is part of the status.

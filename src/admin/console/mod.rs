@@ -30,6 +30,7 @@ use std::ffi::OsString;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use clap::Parser;
@@ -45,6 +46,7 @@ use tokio::task::JoinHandle;
 
 use self::guard::Guard;
 use self::identity::Identities;
+use super::chaos::Journal;
 use super::client::Session;
 use super::program::{AccessOptions, run_program, say};
 
@@ -113,7 +115,8 @@ async fn run(options: Options) -> Result<()> {
              use --https-cert and --https-key"
         );
     }
-    let settings = Settings { host_names: options.host_names, https, is_read_only: options.read_only };
+    let settings =
+        Settings { host_names: options.host_names, https, is_read_only: options.read_only, journal: None };
     let console = Console::start(listener, &session, settings)?;
     say(&format!("Quorate console is at {}", console.url()))?;
     quorate_base::env::notify_ready();
@@ -133,6 +136,14 @@ pub(super) struct Settings {
     host_names: Vec<String>,
     https: Option<KeyFiles>,
     is_read_only: bool,
+    journal: Option<Arc<Journal>>,
+}
+
+impl Settings {
+    /// The cluster page shows the journal's faults.
+    pub(super) fn with_journal(journal: Option<Arc<Journal>>) -> Self {
+        Self { journal, ..Self::default() }
+    }
 }
 
 /// A running console. Dropping it stops the server.
@@ -145,7 +156,7 @@ pub(super) struct Console {
 impl Console {
     /// Serves the cluster that `session` reaches. The console does not use the credentials of `session`.
     pub(super) fn start(listener: TcpListener, session: &Session, settings: Settings) -> Result<Self> {
-        let Settings { host_names, https, is_read_only } = settings;
+        let Settings { host_names, https, is_read_only, journal } = settings;
         let name_servers = session.name_servers()?.to_vec();
         let is_tls = https.is_some();
         let http_mode = if is_tls { TlsMode::Enforcing } else { TlsMode::Disabled };
@@ -158,7 +169,7 @@ impl Console {
             Identities::new(session.with_security(anonymous), Clock::system()),
             Guard { host_names, is_tls, is_read_only },
         );
-        let router = api::router(identities, name_servers, address.port(), guard, stopped.clone());
+        let router = api::router(identities, name_servers, address.port(), guard, journal, stopped.clone());
         let service = TowerToHyperService::new(router);
         let server = spawn(quorate_protocol::http::serve_service(
             listener,

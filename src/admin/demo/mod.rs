@@ -7,7 +7,6 @@ mod history;
 mod load;
 
 use std::ffi::OsString;
-use std::net::TcpListener;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -16,7 +15,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
 use clap::Parser;
-use quorate_base::env::{Clock, Disk, Random, spawn};
+use quorate_base::env::{Clock, Disk, spawn};
 use quorate_base::model::{Group, Perm, SubscriptionGroupConfig, Topic, TopicConfig};
 use quorate_protocol::remoting::{Client, ClientConfig, Command, RequestCode};
 use tokio::sync::watch;
@@ -29,8 +28,6 @@ use super::ops::topic::put_topic;
 use super::program::{Signals, run_program, say};
 use super::up::{self, Cluster, Plan};
 
-/// Ports that are tried, below those that Linux gives to outgoing connections.
-const FIRST_PORTS: std::ops::Range<u32> = 20_000..32_000;
 /// How long a killed process stays away.
 const AWAY: Duration = Duration::from_secs(2);
 /// How long everything may take to come up.
@@ -110,35 +107,13 @@ fn plan(options: &Options, data: PathBuf) -> Result<Plan> {
     if !Disk::real().list(&data).with_context(|| format!("open {}", data.display()))?.is_empty() {
         bail!("{} is not empty; use --data with an empty or new directory", data.display());
     }
-    let random = Random::from_machine();
-    let mut last = None;
-    for _ in 0..50 {
-        let first = FIRST_PORTS.start + random.below(FIRST_PORTS.end - FIRST_PORTS.start);
-        let plan = Plan::of(&up::Options {
-            data: data.clone(),
-            replicas: Some(options.replicas),
-            groups: Some(options.groups),
-            host: "127.0.0.1".into(),
-            namesrv_port: free_port()?,
-            broker_port: Some(u16::try_from(first)?),
-            gateway_port: None,
-            console_port: None,
-            secure: false,
-            tier: None,
-            config_file: None,
-            overrides: options.overrides.clone(),
-        })?;
-        match plan.check_ports() {
-            Ok(()) => return Ok(plan),
-            Err(error) => last = Some(error),
-        }
-    }
-    Err(last.unwrap_or_else(|| anyhow!("no free ports")))
-}
-
-fn free_port() -> Result<u16> {
-    let listener = TcpListener::bind("127.0.0.1:0").context("find a free port")?;
-    Ok(listener.local_addr().context("find a free port")?.port())
+    Plan::on_free_ports(&mut up::Options {
+        data: Some(data),
+        replicas: Some(options.replicas),
+        groups: Some(options.groups),
+        overrides: options.overrides.clone(),
+        ..up::Options::parse_from(["up"])
+    })
 }
 
 /// All that was found out.

@@ -22,17 +22,24 @@ pub(crate) const USAGE: u8 = 2;
 /// Runs the command of `quorate` that has these options, with its arguments, the program's name first. `run` returns
 /// whether it succeeded.
 pub fn run_program<O: Parser>(args: Vec<OsString>, run: impl AsyncFnOnce(O) -> Result<bool>) -> ExitCode {
+    run_for_exit_code(args, async |options| Ok(if run(options).await? { 0 } else { FAILED }))
+}
+
+/// Like [`run_program`], but `run` returns the exit code.
+pub(crate) fn run_for_exit_code<O: Parser>(
+    args: Vec<OsString>,
+    run: impl AsyncFnOnce(O) -> Result<u8>,
+) -> ExitCode {
     match parse_options::<O>(args) {
         Ok(options) => finish(O::command().get_name(), Box::pin(run(options))),
         Err(code) => code,
     }
 }
 
-fn finish(name: &str, program: LocalBoxFuture<'_, Result<bool>>) -> ExitCode {
+fn finish(name: &str, program: LocalBoxFuture<'_, Result<u8>>) -> ExitCode {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
     match runtime.context("start the async runtime").and_then(|runtime| runtime.block_on(program)) {
-        Ok(true) => ExitCode::SUCCESS,
-        Ok(false) => ExitCode::from(FAILED),
+        Ok(code) => ExitCode::from(code),
         Err(error) if is_closed_pipe(&error) => ExitCode::from(CLOSED_PIPE),
         Err(error) => {
             // An error of `quorate up` can quote several lines of a server's log.

@@ -97,6 +97,10 @@ impl Child {
         End { how: format!("{} (pid {}) {how}", self.name, self.pid), killed, last_lines }
     }
 
+    pub(super) fn signal(&self, signal: Signal) {
+        send_signal(&self.process, signal);
+    }
+
     /// Kills the process with SIGKILL and waits until it is gone.
     pub(super) async fn kill(mut self) -> Result<()> {
         self.process.kill().await.with_context(|| format!("kill {}", self.name))
@@ -111,12 +115,7 @@ impl Child {
 
     /// Asks the process to end, and kills it when it has not done so `within` that time.
     pub(super) async fn stop(mut self, within: Duration) -> Result<()> {
-        // An id that is still `Some` has not been waited for, so it cannot be another process's.
-        let running = self.process.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?));
-        if let Some(pid) = running {
-            // It may end by itself this very moment, which is fine.
-            let _ = rustix::process::kill_process(pid, Signal::INT);
-        }
+        self.signal(Signal::INT);
         let ended = timeout(within, self.process.wait()).await;
         if ended.is_err() {
             self.process.kill().await.with_context(|| format!("kill {}", self.name))?;
@@ -155,6 +154,14 @@ impl End {
             }
         }
         report
+    }
+}
+
+/// Does nothing if the process has exited.
+pub(super) fn send_signal(process: &tokio::process::Child, signal: Signal) {
+    // An id that is still `Some` has not been waited for, so it cannot be another process's.
+    if let Some(pid) = process.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?)) {
+        let _ = rustix::process::kill_process(pid, signal);
     }
 }
 

@@ -8,12 +8,12 @@ use anyhow::{Context, Result, bail};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use quorate_base::model::{Topic, system_topic};
+use rustix::process::Signal;
 use tokio::time::Instant;
 
 use super::child::{Child, End};
 use super::plan::{Broker, Node, Plan};
 use crate::client::Session;
-use crate::program::say;
 
 /// How often it is looked whether the children serve.
 const POLL: Duration = Duration::from_millis(50);
@@ -113,6 +113,28 @@ impl Cluster {
         }
     }
 
+    /// Stops the process of a node with SIGSTOP.
+    pub(super) fn pause_node(&self, node: usize) {
+        self.nodes[node].child.iter().for_each(|child| child.signal(Signal::STOP));
+    }
+
+    /// Continues the processes that are paused.
+    pub(super) fn resume(&self) {
+        self.nodes.iter().flat_map(|process| &process.child).for_each(|child| child.signal(Signal::CONT));
+    }
+
+    pub(super) fn all_run(&self) -> bool {
+        self.nodes.iter().all(|process| process.child.is_some())
+    }
+
+    /// Like [`Self::keep`], until `work` is done.
+    pub(super) async fn keep_during<T>(&mut self, work: impl Future<Output = T>) -> Result<T> {
+        tokio::select! {
+            done = work => Ok(done),
+            Err(error) = self.keep() => Err(error),
+        }
+    }
+
     /// Returns the node that the name server says leads a group, and that runs.
     pub(crate) async fn leader_of(&mut self, group: &str) -> Option<usize> {
         self.look().await?;
@@ -191,7 +213,7 @@ impl Cluster {
             polls += 1;
             if within.is_none() && polls.is_multiple_of(POLLS_BEFORE_NOTICE) {
                 let logs = self.plan.data.join("logs");
-                say(&format!("still waiting for {what}; see the logs in {}", logs.display()))?;
+                self.plan.say(&format!("still waiting for {what}; see the logs in {}", logs.display()))?;
             }
             tokio::select! {
                 () = tokio::time::sleep(POLL) => {}
@@ -212,7 +234,7 @@ impl Cluster {
                 Ended::Node(node, end) => self.mourn(node, &end)?,
                 Ended::Again(node) => {
                     let pid = self.start_node(node)?;
-                    say(&format!("{} restarted, pid {pid}", self.plan.nodes[node].name))?;
+                    self.plan.say(&format!("{} restarted, pid {pid}", self.plan.nodes[node].name))?;
                 }
             }
         }

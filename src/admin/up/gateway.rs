@@ -2,15 +2,17 @@
 
 use std::io::{self, Write};
 use std::net::TcpListener;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use tokio::time::sleep;
 
 use super::child::Child;
+use super::embedded::Embedded;
 use super::options::{DEFAULT_NAMESRV_PORT, Options};
 use super::plan::Plan;
-use crate::program::say;
+use crate::chaos::Journal;
 
 /// The gateway's port beside a name server on the default port. It is far from the ports of any further cluster.
 const DEFAULT_PORT: u16 = 6876;
@@ -21,10 +23,31 @@ const STOP_WITHIN: Duration = Duration::from_secs(10);
 const START_ATTEMPTS: u32 = 3;
 
 pub(super) struct Gateway {
-    child: Child,
+    server: Server,
     ports: Ports,
     /// The host in its addresses.
     host: String,
+}
+
+enum Server {
+    Child(Box<Child>),
+    Embedded(Embedded),
+}
+
+impl Server {
+    async fn ended(&mut self) -> String {
+        match self {
+            Self::Child(child) => child.ended().await.report(),
+            Self::Embedded(embedded) => embedded.ended().await,
+        }
+    }
+
+    fn pid(&self) -> u32 {
+        match self {
+            Self::Child(child) => child.pid(),
+            Self::Embedded(_) => std::process::id(),
+        }
+    }
 }
 
 #[derive(Clone, Copy)]
@@ -35,21 +58,33 @@ struct Ports {
 
 impl Gateway {
     /// Starts a gateway for a running cluster, and waits until it responds.
-    pub(super) async fn start(options: &Options, plan: &Plan) -> Result<Self> {
+    pub(super) async fn start(
+        options: &Options,
+        plan: &Plan,
+        journal: Option<&Arc<Journal>>,
+    ) -> Result<Self> {
         let mut attempt = 1;
         loop {
-            match Self::start_on(choose_ports(options)?, options, plan).await {
+            match Self::start_on(choose_ports(options)?, options, plan, journal).await {
                 Err(_) if attempt < START_ATTEMPTS => attempt += 1,
                 started => return started,
             }
         }
     }
 
-    async fn start_on(ports: Ports, options: &Options, plan: &Plan) -> Result<Self> {
+    async fn start_on(
+        ports: Ports,
+        options: &Options,
+        plan: &Plan,
+        journal: Option<&Arc<Journal>>,
+    ) -> Result<Self> {
         let listen = format!("{}:{}", options.host, ports.listen);
         let mut program = plan.gateway_program(&listen);
         program.args.push(format!("--grpc-port={}", ports.grpc).into());
-        let mut child = Child::start(program)?;
+        let mut server = match journal {
+            Some(journal) => Server::Embedded(Embedded::start(program, Arc::clone(journal))?),
+            None => Server::Child(Box::new(Child::start(program)?)),
+        };
         let host = options.local_host().to_string();
         let session = plan.session(&format!("{host}:{}", ports.listen));
         let responds = async {
@@ -58,43 +93,51 @@ impl Gateway {
             }
         };
         tokio::select! {
-            () = responds => Ok(Self { child, ports, host }),
-            end = child.ended() => bail!("the {}", end.report()),
+            () = responds => Ok(Self { server, ports, host }),
+            end = server.ended() => bail!("the {end}"),
         }
+    }
+
+    /// Returns its addresses for remoting and gRPC clients.
+    pub(super) fn addresses(&self) -> [String; 2] {
+        [self.ports.listen, self.ports.grpc].map(|port| format!("{}:{port}", self.host))
     }
 
     /// Returns its lines of the startup report.
     pub(super) fn report(&self) -> String {
-        let [address, grpc] =
-            [self.ports.listen, self.ports.grpc].map(|port| format!("{}:{port}", self.host));
+        let [address, grpc] = self.addresses();
         format!(
             "  gateway      {address:<22} pid {pid}  (set NAMESRV_ADDR to this for fast failover)\n\
              \x20 gateway gRPC {grpc:<22} (use this endpoint for fast failover)\n",
-            pid = self.child.pid()
+            pid = self.server.pid()
         )
     }
 
-    /// Restarts it whenever it exits. Returns only an error of the terminal.
+    /// Restarts its process whenever that exits. Returns only an error.
     pub(super) async fn keep(&mut self, options: &Options, plan: &Plan) -> Result<()> {
         let complain =
             |text: &str| writeln!(io::stderr(), "quorate up: {text}").context("write to the terminal");
         loop {
-            let end = self.child.ended().await;
+            let Server::Child(child) = &mut self.server else { bail!("the {}", self.server.ended().await) };
+            let end = child.ended().await;
             complain(&format!("the {}; restarting in {} s", end.how, RESTART_AFTER.as_secs()))?;
             sleep(RESTART_AFTER).await;
-            match Self::start_on(self.ports, options, plan).await {
+            match Self::start_on(self.ports, options, plan, None).await {
                 Ok(gateway) => *self = gateway,
                 Err(error) => {
                     complain(&format!("continuing without a gateway: {error:#}"))?;
                     return std::future::pending().await;
                 }
             }
-            say(&format!("gateway restarted, pid {}", self.child.pid()))?;
+            plan.say(&format!("gateway restarted, pid {}", self.server.pid()))?;
         }
     }
 
     pub(super) async fn stop(self) -> Result<()> {
-        self.child.stop(STOP_WITHIN).await
+        match self.server {
+            Server::Child(child) => child.stop(STOP_WITHIN).await,
+            Server::Embedded(_) => Ok(()),
+        }
     }
 }
 
@@ -105,7 +148,7 @@ fn choose_ports(options: &Options) -> Result<Ports> {
         let address = bind(preferred).or_else(|_| bind(0)).context("find a free port for the gateway");
         address.map(|address| address.port())
     };
-    let is_default = options.namesrv_port == DEFAULT_NAMESRV_PORT && options.gateway_port.is_none();
+    let is_default = options.namesrv_port() == DEFAULT_NAMESRV_PORT && options.gateway_port.is_none();
     let listen = match options.gateway_port {
         Some(port @ 1..) => port,
         _ => free(if is_default { DEFAULT_PORT } else { 0 })?,

@@ -1,18 +1,23 @@
 //! The options of `quorate up`.
 
-use std::path::PathBuf;
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
 
 use clap::Parser;
 
+use crate::chaos::Kind;
+
 pub(super) const DEFAULT_NAMESRV_PORT: u16 = 9876;
 
-/// Start a local cluster (a name server, a replicated broker group, a gateway and a web console) and run it until Ctrl-C
+/// Start a local cluster (a name server, a replicated broker group, a gateway and a web console) and run it until Ctrl-C,
+/// or for one command
 #[derive(Debug, Clone, Parser)]
 #[command(name = "quorate up", bin_name = "quorate up")]
 pub(crate) struct Options {
-    /// Directory for messages, configuration and logs; an existing cluster in it is restarted
-    #[arg(long, value_name = "DIR", default_value = "data")]
-    pub(crate) data: PathBuf,
+    /// Directory for messages, configuration and logs; an existing cluster in it is restarted [default: data; with
+    /// COMMAND, a temporary directory, and free ports]
+    #[arg(long, value_name = "DIR")]
+    pub(crate) data: Option<PathBuf>,
     /// Replicas per group (an odd number), one process each; 1 runs a single broker without Raft [default: 3]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=9))]
     pub(crate) replicas: Option<u16>,
@@ -23,9 +28,9 @@ pub(crate) struct Options {
     /// Address to listen on and advertise to clients; use 0.0.0.0 to accept remote clients
     #[arg(long, default_value = "127.0.0.1")]
     pub(crate) host: String,
-    /// Port of the name server
-    #[arg(long, value_name = "PORT", default_value_t = DEFAULT_NAMESRV_PORT)]
-    pub(crate) namesrv_port: u16,
+    /// Port of the name server [default: 9876]
+    #[arg(long, value_name = "PORT")]
+    pub(crate) namesrv_port: Option<u16>,
     /// Port of the first broker. Each broker also uses PORT-2, PORT-1 (gRPC), PORT+1 and, with Raft, PORT+2. Add 10 per
     /// replica and 100 per group [default: 10911]
     #[arg(long, value_name = "PORT")]
@@ -46,15 +51,53 @@ pub(crate) struct Options {
     /// segments and deletes them locally after their upload; an existing one keeps its segment size and retention
     #[arg(long, value_name = "DIR")]
     pub(crate) tier: Option<PathBuf>,
+    /// Inject faults to test an application that uses the gateway [default: all kinds]
+    #[arg(long, value_name = "KINDS", num_args = 0..=1, require_equals = true, value_delimiter = ',')]
+    pub(crate) chaos: Option<Vec<Kind>>,
+    /// Repeat the sequence of faults that this seed gave [default: random]
+    #[arg(long, value_name = "N", requires = "chaos")]
+    pub(crate) seed: Option<u32>,
+    /// Average time between faults
+    #[arg(long, value_name = "SECONDS", default_value_t = 15, requires = "chaos", value_parser = clap::value_parser!(u16).range(2..))]
+    pub(crate) interval: u16,
+    /// At the end, write report.txt, report.json and timeline.html here [default with --chaos: quorate-report]
+    #[arg(long, value_name = "DIR")]
+    pub(crate) report: Option<PathBuf>,
     /// Broker config file, in the same format as for mqbroker
     #[arg(short = 'c', long = "configFile", value_name = "FILE")]
     pub(crate) config_file: Option<PathBuf>,
     /// Broker settings that override the config file
     #[arg(value_name = "KEY=VALUE")]
     pub(crate) overrides: Vec<String>,
+    /// Run this with NAMESRV_ADDR set, then stop the cluster and exit with its code
+    #[arg(last = true, value_name = "COMMAND")]
+    pub(crate) command: Vec<OsString>,
 }
 
 impl Options {
+    /// Settings may follow `--` too, as long as no command does.
+    pub(super) fn take_settings_from_command(&mut self) {
+        let is_setting = |word: &OsString| {
+            word.to_str().and_then(|word| word.split_once('=')).is_some_and(|(key, _)| !key.contains('/'))
+        };
+        if self.command.iter().all(is_setting) {
+            self.overrides.extend(self.command.drain(..).flat_map(OsString::into_string));
+        }
+    }
+
+    pub(super) fn data(&self) -> &Path {
+        self.data.as_deref().unwrap_or(Path::new("data"))
+    }
+
+    pub(super) fn namesrv_port(&self) -> u16 {
+        self.namesrv_port.unwrap_or(DEFAULT_NAMESRV_PORT)
+    }
+
+    /// Returns the directory of the report, if there will be one.
+    pub(super) fn report(&self) -> Option<&Path> {
+        self.report.as_deref().or(self.chaos.as_ref().map(|_| Path::new("quorate-report")))
+    }
+
     /// Returns the host at which this machine reaches the servers.
     pub(super) fn local_host(&self) -> &str {
         if self.host == "0.0.0.0" { "127.0.0.1" } else { &self.host }

@@ -1,11 +1,12 @@
 //! All that `quorate up` decides before anything starts.
 
 use std::ffi::OsString;
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
 use quorate_auth::credentials_file::{ACCESS_KEY_VARIABLE, SECRET_KEY_VARIABLE};
-use quorate_base::env::Disk;
+use quorate_base::env::{Disk, Random};
 use quorate_config::{self as config, BrokerConfig, Environment, Loaded, Sources, TlsConfig};
 use quorate_protocol::remoting::ClientSecurity;
 use quorate_protocol::tls::Connector;
@@ -17,6 +18,10 @@ use super::ports::{self, Port};
 use super::security::Security;
 use super::tier;
 use crate::client::Session;
+use crate::program::AccessOptions;
+
+/// Where the ports of a temporary cluster can start. Linux gives those from 32,768 on to outgoing connections.
+const FIRST_PORTS: std::ops::Range<u32> = 20_000..31_000;
 
 /// Keys that make a replica what it is, so that they cannot be the same for all.
 const OF_ONE_REPLICA: [&str; 13] = [
@@ -64,6 +69,8 @@ pub(crate) struct Plan {
     tls_args: Vec<OsString>,
     /// How this process connects to the servers.
     client: ClientSecurity,
+    /// Whether standard output belongs to a command.
+    has_command: bool,
 }
 
 /// A process with one broker or with a replica of each group.
@@ -120,8 +127,9 @@ impl Broker {
 impl Plan {
     pub(crate) fn of(options: &Options) -> Result<Self> {
         let disk = Disk::real();
-        disk.make_folder(&options.data).with_context(|| format!("create {}", options.data.display()))?;
-        let data = options.data.canonicalize().with_context(|| format!("open {}", options.data.display()))?;
+        disk.make_folder(options.data()).with_context(|| format!("create {}", options.data().display()))?;
+        let data =
+            options.data().canonicalize().with_context(|| format!("open {}", options.data().display()))?;
         let layout = Layout::of(options, &data, &disk)?;
         let security = Security::open(&data, options.secure)?;
         let mut options = options.clone();
@@ -129,6 +137,29 @@ impl Plan {
         let mut plan = Self::of_layout(&options, layout, data, &disk)?;
         plan.secure(&options, security, &disk)?;
         Ok(plan)
+    }
+
+    /// Plans a new cluster, and sets the ports that `options` leaves open to free ones.
+    pub(crate) fn on_free_ports(options: &mut Options) -> Result<Self> {
+        let (given, random) = (options.clone(), Random::from_machine());
+        let mut attempts = 0..50;
+        loop {
+            let first = u16::try_from(FIRST_PORTS.start + random.below(FIRST_PORTS.end - FIRST_PORTS.start))?;
+            options.namesrv_port = given.namesrv_port.or(Some(first - 3));
+            options.broker_port = given.broker_port.or(Some(first));
+            options.gateway_port = given.gateway_port.or(Some(first + 1000));
+            let plan = Self::of(options)?;
+            match plan.check_ports() {
+                Err(_) if attempts.next().is_some() => {}
+                checked => return checked.map(|()| plan),
+            }
+        }
+    }
+
+    /// Prints a line for the user.
+    pub(super) fn say(&self, text: &str) -> Result<()> {
+        let out: &mut dyn Write = if self.has_command { &mut io::stderr() } else { &mut io::stdout() };
+        out.write_all(format!("{text}\n").as_bytes()).context("write to the terminal")
     }
 
     /// Gives the name server, the gateway and this process the security settings of the brokers.
@@ -161,14 +192,14 @@ impl Plan {
 
     fn of_layout(options: &Options, layout: Layout, data: PathBuf, disk: &Disk) -> Result<Self> {
         let is_any = options.host == "0.0.0.0";
-        let namesrv = format!("{}:{}", options.local_host(), options.namesrv_port);
+        let namesrv = format!("{}:{}", options.local_host(), options.namesrv_port());
         let mut plan = Self {
             executable: std::env::current_exe().context("locate the current executable")?,
             namesrv_args: namesrv_args(options, &data),
             data,
             bind_host: options.host.clone(),
             namesrv,
-            namesrv_port: options.namesrv_port,
+            namesrv_port: options.namesrv_port(),
             gateway_port: options.gateway_port,
             nodes: Vec::new(),
             files: Vec::new(),
@@ -176,6 +207,7 @@ impl Plan {
             security: None,
             tls_args: Vec::new(),
             client: ClientSecurity::default(),
+            has_command: !options.command.is_empty(),
         };
         let tier = options.tier.as_ref().map(|tier| layout.open_tier(tier, &plan.data, disk)).transpose()?;
         if layout.replicas == 1 {
@@ -343,6 +375,15 @@ impl Plan {
         program
     }
 
+    /// Returns a session that may administer the cluster.
+    pub(super) fn admin_session(&self) -> Result<Session> {
+        let credentials = match &self.security {
+            Some(security) => Some(security.admin.clone()),
+            None => AccessOptions::default().load()?.credentials,
+        };
+        Ok(Session::new(&self.namesrv).with_security(ClientSecurity { credentials, ..self.client.clone() }))
+    }
+
     /// Returns an anonymous session with the name server or gateway at `address`.
     pub(super) fn session(&self, address: &str) -> Session {
         Session::new(address).with_security(self.client.clone())
@@ -362,7 +403,7 @@ fn namesrv_args(options: &Options, data: &Path) -> Vec<OsString> {
         args.extend(["-c".into(), kept("namesrv.properties").into()]);
     }
     let settings = [
-        format!("listenPort={}", options.namesrv_port),
+        format!("listenPort={}", options.namesrv_port()),
         format!("bindAddress={}", options.host),
         format!("kvConfigPath={}", kept("kvConfig.json")),
         format!("configStorePath={}", kept("namesrv.properties")),

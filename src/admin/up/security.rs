@@ -9,13 +9,16 @@
 //! ```
 
 use std::collections::BTreeSet;
+use std::ffi::OsString;
 use std::fs::{Permissions, set_permissions};
 use std::io::ErrorKind;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, anyhow, ensure};
-use quorate_auth::credentials_file::{CredentialsFile, FILE_VARIABLE};
+use quorate_auth::credentials_file::{
+    ACCESS_KEY_VARIABLE, CredentialsFile, FILE_VARIABLE, SECRET_KEY_VARIABLE,
+};
 use quorate_base::env::{Clock, Disk};
 use quorate_protocol::remoting::signature::Credentials;
 use quorate_protocol::tls::Authority;
@@ -26,7 +29,7 @@ const CA_NAME: &str = "Quorate local CA";
 #[derive(Clone)]
 pub(super) struct Security {
     folder: PathBuf,
-    admin: Credentials,
+    pub(super) admin: Credentials,
     pub(super) cluster: Credentials,
     cluster_secret: String,
 }
@@ -100,6 +103,16 @@ impl Security {
             ("tls.client.trustCertPath", file("ca.pem")),
         ];
         settings.map(|(key, value)| format!("{key}={value}")).into()
+    }
+
+    /// Returns the environment that gives a command the administrator's credentials.
+    pub(super) fn variables(&self) -> [(&'static str, OsString); 4] {
+        [
+            (ACCESS_KEY_VARIABLE, self.admin.access_key.clone().into()),
+            (SECRET_KEY_VARIABLE, self.admin.secret_key.expose().into()),
+            (FILE_VARIABLE, self.folder.join("admin.yml").into()),
+            ("QUORATE_CA_FILE", self.folder.join("ca.pem").into()),
+        ]
     }
 
     /// Returns the shell command that gives the tools the administrator's credentials.

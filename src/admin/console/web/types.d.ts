@@ -33,6 +33,14 @@ export interface Replica {
   startedAt: number | null;
 }
 
+export interface Fault {
+  kind: string;
+  target: string | null;
+  atMs: number;
+  end: number | null;
+  hits: number;
+}
+
 export interface BrokerGroup {
   name: string;
   cluster: string;
@@ -255,7 +263,7 @@ export interface Queries {
   drain: DrainStatus;
   pending: { groups: { brokerName: string; counts: PendingCounts; messages: PendingMessage[] }[] };
   session: Session;
-  cluster: { groups: BrokerGroup[] };
+  cluster: { groups: BrokerGroup[]; faults?: Fault[] };
   clusters: { names: string[] };
   doctor: { brokers: number; findings: Finding[]; notes: Finding[]; passed: string[] | null };
   topics: List<TopicRow>;

@@ -148,6 +148,12 @@ export const zh = {
   Error: "错误",
   Errors: "错误",
   Events: "事件",
+  "Injected faults": "注入的故障",
+  "No faults yet": "尚无故障",
+  "This cluster runs with --chaos.": "此集群以 --chaos 运行。",
+  "waiting for a request": "等待请求",
+  "no effect": "未生效",
+  "requests affected: {hits}": "受影响的请求：{hits}",
   "Every consumer group has caught up.": "所有消费者组都没有堆积。",
   "Every consumer group that subscribes to the topic receives this message.":
     "订阅该主题的每个消费者组都会收到这条消息。",

@@ -41,7 +41,7 @@ export function clusterPage({ signal, session }) {
     signal,
     intervalMs: 1000,
     load: () => get("cluster"),
-    render({ groups }) {
+    render({ groups, faults }) {
       if (previous) noteChanges(previous, groups);
       previous = groups;
       if (groups.length === 0) {
@@ -66,6 +66,7 @@ export function clusterPage({ signal, session }) {
           [t("Sent (msg/s)"), rate(sent)],
           [t("Consumed (msg/s)"), rate(consumed)],
         ]),
+        ...(faults ? [faultsCard(faults)] : []),
         ...groups.map(groupCard),
         h(
           "div",
@@ -148,6 +149,22 @@ function groupCard(group) {
       { title: t("Disk used"), class: "number", cell: (replica) => percent(replica.diskUsedRatio) },
       { title: t("Started"), class: "number", cell: (replica) => dateTime(replica.startedAt) },
     ]),
+  );
+}
+
+/** @param {import("../types").Fault[]} faults */
+function faultsCard(faults) {
+  const items = faults.map(({ kind, target, atMs, end, hits }) => {
+    const idle = end === null ? t("waiting for a request") : t("no effect");
+    const effect = hits === 0 ? idle : (target ?? t("requests affected: {hits}", { hits }));
+    const tone = hits === 0 ? "plain" : "warn";
+    return h("li", { class: tone }, h("time", {}, time(atMs)), h("b", {}, kind), ` · ${effect}`);
+  });
+  return card(
+    t("Injected faults"),
+    items.length > 0
+      ? h("ol", { class: "events" }, ...items)
+      : empty(t("No faults yet"), t("This cluster runs with --chaos.")),
   );
 }
 
