@@ -7,6 +7,7 @@ mod cli;
 pub mod client;
 pub mod console;
 pub mod demo;
+pub mod lines;
 pub mod ops;
 pub mod program;
 pub mod up;

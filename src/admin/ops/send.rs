@@ -53,6 +53,11 @@ impl Outgoing {
         Self { group: Clock::system().now_ms().to_string(), flag: 0, properties: BTreeMap::new(), body }
     }
 
+    /// Gives the message a new unique ID, which all its sends then share.
+    pub(crate) fn assign_id(&mut self) {
+        self.properties.insert(key::UNIQ_KEY.to_owned(), UNIQUE_IDS.next());
+    }
+
     /// Sends the message once, to the broker at `address`.
     pub(crate) async fn send(&self, session: &Session, queue: &MessageQueue, address: &str) -> Result<Sent> {
         let msg_id = self.properties.get(key::UNIQ_KEY).cloned().unwrap_or_else(|| UNIQUE_IDS.next());

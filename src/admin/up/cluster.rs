@@ -342,8 +342,8 @@ impl Cluster {
              {clients}\
              Next, in another terminal:\n\
              {export}\
-             \x20 {executable} mqadmin sendMessage -n {namesrv} -t Hello -p hi\n\
-             \x20 {executable} mqadmin consumeMessage -n {namesrv} -t Hello\n\
+             \x20 echo hi | {executable} produce Hello -n {namesrv}\n\
+             \x20 {executable} consume Hello -n {namesrv}\n\
              \x20 {executable} mqadmin clusterList -n {namesrv}\n\
              \x20 kill -9 {victim}   # {after}\n\
              \n\

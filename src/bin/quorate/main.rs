@@ -29,6 +29,18 @@ const COMMANDS: &[Row] = &[
         quorate_admin::up::main,
     ),
     (
+        "produce",
+        "Send each line of standard input to a topic",
+        quorate_admin::lines::produce::command,
+        quorate_admin::lines::produce::main,
+    ),
+    (
+        "consume",
+        "Print the messages of a topic, and follow it",
+        quorate_admin::lines::consume::command,
+        quorate_admin::lines::consume::main,
+    ),
+    (
         "demo",
         "Kill a leader under load and verify that no acknowledged message is lost",
         quorate_admin::demo::command,

@@ -1,0 +1,5 @@
+//! `quorate produce` and `quorate consume`: one message per line of standard input or output.
+
+pub mod consume;
+pub mod produce;
+mod target;
