@@ -1,0 +1,3 @@
+CREATE TABLE account (balance BIGINT NOT NULL);
+CREATE TABLE booked (payment_id VARCHAR(64) PRIMARY KEY);
+INSERT INTO account VALUES (0);
