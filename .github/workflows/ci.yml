@@ -18,7 +18,7 @@ concurrency:
 jobs:
   ci:
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
+    timeout-minutes: 360
     env:
       # Pushes and pull requests run the short tier; nightly and manual runs use the long one.
       SCRIPT: ${{ (github.event_name == 'push' || github.event_name == 'pull_request') && '.ci/run' || '.ci/full' }}
@@ -34,6 +34,11 @@ jobs:
         with:
           go-version: stable
           cache: false
+      # The long tier takes SeaweedFS, Kubernetes and old C libraries from conda-forge.
+      - uses: mamba-org/setup-micromamba@v2
+        if: env.SCRIPT == '.ci/full'
+        with:
+          init-shell: none
       - name: Install Rust
         run: |
           rustup toolchain install 1.95.0 --profile minimal --component clippy,rustfmt
