@@ -1,0 +1,190 @@
+"""Follows the manual on three hosts with three groups: deployment, security, backup, restore and upgrade.
+
+The commands and files come from the pages. A host is a network namespace with its own overlay of the system's directories, on which
+the real package is installed. A script takes the place of systemd, and runs the units' command lines as their user.
+"""
+
+import os
+import re
+import shutil
+import subprocess
+import sys
+import textwrap
+import time
+from datetime import UTC, datetime
+from pathlib import Path
+
+from containers import sh, wait_until
+
+PAGES = Path(__file__).resolve().parents[2] / "docs/operate"
+DEB, WORK = Path(sys.argv[1]), Path(sys.argv[2])
+GROUPS = ["broker-a", "broker-b", "broker-c"]
+# Nine debug replicas share this machine and its disk.
+SMALL_MACHINE = """mappedFileSizeCommitLog=16777216
+raftHeartbeatIntervalMs=500
+raftElectionTimeoutMinMs=2500
+raftElectionTimeoutMaxMs=5000
+raftLeaderWaitMs=5000
+"""
+SYSTEMCTL = r"""#!/bin/bash
+for unit; do
+  [[ $unit == quorate-* ]] || continue
+  exec 9> "/run/$unit.lock"
+  if [ "$1" = restart ]; then kill "$(cat "/run/$unit.pid")"; fi
+  flock 9
+  log=$PWD/$unit.log
+  : > "$log"
+  HOME=/var/lib/quorate env -C /var/lib/quorate -u QUORATE_CREDENTIALS_FILE setpriv --reuid=quorate --regid=quorate --clear-groups \
+    $(sed -n 's/^ExecStart=//p' "/usr/lib/systemd/system/$unit.service") >> "$log" 2>&1 < /dev/null &
+  echo $! > "/run/$unit.pid"
+  until grep -q 'boot success' "$log"; do kill -0 $! || exit 1; sleep 0.1; done
+done
+"""
+
+
+class Section:
+    def __init__(self, page, heading):
+        self.text = (PAGES / f"{page}.md").read_text().split(f"\n## {heading}\n")[1].split("\n## ")[0]
+        self.fenced = [textwrap.dedent(block) for block in re.findall(r"```\w+\n(.*?) *```", self.text, re.DOTALL)]
+        self.indented = [textwrap.dedent(block) for block in re.findall(r"\n\n((?: {4,}\S.*\n)+)", self.text)]
+        self.commands = re.findall(r"`((?:mqadmin|mqbroker|systemctl|apt-get|chown) [^`]+)`", self.text)
+
+    def command(self, word):
+        return next(command for command in self.commands if word in command)
+
+
+class Host:
+    def __init__(self, number):
+        self.id, self.ip, self.home = f"n{number}", f"192.0.2.{number + 1}", WORK / f"n{number}"
+        self.home.mkdir()
+        shutil.copy(DEB, self.home)
+        setup = """for d in etc usr var; do
+                mkdir -p .$d/upper .$d/work
+                mount -t overlay overlay -o lowerdir=/$d,upperdir=$PWD/.$d/upper,workdir=$PWD/.$d/work /$d
+            done
+            mount -t tmpfs none /run; mount -t tmpfs none /mnt; rm -rf /etc/quorate /var/lib/quorate; echo; exec sleep 3600"""
+        self.init = subprocess.Popen(["unshare", "--mount", "--net", "sh", "-ec", setup], cwd=self.home, stdout=subprocess.PIPE)
+        assert self.init.stdout.readline()
+        sh(f"ip link add name {self.id} type veth peer name eth0 netns {self.init.pid}; ip link set {self.id} master br0 up")
+        self.run(f"ip link set lo up; ip address add {self.ip}/24 dev eth0; ip link set eth0 up")
+        self.run("cat > /usr/bin/systemctl; chmod +x /usr/bin/systemctl", SYSTEMCTL)
+
+    def attempt(self, script, text=""):
+        # The root directory is the real one.
+        script = script.replace(" /backup", " /mnt/backup")
+        enter = ["nsenter", "--target", str(self.init.pid), "--mount", "--net", "--wd"]
+        return subprocess.run([*enter, "bash", "-ec", script], input=text, capture_output=True, text=True, timeout=900, check=False)
+
+    def run(self, script, text=""):
+        result = self.attempt(script, text)
+        assert result.returncode == 0, f"{self.id}: {script}\n{result.stdout}{result.stderr}"
+        return result.stdout
+
+    def send(self, topic, word):
+        for group in GROUPS:
+            self.run(f"mqadmin sendMessage -t {topic} -b {group} -i 0 -p {word}-{group}")
+
+    def read(self, topic):
+        return set(self.run(f"quorate consume {topic} --no-follow").split())
+
+    def create_topic(self, topic):
+        self.run(f"mqadmin updateTopic -c DefaultCluster -t {topic}")
+        wait_until("the route", lambda: all(group in self.attempt(f"mqadmin topicRoute -t {topic}").stdout for group in GROUPS))
+
+
+def sent(word, groups=GROUPS):
+    return {f"{word}-{group}" for group in groups}
+
+
+def deploy(hosts):
+    section = Section("deployment", "Deploy three nodes")
+    install, shared, own, validate, start, check = section.fenced
+    path = re.search(r"`(/etc/\S+/broker-a\.conf)`", section.text)[1]
+    table = Section("deployment", "Run three groups on three nodes").text
+    rows = re.findall(r"^\| `(\S+)\.conf` \| (\d+) \| (\d+) \| (\d+) \| `(\w+)`", table, re.MULTILINE)
+    assert [row[0] for row in rows] == GROUPS
+    for host in hosts:
+        host.run(install)
+        settings = shared.replace("IP1=192.0.2.1", f"IP1={host.ip}").replace("=n0", f"={host.id}")
+        host.run("cat > /etc/quorate/broker.conf", settings + SMALL_MACHINE)
+        for row in rows:
+            text = own.replace("Ids=n0", f"Ids={row[4]}")
+            for first, value in zip(rows[0][:4], row[:4], strict=True):
+                text = text.replace(first, value)
+            host.run(f"cat > {path.replace('broker-a', row[0])}", text)
+    secure(hosts)
+    for host in hosts:
+        assert re.findall(r"^brokerName=(.*)", host.run(validate), re.MULTILINE) == GROUPS
+        host.run(start)
+    os.environ["NAMESRV_ADDR"] = re.search(r"NAMESRV_ADDR='(.*)'", check)[1]
+    hosts[0].run(f"mqadmin health -g {','.join(GROUPS)} --wait 600")
+    assert "BODY: hi" in hosts[0].run(check)
+    hosts[0].run(Section("security", "Secure a new cluster").command("brokerStatus"))
+    for address in (f"{host.ip}:{row[1]}" for host in hosts for row in rows):
+        hosts[0].run(f"mqadmin brokerStatus -b {address}")
+        assert hosts[0].attempt(f"QUORATE_CREDENTIALS_FILE= mqadmin brokerStatus --tls -b {address}").returncode, f"{address} is open"
+
+
+def secure(hosts):
+    section = Section("security", "Secure a new cluster")
+    (authority, certificate), (of_both, of_broker) = section.fenced, section.indented
+    hosts[0].run(f"cd ..; {authority}")
+    for host in hosts:
+        host.run(f"cd ..; {certificate.replace('192.0.2.1', host.ip)}cp server.key server.pem ca.pem /etc/quorate")
+        host.run("cat >> /etc/quorate/namesrv.conf", of_both)
+        host.run("cat >> /etc/quorate/broker.conf", of_both + of_broker)
+        host.run(section.command("chown"))
+    (WORK / "admin.yml").write_text(Section("security", "Credentials for the tools").indented[0])
+    os.environ["QUORATE_CREDENTIALS_FILE"] = str(WORK / "admin.yml")
+
+
+def back_up_and_restore(hosts):
+    first, backup = hosts[0], Section("backup", "Back up a group")
+    for topic in ("Orders", "Kept"):
+        first.create_topic(topic)
+        first.send(topic, "before")
+    time.sleep(1)
+    point = datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+    time.sleep(1)
+    first.send("Kept", "after")
+    first.run("mqadmin deleteTopic -c DefaultCluster -t Orders; mkdir /backup")
+    for group in GROUPS:
+        first.run(backup.command("-g").replace("broker-a", group))
+    first.run(backup.command("--verify"))
+
+    dry_run = Section("backup", "Restore a topic").command("restoreTopic") + " --from /backup"
+    first.run(dry_run.replace("--dry-run", ""))
+    assert "would copy 0 messages" in first.run(dry_run)
+    assert first.read("Orders") == sent("before")
+
+    section = Section("backup", "Restore a backup")
+    first.run(section.command("--list"))
+    first.run(re.sub(r"--until \S+", f"--until {point}", section.fenced[0]))
+    for host in hosts[1:]:
+        host.run(section.command("joinGroup"))
+    first.run(section.command("health"))
+    assert first.read("Kept") == sent("before") | sent("after", GROUPS[1:])
+    for host in hosts:
+        assert host.run("grep -c 'broker-b.*boot success' quorate-broker.log") == "1\n", "the restore restarted another group"
+
+
+def upgrade(hosts):
+    """Reinstalls the same package. tests/upgrade/run covers the older releases."""
+    section, before = Section("upgrading", "Rolling upgrade"), hosts[0].read("Kept")
+    steps = re.findall(r"^\d\. .*?`(.+?)`", section.text, re.MULTILINE)
+    for host in reversed(hosts):
+        for step in steps:
+            host.run(step.replace("192.0.2.2", host.ip).replace("broker-a", ",".join(GROUPS)).replace("install", "install --reinstall"))
+    for group in GROUPS:
+        for command in [section.command("--dry-run"), *Section("upgrading", "Finalize the upgrade").commands]:
+            hosts[0].run(command.replace("broker-a", group))
+    hosts[0].send("Kept", "upgraded")
+    assert hosts[0].read("Kept") == before | sent("upgraded")
+
+
+assert os.getppid() <= 1, "run this script with tests/package/run"
+sh("ip link add name br0 type bridge; ip link set br0 up")
+cluster = [Host(number) for number in range(3)]
+for procedure in (deploy, back_up_and_restore, upgrade):
+    procedure(cluster)
+    print(f"{procedure.__name__}: passed", flush=True)
