@@ -9,7 +9,7 @@ import tempfile
 import time
 from collections import Counter
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -34,6 +34,7 @@ class Options:
     warmup: int
     jvm_warmup: int
     log_mib: int
+    loads: list[str]
 
 
 def terminate(process: subprocess.Popen[bytes]) -> None:
@@ -75,6 +76,15 @@ def proc_value(pid: int, file: str, key: str) -> int:
     return int(Path(f"/proc/{pid}/{file}").read_text().split(f"\n{key}:")[1].split()[0])
 
 
+def context_switches(pids: list[int]) -> Counter[int]:
+    """Returns the count of each thread."""
+    counts: Counter[int] = Counter()
+    for thread in (int(name) for pid in pids for name in os.listdir(f"/proc/{pid}/task")):
+        with suppress(FileNotFoundError, ProcessLookupError):
+            counts[thread] = sum(proc_value(thread, "status", f"{kind}_ctxt_switches") for kind in ("voluntary", "nonvoluntary"))
+    return counts
+
+
 def block_device(directory: Path) -> Path:
     device = directory.stat().st_dev
     return Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}").resolve()
@@ -94,7 +104,7 @@ def bench_result(process: subprocess.Popen[bytes]) -> Row:
     result = json.loads(text)
     return {"messages": result["messages"], "seconds": result["seconds"], "msgs_per_s": result["messagesPerSecond"],
             "mib_per_s": result["mibPerSecond"], "p50_ms": result["p50Us"] / 1000, "p99_ms": result["p99Us"] / 1000,
-            "failed": result["failed"]}
+            "p999_ms": result["p999Us"] / 1000, "failed": result["failed"]}
 
 
 class Target:
@@ -133,13 +143,15 @@ class Target:
         with self.bench("send", TOPIC, warmup=warmup, seconds=self.options.seconds, **flags) as process:
             time.sleep(warmup + MARGIN_S)
             start, cpu_before, disk_before = usage()
+            switches = context_switches(self.pids)
             time.sleep(self.options.seconds - 2 * MARGIN_S)
             end, cpu_after, disk_after = usage()
+            switches = context_switches(self.pids) - switches
             rss_mib = sum(proc_value(pid, "status", "RssAnon") for pid in self.pids) / 1024
             row = bench_result(process)
         messages = max(row["msgs_per_s"] * (end - start), 1)
         cpu_us = [(after - before) * 1e6 / messages for before, after in zip(cpu_before, cpu_after)]
-        return {**row, "cpu_us": sum(cpu_us), "busiest_cpu_us": max(cpu_us), "rss_mib": rss_mib,
+        return {**row, "cpu_us": sum(cpu_us), "busiest_cpu_us": max(cpu_us), "rss_mib": rss_mib, "switches": switches.total() / messages,
                 "disk_bytes": (disk_after - disk_before) / messages / len(self.pids)}
 
     def idle_cpu_percent(self) -> float:
@@ -175,7 +187,7 @@ class Target:
         ).splitlines()[-1])
         if not result["msgs"]:
             raise RuntimeError(f"no send was acknowledged: {result['errors'] | result['not_ok']}")
-        return {"msgs_per_s": result["msgs_per_s"], "p99_ms": result["p99_us"] / 1000, "p999_ms": result["p999_us"] / 1000,
+        return {"msgs_per_s": result["msgs_per_s"], **{f"{name}_ms": result[f"{name}_us"] / 1000 for name in ("p50", "p99", "p999")},
                 "cpu_us": result["broker_cpu_s_per_million"], "disk_bytes": result["device_bytes_per_msg"] / len(self.pids),
                 "rss_mib": result["rss_anon_mb"], "failed": sum(result["errors"].values()) + sum(result["not_ok"].values())}
 

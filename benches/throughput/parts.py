@@ -13,11 +13,11 @@ import remoting
 from clusters import PEER, ROOT, TIMER_FLUSHES, PeerKit, wait_for
 from gaps import Row
 
-from .cluster import BACKLOG, PEER_PORT_OFFSET, TOPIC, Options, Target, apache, master_and_slave, output, up
+from .cluster import BACKLOG, PEER_PORT_OFFSET, Options, Target, apache, master_and_slave, output, up
 from .links import private_network
 from .migration import migrated_group
 from .peaks import peak
-from .probes import write_loop
+from .probes import floor_loop, write_loop
 
 OTHERS = ROOT / "benches/peers/others/run"
 FLUSH = {"page cache": "ASYNC_FLUSH", "fsync": "SYNC_FLUSH"}
@@ -31,8 +31,15 @@ JAVA_QUEUES = 8
 # The offered load, as multiples of the capacity.
 OVERLOAD_FACTORS = (0.5, 1, 2, 5, 10)
 STEADY_RATE = 20_000
-# Backlog messages per measured second: enough that the readers do not reach the end much earlier.
-CACHED_MESSAGES = 150_000
+# The readers start again at the end of this backlog.
+CACHED_MESSAGES = 750_000
+# The flush mode, the number of groups and the flags of the sends. Without flags, a load reads a backlog.
+BUILD_LOADS = {
+    "one": ("SYNC_FLUSH", 1, ONE_SENDER["sync1"]), "one-async": ("ASYNC_FLUSH", 1, ONE_SENDER["sync1"]),
+    "connections": ("SYNC_FLUSH", 1, SENDS["sync64"]), "connections-async": ("ASYNC_FLUSH", 1, SENDS["sync64"]),
+    "window": ("SYNC_FLUSH", 1, SENDS["window1024"]), "window-async": ("ASYNC_FLUSH", 1, SENDS["window1024"]),
+    "groups": ("SYNC_FLUSH", 9, SENDS["window1024"]), "read": ("SYNC_FLUSH", 1, {}),
+}
 
 Runs = Generator[list[Row], None, None]
 Side = Callable[[], Sequence[Row]]
@@ -117,7 +124,7 @@ def backlog(options: Options) -> Runs:
         return [cluster.read(BACKLOG, seconds)]
 
     with up(options, "SYNC_FLUSH") as cluster:
-        cluster.fill(CACHED_MESSAGES * options.seconds)
+        cluster.fill(CACHED_MESSAGES)
         read(max(options.warmup, 1))
         for run in count():
             yield alternate(run, copy, partial(read, options.seconds))
@@ -180,20 +187,43 @@ def migration(options: Options) -> Runs:
 
 
 def builds(options: Options) -> Runs:
-    def send(cluster: Target) -> list[Row]:
-        return [{"load": "Send", **cluster.send(**SENDS["window1024"])}]
-
-    def read(cluster: Target) -> list[Row]:
-        cluster.read(TOPIC, 1)
-        return [{"load": "Read", **cluster.read(TOPIC, options.seconds)}]
+    def measure(load: str, baseline: bool) -> list[Row]:
+        flush, number, flags = BUILD_LOADS[load]
+        with up(options, flush, groups=number, baseline=baseline) as cluster:
+            if flags:
+                return [{"load": load, **cluster.send(**flags)}]
+            cluster.fill(CACHED_MESSAGES)
+            cluster.read(BACKLOG, 1)
+            return [{"load": load, **cluster.read(BACKLOG, options.seconds)}]
 
     for run in count():
-        # Both groups are up, so that the two measurements of a load are adjacent. The group that starts first is measured first.
-        with ExitStack() as stack:
-            started = {baseline: stack.enter_context(up(options, "SYNC_FLUSH", baseline=baseline)) for baseline in (run % 2 == 0, run % 2 == 1)}
-            rows = [row for load in (send, read) for row in alternate(run, partial(load, started[True]), partial(load, started[False]))]
-        yield rows
+        yield [row for load in options.loads for row in alternate(run, partial(measure, load, True), partial(measure, load, False))]
+
+
+def floor(options: Options) -> Runs:
+    def quorate(flush: str) -> list[Row]:
+        with up(options, flush) as cluster:
+            return [cluster.send(**ONE_SENDER["sync1"])]
+
+    for run in count():
+        yield [{**row, "load": durability} for durability, flush in FLUSH.items()
+               for row in alternate(run, partial(floor_loop, options, "relay", durability == "fsync"), partial(quorate, flush))]
+
+
+def pages(options: Options) -> Runs:
+    for run in count():
+        yield [{**row, "load": name} for name in ("reused", "evicted", "direct")
+               for row in alternate(run, partial(floor_loop, options, "fresh", True), partial(floor_loop, options, name, True))]
+
+
+def delivery(options: Options) -> Runs:
+    def measure(number: int) -> list[Row]:
+        with up(options, "SYNC_FLUSH", groups=number, queues=JAVA_QUEUES) as cluster:
+            return [cluster.send_with_java("sync", threads=16, consume=1, warmup=min(15, options.jvm_warmup), seconds=options.seconds)]
+
+    for run in count():
+        yield alternate(run, partial(measure, 1), partial(measure, 3))
 
 
 PUBLISHED = {part.__name__: part for part in (controller, single, nats, groups, backlog, slave, steady, overload)}
-PARTS = PUBLISHED | {"migration": migration, "builds": builds}
+PARTS = PUBLISHED | {part.__name__: part for part in (migration, builds, floor, pages, delivery)}

@@ -16,6 +16,7 @@ from .peaks import ATTEMPTS, CAPACITY, LINK_MBIT, RECOVERY_MAX_S, TIMEOUT_S
 SIDES = ("baseline", "subject")
 LOADS = {"window1024": "1,024 in flight", "sync64": "64 connections"}
 MEASURES = {"msgs_per_s": "Throughput, msg/s", "mib_per_s": "Throughput, MiB/s", "p99_ms": "p99 latency, ms",
+            "p50_ms": "p50 latency, ms", "p999_ms": "p99.9 latency, ms", "switches": "Context switches per message",
             "cpu_us": "Broker CPU per message, µs", "rss_mib": "Memory, MiB", "idle_cpu_percent": "Idle CPU, % of a core"}
 
 Rows = Sequence[Row]
@@ -72,7 +73,7 @@ def origin(rows: Rows, warmup: str = "warmup") -> str:
     first, runs, failed = rows[0], len({row["number"] for row in rows}), sum(row.get("failed", 0) for row in rows)
     command = f"benches/headline {first['part']} --runs {runs} --seconds {first['measured']} --{warmup.replace('_', '-')} {first[warmup]}"
     if first["part"] == "builds":
-        command += " --baseline DIR"
+        command += f" --baseline DIR --loads {' '.join(by_load(rows))}"
     if first["part"] == "migration":
         command += f" --log-mib {select(rows, side='subject')[0]['log_mib']}"
     return f"To reproduce: `{command}`." + (f" Failed requests: {failed:,}." if failed else "")
@@ -157,17 +158,34 @@ def migration(rows: Rows) -> list[str]:
             comparison(rows, "Sends", "Copy", "msgs_per_s", "cpu_us"), origin(rows)]
 
 
-def builds(rows: Rows) -> list[str]:
+def per_load(rows: Rows, baseline: str, subject: str, *keys: str) -> str:
     lines = [[load, MEASURES[key], *compare(own, key), confidence_interval(ratios(own, key))]
-             for load, own in by_load(rows).items() for key in ("msgs_per_s", "cpu_us")]
-    return [paragraph("A Raft group of three with `SYNC_FLUSH` receives 1 KiB messages, with 1,024 in flight. Eight consumers then read them "
-                      "from the page cache."),
-            table(["Load", "Measure", "`--baseline`", "`--programs`", "Ratio (range)", "95 % interval of the median"], lines, 2), origin(rows)]
+             for load, own in by_load(rows).items() for key in keys if key in own[0]]
+    return table(["Load", "Measure", baseline, subject, "Ratio (range)", "95 % interval of the median"], lines, 2)
+
+
+def builds(rows: Rows) -> list[str]:
+    return [per_load(rows, "`--baseline`", "`--programs`", "msgs_per_s", "cpu_us", "switches", "p99_ms", "p999_ms"), origin(rows)]
+
+
+def floor(rows: Rows) -> list[str]:
+    return [per_load(rows, "Plain relay", "One sender", "msgs_per_s"), origin(rows)]
+
+
+def pages(rows: Rows) -> list[str]:
+    return [per_load(rows, "New segments", "Alternative", "msgs_per_s", "cpu_us").replace("Broker CPU", "CPU"), origin(rows)]
+
+
+def delivery(rows: Rows) -> list[str]:
+    return [paragraph("The stock Java client sends from 16 threads, while its push consumer receives. Latency counts from the start of a "
+                      "send to its delivery."),
+            comparison(rows, "One group", "Three groups", "msgs_per_s", "p50_ms", "p99_ms", "p999_ms", "cpu_us"), origin(rows, "jvm_warmup")]
 
 
 SECTIONS: dict[str, Callable[[Rows], list[str]]] = {
     "controller": rocketmq, "single": rocketmq,
-    **{section.__name__: section for section in (nats, groups, backlog, slave, steady, overload, sizing, migration, builds)}}
+    **{section.__name__: section for section in (nats, groups, backlog, slave, steady, overload, sizing, migration, builds, floor, pages,
+                                                 delivery)}}
 
 
 def sections(rows: Rows) -> dict[str, str]:

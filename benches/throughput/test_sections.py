@@ -82,5 +82,5 @@ class Sections(unittest.TestCase):
     def test_each_part_has_a_section_on_the_page(self) -> None:
         page = (ROOT / "docs/start/performance.md").read_text()
         self.assertLessEqual(PUBLISHED.keys(), sections.SECTIONS.keys())
-        for name in sections.SECTIONS.keys() - {"builds", "migration"} | {"build"}:
+        for name in PUBLISHED.keys() | {"sizing", "build"}:
             self.assertRegex(page, f"(?s)<!-- {name} -->\n.*<!-- end of {name} -->")
