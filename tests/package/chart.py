@@ -280,6 +280,7 @@ def test_resize(cluster: Cluster) -> None:
 
 def test_rollback_of_a_broken_pod(cluster: Cluster) -> None:
     """No post hook runs, as under a tool that first waits for ready pods."""
+    before = cluster.bodies()
     # The address is valid, but no pod has it.
     helm(f"upgrade quorate {CHART} --reuse-values --no-hooks --set broker.config.bindAddress=192.0.2.254")
     wait_until("the broker to crash", lambda: cluster.pods["quorate-broker-a-0"].starts > 1)
@@ -290,7 +291,7 @@ def test_rollback_of_a_broken_pod(cluster: Cluster) -> None:
     cluster.kubelet.down.clear()
     cluster.broken.append(broken)
     cluster.mqadmin("health -g broker-a --wait")
-    assert cluster.mqadmin("consumeMessage -t Hello -c 10000").count("BODY: ") == len(cluster.sent)
+    assert cluster.mqadmin("consumeMessage -t Hello -c 10000").count("BODY: ") == len(before) > 0
 
 
 def test_rejected_rollback(cluster: Cluster) -> None:
