@@ -48,6 +48,7 @@ public final class Tour {
             tour.timers();
             tour.deadLetters();
             tour.shutdowns.forEach(Runnable::run);
+            System.exit(0);
         } catch (Exception error) {
             error.printStackTrace();
             System.exit(1);
