@@ -217,7 +217,7 @@ impl Plot {
                 let from = sample.time.as_secs_f64();
                 let next = samples.get(at + 1).map_or(from + 0.3, |next| next.time.as_secs_f64());
                 // A replica that does not respond leaves a gap.
-                let to = next.min(from + 1.0);
+                let to = if next <= from + 1.0 { next } else { from + 0.2 };
                 let color = if sample.leads { NODES[node % NODES.len()] } else { [225; 3] };
                 let x = self.x(from);
                 svg.rect((x, y), (self.x(to) - x, STRIP - 3.0), color, 1.0);
