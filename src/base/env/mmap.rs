@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::{Deref, Range};
-use std::sync::{Arc, RwLock};
+use std::os::unix::net::UnixDatagram;
+use std::sync::{Arc, LazyLock, RwLock};
 
 use bytes::Bytes;
 
@@ -64,12 +65,12 @@ impl Map {
     /// the bytes would be. An empty or wrong range is none.
     pub fn load(&self, range: Range<usize>) -> io::Result<()> {
         let Some(bytes) = self.get(range.clone()).filter(|bytes| !bytes.is_empty()) else { return Ok(()) };
-        match super::portable::populate(&self.map, range) {
+        let loaded = match super::portable::populate(&self.map, range) {
             // Linux before 5.14 does not know it.
-            Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
-                touch(bytes);
-                Ok(())
-            }
+            Err(error) if error.kind() == io::ErrorKind::InvalidInput => touch(bytes),
+            loaded => loaded,
+        };
+        match loaded {
             Err(error) if rustix::io::Errno::from_io_error(&error) == Some(rustix::io::Errno::FAULT) => {
                 Err(rustix::io::Errno::IO.into())
             }
@@ -119,11 +120,24 @@ fn prefetch_line(byte: &u8) {
 #[cfg(not(target_arch = "x86_64"))]
 fn prefetch_line(_: &u8) {}
 
-/// Reads a byte of each page.
-fn touch(bytes: &[u8]) {
+/// Reads a byte of each page. The kernel does that for a datagram, and reports an unreadable page as `EFAULT` instead of SIGBUS.
+fn touch(bytes: &[u8]) -> io::Result<()> {
     const PAGE: usize = 4096;
-    let sum = bytes.iter().step_by(PAGE).chain(bytes.last()).fold(0u8, |sum, byte| sum.wrapping_add(*byte));
-    std::hint::black_box(sum);
+    const PAGES_PER_CALL: usize = 256;
+    static PAIR: LazyLock<Option<(UnixDatagram, UnixDatagram)>> = LazyLock::new(|| UnixDatagram::pair().ok());
+    for part in bytes.chunks(PAGES_PER_CALL * PAGE) {
+        let probes = part.iter().step_by(PAGE).chain(part.last());
+        let slices: Vec<_> =
+            probes.clone().map(|byte| io::IoSlice::new(std::slice::from_ref(byte))).collect();
+        match PAIR.as_ref().map(|(sender, receiver)| (rustix::io::writev(sender, &slices), receiver)) {
+            // Each thread discards one datagram, though not necessarily its own.
+            Some((Ok(_), receiver)) => drop(receiver.recv(&mut [0])),
+            Some((Err(error @ rustix::io::Errno::FAULT), _)) => return Err(error.into()),
+            // A lack of descriptors or buffers must not look like a corrupt disk.
+            _ => _ = std::hint::black_box(probes.fold(0_u8, |sum, byte| sum.wrapping_add(*byte))),
+        }
+    }
+    Ok(())
 }
 
 struct Owner(Arc<memmap2::Mmap>);
