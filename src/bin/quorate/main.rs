@@ -11,6 +11,7 @@ use std::process::ExitCode;
 
 use clap::{Command, CommandFactory as _};
 
+#[cfg(target_os = "linux")]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
