@@ -2,6 +2,7 @@
 
 mod batch;
 mod runtime;
+mod watch;
 
 use std::fmt;
 use std::sync::Mutex;
