@@ -11,6 +11,7 @@ use tokio::time::Instant;
 
 use crate::raft::context::{Context, current_term};
 use crate::raft::transport::Pace;
+use crate::raft::types::LogId;
 
 /// A voter that lacks the entries of this long ago does not count for the quorum. A hung disk still acknowledges heartbeats.
 const LAG_MAX: Duration = Duration::from_millis(500);
@@ -54,6 +55,10 @@ impl Pace for CatchUp {
 
     fn rate(&self) -> u64 {
         (self.rate)()
+    }
+
+    fn committed(&self) -> Option<LogId> {
+        self.context.upgrade()?.log.committed()
     }
 
     fn is_needed(&self, id: u64) -> bool {

@@ -105,11 +105,16 @@ impl Log {
         Ok(found.is_some_and(|(found, ..)| log_id(found.term.0, found.index.0) == *id))
     }
 
+    pub(crate) fn committed(&self) -> Option<LogId> {
+        *lock(&self.0.committed)
+    }
+
     /// Returns some of the committed entries that follow `id`, without blocking.
     pub(super) fn committed_after(&self, id: &LogId) -> Vec<StoredEntry> {
         // Within one term, the indexes alone show that an entry precedes the committed one.
-        let committed = *lock(&self.0.committed);
-        let Some(last) = committed.filter(|last| term_of(last) == term_of(id)) else { return Vec::new() };
+        let Some(last) = self.committed().filter(|last| term_of(last) == term_of(id)) else {
+            return Vec::new();
+        };
         let (from, to) = (LogIndex(id.index() + 1), LogIndex(last.index() + 1));
         let mut entries = self.0.entries.entries_in_memory(from, to, REQUEST_BYTES);
         entries.truncate(entries.partition_point(|entry| entry.term.0 == term_of(id)));

@@ -12,7 +12,7 @@ use openraft::raft::AppendEntriesRequest;
 use quorate_base::model::PhysicalOffset;
 use tokio::time::{Instant, sleep};
 
-use crate::raft::types::{Payload, Types};
+use crate::raft::types::{LogId, Payload, Types};
 
 /// How often a delayed request is considered again.
 const POLL: Duration = Duration::from_millis(20);
@@ -30,6 +30,8 @@ pub(crate) trait Pace: Send + Sync {
 
     /// Returns whether commits depend on a follower.
     fn is_needed(&self, id: u64) -> bool;
+
+    fn committed(&self) -> Option<LogId>;
 }
 
 /// Delays nothing until it is set. Clones share the setting.
@@ -39,6 +41,10 @@ pub(crate) struct Pacing(Arc<OnceLock<Box<dyn Pace>>>);
 impl Pacing {
     pub(crate) fn set(&self, pace: impl Pace + 'static) {
         let _ = self.0.set(Box::new(pace));
+    }
+
+    pub(super) fn committed(&self) -> Option<LogId> {
+        self.0.get()?.committed()
     }
 
     /// Delays the committed entries among the requests to follower `id`.

@@ -10,6 +10,7 @@ mod append;
 mod commits;
 mod heartbeats;
 mod peer;
+mod spare;
 
 use std::collections::HashMap;
 use std::error::Error as _;
@@ -42,6 +43,7 @@ use self::append::{Appended, append};
 use self::commits::WithoutRedundantCommits;
 use self::heartbeats::Heartbeats;
 use self::peer::{Acks, Lane, Peer, client, describe};
+use self::spare::Spare;
 use super::channel::Channel;
 use super::lease::{LeaseAck, LeaseRequest};
 use super::links::Links;
@@ -503,8 +505,13 @@ impl NetStreamAppend<Types> for Network {
         let answers: BoxStream<'s, Appended> = match &mut self.heartbeats {
             Some(heartbeats) => heartbeats.send(peer, patience, option.hard_ttl() / 2, input),
             None => {
-                let input = self.connections.pacing.apply(peer.target.to, input);
-                Box::pin(append(peer, Lane::Entries, patience, WithoutRedundantCommits::new(input)))
+                let (pacing, mut spare) = (&self.connections.pacing, Spare::default());
+                let input = spare.batch(WithoutRedundantCommits::new(pacing.apply(peer.target.to, input)));
+                Box::pin(append(peer, Lane::Entries, patience, input).inspect(move |response| {
+                    if let Ok(Ok(accepted)) = response {
+                        spare.record(*accepted, pacing.committed());
+                    }
+                }))
             }
         };
         let mut is_closed = self.connections.is_closed.subscribe();
