@@ -190,8 +190,13 @@ async fn renewals_follow_a_push_consumer_but_omit_a_response_that_may_be_lost() 
     let (peer, other) = (group.peer(leader), client(ports[leader], "other"));
     let polling = |ms, request| pb::ReceiveMessageRequest { long_polling_timeout: duration(ms), ..request };
     // The group, its first replica, and its second one.
-    let moves =
-        [("G", killed, alive), ("Fifo", killed, alive), ("Moved", alive, leader), ("Back", alive, alive)];
+    let moves = [
+        ("G", killed, alive),
+        ("Fifo", killed, alive),
+        ("Moved", alive, leader),
+        ("Back", alive, alive),
+        ("Early", alive, alive),
+    ];
     let before = futures_util::future::join_all(moves.map(async |(name, from, _)| {
         peer.ok(update_group(name, name == "Fifo", 16)).await;
         let consumer = client(ports[from], name);
@@ -202,26 +207,34 @@ async fn renewals_follow_a_push_consumer_but_omit_a_response_that_may_be_lost() 
     }))
     .await;
     peer.send_texts("T", &["lost"]).await;
-    for index in [0, 2, 3] {
+    for index in [0, 2, 3, 4] {
         receive(&before[index].0, &push(moves[index].0), 1).await;
     }
     group.kill(killed);
-    let held: Vec<_> = before.into_iter().map(|(_, held)| held).collect();
+    // The broker sees the first connection of Early close only after the heartbeat on its second.
+    let held: Vec<_> = before
+        .into_iter()
+        .zip(moves)
+        .map(|((first, held), (name, ..))| ((name == "Early").then_some(first), held))
+        .collect();
 
-    futures_util::future::join_all(moves.into_iter().zip(held).map(async |((name, _, to), held)| {
-        let mut consumer = client(ports[to], name);
-        consumer
-            .heartbeat(pb::HeartbeatRequest { group: resource(name), ..Default::default() })
-            .await
-            .unwrap();
-        let expired = Instant::now() + Duration::from_secs(10);
-        if name != "Fifo" {
-            assert_eq!(bodies(&receive(&other, &simple(name), 1).await), ["lost"], "{name}");
-        }
-        while Instant::now() < expired {
-            assert_empty(&other, &polling(2_000, simple(name))).await;
-        }
-        ack(&consumer, name, &held).await;
-    }))
+    futures_util::future::join_all(moves.into_iter().zip(held).map(
+        async |((name, _, to), (first, held))| {
+            let mut consumer = client(ports[to], name);
+            consumer
+                .heartbeat(pb::HeartbeatRequest { group: resource(name), ..Default::default() })
+                .await
+                .unwrap();
+            drop(first);
+            let expired = Instant::now() + Duration::from_secs(10);
+            if name != "Fifo" {
+                assert_eq!(bodies(&receive(&other, &simple(name), 1).await), ["lost"], "{name}");
+            }
+            while Instant::now() < expired {
+                assert_empty(&other, &polling(2_000, simple(name))).await;
+            }
+            ack(&consumer, name, &held).await;
+        },
+    ))
     .await;
 }

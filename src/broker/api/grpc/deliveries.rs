@@ -45,6 +45,8 @@ struct Table {
 #[derive(Debug)]
 struct Client {
     session: Liveness,
+    /// The connection of its latest heartbeat or receive.
+    peer: Arc<Peer>,
     deliveries: HashMap<Key, Delivery>,
     /// Whether its session lists the current deliveries.
     is_announced: bool,
@@ -173,6 +175,7 @@ impl Deliveries {
         let table = &mut *lock(&self.0);
         let client = table.clients.entry(key.clone()).or_insert_with(|| Client {
             session: session.clone(),
+            peer: Arc::clone(peer),
             deliveries: HashMap::new(),
             is_announced: true,
         });
@@ -199,7 +202,7 @@ impl Deliveries {
         }
     }
 
-    /// Records a heartbeat or a receive. The deliveries that the client has received move to its connection if theirs is closed.
+    /// Records a heartbeat or a receive. The deliveries that the client has received move to its connection when theirs has closed.
     pub(super) fn resume(
         &self,
         (key, session, peer): (&SessionKey, &Liveness, &Arc<Peer>),
@@ -210,13 +213,10 @@ impl Deliveries {
         if client.session.has_ended() {
             (client.session, client.is_announced) = (session.clone(), false);
         }
+        client.peer = Arc::clone(peer);
         for (key, delivery) in &mut client.deliveries {
-            if !Arc::ptr_eq(&delivery.peer, peer) {
-                if delivery.is_received && delivery.peer.connection().is_closed() {
-                    delivery.peer = Arc::clone(peer);
-                    delivery.until = now + time_to_follow(&delivery.consumer, &key.handle);
-                }
-            } else if !delivery.is_received
+            if Arc::ptr_eq(&delivery.peer, peer)
+                && !delivery.is_received
                 && assignment.is_some_and(|next| next.follows(key, delivery.source, now))
             {
                 (delivery.is_received, client.is_announced) = (true, false);
@@ -253,6 +253,17 @@ impl Deliveries {
             client.deliveries.retain(|key, delivery| {
                 if now > delivery.until || delivery.shortened_to.is_some_and(|end| end < now) {
                     return false;
+                }
+                // The broker can notice the end of a connection after the first call on the next one.
+                if delivery.is_received
+                    && delivery.peer.connection().is_closed()
+                    && !client.peer.connection().is_closed()
+                {
+                    delivery.peer = Arc::clone(&client.peer);
+                    delivery.until = now + time_to_follow(&delivery.consumer, &key.handle);
+                    if delivery.until <= now {
+                        return false;
+                    }
                 }
                 // During the grace period, the client can reconnect or acknowledge, at any replica.
                 let grace = if has_ended {
