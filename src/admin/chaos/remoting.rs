@@ -1,6 +1,6 @@
 //! The faults and observations of remoting requests. A request may be signed, so only responses are edited.
 
-use quorate_base::message::{Record, key};
+use quorate_base::message::{Record, key, records};
 use quorate_base::model::{Group, Topic};
 use quorate_base::timeline::Outcome;
 use quorate_gateway::intercept::{Delivery, Exchange};
@@ -123,13 +123,11 @@ fn register(journal: &Journal, exchange: Exchange<'_>, heartbeat: HeartbeatData)
     clients.ids.insert(exchange.client, heartbeat.client_id);
 }
 
-fn messages(mut body: &[u8]) -> Vec<Delivered> {
-    let mut messages = Vec::new();
-    while let Ok(record) = Record::decode(body) {
+fn messages(body: &[u8]) -> Vec<Delivered> {
+    let delivered = |record: Record<'_>| {
         let by_position = || format!("{}/{}", record.store_host, record.physical_offset.0);
         let id = record.properties().get(key::UNIQ_KEY).map_or_else(by_position, str::to_owned);
-        messages.push(Delivered { id, stored_ms: record.store_timestamp });
-        body = body.get(record.total_size.max(1)..).unwrap_or_default();
-    }
-    messages
+        Delivered { id, stored_ms: record.store_timestamp }
+    };
+    records(body).map_while(Result::ok).map(delivered).collect()
 }
