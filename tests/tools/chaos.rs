@@ -263,3 +263,21 @@ async fn a_transaction_whose_commit_is_lost_stays_open() {
     let report = run.finish();
     assert_eq!((hits(&report), &report["openTransactions"]), (1, &json!({ "T": 1 })), "{report}");
 }
+
+#[tokio::test]
+async fn a_grpc_response_can_exceed_the_buffers_of_the_gateway() {
+    let run = Run::start("check-back", "").await;
+    run.remoting.ok(update_topic("T", 8, "")).await;
+    run.remoting.ok(consumer::update_group("G", false, 16)).await;
+    let body = vec![7; 900 << 10];
+    for queue_id in 0..8 {
+        run.remoting.commit("G", "T", queue_id, 0).await;
+        run.remoting.send(&Outgoing { queue_id, body: &body, ..Outgoing::default() }).await;
+    }
+    let request = pb::ReceiveMessageRequest {
+        message_queue: consumer::queue("T", "broker-a", -1),
+        ..consumer::simple("G")
+    };
+    assert!(consumer::receive(&run.grpc, &request, 8).await.iter().all(|message| message.body == body));
+    assert_eq!(run.finish()["consumerGroups"]["G"]["delivered"], 8);
+}

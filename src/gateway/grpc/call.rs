@@ -127,16 +127,17 @@ impl Call {
             self.head.set_method(method);
             (self.method, self.message) = (method, frame::with_prefix(&message));
             Box::pin(async move {
-                let body = self.run().await?.into_body().collect().await.ok();
-                let is_ok = |trailers: &HeaderMap| {
-                    trailers.get(tonic::Status::GRPC_STATUS).is_some_and(|code| code == "0")
-                };
-                match body.filter(|body| body.trailers().is_some_and(is_ok)) {
-                    Some(body) => Ok(body.to_bytes()),
-                    None => {
-                        Err(Status::new(Code::InternalServerError, "the broker's response is incomplete"))
+                let (mut body, mut messages) = (self.run().await?.into_body(), Vec::new());
+                while let Some(Ok(part)) = body.frame().await {
+                    // A chunk is charged until it is dropped, and the next one may wait for that memory.
+                    messages.extend_from_slice(part.data_ref().map_or(&[], |chunk| chunk));
+                    let status =
+                        part.trailers_ref().and_then(|trailers| trailers.get(tonic::Status::GRPC_STATUS));
+                    if status.is_some_and(|code| code == "0") {
+                        return Ok(messages.into());
                     }
                 }
+                Err(Status::new(Code::InternalServerError, "the broker's response is incomplete"))
             })
         });
         interceptor.call(&client_id, method, message, next).await.map(frame::complete_response)
