@@ -16,7 +16,8 @@ pub use id::{OffsetMessageId, UniqueIds};
 pub use properties::{Properties, PropertiesRef, key};
 pub use record::{
     BLANK_MAGIC, BLANK_MIN, EncodeError, MAGIC_V1, MAGIC_V2, Message, PROPERTIES_MAX, RECORD_MIN, Record,
-    RecordError, Scanned, crc32, encode_record, move_record, patch_record, records, scan, set_store_host,
+    RecordError, RecordLocation, Scanned, crc32, encode_record, move_record, patch_record, records, scan,
+    set_store_host,
 };
 pub use sys_flag::SysFlag;
 pub use tag::{java_hash, java_hash_on, tags_code};

@@ -44,11 +44,15 @@ pub const PROPERTIES_MAX: usize = i16::MAX as usize;
 /// Highest queue offset that has a place in a ConsumeQueue file.
 const QUEUE_OFFSET_MAX: u64 = i64::MAX as u64 / 32;
 const TOPIC_V1_MAX: usize = 127;
+const MAGIC_AT: usize = 4;
+const QUEUE_ID_AT: usize = 12;
 const QUEUE_OFFSET_AT: usize = 20;
 const PHYSICAL_OFFSET_AT: usize = 28;
 const SYS_FLAG_AT: usize = 36;
 const BORN_HOST_AT: usize = 48;
-const _: () = assert!(RECORD_MIN == 84 + 4 + 1 + 2);
+/// With IPv4 hosts.
+const BODY_LEN_AT: usize = 84;
+const _: () = assert!(RECORD_MIN == BODY_LEN_AT + 4 + 1 + 2);
 
 /// Returns the CRC that records carry: CRC-32 without its top bit.
 pub fn crc32(bytes: &[u8]) -> u32 {
@@ -329,6 +333,44 @@ impl<'a> Record<'a> {
     }
 }
 
+/// The fields of a record that say where it belongs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RecordLocation<'a> {
+    /// Topic, not validated as UTF-8.
+    pub topic: &'a [u8],
+    /// Queue of the topic.
+    pub queue_id: u32,
+    /// Number in its queue.
+    pub queue_offset: QueueOffset,
+    /// Where it says that it starts.
+    pub physical_offset: PhysicalOffset,
+}
+
+impl<'a> RecordLocation<'a> {
+    /// Reads the fields of a record that fills `bytes`. Validates less than [`Record::decode`], so a checksum must cover the record.
+    pub fn of(bytes: &'a [u8]) -> Option<Self> {
+        let head = bytes.first_chunk::<RECORD_MIN>()?;
+        let int = |at| u32::from_be_bytes(fixed(head, at));
+        let sys_flag = SysFlag(i32::from_be_bytes(fixed(head, SYS_FLAG_AT)));
+        let extra = |v6| host_len(sys_flag.has(v6)) - host_len(false);
+        let mut rest =
+            bytes.get(BODY_LEN_AT + extra(SysFlag::BORN_HOST_V6) + extra(SysFlag::STORE_HOST_V6)..)?;
+        let body_len = rest.try_get_u32().ok()?;
+        rest.split_off(..body_len as usize)?;
+        let topic_len = match int(MAGIC_AT) {
+            MAGIC_V1 => usize::from(rest.try_get_u8().ok()?),
+            MAGIC_V2 => usize::from(rest.try_get_u16().ok()?),
+            _ => return None,
+        };
+        (int(0) as usize == bytes.len()).then_some(Self {
+            topic: rest.get(..topic_len)?,
+            queue_id: int(QUEUE_ID_AT),
+            queue_offset: QueueOffset(u64::from_be_bytes(fixed(head, QUEUE_OFFSET_AT))),
+            physical_offset: PhysicalOffset(u64::from_be_bytes(fixed(head, PHYSICAL_OFFSET_AT))),
+        })
+    }
+}
+
 /// `None`: a length does not fit.
 fn decode_fields<'a>(
     rest: &mut &'a [u8],
@@ -561,6 +603,17 @@ mod tests {
             let mut bytes = encoded(&message());
             bytes[at] = value;
             let _ = scan(&bytes, PhysicalOffset(100));
+            let _ = RecordLocation::of(&bytes);
+        }
+
+        #[test]
+        fn the_location_is_that_of_the_decoded_record(topic in "[a-z]{1,200}", born_host: SocketAddr, store_host: SocketAddr, queue_id: u32) {
+            let bytes = encoded(&Message { topic: &topic, born_host, store_host, queue_id, ..message() });
+            let Record { topic, queue_id, queue_offset, physical_offset, .. } = Record::decode(&bytes).unwrap();
+            let expected = RecordLocation { topic: topic.as_bytes(), queue_id, queue_offset, physical_offset };
+            prop_assert_eq!(RecordLocation::of(&bytes), Some(expected));
+            prop_assert_eq!(RecordLocation::of(&bytes[..bytes.len() - 1]), None);
+            prop_assert!(RecordLocation::of(&bytes.repeat(2)).is_none());
         }
 
         #[test]

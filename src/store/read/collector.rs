@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quorate_base::env::KnownBad;
 use quorate_base::filter::Filter;
-use quorate_base::message::{RECORD_MIN, Record};
+use quorate_base::message::{RECORD_MIN, Record, RecordLocation};
 use quorate_base::model::{PhysicalOffset, QueueId, QueueOffset, Topic, system_topic};
 
 use super::{Access, RESPONSE_BYTES_MAX, Read, ReadLimits, ReadStatus, Reader};
@@ -148,23 +148,41 @@ impl Collector<'_> {
         // A corrupt size must not be allocated.
         let is_copied = self.access == Access::Copied && mapped.starts_with(&entry.size.to_be_bytes());
         let copy = is_copied.then(|| Bytes::copy_from_slice(mapped));
-        let record =
-            intact(self.reader.files, &mut self.checksums, position, copy.as_deref().unwrap_or(mapped));
-        let Some(record) = record.filter(|record| self.place.holds(record, offset)) else { return false };
-        if !is_wanted {
-            let derived = queue_entry_of(self.reader.files, &record);
-            if let (false, Ok(code)) = (self.reader.files.entries, i32::try_from(derived.tags_code)) {
-                self.reader.verifier.tag_codes.insert(code);
+        let (files, bytes) = (self.reader.files, copy.as_deref().unwrap_or(mapped));
+        let location = RecordLocation {
+            topic: self.place.queue.topic().as_str().as_bytes(),
+            queue_id: self.place.queue_id.0,
+            queue_offset: offset,
+            physical_offset: position,
+        };
+        if is_wanted
+            && files.entries
+            && self.filter.sql().is_none()
+            && RecordLocation::of(bytes) == Some(location)
+        {
+            // The checksum is that of a record that was decoded at dispatch, and no other field is needed.
+            if !self.checksums.has_record(position, bytes) {
+                return false;
             }
-            return derived == entry;
-        }
-        if self.filter.sql().is_none_or(|sql| sql.matches(record.properties())) {
-            match copy {
-                Some(copy) => read.records.push(copy),
-                None => self.run.add(position, len),
+        } else {
+            let record = intact(files, &mut self.checksums, position, bytes);
+            let Some(record) = record.filter(|record| self.place.holds(record, offset)) else { return false };
+            if !is_wanted {
+                let derived = queue_entry_of(files, &record);
+                if let (false, Ok(code)) = (files.entries, i32::try_from(derived.tags_code)) {
+                    self.reader.verifier.tag_codes.insert(code);
+                }
+                return derived == entry;
             }
-            read.count_record(len);
+            if self.filter.sql().is_some_and(|sql| !sql.matches(record.properties())) {
+                return true;
+            }
         }
+        match copy {
+            Some(copy) => read.records.push(copy),
+            None => self.run.add(position, len),
+        }
+        read.count_record(len);
         true
     }
 
