@@ -1,7 +1,8 @@
 //! Lets the next entry carry a new commit index.
 //!
 //! openraft sends each new commit index in a request of its own, which costs both replicas as much as an entry does. While entries
-//! follow commits closely, that request is held back, and the next entry replaces it.
+//! follow commits closely, that request is held back, and the next entry replaces it. While commits are fast too, entries repeat
+//! the commit index of an earlier one, so that the follower applies several at a time.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -12,7 +13,7 @@ use futures_util::{FutureExt, Stream, StreamExt};
 use openraft::raft::AppendEntriesRequest;
 use tokio::time::{Instant, Sleep, sleep};
 
-use crate::raft::types::Types;
+use crate::raft::types::{LogId, Types};
 
 /// How long a commit index waits for an entry. When sends stop, a follower applies the last entry so much later.
 const HOLD: Duration = Duration::from_millis(3);
@@ -27,12 +28,40 @@ pub(super) struct WithoutRedundantCommits<S> {
     expects_entry: bool,
     held: Option<Request>,
     deadline: Pin<Box<Sleep>>,
+    carried: Option<Carried>,
+}
+
+/// The commit index that was sent last, and the entry that first carried it.
+struct Carried {
+    commit: Option<LogId>,
+    entry: LogId,
+    sent_at: Instant,
 }
 
 impl<S: Stream> WithoutRedundantCommits<S> {
     pub(super) fn new(requests: S) -> Self {
         let deadline = Box::pin(sleep(Duration::ZERO));
-        Self { requests: requests.fuse(), committed_at: None, expects_entry: false, held: None, deadline }
+        Self {
+            requests: requests.fuse(),
+            committed_at: None,
+            expects_entry: false,
+            held: None,
+            deadline,
+            carried: None,
+        }
+    }
+
+    /// Returns the commit index to send with the entries up to `last`.
+    fn commit_for(&mut self, last: LogId, commit: Option<LogId>) -> Option<LogId> {
+        // The commit of `last` causes another request. That is soon if the earlier entry took less than `HOLD`.
+        let commits_soon = |carried: &&Carried| {
+            (Some(carried.entry)..Some(last)).contains(&commit) && carried.sent_at.elapsed() < HOLD
+        };
+        if let Some(carried) = self.carried.as_ref().filter(commits_soon) {
+            return carried.commit;
+        }
+        self.carried = Some(Carried { commit, entry: last, sent_at: Instant::now() });
+        commit
     }
 }
 
@@ -41,16 +70,18 @@ impl<S: Stream<Item = Request> + Unpin> Stream for WithoutRedundantCommits<S> {
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Request>> {
         while let Poll::Ready(request) = self.requests.poll_next_unpin(context) {
-            let Some(request) = request else { return Poll::Ready(self.held.take()) };
-            if !request.entries.is_empty() {
+            let Some(mut request) = request else { return Poll::Ready(self.held.take()) };
+            if let Some(last) = request.entries.last() {
                 if let Some(committed_at) = self.committed_at.take() {
                     self.expects_entry = committed_at.elapsed() < HOLD;
                 }
+                request.leader_commit = self.commit_for(last.log_id, request.leader_commit);
                 self.held = None;
                 return Poll::Ready(Some(request));
             }
             let committed_at = *self.committed_at.get_or_insert_with(Instant::now);
             if !self.expects_entry {
+                self.carried = None;
                 return Poll::Ready(Some(request));
             }
             self.held = Some(request);

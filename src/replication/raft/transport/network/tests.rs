@@ -274,6 +274,36 @@ async fn a_commit_index_waits_briefly_for_an_entry_only_after_one_has_followed_c
     assert_eq!(sent.collect::<Vec<_>>().await, expected);
 }
 
+#[tokio::test(start_paused = true)]
+async fn entries_repeat_a_commit_index_only_briefly_and_while_commits_are_fast() {
+    // The wait in milliseconds, the entry if any, the leader's commit index, and the one that is sent.
+    let script = [
+        (0, Some(2), 1, 1),
+        (1, Some(3), 2, 1),
+        (1, Some(4), 3, 1),
+        (1, Some(5), 4, 4),
+        // Entry 5 is not committed yet.
+        (0, Some(6), 4, 4),
+        (1, Some(7), 5, 5),
+        // No commit follows this entry.
+        (1, Some(8), 8, 8),
+        (1, Some(9), 8, 8),
+        (0, None, 9, 9),
+        (0, Some(10), 9, 9),
+        (1, Some(11), 10, 9),
+        (1, None, 11, 11),
+    ];
+    let requests = stream::iter(script).then(|(wait, entry, commit, _)| async move {
+        if wait > 0 {
+            tokio::time::sleep(Duration::from_millis(wait)).await;
+        }
+        let request = entry.map_or_else(beat, |index| request(index, 10));
+        AppendEntriesRequest { leader_commit: Some(log_id(1, commit)), ..request }
+    });
+    let sent = WithoutRedundantCommits::new(requests.boxed()).map(|request| request.leader_commit);
+    assert_eq!(sent.collect::<Vec<_>>().await, script.map(|(.., sent)| Some(log_id(1, sent))));
+}
+
 #[tokio::test]
 async fn a_cancelled_heartbeat_closes_its_stream_so_that_its_response_counts_for_no_other() {
     let delay = Duration::from_millis(200);
