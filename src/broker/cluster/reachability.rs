@@ -11,7 +11,7 @@ use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use quorate_base::env::next_tick;
-use quorate_protocol::remoting::header::GetBrokerMemberGroupRequestHeader;
+use quorate_protocol::remoting::header::{GetBrokerMemberGroupRequestHeader, PROBE};
 use quorate_protocol::remoting::{Client, ClientConfig, Command, RequestCode, budget};
 use quorate_replication::Probed;
 use tokio::time::sleep_until;
@@ -68,7 +68,7 @@ async fn probe_members(context: &Context, client: &Client) {
     let others = status.members.into_iter().filter(|member| member.voter && member.id != status.id);
     join_all(others.map(|member| async move {
         let Some(address) = member.client_address else { return };
-        let request = Command::request(RequestCode::GetRaftStatus);
+        let request = Command::request(RequestCode::GetRaftStatus).with_field(PROBE, "true");
         let is_reachable = is_reachable(context, client, &address, request).await;
         context.replication.probed(Probed::Member(member.id), is_reachable);
     }))

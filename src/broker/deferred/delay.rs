@@ -32,6 +32,8 @@ const CLOCK_BEHIND_MS: i64 = 1000;
 /// The most messages in one batch, which is one log entry.
 const BATCH_COUNT: usize = 64;
 const BATCH_BYTES: u64 = 1 << 20;
+/// The longest time between two polls of a level that has no queue. Its first message is not due before its delay has passed.
+const UNUSED_POLL_MAX: Duration = Duration::from_secs(1);
 
 /// Redirects a delayed or timer message to its system queue. A positive delay level takes precedence.
 pub(crate) fn park(
@@ -190,7 +192,9 @@ async fn deliver_due(
     let queue_id = QueueId(level.number - 1);
     let number = level.number;
     let done_to = |offset| MetadataCommand::CommitDelay { level: number, offset };
-    let Some(queue) = deferred.context.store().queues().get(&topic, queue_id) else { return Ok(IDLE) };
+    let Some(queue) = deferred.context.store().queues().get(&topic, queue_id) else {
+        return Ok(Duration::from_millis(level.delay_ms).clamp(IDLE, UNUSED_POLL_MAX));
+    };
     let finished = lanes.remove_below(deferred.context.metadata.delay().get(number));
     deferred.context.replication.change_all(permit, finished).await?;
     if queue.max_offset() <= deferred.context.metadata.delay().get(level.number) {

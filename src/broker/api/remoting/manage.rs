@@ -14,10 +14,11 @@ use quorate_protocol::remoting::header::{
     CreateTopicRequestHeader, DeleteSubscriptionGroupRequestHeader, DeleteTopicRequestHeader, GRPC_PORT,
     GetAllSubscriptionGroupRequestHeader, GetAllSubscriptionGroupResponseHeader,
     GetAllTopicConfigRequestHeader, GetAllTopicConfigResponseHeader, GetBrokerConfigResponseHeader,
-    GetSubscriptionGroupConfigRequestHeader, GetTopicConfigRequestHeader, QueryTopicsByConsumerRequestHeader,
-    RaftAcceptLossRequestHeader, RaftAddPeerRequestHeader, RaftClaimNameRequestHeader,
-    RaftFinalizeUpgradeRequestHeader, RaftPeerRequestHeader, RaftReadLogResponseHeader,
-    RaftSetPreferredLeadersRequestHeader, RaftTransferLeaderRequestHeader, STAND_IN,
+    GetSubscriptionGroupConfigRequestHeader, GetTopicConfigRequestHeader, PROBE,
+    QueryTopicsByConsumerRequestHeader, RaftAcceptLossRequestHeader, RaftAddPeerRequestHeader,
+    RaftClaimNameRequestHeader, RaftFinalizeUpgradeRequestHeader, RaftPeerRequestHeader,
+    RaftReadLogResponseHeader, RaftSetPreferredLeadersRequestHeader, RaftTransferLeaderRequestHeader,
+    STAND_IN,
 };
 use serde::Serialize;
 
@@ -217,6 +218,9 @@ pub(super) fn get_cold_data_flow_ctr_info(request: Request<'_>) -> Response {
 }
 
 pub(super) fn get_raft_status(request: Request<'_>) -> Response {
+    if request.command.ext_fields.is_true(PROBE) {
+        return now(success(()));
+    }
     let busy = request.context().is_in_maintenance().then(|| request.broker.busy_with_clients()).flatten();
     let mut response = raft::status(request.context(), busy).map_or_else(Into::into, json);
     if let Some(port) = request.context().config().grpc_port() {

@@ -1,7 +1,7 @@
 //! The queues of the revive topic on the leader: the checkpoint table of each, and its appends in flight.
 
 use std::collections::{HashMap, HashSet};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use quorate_base::env::{lock, spawn_blocking};
 use quorate_base::message::Record;
@@ -179,6 +179,15 @@ impl Lane {
         Ok(look(table))
     }
 
+    /// Locks the checkpoint table if it is up to date and has no open checkpoint. No use of such a table reads the disk.
+    fn lock_if_idle(&self, context: &Context) -> Option<MutexGuard<'_, Option<OpenCheckpoints>>> {
+        let mut table = self.table.try_lock().ok()?;
+        self.drop_if_imported(context, &mut table);
+        let next = table.as_ref().filter(|table| table.next_due().is_none())?.next();
+        let queue = context.store().queues().get(&self.topic(context), self.id);
+        queue.is_none_or(|queue| queue.max_offset() <= next).then_some(table)
+    }
+
     /// Like [`Self::look`] without blocking. Returns `None` if the checkpoint table is in use, or lacks more than the newest records.
     pub(super) fn look_now<T>(
         &self,
@@ -254,6 +263,9 @@ pub(super) async fn look<T: Send + 'static>(
     lane: &Arc<Lane>,
     look: impl FnOnce(&OpenCheckpoints) -> T + Send + 'static,
 ) -> Result<T, Error> {
+    if let Some(Some(table)) = lane.lock_if_idle(context).as_deref() {
+        return Ok(look(table));
+    }
     let (context, lane) = (Arc::clone(context), Arc::clone(lane));
     blocking(move || lane.look(&context, look)).await
 }

@@ -6,6 +6,9 @@ use serde::{Deserialize, Serialize};
 /// A gateway thus learns it from its probes.
 pub const GRPC_PORT: &str = "quorateGrpcPort";
 
+/// The ext field, with the value `true`, of a GET_RAFT_STATUS that only tests the port. Its response can be empty.
+pub const PROBE: &str = "quorateProbe";
+
 /// The ext field of a response that comes from another replica than the owner of the floating address. Its text is for operators.
 pub const STAND_IN: &str = "quorateStandIn";
 
