@@ -72,6 +72,12 @@ def cpu_seconds(pid: int) -> float:
     return time.clock_gettime(clock.value)
 
 
+def children_cpu_seconds() -> float:
+    """Returns the CPU time of the child processes that have exited."""
+    times = os.times()
+    return times.children_user + times.children_system
+
+
 def proc_value(pid: int, file: str, key: str) -> int:
     return int(Path(f"/proc/{pid}/{file}").read_text().split(f"\n{key}:")[1].split()[0])
 
@@ -168,7 +174,7 @@ class Target:
         def total(key: str) -> float:
             return float(sum(row[key] for row in passes))
 
-        cpu_before = sum(map(cpu_seconds, self.pids))
+        cpu_before, tool_before = sum(map(cpu_seconds, self.pids)), children_cpu_seconds()
         while (remaining := round(seconds - total("seconds"))) > 0:
             with self.bench("read", topic, consumers=8, connections=8, seconds=remaining) as process:
                 passes.append(bench_result(process))
@@ -176,7 +182,8 @@ class Target:
                 raise RuntimeError(f"no message of {topic} was read")
         return {"msgs_per_s": total("messages") / total("seconds"), "failed": int(total("failed")),
                 "mib_per_s": sum(row["mib_per_s"] * row["seconds"] for row in passes) / total("seconds"),
-                "cpu_us": (sum(map(cpu_seconds, self.pids)) - cpu_before) * 1e6 / total("messages")}
+                "cpu_us": (sum(map(cpu_seconds, self.pids)) - cpu_before) * 1e6 / total("messages"),
+                "tool_cpu_us": (children_cpu_seconds() - tool_before) * 1e6 / total("messages")}
 
     def send_with_java(self, operation: str, **keys: int) -> Row:
         """Runs the peer kit's load driver."""

@@ -104,9 +104,10 @@ def groups(rows: Rows) -> list[str]:
 
 
 def backlog(rows: Rows) -> list[str]:
-    rate = figure(middle(select(rows, side="subject"), "msgs_per_s"))
-    return [paragraph(f"Eight consumers of `quorate bench read` read 1 KiB messages from the page cache of a Raft group at {rate} msg/s. The "
-                      "plain copy writes blocks of 64 KiB to one loopback connection."),
+    rate, brokers, tool = (figure(middle(select(rows, side="subject"), key)) for key in ("msgs_per_s", "cpu_us", "tool_cpu_us"))
+    return [paragraph(f"Eight consumers of `quorate bench read` read 1 KiB messages from the page cache of a Raft group at {rate} msg/s. A "
+                      f"message costs the brokers {brokers} µs of CPU time, and that tool {tool} µs. The plain copy writes blocks of 64 KiB "
+                      "to one loopback connection."),
             comparison(rows, "Plain loopback copy", "Quorate", "mib_per_s"), origin(rows)]
 
 
