@@ -13,7 +13,7 @@ use quorate::remoting::header::SendMessageResponseHeader;
 use serde::Deserialize;
 
 use crate::harness::{
-    Outgoing, Peer, Pop, ProcessCluster, Received, broker_port, message_queue, request, source_path,
+    Outgoing, Peer, Pop, ProcessCluster, Received, broker_port, message_queue, records, request, source_path,
     start_broker, start_namesrv, texts, wait,
 };
 use crate::produce::transactions::{COMMIT, Half, producer, question};
@@ -197,6 +197,28 @@ async fn open_tiered(fixture: &str) {
     assert_eq!(quotas::body(&cluster.peer(0).ok(redelivered).await)["redelivered"], true);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_migrated_store_keeps_its_old_positions_static_topics_and_ordered_deliveries() {
+    let mut cluster = ProcessCluster::new(&[]);
+    let manifest = Manifest::unpack("format4-migrated", cluster.folder.path());
+    cluster.settings = manifest.settings(&[]).into_iter().map(str::to_owned).collect();
+    cluster.add_raft_replicas(0..1);
+    let migration = start_alone(&mut cluster, 0).await.migration.unwrap();
+    assert_eq!(serde_json::to_value(migration.phase).unwrap(), "DONE");
+    let peer = cluster.peer(0);
+    manifest.assert_served_by(&peer).await;
+    assert_pending_messages_are_delivered(&cluster.address(0)).await;
+
+    let old = peer.by_position(manifest.old_position.unwrap()).await;
+    assert_eq!(texts(&records(&old)), ["order-0"]);
+    let config = peer.ok(request(RequestCode::GetTopicConfig, &[("topic", "Static"), ("lo", "true")])).await;
+    assert_eq!(config.json::<serde_json::Value>().unwrap()["mappingDetail"]["totalQueues"], 2);
+    let pop = Pop { group: "Poppers", topic: "Redelivered", queue_id: 0, order: true, ..Pop::default() };
+    let popped = peer.ok(pop.request()).await;
+    assert_eq!(texts(&records(&popped)), ["failed", "untried"]);
+    assert_eq!(popped.ext_fields.get("orderCountInfo"), Some("0 qo0%0 2;0 qo0%1 2;0 0 2"));
+}
+
 /// Starts the only member of a group, and waits until it leads.
 async fn start_alone(cluster: &mut ProcessCluster, replica: usize) -> RaftStatus {
     cluster.restart(replica).await;
@@ -336,6 +358,8 @@ struct Manifest {
     /// The topic that each user may send to. A fixture with users also has idempotent sends.
     #[serde(default)]
     users: BTreeMap<String, String>,
+    /// After a migration, the position of `order-0` in the source's log.
+    old_position: Option<u64>,
     messages: Vec<Message>,
 }
 
