@@ -45,7 +45,7 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Mode {
-    /// Run thirteen short scenarios (about 22 minutes)
+    /// Run fourteen short scenarios (about 24 minutes)
     Quick(Selection),
     /// Run every fault group with 3 and 5 replicas and in master-slave mode (about 6 hours); resumes like soak
     Nightly(Selection),

@@ -62,7 +62,7 @@ impl Brokers {
     pub(crate) async fn start(&self, node: usize) -> Result<()> {
         let (layout, options) = (&self.layout, &self.layout.options);
         let mut command = self.command(node);
-        if options.second_group && node < options.nodes {
+        if options.three_groups && node < options.nodes {
             for group in layout.groups() {
                 let file = self.layout.folder.join(format!("n{node}-{}.conf", group.name()));
                 fs::write(&file, settings::of_replica(&group, &self.roles, node).join("\n"))?;
@@ -81,9 +81,7 @@ impl Brokers {
             .args(&options.settings);
         if options.floating {
             // Addresses also return during the faults, while clients still use them.
-            command
-                .arg(format!("floatingAddress={}", layout.advertised_ip(node)))
-                .arg("floatingAddressHoldMs=8000");
+            command.arg("floatingAddressHoldMs=8000");
         } else {
             command.arg(format!("bindAddress={host}"));
         }

@@ -8,10 +8,10 @@ use super::hosts::{Hosts, NAMESRVS, Placement};
 use super::options::Options;
 use crate::checker::identity;
 use crate::host::net::{self, dns};
-use crate::model::spec::GROUP;
+use crate::model::spec::{GROUP, LOG_HISTORIES};
 
 /// The groups of a combined run. Their ports are `GROUP_PORT_STEP` apart.
-const GROUPS: [&str; 2] = [GROUP, "broker-b"];
+const GROUPS: [&str; 3] = [GROUP, "broker-b", "broker-c"];
 const GROUP_PORT_STEP: u16 = 100;
 pub(super) const BROKER_PORT: u16 = 10911;
 pub(super) const GRPC_PORT: u16 = 8081;
@@ -36,11 +36,17 @@ impl Layout {
 
     /// Returns the layout of each group that the brokers run.
     pub(crate) fn groups(&self) -> impl Iterator<Item = Self> {
-        (0..=u16::from(self.options.second_group)).map(|group| Self { group, ..self.clone() })
+        let count = if self.options.three_groups { GROUPS.len() } else { 1 };
+        (0..).take(count).map(|group| Self { group, ..self.clone() })
     }
 
     pub(crate) fn name(&self) -> &'static str {
         GROUPS[usize::from(self.group)]
+    }
+
+    /// Returns the name of the group's `log` history.
+    pub(crate) fn log_history(&self) -> &'static str {
+        LOG_HISTORIES[usize::from(self.group)]
     }
 
     pub(super) fn port(&self, of_first_group: u16) -> u16 {
@@ -61,7 +67,7 @@ impl Layout {
     }
 
     pub(super) fn advertised_ip(&self, node: usize) -> Ipv4Addr {
-        if self.options.floating { net::floating_address(node) } else { self.ip(node) }
+        if self.options.floating { net::floating_address(self.group.into(), node) } else { self.ip(node) }
     }
 
     /// Returns the address for clients. Another replica can respond at it.

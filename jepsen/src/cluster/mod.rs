@@ -50,7 +50,7 @@ pub(crate) struct Cluster {
     pub(crate) layout: Layout,
     /// The first group. Faults choose their target by its role in this one.
     pub(crate) group: Group,
-    pub(crate) second_group: Option<Group>,
+    pub(crate) other_groups: Vec<Group>,
     pub(crate) brokers: Arc<Brokers>,
     pub(crate) namesrvs: Namesrvs,
     pub(crate) gateways: Gateways,
@@ -76,7 +76,8 @@ impl Cluster {
         fs::create_dir_all(folder.join("logs"))?;
         let bucket = Arc::new(Bucket::new(&layout, Arc::clone(&net))?);
         let brokers = Arc::new(Brokers::new(layout.clone(), Arc::clone(&bucket), Arc::clone(&net))?);
-        let second_group = layout.groups().nth(1).map(|layout| Group::new(layout, Arc::clone(&brokers)));
+        let other_groups =
+            layout.groups().skip(1).map(|layout| Group::new(layout, Arc::clone(&brokers))).collect();
         Ok(Self {
             group: Group::new(layout.clone(), Arc::clone(&brokers)),
             namesrvs: Namesrvs::new(layout.clone(), Arc::clone(&net)),
@@ -84,7 +85,7 @@ impl Cluster {
             zone: Arc::default(),
             options,
             layout,
-            second_group,
+            other_groups,
             brokers,
             bucket,
             net,
@@ -92,7 +93,7 @@ impl Cluster {
     }
 
     pub(crate) fn groups(&self) -> impl Iterator<Item = &Group> {
-        std::iter::once(&self.group).chain(&self.second_group)
+        std::iter::once(&self.group).chain(&self.other_groups)
     }
 
     /// Returns the brokers, name servers and gateways.

@@ -35,8 +35,8 @@ pub(crate) struct Options {
     pub(crate) recovery: bool,
     /// The group has a tier in the bucket, and deletes each local segment as soon as it is uploaded.
     pub(crate) tier: bool,
-    /// The process of each voter also runs a replica of a second group.
-    pub(crate) second_group: bool,
+    /// The process of each voter runs a replica of each of three groups.
+    pub(crate) three_groups: bool,
     /// The replicas have floating addresses.
     pub(crate) floating: bool,
     /// The deliberate bug of known-bad servers.
@@ -57,7 +57,7 @@ impl Options {
             fiu: plan.iter().any(|fault| fault.kind == Kind::SyncError),
             disks: plan.iter().any(|fault| fault.kind.needs_disks()),
             gray: spec.is_gray(),
-            second_group: spec.combined,
+            three_groups: spec.combined,
             floating: spec.floating,
             gateways: in_turn || spec.combined || plan.iter().any(|fault| fault.kind == Kind::GatewayKill),
             grpc: spec.workloads.iter().any(|workload| Workload::GRPC.contains(workload)),

@@ -52,6 +52,8 @@ pub(super) fn of_replica(layout: &Layout, roles: &Roles, node: usize) -> Vec<Str
     ]);
     settings.extend(layout.options.grpc.then(|| format!("grpcServerPort={}", layout.port(GRPC_PORT))));
     settings
+        .extend(layout.options.floating.then(|| format!("floatingAddress={}", layout.advertised_ip(node))));
+    settings
 }
 
 fn replication(layout: &Layout, roles: &Roles, node: usize) -> Vec<String> {

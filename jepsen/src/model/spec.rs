@@ -7,6 +7,8 @@ use super::plan::{self, Fault, Kind};
 
 /// The `brokerName` of the first group.
 pub(crate) const GROUP: &str = "broker-a";
+/// The name of each group's `log` history in a combined run.
+pub(crate) const LOG_HISTORIES: [&str; 3] = ["log", "second-log", "third-log"];
 /// By this factor the observer and all clients but `liveness` are slower in a run with gray failures or
 /// conditions, to leave the CPU idle.
 const LIGHT_SLOWDOWN: u32 = 8;
@@ -53,7 +55,7 @@ pub(crate) struct Spec {
     /// The bucket holds a tier but no archive, and the group has no standby.
     #[serde(default)]
     pub(crate) tier_only: bool,
-    /// The run also has gateways, quotas and a second group.
+    /// The run also has gateways, quotas and three groups.
     #[serde(default)]
     pub(crate) combined: bool,
     /// The replicas have floating addresses.
@@ -81,7 +83,7 @@ impl Spec {
     }
 
     pub(crate) fn slowdown(&self) -> u32 {
-        if self.is_gray() || self.workloads.contains(&Workload::Load) {
+        if self.is_gray() || (self.workloads.contains(&Workload::Load) && !self.combined) {
             LIGHT_SLOWDOWN
         } else {
             self.slowdown

@@ -6,6 +6,7 @@ use std::fmt::Write as _;
 use quorate_base::timeline::{STYLE, escape};
 
 use super::outcome::{Outcome, Verdict};
+use crate::model::spec::LOG_HISTORIES;
 
 /// Returns the page; `svg` is its picture.
 pub(super) fn page(outcome: &Outcome, svg: &str) -> String {
@@ -87,7 +88,7 @@ pub(super) fn page(outcome: &Outcome, svg: &str) -> String {
     }
     text.push_str("</table>\n<p>Histories in EDN: ");
     let names = outcome.spec.workloads.iter().map(|workload| workload.name());
-    for name in names.chain(outcome.spec.combined.then_some("second-log")) {
+    for name in names.chain(LOG_HISTORIES.into_iter().skip(1).filter(|_| outcome.spec.combined)) {
         let _ = write!(text, "<a href=\"history-{name}.edn\">{name}</a> ");
     }
     text.push_str("; <a href=\"resources.csv\">resources</a>");

@@ -3,11 +3,10 @@
 use crate::checker::Findings;
 use crate::cluster::{Cluster, printed_since};
 
-/// Returns the lines of a broker's log that name neither the second group nor its store.
+/// Returns the lines of a broker's log that name neither another group nor its store.
 pub(super) fn of_first_group(cluster: &Cluster, node: usize) -> String {
     let text = printed_since(cluster.brokers.log(node), 0);
-    let other = cluster.second_group.as_ref().map(|group| group.layout.name());
-    let is_own = |line: &&str| other.is_none_or(|name| !line.contains(name));
+    let is_own = |line: &&str| !cluster.other_groups.iter().any(|group| line.contains(group.layout.name()));
     text.split_inclusive('\n').filter(is_own).collect()
 }
 

@@ -12,10 +12,10 @@ use super::drains::wait_for_deliveries;
 use super::fault_phase::{FaultPhase, Health, QUIET};
 use super::final_state::{FinalState, wait_for_transactions};
 use super::observer::Observer;
+use super::other_group::OtherGroup;
 use super::quotas::Quotas;
 use super::recovery::Recovery;
 use super::resources::Sampler;
-use super::second_group::SecondGroup;
 use super::tier::Tier;
 use super::{floating, logs, setup};
 use crate::checker::{self, Findings};
@@ -34,7 +34,9 @@ pub(super) async fn execute(spec: &Spec, plan: &[Fault], tools: &Tools, cluster:
     let mut tally = Tally::default();
 
     let clients = Clients::start(spec, cluster.client_namespace(), histories, servers);
-    let second_group = SecondGroup::start(cluster, spec);
+    let other_groups = Vec::from_iter(
+        cluster.other_groups.iter().map(|group| OtherGroup::start(cluster, group.clone(), spec)),
+    );
     let mut applications = Applications::start(run);
     let observer = Observer::start(run);
     tokio::time::sleep(QUIET).await;
@@ -50,8 +52,8 @@ pub(super) async fn execute(spec: &Spec, plan: &[Fault], tools: &Tools, cluster:
     applications.stop_sending();
     let resources = checker::growth::check(&sampler.stop().await?, spec.has_tier(), &mut tally.findings);
     tally.count("resources", resources)?;
-    if let Some(second_group) = second_group {
-        second_group.check(&mut tally).await?;
+    for group in other_groups {
+        group.check(&mut tally).await?;
     }
     if let Some(quotas) = quotas
         && health.is_healthy

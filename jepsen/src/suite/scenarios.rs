@@ -131,6 +131,7 @@ const COMBINED: &[Kind] = &[
     Kind::Transfer,
     Kind::LeaderMinority,
     Kind::OneWayIn,
+    Kind::Peak,
 ];
 /// The same features under faults that end no process, so that a leak has time to show.
 const ENDURANCE: &[Kind] = &[
@@ -233,11 +234,11 @@ const PAIR_DISKS: &[Kind] = &[
 fn spec(choice: &Choice, name: &str, kinds: &[Kind], seconds: u64, number: u64) -> Spec {
     let feature = Workload::FEATURES[number as usize % Workload::FEATURES.len()];
     let combined = [COMBINED, ENDURANCE].contains(&kinds);
-    let floating = kinds == FLOATING;
+    let floating = combined || kinds == FLOATING;
     let mut workloads = choice.workloads.clone();
     if workloads.is_empty() && (floating || kinds.iter().any(|kind| kind.needs_tier())) {
         workloads.extend(TIER_WORKLOADS);
-        if combined || floating {
+        if floating {
             workloads.extend([Workload::Transactions, Workload::GrpcTransactions]);
         }
     } else if workloads.is_empty() && kinds.iter().any(|kind| kind.is_condition()) {
@@ -572,7 +573,10 @@ pub(crate) mod tests {
         for (mut specs, count) in [(nightly(&choice()), 4), (soaks, 2)] {
             specs.retain(|spec| spec.combined);
             assert_eq!(specs.len(), count);
-            assert!(specs.iter().all(|spec| spec.secure && spec.has_tier() && !spec.tier_only));
+            assert!(
+                specs.iter().all(|spec| spec.secure && spec.floating && spec.has_tier() && !spec.tier_only)
+            );
+            assert!(specs.iter().any(|spec| spec.kinds.contains(&Kind::Peak)));
             assert!(specs.iter().all(|spec| Workload::GRPC.iter().all(|it| spec.workloads.contains(it))));
         }
     }

@@ -12,8 +12,8 @@ pub(crate) fn address(host: HostId) -> Ipv4Addr {
     Ipv4Addr::new(10, 77, 0, u8::try_from(host + 1).expect("few hosts"))
 }
 
-pub(crate) fn floating_address(node: usize) -> Ipv4Addr {
-    address(100 + node)
+pub(crate) fn floating_address(group: usize, node: usize) -> Ipv4Addr {
+    address(100 + 10 * group + node)
 }
 
 pub(super) fn mac(host: HostId) -> [u8; 6] {

@@ -1,8 +1,8 @@
-//! The second Raft group of a combined run. It shares the processes, gateways and bucket of the first, and so
-//! suffers its faults.
+//! The second or third Raft group of a combined run. It shares the processes, gateways and bucket of the first,
+//! and so suffers its faults.
 //!
-//! The Java clients use both groups. The `log` workload runs here a second time, with a history of its own
-//! and without a quota.
+//! The Java clients use all groups. The `log` workload runs here again, with a history of its own and without
+//! a quota.
 
 use std::fs;
 use std::sync::Arc;
@@ -21,26 +21,26 @@ use crate::workload::{Servers, log};
 
 const READ_FAILURES_MAX: u32 = 20;
 
-pub(super) struct SecondGroup {
+pub(super) struct OtherGroup {
     group: Group,
     histories: Arc<Histories>,
     clients: Clients,
 }
 
-impl SecondGroup {
-    pub(super) fn start(cluster: &Cluster, spec: &Spec) -> Option<Self> {
-        let group = cluster.second_group.clone()?;
+impl OtherGroup {
+    pub(super) fn start(cluster: &Cluster, group: Group, spec: &Spec) -> Self {
         let spec = Spec { workloads: vec![Workload::Log], ..spec.clone() };
         let (histories, namespace) = (Arc::new(Histories::new()), cluster.client_namespace());
         let clients = Clients::start(&spec, namespace, &histories, &Arc::new(Servers::of(&group.layout)));
-        Some(Self { group, histories, clients })
+        Self { group, histories, clients }
     }
 
     /// Stops the clients after the last fault, and checks their history against every replica.
     pub(super) async fn check(self, tally: &mut Tally) -> Result<()> {
         let Self { group, histories, clients } = self;
         clients.stop().await?;
-        fs::write(group.layout.folder.join("history-second-log.edn"), histories.edn(Workload::Log))?;
+        let history = group.layout.log_history();
+        fs::write(group.layout.folder.join(format!("history-{history}.edn")), histories.edn(Workload::Log))?;
         let ops = histories.of(Workload::Log);
         let ends = acknowledged_ends(&ops);
         let (mut own, mut replicas) = (Findings::default(), Vec::new());
@@ -70,8 +70,8 @@ impl SecondGroup {
         tally.acknowledged += counts.acknowledged;
         tally.messages += counts.acknowledged;
         if counts.acknowledged == 0 {
-            tally.not_covered.push("the second group acknowledged no send".to_owned());
+            tally.not_covered.push(format!("{} acknowledged no send", group.layout.name()));
         }
-        tally.count("second-log", counts)
+        tally.count(history, counts)
     }
 }
