@@ -22,6 +22,7 @@ use super::shaper::Shaper;
 const FRAME_MAX: usize = 2048;
 /// Frames taken from one host before the next one has its turn.
 const TURN_FRAMES: usize = 64;
+const NICE: i32 = -15;
 /// Frames that wait on one slow link; further ones are lost, as in a router.
 const LINK_FRAMES: u64 = 256;
 /// Frames that are held back in all.
@@ -170,6 +171,11 @@ struct Ports {
 
 impl Ports {
     fn run(&mut self) {
+        // This thread does the network work of all hosts. With the share of one thread, a busy machine would
+        // delay and drop frames that no fault concerns.
+        if let Err(error) = rustix::process::setpriority_process(Some(rustix::thread::gettid()), NICE) {
+            eprintln!("cannot raise the priority of the switch: {error}");
+        }
         let mut buffer = [0; FRAME_MAX];
         while !self.shared.stop.load(Ordering::Relaxed) {
             let now = Instant::now();
