@@ -254,16 +254,16 @@ impl Mirror {
         let _no_deletion = store.cleaner.pause();
         // On a full disk this fails before anything is changed.
         store.checkpoint_now()?;
-        let checkpointing = store.checkpointer.pause();
+        let (checkpointing, no_scrub) = (store.checkpointer.pause(), store.verifier.pause_scrub());
         // First, as recovery must not believe that what goes is there: without it, it reads the whole log.
         store.files.checkpoint.write(CheckpointState::without_queues(end))?;
         store.files.log.take_back(end);
         // After a partial truncation, the queues would point to the wrong records. A restart rebuilds them.
         let cut = truncate_log(&store.files, end, reason).and_then(|()| store.files.queues.cut(end));
-        cut.inspect_err(|error| store.poison(error.to_string()))?;
-        store.files.index.clip(end);
+        cut.and_then(|()| store.files.index.truncate(end))
+            .inspect_err(|error| store.poison(error.to_string()))?;
         store.dispatcher.reset(end);
-        drop(checkpointing);
+        drop((no_scrub, checkpointing));
         self.last = None;
         store.checkpoint_now()
     }

@@ -21,11 +21,11 @@ impl IndexCheck {
         for hash in keys.hashes(record) {
             while let Some(found) = self.cursor.peek(&files.index)? {
                 let is_it = found == (hash, position);
-                if !is_it && !self.is_in_log && found.1 < files.log.min() {
+                if !is_it && self.reached.max(found.1) < files.log.min() {
                     self.cursor.advance();
                     continue;
                 }
-                self.is_in_log = true;
+                self.reached = position;
                 if is_it || !is_genuine(files, verifier, found, position)? {
                     if self.cursor.correct(hash, record)? {
                         verifier.count_rebuilt(1);

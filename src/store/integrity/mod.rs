@@ -57,8 +57,8 @@ struct Pass {
 #[derive(Debug, Default)]
 struct IndexCheck {
     cursor: Cursor,
-    /// Set once the cursor has passed the entries of expired records.
-    is_in_log: bool,
+    /// The last record that the cursor has reached. While that is below the log, it passes the entries of expired records.
+    reached: PhysicalOffset,
     relink: Relink,
 }
 

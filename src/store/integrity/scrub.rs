@@ -26,6 +26,11 @@ const BATCH: u64 = 1024;
 type Expected = BTreeMap<String, BTreeMap<QueueId, Vec<(u64, Vec<QueueEntry>)>>>;
 
 impl Verifier {
+    /// Waits for the current step, and holds back the next one.
+    pub(crate) fn pause_scrub(&self) -> impl Sized {
+        lock(&self.pass)
+    }
+
     /// See [`crate::Store::scrub`].
     pub(crate) fn scrub_step(
         &self,

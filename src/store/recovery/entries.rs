@@ -152,7 +152,7 @@ impl Recovery<'_> {
         } else {
             visible
         };
-        self.files.index.clip(visible);
+        self.files.index.truncate(visible)?;
         self.files.log.start_at(end, plan.scan_from, visible);
         self.dispatcher.reset(visible);
         if !clean || entries > 0 {

@@ -115,7 +115,7 @@ impl Recovery<'_> {
             );
             self.files.queues.cut(end)?;
         }
-        self.files.index.clip(end);
+        self.files.index.truncate(end)?;
         self.files.log.start_at(end, plan.scan_from, end);
         self.dispatcher.reset(end);
         if durable > end || state.ours.is_some_and(|ours| ours.dispatched.max(ours.log()) > end) {

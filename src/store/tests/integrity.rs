@@ -438,6 +438,55 @@ fn the_scrub_rebuilds_queues_and_the_index() {
 }
 
 #[test]
+fn retention_that_overtakes_the_scrub_is_no_corruption() {
+    for mode in MODES {
+        let mut fixture = Fixture::filled(mode);
+        fixture.send((MESSAGES..MESSAGES + 8).map(|number| draft("T", number)).collect());
+        fixture.store().checkpoint_now().unwrap();
+        assert!(fixture.store().scrub(400).unwrap());
+        assert_eq!(fixture.store().delete_below(PhysicalOffset(SEGMENT)).unwrap(), 1);
+        fixture.scrub();
+        assert_eq!(fixture.store().rebuilt_entries(), 0, "{mode:?}");
+    }
+}
+
+#[test]
+fn a_truncation_of_the_log_removes_its_keys_from_the_index() {
+    // The second IndexFile starts at offset 12, with the record of `U`.
+    for (kept, in_recovery) in [(0, false), (3, false), (15, false), (18, false), (18, true)] {
+        let mut fixture = Fixture::filled(Mode::Single);
+        let end = fixture.place(kept).position;
+        if in_recovery {
+            let checkpoint = fixture.path("checkpoint");
+            fixture.close();
+            Disk::real().remove(&checkpoint).unwrap();
+            let path = fixture.path(&format!("commitlog/{:020}", end.0 / SEGMENT * SEGMENT));
+            let zeros = vec![0; (SEGMENT - end.0 % SEGMENT) as usize];
+            Disk::real().open(&path, false).unwrap().write_all_at(&zeros, end.0 % SEGMENT).unwrap();
+        } else {
+            let Some(Open::Single(opened)) = fixture.open.take() else { panic!("not a plain log") };
+            Mirror::new(opened).cut(end, "the master does not have it").unwrap();
+        }
+        fixture.start();
+        fixture.send((kept..MESSAGES).map(|number| draft("T", 1000 + number)).collect());
+        fixture.scrub();
+        assert_eq!(fixture.store().rebuilt_entries(), 0, "{kept} {in_recovery}");
+        let topic = Topic::new("T");
+        for (offset, number) in (0..MESSAGES).flat_map(|offset| [(offset, offset), (offset, 1000 + offset)]) {
+            let key = &format!("k{number}");
+            let query =
+                IndexQuery { topic: &topic, key, count_max: 9, begin_timestamp: 0, end_timestamp: i64::MAX };
+            let expected = ((offset < kept) == (number == offset)).then(|| fixture.place(offset).position);
+            assert_eq!(
+                fixture.store().index().query(&query).unwrap(),
+                Vec::from_iter(expected),
+                "{kept} {key}"
+            );
+        }
+    }
+}
+
+#[test]
 fn the_scrub_leaves_the_queues_of_a_recreated_topic_alone() {
     let mut fixture = Fixture::filled(Mode::Raft);
     fixture.raft().committer.forget_topic(&Topic::new("T")).unwrap();

@@ -195,6 +195,20 @@ impl IndexFile {
         }
     }
 
+    /// Durably removes the last entries of a flushed file, back to those of records before `end`.
+    pub(super) fn truncate(&self, end: PhysicalOffset) -> Result<()> {
+        let mut header = self.lock().header;
+        while header.next > 1 && self.read_entry(header.next - 1)?.position >= end.0 {
+            header.next -= 1;
+        }
+        // The header comes first: after a crash, the next start repairs the slots.
+        let written =
+            self.file.write_all_at(&header.to_bytes(), 0).and_then(|()| self.file.sync_data().map_err(lost));
+        written.map_err(|error| Error::io("truncate index file", &self.path, error))?;
+        *self.lock() = State { header, saved: header, ..State::default() };
+        self.repair_slots()
+    }
+
     /// Returns whether store timestamps step back between the end of the file and a new record.
     pub(super) fn ends_after(&self, record: &Record<'_>) -> bool {
         let header = self.lock().header;

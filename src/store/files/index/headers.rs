@@ -1,7 +1,7 @@
 //! The file `indexheaders`: the IndexFiles and their headers at a checkpoint.
 //!
-//! A header is read only at startup, and no CRC covers it. This list then reveals a corrupt header or a deleted file. Files only grow,
-//! so an outdated list is still valid, and it is not synced.
+//! A header is read only at startup, and no CRC covers it. This list then reveals a corrupt header or a deleted file. It is not synced:
+//! an outdated list is still valid for files that have grown, and only causes a rebuild of those that were truncated.
 
 use std::ffi::OsStr;
 use std::io::ErrorKind;

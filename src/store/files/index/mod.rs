@@ -116,16 +116,28 @@ impl Index {
         Ok(())
     }
 
-    /// Forgets that records at or behind `end` were indexed: the log ends there.
-    pub(crate) fn clip(&self, end: PhysicalOffset) {
-        if let Some(file) = self.lock().back() {
+    /// Removes the entries of records at or behind `end`, where the log ends. The scrub would take them for corrupt ones.
+    /// No other thread may add keys or flush meanwhile.
+    pub(crate) fn truncate(&self, end: PhysicalOffset) -> Result<()> {
+        while let Some(file) = self.lock().pop_back_if(|file| file.lock().header.begin_position >= end.0) {
+            self.remove(&file.path)?;
+            self.disk
+                .sync_folder(&self.folder)
+                .map_err(|error| Error::io("sync directory", &self.folder, error))?;
+        }
+        let Some(file) = self.lock().back().cloned() else { return Ok(()) };
+        if file.lock().header.end_position < end.0 {
+            return Ok(());
+        }
+        {
             let mut state = file.lock();
-            let last = end.0.saturating_sub(1);
-            if state.header.end_position > last {
-                state.header.end_position = last;
-                // After a crash what comes instead must not seem to be here.
-                state.dirty = true;
-            }
+            // After a crash what comes instead must not seem to be here.
+            (state.header.end_position, state.dirty) = (end.0 - 1, true);
+        }
+        match self.flush().and_then(|()| file.truncate(end)) {
+            // Queries tolerate the entries, and a broker must start on a full disk.
+            Err(error) if error.is_shortage() => Ok(()),
+            truncated => truncated.map(|()| self.save_headers()),
         }
     }
 
