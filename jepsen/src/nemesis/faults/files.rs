@@ -137,17 +137,29 @@ pub(crate) async fn rejoin(context: &Context, node: usize) {
     let rejoin = Command::request(RequestCode::RaftRejoin).with_field("peerId", node.to_string());
     let log_end = context.cluster.group.statuses().await.iter().map(|(_, status)| status.log_end).max();
     let limit = HEALTH_LIMIT + Duration::from_secs(log_end.unwrap_or(0) / SCRUB_RATE);
-    // Another fault may make the request fail.
-    let mut last = None;
-    let rejoined = poll("the replica to rejoin", limit, async || {
-        last = context.cluster.group.operate(rejoin.clone(), limit).await.err();
-        // The response to an earlier attempt may have been lost.
-        let is_back = |error: &anyhow::Error| HAS_STORE.iter().any(|text| error.to_string().contains(text));
-        last.as_ref().is_none_or(is_back).then_some(())
-    });
-    if rejoined.await.is_err() {
-        let reason = last.map_or_else(|| "timed out".to_owned(), |error| format!("{error:#}"));
-        context.journal.anomaly(format!("n{node} failed to rejoin: {reason}"));
+    loop {
+        // Another fault may make the request fail.
+        let (start, mut last) = (context.histories.now().as_secs_f64(), None);
+        let rejoined = poll("the replica to rejoin", limit, async || {
+            last = context.cluster.group.operate(rejoin.clone(), limit).await.err();
+            // The response to an earlier attempt may have been lost.
+            let is_back =
+                |error: &anyhow::Error| HAS_STORE.iter().any(|text| error.to_string().contains(text));
+            last.as_ref().is_none_or(is_back).then_some(())
+        });
+        if rejoined.await.is_ok() {
+            return;
+        }
+        // During a peak, the log grows as fast as the link can copy it.
+        if !context
+            .journal
+            .windows()
+            .iter()
+            .any(|window| window.fault.kind == Kind::Peak && window.stop > start)
+        {
+            let reason = last.map_or_else(|| "timed out".to_owned(), |error| format!("{error:#}"));
+            return context.journal.anomaly(format!("n{node} failed to rejoin: {reason}"));
+        }
     }
 }
 
