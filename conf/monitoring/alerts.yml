@@ -130,6 +130,14 @@ groups:
           summary: "{{ $labels.node_id }} at {{ $labels.instance }} rejects sends because its disk is full"
           description: "Free disk space, or lower fileReservedTime."
 
+      - alert: QuorateRetentionPaused
+        expr: rocketmq_retention_paused == 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.node_id }} deletes no segments, so its disks fill"
+          description: "Give all replicas the same retention settings; mqadmin doctor names the difference."
+
       - alert: QuorateUnexpiredMessagesDeleted
         expr: increase(rocketmq_storage_forced_deletions_total[10m]) > 0
         labels: {severity: critical}
@@ -237,6 +245,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} omits samples, so other alerts can miss a topic or group"
           description: "Raise metricsOtelCardinalityLimit, or delete unused topics and consumer groups."
+
+      - alert: QuorateCertificateExpiring
+        expr: rocketmq_tls_certificate_expiry_timestamp_seconds - time() < 7 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "A certificate of {{ $labels.instance }} expires within seven days"
+          description: "Replace {{ $labels.file }}. The server reloads it without a restart."
 
       - alert: QuorateGatewayNoLeader
         expr: rocketmq_gateway_leader_available == 0

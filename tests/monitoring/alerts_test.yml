@@ -23,6 +23,8 @@ tests:
       - {series: 'rocketmq_slave_copies{cluster="c",node_id="a"}', values: 1x30}
       - {series: 'rocketmq_slave_lag_bytes{cluster="c",node_id="a"}', values: 4096x30}
       - {series: 'rocketmq_storage_full{cluster="c",node_id="a"}', values: 0x30}
+      - {series: 'rocketmq_retention_paused{cluster="c",node_id="a"}', values: 0x25 1x5}
+      - {series: 'rocketmq_tls_certificate_expiry_timestamp_seconds{file="server.pem"}', values: 1000000x30}
       - {series: 'rocketmq_storage_forced_deletions_total{cluster="c",node_id="a"}', values: 3x30}
       - {series: 'rocketmq_pending_messages_dropped_total{cluster="c",node_id="a"}', values: 3x30}
       - {series: 'rocketmq_log_damaged_records{cluster="c",node_id="a"}', values: 0x30}
@@ -65,6 +67,8 @@ tests:
       - {series: 'rocketmq_slave_copies{cluster="c",node_id="a"}', values: 0x30}
       - {series: 'rocketmq_slave_lag_bytes{cluster="c",node_id="a"}', values: 300000000x30}
       - {series: 'rocketmq_storage_full{cluster="c",node_id="a"}', values: 1x30}
+      - {series: 'rocketmq_retention_paused{cluster="c",node_id="a"}', values: 1x30}
+      - {series: 'rocketmq_tls_certificate_expiry_timestamp_seconds{file="server.pem"}', values: 500000x30}
       - {series: 'rocketmq_storage_forced_deletions_total{cluster="c",node_id="a"}', values: 0x25 1x5}
       - {series: 'rocketmq_pending_messages_dropped_total{cluster="c",node_id="a"}', values: 0x25 1x5}
       - {series: 'rocketmq_log_damaged_records{cluster="c",node_id="a"}', values: 2x30}
@@ -103,6 +107,8 @@ tests:
           - {labels: '{alertname="QuorateSlaveNotReplicating"}', value: 1}
           - {labels: '{alertname="QuorateSlaveLagging"}', value: 1}
           - {labels: '{alertname="QuorateStorageFull"}', value: 1}
+          - {labels: '{alertname="QuorateRetentionPaused"}', value: 1}
+          - {labels: '{alertname="QuorateCertificateExpiring"}', value: 1}
           - {labels: '{alertname="QuorateUnexpiredMessagesDeleted"}', value: 1}
           - {labels: '{alertname="QuoratePendingMessagesDropped"}', value: 1}
           - {labels: '{alertname="QuorateCorruptRecords"}', value: 1}

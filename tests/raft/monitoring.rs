@@ -48,6 +48,13 @@ impl Monitored {
         let mut process = Process::new(env!("CARGO_BIN_EXE_mqnamesrv"));
         process.env("HOME", &folder).arg("bindAddress=127.0.0.1");
         process.args([format!("listenPort={}", namesrv.port()), format!("httpPort={}", namesrv_http.port())]);
+        let certified = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+        for (key, pem) in
+            [("certPath", certified.cert.pem()), ("keyPath", certified.signing_key.serialize_pem())]
+        {
+            Disk::real().replace(&folder.join(key), pem.as_bytes()).unwrap();
+            process.arg(format!("tls.server.{key}={}", folder.join(key).display()));
+        }
         let mut servers = vec![ChildProcess::start("mqnamesrv", &mut process)];
         servers[0].wait_for_line("boot success", PATIENCE);
         group.register_at(namesrv);
