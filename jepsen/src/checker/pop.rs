@@ -48,9 +48,19 @@ pub(crate) fn check(ops: &[Op], drained: &Drained, findings: &mut Findings) -> C
 }
 
 /// Like [`queue::check_repeats`], from the first delivery that a consumer accepted. A rejected message must return, however late.
+/// So must one whose redelivery was lost, because its next invisible time starts at an unknown moment.
 pub(crate) fn check_repeats(ops: &[Op], drained: &Drained, findings: &mut Findings) {
-    let is_rejection = |op: &Op| matches!(op.value, Value::Delivery { id, times: 0 } if is_put_back(id));
-    let accepted: Vec<Op> = ops.iter().filter(|op| !is_rejection(op)).cloned().collect();
+    let delivery = |op: &Op| match op.value {
+        Value::Delivery { id, times } => Some((id, times)),
+        _ => None,
+    };
+    let received: HashSet<_> = ops.iter().filter_map(delivery).collect();
+    let is_excused = |(id, times)| match times {
+        0 => is_put_back(id),
+        1 => false,
+        _ => !received.contains(&(id, times - 1)),
+    };
+    let accepted: Vec<Op> = ops.iter().filter(|op| !delivery(op).is_some_and(is_excused)).cloned().collect();
     queue::check_repeats(&accepted, drained, findings);
 }
 
@@ -65,20 +75,22 @@ mod tests {
         Op { index: 0, kind: Kind::Ok, process: Some(0), f, value, time: Duration::ZERO, node: None }
     }
 
-    /// `nightly-endurance`, seed 487809773.
+    /// `nightly-endurance`, seed 487809773, and `nightly-combined`, seed 635064790.
     #[test]
     fn only_an_accepted_message_must_not_return_late() {
         let got = |id, times, second| Op {
             time: Duration::from_secs(second),
             ..op("dequeue", Value::Delivery { id, times })
         };
-        for (id, times, is_anomaly) in [(7, 0, false), (7, 1, true), (6, 0, true)] {
+        for (id, times, again, is_anomaly) in
+            [(7, 0, 1, false), (7, 1, 2, true), (6, 0, 0, true), (6, 0, 1, true), (6, 0, 2, false)]
+        {
             let mut ops = vec![got(id, times, 0)];
             ops.extend((1..80).map(|second| got(second * 8, 0, second)));
-            ops.push(got(id, 2, 80));
+            ops.push(got(id, again, 80));
             let mut findings = Findings::default();
             check_repeats(&ops, &Drained { ids: vec![id], shortened: false }, &mut findings);
-            assert_eq!(findings.0.contains_key("delivered again"), is_anomaly, "{id} {times}");
+            assert_eq!(findings.0.contains_key("delivered again"), is_anomaly, "{id} {times} {again}");
         }
     }
 

@@ -15,7 +15,7 @@ use tokio::time::sleep;
 use crate::checker::Findings;
 use crate::checker::copy::{self, LogCopy};
 use crate::client::topic_request;
-use crate::cluster::{ARCHIVE_URL, Cluster, HEALTH_LIMIT, QUEUE_FILE_BYTES, file_sizes, poll};
+use crate::cluster::{ARCHIVE_URL, Cluster, HEALTH_LIMIT, QUEUE_FILE_BYTES, file_sizes, poll, printed_since};
 use crate::host::net::{Effect, Rule};
 use crate::model::history::{Histories, Op, Polled, Workload};
 use crate::model::spec::GROUP;
@@ -153,11 +153,31 @@ impl Recovery<'_> {
         let promoted = cluster.mqadmin(&format!("promoteStandby --force -g {GROUP} -b {address}")).await?;
         cluster.net.switch.remove(&rules);
         for node in voters {
-            let what = format!("n{node} to exit, because it is fenced");
-            let status = poll(&what, HEALTH_LIMIT, async || cluster.brokers.take_exit(node)).await?;
-            ensure!(!status.success(), "the fenced n{node} exited with success");
+            self.await_fence(node).await?;
         }
         number(&promoted["logEnd"])
+    }
+
+    /// A fenced replica ends its process, unless that runs other groups. No voter runs afterwards.
+    async fn await_fence(&self, node: usize) -> Result<()> {
+        let (brokers, what) = (&self.cluster.brokers, format!("n{node} to stop, because it is fenced"));
+        if self.cluster.other_groups.is_empty() {
+            let status = poll(&what, HEALTH_LIMIT, async || brokers.take_exit(node)).await?;
+            ensure!(!status.success(), "the fenced n{node} exited with success");
+            return Ok(());
+        }
+        let is_fence =
+            |line: &str| line.contains("the replica is stopped") && line.contains("this store is fenced");
+        poll(&what, HEALTH_LIMIT, async || {
+            printed_since(brokers.log(node), 0).lines().any(is_fence).then_some(())
+        })
+        .await?;
+        for group in &self.cluster.other_groups {
+            let what = format!("{} to keep running on n{node}", group.layout.name());
+            poll(&what, HEALTH_LIMIT, async || group.status(node).await).await?;
+        }
+        brokers.kill(node);
+        Ok(())
     }
 
     /// Reads the store of the spare replica, once it leads.
