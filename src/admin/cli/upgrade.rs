@@ -9,6 +9,7 @@ use serde_json::json;
 
 use super::raft::Target;
 use crate::client::Session;
+use crate::ops::raft::group_of_replica;
 use crate::program::Output;
 
 /// The leader contacts every member and commits one entry.
@@ -35,6 +36,20 @@ impl FinalizeUpgrade {
         let (_, before) = self.target.group().ask(session, &request, TIMEOUT, None).await?;
         let (group, from) = (&before.group, before.feature_level.unwrap_or(1));
         let to = before.supported_feature_level.unwrap_or(1);
+        if from == to {
+            // An outdated leader does not know that there is a higher level.
+            let replicas = group_of_replica(session, &address).await?.replicas;
+            if let Some(newer) =
+                replicas.iter().find(|replica| replica.status.supported_feature_level > Some(to))
+            {
+                bail!(
+                    "{group} is at feature level {from}: the leader n{0} at {address} supports no higher one, unlike \
+                     n{1}; upgrade n{0}",
+                    leader.id,
+                    newer.status.id
+                );
+            }
+        }
         out.line(if from == to {
             format!("{group} is at feature level {from}, the highest that its leader supports.")
         } else if self.dry_run {
