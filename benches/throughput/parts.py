@@ -225,5 +225,5 @@ def delivery(options: Options) -> Runs:
         yield alternate(run, partial(measure, 1), partial(measure, 3))
 
 
-PUBLISHED = {part.__name__: part for part in (controller, single, nats, groups, backlog, slave, steady, overload)}
-PARTS = PUBLISHED | {part.__name__: part for part in (migration, builds, floor, pages, delivery)}
+PUBLISHED = {part.__name__: part for part in (controller, single, nats, groups, backlog, overload)}
+PARTS = PUBLISHED | {part.__name__: part for part in (slave, steady, migration, builds, floor, pages, delivery)}

@@ -41,6 +41,9 @@ struct Cli {
     /// Directory for results, one subdirectory per run
     #[arg(long, global = true, default_value = "jepsen/results")]
     results: PathBuf,
+    /// The commit that the programs were built from [default: that of the checkout]
+    #[arg(long, global = true)]
+    commit: Option<String>,
 }
 
 #[derive(Subcommand)]
@@ -181,7 +184,7 @@ fn main() -> Result<ExitCode> {
         return Ok(ExitCode::SUCCESS);
     }
     std::fs::create_dir_all(&cli.results)?;
-    let tools = tools(&cli.programs, &cli.command)?;
+    let tools = tools(&cli.programs, cli.commit, &cli.command)?;
     let series = Series { results: &cli.results, commit: &tools.commit };
     let run = |spec: &Spec| Ok(run_one(spec, None, &cli.results, &tools)?.into());
     let good = match cli.command {
@@ -260,7 +263,7 @@ fn choice_of(choice: &Choice) -> Result<scenarios::Choice> {
     Ok(choice)
 }
 
-fn tools(programs: &std::path::Path, mode: &Mode) -> Result<Tools> {
+fn tools(programs: &std::path::Path, commit: Option<String>, mode: &Mode) -> Result<Tools> {
     for program in ["mqbroker", "mqnamesrv"] {
         ensure!(
             programs.join(program).exists(),
@@ -271,7 +274,7 @@ fn tools(programs: &std::path::Path, mode: &Mode) -> Result<Tools> {
     if let Err(reason) = disk::is_possible() {
         bail!("{reason}; run jepsen/run as root on Debian, where it installs the required packages");
     }
-    let commit = std::process::Command::new("git").args(["describe", "--always", "--dirty"]).output()?;
+    let checkout = std::process::Command::new("git").args(["describe", "--always", "--dirty"]).output()?;
     let worker = PathBuf::from("jepsen/java-worker");
     let java = mode.needs_java().then(|| workload::queue::build(&worker)).transpose()?;
     let porcupine = if mode.is_classic() { PathBuf::new() } else { checker::porcupine::build()? };
@@ -279,7 +282,7 @@ fn tools(programs: &std::path::Path, mode: &Mode) -> Result<Tools> {
         programs: programs.canonicalize()?,
         java,
         porcupine,
-        commit: String::from_utf8_lossy(&commit.stdout).trim().to_owned(),
+        commit: commit.unwrap_or_else(|| String::from_utf8_lossy(&checkout.stdout).trim().to_owned()),
     })
 }
 

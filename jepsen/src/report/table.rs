@@ -14,15 +14,15 @@ use crate::model::plan::Kind;
 const PAGE: &str = "docs/start/chaos-testing.md";
 const BEGIN: &str = "<!-- results: jepsen/run table -->";
 const END: &str = "<!-- end of results -->";
-const HEADER: &str = "| Servers | Runs | Minutes | Acknowledged operations | Faults | Leader changes | \
+const HEADER: &str = "| Servers | Runs | Hours | Acknowledged messages | Faults | Leader changes | \
                       Longest stall |\n|---|---|--:|--:|--:|--:|--:|\n";
 
-/// Replaces the summary with that of a result directory. `release` names the commit that was tested last.
+/// Replaces the summary with that of the commit that a result directory tested last. `release` names it.
 pub(crate) fn update(results: &Path, release: Option<&str>) -> Result<()> {
-    let runs = distinct(read_dated(results)?);
+    let runs = counted(read_dated(results)?);
     let table =
         summary(&runs, release).with_context(|| format!("{} has no completed run", results.display()))?;
-    let new = table + &gray_summary(&runs)?;
+    let new = table + &gray_summary(&runs)? + &growth_summary(&runs).unwrap_or_default();
     let page = std::fs::read_to_string(PAGE).with_context(|| format!("cannot read {PAGE}"))?;
     let (before, rest) = page.split_once(BEGIN).with_context(|| format!("{PAGE} has no line {BEGIN}"))?;
     let (_, after) = rest.split_once(END).with_context(|| format!("{PAGE} has no line {END}"))?;
@@ -31,21 +31,36 @@ pub(crate) fn update(results: &Path, release: Option<&str>) -> Result<()> {
     Ok(())
 }
 
-/// Summarizes the gaps of all runs on the commit of the last gray failure run, whether they passed or not.
+/// Summarizes the gaps of all gray failure runs, whether they passed or not.
 fn gray_summary(runs: &[Value]) -> Result<String> {
-    let gray = runs.iter().filter(|run| run["gaps"].as_array().is_some_and(|gaps| !gaps.is_empty()));
-    let Some(last) = gray.clone().next_back() else { return Ok(String::new()) };
     let mut gaps = Vec::new();
-    for run in gray.filter(|run| run["program"] == last["program"]) {
+    for run in runs {
         gaps.extend(serde_json::from_value::<Vec<(Kind, f64)>>(run["gaps"].clone())?);
     }
     gaps.sort_by(|a, b| a.1.total_cmp(&b.1));
-    let (count, commit) = (gaps.len(), text(last, "program"));
-    let ((_, median), (kind, worst)) = (gaps[count / 2], gaps[count - 1]);
+    let Some((kind, worst)) = gaps.last() else { return Ok(String::new()) };
+    let (count, (_, median)) = (gaps.len(), gaps[gaps.len() / 2]);
     Ok(format!(
-        "\nOver {count} gray failures on commit {commit}, the median gap was {median:.2} s and the longest \
-         {worst:.2} s (`{}`).\n",
+        "\nOver {count} gray failures, the median gap was {median:.2} s and the longest {worst:.2} s (`{}`).\n",
         kind.name()
+    ))
+}
+
+/// Describes the longest run in which a process lived long enough for the growth check.
+fn growth_summary(runs: &[Value]) -> Option<String> {
+    let checked = |run: &Value| run["counts"]["resources"]["checked"].as_array().map_or(0, Vec::len);
+    let seconds = |run: &Value| run["seconds"].as_f64().unwrap_or_default();
+    let run = runs.iter().filter(|run| checked(run) > 0).max_by(|a, b| seconds(a).total_cmp(&seconds(b)))?;
+    let peak = |name: &str| run["counts"]["resources"]["peaks"][name].as_f64();
+    let growth = if run["findings"]["grows"].is_null() { "no growth" } else { "growth" };
+    Some(format!(
+        "\nThe longest run, `{}`, lasted {:.0} minutes and found {growth} in its {} servers. They peaked at \
+         {:.0} MiB of memory and {:.0} open files.\n",
+        text(run, "name"),
+        seconds(run) / 60.0,
+        checked(run),
+        peak("memory-kib")? / 1024.0,
+        peak("open-files")?
     ))
 }
 
@@ -63,38 +78,31 @@ pub(crate) fn of_gaps(gaps: &[(Kind, f64)]) -> String {
     table
 }
 
-/// Returns the runs oldest first, without those of known-bad servers. A repetition counts only if it did not
-/// pass, so it can neither
-/// inflate the totals nor hide a failure.
-fn distinct(mut runs: Vec<(SystemTime, Value)>) -> Vec<Value> {
+/// Returns the runs on the commit that was tested last, without those of known-bad servers. A repetition counts
+/// only if it did not pass, so it can neither inflate the totals nor hide a failure.
+fn counted(mut runs: Vec<(SystemTime, Value)>) -> Vec<Value> {
+    runs.retain(|(_, run)| !text(run, "name").starts_with("bad-"));
     runs.sort_by_key(|(time, _)| *time);
-    let mut seen = HashSet::new();
-    let runs = runs.into_iter().map(|(_, run)| run).filter(|run| !text(run, "name").starts_with("bad-"));
-    let key = |run: &Value| (text(run, "program"), run["spec"].to_string());
-    runs.filter(|run| seen.insert(key(run)) || run["verdict"] != Verdict::Pass.name()).collect()
+    let (commit, mut seen) = (runs.last().map(|(_, run)| text(run, "program")), HashSet::new());
+    let runs = runs.into_iter().map(|(_, run)| run).filter(|run| Some(text(run, "program")) == commit);
+    runs.filter(|run| seen.insert(run["spec"].to_string()) || run["verdict"] != Verdict::Pass.name())
+        .collect()
 }
 
-/// Returns one row for the commit of the last run, and one for all other commits.
 fn summary(runs: &[Value], release: Option<&str>) -> Option<String> {
     let commit = text(runs.last()?, "program");
-    let (last, others): (Vec<_>, Vec<_>) = runs.iter().partition(|run| run["program"] == commit);
     let name =
         release.map_or_else(|| format!("Commit {commit}"), |release| format!("Release {release} ({commit})"));
-    let others = if others.is_empty() { String::new() } else { row("Development builds", &others) };
-    Some(format!("{HEADER}{}{others}", row(&name, &last)))
-}
-
-fn row(name: &str, runs: &[&Value]) -> String {
     let values = |key: &'static str| runs.iter().filter_map(move |run| run[key].as_f64());
-    let [seconds, acknowledged, faults, changes] =
-        ["seconds", "acknowledged", "faults", "leader-changes"].map(|key| values(key).sum::<f64>());
-    let (minutes, stall) = (seconds / 60.0, values("longest-stall").fold(0.0, f64::max));
+    let (hours, stall) =
+        (values("seconds").sum::<f64>() / 3600.0, values("longest-stall").fold(0.0, f64::max));
     let verdicts = [Verdict::Pass, Verdict::Fail, Verdict::Unknown].into_iter().filter_map(|verdict| {
         let count = runs.iter().filter(|run| run["verdict"] == verdict.name()).count();
         (count > 0).then(|| format!("{count} {}", verdict.name()))
     });
-    let numbers = [minutes, acknowledged, faults, changes].map(with_separators).join(" | ");
-    format!("| {name} | {} | {numbers} | {stall:.1} s |\n", Vec::from_iter(verdicts).join(", "))
+    let verdicts = Vec::from_iter(verdicts).join(", ");
+    let sums = ["messages", "faults", "leader-changes"].map(|key| with_separators(values(key).sum()));
+    Some(format!("{HEADER}| {name} | {verdicts} | {hours:.1} | {} | {stall:.1} s |\n", sums.join(" | ")))
 }
 
 /// Rounds a number, and separates its thousands.
@@ -113,13 +121,13 @@ mod tests {
     fn run(second: u64, commit: &str, name: &str, seed: u64, verdict: &str) -> (SystemTime, Value) {
         let run = serde_json::json!({
             "name": name, "program": commit, "verdict": verdict, "spec": {"name": name, "seed": seed},
-            "seconds": 120.0, "acknowledged": 700_000, "faults": 1, "leader-changes": 2, "longest-stall": seed,
+            "seconds": 1800.0, "messages": 700_000, "faults": 1, "leader-changes": 2, "longest-stall": seed,
         });
         (SystemTime::UNIX_EPOCH + std::time::Duration::from_secs(second), run)
     }
 
     fn rows(runs: &[(SystemTime, Value)], release: Option<&str>) -> Vec<String> {
-        summary(&distinct(runs.to_vec()), release).unwrap().lines().skip(2).map(str::to_owned).collect()
+        summary(&counted(runs.to_vec()), release).unwrap().lines().skip(2).map(str::to_owned).collect()
     }
 
     #[test]
@@ -130,8 +138,8 @@ mod tests {
             run(3, "abc", "soak", 1, "pass"),
             run(4, "abd", "bad-vote", 1, "fail"),
         ];
-        assert_eq!(rows(&runs, None), ["| Commit abc | 2 pass | 4 | 1,400,000 | 2 | 4 | 2.0 s |"]);
-        assert_eq!(summary(&distinct(runs[3..].to_vec()), None), None);
+        assert_eq!(rows(&runs, None), ["| Commit abc | 2 pass | 1.0 | 1,400,000 | 2 | 4 | 2.0 s |"]);
+        assert_eq!(summary(&counted(runs[3..].to_vec()), None), None);
     }
 
     #[test]
@@ -152,26 +160,39 @@ mod tests {
             run(1, "older", "soak", 1, "unknown"),
             run(2, "old", "soak", 9, "pass"),
         ];
-        let expected = [
-            "| Release 1.0.0 (new) | 1 pass | 2 | 700,000 | 1 | 2 | 1.0 s |",
-            "| Development builds | 1 pass, 1 unknown | 4 | 1,400,000 | 2 | 4 | 9.0 s |",
-        ];
-        assert_eq!(rows(&runs, Some("1.0.0")), expected);
+        let expected = "| Release 1.0.0 (new) | 1 pass | 0.5 | 700,000 | 1 | 2 | 1.0 s |";
+        assert_eq!(rows(&runs, Some("1.0.0")), [expected]);
     }
 
     #[test]
-    fn the_gaps_are_those_of_all_runs_of_the_last_commit() {
-        let run = |commit: &str, gaps: &[(&str, f64)]| serde_json::json!({ "program": commit, "gaps": gaps });
-        let runs = [
-            run("old", &[("kill", 9.0), ("pause", 9.0)]),
-            run("new", &[("hung-disk", 2.0), ("kill", 0.5)]),
-            run("new", &[("kill", 0.25), ("kill", 7.0)]),
-            run("newer", &[]),
-        ];
-        let expected =
-            "4 gray failures on commit new, the median gap was 2.00 s and the longest 7.00 s (`kill`)";
+    fn the_gaps_are_those_of_all_runs() {
+        let run = |gaps: &[(&str, f64)]| serde_json::json!({ "gaps": gaps });
+        let runs =
+            [run(&[("hung-disk", 2.0), ("kill", 0.5)]), run(&[("kill", 0.25), ("kill", 7.0)]), run(&[])];
+        let expected = "4 gray failures, the median gap was 2.00 s and the longest 7.00 s (`kill`)";
         assert!(gray_summary(&runs).unwrap().contains(expected));
-        assert_eq!(gray_summary(&runs[3..]).unwrap(), "");
+        assert_eq!(gray_summary(&runs[2..]).unwrap(), "");
+    }
+
+    #[test]
+    fn the_longest_checked_run_shows_whether_a_server_grew() {
+        let run = |minutes: u64, checked: &[&str], findings: Value| {
+            let resources =
+                serde_json::json!({ "checked": checked, "peaks": {"memory-kib": 2048, "open-files": 7} });
+            serde_json::json!({
+                "name": "soak", "seconds": minutes * 60, "findings": findings, "counts": {"resources": resources},
+            })
+        };
+        let runs = [
+            run(9, &[], Value::Null),
+            run(5, &["n0", "s0"], Value::Null),
+            run(6, &["n0"], serde_json::json!({ "grows": {} })),
+        ];
+        assert_eq!(growth_summary(&runs[..1]), None);
+        let flat =
+            "5 minutes and found no growth in its 2 servers. They peaked at 2 MiB of memory and 7 open files";
+        assert!(growth_summary(&runs[..2]).unwrap().contains(flat));
+        assert!(growth_summary(&runs).unwrap().contains("6 minutes and found growth"));
     }
 
     #[test]
