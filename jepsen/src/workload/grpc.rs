@@ -9,7 +9,7 @@ use quorate_grpc::pb;
 use quorate_grpc::pb::telemetry_command::Command as Telemetry;
 use quorate_protocol::remoting::{Command, RequestCode};
 use serde_json::json;
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 use tokio::time::{sleep, timeout};
 
 use super::Context;
@@ -173,7 +173,9 @@ async fn answer_checks(context: &Context, part: Part) {
     let first = pb::TelemetryCommand { status: None, command: Some(Telemetry::Settings(settings)) };
     loop {
         let session = async {
-            let commands = stream::iter([first.clone()]).chain(stream::pending());
+            // Dropping the response does not close a stream whose request has no end.
+            let (_open, closed) = oneshot::channel::<()>();
+            let commands = stream::iter([first.clone()]).chain(stream::pending().take_until(closed));
             let mut commands = client.any().0.telemetry(commands).await?;
             while let Some(command) = commands.message().await.ok()? {
                 let Some(Telemetry::RecoverOrphanedTransactionCommand(check)) = command.command else {
