@@ -9,6 +9,7 @@ use openraft::ChangeMembers;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 use quorate_base::env::UnderWay;
 use quorate_base::{info, warn};
+use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::features::{Features, check_support};
@@ -34,6 +35,7 @@ pub(crate) struct Members {
     placer: Arc<Placer>,
     features: Arc<Features>,
     changes_in_flight: AtomicUsize,
+    leaving_joint: Mutex<()>,
 }
 
 impl Members {
@@ -43,11 +45,12 @@ impl Members {
         placer: Arc<Placer>,
         features: Arc<Features>,
     ) -> Self {
-        Self { context, followers, placer, features, changes_in_flight: AtomicUsize::new(0) }
+        let (changes_in_flight, leaving_joint) = (AtomicUsize::new(0), Mutex::new(()));
+        Self { context, followers, placer, features, changes_in_flight, leaving_joint }
     }
 
     pub(crate) async fn add_peer(&self, id: u64, address: &str, is_standby: bool) -> Result<(), Error> {
-        let raft = self.context.leading()?;
+        let raft = self.leave_joint().await?;
         // A learner that did not catch up in time may be added again.
         if self.context.is_voter(id) {
             return Err(Error::Group(format!(
@@ -61,7 +64,7 @@ impl Members {
 
     /// Makes members voters once they have caught up.
     pub(crate) async fn make_voters(&self, ids: &[u64]) -> Result<(), Error> {
-        let (raft, _in_flight) = (self.context.leading()?, UnderWay::begin(&self.changes_in_flight));
+        let (raft, _in_flight) = (self.leave_joint().await?, UnderWay::begin(&self.changes_in_flight));
         let learners: BTreeSet<u64> = ids.iter().copied().filter(|id| !self.context.is_voter(*id)).collect();
         for &id in &learners {
             self.context.check_member(id)?;
@@ -73,14 +76,14 @@ impl Members {
         self.placer.mark_standbys(ids, false).await?;
         if !learners.is_empty() {
             info!(?learners, "promoting standbys to voters");
-            raft.change_membership(ChangeMembers::AddVoterIds(learners), false).await.map_err(not_changed)?;
+            self.change(ChangeMembers::AddVoterIds(learners), false).await?;
         }
         Ok(())
     }
 
     /// Makes members standbys.
     pub(crate) async fn make_standbys(&self, ids: &[u64]) -> Result<(), Error> {
-        let (raft, _in_flight) = (self.context.leading()?, UnderWay::begin(&self.changes_in_flight));
+        let (raft, _in_flight) = (self.leave_joint().await?, UnderWay::begin(&self.changes_in_flight));
         ids.iter().try_for_each(|id| self.context.check_member(*id))?;
         if ids.contains(&self.context.id()) {
             return Err(Error::Group(format!(
@@ -94,13 +97,13 @@ impl Members {
         let voters: BTreeSet<u64> = ids.iter().copied().filter(|id| self.context.is_voter(*id)).collect();
         if !voters.is_empty() {
             info!(?voters, "demoting voters to standbys");
-            raft.change_membership(ChangeMembers::RemoveVoters(voters), true).await.map_err(not_changed)?;
+            self.change(ChangeMembers::RemoveVoters(voters), true).await?;
         }
         Ok(())
     }
 
     pub(crate) async fn remove_peer(&self, id: u64) -> Result<(), Error> {
-        let (context, raft) = (&self.context, self.context.leading()?);
+        let (context, raft) = (&self.context, self.leave_joint().await?);
         let _withdrawing = self.placer.withdrawal().await?;
         let membership = context.shared.membership();
         self.context.check_member(id)?;
@@ -113,7 +116,7 @@ impl Members {
         if membership.voter_ids().any(|voter| voter == id) {
             self.await_majority_without(raft, &[id]).await?;
         }
-        self.remove(raft, id).await?;
+        self.remove(id).await?;
         // A later member with this id must not inherit its placement.
         if let Err(error) =
             self.placer.end_maintenance(&[id]).await.and(self.placer.mark_standbys(&[id], false).await)
@@ -125,7 +128,7 @@ impl Members {
 
     /// Succeeds at once for a voter that has its store, so it can be repeated. Removing a lost store cannot weaken the quorum.
     pub(crate) async fn rejoin(&self, id: u64) -> Result<(), Error> {
-        let (context, raft) = (&self.context, self.context.leading()?);
+        let (context, raft) = (&self.context, self.leave_joint().await?);
         let membership = context.shared.membership();
         let address = context.raft_address(id).ok_or_else(|| {
             Error::Group(format!("n{id} was never a member and is not in dLegerPeers; use addPeer"))
@@ -163,7 +166,12 @@ impl Members {
             return;
         }
         info!(?learners, "completing a membership change");
-        let change = raft.change_membership(ChangeMembers::AddVoterIds(learners), false);
+        let change = async {
+            if learners.is_empty() {
+                return self.leave_joint().await.map(drop);
+            }
+            self.change(ChangeMembers::AddVoterIds(learners), false).await
+        };
         if let Ok(Err(error)) = timeout(COMPLETION_TIMEOUT, change).await {
             warn!(%error, "cannot complete a membership change; will retry");
         }
@@ -239,7 +247,7 @@ impl Members {
         let member = Member { raft_address: address.to_owned(), identity };
         if self.context.shared.membership().get_node(&id).is_some_and(|known| *known != member) {
             // openraft would keep the old address and identity.
-            self.remove(raft, id).await?;
+            self.remove(id).await?;
         }
         info!(peer = id, address, "adding a replica as a learner");
         let add = async {
@@ -247,8 +255,7 @@ impl Members {
             drop(admission);
             self.followers.caught_up(raft, id).await?;
             if !self.context.is_standby(id) {
-                let voters = ChangeMembers::AddVoterIds(BTreeSet::from([id]));
-                raft.change_membership(voters, false).await.map_err(not_changed)?;
+                self.change(ChangeMembers::AddVoterIds(BTreeSet::from([id])), false).await?;
             }
             Ok(())
         };
@@ -259,14 +266,37 @@ impl Members {
         })
     }
 
-    async fn remove(&self, raft: &Raft, id: u64) -> Result<(), Error> {
+    async fn remove(&self, id: u64) -> Result<(), Error> {
         let _in_flight = UnderWay::begin(&self.changes_in_flight);
         info!(peer = id, "removing a replica");
         let (ids, is_voter) = (BTreeSet::from([id]), self.context.is_voter(id));
         let change =
             if is_voter { ChangeMembers::RemoveVoters(ids) } else { ChangeMembers::RemoveNodes(ids) };
-        raft.change_membership(change, false).await.map_err(not_changed)?;
+        self.change(change, false).await
+    }
+
+    /// With `retain`, a member that loses its vote stays in the group.
+    async fn change(&self, change: ChangeMembers<u64, Member>, retain: bool) -> Result<(), Error> {
+        self.leave_joint().await?.change_membership(change, retain).await.map_err(not_changed)?;
         Ok(())
+    }
+
+    /// Takes the second step of an interrupted change. It must precede any other change: a joint membership does not record whether
+    /// its outgoing voters are being removed or demoted, and only their standby marks tell.
+    async fn leave_joint(&self) -> Result<&Raft, Error> {
+        let _leaving = self.leaving_joint.lock().await;
+        let (raft, membership) = (self.context.leading()?, self.context.shared.membership());
+        if let [_, .., target] = &membership.get_joint_config()[..] {
+            let marked = &self.context.placement().standbys;
+            let retain = membership.voter_ids().any(|id| !target.contains(&id) && marked.contains(&id));
+            info!(voters = ?target, "leaving a joint membership");
+            let change = raft.change_membership(ChangeMembers::AddVoterIds(BTreeSet::new()), retain);
+            let stalled = |_| {
+                Error::Group("an earlier membership change is incomplete; check mqadmin raftStatus".into())
+            };
+            timeout(COMPLETION_TIMEOUT, change).await.map_err(stalled)?.map_err(not_changed)?;
+        }
+        Ok(raft)
     }
 }
 

@@ -12,6 +12,7 @@ mod rebuild;
 mod retention;
 mod schedules;
 pub(super) mod sim;
+mod standbys;
 
 use cluster::{Cluster, Shape, draft, eventually};
 use futures_util::{StreamExt, stream};
