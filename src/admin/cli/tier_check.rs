@@ -80,7 +80,7 @@ async fn check_state(
         return Ok(TierVerdict::Damaged);
     }
     problems.notice(format_args!(
-        "{subject}: the tier has all objects of {segments} segments, by their indexes and sizes"
+        "{subject}: the tier has all objects of {segments} segments; only their indexes and sizes were checked"
     ));
     Ok(if has_gap { TierVerdict::Damaged } else { TierVerdict::Complete })
 }
