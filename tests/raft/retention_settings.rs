@@ -73,6 +73,31 @@ async fn a_leader_without_the_locations_deletes_nothing_until_all_files_agree() 
     wait("the expiry", async || (group.peer(0).min_offset("T", 0).await > 0).then_some(())).await;
 }
 
+/// Seed 944851167839 of the operator model.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_with_another_location_does_not_start_the_tier_there() {
+    let _others = beside_others().await;
+    let (tier, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let mut group = RaftGroup::prepare(None, &[&DELETE_AT_ONCE[..], &STABLE_LEADER].concat()).await;
+    for (replica, location) in [&other, &tier, &tier].into_iter().enumerate() {
+        let file = tier_settings(location.path()).join("\n");
+        Disk::real().replace(&group.file(replica), file.as_bytes()).unwrap();
+    }
+    group.start_all().await;
+    group.transfer(0).await.unwrap();
+    fill(&group.peer(0), "T", 0..40).await;
+    let rejects = async || {
+        assert!(!other.path().join("DefaultCluster").exists());
+        mqadmin(&group, "doctor").1.contains("the leader's location is not the group's").then_some(())
+    };
+    wait("the error of the upload", rejects).await;
+
+    restart_with(&mut group, 0, &tier_settings(tier.path())).await;
+    move_to_tier(&group).await;
+    has_no_finding(&group).await;
+    assert_eq!(group.peer(group.leader().await).queue("T", 0).await.len(), 40);
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn the_file_of_a_standby_or_a_restored_host_expires_nothing() {
     let _others = beside_others().await;

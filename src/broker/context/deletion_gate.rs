@@ -8,9 +8,11 @@ use quorate_remote::bucket::Location;
 use serde::{Deserialize, Serialize};
 
 use super::handles::Context;
-use super::retention_record::{Member, Record, Values};
+use super::retention_record::{Member, Record, Values, differences};
 
 const ARCHIVE_URL: &str = "archiveUrl";
+const TIER_BUCKET: &str = "objectStoreBucket";
+const TIER_DIRECTORY: &str = "tieredStoreFilePath";
 
 /// What a replica tells the other members. It contains no credentials.
 #[derive(Debug, Serialize, Deserialize)]
@@ -91,6 +93,16 @@ impl Context {
         Ok(Comparison { stored, acceptable: current.accepted(members.len(), &incarnation), current })
     }
 
+    /// Fails unless this leader's tier is where the group's settings say.
+    pub(crate) fn check_tier_location(&self) -> Result<(), String> {
+        let mut own = self.retention_values();
+        own.retain(|key, _| [TIER_BUCKET, TIER_DIRECTORY].contains(&key.as_str()));
+        match differences(&own, &self.compare_retention()?.current.agreed) {
+            Some(difference) => Err(format!("the leader's location is not the group's: {difference}")),
+            None => Ok(()),
+        }
+    }
+
     pub(crate) fn own_report(&self) -> Report {
         Report { values: self.retention_values(), access: lock(&self.locations.access).clone() }
     }
@@ -126,8 +138,8 @@ impl Context {
             ("fileReservedTime", config.file_reserved_time.to_string()),
             ("cleanFileForciblyEnable", config.clean_file_forcibly_enable.to_string()),
             ("tieredStorageLevel", level.to_owned()),
-            ("objectStoreBucket", bucket.unwrap_or_default()),
-            ("tieredStoreFilePath", directory.unwrap_or_default()),
+            (TIER_BUCKET, bucket.unwrap_or_default()),
+            (TIER_DIRECTORY, directory.unwrap_or_default()),
             ("tieredStoreFileReservedTime", config.tiered_store_file_reserved_time.to_string()),
             ("tieredStoreDeleteFileDelay", config.tiered_store_delete_file_delay.to_string()),
             (

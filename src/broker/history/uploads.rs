@@ -97,6 +97,10 @@ pub(crate) async fn run(context: &Arc<Context>, term: u64) {
 }
 
 async fn upload(context: &Arc<Context>, uploader: &mut Uploader<'_>, folder: String) -> Result<()> {
+    // The first segment marks its location as the group's, and later uploads check that mark.
+    if context.metadata.history().view().runs().is_empty() {
+        context.check_tier_location().map_err(anyhow::Error::msg)?;
+    }
     keep_facts(context, Uploader::pending(context.store(), &context.metadata.history().view()).start).await?;
     let now_ms = context.delivery_now_ms();
     let (mut guarded, classes) = (Guarded::default(), classes(context));
