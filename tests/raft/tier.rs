@@ -13,6 +13,9 @@ use super::disk::SmallDisk;
 use super::group::{GROUP, RaftGroup};
 use crate::consume::purge::{purge, search};
 use crate::consume::recreated::OFFSET_MOVED;
+use crate::grpc::producer::{end, half, send};
+use crate::harness::grpc::Headers;
+use crate::harness::grpc::pb::{Code, TransactionResolution};
 use crate::harness::http::{get, sample};
 use crate::harness::{
     Outgoing, Peer, Pop, Pull, Received, SMALL_INDEXES, next_begin, records, request, update_topic, wait,
@@ -336,6 +339,22 @@ async fn a_transaction_stays_open_when_its_segment_moves_to_the_tier() {
     let (peer, mut producer) = (group.peer(leader), producer(&group.address(leader)).await);
     peer.ok(Half::of_question(&question(&mut producer).await).end(COMMIT)).await;
     assert_eq!(numbers(&peer.queue("T", 0).await), ["open"]);
+}
+
+/// A gateway replays a commit whose response is late. Tiered seed 292474415452 of the delivery model.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_repeated_commit_is_not_rejected_after_its_segment_has_moved() {
+    let _others = beside_others().await;
+    let (group, _) = tiered(&[]).await;
+    let peer = group.peer(group.healthy().await);
+    peer.ok(update_topic("T", 1, "+message.type=TRANSACTION")).await;
+    let client = Headers::of("producer").connect(&group.grpc_address(0));
+    let sent = send(&client, half("T", "once")).await;
+    move_to_tier(&group).await;
+    for expected in [Code::Ok, Code::InternalServerError] {
+        assert_eq!(end(&client, "T", &sent, TransactionResolution::Commit).await, expected);
+    }
+    assert_eq!(numbers(&peer.queue("T", 0).await), ["once"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

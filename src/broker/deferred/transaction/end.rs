@@ -72,7 +72,9 @@ pub(crate) fn end(
         let found = original.as_ref().and_then(|bytes| records::decode(bytes, position));
         let found = found.or_else(|| Record::decode(copy.as_ref()?).ok());
         let invalid = if verifies_message { Error::InvalidParameter } else { Error::System };
-        let record = found.ok_or_else(|| invalid("Find prepared transaction message failed".into()))?;
+        // Without the original, an earlier attempt of this request may have had its effect.
+        let missing = if is_deleted { Error::System } else { invalid };
+        let record = found.ok_or_else(|| missing("Find prepared transaction message failed".into()))?;
         permission.check(context, &record)?;
         if verifies_message && !is_named(&header, &record) {
             return Err(invalid("the transaction belongs to another topic or message ID".into()));
