@@ -104,6 +104,14 @@ impl Cluster {
         self.servers.address(self.replica(at))
     }
 
+    /// Returns how many requests the gateway has sent again.
+    pub(super) async fn replays(&self) -> u64 {
+        match &self.sidecar {
+            Some(sidecar) => sidecar.replays().await,
+            None => 0,
+        }
+    }
+
     /// Returns the address that the application uses instead.
     pub(super) fn address(&self, at: usize) -> String {
         self.sidecar.as_ref().map_or_else(|| self.direct_address(at), |sidecar| sidecar.address(at))

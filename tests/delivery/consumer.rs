@@ -125,10 +125,16 @@ impl Consumer {
                 let _ = member.heartbeat(&scene.cluster.address(scene.at)).await;
             }
         }
+        let replays = scene.cluster.replays().await;
         let Poll { deliveries, failures, oversized } = match &mut self.client {
             Client::Remoting(client) => client.poll(scene.cluster, scene.at).await,
             Client::Grpc(client) => client.poll(scene.cluster, scene.at).await,
         };
+        // A gateway replays a receive at a replica that stalls, and so hides the loss of its response.
+        for _ in (replays..scene.cluster.replays().await).filter(|_| self.pops()) {
+            scene.trace.note(format!("the gateway replayed a request of G{}", self.index));
+            scene.ledger.lost_receive(self.index, scene.cluster.now_ms());
+        }
         if !deliveries.is_empty() || !failures.is_empty() {
             let received: Vec<_> =
                 deliveries.iter().map(|delivery| (delivery.id, delivery.retries)).collect();

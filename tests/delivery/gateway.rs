@@ -1,18 +1,21 @@
 //! The gateway of a script whose clients use one. The operator connects to the brokers directly.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 
 use quorate::env::Disk;
 use quorate::remoting::RequestCode;
 
 use super::access::{OPERATOR, password};
 use crate::gateway::Gateway;
-use crate::harness::{GROUP, InProcessCluster, request, spawn_blocking, wait};
+use crate::harness::http::{get, sample};
+use crate::harness::{GROUP, InProcessCluster, free_port, request, spawn_blocking, wait};
 
 pub(super) struct Sidecar {
     pub(super) gateway: Gateway,
     /// Looked up once, because these addresses must survive every step.
     route: BTreeMap<i64, String>,
+    http: SocketAddr,
 }
 
 impl Sidecar {
@@ -20,9 +23,11 @@ impl Sidecar {
         let lookup = request(RequestCode::GetRouteinfoByTopic, &[("topic", topic)]);
         wait("the route", async || (servers.ask_namesrv(lookup.clone()).await.code == 0).then_some(())).await;
         let (namesrv, file) = (servers.namesrv_addr(), servers.folder.path().join("gateway.yml"));
+        let http = SocketAddr::from(([127, 0, 0, 1], free_port()));
         // The name server shares this thread, and must respond while the gateway starts.
         let start = move || {
-            let mut options = vec!["--leader-wait-ms", "20000"];
+            let http = http.to_string();
+            let mut options = vec!["--leader-wait-ms", "20000", "--http", &http];
             if is_secure {
                 let text = format!("accessKey: {OPERATOR}\nsecretKey: {}\n", password(OPERATOR));
                 Disk::real().replace(&file, text.as_bytes()).unwrap();
@@ -31,7 +36,11 @@ impl Sidecar {
             Gateway::start(&namesrv, &options)
         };
         let gateway = spawn_blocking(start).await.unwrap();
-        Self { route: gateway.route(topic, GROUP).await, gateway }
+        Self { route: gateway.route(topic, GROUP).await, gateway, http }
+    }
+
+    pub(super) async fn replays(&self) -> u64 {
+        sample(&get(self.http, "/metrics").await.1, "rocketmq_gateway_replays_total", &[]) as u64
     }
 
     /// Returns the port of the leader if `at` is 0, and otherwise that of another broker ID, if there is one.
