@@ -1,4 +1,4 @@
-"""Follows the manual on three hosts with three groups: deployment, security, backup, restore and upgrade.
+"""Follows the manual on three hosts with three groups: deployment, security, backup, restore, upgrade and maintenance.
 
 The commands and files come from the pages. A host is a network namespace with its own overlay of the system's directories, on which
 the real package is installed. A script takes the place of systemd, and runs the units' command lines as their user.
@@ -16,8 +16,8 @@ from pathlib import Path
 
 from containers import sh, wait_until
 
-PAGES = Path(__file__).resolve().parents[2] / "docs/operate"
-DEB, WORK = Path(sys.argv[1]), Path(sys.argv[2])
+PAGES = Path(__file__).resolve().parents[2] / "docs"
+DEB, TARBALL, WORK = map(Path, sys.argv[1:])
 GROUPS = ["broker-a", "broker-b", "broker-c"]
 # Nine debug replicas share this machine and its disk.
 SMALL_MACHINE = """mappedFileSizeCommitLog=16777216
@@ -30,12 +30,13 @@ SYSTEMCTL = r"""#!/bin/bash
 for unit; do
   [[ $unit == quorate-* ]] || continue
   exec 9> "/run/$unit.lock"
-  if [ "$1" = restart ]; then kill "$(cat "/run/$unit.pid")"; fi
+  if [[ $1 =~ restart|stop|disable ]]; then kill "$(cat "/run/$unit.pid")"; fi
   flock 9
+  if [[ $1 =~ stop|disable ]]; then continue; fi
   log=$PWD/$unit.log
   : > "$log"
   HOME=/var/lib/quorate env -C /var/lib/quorate -u QUORATE_CREDENTIALS_FILE setpriv --reuid=quorate --regid=quorate --clear-groups \
-    $(sed -n 's/^ExecStart=//p' "/usr/lib/systemd/system/$unit.service") >> "$log" 2>&1 < /dev/null &
+    $(sed -n 's/^ExecStart=//p' {/usr/lib,/etc}/systemd/system/"$unit.service" 2> /dev/null) >> "$log" 2>&1 < /dev/null &
   echo $! > "/run/$unit.pid"
   until grep -q 'boot success' "$log"; do kill -0 $! || exit 1; sleep 0.1; done
 done
@@ -44,10 +45,11 @@ done
 
 class Section:
     def __init__(self, page, heading):
-        self.text = (PAGES / f"{page}.md").read_text().split(f"\n## {heading}\n")[1].split("\n## ")[0]
+        self.text = next(PAGES.glob(f"[os]*/{page}.md")).read_text().split(f"## {heading}\n")[1].split("\n## ")[0]
         self.fenced = [textwrap.dedent(block) for block in re.findall(r"```\w+\n(.*?) *```", self.text, re.DOTALL)]
         self.indented = [textwrap.dedent(block) for block in re.findall(r"\n\n((?: {4,}\S.*\n)+)", self.text)]
-        self.commands = re.findall(r"`((?:mqadmin|mqbroker|systemctl|apt-get|chown) [^`]+)`", self.text)
+        self.commands = re.findall(r"`((?:mqadmin|mqbroker|systemctl|apt-get|chown|cp) [^`]+)`", self.text)
+        self.steps = re.findall(r"^\d\. .*?`(.+?)`", self.text, re.MULTILINE)
 
     def command(self, word):
         return next(command for command in self.commands if word in command)
@@ -87,6 +89,9 @@ class Host:
     def read(self, topic):
         return set(self.run(f"quorate consume {topic} --no-follow").split())
 
+    def await_health(self):
+        self.run(f"mqadmin health -g {','.join(GROUPS)} --wait 600")
+
     def create_topic(self, topic):
         self.run(f"mqadmin updateTopic -c DefaultCluster -t {topic}")
         wait_until("the route", lambda: all(group in self.attempt(f"mqadmin topicRoute -t {topic}").stdout for group in GROUPS))
@@ -94,6 +99,16 @@ class Host:
 
 def sent(word, groups=GROUPS):
     return {f"{word}-{group}" for group in groups}
+
+
+def on_each_host(hosts, steps):
+    for host in reversed(hosts):
+        for step in steps:
+            host.run(step.replace("192.0.2.2", host.ip).replace("broker-a", ",".join(GROUPS)))
+
+
+def reconfigure(hosts, edit):
+    on_each_host(hosts, [f"sed -i '{edit}' /etc/quorate/broker.conf", *Section("maintenance", "Rolling restart").steps])
 
 
 def deploy(hosts):
@@ -117,7 +132,7 @@ def deploy(hosts):
         assert re.findall(r"^brokerName=(.*)", host.run(validate), re.MULTILINE) == GROUPS
         host.run(start)
     os.environ["NAMESRV_ADDR"] = re.search(r"NAMESRV_ADDR='(.*)'", check)[1]
-    hosts[0].run(f"mqadmin health -g {','.join(GROUPS)} --wait 600")
+    hosts[0].await_health()
     assert "BODY: hi" in hosts[0].run(check)
     hosts[0].run(Section("security", "Secure a new cluster").command("brokerStatus"))
     for address in (f"{host.ip}:{row[1]}" for host in hosts for row in rows):
@@ -171,10 +186,7 @@ def back_up_and_restore(hosts):
 def upgrade(hosts):
     """Reinstalls the same package. tests/upgrade/run covers the older releases."""
     section, before = Section("upgrading", "Rolling upgrade"), hosts[0].read("Kept")
-    steps = re.findall(r"^\d\. .*?`(.+?)`", section.text, re.MULTILINE)
-    for host in reversed(hosts):
-        for step in steps:
-            host.run(step.replace("192.0.2.2", host.ip).replace("broker-a", ",".join(GROUPS)).replace("install", "install --reinstall"))
+    on_each_host(hosts, [step.replace("install", "install --reinstall") for step in section.steps])
     for group in GROUPS:
         for command in [section.command("--dry-run"), *Section("upgrading", "Finalize the upgrade").commands]:
             hosts[0].run(command.replace("broker-a", group))
@@ -182,9 +194,100 @@ def upgrade(hosts):
     assert hosts[0].read("Kept") == before | sent("upgraded")
 
 
+def rotate_cluster_secret(hosts):
+    for setting in Section("security", "The cluster secret").steps[:2]:
+        reconfigure(hosts, f"s/^clusterSecret=.*/{setting.replace('OLD', 'CLUSTER_SECRET').replace('NEW', 'THE_NEXT_SECRET')}/")
+        hosts[0].run("mqadmin doctor")
+
+
+def move_store(hosts):
+    host, section = hosts[1], Section("maintenance", "Move a store to a larger disk")
+    before = host.read("Kept")
+    host.run("mkdir /mnt/new; mount -t tmpfs none /mnt/new")
+    for command in (section.command("stop"), section.command("cp"), "mount --move /mnt/new /var/lib/quorate", section.command("start")):
+        host.run(command)
+    host.await_health()
+    for group in GROUPS:
+        host.run(f"mqadmin transferLeader -g {group} -i {host.id}")
+    assert host.read("Kept") == before
+
+
+def replace_name_server(hosts):
+    """The new host is installed from the tarball."""
+    old, new = hosts[0], Host(3)
+    section = Section("installation", "With systemd on other distributions")
+    new.run(f"tar -xzf {TARBALL}; cd quorate-*/\n" + "\n".join([*section.steps, section.command("-p")]))
+    section = Section("maintenance", "Replace a name server")
+    old.run("mqadmin updateKvConfig -s Space -k key -v kept; tar -cPf ../namesrv.tar /etc/quorate/{namesrv.conf,ca.pem} /var/lib/quorate/kvConfig.json")
+    certificate = Section("security", "Secure a new cluster").fenced[1].replace("192.0.2.1", new.ip)
+    new.run(f"cd ..; tar -xPf namesrv.tar; {certificate}install -o quorate server.key server.pem /etc/quorate")
+    new.run(section.command("enable"))
+    new.run(section.command("updateBrokerConfig"))
+    os.environ["NAMESRV_ADDR"] = ";".join(f"{host.ip}:9876" for host in [*hosts[1:], new])
+    for host in hosts:
+        host.run(f"sed -i 's/^namesrvAddr=.*/namesrvAddr={os.environ['NAMESRV_ADDR']}/' /etc/quorate/broker.conf")
+    new.run(section.command("updateBrokerConfig").replace(f"{old.ip}:9876;", ""))
+    old.run(section.command("disable"))
+    new.run(section.command("health"))
+    new.run(f"mqadmin health -n {new.ip}:9876 -g {','.join(GROUPS)}; grep -q kept /var/lib/quorate/kvConfig.json")
+
+
+def add_and_remove_tier(hosts):
+    first, tier = hosts[0], WORK / "tier"
+
+    def for_each_group(command):
+        for port in (10911, 11011, 11111):
+            first.run(command.replace("10911", str(port)))
+
+    def metric(name):
+        text = "".join(host.run(f"curl -s --noproxy '*' {host.ip}:5557/metrics") for host in hosts)
+        return sum(map(float, re.findall(rf"^{name}{{.*}} (\S+)$", text, re.MULTILINE)))
+
+    tier.mkdir()
+    for host in hosts:
+        host.run(f"mkdir /mnt/tier; mount --bind {tier} /mnt/tier; chown quorate /mnt/tier")
+    hours = ";".join(f"{hour:02}" for hour in range(24))
+    reconfigure(hosts, f"$a tieredStoreFilePath=/mnt/tier\\ndeleteWhen={hours}")
+    section = Section("tiered-storage", "Enable the tier")
+    for_each_group(section.command("updateBrokerConfig"))
+    first.create_topic("Large")
+    first.run("for _ in $(seq 80); do head -c 600000 /dev/urandom | base64 -w 0; echo; done | quorate produce Large")
+    wait_until("the uploads", lambda: metric("rocketmq_tier_bytes") > 0 and metric("rocketmq_tier_pending_bytes") == 0)
+    first.run(section.command("doctor"))
+
+    section = Section("tiered-storage", "Switch the tier off")
+    for_each_group(section.command("updateBrokerConfig"))
+    for key, value in [("fileReservedTime", 0), ("tieredStoreFileReservedTime", 0), ("tieredStoreDeleteFileInterval", 1000)]:
+        first.run(f"mqadmin updateBrokerConfig -c DefaultCluster -k {key} -v {value}")
+    wait_until("the expiry", lambda: metric("rocketmq_tier_bytes") == 0)
+    reconfigure(hosts, "/^tieredStoreFilePath/d")
+    first.run("rm -r /mnt/tier/DefaultCluster")
+    first.run(section.command("doctor"))
+    first.send("Large", "local")
+    assert sent("local") <= first.read("Large")
+
+
+def leave_raft_mode(hosts):
+    """The other groups of each process stay in Raft mode."""
+    first, section, path = hosts[0], Section("migration", "Leave Raft mode"), "/etc/quorate/broker.conf.groups/broker-a.conf"
+    first.create_topic("Last")
+    first.send("Last", "raft")
+    first.run(section.command("transferLeader"))
+    for host in hosts[1:]:
+        first.run(section.command("removePeer").replace("n1", host.id))
+    for host in hosts[1:]:
+        host.run(f"rm {path}; {section.command('restart')}")
+        host.run(f"mqadmin health -g {','.join(GROUPS[1:])} --wait 600")
+    first.run(f"echo enableDLegerCommitLog=false >> {path}; {section.command('restart')}")
+    first.await_health()
+    assert re.findall(r"broker-a +(\d+) ", first.run(section.command("clusterList"))) == ["0"]
+    first.send("Last", "single")
+    assert first.read("Last") == sent("raft") | sent("single")
+
+
 assert os.getppid() <= 1, "run this script with tests/package/run"
 sh("ip link add name br0 type bridge; ip link set br0 up")
 cluster = [Host(number) for number in range(3)]
-for procedure in (deploy, back_up_and_restore, upgrade):
+for procedure in (deploy, back_up_and_restore, upgrade, rotate_cluster_secret, move_store, replace_name_server, add_and_remove_tier, leave_raft_mode):
     procedure(cluster)
     print(f"{procedure.__name__}: passed", flush=True)
