@@ -23,7 +23,7 @@ tests:
       - {series: 'rocketmq_slave_copies{cluster="c",node_id="a"}', values: 1x30}
       - {series: 'rocketmq_slave_lag_bytes{cluster="c",node_id="a"}', values: 4096x30}
       - {series: 'rocketmq_storage_full{cluster="c",node_id="a"}', values: 0x30}
-      - {series: 'rocketmq_retention_paused{cluster="c",node_id="a"}', values: 0x25 1x5}
+      - {series: 'rocketmq_retention_paused{cluster="c",node_id="a"}', values: 0x30}
       - {series: 'rocketmq_tls_certificate_expiry_timestamp_seconds{file="server.pem"}', values: 1000000x30}
       - {series: 'rocketmq_storage_forced_deletions_total{cluster="c",node_id="a"}', values: 3x30}
       - {series: 'rocketmq_pending_messages_dropped_total{cluster="c",node_id="a"}', values: 3x30}
