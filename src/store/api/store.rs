@@ -31,7 +31,7 @@ use crate::{Error, Result};
 #[derive(Debug)]
 pub struct Store {
     pub(super) dispatcher: Dispatcher,
-    pub(super) verifier: Verifier,
+    pub(crate) verifier: Verifier,
     pub(super) send_window: SendWindow,
     pub(super) space: DiskSpace,
     pub(super) allocator: Allocator,
@@ -69,6 +69,7 @@ impl Store {
     pub(crate) fn restart_at(&self, base: PhysicalOffset) -> Result<()> {
         let _one_at_a_time = self.cleaner.pause();
         let _no_checkpoint = self.checkpointer.pause();
+        let _no_scrub = self.verifier.pause_scrub();
         self.files.checkpoint.write(CheckpointState::default())?;
         // A segment that is being created would be added after the new ones.
         let _no_growth = self.allocator.pause();

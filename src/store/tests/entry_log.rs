@@ -376,6 +376,23 @@ fn damage_is_gone_with_its_segment() {
     assert_eq!(open.store.damages(), []);
 }
 
+/// Otherwise the step reports each entry that it has yet to read as corrupt. `nightly-combined-5`, seed 725406723.
+#[test]
+fn a_snapshot_waits_for_the_current_step_of_the_scrub() {
+    let fixture = Fixture::new();
+    let open = fixture.open();
+    put_numbered(&open, 0..3, 1);
+    (0..3).for_each(|index| open.commit(index));
+    let (step, base) = (open.store.verifier.pause_scrub(), PhysicalOffset(8 * SEGMENT));
+    let (done, is_done) = mpsc::channel();
+    open.log.restart_at(None, base, Box::new(move |result| done.send(result).unwrap()));
+    assert!(is_done.recv_timeout(std::time::Duration::from_millis(300)).is_err());
+    assert_eq!(open.store.log().min(), PhysicalOffset(0));
+    drop(step);
+    is_done.recv().unwrap().unwrap();
+    assert_eq!(open.store.log().min(), base);
+}
+
 #[test]
 fn only_the_entry_that_stood_there_mends_a_damaged_one() {
     let fixture = Fixture::new();
