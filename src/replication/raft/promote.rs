@@ -280,7 +280,7 @@ mod tests {
         let founder = Founder { group: "g".into(), id: 0, address: "127.0.0.1:1".into() };
         promotion.run(&folder.path().join("new"), &founder, |_| {}).await.unwrap();
         let changes = faults.changes();
-        let mark = (Change::Remove, folder.path().join("new.partial/unfinished"));
+        let mark = (Change::Remove, folder.path().join("new/unfinished"));
         let unmarked = changes.iter().position(|change| *change == mark).unwrap();
         let last = |wanted: Change| changes[..unmarked].iter().rposition(|(change, _)| *change == wanted);
         assert!(last(Change::SyncAll) > last(Change::Write), "{:?}", &changes[unmarked - 3..]);

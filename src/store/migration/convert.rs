@@ -12,7 +12,7 @@ use quorate_base::message::{BLANK_MIN, Record, patch_record};
 use quorate_base::model::{PhysicalOffset, Topic};
 
 use super::dledger::{DledgerStore, End, LedgerId, LeftOut};
-use super::new_store::{CONVERTING, NewStore, lock_file};
+use super::new_store::{NewStore, lock_file};
 use crate::common::config::StoreConfig;
 use crate::files::batch_queues::refuse_batch_queues;
 use crate::files::consume_queue::queues::{Span, list_found, positions_in};
@@ -91,7 +91,7 @@ impl DledgerStore {
         let directory = NewStore::create(to, self.bytes(), &self.config(to), &self.disk)?;
         let partial = directory.path();
         let _lock = lock_file(partial, "lock", &self.disk)?;
-        write(&self.disk, &partial.join("abort"), CONVERTING)?;
+        write(&self.disk, &partial.join("abort"), b"being converted")?;
         let served = self.served()?;
         let mut log = NewLog::create(self, partial.join("commitlog"))?;
         let mut tally = Tally::default();

@@ -1,6 +1,7 @@
 //! The directory of a store that is being built. It gets its name only when everything in it is durable.
 
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use quorate_base::env::{Disk, Lock, NewFolder};
@@ -10,10 +11,9 @@ use crate::common::config::StoreConfig;
 use crate::common::retention::Retention;
 use crate::{Error, Result};
 
-/// The file that marks an unfinished store.
+/// The file that marks a working directory. It is created first and removed last, and means nothing after the rename.
+/// It lists the segments that are moved to a separate log, one [`identity`] per line.
 const MARK: &str = "unfinished";
-/// The content of `abort` in a converted store until a broker opens it. It also marks a working directory as unfinished.
-pub(super) const CONVERTING: &[u8] = b"being converted";
 
 #[derive(Debug)]
 pub struct NewStore {
@@ -92,13 +92,19 @@ impl NewStore {
             return Ok(Self { log: store.path().join(inside), ..store });
         }
         let failed = failed("prepare", log);
-        if !segments(log, disk).map_err(&failed)?.is_empty() {
+        let lock = disk.make_folder(log).and_then(|()| disk.lock_folder(log));
+        // Only the holder of the lock may remove segments. If `to` is unusable, `create` reports it.
+        let moved = match (&lock, NewFolder::plan(to, disk)) {
+            (Ok(_), Ok(folder)) => moved_segments(folder.partial(), log, disk).map_err(&failed)?,
+            _ => Vec::new(),
+        };
+        if segments(log, disk).map_err(&failed)? != moved {
             let reason =
                 "storePathCommitLog already holds a log; move it aside, or use mqadmin restoreGroup".into();
             return Err(Error::Corrupt { path: log.clone(), reason });
         }
-        let lock = disk.make_folder(log).and_then(|()| disk.lock_folder(log)).map_err(&failed)?;
-        disk.remove_folder(&log.join(MARK)).map_err(&failed)?;
+        let lock = lock.map_err(&failed)?;
+        clear_log(log, &moved, disk).map_err(&failed)?;
         Self::compare_space(log, needed, Self::space_at(log, config, disk)?, config)?;
         Ok(Self {
             log: log.join(MARK),
@@ -132,42 +138,81 @@ impl NewStore {
     /// Blocks on the disk.
     pub fn finish(&self) -> Result<()> {
         if let Some((log, _)) = &self.separate_log {
-            let written = self.disk.sync_file_system(log).and_then(|()| segments(&self.log, &self.disk));
-            written.and_then(|paths| move_all(&paths, log, &self.disk)).map_err(failed("finish", log))?;
+            self.move_log(log).map_err(failed("finish", log))?;
         }
-        // The slow sync comes first. Without its mark, the directory would be in the way of the next attempt.
-        let synced = self.disk.sync_file_system(self.path());
-        let unmarked = synced.and_then(|()| self.disk.remove(&self.path().join(MARK)));
-        unmarked.and_then(|()| self.folder.finish()).map_err(failed("finish", self.path()))
+        self.folder.finish().map_err(failed("finish", self.path()))?;
+        // The store is complete even if this fails.
+        let _ = self.disk.remove(&self.folder.name().join(MARK));
+        Ok(())
+    }
+
+    fn move_log(&self, to: &Path) -> io::Result<()> {
+        self.disk.sync_file_system(to)?;
+        let paths = segments(&self.log, &self.disk)?;
+        let list = paths.iter().map(|path| identity(path)).collect::<io::Result<Vec<_>>>()?.join("\n");
+        let mark = self.disk.open(&self.path().join(MARK), false)?;
+        mark.set_len(0)?;
+        mark.write_all_at(list.as_bytes(), 0)?;
+        mark.sync_all()?;
+        move_all(&paths, to, &self.disk)
     }
 
     /// Removes the working directory, unless it was finished.
     pub fn discard(&self) {
+        let (folder, disk) = (self.path(), &self.disk);
+        let log = self
+            .separate_log
+            .iter()
+            .try_for_each(|(log, _)| clear_log(log, &moved_segments(folder, log, disk)?, disk));
         // If this fails, the next attempt clears it.
-        let _ = self.disk.remove_folder(&self.log).and(self.disk.remove_folder(self.path()));
+        let _ = log.and_then(|()| clear(folder, disk)).and_then(|()| disk.remove_folder(folder));
     }
+}
+
+/// Returns a text that a rename of the file preserves and a write changes.
+fn identity(path: &Path) -> io::Result<String> {
+    path.metadata().map(|found| format!("{} {}.{:09}", found.ino(), found.mtime(), found.mtime_nsec()))
+}
+
+/// Returns the segments that the unfinished store in `folder` has moved to `log`, except those that have changed since.
+fn moved_segments(folder: &Path, log: &Path, disk: &Disk) -> io::Result<Vec<PathBuf>> {
+    let list = match disk.read(&folder.join(MARK)) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
+        list => String::from_utf8_lossy(&list?).into_owned(),
+    };
+    let mut paths = segments(log, disk)?;
+    paths.retain(|path| identity(path).is_ok_and(|found| list.lines().any(|line| line == found)));
+    Ok(paths)
+}
+
+/// Removes what an unfinished store has in a separate log directory.
+fn clear_log(log: &Path, moved: &[PathBuf], disk: &Disk) -> io::Result<()> {
+    moved.iter().try_for_each(|path| disk.remove(path))?;
+    disk.remove_folder(&log.join(MARK))?;
+    disk.sync_folder(log)
+}
+
+/// Removes everything but the mark.
+fn clear(folder: &Path, disk: &Disk) -> io::Result<()> {
+    disk.list(folder)?.iter().filter(|path| !path.ends_with(MARK)).try_for_each(|path| {
+        match disk.remove_folder(path) {
+            Err(error) if error.kind() == ErrorKind::NotADirectory => disk.remove(path),
+            other => other,
+        }
+    })
 }
 
 fn claim(folder: &Path, disk: &Disk) -> Result<Lock> {
     let failed = failed("prepare", folder);
-    let mark = folder.join(MARK);
     let there = disk.list(folder).map_err(&failed)?;
-    let is_converting = disk.read(&folder.join("abort")).is_ok_and(|content| content == CONVERTING);
-    if !there.is_empty() && !there.contains(&mark) && !is_converting {
+    if !there.is_empty() && !there.contains(&folder.join(MARK)) {
         let reason = "is needed as a working directory but contains other files; move it elsewhere".into();
         return Err(Error::Corrupt { path: folder.into(), reason });
     }
-    // A conversion holds this lock until its rename, which follows the removal of the mark.
-    let _conversion = is_converting.then(|| lock_file(folder, "lock", disk)).transpose()?;
     disk.make_folder(folder).map_err(&failed)?;
     let lock = lock_file(folder, MARK, disk)?;
     disk.sync_folder(folder).map_err(&failed)?;
-    for path in there.iter().filter(|path| **path != mark) {
-        match disk.remove_folder(path) {
-            Err(error) if error.kind() == ErrorKind::NotADirectory => disk.remove(path).map_err(&failed)?,
-            other => other.map_err(&failed)?,
-        }
-    }
+    clear(folder, disk).map_err(&failed)?;
     Ok(lock)
 }
 
@@ -178,6 +223,107 @@ pub(super) fn lock_file(folder: &Path, name: &str, disk: &Disk) -> Result<Lock> 
     })
 }
 
-fn failed(action: &'static str, path: &Path) -> impl Fn(std::io::Error) -> Error {
+fn failed(action: &'static str, path: &Path) -> impl Fn(io::Error) -> Error {
     move |error| Error::io(action, path, error)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::sync::atomic::Ordering;
+    use std::time::SystemTime;
+
+    use quorate_base::env::Faults;
+
+    use super::*;
+
+    const SEGMENTS: [&str; 2] = ["00000000000000000000", "00000000000000004096"];
+
+    fn config(folder: &Path, log: &str) -> StoreConfig {
+        StoreConfig { commit_log: folder.join(log), ..StoreConfig::new(folder.join("store")) }
+    }
+
+    fn files(config: &StoreConfig) -> [PathBuf; 3] {
+        let [first, second] = SEGMENTS.map(|name| config.commit_log.join(name));
+        [config.root.join("raft/vote"), first, second]
+    }
+
+    fn begin(config: &StoreConfig, faults: &Arc<Faults>, text: &str) -> Result<NewStore> {
+        faults.used_percent.store(10, Ordering::Relaxed);
+        let store =
+            NewStore::with_configured_log(&config.root, (0, 0), config, &Disk::faulty(faults.clone()))?;
+        for path in files(&store.config(config)) {
+            Disk::real().make_folder_unsynced(path.parent().unwrap()).unwrap();
+            Disk::real().open(&path, true).unwrap().write_all_at(text.as_bytes(), 0).unwrap();
+        }
+        Ok(store)
+    }
+
+    fn killed_at(step: u64) -> Arc<Faults> {
+        let faults = Arc::new(Faults::with_power());
+        faults.die_after(step);
+        faults
+    }
+
+    fn repeat_after_a_kill_at_every_step(log: &str) {
+        for step in 1.. {
+            let (folder, faults) = (tempfile::tempdir().unwrap(), killed_at(step));
+            let config = config(folder.path(), log);
+            let first = begin(&config, &faults, "first").and_then(|store| store.finish());
+            let text = if config.root.exists() { "first" } else { "second" };
+            let second = begin(&config, &killed_at(1000), "second").and_then(|store| store.finish());
+            assert_eq!(second.is_ok(), text == "second", "step {step}: {second:?}");
+            for path in files(&config) {
+                assert_eq!(Disk::real().read(&path).unwrap(), text.as_bytes(), "step {step}");
+            }
+            if !faults.is_dead() {
+                first.unwrap();
+                assert!(step > 5 && !config.root.join(MARK).exists());
+                break;
+            }
+        }
+    }
+
+    #[test]
+    fn a_tool_that_is_killed_at_any_step_can_be_repeated() {
+        repeat_after_a_kill_at_every_step("store/commitlog");
+    }
+
+    #[test]
+    fn a_tool_that_is_killed_while_it_moves_a_separate_log_can_be_repeated() {
+        repeat_after_a_kill_at_every_step("log");
+    }
+
+    #[test]
+    fn a_moved_segment_that_was_modified_is_kept() {
+        for step in 1.. {
+            let folder = tempfile::tempdir().unwrap();
+            let config = config(folder.path(), "log");
+            begin(&config, &killed_at(step), "first").and_then(|store| store.finish()).unwrap_err();
+            let [_, first, second] = files(&config);
+            if second.exists() {
+                #[expect(
+                    clippy::disallowed_methods,
+                    reason = "a write within one tick leaves the time unchanged"
+                )]
+                std::fs::File::open(&second).unwrap().set_modified(SystemTime::UNIX_EPOCH).unwrap();
+                let refused = begin(&config, &Arc::default(), "second").unwrap_err();
+                assert!(refused.to_string().contains("already holds a log"), "{refused}");
+                assert!(first.exists() && second.exists() && !config.root.exists());
+                break;
+            }
+        }
+    }
+
+    #[test]
+    fn a_store_whose_rename_fails_is_discarded_with_its_separate_log() {
+        let folder = tempfile::tempdir().unwrap();
+        let config = config(folder.path(), "log");
+        let store = begin(&config, &killed_at(1000), "first").unwrap();
+        Disk::real().make_folder(&config.root.join("other")).unwrap();
+        store.finish().unwrap_err();
+        store.discard();
+        assert!(Disk::real().list(&config.commit_log).unwrap().is_empty());
+        assert!(!store.path().exists() && config.root.join("other").exists());
+    }
 }

@@ -406,15 +406,12 @@ fn a_conversion_keeps_its_directory_until_the_rename() {
     let mut ledger = Ledger::starting_at(0);
     ledger.fill(60);
     ledger.save();
-    let (partial, mut second) = (ledger.folder.path().join("new.partial"), None);
-    let mut claim_unmarked = |_| {
-        // The state between the removal of the mark and the rename.
-        Disk::real().remove(&partial.join("unfinished")).unwrap();
+    let mut second = None;
+    let mut claim = |_| {
         let config = crate::StoreConfig::new(ledger.new_root());
         second = Some(crate::NewStore::create(&ledger.new_root(), 0, &config, &Disk::real()).map(drop));
-        Disk::real().replace(&partial.join("unfinished"), b"").unwrap();
     };
-    let converted = ledger.open().unwrap().convert(&ledger.new_root(), &mut claim_unmarked);
+    let converted = ledger.open().unwrap().convert(&ledger.new_root(), &mut claim);
     assert!(matches!(second, Some(Err(Error::Locked(_)))), "{second:?}");
     converted.unwrap();
     ledger.check(&ledger.open_new().store);
