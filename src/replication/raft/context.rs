@@ -126,6 +126,11 @@ impl Context {
         self.role.borrow().term()
     }
 
+    /// Returns when the published role is not that of the leader in `term`.
+    pub(crate) async fn deposed(&self, term: Term) {
+        let _ = self.role.clone().wait_for(|role| *role != Role::Leader(term)).await;
+    }
+
     /// Returns the term if the published role is leader.
     pub(crate) fn leader_term(&self) -> Option<Term> {
         let Role::Leader(term) = *self.role.borrow() else { return None };

@@ -22,6 +22,8 @@ use crate::{Error, QueueLimits};
 
 /// How long a proposal waits for contact with a majority before it is rejected.
 const QUORUM_WAIT: Duration = Duration::from_secs(1);
+/// The pause before a proposal that openraft has dropped is repeated.
+const REPEAT_INTERVAL: Duration = Duration::from_millis(10);
 /// How long an entry may be in flight before it is reported as unconfirmed. As DLedger's quorum timeout.
 const COMMIT_TIMEOUT: Duration = Duration::from_millis(2500);
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(100);
@@ -187,7 +189,12 @@ impl Proposer {
             return Ok(());
         };
         batch.set_in_flight(permit, self.context.shared.clock.instant());
-        raft.write(Proposal::new(batch)).with_leader(committed_leader(term)).await
+        let write = |proposal| raft.write(proposal).with_leader(committed_leader(term));
+        tokio::select! {
+            biased;
+            result = write_until_placed(batch, write) => result,
+            () = self.context.deposed(Term(term)) => Ok(()),
+        }
     }
 
     /// Returns the term in which this replica leads. Waits briefly if it lacks contact with a majority.
@@ -242,6 +249,27 @@ impl Proposer {
     }
 }
 
+/// Proposes a batch until the log takes it, or rejects it after [`QUORUM_WAIT`].
+///
+/// openraft drops a proposal if its lease has just expired, and accepts the next one, which would overtake this batch.
+async fn write_until_placed<F>(mut batch: Batch, write: impl Fn(Proposal) -> F) -> Result<(), Fatal<Types>>
+where
+    F: IntoFuture<Output = Result<(), Fatal<Types>>>,
+{
+    let mut first_drop = None;
+    loop {
+        let (proposal, returned) = Proposal::returnable(batch);
+        write(proposal).await?;
+        let Ok(dropped) = returned.await else { return Ok(()) };
+        if first_drop.get_or_insert_with(Instant::now).elapsed() >= QUORUM_WAIT {
+            dropped.refuse(&Error::NotLeader);
+            return Ok(());
+        }
+        batch = dropped;
+        tokio::time::sleep(REPEAT_INTERVAL).await;
+    }
+}
+
 /// Rejects a payload that does not fit in one entry.
 pub(super) fn check_len(entries: &EntryLog, len: usize) -> Result<usize, Error> {
     let max = entries.draft_max().min(DRAFT_MAX);
@@ -265,6 +293,30 @@ mod tests {
     use futures_util::FutureExt;
 
     use super::*;
+    use crate::queue::Queued;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_dropped_proposal_is_repeated_for_a_bounded_time() {
+        for outage in [Duration::ZERO, QUORUM_WAIT / 2, QUORUM_WAIT * 2] {
+            let ((answer, mut outcome), mut batch) = (tokio::sync::oneshot::channel(), Batch::default());
+            let command = MetadataCommand::PutSettings(Default::default());
+            batch.push(Queued::Change { term: Term(1), command, len: 0, answer });
+            let started = Instant::now();
+            let write = async |proposal: Proposal| {
+                if started.elapsed() >= outage {
+                    proposal.take().unwrap().placed(Vec::new()).finish(&Ok(()));
+                }
+                Ok(())
+            };
+            write_until_placed(batch, write).await.unwrap();
+            assert_eq!(started.elapsed(), outage.min(QUORUM_WAIT));
+            let outcome = outcome.try_recv().unwrap();
+            assert!(matches!(
+                (outage < QUORUM_WAIT, outcome),
+                (true, Ok(())) | (false, Err(Error::NotLeader))
+            ));
+        }
+    }
 
     #[tokio::test(start_paused = true)]
     async fn an_entry_lingers_only_behind_another_and_for_a_bounded_time() {

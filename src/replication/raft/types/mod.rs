@@ -14,6 +14,7 @@ use openraft::impls::leader_id_std;
 use openraft::vote::RaftLeaderId;
 use quorate_base::env::lock;
 use quorate_base::model::PhysicalOffset;
+use tokio::sync::oneshot;
 
 pub(crate) use self::batch::{Answers, Batch, batches};
 
@@ -86,15 +87,30 @@ pub(crate) struct Member {
 }
 
 /// What is proposed: the drafts and changes of one turn. Taken out when the log gives it a place.
-pub(crate) struct Proposal(Mutex<Option<Batch>>);
+pub(crate) struct Proposal(Mutex<Option<(Batch, Option<oneshot::Sender<Batch>>)>>);
 
 impl Proposal {
     pub(crate) fn new(batch: Batch) -> Self {
-        Self(Mutex::new(Some(batch)))
+        Self(Mutex::new(Some((batch, None))))
+    }
+
+    /// The receiver gets the batch back if openraft drops the proposal, and is closed when the log takes it.
+    pub(crate) fn returnable(batch: Batch) -> (Self, oneshot::Receiver<Batch>) {
+        let (sender, receiver) = oneshot::channel();
+        (Self(Mutex::new(Some((batch, Some(sender))))), receiver)
     }
 
     pub(crate) fn take(&self) -> Option<Batch> {
-        lock(&self.0).take()
+        lock(&self.0).take().map(|(batch, _)| batch)
+    }
+}
+
+impl Drop for Proposal {
+    fn drop(&mut self) {
+        if let Some((batch, Some(sender))) = lock(&self.0).take() {
+            // Without a receiver, the batch is dropped, which rejects it.
+            let _ = sender.send(batch);
+        }
     }
 }
 
