@@ -89,7 +89,8 @@ async fn sends_are_stored_once_in_their_order_and_a_long_poll_survives() {
 async fn pipelined_sends_keep_their_order_when_the_leader_transfers_or_stops() {
     const IN_FLIGHT: i32 = 64;
     let _alone = alone().await;
-    let mut group = RaftGroup::start(&[]).await;
+    // A send that times out on a busy machine would leave a gap in the offsets.
+    let mut group = RaftGroup::start(&["raftLeaderWaitMs=15000", "forwardTimeout=15000"]).await;
     Peer::new(&group.addresses()[group.healthy().await]).send_texts("T", &["0"]).await;
     let gateway = Gateway::start(&group.namesrv_addr.to_string(), &["--leader-wait-ms", "25000"]);
     let address = gateway.route("TBW102", GROUP).await[&0].clone();

@@ -227,7 +227,7 @@ async fn at_leader(
     });
     if let Some(lease) = lease.filter(|_| ticket.as_ref().is_none_or(Ticket::is_in_flight)) {
         match table::execute(code, Request { broker, connection, command: &request }).await {
-            Ok(Outcome::Ready(answer)) => return Answer::Now(answer),
+            Ok(Outcome::Ready(answer)) => return Answer::Now(finished(ticket.as_ref(), answer)),
             Ok(Outcome::Pending(reply)) => {
                 let (broker, connection) = (Arc::clone(broker), connection.clone());
                 return Answer::later(async move {
@@ -244,7 +244,8 @@ async fn at_leader(
                             ))
                             .await
                         }
-                        reply => reply.unwrap_or_else(|error| refused(&broker, code, error)),
+                        Ok(answer) => finished(ticket.as_ref(), answer),
+                        Err(error) => refused(&broker, code, error),
                     }
                 });
             }
@@ -344,9 +345,14 @@ async fn find_leader(
         Ok(errand) => broker.forward.run_in_order(errand, ticket, here).await,
         Err(error) => Err(error),
     };
-    answer.unwrap_or_else(|error| {
+    answer.map(|answer| finished(ticket, answer)).unwrap_or_else(|error| {
         with_fields(&broker, code, forward::refusal(caller.forwarded_in.is_some(), error))
     })
+}
+
+fn finished(ticket: Option<&Ticket>, answer: Command) -> Command {
+    ticket.inspect(|ticket| ticket.finish(&answer));
+    answer
 }
 
 fn refused(broker: &Broker, code: RequestCode, error: Error) -> Command {

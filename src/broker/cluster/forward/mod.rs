@@ -294,6 +294,8 @@ impl Forward {
         let patience = waiting.answer_until.saturating_duration_since(began).saturating_sub(REJECTION_TIME);
         let patience = time_left(&waiting.request).unwrap_or(patience);
         let mut is_replay = waiting.effect == Effect::Replayable && earlier_ms.is_some();
+        // Only a gateway promises the order of pipelined sends.
+        let mut keeps_order = waiting.effect == Effect::Replayable;
         loop {
             if Instant::now() >= waiting.answer_until {
                 return Err(self.no_leader(&waiting));
@@ -308,6 +310,12 @@ impl Forward {
                     () = changed(&mut role) => continue,
                     () = ticket.turn(term) => {}
                     () = sleep_until(waiting.leader_until) => return Err(self.no_leader(&waiting)),
+                }
+                if keeps_order && ticket.is_overtaken() {
+                    return Err(Error::Unavailable(
+                        "cannot repeat the send in order, because a later one is already stored; retry"
+                            .into(),
+                    ));
                 }
             }
             if is_replay {
@@ -332,6 +340,8 @@ impl Forward {
                             if matches!(waiting.effect, Effect::Repeatable | Effect::Replayable) =>
                         {
                             is_replay = waiting.effect == Effect::Replayable;
+                            // It is probably stored, so an error would cause a duplicate.
+                            keeps_order = false;
                             debug!(peer = leader, %error, "the leader did not respond");
                         }
                         Forwarded::Unknown(error) => {

@@ -1,22 +1,27 @@
 //! Keeps the order of one connection's sends across a leader change.
 //!
 //! Each send has a ticket. An attempt starts only when no earlier send is waiting, and none is in flight at a former leader, which
-//! may still reject it.
+//! may still reject it. A leader that briefly loses its quorum can reject a send and store the next one. A repeated attempt therefore
+//! also waits for the outcome of the later sends that are in flight.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::future::poll_fn;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use quorate_base::env::lock;
 use quorate_base::model::Term;
+use quorate_protocol::remoting::{Command, ResponseCode};
 use tokio::time::{Instant, timeout_at};
 
 /// Every send takes a lock twice, so connections are spread over several.
 const SHARDS: usize = 16;
 /// How long attempts in an earlier term delay later sends. A leader that has failed may never learn their outcome.
 const FORMER_TERM_WAIT: Duration = Duration::from_secs(1);
+/// The minimum of that delay. A forwarded attempt ends within it, however long the election took.
+const FORMER_TERM_WAIT_MIN: Duration = super::DEPOSED_WAIT.saturating_mul(3);
 
 #[derive(Debug, Default)]
 pub(crate) struct Order([Arc<Mutex<Shard>>; SHARDS]);
@@ -37,6 +42,10 @@ struct Queue {
     term: Term,
     /// When the latest of them started.
     started: Instant,
+    /// The sequences of the attempts that are starting or in flight in any term, ascending.
+    attempts: VecDeque<u64>,
+    /// The highest sequence of a stored send.
+    last_stored: u64,
 }
 
 /// The position of a send among those of its connection. Dropping it ends the send.
@@ -46,6 +55,7 @@ pub(crate) struct Ticket {
     connection: u64,
     sequence: u64,
     state: Mutex<State>,
+    is_stored: AtomicBool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -58,7 +68,14 @@ enum State {
 
 impl Shard {
     fn queue(&mut self, connection: u64, now: Instant) -> &mut Queue {
-        let new = || Queue { waiting: BTreeMap::new(), in_flight: 0, term: Term::default(), started: now };
+        let new = || Queue {
+            waiting: BTreeMap::new(),
+            in_flight: 0,
+            term: Term::default(),
+            started: now,
+            attempts: VecDeque::new(),
+            last_stored: 0,
+        };
         self.queues.entry(connection).or_insert_with(new)
     }
 }
@@ -80,6 +97,16 @@ impl Queue {
             State::InFlight(_) => {}
             State::Waiting | State::Starting(_) => drop(self.waiting.remove(&sequence)),
         }
+        self.wake_first();
+    }
+
+    fn end_attempt(&mut self, sequence: u64) {
+        if let Ok(index) = self.attempts.binary_search(&sequence) {
+            self.attempts.remove(index);
+        }
+    }
+
+    fn wake_first(&mut self) {
         if let Some(waker) = self.waiting.values_mut().next().and_then(Option::take) {
             waker.wake();
         }
@@ -96,18 +123,35 @@ impl Order {
         let queue = shard.queue(connection, now);
         let state = if let Some(term) = leads.filter(|term| queue.waiting.is_empty() && queue.admits(*term)) {
             queue.start(term, now);
+            queue.attempts.push_back(sequence);
             State::InFlight(term)
         } else {
             queue.waiting.insert(sequence, None);
             State::Waiting
         };
-        Ticket { shard: Arc::clone(shared), connection, sequence, state: Mutex::new(state) }
+        Ticket {
+            shard: Arc::clone(shared),
+            connection,
+            sequence,
+            state: Mutex::new(state),
+            is_stored: AtomicBool::new(false),
+        }
     }
 }
 
 impl Ticket {
     pub(crate) fn is_in_flight(&self) -> bool {
         matches!(*lock(&self.state), State::InFlight(_))
+    }
+
+    /// Records the final response of the send.
+    pub(crate) fn finish(&self, response: &Command) {
+        self.is_stored.store(response.response_code() == Some(ResponseCode::Success), Ordering::Relaxed);
+    }
+
+    /// Returns whether a later send of the connection is stored.
+    pub(super) fn is_overtaken(&self) -> bool {
+        self.with_queue(|queue, _| queue.last_stored > self.sequence)
     }
 
     fn with_queue<T>(&self, change: impl FnOnce(&mut Queue, &mut State) -> T) -> T {
@@ -121,21 +165,25 @@ impl Ticket {
                 queue.waiting.insert(self.sequence, None);
                 queue.leave(self.sequence, *state);
             }
+            queue.end_attempt(self.sequence);
+            queue.wake_first();
             *state = State::Waiting;
         });
     }
 
     /// Waits until an attempt at the leader of `term` may start.
     pub(super) async fn turn(&self, term: Term) {
-        let is_first = |queue: &Queue| queue.waiting.keys().next() == Some(&self.sequence);
-        let until = self.wait(|queue| is_first(queue).then_some(queue.started + FORMER_TERM_WAIT)).await;
+        let own = Some(&self.sequence);
+        let is_next = |queue: &Queue| queue.waiting.keys().next() == own && queue.attempts.back() < own;
+        let until = self.wait(|queue| is_next(queue).then_some(queue.started + FORMER_TERM_WAIT)).await;
+        let until = until.max(Instant::now() + FORMER_TERM_WAIT_MIN);
         let _ = timeout_at(until, self.wait(|queue| queue.admits(term).then_some(()))).await;
         // An earlier send may have returned meanwhile.
-        self.wait(|queue| is_first(queue).then_some(())).await;
+        self.wait(|queue| is_next(queue).then(|| queue.attempts.push_back(self.sequence))).await;
         *lock(&self.state) = State::Starting(term);
     }
 
-    async fn wait<T>(&self, condition: impl Fn(&Queue) -> Option<T>) -> T {
+    async fn wait<T>(&self, condition: impl Fn(&mut Queue) -> Option<T>) -> T {
         poll_fn(|task| {
             self.with_queue(|queue, _| match condition(queue) {
                 Some(result) => Poll::Ready(result),
@@ -165,7 +213,11 @@ impl Drop for Ticket {
         let mut shard = lock(&self.shard);
         let Some(queue) = shard.queues.get_mut(&self.connection) else { return };
         queue.leave(self.sequence, *lock(&self.state));
-        if queue.in_flight == 0 && queue.waiting.is_empty() {
+        queue.end_attempt(self.sequence);
+        if *self.is_stored.get_mut() {
+            queue.last_stored = queue.last_stored.max(self.sequence);
+        }
+        if queue.attempts.is_empty() && queue.waiting.is_empty() {
             shard.queues.remove(&self.connection);
         }
     }
@@ -188,6 +240,35 @@ mod tests {
         assert!(!ticket(1, Some(Term(1))).is_in_flight(), "it would overtake the second");
         let mut turn = pin!(second.turn(Term(2)));
         assert!(poll!(&mut turn).is_pending());
+        first.requeue();
+        first.turn(Term(2)).await;
+        assert!(poll!(&mut turn).is_pending());
+        first.started();
+        assert!(poll!(&mut turn).is_ready());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_rejected_send_learns_whether_a_later_one_of_the_same_term_is_stored() {
+        for (code, is_overtaken) in [(ResponseCode::Success, true), (ResponseCode::SystemBusy, false)] {
+            let order = Order::default();
+            let [first, second] = [(); 2].map(|()| order.ticket(1, Some(Term(1)), Instant::now()));
+            first.requeue();
+            let mut turn = pin!(first.turn(Term(1)));
+            assert!(tokio::time::timeout(5 * FORMER_TERM_WAIT, &mut turn).await.is_err());
+            second.finish(&Command::response(code));
+            drop(second);
+            assert!(poll!(&mut turn).is_ready());
+            assert_eq!(first.is_overtaken(), is_overtaken);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_send_waits_for_a_forwarded_attempt_after_a_slow_election() {
+        let (order, now) = (Order::default(), Instant::now());
+        let (first, second) = (order.ticket(1, Some(Term(1)), now), order.ticket(1, None, now));
+        tokio::time::advance(2 * FORMER_TERM_WAIT).await;
+        let mut turn = pin!(second.turn(Term(2)));
+        assert!(tokio::time::timeout(super::super::DEPOSED_WAIT, &mut turn).await.is_err());
         first.requeue();
         first.turn(Term(2)).await;
         assert!(poll!(&mut turn).is_pending());

@@ -455,3 +455,20 @@ async fn what_one_connection_sends_arrives_in_order() {
     let numbers: Vec<_> = seen.iter().map(|request| request.ext_fields.get("number").unwrap()).collect();
     assert_eq!(numbers, (0..300).map(|number| number.to_string()).collect::<Vec<_>>());
 }
+
+#[tokio::test]
+async fn a_gateways_send_is_not_repeated_behind_a_later_one() {
+    for (effect, is_repeated) in [(Effect::Replayable, false), (Effect::Store, true)] {
+        let leader = Replica::start(Behaviour::Answer).await;
+        let Follower { forward, role: _role, config, client, .. } = Follower::start(leader.leads_in(2));
+        let [first, second] = [(); 2].map(|()| forward.order.ticket(1, Some(Term(1)), Instant::now()));
+        second.finish(&Command::response(ResponseCode::Success));
+        drop(second);
+        first.requeue();
+        let connection = client.connect(&leader.address, Duration::from_secs(5)).await.unwrap();
+        let waiting = forward.take(effect, &caller_of(&connection, &send()), send(), Instant::now(), &config);
+        let result = forward.run_in_order::<Command, _>(waiting.unwrap(), Some(&first), |_| pending()).await;
+        assert_eq!(result.unwrap_or_else(Command::from).code, if is_repeated { 0 } else { 14 });
+        assert_eq!(leader.seen(), usize::from(is_repeated));
+    }
+}
