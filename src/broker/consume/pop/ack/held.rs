@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_base::message::Record;
-use quorate_base::model::Topic;
+use quorate_base::model::{QueueId, Topic};
 use quorate_metadata::OrderInfo;
 use quorate_replication::LeaderPermit;
 use tokio::sync::RwLockReadGuard;
@@ -124,6 +124,30 @@ impl Pop {
         blocking(move || {
             let records = context.with_unique_key(&revive, &unique_key, since_ms)?;
             Ok(records.iter().filter_map(|bytes| Entry::read(&Record::decode(bytes).ok()?)).collect())
+        })
+        .await
+    }
+
+    /// Fails if [`Self::entries`] can miss records of a delivery. A checkpoint that it does not find may then be a closed one.
+    pub(super) async fn check_retained(
+        &self,
+        revive: &Topic,
+        queue_id: QueueId,
+        identity: &Identity,
+    ) -> Result<(), Error> {
+        let (context, revive) = (Arc::clone(&self.context), revive.clone());
+        let since_ms = identity.pop_time.saturating_sub(CLOCK_SKEW_MS);
+        blocking(move || {
+            let store = context.store();
+            let first = store.queues().get(&revive, queue_id).map(|queue| queue.min_offset()).unwrap_or_default();
+            let is_retained = first.0 == 0 || store.queue_timestamp(&revive, queue_id, first).is_some_and(|ms| ms < since_ms);
+            if is_retained {
+                return Ok(());
+            }
+            Err(Error::Unavailable(
+                "cannot tell whether the receipt handle is stale, because the records of its delivery are deleted; \
+                 the message may be delivered again".into(),
+            ))
         })
         .await
     }

@@ -165,15 +165,18 @@ impl Pop {
             }
             others.clear();
         }
-        if mode == Mode::Check {
-            return Ok(());
-        }
         if !others.is_empty() {
-            let running = lane.begin(permit.term(), identity, &others, Kind::Ack);
-            let draft = self.ack_by_timer(&place, identity, &others, *invisible_time)?;
-            return self.commit_ack(permit, running, draft).await;
+            if mode != Mode::Check {
+                let running = lane.begin(permit.term(), identity, &others, Kind::Ack);
+                let draft = self.ack_by_timer(&place, identity, &others, *invisible_time)?;
+                self.commit_ack(permit, running, draft).await?;
+            }
+            return match mode {
+                Mode::Apply(IfStale::Ignore) => Ok(()),
+                _ => self.check_retained(place.topic, queue_id, identity).await,
+            };
         }
-        if held.is_empty() {
+        if mode == Mode::Check || held.is_empty() {
             return Ok(());
         }
         let (properties, body) = consumer_ack(&place, identity, &held, *invisible_time);
