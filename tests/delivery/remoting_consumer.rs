@@ -104,7 +104,12 @@ impl RemotingConsumer {
         }
         for topic in [TOPIC, &self.retry_topic()] {
             let unlock = self.lock_request(RequestCode::UnlockBatchMq, topic, QUEUES_MAX);
-            self.connections.call(&cluster.address(0), unlock).await?;
+            // A broker ends a lock request after 0.8 s, whatever its outcome.
+            let unlocked = async || match self.connections.call(&cluster.address(0), unlock.clone()).await {
+                Err(Failure::Unknown(_)) => None,
+                outcome => Some(outcome),
+            };
+            harness::wait("the outcome of an unlock", unlocked).await?;
         }
         Ok(())
     }

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quorate::config::FlushDiskType;
-use quorate::env::{Disk, Faults};
+use quorate::env::{Change, Disk, Faults};
 use quorate::message::{BatchMessage, encode_batch};
 use quorate::model::Perm;
 use quorate::remoting::body::{KvTable, TopicRouteData};
@@ -314,6 +314,11 @@ async fn a_delayed_message_without_room_for_its_offsets_in_light_queues_comes() 
 async fn answers_follow_a_sync_under_sync_flush_and_only_there() {
     for (flush, syncs_each) in [(FlushDiskType::SyncFlush, true), (FlushDiskType::AsyncFlush, false)] {
         let faults = Arc::<Faults>::default();
+        faults.record_changes();
+        let log_syncs = || {
+            let syncs = faults.changes().into_iter().filter(|(change, _)| *change == Change::Sync);
+            syncs.filter(|(_, path)| path.ends_with("commitlog/00000000000000000000")).count()
+        };
         let cluster = TestCluster::start_with(
             |config| {
                 config.flush_disk_type = flush;
@@ -325,12 +330,15 @@ async fn answers_follow_a_sync_under_sync_flush_and_only_there() {
         .await;
         let peer = cluster.peer();
         peer.send_texts("T", &["makes the topic"]).await;
-        for number in 0..10 {
-            let before = faults.syncs.load(Ordering::SeqCst);
+        let (started, mut synced) = (tokio::time::Instant::now(), 0);
+        for _ in 0..10 {
+            let before = log_syncs();
             peer.send(&Outgoing::default()).await;
-            let synced = faults.syncs.load(Ordering::SeqCst) > before;
-            assert_eq!(synced, syncs_each, "{flush:?} {number}");
+            synced += u64::from(log_syncs() > before);
         }
+        // A checkpoint also syncs the log, at most every 10 s.
+        let expected = if syncs_each { 10..=10 } else { 0..=1 + started.elapsed().as_secs() / 10 };
+        assert!(expected.contains(&synced), "{flush:?}: {synced} of 10 sends");
         cluster.stop().await;
     }
 }
