@@ -126,6 +126,8 @@ impl History {
             let mut read = 0;
             for (number, run) in self.catalog.runs.iter().enumerate() {
                 if number > 0 && !run.is_self_contained() {
+                    // Uploads are concurrent, so an unfinished backup can have gaps.
+                    self.newest_index()?;
                     let from = self.catalog.runs[number - 1].newest().last + 1;
                     let reason = anyhow!(
                         "{} lacks the entries {from} to {}, or a snapshot",
