@@ -13,8 +13,8 @@ use std::sync::{Arc, Mutex};
 use std::task::Poll;
 use std::time::Duration;
 
-use order::Order;
 pub(crate) use order::Ticket;
+use order::{DEPOSED_WAIT, Order};
 use quorate_base::debug;
 use quorate_base::env::lock;
 use quorate_base::model::Term;
@@ -54,9 +54,6 @@ pub(crate) const TARGET: &str = "quorateTarget";
 const LANES: usize = 4;
 /// The interval between attempts at the same leader.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
-/// How long to wait for a replaced leader's response. After a transfer it arrives within a round trip and a sync. A paused or
-/// partitioned leader never responds, so this time adds to every such failover.
-const DEPOSED_WAIT: Duration = Duration::from_millis(100);
 /// The least that a waiting request counts, which bounds their number.
 const REQUEST_BYTES_MIN: usize = 1 << 10;
 /// Covers the length fields, the fixed part of a header, and the signature with the longest user name.

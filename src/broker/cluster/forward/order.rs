@@ -18,10 +18,13 @@ use tokio::time::{Instant, timeout_at};
 
 /// Every send takes a lock twice, so connections are spread over several.
 const SHARDS: usize = 16;
+/// How long to wait for a replaced leader's response. After a transfer it arrives within a round trip and a sync. A paused or
+/// partitioned leader never responds, so this time adds to every such failover.
+pub(super) const DEPOSED_WAIT: Duration = Duration::from_millis(100);
 /// How long attempts in an earlier term delay later sends. A leader that has failed may never learn their outcome.
 const FORMER_TERM_WAIT: Duration = Duration::from_secs(1);
 /// The minimum of that delay. A forwarded attempt ends within it, however long the election took.
-const FORMER_TERM_WAIT_MIN: Duration = super::DEPOSED_WAIT.saturating_mul(3);
+const FORMER_TERM_WAIT_MIN: Duration = DEPOSED_WAIT.saturating_mul(3);
 
 #[derive(Debug, Default)]
 pub(crate) struct Order([Arc<Mutex<Shard>>; SHARDS]);
@@ -268,7 +271,7 @@ mod tests {
         let (first, second) = (order.ticket(1, Some(Term(1)), now), order.ticket(1, None, now));
         tokio::time::advance(2 * FORMER_TERM_WAIT).await;
         let mut turn = pin!(second.turn(Term(2)));
-        assert!(tokio::time::timeout(super::super::DEPOSED_WAIT, &mut turn).await.is_err());
+        assert!(tokio::time::timeout(DEPOSED_WAIT, &mut turn).await.is_err());
         first.requeue();
         first.turn(Term(2)).await;
         assert!(poll!(&mut turn).is_pending());
