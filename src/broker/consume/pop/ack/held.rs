@@ -139,14 +139,17 @@ impl Pop {
         let since_ms = identity.pop_time.saturating_sub(CLOCK_SKEW_MS);
         blocking(move || {
             let store = context.store();
-            let first = store.queues().get(&revive, queue_id).map(|queue| queue.min_offset()).unwrap_or_default();
-            let is_retained = first.0 == 0 || store.queue_timestamp(&revive, queue_id, first).is_some_and(|ms| ms < since_ms);
+            let first =
+                store.queues().get(&revive, queue_id).map(|queue| queue.min_offset()).unwrap_or_default();
+            let is_retained = first.0 == 0
+                || store.queue_timestamp(&revive, queue_id, first).is_some_and(|ms| ms < since_ms);
             if is_retained {
                 return Ok(());
             }
             Err(Error::Unavailable(
-                "cannot tell whether the receipt handle is stale, because the records of its delivery are deleted; \
-                 the message may be delivered again".into(),
+                "cannot tell whether the receipt handle is stale, because the records of its \
+                 delivery are deleted; the message may be delivered again"
+                    .into(),
             ))
         })
         .await
