@@ -282,6 +282,7 @@ impl Apache {
     /// Starts it with further settings.
     fn start_with(store: &Path, settings: &[&str]) -> Self {
         let mut script = Process::new(script())
+            .env("PEER_BASE_PORT", crate::harness::port_with_room(102).to_string())
             .arg(store)
             .arg([&SETTINGS[..], &PATIENT, settings].concat().join("\\n"))
             .stdin(Stdio::piped())
