@@ -151,6 +151,12 @@ impl From<Exceeded> for Error {
 }
 
 impl Error {
+    pub(crate) fn overtaken() -> Self {
+        Self::Unavailable(
+            "cannot repeat the send in order, because a later one is already stored; retry".into(),
+        )
+    }
+
     /// Returns the error for a table that has no space for a new item. Clients retry it, or use another broker.
     ///
     /// Also logs it, at most every 10 s per process: many clients ignore the response to a commit or heartbeat.

@@ -280,6 +280,18 @@ async fn different_sends_are_never_merged_and_invalid_fields_are_rejected() {
 }
 
 #[tokio::test]
+async fn a_lookup_returns_the_first_result_and_never_stores() {
+    let cluster = TestCluster::start().await;
+    let (peer, send) = (cluster.peer(), original(&Outgoing::default().v2(), "a"));
+    let lookup = send.clone().with_field("quorateReplayMs", u64::MAX.to_string());
+    assert_eq!(peer.call(lookup.clone()).await.code, 14);
+    let first = peer.ok(send).await;
+    assert_eq!(peer.ok(lookup).await.ext_fields.get("msgId"), first.ext_fields.get("msgId"));
+    assert_eq!(peer.max_offset("T", 0).await, 1);
+    cluster.stop().await;
+}
+
+#[tokio::test]
 async fn client_retries_are_stored_once_if_enabled() {
     let mut cluster =
         TestCluster::start_with(|config| config.enable_idempotent_send = true, Disk::real()).await;

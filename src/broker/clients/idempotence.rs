@@ -16,7 +16,9 @@ use quorate_base::env::lock;
 use quorate_base::message::Record;
 use quorate_base::model::{FeatureLevel, PhysicalOffset, Term};
 use quorate_metadata::{ClientChange, MetadataCommand};
-use quorate_protocol::remoting::header::idempotence::{REPLAY_MS, SEND_ID, SEND_ID_BYTES_MAX};
+use quorate_protocol::remoting::header::idempotence::{
+    LOOKUP_ONLY_MS, REPLAY_MS, SEND_ID, SEND_ID_BYTES_MAX,
+};
 use quorate_replication::{self as replication, LeaderPermit, PendingAppend};
 use quorate_store::{Draft, SendKey, SendMark};
 use tokio::sync::OnceCell;
@@ -192,6 +194,7 @@ impl Idempotence {
                         .into(),
                 )),
                 Some(_) if !is_guaranteed(&self.context) => Err(unknown("the group is at feature level 1")),
+                Some(age) if age == Duration::from_millis(LOOKUP_ONLY_MS) => Err(Error::overtaken()),
                 Some(age) if !store.send_window().covers(age.saturating_add(TRANSIT)) => {
                     Err(unknown("it is older than the deduplication window"))
                 }

@@ -223,7 +223,7 @@ async fn at_leader(
     let lease = Lease::to_execute(&broker.context, code);
     let ticket = table::is_send(code).then(|| {
         let leads = lease.and_then(|_| broker.context.replication.permit().ok()).map(|permit| permit.term());
-        broker.forward.order.ticket(connection.id(), leads, arrived)
+        broker.forward.order.ticket(forward::order_key(connection.id(), &request), leads, arrived)
     });
     if let Some(lease) = lease.filter(|_| ticket.as_ref().is_none_or(Ticket::is_in_flight)) {
         match table::execute(code, Request { broker, connection, command: &request }).await {
@@ -330,6 +330,8 @@ async fn find_leader(
             Some(result) => result?,
             None => {
                 broker.context.replication.confirm_leader().await?;
+                // Earlier sends can be rejected while the leader has no quorum.
+                ticket.map_or(Ok(()), Ticket::check_turn)?;
                 execute().await?
             }
         };

@@ -7,6 +7,7 @@
 mod order;
 
 use std::future::{pending, poll_fn};
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::net::SocketAddr;
 use std::pin::{Pin, pin};
 use std::sync::{Arc, Mutex};
@@ -22,7 +23,7 @@ use quorate_base::model::limits::{self, Limit};
 use quorate_base::model::memory::Pool;
 use quorate_base::model::shares::{Holder, Share, Shares};
 use quorate_config::BrokerConfig;
-use quorate_protocol::remoting::header::idempotence::REPLAY_MS;
+use quorate_protocol::remoting::header::idempotence::{LOOKUP_ONLY_MS, REPLAY_MS};
 use quorate_protocol::remoting::{
     Answer, CallError, Client, ClientSecurity, Command, Connection, RequestCode, ResponseCode, ServerConfig,
 };
@@ -286,13 +287,11 @@ impl Forward {
     {
         let mut role = self.role.clone();
         let began = Instant::now();
-        let earlier_ms: Option<u64> =
+        let mut earlier_ms: Option<u64> =
             waiting.request.ext_fields.get(REPLAY_MS).and_then(|ms| ms.parse().ok());
         let patience = waiting.answer_until.saturating_duration_since(began).saturating_sub(REJECTION_TIME);
         let patience = time_left(&waiting.request).unwrap_or(patience);
         let mut is_replay = waiting.effect == Effect::Replayable && earlier_ms.is_some();
-        // Only a gateway promises the order of pipelined sends.
-        let mut keeps_order = waiting.effect == Effect::Replayable;
         loop {
             if Instant::now() >= waiting.answer_until {
                 return Err(self.no_leader(&waiting));
@@ -308,15 +307,18 @@ impl Forward {
                     () = ticket.turn(term) => {}
                     () = sleep_until(waiting.leader_until) => return Err(self.no_leader(&waiting)),
                 }
-                if keeps_order && ticket.is_overtaken() {
-                    return Err(Error::Unavailable(
-                        "cannot repeat the send in order, because a later one is already stored; retry"
-                            .into(),
-                    ));
+                // Only a gateway promises the order of pipelined sends.
+                if waiting.effect == Effect::Replayable && ticket.is_overtaken() {
+                    if !is_replay {
+                        return Err(Error::overtaken());
+                    }
+                    // An earlier attempt is probably stored, so an error would cause a duplicate.
+                    earlier_ms = Some(LOOKUP_ONLY_MS);
                 }
             }
             if is_replay {
-                let age_ms = u128::from(earlier_ms.unwrap_or(0)) + began.elapsed().as_millis();
+                let age_ms = (u128::from(earlier_ms.unwrap_or(0)) + began.elapsed().as_millis())
+                    .min(LOOKUP_ONLY_MS.into());
                 Arc::make_mut(&mut waiting.request).ext_fields.set(REPLAY_MS, &age_ms.to_string());
             }
             if matches!(waiting.effect, Effect::Store | Effect::Replayable) {
@@ -337,8 +339,6 @@ impl Forward {
                             if matches!(waiting.effect, Effect::Repeatable | Effect::Replayable) =>
                         {
                             is_replay = waiting.effect == Effect::Replayable;
-                            // It is probably stored, so an error would cause a duplicate.
-                            keeps_order = false;
                             debug!(peer = leader, %error, "the leader did not respond");
                         }
                         Forwarded::Unknown(error) => {
@@ -489,6 +489,12 @@ pub(crate) fn refusal(forwarded: bool, error: Error) -> Command {
 /// Returns the term in which another replica forwarded a request.
 pub(crate) fn forwarded_in(request: &Command) -> Option<Term> {
     request.ext_fields.get(FORWARDED)?.parse().ok().map(Term)
+}
+
+/// Identifies the sends that keep their order. The forwarded sends of several clients share a connection.
+pub(crate) fn order_key(connection_id: u64, send: &Command) -> u64 {
+    let hash = |client| BuildHasherDefault::<DefaultHasher>::new().hash_one((connection_id, client));
+    send.ext_fields.get(CLIENT).map_or(connection_id, hash)
 }
 
 /// Returns the client of a forwarded request. A replica's own requests have none.

@@ -157,6 +157,12 @@ impl Ticket {
         self.with_queue(|queue, _| queue.last_stored > self.sequence)
     }
 
+    /// Fails with an error that repeats the attempt if an earlier send has returned since [`Self::turn`].
+    pub(crate) fn check_turn(&self) -> Result<(), quorate_replication::Error> {
+        let is_first = self.with_queue(|queue, _| queue.waiting.keys().next() == Some(&self.sequence));
+        if is_first { Ok(()) } else { Err(quorate_replication::Error::NotLeader) }
+    }
+
     fn with_queue<T>(&self, change: impl FnOnce(&mut Queue, &mut State) -> T) -> T {
         change(lock(&self.shard).queue(self.connection, Instant::now()), &mut lock(&self.state))
     }
@@ -277,6 +283,19 @@ mod tests {
         assert!(poll!(&mut turn).is_pending());
         first.started();
         assert!(poll!(&mut turn).is_ready());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_starting_send_gives_way_to_an_earlier_one_that_is_rejected() {
+        let (order, now) = (Order::default(), Instant::now());
+        let (first, second) = (order.ticket(1, Some(Term(1)), now), order.ticket(1, None, now));
+        second.turn(Term(1)).await;
+        assert!(second.check_turn().is_ok());
+        first.requeue();
+        assert!(second.check_turn().is_err());
+        second.requeue();
+        first.turn(Term(1)).await;
+        assert!(first.check_turn().is_ok());
     }
 
     #[tokio::test(start_paused = true)]

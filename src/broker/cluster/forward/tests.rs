@@ -472,3 +472,32 @@ async fn a_gateways_send_is_not_repeated_behind_a_later_one() {
         assert_eq!(leader.seen(), usize::from(is_repeated));
     }
 }
+
+#[tokio::test]
+async fn an_unanswered_send_is_only_looked_up_once_a_later_one_is_stored() {
+    let (old, new) = (Replica::start(Behaviour::Silence).await, Replica::start(Behaviour::Answer).await);
+    let Follower { forward, role, config, client, .. } = Follower::start(old.leads_in(1));
+    let [first, second] = [(); 2].map(|()| forward.order.ticket(1, None, Instant::now()));
+    let connection = client.connect(&old.address, Duration::from_secs(5)).await.unwrap();
+    let waiting =
+        forward.take(Effect::Replayable, &caller_of(&connection, &send()), send(), Instant::now(), &config);
+    let overtake = async {
+        old.is_asked().await;
+        second.finish(&Command::response(ResponseCode::Success));
+        drop(second);
+        role.send_replace(new.leads_in(2));
+    };
+    let (result, ()) = tokio::join!(
+        forward.run_in_order::<Command, _>(waiting.unwrap(), Some(&first), |_| pending()),
+        overtake
+    );
+    assert_eq!(result.unwrap().code, 0);
+    assert_eq!(new.seen.lock().unwrap()[0].ext_fields.get(REPLAY_MS), Some(&*LOOKUP_ONLY_MS.to_string()));
+}
+
+#[test]
+fn forwarded_clients_that_share_a_connection_are_ordered_separately() {
+    let key = |client| order_key(1, &send().with_field(CLIENT, client));
+    assert_eq!(key("127.0.0.1:5"), key("127.0.0.1:5"));
+    assert_ne!(key("127.0.0.1:5"), key("127.0.0.1:6"));
+}

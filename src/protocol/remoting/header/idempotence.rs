@@ -15,6 +15,9 @@ pub const SEND_ID_BYTES_MAX: usize = 32;
 /// message, and code 14 if it cannot tell.
 pub const REPLAY_MS: &str = "quorateReplayMs";
 
+/// The value of [`REPLAY_MS`] for a replay that only asks for the first result, and never stores the message.
+pub const LOOKUP_ONLY_MS: u64 = u64::MAX;
+
 /// A gateway never replays a send later than this after its first attempt.
 pub const REPLAY_WINDOW: Duration = Duration::from_secs(30);
 
