@@ -38,6 +38,7 @@ public final class MixedLoad {
     /** How long timers, delayed messages and open transactions stay pending. */
     private static final long PENDING_MS = 10_000;
     private static final int DELAY_LEVEL_OF_10_S = 3;
+    private static final long DELAYED_INTERVAL_MS = Long.getLong("delayedIntervalMs");
     /** How long a client works before a commit or a send-back, so that some of them name a position of the other broker. */
     private static final long WORK_MS = 2_000;
 
@@ -152,7 +153,7 @@ public final class MixedLoad {
                     report("failed", "-", kind, sequence, waitingSinceMs, "-");
                     System.err.println(System.currentTimeMillis() + " " + kind + " " + sequence + ": " + e + "; cause: " + e.getCause());
                 }
-                sleep(kind.equals("ordered") ? 150 : 1000);
+                sleep(kind.equals("ordered") ? 150 : kind.equals("delayed") ? DELAYED_INTERVAL_MS : 1000);
             }
             report("stopped", "-", kind, sequence, System.currentTimeMillis(), "-");
         }

@@ -52,6 +52,8 @@ class Source:
     tls: bool = False
     timer_flushes: str = TIMER_FLUSHES
     """After a kill, Apache RocketMQ repeats the timers since its last flush."""
+    delayed_interval_ms: int = 1000
+    """The pause between delayed messages. Their deliveries keep the log growing during the cut."""
 
 
 class Site(Servers):

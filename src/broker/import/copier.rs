@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use super::deletions::CopiedTopic;
 use super::error::{ImportError, Result, START_OVER};
-use super::reader::{Reader, check_extent, check_last, is_ledger_head};
+use super::reader::{Reader, check_extent, check_last, written_end};
 use super::survey::Survey;
 use super::writer::Writer;
 use crate::cluster::migration::source::{Extent, Source};
@@ -105,14 +105,13 @@ impl Copier {
         Ok(())
     }
 
-    /// Waits until the source has no record behind the end that it reports.
+    /// Waits until the end that the source reports covers what it has written so far.
     pub(super) async fn settle(&mut self) -> Result<()> {
-        let (deadline, is_ledger) =
-            (Instant::now() + SETTLE_TIMEOUT, self.source.has("enableDLegerCommitLog"));
+        // A fenced source still delivers delayed messages, so its log may never stop growing.
+        let written = written_end(&self.source, self.extent.end).await?;
+        let deadline = Instant::now() + SETTLE_TIMEOUT;
         let is_buffered = self.source.has("transientStorePoolEnable");
-        while self.extent.has_buffered
-            || (is_ledger && self.source.view(self.extent.end).await?.as_deref().is_some_and(is_ledger_head))
-        {
+        while self.extent.has_buffered || self.extent.end < written {
             if Instant::now() >= deadline {
                 return Err(format!("{} has not committed the end of its log", self.source.address).into());
             }

@@ -111,8 +111,23 @@ impl Reader {
     }
 }
 
+/// Returns the end of the DLedger entries behind `reported`, which only covers the committed ones.
+pub(super) async fn written_end(source: &Source, reported: u64) -> Result<u64> {
+    let (is_ledger, mut end) = (source.has("enableDLegerCommitLog"), reported);
+    while is_ledger && source.view(end).await?.as_deref().is_some_and(is_ledger_head) {
+        end += LEDGER_HEAD_BYTES;
+        // An entry can be empty.
+        end += source
+            .view(end)
+            .await?
+            .filter(|bytes| !is_ledger_head(bytes))
+            .map_or(0, |record| record.len() as u64);
+    }
+    Ok(end)
+}
+
 /// The magic number of a DLedger entry is 1, which the source takes for the length of a record.
-pub(super) fn is_ledger_head(viewed: &[u8]) -> bool {
+fn is_ledger_head(viewed: &[u8]) -> bool {
     viewed.len() == 1
 }
 
