@@ -1,6 +1,5 @@
 //! Progress: as long as a majority is well, somebody is acknowledged every few seconds.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::Findings;
@@ -98,6 +97,15 @@ fn relieved(window: &Window) -> f64 {
     window.relieved.unwrap_or(window.stop)
 }
 
+/// Returns whether a healthy voter reaches enough healthy voters to lead, while all these faults are active.
+fn has_quorum(faults: &[&Window], voters: usize) -> bool {
+    let healthy = || (0..voters).filter(|node| !faults.iter().any(|fault| fault.impaired.contains(node)));
+    let is_cut = |from, to| faults.iter().any(|fault| fault.cut_links.contains(&(from, to)));
+    healthy().any(|leader| {
+        healthy().filter(|&node| !is_cut(leader, node) && !is_cut(node, leader)).count() > voters / 2
+    })
+}
+
 /// Returns the longest part of a time in which a majority was well throughout, and so was the disk.
 pub(super) fn longest_well(
     start: f64,
@@ -112,13 +120,10 @@ pub(super) fn longest_well(
     borders.sort_by(f64::total_cmp);
     let (mut longest, mut since) = (0.0, None);
     for pair in borders.windows(2) {
-        let impaired: BTreeSet<usize> = windows
-            .iter()
-            .filter(|window| window.start < pair[1] && relieved(window) > pair[0])
-            .flat_map(|window| window.impaired.iter().copied().filter(|node| *node < voters))
-            .collect();
+        let active: Vec<_> =
+            windows.iter().filter(|window| window.start < pair[1] && relieved(window) > pair[0]).collect();
         let answers = !stalls.iter().any(|(began, ended)| *began < pair[1] && *ended > pair[0]);
-        if answers && impaired.len() <= (voters - 1) / 2 {
+        if answers && has_quorum(&active, voters) {
             let begin = *since.get_or_insert(pair[0]);
             longest = f64::max(longest, pair[1] - begin);
         } else {
@@ -131,6 +136,35 @@ pub(super) fn longest_well(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::model::plan;
+
+    /// Returns for how long progress is due while `paused` stop for 20 s, and `links` are cut after the first 2.
+    fn due(voters: usize, links: &[(usize, usize)], paused: &[usize]) -> f64 {
+        let windows = [
+            Window { impaired: paused.iter().copied().collect(), ..Window::of(plan::Kind::Pause, 0.0, 20.0) },
+            Window {
+                cut_links: links.iter().copied().collect(),
+                ..Window::of(plan::Kind::Bridge, 2.0, 20.0)
+            },
+        ];
+        longest_well(0.0, 20.0, (&windows, &vec![]), voters)
+    }
+
+    #[test]
+    fn a_bridge_has_no_majority_without_its_middle() {
+        assert_eq!(due(3, &[(0, 1)], &[]), 20.0);
+        assert_eq!(due(3, &[(0, 1)], &[0]), 20.0);
+        assert_eq!(due(3, &[], &[2]), 20.0);
+        assert_eq!(due(3, &[(0, 1)], &[2]), 2.0);
+    }
+
+    #[test]
+    fn a_ring_has_a_majority_while_three_neighbours_are_healthy() {
+        let ring = [(0, 2), (1, 3), (2, 4), (3, 0), (4, 1)];
+        assert_eq!(due(5, &ring, &[]), 20.0);
+        assert_eq!(due(5, &ring, &[0, 1]), 20.0);
+        assert_eq!(due(5, &ring, &[0, 2]), 2.0);
+    }
 
     #[test]
     fn nobody_is_blamed_while_the_disk_does_not_answer() {

@@ -23,6 +23,8 @@ pub(crate) struct Window {
     pub(crate) stop: f64,
     /// The replicas that count as unavailable meanwhile. In a pair, only the master counts.
     pub(crate) impaired: BTreeSet<usize>,
+    /// The pairs of replicas between which all frames are dropped, as sender and receiver.
+    pub(crate) cut_links: BTreeSet<(usize, usize)>,
     /// The replicas whose process, disk or clock it hit.
     pub(crate) victims: BTreeSet<usize>,
     /// When service could resume, if that was before `stop`.
@@ -71,6 +73,7 @@ impl Window {
             start,
             stop,
             impaired: [].into(),
+            cut_links: [].into(),
             victims: [].into(),
             relieved: None,
             hit_leader: false,

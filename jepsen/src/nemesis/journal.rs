@@ -14,6 +14,7 @@ use crate::model::window::{Symptoms, Window};
 pub(crate) struct Active {
     pub(super) victims: BTreeSet<usize>,
     pub(super) impaired: BTreeSet<usize>,
+    pub(super) cut_links: BTreeSet<(usize, usize)>,
     pub(super) hit_leader: bool,
     pub(super) leader_hit_at: Option<Duration>,
     pub(super) text: String,
@@ -101,6 +102,7 @@ impl Journal {
             start: active.start.as_secs_f64(),
             stop: stop.as_secs_f64(),
             impaired: active.impaired,
+            cut_links: active.cut_links,
             victims: active.victims,
             relieved: active.relieved.map(|at| at.as_secs_f64()),
             hit_leader: active.hit_leader,

@@ -204,6 +204,17 @@ fn cuts(
     })
 }
 
+/// Returns the pairs of voters between which the rules drop all frames.
+fn cut_links(rules: &[Rule], voters: &[usize]) -> BTreeSet<(usize, usize)> {
+    let links = voters.iter().flat_map(|from| voters.iter().map(|to| (*from, *to)));
+    let is_cut = |(from, to): &(usize, usize)| {
+        rules
+            .iter()
+            .any(|rule| rule.effect == Effect::Drop && rule.from.contains(from) && rule.to.contains(to))
+    };
+    links.filter(is_cut).collect()
+}
+
 /// Applies the rules of a network fault for its duration.
 pub(crate) async fn cut(
     context: &Context,
@@ -226,6 +237,7 @@ pub(crate) async fn cut(
     let hosts = context.cluster.layout.hosts();
     let cuts = cuts(fault.kind, &hosts, &voters, chosen, leader, random);
     let mut cuts = cuts.context("the group has no leader")?;
+    active.cut_links = cut_links(&cuts.rules, &voters);
     for side in cuts.rules.iter_mut().flat_map(|rule| [&mut rule.from, &mut rule.to]) {
         *side = side.iter().map(|node| context.cluster.layout.placement.host(*node)).collect();
     }
