@@ -5,6 +5,7 @@
 
 mod access;
 mod client;
+mod directory;
 mod failure;
 mod keys;
 mod location;

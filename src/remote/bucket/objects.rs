@@ -3,9 +3,10 @@
 use std::fmt;
 use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
+use std::path::PathBuf;
 use std::sync::Arc;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, anyhow};
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use memmap2::MmapMut;
@@ -16,6 +17,7 @@ use quorate_base::env::{Disk, spawn_blocking};
 
 use super::access::Access;
 use super::client::Client;
+use super::directory;
 use super::failure::explain;
 use super::location::Location;
 use super::retries::Retries;
@@ -36,6 +38,8 @@ pub struct Bucket {
     store: Arc<dyn ObjectStore>,
     /// `None` for a directory.
     client: Option<Arc<Client>>,
+    /// The canonical path of a directory.
+    root: Option<PathBuf>,
     prefix: Path,
     location: Location,
 }
@@ -48,12 +52,12 @@ impl Bucket {
             Location::Directory(path) => {
                 let location = Location::Directory(std::path::absolute(path)?);
                 let path = path.canonicalize().with_context(|| format!("cannot open {location}"))?;
-                let store = Arc::new(LocalFileSystem::new_with_prefix(path)?.with_fsync(true));
-                Ok(Self { store, client: None, prefix: Path::default(), location })
+                let store = Arc::new(LocalFileSystem::new_with_prefix(&path)?);
+                Ok(Self { store, client: None, root: Some(path), prefix: Path::default(), location })
             }
             Location::S3 { bucket, prefix } => {
                 let (client, prefix) = (access.client(bucket)?, Path::parse(prefix)?);
-                Ok(Self { store: client.store(None)?, client: Some(client), prefix, location })
+                Ok(Self { store: client.store(None)?, client: Some(client), root: None, prefix, location })
             }
         };
         spawn_blocking(open).await?
@@ -75,7 +79,7 @@ impl Bucket {
                 Location::S3 { bucket: bucket.clone(), prefix: prefix.to_string() }
             }
         };
-        Ok(Self { store: Arc::clone(&self.store), client: self.client.clone(), prefix, location })
+        Ok(Self { prefix, location, ..self.clone() })
     }
 
     /// In a directory, creates this folder for its owner alone, unless it exists. Its parent must exist.
@@ -106,7 +110,12 @@ impl Bucket {
     }
 
     pub(crate) async fn put(&self, key: &str, bytes: Bytes) -> Result<()> {
-        let written = self.store.put(&self.path(key)?, bytes.into()).await;
+        let path = self.path(key)?;
+        if let Some(root) = self.root.clone() {
+            let written = spawn_blocking(move || directory::write(&root, path.as_ref(), &bytes)).await?;
+            return written.map_err(|error| anyhow!("cannot write {self}/{key}: {error}"));
+        }
+        let written = self.store.put(&path, bytes.into()).await;
         written.map(drop).map_err(|error| explain(format!("cannot write {self}/{key}"), &error))
     }
 

@@ -19,6 +19,7 @@ use super::format::{Index, QueueIndex, TopicIndex};
 use super::pack::{Packer, Source};
 use super::segments::{INDEX, OWNER, Segment, Segments};
 use super::state::Tier;
+use crate::bucket::Location;
 
 const PACKS_IN_FLIGHT: usize = 4;
 /// Repairs count their attempts from here, so that their keys follow those of all first uploads of the term.
@@ -153,6 +154,10 @@ impl<'a> Uploader<'a> {
             spawn_blocking(move || plan(store, &table, &classes, &uploaded_bytes, empty, now_ms)).await??;
         let index = self.put_packs(segment, packer).await?;
         self.tier.objects.put_with_long_retries(&segment.key(INDEX), index.encode().into()).await?;
+        // If the volume was unmounted meanwhile, the objects are in its mount point, where even a verification finds them.
+        if matches!(self.tier.objects.location, Location::Directory(_)) {
+            self.tier.check_owner(&run.folder).await?;
+        }
         Ok(index)
     }
 

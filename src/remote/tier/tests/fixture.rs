@@ -207,14 +207,15 @@ impl Fixture {
 
     /// Returns an object of the listed segment at a position.
     pub(super) fn object(&self, position: u64, extension: &str) -> PathBuf {
-        self.root
-            .path()
-            .join("tier")
-            .join(Segments::containing(&self.table, position).unwrap().key(extension))
+        self.directory().join(Segments::containing(&self.table, position).unwrap().key(extension))
     }
 
     pub(super) fn folder(&self) -> PathBuf {
-        self.root.path().join("tier").join(FOLDER)
+        self.directory().join(FOLDER)
+    }
+
+    pub(super) fn directory(&self) -> PathBuf {
+        self.root.path().join("tier")
     }
 }
 

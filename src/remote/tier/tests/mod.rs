@@ -1,4 +1,5 @@
 mod damage;
+mod directory;
 mod fixture;
 mod keys;
 mod pins;
