@@ -353,6 +353,8 @@ pub(crate) fn broker_config(store: &Path, port: u16) -> BrokerConfig {
         mapped_file_size_consume_queue: 20_000,
         max_hash_slot_num: 1000,
         max_index_num: 4000,
+        // A busy machine must not make the broker reject a burst.
+        send_deadline_ms: 15_000,
         ..BrokerConfig::default()
     }
 }

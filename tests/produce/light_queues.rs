@@ -1,7 +1,7 @@
 //! Light queues (LMQ): messages that stand in several queues, at a single broker and in a group whose leaders die.
 
 use quorate::config::BrokerConfig;
-use quorate::env::Disk;
+use quorate::env::{Clock, Disk};
 use quorate::message::{BatchMessage, encode_batch};
 use quorate::remoting::body::ConsumerOffsetSerializeWrapper;
 use quorate::remoting::{Command, RequestCode, json};
@@ -10,6 +10,7 @@ use crate::harness::{
     Outgoing, Peer, Pull, Received, SUBSCRIPTION, SUSPEND, TestCluster, next_begin, property_string,
     queue_request, records, texts, wait,
 };
+use crate::produce::fair_delivery::restart;
 use crate::produce::transactions::{COMMIT, Half};
 
 /// Reads a light queue from its begin; checks that the messages have its offsets.
@@ -157,12 +158,12 @@ async fn the_quota_applies_when_a_deferred_message_is_accepted_and_not_when_it_i
         enabled(config);
         (config.enable_lmq_quota, config.max_lmq_consume_queue_num) = (true, 1);
     };
-    let cluster = TestCluster::start_with(prepare, Disk::real()).await;
+    let mut cluster = TestCluster::start_with(prepare, Disk::real()).await;
     let peer = cluster.peer();
     let deferred = |how, name| {
         Outgoing { properties: &[how, ("INNER_MULTI_DISPATCH", name)], ..Outgoing::default() }.v2()
     };
-    let kinds = [(("DELAY", "1"), "%LMQ%level"), (("TIMER_DELAY_SEC", "1"), "%LMQ%timer")];
+    let kinds = [(("DELAY", "14"), "%LMQ%level"), (("TIMER_DELAY_SEC", "600"), "%LMQ%timer")];
     for (how, name) in kinds {
         peer.ok(deferred(how, name)).await;
     }
@@ -176,6 +177,10 @@ async fn the_quota_applies_when_a_deferred_message_is_accepted_and_not_when_it_i
         2017
     );
     peer.ok(half.end(COMMIT)).await;
+    let clock = Clock::wrong();
+    clock.jump_ms(601_000);
+    let peer = restart(&mut cluster, &clock).await;
+    assert_eq!(send_to(&peer, "%LMQ%new", "m").await.code, 2017);
     for name in ["%LMQ%level", "%LMQ%timer", "%LMQ%half"] {
         wait(name, async || light_queue(&peer, name).await.pop()).await;
     }

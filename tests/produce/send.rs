@@ -242,11 +242,11 @@ async fn a_delayed_message_comes_after_its_time() {
         let properties = [("DELAY", level), ("UNIQ_KEY", body), ("KEYS", body)];
         Outgoing { properties: &properties, body: body.as_bytes(), queue_id: 2, ..Outgoing::default() }.v2()
     };
+    peer.ok(delayed("0", "none")).await;
+    assert_eq!(texts(&peer.queue("T", 2).await), ["none"]);
     peer.ok(delayed("1", "one")).await;
     // A level above the highest is the highest.
     peer.ok(delayed("9", "two")).await;
-    peer.ok(delayed("0", "none")).await;
-    assert_eq!(texts(&peer.queue("T", 2).await), ["none"]);
     let parked = [peer.queue("SCHEDULE_TOPIC_XXXX", 0).await, peer.queue("SCHEDULE_TOPIC_XXXX", 1).await];
     assert_eq!(parked.each_ref().map(|queue| texts(queue)), [["one"], ["two"]]);
     assert_eq!(parked[1][0].property("REAL_TOPIC"), Some("T"));
