@@ -15,11 +15,13 @@ use std::{fmt, mem};
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
-use tokio::runtime::{Handle, RuntimeFlavor};
+use tokio::runtime::Handle;
 use tokio::sync::oneshot;
+use tokio::task::coop::has_budget_remaining;
 
+use super::deferred_wakes;
 use super::mutex::lock;
-use super::tasks::{spawn, spawn_blocking};
+use super::tasks::{has_other_workers, spawn, spawn_blocking};
 use super::watchdog::Watched;
 
 /// How often the ready tasks run before the strand yields. tokio's budget counts only the use of its own resources.
@@ -119,6 +121,9 @@ impl Strand {
         let outer = CURRENT.replace(Some(self.clone()));
         let polled = self.run_rounds(tasks, host);
         CURRENT.set(outer);
+        if !has_budget_remaining() {
+            deferred_wakes::record();
+        }
         polled
     }
 
@@ -136,7 +141,7 @@ impl Strand {
                 return Poll::Pending;
             }
             drop(state);
-            if round > 0 && !tokio::task::coop::has_budget_remaining() {
+            if round > 0 && !has_budget_remaining() {
                 break;
             }
             while tasks.poll_next_unpin(&mut Context::from_waker(&waker)) == Poll::Ready(Some(())) {}
@@ -147,27 +152,44 @@ impl Strand {
 
     /// Makes sure that the queued jobs will run.
     fn schedule_jobs(&self) {
-        let mut state = lock(&self.0.0);
-        if state.jobs_state == JobsState::Idle && !state.jobs.is_empty() {
-            state.jobs_state = JobsState::Scheduled;
-            drop(state);
+        if self.claim_jobs() {
             let strand = self.clone();
             spawn(async move { strand.start_jobs() });
         }
     }
 
-    /// Jobs never occupy the last worker, however many disks hang.
-    fn start_jobs(self) {
-        if !has_other_workers() {
-            return self.run_jobs();
+    /// Returns whether the caller has to run the queued jobs.
+    fn claim_jobs(&self) -> bool {
+        let mut state = lock(&self.0.0);
+        let is_claimed = state.jobs_state == JobsState::Idle && !state.jobs.is_empty();
+        if is_claimed {
+            state.jobs_state = JobsState::Scheduled;
         }
-        let others = Handle::current().metrics().num_workers() - 1;
-        match Watched::begin(Arc::clone(&self.0).into(), others) {
-            Some(_watched) => {
-                ASIDE_FOR.set(Arc::as_ptr(&self.0));
-                self.run_jobs();
-            }
-            None => drop(spawn_blocking(move || self.run_jobs())),
+        is_claimed
+    }
+
+    /// Jobs never occupy the last worker, however many disks hang, nor one that has yet to wake a task of any strand.
+    fn start_jobs(self) {
+        let _watched = if has_other_workers() {
+            let others = Handle::current().metrics().num_workers() - 1;
+            let begin = || Watched::begin(Arc::clone(&self.0).into(), others);
+            let Some(watched) = (!deferred_wakes::are_pending()).then(begin).flatten() else {
+                return drop(spawn_blocking(move || self.drain_jobs()));
+            };
+            ASIDE_FOR.set(Arc::as_ptr(&self.0));
+            Some(watched)
+        } else {
+            None
+        };
+        self.run_jobs();
+        self.schedule_jobs();
+    }
+
+    /// A task that this thread spawned could block a worker for which tokio has reserved the strand.
+    fn drain_jobs(&self) {
+        self.run_jobs();
+        while self.claim_jobs() {
+            self.run_jobs();
         }
     }
 
@@ -189,7 +211,6 @@ impl Strand {
         if is_woken {
             self.0.wake_by_ref();
         }
-        self.schedule_jobs();
     }
 }
 
@@ -245,15 +266,12 @@ pub fn aside_at_once(job: impl FnOnce() + Send + 'static) {
     }
 }
 
-fn has_other_workers() -> bool {
-    Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread
-}
-
 #[cfg(test)]
 mod tests {
     use std::sync::mpsc;
     use std::time::Duration;
 
+    use futures_util::future::join;
     use tokio::time::{sleep, timeout};
 
     use super::*;
@@ -307,6 +325,50 @@ mod tests {
             aside(block).await
         });
         assert_eq!(runtime.block_on(job), Ok(Ok(Ok(()))));
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+    async fn a_task_without_budget_continues_while_a_job_blocks() {
+        assert_continues_while_a_job_blocks(tokio::task::coop::consume_budget).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+    async fn a_task_that_yields_continues_while_a_job_blocks() {
+        assert_continues_while_a_job_blocks(deferred_wakes::yield_now).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn the_blocking_pool_keeps_the_jobs_that_were_queued_meanwhile() {
+        let ((unblock, blocked), (start, started)) = (mpsc::channel(), oneshot::channel());
+        let first = aside(move || {
+            start.send(()).unwrap();
+            blocked.recv_timeout(SOON).map(|()| tokio::task::id())
+        });
+        let second = async move {
+            started.await.unwrap();
+            join(aside(tokio::task::id), async { unblock.send(()) }).await.0
+        };
+        let (first, second) = Strand::default().spawn(join(first, second)).await.unwrap();
+        assert_eq!(first.unwrap().unwrap(), second.unwrap());
+    }
+
+    /// The job may run on any worker, so this takes several rounds.
+    async fn assert_continues_while_a_job_blocks<F: Future + Send + 'static>(step: fn() -> F) {
+        for round in 0..20 {
+            let ((unblock, blocked), (start, mut started)) = (mpsc::channel(), oneshot::channel());
+            let block = move || {
+                start.send(()).unwrap();
+                blocked.recv_timeout(SOON)
+            };
+            let busy = async move {
+                while started.try_recv().is_err() {
+                    step().await;
+                }
+                unblock.send(())
+            };
+            let both = Strand::default().spawn(join(aside(block), busy));
+            assert_eq!(both.await.unwrap().0, Ok(Ok(())), "round {round}");
+        }
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures_util::{Stream, stream};
 use quorate_base::debug;
+use quorate_base::env::yield_now;
 use quorate_protocol::net::{Listener, descriptors};
 use tokio::net::TcpStream;
 use tokio::task::{AbortHandle, JoinSet};
@@ -48,7 +49,7 @@ where
             }));
             if excess > 0 {
                 // An aborted task closes its socket only when it is scheduled.
-                tokio::task::yield_now().await;
+                yield_now().await;
             }
         }
     })
