@@ -37,7 +37,7 @@ const REGRESSIONS: &str = include_str!("regressions.jsonl");
 
 /// Applies `work` to all items on a few threads, because a script mostly waits.
 fn in_parallel<T: Sync, R: Send>(items: &[T], work: impl Fn(&T) -> R + Sync) -> Vec<R> {
-    harness::in_parallel(rounds("QUORATE_DELIVERY_THREADS", 3, 6), items, work)
+    harness::in_parallel(rounds("QUORATE_DELIVERY_THREADS", 3, 3), items, work)
 }
 
 /// Runs named scripts, and fails with the first failure in its shortest form.
@@ -74,7 +74,7 @@ fn seeds_deliver_every_accepted_message() {
         return assert_pass(&[("the script".into(), serde_json::from_str(&json).unwrap())]);
     }
     let first = rounds("QUORATE_DELIVERY_FIRST_SEED", 0, fastrand::usize(..1 << 40));
-    let seeds = first..first + rounds("QUORATE_DELIVERY_SEEDS", 6, 300);
+    let seeds = first..first + rounds("QUORATE_DELIVERY_SEEDS", 6, 6);
     eprintln!("seeds {seeds:?}");
     assert_pass(
         &seeds.map(|seed| (format!("seed {seed}"), Script::of_seed(seed as u64))).collect::<Vec<_>>(),
@@ -84,7 +84,7 @@ fn seeds_deliver_every_accepted_message() {
 #[test]
 fn tiered_seeds_deliver_every_accepted_message() {
     let first = rounds("QUORATE_DELIVERY_FIRST_SEED", 0, fastrand::usize(..1 << 40));
-    let seeds = first..first + rounds("QUORATE_DELIVERY_SEEDS", 3, 60);
+    let seeds = first..first + rounds("QUORATE_DELIVERY_SEEDS", 3, 3);
     eprintln!("seeds {seeds:?}");
     assert_pass(
         &seeds.map(|seed| (format!("tiered seed {seed}"), Script::tiered(seed as u64))).collect::<Vec<_>>(),

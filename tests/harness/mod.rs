@@ -133,16 +133,11 @@ pub(crate) fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send 
 }
 
 /// Applies `work` to all items on several threads. The results have the order of the items.
-/// Callers with many threads take turns, because their clusters would starve each other and the other tests.
 pub(crate) fn in_parallel<T: Sync, R: Send>(
     threads: usize,
     items: &[T],
     work: impl Fn(&T) -> R + Sync,
 ) -> Vec<R> {
-    const SHARED_THREADS_MAX: usize = 3;
-    static TURN: Mutex<()> = Mutex::new(());
-    let _turn = (threads > SHARED_THREADS_MAX)
-        .then(|| TURN.lock().unwrap_or_else(std::sync::PoisonError::into_inner));
     let (next, results) = (AtomicUsize::new(0), Mutex::new(Vec::new()));
     std::thread::scope(|scope| {
         for _ in 0..threads {

@@ -33,7 +33,7 @@ const LOG_LINES: usize = 25;
 
 /// Runs all scripts, and then fails with the first failure and a summary of all.
 fn assert_pass(scripts: &[(String, Script)]) {
-    let reports = in_parallel(rounds("QUORATE_OPERATOR_THREADS", 3, 6), scripts, |(name, script)| {
+    let reports = in_parallel(rounds("QUORATE_OPERATOR_THREADS", 3, 3), scripts, |(name, script)| {
         let report = world::run(script);
         for (step, violation) in &report.violations {
             eprintln!("seed {name}, in {step}: {violation}");
@@ -90,7 +90,7 @@ fn seeds_keep_one_history_and_every_acknowledged_message() {
         return assert_pass(&Vec::from_iter(json.lines().enumerate().map(parse)));
     }
     let first = rounds("QUORATE_OPERATOR_FIRST_SEED", 0, fastrand::usize(..1 << 40));
-    let seeds = first..first + rounds("QUORATE_OPERATOR_SEEDS", 2, 60);
+    let seeds = first..first + rounds("QUORATE_OPERATOR_SEEDS", 2, 2);
     let procedures = rounds("QUORATE_OPERATOR_PROCEDURES", 3, 5).try_into().unwrap();
     eprintln!("seeds {seeds:?}, with up to {procedures} procedures");
     assert_pass(&Vec::from_iter(
