@@ -107,8 +107,20 @@ def on_each_host(hosts, steps):
             host.run(step.replace("192.0.2.2", host.ip).replace("broker-a", ",".join(GROUPS)))
 
 
+def await_preferred_leaders(hosts):
+    """A restarted replica takes its group back after it is healthy. `health` and `doctor` can fail during that transfer."""
+    preferred = {(group, host.ip) for group, host in zip(GROUPS, hosts, strict=True)}
+
+    def leaders():
+        return set(re.findall(r"(broker-\w) +0 +([\d.]+):", hosts[0].attempt("mqadmin clusterList").stdout))
+
+    wait_until("the preferred leaders", lambda: leaders() == preferred)
+    hosts[0].await_health()
+
+
 def reconfigure(hosts, edit):
     on_each_host(hosts, [f"sed -i '{edit}' /etc/quorate/broker.conf", *Section("maintenance", "Rolling restart").steps])
+    await_preferred_leaders(hosts)
 
 
 def deploy(hosts):
@@ -132,7 +144,7 @@ def deploy(hosts):
         assert re.findall(r"^brokerName=(.*)", host.run(validate), re.MULTILINE) == GROUPS
         host.run(start)
     os.environ["NAMESRV_ADDR"] = re.search(r"NAMESRV_ADDR='(.*)'", check)[1]
-    hosts[0].await_health()
+    await_preferred_leaders(hosts)
     assert "BODY: hi" in hosts[0].run(check)
     hosts[0].run(Section("security", "Secure a new cluster").command("brokerStatus"))
     for address in (f"{host.ip}:{row[1]}" for host in hosts for row in rows):
