@@ -171,7 +171,7 @@ async fn assert_same(master: &Master, slave: &Slave) {
         slave.store().dispatched() >= slave.store().log().committed()
     })
     .await;
-    let from = slave.store().log().min();
+    let from = slave.store().log().min().max(master.store().log().min());
     assert!(content(master.store(), from) == content(slave.store(), from), "the slave has something else");
 }
 
@@ -579,8 +579,8 @@ async fn a_former_master_finds_the_fork_in_the_first_segment_that_the_new_one_re
     assert_eq!(master.store().log().min(), PhysicalOffset(2 * SEGMENT));
     let slave = start_slave(&folders.of("s"), &master);
     until("it follows", || slave.status().master.is_some() && slave.store().log().committed() == end).await;
-    let from = master.store().log().min();
-    assert!(content(master.store(), from) == content(slave.store(), from));
+    assert!(slave.store().log().min() <= master.store().log().min());
+    assert_same(&master, &slave).await;
     slave.stop().unwrap();
     master.stop().await;
 }
