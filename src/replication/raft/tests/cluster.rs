@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
+use bytes::Bytes;
 use quorate_base::env::{Clock, Disk, Faults, lock};
 use quorate_base::message::{Message, Record};
 use quorate_base::model::{PhysicalOffset, QueueId, QueueOffset, Term, Topic, system_topic};
@@ -355,19 +356,14 @@ impl Cluster {
     pub(super) async fn assert_equal(&self) -> Content {
         self.settled().await;
         let running = self.running();
+        let logs: Vec<_> = running.iter().map(|node| (node, RetainedLog::of(node))).collect();
         // The one that retains most says what was in the queues of the others.
-        let first = running.iter().min_by_key(|node| node.store().log().min()).unwrap();
-        let content = Content::of(first);
-        for other in running.iter().filter(|node| node.id != first.id) {
-            let (one, two) = (first.store(), other.store());
-            assert_eq!(one.log().committed(), two.log().committed());
-            let size = self.shape.segment_bytes;
-            let mut at = one.log().min().max(two.log().min());
-            while at < one.log().committed() {
-                let end = PhysicalOffset(((at.0 / size + 1) * size).min(one.log().committed().0));
-                let len = usize::try_from(end.0 - at.0).unwrap();
-                assert_eq!(one.log().slice(at, len), two.log().slice(at, len), "log from {at}");
-                at = end;
+        let (first, longest) = logs.iter().min_by_key(|(_, log)| log.min).unwrap();
+        let content = Content::decode(first, longest);
+        for (other, log) in logs.iter().filter(|(node, _)| node.id != first.id) {
+            assert_eq!(longest.end, log.end);
+            for (at, bytes) in &log.segments {
+                assert_eq!(longest.rest_of_segment(*at), bytes, "log from {at}");
             }
             assert_eq!(first.metadata.image(), other.metadata.image());
         }
@@ -410,6 +406,39 @@ impl Stored {
     }
 }
 
+/// The committed part of a log. It stays readable while retention deletes its segments.
+struct RetainedLog {
+    min: PhysicalOffset,
+    end: PhysicalOffset,
+    segments: BTreeMap<PhysicalOffset, Bytes>,
+}
+
+impl RetainedLog {
+    fn of(node: &Node) -> Self {
+        let log = node.store().log();
+        let (mut min, end) = (log.min(), log.committed());
+        let (mut at, mut segments) = (min, BTreeMap::new());
+        while at < end {
+            if let Some(bytes) = log.chunk(at, usize::try_from(end.0 - at.0).unwrap()) {
+                let next = at.plus(bytes.len() as u64);
+                segments.insert(at, bytes);
+                at = next;
+            } else {
+                min = log.min();
+                assert!(at < min, "n{} has a gap at {at}", node.id);
+                segments.clear();
+                at = min;
+            }
+        }
+        Self { min, end, segments }
+    }
+
+    fn rest_of_segment(&self, position: PhysicalOffset) -> &[u8] {
+        let (start, bytes) = self.segments.range(..=position).next_back().unwrap();
+        &bytes[usize::try_from(position.0 - start.0).unwrap()..]
+    }
+}
+
 /// What a log holds, read without a look at what is derived from it.
 #[derive(Debug, Default)]
 pub(super) struct Content {
@@ -422,18 +451,19 @@ pub(super) struct Content {
 
 impl Content {
     pub(super) fn of(node: &Node) -> Self {
-        let log = node.store().log();
-        let size = node.store().config().segment_bytes;
-        let mut content = Self { min: log.min().0, ..Self::default() };
-        let (mut position, end) = (log.min(), log.committed());
+        Self::decode(node, &RetainedLog::of(node))
+    }
+
+    fn decode(node: &Node, log: &RetainedLog) -> Self {
+        let mut content = Self { min: log.min.0, ..Self::default() };
+        let mut position = log.min;
         let mut last = None;
-        while position < end {
-            let stop = PhysicalOffset(((position.0 / size + 1) * size).min(end.0));
-            let bytes = log.slice(position, usize::try_from(stop.0 - position.0).unwrap()).unwrap();
-            let head = match decode_entry(&bytes, position) {
+        while position < log.end {
+            let bytes = log.rest_of_segment(position);
+            let head = match decode_entry(bytes, position) {
                 Ok(head) => head,
                 Err(EntryError::Blank) => {
-                    position = stop;
+                    position = position.plus(bytes.len() as u64);
                     continue;
                 }
                 Err(error) => panic!("n{}: {error} at {position}", node.id),
@@ -476,14 +506,17 @@ impl Content {
             let max = first + positions.len() as u64;
             assert_eq!(queue.max_offset().0, max, "n{} {topic} {id}", node.id);
             for (offset, position) in (*first..).zip(positions) {
+                // Read first: retention can delete the message at any time.
+                let entry = queue.entry(QueueOffset(offset));
                 if *position < store.log().min().0 {
                     continue;
                 }
-                let entry = queue.entry(QueueOffset(offset)).unwrap();
-                let at = entry.map(|entry| entry.position.0);
+                let at = entry.unwrap().map(|entry| entry.position.0);
                 assert_eq!(at, Some(*position), "n{} {topic} {id} {offset}", node.id);
             }
         }
+        // This deletes nothing, but waits until a deletion in progress has expired its queue entries.
+        store.delete_below(PhysicalOffset(0)).unwrap();
         for (topic, id, queue) in store.queues().all() {
             let known = self.queues.contains_key(&(topic.as_str().to_owned(), id.0));
             let empty = queue.min_offset() == queue.max_offset();
