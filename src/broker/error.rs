@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate_base::env::lock;
 use quorate_base::model::limits::Exceeded;
-use quorate_base::model::{Group, NameError, Topic};
+use quorate_base::model::{Group, NameError, QueueOffset, Topic};
 use quorate_base::{filter, warn};
 use quorate_config as config;
 use quorate_protocol::remoting::{HeaderError, json};
@@ -126,6 +126,11 @@ pub(crate) enum Error {
     /// Not now, or not known whether; every client tries again, elsewhere if it can.
     #[error("{0}")]
     Unavailable(String),
+    /// An offset commit would undo one that was unknown on its arrival.
+    #[error(
+        "commitOffset[{offset}] is stale: the group has since committed a newer offset; commit again to replace it"
+    )]
+    StaleCommit { offset: QueueOffset, current: Option<QueueOffset> },
     /// The broker group is draining. The request had no effect, and another group may accept it.
     #[error("{0}")]
     Draining(String),

@@ -28,6 +28,7 @@ mod grpc_sessions;
 mod idempotence;
 mod identity;
 mod java;
+mod late_commits;
 mod light_queues;
 mod lineage;
 mod load;

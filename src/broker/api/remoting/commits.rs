@@ -15,9 +15,11 @@ use crate::cluster::forward::forwarded_in;
 use crate::consume::numbers::{queue_id, signed};
 use crate::consume::offsets::commits::{Arrival, Found, Key, Stamp, Waiting};
 use crate::consume::offsets::cursors::Puller;
+use crate::consume::offsets::retries::Retry;
 use crate::state::Broker;
 
-/// The ext field of a commit that holds its [`Found`] offset, or -1.
+/// The ext field of a commit that holds its [`Found`] offset, or -1. In the rejection of a stale commit, it holds the offset
+/// with which to retry.
 const FOUND: &str = "quorateFoundOffset";
 /// The ext field of a buffered commit that holds its [`Stamp`], as `TERM:POSITION`.
 const BUFFERED_AT: &str = "quorateBufferedAt";
@@ -35,7 +37,7 @@ pub(super) fn stamp(commit: &Command) -> Option<Stamp> {
     Some(Stamp { term: Term(term.parse().ok()?), position: PhysicalOffset(position.parse().ok()?) })
 }
 
-fn with_found(commit: Command, found: Found) -> Command {
+pub(super) fn with_found(commit: Command, found: Found) -> Command {
     let found = found.0.and_then(|offset| i64::try_from(offset.0).ok()).unwrap_or(-1);
     commit.with_field(FOUND, found.to_string())
 }
@@ -93,6 +95,13 @@ pub(super) fn marked(broker: &Broker, command: Command) -> Command {
         }
         _ => command,
     }
+}
+
+/// Registers a commit whose client waits at this replica.
+pub(super) fn register_retry(broker: &Broker, command: &Command) -> Option<Retry> {
+    let (key, _) = as_commit(broker, command)?;
+    (!command.is_unawaited() && forwarded_in(command).is_none() && stamp(command).is_none())
+        .then(|| broker.offsets.commits.retries.register(key))
 }
 
 pub(super) fn wait_for_leader(broker: &Broker, command: &Command) -> Option<Waiting> {

@@ -12,6 +12,7 @@ use quorate_protocol::remoting::{Command, Language, ResponseCode};
 use super::claimant;
 use super::commits::{self, OF_CONSUMER};
 use super::request::{Request, Response, header, json, later, now, success};
+use crate::cluster::forward::is_repeated;
 use crate::consume::numbers::{queue_id, signed};
 use crate::consume::offsets::consumer::Commit;
 use crate::consume::offsets::queue;
@@ -86,7 +87,15 @@ pub(super) async fn update_consumer_offset(request: Request<'_>) -> Response {
     header.queue_id = request.queue_ids(&header.topic).physical(header.queue_id)?;
     let (caller, found) = (request.caller(), commits::found(request.command));
     let stamp = commits::stamp(request.command);
-    Ok(request.broker.offsets.commit(&caller, header, found, stamp).await?.map(|commit| match commit {
+    let outcome =
+        request.broker.offsets.commit(&caller, header, found, stamp).await.map_err(|error| match error {
+            // An earlier attempt may have succeeded, so this rejection must not invite a retry.
+            Error::StaleCommit { .. } if is_repeated(request.command) => {
+                Error::Unavailable(error.to_string())
+            }
+            error => error,
+        })?;
+    Ok(outcome.map(|commit| match commit {
         Commit::Accepted => success(()),
         Commit::IgnoredAfterReset => success(()).with_remark("Offset has been previously reset"),
     }))

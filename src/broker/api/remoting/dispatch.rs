@@ -16,6 +16,7 @@ use super::{access, claimant, commits, long_polls, relay, requesters, stand_in};
 use crate::clients::idempotence;
 use crate::cluster::forward::{self, Effect, Ticket};
 use crate::cluster::late_refusal;
+use crate::consume::offsets::retries::Retry;
 use crate::context::reads;
 use crate::context::rights::Rights;
 use crate::error::Error;
@@ -161,7 +162,13 @@ async fn route(broker: &Arc<Broker>, connection: &Connection, code: RequestCode,
             Box::pin(peek_at_leader(broker, connection, (code, effect), request)).await
         }
         Some(ServedBy::Leader(effect)) if broker.context.is_in_group() => {
-            at_leader(broker, connection, (code, effect), request).await
+            commits::discard_replaced(broker, &request);
+            match commits::register_retry(broker, &request) {
+                Some(retry) => {
+                    Box::pin(commit_at_leader(broker, connection, (code, effect), request, retry)).await
+                }
+                None => at_leader(broker, connection, (code, effect), request).await,
+            }
         }
         Some(ServedBy::BySettings)
             if broker.context.is_in_group() && settings::is_group_wide(&body_text(&request)) =>
@@ -210,7 +217,6 @@ async fn at_leader(
     request: Command,
 ) -> Answer {
     let arrived = Instant::now();
-    commits::discard_replaced(broker, &request);
     let request = commits::marked(broker, request);
     // Clients commit one-way and query at once. Requests that wait for a leader resume in no particular order.
     if let Some(commit) = commits::ahead_of(broker, &request) {
@@ -262,6 +268,36 @@ async fn at_leader(
         ticket,
     ))
     .await
+}
+
+/// Commits an offset, and retries while the commit is stale only because this replica lags.
+async fn commit_at_leader(
+    broker: &Arc<Broker>,
+    connection: &Connection,
+    row: (RequestCode, Effect),
+    request: Command,
+    retry: Retry,
+) -> Answer {
+    let arrived = Instant::now();
+    let first = match at_leader(broker, connection, row, request.clone()).await {
+        Answer::Later(first) => first,
+        Answer::Now(stale) if commits::found(&stale).is_some() => Box::pin(std::future::ready(stale)),
+        answer => return answer,
+    };
+    let (broker, connection) = (Arc::clone(broker), connection.clone());
+    Answer::later(async move {
+        let mut response = first.await;
+        while let Some(current) = commits::found(&response)
+            && retry.is_safe()
+            && !connection.is_closed()
+        {
+            let request = commits::with_found(request.clone(), current);
+            response =
+                Box::pin(find_leader(Arc::clone(&broker), connection.clone(), row, request, arrived, None))
+                    .await;
+        }
+        response
+    })
 }
 
 /// Forwards a peek. Each one can return the same large messages, so the connection reads no further request while too many

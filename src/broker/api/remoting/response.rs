@@ -9,6 +9,8 @@ use quorate_protocol::remoting::{Command, ResponseCode};
 use quorate_replication as replication;
 use quorate_store as store;
 
+use super::commits::with_found;
+use crate::consume::offsets::commits::Found;
 use crate::error::Error;
 use crate::throttle::send::DELAY_MAX;
 
@@ -75,7 +77,9 @@ impl Error {
             Self::ClientTimeout(_) => ResponseCode::ConsumeMsgTimeout,
             Self::Busy(_) => ResponseCode::SystemBusy,
             Self::Throttled { .. } => ResponseCode::FlowControl,
-            Self::Unavailable(_) | Self::Draining(_) => ResponseCode::ServiceNotAvailable,
+            Self::Unavailable(_) | Self::StaleCommit { .. } | Self::Draining(_) => {
+                ResponseCode::ServiceNotAvailable
+            }
         }
     }
 }
@@ -89,6 +93,7 @@ impl From<Error> for Command {
             }
             Error::Throttled { delay, .. } => with_delay(response, delay),
             Error::Denied { .. } => response.with_field(DENIED, "true"),
+            Error::StaleCommit { current, .. } => with_found(response, Found(current)),
             Error::Draining(_) => response.with_field(DRAINING, "true"),
             _ => response,
         }

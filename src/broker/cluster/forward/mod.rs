@@ -44,6 +44,8 @@ const WAIT_MS: &str = "quorateWaitMs";
 const TIME_LEFT_MS: &str = "quorateTimeLeftMs";
 /// In a forwarded request: the address of the client.
 const CLIENT: &str = "quorateClient";
+/// In an [`Effect::Repeatable`] request: an earlier attempt may have been executed.
+const REPEATED: &str = "quorateRepeated";
 /// In an admitted request: the user whose signature a replica has verified.
 pub(crate) const USER: &str = "quorateUser";
 /// In the response to a forwarded request: it had no effect, because the replica is not the leader.
@@ -339,6 +341,9 @@ impl Forward {
                             if matches!(waiting.effect, Effect::Repeatable | Effect::Replayable) =>
                         {
                             is_replay = waiting.effect == Effect::Replayable;
+                            if !is_replay {
+                                Arc::make_mut(&mut waiting.request).ext_fields.set(REPEATED, "true");
+                            }
                             debug!(peer = leader, %error, "the leader did not respond");
                         }
                         Forwarded::Unknown(error) => {
@@ -489,6 +494,10 @@ pub(crate) fn refusal(forwarded: bool, error: Error) -> Command {
 /// Returns the term in which another replica forwarded a request.
 pub(crate) fn forwarded_in(request: &Command) -> Option<Term> {
     request.ext_fields.get(FORWARDED)?.parse().ok().map(Term)
+}
+
+pub(crate) fn is_repeated(request: &Command) -> bool {
+    request.ext_fields.get(REPEATED).is_some()
 }
 
 /// Identifies the sends that keep their order. The forwarded sends of several clients share a connection.

@@ -348,6 +348,7 @@ async fn a_send_without_an_answer_is_not_repeated_and_a_question_is() {
         let (answer, ()) =
             tokio::join!(follower.answered_by(query()), follower.change_when_seen(&old, new.leads_in(9)));
         assert_eq!(answer, new.address, "{behaviour:?}");
+        assert_eq!([old, new].map(|leader| is_repeated(&leader.seen.lock().unwrap()[0])), [false, true]);
     }
 }
 

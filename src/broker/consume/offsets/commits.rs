@@ -3,6 +3,7 @@
 //! A commit that was delayed at a paused or partitioned replica must not undo commits that were acknowledged meanwhile.
 //! Each commit therefore carries the offset that it found on arrival. It may rewind only from that offset, and may not
 //! follow a rewind that it did not know. An in-flight commit counts as current, because it is applied first.
+//! `retries.rs` covers a commit that was not delayed, but arrived at a lagging follower.
 //!
 //! A follower buffers the offsets that pulls carry and forwards them shortly afterwards. Only consumers with an
 //! outdated route send them: the others know that they pull from a slave. A later commit or reset that passes through
@@ -16,6 +17,8 @@ use quorate_base::model::{Group, PhysicalOffset, QueueId, QueueOffset, Term, Top
 use quorate_metadata::{MetadataCommand, Offsets};
 use quorate_replication as replication;
 use tokio::sync::watch;
+
+use super::retries::Retries;
 
 /// The limit of buffered commits, far above what arrives between two flushes.
 const QUEUES_MAX: usize = 100_000;
@@ -61,6 +64,7 @@ pub(crate) struct Commits {
     in_flight: Mutex<InFlight>,
     /// The last commit of each queue that waits for a leader. The channel closes when that commit stops waiting.
     waiting: Mutex<HashMap<Key, watch::Receiver<()>>>,
+    pub(crate) retries: Arc<Retries>,
 }
 
 /// A commit that waits for a leader until this is dropped.
@@ -147,14 +151,16 @@ impl Commits {
         }
     }
 
-    /// Discards the buffered commit of a queue, because a later commit or reset replaces it.
+    /// Discards the buffered commit and the retry of a queue, because a later commit or reset replaces them.
     pub(crate) fn discard(&self, key: &Key) {
         lock(&self.buffered).remove(key);
+        self.retries.cancel(key);
     }
 
-    /// Discards the buffered commits of a group in all queues of a topic.
+    /// Like [`Self::discard`], for all queues of a topic.
     pub(crate) fn discard_topic(&self, group: &Group, topic: &Topic) {
         lock(&self.buffered).retain(|key, _| (&key.0, &key.1) != (group, topic));
+        self.retries.cancel_if(|key| (&key.0, &key.1) == (group, topic));
     }
 
     /// Yields the buffered commits. Each stays in the buffer until its turn, so that it can still be discarded.

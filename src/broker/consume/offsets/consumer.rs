@@ -9,6 +9,7 @@ use quorate_metadata::MetadataCommand;
 use quorate_protocol::remoting::header::{
     QueryConsumerOffsetRequestHeader, UpdateConsumerOffsetRequestHeader,
 };
+use quorate_replication::Role;
 use tokio::sync::watch;
 
 use super::commits::{Arrival, Commits, Found, Key, NotProposed, Stamp};
@@ -25,7 +26,7 @@ use crate::context::{Context, blocking, is_system_group};
 use crate::error::Error;
 use crate::outcome::Outcome;
 
-/// How often buffered commits are flushed. Consumers commit every 5 s anyway.
+/// How often buffered commits are flushed. Consumers commit every 5 s anyway. It is also the tick of `retries.rs`.
 const FLUSH_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The in-memory state around the committed offsets, which are in the metadata.
@@ -177,10 +178,9 @@ impl ConsumerOffsets {
         };
         let (change, in_flight) = proposed.map_err(|error| match error {
             NotProposed::Refused(error) => error.into(),
-            NotProposed::Overtaken => Error::Unavailable(format!(
-                "commitOffset[{offset}] is stale: the group has since committed a newer offset; commit again \
-                 to replace it"
-            )),
+            NotProposed::Overtaken => {
+                Error::StaleCommit { offset, current: self.commits.found(context.metadata.offsets(), &key).0 }
+            }
         })?;
         let Some(change) = change else { return Ok(Commit::Accepted.into()) };
         Ok(Outcome::pending(async move {
@@ -239,6 +239,9 @@ impl ConsumerOffsets {
                 () = changed(&mut role) => false,
                 () = tokio::time::sleep(FLUSH_INTERVAL) => false,
             };
+            if !matches!(*role.borrow(), Role::Follower { leader: None, .. }) {
+                self.commits.retries.tick();
+            }
             for (key, (offset, arrival)) in self.commits.unflushed() {
                 let flushed = match self.flush_as_leader(&key, offset, arrival) {
                     Some(flushed) => flushed,

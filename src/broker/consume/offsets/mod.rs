@@ -6,6 +6,7 @@ pub(crate) mod cursors;
 mod fences;
 pub(crate) mod queue;
 pub(crate) mod resets;
+pub(crate) mod retries;
 pub(crate) mod start;
 
 pub(crate) use super::numbers::queue_id;
