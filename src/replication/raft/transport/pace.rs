@@ -52,7 +52,7 @@ impl Pacing {
     where
         S: Stream<Item = Request> + Send + Unpin + 'static,
     {
-        let state = (self.clone(), requests, Floor { lag: 0, at: Instant::now() });
+        let state = (self.clone(), requests, Floor::new());
         let paced = stream::unfold(state, move |(pacing, mut requests, mut floor)| async move {
             let request = requests.next().await?;
             if let Some(position) = committed_from(&request) {
@@ -71,12 +71,13 @@ impl Pacing {
         let bytes_in = |time: Duration| {
             u64::try_from(u128::from(rate) * time.as_micros() / 1_000_000).unwrap_or(u64::MAX)
         };
-        let lowest =
-            floor.lag.saturating_sub(bytes_in(now - floor.at)).max(lag.saturating_sub(bytes_in(BURST)));
+        let burst = bytes_in(BURST).max(floor.credit);
+        let lowest = floor.lag.saturating_sub(bytes_in(now - floor.at)).max(lag.saturating_sub(burst));
         if lag < lowest && rate > 0 && !pace.is_needed(id) {
+            *floor = Floor { lag: lowest, at: now, credit: u64::MAX };
             return true;
         }
-        *floor = Floor { lag: lowest.min(lag), at: now };
+        *floor = Floor { lag: lowest.min(lag), at: now, credit: lag.saturating_sub(lowest) };
         false
     }
 }
@@ -91,10 +92,76 @@ impl fmt::Debug for Pacing {
 struct Floor {
     lag: u64,
     at: Instant,
+    /// How far the lag may exceed the floor without raising it. A follower keeps its claim to what is written while it is delayed.
+    credit: u64,
+}
+
+impl Floor {
+    fn new() -> Self {
+        Self { lag: 0, at: Instant::now(), credit: 0 }
+    }
 }
 
 /// Returns the position of a request's entries if all of them are committed.
 fn committed_from(request: &Request) -> Option<PhysicalOffset> {
     let Payload::Stored(first) = &request.entries.first()?.payload else { return None };
     (Some(request.entries.last()?.log_id) <= request.leader_commit).then_some(first.position)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+    const BACKLOG: u64 = 100 * MIB;
+
+    /// A log that grows steadily, with a limit of 1 MiB/s.
+    #[derive(Clone, Copy)]
+    struct Growing {
+        since: Instant,
+        mib_per_second: u64,
+    }
+
+    impl Pace for Growing {
+        fn lag(&self, position: PhysicalOffset) -> u64 {
+            let ms = u64::try_from(self.since.elapsed().as_millis()).unwrap();
+            BACKLOG + self.mib_per_second * MIB * ms / 1000 - position.0
+        }
+
+        fn rate(&self) -> u64 {
+            MIB
+        }
+
+        fn is_needed(&self, _: u64) -> bool {
+            false
+        }
+
+        fn committed(&self) -> Option<LogId> {
+            None
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_lag_falls_at_the_limit_at_any_write_rate_and_a_stall_earns_no_burst() {
+        for mib_per_second in [0, 3, 20, 100] {
+            let (log, pacing) = (Growing { since: Instant::now(), mib_per_second }, Pacing::default());
+            pacing.set(log);
+            let (mut floor, mut position) = (Floor::new(), PhysicalOffset(0));
+            for stall in [Duration::ZERO, Duration::from_secs(60)] {
+                sleep(stall).await;
+                let (before, started) = (log.lag(position), Instant::now());
+                while started.elapsed() < Duration::from_secs(30) {
+                    while pacing.delays(1, position, &mut floor) {
+                        sleep(POLL).await;
+                    }
+                    position = position.plus(MIB);
+                }
+                let (before, after) = (before / MIB, log.lag(position) / MIB);
+                assert!(
+                    after.abs_diff(before - 30) <= 3,
+                    "{mib_per_second} MiB/s: from {before} to {after} MiB"
+                );
+            }
+        }
+    }
 }
