@@ -174,6 +174,8 @@ async fn a_replica_that_starts_on_a_full_disk_deletes_only_what_the_group_agrees
     let deleted = node.replication.change(node.replication.permit().unwrap(), delete).unwrap();
     within("the others delete it", deleted.committed()).await.unwrap();
     eventually("it waits for space", || cluster.node(id).store().is_out_of_space().then_some(())).await;
+    // The commit index is saved after the flush. Without it, the next start has nothing to apply.
+    within("the flush", cluster.node(id).group().context.log.flushed()).await.unwrap();
     cluster.crash(id).await;
 
     let faults = Arc::new(Faults::with_power());
