@@ -331,6 +331,29 @@ async fn a_cancelled_receive_keeps_no_message() {
     cluster.stop().await;
 }
 
+/// A gateway replays a receive like this when it changes replicas.
+#[tokio::test]
+async fn a_cancelled_fifo_receive_leaves_the_delivery_of_its_replay_alone() {
+    let (cluster, client, peer) = start().await;
+    peer.send_texts("T", &["a"]).await;
+    let first = receive(&client, &simple("Fifo"), 1).await;
+    let request = pb::ReceiveMessageRequest { attempt_id: Some("1".into()), ..long(simple("Fifo")) };
+    tokio::select! {
+        received = try_receive(&client, &request) => panic!("{received:?}"),
+        () = wait("a held pop", async || held_pops(&peer, "Fifo").await.then_some(())) => {}
+    }
+    let (replayed, ()) = tokio::join!(receive(&client, &request, 1), async {
+        route(&client, "T").await;
+        // This wakes the cancelled pop, which finds the queue blocked and then waits behind the replay.
+        peer.send_texts("T", &["b"]).await;
+        ack(&client, "Fifo", &first).await;
+    });
+    wait("the end of the first pop", async || (!held_pops(&peer, "Fifo").await).then_some(())).await;
+    assert_empty(&client, &simple("Fifo")).await;
+    ack(&client, "Fifo", &replayed).await;
+    cluster.stop().await;
+}
+
 #[tokio::test]
 async fn a_receive_waits_on_all_groups_of_the_topic() {
     let (cluster, client, peer) = start().await;

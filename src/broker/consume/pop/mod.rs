@@ -26,6 +26,7 @@
 //! precedes its checkpoint also goes through the timer (`ack.rs`), and the checkpoint waits for it (`checkpoints.rs`).
 
 mod ack;
+mod attempts;
 mod carry;
 mod checkpoints;
 mod delivery;

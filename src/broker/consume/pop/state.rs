@@ -7,6 +7,7 @@ use std::time::Duration;
 use quorate_base::model::{Perm, TopicConfig};
 use quorate_metadata::OrderInfo;
 
+use super::attempts::Attempts;
 use super::checkpoints::PUT_AGAIN_RECORDS;
 use super::long_polling::PopHolds;
 use super::order;
@@ -34,6 +35,7 @@ pub(crate) struct Pop {
     /// Held notification requests.
     pub(super) notifications: Arc<PopHolds>,
     pub(super) locks: QueueLocks,
+    pub(super) attempts: Attempts,
     pub(super) wakeups: Wakeups,
     pub(super) lanes: Lanes,
     pub(super) readers: Readers,
@@ -60,6 +62,7 @@ impl Pop {
             resets,
             holds,
             notifications,
+            attempts: Attempts::default(),
             wakeups: Wakeups::default(),
             lanes: Lanes::default(),
             readers: Readers::default(),

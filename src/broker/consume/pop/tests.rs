@@ -614,6 +614,22 @@ async fn a_notification_in_order_comes_when_the_invisible_time_is_over() {
     world.context.replication.stop().await.unwrap();
 }
 
+#[tokio::test]
+async fn only_the_latest_request_of_an_attempt_repeats_its_delivery() {
+    let world = World::new(false).await;
+    let attempt =
+        || PopMessageRequestHeader { attempt_id: Some("1".into()), ..world.wanted(1, 60_000, true, "*") };
+    let abandoned = world.pop.pop(CALLER, attempt(), None).await;
+    world.put(&Message::plain("T", 0, "m", "")).await;
+    assert_eq!(ask(&world.pop, attempt()).await.unwrap().len(), 1);
+    world.clock.jump_ms(1);
+    let repeated = ask(&world.pop, attempt()).await.unwrap();
+    world.clock.jump_ms(1);
+    assert_eq!(settled(abandoned.map(Outcome::settled)).await.unwrap().status, PopStatus::PollingTimeout);
+    assert_eq!(world.ack(&repeated[0]).await, Ok(()));
+    world.context.replication.stop().await.unwrap();
+}
+
 /// A disk may take seconds, and other connections wait for the thread.
 #[test]
 fn what_left_memory_is_read_on_a_thread_that_may_block() {
