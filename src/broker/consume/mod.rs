@@ -2,6 +2,7 @@
 
 pub(crate) mod assignment;
 mod cold;
+mod latest;
 pub(crate) mod locks;
 mod long_polls;
 pub(crate) mod numbers;

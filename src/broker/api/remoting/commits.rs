@@ -73,11 +73,16 @@ pub(super) fn intercept(request: Request<'_>) -> Option<Command> {
 }
 
 /// Discards the buffered commits that a commit or a reset replaces. A later flush would overwrite its offset.
-pub(super) fn discard_replaced(broker: &Broker, command: &Command) {
+/// Returns the registration of a commit whose client waits at this replica.
+pub(super) fn replace_earlier(broker: &Broker, command: &Command) -> Option<Retry> {
     let commits = &broker.offsets.commits;
     if let Some((key, _)) = as_commit(broker, command) {
         commits.discard(&key);
-    } else if command.request_code() == Some(RequestCode::InvokeBrokerToResetOffset)
+        let client_waits =
+            !command.is_unawaited() && forwarded_in(command).is_none() && stamp(command).is_none();
+        return client_waits.then(|| commits.retries.register(key));
+    }
+    if command.request_code() == Some(RequestCode::InvokeBrokerToResetOffset)
         && let Ok(reset) = command.header::<ResetOffsetRequestHeader>()
     {
         match reset.queue_id.and_then(|id| queue_id(id).ok()) {
@@ -85,6 +90,7 @@ pub(super) fn discard_replaced(broker: &Broker, command: &Command) {
             None => commits.discard_topic(&reset.group, &reset.topic),
         }
     }
+    None
 }
 
 /// Adds the found offset to a commit, unless the forwarding replica has added it.
@@ -95,13 +101,6 @@ pub(super) fn marked(broker: &Broker, command: Command) -> Command {
         }
         _ => command,
     }
-}
-
-/// Registers a commit whose client waits at this replica.
-pub(super) fn register_retry(broker: &Broker, command: &Command) -> Option<Retry> {
-    let (key, _) = as_commit(broker, command)?;
-    (!command.is_unawaited() && forwarded_in(command).is_none() && stamp(command).is_none())
-        .then(|| broker.offsets.commits.retries.register(key))
 }
 
 pub(super) fn wait_for_leader(broker: &Broker, command: &Command) -> Option<Waiting> {

@@ -162,8 +162,7 @@ async fn route(broker: &Arc<Broker>, connection: &Connection, code: RequestCode,
             Box::pin(peek_at_leader(broker, connection, (code, effect), request)).await
         }
         Some(ServedBy::Leader(effect)) if broker.context.is_in_group() => {
-            commits::discard_replaced(broker, &request);
-            match commits::register_retry(broker, &request) {
+            match commits::replace_earlier(broker, &request) {
                 Some(retry) => {
                     Box::pin(commit_at_leader(broker, connection, (code, effect), request, retry)).await
                 }

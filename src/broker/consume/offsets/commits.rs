@@ -154,13 +154,13 @@ impl Commits {
     /// Discards the buffered commit and the retry of a queue, because a later commit or reset replaces them.
     pub(crate) fn discard(&self, key: &Key) {
         lock(&self.buffered).remove(key);
-        self.retries.cancel(key);
+        self.retries.latest.cancel(key);
     }
 
     /// Like [`Self::discard`], for all queues of a topic.
     pub(crate) fn discard_topic(&self, group: &Group, topic: &Topic) {
         lock(&self.buffered).retain(|key, _| (&key.0, &key.1) != (group, topic));
-        self.retries.cancel_if(|key| (&key.0, &key.1) == (group, topic));
+        self.retries.latest.cancel_if(|key| (&key.0, &key.1) == (group, topic));
     }
 
     /// Yields the buffered commits. Each stays in the buffer until its turn, so that it can still be discarded.

@@ -4,13 +4,14 @@
 //! is safe while the client still waits: whatever overtook the commit is then earlier or concurrent. A request's time in the socket
 //! is unknown, so nothing is retried right after a pause or a partition.
 
-use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quorate_base::env::lock;
 use quorate_base::model::{Group, QueueId, Topic};
 use tokio::time::Instant;
+
+use crate::consume::latest::{Latest, Registration};
 
 type Key = (Group, Topic, QueueId);
 
@@ -20,23 +21,23 @@ const AGE_MAX: Duration = Duration::from_secs(1);
 const GAP_MAX: Duration = Duration::from_millis(1500);
 
 #[derive(Debug, Default)]
-pub(crate) struct Retries(Mutex<State>);
+pub(crate) struct Retries {
+    /// The unanswered commit of each queue that no later one has replaced.
+    pub(super) latest: Latest<Key>,
+    state: Mutex<State>,
+}
 
 #[derive(Debug, Default)]
 struct State {
     last_tick: Option<Instant>,
     outage_end: Option<Instant>,
-    last_id: u64,
-    /// The unanswered commit of each queue that no later one has replaced.
-    latest: HashMap<Key, u64>,
 }
 
 /// A commit whose client waits for the response.
 #[derive(Debug)]
 pub(crate) struct Retry {
     retries: Arc<Retries>,
-    key: Key,
-    id: u64,
+    registration: Registration<Key>,
     arrived: Instant,
 }
 
@@ -49,7 +50,7 @@ impl State {
 impl Retries {
     /// Records that this replica runs and knows a leader.
     pub(super) fn tick(&self) {
-        let mut state = lock(&self.0);
+        let mut state = lock(&self.state);
         if state.is_in_outage() {
             state.outage_end = Some(Instant::now());
         }
@@ -58,39 +59,17 @@ impl Retries {
 
     /// Registers a commit on its arrival.
     pub(crate) fn register(self: &Arc<Self>, key: Key) -> Retry {
-        let mut state = lock(&self.0);
-        state.last_id += 1;
-        let id = state.last_id;
-        state.latest.insert(key.clone(), id);
-        Retry { retries: Arc::clone(self), key, id, arrived: Instant::now() }
-    }
-
-    /// Forbids the retry of a commit that a later one replaces.
-    pub(super) fn cancel(&self, key: &Key) {
-        lock(&self.0).latest.remove(key);
-    }
-
-    pub(super) fn cancel_if(&self, is_replaced: impl Fn(&Key) -> bool) {
-        lock(&self.0).latest.retain(|key, _| !is_replaced(key));
+        Retry { retries: Arc::clone(self), registration: self.latest.register(key), arrived: Instant::now() }
     }
 }
 
 impl Retry {
     pub(crate) fn is_safe(&self) -> bool {
-        let state = lock(&self.retries.0);
-        state.latest.get(&self.key) == Some(&self.id)
+        let state = lock(&self.retries.state);
+        self.registration.is_latest()
             && self.arrived.elapsed() <= AGE_MAX
             && !state.is_in_outage()
             && state.outage_end.is_none_or(|end| end + AGE_MAX < self.arrived)
-    }
-}
-
-impl Drop for Retry {
-    fn drop(&mut self) {
-        let mut state = lock(&self.retries.0);
-        if state.latest.get(&self.key) == Some(&self.id) {
-            state.latest.remove(&self.key);
-        }
     }
 }
 
@@ -111,12 +90,10 @@ mod tests {
         assert!(!first.is_safe());
         drop(first);
         assert!(second.is_safe());
-        retries.cancel(&key(0));
+        retries.latest.cancel(&key(0));
         assert!(!second.is_safe() && other.is_safe());
         advance(AGE_MAX * 2).await;
         assert!(!other.is_safe());
-        drop(other);
-        assert!(lock(&retries.0).latest.is_empty());
     }
 
     #[tokio::test(start_paused = true)]

@@ -8,7 +8,6 @@ use quorate_replication::LeaderPermit;
 use quorate_store::{Read, ReadStatus};
 use tokio::time::{Instant, timeout_at};
 
-use super::attempts::Attempt;
 use super::in_flight::{Guarded, committed};
 use super::order;
 use super::queue_locks::{Key, Locked};
@@ -187,8 +186,8 @@ impl Pop {
         } else {
             let offsets: Vec<i64> = offsets_of(&read)?.into_iter().map(signed).collect();
             let times = (scan.pop_time, request.invisible_time);
-            let (attempt_id, counts_untried) =
-                (request.attempt.as_ref().map(Attempt::id), context.may_write(FeatureLevel::V4));
+            let attempt_id = request.attempt.as_ref().map(|attempt| attempt.key().id.as_str());
+            let counts_untried = context.may_write(FeatureLevel::V4);
             let info = order::popped(held.as_ref(), attempt_id, times, &offsets, counts_untried);
             order = Some(info.clone());
             let pending = context.replication.change(scan.permit, key.put_order(Some(info), Some(start)))?;
@@ -204,10 +203,11 @@ impl Pop {
             return (None, None);
         }
         let held = self.context.metadata.orders().get(&key.group, &key.topic, key.queue_id);
-        let attempt = request.attempt.as_ref().filter(|attempt| attempt.is_latest());
-        let by = (attempt.map(Attempt::id), request.invisible_time);
-        let until_ms =
-            held.as_ref().and_then(|held| self.popped_ahead.closed_until(key, held, by, self.context.time()));
+        let until_ms = held.as_ref().and_then(|held| {
+            let attempt = request.attempt.as_ref().filter(|attempt| attempt.is_latest());
+            let by = (attempt.map(|attempt| attempt.key().id.as_str()), request.invisible_time);
+            self.popped_ahead.closed_until(key, held, by, self.context.time())
+        });
         (held, until_ms)
     }
 

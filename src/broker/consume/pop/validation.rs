@@ -11,6 +11,7 @@ use super::attempts::Attempt;
 use super::records::MESSAGES_MAX;
 use super::state::Pop;
 use crate::caller::Caller;
+use crate::consume::latest::Registration;
 use crate::context::limits::check_offset;
 use crate::context::polls::request_bytes;
 use crate::context::{Context, attributes};
@@ -35,7 +36,7 @@ pub(super) struct PopRequest {
     pub(super) order: bool,
     /// The percentage of pops that follow queue priorities.
     pub(super) by_priority: u32,
-    pub(super) attempt: Option<Attempt>,
+    pub(super) attempt: Option<Registration<Attempt>>,
     pub(super) filter: Filter,
     /// The end of long polling.
     pub(super) until_ms: i64,
@@ -72,7 +73,7 @@ impl Pop {
             return Err(Error::System(remark));
         }
         // Before the first wait, so that the requests keep their order of arrival.
-        let attempt = self.attempts.begin(&header);
+        let attempt = Attempt::of(&header).map(|attempt| self.attempts.register(attempt));
         let (topic, group) =
             self.check("pop", &header.topic, &header.consumer_group, header.queue_id).await?;
         // A group without any offset in the topic gets the error. One with offsets keeps those queues (see `take`).
