@@ -233,6 +233,8 @@ async fn the_presets_start_as_they_are() {
                 "bindAddress=127.0.0.1".into(),
                 "brokerIP1=127.0.0.1".into(),
                 "brokerIP2=127.0.0.1".into(),
+                // Each broker would allocate segments of 1 GiB on the disk that all tests share.
+                "mappedFileSizeCommitLog=16777216".into(),
             ]);
             let mut broker = ChildProcess::start(&name, &mut program);
             broker.wait_for_line("boot success", PATIENCE);

@@ -5,10 +5,11 @@ use std::process::Command as Process;
 
 use quorate::env::Disk;
 
-use super::{ChildProcess, skip, source_path};
+use super::{ChildProcess, KEEP_MESSAGES, skip, source_path};
 
-/// Lets Apache's broker take its time on a busy machine, where by itself it refuses what waited for 200 ms.
-pub(crate) const PATIENT: [&str; 2] = ["waitTimeMillsInSendQueue=30000", "osPageCacheBusyTimeOutMills=30000"];
+/// Settings of Apache's broker for a shared machine. By default it rejects a send that has waited for 200 ms.
+pub(crate) const PATIENT: [&str; 3] =
+    ["waitTimeMillsInSendQueue=30000", "osPageCacheBusyTimeOutMills=30000", KEEP_MESSAGES];
 
 /// Makes sure that the peer kit's jars are there, and returns their folder; `None` if they cannot be had, which in CI is an error.
 pub(crate) fn apache_jars() -> Option<PathBuf> {

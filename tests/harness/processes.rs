@@ -10,7 +10,7 @@ use rustix::process::Signal;
 use tempfile::TempDir;
 
 use super::net::Net;
-use super::{ChildProcess, GROUP, PATIENCE, Peer, Socket, broker_port, free_port, http, wait};
+use super::{ChildProcess, GROUP, KEEP_MESSAGES, PATIENCE, Peer, Socket, broker_port, free_port, http, wait};
 
 const MQBROKER: &str = env!("CARGO_BIN_EXE_mqbroker");
 /// Lines of each log that a failed test prints.
@@ -408,7 +408,7 @@ pub(crate) fn broker_process(namesrv: SocketAddr, port: u16, store: &Path, overr
     process
 }
 
-fn broker_arguments(namesrv: SocketAddr, address: SocketAddr, store: &Path) -> [String; 7] {
+fn broker_arguments(namesrv: SocketAddr, address: SocketAddr, store: &Path) -> [String; 8] {
     [
         "-n".to_owned(),
         namesrv.to_string(),
@@ -417,5 +417,6 @@ fn broker_arguments(namesrv: SocketAddr, address: SocketAddr, store: &Path) -> [
         format!("bindAddress={}", address.ip()),
         format!("listenPort={}", address.port()),
         format!("storePathRootDir={}", store.display()),
+        KEEP_MESSAGES.to_owned(),
     ]
 }

@@ -22,7 +22,8 @@ use crate::harness::{Outgoing, wait};
 /// Size of the disk that fills.
 const DISK: &str = "32m";
 /// Messages are kept, however full the disk is, and room is noticed soon.
-const SETTINGS: [&str; 4] = [
+const SETTINGS: [&str; 5] = [
+    "cleanFileForciblyEnable=true",
     "diskMaxUsedSpaceRatio=95",
     "diskSpaceCleanForciblyRatio=100",
     "diskSpaceWarningLevelRatio=99",
