@@ -41,7 +41,7 @@ pub(crate) const GROUP: &str = "broker-a";
 pub(crate) const SMALL_INDEXES: &str =
     "mappedFileSizeConsumeQueue=20000 maxHashSlotNum=1000 maxIndexNum=4000";
 /// Prevents the deletion of a test's messages when other files fill the disk beyond `diskSpaceCleanForciblyRatio`.
-const KEEP_MESSAGES: &str = "cleanFileForciblyEnable=false";
+pub(crate) const KEEP_MESSAGES: &str = "cleanFileForciblyEnable=false";
 
 /// Ports for tests: below those that the kernel gives to outgoing connections (32768 and up), which could be taken
 /// again before the test listens on them.

@@ -8,13 +8,14 @@ use quorate::env::Disk;
 use super::beside_others;
 use super::commands::{exits, json, prints};
 use super::group::{GROUP, RaftGroup, STABLE_LEADER};
-use crate::harness::{ChildProcess, Peer, SMALL_INDEXES, broker_port, free_port, texts, wait};
+use crate::harness::{ChildProcess, KEEP_MESSAGES, Peer, SMALL_INDEXES, broker_port, free_port, texts, wait};
 
 /// Writes the settings of a replica to its file, and returns the path.
 fn write_file(group: &RaftGroup, at: usize) -> String {
     let replica = &group.replicas[at];
     let own = common_settings(group, GROUP, replica.address.port(), &replica.store);
-    let text = [own, replica.settings.join("\n"), group.settings.join("\n")].join("\n");
+    let text =
+        [own, KEEP_MESSAGES.to_owned(), replica.settings.join("\n"), group.settings.join("\n")].join("\n");
     Disk::real().replace(&group.file(at), text.as_bytes()).unwrap();
     group.file(at).display().to_string()
 }
