@@ -21,7 +21,7 @@ use crate::harness::{Outgoing, wait};
 
 /// Size of the disk that fills.
 const DISK: &str = "32m";
-/// Messages are kept, however full the disk is, and room is noticed soon.
+/// Forced deletion is on, as in production. The thresholds are as high as the broker allows, and it notices free space soon.
 const SETTINGS: [&str; 5] = [
     "cleanFileForciblyEnable=true",
     "diskMaxUsedSpaceRatio=95",
