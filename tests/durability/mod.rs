@@ -2,6 +2,7 @@
 
 mod clock_policy;
 mod derived;
+mod full_segments;
 mod holds;
 mod kill;
 mod pending;

@@ -365,3 +365,18 @@ pub(crate) fn broker_config(store: &Path, port: u16) -> BrokerConfig {
         ..BrokerConfig::default()
     }
 }
+
+/// Creates a store with messages that no broker has checked.
+pub(crate) fn write_store(folder: &Path, segment_bytes: u32, messages: &[quorate::message::Message<'_>]) {
+    use quorate::store::{Draft, Listener, Store, StoreConfig};
+    let config = StoreConfig {
+        segment_bytes: segment_bytes.into(),
+        index: false,
+        ..StoreConfig::new(folder.to_owned())
+    };
+    let mut old = Store::open(config, Disk::real(), Clock::system(), Listener::new(|_| {})).unwrap();
+    for message in messages {
+        old.writer.append(&mut [Draft::new(message).unwrap()]).remove(0).unwrap();
+    }
+    old.store.flush_log().unwrap();
+}

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use quorate_base::message::{OffsetMessageId, Properties, Record, key};
+use quorate_base::message::{Properties, Record, key};
 use quorate_base::model::{Group, Perm, PhysicalOffset, QueueId, Topic, TopicConfig, system_topic};
 use quorate_protocol::remoting::body::{ConsumeType, MessageModel};
 use quorate_protocol::remoting::header::ConsumerSendMsgBackRequestHeader;
@@ -221,12 +221,9 @@ impl Failed<'_> {
             // A client can name a pending message too.
             copy.properties = Properties::of_client(self.record.properties);
         }
+        copy.properties.set(key::RETRY_TOPIC, self.origin.as_str());
+        copy.name_origin();
         let properties = &mut copy.properties;
-        properties.set(key::RETRY_TOPIC, self.origin.as_str());
-        if properties.get(key::ORIGIN_MESSAGE_ID).is_none() {
-            let id = OffsetMessageId { host: self.record.store_host, offset: self.record.physical_offset };
-            properties.set(key::ORIGIN_MESSAGE_ID, &id.to_string());
-        }
         properties.set(key::WAIT, "false");
         properties.remove(key::DELAY);
         if let Some(level) = level {

@@ -327,11 +327,11 @@ impl Round {
                         > steady_ms.saturating_add_unsigned(level.delay_ms).saturating_add(CLOCK_BEHIND_MS);
                 let moved = (must_carry || outlasts_level).then(|| {
                     match destination::of(&deferred.context, &record, None) {
-                        Some(_) => timer::adopt(&deferred.context, &record, due_ms).map(Some),
-                        None => Ok(None),
+                        Some(_) => timer::adopt(&deferred.context, &record, due_ms).ok()?.map(Some),
+                        None => Some(None),
                     }
                 });
-                let Some(Ok(draft)) = moved else {
+                let Some(draft) = moved.flatten() else {
                     round.wait = Some(Duration::from_millis(left_ms).min(IDLE));
                     break;
                 };

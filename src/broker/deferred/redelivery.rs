@@ -89,6 +89,20 @@ impl<'a> Redelivery<'a> {
         )
     }
 
+    /// Encodes a copy that replaces its pending record, or returns `None` if its body does not fit. Retention could otherwise delete
+    /// the only body. Such a record stays pending, and holds its segment.
+    pub(crate) fn replacement(&self, bytes_max: usize) -> Result<Option<Draft>, Error> {
+        let draft = room::within(&self.to_message(), bytes_max, || None, |copy| self.encode(copy))?;
+        Ok(Some(draft).filter(|draft| draft.len() <= bytes_max))
+    }
+
+    /// Makes the copy name the first message of its chain of retries.
+    pub(crate) fn name_origin(&mut self) {
+        if self.properties.get(key::ORIGIN_MESSAGE_ID).is_none() {
+            self.properties.set(key::ORIGIN_MESSAGE_ID, &self.original.to_string());
+        }
+    }
+
     fn encode(&self, message: &Message<'_>) -> Result<Draft, Error> {
         if self.has_light_queues {
             let (mut properties, mut names) =
@@ -124,9 +138,7 @@ pub(crate) async fn instead_of_retry(
     letter.properties = Properties::of_client(record.properties);
     letter.properties.remove(key::DELAY);
     letter.properties.set(key::RETRY_TOPIC, origin.as_str());
-    if letter.properties.get(key::ORIGIN_MESSAGE_ID).is_none() {
-        letter.properties.set(key::ORIGIN_MESSAGE_ID, &letter.original.to_string());
-    }
+    letter.name_origin();
     letter.message.store_host = context.address;
     letter.message.reconsume_times = record.reconsume_times.saturating_add(1);
     letter.draft(room::dead_letter_max(context, other_bytes))

@@ -3,7 +3,8 @@
 //! A copy for a retry, a dead letter or a timer has more properties than its original. A send must leave room for those that the
 //! broker needs. If the others do not fit as well, the copy omits them. Apache RocketMQ leaves no room, so a copy of a message that it
 //! has stored may also have to omit properties of the application. The alternative is a queue that is blocked for good.
-//! For the same reason, a stored record that leaves no room in a segment is not retried, and its copy may lack the body.
+//! For the same reason, a stored record that leaves no room in a segment is not retried or carried forward, and its last copy
+//! may lack the body.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

@@ -5,10 +5,9 @@ use std::path::Path;
 use quorate::env::{Clock, Disk};
 use quorate::message::{BLANK_MIN, Message, PROPERTIES_MAX, RECORD_MIN};
 use quorate::model::system_topic;
-use quorate::store::{Draft, Listener, Store, StoreConfig};
 
 use super::{configure, pop_all, send_back, start, start_on, stored};
-use crate::harness::{Outgoing, Peer, Pop, Received, TestCluster, update_topic, wait};
+use crate::harness::{Outgoing, Peer, Pop, Received, TestCluster, update_topic, wait, write_store};
 use crate::produce::transactions::{COMMIT, Half, producer, question};
 
 /// Sends a message whose property `p` is the longest that the broker accepts, and returns that length.
@@ -120,14 +119,7 @@ const SEGMENT: u32 = 64 << 10;
 
 /// Starts a broker on a store that has these messages. Apache RocketMQ and release 0.4.0 accept records that fill a segment.
 async fn start_with(folder: &Path, messages: &[Message<'_>]) -> (TestCluster, Peer) {
-    let config =
-        StoreConfig { segment_bytes: SEGMENT.into(), index: false, ..StoreConfig::new(folder.to_owned()) };
-    let mut old = Store::open(config, Disk::real(), Clock::system(), Listener::new(|_| {})).unwrap();
-    for message in messages {
-        old.writer.append(&mut [Draft::new(message).unwrap()]).remove(0).unwrap();
-    }
-    old.store.flush_log().unwrap();
-    drop(old);
+    write_store(folder, SEGMENT, messages);
     let (cluster, _, peer) = start_on(Disk::real(), |config| {
         config.mapped_file_size_commit_log = SEGMENT;
         (config.store_path_root_dir, config.store_path_commit_log) =

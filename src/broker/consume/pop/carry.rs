@@ -135,7 +135,7 @@ async fn endangered(deferred: &Arc<Deferred>, lane: &Arc<Lane>) -> Result<Vec<Ch
 /// Copies the unacknowledged messages of check points that are about to be deleted. Blocks on the disk.
 fn copy_messages(deferred: &Deferred, points: Vec<CheckPoint>) -> Result<Vec<Carried>, Error> {
     let (mut batch, mut batch_bytes) = (Vec::new(), 0);
-    for mut point in points {
+    'points: for mut point in points {
         if batch_bytes >= BATCH_BYTES {
             break;
         }
@@ -157,8 +157,10 @@ fn copy_messages(deferred: &Deferred, points: Vec<CheckPoint>) -> Result<Vec<Car
             let record = Record::decode(&bytes).map_err(|error| Error::System(error.to_string()))?;
             if deferred.pending.must_carry(record.physical_offset) {
                 batch_bytes += bytes.len();
-                let copy = Redelivery::to_topic(&record, KEPT_TOPIC);
-                copies.push((offset, copy.draft(room::copy_max(&deferred.context, 0))?));
+                let copy = Redelivery::to_topic(&record, KEPT_TOPIC)
+                    .replacement(room::copy_max(&deferred.context, 0))?;
+                let Some(copy) = copy else { continue 'points };
+                copies.push((offset, copy));
             }
         }
         batch.push((point, copies));

@@ -20,8 +20,8 @@ use crate::error::Error;
 /// How often [`adopted_until`] checks whether the wheel is loaded.
 const LOADED_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Creates the timer record that replaces the record of a delayed message, which is due at `due_ms`.
-pub(crate) fn adopt(context: &Context, record: &Record<'_>, due_ms: i64) -> Result<Draft, Error> {
+/// Creates the timer record that replaces the record of a delayed message, which is due at `due_ms`, if it fits.
+pub(crate) fn adopt(context: &Context, record: &Record<'_>, due_ms: i64) -> Result<Option<Draft>, Error> {
     let needless = [key::TIMER_COPY_OF, key::TIMER_DEL_UNIQKEY, key::TIMER_ROLL_TIMES, ORIGIN];
     let mut copy = Redelivery::to_topic(record, system_topic::TIMER).without(&needless);
     schedule::remove_timer_properties(&mut copy.properties);
@@ -29,7 +29,7 @@ pub(crate) fn adopt(context: &Context, record: &Record<'_>, due_ms: i64) -> Resu
     copy.properties.set(key::TIMER_OUT_MS, &slot_ms.to_string());
     copy.properties.set(ORIGIN, &format!("{}:{}", record.queue_id.saturating_add(1), record.queue_offset));
     copy.properties.set(key::TIMER_DELIVER_MS, &due_ms.to_string());
-    copy.draft(room::copy_max(context, 0))
+    copy.replacement(room::copy_max(context, 0))
 }
 
 /// Returns the level that a timer record came from, and the progress of that level that it implies.

@@ -227,8 +227,8 @@ impl Copies {
             }
             let mut copy = Redelivery::to_topic(&record, system_topic::TIMER);
             copy.properties.set(key::TIMER_COPY_OF, &record.queue_offset.to_string());
-            match copy.draft(room::copy_max(context, 0)) {
-                Ok(draft) => copies.drafts.push(draft),
+            match copy.replacement(room::copy_max(context, 0)) {
+                Ok(draft) => copies.drafts.extend(draft),
                 Err(error) => {
                     error!(
                         queue_offset = %record.queue_offset,

@@ -250,12 +250,7 @@ async fn serve_one(
                 "discarding an unresolved transaction; its half message is kept in the given topic"
             );
         }
-        Need::Copy => {
-            let copy = records::copy(&record, &half, half.checks, room::copy_max(context, 0))?;
-            let must_carry = transactions.deferred.pending.must_carry(half.position);
-            let copy = if must_carry { transactions.deferred.pending.carrying(copy) } else { copy };
-            taken.settle_copy(&record, copy).await?;
-        }
+        Need::Copy => drop(taken.renew(&record, half.checks).await?),
         Need::Check => ask(transactions, taken, &record, absent).await?,
     }
     Ok(())
@@ -294,20 +289,14 @@ async fn ask(
         ))
     };
     if transactions.relay.local_producer(&group, record).is_some() {
-        let copy = records::copy(record, &half, checks, room::copy_max(context, 0))?;
-        if let Some(copied) = taken.settle_copy(record, copy).await? {
+        if let Some(copied) = taken.renew(record, checks).await? {
             transactions.relay.check_transaction(&group, request(&copied)?).await;
         }
         return Ok(());
     }
     // Only sending shows whether another replica has a producer, so the count follows. An END_TRANSACTION must not wait for that.
+    let stored = taken.stored();
     drop(taken);
-    let stored = Appended {
-        queue_offset: offset,
-        position: half.position,
-        others: Vec::new(),
-        store_timestamp: half.stored_ms,
-    };
     let is_absent = lock(absent).contains(&group);
     let is_sent = !is_absent && transactions.relay.check_transaction(&group, request(&stored)?).await;
     if !is_sent && lock(absent).insert(group.clone()) {
@@ -317,8 +306,7 @@ async fn ask(
         && let Some(taken) = take_if_idle(transactions, permit, offset).await?
     {
         let checks = taken.half.checks.saturating_add(u32::from(is_sent));
-        let copy = records::copy(record, &taken.half, checks, room::copy_max(context, 0))?;
-        taken.settle_copy(record, copy).await?;
+        taken.renew(record, checks).await?;
     }
     Ok(())
 }

@@ -158,8 +158,7 @@ pub(crate) fn resume(
                 let taken = transactions.take_of(permit, &record, until).await?;
                 let ended = || Error::System(format!("the transaction of msgId[{text}] is already resolved"));
                 let taken = taken.ok_or_else(ended)?;
-                let copy = records::copy(&record, &taken.half, 0, room::copy_max(context, 0))?;
-                taken.settle_copy(&record, copy).await?;
+                taken.renew(&record, 0).await?;
             }
             system_topic::TRANS_CHECK_MAX => {
                 let _delivering = context.deletions.delivering().await;

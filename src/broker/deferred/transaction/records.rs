@@ -123,14 +123,19 @@ pub(super) fn real<'a>(copy: Redelivery<'a>, record: &Record<'_>) -> Redelivery<
     real
 }
 
-/// Returns a copy of a half record, to be put at the end of the queue.
-pub(super) fn copy(record: &Record<'_>, half: &Half, checks: u32, bytes_max: usize) -> Result<Draft, Error> {
+/// Returns a copy of a half record, to be put at the end of the queue, if it fits.
+pub(super) fn copy(
+    record: &Record<'_>,
+    half: &Half,
+    checks: u32,
+    bytes_max: usize,
+) -> Result<Option<Draft>, Error> {
     let mut copy = Redelivery::to_topic(record, record.topic).without(&[CHECK_TIMES]);
     copy.properties.set(FIRST_COPY, &half.first.to_string());
     if checks > 0 {
         copy.properties.set(CHECK_TIMES, &checks.to_string());
     }
-    copy.draft(bytes_max)
+    copy.replacement(bytes_max)
 }
 
 /// Returns what is kept of a half message that was checked too often.

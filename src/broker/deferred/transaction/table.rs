@@ -206,6 +206,13 @@ impl Table {
         }
     }
 
+    /// Sets the number of checks of a transaction whose record has no room for a copy, which would store it.
+    pub(super) fn set_checks(&mut self, offset: QueueOffset, checks: u32) {
+        if let Some(open) = self.open.get_mut(&offset) {
+            open.half.checks = checks;
+        }
+    }
+
     /// Returns the open transactions that nobody has taken, oldest first.
     pub(super) fn idle(&self) -> impl Iterator<Item = (QueueOffset, Half)> {
         self.open.iter().filter(|(_, open)| !open.taken).map(|(offset, open)| (*offset, open.half))

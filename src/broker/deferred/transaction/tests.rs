@@ -288,14 +288,14 @@ fn a_copy_counts_the_questions_and_hides_where_it_comes_from() {
     let half = Record::decode(&bytes).unwrap();
     let read = records::read_half(&half);
     assert_eq!(read.immunity_ms, Some(30_000));
-    let copy = records::copy(&half, &read, 1, usize::MAX).unwrap();
+    let copy = records::copy(&half, &read, 1, usize::MAX).unwrap().unwrap();
     let mut copied = copy.bytes().to_vec();
     patch_record(&mut copied, QueueOffset(8), PhysicalOffset(2000), 1300);
     let copy = Record::decode(&copied).unwrap();
     let of_copy = records::read_half(&copy);
     assert_eq!((of_copy.first, of_copy.checks, of_copy.position), (QueueOffset(5), 1, PhysicalOffset(2000)));
     // The copy of a copy is one of the first.
-    let second = records::copy(&copy, &of_copy, 2, usize::MAX).unwrap();
+    let second = records::copy(&copy, &of_copy, 2, usize::MAX).unwrap().unwrap();
     assert_eq!(records::read_half(&Record::decode(second.bytes()).unwrap()).first, QueueOffset(5));
     let appended = quorate_store::Appended {
         queue_offset: QueueOffset(9),
@@ -327,7 +327,7 @@ fn a_half_message_without_room_can_be_copied() {
         .unwrap();
     patch_record(&mut bytes, QueueOffset(u64::MAX >> 1), PhysicalOffset(0), 1);
     let half = Record::decode(&bytes).unwrap();
-    let copy = records::copy(&half, &records::read_half(&half), u32::MAX, usize::MAX).unwrap();
+    let copy = records::copy(&half, &records::read_half(&half), u32::MAX, usize::MAX).unwrap().unwrap();
     let copy = Record::decode(copy.bytes()).unwrap();
     assert_eq!(records::read_half(&copy).first, half.queue_offset);
     assert_eq!(Target::real(copy.properties()).unwrap().topic, Topic::new("Orders"));

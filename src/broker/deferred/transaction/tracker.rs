@@ -23,7 +23,7 @@ use crate::context::reads::blocking_for_all;
 use crate::context::{Context, blocking};
 use crate::deferred::redelivery::Batch;
 use crate::deferred::state::Deferred;
-use crate::deferred::{destination, pending};
+use crate::deferred::{destination, pending, room};
 use crate::error::Error;
 
 /// The consumer group whose offsets are the progress of both queues, as in RocketMQ.
@@ -329,6 +329,26 @@ impl Taken {
     pub(super) fn op(&self) -> Result<Draft, Error> {
         let context = self.transactions.context();
         records::op(&self.names, context.clock.now_ms(), context.address)
+    }
+
+    /// Returns where its newest record is.
+    pub(super) fn stored(&self) -> Appended {
+        let (queue_offset, Half { position, stored_ms, .. }) = (self.offset, self.half);
+        Appended { queue_offset, position, others: Vec::new(), store_timestamp: stored_ms }
+    }
+
+    /// Moves the transaction to the end of the queue, with a new number of checks. Returns where its newest record is, unless it has
+    /// ended. If no copy fits, the record stays, and only this leader knows the number.
+    pub(super) async fn renew(self, record: &Record<'_>, checks: u32) -> Result<Option<Appended>, Error> {
+        let deferred = &self.transactions.deferred;
+        let Some(copy) = records::copy(record, &self.half, checks, room::copy_max(&deferred.context, 0))?
+        else {
+            self.transactions.with(self.permit, |table| table.set_checks(self.offset, checks));
+            return Ok(Some(self.stored()));
+        };
+        let must_carry = deferred.pending.must_carry(self.half.position);
+        let copy = if must_carry { deferred.pending.carrying(copy) } else { copy };
+        self.settle_copy(record, copy).await
     }
 
     /// Appends a copy of the half message `record`. If its topic was deleted, ends the transaction instead and returns `None`,
