@@ -8,6 +8,7 @@ use bytes::BytesMut;
 use quorate_base::env::{Disk, lock};
 use quorate_base::{debug, error, warn};
 use quorate_config::{ClientAuth, TlsConfig, TlsMode};
+use rustix::io::Errno;
 use rustls::ServerConfig;
 use rustls::server::{ClientHello, ResolvesServerCert, WebPkiClientVerifier};
 use rustls::sign::CertifiedKey;
@@ -24,6 +25,8 @@ use super::{Error, certificate, pem};
 
 /// The content type of a TLS handshake record. No remoting frame, HTTP request or PROXY header starts with it.
 const HANDSHAKE: u8 = 0x16;
+/// One TLS record, which holds any usual ClientHello.
+const HELLO_BYTES_MAX: usize = 16 << 10;
 /// Rejected connections are logged as warnings at most this often, because clients reconnect at once.
 const WARN_INTERVAL: Duration = Duration::from_secs(10);
 /// How long a rejected client has to read the alert before the socket closes.
@@ -100,6 +103,9 @@ impl Acceptor {
         if !is_tls && self.0.allows_plaintext {
             return Ok(Stream::Plain(socket));
         }
+        if is_tls && has_left(&socket, input) {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
         let (peer, key) = (crate::net::canonical(socket.peer_addr()?), self.0.mode_key);
         let denied = |reason| Err(io::Error::new(io::ErrorKind::PermissionDenied, reason));
         let accepted = match &self.0.config {
@@ -143,6 +149,21 @@ impl Acceptor {
             Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "TLS handshake timed out")),
         }
     }
+}
+
+/// Reads what has arrived, and returns whether the peer has closed the connection since. After a stall, the kernel's queue is full of
+/// such connections, and their handshakes would keep the server from reaching those whose peers still wait.
+fn has_left(socket: &TcpStream, input: &mut BytesMut) -> bool {
+    let mut bytes = [0; 4096];
+    while input.len() < HELLO_BYTES_MAX {
+        // The runtime may not have noticed the end of the stream yet.
+        match rustix::io::read(socket, &mut bytes) {
+            Ok(read @ 1..) => input.extend_from_slice(&bytes[..read]),
+            Err(Errno::AGAIN | Errno::INTR) => break,
+            Ok(0) | Err(_) => return true,
+        }
+    }
+    false
 }
 
 fn server_config(

@@ -18,6 +18,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
+use super::backoff::Backoff;
 use super::provider::provider;
 use super::reload::Reloading;
 use super::stream::{Stream, Transport};
@@ -38,6 +39,7 @@ pub struct Connector {
     config: Arc<Reloading<ClientConfig>>,
     server_name: Option<ServerName<'static>>,
     handshake_timeout: Duration,
+    backoff: Arc<Backoff>,
 }
 
 impl Connector {
@@ -70,7 +72,7 @@ impl Connector {
             })
         })?;
         let handshake_timeout = Duration::from_millis(config.handshake_timeout_ms);
-        Ok(Self { config: client, server_name, handshake_timeout })
+        Ok(Self { config: client, server_name, handshake_timeout, backoff: Arc::default() })
     }
 
     /// Completes the handshake on a socket that is connected to `address` (`host:port`).
@@ -84,11 +86,11 @@ impl Connector {
         };
         let connector = TlsConnector::from(self.config.current().await);
         let handshake = Box::pin(connector.connect(name, Transport { socket, input: BytesMut::new() }));
-        match timeout(self.handshake_timeout, handshake).await {
-            Ok(Ok(tls)) => Ok(Stream::of_session(tls)),
-            Ok(Err(error)) => Err(explain(&error)),
-            Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "TLS handshake timed out")),
-        }
+        let attempt = self.backoff.attempt(address).await;
+        let timed_out = |_| io::Error::new(io::ErrorKind::TimedOut, "TLS handshake timed out");
+        let answer = timeout(self.handshake_timeout, handshake).await.map_err(timed_out)?;
+        attempt.answered();
+        answer.map(Stream::of_session).map_err(|error| explain(&error))
     }
 }
 

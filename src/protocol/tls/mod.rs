@@ -2,6 +2,7 @@
 //! for plaintext and TLS. The settings are `config::TlsConfig`.
 
 mod acceptor;
+mod backoff;
 mod blocking;
 mod certificate;
 mod connector;

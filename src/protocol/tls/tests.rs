@@ -130,3 +130,26 @@ fn unusable_files_and_names_are_errors() {
         assert!(error.contains(expected), "{settings}: {error}");
     }
 }
+
+#[tokio::test]
+async fn a_peer_that_has_left_gets_no_handshake() {
+    let config = Files::new().config("");
+    let (listener, disk) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), Disk::real());
+    let (acceptor, connector) =
+        (Acceptor::new(&config, &disk).unwrap(), Connector::new(&config, &disk).unwrap());
+    let socket = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+    // The client's own handle sends the ClientHello and gives up. This one observes the server.
+    let socket = socket.into_std().unwrap();
+    let mut observer = TcpStream::from_std(socket.try_clone().unwrap()).unwrap();
+    let (accepted, _) = listener.accept().await.unwrap();
+    tokio::select! {
+        _ = connector.connect("localhost:1", TcpStream::from_std(socket).unwrap()) => panic!("nobody has answered"),
+        hello = accepted.readable() => hello.unwrap(),
+    }
+    observer.shutdown().await.unwrap();
+    while !accepted.ready(tokio::io::Interest::READABLE).await.unwrap().is_read_closed() {
+        tokio::time::sleep(std::time::Duration::from_millis(1)).await;
+    }
+    assert_eq!(acceptor.accept(accepted).await.unwrap_err().kind(), io::ErrorKind::UnexpectedEof);
+    assert_eq!(observer.read(&mut [0; 16]).await.unwrap(), 0, "the server has sent no ServerHello");
+}
