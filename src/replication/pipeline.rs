@@ -36,6 +36,8 @@ pub(crate) struct Estimate {
     /// The moving average of the latency of small writes.
     base: Duration,
     latest: Option<Sample>,
+    /// The best evidence of the rate. A small or quick flight shows only a lower bound.
+    capacity: Option<Sample>,
     congested_at: Option<Instant>,
     saturated_at: Option<Instant>,
 }
@@ -45,6 +47,13 @@ struct Sample {
     /// The flight's own bytes and those ahead of it.
     bytes: usize,
     latency: Duration,
+}
+
+impl Sample {
+    fn bytes_within(self, time: Duration) -> usize {
+        let bytes = self.bytes as u128 * time.as_micros() / self.latency.as_micros().max(1);
+        usize::try_from(bytes).unwrap_or(usize::MAX)
+    }
 }
 
 /// Bytes that have left the queue. They count as in flight until this is dropped.
@@ -76,21 +85,18 @@ impl Estimate {
         self.base + QUEUEING_TARGET
     }
 
-    /// Returns the bytes that the log commits within [`Self::target`].
-    fn window(&self) -> usize {
-        let measured = self.latest.map_or(0, |sample| {
-            sample.bytes as u128 * self.target().as_micros() / sample.latency.as_micros().max(1)
-        });
-        usize::try_from(measured).unwrap_or(usize::MAX).max(WINDOW_MIN)
+    /// Returns the bytes that the log commits within [`Self::target`], according to a sample.
+    fn window(&self, sample: Option<Sample>) -> usize {
+        sample.map_or(0, |sample| sample.bytes_within(self.target())).max(WINDOW_MIN)
     }
 
     fn time_for(&self, queued: usize) -> Duration {
-        self.target().mul_f64((self.in_flight + queued) as f64 / self.window() as f64)
+        self.target().mul_f64((self.in_flight + queued) as f64 / self.window(self.capacity) as f64)
     }
 
-    /// Returns how many more bytes of sends may start.
+    /// Returns how many more bytes of sends may start. The capacity may be outdated, and a send in flight cannot be rejected.
     pub(crate) fn room(&self) -> usize {
-        self.window().saturating_sub(self.in_flight)
+        self.window(self.latest).saturating_sub(self.in_flight)
     }
 
     /// Returns how long a flight of `bytes` would take if it started now.
@@ -103,7 +109,7 @@ impl Estimate {
     pub(crate) fn backlog(&self, queued: usize, now: Instant) -> Option<Duration> {
         let latency = self.latest?.latency;
         let is_within = |at: Option<Instant>, linger| at.is_some_and(|at| now - at < latency + linger);
-        if is_within(self.saturated_at, SATURATION_LINGER) && queued > 0 {
+        if is_within(self.saturated_at, SATURATION_LINGER) && queued > 0 && self.capacity.is_some() {
             return Some(self.time_for(queued));
         }
         is_within(self.congested_at, CONGESTION_LINGER).then(|| self.time_for(queued).min(self.target()))
@@ -120,6 +126,12 @@ impl Flight {
         let mut estimate = lock(&self.pipeline.0);
         if sample.bytes <= WINDOW_MIN {
             estimate.base = (estimate.base * 3 + sample.latency.min(BASE_MAX)) / 4;
+        }
+        let is_slow = sample.latency >= (estimate.base + CONGESTED).min(QUEUEING_TARGET);
+        let is_faster =
+            estimate.capacity.is_none_or(|known| known.bytes_within(sample.latency) < sample.bytes);
+        if sample.bytes >= WINDOW_MIN / 2 && (is_slow || is_faster) {
+            estimate.capacity = Some(sample);
         }
         if self.waited + sample.latency >= estimate.base + CONGESTED {
             estimate.congested_at = Some(now);
@@ -158,6 +170,22 @@ mod tests {
             commit(&distant, distant.estimate().room(), 400).await;
         }
         assert!(distant.estimate().room() > WINDOW_MIN, "{distant:?}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_small_flight_does_not_lower_the_rate() {
+        let (pipeline, wait) = (Pipeline::default(), Duration::from_millis(250));
+        for has_rate in [false, true] {
+            // A small send has waited behind a large one, or behind a stall.
+            let small = pipeline.start(200, wait, Instant::now());
+            tokio::time::advance(Duration::from_millis(2)).await;
+            small.committed();
+            let backlog = pipeline.estimate().backlog(4_000_000, Instant::now());
+            assert!(backlog < Some(2 * wait), "{has_rate}: {backlog:?}");
+            commit(&pipeline, 4_000_000, 250).await;
+        }
+        commit(&pipeline, 200_000, 500).await;
+        assert!(pipeline.estimate().backlog(4_000_000, Instant::now()) > Some(Duration::from_secs(9)));
     }
 
     #[tokio::test(start_paused = true)]
