@@ -1,7 +1,10 @@
 //! `quorate bench`: how fast a cluster takes and serves messages, measured by a client that costs little itself. Works with any cluster
 //! that speaks RocketMQ's protocol. Exit code 0 if nothing failed.
 
+mod consumers;
+mod installation;
 mod load;
+mod populate;
 mod producer;
 mod request;
 mod schedule;
@@ -20,6 +23,7 @@ use quorate_base::env::raise_file_limit;
 use quorate_base::model::Topic;
 use serde_json::json;
 
+use self::installation::Installation;
 use self::load::Load;
 use self::producer::Workload;
 use self::tally::Tally;
@@ -80,20 +84,48 @@ enum What {
         #[arg(long, value_name = "N", default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..))]
         seconds: u64,
     },
+    /// Create the topics, groups, offsets and pending messages of a large installation in each broker group; use a test cluster
+    Populate {
+        #[command(flatten)]
+        cluster: Cluster,
+        #[command(flatten)]
+        installation: Installation,
+        #[command(flatten)]
+        state: populate::State,
+    },
+    /// Keep idle consumers connected to the installation that populate has created, each with its heartbeats and 9 held pulls
+    Clients {
+        #[command(flatten)]
+        cluster: Cluster,
+        #[command(flatten)]
+        installation: Installation,
+        /// Number of consumers; they take the groups in turn
+        #[arg(long, value_name = "N", default_value_t = 5_000)]
+        clients: u32,
+        /// Time after which all of them disconnect, in seconds
+        #[arg(long, value_name = "N", default_value_t = 60, value_parser = clap::value_parser!(u32).range(1..))]
+        seconds: u32,
+    },
 }
 
 /// Which cluster, and how it is talked to.
 #[derive(Debug, Args)]
 struct Target {
+    #[command(flatten)]
+    cluster: Cluster,
+    /// Number of connections per broker, used round-robin
+    #[arg(long, value_name = "N", default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..=50_000))]
+    connections: u32,
+}
+
+#[derive(Debug, Args)]
+struct Cluster {
     /// Name server addresses [default: $NAMESRV_ADDR]
     #[arg(short = 'n', long = "namesrvAddr", value_name = "HOST:PORT;HOST:PORT")]
     namesrv: Option<String>,
     /// Topic name
     #[arg(short = 't', long, default_value = "BenchmarkTest")]
     topic: String,
-    /// Number of connections per broker, used round-robin
-    #[arg(long, value_name = "N", default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..=50_000))]
-    connections: u32,
     /// Output format
     #[arg(short = 'o', long, value_name = "FORMAT", default_value = "table")]
     output: Format,
@@ -113,12 +145,17 @@ pub fn main(args: Vec<OsString>) -> ExitCode {
 
 async fn run(what: What) -> Result<()> {
     raise_file_limit();
-    let (What::Send { target, .. } | What::Read { target, .. } | What::First { target, .. }) = &what;
+    let (cluster, connections) = match &what {
+        What::Send { target, .. } | What::Read { target, .. } | What::First { target, .. } => {
+            (&target.cluster, target.connections)
+        }
+        What::Populate { cluster, .. } | What::Clients { cluster, .. } => (cluster, 0),
+    };
     let from_environment = || std::env::var("NAMESRV_ADDR").unwrap_or_default();
-    let session = Session::new(&target.namesrv.clone().unwrap_or_else(from_environment))
-        .with_security(target.access.load()?);
-    let load = Load::new(Topic::new(target.topic.trim()), target.connections, &session);
-    let (format, connections) = (target.output, target.connections);
+    let session = Session::new(&cluster.namesrv.clone().unwrap_or_else(from_environment))
+        .with_security(cluster.access.load()?);
+    let load = Load::new(Topic::new(cluster.topic.trim()), connections, &session);
+    let format = cluster.output;
     let (verb, tally) = match what {
         What::Send { senders, topics, size, batch, rate, warmup, seconds, .. } => {
             let (warmup, measured) = (Duration::from_secs(warmup), Duration::from_secs(seconds));
@@ -127,6 +164,16 @@ async fn run(what: What) -> Result<()> {
         }
         What::Read { consumers, seconds, .. } => {
             ("read", load.read(&session, consumers, Duration::from_secs(seconds)).await?)
+        }
+        What::Populate { cluster, installation, state } => {
+            let names = installation.named(&cluster.topic)?;
+            return populate::run(&session, &names, &state, &mut Output::new(format, &mut io::stdout()))
+                .await;
+        }
+        What::Clients { cluster, installation, clients, seconds } => {
+            let names = installation.named(&cluster.topic)?;
+            let load = (names.scaled(clients).max(1), Duration::from_secs(seconds.into()));
+            return consumers::run(&session, &names, load, &mut Output::new(format, &mut io::stdout())).await;
         }
         What::First { seconds, .. } => {
             let first = load.first(&session, Duration::from_secs(seconds)).await?;

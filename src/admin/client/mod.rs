@@ -9,6 +9,7 @@ pub(crate) use leader::{
     LEADER_PATIENCE, LEADER_PAUSE, LEADER_WAIT, RaftTarget, addresses_of, is_no_group, status_of, statuses_of,
 };
 pub(crate) use problems::Problems;
-pub(crate) use replicas::{Replicas, master, only};
+pub use replicas::master;
+pub(crate) use replicas::{Replicas, only};
 pub use session::{CALL_TIMEOUT, Session, preferred};
 pub(crate) use session::{accept, is_refused, list_or_none, route_of, some_names};

@@ -121,7 +121,7 @@ fn first_error(group: &BrokerData, errors: Vec<Error>) -> anyhow::Error {
 }
 
 /// Returns the address of a group's master. A slave is no substitute: it accepts a change and then loses it.
-pub(crate) fn master(group: &BrokerData) -> Result<&str> {
+pub fn master(group: &BrokerData) -> Result<&str> {
     group.broker_addrs.get(&0).map(String::as_str).ok_or_else(|| {
         anyhow!("skipped group {}: it has no master; retry when a master is available", group.broker_name)
     })

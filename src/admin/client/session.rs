@@ -118,7 +118,7 @@ impl Session {
     }
 
     /// Returns the broker groups of one cluster or of all clusters, sorted by name.
-    pub(crate) async fn broker_groups(&self, cluster: Option<&str>) -> Result<Vec<BrokerData>> {
+    pub async fn broker_groups(&self, cluster: Option<&str>) -> Result<Vec<BrokerData>> {
         match cluster {
             Some(cluster) => self.groups_of(cluster.trim()).await,
             None => Ok(self.cluster_info().await?.broker_addr_table.into_values().collect()),
