@@ -154,6 +154,7 @@ requests! {
     clone_group_offset = CloneGroupOffset header(CloneGroupOffsetRequestHeader);
     get_consume_stats = GetConsumeStats header(GetConsumeStatsRequestHeader) => json(GroupProgress);
     get_broker_consume_stats = GetBrokerConsumeStats header(GetConsumeStatsInBrokerHeader) => json(ConsumeStatsList);
+    get_group_totals = GetGroupTotals => json(GroupTotalsTable);
     get_broker_progress = GetBrokerConsumeStats header(GetConsumeStatsInBrokerHeader) flag(LAG_AGES)
         => json(GroupProgressList);
 }

@@ -559,6 +559,9 @@ settings! {
         consumer_groups_max: usize = 100_000,
         /// Maximum number of consumer offsets, counting each queue once per consumer group.
         consumer_offsets_max: usize = 2_000_000,
+        /// Maximum number of topics with traffic statistics, and separately of the groups and queues in them. Queues get at most
+        /// four fifths. Each takes up to 1.5 KB.
+        stats_entries_max: usize = 50_000,
         /// Maximum number of queue locks held by ordered consumers.
         queue_locks_max: usize = 500_000,
         /// Time after its last renewal at which a queue lock expires, in milliseconds. Keep it above the time for which consumers

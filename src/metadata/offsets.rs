@@ -245,10 +245,12 @@ impl Offsets {
 
     pub(super) fn commit(&self, group: &Group, topic: &Topic, queue_id: QueueId, offset: QueueOffset) {
         let key = (topic.clone(), group.clone());
-        if self.lock().get_or_default(&key).insert(queue_id, offset).is_none() {
-            self.count.fetch_add(1, Ordering::Relaxed);
+        let before = self.lock().get_or_default(&key).insert(queue_id, offset);
+        self.count.fetch_add(usize::from(before.is_none()), Ordering::Relaxed);
+        // Idle consumers repeat their offsets, and the file has those of all groups.
+        if before != Some(offset) {
+            self.dirty.mark();
         }
-        self.dirty.mark();
         // Under one guard: a newer one may be noted at any moment.
         let mut noted = self.lock_noted();
         if noted.get(&key).and_then(|queues| queues.get(&queue_id)) == Some(&offset) {

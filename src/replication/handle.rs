@@ -5,12 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use quorate_base::env::{Clock, Disk, lock, spawn_blocking};
 use quorate_base::metrics::Histogram;
 use quorate_base::model::placement::Preference;
 use quorate_base::model::{LogExtent, QueueOffset, Site, Takeover, Term};
 use quorate_metadata::{Metadata, MetadataCommand, OffsetTable};
 use quorate_store::{Draft, Listener, Opened, Store, StoreConfig};
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -81,10 +83,11 @@ impl Replication {
         limits: QueueLimits,
         (disk, clock): (Disk, Clock),
     ) -> Result<Self, Error> {
-        Self::start_group_with(store, listener, metadata, settings, limits, (disk, clock), None).await
+        Self::start_group_with(store, listener, metadata, settings, limits, (disk, clock), (None, None)).await
     }
 
-    /// Like [`Replication::start_group`]. `auth` protects the connections between replicas.
+    /// Like [`Replication::start_group`]. `auth` protects the connections between replicas. With `runtime`, the replica runs there,
+    /// so that the caller's tasks cannot delay its heartbeats.
     #[doc(hidden)]
     pub async fn start_group_with(
         store: StoreConfig,
@@ -93,16 +96,23 @@ impl Replication {
         settings: GroupSettings,
         limits: QueueLimits,
         (disk, clock): (Disk, Clock),
-        auth: Option<Arc<PeerAuth>>,
+        (auth, runtime): (Option<Arc<PeerAuth>>, Option<&Handle>),
     ) -> Result<Self, Error> {
         let sockets = auth.map_or(raft::Sockets::Tcp, raft::Sockets::Authenticated);
         let links = raft::Links::default();
         let start = raft::Start { store, listener, metadata, settings, limits, disk, clock, sockets, links };
-        Self::start_replica(start).await
+        Self::start_replica(start, runtime).await
     }
 
-    pub(super) async fn start_replica(start: raft::Start) -> Result<Self, Error> {
-        let group = raft::Group::start(start).await?;
+    pub(super) async fn start_replica(start: raft::Start, runtime: Option<&Handle>) -> Result<Self, Error> {
+        let starting: BoxFuture<'static, _> =
+            Box::pin(raft::Group::start(start, runtime.map(|_| Handle::current())));
+        let group = match runtime {
+            Some(runtime) => {
+                runtime.spawn(starting).await.map_err(|error| Error::Failed(error.to_string()))??
+            }
+            None => starting.await?,
+        };
         let role = group.role.subscribe();
         Ok(Self { mode: Mode::Group(group), role })
     }
@@ -279,6 +289,20 @@ impl Replication {
     #[doc(hidden)]
     pub fn round_trip_ms(&self) -> Option<u64> {
         u64::try_from(self.group().ok()?.context.majority_round_trip()?.as_millis()).ok()
+    }
+
+    /// Records how many records of pending messages this replica has to read before it could serve them, or 0 if they are few.
+    #[doc(hidden)]
+    pub fn set_loading(&self, records: u64) {
+        if let Ok(group) = self.group() {
+            group.fitness.set_loading(records);
+        }
+    }
+
+    /// Returns the value of [`Self::set_loading`], unless it is 0.
+    #[doc(hidden)]
+    pub fn loading(&self) -> Option<u64> {
+        Some(self.group().ok()?.fitness.loading()).filter(|records| *records > 0)
     }
 
     /// Records that clients send more than this replica can process. Its delays then are no reason for another leader.

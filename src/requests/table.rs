@@ -138,6 +138,7 @@ requests! {
     GetConsumeStats => Tool, Leader(Repeatable),
         [OnGroup("consumerGroup", GET), OnOptionalTopic(GET), OnEach(names::topic_list, GET)];
     GetBrokerConsumeStats => Tool, Leader(Repeatable), [OnCluster(GET)];
+    GetGroupTotals => Tool, Leader(Repeatable), [OnCluster(GET)];
     QueryTopicConsumeByWho => Tool, Leader(Repeatable), [OnTopic(GET)];
     QueryConsumeTimeSpan => Tool, Leader(Repeatable), [OnTopic(GET), OnGroup("group", GET)];
     QueryConsumeQueue => Tool, Addressee, [OnTopic(GET), OnOptionalGroup("consumerGroup", GET)];

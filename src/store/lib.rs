@@ -58,4 +58,5 @@ pub use record::entry::{
 pub use record::light::{QUEUE as LIGHT_QUEUE, places as light_places};
 pub use record::send_mark::{SendKey, SendMark};
 pub use recovery::entries::EntryOptions;
+pub use recovery::queue_ends::Applied;
 pub use recovery::tail::ZERO_RUN_MAX;

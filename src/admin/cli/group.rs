@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Result, bail};
 use quorate_base::model::{ExponentialRetryPolicy, Group, SubscriptionGroupConfig, Topic};
-use quorate_protocol::remoting::body::{ConsumeStats, ConsumeType, ConsumerConnection};
+use quorate_protocol::remoting::body::{ConsumeStats, ConsumeType, GroupTotals, OnlineConsumers};
 use quorate_protocol::remoting::{ResponseCode, version};
 use serde::Serialize;
 use serde_json::json;
@@ -16,7 +16,7 @@ use super::options::Where;
 use super::time::timestamp_s;
 use super::topic::parse_attributes;
 use crate::client::{Session, is_refused, only};
-use crate::ops::consumers::{clients_of_queues, connections, consume_stats, consume_stats_in};
+use crate::ops::consumers::{clients_of_queues, connections, consume_stats, consume_stats_in, totals_in};
 use crate::ops::{group, topic};
 use crate::program::{Output, front};
 
@@ -356,24 +356,12 @@ async fn all(session: &Session, out: &mut Output<'_>) -> Result<()> {
     let mut rows = Vec::new();
     // A group that pops has several retry topics.
     let groups: BTreeSet<Group> = session.topics().await?.iter().filter_map(Topic::retry_group).collect();
+    let mut totals = all_totals(session).await.unwrap_or_default();
     for group in groups {
-        let asked = consume_stats(session, &group, None, None).await;
-        let complete = asked.and_then(|(stats, failures)| match failures.into_iter().next() {
-            // A sum in which a broker is missing would look like progress.
-            Some(failure) => Err(failure),
-            None => Ok(stats),
-        });
-        let stats = match complete {
-            Ok(stats) => Some(stats),
-            // A group whose route is just gone is a row of zeros, not an error.
-            Err(error) if is_refused(&error, ResponseCode::TopicNotExist) => Some(ConsumeStats::default()),
-            Err(error) => {
-                out.problem(&error.context(format!("read the progress of {group}")));
-                None
-            }
+        let row = match totals.remove(&group) {
+            Some(totals) => progress(group, Some((totals.consume_tps, totals.diff)), totals.consumers),
+            None => query_progress(session, group, out).await,
         };
-        let consumers = connections(session, &group, None).await.ok().map(|(_, list)| list);
-        let row = progress(group, stats.as_ref(), consumers.filter(|list| !list.connection_set.is_empty()));
         let kind = match row.consume_type {
             None => "",
             Some(ConsumeType::Actively) => "PULL",
@@ -393,25 +381,57 @@ async fn all(session: &Session, out: &mut Output<'_>) -> Result<()> {
     out.json(&rows)
 }
 
-fn progress(
-    group: Group,
-    stats: Option<&ConsumeStats>,
-    consumers: Option<ConsumerConnection>,
-) -> GroupProgress {
-    let clients = consumers.as_ref().map_or(0, |list| list.connection_set.len());
-    let oldest =
-        consumers.as_ref().and_then(|list| list.connection_set.iter().map(|client| client.version).min());
-    let consume_type = consumers.as_ref().map(|list| list.consume_type);
-    let pushes = consumers.filter(|list| list.consume_type == ConsumeType::Passively);
+/// Adds up the totals of all broker groups, if each reports them.
+async fn all_totals(session: &Session) -> Option<BTreeMap<Group, GroupTotals>> {
+    let mut all = BTreeMap::<Group, GroupTotals>::new();
+    for brokers in session.broker_groups(None).await.ok()? {
+        for (group, part) in totals_in(session, &brokers, false).await.ok()?? {
+            let sum = all.entry(group).or_default();
+            sum.diff += part.diff;
+            sum.consume_tps += part.consume_tps;
+            sum.consumers = sum.consumers.take().or(part.consumers);
+        }
+    }
+    Some(all)
+}
+
+async fn query_progress(session: &Session, group: Group, out: &mut Output<'_>) -> GroupProgress {
+    let asked = consume_stats(session, &group, None, None).await;
+    let complete = asked.and_then(|(stats, failures)| match failures.into_iter().next() {
+        // A sum in which a broker is missing would look like progress.
+        Some(failure) => Err(failure),
+        None => Ok(stats),
+    });
+    let stats = match complete {
+        Ok(stats) => Some(stats),
+        // A group whose route is just gone is a row of zeros, not an error.
+        Err(error) if is_refused(&error, ResponseCode::TopicNotExist) => Some(ConsumeStats::default()),
+        Err(error) => {
+            out.problem(&error.context(format!("read the progress of {group}")));
+            None
+        }
+    };
+    let figures = stats.map(|stats| {
+        let diffs =
+            stats.offset_table.values().map(|offsets| offsets.broker_offset - offsets.consumer_offset);
+        (stats.consume_tps, diffs.sum())
+    });
+    let consumers =
+        connections(session, &group, None).await.ok().and_then(|(_, list)| OnlineConsumers::of(&list));
+    progress(group, figures, consumers)
+}
+
+/// `figures` are the rate and the lag.
+fn progress(group: Group, figures: Option<(f64, i64)>, consumers: Option<OnlineConsumers>) -> GroupProgress {
+    let (consume_tps, diff_total) = figures.unzip();
+    let pushes = consumers.as_ref().filter(|online| online.consume_type == ConsumeType::Passively);
     GroupProgress {
         group,
-        clients,
-        version: oldest.map(version::name),
-        consume_type,
-        message_model: pushes.map(|list| java_name(&list.message_model)),
-        consume_tps: stats.map(|stats| stats.consume_tps),
-        diff_total: stats.map(|stats| {
-            stats.offset_table.values().map(|offsets| offsets.broker_offset - offsets.consumer_offset).sum()
-        }),
+        clients: consumers.as_ref().map_or(0, |online| online.connections),
+        version: consumers.as_ref().map(|online| version::name(online.oldest_version)),
+        consume_type: consumers.as_ref().map(|online| online.consume_type),
+        message_model: pushes.map(|online| java_name(&online.message_model)),
+        consume_tps,
+        diff_total,
     }
 }

@@ -123,6 +123,7 @@ fn print_remarks(group: &RaftGroup, out: &mut Output<'_>) -> Result<()> {
             status.outside_reason.as_ref().map(|reason| format!("is not participating: {reason}")),
             status.unrouted.as_ref().map(|reason| format!("is not routed: {reason}")),
             status.unfit.as_ref().map(|reason| format!("is unfit to lead: {reason}")),
+            status.loading.map(|records| format!("is loading {records} records of pending messages")),
             status.voting_restriction.as_ref().map(|reason| format!("cannot vote: {reason}")),
             (Role::of(status) == Role::LeaderNotReady)
                 .then(|| "is elected but not yet serving requests".into()),

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::future::join;
 use quorate_base::model::{Group, Topic};
 use quorate_client::request;
-use quorate_protocol::remoting::body::{BrokerData, ConsumeStats, ConsumerConnection};
+use quorate_protocol::remoting::body::{BrokerData, ConsumeStats, ConsumerConnection, GroupTotals};
 use quorate_protocol::remoting::header::GetConsumeStatsInBrokerHeader;
 use quorate_protocol::remoting::{ResponseCode, version};
 use serde::Deserialize;
@@ -17,7 +17,7 @@ use super::error::{Error, Result};
 use super::listing::Listing;
 use super::tables::{GroupRow, GroupTable, Progress};
 use crate::client::{Session, is_refused};
-use crate::ops::consumers::{connections_in, progress_in, running_infos};
+use crate::ops::consumers::{connections_in, progress_in, running_infos, totals_in};
 use crate::ops::offset_reset::{Move, Position, Reset};
 use crate::ops::time;
 
@@ -32,34 +32,55 @@ pub(super) async fn list(call: &mut Call, listing: Listing) -> Result<Value> {
 
 /// Reads the progress of all consumer groups with one request per broker group.
 async fn load_table(session: &Session) -> Result<GroupTable> {
-    let request = request::get_broker_progress(&GetConsumeStatsInBrokerHeader { is_order: false });
-    let read = async |group: &BrokerData| session.read_group(group, &request).await;
+    let read = async |group: &BrokerData| match totals_in(session, group, true).await? {
+        Some(totals) => Ok(totals.into_iter().map(row_of).collect()),
+        None => rows_from_queues(session, group).await,
+    };
     let responses = query_groups(&session.broker_groups(None).await?, read).await?;
-    let has_summaries = responses.by_group.values().all(|list| list.summaries.is_some());
     let mut rows: BTreeMap<Group, GroupRow> = BTreeMap::new();
-    for list in responses.by_group.into_values() {
-        for (name, stats) in list.consume_stats_list.into_iter().flatten() {
-            let row = rows.entry(name).or_insert_with_key(|name| GroupRow {
-                name: name.clone(),
-                system: name.is_built_in(),
-                topics: Default::default(),
-                progress: Progress::default(),
-                clients: has_summaries.then_some(0),
-                lag_age_ms: has_summaries.then_some(0),
-            });
-            let queues = stats.iter().flat_map(|stats| stats.offset_table.keys());
-            row.topics.extend(queues.map(|queue| queue.topic.clone()).filter(|topic| !topic.is_retry()));
-            let progress = Progress::of(&stats);
-            row.progress.lag += progress.lag;
-            row.progress.consume_rate += progress.consume_rate;
-        }
-        for summary in list.summaries.into_iter().flatten() {
-            let Some(row) = rows.get_mut(&summary.group) else { continue };
-            row.clients = row.clients.map(|clients| clients.max(summary.clients));
-            row.lag_age_ms = row.lag_age_ms.map(|age| age.max(summary.lag_age_ms));
-        }
+    for part in responses.by_group.into_values().flatten() {
+        let Some(row) = rows.get_mut(&part.name) else {
+            rows.insert(part.name.clone(), part);
+            continue;
+        };
+        row.topics.extend(part.topics);
+        row.progress.lag += part.progress.lag;
+        row.progress.consume_rate += part.progress.consume_rate;
+        row.clients = row.clients.zip(part.clients).map(|(one, other)| one.max(other));
+        row.lag_age_ms = row.lag_age_ms.zip(part.lag_age_ms).map(|(one, other)| one.max(other));
     }
     Ok(GroupTable { rows: rows.into_values().collect(), warnings: responses.warnings })
+}
+
+fn row_of((name, totals): (Group, GroupTotals)) -> GroupRow {
+    GroupRow {
+        system: name.is_built_in(),
+        name,
+        topics: totals.topics.into_iter().collect(),
+        progress: Progress { lag: totals.lag, consume_rate: totals.consume_tps },
+        clients: Some(totals.consumers.map_or(0, |consumers| consumers.clients)),
+        lag_age_ms: totals.lag_age_ms,
+    }
+}
+
+/// For a broker that reports no totals.
+async fn rows_from_queues(session: &Session, brokers: &BrokerData) -> anyhow::Result<Vec<GroupRow>> {
+    let request = request::get_broker_progress(&GetConsumeStatsInBrokerHeader { is_order: false });
+    let list = session.read_group(brokers, &request).await?;
+    let summaries: BTreeMap<_, _> =
+        list.summaries.iter().flatten().map(|summary| (&summary.group, summary)).collect();
+    let rows = list.consume_stats_list.iter().flatten().map(|(name, stats)| {
+        let queues = stats.iter().flat_map(|stats| stats.offset_table.keys());
+        GroupRow {
+            name: name.clone(),
+            system: name.is_built_in(),
+            topics: queues.map(|queue| queue.topic.clone()).filter(|topic| !topic.is_retry()).collect(),
+            progress: Progress::of(stats),
+            clients: summaries.get(name).map(|summary| summary.clients),
+            lag_age_ms: summaries.get(name).map(|summary| summary.lag_age_ms),
+        }
+    });
+    Ok(rows.collect())
 }
 
 #[derive(Debug, Deserialize)]

@@ -7,7 +7,7 @@ use futures_util::{StreamExt, stream};
 use quorate_base::model::{Group, MessageQueue, Topic};
 use quorate_client::{Request, request};
 use quorate_protocol::remoting::body::{
-    BrokerData, ConsumeStats, ConsumerConnection, GroupProgress, LAG_AGES, TopicRouteData,
+    BrokerData, ConsumeStats, ConsumerConnection, GroupProgress, GroupTotals, LAG_AGES, TopicRouteData,
 };
 use quorate_protocol::remoting::header::{
     GetConsumeStatsRequestHeader, GetConsumerConnectionListRequestHeader,
@@ -85,6 +85,18 @@ pub(crate) async fn progress_in(
     group: &Group,
 ) -> Result<GroupProgress> {
     read_progress(session, brokers, &progress_request(group, None).with_field(LAG_AGES, "true")).await
+}
+
+/// Returns the totals of all groups in one broker group, or `None` if it cannot report them. With `with_ages`, they take longer.
+pub(crate) async fn totals_in(
+    session: &Session,
+    brokers: &BrokerData,
+    with_ages: bool,
+) -> Result<Option<BTreeMap<Group, GroupTotals>>> {
+    let request = request::get_group_totals().with_field(LAG_AGES, &with_ages.to_string());
+    let response = session.call_group(brokers, &request, CALL_TIMEOUT * 3).await?;
+    // With access control, an older broker rejects an unknown request as forbidden. A migration rejects it too.
+    Ok(accept(&response).ok().map(|table| table.groups))
 }
 
 fn progress_request(group: &Group, topic: Option<&Topic>) -> Request<GroupProgress> {

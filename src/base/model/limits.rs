@@ -27,6 +27,9 @@ pub const EXPRESSION: Limit = Limit::fixed("the length of the filter expression 
 pub const LOCKS_PER_REQUEST: Limit = Limit::fixed("the number of queues in the lock request", 65_536);
 pub const ACK_BITSETS: Limit = Limit::fixed("the size of the acknowledgement bit sets in bytes", 256 << 10);
 pub const ACKS_PER_REQUEST: Limit = Limit::fixed("the number of acknowledgements in the batch", 65_536);
+/// About 60 MB. Tools accept no larger response.
+pub const REPORTED_OFFSETS: Limit =
+    Limit::fixed("the number of offsets in a report on all groups' queues", 400_000);
 pub const GRPC_REQUEST: Limit = Limit::fixed("the size of the gRPC request in bytes", 1 << 20);
 pub const GRPC_FIELDS: Limit = Limit::fixed("the number of messages or entries in the gRPC request", 65_536);
 pub const FORWARDED_HEADER: Limit =

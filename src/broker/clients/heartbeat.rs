@@ -1,6 +1,6 @@
-//! Heartbeats, unregistration, and the rebalance notices that they cause.
+//! Heartbeats and unregistration.
 //!
-//! Source: RocketMQ `ClientManageProcessor`, `ConsumerManageProcessor`, `DefaultConsumerIdsChangeListener`.
+//! Source: RocketMQ `ClientManageProcessor`, `ConsumerManageProcessor`.
 
 use std::sync::Arc;
 
@@ -14,7 +14,8 @@ use tokio::time::Instant;
 use super::channel::Channel;
 use super::instances::Sender;
 use super::profile::filter_of;
-use super::registry::{Changed, Client, Clients, check_expression_type};
+use super::rebalance::notify;
+use super::registry::{Client, Clients, check_expression_type};
 use crate::caller::Caller;
 use crate::context::announcer::KNOWN_WITHIN;
 use crate::context::limits::ensure_client_topic;
@@ -28,7 +29,7 @@ use crate::outcome::Outcome;
 /// send heartbeats only to the leader in their route, so a new leader learns of them after their next route update.
 pub(crate) async fn heartbeat(
     context: &Arc<Context>,
-    clients: &Clients,
+    clients: &Arc<Clients>,
     channel: Channel,
     (language, version): (Language, i32),
     data: &HeartbeatData,
@@ -70,7 +71,7 @@ pub(crate) async fn heartbeat(
         }
         if let Some(changed) = clients.register_consumer(consumer, client.clone()) {
             clients.reconnected(&consumer.group_name, &data.client_id, client.channel.id());
-            notify(context, &changed);
+            notify(context, clients, &changed);
         }
         clients.instances.heartbeat(&sender, consumer, is_direct);
     }
@@ -130,7 +131,7 @@ pub(super) async fn create_group_and_retry_topic(
 
 pub(crate) fn unregister(
     context: &Context,
-    clients: &Clients,
+    clients: &Arc<Clients>,
     caller: &Caller,
     header: &UnregisterClientRequestHeader,
 ) {
@@ -139,7 +140,7 @@ pub(crate) fn unregister(
     let kept =
         member.and_then(|(group, client_id)| clients.reconnected(group, client_id, caller.connection_id));
     if let Some(changed) = clients.unregister(caller.connection_id, producer, consumer).or(kept) {
-        notify(context, &changed);
+        notify(context, clients, &changed);
     }
 }
 
@@ -150,17 +151,4 @@ pub(crate) fn check_client_config(context: &Context, body: &CheckClientRequestBo
     limits::EXPRESSION.check_len(subscription.sub_string.as_deref().unwrap_or_default())?;
     filter_of(subscription)?;
     Ok(())
-}
-
-/// Makes the members of a group rebalance.
-pub(crate) fn notify(context: &Context, changed: &Changed) {
-    let wanted = context.config().notify_consumer_ids_changed_enable
-        && context
-            .metadata
-            .groups()
-            .get(&changed.group)
-            .is_none_or(|group| group.notify_consumer_ids_changed_enable);
-    if wanted {
-        changed.members.iter().for_each(|member| member.notify_consumer_ids_changed(&changed.group));
-    }
 }

@@ -9,6 +9,7 @@ pub(crate) mod idempotence;
 pub(crate) mod instances;
 mod memberships;
 pub(crate) mod profile;
+pub(crate) mod rebalance;
 pub(crate) mod refresh;
 pub(crate) mod registry;
 pub(crate) mod relay;

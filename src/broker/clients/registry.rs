@@ -26,6 +26,7 @@ use super::direct_producers::DirectProducers;
 use super::instances::Instances;
 use super::memberships::Memberships;
 use super::profile::{Declaration, ENTRY_BYTES, Profile, Subscriptions, bytes_of, terms_of};
+use super::rebalance::Pauses;
 use super::reply_address::{ReplyAddress, hash_of};
 use super::sessions::Sessions;
 use crate::error::Error;
@@ -95,6 +96,13 @@ pub(crate) struct ConsumerGroup {
 }
 
 impl ConsumerGroup {
+    /// Returns the members that share the group's queues. Broadcasting consumers do not.
+    pub(super) fn rebalancing(&self) -> Vec<Channel> {
+        let sharing =
+            self.profiles.iter().filter(|(_, profile)| profile.message_model != MessageModel::Broadcasting);
+        sharing.filter_map(|(id, _)| Some(self.members.get(id)?.channel.clone())).collect()
+    }
+
     /// Derives the group's values again. Returns whether its set of topics has changed.
     fn summarize(&mut self) -> bool {
         let before = std::mem::take(&mut self.subscriptions);
@@ -117,7 +125,6 @@ impl ConsumerGroup {
 #[derive(Debug)]
 pub(crate) struct Changed {
     pub(crate) group: Group,
-    pub(crate) members: Vec<Channel>,
 }
 
 #[derive(Debug)]
@@ -127,6 +134,7 @@ pub(crate) struct Clients {
     pub(crate) sessions: Sessions,
     pub(crate) direct_producers: DirectProducers,
     pub(crate) instances: Instances,
+    pub(super) pauses: Pauses,
     /// The estimated memory of the table and the sessions, in bytes.
     usage: Shares,
     clock: Clock,
@@ -161,6 +169,7 @@ impl Clients {
             sessions,
             direct_producers: DirectProducers::default(),
             instances: Instances::new(usage.clone()),
+            pauses: Pauses::default(),
             usage,
             started: clock.instant(),
             clock,
@@ -346,7 +355,7 @@ impl Clients {
         let replaced = group.profiles.insert(id, Arc::clone(&profile));
         let topics_changed =
             replaced.is_none_or(|replaced| !Arc::ptr_eq(&replaced, &profile)) && group.summarize();
-        (joined || topics_changed).then(|| changed(&data.group_name, group))
+        (joined || topics_changed).then(|| Changed { group: data.group_name.clone() })
     }
 
     /// Replaces one subscription of a member with a newer one, unless a heartbeat or its departure intervenes.
@@ -578,19 +587,10 @@ fn remove_consumer(table: &mut Table, name: &Group, connection_id: u64) -> Optio
     group.profiles.remove(&connection_id);
     table.consumer_groups.remove(connection_id, name);
     group.summarize();
-    let changed = changed(name, group);
     if group.members.is_empty() {
         table.consumers.remove(name);
     }
-    Some(changed)
-}
-
-fn changed(name: &Group, group: &ConsumerGroup) -> Changed {
-    // Broadcast consumers do not rebalance.
-    let sharing =
-        group.profiles.iter().filter(|(_, profile)| profile.message_model != MessageModel::Broadcasting);
-    let members = sharing.filter_map(|(id, _)| Some(group.members.get(id)?.channel.clone())).collect();
-    Changed { group: name.clone(), members }
+    Some(Changed { group: name.clone() })
 }
 
 #[cfg(test)]
@@ -658,7 +658,10 @@ mod tests {
         clients.register_consumer(&consumer(1), new.clone());
         let changed = clients.closed(old.channel.id());
         assert_eq!(changed.len(), 1);
-        assert_eq!(changed[0].members, std::slice::from_ref(&new.channel));
+        assert_eq!(
+            clients.consumers(&changed[0].group).unwrap().rebalancing(),
+            std::slice::from_ref(&new.channel)
+        );
         assert_eq!(
             clients.producer(ReplyAddress::parse("C")).map(|client| client.channel),
             Some(new.channel.clone())

@@ -89,6 +89,24 @@ pub(crate) async fn blocking<T: Send + 'static>(
     .await
 }
 
+/// Tells long work whether its request still exists.
+pub(crate) struct Awaited(Weak<()>);
+
+impl Awaited {
+    pub(crate) fn check(&self) -> Result<(), Error> {
+        self.0.upgrade().map(drop).ok_or_else(|| Error::System("the request was abandoned".into()))
+    }
+}
+
+/// Like [`blocking`], for a report on a whole table. It should stop when its client has left.
+pub(crate) async fn blocking_while_awaited<T: Send + 'static>(
+    work: impl FnOnce(&Awaited) -> Result<T, Error> + Send + 'static,
+) -> Result<T, Error> {
+    let request = Arc::new(());
+    let awaited = Awaited(Arc::downgrade(&request));
+    blocking(move || work(&awaited)).await
+}
+
 /// Like [`blocking`], for work that other clients wait for. It must not queue behind the reads of one of them.
 pub(crate) async fn blocking_for_all<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Error> + Send + 'static,

@@ -108,9 +108,8 @@ pub(crate) async fn run(deferred: Arc<Deferred>, permit: LeaderPermit, mut shutd
     // delays.
     let usual_ms = BrokerConfig::default().delay_levels_ms();
     let last_ms = usual_ms.last().copied().unwrap_or(0);
-    let queues = deferred.context.store().queues().all().into_iter();
-    let queues = queues.filter(|(topic, ..)| topic.as_str() == system_topic::SCHEDULE);
-    let dropped = queues.map(|(_, QueueId(id), _)| id as usize).filter(|id| *id >= delays_ms.len());
+    let queues = deferred.context.store().queues().ids(&Topic::new(system_topic::SCHEDULE));
+    let dropped = queues.into_iter().map(|QueueId(id)| id as usize).filter(|id| *id >= delays_ms.len());
     for id in (0..delays_ms.len()).chain(dropped) {
         let configured = delays_ms.get(id).copied();
         let level = Level {

@@ -77,6 +77,7 @@ fn limits(admin: &Admin) -> Vec<LimitUsage> {
         ("topicsMax", configured(metadata.topics().count(), config.topics_max)),
         ("consumerGroupsMax", configured(metadata.groups().count(), config.consumer_groups_max)),
         ("consumerOffsetsMax", configured(metadata.offsets().count(), config.consumer_offsets_max)),
+        (LimitUsage::STATISTICS, configured(admin.stats.entries(), config.stats_entries_max)),
         (
             "clientStateBytesMax",
             configured(

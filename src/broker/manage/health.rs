@@ -1,8 +1,8 @@
 //! Liveness and readiness.
 //!
 //! A broker is live until its store fails, which only a restart resolves. A leader is ready when it accepts writes. A
-//! follower is ready when it has applied everything that was committed at the time of the probe. A replica without a
-//! leader is live but not ready, and so is a stalled one. Every probe of an unfit replica names the cause.
+//! follower is ready when it has applied everything that was committed at the time of the probe, and has loaded its
+//! pending messages. A replica without a leader is live but not ready, and so is a stalled one. Every probe of an unfit replica names the cause.
 
 use std::time::Duration;
 
@@ -68,6 +68,12 @@ async fn role(context: &Context) -> Result<String, String> {
     check_owner(context)?;
     let serves = of_replica(&status)?;
     if serves == Serves::Reads {
+        if let Some(records) = context.replication.loading() {
+            return Err(format!(
+                "follower in term {}, loading {records} records of pending messages",
+                status.term
+            ));
+        }
         // Only the leader knows the current commit index; a follower's own view may be stale.
         match tokio::time::timeout(CATCH_UP_MAX, context.replication.read_barrier()).await {
             Ok(Ok(())) => {}

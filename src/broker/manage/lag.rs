@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use quorate_base::model::{Group, MessageQueue, QueueId, QueueOffset, Topic, TopicConfig};
+use quorate_base::model::{Group, MessageQueue, QueueId, QueueOffset, Topic, TopicConfig, limits};
 use quorate_protocol::remoting::body::{
     BrokerStatsData, ConsumeQueueData, ConsumeStats, ConsumeStatsList, GroupList, OffsetWrapper,
     QueryConsumeQueueResponseBody, QueryConsumeTimeSpanBody, QuerySubscriptionResponseBody, QueueTimeSpan,
@@ -20,6 +20,7 @@ use crate::clients::subscriptions;
 use crate::cluster::follower_reads::{self, Rates};
 use crate::consume::offsets::{queue_id, start};
 use crate::consume::pop::{Unacked, normal_topic, retry_topics};
+use crate::context::reads::blocking_while_awaited;
 use crate::context::{Context, blocking};
 use crate::error::Error;
 
@@ -80,7 +81,12 @@ pub(crate) async fn of_group(
 pub(crate) async fn of_all_groups(admin: Arc<Admin>, ordered_only: bool) -> Result<ConsumeStatsList, Error> {
     pull_positions::refresh(&admin, None).await;
     let rates = follower_reads::rates(&admin.context, &admin.relay.replicas, None).await;
-    blocking(move || {
+    blocking_while_awaited(move |awaited| {
+        if !ordered_only {
+            limits::REPORTED_OFFSETS.check(admin.context.metadata.offsets().count()).map_err(|exceeded| {
+                Error::IllegalOperation(format!("{exceeded}; use mqadmin consumerProgress"))
+            })?;
+        }
         let mut body = ConsumeStatsList {
             broker_addr: Some(admin.context.addresses.routed()),
             ..ConsumeStatsList::default()
@@ -88,6 +94,7 @@ pub(crate) async fn of_all_groups(admin: Arc<Admin>, ordered_only: bool) -> Resu
         let unacked = admin.pop.unacked(None)?;
         admin.deferred.retries.refresh(&admin.context);
         for group in admin.context.metadata.groups().all() {
+            awaited.check()?;
             let group = &group.group_name;
             let stats: Vec<_> =
                 reported_topics(&admin, group, start::subscribed_topics(&admin.context, group), &unacked)
@@ -357,7 +364,7 @@ fn lag(
 }
 
 /// Returns how many queues to report. All queues of a retry topic are read, whatever its configuration.
-fn queue_count(admin: &Admin, config: &TopicConfig, configured: u32) -> u32 {
+pub(super) fn queue_count(admin: &Admin, config: &TopicConfig, configured: u32) -> u32 {
     if config.topic_name.is_retry() { retry_topics::queue_count(&admin.context, config) } else { configured }
 }
 
@@ -414,30 +421,34 @@ fn requested_topics(
 
 /// Omits the topics that an online group does not subscribe to, and adds the retry topics in which messages are pending.
 fn reported_topics(admin: &Admin, group: &Group, topics: Vec<Topic>, unacked: &Unacked) -> BTreeSet<Topic> {
+    reported_among(admin, group, topics, unacked, &|topic| subscription(admin, group, topic).is_some())
+}
+
+/// Like [`reported_topics`], for a caller that knows the group's subscriptions.
+pub(super) fn reported_among(
+    admin: &Admin,
+    group: &Group,
+    topics: Vec<Topic>,
+    unacked: &Unacked,
+    is_subscribed: &dyn Fn(&Topic) -> bool,
+) -> BTreeSet<Topic> {
     let context = &admin.context;
     let is_pending = |retry: &Topic| {
         !retry_topics::with_backlog(context, retry, group).is_empty()
             || admin.deferred.retries.count(group, retry, QueueId(0)) > 0
             || context.store().queues().ids(retry).into_iter().any(|id| unacked.of(group, retry, id) > 0)
     };
-    let mut topics: BTreeSet<_> =
-        topics.into_iter().filter(|topic| may_subscribe(admin, group, topic)).collect();
+    // A POP subscription implies its retry topics.
+    let is_unknown =
+        admin.clients.consumers(group).is_none_or(|consumers| consumers.subscriptions.is_empty());
+    let may_subscribe =
+        |topic: &Topic| is_unknown || is_subscribed(topic) || is_subscribed(&normal_topic(topic, group));
+    let mut topics: BTreeSet<_> = topics.into_iter().filter(may_subscribe).collect();
     let retries = topics.iter().flat_map(|topic| retry_topics::in_use(context, topic, group));
     let retries = retries.map(|retry| retry.topic_name.clone()).chain([Topic::retry_of(group)]);
     let pending: Vec<_> = retries.filter(is_pending).collect();
     topics.extend(pending);
     topics
-}
-
-/// Returns whether a group is offline, has no subscriptions, or subscribes to this topic. A POP subscription
-/// implies its retry topics.
-fn may_subscribe(admin: &Admin, group: &Group, topic: &Topic) -> bool {
-    admin.clients.consumers(group).is_none_or(|consumers| {
-        let is_subscribed = |topic: &Topic| subscription(admin, group, topic).is_some();
-        consumers.subscriptions.is_empty()
-            || is_subscribed(topic)
-            || is_subscribed(&normal_topic(topic, group))
-    })
 }
 
 fn subscription(admin: &Admin, group: &Group, topic: &Topic) -> Option<SubscriptionData> {

@@ -10,7 +10,7 @@ use quorate_protocol::remoting::body::{
 use quorate_protocol::remoting::header::GetConsumeStatsRequestHeader;
 
 use super::admin::Admin;
-use super::lag;
+use super::{group_totals, lag};
 use crate::clients::registry::Clients;
 use crate::context::{Context, blocking};
 use crate::error::Error;
@@ -54,9 +54,7 @@ fn age_ms(context: &Context, queue: &MessageQueue, offsets: &OffsetWrapper) -> O
     }
     let id = QueueId(u32::try_from(queue.queue_id).ok()?);
     let next = QueueOffset(u64::try_from(offsets.consumer_offset).ok()?);
-    let first = context.bounds(&queue.topic, id).0;
-    let stored_ms = context.reported_time(&queue.topic, id, next.max(first))?;
-    Some(context.clock.now_ms().saturating_sub(stored_ms).max(0))
+    group_totals::age_ms(context, &(queue.topic.clone(), id, next))
 }
 
 /// Returns each online group with each of its client IDs.

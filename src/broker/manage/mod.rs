@@ -7,6 +7,7 @@ pub(crate) mod cold_data;
 pub(crate) mod connections;
 pub(crate) mod diagnostics;
 pub(crate) mod drain;
+pub(crate) mod group_totals;
 pub(crate) mod groups;
 pub(crate) mod ha_status;
 pub(crate) mod health;

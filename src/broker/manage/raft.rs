@@ -65,6 +65,7 @@ pub(crate) fn status(context: &Context, busy: Option<&str>) -> Result<RaftStatus
         leader_id: status.leader,
         lineage: Some(Lineage::clone(&context.metadata.settings().lineage()))
             .filter(|own| *own != Lineage::default()),
+        loading: context.replication.loading(),
         log_end: status.log_end.0,
         log_min: status.log_min.0,
         members: members.collect(),

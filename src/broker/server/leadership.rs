@@ -17,7 +17,7 @@ pub(crate) async fn watch(broker: Arc<Broker>) {
             let role = role.borrow_and_update();
             (role.is_leader(), role.term())
         };
-        broker.transactions.forget_before(term);
+        broker.transactions.end_terms_before(term);
         if led && !leads {
             broker.pulls.leaving.leads_no_more();
         }

@@ -10,6 +10,7 @@ mod prepare;
 pub(super) mod process;
 mod proxy_options;
 mod raft_settings;
+mod readiness;
 pub(super) mod running;
 pub(super) mod start;
 mod supervisor;

@@ -14,6 +14,7 @@ use quorate_config::{BrokerConfig, BrokerRole, Loaded};
 use quorate_metadata::Metadata;
 use quorate_replication::{GroupSettings, PeerAuth, QueueLimits, Replication, Slaves};
 use quorate_store::{Listener, Opened, Store, StoreDirectory};
+use tokio::runtime::Handle;
 
 use super::error::{StartError, log_failed};
 use super::listen::listen_for_slaves;
@@ -31,6 +32,7 @@ pub(super) async fn open(
     listener: Listener,
     address: SocketAddr,
     auth: Option<Arc<PeerAuth>>,
+    raft: Option<&Handle>,
 ) -> Result<((Replication, Ha), Arc<Metadata>), StartError> {
     let limits = QueueLimits {
         bytes_max: config.proposal_queue_bytes.min(Pool::AppendQueues.per_broker()),
@@ -66,7 +68,7 @@ pub(super) async fn open(
                 settings,
                 limits,
                 outside,
-                auth.clone(),
+                (auth.clone(), raft),
             )
             .await
             .map_err(log_failed)?

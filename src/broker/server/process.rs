@@ -14,6 +14,7 @@ use quorate_base::env::{
 use quorate_base::model::memory;
 use quorate_base::{error, warn};
 use quorate_config::{self as config, BrokerConfig, Environment, Loaded, NameClash, ProxyConfig, Sources};
+use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::watch;
 
 use super::endpoints::Endpoints;
@@ -129,8 +130,9 @@ pub fn run_main(args: Vec<OsString>) -> ExitCode {
         );
     }
     memory::expect_brokers(configs.len());
-    let runtime = match runtime(configs.len()) {
-        Ok(runtime) => runtime,
+    let groups = configs.iter().filter(|config| config.enable_dleger_commit_log).count();
+    let (runtime, raft) = match runtimes(configs.len(), groups) {
+        Ok(runtimes) => runtimes,
         Err(error) => {
             report_error(format_args!("cannot start the async runtime: {error}"));
             return ExitCode::FAILURE;
@@ -139,11 +141,13 @@ pub fn run_main(args: Vec<OsString>) -> ExitCode {
     let served = runtime.block_on(serve(
         configs,
         child,
+        raft.as_ref().map(Runtime::handle),
         &|index| load(&options, &proxy, index),
         options.proxy.enable_proxy,
     ));
     // Dropping it would wait for the thread of a recovery that was given up; the next start recovers again.
     runtime.shutdown_background();
+    raft.into_iter().for_each(Runtime::shutdown_background);
     match served {
         Ok(()) => ExitCode::SUCCESS,
         Err(reason) => {
@@ -153,16 +157,20 @@ pub fn run_main(args: Vec<OsString>) -> ExitCode {
     }
 }
 
-fn runtime(brokers: usize) -> std::io::Result<tokio::runtime::Runtime> {
+/// Returns the runtime for requests and, if there are Raft groups, one that no request can occupy for them.
+fn runtimes(brokers: usize, groups: usize) -> std::io::Result<(Runtime, Option<Runtime>)> {
     const STACK_BYTES: u64 = 2 << 20;
-    let mut builder = tokio::runtime::Builder::new_multi_thread();
+    let start = |builder: &mut Builder, workers| {
+        if let Some(limit) = data_limit() {
+            // The limit counts whole stacks, so tokio's 512 threads would take 1 GiB of it.
+            builder.max_blocking_threads((limit / 8 / STACK_BYTES).clamp(16, 512) as usize);
+        }
+        builder.worker_threads(workers).enable_all().build()
+    };
     // Each broker may have one wait for its disk.
-    builder.worker_threads(std::thread::available_parallelism().map_or(1, usize::from).max(brokers + 1));
-    if let Some(limit) = data_limit() {
-        // The limit counts whole stacks, so tokio's 512 threads would take 1 GiB of it.
-        builder.max_blocking_threads((limit / 8 / STACK_BYTES).clamp(16, 512) as usize);
-    }
-    builder.enable_all().build()
+    let workers = std::thread::available_parallelism().map_or(1, usize::from).max(brokers + 1);
+    let raft = (groups > 0).then(|| start(Builder::new_multi_thread().thread_name("raft"), groups + 1));
+    Ok((start(&mut Builder::new_multi_thread(), workers)?, raft.transpose()?))
 }
 
 /// Returns one file for each broker of this process, and warns of those that it omits.
@@ -237,6 +245,7 @@ fn check_files(configs: &[Loaded<BrokerConfig>]) -> Vec<String> {
 async fn serve(
     configs: Vec<Loaded<BrokerConfig>>,
     child: Option<UnixStream>,
+    raft: Option<&Handle>,
     load: Load<'_>,
     is_proxy: bool,
 ) -> Result<(), String> {
@@ -253,7 +262,7 @@ async fn serve(
     let mut result = Ok(());
     let mut running = Vec::new();
     let serving = async {
-        without_start_timeout(start_all(configs, &endpoints, child.as_ref(), &mut running)).await?;
+        without_start_timeout(start_all(configs, &endpoints, child.as_ref(), raft, &mut running)).await?;
         if is_proxy && running.iter().any(|broker| broker.config.grpc_port().is_some()) {
             announce_boot(config::PROXY_BOOT_LINE);
         }
@@ -304,6 +313,7 @@ async fn start_all<'a>(
     configs: Vec<Loaded<BrokerConfig>>,
     endpoints: &'a Endpoints,
     child: Option<&'a Child>,
+    raft: Option<&'a Handle>,
     running: &mut Vec<Supervisor<'a>>,
 ) -> Result<(), String> {
     let count = configs.len();
@@ -314,6 +324,7 @@ async fn start_all<'a>(
             config,
             endpoints,
             child,
+            raft,
             is_alone: count == 1,
             running: None,
             rebuilt_at: None,

@@ -9,6 +9,7 @@ use quorate_config::{BrokerConfig, Environment, Loaded};
 use quorate_grpc as grpc;
 use quorate_protocol::remoting::{Observer, Server};
 use quorate_store::{Event, Listener, RecoveryProgress};
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
@@ -57,16 +58,18 @@ use crate::{floating, registration, slave};
 
 /// Opens the store, binds the ports and starts registering. Returns when the broker accepts requests.
 pub async fn start(config: Loaded<BrokerConfig>, disk: Disk, clock: Clock) -> Result<Running, StartError> {
-    start_reporting(config, disk, clock, Arc::default(), None).await
+    start_reporting(config, disk, clock, Arc::default(), None, None).await
 }
 
-/// Like [`start`], and reports the progress of the store's recovery. A floating address needs `child`.
+/// Like [`start`], and reports the progress of the store's recovery. A floating address needs `child`. A Raft replica runs on
+/// the runtime `raft`, if there is one.
 pub(super) async fn start_reporting(
     mut config: Loaded<BrokerConfig>,
     disk: Disk,
     clock: Clock,
     recovery: Arc<RecoveryProgress>,
     child: Option<&Child>,
+    raft: Option<&Handle>,
 ) -> Result<Running, StartError> {
     memory::expect_brokers(1);
     check_volumes(&config, &disk)?;
@@ -109,6 +112,7 @@ pub(super) async fn start_reporting(
         store_listener.holding_log().reporting_to(recovery),
         address,
         peer_auth.clone(),
+        raft,
     );
     let ((log, metadata), ([listener, fast_listener], grpc_listener)) =
         open_behind(([listener, fast_listener], grpc_listener), &config, opening).await?;

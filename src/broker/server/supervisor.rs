@@ -8,6 +8,7 @@ use quorate_base::{error, info, warn};
 use quorate_config::{self as config, BrokerConfig, Loaded};
 use quorate_replication::{REBUILDS, SavedReplica};
 use quorate_store::StoreDirectory;
+use tokio::runtime::Handle;
 use tokio::time::Instant;
 
 use super::endpoints::Endpoints;
@@ -32,6 +33,8 @@ pub(super) struct Supervisor<'a> {
     pub(super) config: Loaded<BrokerConfig>,
     pub(super) endpoints: &'a Endpoints,
     pub(super) child: Option<&'a Child>,
+    /// The runtime of the Raft replicas.
+    pub(super) raft: Option<&'a Handle>,
     /// Whether the process has no other broker. It then exits instead of waiting for an operator.
     pub(super) is_alone: bool,
     pub(super) running: Option<Running>,
@@ -57,8 +60,14 @@ impl Supervisor<'_> {
             return Ok(());
         }
         let recovery = self.endpoints.recovery(self.index);
-        let starting =
-            start_reporting(self.config.clone(), Disk::real(), Clock::system(), recovery, self.child);
+        let starting = start_reporting(
+            self.config.clone(),
+            Disk::real(),
+            Clock::system(),
+            recovery,
+            self.child,
+            self.raft,
+        );
         let broker = match starting.await {
             Err(StartError::Log(reason)) if reason.contains(REBUILDS) => {
                 self.report(&reason);

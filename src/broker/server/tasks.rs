@@ -8,9 +8,9 @@ use quorate_auth::changes;
 use quorate_base::env::{Reload, reload_on_hangup, spawn_blocking};
 use quorate_base::{error, info};
 
-use super::leadership;
+use super::{leadership, readiness};
 use crate::api::remoting::commits;
-use crate::clients::{heartbeat, session_sync};
+use crate::clients::{rebalance, session_sync};
 use crate::cluster::subscribers;
 use crate::consume::pop;
 use crate::context::Context;
@@ -122,6 +122,7 @@ fn start_raft(tasks: &mut Tasks, broker: &Arc<Broker>) {
     let (context, shared) = (|| Arc::clone(&broker.context), || Arc::clone(broker));
     tasks.always("role_changes", leadership::watch(shared()));
     tasks.always("migration_changes", leadership::watch_migration(shared()));
+    tasks.always_gracefully("readiness", |shutdown| readiness::run(shared(), shutdown));
     tasks.always("name_ownership", ownership::run(context()));
     tasks.always("migration_guard", migration::guard(context()));
     tasks.always("location_probes", probes::run(context()));
@@ -166,7 +167,7 @@ async fn expire_clients(broker: Arc<Broker>) {
         seen = changes::count();
         let limit = Duration::from_millis(broker.context.config().channel_expired_timeout);
         for changed in broker.clients.expire(limit).into_iter().chain(broker.relay.remove_revoked()) {
-            heartbeat::notify(&broker.context, &changed);
+            rebalance::notify(&broker.context, &broker.clients, &changed);
         }
         broker.locks.expire(&broker.context);
         broker.context.throttle.drop_idle_buckets();
@@ -200,6 +201,7 @@ async fn reload_acl_files(files: Arc<AclReload>, mut shutdown: Shutdown) {
 
 async fn sample_stats(broker: Arc<Broker>) {
     loop {
+        broker.stats.set_entries_max(broker.context.config().stats_entries_max);
         tokio::time::sleep(stats::SAMPLE_INTERVAL).await;
         broker.stats.sample();
     }

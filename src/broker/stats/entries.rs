@@ -1,20 +1,17 @@
 //! The counters of each topic, queue and group, in tables of bounded total size.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::hash::Hash;
-use std::sync::RwLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Mutex, RwLock};
 
-use quorate_base::env::{read_lock, write_lock};
-use quorate_base::model::{Group, QueueId};
+use quorate_base::env::{lock, read_lock, write_lock};
+use quorate_base::model::{Group, QueueId, Topic};
 use quorate_base::warn;
 
 use super::counter::{Counter, Period};
 use super::message_type::MessageType;
 use super::position::Position;
-
-/// The maximum number of tracked topics, queues and groups. Each uses about 1.5 KB after a day.
-const ENTRIES_MAX: usize = 50_000;
 
 #[derive(Debug)]
 pub(super) struct TopicEntry {
@@ -45,12 +42,12 @@ pub(super) struct QueueEntry {
 }
 
 impl TopicEntry {
-    /// Samples all counters of the topic, removes groups that were idle for a day, and returns the number of entries.
-    pub(super) fn sample(&self, now_ms: i64, period: Period) -> usize {
+    /// Samples all counters of the topic, removes groups that were idle for a day, and returns the number of entries in it.
+    pub(super) fn sample(&self, now_ms: i64, period: Period, removed: impl Fn(&Group)) -> usize {
         self.put.sample(now_ms, period);
         let queues = self.queues.read();
         queues.values().for_each(|queue| queue.sample(now_ms, period));
-        let mut entries = 1 + queues.len();
+        let mut entries = queues.len();
         for group in self.groups.read().values() {
             group.get.sample(now_ms, period);
             group.sent_back.sample(now_ms, period);
@@ -59,7 +56,10 @@ impl TopicEntry {
             entries += 1 + queues.len();
         }
         if period == Period::Day {
-            self.groups.write().retain(|_, group| !group.get.is_idle() || !group.sent_back.is_idle());
+            let mut groups = self.groups.write();
+            groups
+                .extract_if(|_, group| group.get.is_idle() && group.sent_back.is_idle())
+                .for_each(|(name, _)| removed(&name));
         }
         entries
     }
@@ -69,25 +69,73 @@ impl TopicEntry {
     }
 }
 
+/// What an entry counts. Topics have a limit of their own, and queues leave room for groups.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Class {
+    Topic,
+    Group,
+    /// Includes light queues.
+    Queue,
+}
+
+impl Class {
+    pub(super) fn of(topic: &Topic) -> Self {
+        if topic.is_light() { Self::Queue } else { Self::Topic }
+    }
+}
+
 /// The number of entries in all tables. Each sample recounts it, because entries are removed in bulk.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Quota {
-    pub(super) taken: AtomicUsize,
+    /// `statsEntriesMax`
+    pub(super) max: AtomicUsize,
+    pub(super) topics: AtomicUsize,
+    pub(super) others: AtomicUsize,
     warned: AtomicBool,
 }
 
 impl Quota {
-    fn take(&self) -> bool {
-        let free = self.taken.load(Ordering::Relaxed) < ENTRIES_MAX;
-        if free {
-            self.taken.fetch_add(1, Ordering::Relaxed);
-        } else if !self.warned.swap(true, Ordering::Relaxed) {
+    pub(super) fn new(max: usize) -> Self {
+        let (topics, others, warned) = Default::default();
+        Self { max: AtomicUsize::new(max), topics, others, warned }
+    }
+
+    /// Returns the count of a class, if it is below its limit.
+    fn with_room(&self, class: Class) -> Option<&AtomicUsize> {
+        let max = self.max.load(Ordering::Relaxed);
+        let (taken, limit) = match class {
+            Class::Topic => (&self.topics, max),
+            Class::Group => (&self.others, max),
+            Class::Queue => (&self.others, max - max / 5),
+        };
+        let has_room = taken.load(Ordering::Relaxed) < limit;
+        if !has_room && !self.warned.load(Ordering::Relaxed) && !self.warned.swap(true, Ordering::Relaxed) {
             warn!(
-                max = ENTRIES_MAX,
-                "statistics entry limit reached; additional topics, queues and groups are not tracked"
+                max,
+                "statistics entry limit reached; additional queues, and then groups, are not tracked; raise statsEntriesMax"
             );
         }
-        free
+        has_room.then_some(taken)
+    }
+}
+
+/// The topics in which each group has an entry. It is locked after the tables.
+#[derive(Debug, Default)]
+pub(super) struct GroupIndex(Mutex<BTreeSet<(Group, Topic)>>);
+
+impl GroupIndex {
+    pub(super) fn add(&self, group: &Group, topic: &Topic) {
+        lock(&self.0).insert((group.clone(), topic.clone()));
+    }
+
+    pub(super) fn remove(&self, group: &Group, topic: &Topic) {
+        lock(&self.0).remove(&(group.clone(), topic.clone()));
+    }
+
+    pub(super) fn topics_of(&self, group: &Group) -> Vec<Topic> {
+        let pairs = lock(&self.0);
+        let own = pairs.range((group.clone(), Topic::new(""))..).take_while(|(other, _)| other == group);
+        own.map(|(_, topic)| topic.clone()).collect()
     }
 }
 
@@ -107,18 +155,24 @@ impl<K: Hash + Eq + Clone, V> Table<K, V> {
     }
 
     /// Calls `count` with the entry for `key`. Creates a missing entry if the quota allows.
-    pub(super) fn with(&self, key: &K, quota: &Quota, make: impl FnOnce() -> V, count: impl FnOnce(&V)) {
+    pub(super) fn with(
+        &self,
+        key: &K,
+        (quota, class): (&Quota, Class),
+        make: impl FnOnce() -> V,
+        count: impl FnOnce(&V),
+    ) {
         {
             let table = self.read();
             if let Some(entry) = table.get(key) {
                 return count(entry);
             }
         }
-        let mut table = self.write();
-        if !table.contains_key(key) && !quota.take() {
-            return;
-        }
-        count(table.entry(key.clone()).or_insert_with(make));
+        let Some(taken) = quota.with_room(class) else { return };
+        count(self.write().entry(key.clone()).or_insert_with(|| {
+            taken.fetch_add(1, Ordering::Relaxed);
+            make()
+        }));
     }
 
     pub(super) fn read(&self) -> std::sync::RwLockReadGuard<'_, HashMap<K, V>> {

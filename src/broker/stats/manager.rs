@@ -8,12 +8,13 @@ use std::time::Duration;
 use quorate_base::env::{Clock, lock};
 use quorate_base::metrics::Histogram;
 use quorate_base::model::{Group, QueueId, QueueOffset, Topic, system_topic};
+use quorate_config::BrokerConfig;
 use quorate_grpc::metrics::CallMetrics;
 use quorate_protocol::remoting::request_metrics::RequestMetrics;
 use quorate_store::Draft;
 
 use super::counter::{Counter, Period};
-use super::entries::{GroupEntry, QueueEntry, Quota, Table, TopicEntry};
+use super::entries::{Class, GroupEntry, GroupIndex, QueueEntry, Quota, Table, TopicEntry};
 use super::latency::Latencies;
 use super::message_type::MessageType;
 use super::position::{Position, PullPosition};
@@ -42,6 +43,7 @@ pub(crate) struct Stats {
     pub(super) started_ms: i64,
     pub(super) shards: [Table<Topic, TopicEntry>; SHARDS],
     pub(super) quota: Quota,
+    pub(super) by_group: GroupIndex,
     pub(super) all: BrokerCounters,
     /// Excludes system topics.
     pub(super) user: BrokerCounters,
@@ -136,7 +138,8 @@ impl Stats {
             cluster: cluster.to_owned(),
             started_ms: now_ms,
             shards: std::array::from_fn(|_| Table::default()),
-            quota: Quota::default(),
+            quota: Quota::new(BrokerConfig::default().stats_entries_max),
+            by_group: GroupIndex::default(),
             all: counters(),
             user: counters(),
             reads: Reads::default(),
@@ -170,7 +173,12 @@ impl Stats {
             let (of_type, bytes_of_type) = &entry.types[put.message_type as usize];
             of_type.fetch_add(count, Ordering::Relaxed);
             bytes_of_type.fetch_add(bytes, Ordering::Relaxed);
-            entry.queues.with(&put.queue_id, &self.quota, || self.counter(), |queue| queue.add(count, bytes));
+            entry.queues.with(
+                &put.queue_id,
+                (&self.quota, Class::Queue),
+                || self.counter(),
+                |queue| queue.add(count, bytes),
+            );
         });
     }
 
@@ -189,7 +197,7 @@ impl Stats {
         self.group(topic, group, |entry| {
             entry.get.add(count, got.bytes);
             let make = || self.queue_entry();
-            entry.queues.with(&got.queue_id, &self.quota, make, |queue| {
+            entry.queues.with(&got.queue_id, (&self.quota, Class::Queue), make, |queue| {
                 queue.get.add(count, got.bytes);
                 queue.here.set(self.clock.now_ms(), got.next);
             });
@@ -201,7 +209,7 @@ impl Stats {
         let at_ms = self.clock.now_ms().saturating_sub(position.age_ms);
         self.group(&position.topic, &position.group, |entry| {
             let make = || self.queue_entry();
-            entry.queues.with(&QueueId(position.queue_id), &self.quota, make, |queue| {
+            entry.queues.with(&QueueId(position.queue_id), (&self.quota, Class::Queue), make, |queue| {
                 if at_ms >= queue.elsewhere.get().0 {
                     queue.elsewhere.set(at_ms, QueueOffset(position.next));
                 }
@@ -247,16 +255,30 @@ impl Stats {
 
     /// Removes the statistics of a deleted topic.
     pub(crate) fn forget_topic(&self, topic: &Topic) {
-        self.shard(topic).write().remove(topic);
+        let mut shard = self.shard(topic).write();
+        if let Some(entry) = shard.remove(topic) {
+            entry.groups.read().keys().for_each(|group| self.by_group.remove(group, topic));
+        }
     }
 
     /// Removes the statistics of a deleted group.
     pub(crate) fn forget_group(&self, group: &Group) {
-        for shard in &self.shards {
-            for entry in shard.read().values() {
-                entry.groups.write().remove(group);
-            }
+        for topic in self.by_group.topics_of(group) {
+            self.shard(&topic).get(&topic, |entry| {
+                let mut groups = entry.groups.write();
+                groups.remove(group);
+                self.by_group.remove(group, &topic);
+            });
         }
+    }
+
+    pub(crate) fn set_entries_max(&self, max: usize) {
+        self.quota.max.store(max, Ordering::Relaxed);
+    }
+
+    /// Returns the number that `statsEntriesMax` limits.
+    pub(crate) fn entries(&self) -> usize {
+        self.quota.topics.load(Ordering::Relaxed).max(self.quota.others.load(Ordering::Relaxed))
     }
 
     /// Takes a sample. Must be called every [`SAMPLE_INTERVAL`].
@@ -287,16 +309,18 @@ impl Stats {
             counters.put.sample(now_ms, period);
             counters.get.sample(now_ms, period);
         }
-        let mut entries = 0;
+        let (mut topics, mut others) = (0, 0);
         for shard in &self.shards {
-            for topic in shard.read().values() {
-                entries += topic.sample(now_ms, period);
+            for (topic, entry) in shard.read().iter() {
+                others += entry.sample(now_ms, period, |group| self.by_group.remove(group, topic));
+                *(if topic.is_light() { &mut others } else { &mut topics }) += 1;
             }
             if period == Period::Day {
                 shard.write().retain(|_, topic| !topic.is_idle());
             }
         }
-        self.quota.taken.store(entries, Ordering::Relaxed);
+        self.quota.topics.store(topics, Ordering::Relaxed);
+        self.quota.others.store(others, Ordering::Relaxed);
     }
 
     fn topic(&self, topic: &Topic, count: impl FnOnce(&TopicEntry)) {
@@ -306,18 +330,16 @@ impl Stats {
             queues: Table::default(),
             groups: Table::default(),
         };
-        self.shard(topic).with(topic, &self.quota, make, count);
+        self.shard(topic).with(topic, (&self.quota, Class::of(topic)), make, count);
     }
 
     fn group(&self, topic: &Topic, group: &Group, count: impl FnOnce(&GroupEntry)) {
-        let make = || GroupEntry {
-            get: self.counter(),
-            sent_back: self.counter(),
-            dead: AtomicU64::new(0),
-            revived: AtomicU64::new(0),
-            queues: Table::default(),
+        let make = || {
+            self.by_group.add(group, topic);
+            let (dead, revived, queues) = Default::default();
+            GroupEntry { get: self.counter(), sent_back: self.counter(), dead, revived, queues }
         };
-        self.topic(topic, |entry| entry.groups.with(group, &self.quota, make, count));
+        self.topic(topic, |entry| entry.groups.with(group, (&self.quota, Class::Group), make, count));
     }
 
     fn counter(&self) -> Counter {

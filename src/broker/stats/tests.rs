@@ -103,12 +103,12 @@ fn what_was_idle_for_a_day_is_forgotten() {
     let stats = stats(&clock);
     stats.put(&Topic::new("T"), put(1, 1));
     stats.got(&Group::new("G"), &Topic::new("T"), got(1, 1));
-    assert_eq!(stats.quota.taken.load(Ordering::Relaxed), 4);
+    assert_eq!((stats.quota.topics.load(Ordering::Relaxed), stats.entries()), (1, 3));
     pass(&stats, &clock, 23 * 3600);
     assert!(stats.view("GROUP_GET_NUMS", "T@G").is_some());
     pass(&stats, &clock, 3 * 3600);
     assert!(stats.view("TOPIC_PUT_NUMS", "T").is_none());
-    assert_eq!(stats.quota.taken.load(Ordering::Relaxed), 0);
+    assert_eq!((stats.entries(), stats.by_group.topics_of(&Group::new("G"))), (0, vec![]));
 }
 
 #[test]
@@ -178,4 +178,22 @@ fn types_are_told_by_properties() {
     ] {
         assert_eq!(MessageType::of(&Properties::new(properties)).name(), name, "{properties}");
     }
+}
+
+#[test]
+fn queues_leave_room_for_groups_and_neither_displaces_a_topic() {
+    let (stats, group) = (stats(&Clock::system()), Group::new("G"));
+    stats.set_entries_max(10);
+    let topics = Vec::from_iter((0..11).map(|number| Topic::new(&format!("T{number:02}"))));
+    (0..100).for_each(|id| stats.put(&topics[0], Put { queue_id: QueueId(id), ..put(1, 1) }));
+    for topic in &topics {
+        stats.put(topic, put(1, 1));
+        stats.got(&group, topic, got(1, 1));
+    }
+    stats.sample();
+    assert_eq!((stats.by_topic().len(), stats.entries()), (10, 10));
+    let read = Vec::from_iter(stats.consume_rates(Some(&group)).into_iter().map(|(_, topic, _)| topic));
+    assert_eq!(read, topics[..2]);
+    stats.forget_group(&group);
+    assert!(stats.consume_rates(None).is_empty() && stats.by_group.topics_of(&group).is_empty());
 }

@@ -76,26 +76,35 @@ impl Stats {
     /// Returns how far one group, or each, has pulled from this replica.
     pub(crate) fn pull_positions(&self, wanted: Option<&Group>) -> Vec<PullPosition> {
         let (now_ms, mut all) = (self.clock.now_ms(), Vec::new());
+        self.visit_groups(wanted, |name, topic, group| {
+            all.extend(group.queues.read().iter().filter_map(|(id, queue)| {
+                let (at_ms, next) = queue.here.get();
+                (at_ms > 0).then(|| PullPosition {
+                    group: name.clone(),
+                    topic: topic.clone(),
+                    queue_id: id.0,
+                    next: next.0,
+                    age_ms: (now_ms - at_ms).max(0),
+                })
+            }));
+        });
+        all
+    }
+
+    /// Visits the entries of one group, or of all.
+    fn visit_groups(&self, wanted: Option<&Group>, mut visit: impl FnMut(&Group, &Topic, &GroupEntry)) {
+        if let Some(name) = wanted {
+            for topic in self.by_group.topics_of(name) {
+                self.shard(&topic)
+                    .get(&topic, |entry| entry.groups.get(name, |group| visit(name, &topic, group)));
+            }
+            return;
+        }
         for shard in &self.shards {
             for (topic, entry) in shard.read().iter() {
-                let groups = entry.groups.read();
-                for (name, group) in
-                    groups.iter().filter(|(name, _)| wanted.is_none_or(|wanted| wanted == *name))
-                {
-                    all.extend(group.queues.read().iter().filter_map(|(id, queue)| {
-                        let (at_ms, next) = queue.here.get();
-                        (at_ms > 0).then(|| PullPosition {
-                            group: name.clone(),
-                            topic: topic.clone(),
-                            queue_id: id.0,
-                            next: next.0,
-                            age_ms: (now_ms - at_ms).max(0),
-                        })
-                    }));
-                }
+                entry.groups.read().iter().for_each(|(name, group)| visit(name, topic, group));
             }
         }
-        all
     }
 
     /// Returns the totals of each topic and group. Totals restart at 0 after a day without traffic.
@@ -154,16 +163,10 @@ impl Stats {
     pub(crate) fn consume_rates(&self, wanted: Option<&Group>) -> Vec<(Group, Topic, f64)> {
         let now_ms = self.clock.now_ms();
         let mut all = Vec::new();
-        for shard in &self.shards {
-            for (topic, entry) in shard.read().iter() {
-                let groups = entry.groups.read();
-                let groups = groups.iter().filter(|(name, _)| wanted.is_none_or(|wanted| wanted == *name));
-                let rates = groups
-                    .map(|(name, group)| (name, group.get.rate(now_ms)))
-                    .filter(|(_, rate)| *rate > 0.0);
-                all.extend(rates.map(|(name, rate)| (name.clone(), topic.clone(), rate)));
-            }
-        }
+        self.visit_groups(wanted, |name, topic, group| {
+            let rate = Some(group.get.rate(now_ms)).filter(|rate| *rate > 0.0);
+            all.extend(rate.map(|rate| (name.clone(), topic.clone(), rate)));
+        });
         all
     }
 

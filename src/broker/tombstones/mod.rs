@@ -49,8 +49,10 @@ pub(crate) fn newest(context: &Context, topic: &Topic) -> Option<Arc<Tombstone>>
 /// Returns the topics to which a group subscribed when they were last deleted.
 pub(crate) fn subscribed_by(context: &Context, group: &Group) -> Vec<Topic> {
     let Some(loaded) = refreshed(context) else { return Vec::new() };
-    let subscribed = loaded.by_topic.iter().filter(|(_, tombstone)| tombstone.had_subscriber(group));
-    subscribed.map(|(topic, _)| topic.clone()).collect()
+    let pairs =
+        loaded.by_subscriber.range((group.clone(), Topic::new(""))..).take_while(|(other, _)| other == group);
+    let is_current = |topic: &&Topic| loaded.by_topic.get(*topic).is_some_and(|it| it.had_subscriber(group));
+    pairs.map(|(_, topic)| topic).filter(is_current).cloned().collect()
 }
 
 /// Reads the retained tombstones, so that no request has to wait for the disk.

@@ -137,6 +137,8 @@ pub(crate) struct Deletions {
 #[derive(Debug, Default)]
 pub(crate) struct Loaded {
     pub(super) by_topic: HashMap<Topic, Arc<Tombstone>>,
+    /// Has at least the subscribers of each tombstone in `by_topic`.
+    pub(super) by_subscriber: BTreeSet<(Group, Topic)>,
     light_queues: HashMap<Topic, Arc<Tombstone>>,
     /// Each with the queue offset of its first record.
     pub(super) restores: Vec<(u64, RestorePoint)>,
@@ -158,7 +160,10 @@ impl Loaded {
         let [topic, light_queue, seen, skipped_by] =
             record.properties().get_all([key::REAL_TOPIC, LIGHT_QUEUE, CONFIRMED, SKIPPED]);
         if let Some(topic) = topic {
-            self.by_topic.insert(Topic::new(topic), Arc::new(Tombstone::read(record)));
+            let (topic, tombstone) = (Topic::new(topic), Tombstone::read(record));
+            self.by_subscriber
+                .extend(tombstone.remains.groups.iter().map(|group| (group.clone(), topic.clone())));
+            self.by_topic.insert(topic, Arc::new(tombstone));
         } else if let Some(topic) = light_queue {
             self.light_queues.insert(Topic::new(topic), Arc::new(Tombstone::read(record)));
         } else if let Some(group) = skipped_by {
@@ -196,6 +201,7 @@ impl Loaded {
         }
         let is_retained = |number: u64| number >= min.0 || kept.records.contains_key(&number);
         self.by_topic.retain(|_, tombstone| is_retained(tombstone.number));
+        self.by_subscriber.retain(|(_, topic)| self.by_topic.contains_key(topic));
         self.light_queues.retain(|_, tombstone| is_retained(tombstone.number));
         self.skips.retain(|_, (number, _)| is_retained(*number));
         self.restores.retain(|(number, _)| is_retained(*number));

@@ -219,6 +219,7 @@ codes! {
         RelayToSession = 30009 "RELAY_TO_SESSION",
         UpdateQuota = 30010 "UPDATE_QUOTA",
         GetQuotas = 30011 "GET_QUOTAS",
+        GetGroupTotals = 30012 "GET_GROUP_TOTALS",
         UpdateDrain = 30040 "UPDATE_DRAIN",
         GetGroupState = 30041 "GET_GROUP_STATE",
         GetDrainReport = 30042 "GET_DRAIN_REPORT",

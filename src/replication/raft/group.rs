@@ -13,6 +13,7 @@ use quorate_base::model::Term;
 use quorate_metadata::Metadata;
 use quorate_safety::Act;
 use quorate_store::{Listener, OpenedEntries, Store, StoreConfig, Threads};
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -83,8 +84,9 @@ pub(crate) struct Group {
 type Task = for<'a> fn(&'a Group) -> BoxFuture<'a, ()>;
 
 impl Group {
-    /// Opens the store, listens on the Raft port, and joins the group as soon as that is safe.
-    pub(crate) async fn start(start: Start) -> Result<Arc<Self>, Error> {
+    /// Opens the store, listens on the Raft port, and joins the group as soon as that is safe. `requests` is the runtime that serves
+    /// clients, if it is not the current one.
+    pub(crate) async fn start(start: Start, requests: Option<Handle>) -> Result<Arc<Self>, Error> {
         let Start { store, listener, metadata, settings, limits, disk, clock, sockets, links } = start;
         let own = settings
             .address_of(settings.id)
@@ -138,7 +140,7 @@ impl Group {
             context.diverge(reason);
         }
         let ctx = || context.clone();
-        let fitness = Arc::new(Fitness::new(ctx()));
+        let fitness = Arc::new(Fitness::new(ctx(), requests));
         let contact = Arc::new(Contact::new(ctx()));
         let fence = Arc::new(Fence::open(ctx(), replica.identity).map_err(failed)?);
         let addresses = Arc::new(Addresses::new(ctx(), fence.clone()));

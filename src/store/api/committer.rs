@@ -62,6 +62,14 @@ impl Committer {
         self.store.files.queues.remove_topic(topic)
     }
 
+    /// Like [`Self::forget_topic`], for a deletion that is a durable entry of a Raft log. Recovery repeats that entry, so this needs no
+    /// checkpoint, whose cost grows with the number of queues.
+    #[doc(hidden)]
+    pub fn apply_deletion(&self, topic: &Topic) -> Result<()> {
+        self.store.files.check_usable()?;
+        self.store.files.queues.remove_topic(topic)
+    }
+
     /// Removes and returns the old queues of a topic that this queue shows to be recreated. Others may have new messages.
     pub(crate) fn forget_queues_before(&self, topic: &Topic, queue_id: QueueId) -> Result<Vec<QueueId>> {
         self.store.checkpointer.checkpoint_without(&self.store.files, &self.store.dispatcher, Some(topic))?;

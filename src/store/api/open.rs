@@ -18,7 +18,7 @@ use crate::files::consume_queue::queues::ConsumeQueues;
 use crate::files::directory::{exists, write_abort};
 use crate::files::segment::{Segment, base_of};
 use crate::recovery::entries::EntryOptions;
-use crate::recovery::queue_ends::SnapshotBefore;
+use crate::recovery::queue_ends::Applied;
 use crate::{Error, Result};
 
 /// A store with the two handles that only `replication` may hold.
@@ -78,15 +78,22 @@ impl Store {
         clock: Clock,
         listener: Listener,
     ) -> Result<OpenedEntries> {
-        Self::open_entries_with(config, options, &|_| None, disk, clock, listener)
+        Self::open_entries_with(
+            config,
+            options,
+            Applied { snapshot_before: &|_| None, deletions: &[] },
+            disk,
+            clock,
+            listener,
+        )
     }
 
-    /// Like [`Store::open_entries`], with snapshots that shorten the check of the queues.
+    /// Like [`Store::open_entries`], with what shortens the recovery.
     #[doc(hidden)]
     pub fn open_entries_with(
         config: StoreConfig,
         options: EntryOptions,
-        snapshot_before: SnapshotBefore<'_>,
+        applied: Applied<'_>,
         disk: Disk,
         clock: Clock,
         listener: Listener,
@@ -98,7 +105,7 @@ impl Store {
         let abort = store.files.config.root.join("abort");
         let clean = !exists(&store.files.disk, &abort)?;
         store.recovery().drop_unwritten(clean);
-        let found = store.recovery().recover_entries(clean, &options, snapshot_before)?;
+        let found = store.recovery().recover_entries(clean, &options, applied)?;
         write_abort(&store.files.disk, &abort)?;
         store.clean()?;
         if options.sync {

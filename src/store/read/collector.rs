@@ -40,6 +40,8 @@ struct Collector<'a> {
     checksums: ChecksumReader<'a>,
     /// Tag codes that were compared with a record.
     sampled: Vec<i64>,
+    /// With [`Access::Copied`]: the records below this offset are in memory.
+    loaded_below: QueueOffset,
     run: Run,
 }
 
@@ -58,6 +60,9 @@ impl Collector<'_> {
             };
             if entries.is_empty() {
                 break;
+            }
+            if self.access == Access::Copied {
+                self.load_together(read.next, &entries);
             }
             let is_from_file = !queue.is_in_memory(read.next);
             let mut upcoming = entries.iter().take(self.limits.count_max).skip(1);
@@ -104,6 +109,17 @@ impl Collector<'_> {
         Ok(true)
     }
 
+    /// Saves a system call per record when a service reads a long queue. After a failure, each record is loaded by itself.
+    fn load_together(&mut self, first: QueueOffset, entries: &[QueueEntry]) {
+        let mut room = self.limits.bytes_max.min(RESPONSE_BYTES_MAX);
+        let fits =
+            |entry: &&QueueEntry| room.checked_sub(entry.size.into()).map(|left| room = left).is_some();
+        let count = entries.iter().take(self.limits.count_max).take_while(fits).count();
+        if count > 1 && load_records(self.reader.files, &entries[..count]).is_ok() {
+            self.loaded_below = first.plus(count as u64);
+        }
+    }
+
     /// Overlaps the cache misses of a later record with the verification of this one. They cost more than its CRC.
     fn prefetch(&self, entry: &QueueEntry) {
         if self.filter.wants_code(entry.tags_code) {
@@ -139,7 +155,7 @@ impl Collector<'_> {
         let loads = match self.access {
             Access::Inline { .. } => false,
             Access::Mapped { load_from } => offset >= load_from,
-            Access::Copied => true,
+            Access::Copied => offset >= self.loaded_below,
         };
         if loads && self.log.load(position, len).is_err() {
             return false;
@@ -285,6 +301,7 @@ impl Reader<'_> {
             log: self.files.log.reader(),
             checksums: self.files.checksums.reader(),
             sampled: Vec::new(),
+            loaded_below: zero,
             run: Run::default(),
         };
         let is_complete = collector.collect(&mut read)?;

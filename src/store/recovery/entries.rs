@@ -13,7 +13,7 @@ use quorate_base::{error, info};
 
 use super::Recovery;
 use super::plan::{Plan, WRITTEN_BACK};
-use super::queue_ends::SnapshotBefore;
+use super::queue_ends::Applied;
 use crate::files::checkpoint::CheckpointState;
 use crate::files::consume_queue::queues::QueueSeed;
 use crate::files::dispatch::Announce;
@@ -56,7 +56,7 @@ impl Recovery<'_> {
         &self,
         clean: bool,
         options: &EntryOptions,
-        snapshot_before: SnapshotBefore<'_>,
+        applied: Applied<'_>,
     ) -> Result<FoundEntries> {
         let started = self.files.clock.instant();
         let state = self.files.checkpoint.state();
@@ -76,7 +76,7 @@ impl Recovery<'_> {
         self.distrust(&plan, PhysicalOffset(0))?;
         self.load_index(&plan)?;
         self.files.queues.load(plan.dispatch_from, min)?;
-        self.restore_entry_queue_ends(&plan, &options.queues, snapshot_before)?;
+        self.restore_entry_queue_ends(&plan, &options.queues, applied)?;
         if !clean {
             self.files.queues.distrust();
         }

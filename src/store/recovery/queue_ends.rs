@@ -1,6 +1,6 @@
 //! Restores ConsumeQueues that are shorter than the file `queueends` records.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_base::model::{PhysicalOffset, QueueId, QueueOffset, Topic};
 use quorate_base::{error, info, warn};
@@ -25,7 +25,16 @@ const RECENT_SEGMENTS: usize = 3;
 type Witnesses = BTreeMap<String, BTreeMap<u32, (u64, PhysicalOffset)>>;
 
 /// Returns the last segment start at or below a position for which the offsets of all queues are known, and these offsets.
-pub(crate) type SnapshotBefore<'a> = &'a dyn Fn(PhysicalOffset) -> Option<(PhysicalOffset, Vec<QueueSeed>)>;
+type SnapshotBefore<'a> = &'a dyn Fn(PhysicalOffset) -> Option<(PhysicalOffset, Vec<QueueSeed>)>;
+
+/// What a replica knows from its images.
+#[derive(Clone, Copy)]
+pub struct Applied<'a> {
+    /// Shortens the check of the queues.
+    pub snapshot_before: SnapshotBefore<'a>,
+    /// The topics whose deletion it has applied, each with the position of that entry.
+    pub deletions: &'a [(Topic, PhysicalOffset)],
+}
 
 impl Recovery<'_> {
     /// Returns whether the checkpoint at which recovery starts has a list, which version 0.1.0 does not write.
@@ -106,14 +115,23 @@ impl Recovery<'_> {
         &self,
         plan: &Plan,
         first: &[QueueSeed],
-        snapshot_before: SnapshotBefore<'_>,
+        Applied { snapshot_before, deletions }: Applied<'_>,
     ) -> Result<()> {
         if !plan.strict {
             // All queues are rebuilt.
             return Ok(());
         }
         let ends = self.read_queue_ends(plan);
-        let ends = ends.unwrap_or_else(|| self.derive_queue_ends(plan.dispatch_from, first, snapshot_before));
+        let mut ends =
+            ends.unwrap_or_else(|| self.derive_queue_ends(plan.dispatch_from, first, snapshot_before));
+        // Restoring the queues of a topic that was deleted after the checkpoint could take a scan of the whole log. Until that entry
+        // is applied again, they need only their offsets.
+        let later = deletions.iter().filter(|(_, position)| *position >= plan.dispatch_from);
+        let deleted: BTreeSet<&str> = later.map(|(topic, _)| topic.as_str()).collect();
+        deleted.iter().try_for_each(|topic| self.files.queues.remove_topic(&Topic::new(topic)))?;
+        for end in ends.queues.extract_if(.., |end| deleted.contains(&*end.topic)) {
+            self.files.queues.seed(&Topic::new(&end.topic), QueueId(end.queue_id), QueueOffset(end.max));
+        }
         self.restore_ends(&ends, plan, false)
     }
 

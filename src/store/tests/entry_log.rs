@@ -132,7 +132,7 @@ impl Open {
         let entry = self.entry(index);
         let head = decode_head(&entry.bytes, entry.position).unwrap();
         for topic in head.forgotten {
-            self.committer.forget_topic(&Topic::new(topic)).unwrap();
+            self.committer.apply_deletion(&Topic::new(topic)).unwrap();
         }
         self.committer.commit(entry.position, &entry.bytes).unwrap();
         self.log.applied(LogIndex(index));
@@ -874,6 +874,45 @@ fn a_leader_remembers_a_deleted_topic_until_its_queues_are_gone() {
     assert_eq!(open.put(7, 1, &["f"]), [0]);
     open.commit(7);
     assert_eq!(open.put(8, 1, &["g"]), [1]);
+}
+
+#[test]
+fn a_deletion_needs_no_checkpoint_and_a_crash_after_it_rebuilds_nothing() {
+    for is_in_image in [false, true] {
+        let fixture = Fixture::new();
+        let open = fixture.open();
+        open.put(0, 1, &["a", "b"]);
+        open.commit(0);
+        open.store.checkpoint_now().unwrap();
+        let checkpointed = open.store.checkpointed();
+        assert_eq!(open.put(1, 1, &["c"]), [2]);
+        open.forget(2, 1, "T");
+        assert_eq!(open.put(3, 1, &["new"]), [0]);
+        (1..4).for_each(|index| open.commit(index));
+        assert_eq!(open.store.checkpointed(), checkpointed);
+        open.store.queues().write_back().unwrap();
+        let (deletions, end) = ([(Topic::new("T"), open.entry(2).position)], open.log.end());
+        drop(open);
+
+        let committed = if is_in_image { end } else { checkpointed };
+        let options = EntryOptions { sync: true, committed, ..EntryOptions::default() };
+        let applied = Applied { snapshot_before: &|_| None, deletions: &deletions };
+        let (disk, clock, listener) = (Disk::real(), Clock::system(), Listener::new(|_| {}));
+        let OpenedEntries { store, log, committer, damaged_below } =
+            Store::open_entries_with(fixture.config(), options, applied, disk, clock, listener).unwrap();
+        let open = Open { log, committer, store, damaged_below };
+        let queue = || open.store.queues().get(&Topic::new("T"), QueueId(0)).unwrap();
+        if !is_in_image {
+            assert_eq!(
+                queue().max_offset(),
+                QueueOffset(2),
+                "a snapshot before the deletion has this offset"
+            );
+            (1..4).for_each(|index| open.commit(index));
+        }
+        assert_eq!((queue().min_offset().0, queue().max_offset().0, open.store.rebuilt_entries()), (0, 1, 0));
+        assert!(queue().entry(QueueOffset(0)).unwrap().unwrap().position > deletions[0].1);
+    }
 }
 
 #[test]

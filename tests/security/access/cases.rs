@@ -148,7 +148,7 @@ pub(super) const CASES: &[Case] = &[
     case(&[200], Grants(&[(Group, "Create Update")]), |_| body(json!({ "groupName": "G" }))),
     case(&[225], Grants(&[(Group, "Create Update")]), |_| body(json!({ "groupConfigList": [{ "groupName": "G" }] }))),
 
-    case(&[26, 28, 43, 45, 60, 61, 204, 305, 315, 317, 328, 402, 907, 2003, 30001, 30007, 30011], GET_CLUSTER, |_| fields("")),
+    case(&[26, 28, 43, 45, 60, 61, 204, 305, 315, 317, 328, 402, 907, 2003, 30001, 30007, 30011, 30012], GET_CLUSTER, |_| fields("")),
     case(&[25, 306, 316, 329, 2001, 2002, 30002, 30003, 30004, 30005, 30006], UPDATE_CLUSTER, |_| fields("")),
     case(&[30077], Grants(&[(Topic, "Get")]), |_| fields("topic=T")),
     case(&[30075, 30078, 30089], GET_CLUSTER, |_| fields("")),

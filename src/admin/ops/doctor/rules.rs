@@ -227,7 +227,15 @@ pub(super) fn limits(broker: &Broker<'_>) -> Vec<Finding> {
     let connections_max: u64 = broker.member.setting("connectionsMax").unwrap_or(0);
     let finding = |LimitUsage { name, used, max }: &LimitUsage| {
         let (severity, problem) = if used.saturating_mul(100) >= max.saturating_mul(LIMIT_WARNING_PERCENT) {
-            (if used >= max { Error } else { Warning }, format!("{used} of {name}={max} are in use"))
+            match name.as_str() {
+                LimitUsage::STATISTICS => (
+                    Warning,
+                    format!("{used} of {name}={max} are in use, so some traffic metrics are missing"),
+                ),
+                _ => {
+                    (if used >= max { Error } else { Warning }, format!("{used} of {name}={max} are in use"))
+                }
+            }
         } else if name == LimitUsage::OPEN_FILES && *max < connections_max {
             let effect = "so clients can leave the store without file descriptors";
             (Warning, format!("{name}={max} is below connectionsMax={connections_max}, {effect}"))

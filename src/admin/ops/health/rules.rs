@@ -76,6 +76,7 @@ pub(crate) fn of_group(survey: &Survey, group: &BrokerGroup, scope: &Scope) -> V
     for (member, status) in group.replicas() {
         findings.extend(fitness(group, member, status));
         findings.extend(voting_restriction(group, member, status));
+        findings.extend(loading(group, member, status));
     }
     if let Some(leader) = group.leader() {
         findings.extend(group.members.iter().filter_map(|member| replication(group, leader, member)));
@@ -135,6 +136,16 @@ fn fitness(group: &BrokerGroup, member: &Member, status: &RaftStatus) -> Option<
     let severity = if blocks_sends { Critical } else { Error };
     let remedy = format!("On its host, {}.", cause.map_or("check the broker's log", UnfitCause::remedy));
     Some(severity.finding(FITNESS, subject(group, member), problem, remedy))
+}
+
+pub(super) fn loading(group: &BrokerGroup, member: &Member, status: &RaftStatus) -> Option<Finding> {
+    let problem = format!(
+        "the replica is loading {} records of timers, transactions and POP checkpoints",
+        status.loading?
+    );
+    let remedy =
+        "Wait before you stop another replica. If the number does not fall, check this replica's log.";
+    Some(Error.finding(FITNESS, subject(group, member), problem, remedy))
 }
 
 fn tier_damage(leader: &RaftStatus) -> Option<Finding> {

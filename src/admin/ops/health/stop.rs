@@ -4,7 +4,7 @@ use quorate_protocol::remoting::body::{ClusterInfo, RaftMember};
 
 use super::finding::Finding;
 use super::finding::Severity::{Error, Warning};
-use super::rules::{QUORUM, REPLICATION, ROUTES, raft_members, replication, slaves_for_sends};
+use super::rules::{QUORUM, REPLICATION, ROUTES, loading, raft_members, replication, slaves_for_sends};
 use super::survey::{BrokerGroup, Member, Survey};
 use crate::ops::host::Host;
 
@@ -74,7 +74,9 @@ fn fault(group: &BrokerGroup, leader: &Member, voter: &RaftMember) -> Option<Str
     let unfit = status.unfit.as_ref().map(|reason| format!("the replica is unfit to lead: {reason}"));
     let restricted =
         status.voting_restriction.as_ref().map(|reason| format!("the replica cannot vote: {reason}"));
-    unfit.or(restricted).or_else(|| Some(replication(group, leader, member)?.problem))
+    unfit.or(restricted).or_else(|| {
+        Some(replication(group, leader, member).or_else(|| loading(group, member, status))?.problem)
+    })
 }
 
 fn of_master(group: &BrokerGroup, master: &Member, host: &Host) -> Option<Finding> {
@@ -154,6 +156,7 @@ mod tests {
         };
         check(|s| s.groups[0].members.truncate(2), "n2: the replica is down");
         check(|s| status(s, 2).applied_index = 4, "n2: the replica is 5 entries behind");
+        check(|s| status(s, 2).loading = Some(70_000), "n2: the replica is loading 70000 records");
         check(|s| status(s, 2).unfit = Some("it hangs".into()), "n2: the replica is unfit");
         check(|s| status(s, 2).voting_restriction = Some("it waits".into()), "n2: the replica cannot vote");
         check(|s| status(s, 0).members[2].maintenance = true, "n2: the replica is in maintenance");

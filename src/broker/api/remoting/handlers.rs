@@ -99,6 +99,7 @@ pub(super) async fn execute(request: Request<'_>) -> Response {
         Code::GetTopicStatsInfo => monitor::get_topic_stats_info(request),
         Code::GetConsumeStats => monitor::get_consume_stats(request),
         Code::GetBrokerConsumeStats => monitor::get_broker_consume_stats(request),
+        Code::GetGroupTotals => monitor::get_group_totals(request),
         Code::QueryTopicConsumeByWho => monitor::query_topic_consume_by_who(request),
         Code::QueryConsumeTimeSpan => monitor::query_consume_time_span(request),
         Code::QueryConsumeQueue => monitor::query_consume_queue(request),

@@ -17,7 +17,8 @@ use crate::cluster::follower_reads;
 use crate::context::requester::RecordPermission;
 use crate::error::Error;
 use crate::manage::{
-    backup, connections, diagnostics, ha_status, lag, lag_ages, pull_positions, query, runtime_info,
+    backup, connections, diagnostics, group_totals, ha_status, lag, lag_ages, pull_positions, query,
+    runtime_info,
 };
 
 pub(super) fn query_message(request: Request<'_>) -> Response {
@@ -64,6 +65,10 @@ pub(super) fn get_broker_consume_stats(request: Request<'_>) -> Response {
         return later(lag_ages::of_all_groups(request.admin(), is_order), json);
     }
     later(lag::of_all_groups(request.admin(), is_order), json)
+}
+
+pub(super) fn get_group_totals(request: Request<'_>) -> Response {
+    later(group_totals::all(request.admin(), request.command.ext_fields.is_true(LAG_AGES)), json)
 }
 
 pub(super) fn query_topic_consume_by_who(request: Request<'_>) -> Response {

@@ -11,7 +11,7 @@ use super::dispatch::dispatch;
 use super::limits::check_request;
 use super::quotas::paced;
 use super::response::not_supported;
-use crate::clients::heartbeat;
+use crate::clients::rebalance;
 use crate::cluster::forward::forwarded_in;
 use crate::error::Error;
 use crate::state::Broker;
@@ -64,7 +64,7 @@ impl Service for BrokerService {
     fn closed(&self, connection: &Connection) {
         self.broker.offsets.cursors.closed(connection.id());
         for changed in self.broker.clients.closed(connection.id()) {
-            heartbeat::notify(&self.broker.context, &changed);
+            rebalance::notify(&self.broker.context, &self.broker.clients, &changed);
         }
         if self.broker.clients.is_reconnecting(connection.id()) {
             let (broker, id) = (Arc::downgrade(&self.broker), connection.id());
@@ -72,7 +72,7 @@ impl Service for BrokerService {
                 tokio::time::sleep(CLIENTS_COME).await;
                 let Some(broker) = broker.upgrade() else { return };
                 for changed in broker.clients.end_reconnect(id) {
-                    heartbeat::notify(&broker.context, &changed);
+                    rebalance::notify(&broker.context, &broker.clients, &changed);
                 }
             });
         }

@@ -5,8 +5,9 @@
 
 use std::sync::Arc;
 
+use quorate_base::env::lock;
 use quorate_base::message::Record;
-use quorate_base::model::{PhysicalOffset, QueueId, Topic};
+use quorate_base::model::{PhysicalOffset, Topic};
 use quorate_metadata::history::Starts;
 use quorate_replication::LeaderPermit;
 use quorate_store::Draft;
@@ -33,33 +34,21 @@ type Carried = (CheckPoint, Vec<(i64, Draft)>);
 impl Pop {
     /// Returns the oldest position that an open check point depends on. Blocks on the disk.
     pub(crate) fn first_needed(&self) -> Result<Option<PhysicalOffset>, Error> {
-        let context = &self.context;
-        let topic = self.lanes.topic(context);
-        let queues = context.metadata.topics().get(&topic).map_or(0, |config| config.read_queue_nums);
+        let (context, lanes) = (&self.context, self.lanes.all(&self.context));
         let mut positions = Vec::new();
-        for id in (0..queues).map(QueueId) {
-            let oldest = self.lanes.get(id).look(context, |table| {
-                let mut oldest = table.oldest_messages(context.store().queues());
-                oldest.push((topic.clone(), id, table.progress()));
-                oldest
-            })?;
-            for (topic, queue_id, offset) in oldest {
-                positions.extend(position_from(context, &topic, queue_id, offset)?);
-            }
+        for lane in &lanes {
+            let progress = lane.look(context, |table| table.progress())?;
+            positions.extend(position_from(context, &lane.topic(context), lane.id, progress)?);
         }
+        positions.extend(lock(&self.positions).first(context, &lanes)?);
         Ok(positions.into_iter().min())
     }
 
     /// Returns whether an open check point needs a message of a topic below these offsets. Blocks on the disk.
     pub(crate) fn needs_below(&self, topic: &Topic, starts: &Starts) -> Result<bool, Error> {
         let context = &self.context;
-        let queues = context
-            .metadata
-            .topics()
-            .get(&self.lanes.topic(context))
-            .map_or(0, |config| config.read_queue_nums);
-        for id in (0..queues).map(QueueId) {
-            if self.lanes.get(id).look(context, |table| table.needs_below(topic, starts))? {
+        for lane in self.lanes.all(context) {
+            if lane.look(context, |table| table.needs_below(topic, starts))? {
                 return Ok(true);
             }
         }

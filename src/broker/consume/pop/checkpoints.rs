@@ -1,10 +1,10 @@
 //! The unacknowledged deliveries of one revive queue. They depend only on the queue's records from its progress on, so every
 //! leader computes the same set.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::time::{Duration, Instant};
 
-use quorate_base::model::{QueueId, QueueOffset, Topic};
+use quorate_base::model::{Group, QueueId, QueueOffset, Topic};
 use quorate_metadata::history::Starts;
 use quorate_store::ConsumeQueues;
 
@@ -14,12 +14,17 @@ use super::records::{CheckPoint, Entry, Identity};
 /// At most every fourth record is therefore a copy.
 pub(super) const PUT_AGAIN_RECORDS: u64 = 1024;
 const PUT_AGAIN_FACTOR: u64 = 4;
+/// How many changed queues a table remembers besides those that it has.
+const CHANGED_SLACK: usize = 4096;
 /// A clock that goes back by less is being adjusted.
 pub(super) const CLOCK_SLACK_MS: i64 = 1000;
 
 /// How long a check point that came from the timer waits for its acknowledgements, which a Java broker has put there for a
 /// second later. Source: RocketMQ `PopReviveService.mergeAndRevive`, which waits for a little less.
 const FROM_TIMER_WAIT_MS: i64 = 3000;
+
+/// A queue that stores popped messages.
+pub(super) type Source = (Topic, QueueId);
 
 /// The open check points of a queue.
 #[derive(Debug, Default)]
@@ -33,7 +38,11 @@ pub(super) struct OpenCheckpoints {
     /// By the record from which on a new leader has to read.
     by_place: BTreeMap<QueueOffset, Identity>,
     /// For each queue that stores their messages: the first offset that a check point needs there, and its key in `by_place`.
-    by_source: HashMap<(Topic, QueueId), BTreeSet<(QueueOffset, QueueOffset)>>,
+    by_source: HashMap<Source, BTreeSet<(QueueOffset, QueueOffset)>>,
+    /// The keys of `by_source` that have changed since [`Self::take_changed`]. `None` if any may have.
+    changed: Option<HashSet<Source>>,
+    /// The keys in `by_place` of each consumer group.
+    by_group: BTreeSet<(Group, QueueOffset)>,
 }
 
 #[derive(Debug)]
@@ -141,7 +150,9 @@ impl OpenCheckpoints {
             open.sources = open.oldest_sources();
             for (topic, queue_id, offset) in &open.sources {
                 self.by_source.entry((topic.clone(), *queue_id)).or_default().insert((*offset, open.at));
+                self.note_change((topic.clone(), *queue_id));
             }
+            self.by_group.insert((identity.group.clone(), open.at));
             self.by_time.insert((open.due_ms, identity.clone()));
             self.by_place.insert(open.at, identity.clone());
             self.open.insert(identity, open);
@@ -164,6 +175,7 @@ impl OpenCheckpoints {
         let open = self.open.remove(identity)?;
         self.by_time.remove(&(open.due_ms, identity.clone()));
         self.by_place.remove(&open.at);
+        self.by_group.remove(&(identity.group.clone(), open.at));
         for (topic, queue_id, offset) in &open.sources {
             let queue = (topic.clone(), *queue_id);
             let Some(needed) = self.by_source.get_mut(&queue) else { continue };
@@ -171,8 +183,23 @@ impl OpenCheckpoints {
             if needed.is_empty() {
                 self.by_source.remove(&queue);
             }
+            self.note_change(queue);
         }
         Some(open)
+    }
+
+    fn note_change(&mut self, source: Source) {
+        // Nobody takes the changes on a follower.
+        self.changed.take_if(|changed| changed.len() > self.by_source.len() + CHANGED_SLACK);
+        self.changed.as_mut().map(|changed| changed.insert(source));
+    }
+
+    /// Returns the queues in which other messages are needed than at the last call, and whether that includes those in which none is.
+    pub(super) fn take_changed(&mut self) -> (HashSet<Source>, bool) {
+        match self.changed.replace(HashSet::new()) {
+            Some(changed) => (changed, true),
+            None => (self.by_source.keys().cloned().collect(), false),
+        }
     }
 
     /// Returns the first record that a new leader has to read.
@@ -205,6 +232,14 @@ impl OpenCheckpoints {
         self.open.values().map(|open| (&open.point, open.unacked().count()))
     }
 
+    /// Like [`Self::open_points`], for one group.
+    pub(super) fn open_points_of(&self, group: &Group) -> impl Iterator<Item = (&CheckPoint, usize)> {
+        let places =
+            self.by_group.range((group.clone(), QueueOffset(0))..=(group.clone(), QueueOffset(u64::MAX)));
+        let open = places.filter_map(|(_, at)| self.open.get(self.by_place.get(at)?));
+        open.map(|open| (&open.point, open.unacked().count()))
+    }
+
     /// Returns when the next check point is due.
     pub(super) fn next_due(&self) -> Option<i64> {
         self.by_time.first().map(|(time, _)| *time)
@@ -234,13 +269,10 @@ impl OpenCheckpoints {
         self.renewable(old.map(|(_, identity)| identity)).take(most).collect()
     }
 
-    /// Returns the oldest retained message that an open check point needs, for each queue.
-    pub(super) fn oldest_messages(&self, queues: &ConsumeQueues) -> Vec<(Topic, QueueId, QueueOffset)> {
-        let oldest = |(topic, queue_id): &(Topic, QueueId)| {
-            let (offset, _) = self.retained(topic, *queue_id, queues).next()?;
-            Some((topic.clone(), *queue_id, offset))
-        };
-        self.by_source.keys().filter_map(oldest).collect()
+    /// Returns the oldest retained message of a queue that an open check point needs.
+    pub(super) fn oldest_message(&self, source: &Source, queues: &ConsumeQueues) -> Option<QueueOffset> {
+        self.by_source.get(source)?;
+        self.retained(&source.0, source.1, queues).next().map(|(offset, _)| offset)
     }
 
     /// Returns whether an open check point needs a message of a topic below these offsets.

@@ -6,6 +6,7 @@ use quorate_base::metrics::{Labels, Metric, Page};
 use quorate_base::model::{Group, QueueId, Topic};
 
 use super::receipt::normal_topic;
+use super::records::CheckPoint;
 use super::state::Pop;
 use crate::error::Error;
 
@@ -29,6 +30,12 @@ impl Unacked {
     pub(crate) fn of(&self, group: &Group, topic: &Topic, queue_id: QueueId) -> u64 {
         self.0.get(&(group.clone(), topic.clone(), queue_id)).copied().unwrap_or(0)
     }
+
+    /// Returns the queues of a topic that have any.
+    pub(crate) fn in_topic(&self, group: &Group, topic: &Topic) -> BTreeMap<QueueId, u64> {
+        let key = |id| (group.clone(), topic.clone(), QueueId(id));
+        self.0.range(key(0)..=key(u32::MAX)).map(|((.., id), count)| (*id, *count)).collect()
+    }
 }
 
 impl Pop {
@@ -38,21 +45,22 @@ impl Pop {
         if !context.leads() {
             return Ok(unacked);
         }
-        let revive = context.metadata.topics().get(&self.lanes.topic(context));
-        for id in (0..revive.map_or(0, |revive| revive.read_queue_nums)).map(QueueId) {
-            self.lanes.get(id).look(context, |table| {
-                for (point, count) in table.open_points() {
-                    if only.is_none_or(|group| *group == point.group) && !point.is_void(context) {
-                        let key = (point.group.clone(), point.topic.clone(), QueueId(point.queue_id));
-                        *unacked.0.entry(key).or_default() += count as u64;
-                    }
-                }
+        let mut add = |(point, count): (&CheckPoint, usize)| {
+            if !point.is_void(context) {
+                let key = (point.group.clone(), point.topic.clone(), QueueId(point.queue_id));
+                *unacked.0.entry(key).or_default() += count as u64;
+            }
+        };
+        for lane in self.lanes.all(context) {
+            lane.look(context, |table| match only {
+                Some(group) => table.open_points_of(group).for_each(&mut add),
+                None => table.open_points().for_each(&mut add),
             })?;
         }
         Ok(unacked)
     }
 
-    /// Adds the gauges. Only a master or leader tracks checkpoints; they are up to `reviveInterval` old. May block.
+    /// Adds the gauges. Only a master or leader reports checkpoints; they are up to `reviveInterval` old. May block.
     pub(crate) fn collect(&self, labels: &Labels, page: &mut Page) {
         page.sample(&HELD, labels, self.holds.count() + self.notifications.count());
         if !self.context.leads() {

@@ -59,11 +59,14 @@ impl Readers {
         all.iter().filter(|(_, pops)| pops.are_within(RECENT, clock)).map(|(key, _)| key.clone()).collect()
     }
 
-    /// Returns the groups that have pulled their retries recently, and forgets the others.
-    pub(super) fn pulling(&self, clock: &Clock) -> Vec<Group> {
-        let mut all = lock(&self.pulls);
-        all.retain(|_, last| clock.elapsed(*last) < RECENT);
-        all.keys().cloned().collect()
+    /// Returns whether a group has pulled its retries recently.
+    pub(super) fn has_pulled(&self, group: &Group, clock: &Clock) -> bool {
+        lock(&self.pulls).get(group).is_some_and(|last| clock.elapsed(*last) < RECENT)
+    }
+
+    pub(super) fn forget_old_pulls(&self, clock: &Clock) {
+        let now = clock.instant();
+        lock(&self.pulls).retain(|_, last| now.saturating_duration_since(*last) < RECENT);
     }
 }
 

@@ -100,7 +100,7 @@ impl Pop {
         permit: LeaderPermit,
         (group, topic): (&Group, &Topic),
     ) -> Result<(), Error> {
-        if !self.pulling(clients).contains_key(group) {
+        if self.pulled_topics(clients, group).is_none() {
             for stranded in self.backlog(&Topic::retry_of(group), group, topic) {
                 while self.relocate(permit, &stranded).await? {}
             }
@@ -108,34 +108,46 @@ impl Pop {
         Ok(())
     }
 
-    /// Returns the groups that pull `%RETRY%group`, with the topics that they consume.
-    fn pulling(&self, clients: &Clients) -> BTreeMap<Group, BTreeSet<Topic>> {
-        let mut pulling = BTreeMap::new();
-        for (group, consumers) in clients.all_consumers() {
-            if consumers.subscriptions.contains_key(&Topic::retry_of(&group)) {
-                pulling.insert(group, consumers.subscriptions.keys().cloned().collect());
+    /// Returns the topics that a group consumes, if it pulls `%RETRY%group`.
+    fn pulled_topics(&self, clients: &Clients, group: &Group) -> Option<BTreeSet<Topic>> {
+        if let Some(consumers) = clients.consumers(group)
+            && consumers.subscriptions.contains_key(&Topic::retry_of(group))
+        {
+            return Some(consumers.subscriptions.keys().cloned().collect());
+        }
+        self.readers.has_pulled(group, &self.context.clock).then(|| {
+            let topics = self.context.metadata.offsets().topics_of(group);
+            topics.iter().map(|topic| normal_topic(topic, group)).collect()
+        })
+    }
+
+    /// Returns the groups that have an offset in a POP retry topic that has messages.
+    fn with_pop_retries(&self) -> BTreeSet<Group> {
+        let (context, mut groups) = (&self.context, BTreeSet::new());
+        let queues = context.store().queues();
+        for retry in queues.topics_where(|topic| topic.is_retry() && topic.as_str().contains(['_', '+'])) {
+            let has_messages = |id| Some(context.bounds(&retry, id)).is_some_and(|(min, max)| min < max);
+            if queues.ids(&retry).into_iter().any(has_messages) {
+                let readers = context.metadata.offsets().groups_of(&retry).into_iter();
+                groups.extend(readers.filter(|group| Topic::retry_of(group) != retry));
             }
         }
-        for group in self.readers.pulling(&self.context.clock) {
-            pulling.entry(group).or_insert_with_key(|group| {
-                let topics = self.context.metadata.offsets().topics_of(group);
-                topics.iter().map(|topic| normal_topic(topic, group)).collect()
-            });
-        }
-        pulling
+        groups
     }
 
     /// `since` is the start of this leadership, before which the requests are unknown.
     fn stranded(&self, clients: &Clients, since: Instant) -> Vec<Stranded> {
-        let (context, pulling) = (&self.context, self.pulling(clients));
-        let mut stranded = Vec::new();
+        let (context, mut stranded) = (&self.context, Vec::new());
+        self.readers.forget_old_pulls(&context.clock);
         let popping: BTreeMap<Group, Topic> =
             self.readers.popping(&context.clock).into_iter().filter(|(_, topic)| !topic.is_retry()).collect();
-        for (group, topic) in popping.iter().filter(|(group, _)| !pulling.contains_key(*group)) {
+        for (group, topic) in popping.iter().filter(|(group, _)| self.pulled_topics(clients, group).is_none())
+        {
             stranded.extend(self.backlog(&Topic::retry_of(group), group, topic));
         }
-        for (group, topics) in &pulling {
-            for topic in topics.iter().filter(|topic| !topic.is_retry()) {
+        for group in &self.with_pop_retries() {
+            for topic in self.pulled_topics(clients, group).iter().flatten().filter(|topic| !topic.is_retry())
+            {
                 for retry in retry_topics::in_use(context, topic, group) {
                     // A push consumer in POP mode also pulls `%RETRY%group`, and pauses its pops while it is busy.
                     let silence = if self.has_pop_mode(group, topic) { REMEMBERED } else { RECENT };

@@ -1,16 +1,16 @@
-//! The queues of the revive topic on the leader: the checkpoint table of each, and its appends in flight.
+//! The queues of the revive topic: the checkpoint table of each, and the leader's appends in flight.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use quorate_base::env::{lock, spawn_blocking};
+use quorate_base::env::lock;
 use quorate_base::message::Record;
 use quorate_base::model::system_topic::REVIVE_PREFIX;
 use quorate_base::model::{Group, QueueId, QueueOffset, Term, Topic};
 use quorate_base::warn;
 use quorate_metadata::REVIVE_GROUP;
 use quorate_metadata::import::Seal;
-use quorate_replication::LeaderPermit;
+use quorate_replication as replication;
 use quorate_store::{ReadLimits, ReadStatus};
 use tokio::sync::RwLock;
 
@@ -30,23 +30,27 @@ pub(super) struct Lane {
     pub(super) id: QueueId,
     name: Arc<Name>,
     table: Mutex<Option<OpenCheckpoints>>,
-    /// The state of the import when `table` was last used. Locked after it.
-    seal: Mutex<Option<Seal>>,
+    /// The revive topic and the state of the import when `table` was last used. Locked after it.
+    origin: Mutex<Option<(Topic, Option<Seal>)>>,
     underway: Mutex<Underway>,
     /// Held for reading while something is on its way that closes messages; for writing while a check point is put
     /// again, which has to carry along all that is acknowledged before it.
     pub(super) gate: RwLock<()>,
 }
 
-/// The name of the revive topic, and the leadership in which it was determined.
+/// The name of the revive topic, with the term in which it was determined and whether this replica led.
 #[derive(Debug, Default)]
-struct Name(Mutex<Option<(LeaderPermit, Topic)>>);
+struct Name(Mutex<Option<((Term, bool), Topic)>>);
 
 impl Name {
     /// The topic with the newest record keeps its role, so that its checkpoints survive a change of `brokerClusterName`.
     fn get(&self, context: &Context) -> Topic {
-        let (permit, mut known) = (context.replication.permit().ok(), lock(&self.0));
-        if let Some((_, topic)) = known.as_ref().filter(|(since, _)| Some(*since) == permit) {
+        let role = match context.replication.permit() {
+            Ok(permit) => (permit.term(), true),
+            Err(_) => (context.role().borrow().term(), false),
+        };
+        let mut known = lock(&self.0);
+        if let Some((_, topic)) = known.as_ref().filter(|(since, _)| *since == role) {
             return topic.clone();
         }
         let queues = context.store().queues();
@@ -58,13 +62,12 @@ impl Name {
             });
             positions.max()
         };
-        let mut used = queues.topics();
-        used.retain(|topic| topic.as_str().starts_with(REVIVE_PREFIX));
+        let mut used = queues.topics_where(|topic| topic.as_str().starts_with(REVIVE_PREFIX));
         if used.len() > 1 {
             used.sort_by_cached_key(newest);
         }
         let topic = used.pop().unwrap_or_else(|| revive_topic(&context.config().broker_cluster_name));
-        *known = permit.map(|permit| (permit, topic.clone()));
+        *known = Some((role, topic.clone()));
         topic
     }
 }
@@ -113,7 +116,7 @@ impl Lane {
             id,
             name,
             table: Mutex::default(),
-            seal: Mutex::default(),
+            origin: Mutex::default(),
             underway: Mutex::default(),
             gate: RwLock::default(),
         }
@@ -157,12 +160,24 @@ impl Lane {
         lock(&self.underway).works.keys().cloned().collect()
     }
 
-    /// Drops a table from before the end of a migration. Only the copied progress shows what Apache RocketMQ has revived since.
-    fn drop_if_imported(&self, context: &Context, table: &mut Option<OpenCheckpoints>) {
-        let seal = context.metadata.import().seal();
-        if std::mem::replace(&mut *lock(&self.seal), seal) != seal {
+    /// Drops a table of another topic, or from before the end of a migration. Only the copied progress shows what Apache RocketMQ has
+    /// revived since. Returns the revive topic.
+    fn drop_if_outdated(&self, context: &Context, table: &mut Option<OpenCheckpoints>) -> Topic {
+        let origin = (self.topic(context), context.metadata.import().seal());
+        if lock(&self.origin).replace(origin.clone()).as_ref() != Some(&origin) {
             *table = None;
         }
+        origin.0
+    }
+
+    /// Returns the number of records that the table lacks. It is 0 while the table is in use, or if the first of them is deleted.
+    pub(super) fn unread(&self, context: &Context) -> u64 {
+        let Ok(mut table) = self.table.try_lock() else { return 0 };
+        let topic = self.drop_if_outdated(context, &mut table);
+        let (min, max) = context.local_bounds(&topic, self.id);
+        let next = table.as_ref().map(OpenCheckpoints::next).filter(|next| *next >= min);
+        let next = next.unwrap_or_else(|| progress(context, &topic, self.id));
+        if next < min { 0 } else { max.0.saturating_sub(next.0) }
     }
 
     /// Reads the queue to its end, and looks into its checkpoint table. May block on the disk.
@@ -171,20 +186,27 @@ impl Lane {
         context: &Context,
         look: impl FnOnce(&OpenCheckpoints) -> T,
     ) -> Result<T, Error> {
-        let topic = self.topic(context);
+        self.update(context, |table| look(table))
+    }
+
+    pub(super) fn update<T>(
+        &self,
+        context: &Context,
+        update: impl FnOnce(&mut OpenCheckpoints) -> T,
+    ) -> Result<T, Error> {
         let mut table = lock(&self.table);
-        self.drop_if_imported(context, &mut table);
+        let topic = self.drop_if_outdated(context, &mut table);
         let table = table.get_or_insert_with(|| OpenCheckpoints::new(progress(context, &topic, self.id)));
         read_on(context, &topic, self.id, table)?;
-        Ok(look(table))
+        Ok(update(table))
     }
 
     /// Locks the checkpoint table if it is up to date and has no open checkpoint. No use of such a table reads the disk.
     fn lock_if_idle(&self, context: &Context) -> Option<MutexGuard<'_, Option<OpenCheckpoints>>> {
         let mut table = self.table.try_lock().ok()?;
-        self.drop_if_imported(context, &mut table);
+        let topic = self.drop_if_outdated(context, &mut table);
         let next = table.as_ref().filter(|table| table.next_due().is_none())?.next();
-        let queue = context.store().queues().get(&self.topic(context), self.id);
+        let queue = context.store().queues().get(&topic, self.id);
         queue.is_none_or(|queue| queue.max_offset() <= next).then_some(table)
     }
 
@@ -195,8 +217,8 @@ impl Lane {
         look: impl FnOnce(&OpenCheckpoints) -> T,
     ) -> Option<T> {
         let mut table = self.table.try_lock().ok()?;
-        self.drop_if_imported(context, &mut table);
-        let (table, topic) = (table.as_mut()?, self.topic(context));
+        let topic = self.drop_if_outdated(context, &mut table);
+        let table = table.as_mut()?;
         let end = context.store().queues().get(&topic, self.id)?.max_offset();
         (end <= table.next().plus(INLINE_RECORDS_MAX)).then_some(())?;
         read_on(context, &topic, self.id, table).ok()?;
@@ -234,6 +256,13 @@ impl Lanes {
         self.name.get(context)
     }
 
+    /// Returns the queues that the revive topic has.
+    pub(super) fn all(&self, context: &Context) -> Vec<Arc<Lane>> {
+        let queues =
+            context.metadata.topics().get(&self.topic(context)).map_or(0, |config| config.read_queue_nums);
+        (0..queues).map(|id| self.get(QueueId(id))).collect()
+    }
+
     /// Visits the checkpoint tables that exist, without reading their queues. Waits for a read in progress.
     pub(super) fn for_each_table(&self, mut visit: impl FnMut(QueueId, &OpenCheckpoints)) {
         let lanes: Vec<Arc<Lane>> = lock(&self.all).values().cloned().collect();
@@ -242,18 +271,6 @@ impl Lanes {
                 visit(lane.id, table);
             }
         }
-    }
-
-    /// Frees the checkpoint tables when another replica leads. They can be rebuilt at any time.
-    ///
-    /// Does not wait: who reads a long queue has its checkpoint table for as long.
-    pub(super) fn forget_tables(&self) {
-        let lanes: Vec<Arc<Lane>> = lock(&self.all).values().cloned().collect();
-        spawn_blocking(move || {
-            for lane in lanes {
-                *lock(&lane.table) = None;
-            }
-        });
     }
 }
 
@@ -305,44 +322,18 @@ fn read_on(
         match read.status {
             ReadStatus::Found => {}
             ReadStatus::OffsetTooSmall | ReadStatus::MessageWasRemoving => {
-                // A checkpoint table can outlive its leadership. The records that it has missed since may have closed its checkpoints.
+                // The records that the table has missed may have closed its checkpoints.
                 let progress = progress(context, topic, queue_id);
                 if progress > table.next() {
                     *table = OpenCheckpoints::new(progress);
+                } else if !context.leads() {
+                    // Its progress may be outdated, as during the installation of a snapshot.
+                    return Err(replication::Error::NotLeader.into());
                 } else {
                     table.skip_to(read.next.max(read.min).max(table.next().plus(1)));
                 }
             }
             _ => return Ok(()),
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::sync::mpsc::channel;
-    use std::time::Duration;
-
-    use super::*;
-
-    #[tokio::test]
-    async fn tables_are_freed_without_waiting_for_a_reader() {
-        let lanes = Lanes::default();
-        let lane = lanes.get(QueueId(0));
-        let ((begin, begun), (go_on, wait)) = (channel(), channel());
-        let read = Arc::clone(&lane);
-        let reading = spawn_blocking(move || {
-            let mut table = lock(&read.table);
-            *table = Some(OpenCheckpoints::new(QueueOffset(0)));
-            begin.send(()).unwrap();
-            wait.recv_timeout(Duration::from_secs(10))
-        });
-        begun.recv().unwrap();
-        lanes.forget_tables();
-        go_on.send(()).expect("it is still being read");
-        reading.await.unwrap().unwrap();
-        while lock(&lane.table).is_some() {
-            tokio::time::sleep(Duration::from_millis(1)).await;
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The state of POP consumption.
 
-use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quorate_base::model::{Perm, TopicConfig};
@@ -10,6 +10,7 @@ use quorate_metadata::OrderInfo;
 use super::checkpoints::PUT_AGAIN_RECORDS;
 use super::long_polling::PopHolds;
 use super::order;
+use super::positions::Positions;
 use super::queue_locks::{Locked, QueueLocks};
 use super::readers::Readers;
 use super::receipt::normal_topic;
@@ -38,6 +39,7 @@ pub(crate) struct Pop {
     pub(super) first_offsets: Arc<tokio::sync::Mutex<()>>,
     pub(super) wakeups: Wakeups,
     pub(super) lanes: Lanes,
+    pub(super) positions: Mutex<Positions>,
     pub(super) readers: Readers,
     pub(super) popped_ahead: order::PoppedAhead,
     /// Counts pops, to assign revive queues round robin.
@@ -65,6 +67,7 @@ impl Pop {
             first_offsets: Arc::default(),
             wakeups: Wakeups::default(),
             lanes: Lanes::default(),
+            positions: Mutex::default(),
             readers: Readers::default(),
             popped_ahead: order::PoppedAhead::default(),
             pops: AtomicU32::new(0),
@@ -72,13 +75,10 @@ impl Pop {
         }
     }
 
-    /// Wakes all held requests, because the leader may have changed. A follower frees the checkpoint tables.
+    /// Wakes all held requests, because the leader may have changed.
     pub(crate) fn role_changed(&self) {
         self.holds.wake_all();
         self.notifications.wake_all();
-        if !self.context.leads() {
-            self.lanes.forget_tables();
-        }
     }
 
     /// Stops holding requests.

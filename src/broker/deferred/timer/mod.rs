@@ -52,6 +52,6 @@ pub(crate) use adopt::{adopt, adopted_until};
 pub(crate) use carry::first_needed;
 pub(crate) use recall::{is_recalled, recall};
 pub(crate) use recall_handle::{broker_name_of, recall_handle};
-pub(crate) use report::{check_point, figures, metrics, waiting};
+pub(crate) use report::{check_point, figures, metrics, unread, waiting};
 pub(crate) use schedule::{park, park_accepted, remove_timer_properties};
 pub(crate) use service::run;

@@ -8,7 +8,7 @@ use quorate_protocol::remoting::body::PendingCount;
 use serde::Serialize;
 
 use super::schedule;
-use super::state::queue_end;
+use super::state::{queue_end, queue_start};
 use crate::cluster::timer_checkpoint::CheckPoint;
 use crate::context::Context;
 use crate::deferred::state::Deferred;
@@ -51,6 +51,13 @@ pub(crate) fn figures(deferred: &Deferred) -> Figures {
         enqueue_tps: deferred.timers.enqueued.per_second(),
         dequeue_tps: deferred.timers.dequeued.per_second(),
     }
+}
+
+/// Returns the number of retained records that are not in the wheel yet.
+pub(crate) fn unread(deferred: &Deferred) -> u64 {
+    let context = &deferred.context;
+    let first = context.metadata.timers().progress().first_pending.max(queue_start(context));
+    queue_end(context).0.saturating_sub(deferred.timers.wheel().loaded().max(first).0)
 }
 
 /// Counts the pending messages, including those that are not loaded yet. Also returns the offsets of the next `limit`.

@@ -48,18 +48,24 @@ pub(super) enum Entry {
 impl Entry {
     /// Reads the properties of a record; `None` if they lack the time.
     pub(super) fn of(properties: PropertiesRef<'_>) -> Option<Self> {
-        let due_ms = properties.get(key::TIMER_OUT_MS)?.parse().ok()?;
-        if let Some(key) = properties.get(key::TIMER_DEL_UNIQKEY) {
+        let [due_ms, recalled, topic, times, copy_of] = properties.get_all([
+            key::TIMER_OUT_MS,
+            key::TIMER_DEL_UNIQKEY,
+            key::REAL_TOPIC,
+            key::TIMER_ROLL_TIMES,
+            key::TIMER_COPY_OF,
+        ]);
+        let due_ms = due_ms?.parse().ok()?;
+        if let Some(key) = recalled {
             // The sender was authorized for this topic only.
-            let scope = properties.get(key::REAL_TOPIC).map(|topic| format!("{topic}+")).unwrap_or_default();
+            let scope = topic.map(|topic| format!("{topic}+")).unwrap_or_default();
             let key = if key.starts_with(&scope) { key.to_owned() } else { scope + key };
             return Some(Self::Recall { due_ms, key });
         }
-        let times = roll_times(properties);
-        let unique_key = properties.get(key::UNIQ_KEY).filter(|_| times > 0);
-        let rolled = unique_key.map(|unique_key| (times, unique_key.to_owned()));
-        let copy_of = properties.get(key::TIMER_COPY_OF).and_then(|offset| offset.parse().ok());
-        let topic = properties.get(key::REAL_TOPIC).map_or(0, topic_hash);
+        let times = times.and_then(|times| times.parse().ok()).filter(|times| *times > 0);
+        let rolled = times.and_then(|times| Some((times, properties.get(key::UNIQ_KEY)?.to_owned())));
+        let copy_of = copy_of.and_then(|offset| offset.parse().ok());
+        let topic = topic.map_or(0, topic_hash);
         Some(Self::Message { due_ms, rolled, copy_of: copy_of.map(QueueOffset), topic })
     }
 }

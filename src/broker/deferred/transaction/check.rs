@@ -129,7 +129,12 @@ async fn run_checks(transactions: &Arc<Transactions>, permit: LeaderPermit, mut 
 
 /// Producer groups for which this round found no connection on any replica. While a replica is down, each search takes seconds and
 /// would delay other checks.
-type Absent = Mutex<HashSet<Group>>;
+#[derive(Default)]
+struct Absent {
+    groups: HashSet<Group>,
+    /// The same groups by their hashes, each with the topics that still exist. Their other transactions need not be read.
+    with_topics: HashSet<(u64, Holder)>,
+}
 
 async fn round(transactions: &Arc<Transactions>, permit: LeaderPermit, rest: Duration) -> Result<(), Error> {
     let context = transactions.context();
@@ -138,12 +143,14 @@ async fn round(transactions: &Arc<Transactions>, permit: LeaderPermit, rest: Dur
     let now_ms = context.delivery_now_ms();
     // The topics take turns, so that the backlog of one does not delay the checks of another.
     let mut turns: HashMap<Holder, usize> = HashMap::new();
-    let with_turn = |(offset, half): (QueueOffset, Half)| {
-        let need = need(&half, now_ms, limits)?;
+    let mut with_turn = |table: &Table, (offset, half): (QueueOffset, Half)| {
+        let need =
+            need(&half, now_ms, limits).filter(|need| *need != Need::Copy || table.is_far_back(offset))?;
         Some((*turns.entry(half.topic).and_modify(|turn| *turn += 1).or_default(), offset, need))
     };
-    let mut needy: Vec<_> =
-        transactions.with(permit, |table| table.idle().filter_map(with_turn).collect()).unwrap_or_default();
+    let mut needy: Vec<_> = transactions
+        .with(permit, |table| table.idle().filter_map(|open| with_turn(table, open)).collect())
+        .unwrap_or_default();
     needy.sort_unstable_by_key(|(turn, offset, _)| (*turn, *offset));
     serve(transactions, permit, needy.into_iter().map(|(_, offset, need)| (offset, need)).collect()).await
 }
@@ -154,8 +161,16 @@ async fn serve(
     permit: LeaderPermit,
     needy: Vec<(QueueOffset, Need)>,
 ) -> Result<(), Error> {
-    let absent = Absent::default();
-    let outcomes: Vec<Result<(), Error>> = stream::iter(needy)
+    let (absent, now_ms) = (Mutex::<Absent>::default(), transactions.context().clock.now_ms());
+    let has_work = |(offset, need): &(QueueOffset, Need)| {
+        let is_futile = |table: &mut Table| {
+            let half = table.get(*offset)?;
+            let is_absent = lock(&absent).with_topics.contains(&(half.producers, half.topic));
+            Some(is_absent && !holds_up_progress(table, *offset, &half, now_ms))
+        };
+        *need != Need::Check || transactions.with(permit, is_futile).flatten() != Some(true)
+    };
+    let outcomes: Vec<Result<(), Error>> = stream::iter(needy.into_iter().filter(has_work))
         .map(|(offset, need)| serve_one(transactions, permit, offset, need, &absent))
         .buffer_unordered(AT_ONCE)
         .collect()
@@ -215,7 +230,7 @@ async fn serve_one(
     permit: LeaderPermit,
     offset: QueueOffset,
     need: Need,
-    absent: &Absent,
+    absent: &Mutex<Absent>,
 ) -> Result<(), Error> {
     let context = transactions.context();
     let Some(taken) = take_if_idle(transactions, permit, offset).await? else { return Ok(()) };
@@ -273,7 +288,7 @@ async fn ask(
     transactions: &Arc<Transactions>,
     taken: Taken,
     record: &Record<'_>,
-    absent: &Absent,
+    absent: &Mutex<Absent>,
 ) -> Result<(), Error> {
     let context = transactions.context();
     let (permit, offset, half) = (taken.permit, taken.offset, taken.half);
@@ -297,12 +312,17 @@ async fn ask(
     // Only sending shows whether another replica has a producer, so the count follows. An END_TRANSACTION must not wait for that.
     let stored = taken.stored();
     drop(taken);
-    let is_absent = lock(absent).contains(&group);
+    let is_absent = lock(absent).groups.contains(&group);
     let is_sent = !is_absent && transactions.relay.check_transaction(&group, request(&stored)?).await;
-    if !is_sent && lock(absent).insert(group.clone()) {
-        warn!(%group, "no producer of the group is connected; its transactions remain open");
+    if !is_sent {
+        let mut absent = lock(absent);
+        absent.with_topics.insert((half.producers, half.topic));
+        if absent.groups.insert(group.clone()) {
+            warn!(%group, "no producer of the group is connected; its transactions remain open");
+        }
     }
-    if (is_sent || holds_up_progress(&half, context.clock.now_ms()))
+    let should_move = |table: &mut Table| holds_up_progress(table, offset, &half, context.clock.now_ms());
+    if (is_sent || transactions.with(permit, should_move) == Some(true))
         && let Some(taken) = take_if_idle(transactions, permit, offset).await?
     {
         let checks = taken.half.checks.saturating_add(u32::from(is_sent));
@@ -311,8 +331,12 @@ async fn ask(
     Ok(())
 }
 
-/// Returns whether a record that cannot be checked should move to the end of the queue, so that a new leader reads less.
-fn holds_up_progress(half: &Half, now_ms: i64) -> bool {
+/// Returns whether a record that cannot be checked should move to the end of the queue, so that a start reads less.
+fn holds_up_progress(table: &Table, offset: QueueOffset, half: &Half, now_ms: i64) -> bool {
+    table.is_far_back(offset) && has_rested(half, now_ms)
+}
+
+fn has_rested(half: &Half, now_ms: i64) -> bool {
     let waited_ms = half.stored_ms.saturating_sub(half.born_ms);
     now_ms.saturating_sub(half.stored_ms) > waited_ms.clamp(HOLD_MS, HOLD_MS_MAX)
 }
@@ -382,6 +406,7 @@ mod tests {
             checks: 0,
             fingerprint: 0,
             topic: Holder::SERVER,
+            producers: 0,
             is_apache_copy: false,
         }
     }

@@ -2,9 +2,9 @@
 //!
 //! A half message waits in RMQ_SYS_TRANS_HALF_TOPIC. Its end is one log entry: the real message, for a commit, and a record of
 //! RMQ_SYS_TRANS_OP_HALF_TOPIC that names the half message. The first end therefore wins under any leader, and a message is
-//! committed once; Apache RocketMQ commits it again for each repeated end. Each leader rebuilds the table of open transactions
-//! (`table.rs`) from the committed progress of both queues. By then an end that an earlier leader accepted is in the log or lost
-//! for good.
+//! committed once; Apache RocketMQ commits it again for each repeated end. Each replica builds the table of open transactions
+//! (`table.rs`) from the committed progress of both queues. When it leads, an end that an earlier leader accepted is in the log or
+//! lost for good.
 //!
 //! A transaction that stays open for too long is checked (`check.rs`): its record is copied to the end of the queue, and a producer
 //! of its group is asked through whichever replica it is connected to. An end that names the first record stays valid.

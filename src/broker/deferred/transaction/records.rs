@@ -10,9 +10,7 @@ use std::net::SocketAddr;
 use quorate_base::message::key::{
     TRAN_PREPARED_QUEUE_OFFSET as PREPARED_OFFSET, TRANSACTION_CHECK_TIMES as CHECK_TIMES,
 };
-use quorate_base::message::{
-    Message, Properties, PropertiesRef, Record, SysFlag, encode_record, key, patch_record,
-};
+use quorate_base::message::{Message, Properties, Record, SysFlag, encode_record, key, patch_record};
 use quorate_base::model::shares::Holder;
 use quorate_base::model::{PhysicalOffset, QueueId, QueueOffset, Topic, system_topic};
 use quorate_store::{Appended, Draft};
@@ -52,33 +50,40 @@ pub(crate) fn park(target: &mut Target, properties: &mut Properties<'_>) {
 
 /// Reads what is kept of a half record.
 pub(super) fn read_half(record: &Record<'_>) -> Half {
-    let properties = record.properties();
-    let number = |name| properties.get(name).and_then(|text| text.parse::<u64>().ok());
-    let has = |name| properties.get(name).is_some();
+    let [unique_key, group, topic, first, checks, prepared, immunity] = record.properties().get_all([
+        key::UNIQ_KEY,
+        key::PGROUP,
+        key::REAL_TOPIC,
+        FIRST_COPY,
+        CHECK_TIMES,
+        PREPARED_OFFSET,
+        IMMUNITY,
+    ]);
+    let number = |text: Option<&str>| text?.parse::<u64>().ok();
     Half {
-        fingerprint: fingerprint(record),
-        topic: Holder::topic(properties.get(key::REAL_TOPIC).unwrap_or_default()),
-        is_apache_copy: !has(FIRST_COPY) && (has(CHECK_TIMES) || has(PREPARED_OFFSET)),
+        // A message that is sent again has another birth time.
+        fingerprint: hash((unique_key, group, topic, record.born_timestamp, record.body_crc)),
+        topic: Holder::topic(topic.unwrap_or_default()),
+        producers: hash(group),
+        is_apache_copy: first.is_none() && (checks.is_some() || prepared.is_some()),
         position: record.physical_offset,
-        first: number(FIRST_COPY).map_or(record.queue_offset, QueueOffset),
+        first: number(first).map_or(record.queue_offset, QueueOffset),
         born_ms: record.born_timestamp,
         stored_ms: record.store_timestamp,
-        immunity_ms: immunity_ms(properties),
-        checks: number(CHECK_TIMES).and_then(|checks| u32::try_from(checks).ok()).unwrap_or(0),
+        immunity_ms: immunity.and_then(immunity_ms),
+        checks: number(checks).and_then(|checks| u32::try_from(checks).ok()).unwrap_or(0),
     }
 }
 
-/// Hashes what all copies of a half message have in common. A message that is sent again has another birth time.
-fn fingerprint(record: &Record<'_>) -> u64 {
+fn hash(value: impl Hash) -> u64 {
     let mut hasher = DefaultHasher::new();
-    let names = record.properties().get_all([key::UNIQ_KEY, key::PGROUP, key::REAL_TOPIC]);
-    (names, record.born_timestamp, record.body_crc).hash(&mut hasher);
+    value.hash(&mut hasher);
     hasher.finish()
 }
 
-/// Returns for how long after its birth the producer of a half message must not be asked, if that is said.
-fn immunity_ms(properties: PropertiesRef<'_>) -> Option<i64> {
-    properties.get(IMMUNITY)?.parse::<i64>().ok().filter(|s| *s != -1).map(|s| s.saturating_mul(1000))
+/// Returns for how long after its birth the producer of a half message must not be asked.
+fn immunity_ms(seconds: &str) -> Option<i64> {
+    seconds.parse::<i64>().ok().filter(|s| *s != -1).map(|s| s.saturating_mul(1000))
 }
 
 /// Returns the offsets that an op record names.

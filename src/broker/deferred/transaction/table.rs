@@ -28,6 +28,8 @@ pub(super) struct Half {
     pub(super) fingerprint: u64,
     /// Its destination topic.
     pub(super) topic: Holder,
+    /// The hash of its producer group.
+    pub(super) producers: u64,
     /// Apache RocketMQ appended it as a copy, so `first` is its own offset.
     pub(super) is_apache_copy: bool,
 }
@@ -206,6 +208,15 @@ impl Table {
         }
     }
 
+    pub(super) fn give_back_all(&mut self) {
+        self.open.values_mut().for_each(|open| open.taken = false);
+    }
+
+    /// Returns whether a record is so far back that most records behind it are of no use. Copying it then shortens a start.
+    pub(super) fn is_far_back(&self, offset: QueueOffset) -> bool {
+        self.halves_read.0.saturating_sub(offset.0) > 2 * self.open.len() as u64
+    }
+
     /// Sets the number of checks of a transaction whose record has no room for a copy, which would store it.
     pub(super) fn set_checks(&mut self, offset: QueueOffset, checks: u32) {
         if let Some(open) = self.open.get_mut(&offset) {
@@ -216,6 +227,11 @@ impl Table {
     /// Returns the open transactions that nobody has taken, oldest first.
     pub(super) fn idle(&self) -> impl Iterator<Item = (QueueOffset, Half)> {
         self.open.iter().filter(|(_, open)| !open.taken).map(|(offset, open)| (*offset, open.half))
+    }
+
+    /// Returns the open transaction whose newest record is at `offset`.
+    pub(super) fn get(&self, offset: QueueOffset) -> Option<Half> {
+        self.open.get(&offset).map(|open| open.half)
     }
 
     /// Returns how many are open.

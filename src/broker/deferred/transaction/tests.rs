@@ -38,6 +38,7 @@ impl Log {
             checks: 0,
             fingerprint: transaction as u64,
             topic: quorate_base::model::shares::Holder::SERVER,
+            producers: 0,
             is_apache_copy: false,
         });
         self.owner.push(transaction);

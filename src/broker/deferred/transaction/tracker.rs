@@ -1,6 +1,7 @@
-//! Tracks the open transactions on the leader, and gives one request at a time access to each.
+//! Tracks the open transactions on every replica, and gives one request at a time access to each on the leader.
 
 use std::collections::HashMap;
+use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -10,6 +11,7 @@ use quorate_base::env::{lock, spawn};
 use quorate_base::error;
 use quorate_base::message::Record;
 use quorate_base::model::{Group, PhysicalOffset, QueueOffset, Term, Topic};
+use quorate_metadata::import::Seal;
 use quorate_replication::{self as replication, LeaderPermit};
 use quorate_store::{Appended, Draft, ReadStatus};
 use tokio::sync::Notify;
@@ -31,14 +33,14 @@ pub(super) const PROGRESS_GROUP: &str = "CID_RMQ_SYS_TRANS";
 /// How long an end waits for an earlier request for the same transaction.
 pub(super) const BUSY_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The open transactions, while this replica leads.
+/// The open transactions.
 #[derive(Debug)]
 pub(crate) struct Transactions {
     pub(super) deferred: Arc<Deferred>,
     pub(super) relay: Arc<Relay>,
     /// When this process began to serve.
     pub(super) started: Instant,
-    leadership: Mutex<Option<Leadership>>,
+    tracked: Mutex<Option<Tracked>>,
     /// Held while the queues are read.
     reading: tokio::sync::Mutex<()>,
     /// Held while the progress of both queues is committed, so that the two offsets match.
@@ -52,18 +54,41 @@ pub(crate) struct Transactions {
     pub(super) rolled_back: AtomicU64,
 }
 
-/// The table of one term.
+/// The table, and what a leader adds to it in one term.
 #[derive(Debug)]
-struct Leadership {
-    term: Term,
+struct Tracked {
+    /// The term in which this replica uses the table as the leader.
+    term: Option<Term>,
     table: Table,
-    /// The end of the log when the table was created. An earlier leader may have shared the half messages before it.
+    /// The state of the import when the table was created. A migration replaces the queues and the progress.
+    seal: Option<Seal>,
+    /// The end of the log when that term began. An earlier leader may have shared the half messages before it.
     since: PhysicalOffset,
     /// The half messages that stand for a repeated send too, each with its queue offset.
     shared: HashMap<PhysicalOffset, QueueOffset>,
 }
 
-impl Leadership {
+impl Tracked {
+    fn new(context: &Context) -> Self {
+        let seal = context.metadata.import().seal();
+        let table = Table::new(committed_progress(context));
+        Self { term: None, table, seal, since: PhysicalOffset(0), shared: HashMap::new() }
+    }
+
+    /// Returns whether reading on gives the same table as reading from the committed progress.
+    fn is_current(&self, context: &Context) -> bool {
+        let (read, start) = (self.table.read(), bounds(context).start);
+        self.seal == context.metadata.import().seal() && read.halves >= start.halves && read.ops >= start.ops
+    }
+
+    /// What was in flight in that term is in the log by the next one, or lost for good.
+    fn end_term(&mut self) {
+        if self.term.take().is_some() {
+            self.table.give_back_all();
+            self.shared = HashMap::new();
+        }
+    }
+
     fn share(&mut self, half: &Record<'_>) {
         if self.shared.len() > 2 * self.table.len() {
             self.shared.retain(|_, offset| self.table.newest_of(*offset).is_some());
@@ -104,9 +129,10 @@ impl Rollback {
         half: PhysicalOffset,
         is_awaited: bool,
     ) -> Option<Self> {
-        let (context, leadership) = (transactions.context(), transactions.lock());
+        let (context, tracked) = (transactions.context(), transactions.lock());
         if !is_awaited && context.config().enable_idempotent_send {
-            let current = leadership.as_ref().filter(|known| known.term == context.role().borrow().term())?;
+            let current =
+                tracked.as_ref().filter(|known| known.term == Some(context.role().borrow().term()))?;
             if half < current.since || current.shared.contains_key(&half) {
                 return None;
             }
@@ -131,7 +157,7 @@ impl Transactions {
             deferred,
             relay,
             started: Instant::now(),
-            leadership: Mutex::default(),
+            tracked: Mutex::default(),
             reading: tokio::sync::Mutex::default(),
             committing: tokio::sync::Mutex::default(),
             late: Arc::default(),
@@ -148,7 +174,7 @@ impl Transactions {
 
     /// Returns the number of open transactions, once this leader has read its queues.
     pub(crate) fn open(&self) -> Option<usize> {
-        self.lock().as_ref().map(|leadership| leadership.table.len())
+        self.lock().as_ref().filter(|known| known.term.is_some()).map(|known| known.table.len())
     }
 
     /// Reads the queues to their ends. Returns the number of open transactions, and the half records of the oldest `limit`.
@@ -172,8 +198,8 @@ impl Transactions {
         tokio::time::timeout(BUSY_TIMEOUT, self.catch_up(permit)).await.map_err(|_| {
             Error::Unavailable("the open transactions are not loaded yet; retry the send".into())
         })??;
-        let mut leadership = self.lock();
-        let current = leadership.as_mut().filter(|known| known.term == permit.term());
+        let mut tracked = self.lock();
+        let current = tracked.as_mut().filter(|known| known.term == Some(permit.term()));
         let current = current.ok_or(replication::Error::NotLeader)?;
         let is_open = current.table.newest_of(half.queue_offset).is_some()
             && !lock(&self.rollbacks).contains_key(&half.physical_offset);
@@ -183,9 +209,11 @@ impl Transactions {
         Ok(is_open)
     }
 
-    /// Drops the table of an earlier term. That of the current term stays: transactions whose end is in flight would appear open.
-    pub(crate) fn forget_before(&self, term: Term) {
-        self.lock().take_if(|leadership| leadership.term < term);
+    /// Ends the leader's use of the table in an earlier term. The current term stays: transactions whose end is in flight would appear open.
+    pub(crate) fn end_terms_before(&self, term: Term) {
+        if let Some(known) = self.lock().as_mut().filter(|known| known.term < Some(term)) {
+            known.end_term();
+        }
     }
 
     /// Drops the table of the empty group, whose queues and progress a migration replaces.
@@ -195,72 +223,104 @@ impl Transactions {
 
     /// Applies `work` to the table, if it belongs to the term of `permit`.
     pub(super) fn with<T>(&self, permit: LeaderPermit, work: impl FnOnce(&mut Table) -> T) -> Option<T> {
-        self.lock().as_mut().filter(|known| known.term == permit.term()).map(|known| work(&mut known.table))
+        self.with_in(Some(permit.term()), work)
     }
 
-    fn lock(&self) -> MutexGuard<'_, Option<Leadership>> {
-        lock(&self.leadership)
+    fn with_in<T>(&self, term: Option<Term>, work: impl FnOnce(&mut Table) -> T) -> Option<T> {
+        self.lock().as_mut().filter(|known| known.term == term).map(|known| work(&mut known.table))
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Option<Tracked>> {
+        lock(&self.tracked)
     }
 
     /// Reads the new records of both queues into the table.
     pub(super) async fn catch_up(&self, permit: LeaderPermit) -> Result<(), Error> {
         let _one_at_a_time = self.reading.lock().await;
         self.begin(permit)?;
-        let mut news = false;
-        while self.read_halves(permit).await? {
-            news = true;
-        }
-        while self.read_ops(permit).await? {
-            news = true;
-        }
-        if news {
+        if self.read_on(Some(permit.term())).await? {
             self.changed.notify_waiters();
         }
         Ok(())
     }
 
-    /// Creates the table of a term, unless it or a later one exists.
-    fn begin(&self, permit: LeaderPermit) -> Result<(), Error> {
-        self.context().check_not_migrating()?;
-        let mut leadership = self.lock();
-        match &*leadership {
-            Some(known) if known.term == permit.term() => return Ok(()),
-            Some(known) if known.term > permit.term() => return Err(replication::Error::NotLeader.into()),
-            _ => {}
+    /// Like [`Self::catch_up`] on a follower, so that it has little to read when it is elected.
+    pub(crate) async fn follow(&self) -> Result<(), Error> {
+        let _one_at_a_time = self.reading.lock().await;
+        {
+            let (context, mut tracked) = (self.context(), self.lock());
+            tracked.take_if(|known| known.term.is_none() && !known.is_current(context));
+            if !tracked.get_or_insert_with(|| Tracked::new(context)).is_current(context) {
+                return Ok(());
+            }
         }
-        if self.context().replication.permit()? != permit {
-            return Err(replication::Error::NotLeader.into());
+        if self.read_on(None).await? {
+            // This frees what only an earlier progress needs.
+            self.with_in(None, Table::progress);
         }
-        let (table, since) =
-            (Table::new(committed_progress(self.context())), self.context().store().log().written());
-        *leadership = Some(Leadership { term: permit.term(), table, since, shared: HashMap::new() });
         Ok(())
     }
 
-    async fn read_halves(&self, permit: LeaderPermit) -> Result<bool, Error> {
-        let Some(from) = self.with(permit, |table| table.read().halves) else { return Ok(false) };
-        let read = read(self.context(), records::half_topic(), from, records::read_half).await?;
-        let Some((records, next)) = read else { return Ok(false) };
-        self.with(permit, |table| {
-            for (offset, half) in records {
-                table.half(offset, half);
-            }
-            table.skip_halves(next);
-        });
-        Ok(true)
+    /// Returns the number of records that the table lacks, unless some are deleted and it cannot be loaded.
+    pub(crate) fn unread(&self) -> u64 {
+        let read = self.lock().as_ref().map(|known| known.table.read());
+        let (read, Range { start, end }) =
+            (read.unwrap_or_else(|| committed_progress(self.context())), bounds(self.context()));
+        if read.halves < start.halves || read.ops < start.ops {
+            return 0;
+        }
+        end.halves.0.saturating_sub(read.halves.0) + end.ops.0.saturating_sub(read.ops.0)
     }
 
-    async fn read_ops(&self, permit: LeaderPermit) -> Result<bool, Error> {
-        let Some(from) = self.with(permit, |table| table.read().ops) else { return Ok(false) };
-        let read = read(self.context(), records::op_topic(), from, records::read_op).await?;
-        let Some((records, next)) = read else { return Ok(false) };
-        self.with(permit, |table| {
-            for (offset, names) in records {
-                table.op(offset, names.unwrap_or_default());
-            }
-            table.skip_ops(next);
-        });
-        Ok(true)
+    /// Begins the use of the table in a term, unless that or a later one has begun.
+    fn begin(&self, permit: LeaderPermit) -> Result<(), Error> {
+        let context = self.context();
+        context.check_not_migrating()?;
+        let mut tracked = self.lock();
+        match tracked.as_ref().and_then(|known| known.term) {
+            Some(term) if term == permit.term() => return Ok(()),
+            Some(term) if term > permit.term() => return Err(replication::Error::NotLeader.into()),
+            _ => {}
+        }
+        if context.replication.permit()? != permit {
+            return Err(replication::Error::NotLeader.into());
+        }
+        let committed = committed_progress(context);
+        tracked
+            .take_if(|known| !known.is_current(context) || known.table.progress().halves < committed.halves);
+        let known = tracked.get_or_insert_with(|| Tracked::new(context));
+        known.end_term();
+        (known.term, known.since) = (Some(permit.term()), context.store().log().written());
+        Ok(())
+    }
+
+    /// Reads both queues into the table of a term, or of a follower. Returns whether there was anything.
+    async fn read_on(&self, term: Option<Term>) -> Result<bool, Error> {
+        let (context, mut news) = (self.context(), false);
+        // A follower cannot tell what deleted records have meant. It starts again from the committed progress.
+        let may_use = |is_gap: bool| !is_gap || term.is_some();
+        while let Some(from) = self.with_in(term, |table| table.read().halves)
+            && let Some((halves, next)) =
+                read(context, records::half_topic(), from, records::read_half).await?
+            && may_use(halves.is_empty())
+        {
+            news = true;
+            self.with_in(term, |table| {
+                halves.into_iter().for_each(|(offset, half)| table.half(offset, half));
+                table.skip_halves(next);
+            });
+        }
+        while let Some(from) = self.with_in(term, |table| table.read().ops)
+            && let Some((ops, next)) = read(context, records::op_topic(), from, records::read_op).await?
+            && may_use(ops.is_empty())
+        {
+            news = true;
+            self.with_in(term, |table| {
+                ops.into_iter().for_each(|(offset, names)| table.op(offset, names.unwrap_or_default()));
+                table.skip_ops(next);
+            });
+        }
+        Ok(news)
     }
 
     /// Takes a transaction, and waits while it is busy. Returns `None` if it has ended.
@@ -400,6 +460,13 @@ pub(super) fn committed_progress(context: &Context) -> Progress {
     let group = Group::new(PROGRESS_GROUP);
     let of = |topic| context.metadata.offsets().get(&group, &topic, records::QUEUE).unwrap_or_default();
     Progress { halves: of(records::half_topic()), ops: of(records::op_topic()) }
+}
+
+/// Returns the retained offsets of both queues.
+fn bounds(context: &Context) -> Range<Progress> {
+    let [halves, ops] = [records::half_topic(), records::op_topic()]
+        .map(|topic| context.local_bounds(&topic, records::QUEUE));
+    Progress { halves: halves.0, ops: ops.0 }..Progress { halves: halves.1, ops: ops.1 }
 }
 
 /// Returns the new records of a queue with their offsets, and the next offset, or `None` at the end. Unreadable records are `None`.

@@ -73,6 +73,7 @@ pub struct LimitUsage {
 impl LimitUsage {
     pub const OPEN_FILES: &str = "RLIMIT_NOFILE";
     pub const MEMORY_MAPS: &str = "vm.max_map_count";
+    pub const STATISTICS: &str = "statsEntriesMax";
 }
 
 /// Two processes that use one client ID in a consumer group.

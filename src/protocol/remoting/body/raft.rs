@@ -53,6 +53,10 @@ pub struct RaftStatus {
     /// Absent if it is the default.
     #[doc(hidden)]
     pub lineage: Option<Lineage>,
+    /// The records of timers, transactions and POP checkpoints that it has yet to read, if they are many.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub loading: Option<u64>,
     /// End of its CommitLog.
     pub log_end: u64,
     /// First retained byte of its CommitLog.

@@ -1,11 +1,11 @@
 //! What tools ask about queues, groups and traffic.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_base::model::{Group, MessageQueue, Topic};
 use serde::{Deserialize, Serialize};
 
-use super::SubscriptionData;
+use super::{ConsumeType, ConsumerConnection, MessageModel, SubscriptionData};
 
 /// Answer to 202.
 #[derive(Debug, Default, Clone, PartialEq, Serialize, Deserialize)]
@@ -51,6 +51,55 @@ pub struct GroupSummary {
     pub clients: usize,
     /// The age of the oldest unconsumed message, or 0.
     pub lag_age_ms: i64,
+}
+
+/// The response to GET_GROUP_TOTALS.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct GroupTotalsTable {
+    pub groups: BTreeMap<Group, GroupTotals>,
+}
+
+/// The progress of a consumer group in all its queues of one broker group.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct GroupTotals {
+    /// Excludes retry topics.
+    pub topics: Vec<Topic>,
+    /// The unconsumed messages, as GET_BROKER_CONSUME_STATS lists them.
+    pub lag: i64,
+    /// The sum of the differences that GET_CONSUME_STATS lists. An offset beyond its queue's end lowers it.
+    pub diff: i64,
+    pub consume_tps: f64,
+    /// The age of the oldest unconsumed message, or 0. Absent without [`LAG_AGES`], or if too many queues lag.
+    pub lag_age_ms: Option<i64>,
+    /// Absent if the group is offline.
+    pub consumers: Option<OnlineConsumers>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct OnlineConsumers {
+    pub connections: usize,
+    /// The number of different client IDs.
+    pub clients: usize,
+    pub oldest_version: i32,
+    pub consume_type: ConsumeType,
+    pub message_model: MessageModel,
+}
+
+impl OnlineConsumers {
+    /// Returns `None` if the list has no connection.
+    pub fn of(list: &ConsumerConnection) -> Option<Self> {
+        let ids: BTreeSet<_> = list.connection_set.iter().map(|client| &client.client_id).collect();
+        Some(Self {
+            connections: list.connection_set.len(),
+            clients: ids.len(),
+            oldest_version: list.connection_set.iter().map(|client| client.version).min()?,
+            consume_type: list.consume_type,
+            message_model: list.message_model,
+        })
+    }
 }
 
 /// The response to GET_TOPIC_SUMMARIES.

@@ -28,7 +28,7 @@ use crate::raft::storage::Raft;
 const DELAY_FACTOR: u32 = 4;
 /// Bounds the extension, so that an overloaded group still replaces a dead leader before clients give up.
 pub(crate) const PATIENCE_MAX: Duration = Duration::from_millis(2500);
-/// A replica that is unfit or in maintenance lets a better one campaign first for this many times `raftElectionTimeoutMaxMs`.
+/// A replica that is unfit, in maintenance or loading lets a better one campaign first for this many times `raftElectionTimeoutMaxMs`.
 /// It cannot wait forever, because it may have entries that the other lacks.
 const UNFIT_TIMEOUTS: u32 = 4;
 

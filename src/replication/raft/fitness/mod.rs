@@ -4,16 +4,20 @@
 //! servers and the other members. Hello carries it to the other voters. It only chooses among replicas that Raft's rules allow
 //! to lead, and it is always relative: a fault that all replicas share moves nothing and delays no election.
 //!
-//! Maintenance is not a fault, so it is not part of the verdict. It decides only between equally fit replicas.
+//! Maintenance is not a fault, so it is not part of the verdict. It decides only between equally fit replicas. The same
+//! applies to a replica that is still loading its pending messages.
 
 mod progress;
+mod workers;
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quorate_base::env::lock;
 use quorate_base::{info, warn};
+use tokio::runtime::Handle;
 use tokio::time::Instant;
 
 pub(crate) use self::progress::{Peak, SAMPLE_INTERVAL, Stage};
@@ -38,6 +42,10 @@ const OVERLOAD_MEMORY: Duration = Duration::from_secs(10);
 
 pub(crate) struct Fitness {
     context: Arc<Context>,
+    /// The runtime that serves clients, if Raft has its own.
+    requests: Option<Handle>,
+    /// The records of pending messages that the broker has yet to read, if they are many.
+    loading: AtomicU64,
     state: Mutex<State>,
 }
 
@@ -162,8 +170,16 @@ impl State {
 }
 
 impl Fitness {
-    pub(crate) fn new(context: Arc<Context>) -> Self {
-        Self { context, state: Mutex::new(State::new()) }
+    pub(crate) fn new(context: Arc<Context>, requests: Option<Handle>) -> Self {
+        Self { context, requests, loading: AtomicU64::new(0), state: Mutex::new(State::new()) }
+    }
+
+    pub(crate) fn set_loading(&self, records: u64) {
+        self.loading.store(records, Ordering::Relaxed);
+    }
+
+    pub(crate) fn loading(&self) -> u64 {
+        self.loading.load(Ordering::Relaxed)
     }
 
     pub(crate) fn stall(&self) -> Option<Stall> {
@@ -257,14 +273,19 @@ impl Fitness {
         cause != Some(UnfitCause::Stalled) && cause <= self.unfit_cause()
     }
 
-    /// Returns whether this replica is unfit or in maintenance, and a voter other than `leader` should lead instead.
+    /// Returns whether this replica is unfit, in maintenance or loading, and a voter other than `leader` should lead instead.
     pub(crate) fn defers_to_fitter(&self, leader: u64) -> bool {
-        let cause = self.unfit_cause();
-        if cause.is_none() && !self.context.is_in_maintenance(self.context.id()) {
+        let (cause, is_loading) = (self.unfit_cause(), self.loading() > 0);
+        if cause.is_none() && !is_loading && !self.context.is_in_maintenance(self.context.id()) {
             return false;
         }
         self.reports().iter().filter(|(id, _)| **id != leader).any(|(id, report)| {
-            cause.is_some_and(|cause| self.is_fitter(*id, report, cause)) || self.can_relieve(*id, report)
+            cause.is_some_and(|cause| self.is_fitter(*id, report, cause))
+                || self.can_relieve(*id, report)
+                || (is_loading
+                    && !report.loading
+                    && !self.context.is_in_maintenance(*id)
+                    && self.is_no_worse(report))
         })
     }
 
@@ -279,13 +300,14 @@ impl Fitness {
             reaches_name_servers: state.name_servers.is_reliable(now),
             unreachable_members: unreachable.map(|(id, _)| *id).collect(),
             overloaded: state.is_overloaded(now),
+            loading: self.loading() > 0,
         }
     }
 
     /// Samples the replica's progress and logs changes of the verdict, until the replica stops.
     pub(crate) async fn run(&self, raft: &Raft) {
         let watch = async {
-            let (mut sampler, mut logged) = (Sampler::new(), None);
+            let (mut sampler, mut logged) = (Sampler::new(self.requests.clone()), None);
             let (group, id) = (&self.context.settings.group, self.context.id());
             loop {
                 tokio::time::sleep_until(sampler.due()).await;

@@ -12,8 +12,10 @@ use openraft::async_runtime::WatchReceiver as _;
 use quorate_base::env::next_tick;
 use quorate_base::model::Term;
 use quorate_base::warn;
+use tokio::runtime::Handle;
 use tokio::time::Instant;
 
+use super::workers::Workers;
 use crate::raft::context::Context;
 use crate::raft::storage::{Raft, read_state};
 
@@ -44,6 +46,8 @@ pub(crate) enum Stage {
     Commit,
     /// Exchanging heartbeats in time. A leader cannot propose while the last exchange is too old.
     Heartbeat,
+    /// Running the requests of clients.
+    Requests,
     /// Running any task at all.
     Runtime,
 }
@@ -64,6 +68,7 @@ impl fmt::Display for Stall {
             Stage::RaftTask => write!(f, "the Raft task has been blocked for {ms} ms"),
             Stage::Commit => write!(f, "it has committed no entry for {ms} ms"),
             Stage::Heartbeat => write!(f, "its tasks wait {ms} ms for the CPU, so heartbeats take too long"),
+            Stage::Requests => write!(f, "all threads that serve clients have been blocked for {ms} ms"),
             Stage::Runtime => write!(f, "the process repeatedly stalls, most recently for {ms} ms"),
         }
     }
@@ -88,13 +93,15 @@ pub(crate) struct Sampler {
     /// The end of the last pause of the runtime, and its length if it followed another.
     pause: Option<(Instant, Option<Duration>)>,
     lapses: Lapses,
+    workers: Option<Workers>,
     stall: Option<Stall>,
 }
 
 impl Sampler {
-    pub(crate) fn new() -> Self {
+    pub(crate) fn new(requests: Option<Handle>) -> Self {
+        let workers = requests.map(Workers::new);
         let (unapplied, ping, uncommitted, pause, lapses, stall) = Default::default();
-        Self { due: Instant::now(), unapplied, ping, uncommitted, pause, lapses, stall }
+        Self { due: Instant::now(), unapplied, ping, uncommitted, pause, lapses, workers, stall }
     }
 
     /// Returns when to take the next sample.
@@ -120,13 +127,15 @@ impl Sampler {
             (metrics.state.is_leader(), metrics.current_term, committed, metrics.last_log_index.unwrap_or(0))
         };
         let applied = context.shared.applied().map_or(0, |id| id.index());
+        let blocked = self.workers.as_mut().map_or(Duration::ZERO, |workers| workers.stuck_for(now));
         let local = [
             Stall { stage: Stage::Write, age: context.log.unflushed_for() },
             Stall { stage: Stage::Apply, age: self.unapplied.age(committed, applied, now) },
             Stall { stage: Stage::RaftTask, age: self.ping(raft, now) },
+            Stall { stage: Stage::Requests, age: blocked },
         ];
         // Overload would move with the leadership. Requests also pile up behind a hung disk, but then the CPU is idle.
-        let is_saturated = is_overloaded && lateness.max(late) >= lease / 3;
+        let is_saturated = is_overloaded && lateness.max(late).max(blocked) >= lease / 3;
         let limit = (election_max + STALL_MARGIN) * if is_saturated { OVERLOAD_FACTOR } else { 1 };
         let silence = context.quorum_acked_at(raft, Term(term)).map_or(Duration::MAX, |at| at.elapsed());
         let cannot_propose = is_leader && !context.has_quorum(raft, Term(term));
@@ -291,7 +300,7 @@ mod tests {
 
     #[test]
     fn only_repeated_pauses_are_starvation() {
-        let (mut sampler, start) = (Sampler::new(), Instant::now());
+        let (mut sampler, start) = (Sampler::new(None), Instant::now());
         sampler.paused(SECOND * 5, start);
         assert_eq!(sampler.starvation(start), None);
         sampler.paused(SECOND, start + SECOND * 10);

@@ -106,7 +106,7 @@ impl Followers {
     }
 
     /// Returns the candidates that respond and that `accepts`. The fittest come first, then those that are not in maintenance,
-    /// then those that know the clients.
+    /// then those that have loaded their pending messages, then those that know the clients.
     pub(super) async fn successors(
         &self,
         raft: &Raft,
@@ -116,8 +116,12 @@ impl Followers {
         let hellos = join_all(candidates.iter().map(|id| self.hello(*id))).await;
         let ranked = candidates.into_iter().zip(hellos).filter_map(|(id, hello)| {
             let report = FitnessReport::of(hello.as_ref()?);
-            let rank =
-                (report.unfit_cause(), self.context.is_in_maintenance(id), !self.knows_clients(&hello?));
+            let rank = (
+                report.unfit_cause(),
+                self.context.is_in_maintenance(id),
+                report.loading,
+                !self.knows_clients(&hello?),
+            );
             accepts(id, &report).then_some((id, rank))
         });
         let mut ranked: Vec<_> = ranked.collect();

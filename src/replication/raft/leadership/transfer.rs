@@ -276,7 +276,7 @@ impl Transfer {
         }
         // The newest reports tell which replicas are not worth asking, so that an unfit one does not hide the next.
         let (preferred, reports) = (self.followers.preferred(raft), self.fitness.reports());
-        let is_fit = |report: &FitnessReport| report.unfit_cause().is_none();
+        let is_fit = |report: &FitnessReport| report.unfit_cause().is_none() && !report.loading;
         let is_candidate = |id: &u64| reports.get(id).is_none_or(is_fit);
         let Some(better) = preferred.into_iter().find(is_candidate) else { return false };
         let Some(hello) = self.followers.hello(better).await else { return false };

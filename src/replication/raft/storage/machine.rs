@@ -7,6 +7,7 @@
 //! Applying only captures images and snapshots; `image_writer.rs` serializes and writes them.
 
 use std::io;
+use std::ops::Range;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -82,6 +83,16 @@ struct Applied {
     imaged: Instant,
     /// Where the last image ends.
     imaged_end: PhysicalOffset,
+}
+
+/// What an entry changes besides the queues.
+struct Change {
+    id: LogId,
+    crc: u32,
+    bytes: Range<PhysicalOffset>,
+    store_timestamp: i64,
+    membership: Option<StoredMembership>,
+    commands: Vec<MetadataCommand>,
 }
 
 impl Shared {
@@ -279,6 +290,31 @@ impl Shared {
         Ok(())
     }
 
+    /// Changes the tables, and makes the entry the last applied one.
+    fn change(&self, change: Change, committer: &Committer) {
+        let _no_image = lock(&self.applying);
+        for command in &change.commands {
+            self.metadata.apply(command, change.store_timestamp);
+            self.seed(command, change.bytes.start, committer);
+        }
+        let mut applied = self.lock();
+        (applied.last, applied.crc, applied.end) = (Some(change.id), change.crc, change.bytes.end);
+        if let Some(membership) = change.membership {
+            applied.membership = membership;
+        }
+    }
+
+    /// Sets the next offset of an imported queue. After a restart, its topic may already have been deleted by a later entry.
+    fn seed(&self, command: &MetadataCommand, position: PhysicalOffset, committer: &Committer) {
+        if let MetadataCommand::Import(change) = command
+            && let ImportChange::Seed { topic, queue_id, offset } = &**change
+            && !self.lock().forgotten.iter().any(|(deleted, at)| deleted == topic && *at > position)
+        {
+            let (queue_id, offset) = (QueueId(*queue_id), QueueOffset(*offset));
+            committer.seed_queues(&[QueueSeed { topic: topic.clone(), queue_id, offset }]);
+        }
+    }
+
     fn lock(&self) -> std::sync::MutexGuard<'_, Applied> {
         lock(&self.applied)
     }
@@ -387,26 +423,31 @@ impl Machine {
                 room.wait(error).await?;
             }
         }
-        {
-            let _no_image = lock(&self.shared.applying);
-            for command in &commands {
-                self.shared.metadata.apply(command, head.store_timestamp);
-                self.seed(command, *position);
-            }
-            let mut applied = self.shared.lock();
-            applied.last = Some(entry.log_id);
-            applied.crc = head.crc;
-            applied.end = end;
-            if let Some(membership) = membership {
-                applied.membership = StoredMembership::new(Some(entry.log_id), membership.clone());
-            }
-        }
         // A start takes the format version and the settings from what the last image left.
-        if commands.iter().any(|command| {
+        let needs_image = commands.iter().any(|command| {
             matches!(command, MetadataCommand::SetFeatureLevel { .. } | MetadataCommand::Refound { .. })
-        }) {
+        });
+        let has_settings = commands.iter().any(|command| matches!(command, MetadataCommand::PutSettings(_)));
+        let change = Change {
+            id: entry.log_id,
+            crc: head.crc,
+            bytes: *position..end,
+            store_timestamp: head.store_timestamp,
+            membership: membership
+                .clone()
+                .map(|membership| StoredMembership::new(Some(entry.log_id), membership)),
+            commands,
+        };
+        if change.commands.is_empty() {
+            self.shared.change(change, &self.committer);
+        } else {
+            // Requests hold the locks of the tables, and no heartbeat may wait for them.
+            let (shared, committer) = (Arc::clone(&self.shared), Arc::clone(&self.committer));
+            aside(move || shared.change(change, &committer)).await.map_err(io::Error::other)?;
+        }
+        if needs_image {
             self.save_image().await;
-        } else if commands.iter().any(|command| matches!(command, MetadataCommand::PutSettings(_))) {
+        } else if has_settings {
             self.shared.submit_image();
         }
         self.shared.entries.applied(LogIndex(entry.log_id.index()));
@@ -418,17 +459,6 @@ impl Machine {
             self.shared.congestion.committed(latency);
         }
         Ok(())
-    }
-
-    /// Sets the next offset of an imported queue. After a restart, its topic may already have been deleted by a later entry.
-    fn seed(&self, command: &MetadataCommand, position: PhysicalOffset) {
-        if let MetadataCommand::Import(change) = command
-            && let ImportChange::Seed { topic, queue_id, offset } = &**change
-            && !self.shared.lock().forgotten.iter().any(|(deleted, at)| deleted == topic && *at > position)
-        {
-            let (queue_id, offset) = (QueueId(*queue_id), QueueOffset(*offset));
-            self.committer.seed_queues(&[QueueSeed { topic: topic.clone(), queue_id, offset }]);
-        }
     }
 
     /// Adds an entry's records to the queues and the index.
@@ -484,7 +514,7 @@ impl Machine {
         let (shared, committer) = (Arc::clone(&self.shared), Arc::clone(&self.committer));
         with_room(&self.shared, move || {
             shared.save_deletions()?;
-            topics.iter().try_for_each(|topic| committer.forget_topic(topic)).map_err(io::Error::other)
+            topics.iter().try_for_each(|topic| committer.apply_deletion(topic)).map_err(io::Error::other)
         })
         .await
     }

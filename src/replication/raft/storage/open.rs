@@ -6,7 +6,7 @@ use openraft::entry::RaftEntry as _;
 use quorate_base::env::{Clock, Disk, Random};
 use quorate_base::model::{LogIndex, PhysicalOffset};
 use quorate_metadata::{Metadata, MetadataImage};
-use quorate_store::{Check, EntryOptions, Listener, OpenedEntries, QueueSeed, Store, StoreConfig};
+use quorate_store::{Applied, Check, EntryOptions, Listener, OpenedEntries, QueueSeed, Store, StoreConfig};
 
 use super::codec::StateImage;
 use super::files::{Files, ReplicaFile};
@@ -139,7 +139,8 @@ pub(crate) fn open(
         let base = files.last_snapshot(min, position).ok()??;
         Some((base, files.snapshot(base).ok()??.seeds()))
     };
-    let opened = Store::open_entries_with(config, options, &snapshot_before, disk, clock, listener);
+    let applied = Applied { snapshot_before: &snapshot_before, deletions: &forgotten };
+    let opened = Store::open_entries_with(config, options, applied, disk, clock, listener);
     let opened = opened.map_err(io::Error::other)?;
     let last_in_image = image.as_ref().and_then(StateImage::last_log_id);
     // The log may be damaged and end before the image: what follows is applied again.

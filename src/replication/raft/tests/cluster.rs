@@ -83,6 +83,8 @@ pub(super) struct Cluster {
     pub(super) preferred: Vec<u64>,
     /// Whether the stores delete nothing until their hold is set, as in a broker.
     pub(super) holds_log: bool,
+    /// Where the replicas run, if not on the runtime that starts them.
+    pub(super) raft_runtime: Option<tokio::runtime::Handle>,
     nodes: Mutex<Vec<Option<Arc<Node>>>>,
     /// What time each replica has, over its restarts.
     pub(super) clocks: Vec<Clock>,
@@ -142,6 +144,7 @@ impl Cluster {
             listed: 0..shape.nodes,
             preferred: Vec::new(),
             holds_log: false,
+            raft_runtime: None,
             nodes: Mutex::new((0..shape.nodes).map(|_| None).collect()),
             clocks: vec![Clock::system(); shape.nodes],
             cut: watch::Sender::default(),
@@ -222,17 +225,20 @@ impl Cluster {
             }
         });
         let listener = if self.holds_log { listener.holding_log() } else { listener };
-        let replication = Replication::start_replica(Start {
-            store: self.store_config(id),
-            listener,
-            metadata: Arc::clone(&metadata),
-            settings,
-            limits,
-            disk,
-            clock: self.clocks[id].clone(),
-            sockets: Sockets::Tcp,
-            links: Links(Some(self.cut.subscribe())),
-        })
+        let replication = Replication::start_replica(
+            Start {
+                store: self.store_config(id),
+                listener,
+                metadata: Arc::clone(&metadata),
+                settings,
+                limits,
+                disk,
+                clock: self.clocks[id].clone(),
+                sockets: Sockets::Tcp,
+                links: Links(Some(self.cut.subscribe())),
+            },
+            self.raft_runtime.as_ref(),
+        )
         .await?;
         self.lock()[id] = Some(Arc::new(Node { id, replication, metadata, faults, failure }));
         Ok(())

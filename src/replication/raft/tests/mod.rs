@@ -8,6 +8,7 @@ mod features;
 mod histories;
 mod identity;
 mod install;
+mod isolation;
 mod log_start;
 mod rebuild;
 mod retention;

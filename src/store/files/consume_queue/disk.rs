@@ -1,5 +1,6 @@
 //! Loads, searches, writes and syncs the files of one ConsumeQueue.
 
+use std::borrow::Cow;
 use std::ops::Range;
 use std::path::Path;
 
@@ -10,6 +11,25 @@ use super::{ConsumeQueue, ENTRY_BYTES, ENTRY_LEN, LOOKED_AT, QueueEntry, pre_bla
 use crate::common::error::lost;
 use crate::files::segment::base_of;
 use crate::{Error, Result};
+
+/// The last written entries of a queue's files. A start takes nearly all that it needs from them.
+#[derive(Default)]
+struct Ending {
+    start: u64,
+    entries: Vec<QueueEntry>,
+    is_file_whole: bool,
+}
+
+impl Ending {
+    fn end(&self) -> u64 {
+        self.start + self.entries.len() as u64
+    }
+
+    fn get(&self, from: u64, to: u64) -> Option<&[QueueEntry]> {
+        let index = |offset: u64| usize::try_from(offset.checked_sub(self.start)?).ok();
+        self.entries.get(index(from)?..index(to)?)
+    }
+}
 
 impl ConsumeQueue {
     pub(super) fn sync_files(&self, from: u64, to: u64, files_changed: bool) -> Result<()> {
@@ -44,6 +64,15 @@ impl ConsumeQueue {
 
     /// Returns the first offset of `from..to` whose record is at or behind `position`.
     pub(super) fn first_at_or_after(&self, from: u64, to: u64, position: PhysicalOffset) -> Result<u64> {
+        self.search(from..to, position, &Ending::default())
+    }
+
+    fn search(
+        &self,
+        Range { start: from, end: to }: Range<u64>,
+        position: PhysicalOffset,
+        known: &Ending,
+    ) -> Result<u64> {
         let is_before = |entry: &QueueEntry| {
             entry.is_pre_blank() || *entry == QueueEntry::DELETED || entry.position < position
         };
@@ -56,7 +85,7 @@ impl ConsumeQueue {
             state.tail_start.min(to)
         };
         // Of most queues nothing has been deleted.
-        let found = self.partition_files(from..in_files, from, |entries| {
+        let found = self.partition_files(from..in_files, from, known, |entries| {
             // Two entries in log order must agree, so that one corrupt entry cannot hide the messages before it.
             let is_before = |entry: &QueueEntry| entry.size > 0 && is_before(entry);
             let agree =
@@ -83,10 +112,15 @@ impl ConsumeQueue {
         &self,
         Range { start: mut from, end: mut to }: Range<u64>,
         mut at: u64,
+        known: &Ending,
         count_wanted: impl Fn(&[QueueEntry]) -> usize,
     ) -> Result<u64> {
         while from < to {
-            let entries = self.read_padded(at, to.min(at + LOOKED_AT))?;
+            let until = to.min(at + LOOKED_AT);
+            let entries = match known.get(at, until) {
+                Some(entries) => Cow::Borrowed(entries),
+                None => Cow::Owned(self.read_padded(at, until)?),
+            };
             let wanted = count_wanted(&entries);
             match wanted {
                 0 => to = at,
@@ -111,27 +145,38 @@ impl ConsumeQueue {
         let count =
             files.iter().zip(0u64..).take_while(|(f, n)| **f == first_file + n * self.file_entries).count();
         let last_file = first_file + (count as u64 - 1) * self.file_entries;
-        let end_of_files = last_file + self.written_entries(last_file)?;
-        let at = end_of_files.saturating_sub(LOOKED_AT).max(first_file);
-        let max = self.partition_files(first_file..end_of_files, at, |entries| {
+        let ending = self.read_ending(last_file)?;
+        let at = ending.end().saturating_sub(LOOKED_AT).max(first_file);
+        let max = self.partition_files(first_file..ending.end(), at, &ending, |entries| {
             entries.partition_point(|entry| entry.size > 0 && (entry.is_pre_blank() || entry.position < end))
         })?;
         self.lock().start_at(max);
-        // Durable with the next checkpoint, which would make what is cut off count again.
-        let cut = self.cut_files(&files, max)?;
-        self.lock().files_changed |= cut;
-        let min = self.first_at_or_after(first_file, max, log_min)?;
+        let rest = ending.get(max, ending.end()).filter(|_| ending.is_file_whole && count == files.len());
+        if !rest.is_some_and(|rest| rest.iter().all(|entry| *entry == QueueEntry::EMPTY)) {
+            // Durable with the next checkpoint, which would make what is cut off count again.
+            let cut = self.cut_files(&files, max)?;
+            self.lock().files_changed |= cut;
+        }
+        let min = self.search(first_file..max, log_min, &ending)?;
         let mut state = self.lock();
         (state.min, state.floor) = (min, log_min);
         Ok(())
     }
 
-    /// Returns how many entries of a file were ever written, at most: zeros may be among the last.
-    fn written_entries(&self, first: u64) -> Result<u64> {
+    /// Reads the end of what was ever written to the file that begins with the offset `first`. The last entries may be empty.
+    fn read_ending(&self, first: u64) -> Result<Ending> {
         let path = self.path_of(first);
-        let end = self.disk.open(&path, false).and_then(|file| file.written_end());
-        let end = end.map_err(|error| Error::io("open queue file", &path, error))?;
-        Ok(end.div_ceil(ENTRY_BYTES).min(self.file_entries))
+        let read = || {
+            let file = self.disk.open(&path, false)?;
+            let written = file.written_end()?.div_ceil(ENTRY_BYTES).min(self.file_entries);
+            let skipped = written.saturating_sub(LOOKED_AT);
+            let mut bytes = vec![0; (written - skipped) as usize * ENTRY_LEN];
+            file.read_at(&mut bytes, skipped * ENTRY_BYTES)?;
+            let entries = bytes.as_chunks::<ENTRY_LEN>().0.iter().map(QueueEntry::from_bytes).collect();
+            let is_file_whole = file.len()? == self.file_entries * ENTRY_BYTES;
+            Ok(Ending { start: first + skipped, entries, is_file_whole })
+        };
+        read().map_err(|error| Error::io("open queue file", &path, error))
     }
 
     /// Removes what stands behind `max` in `files`, so that it cannot be taken for entries later. Returns whether there was anything.

@@ -14,6 +14,7 @@ pub(crate) mod queues;
 mod repair;
 
 use std::collections::VecDeque;
+use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::sync::{Mutex, MutexGuard};
 
@@ -52,6 +53,8 @@ pub struct QueueEntry {
 }
 
 impl QueueEntry {
+    /// What a file has where no entry was written.
+    const EMPTY: Self = Self { position: PhysicalOffset(0), size: 0, tags_code: 0 };
     /// Stands for a message that this log never had.
     const DELETED: Self = Self { position: PhysicalOffset(0), size: 1, tags_code: 0 };
 
@@ -337,6 +340,12 @@ impl ConsumeQueue {
         let synced = self.sync_files(from, written, files_changed);
         match synced {
             Ok(()) => self.mark_synced(written),
+            // Its files were removed meanwhile.
+            Err(Error::Io { ref source, .. })
+                if source.kind() == ErrorKind::NotFound && self.lock().deleted =>
+            {
+                return Ok(());
+            }
             Err(_) => self.lock().files_changed |= files_changed,
         }
         synced

@@ -62,14 +62,12 @@ impl ConsumeQueues {
     /// Returns all queues, in the order of topic and queue id.
     pub fn all(&self) -> Vec<(Topic, QueueId, Arc<ConsumeQueue>)> {
         let topics = read_lock(&self.topics);
-        let mut all: Vec<_> = topics
-            .iter()
-            .flat_map(|(topic, queues)| {
-                (0u32..).zip(queues).filter_map(move |(id, q)| Some((topic.clone(), QueueId(id), q.clone()?)))
-            })
-            .collect();
-        all.sort_by(|a, b| (&a.0, a.1).cmp(&(&b.0, b.1)));
-        all
+        let mut sorted = Vec::from_iter(topics.iter());
+        sorted.sort_unstable_by_key(|(topic, _)| *topic);
+        let all = sorted.into_iter().flat_map(|(topic, queues)| {
+            (0u32..).zip(queues).filter_map(move |(id, q)| Some((topic.clone(), QueueId(id), q.clone()?)))
+        });
+        all.collect()
     }
 
     /// Returns whether there is no queue but those of a topic.
@@ -87,9 +85,15 @@ impl ConsumeQueues {
 
     /// Returns the names of all topics with messages.
     pub fn topics(&self) -> Vec<Topic> {
-        let topics = read_lock(&self.topics);
-        let mut names: Vec<_> = topics.keys().cloned().collect();
-        names.sort();
+        self.topics_where(|_| true)
+    }
+
+    /// Like [`Self::topics`], for those that are wanted.
+    #[doc(hidden)]
+    pub fn topics_where(&self, is_wanted: impl Fn(&Topic) -> bool) -> Vec<Topic> {
+        let mut names: Vec<_> =
+            read_lock(&self.topics).keys().filter(|topic| is_wanted(topic)).cloned().collect();
+        names.sort_unstable();
         names
     }
 

@@ -8,8 +8,6 @@ use quorate_base::model::{PhysicalOffset, QueueOffset};
 use super::{ConsumeQueue, ENTRY_BYTES, QueueEntry};
 use crate::{Error, Result};
 
-const EMPTY: QueueEntry = QueueEntry { position: PhysicalOffset(0), size: 0, tags_code: 0 };
-
 impl ConsumeQueue {
     /// Returns whether the queue has a message at `offset`.
     pub(crate) fn retains(&self, offset: QueueOffset) -> bool {
@@ -62,7 +60,10 @@ impl ConsumeQueue {
             Err(Error::Io { source, .. }) if source.kind() == ErrorKind::NotFound => Vec::new(),
             read => read?,
         };
-        entries.resize(usize::try_from(to - from).expect("a file of entries fits into memory"), EMPTY);
+        entries.resize(
+            usize::try_from(to - from).expect("a file of entries fits into memory"),
+            QueueEntry::EMPTY,
+        );
         Ok(entries)
     }
 

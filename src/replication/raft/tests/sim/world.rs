@@ -234,7 +234,7 @@ impl World {
             sockets: Sockets::Simulated(self.net.host(id)),
             links: Default::default(),
         };
-        let started = Replication::start_replica(start).await;
+        let started = Replication::start_replica(start, None).await;
         let replication = started.map_err(|error| (error, Arc::clone(&faults)))?;
         let node = Arc::new(Node { id, replication, metadata, faults, failure });
         if !self.is_former(id) {
