@@ -94,6 +94,30 @@ async fn pull_consumers_are_refused_where_they_are_not_wanted() {
 }
 
 #[tokio::test]
+async fn the_changes_of_a_large_group_share_their_notices() {
+    const MEMBERS: usize = 200;
+    let cluster = TestCluster::start().await;
+    let (peer, mut sockets) = (cluster.peer(), Vec::new());
+    for number in 0..MEMBERS {
+        sockets.push(
+            join(&cluster, &Consumer { client_id: &format!("c@{number}"), ..Consumer::default() }).await,
+        );
+    }
+    let mut first = sockets.swap_remove(0);
+    first.barrier().await;
+
+    drop(sockets);
+    // A consumer asks for the members after each notice, so the last notice must follow the last change.
+    let mut notices = 0;
+    while notices == 0 || members(&peer, "G").await.unwrap().len() > 1 {
+        notices += first.notifications(1).await.len();
+    }
+    notices += first.barrier().await.iter().filter_map(notified_group).count();
+    assert!(notices < MEMBERS / 4, "{notices} notices");
+    cluster.stop().await;
+}
+
+#[tokio::test]
 async fn members_hear_of_each_other_s_coming_and_going() {
     let cluster = TestCluster::start().await;
     let peer = cluster.peer();

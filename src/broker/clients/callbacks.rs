@@ -143,7 +143,7 @@ fn member(clients: &Clients, group: &Group, client_id: &str) -> Result<Member, E
         return Ok(Member::Remoting(client));
     }
     let session =
-        clients.sessions.find(|data| data.key.client_id == client_id && data.is_member_of(group)).pop();
+        clients.sessions.members(group).into_iter().rfind(|session| session.data.key.client_id == client_id);
     session
         .map(Member::Grpc)
         .ok_or_else(|| Error::System(format!("The Consumer <{group}> <{client_id}> not online")))

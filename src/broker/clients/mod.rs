@@ -14,6 +14,7 @@ pub(crate) mod refresh;
 pub(crate) mod registry;
 pub(crate) mod relay;
 pub(crate) mod reply_address;
+mod session_index;
 pub(crate) mod session_sync;
 pub(crate) mod sessions;
 pub(crate) mod subscriptions;

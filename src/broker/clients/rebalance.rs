@@ -3,8 +3,7 @@
 //! Apache RocketMQ notifies every member of every change, so a deployment of n consumers causes n² notices. Here the first change is
 //! announced at once. The changes during a pause after it share one notice at its end.
 
-use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_base::env::{lock, spawn};
@@ -19,17 +18,13 @@ const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// Smaller groups have no pause.
 const MEMBERS_MIN: usize = 8;
 
-/// The groups that are in a pause, and whether each has changed again.
-#[derive(Debug, Default)]
-pub(super) struct Pauses(Mutex<HashMap<Group, bool>>);
-
 pub(crate) fn notify(context: &Context, clients: &Arc<Clients>, Changed { group }: &Changed) {
     let is_wanted = context.config().notify_consumer_ids_changed_enable
         && context.metadata.groups().get(group).is_none_or(|group| group.notify_consumer_ids_changed_enable);
     if !is_wanted {
         return;
     }
-    let mut pauses = lock(&clients.pauses.0);
+    let mut pauses = lock(&clients.pauses);
     if let Some(has_changed) = pauses.get_mut(group) {
         *has_changed = true;
         return;
@@ -48,7 +43,7 @@ async fn pause(clients: Arc<Clients>, group: Group, mut members: u32) {
     loop {
         tokio::time::sleep((PAUSE_PER_MEMBER * members).min(PAUSE_MAX)).await;
         {
-            let mut pauses = lock(&clients.pauses.0);
+            let mut pauses = lock(&clients.pauses);
             if pauses.insert(group.clone(), false) != Some(true) {
                 pauses.remove(&group);
                 return;

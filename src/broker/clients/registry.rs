@@ -26,7 +26,6 @@ use super::direct_producers::DirectProducers;
 use super::instances::Instances;
 use super::memberships::Memberships;
 use super::profile::{Declaration, ENTRY_BYTES, Profile, Subscriptions, bytes_of, terms_of};
-use super::rebalance::Pauses;
 use super::reply_address::{ReplyAddress, hash_of};
 use super::sessions::Sessions;
 use crate::error::Error;
@@ -134,7 +133,8 @@ pub(crate) struct Clients {
     pub(crate) sessions: Sessions,
     pub(crate) direct_producers: DirectProducers,
     pub(crate) instances: Instances,
-    pub(super) pauses: Pauses,
+    /// The groups that are in a pause between two rebalance notices, and whether each has changed again.
+    pub(super) pauses: Mutex<HashMap<Group, bool>>,
     /// The estimated memory of the table and the sessions, in bytes.
     usage: Shares,
     clock: Clock,
@@ -169,7 +169,7 @@ impl Clients {
             sessions,
             direct_producers: DirectProducers::default(),
             instances: Instances::new(usage.clone()),
-            pauses: Pauses::default(),
+            pauses: Mutex::default(),
             usage,
             started: clock.instant(),
             clock,

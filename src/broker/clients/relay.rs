@@ -165,12 +165,11 @@ impl Relay {
         let access = &self.context.access;
         let is_open =
             access.skips_authentication_of("Telemetry") || access.skips_authorization_of("EndTransaction");
-        let mut producers =
-            self.clients.sessions.find(|data| data.has_stream && data.published.contains(topic));
+        let mut producers = self.clients.sessions.producers(topic);
         producers.retain(|Session { data, .. }| {
             // The broker that has the stream ends it if the password has changed.
             let requester = || Requester::verified(&self.context, data.key.user.as_deref(), data.address);
-            is_open || self.may_send(requester, topic.as_str())
+            data.has_stream && (is_open || self.may_send(requester, topic.as_str()))
         });
         for _ in 0..producers.len().min(CHECKED_SESSIONS_MAX) {
             let count = u32::try_from(producers.len()).unwrap_or(u32::MAX);

@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::channel::{CALL_TIMEOUT, Channel};
+use super::session_index::{Index, Role};
 use crate::error::Error;
 
 /// How long a session outlives its last Telemetry stream without a call. SDKs send a heartbeat every 10 s.
@@ -131,8 +132,9 @@ pub(crate) struct Sessions {
     local: Mutex<HashMap<SessionKey, Local>>,
     /// By the ID of the connection that delivers the announcements.
     announced: Mutex<HashMap<u64, Home>>,
-    /// Sessions that are no longer announced, and since when. Lock order: `local`, `announced`, `departed`.
+    /// Sessions that are no longer announced, and since when. Lock order: `local`, `announced`, `departed`, `index`.
     departed: Mutex<HashMap<SessionKey, (Remote, Instant)>>,
+    index: Mutex<Index<Arc<SessionKey>>>,
     changes: watch::Sender<()>,
     /// Shared with the remoting clients.
     usage: Shares,
@@ -194,6 +196,14 @@ impl SessionData {
         self.published.iter().chain(self.subscribed())
     }
 
+    fn add_to(&self, index: &mut Index<Arc<SessionKey>>) {
+        let member = self.consumer.iter().map(|consumer| Role::Member(consumer.group_name.clone()));
+        index.add(
+            &Arc::new(self.key.clone()),
+            member.chain(self.published.iter().cloned().map(Role::Producer)),
+        );
+    }
+
     /// Returns the estimated memory.
     pub(super) fn bytes(&self) -> usize {
         let consumer = self.consumer.as_ref().map_or(0, |consumer| {
@@ -226,8 +236,8 @@ impl Liveness {
 
 impl Sessions {
     pub(super) fn new(usage: Shares, clock: Clock) -> Self {
-        let (local, announced, departed) = Default::default();
-        Self { local, announced, departed, changes: watch::Sender::new(()), usage, clock }
+        let (local, announced, departed, index) = Default::default();
+        Self { local, announced, departed, index, changes: watch::Sender::new(()), usage, clock }
     }
 
     /// Opens or renews a session of this broker. `update` returns new data, or `None` to keep the known data.
@@ -373,13 +383,34 @@ impl Sessions {
     /// A client that calls several brokers, or has left a silent one, is returned once: where it has a stream, and of several
     /// such brokers, at the one that was heard last.
     pub(crate) fn find(&self, matches: impl Fn(&SessionData) -> bool) -> Vec<Session> {
+        self.find_among(None, &matches)
+    }
+
+    /// Like [`Self::find`], for the members of a consumer group. Visits no other session.
+    pub(crate) fn members(&self, group: &Group) -> Vec<Session> {
+        let keys = lock(&self.index).candidates(&Role::Member(group.clone()));
+        self.find_among(Some(&keys), &|data| data.is_member_of(group))
+    }
+
+    /// Like [`Self::members`], for the producers of a topic.
+    pub(crate) fn producers(&self, topic: &Topic) -> Vec<Session> {
+        let keys = lock(&self.index).candidates(&Role::Producer(topic.clone()));
+        self.find_among(Some(&keys), &|data| data.published.contains(topic))
+    }
+
+    fn find_among(
+        &self,
+        keys: Option<&[Arc<SessionKey>]>,
+        matches: &dyn Fn(&SessionData) -> bool,
+    ) -> Vec<Session> {
         let mut found = Vec::new();
-        for local in lock(&self.local).values().filter(|local| !local.is_disconnected && matches(&local.data))
+        for local in
+            select(&lock(&self.local), keys).filter(|local| !local.is_disconnected && matches(&local.data))
         {
             found.push((None, Session { data: Arc::clone(&local.data), home: None, seen_ms: local.seen_ms }));
         }
         for home in lock(&self.announced).values() {
-            for Remote { data, .. } in home.sessions.values().filter(|remote| matches(&remote.data)) {
+            for Remote { data, .. } in select(&home.sessions, keys).filter(|remote| matches(&remote.data)) {
                 let (data, address) = (Arc::clone(data), Some(Arc::clone(&home.address)));
                 let silence = Some(std::cmp::Reverse(home.seen));
                 found.push((silence, Session { data, home: address, seen_ms: home.seen_ms }));
@@ -463,6 +494,10 @@ impl Sessions {
             is_alive
         });
         lock(&self.departed).retain(|_, (_, since)| self.clock.elapsed(*since) <= DEPARTED_FOR);
+        let (table, homes, mut index) = (lock(&self.local), lock(&self.announced), Index::default());
+        let announced = homes.values().flat_map(|home| home.sessions.values()).map(|remote| &remote.data);
+        table.values().map(|local| &local.data).chain(announced).for_each(|data| data.add_to(&mut index));
+        *lock(&self.index) = index;
     }
 
     /// Keeps what the clients of these sessions may need at their next broker.
@@ -493,7 +528,7 @@ impl Sessions {
         }
     }
 
-    /// Charges for `data`, which replaces `known` bytes.
+    /// Charges for `data`, which replaces `known` bytes, and indexes it. The caller has locked the table that gets it.
     fn charge(&self, known: usize, data: &SessionData, limit: Limit) -> Result<Share, Exceeded> {
         let bytes = data.bytes();
         limits::SESSION.check(bytes)?;
@@ -504,8 +539,18 @@ impl Sessions {
             lock(&self.departed).clear();
             check()
         })?;
+        data.add_to(&mut lock(&self.index));
         Ok(self.usage.charge(holder, bytes))
     }
+}
+
+/// Returns the values with these keys, or all.
+fn select<'a, V>(
+    table: &'a HashMap<SessionKey, V>,
+    keys: Option<&'a [Arc<SessionKey>]>,
+) -> impl Iterator<Item = &'a V> {
+    let chosen = keys.into_iter().flatten().filter_map(|key| table.get(&**key));
+    chosen.chain(keys.is_none().then(|| table.values()).into_iter().flatten())
 }
 
 #[cfg(test)]
@@ -555,7 +600,12 @@ mod tests {
         assert!(sessions.find(|_| true).is_empty() && !liveness.has_ended());
         open(&sessions, &data, usize::MAX).unwrap();
         assert_eq!(sessions.find(|_| true).len(), 1);
+        let producers = |topic| sessions.producers(&Topic::new(topic)).len();
+        assert_eq!((producers("T"), producers("U")), (1, 0));
+        sessions.expire(Duration::MAX);
+        assert_eq!(producers("T"), 1);
         expire_all(&sessions);
+        assert_eq!(producers("T"), 0);
         assert!(liveness.has_ended());
         assert_eq!(sessions.usage.total(), 0);
     }

@@ -35,7 +35,7 @@ pub(crate) fn find(clients: &Clients, group: &Group, topic: &Topic) -> Option<Su
     {
         return Some(subscription.data.clone());
     }
-    let sessions = clients.sessions.find(|data| data.is_member_of(group));
+    let sessions = clients.sessions.members(group);
     sessions
         .iter()
         .flat_map(|session| session.data.subscriptions())

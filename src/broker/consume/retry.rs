@@ -184,9 +184,7 @@ fn check_reads_retries(clients: &Clients, group: &Group) -> Result<(), Error> {
         _ => return Ok(()),
     };
     let retry = Topic::retry_of(group);
-    if consumers.subscriptions.contains_key(&retry)
-        || !clients.sessions.find(|data| data.is_member_of(group)).is_empty()
-    {
+    if consumers.subscriptions.contains_key(&retry) || !clients.sessions.members(group).is_empty() {
         return Ok(());
     }
     Err(Error::NoPermission(format!(

@@ -13,16 +13,7 @@ use crate::error::Error;
 
 /// Describes a group with its members of both protocols. The values of the remoting members take precedence.
 pub(crate) fn of_consumer(clients: &Clients, name: &Group) -> Result<ConsumerConnection, Error> {
-    with_sessions(clients, name, &clients.sessions.find(|data| data.is_member_of(name)))
-}
-
-/// Like [`of_consumer`], for a caller that has the gRPC members.
-pub(super) fn with_sessions(
-    clients: &Clients,
-    name: &Group,
-    sessions: &[Session],
-) -> Result<ConsumerConnection, Error> {
-    let group = clients.consumers(name);
+    let (group, sessions) = (clients.consumers(name), clients.sessions.members(name));
     let first = sessions.first().and_then(|session| session.data.consumer.as_ref());
     let (consume_from_where, consume_type, message_model) = match (&group, first) {
         (Some(group), _) => (group.consume_from_where, group.consume_type, group.message_model),
@@ -37,7 +28,7 @@ pub(super) fn with_sessions(
     let mut subscription_table = BTreeMap::new();
     subscription_table.extend(subscriptions.map(|data| (data.topic.clone(), data.clone())));
     Ok(ConsumerConnection {
-        connection_set: connections(group.iter().flat_map(|group| group.members.values()), sessions),
+        connection_set: connections(group.iter().flat_map(|group| group.members.values()), &sessions),
         consume_from_where,
         consume_type,
         message_model,
@@ -47,7 +38,7 @@ pub(super) fn with_sessions(
 
 pub(crate) fn of_producer(clients: &Clients, name: &Group) -> Result<ProducerConnection, Error> {
     let topic = Topic::new(name.as_str());
-    let sessions = clients.sessions.find(|data| data.published.contains(&topic));
+    let sessions = clients.sessions.producers(&topic);
     let connection_set = connections(&clients.producers(name), &sessions);
     if connection_set.is_empty() {
         return Err(Error::System(format!("the producer group[{name}] not exist")));

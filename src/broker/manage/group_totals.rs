@@ -9,7 +9,6 @@ use quorate_protocol::remoting::body::{GroupTotals, GroupTotalsTable, OnlineCons
 
 use super::admin::Admin;
 use super::{connections, lag};
-use crate::clients::sessions::Session;
 use crate::cluster::follower_reads::{self, Rates};
 use crate::consume::numbers::signed;
 use crate::consume::offsets::start;
@@ -28,22 +27,9 @@ type Unconsumed = (Topic, QueueId, QueueOffset);
 pub(crate) async fn all(admin: Arc<Admin>, with_ages: bool) -> Result<GroupTotalsTable, Error> {
     let rates = follower_reads::rates(&admin.context, &admin.relay.replicas, None).await;
     blocking_while_awaited(move |awaited| {
-        let mut sessions = HashMap::<Group, Vec<Session>>::new();
-        for session in admin.clients.sessions.find(|data| data.consumer.is_some()) {
-            let Some(group) = session.data.consumer.as_ref().map(|consumer| consumer.group_name.clone())
-            else {
-                continue;
-            };
-            sessions.entry(group).or_default().push(session);
-        }
         admin.deferred.retries.refresh(&admin.context);
-        let mut report = Report {
-            admin: &admin,
-            unacked: admin.pop.unacked(None)?,
-            rates,
-            sessions,
-            ends: HashMap::new(),
-        };
+        let mut report =
+            Report { admin: &admin, unacked: admin.pop.unacked(None)?, rates, ends: HashMap::new() };
         let mut table = GroupTotalsTable::default();
         for config in admin.context.metadata.groups().all() {
             awaited.check()?;
@@ -61,7 +47,6 @@ struct Report<'a> {
     admin: &'a Admin,
     unacked: Unacked,
     rates: Rates,
-    sessions: HashMap<Group, Vec<Session>>,
     /// The end of each queue, which all groups of a topic share.
     ends: HashMap<Topic, Vec<QueueOffset>>,
 }
@@ -69,8 +54,7 @@ struct Report<'a> {
 impl Report<'_> {
     fn totals(&mut self, group: &Group, lagging: &mut dyn FnMut(Unconsumed)) -> GroupTotals {
         let (admin, context) = (self.admin, &self.admin.context);
-        let sessions = self.sessions.get(group).map_or(&[][..], Vec::as_slice);
-        let online = connections::with_sessions(&admin.clients, group, sessions).ok();
+        let online = connections::of_consumer(&admin.clients, group).ok();
         let mut totals = GroupTotals {
             consumers: online.as_ref().and_then(OnlineConsumers::of),
             ..GroupTotals::default()

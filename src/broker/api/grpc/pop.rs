@@ -149,7 +149,7 @@ impl Receive {
     /// Returns whether all members of the group decode gzip.
     fn decodes_gzip(&self) -> bool {
         let Consumer { broker, group, .. } = &*self.consumer;
-        let members = broker.clients.sessions.find(|data| data.is_member_of(group));
+        let members = broker.clients.sessions.members(group);
         !members.is_empty() && members.iter().all(|member| message::decodes_gzip(member.data.language))
     }
 
