@@ -1,6 +1,7 @@
 //! The consumer groups of a broker.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::{Arc, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use quorate_base::env::{read_lock, write_lock};
@@ -128,6 +129,23 @@ impl Groups {
     /// Returns all groups with the version that they have together.
     pub fn snapshot(&self) -> SubscriptionGroupWrapper {
         self.view().saved()
+    }
+
+    /// Like [`Groups::snapshot`], for the positions that `choose` derives from the number of groups and the version. Also returns that number.
+    #[doc(hidden)]
+    pub fn page(
+        &self,
+        choose: &dyn Fn(usize, DataVersion) -> Range<usize>,
+    ) -> (SubscriptionGroupWrapper, usize) {
+        let table = self.view();
+        let (total, mut page) = (table.groups.len(), SubscriptionGroupWrapper::default());
+        let range = choose(total, table.version);
+        for (name, config) in table.groups.iter().skip(range.start).take(range.len()) {
+            page.subscription_group_table.insert(name.clone(), SubscriptionGroupConfig::clone(config));
+            page.forbidden_table
+                .extend(table.forbidden.get(name).map(|topics| (name.clone(), topics.clone())));
+        }
+        (SubscriptionGroupWrapper { data_version: table.version, ..page }, total)
     }
 
     pub(super) fn view(&self) -> Table {

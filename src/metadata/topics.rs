@@ -1,6 +1,7 @@
 //! The topics of a broker, and the mappings of the static ones.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, RwLock, RwLockReadGuard};
 
 use quorate_base::env::{lock, read_lock, write_lock};
@@ -179,6 +180,20 @@ impl Topics {
     #[doc(hidden)]
     pub fn table(&self) -> TopicTable {
         self.view().with_mappings()
+    }
+
+    /// Like [`Topics::table`], for the positions that `choose` derives from the number of topics and the version. Also returns that number.
+    #[doc(hidden)]
+    pub fn page(&self, choose: &dyn Fn(usize, DataVersion) -> Range<usize>) -> (TopicTable, usize) {
+        let table = self.view();
+        let (total, mut page) = (table.topics.len(), TopicTable::default());
+        let range = choose(total, table.version);
+        for (name, config) in table.topics.iter().skip(range.start).take(range.len()) {
+            page.topic_config_table.insert(name.clone(), TopicConfig::clone(config));
+            let mapping = table.mappings.get(name).map(|mapping| (name.clone(), (*mapping.detail).clone()));
+            page.topic_queue_mapping_detail_map.extend(mapping);
+        }
+        (TopicTable { data_version: table.version, ..page }, total)
     }
 
     /// Returns the mapping of a static topic. One that Apache RocketMQ has remapped is served as an ordinary topic.

@@ -93,11 +93,7 @@ pub(crate) async fn get(admin: Arc<Admin>, group: Group) -> Result<SubscriptionG
 
 /// Returns a page of the group table and the total number of groups.
 pub(crate) fn list(context: &Context, page: &Page) -> (SubscriptionGroupWrapper, usize) {
-    let mut table = context.metadata.groups().snapshot();
-    let total = table.subscription_group_table.len();
-    let groups = page.of(table.subscription_group_table, table.data_version);
-    table.forbidden_table.retain(|group, _| groups.contains_key(group));
-    (SubscriptionGroupWrapper { subscription_group_table: groups, ..table }, total)
+    context.metadata.groups().page(&|len, version| page.of(len, version))
 }
 
 /// Returns whether a group may read a topic, after setting the permission if the request includes one.

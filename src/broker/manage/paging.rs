@@ -1,6 +1,6 @@
 //! Pagination of the topic and group tables. Source: RocketMQ `TopicConfigManager.subTopicConfigTable`.
 
-use std::collections::BTreeMap;
+use std::ops::Range;
 
 use quorate_base::model::DataVersion;
 use quorate_protocol::remoting::json;
@@ -18,20 +18,20 @@ pub(crate) struct Page {
 }
 
 impl Page {
-    /// Returns this page of a table, or the first page if the table changed after the previous pages.
-    pub(crate) fn of<K: Ord, V>(&self, table: BTreeMap<K, V>, version: DataVersion) -> BTreeMap<K, V> {
+    /// Returns the positions of this page in a table, or those of the first page if the table changed after the previous pages.
+    pub(crate) fn of(&self, len: usize, version: DataVersion) -> Range<usize> {
         if self.first.is_none() && self.max.is_none() && self.version.is_none() {
-            return table;
+            return 0..len;
         }
         let known = self.version.as_deref().and_then(|text| json::from_str::<DataVersion>(text).ok());
         let wanted = usize::try_from(self.first.unwrap_or(0)).unwrap_or(0);
         let first = if known == Some(version) { wanted } else { 0 };
         let mut count = usize::try_from(self.max.unwrap_or(i32::MAX)).unwrap_or(0).clamp(1, PAGE_MAX);
-        if table.len().saturating_sub(first) == count + 1 {
+        if len.saturating_sub(first) == count + 1 {
             // The Java client stops requesting pages when only one entry is missing.
             count += 1;
         }
-        table.into_iter().skip(first).take(count).collect()
+        first.min(len)..(first + count).min(len)
     }
 }
 
@@ -45,7 +45,6 @@ mod tests {
 
     #[test]
     fn a_table_is_returned_in_pages() {
-        let table: BTreeMap<i32, ()> = (0..10).map(|key| (key, ())).collect();
         let same = Some(r#"{"counter":7,"stateVersion":0,"timestamp":0}"#);
         let other = Some(r#"{"counter":6,"stateVersion":0,"timestamp":0}"#);
         for (first, max, known, expected) in [
@@ -62,8 +61,7 @@ mod tests {
             (Some(-1), Some(0), same, 0..1),
         ] {
             let page = Page { first, max, version: known.map(str::to_owned) };
-            let keys: Vec<i32> = page.of(table.clone(), version(7)).into_keys().collect();
-            assert_eq!(keys, expected.collect::<Vec<_>>(), "{page:?}");
+            assert_eq!(page.of(10, version(7)), expected, "{page:?}");
         }
     }
 }

@@ -131,11 +131,7 @@ pub(crate) fn delete(admin: Arc<Admin>, caller: Caller, topics: Vec<Topic>) -> R
 
 /// Returns a page of the topic table and the total number of topics.
 pub(crate) fn list(context: &Context, page: &Page) -> (TopicTable, usize) {
-    let mut table = context.metadata.topics().table();
-    let total = table.topic_config_table.len();
-    let topics = page.of(table.topic_config_table, table.data_version);
-    table.topic_queue_mapping_detail_map.retain(|topic, _| topics.contains_key(topic));
-    (TopicTable { topic_config_table: topics, ..table }, total)
+    context.metadata.topics().page(&|len, version| page.of(len, version))
 }
 
 pub(crate) fn list_system(context: &Context) -> TopicList {
