@@ -8,4 +8,5 @@ mod console;
 mod demo;
 mod groups;
 mod health;
+mod installation;
 mod up;
