@@ -48,7 +48,7 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Mode {
-    /// Run fifteen short scenarios (about 26 minutes)
+    /// Run sixteen short scenarios (about 29 minutes)
     Quick(Selection),
     /// Run every fault group with 3 and 5 replicas and in master-slave mode (about 6 hours); resumes like soak
     Nightly(Selection),
@@ -175,6 +175,9 @@ struct Choice {
     /// Multiply the pauses of all clients, so that more instances fit on a machine
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=8))]
     slowdown: u32,
+    /// Size of the installation in the `large` scenarios, relative to the reference installation
+    #[arg(long, value_name = "FACTOR", default_value_t = 0.1)]
+    scale: f64,
 }
 
 fn main() -> Result<ExitCode> {
@@ -242,6 +245,7 @@ fn parse_choice(choice: &Choice, known: &[Kind]) -> Result<scenarios::Choice> {
         pace_ms: choice.pace,
         batch: choice.batch,
         slowdown: choice.slowdown,
+        scale: choice.scale,
     })
 }
 

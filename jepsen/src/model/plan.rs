@@ -85,6 +85,8 @@ pub(crate) enum Kind {
     /// Seconds pass between two writes.
     Idle,
     IdleDistance,
+    /// Bursts of the largest messages, between small ones.
+    MixedSizes,
     // The bucket. A run with one of these has an archive and a standby, and ends with restores and a promotion, unless it is
     // `tier_only`.
     BucketDown,
@@ -130,7 +132,7 @@ pub(crate) enum Kind {
 
 impl Kind {
     /// The faults of runs in which faults overlap.
-    pub(crate) const ALL: [Self; 64] = [
+    pub(crate) const ALL: [Self; 65] = [
         Self::Kill,
         Self::Stop,
         Self::Pause,
@@ -182,6 +184,7 @@ impl Kind {
         Self::Distance,
         Self::Idle,
         Self::IdleDistance,
+        Self::MixedSizes,
         Self::GatewayKill,
         Self::LightLoss,
         Self::BucketDown,
@@ -222,7 +225,8 @@ impl Kind {
         (Self::StalledConsumers, "Other consumers of the gateway stop reading"),
     ];
 
-    pub(crate) const CONDITIONS: [Self; 4] = [Self::Peak, Self::Distance, Self::Idle, Self::IdleDistance];
+    pub(crate) const CONDITIONS: [Self; 5] =
+        [Self::Peak, Self::Distance, Self::Idle, Self::IdleDistance, Self::MixedSizes];
 
     pub(crate) fn is_condition(self) -> bool {
         Self::CONDITIONS.contains(&self)
@@ -416,7 +420,7 @@ impl Kind {
             ObjectMissing | ObjectCorrupt => (3_000, 8_000),
             HungDisk => (3_000, 14_000),
             Peak => (peak::END.as_secs() * 1000, peak::END.as_secs() * 1000),
-            FromNamesrvs | Distance | IdleDistance => (10_000, 14_000),
+            FromNamesrvs | Distance | IdleDistance | MixedSizes => (10_000, 14_000),
             Pause | IoError | SyncError | Halves | LeaderMinority | LeaderMajority => (2_000, 12_000),
             _ => (1_000, 8_000),
         }

@@ -11,7 +11,7 @@ pub(crate) const GROUP: &str = "broker-a";
 /// The name of each group's `log` history in a combined run.
 pub(crate) const LOG_HISTORIES: [&str; 3] = ["log", "second-log", "third-log"];
 /// By this factor the observer and all clients but `liveness` are slower in a run with gray failures,
-/// conditions or a history, to leave the CPU idle.
+/// conditions, a history or a large installation, to leave the CPU idle.
 const LIGHT_SLOWDOWN: u32 = 8;
 
 /// How brokers replicate.
@@ -62,6 +62,9 @@ pub(crate) struct Spec {
     /// The replicas have floating addresses.
     #[serde(default)]
     pub(crate) floating: bool,
+    /// The group has the state and the clients of the reference installation, multiplied by this factor.
+    #[serde(default)]
+    pub(crate) scale: Option<f64>,
 }
 
 fn one() -> u32 {
@@ -96,6 +99,7 @@ impl Spec {
     pub(crate) fn slowdown(&self) -> u32 {
         if self.is_gray()
             || self.has_history()
+            || self.scale.is_some()
             || (self.workloads.contains(&Workload::Load) && !self.combined)
         {
             LIGHT_SLOWDOWN

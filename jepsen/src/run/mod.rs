@@ -9,6 +9,7 @@ mod drains;
 mod fault_phase;
 mod final_state;
 mod floating;
+mod installation;
 mod logs;
 mod observer;
 mod origin;

@@ -11,6 +11,7 @@ use super::context::{Run, Tally, Tools};
 use super::drains::wait_for_deliveries;
 use super::fault_phase::{FaultPhase, Health, QUIET};
 use super::final_state::{FinalState, wait_for_transactions};
+use super::installation::Installation;
 use super::observer::Observer;
 use super::other_group::OtherGroup;
 use super::quotas::Quotas;
@@ -32,6 +33,10 @@ pub(super) async fn execute(spec: &Spec, plan: &[Fault], tools: &Tools, cluster:
     let run = &Run { spec, plan, tools, cluster: Arc::new(cluster), histories, servers };
     let Run { cluster, histories, servers, .. } = run;
     let mut tally = Tally::default();
+    let installation = match spec.scale {
+        Some(scale) => Some(Installation::create(cluster, spec, scale).await?),
+        None => None,
+    };
 
     let clients = Clients::start(spec, cluster.client_namespace(), histories, servers);
     let other_groups = Vec::from_iter(
@@ -60,6 +65,9 @@ pub(super) async fn execute(spec: &Spec, plan: &[Fault], tools: &Tools, cluster:
         && let Err(error) = quotas.check(cluster).await
     {
         tally.findings.add("quota lost", format!("{error:#}"));
+    }
+    if let Some(installation) = installation.filter(|_| health.is_healthy) {
+        installation.check(cluster, &mut tally).await?;
     }
     if spec.floating && health.is_healthy {
         floating::check(cluster, &mut tally).await?;

@@ -19,6 +19,7 @@ pub(crate) struct Choice {
     pub(crate) pace_ms: u64,
     pub(crate) batch: u32,
     pub(crate) slowdown: u32,
+    pub(crate) scale: f64,
 }
 
 impl Choice {
@@ -160,8 +161,16 @@ const STRAIN: &[Kind] = &[
     Kind::Delay,
     Kind::Transfer,
 ];
+/// Faults that make a large installation change its leader, load its state, or lose its clients.
+const LARGE: &[Kind] =
+    &[Kind::Kill, Kind::Transfer, Kind::RollingRestart, Kind::LeaderMinority, Kind::FromClients];
+/// Its default workloads. A follower keeps the tables of timers and popped messages.
+const LARGE_WORKLOADS: [Workload; 5] =
+    [Workload::Log, Workload::Offsets, Workload::Routes, Workload::Timers, Workload::Pop];
 /// The least `--batch` of a run that mixes conditions with other faults.
 const STRAIN_BATCH: u32 = 4;
+/// The segments of a run with `mixed-sizes` must hold its large messages.
+const MIXED_SEGMENT_BYTES: u64 = 16 << 20;
 /// The default workloads of runs that measure the servers. They need little CPU.
 const LIGHT_WORKLOADS: [Workload; 3] = [Workload::Log, Workload::Offsets, Workload::Routes];
 /// The default workloads of a history run. It omits `offsets`, because a forced promotion moves a consumer back to the end of its queue.
@@ -170,7 +179,7 @@ const HISTORY_WORKLOADS: [Workload; 2] = [Workload::Log, Workload::Routes];
 const GRAY_QUICK: &[Kind] = &[Kind::HungDisk, Kind::FromOutside, Kind::NoDnsKill, Kind::StalledConsumers];
 
 /// All but what is a run of its own, and what only pairs have.
-const EVERYTHING: &[Kind] = Kind::ALL.split_at(Kind::ALL.len() - 18).0;
+const EVERYTHING: &[Kind] = Kind::ALL.split_at(Kind::ALL.len() - 19).0;
 const FLAPPING: &[Kind] = &[Kind::LightLoss];
 
 /// The groups of a night, and how many seconds of it each gets.
@@ -196,6 +205,7 @@ const GROUPS: &[(&str, &[Kind], u64)] = &[
     ("strain", STRAIN, 300),
     ("floating", FLOATING, 300),
     ("history", &Kind::HISTORY, 300),
+    ("large", LARGE, 300),
 ];
 
 /// Likewise for a master and its slave. Those with disks, which can lose their power, have `SYNC_FLUSH`.
@@ -238,6 +248,7 @@ fn spec(choice: &Choice, name: &str, kinds: &[Kind], seconds: u64, number: u64) 
     let feature = Workload::FEATURES[number as usize % Workload::FEATURES.len()];
     let combined = [COMBINED, ENDURANCE].contains(&kinds);
     let floating = combined || kinds == FLOATING;
+    let scale = (kinds == LARGE && choice.setup == Setup::Group).then_some(choice.scale);
     let mut workloads = choice.workloads.clone();
     if workloads.is_empty() && (floating || kinds.iter().any(|kind| kind.needs_tier())) {
         workloads.extend(TIER_WORKLOADS);
@@ -248,6 +259,8 @@ fn spec(choice: &Choice, name: &str, kinds: &[Kind], seconds: u64, number: u64) 
         workloads.extend(LIGHT_WORKLOADS);
     } else if workloads.is_empty() && kinds.iter().any(|kind| kind.is_of_history()) {
         workloads.extend(HISTORY_WORKLOADS);
+    } else if workloads.is_empty() && scale.is_some() {
+        workloads.extend(LARGE_WORKLOADS);
     } else if workloads.is_empty() {
         workloads.extend(Workload::BASE.into_iter().chain([feature]));
         // A clock fault can hide a FIFO queue for longer than a run waits.
@@ -275,6 +288,7 @@ fn spec(choice: &Choice, name: &str, kinds: &[Kind], seconds: u64, number: u64) 
         secure: choice.secure || combined,
         combined,
         floating,
+        scale,
         name: if choice.nodes == 5 && !is_pair { format!("{name}-5") } else { name },
         seed: choice.seed + number,
         nodes: if is_pair { 2 } else { choice.nodes },
@@ -294,6 +308,9 @@ fn spec(choice: &Choice, name: &str, kinds: &[Kind], seconds: u64, number: u64) 
 fn with_load(mut spec: Spec) -> Spec {
     if spec.kinds.iter().any(|kind| kind.is_condition()) {
         spec.workloads.push(Workload::Load);
+        if spec.kinds.contains(&Kind::MixedSizes) {
+            spec.settings.push(format!("mappedFileSizeCommitLog={MIXED_SEGMENT_BYTES}"));
+        }
         if spec.has_only_conditions() {
             // The `log` workload then takes 2% of the bandwidth during a peak.
             spec.pace_ms *= 3;
@@ -387,6 +404,7 @@ pub(crate) fn quick(choice: &Choice) -> Vec<Spec> {
             spec(choice, "quick-strain", STRAIN, 60, 12),
             spec(choice, "quick-floating", FLOATING, 60, 13),
             spec(choice, "quick-history", &Kind::HISTORY, 60, 14),
+            spec(choice, "quick-large", LARGE, 90, 15),
         ])
         .collect()
 }
@@ -496,6 +514,7 @@ pub(crate) mod tests {
             pace_ms: 20,
             batch: 1,
             slowdown: 1,
+            scale: 0.1,
         }
     }
 

@@ -1,4 +1,4 @@
-//! Conditions that a healthy group must tolerate: peaks, distance and idle periods.
+//! Conditions that a healthy group must tolerate: peaks, distance, idle periods and mixed sizes.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -29,6 +29,12 @@ const STEPS: u64 = 4;
 const STEP_PAUSE: Duration = Duration::from_millis(500);
 /// The sends per second to each replica of a busy group.
 const BUSY_RATE: u32 = 10;
+/// The producers of `mixed-sizes`: a steady one of small messages, and one that sends bursts of large ones.
+const SMALL_BYTES: usize = 200;
+const SMALL_RATE: u32 = 50;
+const LARGE_BYTES: usize = 4_000_000;
+const BURST: usize = 2;
+const BURST_PAUSE: Duration = Duration::from_secs(2);
 
 pub(crate) async fn impose(
     context: &Context,
@@ -41,6 +47,7 @@ pub(crate) async fn impose(
     let term = highest_term(context).await;
     let rules = match fault.kind {
         Kind::Peak => overload(context, fault.target, leader.unwrap_or(0), active).await?,
+        Kind::MixedSizes => mix(context, fault, leader.unwrap_or(0), active).await?,
         _ => probe(context, controls, fault, random, active).await,
     };
     let counts = context.cluster.net.switch.remove(&rules);
@@ -82,6 +89,29 @@ async fn overload(context: &Context, target: Target, leader: usize, active: &mut
         context.journal.anomaly(format!("the producer of a peak failed: {error:#}"));
     }
     Ok(rules)
+}
+
+/// Sends small messages at a steady rate, and bursts of large ones, one at a time. Adds no rules.
+async fn mix(context: &Context, fault: Fault, leader: usize, active: &mut Active) -> Result<Vec<u64>> {
+    let (namespace, address) = entrance(context, Target::Leader, leader, active).await?;
+    context.journal.begin(fault.kind, active);
+    let (histories, lasts) = (Arc::clone(&context.histories), Duration::from_millis(fault.for_ms));
+    let small = Producer { histories, address, connections: 1, body_bytes: SMALL_BYTES, attempts: 1 };
+    let large = Producer { body_bytes: LARGE_BYTES, ..small.clone() };
+    let producing = on_host(namespace, async move || {
+        let end = Instant::now() + lasts;
+        let bursts = async {
+            while Instant::now() + BURST_PAUSE < end {
+                sleep(BURST_PAUSE).await;
+                for _ in 0..BURST {
+                    large.clone().run([Duration::ZERO]).await;
+                }
+            }
+        };
+        tokio::join!(small.run(evenly(SMALL_RATE, Duration::ZERO, lasts)), bursts);
+    });
+    join(producing).await?;
+    Ok(Vec::new())
 }
 
 /// Returns the namespace and the address of the server that receives a peak. The producer shares that server's host, which
