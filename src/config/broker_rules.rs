@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use quorate_base::fields::{self, Booleans};
 use quorate_base::model::TierLevel;
 
 use super::address::is_host_and_port;
@@ -179,6 +180,11 @@ impl Settings for BrokerConfig {
         "openTransactionsMax",
     ];
     const BLACK_LIST: &'static [&'static str] = &["brokerConfigPath", "configBlackList", "rocketmqHome"];
+
+    #[inline(never)]
+    fn parse(items: &[(&str, &str)]) -> Result<Self, fields::Error> {
+        fields::from_fields(items.iter().copied(), Booleans::Strict)
+    }
 
     fn resolve(&mut self, environment: &Environment, is_set: &dyn Fn(&str) -> bool) {
         if self.broker_name.is_empty() {

@@ -5,7 +5,7 @@ use std::ops::Deref;
 use std::path::{Path, PathBuf};
 
 use quorate_base::env::{Disk, TextFormat};
-use quorate_base::fields::{self, Booleans};
+use quorate_base::fields;
 
 use super::known_keys::KNOWN_KEYS;
 use super::proxy::ProxyConfig;
@@ -617,8 +617,8 @@ fn build_supported<T: Settings>(
 }
 
 fn build<T: Settings>(items: &BTreeMap<String, Item>, environment: &Environment) -> Result<T, Error> {
-    let pairs = items.iter().map(|(key, item)| (key.as_str(), item.value.as_str()));
-    let mut values: T = fields::from_fields(pairs, Booleans::Strict).map_err(|error| match error {
+    let pairs = Vec::from_iter(items.iter().map(|(key, item)| (key.as_str(), item.value.as_str())));
+    let mut values: T = T::parse(&pairs).map_err(|error| match error {
         fields::Error::Value { field, value, expected } => {
             let mut reason = format!("expected {expected}");
             if let Some(Item { origin: Origin::File(..), .. }) = items.get(&field)

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use quorate_base::fields;
+use quorate_base::fields::{self, Booleans};
 use serde::de::{self, DeserializeOwned};
 use serde::{Serialize, forward_to_deserialize_any};
 
@@ -49,6 +49,12 @@ pub trait Settings: Default + Clone + PartialEq + Serialize + DeserializeOwned {
     const OF_REPLICA: &'static [&'static str];
     /// Keys that an update may never name, beside those of `configBlackList`.
     const BLACK_LIST: &'static [&'static str];
+
+    /// Parses keys and values. An implementation in this crate spares each caller's crate the compilation of a large parser.
+    #[doc(hidden)]
+    fn parse(items: &[(&str, &str)]) -> Result<Self, fields::Error> {
+        fields::from_fields(items.iter().copied(), Booleans::Strict)
+    }
 
     /// Fills in what depends on the machine and on other keys, clamps what Java clamps. `is_set` tells whether a key
     /// was given a value, so that a default can depend on others.
