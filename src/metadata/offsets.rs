@@ -48,9 +48,10 @@ struct Committed {
 }
 
 impl Committed {
-    fn of(offsets: OffsetTable) -> Self {
-        let by_group = offsets.keys().map(|(topic, group)| ((group.clone(), topic.clone()), ())).collect();
-        Self { by_topic: offsets.into_iter().collect(), by_group }
+    fn of(saved: ConsumerOffsetSerializeWrapper) -> Self {
+        let by_topic = SharedMap::from_iter(parsed(saved));
+        let by_group = by_topic.keys().map(|(topic, group)| ((group.clone(), topic.clone()), ())).collect();
+        Self { by_topic, by_group }
     }
 
     fn get(&self, key: &(Topic, Group)) -> Option<&Queues> {
@@ -115,7 +116,7 @@ fn count(table: &Committed) -> usize {
 impl Offsets {
     pub(super) fn new(saved: ConsumerOffsetSerializeWrapper) -> Self {
         let version = saved.data_version.unwrap_or_default();
-        let table = Committed::of(offset_table(saved));
+        let table = Committed::of(saved);
         Self {
             admitted: Usage::default(),
             count: AtomicUsize::new(count(&table)),
@@ -128,7 +129,7 @@ impl Offsets {
 
     /// Replaces all offsets.
     pub(super) fn replace(&self, saved: ConsumerOffsetSerializeWrapper) {
-        let table = Committed::of(offset_table(saved));
+        let table = Committed::of(saved);
         self.count.store(count(&table), Ordering::Relaxed);
         *self.lock() = table;
         self.lock_noted().clear();
@@ -344,11 +345,16 @@ pub(super) fn lmq_form(mut saved: ConsumerOffsetSerializeWrapper) -> ConsumerOff
 }
 
 /// Reads the forms of consumerOffset.json and lmqConsumerOffset.json.
-pub fn offset_table(mut saved: ConsumerOffsetSerializeWrapper) -> OffsetTable {
+pub fn offset_table(saved: ConsumerOffsetSerializeWrapper) -> OffsetTable {
+    parsed(saved).into_iter().collect()
+}
+
+/// Keeps the order of the file, which is nearly that of the table.
+fn parsed(mut saved: ConsumerOffsetSerializeWrapper) -> Vec<((Topic, Group), Queues)> {
     for (key, offset) in saved.lmq_offset_table {
         saved.offset_table.entry(key).or_default().insert(LIGHT_QUEUE, offset);
     }
-    let mut table = OffsetTable::new();
+    let mut table = Vec::new();
     for (key, queues) in saved.offset_table {
         // Keys without `@`, or with more than one, are not of this form; Java skips them too.
         let Some((topic, group)) = key.split_once('@') else { continue };
@@ -358,7 +364,7 @@ pub fn offset_table(mut saved: ConsumerOffsetSerializeWrapper) -> OffsetTable {
                 Some((QueueId(u32::try_from(id).ok()?), QueueOffset(u64::try_from(offset).ok()?)))
             })
             .collect();
-        table.insert((Topic::new(topic), Group::new(group)), queues);
+        table.push(((Topic::new(topic), Group::new(group)), queues));
     }
     table
 }

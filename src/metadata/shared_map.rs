@@ -1,5 +1,6 @@
 //! A sorted map whose clones share their entries until one of them changes.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Most entries of a chunk, and so the most that one change copies.
@@ -129,16 +130,16 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
 
 impl<K: Ord + Clone, V: Clone> FromIterator<(K, V)> for SharedMap<K, V> {
     fn from_iter<I: IntoIterator<Item = (K, V)>>(entries: I) -> Self {
-        let mut map = Self::default();
-        entries.into_iter().for_each(|(key, value)| map.insert(key, value));
-        map
+        let mut sorted = BTreeMap::from_iter(entries).into_iter();
+        let len = sorted.len();
+        let next_chunk =
+            || Some(Vec::from_iter(sorted.by_ref().take(CHUNK_MAX / 2))).filter(|chunk| !chunk.is_empty());
+        Self { chunks: Arc::new(std::iter::from_fn(next_chunk).map(Arc::new).collect()), len }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
-
     use super::*;
 
     #[test]

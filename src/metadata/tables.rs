@@ -7,7 +7,7 @@ use std::sync::Mutex;
 use quorate_auth::UserTable;
 use quorate_base::env::{Disk, lock};
 use quorate_base::model::{FeatureLevel, Group, QueueId, QueueOffset, Topic, system_topic};
-use quorate_protocol::remoting::body::UnsupportedFeature;
+use quorate_protocol::remoting::body::{ConsumerOffsetSerializeWrapper, UnsupportedFeature};
 
 use super::clients::{ClientChange, Replays};
 use super::features::Features;
@@ -55,6 +55,20 @@ pub struct Metadata {
 impl Metadata {
     /// Reads the tables from the files in `folder`; what is absent is empty.
     pub fn open(folder: &Path, disk: Disk) -> Result<Self, Error> {
+        Self::open_with(folder, disk, &Files::read_offsets)
+    }
+
+    /// Like [`Self::open`] for a Raft replica, whose image replaces the tables. It omits the offsets, which take longest.
+    #[doc(hidden)]
+    pub fn open_without_offsets(folder: &Path, disk: Disk) -> Result<Self, Error> {
+        Self::open_with(folder, disk, &|_| Ok(ConsumerOffsetSerializeWrapper::default()))
+    }
+
+    fn open_with(
+        folder: &Path,
+        disk: Disk,
+        read_offsets: &dyn Fn(&Files) -> Result<ConsumerOffsetSerializeWrapper, Error>,
+    ) -> Result<Self, Error> {
         disk.make_folder(folder).map_err(|source| Error::Io {
             action: "create directory",
             path: folder.to_owned(),
@@ -70,7 +84,7 @@ impl Metadata {
         let (modes, modes_journal) = files.read_journaled(MODES, &mut replay)?;
         let (users, users_journal) = files.read_journaled(USERS, &mut replay)?;
         let (quotas, quotas_journal) = files.read_journaled(QUOTAS, &mut replay)?;
-        let (topics, offsets) = (Topics::new(topics), Offsets::new(files.read_offsets()?));
+        let (topics, offsets) = (Topics::new(topics), Offsets::new(read_offsets(&files)?));
         let spared: BTreeSet<Topic> =
             offsets.topics().into_iter().filter(|topic| topics.get(topic).is_none()).collect();
         topics.load_mappings(mappings, &spared);

@@ -615,6 +615,12 @@ impl File {
         let _ = portable::drop_cache(&self.file, offset, len);
     }
 
+    /// Tells the kernel not to read ahead. In a sparse file, it would fill the page cache with zeros.
+    #[doc(hidden)]
+    pub fn stop_readahead(&self) {
+        let _ = portable::stop_readahead(&self.file);
+    }
+
     pub(super) fn as_std(&self) -> &fs::File {
         &self.file
     }

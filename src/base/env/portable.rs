@@ -103,6 +103,13 @@ pub(super) fn zero_range(file: &File, offset: u64, len: u64) -> Result<(), Errno
     Err(Errno::OPNOTSUPP)
 }
 
+/// Turns the readahead of an open file off, or fails with `OPNOTSUPP`.
+#[cfg_attr(not(target_os = "linux"), expect(unused_variables))]
+pub(super) fn stop_readahead(file: &File) -> Result<(), Errno> {
+    on_linux!(rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::Random));
+    Err(Errno::OPNOTSUPP)
+}
+
 /// Evicts a range from the page cache, or fails with `OPNOTSUPP`.
 #[cfg_attr(not(target_os = "linux"), expect(unused_variables))]
 pub(super) fn drop_cache(file: &File, offset: u64, len: u64) -> Result<(), Errno> {

@@ -88,7 +88,8 @@ fn warn_of_weaker_flush(config: &Loaded<BrokerConfig>) {
 }
 
 pub(super) fn load_metadata(config: &BrokerConfig, disk: Disk) -> Result<Metadata, StartError> {
-    Ok(Metadata::open(&config.config_folder(), disk)?.with_lmq_file(config.enable_lmq))
+    let open = if config.enable_dleger_commit_log { Metadata::open_without_offsets } else { Metadata::open };
+    Ok(open(&config.config_folder(), disk)?.with_lmq_file(config.enable_lmq))
 }
 
 pub(super) fn warn_of_unsupported_features(config: &BrokerConfig, metadata: &Metadata) {

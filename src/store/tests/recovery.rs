@@ -76,6 +76,21 @@ fn messages_survive_a_killed_process() {
 }
 
 #[test]
+fn a_start_with_several_loaders_opens_every_queue() {
+    let fixture = Fixture { folder: memory_dir(), ..Fixture::new() };
+    let (mut store, topics) = (fixture.open(), Vec::from_iter((0..300).map(|number| format!("T{number}"))));
+    for topic in &topics {
+        store.send(topic, 0, topic).unwrap();
+    }
+    store.close();
+    let store = fixture.open();
+    assert_eq!(store.store.rebuilt_entries(), 0);
+    for topic in &topics {
+        assert_eq!(store.bodies(topic, 0), [topic.as_str()]);
+    }
+}
+
+#[test]
 fn a_tail_cut_at_any_byte_loses_only_the_messages_that_it_hits() {
     let fixture = Fixture { folder: memory_dir(), ..Fixture::new() };
     let mut store = fixture.open();

@@ -168,6 +168,7 @@ impl ConsumeQueue {
         let path = self.path_of(first);
         let read = || {
             let file = self.disk.open(&path, false)?;
+            file.stop_readahead();
             let written = file.written_end()?.div_ceil(ENTRY_BYTES).min(self.file_entries);
             let skipped = written.saturating_sub(LOOKED_AT);
             let mut bytes = vec![0; (written - skipped) as usize * ENTRY_LEN];

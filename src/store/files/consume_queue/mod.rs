@@ -416,7 +416,8 @@ impl ConsumeQueue {
             (state.min, state.floor) = (first, state.floor.max(log_min));
         }
         let keep = first.min(max.saturating_sub(1)) / self.file_entries * self.file_entries;
-        let files = self.files()?;
+        // Most queues of a large installation never fill their first file.
+        let files = if keep > 0 { self.files()? } else { Vec::new() };
         files.into_iter().filter(|first| *first < keep).try_for_each(|first| self.remove_file(first))
     }
 

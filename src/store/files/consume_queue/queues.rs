@@ -14,6 +14,10 @@ use crate::files::segment::base_of;
 use crate::record::has_queue;
 use crate::{Error, Result};
 
+/// Opening a queue that is not cached takes three reads in series, so a start opens several at once.
+const LOADERS_MAX: usize = 8;
+const TOPICS_PER_LOADER_MIN: usize = 128;
+
 /// The next offset of a queue.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct QueueSeed {
@@ -119,12 +123,30 @@ impl ConsumeQueues {
 
     /// Opens every queue below the folder. Entries for records at or behind `end` are cut off.
     pub(crate) fn load(&self, end: PhysicalOffset, log_min: PhysicalOffset) -> Result<()> {
-        for topic_folder in list(&self.disk, &self.folder)? {
-            for (topic, id, _) in queues_in(&self.disk, &topic_folder)? {
-                self.get_or_create(topic.as_str(), id).load(end, log_min)?;
+        let load = |topic_folders: &[PathBuf]| {
+            for topic_folder in topic_folders {
+                for (topic, id, _) in queues_in(&self.disk, topic_folder)? {
+                    self.get_or_create(topic.as_str(), id).load(end, log_min)?;
+                }
             }
-        }
-        Ok(())
+            Ok(())
+        };
+        let folders = list(&self.disk, &self.folder)?;
+        let mut parts = folders.chunks(folders.len().div_ceil(LOADERS_MAX).max(TOPICS_PER_LOADER_MIN));
+        let own = parts.next().unwrap_or_default();
+        std::thread::scope(|scope| {
+            let start = |part| {
+                std::thread::Builder::new()
+                    .name("queue-loader".into())
+                    .spawn_scoped(scope, move || load(part))
+            };
+            let others = Vec::from_iter(parts.map(|part| (part, start(part))));
+            load(own)?;
+            others.into_iter().try_for_each(|(part, thread)| match thread {
+                Ok(thread) => thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)),
+                Err(_) => load(part),
+            })
+        })
     }
 
     /// Cuts off the entries of records at or behind `end`.
