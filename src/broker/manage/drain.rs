@@ -152,8 +152,9 @@ fn backlogs(admin: &Admin) -> Result<Vec<Backlog>, Error> {
 fn readers(context: &Context, topic: &Topic) -> BTreeSet<Group> {
     let mut groups: BTreeSet<Group> = context.metadata.offsets().groups_of(topic).into_iter().collect();
     if let Some(tombstone) = tombstones::newest(context, topic) {
-        let all = context.metadata.groups().all().into_iter().map(|config| config.group_name.clone());
-        groups.extend(all.filter(|group| tombstone.had_subscriber(group)));
+        groups.extend(
+            tombstone.subscribers().filter(|group| context.metadata.groups().get(group).is_some()).cloned(),
+        );
     }
     groups.retain(|group| !is_system_group(group));
     if groups.is_empty() {

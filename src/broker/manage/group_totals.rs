@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use quorate_base::model::{Group, QueueId, QueueOffset, Topic};
 use quorate_protocol::remoting::body::{GroupTotals, GroupTotalsTable, OnlineConsumers};
@@ -17,8 +18,9 @@ use crate::context::Context;
 use crate::context::reads::{Awaited, blocking_while_awaited};
 use crate::error::Error;
 
-/// The store times that one request reads. Each costs a read of a queue and of the log.
-const TIMES_MAX: usize = 20_000;
+/// A request reads at least so many store times, and more until `AGES_TIME` has passed. Each costs a read of a queue and of the log.
+const TIMES_MIN: usize = 1_000;
+const AGES_TIME: Duration = Duration::from_millis(250);
 
 /// The first unconsumed message of a queue.
 type Unconsumed = (Topic, QueueId, QueueOffset);
@@ -94,13 +96,13 @@ impl Report<'_> {
     /// The groups with the largest lag come first.
     fn add_ages(&mut self, table: &mut GroupTotalsTable, awaited: &Awaited) -> Result<(), Error> {
         let (context, mut ages) = (&self.admin.context, HashMap::new());
-        let mut groups = Vec::from_iter(&mut table.groups);
+        let (started, mut groups) = (context.clock.instant(), Vec::from_iter(&mut table.groups));
         groups.sort_by_key(|(_, totals)| Reverse(totals.lag));
         for (group, totals) in groups {
             awaited.check()?;
             let mut lagging = Vec::new();
             if totals.lag > 0 {
-                if ages.len() >= TIMES_MAX {
+                if ages.len() >= TIMES_MIN && context.clock.elapsed(started) > AGES_TIME {
                     continue;
                 }
                 self.totals(group, &mut |first| lagging.push(first));

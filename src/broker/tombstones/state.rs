@@ -99,6 +99,11 @@ impl Tombstone {
         self.remains.groups.contains(group)
     }
 
+    /// Returns the groups for which [`Self::had_subscriber`] holds.
+    pub(crate) fn subscribers(&self) -> impl Iterator<Item = &Group> {
+        self.remains.groups.iter()
+    }
+
     /// Returns the highest offset that a consumer of the group can have kept.
     pub(crate) fn reach(&self, group: &Group, queue_id: QueueId) -> QueueOffset {
         match &self.remains.ends {
