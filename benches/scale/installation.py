@@ -66,7 +66,7 @@ class Installation:
             "brokerIP1=127.0.0.1", f"listenPort={port}", f"healthPort={port + 3}", f"storePathRootDir={self.servers.directory}/n{replica}",
             "enableDLegerCommitLog=true", f"dLegerGroup={BROKER_NAME}", f"dLegerPeers={peers}", f"dLegerSelfId=n{replica}",
             "metricsExporterType=PROM", "metricsPromExporterHost=127.0.0.1", f"metricsPromExporterPort={port + 5}",
-            "recallMessageEnable=true", "diskSpaceCleanForciblyRatio=94", "diskSpaceWarningLevelRatio=95")
+            "recallMessageEnable=true", "diskMaxUsedSpaceRatio=93", "diskSpaceCleanForciblyRatio=94", "diskSpaceWarningLevelRatio=95")
 
     def bench_options(self) -> list[str]:
         return ["-n", self.address, "-t", PREFIX, "--scale", str(self.scale)]

@@ -11,11 +11,12 @@ from pathlib import Path
 from harness import remoting
 
 from .events import Figure, sends_during
-from .installation import Installation, connect
+from .installation import Installation, call, connect
 from .samples import OWN, Prepare
 
 QUOTA_US, PERIOD_US = 20_000, 100_000
-SECONDS = 12
+SECONDS, WARMUP_S = 12, 4
+SENDERS = 1024
 
 
 @contextmanager
@@ -35,9 +36,18 @@ def limited(pid: int) -> Iterator[None]:
         group.rmdir()
 
 
-def rate(installation: Installation, *options: object) -> float:
-    command = [installation.tool, "bench", "send", "-n", installation.address, "-t", OWN, "-o", "json", "--seconds", SECONDS, "--warmup", 4, *options]
-    return float(json.loads(subprocess.run(list(map(str, command)), capture_output=True, check=False).stdout)["messagesPerSecond"])
+def load(installation: Installation, port: int, *options: object) -> tuple[float, dict[str, float]]:
+    """Returns the messages per second that the leader stores after the warm-up, and the figures of the load generator."""
+    def stored() -> int:
+        return sum(int(call(port, "GetMaxOffset", topic=OWN, queueId=queue).fields["offset"]) for queue in range(8))
+
+    command = [installation.tool, "bench", "send", "-n", installation.address, "-t", OWN, "-o", "json", "--seconds", SECONDS, "--warmup", WARMUP_S]
+    with subprocess.Popen(list(map(str, [*command, *options])), stdout=subprocess.PIPE, stderr=subprocess.DEVNULL) as generator:
+        time.sleep(WARMUP_S)
+        before, started = stored(), time.monotonic()
+        time.sleep(SECONDS - 2)
+        rate = (stored() - before) / (time.monotonic() - started)
+        return rate, json.loads(generator.communicate()[0])
 
 
 def large_sends(port: int) -> None:
@@ -56,7 +66,10 @@ def overload(installation: Installation) -> Iterator[Figure]:
         for replica in installation.replicas:
             limits.enter_context(limited(replica.pid))
         yield "Small sends beside sends of 4 MB", sends_during(port, lambda: large_sends(port))
-        capacity = rate(installation, "--senders", 1024)
-        overloaded = rate(installation, "--senders", 50_000, "--connections", 64, "--rate", round(10 * capacity))
-        yield "Ten times the capacity", f"{overloaded:.0f} of {capacity:.0f} msg/s, or {100 * overloaded / capacity:.0f} %"
+        capacity, figures = load(installation, port, "--senders", SENDERS)
+        yield "The capacity", f"{capacity:.0f} msg/s are stored; p99 {figures['p99Us'] / 1e6:.1f} s"
+        for name, options in [("senders", ["--senders", 10 * SENDERS]), ("rate", ["--senders", 50_000, "--rate", round(10 * capacity)])]:
+            rate, figures = load(installation, port, "--connections", 64, *options)
+            yield f"Ten times the {name}", (f"{100 * rate / capacity:.0f} % of the capacity is stored; p99 {figures['p99Us'] / 1e6:.1f} s; "
+                                            f"{figures['messages']} sends succeeded and {figures['failed']} failed")
     yield "Elections", str(installation.term() - term)
