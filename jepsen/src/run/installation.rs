@@ -2,7 +2,7 @@
 //!
 //! The consumers connect at once and disconnect at once, again and again during the faults.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::process::Output;
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,6 +20,8 @@ use crate::model::history::Workload;
 use crate::model::spec::Spec;
 
 const PREFIX: &str = "Large";
+/// The consumers at the scale 1. Each has a group of its own.
+const CLIENTS: u32 = 5_000;
 /// How long the consumers stay connected, in seconds.
 const VISIT_S: std::ops::Range<u32> = 8..25;
 const LAST_VISIT_S: u32 = 20;
@@ -89,9 +91,16 @@ impl Installation {
         cluster.group.make_leader(node, HEALTH_LIMIT).await?;
         cluster.group.healthy(HEALTH_LIMIT).await?;
         let (now, before) = (State::read(cluster, node).await?, &self.state);
+        let clients = (f64::from(CLIENTS) * self.scale).round().max(1.0) as u32;
+        let consuming = BTreeSet::from_iter((0..clients).map(|number| format!("{PREFIX}-group-{number}")));
         for (group, expected) in &before.groups {
             let found = now.groups.get(group);
-            ensure!(found == Some(expected), "{group} has the topics and lag {found:?}, not {expected:?}");
+            // The consumers read what their own topic has for POP.
+            let has_consumed = |now: &(usize, i64)| now.0 == expected.0 && now.1 < expected.1;
+            ensure!(
+                found == Some(expected) || (consuming.contains(group) && found.is_some_and(has_consumed)),
+                "{group} has the topics and lag {found:?}, not {expected:?}"
+            );
         }
         // The workloads may have added some.
         ensure!(now.timers >= before.timers, "{} of {} timers are pending", now.timers, before.timers);
@@ -122,7 +131,7 @@ impl State {
 }
 
 async fn visit(cluster: &Cluster, scale: f64, seconds: u32) -> Result<Output> {
-    bench(cluster, scale, &format!("clients --seconds {seconds}")).await
+    bench(cluster, scale, &format!("clients --clients {CLIENTS} --seconds {seconds}")).await
 }
 
 async fn bench(cluster: &Cluster, scale: f64, line: &str) -> Result<Output> {
