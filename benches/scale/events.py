@@ -73,7 +73,8 @@ def deletions(installation: Installation) -> Iterator[Figure]:
         yield "Sends while 20 topics are deleted", sends_during(port, lambda: [prepare.call("DeleteTopicInBroker", topic=name) for name in topics])
 
 
-def failover(installation: Installation) -> Iterator[Figure]:
+def fail_over(installation: Installation) -> tuple[int, float, float]:
+    """Kills the leader. Returns it, its successor's CPU time until pending messages work, and the seconds until the first of them did."""
     old = installation.leader()
     with connect(installation.ports[old]) as connection:
         prepare = Prepare(connection)
@@ -92,15 +93,25 @@ def failover(installation: Installation) -> Iterator[Figure]:
     ask("AckMessage", **popped)
     ended = time.monotonic() - started
     wait_for("the timer", lambda: ask("GetMaxOffset", topic=timed, queueId=0).fields["offset"] == "2")
-    yield "Failover", (f"{cpu_seconds(installation.replicas[new].pid) - before[new]:.2f} s of CPU until a commit, an acknowledgement and "
-                       f"a timer have worked; the first two took {ended:.2f} s")
+    return old, cpu_seconds(installation.replicas[new].pid) - before[new], ended
+
+
+def restart(installation: Installation, replica: int) -> tuple[float, float, float]:
+    """Starts a killed replica. Returns its CPU time until it serves and until it is ready to lead, and the elapsed time."""
     started = time.monotonic()
-    installation.replicas[old] = installation.start(old)
-    serves = installation.cpu()[old]
-    wait_for("the restarted replica", partial(installation.is_ready, old), 300)
-    yield "Restart after kill -9", (f"{serves:.2f} s of CPU until it serves, and {installation.cpu()[old]:.2f} s until it is ready to lead; "
-                                    f"{time.monotonic() - started:.1f} s in all")
+    installation.replicas[replica] = installation.start(replica)
+    serves = installation.cpu()[replica]
+    wait_for("the restarted replica", partial(installation.is_ready, replica), 300)
+    figures = serves, installation.cpu()[replica], time.monotonic() - started
     installation.wait_until_ready()
+    return figures
+
+
+def failover(installation: Installation) -> Iterator[Figure]:
+    old, cpu, ended = fail_over(installation)
+    yield "Failover", f"{cpu:.2f} s of CPU until a commit, an acknowledgement and a timer have worked; the first two took {ended:.2f} s"
+    serves, ready, elapsed = restart(installation, old)
+    yield "Restart after kill -9", f"{serves:.2f} s of CPU until it serves, and {ready:.2f} s until it is ready to lead; {elapsed:.1f} s in all"
 
 
 def events(installation: Installation) -> Iterator[Figure]:

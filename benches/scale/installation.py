@@ -4,7 +4,7 @@ import re
 import socket
 import subprocess
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from urllib.error import HTTPError
@@ -38,9 +38,12 @@ def call(port: int, name: str, body: object = b"", **fields: object) -> remoting
 
 
 class Installation:
-    """`server` runs the brokers and the name server, and `tool` everything else. The stores in `directory` are reused."""
+    """`server` runs the brokers and the name server, and `tool` everything else. The stores in `directory` are reused.
 
-    def __init__(self, server: Path, tool: Path, directory: Path, scale: float, cleanup: ExitStack) -> None:
+    `state` has further options of `bench populate`.
+    """
+
+    def __init__(self, server: Path, tool: Path, directory: Path, scale: float, cleanup: ExitStack, state: Sequence[str] = ()) -> None:
         self.server, self.tool, self.scale = server, tool, scale
         directory.mkdir(parents=True, exist_ok=True)
         # A store remembers the addresses of its group.
@@ -55,7 +58,7 @@ class Installation:
         self.replicas = [self.start(replica) for replica in REPLICAS]
         self.wait_until_ready()
         if scale and not (directory / "populated").exists():
-            output(tool, "bench", "populate", *self.bench_options())
+            output(tool, "bench", "populate", *self.bench_options(), *state)
             (directory / "populated").touch()
             self.wait_until_ready()
 
