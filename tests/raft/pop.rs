@@ -16,10 +16,11 @@ fn leader_of(group: &RaftGroup, replica: usize) -> Peer {
     Peer::new(group.replicas[replica].address)
 }
 
-/// Sends messages to queue 0, again if that has to be.
+/// Sends messages to queue 0, again if that has to be. The unique key keeps a repeated send from being stored twice.
 async fn send(peer: &Peer, bodies: &[String]) {
     for body in bodies {
-        let message = Outgoing { body: body.as_bytes(), ..Outgoing::default() };
+        let properties = [("UNIQ_KEY", body.as_str())];
+        let message = Outgoing { body: body.as_bytes(), properties: &properties, ..Outgoing::default() };
         wait("a send that is taken", async || (peer.call(message.v2()).await.code == 0).then_some(())).await;
     }
 }
