@@ -140,7 +140,7 @@ BROKER: dict[str, Sample] = {
     "CheckClientConfig": Sample(body={"clientId": OWN, "group": OWN, "subscriptionData": SUBSCRIPTION}),
     "GetConsumerRunningInfo": NO_CLIENT,
     "ConsumeMessageDirectly": Sample(lambda it: MINE | {"clientId": "absent", "msgId": it.message["msgId"]}, rejected=NO_CLIENT.rejected),
-    "InvokeBrokerToGetConsumerStatus": NO_CLIENT,
+    "InvokeBrokerToGetConsumerStatus": Sample({"group": "absent"}, rejected="it waits for the clients of a group"),
     "PullMessage": Sample(PULL),
     "LitePullMessage": Sample(PULL),
     "QueryAssignment": Sample(body={"clientId": OWN, "consumerGroup": GROUP, "topic": TOPIC, "messageModel": "CLUSTERING", "strategyName": "AVG"}),

@@ -1,9 +1,11 @@
 """Measures the CPU time of each request, background task and tool at one size, and compares two sizes."""
 
 import resource
+import socket
 import subprocess
 import time
 from collections.abc import Callable, Iterator
+from contextlib import ExitStack
 from dataclasses import dataclass
 from functools import partial
 
@@ -32,7 +34,8 @@ PAGES = {
 # The console reuses its lists for this long.
 CONSOLE_CACHE_S = 2.1
 # Each of these visits a table periodically. The share of a core that they take together has a goal of its own.
-PERIODIC = {"client_expiry", "registration", "retry_relocation", "statistics", "topic_retention", "transaction_checks", "history_expiry"}
+PERIODIC = {"client_expiry", "registration", "retry_relocation", "statistics", "topic_retention", "transaction_checks", "history_expiry",
+            "metadata_flush", "subscriber_adoption"}
 
 
 @dataclass(frozen=True)
@@ -57,22 +60,23 @@ def cheapest(cpu: Callable[[], float], prepare: Callable[[], Callable[[], int]],
 
 
 def requests(port: int, samples: dict[str, Sample], prepare: Prepare, cpu: Callable[[], float]) -> Iterator[tuple[str, Cost]]:
-    with connect(port) as connection:
-        def send(name: str, fields: dict[str, object], body: object) -> int:
-            response = remoting.request(connection, NUMBERS[name], fields, body)
-            if response.code != 0 and not samples[name].rejected:
-                failures[name] = f"code {response.code}: {response.remark}"
-            return len(response.body)
+    def send(connection: socket.socket, name: str, fields: dict[str, object], body: object) -> int:
+        response = remoting.request(connection, NUMBERS[name], fields, body)
+        if response.code != 0 and not samples[name].rejected:
+            failures[name] = f"code {response.code}: {response.remark}"
+        return len(response.body)
 
-        def prepared(name: str) -> Callable[[], int]:
-            return partial(send, name, *samples[name].build(prepare))
+    def prepared(connection: socket.socket, name: str) -> Callable[[], int]:
+        return partial(send, connection, name, *samples[name].build(prepare))
 
-        failures: dict[str, str] = {}
+    failures: dict[str, str] = {}
+    # A broker closes a connection whose announced sessions are not renewed, and forgets a producer with its connection.
+    with ExitStack() as connections:
         for name, sample in samples.items():
             note = f"rejected: {sample.rejected}" if sample.rejected else sample.grows
-            yield name, Cost(*cheapest(cpu, partial(prepared, name)), note, bool(sample.grows))
-        if failures:
-            raise RuntimeError(f"samples were rejected: {failures}")
+            yield name, Cost(*cheapest(cpu, partial(prepared, connections.enter_context(connect(port)), name)), note, bool(sample.grows))
+    if failures:
+        raise RuntimeError(f"samples were rejected: {failures}")
 
 
 def tasks(installation: Installation) -> Iterator[tuple[str, Cost]]:
