@@ -403,14 +403,14 @@ impl ConsumeQueue {
     /// Moves min up to the first record at or behind `log_min` and deletes files below it.
     pub(crate) fn expire(&self, log_min: PhysicalOffset) -> Result<()> {
         let _alone = self.lock_files();
-        let (min, max) = {
+        let (min, max, floor) = {
             let state = self.lock();
             if state.deleted {
                 return Ok(());
             }
-            (state.min, state.max())
+            (state.min, state.max(), state.floor)
         };
-        let first = self.first_at_or_after(min, max, log_min)?;
+        let first = if floor >= log_min { min } else { self.first_at_or_after(min, max, log_min)? };
         {
             let mut state = self.lock();
             (state.min, state.floor) = (first, state.floor.max(log_min));
