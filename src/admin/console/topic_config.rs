@@ -10,7 +10,7 @@ use super::call::{Call, groups_of_cluster, masters, query_groups};
 use super::error::{Error, Result};
 use super::topics::Named;
 use crate::client::{Problems, is_refused, master};
-use crate::ops::broker::group_state;
+use crate::ops::broker::group_state_with_order;
 use crate::ops::order::is_ordered;
 use crate::ops::topic::{self, MESSAGE_TYPE};
 
@@ -146,7 +146,7 @@ pub(super) async fn update(call: &mut Call, update: Update) -> Result<Value> {
         let current = topic::config(&session, group, name).await?;
         // Without `Get` on the cluster, only the topic's own attributes show that it is ordered.
         let state = match update.write_queues {
-            Some(_) => group_state(&session, group).await.unwrap_or_default(),
+            Some(_) => group_state_with_order(&session, group).await.unwrap_or_default(),
             None => GroupState::default(),
         };
         changes.push((address, update.applied_to(&current, &state)?));

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Result, anyhow};
-use quorate_client::{request, response};
+use quorate_client::{Request, request, response};
 use quorate_config::{BrokerConfig, Settings, is_shared, properties};
 use quorate_protocol::remoting::ResponseCode;
-use quorate_protocol::remoting::body::{BrokerData, GroupState, KvTable};
+use quorate_protocol::remoting::body::{BrokerData, GroupState, KvTable, WITHOUT_ORDER};
 
 use crate::client::{Problems, Session, is_refused, master, only};
 
@@ -15,9 +15,22 @@ pub(crate) async fn runtime_info(session: &Session, address: &str) -> Result<KvT
     session.ask(address, request::get_broker_runtime_info()).await
 }
 
-/// Returns the state of a broker group, which is empty for Apache RocketMQ and older releases.
+/// Returns the state of a broker group, which is empty for Apache RocketMQ and older releases. It may lack `consumed_in_order`.
 pub(crate) async fn group_state(session: &Session, brokers: &BrokerData) -> Result<GroupState> {
-    match session.read_group(brokers, &request::get_group_state()).await {
+    read_state(session, brokers, &request::get_group_state().with_field(WITHOUT_ORDER, "true")).await
+}
+
+/// Like [`group_state`], with `consumed_in_order`.
+pub(crate) async fn group_state_with_order(session: &Session, brokers: &BrokerData) -> Result<GroupState> {
+    read_state(session, brokers, &request::get_group_state()).await
+}
+
+async fn read_state(
+    session: &Session,
+    brokers: &BrokerData,
+    request: &Request<GroupState>,
+) -> Result<GroupState> {
+    match session.read_group(brokers, request).await {
         Err(error) if is_refused(&error, ResponseCode::RequestCodeNotSupported) => Ok(GroupState::default()),
         state => state,
     }

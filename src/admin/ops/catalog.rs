@@ -17,7 +17,7 @@ use quorate_protocol::remoting::body::{
 use serde::Serialize;
 
 use super::access::{self, Entry, Filter};
-use super::broker::{group_state, settings};
+use super::broker::{group_state_with_order, settings};
 use super::order::is_ordered;
 use super::{quota, topic};
 use crate::client::{Session, is_refused, master, only};
@@ -110,7 +110,7 @@ impl Catalog {
             name: name.to_owned(),
             master: address.to_owned(),
             // First, because a follower forwards it: the group has a leader.
-            state: group_state(session, &master).await?,
+            state: group_state_with_order(session, &master).await?,
             items: BTreeMap::new(),
             config: settings(session, address).await?,
         };

@@ -11,7 +11,7 @@ use serde::Serialize;
 
 use super::apache::broker::ApacheBroker;
 use super::apache::{drain as apache_drain, remains};
-use super::broker::{group_state, needs_upgrade};
+use super::broker::{group_state_with_order, needs_upgrade};
 use super::catalog::writable_queues;
 use super::{dead_letters, order, static_topic, topic};
 use crate::client::{Session, accept, some_names};
@@ -81,11 +81,11 @@ pub(crate) async fn advance(session: &Session, group: &str) -> Result<()> {
     }
 }
 
-/// Like [`group_state`], but also finds the drain and the orderly consumers of an Apache RocketMQ broker. That takes a request for
+/// Like [`group_state_with_order`], but also finds the drain and the orderly consumers of an Apache RocketMQ broker. That takes a request for
 /// each consumer group.
 pub(super) async fn state(session: &Session, brokers: &BrokerData) -> Result<GroupState> {
     let Some(broker) = ApacheBroker::find(session, brokers).await? else {
-        return group_state(session, brokers).await;
+        return group_state_with_order(session, brokers).await;
     };
     Ok(GroupState {
         drain: apache_drain::get(session, &broker).await?,

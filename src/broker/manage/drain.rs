@@ -51,24 +51,25 @@ pub(crate) async fn update(context: Arc<Context>, request: UpdateDrainRequestHea
     Ok(())
 }
 
-pub(crate) fn group_state(context: &Context, locks: &Locks, sends: &Sends) -> GroupState {
-    let metadata = &context.metadata;
-    let orderly: BTreeSet<Group> = (metadata.groups().all().iter())
-        .filter(|config| config.consume_message_orderly || locks.is_locked(context, &config.group_name))
-        .map(|config| config.group_name.clone())
-        .collect();
-    let candidates = if orderly.is_empty() { Vec::new() } else { metadata.topics().all() };
-    let is_read_in_order =
-        |topic: &Topic| metadata.offsets().groups_of(topic).iter().any(|group| orderly.contains(group));
+pub(crate) fn group_state(context: &Context, sends: &Sends) -> GroupState {
     GroupState {
         drain: context.drain(),
         overloaded: sends.admission.is_overloaded(),
-        shared_keys: metadata.settings().all().into_keys().collect(),
+        shared_keys: context.metadata.settings().all().into_keys().collect(),
         inner_user: context.access.internal_credentials().map(|credentials| credentials.access_key),
-        consumed_in_order: (candidates.iter().map(|config| config.topic_name.clone()))
-            .filter(is_read_in_order)
-            .collect(),
+        consumed_in_order: Vec::new(),
     }
+}
+
+pub(crate) fn consumed_in_order(context: &Context, locks: &Locks) -> Vec<Topic> {
+    let metadata = &context.metadata;
+    let groups = metadata.groups().all();
+    let orderly = groups
+        .iter()
+        .filter(|config| config.consume_message_orderly || locks.is_locked(context, &config.group_name));
+    let topics: BTreeSet<Topic> =
+        orderly.flat_map(|config| metadata.offsets().topics_of(&config.group_name)).collect();
+    topics.into_iter().filter(|topic| metadata.topics().get(topic).is_some()).collect()
 }
 
 /// A message can move on while its places are counted, and so be missed. `stored` then differs in the next report.

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use quorate_protocol::remoting::body::WITHOUT_ORDER;
 use quorate_protocol::remoting::header::GetPendingMessagesRequestHeader;
 
 use super::request::{Request, Response, json, later, now, success};
@@ -12,7 +13,11 @@ pub(super) fn update_drain(request: Request<'_>) -> Response {
 }
 
 pub(super) fn get_group_state(request: Request<'_>) -> Response {
-    now(json(drain::group_state(request.context(), &request.broker.locks, &request.broker.sends)))
+    let mut state = drain::group_state(request.context(), &request.broker.sends);
+    if request.command.ext_fields.get(WITHOUT_ORDER).is_none() {
+        state.consumed_in_order = drain::consumed_in_order(request.context(), &request.broker.locks);
+    }
+    now(json(state))
 }
 
 pub(super) fn get_drain_report(request: Request<'_>) -> Response {

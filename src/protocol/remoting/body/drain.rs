@@ -3,6 +3,9 @@
 use quorate_base::model::{Drain, Group, Topic};
 use serde::{Deserialize, Serialize};
 
+/// A field of GET_GROUP_STATE that leaves [`GroupState::consumed_in_order`] empty, which spares a visit of every consumer group.
+pub const WITHOUT_ORDER: &str = "withoutOrder";
+
 /// What tools need to know about a broker group besides its tables.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
