@@ -7,6 +7,8 @@ use futures_util::future::BoxFuture;
 use quorate_auth::changes;
 use quorate_base::env::{Reload, reload_on_hangup, spawn_blocking};
 use quorate_base::{error, info};
+use quorate_config::BrokerConfig;
+use tokio::time::Instant;
 
 use super::{leadership, readiness};
 use crate::api::remoting::commits;
@@ -28,6 +30,10 @@ use crate::{migration, stats};
 
 /// How often silent clients are expired. Source: RocketMQ `ClientHousekeepingService`.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(10);
+
+const SLOW_SAVE: Duration = Duration::from_millis(250);
+/// How long a Raft replica waits after a save of the metadata files that took longer than [`SLOW_SAVE`].
+const SLOW_SAVE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// How often the ACL 1.0 files are read. A change applies at the second read.
 const ACL_POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -208,15 +214,35 @@ async fn sample_stats(broker: Arc<Broker>) {
 }
 
 async fn save_offsets(context: Arc<Context>, mut shutdown: Shutdown) {
-    while shutdown
-        .pause(Duration::from_millis(context.config().flush_consumer_offset_interval.max(100)))
-        .await
-    {
-        let replication = context.replication.clone();
+    let mut took = Duration::ZERO;
+    while shutdown.pause(save_interval(&context.config(), took)).await {
+        let (replication, started) = (context.replication.clone(), Instant::now());
         match spawn_blocking(move || replication.save_tables()).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => error!(%error, "cannot save metadata; will retry"),
             Err(error) => error!(%error, "cannot save metadata; will retry"),
         }
+        took = started.elapsed();
+    }
+}
+
+/// One changed offset rewrites the file of all. A Raft replica recovers from its log, so it can write a large file less often.
+fn save_interval(config: &BrokerConfig, last_save: Duration) -> Duration {
+    let configured = Duration::from_millis(config.flush_consumer_offset_interval.max(100));
+    let is_slow = config.enable_dleger_commit_log && last_save > SLOW_SAVE;
+    if is_slow { configured.max(SLOW_SAVE_INTERVAL) } else { configured }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_raft_replica_saves_large_metadata_less_often() {
+        let mut config = BrokerConfig { flush_consumer_offset_interval: 5000, ..BrokerConfig::default() };
+        assert_eq!(save_interval(&config, SLOW_SAVE * 2), Duration::from_secs(5));
+        config.enable_dleger_commit_log = true;
+        assert_eq!(save_interval(&config, SLOW_SAVE / 2), Duration::from_secs(5));
+        assert_eq!(save_interval(&config, SLOW_SAVE * 2), SLOW_SAVE_INTERVAL);
     }
 }
