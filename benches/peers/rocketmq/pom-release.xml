@@ -2,10 +2,10 @@
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>peer</groupId>
-  <artifactId>rocketmq-peer-4.9</artifactId>
+  <artifactId>rocketmq-peer-release</artifactId>
   <version>1</version>
   <packaging>pom</packaging>
-  <description>The jars needed to run the servers of Apache RocketMQ 4.9.</description>
+  <description>The jars needed to run the servers of another release of Apache RocketMQ, which -Drocketmq.version selects.</description>
   <properties>
     <rocketmq.version>4.9.7</rocketmq.version>
   </properties>
