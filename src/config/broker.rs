@@ -186,6 +186,7 @@ settings! {
         /// consumers instead.
         use_server_side_reset_offset: bool = true,
         /// Interval between writes of the consumer offset file, in milliseconds. Values below 100 act as 100.
+        /// A Raft replica recovers from its log, and waits at least 60 s after a write that took over 250 ms.
         flush_consumer_offset_interval: u64 = 5_000,
         /// Assign queues with the requested allocation strategy when a consumer asks the broker for its
         /// assignment. If `false`, every consumer is assigned all queues.

@@ -753,6 +753,11 @@ fn is_known(key: &str) -> bool {
     KNOWN_KEYS.binary_search(&key).is_ok()
 }
 
+/// Returns whether a key that is no field of the broker's settings belongs to some part of Apache RocketMQ or Quorate.
+pub(super) fn is_recognized(key: &str) -> bool {
+    is_known(key) || tier::is_tier_key(key) || mistakes::is_legacy_key(key) || key.starts_with("tls.")
+}
+
 /// Returns the known key that is spelt most like `key`, if any is close.
 fn nearest<T: Settings>(key: &str) -> Option<String> {
     // Respelling an obsolete key would change the file sizes of an existing store.

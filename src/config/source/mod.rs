@@ -1,4 +1,9 @@
-//! Decides whether a migration carries all the state of its source broker. Every migration path calls [`check`].
+//! Decides whether a migration carries all the state of its source broker. Every migration path calls [`check`] or
+//! [`Reported::assess`].
+
+mod assess;
+mod classes;
+mod release;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -7,6 +12,8 @@ use std::path::Path;
 use quorate_base::env::Disk;
 use quorate_base::model::system_topic;
 
+pub use self::assess::{Assessment, Reported, Target, can_be_accepted};
+pub use self::release::Release;
 use super::broker::{BrokerConfig, delay_ms};
 
 /// How the source's state leaves it.
@@ -77,6 +84,21 @@ pub fn check(
     path: Transfer,
     target: &BrokerConfig,
 ) -> Result<(), Obstacles> {
+    let mut found = stranded_state(source, path);
+    // A Quorate master and its slave may differ while their settings are changed one after the other.
+    if path == Transfer::Online || (path == Transfer::Slave && is_apache(source)) {
+        found.extend(mismatched_keys(source, path, target).into_iter().map(|key| {
+            format!(
+                "the source broker's messages depend on its {key}={}; restart the new brokers with that value",
+                source[key].escape_debug()
+            )
+        }));
+    }
+    if found.is_empty() { Ok(()) } else { Err(Obstacles(found)) }
+}
+
+/// Describes the state that cannot leave the source on this path.
+fn stranded_state(source: &BTreeMap<String, String>, path: Transfer) -> Vec<String> {
     let mut found = Vec::new();
     let is_apache = is_apache(source);
     // Quorate shows these keys if its file has them, but ignores them.
@@ -99,15 +121,24 @@ pub fn check(
                 .to_owned(),
         );
     }
-    // A Quorate master and its slave may differ while their settings are changed one after the other.
-    if path == Transfer::Online || (path == Transfer::Slave && is_apache) {
-        found.extend(mismatches(source, path, target));
+    let is_v2 = source.get("configManagerVersion").is_some_and(|version| version.eq_ignore_ascii_case("v2"));
+    if is_apache && is_v2 && is_on(source, "enableLmq") && matches!(path, Transfer::Slave | Transfer::Online)
+    {
+        found.push(
+            "with configManagerVersion=v2, no request exports the consumer offsets of light queues; let their consumers \
+             finish, and restart the source with enableLmq=false"
+                .to_owned(),
+        );
     }
-    if found.is_empty() { Ok(()) } else { Err(Obstacles(found)) }
+    found
 }
 
-/// Describes the settings that give stored records their meaning, and that the target does not share.
-fn mismatches(source: &BTreeMap<String, String>, path: Transfer, target: &BrokerConfig) -> Vec<String> {
+/// Returns the settings that give stored records their meaning, and that the target does not share.
+fn mismatched_keys<'a>(
+    source: &'a BTreeMap<String, String>,
+    path: Transfer,
+    target: &BrokerConfig,
+) -> Vec<&'a str> {
     let mut found = Vec::new();
     for (key, value) in source {
         let differs = match key.as_str() {
@@ -122,10 +153,7 @@ fn mismatches(source: &BTreeMap<String, String>, path: Transfer, target: &Broker
             _ => false,
         };
         if differs {
-            found.push(format!(
-                "the source broker's messages depend on its {key}={}; restart the new brokers with that value",
-                value.escape_debug()
-            ));
+            found.push(key.as_str());
         }
     }
     found
@@ -186,7 +214,7 @@ mod tests {
     #[test]
     fn each_path_rejects_what_it_cannot_carry() {
         let all: &[Transfer] = &[Store, Slave, Online, Drain];
-        let cases: [(&str, &[Transfer], &str); 13] = [
+        let cases: [(&str, &[Transfer], &str); 15] = [
             ("popConsumerKVServiceEnable=true", all, "exportPopRecord"),
             ("popConsumerKVServiceInit=TRUE", all, "popConsumerKVServiceInit=false"),
             ("timerRocksDBEnable=true", all, "switchTimerEngine"),
@@ -200,6 +228,8 @@ mod tests {
             ("brokerClusterName=Other", &[Online], "brokerClusterName=Other"),
             ("enableLmq=true\nenableMultiDispatch=true", &[Slave, Online], "enableMultiDispatch=true"),
             ("enableMultiDispatch=true", &[], ""),
+            ("configManagerVersion=v2\nenableLmq=true", &[Slave, Online], "enableLmq=false"),
+            ("configManagerVersion=v2", &[], ""),
         ];
         let target = BrokerConfig { message_delay_level: "1s 1m".into(), ..BrokerConfig::default() };
         for (text, rejecting, remedy) in cases {
