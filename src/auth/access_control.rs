@@ -137,6 +137,11 @@ impl AccessControl {
         Some(Credentials { access_key: user.name.clone(), secret_key: user.password.clone() })
     }
 
+    /// Returns the accepted passwords of `innerClientAuthenticationCredentials`. The first one signs.
+    pub fn internal_secrets(&self) -> impl Iterator<Item = &Secret> {
+        self.internal.iter().map(|user| &user.password)
+    }
+
     /// Identifies a caller that claims to be `name`. `verify` checks the request's signature against a secret.
     ///
     /// With access control off, it still identifies the users of ACL 2.0.

@@ -226,6 +226,30 @@ impl Offsets {
         groups_in(&self.lock(), topic)
     }
 
+    /// Returns the committed offsets that differ from those of another table, each with the other's value.
+    #[doc(hidden)]
+    pub fn differences(&self, theirs: &OffsetTable) -> Vec<(Topic, Group, QueueId, Option<QueueOffset>)> {
+        let (ours, empty) = (self.view().table.by_topic, Queues::new());
+        let (mut found, mut shared) = (Vec::new(), 0);
+        let mut compare = |(topic, group): &(Topic, Group), ours: &Queues, theirs: &Queues| {
+            if ours != theirs {
+                let ids = ours.keys().chain(theirs.keys().filter(|id| !ours.contains_key(id)));
+                let different = ids.filter(|id| ours.get(id) != theirs.get(id));
+                found
+                    .extend(different.map(|id| (topic.clone(), group.clone(), *id, theirs.get(id).copied())));
+            }
+        };
+        for (key, queues) in ours.iter() {
+            compare(key, queues, theirs.get(key).inspect(|_| shared += 1).unwrap_or(&empty));
+        }
+        if shared < theirs.len() {
+            for (key, queues) in theirs.iter().filter(|(key, _)| ours.get(key).is_none()) {
+                compare(key, &empty, queues);
+            }
+        }
+        found
+    }
+
     /// Returns everything in the form of consumerOffset.json.
     pub fn snapshot(&self) -> ConsumerOffsetSerializeWrapper {
         let mut view = self.view();

@@ -1,7 +1,8 @@
 //! The replicated state of an online migration into a Raft group. See docs/design/migration.md.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 
@@ -9,6 +10,22 @@ use serde::{Deserialize, Serialize};
 pub const MIGRATION_KEY: &str = "quorate.migration";
 /// The year 2100. No [`Migration::fence`] is earlier.
 pub const FENCE_MIN_MS: i64 = 4_102_444_800_000;
+/// A time in the future rejects sends, and leaves the source readable.
+pub const FENCE: &str = "startAcceptSendRequestTimeStamp";
+/// 0 rejects pulls, pops and send-backs. Any update of this key makes a broker register.
+pub const PERMISSION: &str = "brokerPermission";
+/// With a negative value, Apache RocketMQ fails each registration that awaits a response.
+pub const REGISTRATION_TIMEOUT: &str = "registerBrokerTimeoutMills";
+pub const BROKER_ID: &str = "brokerId";
+/// When a broker shuts down, a name server of RocketMQ 4 removes whichever address has its ID.
+pub const UNUSED_ID: &str = "1000000";
+/// The settings that stay changed at the source after the cut.
+pub const FENCING_KEYS: [&str; 4] = [FENCE, PERMISSION, REGISTRATION_TIMEOUT, BROKER_ID];
+/// A client polls its route within 30 s, and then sends a heartbeat and renews its locks within another 30 s.
+pub const ROUTE_WAIT_MS: u64 = 65_000;
+
+/// Settings by the address of their broker.
+pub type MemberSettings = BTreeMap<String, BTreeMap<String, String>>;
 
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
@@ -41,7 +58,8 @@ pub struct Migration {
     /// Where the source's slaves reach that master.
     pub ha_address: String,
     /// The source's brokers by address, with the original values of the settings that a migration changes.
-    pub members: BTreeMap<String, BTreeMap<String, String>>,
+    pub members: MemberSettings,
+    /// From feature level 5, [`Self::sealed_user`] replaces it.
     pub user: Option<SourceUser>,
     pub uses_tls: bool,
     /// The source accepts a PROXY header.
@@ -59,6 +77,33 @@ pub struct Migration {
     pub failure: Option<String>,
     /// The time of the cut, in milliseconds since 1970.
     pub cut_ms: i64,
+
+    // The following need feature level 5.
+    /// The administrator of the source, encrypted with a key that is not in the log.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sealed_user: Option<String>,
+    /// The keys in which the operator lets the group differ from the source.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub accepted: BTreeSet<String>,
+    /// The settings that the group has taken over.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub adopted: BTreeMap<String, String>,
+    /// The hosts in the offset message IDs that the copied messages had.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub store_hosts: BTreeSet<SocketAddr>,
+    /// The former `members`, after their release.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub released: MemberSettings,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub late_sends: Option<LateSends>,
+}
+
+/// The progress of copying what the source has accepted after the cut.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LateSends {
+    /// The source's log has been searched below this position.
+    pub position: u64,
+    pub copied: u64,
 }
 
 /// An administrator of the source. `Debug` hides the password.

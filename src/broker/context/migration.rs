@@ -6,7 +6,7 @@ use std::sync::{Arc, LazyLock, MutexGuard};
 
 use quorate_base::env::lock;
 use quorate_base::info;
-use quorate_base::model::migration::{Migration, Phase};
+use quorate_base::model::migration::{FENCING_KEYS, MemberSettings, Migration, Phase};
 use quorate_metadata::MetadataCommand;
 use quorate_protocol::remoting::body::MigrationStatus;
 use quorate_replication::LeaderPermit;
@@ -98,7 +98,19 @@ impl Context {
             source: migration.source.clone(),
             members: migration.members.keys().cloned().collect(),
             failure: migration.failure.clone(),
+            adopted: migration.adopted.clone(),
+            original_settings: replaced_by_fence(&migration),
+            late_sends: migration.late_sends.map_or(0, |late| late.copied),
             ..self.migration_progress().clone()
         })
     }
+}
+
+fn replaced_by_fence(migration: &Migration) -> MemberSettings {
+    let members =
+        migration.members.iter().chain(&migration.released).filter(|_| migration.phase == Phase::Done);
+    let mut members: MemberSettings =
+        members.map(|(address, settings)| (address.clone(), settings.clone())).collect();
+    members.values_mut().for_each(|settings| settings.retain(|key, _| FENCING_KEYS.contains(&key.as_str())));
+    members
 }

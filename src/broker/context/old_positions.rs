@@ -2,11 +2,12 @@
 //!
 //! Both logs count from 0, so a number can name a record in each. The other fields of the request decide between the two.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use quorate_base::message::{OffsetMessageId, Record, key};
 use quorate_base::model::{PhysicalOffset, QueueId, QueueOffset, Topic, system_topic};
-use quorate_metadata::import::{ImportChange, ImportedRecords};
+use quorate_metadata::import::{ImportChange, ImportedRecords, Seal};
 use quorate_metadata::{MetadataCommand, decode_commands};
 use quorate_store::{ConsumeQueue, EntryKind, Store, decode_head};
 
@@ -21,10 +22,7 @@ impl Context {
         position: PhysicalOffset,
         is_meant: impl Fn(&Record<'_>) -> bool,
     ) -> Result<PhysicalOffset, Error> {
-        let import = self.metadata.import();
-        let copied = import.copied().filter(|copied| (copied.start..copied.end).contains(&position.0));
-        let Some(seal) = copied.and(import.seal()) else { return Ok(position) };
-        if seal.position <= self.store().log().min().0 {
+        if self.seal_for(position).is_none() {
             return Ok(position);
         }
         let matches = |bytes: &[u8]| Record::decode(bytes).is_ok_and(|record| is_meant(&record));
@@ -32,20 +30,50 @@ impl Context {
         if own.as_deref().is_some_and(matches) {
             return Ok(position);
         }
-        let store = Arc::clone(self.store());
-        let Some(moved) = blocking(move || find(&store, seal.index, position.0)).await? else {
-            return Ok(position);
-        };
+        let Some(moved) = self.moved(position).await? else { return Ok(position) };
         let is_old = own.is_none() || self.message_at(moved).await?.as_deref().is_some_and(matches);
         Ok(if is_old { moved } else { position })
     }
 
-    /// Like [`Self::resolve_position`], for an offset message ID. No record of this log has the source's address.
+    /// Like [`Self::resolve_position`], for an offset message ID, whose host decides. An ID of the source never names another message.
     pub(crate) async fn resolve_id(&self, id: OffsetMessageId) -> Result<PhysicalOffset, Error> {
-        self.resolve_position(id.offset, |record| {
-            record.physical_offset != id.offset || record.store_host == id.host
-        })
-        .await
+        let is_old = self.was_source(id.host);
+        // Below feature level 5, no hosts were recorded.
+        let may_be_old = is_old || self.migration().store_hosts.is_empty();
+        let moved = if may_be_old { self.moved(id.offset).await? } else { None };
+        if !is_old && moved.is_none() {
+            return Ok(id.offset);
+        }
+        let own = self.message_at(id.offset).await?;
+        let is_own =
+            own.is_some_and(|bytes| Record::decode(&bytes).is_ok_and(|record| record.store_host == id.host));
+        match moved {
+            Some(moved) if is_own && is_old && moved != id.offset => Err(Error::System(format!(
+                "{id} names two messages, because a replica has the address of the migration's source; query the unique key"
+            ))),
+            _ if is_own => Ok(id.offset),
+            moved => moved
+                .ok_or_else(|| Error::System(format!("can not find message by the offset, {}", id.offset))),
+        }
+    }
+
+    /// Returns whether a broker of the migration's source has stored messages under this address.
+    pub(crate) fn was_source(&self, host: SocketAddr) -> bool {
+        let migration = self.migration();
+        migration.store_hosts.contains(&host) || migration.source.parse() == Ok(host)
+    }
+
+    /// Returns the end of the import, if the local log can have the message that was at a position of the source.
+    fn seal_for(&self, old: PhysicalOffset) -> Option<Seal> {
+        let import = self.metadata.import();
+        import.copied().filter(|copied| (copied.start..copied.end).contains(&old.0))?;
+        import.seal().filter(|seal| seal.position > self.store().log().min().0)
+    }
+
+    async fn moved(&self, old: PhysicalOffset) -> Result<Option<PhysicalOffset>, Error> {
+        let Some(seal) = self.seal_for(old) else { return Ok(None) };
+        let store = Arc::clone(self.store());
+        blocking(move || find(&store, seal.index, old.0)).await
     }
 
     /// Returns whether the record at a position was copied from the source of a migration.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_base::message::{Record, key};
+use quorate_base::message::{OffsetMessageId, Record, key};
 use quorate_base::model::PhysicalOffset;
 use quorate_protocol::remoting::header::{
     QueryMessageRequestHeader, QueryMessageResponseHeader, ViewMessageRequestHeader,
@@ -109,21 +109,26 @@ fn has_key(record: &Record<'_>, header: &QueryMessageRequestHeader, by_tag: bool
         }
 }
 
-/// Returns the record at a physical offset.
+/// Returns the record at a physical offset, and whether it had the ID `id` at the source of a migration.
 pub(crate) async fn by_offset(
     admin: Arc<Admin>,
     permission: RecordPermission,
     ViewMessageRequestHeader { topic, offset }: ViewMessageRequestHeader,
-) -> Result<Bytes, Error> {
+    id: Option<OffsetMessageId>,
+) -> Result<(Bytes, bool), Error> {
     let missing = || Error::System(format!("can not find message by the offset, {offset}"));
     let position = PhysicalOffset(u64::try_from(offset).map_err(|_| missing())?);
     let is_meant = |record: &Record<'_>| {
         topic.as_ref().is_none_or(|topic| [record.topic, topic_of(record)].contains(&topic.as_str()))
     };
-    let position = admin.context.resolve_position(position, is_meant).await?;
+    let id = id.filter(|id| id.offset == position);
+    let position = match id {
+        Some(id) => admin.context.resolve_id(id).await?,
+        None => admin.context.resolve_position(position, is_meant).await?,
+    };
     let record = admin.context.message_at(position).await?.ok_or_else(missing)?;
     permission.check_encoded(&admin.context, &record)?;
-    Ok(record)
+    Ok((record, id.is_some_and(|id| admin.context.was_source(id.host))))
 }
 
 #[cfg(test)]

@@ -4,13 +4,15 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quorate_base::info;
-use quorate_base::model::migration::{Migration, Phase};
+use quorate_base::model::FeatureLevel;
+use quorate_base::model::migration::{LateSends, Migration, Phase};
 use quorate_protocol::remoting::Client;
+use quorate_protocol::remoting::body::Comparison;
 use quorate_replication::LeaderPermit;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::calls::members::{Member, Members};
-use super::import::Importer;
+use super::import::{Importer, LOWERED};
 use super::source_settings::{self, is_fenced};
 use crate::context::Context;
 use crate::error::Error;
@@ -47,7 +49,7 @@ impl Cut<'_> {
         // The rest of the pause is for the commit, or for lifting the fence.
         let copied = timeout(pause_max * 4 / 5, self.fence_and_copy(&mut step)).await;
         let result = match copied {
-            Ok(Ok(())) => advance(context, self.permit, Phase::Cutting, Phase::Done).await,
+            Ok(Ok(end)) => self.complete(end).await,
             Ok(Err(reason)) => Err(reason),
             Err(_) => Err(format!(
                 "it would have paused clients for more than {} ms while {step}; reduce the load, or raise --pauseMax",
@@ -65,7 +67,21 @@ impl Cut<'_> {
         result
     }
 
-    async fn fence_and_copy(&self, step: &mut &'static str) -> Result<(), String> {
+    /// Commits the last phase. The source's log has been copied up to `end`.
+    async fn complete(&self, end: u64) -> Result<(), String> {
+        let context = self.context;
+        let change = |migration: &mut Migration| {
+            enter(migration, Phase::Cutting, Phase::Done)?;
+            migration.cut_ms = context.clock.now_ms();
+            migration.late_sends =
+                context.may_write(FeatureLevel::V5).then_some(LateSends { position: end, copied: 0 });
+            Ok(())
+        };
+        context.change_migration(self.permit, change).await.map_err(|error| error.to_string())
+    }
+
+    /// Returns the copied end of the source's log.
+    async fn fence_and_copy(&self, step: &mut &'static str) -> Result<u64, String> {
         let Self { context, permit, client, importer, members } = *self;
         advance(context, permit, Phase::Relaying, Phase::Cutting).await?;
         while context.migrating.in_flight.load(Ordering::SeqCst) > 0 {
@@ -82,10 +98,13 @@ impl Cut<'_> {
             sleep(SETTLE_TIME).await;
         }
         *step = "copying the last records";
-        let mut comparison = importer.finish().await.map_err(|error| error.to_string())?;
+        let (mut comparison, end) = importer.finish().await.map_err(|error| error.to_string())?;
         let difference = comparison.differences.first().cloned();
         // The queues were compared just before the cut.
-        let mut rows = context.migration_progress().comparison.clone().unwrap_or_default().rows;
+        let Comparison { mut rows, mut notes, .. } =
+            context.migration_progress().comparison.clone().unwrap_or_default();
+        notes.retain(|earlier| !earlier.starts_with(LOWERED) && !comparison.notes.contains(earlier));
+        comparison.notes.extend(notes);
         rows.retain(|earlier| comparison.rows.iter().all(|row| row.subject != earlier.subject));
         comparison.rows.extend(rows);
         context.migration_progress().comparison = Some(comparison);
@@ -99,7 +118,7 @@ impl Cut<'_> {
         if fenced != members.running.len() || now.master()?.address != migration.source {
             return Err("a broker of the source stopped, restarted or was elected during the cut".into());
         }
-        Ok(())
+        Ok(end)
     }
 
     async fn lift_fence(&self) -> Result<bool, String> {
@@ -117,16 +136,17 @@ pub(super) async fn advance(
     from: Phase,
     to: Phase,
 ) -> Result<(), String> {
-    let change = |migration: &mut Migration| {
-        if migration.phase != from {
-            return Err(Error::IllegalOperation(format!("the phase has changed to {}", migration.phase)));
-        }
-        migration.phase = to;
-        migration.was_routed |= to.is_relaying();
-        if to == Phase::Done {
-            migration.cut_ms = context.clock.now_ms();
-        }
-        Ok(())
-    };
-    context.change_migration(permit, change).await.map_err(|error| error.to_string())
+    context
+        .change_migration(permit, |migration| enter(migration, from, to))
+        .await
+        .map_err(|error| error.to_string())
+}
+
+fn enter(migration: &mut Migration, from: Phase, to: Phase) -> Result<(), Error> {
+    if migration.phase != from {
+        return Err(Error::IllegalOperation(format!("the phase has changed to {}", migration.phase)));
+    }
+    migration.phase = to;
+    migration.was_routed |= to.is_relaying();
+    Ok(())
 }

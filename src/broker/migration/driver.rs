@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quorate_base::env::lock;
-use quorate_base::model::migration::{Migration, Phase};
+use quorate_base::model::migration::{Migration, PERMISSION, Phase};
 use quorate_base::warn;
 use quorate_protocol::remoting::Client;
 use quorate_replication::LeaderPermit;
@@ -12,10 +12,10 @@ use tokio::time::{Instant, sleep};
 
 use super::calls::members::{Member, Members, security};
 use super::calls::routes::{self, Routes};
+use super::checks::{self, Verdict};
 use super::cut::{Cut, advance};
-use super::import::{ImportError, Importer};
-use super::source_settings::{self, PERMISSION};
-use super::{checks, stragglers};
+use super::import::{ImportError, Importer, late_sends};
+use super::{source_settings, stragglers};
 use crate::clients::registry::Clients;
 use crate::context::Context;
 
@@ -31,8 +31,10 @@ const COMPARISONS_MAX: usize = 3;
 pub(crate) async fn run(context: Arc<Context>, clients: Arc<Clients>, permit: LeaderPermit) {
     // It may be that of an earlier term.
     context.migration_progress().route_wait_ms = None;
+    context.migration_progress().route_lost = None;
     tokio::select! {
         () = routes::keep(&context) => {}
+        () = Box::pin(late_sends::follow(&context, permit)) => {}
         () = Box::pin(drive(&context, &clients, permit)) => {}
     }
 }
@@ -171,8 +173,15 @@ impl Driver<'_> {
                     .into())
             }
             (Phase::Relaying, Some(0)) => {
-                stragglers::check(context, self.clients, &self.client, master).await?;
-                Ok(self.verify(master).await?.then_some(members))
+                // The first check spares the comparison. A client can return to the source during it.
+                let check_consumers = || stragglers::check(context, self.clients, &self.client, master);
+                check_consumers().await?;
+                if !self.verify(master).await? {
+                    return Ok(None);
+                }
+                check_consumers().await?;
+                let is_routed = Routes::read(context, &self.name_servers).await.lead_here(context);
+                Ok((is_routed && context.migration_progress().route_wait_ms == Some(0)).then_some(members))
             }
             _ => Ok(None),
         }
@@ -188,10 +197,10 @@ impl Driver<'_> {
         context.migration_progress().source_unavailable =
             members.master().ok().is_none_or(|master| source_settings::is_fenced(&migration, master));
         let mut recorded = Migration::clone(&migration);
-        source_settings::record(&mut recorded, &members);
+        source_settings::record(context, &mut recorded, &members);
         if recorded != *migration {
             let record = |migration: &mut Migration| {
-                source_settings::record(migration, &members);
+                source_settings::record(context, migration, &members);
                 Ok(())
             };
             context.change_migration(self.permit, record).await.map_err(|error| error.to_string())?;
@@ -203,11 +212,21 @@ impl Driver<'_> {
         Ok(members)
     }
 
-    /// Returns whether the source passes the checks and equals the copy. Otherwise the migration has failed.
+    /// Returns whether the source passes the checks and equals the copy. Otherwise the migration has failed, or the group
+    /// first has to apply a setting.
     async fn verify(&self, master: &Member) -> Result<bool, String> {
-        if let Some(obstacles) = checks::obstacles(self.context, &self.client, &self.began, master).await? {
-            self.fail(obstacles).await;
-            return Ok(false);
+        match checks::check(self.context, &self.client, &self.context.migration(), master).await? {
+            Verdict::Passed(settings) if settings.is_empty() => {}
+            Verdict::Passed(settings) => {
+                checks::adopt(self.context, self.permit, settings)
+                    .await
+                    .map_err(|error| error.to_string())?;
+                return Ok(false);
+            }
+            Verdict::Failed(obstacles) => {
+                self.fail(obstacles).await;
+                return Ok(false);
+            }
         }
         for attempt in 1..=COMPARISONS_MAX {
             let comparison = self.importer.compare().await.map_err(|error| error.to_string())?;

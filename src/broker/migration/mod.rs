@@ -3,6 +3,7 @@
 
 pub(crate) mod calls;
 mod checks;
+mod credentials;
 mod cut;
 mod driver;
 mod guard;

@@ -1,23 +1,22 @@
 //! UPDATE_MIGRATION: commits what the operator wants. The leader's driver then carries it out.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_base::model::FeatureLevel;
 use quorate_base::model::lineage::Exclusion;
-use quorate_base::model::migration::{FENCE_MIN_MS, Migration, Phase, SourceUser};
+use quorate_base::model::migration::{FENCE_MIN_MS, Migration, Phase, ROUTE_WAIT_MS, SourceUser};
 use quorate_metadata::MetadataCommand;
 use quorate_protocol::remoting::header::{MigrationAction, UpdateMigrationRequestHeader};
 use quorate_replication as replication;
 
 use super::calls::members::{Member, Members, security};
 use super::calls::routes::Routes;
-use super::import;
-use super::{checks, source_settings};
+use super::checks::{self, Verdict};
+use super::{credentials, import, source_settings};
 use crate::context::Context;
 use crate::error::Error;
 
-/// A client polls its route within 30 s, and then sends a heartbeat and renews its locks within another 30 s.
-const ROUTE_WAIT_MS: u64 = 65_000;
 const PAUSE_MAX_MS: u64 = 2_000;
 
 pub(crate) async fn update(
@@ -29,14 +28,19 @@ pub(crate) async fn update(
     }
     let permit = context.replication.permit()?;
     context.require_level(FeatureLevel::V4, "online migrations")?;
+    if request.accept.is_some() {
+        context.require_level(FeatureLevel::V5, "accepted settings")?;
+    }
     // Also keeps a survey from committing an exclusion meanwhile.
     let _one_at_a_time = context.ownership.deciding.lock().await;
     let mut planned = Migration::clone(&context.migration());
     set_options(&context, &mut planned, &request);
     let is_start = matches!(request.action, MigrationAction::Follow | MigrationAction::Cutover)
         && matches!(planned.phase, Phase::None | Phase::Aborting | Phase::Aborted);
+    let mut adopted = BTreeMap::new();
     if is_start {
-        plan(&context, &mut planned, request.source.as_deref()).await.map_err(Error::IllegalOperation)?;
+        adopted =
+            plan(&context, &mut planned, request.source.as_deref()).await.map_err(Error::IllegalOperation)?;
     } else if let Some(named) = &request.source {
         check_same_source(&context, &planned, named).await.map_err(Error::IllegalOperation)?;
     }
@@ -46,9 +50,11 @@ pub(crate) async fn update(
         } else {
             set_options(&context, migration, &request);
         }
-        act(migration, request.action).map_err(|reason| Error::IllegalOperation(reason.into()))
+        credentials::seal(&context, migration);
+        act(&context, migration, request.action).map_err(|reason| Error::IllegalOperation(reason.into()))
     };
     context.change_migration(permit, change).await?;
+    checks::adopt(&context, permit, adopted).await?;
     if context.is_migrating() {
         context.migration_progress().comparison = None;
     }
@@ -71,6 +77,9 @@ fn set_options(context: &Context, migration: &mut Migration, request: &UpdateMig
     if let Some((name, password)) = request.username.clone().zip(request.password.clone()) {
         migration.user = Some(SourceUser { name, password });
     }
+    migration
+        .accepted
+        .extend(quorate_config::list_items(request.accept.as_deref().unwrap_or_default()).map(str::to_owned));
     migration.uses_tls = request.tls.unwrap_or(migration.uses_tls);
     migration.bytes_per_second = request.bytes_per_second.unwrap_or(migration.bytes_per_second);
     migration.route_wait_ms =
@@ -81,7 +90,11 @@ fn set_options(context: &Context, migration: &mut Migration, request: &UpdateMig
     migration.failure = None;
 }
 
-pub(super) fn act(migration: &mut Migration, action: MigrationAction) -> Result<(), &'static str> {
+pub(super) fn act(
+    context: &Context,
+    migration: &mut Migration,
+    action: MigrationAction,
+) -> Result<(), &'static str> {
     match (action, migration.phase) {
         (_, Phase::None) => return Err("this group has no migration"),
         (MigrationAction::Abort, Phase::Done) => {
@@ -93,20 +106,28 @@ pub(super) fn act(migration: &mut Migration, action: MigrationAction) -> Result<
         (MigrationAction::Abort, Phase::Aborted) | (MigrationAction::Follow, _) => {}
         (MigrationAction::Abort, _) => (migration.phase, migration.wants_cut) = (Phase::Aborting, false),
         (MigrationAction::Cutover, _) => migration.wants_cut = true,
-        (MigrationAction::Release, Phase::Done) => migration.members.clear(),
+        (MigrationAction::Release, Phase::Done) => {
+            let members = std::mem::take(&mut migration.members);
+            migration.released.extend(members.into_iter().filter(|_| context.may_write(FeatureLevel::V5)));
+        }
         (MigrationAction::Release, _) => {
             return Err("the migration is not complete; use --cutover or --abort");
         }
     }
     if migration.members.is_empty() {
-        migration.user = None;
+        (migration.user, migration.sealed_user) = (None, None);
     }
     Ok(())
 }
 
-/// Checks both sides, and finds the members of the source. It changes nothing.
-async fn plan(context: &Context, migration: &mut Migration, named: Option<&str>) -> Result<(), String> {
-    let address = named.unwrap_or(&migration.source).to_owned();
+/// Checks both sides, and finds the members of the source. It changes nothing, and returns the settings to adopt.
+async fn plan(
+    context: &Context,
+    migration: &mut Migration,
+    named: Option<&str>,
+) -> Result<BTreeMap<String, String>, String> {
+    let routes = Routes::read(context, &context.outgoing.client()).await;
+    let address = named.or(routes.other_master(context)).unwrap_or(&migration.source).to_owned();
     if !quorate_config::is_host_and_port(&address) {
         return Err("specify the master of the source with --from HOST:PORT".into());
     }
@@ -132,7 +153,6 @@ async fn plan(context: &Context, migration: &mut Migration, named: Option<&str>)
             config.broker_name
         ));
     }
-    let routes = Routes::read(context, &context.outgoing.client()).await;
     if routes.ignores_terms && named.is_quorate() {
         return Err(
             "name servers of RocketMQ 4 would keep routing to this source; upgrade or replace them first"
@@ -149,14 +169,15 @@ async fn plan(context: &Context, migration: &mut Migration, named: Option<&str>)
         ));
     }
     let members = Members::read(context, &client, Vec::from_iter(addresses)).await;
-    if let Some(obstacles) = checks::obstacles(context, &client, migration, members.master()?).await? {
-        return Err(obstacles);
-    }
+    let adopted = match checks::check(context, &client, migration, members.master()?).await? {
+        Verdict::Passed(adopted) => adopted,
+        Verdict::Failed(obstacles) => return Err(obstacles),
+    };
     let running = members.addresses();
     migration.members.retain(|address, _| running.contains(address));
-    source_settings::record(migration, &members);
+    source_settings::record(context, migration, &members);
     migration.phase = Phase::Following;
-    Ok(())
+    Ok(adopted)
 }
 
 /// `named` can be another address of a member.

@@ -3,26 +3,22 @@
 use std::collections::BTreeMap;
 
 use futures_util::future::join_all;
-use quorate_base::model::migration::{Migration, Phase};
+use quorate_base::model::FeatureLevel;
+use quorate_base::model::migration::{
+    BROKER_ID, FENCE, FENCING_KEYS, Migration, PERMISSION, Phase, REGISTRATION_TIMEOUT, UNUSED_ID,
+};
+use quorate_config::source::Reported;
 use quorate_protocol::remoting::Client;
 
 use super::calls::members::{Member, Members};
 use super::import::SOURCE_SETTINGS;
 use crate::context::Context;
 
-/// A time in the future rejects sends, and leaves the source readable.
-pub(super) const FENCE: &str = "startAcceptSendRequestTimeStamp";
-/// 0 rejects pulls, pops and send-backs. Any update of this key makes a broker register.
-pub(super) const PERMISSION: &str = "brokerPermission";
-/// With a negative value, Apache RocketMQ fails each registration before it sends it.
-const REGISTRATION_TIMEOUT: &str = "registerBrokerTimeoutMills";
-/// When a broker shuts down, a name server of RocketMQ 4 removes whichever address has its ID.
-const UNUSED_ID: &str = "1000000";
-
 /// Records the master, and the original settings of new members.
-pub(super) fn record(migration: &mut Migration, members: &Members) {
+pub(super) fn record(context: &Context, migration: &mut Migration, members: &Members) {
+    let is_recorded = |key: &&str| is_undone(key) || context.may_write(FeatureLevel::V5);
     for member in &members.running {
-        let keys = SOURCE_SETTINGS.iter().map(|(key, _)| *key).chain([FENCE, REGISTRATION_TIMEOUT]);
+        let keys = SOURCE_SETTINGS.iter().map(|(key, _)| *key).chain(FENCING_KEYS).filter(is_recorded);
         let mut original: BTreeMap<_, _> =
             keys.filter_map(|key| Some((key.to_owned(), member.settings.get(key)?.clone()))).collect();
         if is_fenced(migration, member) {
@@ -40,6 +36,25 @@ pub(super) fn is_fenced(migration: &Migration, member: &Member) -> bool {
     member.get(FENCE) == migration.fence.to_string()
 }
 
+/// Returns false for the settings that only the last phase changes.
+fn is_undone(key: &str) -> bool {
+    ![PERMISSION, BROKER_ID].contains(&key)
+}
+
+/// Returns the settings that a member would have without this migration.
+pub(super) fn unmigrated(migration: &Migration, member: &Member) -> Reported {
+    let mut reported = Reported::clone(member);
+    reported.settings.extend(changes(
+        &Migration { phase: Phase::Aborted, ..migration.clone() },
+        member,
+        false,
+    ));
+    if is_fenced(migration, member) && !migration.members.contains_key(&member.address) {
+        reported.settings.insert(FENCE.into(), "0".into());
+    }
+    reported
+}
+
 /// Returns the updates that a member needs. It restores only values that the migration has set.
 fn changes(migration: &Migration, member: &Member, ignores_terms: bool) -> Vec<(String, String)> {
     let Some(original) = migration.members.get(&member.address) else { return Vec::new() };
@@ -51,7 +66,7 @@ fn changes(migration: &Migration, member: &Member, ignores_terms: bool) -> Vec<(
         (FENCE, fence.as_str(), is_done || phase == Phase::Cutting),
         (PERMISSION, "0", is_done),
         (REGISTRATION_TIMEOUT, "-1", !member.is_quorate() && (is_done || (phase.is_relaying() && competes))),
-        ("brokerId", UNUSED_ID, is_done && ignores_terms && !member.is_quorate()),
+        (BROKER_ID, UNUSED_ID, is_done && ignores_terms && !member.is_quorate()),
     ];
     let limits = SOURCE_SETTINGS.iter().map(|&(key, value)| (key, value, phase.is_copying()));
     let mut changes = Vec::new();
@@ -59,7 +74,7 @@ fn changes(migration: &Migration, member: &Member, ignores_terms: bool) -> Vec<(
         let Some(current) = member.settings.get(key) else { continue };
         let wanted = match original.get(key) {
             _ if applies => value,
-            Some(original) if current == value => original.as_str(),
+            Some(original) if current == value && is_undone(key) => original.as_str(),
             _ => continue,
         };
         if wanted != current {

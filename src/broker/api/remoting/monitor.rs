@@ -1,5 +1,6 @@
 //! Message queries, and reports on lag, connections and the state of the broker.
 
+use quorate_base::message::OffsetMessageId;
 use quorate_protocol::remoting::Command;
 use quorate_protocol::remoting::body::{DIAGNOSTICS, LAG_AGES};
 use quorate_protocol::remoting::connection_check::CHECK_CONNECTIONS;
@@ -7,8 +8,8 @@ use quorate_protocol::remoting::header::{
     GetConsumeStatsInBrokerHeader, GetConsumerConnectionListRequestHeader,
     GetProducerConnectionListRequestHeader, GetTopicStatsInfoRequestHeader, LOCAL_ONLY,
     QueryConsumeQueueRequestHeader, QueryConsumeTimeSpanRequestHeader,
-    QuerySubscriptionByConsumerRequestHeader, QueryTopicConsumeByWhoRequestHeader,
-    ViewBrokerStatsDataRequestHeader, ViewMessageRequestHeader,
+    QuerySubscriptionByConsumerRequestHeader, QueryTopicConsumeByWhoRequestHeader, VIEWED_ID,
+    ViewBrokerStatsDataRequestHeader, ViewMessageRequestHeader, WAS_MIGRATED,
 };
 
 use super::request::{self, Request, Response, json, later, now, success};
@@ -35,8 +36,10 @@ pub(super) fn query_message(request: Request<'_>) -> Response {
 }
 
 pub(super) fn view_message_by_id(request: Request<'_>, permission: RecordPermission) -> Response {
-    later(query::by_offset(request.admin(), permission, request.header()?), |record| {
-        success(()).with_body(record)
+    let id = request.command.ext_fields.get(VIEWED_ID).and_then(OffsetMessageId::parse);
+    later(query::by_offset(request.admin(), permission, request.header()?, id), |(record, was_migrated)| {
+        let response = success(()).with_body(record);
+        if was_migrated { response.with_field(WAS_MIGRATED, "true") } else { response }
     })
 }
 

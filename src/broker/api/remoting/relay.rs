@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use quorate_auth::Principal;
 use quorate_base::model::Group;
 use quorate_base::model::migration::Phase;
 use quorate_protocol::remoting::body::{
@@ -30,6 +31,8 @@ use crate::state::Broker;
 const TIMEOUT: Duration = Duration::from_secs(90);
 /// Apache RocketMQ does not respond to the end of a transaction whose outcome is unknown.
 const END_TRANSACTION_TIMEOUT: Duration = Duration::from_millis(250);
+/// Up to 4.9.0, Apache RocketMQ does not respond to a request that it does not know, and `health` needs a response.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 /// How much longer than the cut's own limit a request is held. With the default limit, clients get an error before their timeout.
 const HOLD_MARGIN: Duration = Duration::from_millis(800);
 const FENCE_RETRY: Duration = Duration::from_millis(20);
@@ -69,6 +72,10 @@ pub(super) async fn serve(
     {
         // Access control has verified that these credentials signed it.
         signature::sign(&mut original, credentials);
+    } else if is_whitelisted(context, &original, &admitted)
+        && let Some(credentials) = broker.links.credentials(context)
+    {
+        signature::sign(&mut original, &credentials);
     }
     let (broker, client, arrived) = (Arc::clone(broker), connection.clone(), Instant::now());
     let request = Relayed { broker, client, code, kind, original, admitted, arrived };
@@ -86,6 +93,13 @@ pub(super) async fn serve(
         Err(error) => Answer::Now(error.into()),
     };
     delayed(answer, delay)
+}
+
+/// A white list of ACL 1.0 grants every permission by the client's address, but the source sees that of this replica.
+fn is_whitelisted(context: &Context, original: &Command, admitted: &Admitted) -> bool {
+    let (name, address) = (signature::access_key(original), admitted.caller.address.ip());
+    context.access.acl_files().is_some()
+        && matches!(context.access.authenticate(name, address, |_| false), Ok(Principal::Whitelisted))
 }
 
 struct Relayed {
@@ -167,7 +181,12 @@ impl Relayed {
     async fn exchange(&self, first: Hop) -> Result<Command, Error> {
         let (context, mut next) = (&self.broker.context, Some(first));
         let is_unanswered = self.code == RequestCode::EndTransaction && self.admitted.command.is_unawaited();
-        let timeout = if is_unanswered { END_TRANSACTION_TIMEOUT } else { TIMEOUT };
+        let is_status = self.code == RequestCode::GetBrokerHaStatus;
+        let timeout = match (is_unanswered, is_status) {
+            (true, _) => END_TRANSACTION_TIMEOUT,
+            (_, true) => STATUS_TIMEOUT,
+            _ => TIMEOUT,
+        };
         while let Some(hop) = next {
             let response = tokio::select! {
                 biased;
@@ -175,6 +194,9 @@ impl Relayed {
                 _ = context.await_migration(|now| now.phase == Phase::Done), if self.kind != Relay::Write => break,
             };
             drop(hop);
+            if is_status && response.is_err() {
+                break;
+            }
             if self.is_pull() || self.kind == Relay::Read {
                 // What the source appends after the cut gets other offsets here.
                 self.await_cut(Instant::now()).await?;

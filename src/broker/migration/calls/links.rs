@@ -11,6 +11,7 @@ use quorate_client::{Peer, request};
 use quorate_protocol::remoting::body::HeartbeatData;
 use quorate_protocol::remoting::header::GetConsumerListByGroupRequestHeader;
 use quorate_protocol::remoting::heartbeats::Heartbeats;
+use quorate_protocol::remoting::signature::Credentials;
 use quorate_protocol::remoting::{Answer, Client, ClientSecurity, Command, Connection, Service};
 use tokio::time::{Instant, sleep};
 
@@ -77,6 +78,11 @@ impl Links {
             link.replay().await;
         }
         Ok(open)
+    }
+
+    /// Returns the credentials with which the group itself uses the source.
+    pub(crate) fn credentials(&self, context: &Context) -> Option<Credentials> {
+        self.access(context, &context.migration()).ok()?.security.credentials
     }
 
     /// Records a heartbeat or an unregistration, and returns whether to relay it.

@@ -1,12 +1,13 @@
 //! Reads and changes the settings of the source's brokers.
 
-use std::collections::BTreeMap;
+use std::ops::Deref;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate_base::model::Group;
 use quorate_base::model::migration::Migration;
 use quorate_client::{Peer, request};
+use quorate_config::source::Reported;
 use quorate_protocol::remoting::body::TopicTable;
 use quorate_protocol::remoting::header::GetConsumerListByGroupRequestHeader;
 use quorate_protocol::remoting::signature::Credentials;
@@ -14,6 +15,7 @@ use quorate_protocol::remoting::{Client, ClientSecurity, version};
 use quorate_protocol::tls::Connector;
 
 use crate::context::Context;
+use crate::migration::credentials;
 use crate::slave::master_at;
 
 const READ_TIMEOUT: Duration = Duration::from_secs(3);
@@ -24,24 +26,27 @@ const UPDATE_TIMEOUT: Duration = Duration::from_secs(15);
 #[derive(Debug, Clone)]
 pub(crate) struct Member {
     pub(crate) address: String,
-    pub(crate) settings: BTreeMap<String, String>,
+    reported: Reported,
     version: i32,
+}
+
+impl Deref for Member {
+    type Target = Reported;
+
+    fn deref(&self) -> &Reported {
+        &self.reported
+    }
 }
 
 impl Member {
     pub(crate) async fn read(client: &Client, address: &str) -> Result<Self, String> {
         let response = Peer::new(client, address, READ_TIMEOUT).call(request::get_broker_config()).await?;
-        let settings = quorate_config::source::settings(&response.value()?.text);
-        Ok(Self { address: address.to_owned(), settings, version: response.frame.version })
-    }
-
-    /// Returns an empty text for an unknown key.
-    pub(crate) fn get(&self, key: &str) -> &str {
-        self.settings.get(key).map_or("", |value| value.trim())
-    }
-
-    pub(crate) fn is_on(&self, key: &str) -> bool {
-        self.get(key) == "true"
+        let version = response.frame.version;
+        Ok(Self {
+            address: address.to_owned(),
+            reported: Reported::new(&response.value()?.text, version),
+            version,
+        })
     }
 
     /// DLedger and the controller update both keys at each election.
@@ -54,7 +59,7 @@ impl Member {
     }
 
     pub(crate) fn is_quorate(&self) -> bool {
-        self.settings.contains_key("proposalQueueBytes")
+        self.release.is_none()
     }
 
     pub(crate) fn is_raft_replica(&self) -> bool {
@@ -150,7 +155,7 @@ impl Members {
 /// Returns how the group connects to the source.
 pub(crate) fn security(context: &Context, migration: &Migration) -> Result<ClientSecurity, String> {
     let mut security = context.outgoing.clone();
-    if let Some(user) = &migration.user {
+    if let Some(user) = credentials::user(context, migration)? {
         security.credentials = Some(Credentials::new(&user.name, &user.password));
     }
     if migration.uses_tls && security.tls.is_none() {

@@ -5,3 +5,6 @@ pub(crate) mod members;
 pub(crate) mod routes;
 pub(crate) mod source;
 pub(crate) mod tables;
+
+/// How many requests about single queues or groups the source gets at a time.
+pub(crate) const CONCURRENT_REQUESTS: usize = 32;

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use quorate_base::info;
 use quorate_base::model::migration::{Migration, Phase};
 use quorate_client::request;
 use quorate_protocol::remoting::{Client, version};
@@ -53,9 +54,34 @@ impl Routes {
         all.filter(|address| **address != own && **address != context.addresses.routed()).cloned().collect()
     }
 
+    /// Returns a routed master other than this replica.
+    pub(crate) fn other_master(&self, context: &Context) -> Option<&str> {
+        let own = address_under(context, &context.config(), 0);
+        self.listed
+            .iter()
+            .filter_map(|listed| listed.get(&0))
+            .find(|master| **master != own)
+            .map(String::as_str)
+    }
+
+    /// Returns whether every name server routes to this replica.
+    pub(crate) fn lead_here(&self, context: &Context) -> bool {
+        self.is_complete && self.has_master(&address_under(context, &context.config(), 0))
+    }
+
     pub(crate) fn has_master(&self, address: &str) -> bool {
         !self.listed.is_empty()
             && self.listed.iter().all(|listed| listed.get(&0).is_some_and(|master| master == address))
+    }
+}
+
+fn lost_route(master: &str, ignores_terms: bool) -> String {
+    match ignores_terms {
+        true => format!(
+            "a name server of RocketMQ 4 routed to {master} again, as it does after each restart, election or new topic of the \
+             source; if this recurs, set autoCreateTopicEnable=false there, or upgrade the name servers"
+        ),
+        false => format!("a name server routed to {master} again"),
     }
 }
 
@@ -91,12 +117,17 @@ pub(crate) async fn keep(context: &Context) {
             }
             let (routes, own) =
                 (Routes::read(context, &client).await, address_under(context, &context.config(), 0));
-            let is_routed = routes.is_complete && routes.has_master(&own);
+            let is_routed = routes.lead_here(context);
             if is_routed {
                 routed.get_or_insert_with(Instant::now);
-            } else if routes.listed.iter().any(|listed| listed.get(&0).is_some_and(|master| *master != own)) {
+            } else if let Some(master) = routes.other_master(context)
+                && routed.take().is_some()
+                && context.is_migrating()
+            {
                 // A client may have fetched that route.
-                routed = None;
+                let reason = lost_route(master, routes.ignores_terms);
+                info!(reason, "the route wait starts again");
+                context.migration_progress().route_lost = Some(reason);
             }
             if !routes.has_master(&own) && registered.elapsed() >= REGISTRATION_INTERVAL {
                 registered = Instant::now();

@@ -10,8 +10,8 @@ use futures_util::future::try_join;
 use quorate_base::env::lock;
 use quorate_base::message::records;
 use quorate_base::model::{QueueId, Topic};
-use quorate_client::response::Settings;
 use quorate_client::{Peer, Request, request, response};
+use quorate_config::source::{Release, Reported};
 use quorate_protocol::remoting::body::TopicStartTable;
 use quorate_protocol::remoting::header::{
     GetMaxOffsetRequestHeader, GetMinOffsetRequestHeader, GetTopicStatsInfoRequestHeader,
@@ -39,7 +39,7 @@ pub(crate) struct Source {
     pub(super) client: Client,
     pub(crate) address: String,
     connection: Connection,
-    settings: Settings,
+    settings: Reported,
     /// The recent reports of the dispatched position, oldest first.
     dispatched: Mutex<VecDeque<(Instant, u64)>>,
     dispatch_delay: Duration,
@@ -62,10 +62,18 @@ pub(crate) struct Pulled {
     pub(crate) has_more: bool,
 }
 
+#[derive(Debug)]
+pub(crate) struct Served {
+    pub(crate) offset: u64,
+    pub(crate) position: u64,
+    pub(crate) record: Bytes,
+}
+
 impl Source {
     pub(crate) async fn connect(client: &Client, address: &str) -> Result<Self> {
         let connection = client.connect(address, TIMEOUT).await.map_err(|error| error.to_string())?;
-        let settings = master_at(client, address).ask(request::get_broker_config()).await?;
+        let response = master_at(client, address).call(request::get_broker_config()).await?;
+        let settings = Reported::new(&response.value()?.text, response.frame.version);
         let mut source = Self {
             client: client.clone(),
             address: address.to_owned(),
@@ -74,7 +82,7 @@ impl Source {
             dispatched: Mutex::default(),
             dispatch_delay: DISPATCH_DELAY,
         };
-        let syncs = source.settings.get("flushDiskType") == Some("SYNC_FLUSH");
+        let syncs = source.settings.get("flushDiskType") == "SYNC_FLUSH";
         if source.is_quorate() {
             source.dispatch_delay = Duration::ZERO;
         } else if syncs || source.has("enableControllerMode") {
@@ -85,17 +93,26 @@ impl Source {
 
     /// Returns whether a boolean setting is on.
     pub(crate) fn has(&self, key: &str) -> bool {
-        self.settings.get(key) == Some("true")
+        self.settings.is_on(key)
     }
 
     /// Returns a setting that is a positive number.
     pub(crate) fn size(&self, key: &str) -> Result<u64> {
-        let size = self.settings.get(key).and_then(|text| text.parse::<u64>().ok());
+        let size = self.settings.get(key).parse::<u64>().ok();
         size.filter(|size| *size > 0).ok_or_else(|| format!("{} did not report {key}", self.address))
     }
 
     pub(crate) fn is_quorate(&self) -> bool {
-        self.settings.get("proposalQueueBytes").is_some()
+        self.settings.release.is_none()
+    }
+
+    pub(crate) fn is_before(&self, release: Release) -> bool {
+        self.settings.is_before(release)
+    }
+
+    /// Returns whether the source can serve messages that have left its log.
+    pub(crate) fn has_tier(&self) -> bool {
+        !self.is_quorate() && !self.settings.get(quorate_config::PLUG_IN_KEY).is_empty()
     }
 
     fn peer(&self) -> Peer<'_> {
@@ -103,7 +120,7 @@ impl Source {
     }
 
     pub(crate) async fn extent(&self) -> Result<Extent> {
-        let info = self.peer().ask(request::get_broker_runtime_info()).await?;
+        let info = ask(self.peer(), request::get_broker_runtime_info()).await?;
         let (start, end) = ends_in(&self.address, &info)?;
         let behind = info.table.get("dispatchBehindBytes").and_then(|text| text.parse().ok()).unwrap_or(0);
         let mut reports = lock(&self.dispatched);
@@ -173,6 +190,23 @@ impl Source {
         Ok(Some(Pulled { records, next: header.next_begin_offset.cast_unsigned(), has_more }))
     }
 
+    /// Returns the first message that a consumer gets from `range`. `None` also means that the source rejects the pull.
+    pub(crate) async fn first_in(&self, queue: &Queue, mut range: Range<u64>) -> Result<Option<Served>> {
+        while !range.is_empty()
+            && let Some(Pulled { records, next, .. }) = self.pull(queue, range.start, 1).await?
+        {
+            let offset = next.saturating_sub(records.len() as u64);
+            if let Some((position, record)) = records.into_iter().next() {
+                return Ok(Some(Served { offset, position, record }).filter(|_| offset < range.end));
+            }
+            if next <= range.start {
+                break;
+            }
+            range.start = next;
+        }
+        Ok(None)
+    }
+
     /// Returns the starts of purged topics.
     pub(crate) async fn topic_starts(&self) -> Result<Option<TopicStartTable>> {
         if !self.is_quorate() {
@@ -210,7 +244,7 @@ impl Source {
     }
 
     async fn offset(&self, request: Request<OffsetResponseHeader>) -> Result<u64> {
-        Ok(u64::try_from(self.peer().ask(request.physical()).await?.offset).unwrap_or(0))
+        Ok(u64::try_from(ask(self.peer(), request.physical()).await?.offset).unwrap_or(0))
     }
 
     /// Returns the position of the message at a queue offset, if the queue has it.
@@ -228,6 +262,15 @@ impl Source {
         };
         Ok(body.and_then(|body| u64::try_from(body.queue_data.first()?.physic_offset).ok()))
     }
+}
+
+/// Like [`Peer::ask`], but also a timeout names the request.
+pub(super) async fn ask<R>(peer: Peer<'_>, request: Request<R>) -> Result<R> {
+    let code = request.code();
+    peer.ask(request).await.map_err(|error| match error {
+        quorate_client::Error::UnknownOutcome(_) => format!("{}: {error}", code.name()),
+        _ => error.to_string(),
+    })
 }
 
 /// Apache RocketMQ has one response code for these results and for real failures.

@@ -6,12 +6,13 @@ use futures_util::TryFutureExt;
 use futures_util::future::{try_join3, try_join4};
 use quorate_base::model::QueueOffset;
 use quorate_client::request;
+use quorate_config::source::Release;
 use quorate_metadata::{OffsetTable, TimerClaim, offset_table};
 use quorate_protocol::remoting::body::{
     QuotaList, RequestModes, SubscriptionGroupWrapper, TopicStartTable, TopicTable,
 };
 
-use super::source::Source;
+use super::source::{Source, ask};
 use crate::cluster::timer_checkpoint;
 use crate::slave::users::{self, UserList};
 use crate::slave::{master_at, progress};
@@ -27,16 +28,21 @@ pub(crate) struct Tables {
     pub(crate) quotas: Option<QuotaList>,
     pub(crate) starts: Option<TopicStartTable>,
     pub(crate) timers: Option<(TimerClaim, Option<QueueOffset>)>,
+    /// The source moves a consumer that is beyond the end of a complete queue to its start, instead of its end.
+    pub(crate) rewinds_overflow: bool,
 }
 
 impl Tables {
     pub(crate) async fn fetch(source: &Source) -> Result<Self, String> {
         let peer = master_at(&source.client, &source.address);
-        let tables = try_join3(
-            peer.topics(),
-            peer.consumer_groups(),
-            peer.ask_if_supported(request::get_all_message_request_mode()),
-        );
+        let modes = async {
+            // Up to 4.9.0, a broker does not respond to an unknown request.
+            if source.is_before(Release(500)) {
+                return Ok(None);
+            }
+            peer.ask_if_supported(request::get_all_message_request_mode()).await
+        };
+        let tables = try_join3(peer.topics(), peer.consumer_groups(), modes);
         let quotas = async {
             if !source.is_quorate() {
                 return Ok(None);
@@ -47,18 +53,19 @@ impl Tables {
             try_join4(tables.err_into(), fetch_users(source), quotas, source.topic_starts()).await?;
         // Last, because what the source redelivers from now on is delivered twice.
         let (offsets, delay, timers) = try_join3(
-            peer.ask(request::get_all_consumer_offset()),
-            peer.ask(request::get_all_delay_offset()),
+            ask(peer, request::get_all_consumer_offset()),
+            ask(peer, request::get_all_delay_offset()),
             async {
                 if !source.has("timerWheelEnable") {
                     return Ok(None);
                 }
-                Ok(timer_checkpoint::claim_of_master(&peer.ask(request::get_timer_check_point()).await?))
+                Ok(timer_checkpoint::claim_of_master(&ask(peer, request::get_timer_check_point()).await?))
             },
         )
         .await?;
         let (offsets, delay) = (offset_table(offsets), progress::by_level(delay));
-        Ok(Self { topics, groups, users, offsets, delay, modes, quotas, starts, timers })
+        let rewinds_overflow = source.is_before(Release(494));
+        Ok(Self { topics, groups, users, offsets, delay, modes, quotas, starts, timers, rewinds_overflow })
     }
 }
 

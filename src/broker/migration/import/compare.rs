@@ -11,29 +11,43 @@ use crate::migration::calls::tables::Tables;
 
 /// The most differences that are listed for one row.
 const LISTED_MAX: usize = 20;
+/// How a note about a repaired offset starts.
+pub(crate) const LOWERED: &str = "lowered";
 
 /// Adds a row whose `count` items are equal, except for one per difference.
-fn add(comparison: &mut Comparison, subject: &str, count: usize, mut differences: Vec<String>) {
+fn add(comparison: &mut Comparison, subject: &str, count: usize, differences: Vec<String>) {
     let (source, target) = (count as u64, count.saturating_sub(differences.len()) as u64);
     comparison.rows.push(ComparedCount { subject: subject.into(), source, target });
-    if differences.len() > LISTED_MAX {
-        let more = differences.split_off(LISTED_MAX).len();
-        differences.push(format!("{more} more {subject} differ"));
+    comparison.differences.extend(list(differences, &format!("{subject} differ")));
+}
+
+/// Shortens a list. `rest` says what the omitted items do.
+pub(super) fn list(mut items: Vec<String>, rest: &str) -> Vec<String> {
+    if items.len() > LISTED_MAX {
+        let more = items.split_off(LISTED_MAX).len();
+        items.push(format!("{more} more {rest}"));
     }
-    comparison.differences.extend(differences);
+    items
 }
 
 /// The group can have later messages than the survey, and earlier ones that the source has deleted since.
 pub(super) async fn queues(context: &Context, source: &Source, survey: &Survey) -> Result<Comparison> {
     let log_start = source.extent().await?.start;
     let (mut messages, mut differences) = (ComparedCount::default(), Vec::new());
+    let mut only_tiered = 0;
     for (queue, theirs) in &survey.queues {
         let (topic, queue_id) = queue;
         let (min, max) = context.bounds(topic, *queue_id);
         let mut start = theirs.start;
         // Apache RocketMQ raises the start of a queue some time after it has deleted a segment.
         if start < min.0 && source.position_of(queue, min.0 - 1).await?.is_none_or(|at| at < log_start) {
-            start = min.0.min(theirs.end);
+            let copied = min.0.min(theirs.end);
+            start = source.first_in(queue, start..copied).await?.map_or(copied, |served| served.offset);
+            // The operator has accepted the plug-in, and the comparison of the backlogs protects the consumers.
+            if source.has_tier() {
+                only_tiered += copied - start;
+                start = copied;
+            }
         }
         messages.source += theirs.end - start;
         messages.target += max.0.min(theirs.end).saturating_sub(min.0.max(start));
@@ -45,7 +59,11 @@ pub(super) async fn queues(context: &Context, source: &Source, survey: &Survey) 
         }
     }
     messages.subject = "messages".into();
-    let mut comparison = Comparison { rows: vec![messages], differences: Vec::new() };
+    messages.source += only_tiered;
+    let notes = (only_tiered > 0)
+        .then(|| format!("{only_tiered} messages exist only in the source's tier, and are not copied"));
+    let mut comparison =
+        Comparison { rows: vec![messages], differences: Vec::new(), notes: Vec::from_iter(notes) };
     add(&mut comparison, "queues", survey.queues.len(), differences);
     Ok(comparison)
 }
@@ -85,6 +103,16 @@ pub(super) fn tables(context: &Context, tables: &Tables, comparison: &mut Compar
             _ => comparison.differences.push("the start of a purged topic differs".into()),
         }
     }
+    let lowered = tables.overflows(context).into_iter().map(|(topic, group, queue_id, theirs)| {
+        let ours = metadata.offsets().get(&group, &topic, queue_id).unwrap_or_default();
+        format!("{LOWERED} the offset of {group} in queue {queue_id} of {topic} from {theirs}, which is beyond the end, to {ours}")
+    });
+    let mut lowered = Vec::from_iter(lowered);
+    if lowered.len() > LISTED_MAX {
+        let more = lowered.split_off(LISTED_MAX).len();
+        lowered.push(format!("{LOWERED} {more} more offsets"));
+    }
+    comparison.notes.extend(lowered);
     add(comparison, "consumer offsets", tables.offsets.values().map(|queues| queues.len()).sum(), offsets);
     add(comparison, "delay levels", tables.delay.len(), levels);
 

@@ -15,6 +15,7 @@ use tokio::time::Instant;
 
 use super::deletions::CopiedTopic;
 use super::error::{ImportError, Result, START_OVER};
+use super::orphans::Orphans;
 use super::reader::{Reader, check_extent, check_last, written_end};
 use super::survey::Survey;
 use super::writer::Writer;
@@ -39,6 +40,7 @@ pub(super) struct Copier {
     topics: HashMap<Topic, CopiedTopic>,
     /// A survey may describe these topics as they were before their deletion.
     deleted: BTreeSet<Topic>,
+    orphans: Orphans,
 }
 
 impl Copier {
@@ -67,6 +69,7 @@ impl Copier {
             topics,
             next_poll: Instant::now(),
             deleted: BTreeSet::new(),
+            orphans: Orphans::default(),
         })
     }
 
@@ -128,7 +131,7 @@ impl Copier {
         while let Some(bytes) = self.reader.next(self.extent.end).await? {
             let record = Record::decode(&bytes).expect("the reader has decoded it");
             // The source's store may have been a replica's.
-            if record.topic != system_topic::RAFT_LOG {
+            if record.topic != system_topic::RAFT_LOG && !self.is_orphan(&record).await? {
                 if record.sys_flag.is_queued() {
                     self.enqueue(&record).await?;
                 }
@@ -139,6 +142,22 @@ impl Copier {
             }
         }
         self.writer.flush().await
+    }
+
+    /// Only the first record of a queue needs a request. Quorate's queues never lose their files for good.
+    async fn is_orphan(&mut self, record: &Record<'_>) -> Result<bool> {
+        let is_begun = self
+            .topics
+            .get(record.topic)
+            .is_some_and(|copied| copied.ends.contains_key(&QueueId(record.queue_id)));
+        if is_begun
+            || self.source.is_quorate()
+            || !record.sys_flag.is_queued()
+            || !light_places(record).is_empty()
+        {
+            return Ok(false);
+        }
+        self.orphans.contains(&self.source, record).await
     }
 
     /// Verifies that a record continues its queues, and deletes the topics that it shows to be recreated.
@@ -152,9 +171,16 @@ impl Copier {
                 if !self.delete_if_deleted(&topic).await?
                     && let Some(end) = end
                 {
+                    let remedy = match offset {
+                        0 if light_places(record).is_empty() => START_OVER.to_owned(),
+                        _ => format!(
+                            "delete and recreate the topic at the source, or wait until the source has deleted the earlier \
+                             messages of that queue, and then {START_OVER}"
+                        ),
+                    };
                     return Err(ImportError::Fatal(format!(
                         "the message at position {} of {} has offset {offset} in queue {queue_id} of {topic}, but the \
-                         copy of that queue continues at {end}; {START_OVER}",
+                         copy of that queue continues at {end}; {remedy}",
                         record.physical_offset, self.source.address
                     )));
                 }

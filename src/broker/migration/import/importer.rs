@@ -13,10 +13,10 @@ use quorate_protocol::remoting::body::Comparison;
 use quorate_replication::{Deliveries, LeaderPermit};
 use tokio::time::Instant;
 
-use super::compare;
 use super::copier::Copier;
 use super::error::{ImportError, Result};
 use super::survey::Survey;
+use super::{backlogs, compare};
 use crate::context::{Context, blocking};
 use crate::migration::calls::source::Source;
 use crate::migration::calls::tables::Tables;
@@ -138,11 +138,12 @@ impl Importer {
 
     /// Catches up with the running source, and compares every queue and table.
     pub(crate) async fn compare(&self) -> Result<Comparison> {
-        Box::pin(self.catch_up(false)).await.map_err(|error| self.classify(error))
+        Ok(Box::pin(self.catch_up(false)).await.map_err(|error| self.classify(error))?.0)
     }
 
     /// Completes the copy of a fenced source. It compares the queues only if topics have changed since the last survey.
-    pub(crate) async fn finish(&self) -> Result<Comparison> {
+    /// Also returns the copied end of the source's log.
+    pub(crate) async fn finish(&self) -> Result<(Comparison, u64)> {
         Box::pin(self.catch_up(true)).await.map_err(|error| self.classify(error))
     }
 
@@ -215,7 +216,7 @@ impl Importer {
         Ok(to - from)
     }
 
-    async fn catch_up(&self, is_final: bool) -> Result<Comparison> {
+    async fn catch_up(&self, is_final: bool) -> Result<(Comparison, u64)> {
         let mut slot = self.run.lock().await;
         let mut run = self.resume(slot.take()).await?;
         run.report = None;
@@ -229,6 +230,10 @@ impl Importer {
             Some(survey) => compare::queues(&self.context, &run.copier.source, survey).await?,
             None => Comparison::default(),
         };
+        if let Some(survey) = report.survey.as_ref().filter(|_| !is_final) {
+            backlogs::compare(&self.context, &run.copier.source, survey, &report.tables, &mut comparison)
+                .await?;
+        }
         compare::tables(&self.context, &report.tables, &mut comparison);
         if is_final {
             let (_, index) = self.context.local_bounds(&Topic::new(system_topic::RAFT_LOG), QueueId(0));
@@ -246,8 +251,9 @@ impl Importer {
             }
         }
         self.publish(&run.copier);
+        let end = run.copier.position();
         *slot = Some(run);
-        Ok(comparison)
+        Ok((comparison, end))
     }
 
     async fn fetch(&self, run: &mut Run, needs_survey: bool) -> Result<Report> {

@@ -8,10 +8,9 @@ use quorate_base::model::{QueueId, Topic, system_topic};
 
 use super::error::Result;
 use crate::context::Context;
+use crate::migration::calls::CONCURRENT_REQUESTS;
 use crate::migration::calls::source::{Queue, Source};
 use crate::migration::calls::tables::Tables;
-
-const CONCURRENT_REQUESTS: usize = 32;
 
 #[derive(Debug)]
 pub(super) struct Survey {

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_auth::Change;
-use quorate_base::model::{QueueId, Topic, system_topic};
+use quorate_base::model::{Group, QueueId, QueueOffset, Topic, system_topic};
 use quorate_metadata::import::ImportChange;
-use quorate_metadata::{HistoryChange, MetadataCommand, TimerClaim, offset_table};
+use quorate_metadata::{HistoryChange, MetadataCommand, REVIVE_GROUP, TimerClaim};
 
 use crate::context::Context;
 use crate::migration::calls::tables::Tables;
@@ -69,36 +69,60 @@ impl Tables {
 
     /// An offset that the source has dropped would make its group skip messages.
     fn stale_offsets(&self, context: &Context) -> Vec<MetadataCommand> {
-        let mut queues = BTreeSet::new();
-        for (key, ours) in offset_table(context.metadata.offsets().snapshot()) {
-            let theirs = self.offsets.get(&key);
-            let stale = ours.into_keys().filter(|id| theirs.is_none_or(|theirs| !theirs.contains_key(id)));
-            queues.extend(stale.map(|id| (key.0.clone(), id.0)));
-        }
+        let different = context.metadata.offsets().differences(&self.offsets).into_iter();
+        let queues: BTreeSet<_> = different
+            .filter(|(.., theirs)| theirs.is_none())
+            .map(|(topic, _, id, _)| (topic, id.0))
+            .collect();
         queues
             .into_iter()
             .map(|(topic, queue_id)| ImportChange::ForgetOffsets { topic, queue_id }.into())
             .collect()
     }
 
+    /// Returns the offset that the group keeps. One beyond the end of its queue would skip the next messages, so it moves to where
+    /// the source would send its consumer now.
+    fn repaired(
+        &self,
+        context: &Context,
+        (topic, queue_id): (&Topic, QueueId),
+        group: &Group,
+        offset: QueueOffset,
+    ) -> Option<QueueOffset> {
+        let (min, max) = context.local_bounds(topic, queue_id);
+        // That group's offsets are those of the last records that are done.
+        let end = QueueOffset(max.0.checked_sub(u64::from(group.as_str() == REVIVE_GROUP))?);
+        let rewinds = offset > end && self.rewinds_overflow && min.0 == 0 && !group.is_built_in();
+        Some(if rewinds { min } else { offset.min(end) })
+    }
+
+    /// Returns the source's offsets that are beyond the end of their queue.
+    pub(super) fn overflows(&self, context: &Context) -> Vec<(Topic, Group, QueueId, QueueOffset)> {
+        let different = context.metadata.offsets().differences(&self.offsets).into_iter();
+        let beyond = different.filter_map(|(topic, group, queue_id, theirs)| {
+            let theirs = theirs.filter(|theirs| *theirs > context.local_bounds(&topic, queue_id).1)?;
+            Some((topic, group, queue_id, theirs))
+        });
+        beyond.collect()
+    }
+
     /// Call it after the definitions are applied, which can remove progress.
     pub(super) fn progress_changes(&self, context: &Context) -> Vec<MetadataCommand> {
         let (metadata, mut changes) = (&context.metadata, Vec::new());
-        for ((topic, group), theirs) in &self.offsets {
-            let ours = metadata.offsets().of_topic(group, topic);
-            for (&queue_id, &offset) in theirs.iter().filter(|(id, offset)| ours.get(*id) != Some(*offset)) {
-                changes.push(MetadataCommand::CommitOffset {
-                    group: group.clone(),
-                    topic: topic.clone(),
-                    queue_id,
-                    offset,
-                });
+        for (topic, group, queue_id, theirs) in metadata.offsets().differences(&self.offsets) {
+            let offset = theirs.and_then(|theirs| self.repaired(context, (&topic, queue_id), &group, theirs));
+            if let Some(offset) =
+                offset.filter(|offset| metadata.offsets().get(&group, &topic, queue_id) != Some(*offset))
+            {
+                changes.push(MetadataCommand::CommitOffset { group, topic, queue_id, offset });
             }
         }
-        for (&level, &offset) in
-            self.delay.iter().filter(|(level, offset)| metadata.delay().get(**level) < **offset)
-        {
-            changes.push(MetadataCommand::CommitDelay { level, offset });
+        let schedule = Topic::new(system_topic::SCHEDULE);
+        for (&level, &theirs) in &self.delay {
+            let offset = theirs.min(context.local_bounds(&schedule, QueueId(level.saturating_sub(1))).1);
+            if metadata.delay().get(level) < offset {
+                changes.push(MetadataCommand::CommitDelay { level, offset });
+            }
         }
         if let Some((claim, first_pending)) = self.timers {
             let ours = metadata.timers().progress();

@@ -1,10 +1,13 @@
 //! Appends copied records to the Raft log, each batch in one entry with its source positions.
 
 use std::collections::VecDeque;
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_base::message::Record;
+use quorate_base::model::FeatureLevel;
+use quorate_base::model::migration::Migration;
 use quorate_metadata::MetadataCommand;
 use quorate_metadata::import::{ImportChange, ImportedRecords};
 use quorate_replication::{LeaderPermit, PendingAppend};
@@ -16,6 +19,7 @@ use crate::context::Context;
 
 const ENTRY_BYTES: u64 = 512 << 10;
 const ENTRIES_IN_FLIGHT: usize = 8;
+const STORE_HOSTS_MAX: usize = 256;
 
 #[derive(Debug)]
 struct Batch {
@@ -32,6 +36,8 @@ pub(super) struct Writer {
     entry_bytes: u64,
     batch: Option<Batch>,
     in_flight: VecDeque<PendingAppend>,
+    /// That of the last record.
+    store_host: Option<SocketAddr>,
 }
 
 impl Writer {
@@ -40,10 +46,13 @@ impl Writer {
         context.replication.commit(permit, None, ImportChange::Barrier.into()).await?;
         // An entry cannot span two segments.
         let entry_bytes = ENTRY_BYTES.min(context.store().config().segment_bytes / 32);
-        Ok(Self { context, permit, entry_bytes, batch: None, in_flight: VecDeque::new() })
+        Ok(Self { context, permit, entry_bytes, batch: None, in_flight: VecDeque::new(), store_host: None })
     }
 
     pub(super) async fn push(&mut self, record: &Record<'_>, bytes: Bytes) -> Result<()> {
+        if self.store_host != Some(record.store_host) {
+            self.record_host(record.store_host).await?;
+        }
         let position = record.physical_offset.0;
         let end = position + bytes.len() as u64;
         if let Some(batch) = self.batch.as_mut().filter(|batch| end - batch.origin.first <= self.entry_bytes)
@@ -59,6 +68,21 @@ impl Writer {
         self.submit().await?;
         let origin = ImportedRecords { first: position, distances: vec![0], end, fingerprint: 0 };
         self.batch = Some(Batch { draft: Draft::kept(record, &bytes), origin, last: bytes });
+        Ok(())
+    }
+
+    /// The copy replaces the host, which old offset message IDs still have.
+    async fn record_host(&mut self, host: SocketAddr) -> Result<()> {
+        let known = &self.context.migration().store_hosts;
+        if !known.contains(&host) && known.len() < STORE_HOSTS_MAX && self.context.may_write(FeatureLevel::V5)
+        {
+            let add = |migration: &mut Migration| {
+                migration.store_hosts.insert(host);
+                Ok(())
+            };
+            self.context.change_migration(self.permit, add).await.map_err(|error| error.to_string())?;
+        }
+        self.store_host = Some(host);
         Ok(())
     }
 

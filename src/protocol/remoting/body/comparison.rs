@@ -8,6 +8,8 @@ pub struct Comparison {
     pub rows: Vec<ComparedCount>,
     /// Empty if the group has everything that the source has.
     pub differences: Vec<String>,
+    /// What the group has repaired, or goes without by the operator's choice.
+    pub notes: Vec<String>,
 }
 
 /// How many items of one kind the source has, and how many of them the group has too.

@@ -1,9 +1,17 @@
-//! An online migration as GET_RAFT_STATUS (30001) shows it.
+//! An online migration as GET_RAFT_STATUS (30001) shows it, and the topics that prevent one.
 
-use quorate_base::model::migration::Phase;
+use std::collections::BTreeMap;
+
+use quorate_base::model::migration::{MemberSettings, Phase};
 use serde::{Deserialize, Serialize};
 
+use super::TopicTable;
 use super::comparison::Comparison;
+
+/// The attributes of topics whose queues the copy cannot reproduce.
+const UNSUPPORTED: [(&str, &str); 3] =
+    [("queue.type", "BatchCQ"), ("message.type", "LITE"), ("cleanup.policy", "COMPACTION")];
+const NAMES_MAX: usize = 10;
 
 /// Only the leader knows the progress.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,4 +40,29 @@ pub struct MigrationStatus {
     /// The source's brokers that still run after the cut. Absent until the replica has checked.
     pub running_sources: Option<Vec<String>>,
     pub comparison: Option<Comparison>,
+    /// Why the route wait last started again.
+    pub route_lost: Option<String>,
+    /// The settings that the group has taken over from the source.
+    pub adopted: BTreeMap<String, String>,
+    /// After the cut: the values that the fence has replaced at each broker of the source.
+    pub original_settings: MemberSettings,
+    /// The messages that the source has accepted after the cut, and that the group has copied.
+    pub late_sends: u64,
+}
+
+/// Describes the topics that a migration cannot copy, with the remedies.
+pub fn topic_obstacles(topics: &TopicTable) -> Vec<String> {
+    let mut found = Vec::from_iter(topics.check_mappings().err());
+    for (key, value) in UNSUPPORTED {
+        let all = topics.topic_config_table.values();
+        let matching = all.filter(|topic| topic.attributes.get(key).is_some_and(|set| set == value));
+        let names = Vec::from_iter(matching.take(NAMES_MAX).map(|topic| topic.topic_name.as_str()));
+        if !names.is_empty() {
+            found.push(format!(
+                "topics with {key}={value} cannot be copied ({}); consume and delete them first",
+                names.join(", ")
+            ));
+        }
+    }
+    found
 }

@@ -1,6 +1,11 @@
-//! UPDATE_MIGRATION (30100).
+//! UPDATE_MIGRATION (30100), and the fields that a migrated group adds to VIEW_MESSAGE_BY_ID (33).
 
 use serde::{Deserialize, Serialize};
+
+/// The whole offset message ID, in a request. Its host tells an ID of the source from one of the group.
+pub const VIEWED_ID: &str = "offsetMsgId";
+/// In a response: the message had the requested ID at the source of a migration.
+pub const WAS_MIGRATED: &str = "migrated";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -23,4 +28,6 @@ pub struct UpdateMigrationRequestHeader {
     pub bytes_per_second: Option<u64>,
     pub route_wait_seconds: Option<u32>,
     pub pause_max_ms: Option<u32>,
+    /// Further keys in which the group may differ from the source, separated by commas.
+    pub accept: Option<String>,
 }

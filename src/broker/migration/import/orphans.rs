@@ -1,0 +1,53 @@
+//! Finds the records that are in the source's log, but in none of its queues.
+//!
+//! Their topic was deleted, or their queue lost its files and began again. No consumer gets them, and their offsets belong to other messages.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use quorate_base::message::Record;
+use quorate_base::model::{QueueId, Topic};
+
+use super::error::Result;
+use crate::migration::calls::source::{Queue, Source};
+
+const DISPATCH_POLL: Duration = Duration::from_millis(20);
+
+/// For each queue with orphans, a position below which all its records are orphans.
+#[derive(Debug, Default)]
+pub(super) struct Orphans(HashMap<Queue, u64>);
+
+impl Orphans {
+    pub(super) async fn contains(&mut self, source: &Source, record: &Record<'_>) -> Result<bool> {
+        let queue = (Topic::new(record.topic), QueueId(record.queue_id));
+        let (position, offset) = (record.physical_offset.0, record.queue_offset.0);
+        if self.0.get(&queue).is_some_and(|below| position < *below) {
+            return Ok(true);
+        }
+        let dispatched = loop {
+            // A message that has not reached its queue yet looks like an orphan.
+            let dispatched = source.dispatched();
+            if source.position_of(&queue, offset).await? == Some(position) {
+                return Ok(false);
+            }
+            if position < dispatched {
+                break dispatched;
+            }
+            tokio::time::sleep(DISPATCH_POLL).await;
+            source.extent().await?;
+        };
+        let bounds = source.bounds(&queue).await?;
+        // An expired record does no harm. A pull is what counts for consumers.
+        let served = source.first_in(&queue, offset.max(bounds.start)..bounds.end.min(offset + 1)).await?;
+        if offset < bounds.start || served.is_some_and(|served| served.position == position) {
+            return Ok(false);
+        }
+        let first = if bounds.is_empty() {
+            Some(dispatched)
+        } else {
+            source.position_of(&queue, bounds.start).await?
+        };
+        self.0.extend(first.map(|first| (queue, first)));
+        Ok(true)
+    }
+}
