@@ -13,7 +13,7 @@ use super::charset::Charset;
 use super::resend::{self, Consumer};
 use crate::client::{Session, only, route_of};
 use crate::ops::consumers::{connections, consume_stats_in};
-use crate::ops::message::{Found, Query, UNIQUE_MAX, view};
+use crate::ops::message::{Found, Query, UNIQUE_MAX, view, view_if_named};
 use crate::ops::queue::{Queue, describe};
 use crate::ops::record::Stored;
 use crate::program::Output;
@@ -180,10 +180,9 @@ async fn view_elsewhere(
     groups: &[BrokerData],
     (id, position): (&str, OffsetMessageId),
 ) -> Result<Found> {
-    // The broker that stored the message may be gone. The other replicas of its group have it at the same position.
+    // The broker that stored the message may be gone. The other replicas of its group have it, or the group that it was migrated to.
     for group in groups {
-        let found = view(session, topic, group, position).await.ok();
-        if let Some(found) = found.filter(|found| found.message.offset_msg_id.eq_ignore_ascii_case(id)) {
+        if let Some(found) = view_if_named(session, topic, group, position).await {
             return Ok(found);
         }
     }

@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 use super::call::{Call, failure};
 use super::error::{Error, Result};
 use crate::client::{Problems, Session};
-use crate::ops::message::{Query, UNIQUE_MAX, view};
+use crate::ops::message::{Query, UNIQUE_MAX, view_if_named};
 use crate::ops::queue::Queue;
 use crate::ops::record::Stored;
 use crate::ops::send::{Outgoing, choose, queues_of_route};
@@ -210,8 +210,7 @@ async fn by_id(call: &mut Call, search: &Search, id: &str) -> Result<Vec<Stored>
     if let Some(position) = OffsetMessageId::parse(id) {
         for group in &session.route(topic).await?.broker_datas {
             // A unique ID decodes to an arbitrary offset, so a failure is expected. The query below reports real ones.
-            if let Ok(found) = view(&session, Some(topic), group, position).await
-                && found.message.offset_msg_id.eq_ignore_ascii_case(id)
+            if let Some(found) = view_if_named(&session, Some(topic), group, position).await
                 && (found.message.topic == topic.as_str() || waits_for(&found.message, topic))
             {
                 return Ok(vec![found.message]);

@@ -7,10 +7,12 @@ use quorate_base::model::Topic;
 use quorate_client::{Request, request};
 use quorate_protocol::remoting::ResponseCode;
 use quorate_protocol::remoting::body::BrokerData;
-use quorate_protocol::remoting::header::{QueryMessageRequestHeader, ViewMessageRequestHeader};
+use quorate_protocol::remoting::header::{
+    QueryMessageRequestHeader, VIEWED_ID, ViewMessageRequestHeader, WAS_MIGRATED,
+};
 
 use super::record::Stored;
-use crate::client::{Problems, Session, is_refused};
+use crate::client::{CALL_TIMEOUT, Problems, Session, accept, is_refused};
 
 /// Most messages that a query for a unique key returns, as in Java's tools.
 pub(crate) const UNIQUE_MAX: i32 = 32;
@@ -28,12 +30,33 @@ pub(crate) async fn view(
     group: &BrokerData,
     id: OffsetMessageId,
 ) -> Result<Found> {
+    Ok(view_at(session, topic, group, id).await?.0)
+}
+
+/// Like [`view`], for a group that may not be the ID's. Returns only a message that has the ID, or had it before a migration.
+pub(crate) async fn view_if_named(
+    session: &Session,
+    topic: Option<&Topic>,
+    group: &BrokerData,
+    id: OffsetMessageId,
+) -> Option<Found> {
+    let (found, was_migrated) = view_at(session, topic, group, id).await.ok()?;
+    (was_migrated || OffsetMessageId::parse(&found.message.offset_msg_id) == Some(id)).then_some(found)
+}
+
+async fn view_at(
+    session: &Session,
+    topic: Option<&Topic>,
+    group: &BrokerData,
+    id: OffsetMessageId,
+) -> Result<(Found, bool)> {
     let header = ViewMessageRequestHeader { topic: topic.cloned(), offset: i64::try_from(id.offset.0)? };
-    let request = request::view_message_by_id(&header);
-    let (broker, records) = session.ask_group(group, &request).await?;
-    match Stored::decode_all(&records)?.into_iter().next() {
-        Some(message) => Ok(Found { message, broker }),
-        None => bail!("{broker} has no message at CommitLog offset {}", id.offset.0),
+    let request = request::view_message_by_id(&header).with_field(VIEWED_ID, &id.to_string());
+    let response = session.call_group(group, &request, CALL_TIMEOUT).await?;
+    let was_migrated = response.frame.ext_fields.get(WAS_MIGRATED).is_some();
+    match Stored::decode_all(&accept(&response)?)?.into_iter().next() {
+        Some(message) => Ok((Found { message, broker: response.address }, was_migrated)),
+        None => bail!("{} has no message at CommitLog offset {}", response.address, id.offset.0),
     }
 }
 

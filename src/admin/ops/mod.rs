@@ -22,6 +22,7 @@ pub(crate) mod leaders;
 pub(crate) mod local_replica;
 pub(crate) mod maintenance;
 pub(crate) mod message;
+pub(crate) mod migration;
 mod name_server_users;
 pub(crate) mod offset_reset;
 pub(crate) mod order;

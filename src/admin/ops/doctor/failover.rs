@@ -19,6 +19,13 @@ const GATEWAY: &str = "Run quorate gateway on the clients' hosts.";
 const GATEWAY_OR_FLOATING: &str =
     "Set floatingAddress on every replica, or run quorate gateway on the clients' hosts.";
 
+/// How the replicas keep an address of the group reachable.
+#[derive(Default, Clone, Copy)]
+pub(crate) struct Protection {
+    floats: bool,
+    is_balanced: bool,
+}
+
 /// What one kind of client has to expect.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Exposure {
@@ -37,9 +44,26 @@ pub(super) fn notes(group: &BrokerGroup, runtimes: &BTreeMap<String, Result<Runt
         .members
         .iter()
         .filter_map(|member| runtimes.get(&member.address)?.as_ref().ok()?.diagnostics.as_ref());
+    let all_have = |key: &str| {
+        group.members.iter().all(|member| member.config.get(key).is_some_and(|value| !value.is_empty()))
+    };
+    let protection =
+        Protection { floats: all_have("floatingAddress"), is_balanced: all_have("advertisedLeaderAddress") };
+    let stalls = stalls(diagnostics.flat_map(|diagnostics| &diagnostics.direct_clients), protection);
+    stalls
+        .into_iter()
+        .map(|(problem, remedy)| Severity::Note.finding(FAILOVER, &group.name, problem, remedy))
+        .collect()
+}
+
+/// Returns a problem and its remedy for each kind of unprotected client.
+pub(crate) fn stalls<'a>(
+    clients: impl Iterator<Item = &'a DirectClient>,
+    protection: Protection,
+) -> Vec<(String, &'static str)> {
     let mut exposed = BTreeMap::<Exposure, BTreeSet<String>>::new();
-    for client in diagnostics.flat_map(|diagnostics| &diagnostics.direct_clients) {
-        if let Some(exposure) = exposure(group, client) {
+    for client in clients {
+        if let Some(exposure) = exposure(protection, client) {
             exposed.entry(exposure).or_default().insert(format!(
                 "{} at {}",
                 Escaped(&client.client_id),
@@ -47,21 +71,15 @@ pub(super) fn notes(group: &BrokerGroup, runtimes: &BTreeMap<String, Result<Runt
             ));
         }
     }
-    let note = |(Exposure { kind, gap, remedy }, clients): (Exposure, BTreeSet<String>)| {
+    let stall = |(Exposure { kind, gap, remedy }, clients): (Exposure, BTreeSet<String>)| {
         let mut names: Vec<_> = clients.iter().take(NAMES_MAX).cloned().collect();
         names.extend((clients.len() > NAMES_MAX).then(|| format!("and {} more", clients.len() - NAMES_MAX)));
-        let problem =
-            format!("if their broker's host fails, these {kind} clients {gap}: {}", names.join(", "));
-        Severity::Note.finding(FAILOVER, &group.name, problem, remedy)
+        (format!("if their broker's host fails, these {kind} clients {gap}: {}", names.join(", ")), remedy)
     };
-    exposed.into_iter().map(note).collect()
+    exposed.into_iter().map(stall).collect()
 }
 
-fn exposure(group: &BrokerGroup, client: &DirectClient) -> Option<Exposure> {
-    let all_have = |key: &str| {
-        group.members.iter().all(|member| member.config.get(key).is_some_and(|value| !value.is_empty()))
-    };
-    let (floats, is_balanced) = (all_have("floatingAddress"), all_have("advertisedLeaderAddress"));
+fn exposure(Protection { floats, is_balanced }: Protection, client: &DirectClient) -> Option<Exposure> {
     let (kind, gap, remedy) = match client.language {
         _ if client.is_grpc && floats => return None,
         _ if client.is_grpc => {

@@ -1,7 +1,7 @@
 //! Runs the health checks, and looks for risks that do not affect clients yet.
 
 mod drift;
-mod failover;
+pub(super) mod failover;
 mod passwords;
 mod placement;
 mod rules;

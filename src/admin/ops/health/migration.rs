@@ -1,6 +1,6 @@
 //! Reports an online migration whose group is routed.
 
-use quorate_base::model::migration::{FENCE_MIN_MS, Phase};
+use quorate_base::model::migration::{FENCE, FENCE_MIN_MS, Phase};
 use quorate_client::{GroupView, Standing};
 
 use super::finding::Finding;
@@ -31,9 +31,9 @@ pub(super) fn relaying(group: &BrokerGroup) -> Option<Finding> {
 /// Reports a master that rejects sends because of a fence, and a former source that still runs.
 pub(super) fn leftovers(group: &BrokerGroup) -> Option<Finding> {
     let leader = group.leader()?;
-    if leader.setting("startAcceptSendRequestTimeStamp").is_some_and(|ms: i64| ms >= FENCE_MIN_MS) {
+    if leader.setting(FENCE).is_some_and(|ms: i64| ms >= FENCE_MIN_MS) {
         let problem = format!("{} rejects sends, because a migration has fenced it", leader.address);
-        let remedy = "Start a majority of the Raft group that it was migrated to.";
+        let remedy = "Start a majority of the Raft group that it was migrated to. If that is lost for good, run mqadmin migrate --unfence.";
         return Some(Critical.finding(MIGRATION, &group.name, problem, remedy));
     }
     let running =

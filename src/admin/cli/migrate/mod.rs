@@ -1,5 +1,8 @@
 //! `migrate`. The group's leader does the work, so this command only submits a request and reports the progress.
 
+mod print;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -11,10 +14,12 @@ use quorate_base::model::migration::Phase;
 use quorate_client::{GroupView, request};
 use quorate_protocol::remoting::body::MigrationStatus;
 use quorate_protocol::remoting::header::{MigrationAction, UpdateMigrationRequestHeader};
+use quorate_protocol::remoting::signature::Credentials;
 use tokio::time::{Instant, sleep};
 
 use super::progress;
 use crate::client::{LEADER_PATIENCE, RaftTarget, Session, statuses_of};
+use crate::ops::migration::{check, unfence};
 use crate::program::Output;
 
 /// The leader reads the source's settings and topics.
@@ -28,16 +33,30 @@ const TROUBLE_MAX: Duration = Duration::from_secs(60);
 /// Options of `migrate`.
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Without a flag, the command checks the source and returns when the copy has caught up. The group keeps copying, \
-    and remembers all options. If the command is interrupted, the group continues; repeat it to wait again."
+    after_help = "Start with --check. Without a flag, the command checks the source and returns when the copy has caught up. The group keeps copying, \
+    and remembers all options. If the command is interrupted, the group continues; repeat it to wait again. With several groups, it \
+    works on one at a time, skips those that are done, and stops at the first that fails."
 )]
 pub(super) struct Migrate {
-    /// A replica (HOST:PORT) of an empty Raft group that has the source's brokerName
-    #[arg(short = 'b', long = "brokerAddr")]
-    broker: String,
-    /// The master of the source; required only the first time
+    /// A replica (HOST:PORT) of an empty Raft group that has the source's brokerName; for several groups, one of each, separated by
+    /// commas
+    #[arg(short = 'b', long = "brokerAddr", value_delimiter = ',', required_unless_present_any = ["check", "unfence"])]
+    broker: Vec<String>,
+    /// The master of the source [default: the routed one]; with --unfence, all its brokers, separated by commas
     #[arg(long, value_name = "HOST:PORT")]
     from: Option<String>,
+    /// Report the blockers, settings, clients and size of every group at the name servers; changes nothing, and needs no Raft group
+    #[arg(long, group = "action", conflicts_with_all = ["broker", "from", "detach", "source_tls"])]
+    check: bool,
+    /// With --check, examine only this cluster
+    #[arg(short = 'c', long = "clusterName", requires = "check", conflicts_with = "broker")]
+    cluster: Option<String>,
+    /// Let the source serve again after the Raft group is lost for good, without the messages since the cut
+    #[arg(long, group = "action", requires = "from", conflicts_with_all = ["detach", "source_tls"])]
+    unfence: bool,
+    /// Let the group differ from the source in these settings, separated by commas
+    #[arg(long, value_name = "KEYS", value_delimiter = ',', conflicts_with = "status")]
+    accept: Vec<String>,
     /// Run all remaining phases, and return when the source can be stopped
     #[arg(long, group = "action")]
     cutover: bool,
@@ -47,7 +66,7 @@ pub(super) struct Migrate {
     /// Restore the source's settings and route; possible until the cut
     #[arg(long, group = "action")]
     abort: bool,
-    /// After the cut, stop fencing brokers that start at the source's addresses [default: after 7 days]
+    /// After the cut, stop fencing brokers that start at the source's addresses, and print their original settings [default: after 7 days]
     #[arg(long, group = "action")]
     release: bool,
     /// Return as soon as the group has accepted the command
@@ -73,16 +92,116 @@ pub(super) struct Migrate {
 
 impl Migrate {
     pub(super) async fn run(self, session: &Session, out: &mut Output<'_>) -> Result<()> {
-        let target = RaftTarget { group: None, broker: Some(self.broker.trim()) };
-        if self.status {
-            return print(&target.leader(session).await?.1.migration.unwrap_or_default(), out);
+        if self.check || self.unfence {
+            let session =
+                self.source_user()?.map_or_else(|| session.clone(), |user| session.with_credentials(user));
+            return if self.check {
+                self.check(&session, out).await
+            } else {
+                self.unfence(&session, out).await
+            };
         }
+        match &self.broker[..] {
+            [broker] => self.run_group(session, broker, out).await,
+            _ => self.run_groups(session, out).await,
+        }
+    }
+
+    async fn check(&self, session: &Session, out: &mut Output<'_>) -> Result<()> {
+        let accepted = self.accept.iter().map(|key| key.trim().to_owned()).collect();
+        let options = check::Options {
+            accepted,
+            bytes_per_second: self.bytes_per_second,
+            route_wait_seconds: self.route_wait,
+        };
+        let (groups, mut blocked) = (session.broker_groups(self.cluster.as_deref()).await?, Vec::new());
+        if groups.is_empty() {
+            bail!("the name servers list no broker; check -n");
+        }
+        for group in &groups {
+            let report = check::report(session, group, &options).await;
+            print::report(&report, out)?;
+            if !report.blockers.is_empty() {
+                blocked.push(report.group);
+            }
+        }
+        if !blocked.is_empty() {
+            bail!(
+                "{} of {} groups cannot be migrated yet: {}",
+                blocked.len(),
+                groups.len(),
+                blocked.join(", ")
+            );
+        }
+        Ok(())
+    }
+
+    async fn unfence(&self, session: &Session, out: &mut Output<'_>) -> Result<()> {
+        let sources = Vec::from_iter(quorate_config::list_items(self.from.as_deref().unwrap_or_default()));
+        let changed = unfence::unfence(session, &sources, &self.broker).await?;
+        for (address, settings) in &changed {
+            out.line(format_args!(
+                "{address}: {}",
+                if settings.is_empty() { "not fenced".into() } else { settings.join(", ") }
+            ))?;
+        }
+        out.line("The source serves. Do not start the replicas of the lost group again, because they would fence it.")?;
+        out.json(&BTreeMap::from_iter(changed))
+    }
+
+    /// Finds all groups first, so that a wrong address changes nothing.
+    async fn run_groups(&self, session: &Session, out: &mut Output<'_>) -> Result<()> {
+        if self.from.is_some() || (self.detach && self.cutover) {
+            bail!("--from, and --cutover with --detach, apply to one group; give -b a single replica");
+        }
+        let (mut groups, mut names) = (Vec::new(), BTreeSet::new());
+        for broker in &self.broker {
+            let (_, status) = RaftTarget { group: None, broker: Some(broker.trim()) }.leader(session).await?;
+            if !names.insert(status.group.clone()) {
+                bail!("-b names two replicas of {}; name one replica of each group", status.group);
+            }
+            groups.push((broker, status.group, status.migration.unwrap_or_default().phase));
+        }
+        for (number, (broker, name, phase)) in groups.iter().enumerate() {
+            out.line(format_args!("{}group: {name}", if number > 0 { "\n" } else { "" }))?;
+            let is_skipped = match phase {
+                Phase::Done => !self.release,
+                Phase::None => self.abort || self.release,
+                _ => false,
+            };
+            let result = if is_skipped {
+                show(session, broker, out).await
+            } else {
+                self.run_group(session, broker, out).await
+            };
+            result.with_context(|| {
+                match Vec::from_iter(groups[number + 1..].iter().map(|(_, name, _)| name.as_str())) {
+                    rest if rest.is_empty() => format!("stopped at {name}"),
+                    rest => format!("stopped at {name}, before {}", rest.join(", ")),
+                }
+            })?;
+        }
+        Ok(())
+    }
+
+    async fn run_group(&self, session: &Session, broker: &str, out: &mut Output<'_>) -> Result<()> {
+        if self.status {
+            return show(session, broker, out).await;
+        }
+        let target = RaftTarget { group: None, broker: Some(broker.trim()) };
         let request = request::update_migration(&self.header()?);
         let (leader, group) = target.ask(session, &request, CHECK_TIMEOUT, None).await?;
         let others = group.members.into_iter().filter(|member| member.id != group.id);
         let replicas = Vec::from_iter(others.filter_map(|member| member.client_address).chain([leader]));
-        let status = self.wait(session, &replicas).await?;
-        print(&status, out)?;
+        let mut status = self.wait(session, &replicas).await?;
+        if self.release {
+            // Below feature level 5, the group has just forgotten them.
+            status.original_settings = group.migration.unwrap_or_default().original_settings;
+        }
+        print::status(&status, out)?;
+        if self.release {
+            print::original_settings(&status.original_settings, out)?;
+        }
         match (&status.failure, &status.trouble) {
             (Some(failure), _) => {
                 bail!("{failure}. The source keeps serving; repeat the command, or use --abort")
@@ -95,15 +214,16 @@ impl Migrate {
         }
     }
 
+    fn source_user(&self) -> Result<Option<Credentials>> {
+        let Some(path) = &self.source_credentials_file else { return Ok(None) };
+        let file = CredentialsFile::load(Some(path), None, &|_| None, &Disk::real())?;
+        file.credentials
+            .map(Some)
+            .with_context(|| format!("{} has no accessKey and secretKey", path.display()))
+    }
+
     fn header(&self) -> Result<UpdateMigrationRequestHeader> {
-        let mut user = None;
-        if let Some(path) = &self.source_credentials_file {
-            let file = CredentialsFile::load(Some(path), None, &|_| None, &Disk::real())?;
-            user = Some(
-                file.credentials
-                    .with_context(|| format!("{} has no accessKey and secretKey", path.display()))?,
-            );
-        }
+        let user = self.source_user()?;
         Ok(UpdateMigrationRequestHeader {
             action: match self {
                 Self { cutover: true, .. } => MigrationAction::Cutover,
@@ -118,6 +238,7 @@ impl Migrate {
             bytes_per_second: self.bytes_per_second,
             route_wait_seconds: self.route_wait,
             pause_max_ms: self.pause_max,
+            accept: (!self.accept.is_empty()).then(|| self.accept.join(",")),
         })
     }
 
@@ -176,11 +297,18 @@ impl Migrate {
     }
 }
 
+async fn show(session: &Session, broker: &str, out: &mut Output<'_>) -> Result<()> {
+    let (_, group) = RaftTarget { group: None, broker: Some(broker.trim()) }.leader(session).await?;
+    print::status(&group.migration.unwrap_or_default(), out)
+}
+
 fn activity(status: &MigrationStatus) -> String {
     match (&status.trouble, status.phase, status.route_wait_ms) {
         (Some(trouble), ..) => format!("waiting: {trouble}"),
         (None, Phase::Relaying, Some(ms @ 1..)) => {
-            format!("moving clients for another {} s", ms.div_ceil(1000))
+            let restarted =
+                status.route_lost.as_ref().map(|reason| format!("; the wait restarted because {reason}"));
+            format!("moving clients for another {} s{}", ms.div_ceil(1000), restarted.unwrap_or_default())
         }
         (None, Phase::Relaying, None) => "taking the route".into(),
         (None, Phase::Cutting | Phase::Done, _) => "cutting over".into(),
@@ -188,52 +316,4 @@ fn activity(status: &MigrationStatus) -> String {
         _ if status.caught_up => "comparing".into(),
         _ => "copying".into(),
     }
-}
-
-fn print(status: &MigrationStatus, out: &mut Output<'_>) -> Result<()> {
-    const WIDTHS: &[usize] = &[28, 16];
-    let MigrationStatus { phase, copied_bytes, total_bytes, messages, .. } = status;
-    let lines = [
-        ("phase", Some(phase.to_string())),
-        ("source", Some(status.source.clone())),
-        ("members", Some(status.members.join(", "))),
-        (
-            "copied",
-            (*total_bytes > 0).then(|| format!("{copied_bytes} of {total_bytes} bytes, {messages} messages")),
-        ),
-        (
-            "route wait",
-            status.route_wait_ms.filter(|_| phase.is_relaying()).map(|ms| format!("{} s", ms.div_ceil(1000))),
-        ),
-        ("pause", status.pause_ms.map(|ms| format!("{ms} ms"))),
-        ("trouble", status.trouble.clone()),
-        ("failure", status.failure.clone()),
-    ];
-    for (key, value) in lines {
-        if let Some(value) = value.filter(|value| !value.is_empty()) {
-            out.line(format_args!("{key}: {value}"))?;
-        }
-    }
-    if let Some(comparison) = &status.comparison {
-        out.titles(WIDTHS, "#Compared|#Source|#Raft Group")?;
-        for row in &comparison.rows {
-            out.row(WIDTHS, &[&row.subject, &row.source, &row.target])?;
-        }
-        for difference in &comparison.differences {
-            out.line(format_args!("differs: {difference}"))?;
-        }
-    }
-    match (phase, status.running_sources.as_deref()) {
-        (Phase::Done, Some(running @ [_, ..])) => {
-            out.line(format_args!(
-                "The group serves. Stop the source, slaves first: {}.",
-                running.join(", ")
-            ))?;
-        }
-        (Phase::Aborted, _) => {
-            out.line("The source serves. Stop the group when clients have refreshed their routes (30 s).")?
-        }
-        _ => {}
-    }
-    out.json(status)
 }

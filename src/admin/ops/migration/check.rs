@@ -1,0 +1,194 @@
+//! Reports what a migration of one broker group would need. It sends only requests that read.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::{Context, Result};
+use quorate_base::model::migration::ROUTE_WAIT_MS;
+use quorate_client::{Peer, request};
+use quorate_config::source::{Assessment, Reported, Target};
+use quorate_config::{BrokerConfig, Loaded};
+use quorate_protocol::remoting::body::{BrokerData, topic_obstacles};
+use quorate_protocol::remoting::version;
+use serde::Serialize;
+
+use super::{TIMEOUT, clients, is_electable, offsets, reported};
+use crate::client::Session;
+
+/// The rate of the copy in the estimate, unless the operator limits it.
+const ASSUMED_BYTES_PER_SECOND: u64 = 20 << 20;
+
+/// The options of the migration that is planned.
+#[derive(Debug)]
+pub(crate) struct Options {
+    pub(crate) accepted: BTreeSet<String>,
+    pub(crate) bytes_per_second: Option<u64>,
+    pub(crate) route_wait_seconds: Option<u32>,
+}
+
+#[derive(Debug, Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Report {
+    pub(crate) group: String,
+    pub(crate) master: String,
+    /// Its software and its mode.
+    pub(crate) kind: String,
+    /// It already is a Raft group of Quorate, and the rest of the report is empty.
+    pub(crate) is_migrated: bool,
+    /// Absent if the source could not be read.
+    pub(crate) size: Option<Size>,
+    /// Each has its remedy.
+    pub(crate) blockers: Vec<String>,
+    /// The clients that would stall or fail.
+    pub(crate) clients: Vec<String>,
+    pub(crate) notes: Vec<String>,
+    /// What the file of each new replica needs.
+    pub(crate) settings: BTreeMap<String, String>,
+    /// What `migrate` sets in the new group.
+    pub(crate) adopted: BTreeMap<String, String>,
+}
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Size {
+    pub(crate) log_bytes: u64,
+    pub(crate) topics: usize,
+    pub(crate) consumer_groups: usize,
+    pub(crate) offsets: usize,
+    pub(crate) bytes_per_second: u64,
+    pub(crate) expected_seconds: u64,
+}
+
+/// A source that cannot be read is a blocker.
+pub(crate) async fn report(session: &Session, group: &BrokerData, options: &Options) -> Report {
+    let mut report = Report { group: group.broker_name.clone(), ..Report::default() };
+    if let Err(error) = examine(session, group, options, &mut report).await {
+        report.blockers.push(format!("cannot check the source: {error:#}"));
+    }
+    report
+}
+
+async fn examine(
+    session: &Session,
+    group: &BrokerData,
+    options: &Options,
+    report: &mut Report,
+) -> Result<()> {
+    let master =
+        group.broker_addrs.get(&0).context("it has no master; start it, or wait for its election")?;
+    report.master.clone_from(master);
+    let source = reported(session, master).await?;
+    report.kind = describe(&source, group.broker_addrs.len());
+    report.is_migrated = source.release.is_none() && is_electable(&source);
+    report.blockers.extend(source.check_release().err());
+    if report.is_migrated || !report.blockers.is_empty() {
+        return Ok(());
+    }
+    check_settings(session, group, &source, options, report)?;
+    check_members(session, group, &source, report).await?;
+
+    let client = session.security().client();
+    let peer = Peer::new(&client, master, TIMEOUT);
+    let (topics, groups) = (peer.topics().await?, peer.consumer_groups().await?.subscription_group_table);
+    report.blockers.extend(topic_obstacles(&topics));
+    let offsets = offsets::check(peer, &source, &topics, report).await?;
+    clients::check(
+        peer,
+        &source,
+        &Vec::from_iter(groups.keys().filter(|group| !group.is_built_in())),
+        report,
+    )
+    .await?;
+
+    let info = peer.ask(request::get_broker_runtime_info()).await?;
+    // An empty log has the positions -1.
+    let position = |key: &str| info.table.get(key).and_then(|text| text.parse::<u64>().ok()).unwrap_or(0);
+    let log_bytes = position("commitLogMaxOffset").saturating_sub(position("commitLogMinOffset"));
+    let bytes_per_second =
+        options.bytes_per_second.filter(|rate| *rate > 0).unwrap_or(ASSUMED_BYTES_PER_SECOND);
+    let route_wait = options.route_wait_seconds.map_or(ROUTE_WAIT_MS / 1000, u64::from);
+    report.size = Some(Size {
+        log_bytes,
+        topics: topics.topic_config_table.len(),
+        consumer_groups: groups.len(),
+        offsets,
+        bytes_per_second,
+        expected_seconds: log_bytes.div_ceil(bytes_per_second) + route_wait,
+    });
+    Ok(())
+}
+
+fn describe(source: &Reported, brokers: usize) -> String {
+    let software = source.release.map_or("Quorate".into(), |release| format!("Apache RocketMQ {release}"));
+    let mode = match (source.is_on("enableDLegerCommitLog"), source.is_on("enableControllerMode"), brokers) {
+        (true, ..) if source.release.is_none() => "Raft",
+        (true, ..) => "DLedger",
+        (_, true, _) => "controller mode",
+        (.., 1) => "single master",
+        _ => "master-slave",
+    };
+    format!("{software}, {mode}")
+}
+
+fn check_settings(
+    session: &Session,
+    group: &BrokerData,
+    source: &Reported,
+    options: &Options,
+    report: &mut Report,
+) -> Result<()> {
+    let config = Loaded::of(BrokerConfig::default());
+    let Assessment { obstacles, required, adopted } =
+        source.assess(Target { config: &config, adopted: &BTreeMap::new(), accepted: &options.accepted });
+    (report.settings, report.adopted) = (required, adopted);
+    report.blockers.extend(obstacles);
+    let name_servers = match source.get("namesrvAddr") {
+        "" => session.name_servers()?.join(";"),
+        configured => configured.to_owned(),
+    };
+    let identity = [
+        ("brokerClusterName", group.cluster.clone()),
+        ("brokerName", group.broker_name.clone()),
+        ("namesrvAddr", name_servers),
+    ];
+    report.settings.extend(identity.map(|(key, value)| (key.to_owned(), value)));
+    if source.is_on("aclEnable") || source.is_on("authenticationEnabled") {
+        let files =
+            if source.is_on("authenticationEnabled") { "" } else { ", and a copy of the source's ACL files" };
+        report.notes.push(format!("the new replicas also need innerClientAuthenticationCredentials{files}"));
+    }
+    Ok(())
+}
+
+async fn check_members(
+    session: &Session,
+    group: &BrokerData,
+    source: &Reported,
+    report: &mut Report,
+) -> Result<()> {
+    for address in group.broker_addrs.values().filter(|address| **address != report.master) {
+        if let Err(error) = reported(session, address).await {
+            let list = if is_electable(source) { &mut report.blockers } else { &mut report.notes };
+            list.push(format!("{address} cannot be fenced: {error:#}"));
+        }
+    }
+    let responses =
+        session.call_each(session.name_servers()?, &request::get_broker_cluster_info(), TIMEOUT).await;
+    let mut is_old = false;
+    for response in responses {
+        match response {
+            Ok(response) => is_old |= response.frame.version < version::V5_0_0,
+            Err(error) => report.blockers.push(format!("the cut needs every name server: {error:#}")),
+        }
+    }
+    if is_old && source.release.is_none() {
+        report.blockers.push(
+            "name servers of RocketMQ 4 would keep routing to this source; upgrade or replace them first"
+                .into(),
+        );
+    } else if is_old && source.is_on("autoCreateTopicEnable") {
+        report.notes.push(
+            "with name servers of RocketMQ 4, each topic that the source creates during the cutover restarts the route wait".into(),
+        );
+    }
+    Ok(())
+}
