@@ -3,6 +3,7 @@
 use quorate::config::{Sources, load};
 use quorate::env::{Clock, Disk};
 use quorate::message::OffsetMessageId;
+use quorate::model::PhysicalOffset;
 use quorate::remoting::header::SendMessageResponseHeader;
 use quorate::remoting::{Command, RequestCode};
 
@@ -248,10 +249,9 @@ async fn transactions_end_by_their_old_positions_and_only_open_ones_are_checked(
     for end in &ends[..3] {
         site.peer(0).ok(end.clone()).await;
     }
+    let settings = "transactionCheckInterval=200\ntransactionCheckMax=10000";
+    site.peer(0).ok(Command::request(RequestCode::UpdateBrokerConfig).with_body(settings)).await;
     site.terminate(0).await;
-    site.replicas[0]
-        .settings
-        .extend(["transactionCheckInterval=200".into(), "transactionCheckMax=10000".into()]);
     site.restart(0).await;
     let group = site.peer(site.routed_leader().await);
     let mut producer = Socket::open(&group.address).await;
@@ -301,6 +301,24 @@ async fn the_request_decides_if_a_position_has_a_message_in_both_logs() {
             about_topic(RequestCode::ViewMessageById, topic).with_field("offset", position.to_string());
         assert_eq!(texts(&records(&group.ok(view).await)), [key.as_str()]);
         group.ok(send_back(position, key, "-1")).await;
+    }
+    let id = |host: String| OffsetMessageId { host: host.parse().unwrap(), offset: PhysicalOffset(position) };
+    let (old_id, new_id) = (id(site.address(site.source)), id(site.address(0)));
+    let index = site.source;
+    site.kill(index);
+    let query = |options: String| site.mqadmin(&format!("queryMsgById -o json {options}"));
+    for (options, key) in [
+        (format!("-i {old_id}"), &old),
+        (format!("-t New -i {old_id}"), &old),
+        (format!("-i {new_id}"), &new),
+    ] {
+        let output = query(options);
+        assert!(String::from_utf8_lossy(&output.stdout).contains(&format!("\"{key}\"")), "{key}: {output:?}");
+    }
+    // The first is the ID of a broker that was not migrated. The second names no message of the source, but one of the group.
+    let later = OffsetMessageId { offset: PhysicalOffset(put(&group, "New", 0, "later").await), ..old_id };
+    for unknown in [id(format!("127.0.0.1:{}", free_port())), later] {
+        assert_eq!(query(format!("-i {unknown}")).status.code(), Some(1), "{unknown}");
     }
     assert_eq!(texts(&group.queue("%DLQ%G", 0).await), [old, new]);
 }

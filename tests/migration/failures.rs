@@ -218,9 +218,11 @@ async fn an_abort_restores_the_source_in_each_phase_and_the_copy_resumes() {
 async fn a_source_that_the_group_cannot_replace_is_rejected_unchanged() {
     let site = Site::start(1, &[], &["messageDelayLevel=1s 2s", "maxMessageSize=8388608"]).await;
     let original = site.config(site.source).await;
-    for reason in ["messageDelayLevel", "maxMessageSize=8388608"] {
-        site.rejects(CUT, reason);
-    }
+    site.rejects(
+        &format!("{CUT} --accept messageDelayLevel"),
+        "messageDelayLevel=1s 2s; set that on all replicas",
+    );
+    assert!(!site.config(0).await.contains("maxMessageSize=8388608"));
     let (_process, other) = site.launch("other", &["brokerName=broker-b"]);
     site.rejects(&format!("--from {}", other.address), "has brokerName=broker-b");
     site.rejects(&format!("--from {}", site.address(0)), "already a replica");

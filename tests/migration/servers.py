@@ -11,13 +11,15 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from harness import remoting
-from harness.servers import SMALL_JVM, TIMER_FLUSHES, PeerKit, Servers, free_ports, wait_for
+from harness.servers import SMALL_JVM, TIMER_FLUSHES, PeerKit, Servers, free_ports, port_blocks, wait_for
 
 REPLICAS = [f"127.0.0.{host}:10911" for host in (11, 12, 13)]
 ADMIN, APPLICATION = ("operator", "operator-secret"), ("application", "application-secret")
-# Small segments make the log cross segment ends. The long queue timeout keeps a busy machine from failing sends.
-SETTINGS = ["brokerClusterName=DefaultCluster", "brokerName=broker-a", "mappedFileSizeCommitLog=1048576", "mappedFileSizeConsumeQueue=200000",
-            "maxMessageSize=131072", "maxHashSlotNum=10000", "maxIndexNum=40000", "waitTimeMillsInSendQueue=3000",
+# Small segments make the log cross segment ends.
+SMALL_FILES = ["mappedFileSizeCommitLog=1048576", "mappedFileSizeConsumeQueue=200000", "maxMessageSize=131072", "maxHashSlotNum=10000",
+               "maxIndexNum=40000"]
+# The long queue timeout keeps a busy machine from failing sends.
+SETTINGS = ["brokerClusterName=DefaultCluster", "brokerName=broker-a", *SMALL_FILES, "waitTimeMillsInSendQueue=3000",
             "cleanResourceInterval=2000", "deleteWhen=" + ";".join(f"{hour:02}" for hour in range(24)),
             # Apache RocketMQ records a commit up to 3 s late, so a shorter interval would make it commit some transactions twice.
             "transactionCheckInterval=8000"]
@@ -45,8 +47,8 @@ MEMBERS = {"single-async": ["broker-a"], "2m-2s-sync": ["broker-a", "broker-a-s"
 @dataclass(frozen=True)
 class Source:
     mode: str
-    series: str = ""
-    """The peer kit's PEER_SERIES."""
+    release: str = ""
+    """The peer kit's PEER_RELEASE."""
     acl: int = 0
     """The ACL version, or 0 for none."""
     tls: bool = False
@@ -54,6 +56,8 @@ class Source:
     """After a kill, Apache RocketMQ repeats the timers since its last flush."""
     delayed_interval_ms: int = 1000
     """The pause between delayed messages. Their deliveries keep the log growing during the cut."""
+    settings: Sequence[str] = ()
+    """Further settings of Apache RocketMQ alone."""
 
 
 class Site(Servers):
@@ -62,6 +66,7 @@ class Site(Servers):
     def __init__(self, source: Source, programs: Path, directory: Path, cleanup: ExitStack) -> None:
         super().__init__(directory, cleanup)
         self.source, self.programs, self.port = source, programs, free_ports()
+        cleanup.callback(port_blocks.insert, 0, self.port)
         self.namesrv = f"127.0.0.1:{self.port}"
         self.members = {f"127.0.0.1:{self.port + 100 + 20 * number}": name for number, name in enumerate(MEMBERS[source.mode])}
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
@@ -73,7 +78,7 @@ class Site(Servers):
         if not self.kit:
             self.boot("namesrv", programs / "mqnamesrv", "bindAddress=127.0.0.1", f"listenPort={self.port}")
             for number, (address, role) in enumerate(self.members.items()):
-                self.start_quorate(role, address, f"brokerId={number}", f"brokerRole={role}")
+                self.start_quorate(role, address, *SETTINGS, f"brokerId={number}", f"brokerRole={role}")
         wait_for("the source to register", lambda: self.master() and set(self.routes().values()) == set(self.members), 300)
 
     def write_secrets(self) -> None:
@@ -96,8 +101,10 @@ class Site(Servers):
 
     def start_apache(self) -> PeerKit:
         settings = [*SETTINGS, "osPageCacheBusyTimeOutMills=3000", self.source.timer_flushes, *self.access,
-                    *(APACHE_PROVIDERS if self.source.acl == 2 else [])]
-        return PeerKit(self.source.mode, self.port, self.directory, self.cleanup, PEER_SERIES=self.source.series, PEER_GROUPS="1", PEER_WAIT_S="0",
+                    *(APACHE_PROVIDERS if self.source.acl == 2 else []), *self.source.settings,
+                    # The spelling of releases up to 4.5.1.
+                    *(setting.replace("mapped", "maped") for setting in SMALL_FILES[:2])]
+        return PeerKit(self.source.mode, self.port, self.directory, self.cleanup, PEER_RELEASE=self.source.release, PEER_GROUPS="1", PEER_WAIT_S="0",
                        PEER_JAVA_OPTS=" ".join([*SMALL_JVM, *java_options(self.tls_server)]), PEER_BROKER_CONF="\n".join(settings),
                        PEER_BROKER_HEAP="-Xms256m -Xmx512m", PEER_NAMESRV_HEAP="-Xms64m -Xmx256m",
                        PEER_PLAIN_ACL=str(self.directory / "conf/plain_acl.yml") if self.source.acl == 1 else "")
@@ -108,25 +115,25 @@ class Site(Servers):
         self.processes[address] = self.boot(
             name, "setsid", "env", f"ROCKETMQ_HOME={self.directory}", self.programs / "mqbroker", "-n", self.namesrv, f"bindAddress={host}",
             f"brokerIP1={host}", f"brokerIP2={host}", f"listenPort={port}", f"storePathRootDir={self.directory}/store-{name}",
-            *SETTINGS, *self.access, *self.tls_server, *settings)
+            *self.access, *self.tls_server, *settings)
 
-    def start_replica(self, address: str) -> None:
+    def start_replica(self, address: str, settings: Sequence[str] = SETTINGS) -> None:
         name = f"n{REPLICAS.index(address)}"
         peers = ";".join(f"n{number}-{peer.partition(':')[0]}:10913" for number, peer in enumerate(REPLICAS))
-        self.start_quorate(name, address, "enableDLegerCommitLog=true", "dLegerGroup=broker-a", f"dLegerPeers={peers}", f"dLegerSelfId={name}",
+        self.start_quorate(name, address, *settings, "enableDLegerCommitLog=true", "dLegerGroup=broker-a", f"dLegerPeers={peers}", f"dLegerSelfId={name}",
                            "clusterSecret=secret-of-the-new-group", *RAFT)
 
     def admin_command(self, *arguments: str) -> list[str]:
         credentials = [f"QUORATE_CREDENTIALS_FILE={self.directory}/admin.yml"] if self.source.acl else []
         return ["env", f"NAMESRV_ADDR={self.namesrv}", *credentials, str(self.programs / "mqadmin"), *arguments]
 
-    def admin(self, *arguments: str) -> str:
-        """Runs mqadmin. Raises OSError if it fails, so that `wait_for` can poll it."""
+    def admin(self, *arguments: str, check: bool = True) -> str:
+        """Runs mqadmin. With `check`, raises OSError if it fails, so that `wait_for` can poll it."""
         started = time.strftime("%T")
         result = subprocess.run(self.admin_command(*arguments), stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=400)
         with (self.directory / "mqadmin.log").open("a") as log:
             log.write(f"{started} mqadmin {' '.join(arguments)}\n{result.stdout}{result.stderr}")
-        if result.returncode:
+        if check and result.returncode:
             raise OSError(f"mqadmin {' '.join(arguments)} exited with status {result.returncode}: {result.stderr}")
         return result.stdout
 
@@ -144,8 +151,11 @@ class Site(Servers):
     def master(self) -> str:
         return self.routes().get("0", "")
 
+    def store(self, address: str) -> Path:
+        return (self.kit.directory if self.kit else self.directory) / f"store-{self.members[address]}"
+
     def first_segment(self, address: str) -> Path:
-        store = (self.kit.directory if self.kit else self.directory) / f"store-{self.members[address]}"
+        store = self.store(address)
         return next(store.glob("dledger-*/data"), store / "commitlog") / f"{0:020}"
 
     def stop_member(self, address: str, signal_number: int) -> None:
@@ -154,6 +164,10 @@ class Site(Servers):
         os.kill(pid, signal_number)
         command_line = Path(f"/proc/{pid}/cmdline")
         wait_for("the source to exit", lambda: not command_line.exists() or not command_line.read_bytes())
+
+    def configuration_file(self, address: str) -> Path:
+        assert self.kit
+        return self.kit.directory / f"conf/{self.members[address]}.conf"
 
     def restart_member(self, address: str) -> None:
         assert self.kit

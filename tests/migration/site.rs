@@ -20,6 +20,9 @@ pub(super) const CUT: &str = "--cutover --routeWait 0 --pauseMax 18000";
 pub(super) struct Site {
     servers: ProcessCluster,
     pub(super) source: usize,
+    name: String,
+    /// The user and password of `mqadmin` at a secured site.
+    pub(super) administrator: (&'static str, &'static str),
 }
 
 impl Deref for Site {
@@ -39,31 +42,47 @@ impl DerefMut for Site {
 impl Site {
     /// Starts the source, then the group. All brokers get `settings`, and the source also `of_source`.
     pub(super) async fn start(replicas: u64, settings: &[&str], of_source: &[&str]) -> Self {
+        let mut site = Self::new(replicas, settings, of_source);
+        let source = site.source;
+        site.restart(source).await;
+        site.start_group().await;
+        site
+    }
+
+    /// Starts only the name server.
+    pub(super) fn new(replicas: u64, settings: &[&str], of_source: &[&str]) -> Self {
         let defaults =
             SMALL_INDEXES.split(' ').chain(["mappedFileSizeCommitLog=1048576"]).chain(STABLE_LEADER);
         let mut servers = ProcessCluster::new(&Vec::from_iter(defaults.chain(settings.iter().copied())));
         servers.add_raft_replicas(0..replicas);
         let source = servers.add_broker(9);
         servers.replicas[source].settings.extend(of_source.iter().map(|&setting| setting.to_owned()));
-        let mut site = Self { servers, source };
-        site.restart(source).await;
-        site.routes_to(source).await;
-        (0..source).for_each(|replica| site.spawn(replica));
-        site.leader().await;
-        for replica in 0..source {
-            site.booted(replica).await;
-        }
-        site
+        let name = settings
+            .iter()
+            .find_map(|setting| setting.strip_prefix("brokerName="))
+            .unwrap_or(GROUP)
+            .to_owned();
+        Self { servers, source, name, administrator: ("root", "root-password") }
     }
 
-    /// Waits for a leader at feature level 4.
+    pub(super) async fn start_group(&mut self) {
+        let source = self.source;
+        self.routes_to(source).await;
+        (0..source).for_each(|replica| self.spawn(replica));
+        self.leader().await;
+        for replica in 0..source {
+            self.booted(replica).await;
+        }
+    }
+
+    /// Waits for a leader at feature level 5.
     pub(super) async fn leader(&self) -> usize {
         wait("a leader", async || {
             for replica in 0..self.source {
                 if self
                     .status(replica)
                     .await
-                    .is_some_and(|status| status.state == "LEADER" && status.feature_level >= Some(4))
+                    .is_some_and(|status| status.state == "LEADER" && status.feature_level >= Some(5))
                 {
                     return Some(replica);
                 }
@@ -89,7 +108,7 @@ impl Site {
     pub(super) async fn master(&self) -> Option<String> {
         let response =
             Peer::new(self.namesrv_addr).ok(Command::request(RequestCode::GetBrokerClusterInfo)).await;
-        response.json::<ClusterInfo>().unwrap().broker_addr_table.remove(GROUP)?.broker_addrs.remove(&0)
+        response.json::<ClusterInfo>().unwrap().broker_addr_table.remove(&self.name)?.broker_addrs.remove(&0)
     }
 
     pub(super) async fn routes_to(&self, broker: usize) {
@@ -97,17 +116,17 @@ impl Site {
             .await;
     }
 
-    /// Returns `mqadmin migrate` at a replica, as the user `root` of a secured site.
+    /// Returns `mqadmin migrate` at a replica.
     pub(super) fn command(&self, replica: usize, options: &str) -> Process {
         let mut command = Mqadmin::new("migrate").option("-b", self.address(replica));
         command.0.args(options.split_whitespace());
         if !options.contains("--from") {
             command = command.option("--from", self.address(self.source));
         }
-        command.signed_by("root", "root-password").0
+        command.signed_by(self.administrator.0, self.administrator.1).0
     }
 
-    fn run(&self, options: &str) -> Output {
+    pub(super) fn run(&self, options: &str) -> Output {
         let replica = (0..self.source).find(|replica| self.is_running(*replica)).unwrap();
         self.command(replica, options).output().unwrap()
     }

@@ -1,0 +1,56 @@
+//! The settings of a source: adopted, accepted or rejected.
+
+use quorate::remoting::{Command, RequestCode};
+
+use super::site::{CUT, Site};
+use crate::harness::*;
+
+async fn update(site: &Site, broker: usize, line: &str) {
+    site.peer(broker).ok(Command::request(RequestCode::UpdateBrokerConfig).with_body(line.to_owned())).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_replica_adopts_the_settings_that_clients_notice() {
+    let mut site = Site::start(
+        3,
+        &[],
+        &["transactionTimeOut=600000", "fileReservedTime=200", "flushIntervalCommitLog=7"],
+    )
+    .await;
+    assert_eq!(
+        site.migrate("")["adopted"],
+        serde_json::json!({ "fileReservedTime": "200", "transactionTimeOut": "600000" })
+    );
+    update(&site, site.source, "transactionTimeOut=700000").await;
+    let leader = site.leader().await;
+    site.kill(leader);
+    site.leader().await;
+    site.migrate(CUT);
+    site.restart(leader).await;
+    for replica in 0..3 {
+        let config = wait("the adopted value", async || {
+            Some(site.config(replica).await).filter(|config| config.contains("transactionTimeOut=700000\n"))
+        });
+        let config = config.await;
+        // The copy had raised the second key at the source.
+        assert!(
+            config.contains("fileReservedTime=200\n")
+                && config.contains("maxTransferCountOnMessageInDisk=8\n"),
+            "{config}"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_setting_that_the_group_cannot_adopt_must_be_accepted_by_name() {
+    let site =
+        Site::start(1, &[], &["transactionTimeOut=600000", "timerPrecisionMs=500", "vendorQuota=3"]).await;
+    update(&site, 0, "transactionTimeOut=7000").await;
+    for key in ["transactionTimeOut", "timerPrecisionMs", "vendorQuota"] {
+        site.rejects(CUT, &format!("--accept {key}"));
+    }
+    site.rejects("--accept transactionTimeOut,timerPrecisionMs", "vendorQuota=3");
+    site.migrate("--accept transactionTimeOut,timerPrecisionMs,vendorQuota");
+    site.migrate(CUT);
+    assert!(site.config(0).await.contains("transactionTimeOut=7000\n"));
+}
