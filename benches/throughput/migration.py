@@ -6,6 +6,7 @@ import shutil
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
+from pathlib import Path
 
 from harness import remoting
 from harness.servers import REPLICAS, PeerKit, Servers, raft_leader
@@ -26,16 +27,16 @@ def backlog_messages(broker: int) -> int:
     return sum(int(remoting.call(broker, remoting.GET_MAX_OFFSET, topic=BACKLOG, queueId=queue).fields["offset"]) for queue in range(QUEUES))
 
 
-def start_group(cluster: Target, servers: Servers) -> int:
-    """Starts three empty replicas, and returns the leader's port."""
-    ports = [cluster.options.base_port + 11 + 10 * replica for replica in REPLICAS]
+def start_group(quorate: Path, namesrv: str, base_port: int, servers: Servers, *settings: str) -> tuple[int, list[int]]:
+    """Starts three empty replicas, and returns the leader's port and all pids."""
+    ports, pids = [base_port + 11 + 10 * replica for replica in REPLICAS], []
     peers = ";".join(f"n{replica}-127.0.0.1:{port + 2}" for replica, port in enumerate(ports))
     for replica, port in enumerate(ports):
-        cluster.pids.append(servers.boot(
-            f"n{replica}", cluster.options.quorate, "broker", "-n", cluster.address, "bindAddress=127.0.0.1", "brokerIP1=127.0.0.1",
+        pids.append(servers.boot(
+            f"n{replica}", quorate, "broker", "-n", namesrv, "bindAddress=127.0.0.1", "brokerIP1=127.0.0.1",
             f"listenPort={port}", "brokerName=broker-a", "enableDLegerCommitLog=true", "dLegerGroup=broker-a", f"dLegerPeers={peers}",
-            f"dLegerSelfId=n{replica}", f"storePathRootDir={servers.directory}/n{replica}", KEEP_MESSAGES).pid)
-    return ports[raft_leader(ports)]
+            f"dLegerSelfId=n{replica}", f"storePathRootDir={servers.directory}/n{replica}", KEEP_MESSAGES, *settings).pid)
+    return ports[raft_leader(ports)], pids
 
 
 @contextmanager
@@ -52,7 +53,8 @@ def migrated_group(options: Options) -> Iterator[tuple[Target, Row]]:
         cluster.create_topics(1)
         source = cluster.masters()[0]
         cluster.fill(options.log_mib * MIB // RECORD_BYTES)
-        leader = start_group(cluster, servers)
+        leader, pids = start_group(options.quorate, cluster.address, options.base_port, servers)
+        cluster.pids += pids
         command = [options.quorate, "mqadmin", "migrate", "-b", f"127.0.0.1:{leader}", "--from", f"127.0.0.1:{source}", "--output", "json"]
 
         os.sync()

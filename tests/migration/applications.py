@@ -29,8 +29,11 @@ class Message:
 
 
 def decode(data: bytes) -> Iterator[Message]:
-    while data:
+    """RocketMQ 4 returns the start of another segment for the expired record at position 0."""
+    while len(data) > 88:
         size, offset, position, body_size = struct.unpack_from(">I16xQQ48xI", data)
+        if size > len(data):
+            return
         yield Message(data[88 : 88 + body_size].decode().strip(), offset, position)
         data = data[size:]
 
@@ -56,6 +59,8 @@ class Applications:
         self.received: dict[str, set[str]] = defaultdict(set)
         self.ids: dict[str, tuple[str, str]] = {}
         """The topic and the name of each offset message ID."""
+        self.deleted: set[str] = set()
+        """The messages of deleted topics. A crash or an election of Apache RocketMQ can bring them back."""
         self.last_sent = "", 0, 0
         self.outcomes: dict[str, int] = {}
         """What a producer replies to the check of each transaction."""
@@ -83,6 +88,7 @@ class Applications:
     def delete_topic(self, topic: str) -> None:
         self.await_dispatch()
         del self.queues[topic]
+        self.deleted |= {name for sent_to, name in self.ids.values() if sent_to == topic}
         self.last_sent = topic, 0, -1
         self.call(DELETE_TOPIC, topic=topic)
 

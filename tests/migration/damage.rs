@@ -1,6 +1,7 @@
 //! Old damage, which only Apache RocketMQ keeps. The script `old-sources` draws more of it.
 
 use quorate::env::Disk;
+use quorate::remoting::{Command, RequestCode};
 use serde_json::json;
 
 use super::site::{CUT, Site};
@@ -44,6 +45,8 @@ async fn a_restarted_queue_is_copied_as_it_is_served_and_an_offset_beyond_the_en
     let (_apache, source) = start();
     send(&source, 1, "again", 4).await;
     for (group, offset) in [("Beyond", 50), ("Behind", 4)] {
+        let create = Command::request(RequestCode::UpdateAndCreateSubscriptiongroup);
+        source.ok(create.with_json(&json!({ "groupName": group }))).await;
         assert_eq!(source.commit(group, "T", 0, offset).await.code, 0);
     }
     site.start_group().await;

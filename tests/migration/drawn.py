@@ -57,13 +57,17 @@ class Drawn:
     def since(self, release: str) -> bool:
         return (self.release or KIT_RELEASE) >= release
 
+    def elects(self) -> bool:
+        """Returns whether the event makes the source elect another master before the cut."""
+        return self.mode in ("dledger3", "controller3") and self.event.endswith("the source") and self.phase != "DONE"
+
     def source(self) -> Source:
         # The group must adopt these two.
         settings = ["transactionCheckInterval=4000", "transactionCheckMax=1000"]
         return Source(self.mode, self.release, settings=settings + [line for trait in sorted(self.traits) for line in TRAITS[trait][2]])
 
     def __str__(self) -> str:
-        event = [f"{self.event} in {self.phase}"] if self.event else []
+        event = [f"{self.event} in {self.phase or 'DONE'}"] if self.event else []
         return "; ".join([f"{self.release or KIT_RELEASE} {self.mode}", *sorted(self.traits), *event])
 
 
@@ -172,6 +176,14 @@ class History:
         for address in self.site.members:
             meanwhile(address)
             self.site.restart_member(address)
+
+    def bounce(self, master: str, meanwhile: Callable[[str], object]) -> None:
+        site = self.site
+        site.stop_member(master, signal.SIGKILL if self.drawn.event == "kill the source" else signal.SIGTERM)
+        meanwhile(master)
+        if self.drawn.elects():
+            wait_for("an election", lambda: any(site.setting(address, "brokerRole") != "SLAVE" for address in site.members if address != master))
+        site.restart_member(master)
 
     def leave_pending(self) -> None:
         """Starts everything that must outlast the cut."""

@@ -1,12 +1,13 @@
-//! An empty group beside its source, with a name server that behaves like one of RocketMQ 4.
+//! A group beside its source, with a name server that behaves like one of RocketMQ 4.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
+use quorate::remoting::body::ClusterInfo;
 use quorate::remoting::{Answer, Command, Connection, RequestCode, Server, ServerConfig, Service, version};
 
-use super::site::Site;
-use crate::harness::{Peer, spawn, wait};
+use super::site::{CUT, Site};
+use crate::harness::{GROUP, Peer, spawn, wait};
 
 /// Passes requests to a real name server, and ignores those that RocketMQ 4 does not know.
 struct OldNameServer {
@@ -59,4 +60,60 @@ async fn an_empty_group_leaves_the_route_to_a_source_that_it_has_not_found_yet()
         .await;
     assert_eq!(site.master().await, Some(source));
     site.rejects("", "name servers of RocketMQ 4");
+}
+
+/// Passes requests to a real name server, and can list the source as the master, as RocketMQ 4 does after a new topic.
+struct FlippingNameServer {
+    real: Peer,
+    source: String,
+    is_flipped: AtomicBool,
+}
+
+impl Service for FlippingNameServer {
+    async fn call(&self, _: &Connection, request: Command) -> Answer {
+        let flips = request.request_code() == Some(RequestCode::GetBrokerClusterInfo)
+            && self.is_flipped.load(Ordering::Relaxed);
+        match self.real.try_call(request).await {
+            Ok(response) if flips => {
+                let mut listed: ClusterInfo = response.json().unwrap();
+                listed.broker_addr_table.get_mut(GROUP).unwrap().broker_addrs.insert(0, self.source.clone());
+                response.with_json(&listed).into()
+            }
+            Ok(response) => response.into(),
+            Err(_) => Answer::Never,
+        }
+    }
+
+    fn closed(&self, _: &Connection) {}
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_cut_waits_while_a_name_server_routes_to_the_source_again() {
+    let mut site = Site::new(1, &[], &[]);
+    let server = Server::bind("127.0.0.1:0", ServerConfig::default()).await.unwrap();
+    site.replicas[0].settings.push(format!("namesrvAddr={}", server.local_addr()));
+    let (index, source) = (site.source, site.address(site.source));
+    let flipping = Arc::new(FlippingNameServer {
+        real: Peer::new(site.namesrv_addr),
+        source: source.clone(),
+        is_flipped: false.into(),
+    });
+    spawn(server.serve(Arc::clone(&flipping), std::future::pending::<()>()));
+    site.restart(index).await;
+    site.start_group().await;
+    site.relay().await;
+    wait("the route wait", async || site.status(0).await?.migration?.route_wait_ms).await;
+
+    flipping.is_flipped.store(true, Ordering::Relaxed);
+    let reason = wait("the reason", async || site.status(0).await?.migration?.route_lost).await;
+    assert_eq!(reason, format!("a name server routed to {source} again"));
+    site.migrate(&format!("{CUT} --detach"));
+    wait("the obstacle", async || {
+        site.status(0).await?.migration?.trouble.filter(|text| text.contains("does not route to this group"))
+    })
+    .await;
+    site.peer(index).send_texts("T", &["not fenced"]).await;
+
+    flipping.is_flipped.store(false, Ordering::Relaxed);
+    assert_eq!(site.migrate(CUT)["phase"], "DONE");
 }

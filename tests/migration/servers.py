@@ -13,6 +13,7 @@ from pathlib import Path
 from harness import remoting
 from harness.servers import SMALL_JVM, TIMER_FLUSHES, PeerKit, Servers, free_ports, port_blocks, wait_for
 
+GET_BROKER_CONFIG = 26
 REPLICAS = [f"127.0.0.{host}:10911" for host in (11, 12, 13)]
 ADMIN, APPLICATION = ("operator", "operator-secret"), ("application", "application-secret")
 # Small segments make the log cross segment ends.
@@ -150,6 +151,11 @@ class Site(Servers):
 
     def master(self) -> str:
         return self.routes().get("0", "")
+
+    def setting(self, address: str, key: str) -> str:
+        host, _, port = address.partition(":")
+        lines = remoting.call((host, int(port)), GET_BROKER_CONFIG).body.decode().splitlines()
+        return next(line.partition("=")[2] for line in lines if line.startswith(f"{key}="))
 
     def store(self, address: str) -> Path:
         return (self.kit.directory if self.kit else self.directory) / f"store-{self.members[address]}"

@@ -61,7 +61,7 @@ pub(super) async fn compare(
                 );
                 (messages.source, messages.target) = (messages.source + theirs, messages.target + ours);
                 let place = || format!("group {group} in queue {queue_id} of {topic}");
-                if first < min.0 {
+                if first < min.0 && source.has_tier() {
                     differences.push(format!(
                         "{} would lose {} messages that the source serves from outside its log; let it consume them, or reset its offset",
                         place(),
@@ -122,6 +122,7 @@ async fn copies(
     Ok(blocking(read).await.map_err(|error| error.to_string())?)
 }
 
+/// The source can serve a record at another offset than its own.
 fn identity(bytes: &[u8]) -> Option<u32> {
-    Record::decode(bytes).ok().map(|record| fingerprint(&record))
+    Record::decode(bytes).ok().map(|record| fingerprint(&Record { queue_offset: QueueOffset(0), ..record }))
 }

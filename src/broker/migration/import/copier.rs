@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quorate_base::info;
 use quorate_base::message::Record;
-use quorate_base::model::{QueueId, Topic, system_topic};
+use quorate_base::model::{QueueId, QueueOffset, Topic, system_topic};
 use quorate_metadata::MetadataCommand;
 use quorate_metadata::import::ImportChange;
 use quorate_replication::LeaderPermit;
@@ -131,11 +131,11 @@ impl Copier {
         while let Some(bytes) = self.reader.next(self.extent.end).await? {
             let record = Record::decode(&bytes).expect("the reader has decoded it");
             // The source's store may have been a replica's.
-            if record.topic != system_topic::RAFT_LOG && !self.is_orphan(&record).await? {
-                if record.sys_flag.is_queued() {
-                    self.enqueue(&record).await?;
-                }
-                self.writer.push(&record, bytes.clone()).await?;
+            if record.topic != system_topic::RAFT_LOG
+                && !self.is_orphan(&record).await?
+                && let Some(offset) = self.enqueue(&record).await?
+            {
+                self.writer.push(&record, bytes.clone(), offset).await?;
             }
             if (limit..self.extent.end).contains(&self.position()) {
                 return Ok(());
@@ -157,12 +157,16 @@ impl Copier {
         {
             return Ok(false);
         }
-        self.orphans.contains(&self.source, record).await
+        self.orphans.contains(&self.source, record, record.queue_offset.0).await
     }
 
-    /// Verifies that a record continues its queues, and deletes the topics that it shows to be recreated.
-    async fn enqueue(&mut self, record: &Record<'_>) -> Result<()> {
-        let (queue_id, offset) = (QueueId(record.queue_id), record.queue_offset.0);
+    /// Verifies that a record continues its queues, and deletes the topics that it shows to be recreated. Returns its offset, unless
+    /// the source does not serve it.
+    async fn enqueue(&mut self, record: &Record<'_>) -> Result<Option<QueueOffset>> {
+        if !record.sys_flag.is_queued() {
+            return Ok(Some(record.queue_offset));
+        }
+        let (queue_id, mut offset) = (QueueId(record.queue_id), record.queue_offset.0);
         if let Some((topic, copied)) = self.topics.get_key_value(record.topic) {
             let end = copied.ends.get(&queue_id).copied();
             // The first message of a recreated topic can be in a queue that the deleted one never used.
@@ -171,18 +175,10 @@ impl Copier {
                 if !self.delete_if_deleted(&topic).await?
                     && let Some(end) = end
                 {
-                    let remedy = match offset {
-                        0 if light_places(record).is_empty() => START_OVER.to_owned(),
-                        _ => format!(
-                            "delete and recreate the topic at the source, or wait until the source has deleted the earlier \
-                             messages of that queue, and then {START_OVER}"
-                        ),
-                    };
-                    return Err(ImportError::Fatal(format!(
-                        "the message at position {} of {} has offset {offset} in queue {queue_id} of {topic}, but the \
-                         copy of that queue continues at {end}; {remedy}",
-                        record.physical_offset, self.source.address
-                    )));
+                    if !self.is_served_at(record, end).await? {
+                        return Ok(None);
+                    }
+                    offset = end;
                 }
             }
         }
@@ -193,7 +189,31 @@ impl Copier {
             }
             self.advance(topic.as_str(), LIGHT_QUEUE, offset.0.saturating_add(1));
         }
-        Ok(())
+        Ok(Some(QueueOffset(offset)))
+    }
+
+    /// Apache RocketMQ appends or drops a record whose offset does not continue its queue. Returns whether it has appended this one
+    /// at `end`, and fails if it has done neither.
+    async fn is_served_at(&mut self, record: &Record<'_>, end: u64) -> Result<bool> {
+        let (source, queue) = (&self.source, (Topic::new(record.topic), QueueId(record.queue_id)));
+        let (position, offset) = (record.physical_offset.0, record.queue_offset.0);
+        if !source.is_quorate() {
+            if !self.orphans.contains(source, record, end).await? {
+                return Ok(true);
+            }
+            if light_places(record).is_empty()
+                && source.position_of(&queue, end).await?.is_none_or(|next| next > position)
+                && source.position_of(&queue, offset).await? != Some(position)
+            {
+                return Ok(false);
+            }
+        }
+        let (topic, queue_id) = queue;
+        Err(ImportError::Fatal(format!(
+            "the message at position {position} of {} has offset {offset} in queue {queue_id} of {topic}, but the copy of that queue \
+             continues at {end}; {START_OVER}. If that has not helped, first delete and recreate the topic at the source",
+            source.address
+        )))
     }
 
     fn advance(&mut self, topic: &str, queue_id: QueueId, end: u64) {

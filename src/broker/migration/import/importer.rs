@@ -14,7 +14,7 @@ use quorate_replication::{Deliveries, LeaderPermit};
 use tokio::time::Instant;
 
 use super::copier::Copier;
-use super::error::{ImportError, Result};
+use super::error::{ImportError, Result, START_OVER};
 use super::survey::Survey;
 use super::{backlogs, compare};
 use crate::context::{Context, blocking};
@@ -233,6 +233,11 @@ impl Importer {
         if let Some(survey) = report.survey.as_ref().filter(|_| !is_final) {
             backlogs::compare(&self.context, &run.copier.source, survey, &report.tables, &mut comparison)
                 .await?;
+        }
+        if !comparison.differences.is_empty() {
+            comparison.notes.push(format!(
+                "a crash or an election can change the queues of the source; if it has had one since the copy began, {START_OVER}"
+            ));
         }
         compare::tables(&self.context, &report.tables, &mut comparison);
         if is_final {

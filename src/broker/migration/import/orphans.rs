@@ -1,6 +1,7 @@
 //! Finds the records that are in the source's log, but in none of its queues.
 //!
-//! Their topic was deleted, or their queue lost its files and began again. No consumer gets them, and their offsets belong to other messages.
+//! Their topic was deleted, their queue lost its files and began again, or a former slave kept the queue of a deleted topic. No consumer
+//! gets them, and their offsets belong to other messages.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -18,9 +19,15 @@ const DISPATCH_POLL: Duration = Duration::from_millis(20);
 pub(super) struct Orphans(HashMap<Queue, u64>);
 
 impl Orphans {
-    pub(super) async fn contains(&mut self, source: &Source, record: &Record<'_>) -> Result<bool> {
+    /// Returns whether the source's queue lacks a record at `offset`.
+    pub(super) async fn contains(
+        &mut self,
+        source: &Source,
+        record: &Record<'_>,
+        offset: u64,
+    ) -> Result<bool> {
         let queue = (Topic::new(record.topic), QueueId(record.queue_id));
-        let (position, offset) = (record.physical_offset.0, record.queue_offset.0);
+        let position = record.physical_offset.0;
         if self.0.get(&queue).is_some_and(|below| position < *below) {
             return Ok(true);
         }

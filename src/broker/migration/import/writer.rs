@@ -1,13 +1,14 @@
 //! Appends copied records to the Raft log, each batch in one entry with its source positions.
 
+use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_base::message::Record;
-use quorate_base::model::FeatureLevel;
+use quorate_base::message::{Record, patch_record};
 use quorate_base::model::migration::Migration;
+use quorate_base::model::{FeatureLevel, QueueOffset};
 use quorate_metadata::MetadataCommand;
 use quorate_metadata::import::{ImportChange, ImportedRecords};
 use quorate_replication::{LeaderPermit, PendingAppend};
@@ -25,6 +26,7 @@ const STORE_HOSTS_MAX: usize = 256;
 struct Batch {
     draft: Draft,
     origin: ImportedRecords,
+    /// As the source has it.
     last: Bytes,
 }
 
@@ -49,7 +51,18 @@ impl Writer {
         Ok(Self { context, permit, entry_bytes, batch: None, in_flight: VecDeque::new(), store_host: None })
     }
 
-    pub(super) async fn push(&mut self, record: &Record<'_>, bytes: Bytes) -> Result<()> {
+    /// Appends a record with the queue offset `offset`.
+    pub(super) async fn push(
+        &mut self,
+        record: &Record<'_>,
+        bytes: Bytes,
+        offset: QueueOffset,
+    ) -> Result<()> {
+        let mut copy = Cow::from(&bytes[..]);
+        if offset != record.queue_offset {
+            patch_record(copy.to_mut(), offset, record.physical_offset, record.store_timestamp);
+        }
+        let record = &Record { queue_offset: offset, ..*record };
         if self.store_host != Some(record.store_host) {
             self.record_host(record.store_host).await?;
         }
@@ -57,7 +70,7 @@ impl Writer {
         let end = position + bytes.len() as u64;
         if let Some(batch) = self.batch.as_mut().filter(|batch| end - batch.origin.first <= self.entry_bytes)
         {
-            batch.draft.keep(record, &bytes);
+            batch.draft.keep(record, &copy);
             batch
                 .origin
                 .distances
@@ -67,7 +80,7 @@ impl Writer {
         }
         self.submit().await?;
         let origin = ImportedRecords { first: position, distances: vec![0], end, fingerprint: 0 };
-        self.batch = Some(Batch { draft: Draft::kept(record, &bytes), origin, last: bytes });
+        self.batch = Some(Batch { draft: Draft::kept(record, &copy), origin, last: bytes });
         Ok(())
     }
 
