@@ -151,6 +151,8 @@ class History:
         clients.await_dispatch()
         if self.has_light_queues:
             clients.consume(LIGHT_GROUP, LIGHT_QUEUE, 0, 1)
+        if self.drawn.elects():
+            wait_for("the slaves to copy the topics", lambda: all(self.site.queues(address).items() >= clients.queues.items() for address in self.site.members))
         if "an offset beyond the end" in traits:
             clients.commit("abandoned", "orders", 0, clients.end_of("orders", 0) + self.chance.choice([3, 500]))
 

@@ -10,10 +10,11 @@ from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
 
+from applications import server
 from harness import remoting
 from harness.servers import SMALL_JVM, TIMER_FLUSHES, PeerKit, Servers, free_ports, port_blocks, wait_for
 
-GET_BROKER_CONFIG = 26
+GET_ALL_TOPIC_CONFIG, GET_BROKER_CONFIG = 21, 26
 REPLICAS = [f"127.0.0.{host}:10911" for host in (11, 12, 13)]
 ADMIN, APPLICATION = ("operator", "operator-secret"), ("application", "application-secret")
 # Small segments make the log cross segment ends.
@@ -153,9 +154,12 @@ class Site(Servers):
         return self.routes().get("0", "")
 
     def setting(self, address: str, key: str) -> str:
-        host, _, port = address.partition(":")
-        lines = remoting.call((host, int(port)), GET_BROKER_CONFIG).body.decode().splitlines()
+        lines = remoting.call(server(address), GET_BROKER_CONFIG).body.decode().splitlines()
         return next(line.partition("=")[2] for line in lines if line.startswith(f"{key}="))
+
+    def queues(self, address: str) -> dict[str, int]:
+        topics = remoting.call(server(address), GET_ALL_TOPIC_CONFIG).json()["topicConfigTable"]
+        return {name: config["writeQueueNums"] for name, config in topics.items()}
 
     def store(self, address: str) -> Path:
         return (self.kit.directory if self.kit else self.directory) / f"store-{self.members[address]}"

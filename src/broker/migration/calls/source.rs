@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::try_join;
 use quorate_base::env::lock;
-use quorate_base::message::records;
+use quorate_base::message::{Record, records};
 use quorate_base::model::{QueueId, Topic};
 use quorate_client::{Peer, Request, request, response};
 use quorate_config::source::{Release, Reported};
@@ -24,6 +24,8 @@ use crate::slave::{ends_in, master_at};
 
 /// Every broker has this group.
 const GROUP: &str = "TOOLS_CONSUMER";
+/// In the remark about a queue or an entry.
+const ABSENT: &str = "is not exist";
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a record may be missing from its queue although the source reports no dispatch backlog.
 const DISPATCH_DELAY: Duration = Duration::from_secs(2);
@@ -60,6 +62,16 @@ pub(crate) struct Pulled {
     pub(crate) records: Vec<(u64, Bytes)>,
     pub(crate) next: u64,
     pub(crate) has_more: bool,
+}
+
+/// An entry of a queue.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Entry {
+    Absent,
+    /// The position of its record.
+    At(u64),
+    /// It exists, but the source reveals its position only to a pull, which the topic does not permit.
+    Unknown,
 }
 
 #[derive(Debug)]
@@ -247,8 +259,9 @@ impl Source {
         Ok(u64::try_from(ask(self.peer(), request.physical()).await?.offset).unwrap_or(0))
     }
 
-    /// Returns the position of the message at a queue offset, if the queue has it.
-    pub(crate) async fn position_of(&self, (topic, queue_id): &Queue, offset: u64) -> Result<Option<u64>> {
+    /// Returns where a queue has its message at an offset.
+    pub(crate) async fn entry(&self, queue: &Queue, offset: u64) -> Result<Entry> {
+        let (topic, queue_id) = queue;
         let header = QueryConsumeQueueRequestHeader {
             topic: topic.clone(),
             queue_id: queue_id.0.cast_signed(),
@@ -256,11 +269,30 @@ impl Source {
             count: 1,
             consumer_group: None,
         };
-        let body = match self.peer().ask(request::query_consume_queue(&header).physical()).await {
-            Err(error) if fails_with(&error, &["is not exist"]) => None,
+        let response = self.peer().call(request::query_consume_queue(&header).physical()).await?;
+        let body = match response.value() {
+            Err(error) if fails_with(&error, &[ABSENT]) => None,
             body => body?,
         };
-        Ok(body.and_then(|body| u64::try_from(body.queue_data.first()?.physic_offset).ok()))
+        let Some(body) = body else { return Ok(Entry::Absent) };
+        if let Some(entry) = body.queue_data.first() {
+            return Ok(u64::try_from(entry.physic_offset).map_or(Entry::Absent, Entry::At));
+        }
+        let is_absent = response.frame.remark.as_deref().is_some_and(|remark| remark.contains(ABSENT));
+        if is_absent || body.max_queue_index > 0 || self.is_quorate() {
+            return Ok(Entry::Absent);
+        }
+        // Early releases of RocketMQ 4 encode that response before they fill it.
+        let Some(Pulled { records, next, .. }) = self.pull(queue, offset, 1).await? else {
+            return Ok(Entry::Unknown);
+        };
+        let is_own = |bytes: &Bytes| {
+            Record::decode(bytes)
+                .is_ok_and(|record| record.topic == topic.as_str() && record.queue_id == queue_id.0)
+        };
+        let pulled = records.first().filter(|(_, bytes)| next == offset + 1 && is_own(bytes));
+        // Otherwise its segment has expired.
+        Ok(Entry::At(pulled.map_or(0, |(position, _)| *position)))
     }
 }
 

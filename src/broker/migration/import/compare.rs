@@ -6,7 +6,7 @@ use quorate_protocol::remoting::body::{ComparedCount, Comparison};
 use super::error::Result;
 use super::survey::Survey;
 use crate::context::Context;
-use crate::migration::calls::source::Source;
+use crate::migration::calls::source::{Entry, Source};
 use crate::migration::calls::tables::Tables;
 
 /// The most differences that are listed for one row.
@@ -40,7 +40,8 @@ pub(super) async fn queues(context: &Context, source: &Source, survey: &Survey) 
         let (min, max) = context.bounds(topic, *queue_id);
         let mut start = theirs.start;
         // Apache RocketMQ raises the start of a queue some time after it has deleted a segment.
-        if start < min.0 && source.position_of(queue, min.0 - 1).await?.is_none_or(|at| at < log_start) {
+        if start < min.0 && !matches!(source.entry(queue, min.0 - 1).await?, Entry::At(at) if at >= log_start)
+        {
             let copied = min.0.min(theirs.end);
             start = source.first_in(queue, start..copied).await?.map_or(copied, |served| served.offset);
             // The operator has accepted the plug-in, and the comparison of the backlogs protects the consumers.

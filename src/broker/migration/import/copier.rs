@@ -20,7 +20,7 @@ use super::reader::{Reader, check_extent, check_last, written_end};
 use super::survey::Survey;
 use super::writer::Writer;
 use crate::context::Context;
-use crate::migration::calls::source::{Extent, Source};
+use crate::migration::calls::source::{Entry, Extent, Source};
 use crate::migration::calls::tables::Tables;
 
 /// How long the source may take to make its last records readable.
@@ -198,12 +198,15 @@ impl Copier {
         let (source, queue) = (&self.source, (Topic::new(record.topic), QueueId(record.queue_id)));
         let (position, offset) = (record.physical_offset.0, record.queue_offset.0);
         if !source.is_quorate() {
-            if !self.orphans.contains(source, record, end).await? {
+            let is_dropped = self.orphans.contains(source, record, end).await?;
+            let next = source.entry(&queue, end).await?;
+            if next == Entry::At(position) {
                 return Ok(true);
             }
-            if light_places(record).is_empty()
-                && source.position_of(&queue, end).await?.is_none_or(|next| next > position)
-                && source.position_of(&queue, offset).await? != Some(position)
+            if is_dropped
+                && light_places(record).is_empty()
+                && !matches!(next, Entry::At(next) if next < position)
+                && source.entry(&queue, offset).await? != Entry::At(position)
             {
                 return Ok(false);
             }

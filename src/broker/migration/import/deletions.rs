@@ -6,7 +6,7 @@ use std::time::Duration;
 use quorate_base::model::{QueueId, Topic};
 
 use super::error::Result;
-use crate::migration::calls::source::Source;
+use crate::migration::calls::source::{Entry, Source};
 
 const DISPATCH_POLL: Duration = Duration::from_millis(20);
 
@@ -27,10 +27,11 @@ impl CopiedTopic {
             let is_dispatched = source.dispatched() >= self.below;
             for (queue_id, end) in &self.ends {
                 let queue = (topic.clone(), *queue_id);
-                let is_kept = match source.position_of(&queue, end - 1).await? {
-                    Some(position) => position < self.below,
+                let is_kept = match source.entry(&queue, end - 1).await? {
+                    Entry::At(position) => position < self.below,
+                    Entry::Unknown => true,
                     // It has expired.
-                    None => source.bounds(&queue).await?.start >= *end,
+                    Entry::Absent => source.bounds(&queue).await?.start >= *end,
                 };
                 if is_kept {
                     return Ok(false);

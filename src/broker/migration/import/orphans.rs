@@ -10,7 +10,7 @@ use quorate_base::message::Record;
 use quorate_base::model::{QueueId, Topic};
 
 use super::error::Result;
-use crate::migration::calls::source::{Queue, Source};
+use crate::migration::calls::source::{Entry, Queue, Source};
 
 const DISPATCH_POLL: Duration = Duration::from_millis(20);
 
@@ -34,7 +34,7 @@ impl Orphans {
         let dispatched = loop {
             // A message that has not reached its queue yet looks like an orphan.
             let dispatched = source.dispatched();
-            if source.position_of(&queue, offset).await? == Some(position) {
+            if [Entry::At(position), Entry::Unknown].contains(&source.entry(&queue, offset).await?) {
                 return Ok(false);
             }
             if position < dispatched {
@@ -50,11 +50,13 @@ impl Orphans {
             return Ok(false);
         }
         let first = if bounds.is_empty() {
-            Some(dispatched)
+            Entry::At(dispatched)
         } else {
-            source.position_of(&queue, bounds.start).await?
+            source.entry(&queue, bounds.start).await?
         };
-        self.0.extend(first.map(|first| (queue, first)));
+        if let Entry::At(first) = first {
+            self.0.insert(queue, first);
+        }
         Ok(true)
     }
 }
