@@ -6,21 +6,23 @@ import subprocess
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from functools import partial
-from operator import attrgetter
 
 from harness import remoting
+from harness.servers import kill
 from throughput.cluster import cpu_seconds, running
 
 from .codes import NUMBERS
-from .installation import Installation, connect, get
+from .installation import CLIENTS, Installation, connect, get
 from .samples import BROKER, EVERY_TOPIC, GROUP, NAME_SERVER, OWN, TOPIC, Prepare, Sample
 
-REPEATS = 7
+REPEATS = 12
+# A request can start background work, which must not cover all repetitions of the next one.
+PAUSE_S = 0.03
 # A slow request is repeated less often.
 REPEATS_FOR_S = 1.5
-IDLE_S = 60
+IDLE_S, DISCONNECT_S = 60, 2
 # Below these, a difference is noise.
 NOISE_MS, NOISE_FACTOR = 0.5, 2.5
 
@@ -54,6 +56,7 @@ def cheapest(cpu: Callable[[], float], prepare: Callable[[], Callable[[], int]],
     started = time.monotonic()
     while len(costs) < repeats and time.monotonic() < started + REPEATS_FOR_S:
         run = prepare()
+        time.sleep(PAUSE_S)
         before = cpu()
         size = run()
         costs.append((1000 * (cpu() - before), size))
@@ -80,11 +83,12 @@ def requests(port: int, samples: dict[str, Sample], prepare: Prepare, cpu: Calla
         raise RuntimeError(f"samples were rejected: {failures}")
 
 
-def tasks(installation: Installation) -> Iterator[tuple[str, Cost]]:
+def tasks(installation: Installation, change: Callable[[], object]) -> Iterator[tuple[str, Cost]]:
     """Returns the CPU time per minute on an idle leader and on a follower. The brokers' metrics name the tasks."""
     leader = installation.leader()
     replicas = {"leader": leader, "follower": (leader + 1) % 3}
     before = {role: installation.task_cpu(replica) for role, replica in replicas.items()}
+    change()
     time.sleep(IDLE_S)
     for role, replica in replicas.items():
         for name, seconds in installation.task_cpu(replica).items():
@@ -127,21 +131,23 @@ def tools(installation: Installation) -> Iterator[tuple[str, Cost]]:
             yield "gateway: a send", Cost(*cheapest(partial(cpu_seconds, gateway.pid), lambda: send))
 
 
-def walk(installation: Installation) -> dict[str, Cost]:
-    """Keeps the lower cost of two passes. The state of one pass can cause background work that outlasts all repetitions of a request."""
-    first, second = one_pass(installation), one_pass(installation)
-    return {name: min(cost, second.get(name, replace(cost, cpu_ms=0)), key=attrgetter("cpu_ms")) for name, cost in first.items()}
+def disconnect(installation: Installation, clients: subprocess.Popen[bytes]) -> Cost:
+    before = sum(installation.cpu())
+    kill(clients)
+    time.sleep(DISCONNECT_S)
+    return Cost(1e6 * (sum(installation.cpu()) - before) / (CLIENTS * installation.scale))
 
 
-def one_pass(installation: Installation) -> dict[str, Cost]:
-    costs = {f"task {name}": cost for name, cost in tasks(installation)}
+def walk(installation: Installation, clients: subprocess.Popen[bytes]) -> dict[str, Cost]:
     port = installation.ports[installation.leader()]
     with connect(port) as connection:
         prepare = Prepare(connection)
+        # Both sizes then write their offsets once while the tasks are measured.
+        costs = {f"task {name}": cost for name, cost in tasks(installation, prepare.group)}
         costs |= {f"broker {name}": cost for name, cost in requests(port, BROKER, prepare, lambda: sum(installation.cpu()))}
         name_server = partial(cpu_seconds, installation.name_server.pid)
         costs |= {f"name server {name}": cost for name, cost in requests(installation.namesrv, NAME_SERVER, prepare, name_server)}
-    return costs | dict(tools(installation))
+    return costs | dict(tools(installation)) | {"the disconnect of 1,000 clients": disconnect(installation, clients)}
 
 
 def is_unexplained(small: Cost, large: Cost, factor: float) -> bool:

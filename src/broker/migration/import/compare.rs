@@ -39,8 +39,10 @@ pub(super) async fn queues(context: &Context, source: &Source, survey: &Survey) 
         let (topic, queue_id) = queue;
         let (min, max) = context.bounds(topic, *queue_id);
         let mut start = theirs.start;
-        // Apache RocketMQ raises the start of a queue some time after it has deleted a segment.
-        if start < min.0 && !matches!(source.entry(queue, min.0 - 1).await?, Entry::At(at) if at >= log_start)
+        // Apache RocketMQ raises the start of a queue some time after it has deleted a segment. It fills the start of a
+        // rebuilt queue with entries for position 0.
+        if start < min.0
+            && !matches!(source.entry(queue, min.0 - 1).await?, Entry::At(at) if at >= log_start.max(1))
         {
             let copied = min.0.min(theirs.end);
             start = source.first_in(queue, start..copied).await?.map_or(copied, |served| served.offset);
