@@ -22,6 +22,8 @@ REPEATS = 12
 PAUSE_S = 0.03
 # A slow request is repeated less often.
 REPEATS_FOR_S = 1.5
+# Background work only adds to a cost, so a suspect one gets further series of repetitions. Real growth stays.
+SERIES_MAX = 5
 IDLE_S, DISCONNECT_S = 60, 2
 # Below these, a difference is noise.
 NOISE_MS, NOISE_FACTOR = 0.5, 2.5
@@ -63,7 +65,8 @@ def cheapest(cpu: Callable[[], float], prepare: Callable[[], Callable[[], int]],
     return min(costs)
 
 
-def requests(port: int, samples: dict[str, Sample], prepare: Prepare, cpu: Callable[[], float]) -> Iterator[tuple[str, Cost]]:
+def requests(server: str, port: int, samples: dict[str, Sample], prepare: Prepare, cpu: Callable[[], float],
+             is_suspect: Callable[[str, Cost], bool]) -> Iterator[tuple[str, Cost]]:
     def send(connection: socket.socket, name: str, fields: dict[str, object], body: object) -> int:
         response = remoting.request(connection, NUMBERS[name], fields, body)
         if response.code != 0 and not samples[name].rejected:
@@ -78,7 +81,10 @@ def requests(port: int, samples: dict[str, Sample], prepare: Prepare, cpu: Calla
     with ExitStack() as connections:
         for name, sample in samples.items():
             note = f"rejected: {sample.rejected}" if sample.rejected else sample.grows
-            yield name, Cost(*cheapest(cpu, partial(prepared, connections.enter_context(connect(port)), name)), note, bool(sample.grows))
+            run, costs = partial(prepared, connections.enter_context(connect(port)), name), list[Cost]()
+            while not costs or (len(costs) < SERIES_MAX and is_suspect(f"{server} {name}", costs[-1])):
+                costs.append(Cost(*cheapest(cpu, run), note, bool(sample.grows)))
+            yield f"{server} {name}", min(costs, key=lambda cost: cost.cpu_ms)
     if failures:
         raise RuntimeError(f"samples were rejected: {failures}")
 
@@ -138,15 +144,19 @@ def disconnect(installation: Installation, clients: subprocess.Popen[bytes]) -> 
     return Cost(1e6 * (sum(installation.cpu()) - before) / (CLIENTS * installation.scale))
 
 
-def walk(installation: Installation, clients: subprocess.Popen[bytes]) -> dict[str, Cost]:
+def walk(installation: Installation, clients: subprocess.Popen[bytes], small: dict[str, Cost], factor: float) -> dict[str, Cost]:
+    """`small` is empty, or has the costs of an installation that is `factor` times smaller."""
+    def is_suspect(name: str, cost: Cost) -> bool:
+        return name in small and is_unexplained(small[name], cost, factor)
+
     port = installation.ports[installation.leader()]
     with connect(port) as connection:
         prepare = Prepare(connection)
         # Both sizes then write their offsets once while the tasks are measured.
         costs = {f"task {name}": cost for name, cost in tasks(installation, prepare.group)}
-        costs |= {f"broker {name}": cost for name, cost in requests(port, BROKER, prepare, lambda: sum(installation.cpu()))}
+        costs |= requests("broker", port, BROKER, prepare, lambda: sum(installation.cpu()), is_suspect)
         name_server = partial(cpu_seconds, installation.name_server.pid)
-        costs |= {f"name server {name}": cost for name, cost in requests(installation.namesrv, NAME_SERVER, prepare, name_server)}
+        costs |= requests("name server", installation.namesrv, NAME_SERVER, prepare, name_server, is_suspect)
     return costs | dict(tools(installation)) | {"the disconnect of 1,000 clients": disconnect(installation, clients)}
 
 

@@ -16,6 +16,8 @@ use crate::client::Session;
 
 /// The rate of the copy in the estimate, unless the operator limits it.
 const ASSUMED_BYTES_PER_SECOND: u64 = 20 << 20;
+/// A new queue costs files, and several round trips to the source.
+const QUEUES_PER_SECOND: u64 = 400;
 
 /// The options of the migration that is planned.
 #[derive(Debug)]
@@ -106,13 +108,15 @@ async fn examine(
     let bytes_per_second =
         options.bytes_per_second.filter(|rate| *rate > 0).unwrap_or(ASSUMED_BYTES_PER_SECOND);
     let route_wait = options.route_wait_seconds.map_or(ROUTE_WAIT_MS / 1000, u64::from);
+    let queues: u64 =
+        topics.topic_config_table.values().map(|config| u64::from(config.write_queue_nums)).sum();
     report.size = Some(Size {
         log_bytes,
         topics: topics.topic_config_table.len(),
         consumer_groups: groups.len(),
         offsets,
         bytes_per_second,
-        expected_seconds: log_bytes.div_ceil(bytes_per_second) + route_wait,
+        expected_seconds: log_bytes.div_ceil(bytes_per_second) + queues / QUEUES_PER_SECOND + route_wait,
     });
     Ok(())
 }

@@ -6,13 +6,13 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::try_join;
+use futures_util::future::{try_join, try_join_all};
 use quorate_base::env::lock;
 use quorate_base::message::{Record, records};
 use quorate_base::model::{QueueId, Topic};
 use quorate_client::{Peer, Request, request, response};
 use quorate_config::source::{Release, Reported};
-use quorate_protocol::remoting::body::TopicStartTable;
+use quorate_protocol::remoting::body::{QueryConsumeQueueResponseBody, TopicStartTable};
 use quorate_protocol::remoting::header::{
     GetMaxOffsetRequestHeader, GetMinOffsetRequestHeader, GetTopicStatsInfoRequestHeader,
     OffsetResponseHeader, PullMessageRequestHeader, QueryConsumeQueueRequestHeader, ViewMessageRequestHeader,
@@ -24,6 +24,9 @@ use crate::slave::{ends_in, master_at};
 
 /// Every broker has this group.
 const GROUP: &str = "TOOLS_CONSUMER";
+/// How much of a queue is requested by position at a time.
+const VIEWS_MAX: usize = 128;
+const VIEWED_BYTES: i64 = 256 << 10;
 /// In the remark about a queue or an entry.
 const ABSENT: &str = "is not exist";
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -202,6 +205,30 @@ impl Source {
         Ok(Some(Pulled { records, next: header.next_begin_offset.cast_unsigned(), has_more }))
     }
 
+    /// Like [`Self::pull`], but also reads a queue that permits no pull, as that of Apache RocketMQ's timers. That takes a request
+    /// for each record.
+    pub(crate) async fn read(&self, queue: &Queue, offset: u64, count: usize) -> Result<Option<Pulled>> {
+        let pulled = self.pull(queue, offset, count).await?;
+        if pulled.is_some() || self.is_quorate() {
+            return Ok(pulled);
+        }
+        let listed = self.peer().call(list_entries(queue, offset, count.min(VIEWS_MAX))).await?;
+        let Ok(Some(listed)) = listed.value() else { return Ok(None) };
+        let (mut views, mut next, mut bytes) = (Vec::new(), offset, 0);
+        for entry in &listed.queue_data {
+            // Position 0 is that of a blank entry, too.
+            views.extend((entry.physic_offset > 0).then(|| self.view(entry.physic_offset.cast_unsigned())));
+            (next, bytes) = (next + 1, bytes + i64::from(entry.physic_size));
+            if bytes >= VIEWED_BYTES {
+                break;
+            }
+        }
+        let records = try_join_all(views).await?.into_iter().flatten();
+        let has_more = next.cast_signed() < listed.max_queue_index;
+        let records = records.filter_map(|bytes| split(&bytes).into_iter().next()).collect();
+        Ok((listed.max_queue_index > 0).then_some(Pulled { records, next, has_more }))
+    }
+
     /// Returns the first message that a consumer gets from `range`. `None` also means that the source rejects the pull.
     pub(crate) async fn first_in(&self, queue: &Queue, mut range: Range<u64>) -> Result<Option<Served>> {
         while !range.is_empty()
@@ -262,14 +289,7 @@ impl Source {
     /// Returns where a queue has its message at an offset.
     pub(crate) async fn entry(&self, queue: &Queue, offset: u64) -> Result<Entry> {
         let (topic, queue_id) = queue;
-        let header = QueryConsumeQueueRequestHeader {
-            topic: topic.clone(),
-            queue_id: queue_id.0.cast_signed(),
-            index: offset.cast_signed(),
-            count: 1,
-            consumer_group: None,
-        };
-        let response = self.peer().call(request::query_consume_queue(&header).physical()).await?;
+        let response = self.peer().call(list_entries(queue, offset, 1)).await?;
         let body = match response.value() {
             Err(error) if fails_with(&error, &[ABSENT]) => None,
             body => body?,
@@ -294,6 +314,21 @@ impl Source {
         // Otherwise its segment has expired.
         Ok(Entry::At(pulled.map_or(0, |(position, _)| *position)))
     }
+}
+
+fn list_entries(
+    (topic, queue_id): &Queue,
+    offset: u64,
+    count: usize,
+) -> Request<Option<QueryConsumeQueueResponseBody>> {
+    let header = QueryConsumeQueueRequestHeader {
+        topic: topic.clone(),
+        queue_id: queue_id.0.cast_signed(),
+        index: offset.cast_signed(),
+        count: i32::try_from(count).unwrap_or(i32::MAX),
+        consumer_group: None,
+    };
+    request::query_consume_queue(&header).physical()
 }
 
 /// Like [`Peer::ask`], but also a timeout names the request.

@@ -193,7 +193,7 @@ impl Prefetch {
             let count =
                 (PULL_BYTES.min(free / self.active.max(1)) / cursor.record_bytes).clamp(1, PULL_COUNT);
             let (source, queue, offset) = (Arc::clone(&self.source), cursor.queue.clone(), cursor.next);
-            self.pulls.push(spawn(async move { (number, source.pull(&queue, offset, count).await) }));
+            self.pulls.push(spawn(async move { (number, source.read(&queue, offset, count).await) }));
         }
     }
 
