@@ -52,6 +52,9 @@ class Cost:
     may_grow: bool = False
 
 
+Suspicion = Callable[[str, Cost], bool]
+
+
 def cheapest(cpu: Callable[[], float], prepare: Callable[[], Callable[[], int]], repeats: int = REPEATS) -> tuple[float, int]:
     """Returns the lowest CPU time in milliseconds, which includes the least background work, and the size of the result."""
     costs: list[tuple[float, int]] = []
@@ -65,8 +68,16 @@ def cheapest(cpu: Callable[[], float], prepare: Callable[[], Callable[[], int]],
     return min(costs)
 
 
+def lowest(name: str, is_suspect: Suspicion, cpu: Callable[[], float], prepare: Callable[[], Callable[[], int]], note: str = "",
+           may_grow: bool = False) -> tuple[str, Cost]:
+    costs: list[Cost] = []
+    while not costs or (len(costs) < SERIES_MAX and is_suspect(name, costs[-1])):
+        costs.append(Cost(*cheapest(cpu, prepare), note, may_grow))
+    return name, min(costs, key=lambda cost: cost.cpu_ms)
+
+
 def requests(server: str, port: int, samples: dict[str, Sample], prepare: Prepare, cpu: Callable[[], float],
-             is_suspect: Callable[[str, Cost], bool]) -> Iterator[tuple[str, Cost]]:
+             is_suspect: Suspicion) -> Iterator[tuple[str, Cost]]:
     def send(connection: socket.socket, name: str, fields: dict[str, object], body: object) -> int:
         response = remoting.request(connection, NUMBERS[name], fields, body)
         if response.code != 0 and not samples[name].rejected:
@@ -81,10 +92,8 @@ def requests(server: str, port: int, samples: dict[str, Sample], prepare: Prepar
     with ExitStack() as connections:
         for name, sample in samples.items():
             note = f"rejected: {sample.rejected}" if sample.rejected else sample.grows
-            run, costs = partial(prepared, connections.enter_context(connect(port)), name), list[Cost]()
-            while not costs or (len(costs) < SERIES_MAX and is_suspect(f"{server} {name}", costs[-1])):
-                costs.append(Cost(*cheapest(cpu, run), note, bool(sample.grows)))
-            yield f"{server} {name}", min(costs, key=lambda cost: cost.cpu_ms)
+            run = partial(prepared, connections.enter_context(connect(port)), name)
+            yield lowest(f"{server} {name}", is_suspect, cpu, run, note, bool(sample.grows))
     if failures:
         raise RuntimeError(f"samples were rejected: {failures}")
 
@@ -102,7 +111,7 @@ def tasks(installation: Installation, change: Callable[[], object]) -> Iterator[
                 yield f"{name} on the {role}", Cost(cpu_ms, 0, "it visits a table periodically" * (name in PERIODIC), name in PERIODIC)
 
 
-def tools(installation: Installation) -> Iterator[tuple[str, Cost]]:
+def tools(installation: Installation, is_suspect: Suspicion) -> Iterator[tuple[str, Cost]]:
     """Includes what the servers spend on a tool's requests."""
     port, tool, servers = installation.namesrv + 100, installation.tool, installation.servers
 
@@ -118,23 +127,23 @@ def tools(installation: Installation) -> Iterator[tuple[str, Cost]]:
         return lambda: len(get(port, path))
 
     for line, grows in COMMANDS.items():
-        yield f"mqadmin {line}", Cost(*cheapest(cpu, partial(partial, run, line)), grows, bool(grows))
+        yield lowest(f"mqadmin {line}", is_suspect, cpu, partial(partial, run, line), grows, bool(grows))
     metrics = installation.ports[installation.leader()] + 5
-    yield "/metrics", Cost(*cheapest(cpu, lambda: lambda: len(get(metrics, "/metrics"))))
+    yield lowest("/metrics", is_suspect, cpu, lambda: lambda: len(get(metrics, "/metrics")))
     with running(servers.boot("console", tool, "console", "-n", installation.address, "--listen", f"127.0.0.1:{port}", ready=b"is at")) as console:
         for path, grows in PAGES.items():
-            yield f"console {path}", Cost(*cheapest(partial(cpu, console.pid), partial(page, path)), grows, bool(grows))
+            yield lowest(f"console {path}", is_suspect, partial(cpu, console.pid), partial(page, path), grows, bool(grows))
     options = ["-n", installation.address, "--listen", f"127.0.0.1:{port + 1}", "--ports", f"{port + 2}-{port + 65}"]
     with running(servers.boot("gateway", tool, "gateway", *options)) as gateway, connect(port + 1) as lookups:
         def route() -> remoting.Frame:
             return remoting.exchange(lookups, remoting.GET_ROUTEINFO_BY_TOPIC, topic=OWN)
 
-        yield "gateway: a route", Cost(*cheapest(partial(cpu_seconds, gateway.pid), lambda: lambda: len(route().body)))
+        yield lowest("gateway: a route", is_suspect, partial(cpu_seconds, gateway.pid), lambda: lambda: len(route().body))
         with connect(int(route().json()["brokerDatas"][0]["brokerAddrs"]["0"].rpartition(":")[2])) as sends:
             def send() -> int:
                 return len(remoting.exchange(sends, remoting.SEND_MESSAGE, b"body", **remoting.send_fields(OWN, 0)).body)
 
-            yield "gateway: a send", Cost(*cheapest(partial(cpu_seconds, gateway.pid), lambda: send))
+            yield lowest("gateway: a send", is_suspect, partial(cpu_seconds, gateway.pid), lambda: send)
 
 
 def disconnect(installation: Installation, clients: subprocess.Popen[bytes]) -> Cost:
@@ -157,7 +166,7 @@ def walk(installation: Installation, clients: subprocess.Popen[bytes], small: di
         costs |= requests("broker", port, BROKER, prepare, lambda: sum(installation.cpu()), is_suspect)
         name_server = partial(cpu_seconds, installation.name_server.pid)
         costs |= requests("name server", installation.namesrv, NAME_SERVER, prepare, name_server, is_suspect)
-    return costs | dict(tools(installation)) | {"the disconnect of 1,000 clients": disconnect(installation, clients)}
+    return costs | dict(tools(installation, is_suspect)) | {"the disconnect of 1,000 clients": disconnect(installation, clients)}
 
 
 def is_unexplained(small: Cost, large: Cost, factor: float) -> bool:
