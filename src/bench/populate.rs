@@ -22,7 +22,7 @@ use super::tally::refusal;
 
 const IN_FLIGHT: usize = 256;
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// A busy broker stores nothing, so its request is repeated.
+/// The pause before a request is repeated.
 const BUSY_PAUSE: Duration = Duration::from_millis(100);
 /// The topics or groups of one request, and the messages of a batch or a pop.
 const LIST: u32 = 500;
@@ -251,9 +251,17 @@ impl Target<'_> {
             let response = self.client.call(self.address, request.clone(), TIMEOUT).await?;
             match response.response_code() {
                 Some(ResponseCode::Success) => return Ok(response),
-                Some(ResponseCode::SystemBusy) if Instant::now() < deadline => sleep(BUSY_PAUSE).await,
+                _ if is_transient(&response) && Instant::now() < deadline => sleep(BUSY_PAUSE).await,
                 _ => bail!(refusal(self.address, response)),
             }
         }
+    }
+}
+
+/// The load can cause a change of the leader. A message that is then stored twice does no harm here.
+fn is_transient(response: &Command) -> bool {
+    match response.response_code() {
+        Some(ResponseCode::SystemBusy | ResponseCode::ServiceNotAvailable) => true,
+        _ => response.remark.as_ref().is_some_and(|remark| remark.contains("may or may not be stored")),
     }
 }
