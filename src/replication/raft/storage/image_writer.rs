@@ -62,6 +62,7 @@ struct State {
     /// Size of the tables that were written last.
     table_bytes: u64,
     is_failing: bool,
+    is_paused: bool,
     is_stopped: bool,
 }
 
@@ -90,8 +91,20 @@ impl ImageWriter {
         self.inner.lock().table_bytes
     }
 
-    /// Returns whether [`ImageWriter::flush`] must succeed before another snapshot is submitted.
-    pub(crate) fn is_overloaded(&self) -> bool {
+    /// Writes only as many snapshots as it takes to accept another, because no entry is applied meanwhile. Blocks on the disk.
+    pub(crate) fn make_room(&self) -> io::Result<()> {
+        while self.is_overloaded() {
+            // The lock is not fair, so the thread would keep it until it has written everything.
+            self.inner.lock().is_paused = true;
+            let written = self.inner.write_next();
+            self.inner.lock().is_paused = false;
+            self.bell.ring();
+            written?;
+        }
+        Ok(())
+    }
+
+    fn is_overloaded(&self) -> bool {
         let state = self.inner.lock();
         state.snapshots.len() >= if state.is_failing { 1 } else { PENDING_SNAPSHOTS_MAX }
     }
@@ -133,6 +146,9 @@ impl Inner {
             let state = self.lock();
             if state.is_stopped {
                 return Turn::Over;
+            }
+            if state.is_paused {
+                return Turn::Wait;
             }
             state.is_failing
         };
@@ -199,5 +215,52 @@ impl Inner {
 
     fn lock(&self) -> MutexGuard<'_, State> {
         lock(&self.state)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_base::env::{Clock, Disk};
+    use quorate_metadata::{Metadata, MetadataImage};
+    use quorate_store::{EntryOptions, Listener, StoreConfig};
+
+    use super::*;
+    use crate::raft::types::StoredMembership;
+
+    #[test]
+    fn a_full_queue_makes_its_producer_wait_for_one_snapshot() {
+        const SEGMENT_BYTES: u64 = 64 << 10;
+        let folder = tempfile::tempdir().unwrap();
+        let config = StoreConfig {
+            segment_bytes: SEGMENT_BYTES,
+            index: false,
+            ..StoreConfig::new(folder.path().into())
+        };
+        let opened = Store::open_entries(
+            config,
+            EntryOptions::default(),
+            Disk::real(),
+            Clock::system(),
+            Listener::new(|_| {}),
+        )
+        .unwrap();
+        let files = Arc::new(Files::open(folder.path().join("raft"), Disk::real()).unwrap());
+        let metadata = Metadata::open(&folder.path().join("config"), Disk::real()).unwrap();
+        let writer = ImageWriter::start(opened.store, Arc::clone(&files), 0).unwrap();
+        writer.stop();
+        let base = |number: usize| PhysicalOffset((number as u64 + 1) * SEGMENT_BYTES);
+        for number in 0..=PENDING_SNAPSHOTS_MAX {
+            writer.make_room().unwrap();
+            let state = StateImage::new(
+                None,
+                0,
+                base(number),
+                SEGMENT_BYTES,
+                &StoredMembership::default(),
+                MetadataImage::default(),
+            );
+            writer.submit_snapshot(Capture { state, tables: metadata.view() });
+        }
+        assert_eq!([0, 1].map(|number| files.snapshot(base(number)).unwrap().is_some()), [true, false]);
     }
 }

@@ -255,9 +255,7 @@ impl Shared {
     /// An existing snapshot stays if it ends with the same entry. Without SYNC_FLUSH a power failure can take that entry from
     /// the other replicas, and then this replica gets another one in its place.
     fn submit_snapshot(&self, base: PhysicalOffset, seen: bool) -> io::Result<()> {
-        if self.images.is_overloaded() {
-            self.images.flush()?;
-        }
+        self.images.make_room()?;
         let there = match self.files.snapshot(base) {
             // It is corrupt.
             Err(error) if !lacks_room(&error) => return Ok(()),
