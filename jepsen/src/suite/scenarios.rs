@@ -171,6 +171,9 @@ const LARGE_WORKLOADS: [Workload; 5] =
 const STRAIN_BATCH: u32 = 4;
 /// The segments of a run with `mixed-sizes` must hold its large messages.
 const MIXED_SEGMENT_BYTES: u64 = 16 << 20;
+/// Each segment gets a snapshot of all metadata, so an installation above this scale needs larger segments.
+const SMALL_SEGMENTS_SCALE: f64 = 0.1;
+const LARGE_SEGMENT_BYTES: u64 = 128 << 20;
 /// The default workloads of runs that measure the servers. They need little CPU.
 const LIGHT_WORKLOADS: [Workload; 3] = [Workload::Log, Workload::Offsets, Workload::Routes];
 /// The default workloads of a history run. It omits `offsets`, because a forced promotion moves a consumer back to the end of its queue.
@@ -249,6 +252,9 @@ fn spec(choice: &Choice, name: &str, kinds: &[Kind], seconds: u64, number: u64) 
     let combined = [COMBINED, ENDURANCE].contains(&kinds);
     let floating = combined || kinds == FLOATING;
     let scale = (kinds == LARGE && choice.setup == Setup::Group).then_some(choice.scale);
+    let segments = scale
+        .filter(|scale| *scale > SMALL_SEGMENTS_SCALE)
+        .map(|_| format!("mappedFileSizeCommitLog={LARGE_SEGMENT_BYTES}"));
     let mut workloads = choice.workloads.clone();
     if workloads.is_empty() && (floating || kinds.iter().any(|kind| kind.needs_tier())) {
         workloads.extend(TIER_WORKLOADS);
@@ -300,7 +306,7 @@ fn spec(choice: &Choice, name: &str, kinds: &[Kind], seconds: u64, number: u64) 
         slowdown: choice.slowdown,
         known_bad: None,
         tier_only: false,
-        settings: syncs.then(|| "flushDiskType=SYNC_FLUSH".to_owned()).into_iter().collect(),
+        settings: syncs.then(|| "flushDiskType=SYNC_FLUSH".to_owned()).into_iter().chain(segments).collect(),
     })
 }
 
