@@ -51,7 +51,8 @@ async fn the_check_reports_every_group_and_changes_nothing() {
         (&a["settings"]["messageDelayLevel"], &a["settings"]["brokerName"]),
         (&json!("1s 2s"), &json!(GROUP))
     );
-    assert!(a["size"]["logBytes"].as_u64() > Some(0) && a["size"]["expectedSeconds"] == 66, "{a}");
+    // The route wait, a second for the log, and two for the queues of the built-in topics.
+    assert!(a["size"]["logBytes"].as_u64() > Some(0) && a["size"]["expectedSeconds"] == 68, "{a}");
     let clients = a["clients"].as_array().unwrap();
     assert!(
         clients[0].to_string().contains("ignore the routes: host@7@0@1a2b;")

@@ -5,7 +5,7 @@ use indicatif::HumanBytes;
 use quorate_base::model::migration::{MemberSettings, Phase};
 use quorate_protocol::remoting::body::MigrationStatus;
 
-use crate::ops::migration::check::{Report, Size};
+use crate::ops::migration::report::{Report, Size};
 use crate::program::Output;
 
 pub(super) fn status(status: &MigrationStatus, out: &mut Output<'_>) -> Result<()> {

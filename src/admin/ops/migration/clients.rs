@@ -10,7 +10,7 @@ use quorate_protocol::remoting::body::DirectClient;
 use quorate_protocol::remoting::header::GetConsumerConnectionListRequestHeader;
 
 use super::CONCURRENT_REQUESTS;
-use super::check::Report;
+use super::report::Report;
 use crate::client::some_names;
 use crate::ops::doctor::failover::{Protection, stalls};
 

@@ -3,6 +3,7 @@
 pub(crate) mod check;
 mod clients;
 mod offsets;
+pub(crate) mod report;
 pub(crate) mod unfence;
 
 use std::time::Duration;

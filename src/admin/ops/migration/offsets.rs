@@ -13,7 +13,7 @@ use quorate_protocol::remoting::body::TopicTable;
 use quorate_protocol::remoting::header::{GetTopicStatsInfoRequestHeader, QueryConsumeQueueRequestHeader};
 
 use super::CONCURRENT_REQUESTS;
-use super::check::Report;
+use super::report::Report;
 use crate::client::some_names;
 
 type Readers = Vec<(Group, QueueId, i64)>;
