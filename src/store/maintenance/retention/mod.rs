@@ -29,6 +29,8 @@ const NO_LIMIT: PhysicalOffset = PhysicalOffset(u64::MAX);
 #[derive(Debug)]
 pub(crate) struct Cleaner {
     retention: RwLock<Retention>,
+    /// Keeps a check that began before an operator's request from undoing it. Locked before `deleting`.
+    deciding: Mutex<()>,
     /// Held while segments and their derived entries are deleted.
     deleting: Mutex<()>,
     bounds: Mutex<Bounds>,
@@ -38,8 +40,8 @@ pub(crate) struct Cleaner {
 
 impl Cleaner {
     pub(crate) fn new(retention: Retention, holds_log: bool) -> Self {
-        let (deleting, bounds) = Default::default();
-        let cleaner = Self { retention: RwLock::new(retention), deleting, bounds, holds_log };
+        let (deciding, deleting, bounds) = Default::default();
+        let cleaner = Self { retention: RwLock::new(retention), deciding, deleting, bounds, holds_log };
         cleaner.forget_hold();
         cleaner
     }
@@ -54,6 +56,7 @@ impl Cleaner {
         files.log.segments().iter().for_each(|segment| segment.release_memory());
         let retention = self.retention();
         let used = space.measure(files, &retention)?;
+        let _deciding = lock(&self.deciding);
         let is_requested =
             self.bounds().requested.is_some_and(|at| files.clock.elapsed(at) < REQUEST_LIFETIME);
         {
@@ -78,6 +81,7 @@ impl Cleaner {
     }
 
     pub(crate) fn delete_old_segments(&self, files: &Files) -> Result<usize> {
+        let _deciding = lock(&self.deciding);
         let deleted =
             self.delete_segments(files, &self.retention(), false, |segment| self.is_old(files, segment))?;
         // An old segment that recovery would still read can go after the next checkpoint.
