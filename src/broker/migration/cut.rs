@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::calls::members::{Member, Members};
 use super::import::{Importer, LOWERED};
 use super::source_settings::{self, is_fenced};
+use super::steps::Steps;
 use crate::context::Context;
 use crate::error::Error;
 
@@ -41,25 +42,34 @@ impl Drop for Hold<'_> {
 
 impl Cut<'_> {
     pub(super) async fn attempt(&self) -> Result<(), String> {
-        let (context, started) = (self.context, Instant::now());
+        let (context, mut steps) = (self.context, Steps::default());
+        check_equal(&self.importer.rehearse().await.map_err(|error| error.to_string())?)?;
+        if context.migration_progress().route_wait_ms != Some(0) {
+            return Err("a name server has stopped routing to this group".into());
+        }
+        let started = Instant::now();
         let pause_max = Duration::from_millis(context.migration().pause_max_ms);
         context.migrating.is_holding.store(true, Ordering::SeqCst);
         let _hold = Hold(context);
-        let mut step = "waiting for requests in flight";
+        steps.begin("waiting for requests in flight");
         // The rest of the pause is for the commit, or for lifting the fence.
-        let copied = timeout(pause_max * 4 / 5, self.fence_and_copy(&mut step)).await;
+        let copied = timeout(pause_max * 4 / 5, self.fence_and_copy(&mut steps)).await;
         let result = match copied {
-            Ok(Ok(end)) => self.complete(end).await,
+            Ok(Ok(end)) => {
+                steps.begin("committing");
+                self.complete(end).await
+            }
             Ok(Err(reason)) => Err(reason),
             Err(_) => Err(format!(
-                "it would have paused clients for more than {} ms while {step}; reduce the load, or raise --pauseMax",
-                pause_max.as_millis()
+                "it would have paused clients for more than {} ms while {} ({steps}); reduce the load, or raise --pauseMax",
+                pause_max.as_millis(),
+                steps.current()
             )),
         };
         if result.is_ok() {
             let pause_ms = started.elapsed().as_millis().try_into().unwrap_or(u64::MAX);
             context.migration_progress().pause_ms = Some(pause_ms);
-            info!(pause_ms, "the group has taken over from its source");
+            info!(pause_ms, %steps, "the group has taken over from its source");
         } else {
             // The driver repeats this until it succeeds.
             let _ = timeout(pause_max / 5, self.lift_fence()).await;
@@ -81,13 +91,13 @@ impl Cut<'_> {
     }
 
     /// Returns the copied end of the source's log.
-    async fn fence_and_copy(&self, step: &mut &'static str) -> Result<u64, String> {
+    async fn fence_and_copy(&self, steps: &mut Steps) -> Result<u64, String> {
         let Self { context, permit, client, importer, members } = *self;
         advance(context, permit, Phase::Relaying, Phase::Cutting).await?;
         while context.migrating.in_flight.load(Ordering::SeqCst) > 0 {
             sleep(DRAIN_POLL).await;
         }
-        *step = "fencing the source";
+        steps.begin("fencing the source");
         source_settings::apply(context, client, members, false).await?;
         let master = members.master()?;
         sleep(SETTLE_TIME).await;
@@ -97,9 +107,8 @@ impl Cut<'_> {
         while master.append_time(client).await? >= SETTLE_TIME {
             sleep(SETTLE_TIME).await;
         }
-        *step = "copying the last records";
-        let (mut comparison, end) = importer.finish().await.map_err(|error| error.to_string())?;
-        let difference = comparison.differences.first().cloned();
+        let (mut comparison, end) = importer.finish(steps).await.map_err(|error| error.to_string())?;
+        let is_equal = check_equal(&comparison);
         // The queues were compared just before the cut.
         let Comparison { mut rows, mut notes, .. } =
             context.migration_progress().comparison.clone().unwrap_or_default();
@@ -108,10 +117,8 @@ impl Cut<'_> {
         rows.retain(|earlier| comparison.rows.iter().all(|row| row.subject != earlier.subject));
         comparison.rows.extend(rows);
         context.migration_progress().comparison = Some(comparison);
-        if let Some(difference) = difference {
-            return Err(format!("the copy differs from the source: {difference}"));
-        }
-        *step = "verifying the fence";
+        is_equal?;
+        steps.begin("verifying the fence");
         let (now, migration) =
             (Members::read(context, client, members.addresses()).await, context.migration());
         let fenced = now.running.iter().filter(|member| is_fenced(&migration, member)).count();
@@ -126,6 +133,13 @@ impl Cut<'_> {
         let members =
             Members::read(self.context, self.client, vec![self.context.migration().source.clone()]).await;
         source_settings::apply(self.context, self.client, &members, false).await
+    }
+}
+
+fn check_equal(comparison: &Comparison) -> Result<(), String> {
+    match comparison.differences.first() {
+        Some(difference) => Err(format!("the copy differs from the source: {difference}")),
+        None => Ok(()),
     }
 }
 

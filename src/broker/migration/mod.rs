@@ -11,6 +11,7 @@ pub(crate) mod import;
 mod requests;
 mod source_settings;
 pub(crate) mod state;
+mod steps;
 mod stragglers;
 
 pub(crate) use driver::run as drive;

@@ -30,6 +30,7 @@ const VIEWED_BYTES: i64 = 256 << 10;
 /// In the remark about a queue or an entry.
 const ABSENT: &str = "is not exist";
 const TIMEOUT: Duration = Duration::from_secs(10);
+const DISPATCH_POLL: Duration = Duration::from_millis(20);
 /// How long a record may be missing from its queue although the source reports no dispatch backlog.
 const DISPATCH_DELAY: Duration = Duration::from_secs(2);
 /// The same if the dispatch waits for a sync or a slave. A controller drops a slave after 15 s.
@@ -163,6 +164,12 @@ impl Source {
     pub(crate) fn dispatched(&self) -> u64 {
         let oldest = lock(&self.dispatched).front().copied();
         oldest.filter(|(at, _)| at.elapsed() >= self.dispatch_delay).map_or(0, |(_, position)| position)
+    }
+
+    /// Waits briefly, and advances [`Self::dispatched`].
+    pub(crate) async fn poll_dispatch(&self) -> Result<()> {
+        tokio::time::sleep(DISPATCH_POLL).await;
+        self.extent().await.map(drop)
     }
 
     /// Returns what the source takes for the record at a position. Apache RocketMQ returns as many bytes as the first four say.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use futures_util::TryFutureExt;
-use futures_util::future::{try_join3, try_join4};
+use futures_util::future::{try_join, try_join3, try_join4};
 use quorate_base::model::QueueOffset;
 use quorate_client::request;
 use quorate_config::source::Release;
@@ -49,21 +49,20 @@ impl Tables {
             }
             Ok(peer.ask_if_supported(request::get_quotas()).await?)
         };
-        let ((topics, groups, modes), users, quotas, starts) =
-            try_join4(tables.err_into(), fetch_users(source), quotas, source.topic_starts()).await?;
+        let definitions = try_join4(tables.err_into(), fetch_users(source), quotas, source.topic_starts());
+        // The source can take as long to encode these as all the rest.
+        let offsets = ask(peer, request::get_all_consumer_offset()).map_ok(offset_table);
+        let (offsets, ((topics, groups, modes), users, quotas, starts)) =
+            try_join(offsets, definitions).await?;
         // Last, because what the source redelivers from now on is delivered twice.
-        let (offsets, delay, timers) = try_join3(
-            ask(peer, request::get_all_consumer_offset()),
-            ask(peer, request::get_all_delay_offset()),
-            async {
-                if !source.has("timerWheelEnable") {
-                    return Ok(None);
-                }
-                Ok(timer_checkpoint::claim_of_master(&ask(peer, request::get_timer_check_point()).await?))
-            },
-        )
+        let (delay, timers) = try_join(ask(peer, request::get_all_delay_offset()), async {
+            if !source.has("timerWheelEnable") {
+                return Ok(None);
+            }
+            Ok(timer_checkpoint::claim_of_master(&ask(peer, request::get_timer_check_point()).await?))
+        })
         .await?;
-        let (offsets, delay) = (offset_table(offsets), progress::by_level(delay));
+        let delay = progress::by_level(delay);
         let rewinds_overflow = source.is_before(Release(494));
         Ok(Self { topics, groups, users, offsets, delay, modes, quotas, starts, timers, rewinds_overflow })
     }

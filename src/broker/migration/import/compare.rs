@@ -92,7 +92,8 @@ pub(super) fn tables(context: &Context, tables: &Tables, comparison: &mut Compar
     add(comparison, "consumer groups", groups.len(), different.collect());
 
     let (mut offsets, mut levels) = (Vec::new(), Vec::new());
-    for change in tables.progress_changes(context) {
+    let different = tables.different_offsets(context);
+    for change in tables.progress_changes(context, &different) {
         match change {
             MetadataCommand::CommitOffset { group, topic, queue_id, offset } => {
                 offsets.push(format!("the offset of {group} in queue {queue_id} of {topic} is not {offset}"));
@@ -106,9 +107,10 @@ pub(super) fn tables(context: &Context, tables: &Tables, comparison: &mut Compar
             _ => comparison.differences.push("the start of a purged topic differs".into()),
         }
     }
-    let lowered = tables.overflows(context).into_iter().map(|(topic, group, queue_id, theirs)| {
+    let lowered = different.into_iter().filter_map(|(topic, group, queue_id, theirs)| {
+        let theirs = theirs.filter(|theirs| *theirs > context.local_bounds(&topic, queue_id).1)?;
         let ours = metadata.offsets().get(&group, &topic, queue_id).unwrap_or_default();
-        format!("{LOWERED} the offset of {group} in queue {queue_id} of {topic} from {theirs}, which is beyond the end, to {ours}")
+        Some(format!("{LOWERED} the offset of {group} in queue {queue_id} of {topic} from {theirs}, which is beyond the end, to {ours}"))
     });
     let mut lowered = Vec::from_iter(lowered);
     if lowered.len() > LISTED_MAX {

@@ -254,11 +254,16 @@ impl Copier {
         if let Some(survey) = survey {
             self.seed(survey).await?;
         }
-        self.writer.change(tables.definition_changes(&context)).await?;
+        let mut different = tables.different_offsets(&context);
+        let definitions = tables.definition_changes(&context, &different);
+        if !definitions.is_empty() {
+            self.writer.change(definitions).await?;
+            different = tables.different_offsets(&context);
+        }
         if context.metadata.topics().revision() != revision {
             context.announcer.topics_changed();
         }
-        self.writer.change(tables.progress_changes(&context)).await
+        self.writer.change(tables.progress_changes(&context, &different)).await
     }
 
     /// Sets the next offset of the queues whose messages had all expired before the copy started.

@@ -1,14 +1,11 @@
 //! Finds out whether the source has deleted a topic whose messages were copied. Apache RocketMQ's log does not record that.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use quorate_base::model::{QueueId, Topic};
 
 use super::error::Result;
 use crate::migration::calls::source::{Entry, Source};
-
-const DISPATCH_POLL: Duration = Duration::from_millis(20);
 
 /// What the group has of one topic, including the entries in flight.
 #[derive(Debug, Default)]
@@ -40,8 +37,7 @@ impl CopiedTopic {
             if is_dispatched {
                 return Ok(true);
             }
-            tokio::time::sleep(DISPATCH_POLL).await;
-            source.extent().await?;
+            source.poll_dispatch().await?;
         }
     }
 }

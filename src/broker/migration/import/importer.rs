@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use quorate_base::env::lock;
+use quorate_base::env::{lock, spawn_blocking};
 use quorate_base::model::{DataVersion, QueueId, Topic, system_topic};
 use quorate_base::warn;
 use quorate_metadata::import::{ImportChange, Seal};
@@ -20,6 +20,7 @@ use super::{backlogs, compare};
 use crate::context::{Context, blocking};
 use crate::migration::calls::source::Source;
 use crate::migration::calls::tables::Tables;
+use crate::migration::steps::Steps;
 
 /// How often a copy that has caught up looks for new records. The cut has to copy those of one interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -62,6 +63,13 @@ impl std::fmt::Debug for Importer {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Importer").field("address", &self.address).finish_non_exhaustive()
     }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Round {
+    Comparison,
+    Rehearsal,
+    Final,
 }
 
 struct Run {
@@ -138,13 +146,23 @@ impl Importer {
 
     /// Catches up with the running source, and compares every queue and table.
     pub(crate) async fn compare(&self) -> Result<Comparison> {
-        Ok(Box::pin(self.catch_up(false)).await.map_err(|error| self.classify(error))?.0)
+        Ok(self.round(Round::Comparison, &mut Steps::default()).await?.0)
+    }
+
+    /// Catches up just before a cut. Otherwise the pause would include all that has changed since the tables were last read, and
+    /// the reopening of a copy that was interrupted. It compares the queues only if topics have changed since the last survey.
+    pub(crate) async fn rehearse(&self) -> Result<Comparison> {
+        Ok(self.round(Round::Rehearsal, &mut Steps::default()).await?.0)
     }
 
     /// Completes the copy of a fenced source. It compares the queues only if topics have changed since the last survey.
     /// Also returns the copied end of the source's log.
-    pub(crate) async fn finish(&self) -> Result<(Comparison, u64)> {
-        Box::pin(self.catch_up(true)).await.map_err(|error| self.classify(error))
+    pub(crate) async fn finish(&self, steps: &mut Steps) -> Result<(Comparison, u64)> {
+        self.round(Round::Final, steps).await
+    }
+
+    async fn round(&self, round: Round, steps: &mut Steps) -> Result<(Comparison, u64)> {
+        Box::pin(self.catch_up(round, steps)).await.map_err(|error| self.classify(error))
     }
 
     /// A leader that has lost its majority rejects writes, but can regain it in the same term.
@@ -216,36 +234,30 @@ impl Importer {
         Ok(to - from)
     }
 
-    async fn catch_up(&self, is_final: bool) -> Result<(Comparison, u64)> {
+    async fn catch_up(&self, round: Round, steps: &mut Steps) -> Result<(Comparison, u64)> {
+        steps.begin("reading the tables");
         let mut slot = self.run.lock().await;
         let mut run = self.resume(slot.take()).await?;
         run.report = None;
-        let report = self.fetch(&mut run, !is_final).await?;
-        if is_final {
+        let report = self.fetch(&mut run, round == Round::Comparison).await?;
+        steps.begin("copying the last records");
+        if round == Round::Final {
             run.copier.settle().await?;
         }
         run.copier.copy(u64::MAX).await?;
+        steps.begin("applying the tables");
         self.apply(&mut run.copier, &report).await?;
-        let mut comparison = match &report.survey {
-            Some(survey) => compare::queues(&self.context, &run.copier.source, survey).await?,
-            None => Comparison::default(),
-        };
-        if let Some(survey) = report.survey.as_ref().filter(|_| !is_final) {
-            backlogs::compare(&self.context, &run.copier.source, survey, &report.tables, &mut comparison)
-                .await?;
-        }
-        if !comparison.differences.is_empty() {
-            comparison.notes.push(format!(
-                "a crash or an election can change the queues of the source; if it has had one since the copy began, {START_OVER}"
-            ));
-        }
-        compare::tables(&self.context, &report.tables, &mut comparison);
-        if is_final {
+        steps.begin("comparing");
+        let comparison = self.compare_with(&run.copier.source, &report, round).await?;
+        // Freeing a million offsets takes time that the pause does not have.
+        let freed = spawn_blocking(move || drop(report));
+        if round == Round::Final {
             let (_, index) = self.context.local_bounds(&Topic::new(system_topic::RAFT_LOG), QueueId(0));
             let seal = Seal { index: index.0, position: self.context.store().dispatched().0 };
             run.copier.writer.change(vec![ImportChange::Seal(seal).into()]).await?;
         } else {
-            // A cut may follow, and should not have to copy what has arrived during the comparison.
+            freed.await.map_err(|error| error.to_string())?;
+            // A cut may follow, and should not have to copy what has arrived meanwhile.
             for _ in 0..CLOSING_ROUNDS_MAX {
                 run.copier.refresh().await?;
                 let started = Instant::now();
@@ -259,6 +271,25 @@ impl Importer {
         let end = run.copier.position();
         *slot = Some(run);
         Ok((comparison, end))
+    }
+
+    async fn compare_with(&self, source: &Source, report: &Report, round: Round) -> Result<Comparison> {
+        let mut comparison = Comparison::default();
+        if let Some(survey) = &report.survey {
+            comparison = compare::queues(&self.context, source, survey).await?;
+            if round == Round::Comparison {
+                backlogs::compare(&self.context, source, survey, &report.tables, &mut comparison).await?;
+            }
+        }
+        if !comparison.differences.is_empty() {
+            comparison.notes.push(format!(
+                "a crash or an election can change the queues of the source; if it has had one since the copy began, {START_OVER}"
+            ));
+        }
+        if round != Round::Rehearsal {
+            compare::tables(&self.context, &report.tables, &mut comparison);
+        }
+        Ok(comparison)
     }
 
     async fn fetch(&self, run: &mut Run, needs_survey: bool) -> Result<Report> {

@@ -4,15 +4,12 @@
 //! gets them, and their offsets belong to other messages.
 
 use std::collections::HashMap;
-use std::time::Duration;
 
 use quorate_base::message::Record;
 use quorate_base::model::{QueueId, Topic};
 
 use super::error::Result;
 use crate::migration::calls::source::{Entry, Queue, Source};
-
-const DISPATCH_POLL: Duration = Duration::from_millis(20);
 
 /// For each queue with orphans, a position below which all its records are orphans.
 #[derive(Debug, Default)]
@@ -40,8 +37,7 @@ impl Orphans {
             if position < dispatched {
                 break dispatched;
             }
-            tokio::time::sleep(DISPATCH_POLL).await;
-            source.extent().await?;
+            source.poll_dispatch().await?;
         };
         let bounds = source.bounds(&queue).await?;
         // An expired record does no harm. A pull is what counts for consumers.

@@ -11,7 +11,15 @@ use crate::context::Context;
 use crate::migration::calls::tables::Tables;
 use crate::slave::{quotas, tables};
 
+/// An offset that the source and the group do not share, with the source's value.
+pub(super) type DifferentOffset = (Topic, Group, QueueId, Option<QueueOffset>);
+
 impl Tables {
+    /// Visits every offset, so callers share the result until they change one.
+    pub(super) fn different_offsets(&self, context: &Context) -> Vec<DifferentOffset> {
+        context.metadata.offsets().differences(&self.offsets)
+    }
+
     /// Returns whether the source would list this topic if it existed there, and the group does not create it by itself.
     pub(super) fn lacks(&self, context: &Context, topic: &Topic) -> bool {
         if self.topics.topic_config_table.contains_key(topic) {
@@ -26,7 +34,11 @@ impl Tables {
     }
 
     /// Returns the changes of everything but the progress. Topics are deleted elsewhere.
-    pub(super) fn definition_changes(&self, context: &Context) -> Vec<MetadataCommand> {
+    pub(super) fn definition_changes(
+        &self,
+        context: &Context,
+        different: &[DifferentOffset],
+    ) -> Vec<MetadataCommand> {
         let mut changes = context.metadata.topics().changes_to(self.topics.clone());
         tables::follow_groups(context, self.groups.clone(), true, &mut changes);
         changes.retain(
@@ -39,7 +51,7 @@ impl Tables {
             changes.extend(quotas::changes_to(context, list.quotas.clone()));
         }
         changes.extend(self.user_changes(context));
-        changes.extend(self.stale_offsets(context));
+        changes.extend(stale_offsets(different));
         changes
     }
 
@@ -67,19 +79,6 @@ impl Tables {
         changes
     }
 
-    /// An offset that the source has dropped would make its group skip messages.
-    fn stale_offsets(&self, context: &Context) -> Vec<MetadataCommand> {
-        let different = context.metadata.offsets().differences(&self.offsets).into_iter();
-        let queues: BTreeSet<_> = different
-            .filter(|(.., theirs)| theirs.is_none())
-            .map(|(topic, _, id, _)| (topic, id.0))
-            .collect();
-        queues
-            .into_iter()
-            .map(|(topic, queue_id)| ImportChange::ForgetOffsets { topic, queue_id }.into())
-            .collect()
-    }
-
     /// Returns the offset that the group keeps. One beyond the end of its queue would skip the next messages, so it moves to where
     /// the source would send its consumer now.
     fn repaired(
@@ -96,20 +95,14 @@ impl Tables {
         Some(if rewinds { min } else { offset.min(end) })
     }
 
-    /// Returns the source's offsets that are beyond the end of their queue.
-    pub(super) fn overflows(&self, context: &Context) -> Vec<(Topic, Group, QueueId, QueueOffset)> {
-        let different = context.metadata.offsets().differences(&self.offsets).into_iter();
-        let beyond = different.filter_map(|(topic, group, queue_id, theirs)| {
-            let theirs = theirs.filter(|theirs| *theirs > context.local_bounds(&topic, queue_id).1)?;
-            Some((topic, group, queue_id, theirs))
-        });
-        beyond.collect()
-    }
-
     /// Call it after the definitions are applied, which can remove progress.
-    pub(super) fn progress_changes(&self, context: &Context) -> Vec<MetadataCommand> {
+    pub(super) fn progress_changes(
+        &self,
+        context: &Context,
+        different: &[DifferentOffset],
+    ) -> Vec<MetadataCommand> {
         let (metadata, mut changes) = (&context.metadata, Vec::new());
-        for (topic, group, queue_id, theirs) in metadata.offsets().differences(&self.offsets) {
+        for (topic, group, queue_id, theirs) in different.iter().cloned() {
             let offset = theirs.and_then(|theirs| self.repaired(context, (&topic, queue_id), &group, theirs));
             if let Some(offset) =
                 offset.filter(|offset| metadata.offsets().get(&group, &topic, queue_id) != Some(*offset))
@@ -151,4 +144,14 @@ impl Tables {
         }
         changes
     }
+}
+
+/// An offset that the source has dropped would make its group skip messages.
+fn stale_offsets(different: &[DifferentOffset]) -> Vec<MetadataCommand> {
+    let dropped = different.iter().filter(|(.., theirs)| theirs.is_none());
+    let queues = BTreeSet::from_iter(dropped.map(|(topic, _, id, _)| (topic.clone(), id.0)));
+    queues
+        .into_iter()
+        .map(|(topic, queue_id)| ImportChange::ForgetOffsets { topic, queue_id }.into())
+        .collect()
 }
