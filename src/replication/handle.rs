@@ -285,6 +285,14 @@ impl Replication {
         }
     }
 
+    /// Records that the client port has accepted a connection, for the same verdict.
+    #[doc(hidden)]
+    pub fn accepted_connection(&self) {
+        if let Ok(group) = self.group() {
+            group.fitness.accepted_connection();
+        }
+    }
+
     /// Returns the round trip in which this voter reaches a majority, once it is measured.
     #[doc(hidden)]
     pub fn round_trip_ms(&self) -> Option<u64> {

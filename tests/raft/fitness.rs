@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 use std::process::{Command as Process, Stdio};
+use std::time::Duration;
 
 use quorate::env::Disk;
 
@@ -128,6 +129,29 @@ async fn a_leader_that_clients_cannot_find_or_reach_is_replaced() {
 
     let leader = group.healthy().await;
     net.cut(leader, Cut::OwnPort(group.replicas[leader].address.port()));
+    steps_down(&group, leader, "client_port_unreachable").await;
+}
+
+/// The cut drops the probes, as a full accept queue does.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_mass_reconnect_does_not_make_a_leader_unreachable() {
+    let _alone = super::alone().await;
+    let Some(net) = Net::make() else { return };
+    let group = RaftGroup::start_in(Some(net), &[]).await;
+    let leader = group.healthy().await;
+    let address = group.replicas[leader].address;
+    let reconnect = async |count| {
+        for _ in 0..count {
+            tokio::net::TcpStream::connect(address).await.unwrap();
+            tokio::time::sleep(Duration::from_millis(2)).await;
+        }
+    };
+
+    reconnect(200).await;
+    group.net.as_ref().unwrap().cut(leader, Cut::OwnPort(address.port()));
+    // Twice as long as the other replicas need to agree.
+    reconnect(2000).await;
+    assert!(!group.printed(leader).contains("cannot reach its client port"), "{}", group.printed(leader));
     steps_down(&group, leader, "client_port_unreachable").await;
 }
 

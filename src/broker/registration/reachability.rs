@@ -3,8 +3,9 @@
 //!
 //! A probe is a request on a connection of its own. If that fails, a new TCP connection decides: the kernel accepts it also for
 //! an overloaded server, and load must not look like a network fault. For the same reason, the group learns of a backlog of
-//! large requests.
+//! large requests, and of each accepted connection: the kernel drops a probe if a mass reconnect has filled the accept queue.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
@@ -13,8 +14,8 @@ use futures_util::stream::FuturesUnordered;
 use quorate_base::env::next_tick;
 use quorate_client::{Peer, Request, request};
 use quorate_protocol::remoting::header::{GetBrokerMemberGroupRequestHeader, PROBE};
-use quorate_protocol::remoting::{Client, ClientConfig, budget};
-use quorate_replication::Probed;
+use quorate_protocol::remoting::{Client, ClientConfig, Connection, Observer, budget};
+use quorate_replication::{Probed, Replication};
 use tokio::time::sleep_until;
 
 use crate::cluster::name_servers;
@@ -24,6 +25,22 @@ use crate::context::Context;
 const INTERVAL: Duration = Duration::from_millis(500);
 /// The pending bytes of large requests from which a replica counts as overloaded.
 const OVERLOAD_BYTES: usize = 16 << 20;
+
+/// Observes the port that the other members probe.
+#[derive(Debug)]
+pub(crate) struct ProbedPort {
+    pub(crate) replication: Replication,
+    pub(crate) next: Option<Arc<dyn Observer>>,
+}
+
+impl Observer for ProbedPort {
+    fn accepted(&self, connection: &Connection) {
+        self.replication.accepted_connection();
+        if let Some(next) = &self.next {
+            next.accepted(connection);
+        }
+    }
+}
 
 /// Probes until it is dropped.
 pub(crate) async fn run(context: &Context) {

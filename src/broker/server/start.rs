@@ -232,7 +232,7 @@ pub(super) async fn start_reporting(
     ];
     if let Some(server) = grpc_listener {
         servers.push(serve_grpc(
-            grpc::Listener::new(observed(server, &broker), grpc_acceptor),
+            grpc::Listener::new(server.with_observer(floating_observer(&broker)), grpc_acceptor),
             &broker,
             stopping.clone(),
         ));
@@ -272,10 +272,10 @@ pub(super) async fn start_reporting(
     Ok(Running { broker, address, stop, servers, tasks, floating, failed })
 }
 
-/// Records the server's connections if another replica may have to reset them.
-fn observed(server: Server, broker: &Broker) -> Server {
+/// Records a server's connections if another replica may have to reset them.
+fn floating_observer(broker: &Broker) -> Option<Arc<dyn Observer>> {
     let connections: Arc<dyn Observer> = broker.connections.clone();
-    server.with_observer(broker.context.addresses.floating.is_some().then_some(connections))
+    broker.context.addresses.floating.is_some().then_some(connections)
 }
 
 fn serve_grpc(
@@ -296,7 +296,11 @@ fn serve(
     port: Port,
     mut stop: watch::Receiver<bool>,
 ) -> JoinHandle<()> {
-    let server = observed(server, broker);
+    let (replication, next) = (broker.context.replication.clone(), floating_observer(broker));
+    let server = server.with_observer(match port {
+        Port::Main => Some(Arc::new(registration::reachability::ProbedPort { replication, next })),
+        Port::Fast => next,
+    });
     let service = Arc::new(BrokerService { broker: Arc::clone(broker), port });
     spawn(async move {
         server

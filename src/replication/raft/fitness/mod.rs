@@ -10,7 +10,7 @@
 mod progress;
 mod workers;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -37,6 +37,9 @@ const FASTER: u32 = 3;
 const UNREACHABLE_AFTER: Duration = Duration::from_millis(900);
 /// How long a successful probe is evidence.
 const REACHED_FOR: Duration = Duration::from_millis(1500);
+/// A client port that accepts this many connections within [`MEMORY`] is reachable, whatever the probes say. In a mass
+/// reconnect its accept queue overflows, and the kernel drops the probes too.
+const CROWD: usize = 128;
 /// How long another voter's overload is remembered. It may be too busy to report it again.
 const OVERLOAD_MEMORY: Duration = Duration::from_secs(10);
 
@@ -57,6 +60,8 @@ struct State {
     name_servers: Probes,
     /// The other voters that responded to the last Hello.
     voters: BTreeMap<u64, Voter>,
+    /// When the client port accepted its last connections, at most [`CROWD`] of them.
+    accepted: VecDeque<Instant>,
     /// When this replica was last overloaded.
     overloaded: Option<Instant>,
     /// When other voters last reported that they are overloaded, but not stalled.
@@ -101,9 +106,20 @@ impl Probes {
 
 impl State {
     fn new() -> Self {
-        let (stall, name_servers, voters, overloaded, overloaded_voters) = Default::default();
+        let (stall, name_servers, voters, accepted, overloaded, overloaded_voters) = Default::default();
         let (delay, lateness) = (Peak::new(MEMORY), Peak::new(MEMORY));
-        Self { stall, delay, lateness, name_servers, voters, overloaded, overloaded_voters }
+        Self { stall, delay, lateness, name_servers, voters, accepted, overloaded, overloaded_voters }
+    }
+
+    fn record_connection(&mut self, now: Instant) {
+        if self.accepted.len() == CROWD {
+            self.accepted.pop_front();
+        }
+        self.accepted.push_back(now);
+    }
+
+    fn is_crowded(&self, now: Instant) -> bool {
+        self.accepted.len() == CROWD && self.accepted.front().is_some_and(|first| now - *first < MEMORY)
     }
 
     fn is_overloaded(&self, now: Instant) -> bool {
@@ -145,7 +161,7 @@ impl State {
         let (cause, reason) = match (self.stall.filter(|_| !is_waiting), refusal) {
             (Some(stall), _) => (UnfitCause::Stalled, stall.to_string()),
             (None, Some(refusal)) => (UnfitCause::StorageFull, refusal),
-            _ if self.is_cut_off(own, now) => {
+            _ if self.is_cut_off(own, now) && !self.is_crowded(now) => {
                 (UnfitCause::ClientPortUnreachable, "the other replicas cannot reach its client port".into())
             }
             _ if self.name_servers.is_unreachable(now) => {
@@ -245,6 +261,11 @@ impl Fitness {
         if let Some(probes) = probes {
             probes.record(is_reachable, Instant::now());
         }
+    }
+
+    /// Records that the client port has accepted a connection.
+    pub(crate) fn accepted_connection(&self) {
+        lock(&self.state).record_connection(Instant::now());
     }
 
     /// Records that clients send more than this replica can process.
