@@ -117,6 +117,8 @@ requests! {
         results(PullNotFound, PullRetryImmediately, PullOffsetMoved) => pulled(Pulled);
     consumer_send_msg_back = ConsumerSendMsgBack header(ConsumerSendMsgBackRequestHeader);
     get_min_offset = GetMinOffset header(GetMinOffsetRequestHeader) => header(OffsetResponseHeader);
+    get_earliest_msg_storetime = GetEarliestMsgStoretime header(GetMinOffsetRequestHeader)
+        => header(GetEarliestMsgStoretimeResponseHeader);
     get_max_offset = GetMaxOffset header(GetMaxOffsetRequestHeader) => header(OffsetResponseHeader);
     search_offset_by_timestamp = SearchOffsetByTimestamp header(SearchOffsetRequestHeader) => header(OffsetResponseHeader);
     query_consume_queue = QueryConsumeQueue header(QueryConsumeQueueRequestHeader)

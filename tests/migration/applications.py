@@ -142,7 +142,11 @@ class Applications:
             connection.sendall(remoting.encode(END_TRANSACTION, fields, flag=ONE_WAY))
 
     def commit(self, group: str, topic: str, queue: int, offset: int) -> None:
-        self.call(UPDATE_OFFSET, consumerGroup=group, topic=topic, queueId=queue, commitOffset=offset)
+        place = {"consumerGroup": group, "topic": topic, "queueId": queue, "commitOffset": offset}
+        if self.call(UPDATE_OFFSET, expected=(TOPIC_NOT_EXIST,), **place).code == TOPIC_NOT_EXIST:
+            # Apache RocketMQ 5.0 rejects that for a light queue. The Java client also commits with its next pull.
+            self.call(remoting.PULL_MESSAGE, expected=(remoting.PULL_NOT_FOUND,), **place, queueOffset=offset, maxMsgNums=1, sysFlag=5,
+                      suspendTimeoutMillis=0, subscription="*", subVersion=0, expressionType="TAG")
 
     def consume(self, group: str, topic: str, queue: int, limit: int = 10**9, fails: bool = False) -> None:
         """Continues at the committed offset, or else at the first. A message that `fails` is sent back."""

@@ -14,7 +14,7 @@ from applications import server
 from harness import remoting
 from harness.servers import SMALL_JVM, TIMER_FLUSHES, PeerKit, Servers, free_ports, port_blocks, wait_for
 
-GET_ALL_TOPIC_CONFIG, GET_BROKER_CONFIG = 21, 26
+GET_ALL_TOPIC_CONFIG, GET_BROKER_CONFIG, GET_BROKER_RUNTIME_INFO = 21, 26, 28
 REPLICAS = [f"127.0.0.{host}:10911" for host in (11, 12, 13)]
 ADMIN, APPLICATION = ("operator", "operator-secret"), ("application", "application-secret")
 # Small segments make the log cross segment ends.
@@ -157,6 +157,10 @@ class Site(Servers):
         lines = remoting.call(server(address), GET_BROKER_CONFIG).body.decode().splitlines()
         return next(line.partition("=")[2] for line in lines if line.startswith(f"{key}="))
 
+    def reports_statistics(self) -> bool:
+        """In its first second, Apache RocketMQ can fail this request."""
+        return bool(remoting.call(server(self.master()), GET_BROKER_RUNTIME_INFO))
+
     def queues(self, address: str) -> dict[str, int]:
         topics = remoting.call(server(address), GET_ALL_TOPIC_CONFIG).json()["topicConfigTable"]
         return {name: config["writeQueueNums"] for name, config in topics.items()}
@@ -187,4 +191,5 @@ class Site(Servers):
 
 
 def java_options(tls: Sequence[str]) -> list[str]:
-    return [f"-D{setting}" for setting in [*tls, "tls.test.mode.enable=false"]] if tls else []
+    # In its default mode, Apache RocketMQ spends most of its start on generating certificates.
+    return [f"-D{setting}" for setting in ([*tls, "tls.test.mode.enable=false"] if tls else ["tls.server.mode=disabled"])]

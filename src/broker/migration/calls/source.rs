@@ -289,6 +289,12 @@ impl Source {
         Ok(min.min(max)..max)
     }
 
+    /// Returns when the first message of a queue was stored, or -1 if the source does not have it.
+    pub(crate) async fn first_store_time(&self, (topic, queue_id): &Queue) -> Result<i64> {
+        let header = GetMinOffsetRequestHeader { topic: topic.clone(), queue_id: queue_id.0.cast_signed() };
+        Ok(ask(self.peer(), request::get_earliest_msg_storetime(&header)).await?.timestamp)
+    }
+
     async fn offset(&self, request: Request<OffsetResponseHeader>) -> Result<u64> {
         Ok(u64::try_from(ask(self.peer(), request.physical()).await?.offset).unwrap_or(0))
     }

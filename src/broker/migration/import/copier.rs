@@ -172,7 +172,10 @@ impl Copier {
             // The first message of a recreated topic can be in a queue that the deleted one never used.
             if end.map_or(offset == 0, |end| offset != end) {
                 let topic = topic.clone();
-                if !self.delete_if_deleted(&topic).await?
+                // RocketMQ 4 drops the queues of its unlisted transaction topics whenever it deletes any topic.
+                let has_restarted = offset == 0
+                    && [system_topic::TRANS_HALF, system_topic::TRANS_OP_HALF].contains(&record.topic);
+                if !self.delete_if_deleted(&topic, has_restarted).await?
                     && let Some(end) = end
                 {
                     if !self.is_served_at(record, end).await? {
@@ -185,7 +188,7 @@ impl Copier {
         self.advance(record.topic, queue_id, offset.saturating_add(1));
         for (topic, offset) in light_places(record) {
             if offset.0 == 0 && topic.as_str() != record.topic && self.topics.contains_key(&topic) {
-                self.delete_if_deleted(&topic).await?;
+                self.delete_if_deleted(&topic, false).await?;
             }
             self.advance(topic.as_str(), LIGHT_QUEUE, offset.0.saturating_add(1));
         }
@@ -230,9 +233,9 @@ impl Copier {
     }
 
     /// Deletes a topic unless the source still has its messages. Returns whether it did.
-    async fn delete_if_deleted(&mut self, topic: &Topic) -> Result<bool> {
+    async fn delete_if_deleted(&mut self, topic: &Topic, has_restarted: bool) -> Result<bool> {
         if let Some(copied) = self.topics.get(topic)
-            && !copied.is_deleted(&self.source, topic).await?
+            && !copied.is_deleted(&self.source, topic, has_restarted).await?
         {
             return Ok(false);
         }
@@ -249,7 +252,7 @@ impl Copier {
         self.writer.flush().await?;
         let revision = context.metadata.topics().revision();
         for topic in self.maybe_deleted(tables, survey) {
-            self.delete_if_deleted(&topic).await?;
+            self.delete_if_deleted(&topic, false).await?;
         }
         if let Some(survey) = survey {
             self.seed(survey).await?;

@@ -17,8 +17,14 @@ pub(super) struct CopiedTopic {
 }
 
 impl CopiedTopic {
-    /// Returns whether no queue of the source leads to these messages any more.
-    pub(super) async fn is_deleted(&self, source: &Source, topic: &Topic) -> Result<bool> {
+    /// Returns whether no queue of the source leads to these messages any more. `has_restarted` says that the log has shown the
+    /// topic's only queue to begin again, which decides if the source does not reveal its entries.
+    pub(super) async fn is_deleted(
+        &self,
+        source: &Source,
+        topic: &Topic,
+        has_restarted: bool,
+    ) -> Result<bool> {
         loop {
             // A message that has not reached its queue yet looks like a deleted one.
             let is_dispatched = source.dispatched() >= self.below;
@@ -26,7 +32,7 @@ impl CopiedTopic {
                 let queue = (topic.clone(), *queue_id);
                 let is_kept = match source.entry(&queue, end - 1).await? {
                     Entry::At(position) => position < self.below,
-                    Entry::Unknown => true,
+                    Entry::Unknown => !has_restarted,
                     // It has expired.
                     Entry::Absent => source.bounds(&queue).await?.start >= *end,
                 };

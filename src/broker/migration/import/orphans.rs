@@ -31,8 +31,10 @@ impl Orphans {
         let dispatched = loop {
             // A message that has not reached its queue yet looks like an orphan.
             let dispatched = source.dispatched();
-            if [Entry::At(position), Entry::Unknown].contains(&source.entry(&queue, offset).await?) {
-                return Ok(false);
+            match source.entry(&queue, offset).await? {
+                Entry::At(at) if at == position => return Ok(false),
+                Entry::Unknown => return Ok(record.store_timestamp < source.first_store_time(&queue).await?),
+                _ => {}
             }
             if position < dispatched {
                 break dispatched;
