@@ -151,23 +151,30 @@ class History:
         clients.await_dispatch()
         if self.has_light_queues:
             clients.consume(LIGHT_GROUP, LIGHT_QUEUE, 0, 1)
-        if self.drawn.elects():
-            wait_for("the slaves to copy the topics", lambda: all(self.site.queues(address).items() >= clients.queues.items() for address in self.site.members))
         if "an offset beyond the end" in traits:
             clients.commit("abandoned", "orders", 0, clients.end_of("orders", 0) + self.chance.choice([3, 500]))
+        if self.drawn.elects():
+            # Slaves copy these periodically. Otherwise the twin's next master could have older ones than the source's.
+            wait_for("the slaves to copy the topics and offsets", lambda: all(map(self.is_current, self.site.members)))
+
+    def is_current(self, address: str) -> bool:
+        site = self.site
+        offsets = {key: queues for key, queues in site.offsets(site.master()).items() if key.partition("@")[2] in GROUPS}
+        return site.queues(address).items() >= self.clients.queues.items() and site.offsets(address).items() >= offsets.items()
 
     def damage_files(self) -> None:
-        site, traits = self.site, self.drawn.traits
+        site, traits, master = self.site, self.drawn.traits, self.site.master()
         self.clients.await_dispatch()
         if "a tier" in traits:
-            uploaded = site.store(site.master()) / "tier"
+            uploaded = site.store(master) / "tier"
             wait_for("the upload", lambda: any(path.stat().st_size >= 12 * 20 for path in uploaded.glob("**/idle/0/CONSUME_QUEUE/*")))
 
         def damage(address: str) -> None:
             if "a lost queue" in traits:
-                shutil.rmtree(site.store(address) / "consumequeue/orders/1")
+                shutil.rmtree(site.store(address) / "consumequeue/orders/1", ignore_errors=address != master)
             if "an expired segment" in traits:
-                site.first_segment(address).unlink()
+                # A slave that connects late starts with the master's newest segment.
+                site.first_segment(address).unlink(missing_ok=address != master)
 
         self.restart(damage)
         self.send("orders", 4)
