@@ -5,8 +5,11 @@
 //! (`FIRST_COPY`), and takes its place. Op records name the offsets of transactions that have ended.
 //!
 //! Apache RocketMQ's copies do not name their origin. They take the place of the open transaction with the same fingerprint.
+//!
+//! An op record ends only a transaction that began before it in the log. A migrated source may have lost its half queue and kept its op
+//! queue, whose records then name the offsets of later transactions.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 
 use quorate_base::model::shares::{Holder, Share, Shares};
 use quorate_base::model::{PhysicalOffset, QueueOffset};
@@ -39,6 +42,8 @@ struct Open {
     half: Half,
     /// Offsets of the records that it is a copy of.
     former: Vec<QueueOffset>,
+    /// The position of the oldest of them that was read, or else its own.
+    since: PhysicalOffset,
     /// Somebody is about to end or to copy it.
     taken: bool,
     _share: Share,
@@ -79,8 +84,8 @@ pub(super) struct Table {
     /// Transactions that were ended under the name of an older record: that offset, and the offset of the newest record.
     /// A leader that started to read between the two would take the newest record for an open transaction.
     ended_spans: Vec<(QueueOffset, QueueOffset)>,
-    /// Ended, though the half record is not read yet.
-    early: HashSet<QueueOffset>,
+    /// Ended, though the half record is not read yet. Each has the position of its op record.
+    early: HashMap<QueueOffset, PhysicalOffset>,
     /// Op records that are still needed by who reads from the progress on: each with the highest offset that it names.
     ops: VecDeque<(QueueOffset, QueueOffset)>,
 }
@@ -102,7 +107,7 @@ impl Table {
             newest: HashMap::new(),
             by_fingerprint: HashMap::new(),
             ended_spans: Vec::new(),
-            early: HashSet::new(),
+            early: HashMap::new(),
             ops: VecDeque::new(),
         }
     }
@@ -115,7 +120,7 @@ impl Table {
     /// Takes in the next half record; `None` for one that cannot be read.
     pub(super) fn half(&mut self, offset: QueueOffset, half: Option<Half>) {
         self.halves_read = offset.plus(1);
-        if self.early.remove(&offset) {
+        if self.early.remove(&offset).is_some_and(|op| half.is_none_or(|half| half.position < op)) {
             // A copy and the record that it is of ended together.
             if let Some(half) = half {
                 self.close(half.first);
@@ -123,7 +128,7 @@ impl Table {
             return;
         }
         let Some(half) = half else { return };
-        let mut former = Vec::new();
+        let (mut former, mut since) = (Vec::new(), half.position);
         let origin = match half.is_apache_copy {
             true => self.by_fingerprint.get(&half.fingerprint).copied(),
             false => Some(half.first).filter(|first| *first != offset),
@@ -131,7 +136,7 @@ impl Table {
         if let Some(origin) = origin {
             let before = self.resolve(origin);
             if let Some(open) = self.open.remove(&before) {
-                former = open.former;
+                (former, since) = (open.former, open.since);
                 former.push(before);
             }
             if !former.contains(&origin) {
@@ -141,7 +146,7 @@ impl Table {
         self.by_fingerprint.insert(half.fingerprint, offset);
         self.newest.extend(former.iter().map(|former| (*former, offset)));
         self.open
-            .insert(offset, Open { half, former, taken: false, _share: self.shares.charge(half.topic, 1) });
+            .insert(offset, Open { half, former, since, taken: false, _share: self.shares.charge(half.topic, 1) });
     }
 
     /// Goes on behind records that are not there any more.
@@ -150,17 +155,20 @@ impl Table {
     }
 
     /// Takes in the next op record, which names transactions that have ended.
-    pub(super) fn op(&mut self, offset: QueueOffset, ended: impl IntoIterator<Item = QueueOffset>) {
+    pub(super) fn op(&mut self, offset: QueueOffset, position: PhysicalOffset, ended: impl IntoIterator<Item = QueueOffset>) {
         self.ops_read = offset.plus(1);
         let mut highest = None;
         let ended: BTreeSet<QueueOffset> = ended.into_iter().collect();
         for &name in &ended {
             let newest = self.resolve(name);
+            if self.open.get(&newest).is_some_and(|open| open.since > position) {
+                continue;
+            }
             if !ended.contains(&newest) {
                 self.ended_spans.push((name, newest));
             }
             if name >= self.halves_read {
-                self.early.insert(name);
+                self.early.insert(name, position);
             }
             self.close(name);
             highest = highest.max(Some(name));

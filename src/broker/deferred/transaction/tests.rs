@@ -63,7 +63,9 @@ impl Log {
             table.half(QueueOffset(offset), Some(self.halves[usize::try_from(offset).unwrap()]));
         }
         for offset in from.ops.0..ops as u64 {
-            table.op(QueueOffset(offset), self.ops[usize::try_from(offset).unwrap()].iter().copied());
+            let names = &self.ops[usize::try_from(offset).unwrap()];
+            let position = PhysicalOffset(names.iter().max().map_or(0, |name| name.0) * 100 + 50);
+            table.op(QueueOffset(offset), position, names.iter().copied());
         }
     }
 
@@ -332,4 +334,19 @@ fn a_half_message_without_room_can_be_copied() {
     let copy = Record::decode(copy.bytes()).unwrap();
     assert_eq!(records::read_half(&copy).first, half.queue_offset);
     assert_eq!(Target::real(copy.properties()).unwrap().topic, Topic::new("Orders"));
+}
+
+#[test]
+fn an_op_record_does_not_end_a_transaction_that_began_after_it() {
+    let mut log = Log::default();
+    let (earlier, later) = (log.half(None, 0), log.half(None, 1));
+    for read_first in 0..=2 {
+        let mut table = Table::new(Progress { halves: QueueOffset(0), ops: QueueOffset(0) });
+        log.read(&mut table, read_first, 0);
+        table.op(QueueOffset(0), PhysicalOffset(50), [earlier, later]);
+        log.read_all(&mut table);
+        assert_eq!(idle(&table), [later], "{read_first} half records were read first");
+        table.op(QueueOffset(1), PhysicalOffset(150), [later]);
+        assert_eq!(idle(&table), []);
+    }
 }

@@ -310,13 +310,17 @@ impl Transactions {
                 table.skip_halves(next);
             });
         }
+        let read_op = |record: &Record<'_>| (record.physical_offset, records::read_op(record));
         while let Some(from) = self.with_in(term, |table| table.read().ops)
-            && let Some((ops, next)) = read(context, records::op_topic(), from, records::read_op).await?
+            && let Some((ops, next)) = read(context, records::op_topic(), from, read_op).await?
             && may_use(ops.is_empty())
         {
             news = true;
             self.with_in(term, |table| {
-                ops.into_iter().for_each(|(offset, names)| table.op(offset, names.unwrap_or_default()));
+                for (offset, op) in ops {
+                    let (position, names) = op.unwrap_or_default();
+                    table.op(offset, position, names);
+                }
                 table.skip_ops(next);
             });
         }
