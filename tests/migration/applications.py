@@ -141,6 +141,12 @@ class Applications:
             fields |= {"producerGroup": PRODUCERS, "commitOrRollback": self.outcomes[name], "fromTransactionCheck": "true", "msgId": name}
             connection.sendall(remoting.encode(END_TRANSACTION, fields, flag=ONE_WAY))
 
+    def heartbeat(self, group: str) -> None:
+        """Creates the group's retry topic, which a restart of Apache RocketMQ can lose while it keeps the topic's messages."""
+        consumer = {"groupName": group, "consumeType": "CONSUME_PASSIVELY", "messageModel": "CLUSTERING",
+                    "consumeFromWhere": "CONSUME_FROM_FIRST_OFFSET", "subscriptionDataSet": []}
+        self.call(HEART_BEAT, {"clientID": "consumer", "consumerDataSet": [consumer]})
+
     def commit(self, group: str, topic: str, queue: int, offset: int) -> None:
         place = {"consumerGroup": group, "topic": topic, "queueId": queue, "commitOffset": offset}
         if self.call(UPDATE_OFFSET, expected=(TOPIC_NOT_EXIST,), **place).code == TOPIC_NOT_EXIST:

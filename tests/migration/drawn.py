@@ -242,6 +242,7 @@ class History:
     def consume_pending(self) -> set[str]:
         """Returns what has not arrived yet."""
         self.consume(["current"], ["pending", "live"])
+        self.clients.heartbeat("retrying")
         self.clients.consume("retrying", "%RETRY%retrying", 0)
         if "popped" in self.pending:
             self.clients.received["popping"].update(self.clients.pop("popping", "popped"))
