@@ -33,6 +33,7 @@ mod delivery;
 mod follow;
 mod in_flight;
 mod invisible;
+mod joint_acks;
 mod long_polling;
 mod metrics;
 mod notify;

@@ -235,7 +235,7 @@ impl Place<'_> {
         offsets: &[i64],
         invisible_time: i64,
     ) -> Result<Draft, store::Error> {
-        let (properties, body) = self.ack_parts(identity, offsets, invisible_time);
+        let (properties, body) = self.ack_parts(identity, offsets, invisible_time, None);
         Draft::new(&self.message(&properties, &body))
     }
 
@@ -247,23 +247,25 @@ impl Place<'_> {
         offsets: &[i64],
         invisible_time: i64,
     ) -> Result<(), store::Error> {
-        let (properties, body) = self.ack_parts(identity, offsets, invisible_time);
+        let (properties, body) = self.ack_parts(identity, offsets, invisible_time, None);
         draft.push(&self.message(&properties, &body))
     }
 
-    /// Returns properties and body of an acknowledgement.
+    /// Returns properties and body of an acknowledgement. Without `unique_key`, it gets Apache RocketMQ's.
     pub(super) fn ack_parts(
         &self,
         identity: &Identity,
         offsets: &[i64],
         invisible_time: i64,
+        unique_key: Option<String>,
     ) -> (String, Vec<u8>) {
         let due = identity.pop_time.saturating_add(invisible_time);
-        let (tag, which, offset, list) = match offsets {
-            [one] => (ACK, one.to_string(), *one, None),
-            several => (BATCH_ACK, format!("{several:?}"), -1, Some(several.to_vec())),
+        let (tag, offset, list) = match offsets {
+            [one] => (ACK, *one, None),
+            several => (BATCH_ACK, -1, Some(several.to_vec())),
         };
-        let id = self.unique_id(identity, tag, &which);
+        let which = || if list.is_some() { format!("{offsets:?}") } else { offset.to_string() };
+        let id = unique_key.unwrap_or_else(|| self.unique_id(identity, tag, &which()));
         let ack = AckMessage {
             offset,
             offsets: list,

@@ -8,6 +8,7 @@ use quorate_base::model::{Perm, TopicConfig};
 use quorate_metadata::OrderInfo;
 
 use super::checkpoints::PUT_AGAIN_RECORDS;
+use super::joint_acks::JointAcks;
 use super::long_polling::PopHolds;
 use super::order;
 use super::positions::Positions;
@@ -39,6 +40,7 @@ pub(crate) struct Pop {
     pub(super) first_offsets: Arc<tokio::sync::Mutex<()>>,
     pub(super) wakeups: Wakeups,
     pub(super) lanes: Lanes,
+    pub(super) joint_acks: JointAcks,
     pub(super) positions: Mutex<Positions>,
     pub(super) readers: Readers,
     pub(super) popped_ahead: order::PoppedAhead,
@@ -67,6 +69,7 @@ impl Pop {
             first_offsets: Arc::default(),
             wakeups: Wakeups::default(),
             lanes: Lanes::default(),
+            joint_acks: JointAcks::default(),
             positions: Mutex::default(),
             readers: Readers::default(),
             popped_ahead: order::PoppedAhead::default(),

@@ -18,6 +18,7 @@ use quorate_replication::LeaderPermit;
 use quorate_store::Draft;
 
 use super::in_flight::{Guarded, committed};
+use super::joint_acks::Acknowledged;
 use super::order::{self, Acked};
 use super::queue_locks::{Key, Locked};
 use super::receipt::{Handle, IfStale, ORDER_REVIVE_QID, Retry, bits_of};
@@ -33,15 +34,6 @@ use crate::error::Error;
 
 /// The delay of a late acknowledgement that goes through the timer, which accepts no time in the past.
 const LATE_AHEAD_MS: i64 = 100;
-
-/// The acknowledged messages of one pop.
-#[derive(Debug)]
-pub(super) struct Acknowledged {
-    identity: Identity,
-    offsets: Vec<i64>,
-    invisible_time: i64,
-    revive_qid: i32,
-}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Mode {
@@ -68,7 +60,8 @@ impl Pop {
             revive_qid: handle.revive_qid,
         };
         let pop = Arc::clone(self);
-        Ok(async move { pop.acknowledge(&acked, Mode::Apply(if_stale)).await })
+        let apply = move |acked| async move { pop.acknowledge(&acked, Mode::Apply(if_stale)).await };
+        Ok(self.joint_acks.add(acked, if_stale, apply))
     }
 
     /// Acknowledges several messages, or none if a handle is rejected. Like RocketMQ, skips those that do not exist.
@@ -299,8 +292,5 @@ fn consumer_ack(
     offsets: &[i64],
     invisible_time: i64,
 ) -> (String, Vec<u8>) {
-    let (properties, body) = place.ack_parts(identity, offsets, invisible_time);
-    let mut properties = Properties::new(&properties);
-    properties.set(key::UNIQ_KEY, &consumed_key(identity));
-    (properties.as_str().to_owned(), body)
+    place.ack_parts(identity, offsets, invisible_time, Some(consumed_key(identity)))
 }
