@@ -3,7 +3,7 @@
 //! Request headers (`extFields`) and .properties files have this shape. Values are text; numbers and
 //! booleans are parsed from it. Nested structs and `#[serde(flatten)]` are not supported.
 
-use std::fmt::{self, Write as _};
+use std::fmt;
 
 use serde::de::{self, DeserializeSeed, IntoDeserializer, MapAccess, Visitor};
 use serde::ser::{self, Impossible, Serialize};
@@ -117,14 +117,30 @@ impl<'de, I: Iterator<Item = (&'de str, &'de str)>> MapAccess<'de> for FieldsMap
     }
 }
 
-struct ValueReader<'de> {
+pub struct ValueReader<'de> {
     field: &'de str,
     text: &'de str,
     booleans: Booleans,
 }
 
-impl ValueReader<'_> {
+impl<'de> ValueReader<'de> {
+    /// Reads `text` as the value of `field`, for a decoder that is written by hand.
+    #[inline(always)]
+    pub fn read<T: Deserialize<'de>>(
+        field: &'de str,
+        text: &'de str,
+        booleans: Booleans,
+    ) -> Result<T, Error> {
+        T::deserialize(Self { field, text, booleans })
+    }
+
+    #[inline]
     fn parse<T: std::str::FromStr>(&self, expected: &str) -> Result<T, Error> {
+        self.text.parse().or_else(|_| self.parse_trimmed(expected))
+    }
+
+    #[cold]
+    fn parse_trimmed<T: std::str::FromStr>(&self, expected: &str) -> Result<T, Error> {
         self.text.trim().parse().map_err(|_| self.wrong(expected))
     }
 
@@ -135,7 +151,7 @@ impl ValueReader<'_> {
 
 macro_rules! read_number {
     ($($method:ident $visit:ident $expected:literal),*) => {
-        $(fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        $(#[inline] fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
             visitor.$visit(self.parse($expected)?)
         })*
     };
@@ -161,8 +177,9 @@ impl<'de> de::Deserializer<'de> for ValueReader<'de> {
         deserialize_f64 visit_f64 "a number"
     }
 
+    #[inline]
     fn deserialize_bool<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        let text = self.text.trim();
+        let text = if matches!(self.text, "true" | "false") { self.text } else { self.text.trim() };
         if text.eq_ignore_ascii_case("true") {
             return visitor.visit_bool(true);
         }
@@ -270,14 +287,12 @@ impl<'a> ser::Serializer for FieldsWriter<'a> {
     }
 
     fn serialize_struct(self, _: &'static str, _: usize) -> Result<StructWriter<'a>, Error> {
-        Ok(StructWriter { field: self.field, text: String::new() })
+        Ok(StructWriter { field: self.field })
     }
 }
 
 struct StructWriter<'a> {
     field: Field<'a>,
-    /// Holds one number after the other.
-    text: String,
 }
 
 impl ser::SerializeStruct for StructWriter<'_> {
@@ -285,7 +300,7 @@ impl ser::SerializeStruct for StructWriter<'_> {
     type Error = Error;
 
     fn serialize_field<T: Serialize + ?Sized>(&mut self, key: &'static str, value: &T) -> Result<(), Error> {
-        value.serialize(TextWriter { key, field: self.field, text: &mut self.text })
+        value.serialize(TextWriter { key, field: self.field })
     }
 
     fn end(self) -> Result<(), Error> {
@@ -297,20 +312,12 @@ impl ser::SerializeStruct for StructWriter<'_> {
 struct TextWriter<'a> {
     key: &'static str,
     field: Field<'a>,
-    text: &'a mut String,
 }
 
-/// The length of the longest integer.
-const NUMBER_BYTES: usize = 20;
-
 macro_rules! write_text {
-    ($($method:ident $kind:ty),*) => {
-        $(fn $method(self, value: $kind) -> Result<(), Error> {
-            self.text.clear();
-            self.text.reserve(NUMBER_BYTES);
-            write!(self.text, "{value}").expect("a string takes all");
-            (self.field)(self.key, self.text);
-            Ok(())
+    ($value:ident => $text:expr; $($method:ident $kind:ty),*) => {
+        $(#[inline] fn $method(self, $value: $kind) -> Result<(), Error> {
+            self.serialize_str($text)
         })*
     };
 }
@@ -327,15 +334,17 @@ impl ser::Serializer for TextWriter<'_> {
     type SerializeStructVariant = Impossible<Self::Ok, Error>;
 
     write_text! {
+        value => itoa::Buffer::new().format(value);
         serialize_i8 i8, serialize_i16 i16, serialize_i32 i32, serialize_i64 i64,
-        serialize_u8 u8, serialize_u16 u16, serialize_u32 u32, serialize_u64 u64, serialize_f32 f32,
-        serialize_f64 f64, serialize_char char
+        serialize_u8 u8, serialize_u16 u16, serialize_u32 u32, serialize_u64 u64
     }
+    write_text! { value => &value.to_string(); serialize_f32 f32, serialize_f64 f64, serialize_char char }
 
     fn serialize_bool(self, value: bool) -> Result<(), Error> {
         self.serialize_str(if value { "true" } else { "false" })
     }
 
+    #[inline]
     fn serialize_str(self, value: &str) -> Result<(), Error> {
         (self.field)(self.key, value);
         Ok(())

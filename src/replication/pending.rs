@@ -190,6 +190,7 @@ impl Drop for AppendAnswer {
 
 impl Slot {
     /// The first answer counts.
+    #[inline(always)]
     fn finish(&self, result: Result<(), Error>, spent: Option<Draft>) {
         let wakers = {
             let mut state = self.lock();
@@ -203,6 +204,7 @@ impl Slot {
         wakers.into_iter().flatten().for_each(Waker::wake);
     }
 
+    #[inline]
     fn lock(&self) -> MutexGuard<'_, State> {
         lock(&self.0)
     }

@@ -48,8 +48,8 @@ pub(super) enum Queued {
         /// The term of the permit that it came with.
         term: Term,
         draft: Draft,
-        /// A change that is committed together with the draft.
-        command: Option<MetadataCommand>,
+        /// A change that is committed together with the draft. It is rare, and each item is moved several times.
+        command: Option<Box<MetadataCommand>>,
         /// Bytes of both in an entry.
         len: usize,
         timing: Option<Timing>,
@@ -58,7 +58,12 @@ pub(super) enum Queued {
         room: OwnedSemaphorePermit,
     },
     /// A change of the tables, for a log that holds them.
-    Change { term: Term, command: MetadataCommand, len: usize, answer: oneshot::Sender<Result<(), Error>> },
+    Change {
+        term: Term,
+        command: Box<MetadataCommand>,
+        len: usize,
+        answer: oneshot::Sender<Result<(), Error>>,
+    },
     /// A deleted topic, whose queues start at 0 from here on.
     Forget(Forget),
 }
@@ -156,7 +161,7 @@ impl AppendQueue {
     ) -> Result<PendingAppend, Error> {
         let (answer, pending) = pending_append();
         let timing = deadline.map(|deadline| Timing { queued: Instant::now(), deadline });
-        self.push(Queued::Draft { term, draft, command, len, timing, answer, room })?;
+        self.push(Queued::Draft { term, draft, command: command.map(Box::new), len, timing, answer, room })?;
         Ok(pending)
     }
 
@@ -168,7 +173,7 @@ impl AppendQueue {
         len: usize,
     ) -> Result<PendingChange, Error> {
         let (answer, pending) = oneshot::channel();
-        self.push(Queued::Change { term, command, len, answer })?;
+        self.push(Queued::Change { term, command: Box::new(command), len, answer })?;
         Ok(PendingChange(pending))
     }
 
@@ -177,6 +182,7 @@ impl AppendQueue {
         self.push(Queued::Forget(forget))
     }
 
+    #[inline(always)]
     fn push(&self, item: Queued) -> Result<(), Error> {
         let mut waiting = self.lock();
         if waiting.closed {
@@ -498,9 +504,9 @@ mod tests {
                 match item {
                     Queued::Draft { draft, command, .. } => {
                         drafts += draft.len();
-                        commands.extend(command.clone());
+                        commands.extend(command.as_deref().cloned());
                     }
-                    Queued::Change { command, .. } => commands.push(command.clone()),
+                    Queued::Change { command, .. } => commands.push(MetadataCommand::clone(command)),
                     Queued::Forget(_) => unreachable!("none was put in"),
                 }
             }

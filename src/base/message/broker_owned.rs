@@ -1,6 +1,6 @@
 //! The properties that only a broker may set. Every message from a client passes through [`Properties::of_client`].
 
-use super::{Properties, PropertiesRef, key};
+use super::{Properties, key};
 use crate::model::Topic;
 
 /// Starts the name of every property that Quorate has added to the store format.
@@ -39,8 +39,9 @@ impl<'a> Properties<'a> {
     /// and tools resend stored messages with all their properties.
     #[doc(hidden)]
     pub fn of_client(text: &'a str) -> Self {
-        let mut properties = Self::new(text);
-        if PropertiesRef(text).iter().any(|(name, value)| is_broker_owned(name, value)) {
+        let mut has_owned = false;
+        let mut properties = Self::visiting(text, |name, value| has_owned |= is_broker_owned(name, value));
+        if has_owned {
             // As in Apache RocketMQ, a timer message that was delivered does not wait again.
             let was_timer = properties.get(key::TIMER_OUT_MS).is_some();
             properties.retain(|name, value| {

@@ -30,16 +30,45 @@ impl OffsetMessageId {
         let offset = u64::from_str_radix(rest.get(8..)?, 16).ok()?;
         Some(Self { host: SocketAddr::new(ip, u16::try_from(port).ok()?), offset: PhysicalOffset(offset) })
     }
+
+    #[doc(hidden)]
+    pub fn append_to(&self, text: &mut String) {
+        let port = u64::from(self.host.port());
+        let (words, skipped): (&[u64], _) = match self.host.ip() {
+            IpAddr::V4(ip) => (&[u64::from(ip.to_bits()) << 32 | port, self.offset.0], 0),
+            IpAddr::V6(ip) => {
+                let ip = ip.to_bits();
+                (&[(ip >> 96) as u64, (ip >> 32) as u64, (ip << 32) as u64 | port, self.offset.0], 8)
+            }
+        };
+        let mut digits = [[0; 16]; 4];
+        for (digits, word) in digits.iter_mut().zip(words) {
+            *digits = hex(*word);
+        }
+        text.push_str(
+            str::from_utf8(&digits.as_flattened()[skipped..16 * words.len()]).expect("digits are ASCII"),
+        );
+    }
+}
+
+/// Returns 16 uppercase digits. Each step treats eight of them at once.
+fn hex(word: u64) -> [u8; 16] {
+    const ONES: u64 = 0x0101_0101_0101_0101;
+    let digits = |half: u64| {
+        let half = (half | half << 16) & 0x0000_FFFF_0000_FFFF;
+        let half = (half | half << 8) & 0x00FF_00FF_00FF_00FF;
+        let nibbles = (half | half << 4) & (0x0F * ONES);
+        let letters = ((nibbles + 6 * ONES) >> 4) & ONES;
+        u128::from(nibbles + u64::from(b'0') * ONES + u64::from(b'A' - b'9' - 1) * letters)
+    };
+    (digits(word >> 32) << 64 | digits(word & 0xFFFF_FFFF)).to_be_bytes()
 }
 
 impl std::fmt::Display for OffsetMessageId {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        // All digits at once take half the time of one part after the other; batches are answered with many ids.
-        let behind_ip = u128::from(self.host.port()) << 64 | u128::from(self.offset.0);
-        match self.host.ip() {
-            IpAddr::V4(ip) => write!(f, "{:032X}", u128::from(ip.to_bits()) << 96 | behind_ip),
-            IpAddr::V6(ip) => write!(f, "{:032X}{behind_ip:024X}", ip.to_bits()),
-        }
+        let mut text = String::new();
+        self.append_to(&mut text);
+        f.write_str(&text)
     }
 }
 
@@ -78,6 +107,15 @@ impl UniqueIds {
 mod tests {
     use super::*;
     use crate::env::Zone;
+
+    proptest::proptest! {
+        #[test]
+        fn offset_ids_are_uppercase_hex(ip: u128, port: u16, offset: u64) {
+            let id = |ip: IpAddr| OffsetMessageId { host: (ip, port).into(), offset: PhysicalOffset(offset) }.to_string();
+            assert_eq!(id(ip.to_be_bytes().into()), format!("{ip:032X}{port:08X}{offset:016X}"));
+            assert_eq!(id((ip as u32).to_be_bytes().into()), format!("{:08X}{port:08X}{offset:016X}", ip as u32));
+        }
+    }
 
     #[test]
     fn offset_ids_round_trip() {

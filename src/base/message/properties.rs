@@ -1,6 +1,9 @@
 //! The property string: `name \u{1} value \u{2}`, repeated. Source: RocketMQ `MessageDecoder`.
 
 use std::borrow::Cow;
+use std::ops::Range;
+
+use crate::byte_search::{find, find_either};
 
 /// Names of properties. Source: RocketMQ `MessageConst`.
 pub mod key {
@@ -89,7 +92,7 @@ pub mod key {
 const VALUE: char = '\u{1}';
 const NEXT: char = '\u{2}';
 /// Bytes that the properties need which a broker adds to a message, unless its names are long.
-const OWN_ROOM: usize = 128;
+const OWN_ROOM: usize = 160;
 
 /// A property string that is being read.
 #[derive(Debug, Default, Clone, Copy)]
@@ -98,21 +101,15 @@ pub struct PropertiesRef<'a>(pub &'a str);
 impl<'a> PropertiesRef<'a> {
     /// Goes through names and values. As in Java, entries of fewer than three characters and those with an
     /// empty name or value are left out.
+    #[inline]
     pub fn iter(self) -> impl Iterator<Item = (&'a str, &'a str)> {
-        let mut rest = self.0;
-        let entries = std::iter::from_fn(move || {
-            let (entry, behind) = split_at_separator(rest, NEXT).unwrap_or((rest, ""));
-            (!std::mem::replace(&mut rest, behind).is_empty()).then_some(entry)
-        });
-        entries.filter_map(|entry| {
-            let (name, value) = split_at_separator(entry, VALUE)?;
-            (!name.is_empty() && !value.is_empty()).then_some((name, value))
-        })
+        Entries { text: self.0, at: 0 }
+            .filter_map(move |(name, value)| Some((self.0.get(name)?, self.0.get(value)?)))
     }
 
     /// Returns the value of `name`; the last one if there are several, as Java's map has it.
     pub fn get(self, name: &str) -> Option<&'a str> {
-        // A broker asks for some twenty, and most are not there: this takes a tenth of the time that going through them does.
+        // This is quicker than going through the entries, and most names are absent.
         if !self.0.contains(name) {
             return None;
         }
@@ -121,68 +118,124 @@ impl<'a> PropertiesRef<'a> {
     }
 
     /// Like [`PropertiesRef::get`], for several names that are mostly there.
+    #[inline]
     pub fn get_all<const N: usize>(self, names: [&str; N]) -> [Option<&'a str>; N] {
         let mut values = [None; N];
-        for (name, value) in self.iter() {
-            if let Some(at) = names.iter().position(|wanted| *wanted == name) {
-                values[at] = Some(value);
+        for (name, value) in (Entries { text: self.0, at: 0 }) {
+            let name = self.0.as_bytes().get(name);
+            if let Some(at) = names.iter().position(|wanted| Some(wanted.as_bytes()) == name) {
+                values[at] = self.0.get(value);
             }
         }
         values
     }
 }
 
-/// Like [`str::split_once`] for an ASCII separator, without the setup that dominates for texts as short as properties.
-#[inline]
-fn split_at_separator(text: &str, separator: char) -> Option<(&str, &str)> {
-    let at = memchr::memchr(separator as u8, text.as_bytes())?;
-    Some((text.get(..at)?, text.get(at + 1..)?))
+/// The positions of the names and values that [`PropertiesRef::iter`] returns.
+struct Entries<'a> {
+    text: &'a str,
+    at: usize,
+}
+
+impl Iterator for Entries<'_> {
+    type Item = (Range<usize>, Range<usize>);
+
+    #[inline(always)]
+    fn next(&mut self) -> Option<Self::Item> {
+        let bytes = self.text.as_bytes();
+        loop {
+            let start = self.at;
+            let middle = find_either(bytes, start, VALUE as u8, NEXT as u8);
+            let end =
+                if *bytes.get(middle)? == VALUE as u8 { find(bytes, middle + 1, NEXT as u8) } else { middle };
+            self.at = end + 1;
+            if start < middle && middle + 1 < end {
+                return Some((start..middle, middle + 1..end));
+            }
+        }
+    }
+}
+
+/// Returns the bit of a name in [`Properties::names`]. For a constant name, the compiler computes it.
+#[inline(always)]
+fn bit(name: &[u8]) -> u64 {
+    let (Some(first), Some(last)) = (name.first(), name.last()) else { return 0 };
+    let mixed =
+        (name.len() as u32 | u32::from(*first) << 8 | u32::from(*last) << 16).wrapping_mul(0xF86E_1489);
+    1 << (mixed >> 26)
 }
 
 /// A property string that is being changed.
-#[derive(Debug, Default, Clone, PartialEq, Eq)]
-pub struct Properties<'a>(Cow<'a, str>);
+#[derive(Debug, Default, Clone)]
+pub struct Properties<'a> {
+    text: Cow<'a, str>,
+    /// A Bloom filter of the names. A send looks up some twenty properties, and most are absent.
+    names: u64,
+}
+
+impl PartialEq for Properties<'_> {
+    fn eq(&self, other: &Self) -> bool {
+        self.text == other.text
+    }
+}
+
+impl Eq for Properties<'_> {}
 
 impl<'a> Properties<'a> {
     /// Takes a property string as a client sent it.
     pub fn new(text: &'a str) -> Self {
-        Self(Cow::Borrowed(text))
+        Self::visiting(text, |_, _| {})
+    }
+
+    /// Like [`Self::new`], and shows each name and value to `visit`.
+    #[inline]
+    pub(super) fn visiting(text: &'a str, mut visit: impl FnMut(&str, &str)) -> Self {
+        let mut names = 0;
+        for (name, value) in PropertiesRef(text).iter() {
+            names |= bit(name.as_bytes());
+            visit(name, value);
+        }
+        Self { text: Cow::Borrowed(text), names }
     }
 
     /// Returns the string.
+    #[inline]
     pub fn as_str(&self) -> &str {
-        &self.0
+        &self.text
     }
 
     /// Returns the value of `name`.
+    #[inline(always)]
     pub fn get(&self, name: &str) -> Option<&str> {
-        PropertiesRef(&self.0).get(name)
+        if self.names & bit(name.as_bytes()) == 0 { None } else { self.search(name) }
+    }
+
+    fn search(&self, name: &str) -> Option<&str> {
+        let [value] = PropertiesRef(&self.text).get_all([name]);
+        value
     }
 
     /// Ends the last entry, as brokers do before they store a message: see [`super::scan`].
     #[must_use]
     pub fn terminated(mut self) -> Self {
-        if !self.0.is_empty() && !self.0.ends_with(NEXT) {
-            self.0.to_mut().push(NEXT);
+        if !self.text.is_empty() && !self.text.ends_with(NEXT) {
+            self.text.to_mut().push(NEXT);
         }
         self
     }
 
     /// Sets a property. Control characters that would end the entry are left out of `value`.
+    #[inline]
     pub fn set(&mut self, name: &str, value: &str) {
         self.remove(name);
-        if let Cow::Borrowed(text) = self.0 {
-            let mut own = String::with_capacity(text.len() + OWN_ROOM);
-            own.push_str(text);
-            self.0 = Cow::Owned(own);
-        }
-        let text = self.0.to_mut();
-        if !text.is_empty() && !text.ends_with(NEXT) {
-            text.push(NEXT);
-        }
+        let has_separator =
+            |text: &str| find_either(text.as_bytes(), 0, VALUE as u8, NEXT as u8) < text.len();
+        // A name with separators adds other names.
+        self.names |= if has_separator(name) { u64::MAX } else { bit(name.as_bytes()) };
+        let text = self.begin_entry(name.len() + value.len());
         text.push_str(name);
         text.push(VALUE);
-        if value.bytes().any(|byte| matches!(char::from(byte), VALUE | NEXT)) {
+        if has_separator(value) {
             value.split([VALUE, NEXT]).for_each(|part| text.push_str(part));
         } else {
             text.push_str(value);
@@ -190,29 +243,87 @@ impl<'a> Properties<'a> {
         text.push(NEXT);
     }
 
+    fn begin_entry(&mut self, bytes: usize) -> &mut String {
+        if let Cow::Borrowed(text) = self.text {
+            let mut own = String::with_capacity(text.len() + bytes + OWN_ROOM);
+            own.push_str(text);
+            self.text = Cow::Owned(own);
+        }
+        let text = self.text.to_mut();
+        if !text.is_empty() && !text.ends_with(NEXT) {
+            text.push(NEXT);
+        }
+        text
+    }
+
     /// Removes a property, if it is there.
+    #[inline]
     pub fn remove(&mut self, name: &str) {
-        if self.get(name).is_some() {
-            self.retain(|other, _| other != name);
+        if self.names & bit(name.as_bytes()) != 0 {
+            self.remove_all(&[name]);
+        }
+    }
+
+    /// Removes several properties in one pass.
+    #[doc(hidden)]
+    pub fn remove_all(&mut self, names: &[&str]) {
+        if names.iter().any(|name| self.get(name).is_some()) {
+            self.retain(|name, _| !names.contains(&name));
         }
     }
 
     /// Keeps the properties for whose name and value `keeps` holds.
     pub(super) fn retain(&mut self, keeps: impl Fn(&str, &str) -> bool) {
-        let mut kept = String::with_capacity(self.0.len());
-        for (n, value) in PropertiesRef(&self.0).iter().filter(|(name, value)| keeps(name, value)) {
-            kept.push_str(n);
+        let mut kept = String::with_capacity(self.text.len() + OWN_ROOM);
+        self.names = 0;
+        for (name, value) in PropertiesRef(&self.text).iter().filter(|(name, value)| keeps(name, value)) {
+            self.names |= bit(name.as_bytes());
+            kept.push_str(name);
             kept.push(VALUE);
             kept.push_str(value);
             kept.push(NEXT);
         }
-        self.0 = Cow::Owned(kept);
+        self.text = Cow::Owned(kept);
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+
     use super::*;
+
+    /// Java's `string2messageProperties`.
+    fn split(text: &str) -> Vec<(&str, &str)> {
+        let entries = text.split(NEXT).filter_map(|entry| entry.split_once(VALUE));
+        entries.filter(|(name, value)| !name.is_empty() && !value.is_empty()).collect()
+    }
+
+    const TEXT: &str = "(a|b|ab|é|TAGS|0123456789|\\x01|\\x01|\\x02|\\x00)";
+
+    proptest! {
+        #[test]
+        fn lookups_find_the_last_entry_after_any_changes(
+            parts in proptest::collection::vec(TEXT, 0..24),
+            changes in proptest::collection::vec((proptest::collection::vec(TEXT, 1..3), proptest::option::of(TEXT)), 0..4),
+        ) {
+            let text = parts.concat();
+            prop_assert_eq!(PropertiesRef(&text).iter().collect::<Vec<_>>(), split(&text));
+            let mut properties = Properties::new(&text);
+            for (name, value) in changes {
+                match value {
+                    Some(value) => properties.set(&name.concat(), &value),
+                    None => properties.remove(&name.concat()),
+                }
+            }
+            let entries = split(properties.as_str());
+            for name in entries.iter().map(|(name, _)| *name).chain(["", "a", "ab", "TAGS"]) {
+                let last = entries.iter().rfind(|entry| entry.0 == name).map(|entry| entry.1);
+                prop_assert_eq!(properties.get(name), last);
+                prop_assert_eq!(PropertiesRef(properties.as_str()).get(name), last);
+            }
+        }
+    }
 
     #[test]
     fn a_name_within_another_text_is_none() {

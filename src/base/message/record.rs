@@ -26,6 +26,7 @@ use std::net::{IpAddr, SocketAddr};
 use bytes::Buf;
 
 use super::{PropertiesRef, SysFlag};
+use crate::byte_search::find;
 use crate::model::{PhysicalOffset, QueueOffset};
 
 /// Magic of a record whose topic length is one byte.
@@ -140,27 +141,27 @@ pub fn encode_record(message: &Message<'_>, out: &mut Vec<u8>) -> Result<usize, 
 
     out.reserve(total);
     let start = out.len();
-    out.extend(total_size.to_be_bytes());
-    out.extend(if v2 { MAGIC_V2 } else { MAGIC_V1 }.to_be_bytes());
-    out.extend(if body.is_empty() { 0 } else { crc32(body) }.to_be_bytes());
-    out.extend(message.queue_id.to_be_bytes());
-    out.extend(message.flag.to_be_bytes());
-    out.extend([0; 16]);
-    out.extend(sys_flag.0.to_be_bytes());
-    out.extend(message.born_timestamp.to_be_bytes());
+    out.extend_from_slice(&total_size.to_be_bytes());
+    out.extend_from_slice(&if v2 { MAGIC_V2 } else { MAGIC_V1 }.to_be_bytes());
+    out.extend_from_slice(&if body.is_empty() { 0 } else { crc32(body) }.to_be_bytes());
+    out.extend_from_slice(&message.queue_id.to_be_bytes());
+    out.extend_from_slice(&message.flag.to_be_bytes());
+    out.extend_from_slice(&[0; 16]);
+    out.extend_from_slice(&sys_flag.0.to_be_bytes());
+    out.extend_from_slice(&message.born_timestamp.to_be_bytes());
     put_host(message.born_host, out);
-    out.extend([0; 8]);
+    out.extend_from_slice(&[0; 8]);
     put_host(message.store_host, out);
-    out.extend(message.reconsume_times.to_be_bytes());
-    out.extend(message.prepared_transaction_offset.to_be_bytes());
-    out.extend(body_len.to_be_bytes());
+    out.extend_from_slice(&message.reconsume_times.to_be_bytes());
+    out.extend_from_slice(&message.prepared_transaction_offset.to_be_bytes());
+    out.extend_from_slice(&body_len.to_be_bytes());
     out.extend_from_slice(body);
     if v2 {
         out.push(0);
     }
     out.push(topic_len);
     out.extend_from_slice(topic);
-    out.extend(properties_len.to_be_bytes());
+    out.extend_from_slice(&properties_len.to_be_bytes());
     out.extend_from_slice(properties);
     assert!(out.len() - start == total, "a record has the length that it says");
     Ok(total)
@@ -208,6 +209,7 @@ fn host_len(v6: bool) -> usize {
     if v6 { 20 } else { 8 }
 }
 
+#[inline]
 fn put_host(host: SocketAddr, out: &mut Vec<u8>) {
     match host.ip() {
         IpAddr::V4(ip) => out.extend(ip.octets()),
@@ -399,13 +401,13 @@ fn decode_fields<'a>(
     let topic = rest.split_off(..topic_len)?;
     let properties_len = usize::try_from(rest.try_get_i16().ok()?).ok()?;
     let properties = rest.split_off(..properties_len)?;
-    let Some(topic) = std::str::from_utf8(topic).ok().filter(|topic| !topic.contains('\0')) else {
+    let Some(topic) =
+        std::str::from_utf8(topic).ok().filter(|topic| find(topic.as_bytes(), 0, 0) == topic.len())
+    else {
         return Some(Err(RecordError::Text));
     };
-    let properties = std::str::from_utf8(properties).unwrap_or_else(|error| {
-        std::str::from_utf8(&properties[..error.valid_up_to()])
-            .expect("what is in front of the error is text")
-    });
+    let properties = simdutf8::basic::from_utf8(properties)
+        .unwrap_or_else(|_| properties.utf8_chunks().next().map_or("", |chunk| chunk.valid()));
     Some(Ok(Record {
         total_size,
         body_crc,
@@ -426,6 +428,7 @@ fn decode_fields<'a>(
     }))
 }
 
+#[inline(always)]
 fn get_host(rest: &mut &[u8], v6: bool) -> Option<SocketAddr> {
     let ip: IpAddr = if v6 {
         rest.try_get_u128().ok()?.to_be_bytes().into()

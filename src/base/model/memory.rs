@@ -62,6 +62,7 @@ impl Pool {
     ];
 
     /// Returns the name, the subject of an error, and the percentage in a process with brokers.
+    #[inline]
     fn row(self) -> (&'static str, &'static str, usize) {
         macro_rules! row {
             ($name:literal, $percent:literal) => {
@@ -86,6 +87,7 @@ impl Pool {
         self.row().0
     }
 
+    #[inline]
     pub fn size(self) -> usize {
         // A name server or a gateway uses only three pools.
         let percent = match (self, BROKERS.load(Ordering::Relaxed)) {
@@ -106,6 +108,7 @@ impl Pool {
         Limit::of_memory(self.row().1, self.size())
     }
 
+    #[inline]
     pub fn used(self) -> usize {
         self.counter().load(Ordering::Relaxed)
     }
@@ -120,6 +123,7 @@ impl Pool {
         Account { pool: Some(self), own: Some(Arc::default()) }
     }
 
+    #[inline]
     pub(super) fn counter(self) -> &'static AtomicUsize {
         &USED[self as usize].0
     }
@@ -138,6 +142,7 @@ impl Account {
         Charge::new(self.clone(), bytes)
     }
 
+    #[inline]
     pub fn bytes(&self) -> usize {
         self.own.as_ref().map_or(0, |own| own.load(Ordering::Relaxed))
     }
@@ -157,6 +162,7 @@ impl Charge {
         charge
     }
 
+    #[inline]
     pub fn bytes(&self) -> usize {
         self.bytes
     }

@@ -53,6 +53,7 @@ macro_rules! name {
             }
 
             /// Returns the text.
+            #[inline]
             pub fn as_str(&self) -> &str {
                 &self.0
             }
@@ -71,6 +72,7 @@ macro_rules! name {
         }
 
         impl Borrow<str> for $name {
+            #[inline]
             fn borrow(&self) -> &str {
                 &self.0
             }
@@ -142,11 +144,13 @@ impl Topic {
     }
 
     /// True for `%RETRY%` topics.
+    #[inline]
     pub fn is_retry(&self) -> bool {
         self.0.starts_with(Self::RETRY_PREFIX)
     }
 
     /// True for `%DLQ%` topics.
+    #[inline]
     pub fn is_dlq(&self) -> bool {
         self.0.starts_with(Self::DLQ_PREFIX)
     }
@@ -199,7 +203,7 @@ fn is_light(name: &str) -> bool {
 }
 
 fn check(text: &str, what: &'static str, max: usize) -> Result<(), NameError> {
-    if text.trim().is_empty() {
+    if !text.starts_with(|first: char| first.is_ascii_graphic()) && text.trim().is_empty() {
         return Err(NameError::Blank(what));
     }
     if !text.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'%' | b'|' | b'_' | b'-')) {

@@ -1,7 +1,11 @@
-//! A hash map for 32-bit keys on the path of every message.
+//! Hash maps for the path of every message.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
+
+/// A map for names. Each has a random seed, so clients cannot prepare collisions. Its order must not reach them, because that
+/// would reveal the seed.
+pub type NameMap<K, V> = HashMap<K, V, foldhash::fast::RandomState>;
 
 /// Keys that differ only in this many low bits get neighboring buckets.
 const NEAR_BITS: u32 = 5;

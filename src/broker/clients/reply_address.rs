@@ -32,15 +32,15 @@ pub(super) fn hash_of(user: &str) -> String {
 }
 
 /// Adds `user` to the reply address of a request. A request that a consumer retries or passes on keeps its address.
-pub(crate) fn bind(context: &Context, user: &str, properties: &mut String) {
-    let Some(id) = PropertiesRef(properties).get(key::REPLY_TO_CLIENT) else { return };
+pub(crate) fn bound(context: &Context, user: &str, properties: &str) -> Option<String> {
+    let id = PropertiesRef(properties).get(key::REPLY_TO_CLIENT)?;
     let is_enabled = context.access.is_enforced()
         && context.config().bind_replies_to_user
         && context.may_write(FeatureLevel::V4);
     if is_enabled && !id.contains(SEPARATOR) && PropertiesRef(properties).get(key::RETRY_TOPIC).is_none() {
         let mut bound = Properties::new(properties);
         bound.set(key::REPLY_TO_CLIENT, &format!("{id}{SEPARATOR}{}", hash_of(user)));
-        let text = bound.as_str().to_owned();
-        *properties = text;
+        return Some(bound.as_str().to_owned());
     }
+    None
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use quorate_base::info;
 use quorate_base::model::{Perm, Topic, TopicConfig, system_topic};
 use quorate_metadata::MetadataCommand;
-use quorate_protocol::remoting::header::SendMessageHeader;
+use quorate_protocol::remoting::header::SendFields;
 
 use super::handles::Context;
 use super::limits::ensure_client_topic;
@@ -42,10 +42,10 @@ impl Context {
     /// Source: RocketMQ `TopicConfigManager.createTopicInSendMessageMethod`.
     pub(crate) async fn auto_create_topic(
         &self,
-        header: &SendMessageHeader,
+        header: &SendFields<'_>,
         topic_sys_flag: i32,
     ) -> Result<Arc<TopicConfig>, Error> {
-        let (topic, template) = (&header.topic, &header.default_topic);
+        let (topic, template) = (&header.topic, &Topic::new(header.default_topic));
         let not_exist = || Error::TopicNotExist(topic.clone());
         self.check_may_create(topic)?;
         let config = self.config();

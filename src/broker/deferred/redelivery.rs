@@ -59,7 +59,7 @@ impl<'a> Redelivery<'a> {
 
     /// Removes properties.
     pub(crate) fn without(mut self, names: &[&str]) -> Self {
-        names.iter().for_each(|name| self.properties.remove(name));
+        self.properties.remove_all(names);
         self
     }
 

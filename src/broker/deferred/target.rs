@@ -22,8 +22,9 @@ impl Target {
     /// Returns the real topic and queue of a message that waits in a system queue.
     pub(crate) fn real(properties: PropertiesRef<'_>) -> Result<Self, Error> {
         let missing = |name| Error::System(format!("the property {name} is missing"));
-        let topic = properties.get(key::REAL_TOPIC).ok_or_else(|| missing(key::REAL_TOPIC))?;
-        let queue_id = properties.get(key::REAL_QID).and_then(|id| id.parse().ok());
+        let [topic, queue_id] = properties.get_all([key::REAL_TOPIC, key::REAL_QID]);
+        let topic = topic.ok_or_else(|| missing(key::REAL_TOPIC))?;
+        let queue_id = queue_id.and_then(|id| id.parse().ok());
         let queue_id = queue_id.ok_or_else(|| missing(key::REAL_QID))?;
         Ok(Self { topic: Topic::new(topic), queue_id: QueueId(queue_id) })
     }

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_base::message::{BatchMessage, PropertiesRef, Record, crc32, decode_batch, key};
+use quorate_base::message::{BatchMessage, Properties, PropertiesRef, Record, crc32, decode_batch, key};
 use quorate_base::model::{QueueId, Topic, system_topic};
 use quorate_config::BrokerConfig;
-use quorate_protocol::remoting::header::SendMessageHeader;
+use quorate_protocol::remoting::header::SendFields;
 use quorate_store::{Appended, SendKey, SendMark};
 
 use super::original::{self, queue_in};
@@ -25,7 +25,7 @@ pub(super) async fn claim(
     transactions: &Transactions,
     idempotence: &Arc<Idempotence>,
     config: &BrokerConfig,
-    request: &SendRequest,
+    request: &SendRequest<'_>,
 ) -> Result<Option<Claimed>, Error> {
     let SendRequest { header, body, .. } = request;
     let single = [BatchMessage { flag: header.flag, body, properties: request.properties().0 }];
@@ -55,7 +55,7 @@ pub(super) async fn claim(
 }
 
 /// Chooses the keys. The content takes precedence, because a client's own retry gets a new ID from the gateway.
-fn attempt(config: &BrokerConfig, request: &SendRequest, first: &BatchMessage<'_>) -> Option<Attempt> {
+fn attempt(config: &BrokerConfig, request: &SendRequest<'_>, first: &BatchMessage<'_>) -> Option<Attempt> {
     match request.attempt {
         by_id if config.enable_idempotent_send => {
             let Some(key) = content_key(request, first) else { return by_id };
@@ -78,11 +78,11 @@ fn attempt(config: &BrokerConfig, request: &SendRequest, first: &BatchMessage<'_
 
 /// Hashes what is equal in all retries of a message. Clients change the queue, the born time and the order of properties.
 /// Without a unique key, a retry is indistinguishable from a new message.
-fn content_key(request: &SendRequest, first: &BatchMessage<'_>) -> Option<SendKey> {
-    let SendMessageHeader { producer_group, topic, flag, sys_flag, reconsume_times, .. } = &request.header;
+fn content_key(request: &SendRequest<'_>, first: &BatchMessage<'_>) -> Option<SendKey> {
+    let SendFields { producer_group, topic, flag, sys_flag, reconsume_times, .. } = &request.header;
     unique_key(request, first)?;
     let fixed = SendKey::of(&[
-        producer_group.as_str().as_bytes(),
+        producer_group.as_bytes(),
         topic.as_str().as_bytes(),
         &flag.to_be_bytes(),
         &sys_flag.to_be_bytes(),
@@ -94,7 +94,7 @@ fn content_key(request: &SendRequest, first: &BatchMessage<'_>) -> Option<SendKe
     Some(properties.fold(fixed, SendKey::with))
 }
 
-fn unique_key<'a>(request: &'a SendRequest, first: &BatchMessage<'a>) -> Option<&'a str> {
+fn unique_key<'a>(request: &'a SendRequest<'_>, first: &BatchMessage<'a>) -> Option<&'a str> {
     request.properties().get(key::UNIQ_KEY).or_else(|| PropertiesRef(first.properties).get(key::UNIQ_KEY))
 }
 
@@ -114,7 +114,7 @@ fn stores(record: &Record<'_>, topic: &Topic, message: &BatchMessage<'_>) -> boo
 /// Returns the first result. Only the status can differ: the send waits for slaves again, which may have caught up.
 pub(super) fn result(
     context: &Arc<Context>,
-    request: &SendRequest,
+    request: &SendRequest<'_>,
     records: &[Bytes],
 ) -> Result<impl Future<Output = Result<SendResult, Error>> + use<>, Error> {
     let (config, topic) = (context.config(), &request.header.topic);
@@ -135,7 +135,8 @@ pub(super) fn result(
     others.pop();
     let Record { queue_offset, physical_offset: position, store_timestamp, store_host, .. } = first;
     let appended = Appended { queue_offset, position, others, store_timestamp };
-    let (context, waits) = (Arc::clone(context), request.waits(context));
+    let (context, waits) =
+        (Arc::clone(context), request.waits(context, &Properties::new(request.properties().0)));
     Ok(async move {
         let end = position.plus(bytes.into());
         let status = if waits { ha::copied(&context, &config, end).await.into() } else { SendStatus::Ok };

@@ -2,11 +2,9 @@
 
 use std::net::SocketAddr;
 
-use quorate_base::message::{
-    Message, PROPERTIES_MAX, Properties, PropertiesRef, RECORD_MIN, SysFlag, decode_batch, key,
-};
+use quorate_base::message::{Message, PROPERTIES_MAX, Properties, RECORD_MIN, SysFlag, decode_batch, key};
 use quorate_base::model::Topic;
-use quorate_protocol::remoting::header::SendMessageHeader;
+use quorate_protocol::remoting::header::SendFields;
 use quorate_store::{Draft, ZERO_RUN_MAX};
 
 use crate::context::{Context, lite_topics};
@@ -18,7 +16,7 @@ const TOPIC_BYTES_MAX: usize = 127;
 
 pub(super) struct Encoder<'a> {
     pub(super) context: &'a Context,
-    pub(super) header: &'a SendMessageHeader,
+    pub(super) header: &'a SendFields<'a>,
     pub(super) born_host: SocketAddr,
 }
 
@@ -33,12 +31,12 @@ impl Encoder<'_> {
         // A consumer sends this copy of a stored message itself, and repeats it until it is accepted.
         let is_copy = self.header.topic.is_retry();
         let fitted = is_copy.then(|| room::fitted(target.topic.as_str(), properties.as_str()));
-        let message =
-            self.message(target, self.header.flag, body, fitted.as_ref().unwrap_or(properties).as_str());
+        let stored = fitted.as_ref().unwrap_or(properties);
+        let message = self.message(target, self.header.flag, body, stored.as_str());
         if !is_copy {
             self.check_room(&message)?;
         }
-        check_message(&target.topic, message.properties)?;
+        check_message(&target.topic, stored)?;
         destination::check_quota(self.context, &message)?;
         let message = Message { sys_flag, ..message };
         match self.context.draft(&message)? {
@@ -57,7 +55,7 @@ impl Encoder<'_> {
         }
         // Like Apache RocketMQ, this ignores delay levels on the individual messages. Go producers send such batches,
         // and their messages are delivered at once.
-        if delay::level(&Properties::new(self.header.properties.as_deref().unwrap_or_default())) > 0 {
+        if delay::level(&Properties::new(self.header.properties.unwrap_or_default())) > 0 {
             return Err(Error::MessageIllegal("batch request does not support delayed messages".into()));
         }
         let mut draft: Option<Draft> = None;
@@ -65,7 +63,7 @@ impl Encoder<'_> {
             let properties = Properties::of_client(one.properties).terminated();
             let message = self.message(target, one.flag, one.body, properties.as_str());
             self.check_room(&message)?;
-            check_message(&target.topic, message.properties)?;
+            check_message(&target.topic, &properties)?;
             match &mut draft {
                 Some(draft) => draft.push(&message)?,
                 None => {
@@ -99,7 +97,8 @@ impl Encoder<'_> {
     }
 }
 
-pub(super) fn check_message(topic: &Topic, properties: &str) -> Result<(), Error> {
+pub(super) fn check_message(topic: &Topic, properties: &Properties<'_>) -> Result<(), Error> {
+    let (lite_topic, properties) = (properties.get(key::LITE_TOPIC), properties.as_str());
     if topic.as_str().len() > TOPIC_BYTES_MAX && !topic.is_retry() && !topic.is_dlq() {
         return Err(Error::MessageIllegal(format!(
             "message topic length {} is greater than {TOPIC_BYTES_MAX}",
@@ -120,5 +119,5 @@ pub(super) fn check_message(topic: &Topic, properties: &str) -> Result<(), Error
             "message properties contain more than {ZERO_RUN_MAX} consecutive zero bytes"
         )));
     }
-    lite_topics::refuse(PropertiesRef(properties).get(key::LITE_TOPIC))
+    lite_topics::refuse(lite_topic)
 }

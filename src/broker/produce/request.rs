@@ -3,16 +3,16 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_base::message::{PropertiesRef, key};
-use quorate_protocol::remoting::header::SendMessageHeader;
+use quorate_base::message::{Properties, PropertiesRef, key};
+use quorate_protocol::remoting::header::SendFields;
 
 use crate::clients::idempotence::Attempt;
 use crate::context::Context;
 
 /// A message, a batch or a reply.
-#[derive(Debug, Clone)]
-pub(crate) struct SendRequest {
-    pub(crate) header: SendMessageHeader,
+#[derive(Debug)]
+pub(crate) struct SendRequest<'a> {
+    pub(crate) header: SendFields<'a>,
     pub(crate) body: Bytes,
     /// The client's `MQVersion` ordinal.
     pub(crate) client_version: i32,
@@ -22,9 +22,9 @@ pub(crate) struct SendRequest {
     pub(crate) payer: Option<Arc<str>>,
 }
 
-impl SendRequest {
+impl SendRequest<'_> {
     pub(super) fn properties(&self) -> PropertiesRef<'_> {
-        PropertiesRef(self.header.properties.as_deref().unwrap_or_default())
+        PropertiesRef(self.header.properties.unwrap_or_default())
     }
 
     pub(super) fn is_batch(&self) -> bool {
@@ -33,7 +33,7 @@ impl SendRequest {
 
     /// Returns whether the producer waits for the flush and for slaves. In a Raft group it always waits for the commit,
     /// because a message that only one replica has can be lost.
-    pub(super) fn waits(&self, context: &Context) -> bool {
-        context.is_in_group() || self.is_batch() || self.properties().get(key::WAIT) != Some("false")
+    pub(super) fn waits(&self, context: &Context, properties: &Properties<'_>) -> bool {
+        context.is_in_group() || self.is_batch() || properties.get(key::WAIT) != Some("false")
     }
 }

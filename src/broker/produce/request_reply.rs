@@ -27,7 +27,7 @@ pub(crate) async fn send_reply(
     context: &Arc<Context>,
     relay: &Arc<Relay>,
     caller: &Caller,
-    request: SendRequest,
+    request: SendRequest<'_>,
 ) -> Result<impl Future<Output = Result<SendResult, Error>> + use<>, Error> {
     send::check_not_empty(&request.body)?;
     routing::check_started(context, &context.config())?;
@@ -42,8 +42,8 @@ pub(crate) async fn send_reply(
     let (topic, _) = routing::find_or_create_topic(context, &header).await?;
     let queue_id = routing::choose_queue(context, &header, &topic)?;
     let target = Target { topic: topic.topic_name.clone(), queue_id };
-    let mut properties = Properties::of_client(header.properties.as_deref().unwrap_or_default()).terminated();
-    check_message(&target.topic, properties.as_str())?;
+    let mut properties = Properties::of_client(header.properties.unwrap_or_default()).terminated();
+    check_message(&target.topic, &properties)?;
     let requester = properties.get(key::REPLY_TO_CLIENT).map(str::to_owned);
     let encoder = Encoder { context, header: &header, born_host: caller.address };
     let stores = context.config().store_reply_message_enable;
@@ -61,9 +61,9 @@ pub(crate) async fn send_reply(
     properties.set(key::PUSH_REPLY_TIME, &now_ms.to_string());
     let push = ReplyMessageRequestHeader {
         properties: Some(properties.as_str().to_owned()),
-        producer_group: header.producer_group,
+        producer_group: header.producer_group.into(),
         topic: header.topic,
-        default_topic: header.default_topic,
+        default_topic: header.default_topic.into(),
         default_topic_queue_nums: header.default_topic_queue_nums,
         queue_id: header.queue_id,
         sys_flag: header.sys_flag,

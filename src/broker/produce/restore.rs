@@ -93,7 +93,7 @@ fn encode(
             return Err(Error::MessageIllegal("an uncommitted message cannot be restored".into()));
         }
         let properties = Properties::new(record.properties).terminated();
-        check_message(topic, properties.as_str())?;
+        check_message(topic, &properties)?;
         let message = Message {
             topic: topic.as_str(),
             queue_id: *queue_id,

@@ -1,6 +1,5 @@
 //! The result of a send.
 
-use std::fmt::Write as _;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -78,8 +77,7 @@ fn message_ids(host: SocketAddr, appended: &Appended) -> String {
         if !ids.is_empty() {
             ids.push(',');
         }
-        let id = OffsetMessageId { host, offset: appended.position.plus(u64::from(*start)) };
-        write!(ids, "{id}").expect("writing to a string succeeds");
+        OffsetMessageId { host, offset: appended.position.plus(u64::from(*start)) }.append_to(&mut ids);
     }
     ids
 }

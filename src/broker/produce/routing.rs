@@ -7,7 +7,7 @@ use std::sync::Arc;
 use quorate_base::message::{Properties, key};
 use quorate_base::model::{Perm, QueueId, Topic, TopicConfig, system_topic};
 use quorate_config::BrokerConfig;
-use quorate_protocol::remoting::header::SendMessageHeader;
+use quorate_protocol::remoting::header::SendFields;
 
 use crate::context::limits::ensure_client_topic;
 use crate::context::requester::retry_group;
@@ -28,7 +28,7 @@ pub(super) fn check_started(context: &Context, config: &BrokerConfig) -> Result<
 /// Returns the topic and, if this call created it, the registration round that announces it.
 pub(super) async fn find_or_create_topic(
     context: &Context,
-    header: &SendMessageHeader,
+    header: &SendFields<'_>,
 ) -> Result<(Arc<TopicConfig>, Option<u64>), Error> {
     let topic = &header.topic;
     let known = context.topic(topic).ok();
@@ -62,7 +62,7 @@ pub(super) async fn find_or_create_topic(
 
 pub(super) fn choose_queue(
     context: &Context,
-    header: &SendMessageHeader,
+    header: &SendFields<'_>,
     topic: &TopicConfig,
 ) -> Result<QueueId, Error> {
     let queues = topic.read_queue_nums.max(topic.write_queue_nums);

@@ -6,13 +6,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::TryFutureExt;
-use futures_util::future::Either;
 use quorate_base::message::{Properties, PropertiesRef, SysFlag, UniqueIds, key};
 use quorate_base::model::{Perm, QueueId, Topic, TopicConfig};
 use quorate_config::{BrokerConfig, FlushDiskType, Loaded};
 use quorate_protocol::remoting::version;
 use quorate_replication::{self as replication, PendingAppend};
-use quorate_store::Draft;
+use quorate_store::{Appended, Draft};
 
 use super::admission::Arrival;
 use super::records::Encoder;
@@ -31,17 +30,20 @@ use crate::deferred::target::Target;
 use crate::deferred::transaction::Transactions;
 use crate::deferred::{delay, timer, transaction};
 use crate::error::Error;
+use crate::outcome::Outcome;
 use crate::stats::{MessageType, Put, Stats};
+use crate::throttle::send::Pace;
 
 /// An orderly Java consumer sends copies up to this size to its retry topic, whatever `maxMessageSize` is now.
 const COPY_BYTES_MAX: usize = 4 << 20;
 
-/// Resolves when the message's place in the log is fixed. The returned future waits for the commit.
-pub(crate) async fn send(
+/// Resolves when the message's place in the log is fixed. The outcome waits for the commit, and is boxed only once, with `convert`.
+pub(crate) async fn send<T: Send + 'static>(
     sends: &Arc<Sends>,
     caller: &Caller,
-    request: &SendRequest,
-) -> Result<impl Future<Output = Result<SendResult, Error>> + use<>, Error> {
+    request: &SendRequest<'_>,
+    convert: impl FnOnce(SendResult) -> T + Send + 'static,
+) -> Result<Outcome<T>, Error> {
     let Sends { deferred, transactions, locks, idempotence, admission, unique_ids } = &**sends;
     let (Deferred { context, stats, .. }, SendRequest { header, body, .. }) = (&**deferred, request);
     check_not_empty(body)?;
@@ -53,7 +55,7 @@ pub(crate) async fn send(
     if request.attempt.is_some() || config.enable_idempotent_send {
         match Box::pin(duplicate::claim(deferred, transactions, idempotence, &config, request)).await? {
             Some(Claimed::Stored(records)) => {
-                return Ok(Either::Left(duplicate::result(context, request, &records)?));
+                return Ok(Outcome::pending(duplicate::result(context, request, &records)?.map_ok(convert)));
             }
             Some(Claimed::New(new)) => claim = Some(new),
             None => {}
@@ -69,7 +71,7 @@ pub(crate) async fn send(
     check_body(&config, request)?;
     let properties = Properties::of_client(request.properties().0);
     let message_type = MessageType::of(&properties);
-    let waits = request.waits(context);
+    let waits = request.waits(context, &properties);
     let backlog = context.replication.backlog().max(ha::backlog(context, &config).filter(|_| waits));
     let admitted = admission.admit(caller.address, arrival, backlog, || context.clock.now_ms());
     let deadline = admitted.inspect_err(|_| stats.put_failed())?;
@@ -113,8 +115,16 @@ pub(crate) async fn send(
         deadline,
         waits,
         announced,
+        pace,
+        pending,
+        _claim: claim,
     };
-    Ok(Either::Right(commit.finish(pending, claim).map_ok(move |result| SendResult { pace, ..result })))
+    Ok(Outcome::pending(async move {
+        let (status, appended) = commit.wait().await?;
+        let Commit { sends, config, receipt, pace, .. } = commit;
+        let result = receipt.result(config, status, sends.deferred.context.address, Some(&appended));
+        Ok(convert(SendResult { pace, ..result }))
+    }))
 }
 
 /// Redirects a retry to the dead-letter topic if it has exceeded its attempts or the group consumes in order. Returns
@@ -123,7 +133,7 @@ async fn redirect_to_dlq(
     context: &Context,
     locks: &Locks,
     stats: &Stats,
-    request: &SendRequest,
+    request: &SendRequest<'_>,
     target: &mut Target,
 ) -> Result<bool, Error> {
     let Some(group) = retry_group(context, &target.topic) else { return Ok(false) };
@@ -150,7 +160,7 @@ pub(super) fn check_not_empty(body: &[u8]) -> Result<(), Error> {
     Ok(())
 }
 
-pub(super) fn check_body(config: &BrokerConfig, request: &SendRequest) -> Result<(), Error> {
+pub(super) fn check_body(config: &BrokerConfig, request: &SendRequest<'_>) -> Result<(), Error> {
     let (bytes, max) = (request.body.len(), config.max_message_size);
     let is_copy = request.header.topic.is_retry() && bytes <= COPY_BYTES_MAX;
     if bytes > max as usize && !is_copy {
@@ -212,7 +222,9 @@ fn single(
         return Ok((encoder.single(target, sys_flag, body, &properties)?, None));
     }
     delay::park(deferred, sys_flag, target, &mut properties)?;
-    let recall_handle = timer::recall_handle(&config.broker_name, PropertiesRef(properties.as_str()));
+    let recall_handle = properties
+        .get(key::TIMER_OUT_MS)
+        .and_then(|_| timer::recall_handle(&config.broker_name, PropertiesRef(properties.as_str())));
     Ok((encoder.single(target, sys_flag, body, &properties)?, recall_handle))
 }
 
@@ -229,11 +241,14 @@ struct Commit {
     waits: bool,
     /// The registration round that announces the topic, if this send created it.
     announced: Option<u64>,
+    pace: Pace,
+    pending: PendingAppend,
+    _claim: Option<Claim>,
 }
 
 impl Commit {
-    async fn finish(self, pending: PendingAppend, _claim: Option<Claim>) -> Result<SendResult, Error> {
-        let (sends, config) = (&*self.sends, &self.config);
+    async fn wait(&self) -> Result<(SendStatus, Appended), Error> {
+        let (sends, config, pending) = (&*self.sends, &self.config, &self.pending);
         let Deferred { context, stats, .. } = &*sends.deferred;
         // As in Apache RocketMQ, the timeout applies only to a send that waits for a sync.
         let is_timed = context.is_in_group() || config.flush_disk_type == FlushDiskType::SyncFlush;
@@ -262,13 +277,7 @@ impl Commit {
                      committed; retry the send"
                 ))
             } else if let Ok(written) = tokio::time::timeout(Duration::ZERO, pending.written()).await {
-                let written = written.map_err(|error| failed(sends, error))?;
-                return Ok(self.receipt.result(
-                    self.config,
-                    SendStatus::FlushDiskTimeout,
-                    context.address,
-                    Some(&written),
-                ));
+                return Ok((SendStatus::FlushDiskTimeout, written.map_err(|error| failed(sends, error))?));
             } else {
                 Error::Busy(format!(
                     "[TIMEOUT]the message was not written within {timeout_ms} ms (syncFlushTimeout)"
@@ -286,7 +295,7 @@ impl Commit {
             // The producer may request the route next. Boxed because the future is large and rarely needed.
             Box::pin(context.announcer.known(round, KNOWN_WITHIN.saturating_sub(elapsed))).await;
         }
-        Ok(self.receipt.result(self.config, status, context.address, Some(&appended)))
+        Ok((status, appended))
     }
 }
 

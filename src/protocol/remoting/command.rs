@@ -97,6 +97,7 @@ const LANGUAGES: [(Language, u8, &str); 14] = [
 
 impl Language {
     /// Returns Java's name.
+    #[inline]
     pub fn name(self) -> &'static str {
         LANGUAGES.iter().find(|(language, ..)| *language == self).map_or("OTHER", |(.., name)| name)
     }
@@ -106,6 +107,7 @@ impl Language {
         LANGUAGES.iter().find(|(language, ..)| *language == self).map_or(7, |(_, number, _)| *number)
     }
 
+    #[inline]
     pub(super) fn from_name(name: &str) -> Self {
         LANGUAGES.iter().find(|(.., known)| *known == name).map_or(Self::Other, |(language, ..)| *language)
     }
@@ -163,8 +165,7 @@ pub struct Command {
     pub serialize_type: SerializeType,
 }
 
-/// Room that is made at once for the fields of a header, and for their texts: a send has up to fourteen of them.
-const HEADER_FIELDS: usize = 14;
+/// Room that is made at once for the texts of a header.
 const HEADER_BYTES: usize = 256;
 
 impl Command {
@@ -179,6 +180,7 @@ impl Command {
     }
 
     /// Makes a response.
+    #[inline]
     pub fn response(code: ResponseCode) -> Self {
         Self::new(code.number(), Self::RESPONSE)
     }
@@ -190,6 +192,7 @@ impl Command {
             .with_remark(format!(" request type {code} not supported"))
     }
 
+    #[inline]
     fn new(code: i32, flag: i32) -> Self {
         Self {
             code,
@@ -238,15 +241,19 @@ impl Command {
 
     /// Adds the fields of a header struct.
     pub fn with_header<H: Serialize>(mut self, header: &H) -> Self {
-        self.ext_fields.reserve(HEADER_FIELDS, HEADER_BYTES);
+        self.ext_fields.reserve(HEADER_BYTES);
         // The names of a struct are distinct.
-        let add = if self.ext_fields.is_empty() { ExtFields::push } else { ExtFields::set };
-        fields::write_fields(header, &mut |key, value| add(&mut self.ext_fields, key, value))
-            .expect("a header is a flat struct of texts, numbers and booleans");
+        let is_first = self.ext_fields.is_empty();
+        let table = self.ext_fields.table();
+        fields::write_fields(header, &mut |key, value| {
+            if is_first { table.push(key, value) } else { table.set(key, value) }
+        })
+        .expect("a header is a flat struct of texts, numbers and booleans");
         self
     }
 
     /// Adds one field.
+    #[inline]
     pub fn with_field(mut self, key: impl AsRef<str>, value: impl AsRef<str>) -> Self {
         self.ext_fields.set(key.as_ref(), value.as_ref());
         self
@@ -260,6 +267,7 @@ impl Command {
 
     /// See [`Command::physical`].
     #[doc(hidden)]
+    #[inline]
     pub fn is_physical(&self) -> bool {
         self.ext_fields.get("lo").is_some() && !self.ext_fields.is_true("lo")
     }
@@ -287,6 +295,7 @@ impl Command {
     }
 
     /// Returns what the request asks for, if the number is known.
+    #[inline]
     pub fn request_code(&self) -> Option<RequestCode> {
         RequestCode::try_from(self.code).ok()
     }
@@ -297,16 +306,19 @@ impl Command {
     }
 
     /// True for an answer, false for a request.
+    #[inline]
     pub fn is_response(&self) -> bool {
         self.flag & Self::RESPONSE != 0
     }
 
     /// True if the sender does not want an answer.
+    #[inline]
     pub fn is_oneway(&self) -> bool {
         self.flag & Self::ONEWAY != 0
     }
 
     /// True if the sender does not wait for an answer, though it may have to get one.
+    #[inline]
     pub fn is_unawaited(&self) -> bool {
         use RequestCode::{EndTransaction, UpdateConsumerOffset};
         // The Go client (2.1.2) does not mark what it sends one-way. Other programs in Go may wait for the same, so it is answered.

@@ -3,6 +3,8 @@
 use std::fmt;
 use std::ops::Range;
 
+use smallvec::SmallVec;
+
 /// Room for the unescaped properties of a typical message.
 const ESCAPED_BYTES: usize = 256;
 
@@ -10,67 +12,152 @@ const ESCAPED_BYTES: usize = 256;
 ///
 /// All texts lie in one buffer: a send request has fourteen fields, and an allocation for each key and value
 /// would cost more than parsing the header. A value that is replaced leaves its old text in the buffer.
+// The box keeps a command small, which every stage of a request moves.
 #[derive(Clone, Default)]
-pub struct ExtFields {
+pub struct ExtFields(Option<Box<Table>>);
+
+#[derive(Clone, Default)]
+pub(super) struct Table {
     text: String,
-    entries: Vec<Entry>,
+    /// One bit for each length that a key has had. Most lookups are for absent keys, and the length decides nearly all of them.
+    lengths: u64,
+    entries: SmallVec<[Entry; 16]>,
 }
 
 /// Where a key and its value are in the text.
-#[derive(Clone)]
+#[derive(Clone, Copy)]
 struct Entry {
-    key: Range<usize>,
-    value: Range<usize>,
+    key: Span,
+    value: Span,
+}
+
+#[derive(Clone, Copy)]
+struct Span(u32, u32);
+
+impl Span {
+    /// A frame is shorter than 4 GiB.
+    #[inline]
+    fn new(range: Range<usize>) -> Self {
+        Self(range.start as u32, range.end as u32)
+    }
+
+    #[inline]
+    fn of(self, text: &str) -> &str {
+        text.get(self.0 as usize..self.1 as usize).unwrap_or_default()
+    }
+
+    #[inline]
+    fn bytes_of(self, text: &str) -> &[u8] {
+        text.as_bytes().get(self.0 as usize..self.1 as usize).unwrap_or_default()
+    }
+}
+
+#[inline]
+fn length_bit(length: usize) -> u64 {
+    1 << (length % 64)
+}
+
+impl Table {
+    /// Adds text that a field can refer to.
+    #[inline]
+    pub(super) fn append(&mut self, text: &str) -> Range<usize> {
+        let start = self.text.len();
+        self.text.push_str(text);
+        start..self.text.len()
+    }
+
+    pub(super) fn append_with<E>(
+        &mut self,
+        write: impl FnOnce(&mut String) -> Result<(), E>,
+    ) -> Result<Range<usize>, E> {
+        let start = self.text.len();
+        write(&mut self.text)?;
+        Ok(start..self.text.len())
+    }
+
+    /// Adds a field without looking whether the key is there; the last one of a key is the one that counts.
+    #[inline]
+    pub(super) fn push(&mut self, key: &str, value: &str) {
+        let (key, value) = (self.append(key), self.append(value));
+        self.push_at(key, value);
+    }
+
+    /// Like [`Self::push`], for parts of the text.
+    #[inline(always)]
+    pub(super) fn push_at(&mut self, key: Range<usize>, value: Range<usize>) {
+        self.lengths |= length_bit(key.end - key.start);
+        self.entries.push(Entry { key: Span::new(key), value: Span::new(value) });
+    }
+
+    #[inline]
+    pub(super) fn set(&mut self, key: &str, value: &str) {
+        let is_key = |entry: &Entry| entry.key.bytes_of(&self.text) == key.as_bytes();
+        match self.may_have(key).then(|| self.entries.iter().position(is_key)).flatten() {
+            Some(at) => self.entries[at].value = Span::new(self.append(value)),
+            None => self.push(key, value),
+        }
+    }
+
+    #[inline]
+    fn may_have(&self, key: &str) -> bool {
+        self.lengths & length_bit(key.len()) != 0
+    }
+
+    fn last(&self, key: &str) -> Option<&Entry> {
+        self.entries.iter().rfind(|entry| entry.key.bytes_of(&self.text) == key.as_bytes())
+    }
 }
 
 impl ExtFields {
     /// Returns no fields.
+    #[inline]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Returns no fields, with room for `count` fields of `bytes` in all.
-    pub(super) fn with_capacity(count: usize, bytes: usize) -> Self {
-        Self { text: String::with_capacity(bytes), entries: Vec::with_capacity(count) }
-    }
-
-    /// Returns no fields, and takes a text in which [`ExtFields::push_within`] can name some.
-    pub(super) fn within(text: &str, count: usize) -> Self {
-        let mut fields = Self::with_capacity(count, text.len() + ESCAPED_BYTES);
-        fields.text.push_str(text);
+    /// Returns no fields, and takes a text in which [`Table::push_at`] can name some.
+    pub(super) fn within(text: &str) -> Self {
+        let mut fields = Self::new();
+        fields.reserve(text.len() + ESCAPED_BYTES);
+        fields.table().append(text);
         fields
     }
 
-    /// Makes room for `count` more fields of `bytes` in all.
-    pub(super) fn reserve(&mut self, count: usize, bytes: usize) {
-        self.text.reserve(bytes);
-        self.entries.reserve(count);
+    /// Makes room for more fields of `bytes` in all.
+    #[inline]
+    pub(super) fn reserve(&mut self, bytes: usize) {
+        match &mut self.0 {
+            Some(table) => table.text.reserve(bytes),
+            None => self.table().text = String::with_capacity(bytes),
+        }
+    }
+
+    #[inline]
+    pub(super) fn table(&mut self) -> &mut Table {
+        self.0.get_or_insert_default()
     }
 
     /// Returns the value of `key`.
+    #[inline]
     pub fn get(&self, key: &str) -> Option<&str> {
-        self.entries.iter().rev().find(|entry| self.has_key(entry, key)).map(|entry| self.value(entry))
+        let table = self.0.as_ref().filter(|table| table.may_have(key))?;
+        Some(table.last(key)?.value.of(&table.text))
     }
 
     /// True if `key` is there and reads `true` in any case, as Java's `Boolean.parseBoolean` has it.
+    #[inline]
     pub fn is_true(&self, key: &str) -> bool {
         self.get(key).is_some_and(|value| value.eq_ignore_ascii_case("true"))
     }
 
     /// Sets `key`, which keeps its place if it is there.
+    #[inline]
     pub fn set(&mut self, key: &str, value: &str) {
-        let entry = self.push_text(key, value);
-        match self.entries.iter().position(|old| self.has_key(old, key)) {
-            Some(at) => {
-                if let Some(old) = self.entries.get_mut(at) {
-                    *old = entry;
-                }
-            }
-            None => self.entries.push(entry),
-        }
+        self.table().set(key, value);
     }
 
     /// Removes `key`; true if it was there.
+    #[inline]
     pub fn remove(&mut self, key: &str) -> bool {
         let is_there = self.get(key).is_some();
         if is_there {
@@ -82,92 +169,65 @@ impl ExtFields {
     /// Keeps the fields whose keys pass a test.
     #[doc(hidden)]
     pub fn retain(&mut self, keep: impl Fn(&str) -> bool) {
-        let text = &self.text;
-        self.entries.retain(|entry| keep(text.get(entry.key.clone()).unwrap_or_default()));
+        if let Some(Table { text, entries, .. }) = self.0.as_deref_mut() {
+            entries.retain(|entry| keep(entry.key.of(text)));
+        }
     }
 
     /// Adds the value of `key`, if there is one, as the field `copy`.
     #[doc(hidden)]
     pub fn duplicate_as(&mut self, key: &str, copy: &str) {
-        let Some(original) = self.entries.iter().rev().find(|entry| self.has_key(entry, key)) else { return };
-        let value = original.value.clone();
-        let key = self.push_text(copy, "").key;
-        self.entries.push(Entry { key, value });
+        if let Some(table) = &mut self.0
+            && let Some(&Entry { value, .. }) = table.last(key)
+        {
+            let key = table.append(copy);
+            table.push_at(key, value.0 as usize..value.1 as usize);
+        }
     }
 
     /// Returns keys and values in order.
+    #[inline]
     pub fn iter(&self) -> impl ExactSizeIterator<Item = (&str, &str)> {
-        self.entries.iter().map(|entry| (self.key(entry), self.value(entry)))
+        let text = self.text();
+        self.entries().iter().map(move |entry| (entry.key.of(text), entry.value.of(text)))
+    }
+
+    /// Like [`Self::iter`], for a caller that only compares the keys.
+    #[inline]
+    pub(super) fn iter_bytes(&self) -> impl Iterator<Item = (&[u8], &str)> {
+        let text = self.text();
+        self.entries().iter().map(move |entry| (entry.key.bytes_of(text), entry.value.of(text)))
     }
 
     /// Returns the number of fields.
+    #[inline]
     pub fn len(&self) -> usize {
-        self.entries.len()
+        self.entries().len()
     }
 
     /// Returns the memory that the fields take.
     #[doc(hidden)]
     pub fn bytes(&self) -> usize {
-        self.text.capacity() + self.entries.capacity() * size_of::<Entry>()
+        self.0
+            .as_ref()
+            .map_or(0, |table| table.text.capacity() + table.entries.capacity() * size_of::<Entry>())
     }
 
     /// True if there is no field.
+    #[inline]
     pub fn is_empty(&self) -> bool {
-        self.entries.is_empty()
+        self.entries().is_empty()
     }
 
-    /// Adds a field without looking whether the key is there; the last one of a key is the one that counts.
-    pub(super) fn push(&mut self, key: &str, value: &str) {
-        let entry = self.push_text(key, value);
-        self.entries.push(entry);
-    }
-
-    /// Like [`ExtFields::push`], for parts of the text that was given to [`ExtFields::within`].
+    /// Returns all keys and values that the fields hold or held.
     #[inline]
-    pub(super) fn push_within(&mut self, key: Range<usize>, value: Range<usize>) {
-        self.entries.push(Entry { key, value });
-    }
-
-    /// Like [`ExtFields::push`], for a value that `write` appends to the buffer.
-    pub(super) fn push_with<E>(
-        &mut self,
-        key: &str,
-        write: impl FnOnce(&mut String) -> Result<(), E>,
-    ) -> Result<(), E> {
-        let key = self.push_text(key, "").key;
-        write(&mut self.text)?;
-        self.entries.push(Entry { value: key.end..self.text.len(), key });
-        Ok(())
-    }
-
-    /// Returns the bytes of all keys and values that the fields hold or held.
-    pub(super) fn text_bytes(&self) -> usize {
-        self.text.len()
+    pub(super) fn text(&self) -> &str {
+        self.0.as_ref().map_or("", |table| &table.text)
     }
 
     #[inline]
-    fn push_text(&mut self, key: &str, value: &str) -> Entry {
-        let start = self.text.len();
-        self.text.push_str(key);
-        let middle = self.text.len();
-        self.text.push_str(value);
-        Entry { key: start..middle, value: middle..self.text.len() }
-    }
-
-    #[inline]
-    fn has_key(&self, entry: &Entry, key: &str) -> bool {
-        // Most lookups are for absent keys, and the length decides nearly all of them.
-        entry.key.len() == key.len() && self.key(entry) == key
-    }
-
-    #[inline]
-    fn key(&self, entry: &Entry) -> &str {
-        self.text.get(entry.key.clone()).unwrap_or_default()
-    }
-
-    #[inline]
-    fn value(&self, entry: &Entry) -> &str {
-        self.text.get(entry.value.clone()).unwrap_or_default()
+    fn entries(&self) -> &[Entry] {
+        self.0.as_ref().map_or(&[], |table| &table.entries)
     }
 }
 

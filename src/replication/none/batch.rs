@@ -10,9 +10,13 @@ use crate::pending::AppendAnswer;
 use crate::queue::{Forget, Queued};
 
 /// What the writer hands to the syncer, in the order of the log.
-#[expect(clippy::large_enum_variant, reason = "nearly all are drafts")]
 pub(super) enum Written {
-    Draft { draft: Draft, command: Option<MetadataCommand>, position: PhysicalOffset, answer: AppendAnswer },
+    Draft {
+        draft: Draft,
+        command: Option<Box<MetadataCommand>>,
+        position: PhysicalOffset,
+        answer: AppendAnswer,
+    },
     Forget(Forget),
 }
 
@@ -43,7 +47,7 @@ pub(super) fn append_all(writer: &mut Writer, items: Vec<Queued>) -> Vec<Written
 fn append(
     writer: &mut Writer,
     drafts: &mut Vec<Draft>,
-    answers: &mut Vec<(Option<MetadataCommand>, AppendAnswer, OwnedSemaphorePermit)>,
+    answers: &mut Vec<(Option<Box<MetadataCommand>>, AppendAnswer, OwnedSemaphorePermit)>,
     turn: &mut Vec<Written>,
 ) {
     let results = writer.append(drafts);
@@ -67,31 +71,34 @@ fn append(
 
 /// Makes all of a turn visible, and answers then: who waits on one connection is woken once.
 pub(super) fn commit(committer: &Committer, metadata: &Metadata, turn: Vec<Written>) {
-    let mut answers = Vec::with_capacity(turn.len());
-    for written in turn {
+    let mut failures = Vec::new();
+    for (number, written) in turn.iter().enumerate() {
         match written {
-            Written::Draft { draft, command, position, answer } => {
-                let committed = committer.commit(position, draft.bytes());
-                match (&committed, command) {
-                    (Ok(()), Some(command)) => metadata.apply(&command, committer.store().clock().now_ms()),
+            Written::Draft { draft, command, position, .. } => {
+                match (committer.commit(*position, draft.bytes()), command) {
+                    (Ok(()), Some(command)) => metadata.apply(command, committer.store().clock().now_ms()),
                     (Ok(()), None) => {}
-                    // The record is in the log but cannot be made visible: nothing behind it may become visible either.
-                    (Err(error), _) => committer.store().poison(error.to_string()),
+                    (Err(error), _) => {
+                        // The record is in the log but cannot be made visible: nothing behind it may become visible either.
+                        committer.store().poison(error.to_string());
+                        failures.push((number, error));
+                    }
                 }
-                answers.push((answer, draft, committed));
             }
             Written::Forget(forget) => forget_visible(committer, forget),
         }
     }
-    for (answer, draft, committed) in answers {
-        match committed {
-            Ok(()) => answer.committed(draft),
-            Err(error) => answer.finish(Err(error.into())),
+    let mut failures = failures.into_iter().peekable();
+    for (number, written) in turn.into_iter().enumerate() {
+        let Written::Draft { draft, answer, .. } = written else { continue };
+        match failures.next_if(|(failed, _)| *failed == number) {
+            None => answer.committed(draft),
+            Some((_, error)) => answer.finish(Err(error.into())),
         }
     }
 }
 
-pub(super) fn forget_visible(committer: &Committer, forget: Forget) {
+pub(super) fn forget_visible(committer: &Committer, forget: &Forget) {
     let forgotten = committer.forget_topic(&forget.topic).map_err(Error::from);
     if let Err(error) = &forgotten {
         // The writer counts from 0 on already, and old entries would stand behind the new ones.

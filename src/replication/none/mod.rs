@@ -235,7 +235,7 @@ fn sync(from_writer: &mpsc::Receiver<(Vec<Written>, Flight)>, committer: &Commit
                 for written in turn {
                     match written {
                         Written::Draft { answer, .. } => answer.finish(Err(Error::Failed(error.to_string()))),
-                        Written::Forget(forget) => forget_visible(committer, forget),
+                        Written::Forget(forget) => forget_visible(committer, &forget),
                     }
                 }
             }

@@ -300,7 +300,7 @@ mod tests {
         for outage in [Duration::ZERO, QUORUM_WAIT / 2, QUORUM_WAIT * 2] {
             let ((answer, mut outcome), mut batch) = (tokio::sync::oneshot::channel(), Batch::default());
             let command = MetadataCommand::PutSettings(Default::default());
-            batch.push(Queued::Change { term: Term(1), command, len: 0, answer });
+            batch.push(Queued::Change { term: Term(1), command: Box::new(command), len: 0, answer });
             let started = Instant::now();
             let write = async |proposal: Proposal| {
                 if started.elapsed() >= outage {

@@ -1,11 +1,10 @@
 //! Opens and recovers a [`Store`], and creates its write handles.
 
-use std::collections::HashMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use quorate_base::env::{Clock, Disk};
-use quorate_base::model::{LogIndex, PhysicalOffset, QueueId, Term, Topic};
+use quorate_base::model::{LogIndex, NameMap, PhysicalOffset, QueueId, Term, Topic};
 
 use super::committer::Committer;
 use super::entry_log::EntryLog;
@@ -158,8 +157,8 @@ impl Store {
     }
 }
 
-fn next_offsets(queues: &ConsumeQueues) -> HashMap<Topic, Vec<u64>> {
-    let mut next: HashMap<Topic, Vec<u64>> = HashMap::new();
+fn next_offsets(queues: &ConsumeQueues) -> NameMap<Topic, Vec<u64>> {
+    let mut next: NameMap<Topic, Vec<u64>> = NameMap::default();
     for (topic, QueueId(id), queue) in queues.all() {
         let offsets = next.entry(topic).or_default();
         offsets.resize(offsets.len().max(id as usize + 1), 0);

@@ -1,11 +1,10 @@
 //! Appends drafts to a log without Raft entries.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 
 use quorate_base::error;
 use quorate_base::message::BLANK_MIN;
-use quorate_base::model::{PhysicalOffset, QueueId, Topic};
+use quorate_base::model::{NameMap, PhysicalOffset, QueueId, Topic};
 
 use super::store::Store;
 use crate::files::clock_steps::next_timestamp;
@@ -22,14 +21,14 @@ pub struct Writer {
     active: Arc<Segment>,
     position: PhysicalOffset,
     store_timestamp: i64,
-    next_offsets: HashMap<Topic, Vec<u64>>,
+    next_offsets: NameMap<Topic, Vec<u64>>,
 }
 
 impl Writer {
     pub(crate) fn new(
         store: Arc<Store>,
         active: Arc<Segment>,
-        next_offsets: HashMap<Topic, Vec<u64>>,
+        next_offsets: NameMap<Topic, Vec<u64>>,
         store_timestamp: i64,
     ) -> Self {
         let position = store.files.log.written();
@@ -171,7 +170,7 @@ impl Writer {
 }
 
 fn next_offset<'a>(
-    next_offsets: &'a mut HashMap<Topic, Vec<u64>>,
+    next_offsets: &'a mut NameMap<Topic, Vec<u64>>,
     topic: &Topic,
     queue_id: QueueId,
 ) -> &'a mut u64 {

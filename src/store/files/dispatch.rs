@@ -88,8 +88,10 @@ impl Dispatcher {
                 Ok::<(), Error>(())
             };
             put(record.topic, queue_id, record.queue_offset)?;
-            for (topic, queue_offset) in light::places(record) {
-                put(topic.as_str(), light::QUEUE, queue_offset)?;
+            if keys.has_light_queues {
+                for (topic, queue_offset) in light::places(record) {
+                    put(topic.as_str(), light::QUEUE, queue_offset)?;
+                }
             }
         }
         if let Some(keys) = files.indexed(record, keys) {

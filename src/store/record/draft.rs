@@ -3,8 +3,11 @@
 use std::net::SocketAddr;
 use std::ops::Range;
 
-use quorate_base::message::{Message, Record, encode_record, move_record, patch_record, set_store_host};
+use quorate_base::message::{
+    Message, Properties, Record, encode_record, move_record, patch_record, set_store_host,
+};
 use quorate_base::model::{PhysicalOffset, QueueId, QueueOffset, Topic, system_topic};
+use smallvec::SmallVec;
 
 use super::send_mark::SendMark;
 use super::{has_queue, light};
@@ -18,7 +21,7 @@ pub struct Draft {
     to: Queue,
     pub(crate) bytes: Vec<u8>,
     /// Where each record starts in `bytes`.
-    starts: Vec<u32>,
+    starts: SmallVec<[u32; 4]>,
     /// What is joined, with the number of its first record.
     joined: Vec<(usize, Queue)>,
     /// Light queues, with the number of the record that stands in them.
@@ -97,7 +100,7 @@ impl Draft {
         Self {
             to: Queue { topic, id: QueueId(message.queue_id), queued: message.sys_flag.is_queued() },
             bytes: Vec::new(),
-            starts: Vec::with_capacity(1),
+            starts: SmallVec::new(),
             joined: Vec::new(),
             light: Box::default(),
             kept: None,
@@ -116,7 +119,7 @@ impl Draft {
         let mut draft = Self {
             to,
             bytes: Vec::new(),
-            starts: Vec::new(),
+            starts: SmallVec::new(),
             joined: Vec::new(),
             light: Box::default(),
             kept: Some(Vec::new()),
@@ -141,7 +144,8 @@ impl Draft {
 
     /// Encodes one message that stands in the light queues, too, that its property `INNER_MULTI_DISPATCH` names.
     pub fn in_light_queues(message: &Message<'_>) -> Result<Self> {
-        let mut properties = light::without_offsets(message.properties);
+        let text = light::without_offsets(message.properties);
+        let mut properties = Properties::new(&text);
         let blanks = light::prepare(message.topic, &mut properties);
         let mut draft = Self::empty(message);
         draft.light = blanks.into_iter().map(|blank| (0, blank)).collect();
@@ -159,7 +163,7 @@ impl Draft {
             "the records of a draft go to one queue"
         );
         assert!(message.sys_flag.is_queued() == self.to.queued, "the records of a draft are of one kind");
-        self.encode(message, light::without_offsets(message.properties).as_str())
+        self.encode(message, &light::without_offsets(message.properties))
     }
 
     fn encode(&mut self, message: &Message<'_>, properties: &str) -> Result<()> {

@@ -9,6 +9,8 @@
 //! here they have a fixed number of digits, with zeros in front; Java's have none, and both read either. Source: RocketMQ `LmqDispatch`,
 //! `MultiDispatchUtils`, `MixAll.topicAllowsLMQ`.
 
+use std::borrow::Cow;
+
 use quorate_base::message::{Properties, PropertiesRef, Record, key};
 use quorate_base::model::{QueueId, QueueOffset, Topic, system_topic};
 
@@ -60,12 +62,13 @@ fn names(topic: &str, properties: PropertiesRef<'_>) -> Vec<Topic> {
 }
 
 /// Takes offsets away that a client sent: only brokers give them.
-pub(crate) fn without_offsets(properties: &str) -> Properties<'_> {
-    let mut properties = Properties::new(properties);
-    if properties.as_str().contains(key::INNER_MULTI_QUEUE_OFFSET) {
-        properties.remove(key::INNER_MULTI_QUEUE_OFFSET);
+pub(crate) fn without_offsets(text: &str) -> Cow<'_, str> {
+    if !text.contains(key::INNER_MULTI_QUEUE_OFFSET) {
+        return text.into();
     }
-    properties
+    let mut properties = Properties::new(text);
+    properties.remove(key::INNER_MULTI_QUEUE_OFFSET);
+    properties.as_str().to_owned().into()
 }
 
 /// Adds the property with the offsets, blank, and returns the light queues; nothing if the message has none.
@@ -105,9 +108,6 @@ pub(crate) fn prepare(topic: &str, properties: &mut Properties<'_>) -> Vec<Blank
 /// Returns the light queues that a stored message stands in, and its offsets in them.
 pub fn places(record: &Record<'_>) -> Vec<(Topic, QueueOffset)> {
     let properties = record.properties();
-    if !properties.0.contains(key::INNER_MULTI_QUEUE_OFFSET) {
-        return Vec::new();
-    }
     let Some(offsets) = properties.get(key::INNER_MULTI_QUEUE_OFFSET) else { return Vec::new() };
     let names = names(record.topic, properties);
     let places = names.into_iter().zip(offsets.split(',')).filter(|(name, _)| is_queue(name));
@@ -157,7 +157,7 @@ mod tests {
     #[test]
     fn clients_give_no_offsets_and_not_all_topics_have_light_queues() {
         let text = "INNER_MULTI_QUEUE_OFFSET\u{1}3\u{2}INNER_MULTI_DISPATCH\u{1}%LMQ%a\u{2}";
-        assert_eq!(without_offsets(text).as_str(), "INNER_MULTI_DISPATCH\u{1}%LMQ%a\u{2}");
+        assert_eq!(without_offsets(text), "INNER_MULTI_DISPATCH\u{1}%LMQ%a\u{2}");
         for topic in ["%RETRY%G", "%DLQ%G", "SCHEDULE_TOPIC_XXXX", "rmq_sys_x", "TBW102"] {
             assert!(prepare(topic, &mut Properties::new(text)).is_empty(), "{topic}");
             assert!(places(&Record::decode(&encoded(topic, text)).unwrap()).is_empty(), "{topic}");

@@ -79,7 +79,7 @@ pub(super) async fn send_message(
             }
             _ => {}
         }
-        let header = send.header_mut();
+        let header = &mut send.header;
         header.queue_id = queue_id.cast_signed();
         if !routed.exists {
             header.default_topic = Topic::new(system_topic::AUTO_CREATE);
@@ -183,7 +183,7 @@ fn operation(call: &Call, topic: &Topic, messages: &mut [Outgoing]) -> Result<Se
         max_reconsume_times: None,
         broker_name: None,
     };
-    Ok(SendMessage::new(header, body))
+    Ok(SendMessage { header, body })
 }
 
 /// Encodes a batch. It goes to one queue at once, so it cannot honor delays, priorities, transactions or several message groups.

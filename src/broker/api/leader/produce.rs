@@ -21,16 +21,9 @@ use crate::produce::result::SendStatus;
 use crate::produce::send;
 
 /// Stores a message or a batch.
-pub(crate) struct SendMessage(SendRequest);
-
-impl SendMessage {
-    pub(crate) fn new(header: SendMessageHeader, body: Bytes) -> Self {
-        Self(SendRequest { header, body, client_version: version::CURRENT, attempt: None, payer: None })
-    }
-
-    pub(crate) fn header_mut(&mut self) -> &mut SendMessageHeader {
-        &mut self.0.header
-    }
+pub(crate) struct SendMessage {
+    pub(crate) header: SendMessageHeader,
+    pub(crate) body: Bytes,
 }
 
 impl Operation for SendMessage {
@@ -38,7 +31,7 @@ impl Operation for SendMessage {
     type Output = (SendStatus, SendMessageResponseHeader, Duration);
 
     fn code(&self) -> RequestCode {
-        if self.0.header.batch == Some(true) {
+        if self.header.batch == Some(true) {
             RequestCode::SendBatchMessage
         } else {
             RequestCode::SendMessageV2
@@ -49,18 +42,21 @@ impl Operation for SendMessage {
         let Origin { broker, caller, deadline, .. } = origin;
         let caller =
             &Caller { time_left: Some(deadline.saturating_duration_since(Instant::now())), ..*caller };
-        let (attempt, payer) = (origin.attempt()?, origin.payer());
-        let identified =
-            (attempt.is_some() || payer.is_some()).then(|| SendRequest { attempt, payer, ..self.0.clone() });
-        let request = identified.as_ref().unwrap_or(&self.0);
-        let commit = send::send(&broker.sends, caller, request).await?;
-        Ok(Outcome::pending(async move {
-            commit.await.map(|result| (result.status, result.header, result.pace.delay()))
-        }))
+        let request = SendRequest {
+            header: self.header.fields(),
+            body: self.body.clone(),
+            client_version: version::CURRENT,
+            attempt: origin.attempt()?,
+            payer: origin.payer(),
+        };
+        send::send(&broker.sends, caller, &request, |result| {
+            (result.status, result.header, result.pace.delay())
+        })
+        .await
     }
 
     fn encode(&self, request: Command) -> Command {
-        request.with_header(&SendMessageHeaderV2::from(self.0.header.clone())).with_body(self.0.body.clone())
+        request.with_header(&SendMessageHeaderV2::from(self.header.clone())).with_body(self.body.clone())
     }
 
     fn is_result(code: ResponseCode) -> bool {

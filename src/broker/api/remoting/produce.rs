@@ -2,7 +2,7 @@
 
 use quorate_base::message::key;
 use quorate_config::BrokerConfig;
-use quorate_protocol::remoting::header::SendMessageHeader;
+use quorate_protocol::remoting::header::SendFields;
 use quorate_protocol::remoting::{Command, ResponseCode};
 
 use super::access;
@@ -15,20 +15,22 @@ use crate::produce::result::{SendResult, SendStatus};
 use crate::produce::{request_reply, send};
 
 pub(super) async fn send(request: Request<'_>) -> Response {
+    let bound;
     let (broker, mut message) = (request.broker, decode(request)?);
-    if let (Some(user), Some(properties)) = (access::user(request.command), &mut message.header.properties) {
-        reply_address::bind(&broker.context, user, properties);
+    if let (Some(user), Some(properties)) = (access::user(request.command), message.header.properties) {
+        bound = reply_address::bound(&broker.context, user, properties);
+        message.header.properties = bound.as_deref().or(Some(properties));
     }
     let ids = request.queue_ids(&message.header.topic);
     // A negative ID lets the broker choose.
     if message.header.queue_id >= 0 {
         message.header.queue_id = ids.physical(message.header.queue_id)?;
     }
-    let commit = send::send(&broker.sends, request.caller, &message).await?;
-    later(commit, move |mut result: SendResult| {
+    send::send(&broker.sends, request.caller, &message, move |mut result| {
         result.header.queue_id = ids.logical(result.header.queue_id);
         encode(result)
     })
+    .await
 }
 
 pub(super) async fn send_reply(request: Request<'_>) -> Response {
@@ -36,10 +38,10 @@ pub(super) async fn send_reply(request: Request<'_>) -> Response {
     later(request_reply::send_reply(request.context(), relay, request.caller, reply).await?, encode)
 }
 
-fn decode(request: Request<'_>) -> Result<SendRequest, Error> {
+fn decode(request: Request<'_>) -> Result<SendRequest<'_>, Error> {
     let command = request.command;
     Ok(SendRequest {
-        header: SendMessageHeader::of(command)?,
+        header: SendFields::of(command)?,
         body: command.body.to_bytes(),
         client_version: command.version,
         attempt: request.attempt()?,

@@ -182,17 +182,17 @@ fn is_named(header: &EndTransactionRequestHeader, record: &Record<'_>) -> bool {
 
 /// Validates an end against its half message. Source: RocketMQ `EndTransactionProcessor`.
 fn check(context: &Context, header: &EndTransactionRequestHeader, record: &Record<'_>) -> Result<(), Error> {
-    let half = records::read_half(record);
+    let [group, immunity] = record.properties().get_all([key::PGROUP, records::IMMUNITY]);
     let age_ms = context.delivery_now_ms() - record.born_timestamp;
     let time_out_ms = i64::try_from(context.config().transaction_time_out).unwrap_or(i64::MAX);
     let is_late = |immunity_ms: i64| age_ms > immunity_ms.max(time_out_ms);
-    if !header.from_transaction_check && half.immunity_ms.is_some_and(is_late) {
+    if !header.from_transaction_check && immunity.and_then(records::immunity_ms).is_some_and(is_late) {
         return Err(Error::IllegalOperation(format!(
             "the message is {age_ms} ms old, which exceeds its CHECK_IMMUNITY_TIME_IN_SECONDS and \
              transactionTimeOut; respond to the broker's transaction check instead"
         )));
     }
-    if record.properties().get(key::PGROUP) != Some(header.producer_group.as_str()) {
+    if group != Some(header.producer_group.as_str()) {
         return Err(Error::System("The producer group wrong".into()));
     }
     Ok(())

@@ -24,7 +24,7 @@ use crate::error::Error;
 /// The transaction's id, which is the message's unique key.
 const TRANSACTION_ID: &str = "__transactionId__";
 /// For how many seconds after its birth the producer must not be asked.
-const IMMUNITY: &str = "CHECK_IMMUNITY_TIME_IN_SECONDS";
+pub(super) const IMMUNITY: &str = "CHECK_IMMUNITY_TIME_IN_SECONDS";
 /// Ours: the queue offset of the half message that a record is a copy of. Never reaches a client.
 const FIRST_COPY: &str = "QUORATE_HALF_OFFSET";
 /// Tag of op records.
@@ -46,6 +46,15 @@ pub(crate) fn park(target: &mut Target, properties: &mut Properties<'_>) {
         properties.set(TRANSACTION_ID, &unique_key);
     }
     target.wait_in(Target { topic: half_topic(), queue_id: QUEUE }, properties);
+}
+
+/// Returns the queue offset of the half record that `record` is a copy of, or else its own.
+pub(super) fn first_of(record: &Record<'_>) -> QueueOffset {
+    record
+        .properties()
+        .get(FIRST_COPY)
+        .and_then(|first| first.parse().ok())
+        .map_or(record.queue_offset, QueueOffset)
 }
 
 /// Reads what is kept of a half record.
@@ -82,7 +91,7 @@ fn hash(value: impl Hash) -> u64 {
 }
 
 /// Returns for how long after its birth the producer of a half message must not be asked.
-fn immunity_ms(seconds: &str) -> Option<i64> {
+pub(super) fn immunity_ms(seconds: &str) -> Option<i64> {
     seconds.parse::<i64>().ok().filter(|s| *s != -1).map(|s| s.saturating_mul(1000))
 }
 

@@ -145,8 +145,10 @@ impl Table {
         }
         self.by_fingerprint.insert(half.fingerprint, offset);
         self.newest.extend(former.iter().map(|former| (*former, offset)));
-        self.open
-            .insert(offset, Open { half, former, since, taken: false, _share: self.shares.charge(half.topic, 1) });
+        self.open.insert(
+            offset,
+            Open { half, former, since, taken: false, _share: self.shares.charge(half.topic, 1) },
+        );
     }
 
     /// Goes on behind records that are not there any more.
@@ -155,7 +157,12 @@ impl Table {
     }
 
     /// Takes in the next op record, which names transactions that have ended.
-    pub(super) fn op(&mut self, offset: QueueOffset, position: PhysicalOffset, ended: impl IntoIterator<Item = QueueOffset>) {
+    pub(super) fn op(
+        &mut self,
+        offset: QueueOffset,
+        position: PhysicalOffset,
+        ended: impl IntoIterator<Item = QueueOffset>,
+    ) {
         self.ops_read = offset.plus(1);
         let mut highest = None;
         let ended: BTreeSet<QueueOffset> = ended.into_iter().collect();

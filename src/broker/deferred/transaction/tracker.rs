@@ -374,11 +374,11 @@ impl Transactions {
         until: Instant,
     ) -> Result<Option<Taken>, Error> {
         // By the offset of the first record: a leader elected since the check may not have read this copy.
-        let read = records::read_half(half);
-        let taken = self.take(permit, read.first, until).await?;
+        let taken = self.take(permit, records::first_of(half), until).await?;
         if taken.is_some() {
             return Ok(taken);
         }
+        let read = records::read_half(half);
         let copy = self.with(permit, |table| table.later_copy(half.queue_offset, &read)).flatten();
         let copy = if copy.is_some() { copy } else { behind(self.context(), half).await?.copy };
         match copy {

@@ -62,9 +62,10 @@ fn decode_fields(mut bytes: &[u8]) -> Result<ExtFields, FrameError> {
         }
     }
     let last: HashMap<_, _> = all.iter().enumerate().map(|(at, (key, _))| (*key, at)).collect();
-    let mut fields = ExtFields::with_capacity(last.len(), len);
+    let mut fields = ExtFields::new();
+    fields.reserve(len);
     for (_, (key, value)) in all.iter().enumerate().filter(|(at, (key, _))| last[key] == *at) {
-        fields.push(&json::to_text(key), &json::to_text(value));
+        fields.table().push(&json::to_text(key), &json::to_text(value));
     }
     Ok(fields)
 }

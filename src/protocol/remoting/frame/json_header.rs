@@ -2,6 +2,8 @@
 
 use std::borrow::Cow;
 
+use quorate_base::byte_search::find_unsafe_in_json;
+
 use super::FrameError;
 use crate::remoting::body::Body;
 use crate::remoting::command::{Command, Language, SerializeType};
@@ -13,6 +15,11 @@ const COPIED_BYTES_MAX: usize = 2 << 10;
 
 /// Reads a header; the body stays empty.
 pub(super) fn decode(bytes: &[u8]) -> Result<Command, FrameError> {
+    read::<true>(bytes)
+}
+
+/// With `PLAIN`, plain tokens are taken without the general scanner. The tests show that this changes no result.
+pub(super) fn read<const PLAIN: bool>(bytes: &[u8]) -> Result<Command, FrameError> {
     // Java replaces what is not UTF-8, so no frame is refused for it.
     let text = json::to_text(bytes);
     let scanner = &mut Scanner::new(&text);
@@ -28,63 +35,94 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Command, FrameError> {
         serialize_type: SerializeType::Json,
     };
     scanner.expect(b'{', "an object")?;
-    while let Some(key) = next_key(scanner)? {
-        match &*key {
-            "code" => command.code = number(scanner, "code")?,
-            "version" => command.version = number(scanner, "version")?,
-            "opaque" => command.opaque = number(scanner, "opaque")?,
-            "flag" => command.flag = number(scanner, "flag")?,
-            "language" => {
-                command.language =
-                    scanner.text_value()?.map_or(Language::Other, |name| Language::from_name(&name));
-            }
-            "remark" => command.remark = scanner.text_value()?.map(Into::into),
-            "extFields" => command.ext_fields = ext_fields(scanner, &text)?,
-            _ => {
-                scanner.skip_value(0)?;
-            }
+    loop {
+        let general;
+        let key = if PLAIN && let Some(key) = scanner.plain_key() {
+            text.as_bytes().get(key).unwrap_or_default()
+        } else if let Some(key) = next_key(scanner)? {
+            general = key;
+            general.as_bytes()
+        } else {
+            return Ok(command);
+        };
+        // Unlike patterns of bytes, these compare whole words.
+        if key == b"code" {
+            command.code = number::<PLAIN>(scanner, "code")?;
+        } else if key == b"flag" {
+            command.flag = number::<PLAIN>(scanner, "flag")?;
+        } else if key == b"opaque" {
+            command.opaque = number::<PLAIN>(scanner, "opaque")?;
+        } else if key == b"version" {
+            command.version = number::<PLAIN>(scanner, "version")?;
+        } else if key == b"extFields" {
+            command.ext_fields = ext_fields::<PLAIN>(scanner, &text)?;
+        } else if key == b"remark" {
+            command.remark = scanner.text_value()?.map(Into::into);
+        } else if key == b"language" {
+            command.language = if PLAIN && let Some(name) = scanner.plain_string() {
+                Language::from_name(text.get(name).unwrap_or_default())
+            } else {
+                scanner.text_value()?.map_or(Language::Other, |name| Language::from_name(&name))
+            };
+        } else if !(PLAIN && scanner.plain_string().is_some()) {
+            scanner.skip_value(0)?;
         }
     }
-    Ok(command)
 }
 
 /// Takes the next key of an object and its colon, or the end of the object.
-#[inline]
+#[inline(always)]
 fn next_key<'a>(scanner: &mut Scanner<'a>) -> Result<Option<Cow<'a, str>>, FrameError> {
     scanner.skip_commas();
-    if scanner.take(b'}') {
-        return Ok(None);
-    }
-    let key = if scanner.is_string() { scanner.string()? } else { scanner.word()?.into() };
-    scanner.expect(b':', "a colon")?;
-    Ok(Some(key))
+    if scanner.take(b'}') { Ok(None) } else { key(scanner).map(Some) }
 }
 
-fn number(scanner: &mut Scanner<'_>, name: &'static str) -> Result<i32, FrameError> {
+#[inline(never)]
+fn key<'a>(scanner: &mut Scanner<'a>) -> Result<Cow<'a, str>, FrameError> {
+    let key = if scanner.is_string() { scanner.string()? } else { scanner.word()?.into() };
+    scanner.expect(b':', "a colon")?;
+    Ok(key)
+}
+
+#[inline(always)]
+fn number<const PLAIN: bool>(scanner: &mut Scanner<'_>, name: &'static str) -> Result<i32, FrameError> {
+    if PLAIN && let Some(number) = scanner.plain_number() {
+        return Ok(number);
+    }
     match scanner.text_value()? {
         Some(digits) => digits.trim().parse().map_err(|_| FrameError::Number(name)),
         None => Ok(0),
     }
 }
 
-fn ext_fields(scanner: &mut Scanner<'_>, header: &str) -> Result<ExtFields, FrameError> {
+#[inline(never)]
+fn ext_fields<const PLAIN: bool>(scanner: &mut Scanner<'_>, header: &str) -> Result<ExtFields, FrameError> {
     if !scanner.take(b'{') {
         // `null`, as any value that is not an object.
         scanner.skip_value(0)?;
         return Ok(ExtFields::new());
     }
-    let is_copied = header.len() <= COPIED_BYTES_MAX;
-    let mut fields = if is_copied { ExtFields::within(header, 16) } else { ExtFields::new() };
+    let is_copied = PLAIN && header.len() <= COPIED_BYTES_MAX;
+    let mut fields = if is_copied { ExtFields::within(header) } else { ExtFields::new() };
+    let table = fields.table();
     loop {
-        while is_copied && let Some((key, value)) = scanner.plain_member() {
-            fields.push_within(key, value);
-        }
-        let Some(key) = next_key(scanner)? else { return Ok(fields) };
-        if scanner.is_string() {
-            fields.push_with(&key, |text| scanner.append_string(text))?;
+        let key = if is_copied && let Some(key) = scanner.plain_key() {
+            key
+        } else if let Some(key) = next_key(scanner)? {
+            table.append(&key)
+        } else {
+            return Ok(fields);
+        };
+        let value = if is_copied && let Some(value) = scanner.plain_string() {
+            value
+        } else if scanner.is_string() {
+            table.append_with(|text| scanner.append_string(text))?
         } else if let Some(value) = scanner.text_value()? {
-            fields.push(&key, &value);
-        }
+            table.append(&value)
+        } else {
+            continue;
+        };
+        table.push_at(key, value);
     }
 }
 
@@ -93,21 +131,30 @@ pub(super) fn encode(command: &Command, out: &mut Vec<u8>) {
     // The names, the numbers, and the quotes, colons and commas of the fields.
     let fields = &command.ext_fields;
     out.reserve(
-        160 + fields.text_bytes() + 6 * fields.len() + command.remark.as_ref().map_or(0, String::len),
+        160 + fields.text().len() + 6 * fields.len() + command.remark.as_ref().map_or(0, String::len),
     );
     out.extend_from_slice(b"{\"code\":");
     push_number(out, command.code);
     // Java clients use the fields of some responses without asking whether there are any.
     if !fields.is_empty() || command.is_response() {
         out.extend_from_slice(b",\"extFields\":{");
-        for (at, (key, value)) in fields.iter().enumerate() {
-            if at > 0 {
+        if find_unsafe_in_json(fields.text().as_bytes(), 0, false) == fields.text().len() {
+            for (key, value) in fields.iter_bytes() {
+                out.push(b'"');
+                out.extend_from_slice(key);
+                out.extend_from_slice(b"\":\"");
+                out.extend_from_slice(value.as_bytes());
+                out.extend_from_slice(b"\",");
+            }
+        } else {
+            for (key, value) in fields.iter() {
+                push_string(out, key, false);
+                out.push(b':');
+                push_string(out, value, false);
                 out.push(b',');
             }
-            push_string(out, key, false);
-            out.push(b':');
-            push_string(out, value, false);
         }
+        out.pop_if(|last| *last == b',');
         out.push(b'}');
     }
     out.extend_from_slice(b",\"flag\":");
@@ -125,16 +172,10 @@ pub(super) fn encode(command: &Command, out: &mut Vec<u8>) {
     out.push(b'}');
 }
 
+#[inline(always)]
 fn push_number(out: &mut Vec<u8>, number: i32) {
-    if number < 0 {
-        out.push(b'-');
-    }
-    let (start, mut rest) = (out.len(), number.unsigned_abs());
-    loop {
-        out.push(b'0' + (rest % 10) as u8);
-        rest /= 10;
-        if rest == 0 {
-            return out[start..].reverse();
-        }
+    match u8::try_from(number) {
+        Ok(digit @ 0..10) => out.push(b'0' + digit),
+        _ => out.extend_from_slice(itoa::Buffer::new().format(number).as_bytes()),
     }
 }

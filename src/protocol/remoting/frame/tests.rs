@@ -112,7 +112,7 @@ fn fields_of_a_large_json_header_hold_no_copy_of_it() {
     let header = format!(r#"{{"code":10,{members}"extFields":{{"a":"G","b":"\u0001"}}}}"#);
     let fields = decode_all(&json_frame(&header)).unwrap().unwrap().ext_fields;
     assert_eq!(fields.iter().collect::<Vec<_>>(), [("a", "G"), ("b", "\u{1}")]);
-    assert_eq!(fields.text_bytes(), 4);
+    assert_eq!(fields.text().len(), 4);
 }
 
 #[test]
@@ -245,4 +245,56 @@ fn what_grows_too_long_for_a_frame_goes_without_it() {
     let mut negative = frame;
     negative[29] = 0x80;
     assert!(decode_all(&negative).is_err());
+}
+
+const TOKENS: [&str; 22] = [
+    "\"",
+    "\":",
+    ",",
+    ",\"",
+    "}",
+    "{",
+    " ",
+    "\\",
+    "\\u0001",
+    "\\u00020",
+    "\\\"",
+    "'",
+    ":",
+    "null",
+    "-",
+    "7",
+    "2147483648",
+    "é",
+    "\"a\":",
+    "\"code\":",
+    "\"extFields\":{",
+    "\"language\":",
+];
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(5000))]
+
+    #[test]
+    fn plain_tokens_are_read_as_the_general_scanner_reads_them(
+        command in commands(),
+        changes in proptest::collection::vec((any::<proptest::sample::Index>(), 0usize..4, proptest::sample::select(&TOKENS[..])), 0..4),
+    ) {
+        let mut header = Vec::new();
+        json_header::encode(&command, &mut header);
+        for (at, removed, token) in changes {
+            let at = at.index(header.len());
+            header.splice(at..header.len().min(at + removed), token.bytes());
+        }
+        let general = json_header::read::<false>(&header).map_err(|error| error.to_string());
+        prop_assert_eq!(json_header::decode(&header).map_err(|error| error.to_string()), general);
+    }
+}
+
+#[test]
+fn the_separators_of_properties_are_unescaped() {
+    let command = decode_all(&json_frame(r#"{"extFields":{"i":"a\u0001b\u00021\u0003\u0011\\u0001"}}"#))
+        .unwrap()
+        .unwrap();
+    assert_eq!(command.ext_fields.get("i"), Some("a\u{1}b\u{2}1\u{3}\u{11}\\u0001"));
 }

@@ -1,7 +1,7 @@
 //! The fields of requests and responses (`extFields`), one plain struct for each kind.
 //!
 //! Names and types are those of RocketMQ's header classes. A field is an `Option` where Java's class does not mark it
-//! `@CFNotNull`; fields of `RpcRequestHeader` are left out (`RpcFields` reads them). No behaviour lives here.
+//! `@CFNotNull`; fields of `RpcRequestHeader` are left out (`RpcFields` reads them).
 
 mod admin;
 mod auth;
@@ -18,6 +18,7 @@ mod pull;
 mod query;
 mod raft;
 mod send;
+mod send_fields;
 mod transaction;
 
 pub use admin::*;
@@ -34,4 +35,5 @@ pub use pull::*;
 pub use query::*;
 pub use raft::*;
 pub use send::*;
+pub use send_fields::SendFields;
 pub use transaction::*;

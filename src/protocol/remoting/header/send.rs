@@ -3,10 +3,7 @@
 use quorate_base::model::{Group, MessageQueue, Topic, system_topic};
 use serde::{Deserialize, Serialize};
 
-use crate::remoting::code::RequestCode;
-use crate::remoting::command::{Command, HeaderError};
-
-/// SEND_MESSAGE (10) and SEND_REPLY_MESSAGE (324), and what a handler gets for every kind of send.
+/// SEND_MESSAGE (10) and SEND_REPLY_MESSAGE (324).
 /// Source: RocketMQ `SendMessageRequestHeader`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -40,18 +37,6 @@ pub struct SendMessageHeader {
     /// The broker group that is meant.
     #[serde(rename = "bname")]
     pub broker_name: Option<String>,
-}
-
-impl SendMessageHeader {
-    /// Reads the header of any send request: the codes 310, 320 and 325 have one-letter names, 10 and 324 long ones.
-    pub fn of(request: &Command) -> Result<Self, HeaderError> {
-        match request.request_code() {
-            Some(
-                RequestCode::SendMessageV2 | RequestCode::SendBatchMessage | RequestCode::SendReplyMessageV2,
-            ) => request.header::<SendMessageHeaderV2>().map(Self::from),
-            _ => request.header(),
-        }
-    }
 }
 
 /// SEND_MESSAGE_V2 (310), SEND_BATCH_MESSAGE (320) and SEND_REPLY_MESSAGE_V2 (325): the same with short names.
@@ -246,6 +231,7 @@ pub struct ReplyMessageRequestHeader {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::remoting::{Command, RequestCode};
 
     #[test]
     fn both_forms_of_a_send_give_one_header() {

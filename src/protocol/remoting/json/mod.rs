@@ -10,7 +10,6 @@
 //!
 //! Files may also have comments, field names in another case, and repeated fields, of which the last applies.
 
-mod plain;
 mod reader;
 mod scanner;
 mod writer;
@@ -46,7 +45,7 @@ pub fn from_slice<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Error> {
 
 /// Takes bytes as text; what is not UTF-8 is replaced. Quicker than the library's lossy conversion for text that is.
 pub(super) fn to_text(bytes: &[u8]) -> Cow<'_, str> {
-    match str::from_utf8(bytes) {
+    match simdutf8::basic::from_utf8(bytes) {
         Ok(text) => Cow::Borrowed(text),
         Err(_) => String::from_utf8_lossy(bytes),
     }

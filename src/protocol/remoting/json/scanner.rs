@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::ops::Range;
 
-use super::plain::before_quote;
+use quorate_base::byte_search::find_either;
 
 /// Why a text is not JSON, even by fastjson's standards.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -101,20 +101,48 @@ impl<'a> Scanner<'a> {
         Ok(Cow::Owned(text))
     }
 
-    /// Takes `"key":"value"`, with the comma before it, if it has no blanks between tokens and no escapes. Returns the positions of
-    /// key and value. Nearly all fields of a header have this form.
-    #[inline]
-    pub(in crate::remoting) fn plain_member(&mut self) -> Option<(Range<usize>, Range<usize>)> {
+    /// Takes `"key":`, with a comma before it, if it has no blanks between tokens and no escapes. Returns the position of the key.
+    ///
+    /// Nearly all of a header has such plain tokens. These methods take nothing if they return `None`.
+    #[inline(always)]
+    pub(in crate::remoting) fn plain_key(&mut self) -> Option<Range<usize>> {
         let bytes = self.text.as_bytes();
-        let quoted = |at: usize| {
-            let rest = bytes.get(at..)?.strip_prefix(b"\"")?;
-            let len = before_quote(rest, b'"');
-            (rest.get(len) == Some(&b'"')).then_some(at + 1..at + 1 + len)
+        let key = match bytes.get(self.at..)? {
+            // The fields of a send have one letter.
+            [b',', b'"', b'a'..=b'z', b'"', b':', ..] => self.at + 2..self.at + 3,
+            rest => {
+                let start = self.at
+                    + if rest.starts_with(b",\"") { 2 } else { rest.starts_with(b"\"").then_some(1)? };
+                let end = find_either(bytes, start, b'"', b'\\');
+                bytes.get(end..)?.starts_with(b"\":").then_some(start..end)?
+            }
         };
-        let key = quoted(self.at + usize::from(bytes.get(self.at) == Some(&b',')))?;
-        let value = quoted(key.end + 2).filter(|_| bytes.get(key.end + 1) == Some(&b':'))?;
-        self.at = value.end + 1;
-        Some((key, value))
+        self.at = key.end + 2;
+        Some(key)
+    }
+
+    /// Takes a text in double quotes that has no escapes, and returns its position.
+    #[inline(always)]
+    pub(in crate::remoting) fn plain_string(&mut self) -> Option<Range<usize>> {
+        let (bytes, start) = (self.text.as_bytes(), self.at + 1);
+        (bytes.get(self.at) == Some(&b'"')).then_some(())?;
+        let end = find_either(bytes, start, b'"', b'\\');
+        (bytes.get(end) == Some(&b'"')).then_some(())?;
+        self.at = end + 1;
+        Some(start..end)
+    }
+
+    /// Takes the digits of a 32-bit number that ends its member.
+    #[inline(always)]
+    pub(in crate::remoting) fn plain_number(&mut self) -> Option<i32> {
+        let (bytes, mut at, mut number) = (self.text.as_bytes(), self.at, 0i32);
+        while let digit @ b'0'..=b'9' = *bytes.get(at)? {
+            number = number.checked_mul(10)?.checked_add(i32::from(digit - b'0'))?;
+            at += 1;
+        }
+        (at > self.at && matches!(bytes.get(at), Some(b',' | b'}'))).then_some(())?;
+        self.at = at;
+        Some(number)
     }
 
     /// Takes a text in quotes and appends it to `out`.
@@ -134,11 +162,11 @@ impl<'a> Scanner<'a> {
     }
 
     /// Takes the text up to the next `quote` or backslash, or to the end.
-    #[inline]
+    #[inline(always)]
     fn plain(&mut self, quote: u8) -> Result<&'a str, Fault> {
-        let rest = self.text.get(self.at..).ok_or(Fault::End)?;
-        let plain = rest.get(..before_quote(rest.as_bytes(), quote)).ok_or(Fault::End)?;
-        self.at += plain.len();
+        let end = find_either(self.text.as_bytes(), self.at, quote, b'\\');
+        let plain = self.text.get(self.at..end).ok_or(Fault::End)?;
+        self.at = end;
         Ok(plain)
     }
 
@@ -146,21 +174,27 @@ impl<'a> Scanner<'a> {
     fn append_rest(&mut self, quote: u8, out: &mut String) -> Result<(), Fault> {
         loop {
             out.push_str(self.plain(quote)?);
-            match self.text.as_bytes().get(self.at) {
-                Some(b'\\') => {
+            match self.text.as_bytes().get(self.at..).unwrap_or_default() {
+                // The separators of message properties.
+                [b'\\', b'u', b'0', b'0', b'0', digit @ (b'1' | b'2'), ..] => {
+                    self.at += 6;
+                    out.push(char::from(digit & 3));
+                }
+                [b'\\', ..] => {
                     self.at += 1;
                     self.escape(out)?;
                 }
-                Some(_) => {
+                [_, ..] => {
                     self.at += 1;
                     return Ok(());
                 }
-                None => return Err(Fault::End),
+                [] => return Err(Fault::End),
             }
         }
     }
 
     /// Takes what follows a backslash.
+    #[inline(never)]
     fn escape(&mut self, out: &mut String) -> Result<(), Fault> {
         let rest = self.text.get(self.at..).unwrap_or_default();
         let next = rest.chars().next().ok_or(Fault::End)?;

@@ -3,9 +3,8 @@
 use std::fmt;
 use std::io::Write;
 
+use quorate_base::byte_search::find_unsafe_in_json;
 use serde::ser::{self, Impossible, Serialize};
-
-use super::plain::before_escape;
 
 /// How a document looks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -44,7 +43,7 @@ pub(in crate::remoting) fn push_string(out: &mut Vec<u8>, text: &str, ascii_only
     out.push(b'"');
     let mut rest = text;
     loop {
-        let (plain, special) = rest.split_at(before_escape(rest.as_bytes(), ascii_only));
+        let (plain, special) = rest.split_at(find_unsafe_in_json(rest.as_bytes(), 0, ascii_only));
         out.extend_from_slice(plain.as_bytes());
         let mut chars = special.chars();
         match chars.next() {
@@ -128,7 +127,7 @@ const OBJECT: Brackets = Brackets { open: b'{', close: b'}', variant: false };
 macro_rules! write_numbers {
     ($($method:ident $kind:ty),*) => {
         $(fn $method(self, value: $kind) -> Result<(), WriteError> {
-            push_display(self.out, format_args!("{value}"));
+            self.push(itoa::Buffer::new().format(value));
             Ok(())
         })*
     };
@@ -146,8 +145,13 @@ impl<'w, 'a> ser::Serializer for &'w mut Writer<'a> {
     type SerializeStructVariant = Items<'w, 'a>;
 
     write_numbers! {
-        serialize_bool bool, serialize_i8 i8, serialize_i16 i16, serialize_i32 i32, serialize_i64 i64,
+        serialize_i8 i8, serialize_i16 i16, serialize_i32 i32, serialize_i64 i64,
         serialize_u8 u8, serialize_u16 u16, serialize_u32 u32, serialize_u64 u64
+    }
+
+    fn serialize_bool(self, value: bool) -> Result<(), WriteError> {
+        self.push(if value { "true" } else { "false" });
+        Ok(())
     }
 
     fn serialize_f32(self, value: f32) -> Result<(), WriteError> {

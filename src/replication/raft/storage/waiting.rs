@@ -80,7 +80,7 @@ mod tests {
     fn wait_for(waiting: &Waiting, term: u64, index: u64) -> oneshot::Receiver<Result<(), Error>> {
         let (answer, answered) = oneshot::channel();
         let (mut batch, command) = (Batch::default(), MetadataCommand::DeleteTopic(Topic::new("T")));
-        batch.push(Queued::Change { term: Term(term), command, len: 0, answer });
+        batch.push(Queued::Change { term: Term(term), command: Box::new(command), len: 0, answer });
         waiting.insert(log_id(term, index), batch.placed(Vec::new()));
         answered
     }

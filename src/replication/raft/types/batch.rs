@@ -56,14 +56,14 @@ impl Batch {
             Queued::Draft { draft, command, answer, room, .. } => {
                 drop(room);
                 self.drafts.push(draft);
-                self.commands.extend(command);
+                self.commands.extend(command.map(|command| *command));
                 self.answers.appends.push(answer);
             }
             Queued::Change { command, answer, .. } => {
-                if let MetadataCommand::DeleteTopic(topic) = &command {
+                if let MetadataCommand::DeleteTopic(topic) = &*command {
                     self.forgotten.push(topic.clone());
                 }
-                self.commands.push(command);
+                self.commands.push(*command);
                 self.answers.changes.push(answer);
             }
             Queued::Forget(forget) => {
@@ -141,7 +141,7 @@ pub(crate) fn batches(items: Vec<Queued>) -> Vec<Batch> {
     let mut expected = items.len();
     for item in items {
         let term = item.term().0;
-        let deletes = matches!(&item, Queued::Change { command: MetadataCommand::DeleteTopic(_), .. });
+        let deletes = matches!(&item, Queued::Change { command, .. } if matches!(**command, MetadataCommand::DeleteTopic(_)));
         if alone || deletes || batches.last().is_none_or(|last| last.term != term) {
             batches.push(Batch::new(term, std::mem::take(&mut expected)));
         }

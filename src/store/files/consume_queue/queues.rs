@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, RwLock};
 
 use quorate_base::env::{Disk, read_lock, write_lock};
-use quorate_base::model::{PhysicalOffset, QueueId, QueueOffset, Topic, system_topic};
+use quorate_base::model::{NameMap, PhysicalOffset, QueueId, QueueOffset, Topic, system_topic};
 
 use super::{ConsumeQueue, ENTRY_BYTES, ENTRY_LEN, LOOKED_AT, QueueEntry};
 use crate::files::segment::base_of;
@@ -35,7 +35,7 @@ pub struct ConsumeQueues {
     folder: PathBuf,
     file_entries: u64,
     disk: Disk,
-    topics: RwLock<HashMap<Topic, Vec<Option<Arc<ConsumeQueue>>>>>,
+    topics: RwLock<NameMap<Topic, Vec<Option<Arc<ConsumeQueue>>>>>,
     /// The number of light queues in `topics`.
     light: AtomicUsize,
 }

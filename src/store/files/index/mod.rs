@@ -43,12 +43,14 @@ pub(crate) struct Keys<'a> {
     unique: Option<&'a str>,
     keys: Option<&'a str>,
     pub(crate) tags: Option<&'a str>,
+    pub(crate) has_light_queues: bool,
 }
 
 impl<'a> Keys<'a> {
     pub(crate) fn of(record: &Record<'a>) -> Self {
-        let [unique, keys, tags] = record.properties().get_all([key::UNIQ_KEY, key::KEYS, key::TAGS]);
-        Self { unique, keys, tags }
+        let [unique, keys, tags, light] =
+            record.properties().get_all([key::UNIQ_KEY, key::KEYS, key::TAGS, key::INNER_MULTI_QUEUE_OFFSET]);
+        Self { unique, keys, tags, has_light_queues: light.is_some() }
     }
 
     /// Returns the key that the broker itself looks up: the unique key of a POP record, a retry, a dead letter or a timer message.
