@@ -1,0 +1,39 @@
+"""Runs callgrind, and reads its profiles."""
+
+import re
+import subprocess
+from pathlib import Path
+
+Counts = dict[str, float]
+
+RISE_MAX = 0.03
+# Background tasks and the timing of socket reads move a count of a few calls per message by this much.
+NOISE = 0.1
+ALLOCATIONS = re.compile(r"_rjem_(malloc|calloc|realloc|mallocx|rallocx)")
+# glibc's function, and the fallback of rustix. Without a vDSO, as under valgrind, each is a system call.
+CLOCK_READINGS = re.compile(r"_*clock_gettime(@.*)?|rustix::.*rustix_clock_gettime_via_syscall")
+
+
+def command(output: Path) -> list[str]:
+    return ["valgrind", "--tool=callgrind", "--quiet", "--fair-sched=yes", "--collect-systime=yes", "--compress-strings=no",
+            "--separate-recs=1", f"--callgrind-out-file={output}"]
+
+
+def control(option: str, pid: int) -> None:
+    subprocess.run(["callgrind_control", option, str(pid)], check=True, capture_output=True)
+
+
+def counts_of(profile: str, messages: int) -> Counts:
+    """Returns the counts per message."""
+    # The line "totals" includes the system calls from before the counters were zeroed.
+    events, totals = (re.findall(rf"^{key}: (.*)", profile, re.MULTILINE)[0].split() for key in ("events", "summary"))
+    total = dict(zip(events, map(int, totals), strict=False))
+    calls = re.findall(r"^cfn=(.*)\ncalls=(\d+)", profile, re.MULTILINE)
+    allocations, clock = (sum(int(count) for name, count in calls if kind.fullmatch(name)) for kind in (ALLOCATIONS, CLOCK_READINGS))
+    others = {"allocations": allocations, "system calls": total["sysCount"] - clock, "clock readings": clock}
+    return {"instructions": round(total["Ir"] / messages)} | {kind: round(count / messages, 2) for kind, count in others.items()}
+
+
+def exceeded(counts: Counts, recorded: Counts) -> list[str]:
+    return [f"{count:,g} {kind}, but {recorded.get(kind, 0):,g} are recorded" for kind, count in counts.items()
+            if count > recorded.get(kind, 0) * (1 + RISE_MAX) + NOISE]
