@@ -86,6 +86,32 @@ async fn what_is_not_acknowledged_comes_back_once_and_over_a_restart() {
 }
 
 #[tokio::test]
+async fn acknowledgements_of_one_read_share_a_record_and_survive_a_restart() {
+    let mut cluster = TestCluster::start().await;
+    let peer = cluster.peer();
+    peer.send_texts("T", &["a", "b", "stale", "d"]).await;
+    let got = Pop::default().from(&peer).await;
+    let renewed = got[2].changed(&peer.ok(got[2].change("G", 100_000)).await);
+    let revive_queue = got[0].handle.split(' ').nth(3).unwrap().parse().unwrap();
+    let records = async || peer.max_offset("rmq_sys_REVIVE_LOG_DefaultCluster", revive_queue).await;
+    let before = records().await;
+
+    let mut socket = cluster.socket().await;
+    socket.write(&got[..3].iter().map(|one| one.ack("G").to_bytes()).collect::<Vec<_>>().concat()).await;
+    for _ in 0..3 {
+        assert_eq!(socket.receive().await.unwrap().code, 0);
+    }
+    assert_eq!(records().await, before + 1);
+
+    cluster.stop_broker().await;
+    cluster.start_broker().await;
+    for (one, code) in [(&got[0], 208), (&got[1], 208), (&renewed, 0), (&got[3], 0)] {
+        assert_eq!(cluster.peer().call(one.change("G", 100_000)).await.code, code, "{}", one.message.text());
+    }
+    cluster.stop().await;
+}
+
+#[tokio::test]
 async fn answers_have_the_codes_of_java() {
     let cluster = TestCluster::start_with(|config| config.pop_polling_size = 0, Disk::real()).await;
     let peer = cluster.peer();
