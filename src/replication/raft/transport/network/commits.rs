@@ -15,16 +15,18 @@ use tokio::time::{Instant, Sleep, sleep};
 
 use crate::raft::types::{LogId, Types};
 
-/// How long a commit index waits for an entry. When sends stop, a follower applies the last entry so much later.
+/// How long a commit index waits for an entry, unless the group is congested. When sends stop, a follower applies the last entry so much later.
 const HOLD: Duration = Duration::from_millis(3);
 
 type Request = AppendEntriesRequest<Types>;
 
-pub(super) struct WithoutRedundantCommits<S> {
+pub(super) struct WithoutRedundantCommits<S, G> {
     requests: Fuse<S>,
+    /// Returns how long the proposer gathers sends.
+    gathering: G,
     /// When the first commit index after the last entry was ready.
     committed_at: Option<Instant>,
-    /// The last entry came within [`HOLD`] of a commit. Never at first, because openraft waits for the response to a probe.
+    /// The last entry came within [`Self::hold`] of a commit. Never at first, because openraft waits for the response to a probe.
     expects_entry: bool,
     held: Option<Request>,
     deadline: Pin<Box<Sleep>>,
@@ -38,17 +40,23 @@ struct Carried {
     sent_at: Instant,
 }
 
-impl<S: Stream> WithoutRedundantCommits<S> {
-    pub(super) fn new(requests: S) -> Self {
+impl<S: Stream, G: Fn() -> Duration> WithoutRedundantCommits<S, G> {
+    pub(super) fn new(requests: S, gathering: G) -> Self {
         let deadline = Box::pin(sleep(Duration::ZERO));
         Self {
             requests: requests.fuse(),
+            gathering,
             committed_at: None,
             expects_entry: false,
             held: None,
             deadline,
             carried: None,
         }
+    }
+
+    /// In a congested group, the next sends queue for about as long as the proposer then gathers them.
+    fn hold(&self) -> Duration {
+        HOLD + 2 * (self.gathering)()
     }
 
     /// Returns the commit index to send with the entries up to `last`.
@@ -65,7 +73,9 @@ impl<S: Stream> WithoutRedundantCommits<S> {
     }
 }
 
-impl<S: Stream<Item = Request> + Unpin> Stream for WithoutRedundantCommits<S> {
+impl<S: Stream<Item = Request> + Unpin, G: Fn() -> Duration + Unpin> Stream
+    for WithoutRedundantCommits<S, G>
+{
     type Item = Request;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Request>> {
@@ -73,7 +83,7 @@ impl<S: Stream<Item = Request> + Unpin> Stream for WithoutRedundantCommits<S> {
             let Some(mut request) = request else { return Poll::Ready(self.held.take()) };
             if let Some(last) = request.entries.last() {
                 if let Some(committed_at) = self.committed_at.take() {
-                    self.expects_entry = committed_at.elapsed() < HOLD;
+                    self.expects_entry = committed_at.elapsed() < self.hold();
                 }
                 request.leader_commit = self.commit_for(last.log_id, request.leader_commit);
                 self.held = None;
@@ -85,7 +95,8 @@ impl<S: Stream<Item = Request> + Unpin> Stream for WithoutRedundantCommits<S> {
                 return Poll::Ready(Some(request));
             }
             self.held = Some(request);
-            self.deadline.as_mut().reset(committed_at + HOLD);
+            let until = committed_at + self.hold();
+            self.deadline.as_mut().reset(until);
         }
         if self.held.is_none() {
             return Poll::Pending;

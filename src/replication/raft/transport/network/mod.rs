@@ -536,7 +536,8 @@ impl NetStreamAppend<Types> for Network {
             Some(heartbeats) => heartbeats.send(peer, patience, option.hard_ttl() / 2, input),
             None => {
                 let (pacing, mut spare) = (&self.connections.pacing, Spare::default());
-                let input = spare.batch(WithoutRedundantCommits::new(pacing.apply(peer.target.to, input)));
+                let (paced, proposer) = (pacing.apply(peer.target.to, input), pacing.clone());
+                let input = spare.batch(WithoutRedundantCommits::new(paced, move || proposer.gathering()));
                 Box::pin(append(peer, Lane::Entries, patience, input).inspect(move |response| {
                     if let Ok(Ok(accepted)) = response {
                         spare.record(*accepted, pacing.committed());

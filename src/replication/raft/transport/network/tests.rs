@@ -269,9 +269,26 @@ async fn a_commit_index_waits_briefly_for_an_entry_only_after_one_has_followed_c
         request
     });
     let start = Instant::now();
-    let sent = WithoutRedundantCommits::new(requests.boxed())
+    let sent = WithoutRedundantCommits::new(requests.boxed(), || Duration::ZERO)
         .map(|request| (request.prev_log_id, start.elapsed().as_millis()));
     assert_eq!(sent.collect::<Vec<_>>().await, expected);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_commit_index_waits_longer_while_the_proposer_gathers_sends() {
+    let commit = |index| AppendEntriesRequest { leader_commit: Some(log_id(1, index)), ..beat() };
+    let script =
+        [(0, commit(1)), (10, request(2, 10)), (10, commit(2)), (10, request(3, 10)), (10, commit(3))];
+    for (gathering_ms, expected) in [(0, &[0, 10, 20, 30, 40][..]), (5, &[0, 10, 30, 53])] {
+        let requests = stream::iter(script.clone()).then(|(wait, request)| async move {
+            tokio::time::sleep(Duration::from_millis(wait)).await;
+            request
+        });
+        let (start, requests) = (Instant::now(), requests.chain(stream::pending()).boxed());
+        let sent = WithoutRedundantCommits::new(requests, || Duration::from_millis(gathering_ms));
+        let times: Vec<_> = sent.map(|_| start.elapsed().as_millis()).take(expected.len()).collect().await;
+        assert_eq!(times, expected);
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -300,7 +317,8 @@ async fn entries_repeat_a_commit_index_only_briefly_and_while_commits_are_fast()
         let request = entry.map_or_else(beat, |index| request(index, 10));
         AppendEntriesRequest { leader_commit: Some(log_id(1, commit)), ..request }
     });
-    let sent = WithoutRedundantCommits::new(requests.boxed()).map(|request| request.leader_commit);
+    let sent = WithoutRedundantCommits::new(requests.boxed(), || Duration::ZERO)
+        .map(|request| request.leader_commit);
     assert_eq!(sent.collect::<Vec<_>>().await, script.map(|(.., sent)| Some(log_id(1, sent))));
 }
 
