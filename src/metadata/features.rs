@@ -30,6 +30,10 @@ impl Features {
         self.lock().incarnation.clone()
     }
 
+    pub(super) fn has_incarnation(&self, incarnation: Option<&str>) -> bool {
+        self.lock().incarnation.as_deref() == incarnation
+    }
+
     /// The level never goes down, and the first incarnation stays.
     pub(super) fn raise(&self, level: u32, incarnation: &str) {
         let mut features = self.lock();

@@ -33,7 +33,9 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
         self.len == 0
     }
 
+    #[inline]
     pub(super) fn get(&self, key: &K) -> Option<&V> {
+        self.chunks.first()?;
         let (chunk, at) = self.find(key);
         at.ok().map(|at| &self.chunks[chunk][at].1)
     }

@@ -238,6 +238,12 @@ impl Metadata {
         self.features.incarnation()
     }
 
+    /// Compares [`Self::group_incarnation`] without copying it.
+    #[doc(hidden)]
+    pub fn has_incarnation(&self, incarnation: Option<&str>) -> bool {
+        self.features.has_incarnation(incarnation)
+    }
+
     /// Notes an offset that is to be committed soon: readers see it at once. For `replication` alone.
     #[doc(hidden)]
     pub fn note(&self, group: &Group, topic: &Topic, queue_id: QueueId, offset: QueueOffset) {

@@ -1,8 +1,10 @@
 //! The topics of a broker, and the mappings of the static ones.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, RwLock, RwLockReadGuard};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use quorate_base::env::{lock, read_lock, write_lock};
 use quorate_base::model::limits::Usage;
@@ -17,6 +19,17 @@ use super::shared_map::SharedMap;
 /// How many of the latest changes [`Topics::put_since`] can return.
 const RECENT_MAX: usize = 1024;
 
+thread_local! {
+    /// What this thread has looked up last, with the stamp of its table. Requests come in runs for the same topic.
+    static LATEST: RefCell<Option<(u64, Arc<TopicConfig>)>> = const { RefCell::new(None) };
+}
+
+/// Returns a number that no table of this process has had.
+fn new_stamp() -> u64 {
+    static NEXT: AtomicU64 = AtomicU64::new(0);
+    NEXT.fetch_add(1, Ordering::Relaxed)
+}
+
 /// Topics by name. Reading is cheap: settings are shared, not copied.
 #[derive(Debug)]
 pub struct Topics {
@@ -24,6 +37,8 @@ pub struct Topics {
     #[doc(hidden)]
     pub admitted: Usage,
     table: RwLock<Table>,
+    /// Replaced before each change of `table`, under its lock.
+    stamp: AtomicU64,
     /// Locked after `table`.
     recent: Mutex<Recent>,
     dirty: Dirty,
@@ -123,6 +138,7 @@ impl Topics {
         Self {
             admitted: Usage::default(),
             table: RwLock::new(Table::new(saved)),
+            stamp: AtomicU64::new(new_stamp()),
             recent: Mutex::default(),
             dirty,
             mappings_dirty: Dirty::default(),
@@ -131,7 +147,7 @@ impl Topics {
 
     /// Adds the mappings of the topics that exist, or whose configuration was `lost`.
     pub(super) fn load_mappings(&self, saved: SavedMappings, lost: &BTreeSet<Topic>) {
-        let mut table = write_lock(&self.table);
+        let mut table = self.write();
         for (name, detail) in saved.topic_queue_mapping_info_map {
             if table.topics.get(&name).is_some() || lost.contains(&name) {
                 table.mappings.insert(name, detail.into());
@@ -146,7 +162,7 @@ impl Topics {
         let TopicTable { data_version, topic_config_table, topic_queue_mapping_detail_map: details } = saved;
         let mut new = Table::new(TopicConfigSerializeWrapper { data_version, topic_config_table });
         new.mappings = details.into_iter().map(|(name, detail)| (name, Mapping::from(detail))).collect();
-        let mut table = write_lock(&self.table);
+        let mut table = self.write();
         // A group that has never had a static topic gets no file.
         if !(table.mappings.is_empty() && new.mappings.is_empty()) {
             self.mappings_dirty.mark();
@@ -158,7 +174,19 @@ impl Topics {
 
     /// Returns the settings of a topic.
     pub fn get(&self, topic: &Topic) -> Option<Arc<TopicConfig>> {
-        self.read().topics.get(topic).cloned()
+        LATEST.with_borrow_mut(|latest| match latest {
+            Some((stamp, config))
+                if *stamp == self.stamp.load(Ordering::SeqCst) && config.topic_name == *topic =>
+            {
+                Some(Arc::clone(config))
+            }
+            _ => {
+                let table = self.read();
+                let config = table.topics.get(topic)?;
+                *latest = Some((self.stamp.load(Ordering::SeqCst), Arc::clone(config)));
+                Some(Arc::clone(config))
+            }
+        })
     }
 
     /// Returns all topics, by name.
@@ -258,7 +286,7 @@ impl Topics {
     }
 
     pub(super) fn put(&self, config: TopicConfig, now_ms: i64) {
-        let mut table = write_lock(&self.table);
+        let mut table = self.write();
         self.recent().record(config.topic_name.clone());
         table.topics.insert(config.topic_name.clone(), Arc::new(config.with_simple_queues()));
         table.version.advance(now_ms, 0);
@@ -266,7 +294,7 @@ impl Topics {
     }
 
     pub(super) fn put_mapped(&self, MappedTopic { config, mapping }: &MappedTopic, now_ms: i64) {
-        let (mut table, name) = (write_lock(&self.table), &config.topic_name);
+        let (mut table, name) = (self.write(), &config.topic_name);
         self.recent().record_other();
         match mapping {
             Some(detail) => table.mappings.insert(name.clone(), detail.clone().into()),
@@ -279,7 +307,7 @@ impl Topics {
     }
 
     pub(super) fn remove(&self, topic: &Topic, now_ms: i64) {
-        let mut table = write_lock(&self.table);
+        let mut table = self.write();
         if table.mappings.remove(topic).is_some() {
             self.recent().record_other();
             self.mappings_dirty.mark();
@@ -311,6 +339,12 @@ impl Topics {
     fn read(&self) -> RwLockReadGuard<'_, Table> {
         read_lock(&self.table)
     }
+
+    fn write(&self) -> RwLockWriteGuard<'_, Table> {
+        let table = write_lock(&self.table);
+        self.stamp.store(new_stamp(), Ordering::SeqCst);
+        table
+    }
 }
 
 #[cfg(test)]
@@ -318,6 +352,25 @@ mod tests {
     use quorate_base::model::Perm;
 
     use super::*;
+
+    #[test]
+    fn a_repeated_lookup_sees_each_change_and_only_its_own_table() {
+        let [one, other] = [(); 2].map(|()| Topics::new(TopicConfigSerializeWrapper::default()));
+        let put = |topics: &Topics, name, queues| {
+            topics.put(TopicConfig::new(Topic::new(name), queues, Perm::ALL), 1)
+        };
+        let queues =
+            |topics: &Topics, name| topics.get(&Topic::new(name)).map(|config| config.read_queue_nums);
+        put(&one, "A", 1);
+        put(&other, "A", 2);
+        assert_eq!([queues(&one, "A"), queues(&other, "A"), queues(&other, "B")], [Some(1), Some(2), None]);
+        std::thread::scope(|scope| drop(scope.spawn(|| put(&other, "A", 3))));
+        assert_eq!(queues(&other, "A"), Some(3));
+        other.replace(one.table());
+        assert_eq!(queues(&other, "A"), Some(1));
+        other.remove(&Topic::new("A"), 1);
+        assert_eq!(queues(&other, "A"), None);
+    }
 
     #[test]
     fn recent_changes_are_returned_only_if_all_are_known() {

@@ -156,11 +156,11 @@ impl Replication {
 
     /// Returns how long an append would take to commit, if the log has a backlog.
     #[doc(hidden)]
-    pub fn backlog(&self) -> Option<Duration> {
+    pub fn backlog(&self, now: Instant) -> Option<Duration> {
         match &self.mode {
-            Mode::None(mode) => mode.backlog(),
+            Mode::None(mode) => mode.backlog(now),
             Mode::Slave(_) => None,
-            Mode::Group(group) => group.proposer.backlog(),
+            Mode::Group(group) => group.proposer.backlog(now),
         }
     }
 

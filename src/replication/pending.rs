@@ -192,16 +192,17 @@ impl Slot {
     /// The first answer counts.
     #[inline(always)]
     fn finish(&self, result: Result<(), Error>, spent: Option<Draft>) {
-        let wakers = {
+        let (written, done) = {
             let mut state = self.lock();
             if state.done.is_some() {
                 return;
             }
             state.done = Some(result);
             state.spent = spent;
-            [state.written_waker.take(), state.done_waker.take()]
+            (state.written_waker.take(), state.done_waker.take())
         };
-        wakers.into_iter().flatten().for_each(Waker::wake);
+        written.into_iter().for_each(Waker::wake);
+        done.into_iter().for_each(Waker::wake);
     }
 
     #[inline]

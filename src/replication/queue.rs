@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, mpsc};
 use std::time::Duration;
 
-use quorate_base::env::{lock, wait};
+use quorate_base::env::{lock, turn_time, wait};
 use quorate_base::model::{Term, Topic};
 use quorate_metadata::{MetadataCommand, encode_commands};
 use quorate_store::Draft;
@@ -145,7 +145,8 @@ impl AppendQueue {
         let permits = u32::try_from(permits).expect("the limit fits");
         match Arc::clone(&self.room).try_acquire_many_owned(permits) {
             Ok(room) => Ok(room),
-            Err(_) => self.wait_for_room(permits).await,
+            // Boxed because the future is large and rarely needed.
+            Err(_) => Box::pin(self.wait_for_room(permits)).await,
         }
     }
 
@@ -160,7 +161,7 @@ impl AppendQueue {
         deadline: Option<Instant>,
     ) -> Result<PendingAppend, Error> {
         let (answer, pending) = pending_append();
-        let timing = deadline.map(|deadline| Timing { queued: Instant::now(), deadline });
+        let timing = deadline.map(|deadline| Timing { queued: turn_time(), deadline });
         self.push(Queued::Draft { term, draft, command: command.map(Box::new), len, timing, answer, room })?;
         Ok(pending)
     }
@@ -221,8 +222,8 @@ impl AppendQueue {
     }
 
     /// Returns how long a new draft would take to commit, if the log has a backlog.
-    pub(super) fn backlog(&self) -> Option<Duration> {
-        self.pipeline.estimate().backlog(self.bytes(), Instant::now())
+    pub(super) fn backlog(&self, now: Instant) -> Option<Duration> {
+        self.pipeline.estimate().backlog(self.bytes(), now)
     }
 
     /// Returns whether the next item has to wait for those in flight.
@@ -280,9 +281,11 @@ impl AppendQueue {
     /// Takes all that are there if they are drafts of no more than `bytes_max`.
     pub(super) fn take_few(&self, bytes_max: usize) -> Option<Taken> {
         let waiting = self.lock();
-        let bytes: usize = waiting.items.iter().map(Queued::len).sum();
-        let are_drafts = waiting.items.iter().all(|item| matches!(item, Queued::Draft { .. }));
-        (!waiting.items.is_empty() && bytes <= bytes_max && are_drafts).then(|| self.cut(waiting, bytes_max))
+        // Each sender of a long queue asks, so the answer must not visit its items.
+        let is_few = !waiting.items.is_empty()
+            && self.bytes() <= bytes_max
+            && waiting.items.iter().all(|item| matches!(item, Queued::Draft { .. }));
+        is_few.then(|| self.cut(waiting, bytes_max))
     }
 
     /// Like [`AppendQueue::take`], for the only task that takes items; up to `bytes_max`.

@@ -32,6 +32,7 @@ pub mod test_tier;
 mod text;
 mod threads;
 mod ticks;
+mod turn;
 mod watchdog;
 mod zone;
 
@@ -62,8 +63,9 @@ pub use service::{
     take_stored_descriptors, without_start_timeout,
 };
 pub use strand::{JoinError, Joined, Strand, aside, aside_at_once};
-pub use tasks::{spawn, spawn_blocking, subtask};
+pub use tasks::{spawn, spawn_blocking, subtask, to_completion};
 pub use text::{TextFormat, decode_text, is_malformed, without_json_comments};
 pub use threads::{Bell, Job, Simulation, Thread, Threads, Turn, UnderWay, Work};
 pub use ticks::{next_tick, tick};
+pub use turn::{in_turn, turn_time};
 pub use zone::Zone;

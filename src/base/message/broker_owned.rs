@@ -10,22 +10,30 @@ const OWN_PREFIX: &str = "QUORATE_";
 ///
 /// Clients may set `TIMER_DEL_UNIQKEY`, which recalls a timer of the same topic, and the properties of a retry: Java consumers
 /// send to their retry topic themselves when a send-back fails.
-fn is_broker_owned(name: &str, value: &str) -> bool {
-    match name {
-        key::REAL_TOPIC
-        | key::REAL_QID
-        | key::TIMER_OUT_MS
-        | key::TIMER_ENQUEUE_MS
-        | key::TIMER_DEQUEUE_MS
-        | key::TIMER_ROLL_TIMES
-        | key::TIMER_COPY_OF
-        | key::TRANSACTION_CHECK_TIMES
-        | key::TRAN_PREPARED_QUEUE_OFFSET
-        | key::POP_CK
-        | key::INNER_MULTI_QUEUE_OFFSET => true,
-        key::RETRY_TOPIC => !is_topic_name(value),
-        _ => name.starts_with(OWN_PREFIX),
+#[inline(always)]
+fn is_broker_owned<'a>(name: &[u8], value: impl FnOnce() -> &'a str) -> bool {
+    const OWNED: [&str; 11] = [
+        key::REAL_TOPIC,
+        key::REAL_QID,
+        key::TIMER_OUT_MS,
+        key::TIMER_ENQUEUE_MS,
+        key::TIMER_DEQUEUE_MS,
+        key::TIMER_ROLL_TIMES,
+        key::TIMER_COPY_OF,
+        key::TRANSACTION_CHECK_TIMES,
+        key::TRAN_PREPARED_QUEUE_OFFSET,
+        key::POP_CK,
+        key::INNER_MULTI_QUEUE_OFFSET,
+    ];
+    if name == key::RETRY_TOPIC.as_bytes() {
+        return !is_topic_name(value());
     }
+    is_one_of(name, &OWNED) || name.starts_with(OWN_PREFIX.as_bytes())
+}
+
+#[inline(always)]
+fn is_one_of(name: &[u8], names: &[&str]) -> bool {
+    names.iter().any(|known| known.as_bytes() == name)
 }
 
 /// The names of light queues and POP retry topics can have more characters than those of other topics.
@@ -40,12 +48,14 @@ impl<'a> Properties<'a> {
     #[doc(hidden)]
     pub fn of_client(text: &'a str) -> Self {
         let mut has_owned = false;
-        let mut properties = Self::visiting(text, |name, value| has_owned |= is_broker_owned(name, value));
+        let mut properties =
+            Self::visiting(text, |name, value| has_owned |= is_broker_owned(name, || &text[value]));
         if has_owned {
             // As in Apache RocketMQ, a timer message that was delivered does not wait again.
             let was_timer = properties.get(key::TIMER_OUT_MS).is_some();
             properties.retain(|name, value| {
-                !(is_broker_owned(name, value) || (was_timer && key::TIMER_REQUESTS.contains(&name)))
+                !(is_broker_owned(name, || &text[value])
+                    || (was_timer && is_one_of(name, &key::TIMER_REQUESTS)))
             });
         }
         properties

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::ops::Range;
 
-use crate::byte_search::{find, find_either};
+use crate::byte_search::{Positions, find, find_either};
 
 /// Names of properties. Source: RocketMQ `MessageConst`.
 pub mod key {
@@ -103,8 +103,7 @@ impl<'a> PropertiesRef<'a> {
     /// empty name or value are left out.
     #[inline]
     pub fn iter(self) -> impl Iterator<Item = (&'a str, &'a str)> {
-        Entries { text: self.0, at: 0 }
-            .filter_map(move |(name, value)| Some((self.0.get(name)?, self.0.get(value)?)))
+        Entries::of(self.0).filter_map(move |(name, value)| Some((self.0.get(name)?, self.0.get(value)?)))
     }
 
     /// Returns the value of `name`; the last one if there are several, as Java's map has it.
@@ -118,13 +117,15 @@ impl<'a> PropertiesRef<'a> {
     }
 
     /// Like [`PropertiesRef::get`], for several names that are mostly there.
-    #[inline]
+    #[inline(always)]
     pub fn get_all<const N: usize>(self, names: [&str; N]) -> [Option<&'a str>; N] {
         let mut values = [None; N];
-        for (name, value) in (Entries { text: self.0, at: 0 }) {
-            let name = self.0.as_bytes().get(name);
-            if let Some(at) = names.iter().position(|wanted| Some(wanted.as_bytes()) == name) {
-                values[at] = self.0.get(value);
+        for (name, value) in Entries::of(self.0) {
+            let name = self.0.as_bytes().get(name).unwrap_or_default();
+            for (wanted, found) in names.iter().zip(&mut values) {
+                if wanted.as_bytes() == name {
+                    *found = self.0.get(value.clone());
+                }
             }
         }
         values
@@ -133,8 +134,16 @@ impl<'a> PropertiesRef<'a> {
 
 /// The positions of the names and values that [`PropertiesRef::iter`] returns.
 struct Entries<'a> {
-    text: &'a str,
-    at: usize,
+    bytes: &'a [u8],
+    separators: Positions<'a, { VALUE as u8 }, { NEXT as u8 }>,
+    start: usize,
+}
+
+impl<'a> Entries<'a> {
+    #[inline(always)]
+    fn of(text: &'a str) -> Self {
+        Self { bytes: text.as_bytes(), separators: Positions::new(text.as_bytes()), start: 0 }
+    }
 }
 
 impl Iterator for Entries<'_> {
@@ -142,13 +151,15 @@ impl Iterator for Entries<'_> {
 
     #[inline(always)]
     fn next(&mut self) -> Option<Self::Item> {
-        let bytes = self.text.as_bytes();
+        let bytes = self.bytes;
+        let is_end = |at: usize| bytes.get(at) != Some(&(VALUE as u8));
         loop {
-            let start = self.at;
-            let middle = find_either(bytes, start, VALUE as u8, NEXT as u8);
-            let end =
-                if *bytes.get(middle)? == VALUE as u8 { find(bytes, middle + 1, NEXT as u8) } else { middle };
-            self.at = end + 1;
+            let (start, middle) = (self.start, self.separators.next()?);
+            let mut end = middle;
+            while !is_end(end) {
+                end = self.separators.next().unwrap_or(bytes.len());
+            }
+            self.start = end + 1;
             if start < middle && middle + 1 < end {
                 return Some((start..middle, middle + 1..end));
             }
@@ -156,21 +167,56 @@ impl Iterator for Entries<'_> {
     }
 }
 
-/// Returns the bit of a name in [`Properties::names`]. For a constant name, the compiler computes it.
-#[inline(always)]
-fn bit(name: &[u8]) -> u64 {
-    let (Some(first), Some(last)) = (name.first(), name.last()) else { return 0 };
-    let mixed =
-        (name.len() as u32 | u32::from(*first) << 8 | u32::from(*last) << 16).wrapping_mul(0xF86E_1489);
-    1 << (mixed >> 26)
+/// Where the names of a property string are. A send looks up some twenty properties, and most are absent.
+#[derive(Debug, Clone)]
+struct Index {
+    /// A Bloom filter of the names.
+    names: u64,
+    /// By the hash of a name, where the last entry with that hash starts.
+    starts: [u16; 16],
+}
+
+impl Default for Index {
+    #[inline(always)]
+    fn default() -> Self {
+        Self { names: 0, starts: [Self::UNKNOWN; 16] }
+    }
+}
+
+impl Index {
+    const UNKNOWN: u16 = u16::MAX;
+
+    /// Returns six bits. For a constant name, the compiler computes them.
+    #[inline(always)]
+    fn hash(name: &[u8]) -> usize {
+        let (Some(first), Some(last)) = (name.first(), name.last()) else { return 0 };
+        let mixed = name.len() as u32 | u32::from(*first) << 8 | u32::from(*last) << 16;
+        (mixed.wrapping_mul(0xF86E_1489) >> 26) as usize
+    }
+
+    #[inline(always)]
+    fn add(&mut self, name: &[u8], start: usize) {
+        let hash = Self::hash(name);
+        self.names |= 1 << hash;
+        self.starts[hash % 16] = u16::try_from(start).unwrap_or(Self::UNKNOWN);
+    }
+
+    #[inline(always)]
+    fn may_have(&self, name: &str) -> bool {
+        self.names & 1 << Self::hash(name.as_bytes()) != 0
+    }
+
+    #[inline(always)]
+    fn start(&self, name: &str) -> u16 {
+        self.starts[Self::hash(name.as_bytes()) % 16]
+    }
 }
 
 /// A property string that is being changed.
 #[derive(Debug, Default, Clone)]
 pub struct Properties<'a> {
     text: Cow<'a, str>,
-    /// A Bloom filter of the names. A send looks up some twenty properties, and most are absent.
-    names: u64,
+    index: Index,
 }
 
 impl PartialEq for Properties<'_> {
@@ -187,15 +233,16 @@ impl<'a> Properties<'a> {
         Self::visiting(text, |_, _| {})
     }
 
-    /// Like [`Self::new`], and shows each name and value to `visit`.
-    #[inline]
-    pub(super) fn visiting(text: &'a str, mut visit: impl FnMut(&str, &str)) -> Self {
-        let mut names = 0;
-        for (name, value) in PropertiesRef(text).iter() {
-            names |= bit(name.as_bytes());
+    /// Like [`Self::new`], and shows each name and the position of its value to `visit`.
+    #[inline(always)]
+    pub(super) fn visiting(text: &'a str, mut visit: impl FnMut(&[u8], Range<usize>)) -> Self {
+        let mut index = Index::default();
+        for (name, value) in Entries::of(text) {
+            let (start, name) = (name.start, text.as_bytes().get(name).unwrap_or_default());
+            index.add(name, start);
             visit(name, value);
         }
-        Self { text: Cow::Borrowed(text), names }
+        Self { text: Cow::Borrowed(text), index }
     }
 
     /// Returns the string.
@@ -204,13 +251,25 @@ impl<'a> Properties<'a> {
         &self.text
     }
 
+    #[doc(hidden)]
+    pub fn into_string(self) -> String {
+        self.text.into_owned()
+    }
+
     /// Returns the value of `name`.
     #[inline(always)]
     pub fn get(&self, name: &str) -> Option<&str> {
-        if self.names & bit(name.as_bytes()) == 0 { None } else { self.search(name) }
+        if self.index.may_have(name) { self.search(name, self.index.start(name)) } else { None }
     }
 
-    fn search(&self, name: &str) -> Option<&str> {
+    fn search(&self, name: &str, start: u16) -> Option<&str> {
+        let (bytes, middle) = (self.text.as_bytes(), usize::from(start) + name.len());
+        if start != Index::UNKNOWN
+            && find(bytes, start.into(), VALUE as u8) == middle
+            && bytes.get(start.into()..middle) == Some(name.as_bytes())
+        {
+            return self.text.get(middle + 1..find(bytes, middle, NEXT as u8));
+        }
         let [value] = PropertiesRef(&self.text).get_all([name]);
         value
     }
@@ -225,41 +284,43 @@ impl<'a> Properties<'a> {
     }
 
     /// Sets a property. Control characters that would end the entry are left out of `value`.
-    #[inline]
+    #[inline(always)]
     pub fn set(&mut self, name: &str, value: &str) {
         self.remove(name);
-        let has_separator =
-            |text: &str| find_either(text.as_bytes(), 0, VALUE as u8, NEXT as u8) < text.len();
-        // A name with separators adds other names.
-        self.names |= if has_separator(name) { u64::MAX } else { bit(name.as_bytes()) };
         let text = self.begin_entry(name.len() + value.len());
+        let start = text.len();
         text.push_str(name);
-        text.push(VALUE);
-        if has_separator(value) {
-            value.split([VALUE, NEXT]).for_each(|part| text.push_str(part));
-        } else {
-            text.push_str(value);
+        let is_entry = end_entry(text, value) && !name.is_empty();
+        // The compiler evaluates this for a constant name.
+        if name.bytes().any(|byte| byte == VALUE as u8 || byte == NEXT as u8) {
+            // It has added other names.
+            self.index = Properties::new(&self.text).index;
+        } else if is_entry {
+            self.index.add(name.as_bytes(), start);
         }
-        text.push(NEXT);
     }
 
     fn begin_entry(&mut self, bytes: usize) -> &mut String {
-        if let Cow::Borrowed(text) = self.text {
-            let mut own = String::with_capacity(text.len() + bytes + OWN_ROOM);
-            own.push_str(text);
-            self.text = Cow::Owned(own);
+        if self.text.is_empty() || !matches!(&self.text, Cow::Owned(text) if text.ends_with(NEXT)) {
+            self.make_room(bytes);
         }
-        let text = self.text.to_mut();
-        if !text.is_empty() && !text.ends_with(NEXT) {
-            text.push(NEXT);
+        self.text.to_mut()
+    }
+
+    #[inline(never)]
+    fn make_room(&mut self, bytes: usize) {
+        let mut own = String::with_capacity(self.text.len() + bytes + OWN_ROOM);
+        own.push_str(&self.text);
+        if !own.is_empty() && !own.ends_with(NEXT) {
+            own.push(NEXT);
         }
-        text
+        self.text = Cow::Owned(own);
     }
 
     /// Removes a property, if it is there.
-    #[inline]
+    #[inline(always)]
     pub fn remove(&mut self, name: &str) {
-        if self.names & bit(name.as_bytes()) != 0 {
+        if self.index.may_have(name) {
             self.remove_all(&[name]);
         }
     }
@@ -268,23 +329,38 @@ impl<'a> Properties<'a> {
     #[doc(hidden)]
     pub fn remove_all(&mut self, names: &[&str]) {
         if names.iter().any(|name| self.get(name).is_some()) {
-            self.retain(|name, _| !names.contains(&name));
+            self.retain(|name, _| !names.iter().any(|removed| removed.as_bytes() == name));
         }
     }
 
-    /// Keeps the properties for whose name and value `keeps` holds.
-    pub(super) fn retain(&mut self, keeps: impl Fn(&str, &str) -> bool) {
-        let mut kept = String::with_capacity(self.text.len() + OWN_ROOM);
-        self.names = 0;
-        for (name, value) in PropertiesRef(&self.text).iter().filter(|(name, value)| keeps(name, value)) {
-            self.names |= bit(name.as_bytes());
-            kept.push_str(name);
-            kept.push(VALUE);
-            kept.push_str(value);
-            kept.push(NEXT);
+    /// Keeps the properties for whose name and position of the value `keeps` holds.
+    pub(super) fn retain(&mut self, keeps: impl Fn(&[u8], Range<usize>) -> bool) {
+        let (text, mut index) = (&*self.text, Index::default());
+        let mut kept = String::with_capacity(text.len() + OWN_ROOM);
+        for (name, value) in Entries::of(text) {
+            let entry = text.get(name.start..value.end).unwrap_or_default();
+            let name = text.as_bytes().get(name).unwrap_or_default();
+            if keeps(name, value) {
+                index.add(name, kept.len());
+                kept.push_str(entry);
+                kept.push(NEXT);
+            }
         }
-        self.text = Cow::Owned(kept);
+        (self.text, self.index) = (Cow::Owned(kept), index);
     }
+}
+
+/// Appends the rest of an entry after its name. Returns false if the value is empty, so that readers skip the entry.
+fn end_entry(text: &mut String, value: &str) -> bool {
+    text.push(VALUE);
+    let start = text.len();
+    if find_either(value.as_bytes(), 0, VALUE as u8, NEXT as u8) < value.len() {
+        value.split([VALUE, NEXT]).for_each(|part| text.push_str(part));
+    } else {
+        text.push_str(value);
+    }
+    text.push(NEXT);
+    text.len() > start + 1
 }
 
 #[cfg(test)]
@@ -317,11 +393,21 @@ mod tests {
                 }
             }
             let entries = split(properties.as_str());
-            for name in entries.iter().map(|(name, _)| *name).chain(["", "a", "ab", "TAGS"]) {
+            for name in entries.iter().map(|(name, _)| *name).chain(["", "a", "ab", "TAGS", "a\u{1}a", "a\u{1}b\u{2}a"]) {
                 let last = entries.iter().rfind(|entry| entry.0 == name).map(|entry| entry.1);
                 prop_assert_eq!(properties.get(name), last);
                 prop_assert_eq!(PropertiesRef(properties.as_str()).get(name), last);
             }
+        }
+    }
+
+    #[test]
+    fn entries_beyond_the_range_of_the_index_are_found() {
+        for padding in 65_520..65_540 {
+            let text = format!("a\u{1}1\u{2}b\u{1}{}\u{2}a\u{1}2\u{2}", "x".repeat(padding));
+            let mut properties = Properties::new(&text);
+            properties.set("c", "3");
+            assert_eq!(["a", "c"].map(|name| properties.get(name)), [Some("2"), Some("3")]);
         }
     }
 

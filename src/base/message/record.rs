@@ -23,7 +23,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use bytes::Buf;
+use bytes::{Buf, BufMut};
 
 use super::{PropertiesRef, SysFlag};
 use crate::byte_search::find;
@@ -141,14 +141,17 @@ pub fn encode_record(message: &Message<'_>, out: &mut Vec<u8>) -> Result<usize, 
 
     out.reserve(total);
     let start = out.len();
-    out.extend_from_slice(&total_size.to_be_bytes());
-    out.extend_from_slice(&if v2 { MAGIC_V2 } else { MAGIC_V1 }.to_be_bytes());
-    out.extend_from_slice(&if body.is_empty() { 0 } else { crc32(body) }.to_be_bytes());
-    out.extend_from_slice(&message.queue_id.to_be_bytes());
-    out.extend_from_slice(&message.flag.to_be_bytes());
-    out.extend_from_slice(&[0; 16]);
-    out.extend_from_slice(&sys_flag.0.to_be_bytes());
-    out.extend_from_slice(&message.born_timestamp.to_be_bytes());
+    let mut head = [0; BORN_HOST_AT];
+    let mut rest = &mut head[..];
+    rest.put_i32(total_size);
+    rest.put_u32(if v2 { MAGIC_V2 } else { MAGIC_V1 });
+    rest.put_u32(if body.is_empty() { 0 } else { crc32(body) });
+    rest.put_u32(message.queue_id);
+    rest.put_i32(message.flag);
+    rest.put_u128(0);
+    rest.put_i32(sys_flag.0);
+    rest.put_i64(message.born_timestamp);
+    out.extend_from_slice(&head);
     put_host(message.born_host, out);
     out.extend_from_slice(&[0; 8]);
     put_host(message.store_host, out);
@@ -374,18 +377,16 @@ impl<'a> RecordLocation<'a> {
 }
 
 /// `None`: a length does not fit.
+#[inline(always)]
 fn decode_fields<'a>(
     rest: &mut &'a [u8],
     total_size: usize,
     magic: u32,
 ) -> Option<Result<Record<'a>, RecordError>> {
-    let body_crc = rest.try_get_u32().ok()?;
-    let queue_id = rest.try_get_u32().ok()?;
-    let flag = rest.try_get_i32().ok()?;
-    let queue_offset = QueueOffset(rest.try_get_u64().ok()?);
-    let physical_offset = PhysicalOffset(rest.try_get_u64().ok()?);
-    let sys_flag = SysFlag(rest.try_get_i32().ok()?);
-    let born_timestamp = rest.try_get_i64().ok()?;
+    let head = &mut rest.split_off(..BORN_HOST_AT - 8)?;
+    let (body_crc, queue_id, flag) = (head.get_u32(), head.get_u32(), head.get_i32());
+    let (queue_offset, physical_offset) = (QueueOffset(head.get_u64()), PhysicalOffset(head.get_u64()));
+    let (sys_flag, born_timestamp) = (SysFlag(head.get_i32()), head.get_i64());
     let born_host = get_host(rest, sys_flag.has(SysFlag::BORN_HOST_V6))?;
     let store_timestamp = rest.try_get_i64().ok()?;
     let store_host = get_host(rest, sys_flag.has(SysFlag::STORE_HOST_V6))?;

@@ -31,7 +31,7 @@ pub use group::{
 };
 pub use name::{Group, NameError, Topic};
 pub use number::{LogIndex, PhysicalOffset, QueueId, QueueOffset, Term};
-pub use number_map::{NameMap, NumberMap};
+pub use number_map::{NameMap, NumberHasher, NumberMap};
 pub use recovery::{Label, LogExtent, Site, Takeover};
 pub use tier_level::TierLevel;
 pub use topic::{MessageQueue, Perm, TopicConfig, system_topic};

@@ -1,6 +1,7 @@
 //! Topic and group names, and the rules that Java's `TopicValidator` and `Validators` set for them.
 
 use std::borrow::Borrow;
+use std::cell::RefCell;
 use std::fmt;
 use std::sync::Arc;
 
@@ -120,6 +121,19 @@ impl Topic {
     const RETRY_PREFIX: &'static str = "%RETRY%";
     const DLQ_PREFIX: &'static str = "%DLQ%";
 
+    /// Like [`Topic::new`], for the path of every message: the name shares its memory with one that this thread has just used.
+    #[doc(hidden)]
+    pub fn shared(text: &str) -> Self {
+        const SLOTS: usize = 8;
+        thread_local!(static RECENT: RefCell<[Option<Topic>; SLOTS]> = const { RefCell::new([const { None }; SLOTS]) });
+        let slot = (text.len() + usize::from(text.bytes().next_back().unwrap_or(0))) % SLOTS;
+        RECENT.with_borrow_mut(|recent| match &mut recent[slot] {
+            Some(topic) if topic.as_str() == text => topic.clone(),
+            _ if text.len() > RETRY_TOPIC_LENGTH_MAX => Self::new(text),
+            other => other.insert(Self::new(text)).clone(),
+        })
+    }
+
     /// Returns the topic that holds the messages which `group` has to consume again.
     pub fn retry_of(group: &Group) -> Self {
         Self::from(format!("{}{group}", Self::RETRY_PREFIX))
@@ -202,11 +216,20 @@ fn is_light(name: &str) -> bool {
     name.len() > LIGHT_PREFIX.len() && name.starts_with(LIGHT_PREFIX)
 }
 
+const IS_LEGAL: [bool; 256] = {
+    let (mut table, mut byte) = ([false; 256], 0u8);
+    while byte.is_ascii() {
+        table[byte as usize] = byte.is_ascii_alphanumeric() || matches!(byte, b'%' | b'|' | b'_' | b'-');
+        byte += 1;
+    }
+    table
+};
+
 fn check(text: &str, what: &'static str, max: usize) -> Result<(), NameError> {
     if !text.starts_with(|first: char| first.is_ascii_graphic()) && text.trim().is_empty() {
         return Err(NameError::Blank(what));
     }
-    if !text.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'%' | b'|' | b'_' | b'-')) {
+    if !text.bytes().all(|byte| IS_LEGAL[usize::from(byte)]) {
         return Err(NameError::Illegal(what, text.to_owned()));
     }
     if text.len() > max {

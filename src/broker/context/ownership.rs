@@ -15,7 +15,7 @@ const VERDICT_TIMEOUT: Duration = Duration::from_secs(5);
 impl Context {
     /// Returns whether this replica has looked for other owners since it started, or since its incarnation changed.
     pub(crate) fn has_verdict(&self) -> bool {
-        let is_current = |verdict: &Verdict| verdict.incarnation == self.metadata.group_incarnation();
+        let is_current = |verdict: &Verdict| self.metadata.has_incarnation(verdict.incarnation.as_deref());
         let has_verdict =
             !self.is_in_group() || self.ownership.verdict.borrow().as_ref().is_some_and(is_current);
         if !has_verdict {

@@ -2,13 +2,13 @@
 //!
 //! A late rejection uses up the client's timeout, so that its retry is stored after the client has given up.
 
-use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use quorate_base::env::lock;
+use quorate_base::env::{lock, turn_time};
+use quorate_base::model::NameMap;
 use quorate_base::warn;
 use quorate_config::BrokerConfig;
 use tokio::time::Instant;
@@ -28,13 +28,13 @@ pub(crate) struct Admission {
     rejections: AtomicU64,
     rejected_at: Mutex<Option<Instant>>,
     /// The quickest send of each client since the backlog formed.
-    quickest: Mutex<HashMap<SocketAddr, Arrival>>,
+    quickest: Mutex<NameMap<SocketAddr, Arrival>>,
     has_clients: AtomicBool,
 }
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Arrival {
-    at: Instant,
+    pub(super) at: Instant,
     /// By the client's clock.
     born_ms: i64,
     /// The time for the commit. `None` if the send is never rejected for its age.
@@ -50,7 +50,7 @@ impl Arrival {
         // The client of a one-way send would not learn that it has to retry.
         let has_limit = config.broker_fast_failure_enable && caller.awaits_response;
         Self {
-            at: Instant::now(),
+            at: turn_time(),
             born_ms,
             limit: has_limit.then(|| caller.time_left.unwrap_or(default).max(least)),
         }
@@ -76,7 +76,7 @@ impl Admission {
             }
         } else if self.has_clients.load(Ordering::Relaxed) {
             self.has_clients.store(false, Ordering::Relaxed);
-            *lock(&self.quickest) = HashMap::new();
+            *lock(&self.quickest) = NameMap::default();
         }
         Ok(arrival.at.checked_add(limit))
     }

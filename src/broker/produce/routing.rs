@@ -43,21 +43,26 @@ pub(super) async fn find_or_create_topic(
     if system_topic::NOT_ALLOWED_TO_SEND.contains(&topic.as_str()) {
         return Err(Error::NoPermission(format!("Sending message to topic[{topic}] is forbidden.")));
     }
-    if let Some(config) = known {
-        return Ok((config, None));
+    match known {
+        Some(config) => Ok((config, None)),
+        // Boxed because the future is large and rarely needed.
+        None => Ok((Box::pin(create_topic(context, header)).await?, Some(context.announcer.newest()))),
     }
+}
+
+async fn create_topic(context: &Context, header: &SendFields<'_>) -> Result<Arc<TopicConfig>, Error> {
+    let topic = &header.topic;
     let topic_sys_flag = if header.unit_mode == Some(true) { unit_flag(topic) } else { 0 };
-    let created = if let Some(group) = retry_group(context, topic) {
+    if let Some(group) = retry_group(context, topic) {
         // Only the broker creates the retry topics of POP. Each would be the stem of further names that the group owns.
         if *topic != Topic::retry_of(&group) {
             return Err(Error::TopicNotExist(topic.clone()));
         }
         let retry = TopicConfig::new(topic.clone(), 1, Perm::READ_WRITE);
-        ensure_client_topic(context, TopicConfig { topic_sys_flag, ..retry }).await?
+        ensure_client_topic(context, TopicConfig { topic_sys_flag, ..retry }).await
     } else {
-        context.auto_create_topic(header, topic_sys_flag).await?
-    };
-    Ok((created, Some(context.announcer.newest())))
+        context.auto_create_topic(header, topic_sys_flag).await
+    }
 }
 
 pub(super) fn choose_queue(

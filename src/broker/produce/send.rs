@@ -3,15 +3,17 @@
 //! The order of checks is that of RocketMQ `SendMessageProcessor`.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use futures_util::TryFutureExt;
+use futures_util::{FutureExt, TryFutureExt};
+use quorate_base::env::turn_time;
 use quorate_base::message::{Properties, PropertiesRef, SysFlag, UniqueIds, key};
 use quorate_base::model::{Perm, QueueId, Topic, TopicConfig};
 use quorate_config::{BrokerConfig, FlushDiskType, Loaded};
 use quorate_protocol::remoting::version;
 use quorate_replication::{self as replication, PendingAppend};
 use quorate_store::{Appended, Draft};
+use tokio::time::{Instant, timeout_at};
 
 use super::admission::Arrival;
 use super::records::Encoder;
@@ -66,13 +68,14 @@ pub(crate) async fn send<T: Send + 'static>(
     let (topic, announced) = routing::find_or_create_topic(context, header).await?;
     let mut target =
         Target { queue_id: routing::choose_queue(context, header, &topic)?, topic: topic.topic_name.clone() };
-    let is_dead =
-        target.topic.is_retry() && redirect_to_dlq(context, locks, stats, request, &mut target).await?;
+    let is_dead = target.topic.is_retry()
+        && Box::pin(redirect_to_dlq(context, locks, stats, request, &mut target)).await?;
     check_body(&config, request)?;
     let properties = Properties::of_client(request.properties().0);
     let message_type = MessageType::of(&properties);
     let waits = request.waits(context, &properties);
-    let backlog = context.replication.backlog().max(ha::backlog(context, &config).filter(|_| waits));
+    let backlog =
+        context.replication.backlog(arrival.at).max(ha::backlog(context, &config).filter(|_| waits));
     let admitted = admission.admit(caller.address, arrival, backlog, || context.clock.now_ms());
     let deadline = admitted.inspect_err(|_| stats.put_failed())?;
     let encoder = Encoder { context, header, born_host: caller.address };
@@ -95,7 +98,8 @@ pub(crate) async fn send<T: Send + 'static>(
     };
     let sender = (caller, request.payer.as_deref());
     let pace = context.throttle.admit_send(sender, &topic.topic_name, (draft.count(), draft.len()))?;
-    let started = context.clock.instant();
+    // The creation of a topic takes long, and is no part of the put.
+    let started = if announced.is_some() { Instant::now() } else { arrival.at };
     let put = Put {
         queue_id: target.queue_id,
         message_type,
@@ -237,7 +241,7 @@ struct Commit {
     put: Put,
     receipt: Receipt,
     started: Instant,
-    deadline: Option<tokio::time::Instant>,
+    deadline: Option<Instant>,
     waits: bool,
     /// The registration round that announces the topic, if this send created it.
     announced: Option<u64>,
@@ -248,54 +252,78 @@ struct Commit {
 
 impl Commit {
     async fn wait(&self) -> Result<(SendStatus, Appended), Error> {
-        let (sends, config, pending) = (&*self.sends, &self.config, &self.pending);
+        let (sends, config) = (&*self.sends, &self.config);
         let Deferred { context, stats, .. } = &*sends.deferred;
-        // As in Apache RocketMQ, the timeout applies only to a send that waits for a sync.
-        let is_timed = context.is_in_group() || config.flush_disk_type == FlushDiskType::SyncFlush;
-        let timeout_ms = config.sync_flush_timeout;
-        let timeout = if is_timed { Duration::from_millis(timeout_ms) } else { Duration::MAX };
-        let committed =
-            || async { if self.waits { pending.committed().await } else { pending.written().await } };
-        let queued_max = self.deadline.map_or(timeout, |deadline| {
+        // Without Raft it has often been written by now, and needs no timer.
+        let mut outcome = (!context.is_in_group()).then(|| self.committed().now_or_never()).flatten();
+        if outcome.is_none() {
+            let (now, timeout) = (turn_time(), self.timeout());
             let least = Duration::from_millis(config.wait_time_mills_in_send_queue);
-            (deadline - tokio::time::Instant::now()).max(least).min(timeout)
-        });
-        let mut outcome = tokio::time::timeout(queued_max, committed()).await;
-        if outcome.is_err() && queued_max < timeout {
-            // A writer that is blocked cannot reject it.
-            if pending.withdraw() {
-                stats.put_failed();
-                return Err(sends.admission.reject(context.clock.elapsed(self.started)));
+            let queued_max =
+                self.deadline.map_or(timeout, |deadline| (deadline - now).max(least).min(timeout));
+            outcome = self.committed_within(now, queued_max).await;
+            if outcome.is_none() && queued_max < timeout {
+                // A writer that is blocked cannot reject it.
+                if self.pending.withdraw() {
+                    stats.put_failed();
+                    return Err(sends.admission.reject(self.started.elapsed()));
+                }
+                outcome = self.committed_within(Instant::now(), timeout - queued_max).await;
             }
-            outcome = tokio::time::timeout(timeout - queued_max, committed()).await;
         }
-        let Ok(committed) = outcome else {
-            let error = if context.is_in_group() {
-                // The message may still be committed, or be lost with this replica. No send status expresses that.
-                Error::Unavailable(format!(
-                    "the message was not committed within {timeout_ms} ms (syncFlushTimeout) but may still be \
-                     committed; retry the send"
-                ))
-            } else if let Ok(written) = tokio::time::timeout(Duration::ZERO, pending.written()).await {
-                return Ok((SendStatus::FlushDiskTimeout, written.map_err(|error| failed(sends, error))?));
-            } else {
-                Error::Busy(format!(
-                    "[TIMEOUT]the message was not written within {timeout_ms} ms (syncFlushTimeout)"
-                ))
-            };
-            stats.put_failed();
-            return Err(error);
-        };
+        let Some(committed) = outcome else { return self.timed_out() };
         let appended = committed.map_err(|error| failed(sends, error))?;
         let end = appended.position.plus(self.put.bytes as u64);
         let status = if self.waits { ha::copied(context, config, end).await.into() } else { SendStatus::Ok };
-        let elapsed = context.clock.elapsed(self.started);
+        let elapsed = self.started.elapsed();
         stats.put(&self.stored_in, Put { elapsed: Some(elapsed), ..self.put });
         if let Some(round) = self.announced {
             // The producer may request the route next. Boxed because the future is large and rarely needed.
             Box::pin(context.announcer.known(round, KNOWN_WITHIN.saturating_sub(elapsed))).await;
         }
         Ok((status, appended))
+    }
+
+    async fn committed(&self) -> Result<Appended, replication::Error> {
+        if self.waits { self.pending.committed().await } else { self.pending.written().await }
+    }
+
+    async fn committed_within(
+        &self,
+        now: Instant,
+        time: Duration,
+    ) -> Option<Result<Appended, replication::Error>> {
+        match now.checked_add(time) {
+            Some(deadline) => timeout_at(deadline, self.committed()).await.ok(),
+            None => Some(self.committed().await),
+        }
+    }
+
+    /// As in Apache RocketMQ, the timeout applies only to a send that waits for a sync.
+    fn timeout(&self) -> Duration {
+        let is_timed = self.sends.deferred.context.is_in_group()
+            || self.config.flush_disk_type == FlushDiskType::SyncFlush;
+        if is_timed { Duration::from_millis(self.config.sync_flush_timeout) } else { Duration::MAX }
+    }
+
+    #[cold]
+    fn timed_out(&self) -> Result<(SendStatus, Appended), Error> {
+        let (sends, timeout_ms) = (&*self.sends, self.config.sync_flush_timeout);
+        let error = if sends.deferred.context.is_in_group() {
+            // The message may still be committed, or be lost with this replica. No send status expresses that.
+            Error::Unavailable(format!(
+                "the message was not committed within {timeout_ms} ms (syncFlushTimeout) but may still be \
+                 committed; retry the send"
+            ))
+        } else if let Some(written) = self.pending.written().now_or_never() {
+            return Ok((SendStatus::FlushDiskTimeout, written.map_err(|error| failed(sends, error))?));
+        } else {
+            Error::Busy(format!(
+                "[TIMEOUT]the message was not written within {timeout_ms} ms (syncFlushTimeout)"
+            ))
+        };
+        sends.deferred.stats.put_failed();
+        Err(error)
     }
 }
 

@@ -1,12 +1,12 @@
 //! The counters of each topic, queue and group, in tables of bounded total size.
 
 use std::collections::{BTreeSet, HashMap};
-use std::hash::Hash;
+use std::hash::{BuildHasher, BuildHasherDefault, Hash, RandomState};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Mutex, RwLock};
 
 use quorate_base::env::{lock, read_lock, write_lock};
-use quorate_base::model::{Group, QueueId, Topic};
+use quorate_base::model::{Group, NumberHasher, QueueId, Topic};
 use quorate_base::warn;
 
 use super::counter::{Counter, Period};
@@ -18,7 +18,7 @@ pub(super) struct TopicEntry {
     pub(super) put: Counter,
     /// Messages and bytes by message type.
     pub(super) types: [(AtomicU64, AtomicU64); MessageType::ALL.len()],
-    pub(super) queues: Table<QueueId, Counter>,
+    pub(super) queues: QueueTable<Counter>,
     pub(super) groups: Table<Group, GroupEntry>,
 }
 
@@ -30,7 +30,7 @@ pub(super) struct GroupEntry {
     pub(super) dead: AtomicU64,
     /// Popped messages that were redelivered because their invisible time expired.
     pub(super) revived: AtomicU64,
-    pub(super) queues: Table<QueueId, QueueEntry>,
+    pub(super) queues: QueueTable<QueueEntry>,
 }
 
 #[derive(Debug)]
@@ -141,15 +141,18 @@ impl GroupIndex {
 
 /// Entries by name. Access to an existing entry takes only a read lock.
 #[derive(Debug)]
-pub(super) struct Table<K, V>(RwLock<HashMap<K, V>>);
+pub(super) struct Table<K, V, S = RandomState>(RwLock<HashMap<K, V, S>>);
 
-impl<K, V> Default for Table<K, V> {
+/// The IDs are those of a topic's queues, which are consecutive.
+type QueueTable<V> = Table<QueueId, V, BuildHasherDefault<NumberHasher>>;
+
+impl<K, V, S: Default> Default for Table<K, V, S> {
     fn default() -> Self {
         Self(RwLock::default())
     }
 }
 
-impl<K: Hash + Eq + Clone, V> Table<K, V> {
+impl<K: Hash + Eq + Clone, V, S: BuildHasher> Table<K, V, S> {
     pub(super) fn get<T>(&self, key: &K, look: impl FnOnce(&V) -> T) -> Option<T> {
         self.read().get(key).map(look)
     }
@@ -175,11 +178,11 @@ impl<K: Hash + Eq + Clone, V> Table<K, V> {
         }));
     }
 
-    pub(super) fn read(&self) -> std::sync::RwLockReadGuard<'_, HashMap<K, V>> {
+    pub(super) fn read(&self) -> std::sync::RwLockReadGuard<'_, HashMap<K, V, S>> {
         read_lock(&self.0)
     }
 
-    pub(super) fn write(&self) -> std::sync::RwLockWriteGuard<'_, HashMap<K, V>> {
+    pub(super) fn write(&self) -> std::sync::RwLockWriteGuard<'_, HashMap<K, V, S>> {
         write_lock(&self.0)
     }
 }

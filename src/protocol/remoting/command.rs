@@ -166,7 +166,7 @@ pub struct Command {
 }
 
 /// Room that is made at once for the texts of a header.
-const HEADER_BYTES: usize = 256;
+pub(super) const HEADER_BYTES: usize = 256;
 
 impl Command {
     const RESPONSE: i32 = 1;

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::ops::Range;
 
+use quorate_base::byte_search::find_unsafe_in_json;
 use smallvec::SmallVec;
 
 /// Room for the unescaped properties of a typical message.
@@ -12,6 +13,7 @@ const ESCAPED_BYTES: usize = 256;
 ///
 /// All texts lie in one buffer: a send request has fourteen fields, and an allocation for each key and value
 /// would cost more than parsing the header. A value that is replaced leaves its old text in the buffer.
+/// New fields are written as JSON members, so that a response is encoded by one copy.
 // The box keeps a command small, which every stage of a request moves.
 #[derive(Clone, Default)]
 pub struct ExtFields(Option<Box<Table>>);
@@ -19,6 +21,8 @@ pub struct ExtFields(Option<Box<Table>>);
 #[derive(Clone, Default)]
 pub(super) struct Table {
     text: String,
+    /// Otherwise `text` is exactly the JSON members of the entries, each with a comma.
+    needs_encoding: bool,
     /// One bit for each length that a key has had. Most lookups are for absent keys, and the length decides nearly all of them.
     lengths: u64,
     entries: SmallVec<[Entry; 16]>,
@@ -29,6 +33,17 @@ pub(super) struct Table {
 struct Entry {
     key: Span,
     value: Span,
+}
+
+impl Entry {
+    /// The length and the first byte rule out nearly all other keys, without a call.
+    #[inline(always)]
+    fn has_key(&self, text: &str, key: &str) -> bool {
+        let Span(start, end) = self.key;
+        (end - start) as usize == key.len()
+            && key.bytes().next().is_none_or(|first| text.as_bytes().get(start as usize) == Some(&first))
+            && self.key.bytes_of(text) == key.as_bytes()
+    }
 }
 
 #[derive(Clone, Copy)]
@@ -52,6 +67,11 @@ impl Span {
     }
 }
 
+#[inline(always)]
+fn is_unsafe(text: &str) -> bool {
+    find_unsafe_in_json(text.as_bytes(), 0, false) < text.len()
+}
+
 #[inline]
 fn length_bit(length: usize) -> u64 {
     1 << (length % 64)
@@ -61,9 +81,17 @@ impl Table {
     /// Adds text that a field can refer to.
     #[inline]
     pub(super) fn append(&mut self, text: &str) -> Range<usize> {
+        self.needs_encoding = true;
+        self.append_between("", text, "")
+    }
+
+    #[inline(always)]
+    fn append_between(&mut self, before: &str, text: &str, after: &str) -> Range<usize> {
+        self.text.push_str(before);
         let start = self.text.len();
         self.text.push_str(text);
-        start..self.text.len()
+        self.text.push_str(after);
+        start..start + text.len()
     }
 
     pub(super) fn append_with<E>(
@@ -71,27 +99,35 @@ impl Table {
         write: impl FnOnce(&mut String) -> Result<(), E>,
     ) -> Result<Range<usize>, E> {
         let start = self.text.len();
+        self.needs_encoding = true;
         write(&mut self.text)?;
         Ok(start..self.text.len())
     }
 
     /// Adds a field without looking whether the key is there; the last one of a key is the one that counts.
-    #[inline]
     pub(super) fn push(&mut self, key: &str, value: &str) {
-        let (key, value) = (self.append(key), self.append(value));
+        self.needs_encoding |= is_unsafe(key);
+        self.push_known(key, value);
+    }
+
+    /// Like [`Self::push`], for a constant key that needs no escapes.
+    #[inline(always)]
+    pub(super) fn push_known(&mut self, key: &str, value: &str) {
+        self.needs_encoding |= is_unsafe(value);
+        let key = self.append_between("\"", key, "\":\"");
+        let value = self.append_between("", value, "\",");
         self.push_at(key, value);
     }
 
-    /// Like [`Self::push`], for parts of the text.
+    /// Like [`Self::push`], for parts of the text that [`Self::append`] has added.
     #[inline(always)]
     pub(super) fn push_at(&mut self, key: Range<usize>, value: Range<usize>) {
         self.lengths |= length_bit(key.end - key.start);
         self.entries.push(Entry { key: Span::new(key), value: Span::new(value) });
     }
 
-    #[inline]
     pub(super) fn set(&mut self, key: &str, value: &str) {
-        let is_key = |entry: &Entry| entry.key.bytes_of(&self.text) == key.as_bytes();
+        let is_key = |entry: &Entry| entry.has_key(&self.text, key);
         match self.may_have(key).then(|| self.entries.iter().position(is_key)).flatten() {
             Some(at) => self.entries[at].value = Span::new(self.append(value)),
             None => self.push(key, value),
@@ -104,7 +140,7 @@ impl Table {
     }
 
     fn last(&self, key: &str) -> Option<&Entry> {
-        self.entries.iter().rfind(|entry| entry.key.bytes_of(&self.text) == key.as_bytes())
+        self.entries.iter().rfind(|entry| entry.has_key(&self.text, key))
     }
 }
 
@@ -128,6 +164,7 @@ impl ExtFields {
     pub(super) fn reserve(&mut self, bytes: usize) {
         match &mut self.0 {
             Some(table) => table.text.reserve(bytes),
+            // `String::reserve` takes a slower path for the first allocation.
             None => self.table().text = String::with_capacity(bytes),
         }
     }
@@ -169,7 +206,8 @@ impl ExtFields {
     /// Keeps the fields whose keys pass a test.
     #[doc(hidden)]
     pub fn retain(&mut self, keep: impl Fn(&str) -> bool) {
-        if let Some(Table { text, entries, .. }) = self.0.as_deref_mut() {
+        if let Some(Table { text, entries, needs_encoding, .. }) = self.0.as_deref_mut() {
+            *needs_encoding = true;
             entries.retain(|entry| keep(entry.key.of(text)));
         }
     }
@@ -217,6 +255,12 @@ impl ExtFields {
     #[inline]
     pub fn is_empty(&self) -> bool {
         self.entries().is_empty()
+    }
+
+    /// Returns the members of the JSON object, each with a comma, unless they have to be encoded first.
+    #[inline]
+    pub(super) fn as_json(&self) -> Option<&str> {
+        self.0.as_ref().filter(|table| !table.needs_encoding).map(|table| table.text.as_str())
     }
 
     /// Returns all keys and values that the fields hold or held.

@@ -170,8 +170,8 @@ impl NoReplication {
         save(&self.metadata, &self.store)
     }
 
-    pub(super) fn backlog(&self) -> Option<std::time::Duration> {
-        self.queue.backlog()
+    pub(super) fn backlog(&self, now: Instant) -> Option<std::time::Duration> {
+        self.queue.backlog(now)
     }
 
     pub(super) fn queued_bytes(&self) -> usize {

@@ -92,8 +92,8 @@ impl Proposer {
         Ok(())
     }
 
-    pub(crate) fn backlog(&self) -> Option<Duration> {
-        self.queue.backlog()
+    pub(crate) fn backlog(&self, now: Instant) -> Option<Duration> {
+        self.queue.backlog(now)
     }
 
     pub(crate) fn queued_bytes(&self) -> usize {

@@ -37,7 +37,7 @@ impl Store {
     /// Rejects a draft if the disk is too full for it.
     #[doc(hidden)]
     pub fn check_space_for(&self, draft: &Draft) -> Result<()> {
-        self.check_space(draft.reserve, draft.len() as u64)
+        self.check_space(draft.allowed_reserve(), draft.len() as u64)
     }
 
     /// Returns why sends are rejected for lack of space here or in the Raft group, if they are. Blocks on the disk.

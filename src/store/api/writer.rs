@@ -79,7 +79,7 @@ impl Writer {
             end = end.plus(draft.len() as u64);
             taken += 1;
         }
-        let parts: Vec<&[u8]> = drafts[..taken].iter().map(|draft| &draft.bytes[..]).collect();
+        let parts: Vec<&[u8]> = drafts[..taken].iter().map(Draft::bytes).collect();
         match self.write(start, &parts) {
             Ok(()) => {
                 self.position = end;
@@ -157,30 +157,32 @@ impl Writer {
 
     fn assign(&mut self, draft: &mut Draft, position: PhysicalOffset) -> Appended {
         draft.place(position, self.store_timestamp, |topic, queue_id, count| {
-            let next = next_offset(&mut self.next_offsets, topic, queue_id);
-            std::mem::replace(next, *next + count)
+            change_offset(&mut self.next_offsets, topic, queue_id, |next| next + count)
         })
     }
 
     fn unassign(&mut self, draft: &Draft) {
         draft.unplace(|topic, queue_id, count| {
-            *next_offset(&mut self.next_offsets, topic, queue_id) -= count;
+            change_offset(&mut self.next_offsets, topic, queue_id, |next| next - count);
         });
     }
 }
 
-fn next_offset<'a>(
-    next_offsets: &'a mut NameMap<Topic, Vec<u64>>,
+/// Changes the next offset of a queue, and returns the previous one.
+fn change_offset(
+    next_offsets: &mut NameMap<Topic, Vec<u64>>,
     topic: &Topic,
     queue_id: QueueId,
-) -> &'a mut u64 {
-    if !next_offsets.contains_key(topic) {
-        next_offsets.insert(topic.clone(), Vec::new());
-    }
-    let queues = next_offsets.get_mut(topic).expect("the topic was just put there");
+    change: impl FnOnce(u64) -> u64,
+) -> u64 {
+    let queues = match next_offsets.get_mut(topic) {
+        Some(queues) => queues,
+        None => next_offsets.entry(topic.clone()).or_default(),
+    };
     let number = queue_id.0 as usize;
     if queues.len() <= number {
         queues.resize(number + 1, 0);
     }
-    &mut queues[number]
+    let next = &mut queues[number];
+    std::mem::replace(next, change(*next))
 }

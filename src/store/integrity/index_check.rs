@@ -18,7 +18,7 @@ impl IndexCheck {
     pub(super) fn compare(&mut self, files: &Files, verifier: &Verifier, record: &Record<'_>) -> Result<()> {
         let Some(keys) = files.indexed(record, Keys::of(record)) else { return Ok(()) };
         let position = record.physical_offset;
-        for hash in keys.hashes(record) {
+        keys.try_for_each(record, |hash| {
             while let Some(found) = self.cursor.peek(&files.index)? {
                 let is_it = found == (hash, position);
                 if !is_it && self.reached.max(found.1) < files.log.min() {
@@ -41,8 +41,8 @@ impl IndexCheck {
                 // A crash can leave a record in the index twice.
                 self.cursor.advance();
             }
-        }
-        Ok(())
+            Ok(())
+        })
     }
 }
 
@@ -69,8 +69,11 @@ fn is_genuine(
     scrubbed: PhysicalOffset,
 ) -> Result<bool> {
     match verifier.any_record_at(files, position) {
-        Ok(Some(bytes)) => Ok(Record::decode(&bytes)
-            .is_ok_and(|record| Keys::of(&record).hashes(&record).any(|key| key == hash))),
+        Ok(Some(bytes)) => {
+            let differs = |key| if key == hash { Err(()) } else { Ok(()) };
+            Ok(Record::decode(&bytes)
+                .is_ok_and(|record| Keys::of(&record).try_for_each(&record, differs).is_err()))
+        }
         // Retention can overtake the scrub.
         Ok(None) => Ok(position < files.log.min() && scrubbed < files.log.min()),
         Err(Error::Damaged { .. }) => Ok(true),

@@ -41,18 +41,20 @@ pub(super) fn audit(
     served: Served,
     caller: &Caller,
     request: &Command,
-) -> Option<PendingChange> {
+) -> Option<Box<PendingChange>> {
     let is_logged = caller.forwarded_in.is_none()
         && served.row.needs.iter().any(|need| need.is_administrative())
         && (context.access.is_enabled() || !context.config().audit_log_path.as_os_str().is_empty());
     is_logged.then(|| {
         let Requester { principal, source } = requester(context, connection, caller, request);
-        context.audit.change(Subject { request: served.code, user: principal.name(), source }, request)
+        Box::new(
+            context.audit.change(Subject { request: served.code, user: principal.name(), source }, request),
+        )
     })
 }
 
 /// Logs an administrative request when its response is ready.
-pub(super) fn audited(answer: Answer, change: Option<PendingChange>) -> Answer {
+pub(super) fn audited(answer: Answer, change: Option<Box<PendingChange>>) -> Answer {
     match (answer, change) {
         (Answer::Now(response), Some(change)) => Answer::Now(change.finish(response)),
         (Answer::Later(response), Some(change)) => {

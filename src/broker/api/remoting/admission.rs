@@ -17,18 +17,19 @@ use crate::context::{Context, reads};
 use crate::error::Error;
 use crate::state::Broker;
 
-/// What still applies to an admitted request while it runs.
+/// What still applies to an admitted request while it runs. The boxed parts are large, and most requests lack them.
 pub(super) struct Conditions {
     served: Served,
     /// Its entry in the audit log.
-    change: Option<PendingChange>,
+    change: Option<Box<PendingChange>>,
     /// What a held request depends on.
-    rights: Option<Rights>,
+    rights: Option<Box<Rights>>,
     /// The client whose budget its reads count in.
     reader: Option<SocketAddr>,
 }
 
 /// An error is the response to a request that is not executed.
+#[inline(always)]
 pub(super) fn admit(
     broker: &Broker,
     connection: &Connection,
@@ -65,7 +66,7 @@ pub(super) fn admit(
     if served.row.is_long_poll() {
         // No handler reads them, and even an empty body can keep the connection's read buffer alive.
         (request.command.body, request.command.remark) = (Body::Empty, None);
-        rights = rights_of(context, connection, &request);
+        rights = rights_of(context, connection, &request).map(Box::new);
     }
     // A send reads nothing while it waits for its commit.
     let reader = (served.row.kind != Kind::Send).then_some(request.caller.address);
@@ -85,8 +86,12 @@ fn rights_of(context: &Context, connection: &Connection, request: &Admitted) -> 
 }
 
 impl Conditions {
+    #[inline(always)]
     pub(super) fn apply(self, broker: &Arc<Broker>, answer: Answer) -> Answer {
         let Self { served, change, rights, reader } = self;
+        if change.is_none() && rights.is_none() && reader.is_none() {
+            return answer;
+        }
         let answer = match (answer, reader) {
             (Answer::Later(answer), Some(client)) => Answer::later(reads::of_client(client, answer)),
             (answer, _) => answer,

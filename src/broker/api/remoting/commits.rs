@@ -61,6 +61,8 @@ fn as_query(broker: &Broker, command: &Command) -> Option<(Key, bool)> {
 
 /// Updates the connection's cursor. Returns the response to a commit of a stale offset.
 pub(super) fn intercept(request: Request<'_>) -> Option<Command> {
+    use RequestCode::{QueryConsumerOffset, UpdateConsumerOffset};
+    matches!(request.served.code, QueryConsumerOffset | UpdateConsumerOffset).then_some(())?;
     let cursors = &request.broker.offsets.cursors;
     if let Some((key, true)) = as_query(request.broker, request.command) {
         cursors.queried(request.caller, key);

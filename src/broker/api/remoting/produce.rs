@@ -56,11 +56,11 @@ fn encode(result: SendResult) -> Command {
         SendStatus::FlushSlaveTimeout => ResponseCode::FlushSlaveTimeout,
         SendStatus::SlaveNotAvailable => ResponseCode::SlaveNotAvailable,
     };
-    let response = Command::response(code).with_header(&result.header);
-    with_fields(&result.config, with_delay(response, result.pace.delay()))
+    let response = result.header.to_response(code, &result.config.region_id, result.config.trace_on);
+    with_delay(response, result.pace.delay())
 }
 
-/// Adds the fields that clients read from every response to a send.
+/// Adds the fields that clients read from every response to a send, also from an error.
 pub(super) fn with_fields(config: &BrokerConfig, response: Command) -> Command {
     response
         .with_field(key::MSG_REGION, &config.region_id)

@@ -5,7 +5,7 @@
 //! also waits for the outcome of the later sends that are in flight. A later send whose response is lost stays in flight until a
 //! lookup has shown whether it is stored.
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -13,7 +13,7 @@ use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use quorate_base::env::lock;
-use quorate_base::model::Term;
+use quorate_base::model::{NameMap, Term};
 use quorate_protocol::remoting::{Command, ResponseCode};
 use tokio::time::{Instant, timeout_at};
 
@@ -33,7 +33,7 @@ pub(crate) struct Order([Arc<Mutex<Shard>>; SHARDS]);
 #[derive(Debug, Default)]
 struct Shard {
     /// The connections that have pending sends.
-    queues: HashMap<u64, Queue>,
+    queues: NameMap<u64, Queue>,
     sequence: u64,
 }
 

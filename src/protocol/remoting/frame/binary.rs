@@ -65,7 +65,9 @@ fn decode_fields(mut bytes: &[u8]) -> Result<ExtFields, FrameError> {
     let mut fields = ExtFields::new();
     fields.reserve(len);
     for (_, (key, value)) in all.iter().enumerate().filter(|(at, (key, _))| last[key] == *at) {
-        fields.table().push(&json::to_text(key), &json::to_text(value));
+        let table = fields.table();
+        let (key, value) = (table.append(&json::to_text(key)), table.append(&json::to_text(value)));
+        table.push_at(key, value);
     }
     Ok(fields)
 }

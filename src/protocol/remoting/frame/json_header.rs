@@ -2,8 +2,6 @@
 
 use std::borrow::Cow;
 
-use quorate_base::byte_search::find_unsafe_in_json;
-
 use super::FrameError;
 use crate::remoting::body::Body;
 use crate::remoting::command::{Command, Language, SerializeType};
@@ -35,6 +33,9 @@ pub(super) fn read<const PLAIN: bool>(bytes: &[u8]) -> Result<Command, FrameErro
         serialize_type: SerializeType::Json,
     };
     scanner.expect(b'{', "an object")?;
+    if PLAIN {
+        read_in_order(scanner, &text, &mut command)?;
+    }
     loop {
         let general;
         let key = if PLAIN && let Some(key) = scanner.plain_key() {
@@ -68,6 +69,30 @@ pub(super) fn read<const PLAIN: bool>(bytes: &[u8]) -> Result<Command, FrameErro
             scanner.skip_value(0)?;
         }
     }
+}
+
+/// Takes the members that come in the order in which Java writes them. Expecting a key is cheaper than scanning and matching it.
+#[inline(always)]
+fn read_in_order(scanner: &mut Scanner<'_>, header: &str, command: &mut Command) -> Result<(), FrameError> {
+    if scanner.take_text(r#""code":"#) {
+        command.code = number::<true>(scanner, "code")?;
+    }
+    if scanner.take_text(r#","extFields":"#) {
+        command.ext_fields = ext_fields::<true>(scanner, header)?;
+    }
+    if scanner.take_text(r#","flag":"#) {
+        command.flag = number::<true>(scanner, "flag")?;
+    }
+    if scanner.take_text(r#","language":"JAVA""#) {
+        command.language = Language::Java;
+    }
+    if scanner.take_text(r#","opaque":"#) {
+        command.opaque = number::<true>(scanner, "opaque")?;
+    }
+    if scanner.take_text(r#","serializeTypeCurrentRPC":"JSON","version":"#) {
+        command.version = number::<true>(scanner, "version")?;
+    }
+    Ok(())
 }
 
 /// Takes the next key of an object and its colon, or the end of the object.
@@ -106,6 +131,9 @@ fn ext_fields<const PLAIN: bool>(scanner: &mut Scanner<'_>, header: &str) -> Res
     let mut fields = if is_copied { ExtFields::within(header) } else { ExtFields::new() };
     let table = fields.table();
     loop {
+        if is_copied {
+            scanner.plain_members(|key, value| table.push_at(key, value));
+        }
         let key = if is_copied && let Some(key) = scanner.plain_key() {
             key
         } else if let Some(key) = next_key(scanner)? {
@@ -113,9 +141,7 @@ fn ext_fields<const PLAIN: bool>(scanner: &mut Scanner<'_>, header: &str) -> Res
         } else {
             return Ok(fields);
         };
-        let value = if is_copied && let Some(value) = scanner.plain_string() {
-            value
-        } else if scanner.is_string() {
+        let value = if scanner.is_string() {
             table.append_with(|text| scanner.append_string(text))?
         } else if let Some(value) = scanner.text_value()? {
             table.append(&value)
@@ -138,14 +164,8 @@ pub(super) fn encode(command: &Command, out: &mut Vec<u8>) {
     // Java clients use the fields of some responses without asking whether there are any.
     if !fields.is_empty() || command.is_response() {
         out.extend_from_slice(b",\"extFields\":{");
-        if find_unsafe_in_json(fields.text().as_bytes(), 0, false) == fields.text().len() {
-            for (key, value) in fields.iter_bytes() {
-                out.push(b'"');
-                out.extend_from_slice(key);
-                out.extend_from_slice(b"\":\"");
-                out.extend_from_slice(value.as_bytes());
-                out.extend_from_slice(b"\",");
-            }
+        if let Some(members) = fields.as_json() {
+            out.extend_from_slice(members.as_bytes());
         } else {
             for (key, value) in fields.iter() {
                 push_string(out, key, false);
@@ -160,7 +180,10 @@ pub(super) fn encode(command: &Command, out: &mut Vec<u8>) {
     out.extend_from_slice(b",\"flag\":");
     push_number(out, command.flag);
     out.extend_from_slice(b",\"language\":\"");
-    out.extend_from_slice(command.language.name().as_bytes());
+    match command.language {
+        Language::Java => out.extend_from_slice(Language::Java.name().as_bytes()),
+        other => out.extend_from_slice(other.name().as_bytes()),
+    }
     out.extend_from_slice(b"\",\"opaque\":");
     push_number(out, command.opaque);
     if let Some(remark) = &command.remark {

@@ -197,6 +197,24 @@ proptest! {
     }
 
     #[test]
+    fn changed_fields_are_encoded_as_they_are_read(
+        mut command in commands(),
+        changes in proptest::collection::vec((0u8..3, any::<proptest::sample::Index>(), "[a-z\"]{1,3}"), 0..4),
+    ) {
+        for (change, at, text) in changes {
+            let fields = &mut command.ext_fields;
+            let key = fields.iter().nth(at.index(fields.len() + 1)).map_or(text.clone(), |(key, _)| key.to_owned());
+            match change {
+                0 => fields.set(&key, &text),
+                1 => drop(fields.remove(&key)),
+                _ if fields.get(&text).is_none() => fields.duplicate_as(&key, &text),
+                _ => {}
+            }
+        }
+        prop_assert_eq!(decode_all(&command.to_bytes()).unwrap().unwrap(), command);
+    }
+
+    #[test]
     fn garbage_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
         let _ = decode_all(&bytes);
     }

@@ -101,6 +101,27 @@ impl<'a> Scanner<'a> {
         Ok(Cow::Owned(text))
     }
 
+    /// Takes `text` if it is next, without blanks before it.
+    #[inline(always)]
+    pub(in crate::remoting) fn take_text(&mut self, text: &str) -> bool {
+        let found = self.text.as_bytes().get(self.at..).is_some_and(|rest| rest.starts_with(text.as_bytes()));
+        self.at += if found { text.len() } else { 0 };
+        found
+    }
+
+    /// Takes all members that have a plain key and a plain text, and calls `each` with the positions of both.
+    #[inline(always)]
+    pub(in crate::remoting) fn plain_members(&mut self, mut each: impl FnMut(Range<usize>, Range<usize>)) {
+        // A copy stays in registers.
+        let mut ahead = self.clone();
+        while let Some(key) = ahead.plain_key()
+            && let Some(value) = ahead.plain_string()
+        {
+            each(key, value);
+            self.at = ahead.at;
+        }
+    }
+
     /// Takes `"key":`, with a comma before it, if it has no blanks between tokens and no escapes. Returns the position of the key.
     ///
     /// Nearly all of a header has such plain tokens. These methods take nothing if they return `None`.
@@ -109,7 +130,9 @@ impl<'a> Scanner<'a> {
         let bytes = self.text.as_bytes();
         let key = match bytes.get(self.at..)? {
             // The fields of a send have one letter.
-            [b',', b'"', b'a'..=b'z', b'"', b':', ..] => self.at + 2..self.at + 3,
+            &[b',', open, b'a'..=b'z', close, colon, ..] if [open, close, colon] == *b"\"\":" => {
+                self.at + 2..self.at + 3
+            }
             rest => {
                 let start = self.at
                     + if rest.starts_with(b",\"") { 2 } else { rest.starts_with(b"\"").then_some(1)? };
@@ -135,14 +158,17 @@ impl<'a> Scanner<'a> {
     /// Takes the digits of a 32-bit number that ends its member.
     #[inline(always)]
     pub(in crate::remoting) fn plain_number(&mut self) -> Option<i32> {
-        let (bytes, mut at, mut number) = (self.text.as_bytes(), self.at, 0i32);
-        while let digit @ b'0'..=b'9' = *bytes.get(at)? {
-            number = number.checked_mul(10)?.checked_add(i32::from(digit - b'0'))?;
-            at += 1;
+        let mut number = 0;
+        for (digits, byte) in self.text.as_bytes().get(self.at..)?.iter().take(11).enumerate() {
+            if !byte.is_ascii_digit() {
+                let number =
+                    i32::try_from(number).ok().filter(|_| digits > 0 && matches!(byte, b',' | b'}'))?;
+                self.at += digits;
+                return Some(number);
+            }
+            number = number * 10 + u64::from(byte - b'0');
         }
-        (at > self.at && matches!(bytes.get(at), Some(b',' | b'}'))).then_some(())?;
-        self.at = at;
-        Some(number)
+        None
     }
 
     /// Takes a text in quotes and appends it to `out`.
@@ -172,23 +198,26 @@ impl<'a> Scanner<'a> {
 
     /// Takes the rest of a text and its closing quote.
     fn append_rest(&mut self, quote: u8, out: &mut String) -> Result<(), Fault> {
+        let mut rest = self.text.get(self.at..).ok_or(Fault::End)?;
         loop {
-            out.push_str(self.plain(quote)?);
-            match self.text.as_bytes().get(self.at..).unwrap_or_default() {
-                // The separators of message properties.
-                [b'\\', b'u', b'0', b'0', b'0', digit @ (b'1' | b'2'), ..] => {
-                    self.at += 6;
-                    out.push(char::from(digit & 3));
-                }
-                [b'\\', ..] => {
-                    self.at += 1;
-                    self.escape(out)?;
-                }
-                [_, ..] => {
-                    self.at += 1;
+            let plain;
+            (plain, rest) = rest.split_at(find_either(rest.as_bytes(), 0, quote, b'\\'));
+            out.push_str(plain);
+            // The separators of message properties.
+            if let Some(after) = rest.strip_prefix("\\u0001") {
+                out.push('\u{1}');
+                rest = after;
+            } else if let Some(after) = rest.strip_prefix("\\u0002") {
+                out.push('\u{2}');
+                rest = after;
+            } else {
+                let next = rest.bytes().next().ok_or(Fault::End)?;
+                self.at = self.text.len() - rest.len() + 1;
+                if next == quote {
                     return Ok(());
                 }
-                [] => return Err(Fault::End),
+                self.escape(out)?;
+                rest = self.text.get(self.at..).ok_or(Fault::End)?;
             }
         }
     }

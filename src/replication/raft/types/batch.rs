@@ -50,11 +50,14 @@ impl Batch {
         self.term
     }
 
-    /// Puts an item in; the room that it took in the queue is given back.
-    pub(crate) fn push(&mut self, item: Queued) {
+    /// Puts an item in, and adds the room that it took in the queue to `rooms`.
+    fn push(&mut self, item: Queued, rooms: &mut Option<OwnedSemaphorePermit>) {
         match item {
             Queued::Draft { draft, command, answer, room, .. } => {
-                drop(room);
+                match rooms {
+                    Some(rooms) => rooms.merge(room),
+                    None => *rooms = Some(room),
+                }
                 self.drafts.push(draft);
                 self.commands.extend(command.map(|command| *command));
                 self.answers.appends.push(answer);
@@ -139,6 +142,8 @@ pub(crate) fn batches(items: Vec<Queued>) -> Vec<Batch> {
     let mut alone = true;
     // Usually the first batch takes everything.
     let mut expected = items.len();
+    // Given back together: each time costs a lock.
+    let mut rooms = None;
     for item in items {
         let term = item.term().0;
         let deletes = matches!(&item, Queued::Change { command, .. } if matches!(**command, MetadataCommand::DeleteTopic(_)));
@@ -146,7 +151,7 @@ pub(crate) fn batches(items: Vec<Queued>) -> Vec<Batch> {
             batches.push(Batch::new(term, std::mem::take(&mut expected)));
         }
         alone = deletes;
-        batches.last_mut().expect("one was just pushed").push(item);
+        batches.last_mut().expect("one was just pushed").push(item, &mut rooms);
     }
     batches
 }

@@ -150,7 +150,7 @@ impl EntryLog {
         let mut count = 0;
         for draft in drafts.iter_mut() {
             appended.push(state.offsets.assign(&self.store, draft, at, store_timestamp));
-            crc.update(&draft.bytes);
+            crc.update(draft.bytes());
             at = at.plus(draft.len() as u64);
             count += draft.count();
         }
@@ -172,7 +172,7 @@ impl EntryLog {
             },
             &mut bytes,
         );
-        drafts.iter().for_each(|draft| bytes.extend_from_slice(&draft.bytes));
+        drafts.iter().for_each(|draft| bytes.extend_from_slice(draft.bytes()));
         self.push(&mut state, EntryId { index, term, crc }, kind, position, filler, bytes.into());
         Ok(appended)
     }

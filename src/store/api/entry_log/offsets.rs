@@ -1,9 +1,9 @@
 //! Assigns queue offsets to the messages of new entries.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 
 use quorate_base::env::KnownBad;
-use quorate_base::model::{LogIndex, PhysicalOffset, QueueId, Topic};
+use quorate_base::model::{LogIndex, NameMap, PhysicalOffset, QueueId, Topic};
 
 use crate::api::store::Store;
 use crate::record::draft::{Appended, Draft};
@@ -11,7 +11,7 @@ use crate::record::draft::{Appended, Draft};
 /// Queue offsets for the next messages, found when they are first needed.
 #[derive(Debug, Default)]
 pub(super) struct Offsets {
-    pub(super) topics: HashMap<Topic, Known>,
+    pub(super) topics: NameMap<Topic, Known>,
     /// Topics that entries delete which are not applied yet, in the order of the log.
     pub(super) forgotten: VecDeque<(LogIndex, Topic)>,
     /// True if entries were put in or removed that are not counted here.

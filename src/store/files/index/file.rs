@@ -14,6 +14,7 @@
 //! Slots that changed since the last flush are in memory. A flush makes entries durable first, then slots, then the header, so
 //! that whatever a slot on the disk points at is there, also after a crash in between.
 
+use std::collections::hash_map;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -233,9 +234,9 @@ impl IndexFile {
             state.header.used_slots = state.header.used_slots.saturating_add(1);
         }
         let seconds = seconds_since(header.begin_timestamp, record);
-        state
-            .unwritten
-            .extend(Entry { hash, position: record.physical_offset.0, seconds, previous }.to_bytes());
+        state.unwritten.extend_from_slice(
+            &Entry { hash, position: record.physical_offset.0, seconds, previous }.to_bytes(),
+        );
         state.header.next += 1;
         state.header.end_timestamp = record.store_timestamp;
         state.dirty = true;
@@ -382,9 +383,10 @@ impl IndexFile {
 
     /// Makes `number` the newest entry of a slot, and returns the previous one.
     fn replace_slot(&self, state: &mut State, slot: u32, number: u32) -> Result<u32> {
-        if let Some(previous) = state.changed.get_mut(&slot) {
-            return Ok(std::mem::replace(previous, number));
-        }
+        let unchanged = match state.changed.entry(slot) {
+            hash_map::Entry::Occupied(mut changed) => return Ok(changed.insert(number)),
+            hash_map::Entry::Vacant(unchanged) => unchanged,
+        };
         let previous = match state.flushing.get(&slot) {
             Some(previous) => *previous,
             None => {
@@ -392,7 +394,7 @@ impl IndexFile {
                 read.map_err(|error| Error::io("read index file", &self.path, error))?
             }
         };
-        state.changed.insert(slot, number);
+        unchanged.insert(number);
         Ok(previous)
     }
 

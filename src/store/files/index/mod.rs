@@ -61,15 +61,24 @@ impl<'a> Keys<'a> {
         is_internal.then_some(Self { keys: None, tags: None, ..self })
     }
 
-    /// Returns the hashes under which a record is indexed, in the order of their entries.
-    pub(crate) fn hashes(self, record: &Record<'_>) -> impl Iterator<Item = u32> + use<'a> {
-        let is_indexed = record.sys_flag.transaction() != SysFlag::TRANSACTION_ROLLBACK;
-        let of_topic = java_hash_on(java_hash(record.topic), "#");
-        // As Java's `MessageConst.KEY_SEPARATOR`: any other white space is part of a key.
-        let words = self.keys.unwrap_or_default().split(' ').filter(|word| !word.is_empty());
-        let keys = self.unique.into_iter().chain(words).map(move |key| java_hash_on(of_topic, key));
-        let tags = self.tags.map(|tags| java_hash_on(java_hash_on(of_topic, "T#"), tags));
-        keys.chain(tags).filter(move |_| is_indexed).map(key_hash)
+    /// Calls `each` with the hashes under which a record is indexed, in the order of their entries.
+    #[inline]
+    pub(crate) fn try_for_each<E>(
+        self,
+        record: &Record<'_>,
+        mut each: impl FnMut(u32) -> std::result::Result<(), E>,
+    ) -> std::result::Result<(), E> {
+        if record.sys_flag.transaction() == SysFlag::TRANSACTION_ROLLBACK {
+            return Ok(());
+        }
+        let of_topic = java_hash(record.topic).wrapping_mul(31).wrapping_add(i32::from(b'#'));
+        let mut key = |prefix: i32, key: &str| each(key_hash(java_hash_on(prefix, key)));
+        self.unique.map_or(Ok(()), |unique| key(of_topic, unique))?;
+        if let Some(keys) = self.keys {
+            // As Java's `MessageConst.KEY_SEPARATOR`: any other white space is part of a key.
+            keys.split(' ').filter(|word| !word.is_empty()).try_for_each(|word| key(of_topic, word))?;
+        }
+        self.tags.map_or(Ok(()), |tags| key(java_hash_on(of_topic, "T#"), tags))
     }
 }
 
@@ -150,9 +159,7 @@ impl Index {
             return Ok(0);
         }
         let mut files = self.lock();
-        for hash in keys.hashes(record) {
-            self.put_key(&mut files, hash, record)?;
-        }
+        keys.try_for_each(record, |hash| self.put_key(&mut files, hash, record))?;
         let Some(file) = files.back() else { return Ok(0) };
         // Not back to one that is put again after a crash: what follows it is there, too.
         let mut state = file.lock();
