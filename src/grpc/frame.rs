@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use futures_util::{Stream, StreamExt, stream};
+use futures_util::{FutureExt, Stream, StreamExt, stream};
 use http_body_util::{BodyExt, Full, StreamBody};
 use hyper::body::{Frame, Incoming};
 use hyper::header::{CONTENT_TYPE, HeaderValue};
@@ -68,7 +68,11 @@ impl Reader {
 
     /// Reads and decodes the only message of a request. Its memory stays reserved until the reader is dropped.
     pub async fn single<T: Message + Default>(&mut self) -> Result<T, Status> {
-        let has_begun = timeout(READ_TIMEOUT, self.fill()).await.map_err(|_| timed_out())??;
+        // The message usually arrives with its headers, and needs no timer.
+        let has_begun = match self.fill().now_or_never() {
+            Some(has_begun) => has_begun?,
+            None => timeout(READ_TIMEOUT, self.fill()).await.map_err(|_| timed_out())??,
+        };
         let message = if has_begun { self.message().await? } else { None };
         message.ok_or_else(|| Status::new(Code::BadRequest, "the request contains no message"))
     }
@@ -233,12 +237,12 @@ fn count_fields(mut bytes: &[u8]) -> usize {
 /// Encodes messages with their prefixes.
 pub fn encode<T: Message>(messages: &[T]) -> Bytes {
     let length = messages.iter().map(|message| PREFIX_BYTES + message.encoded_len()).sum();
-    let mut bytes = BytesMut::with_capacity(length);
+    let mut bytes = Vec::with_capacity(length);
     for message in messages {
         put_prefix(&mut bytes, message.encoded_len());
-        message.encode(&mut bytes).expect("the buffer grows");
+        message.encode_raw(&mut bytes);
     }
-    bytes.freeze()
+    bytes.into()
 }
 
 /// Adds the prefix to an encoded message.
@@ -249,7 +253,7 @@ pub fn with_prefix(message: &[u8]) -> Bytes {
     bytes.freeze()
 }
 
-fn put_prefix(bytes: &mut BytesMut, length: usize) {
+fn put_prefix(bytes: &mut impl BufMut, length: usize) {
     bytes.put_u8(0);
     bytes.put_u32(u32::try_from(length).expect("a message is smaller than 4 GiB"));
 }
@@ -300,6 +304,7 @@ pub fn streamed_response<T: Message + 'static>(
 /// Returns a successful HTTP response with this body.
 pub fn with_headers(body: Body) -> Response<Body> {
     let mut response = Response::new(body);
+    *response.headers_mut() = HeaderMap::with_capacity(1);
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
     response
 }

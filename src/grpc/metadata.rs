@@ -23,9 +23,11 @@ const DATE_TIME: &str = "x-mq-date-time";
 pub struct Metadata(pub HeaderMap);
 
 impl Metadata {
-    /// Returns a header, or the empty text if it is missing or not UTF-8.
+    /// Returns the header with a lowercase name, or the empty text if it is missing or not UTF-8.
     pub fn get(&self, name: &str) -> &str {
-        self.0.get(name).and_then(|value| str::from_utf8(value.as_bytes()).ok()).unwrap_or_default()
+        // A call has a dozen headers. Comparing their lengths costs less than validating and hashing the name.
+        let found = self.0.keys().find(|key| key.as_str() == name).and_then(|key| self.0.get(key));
+        found.and_then(|value| str::from_utf8(value.as_bytes()).ok()).unwrap_or_default()
     }
 
     /// Returns the key of the client's session.

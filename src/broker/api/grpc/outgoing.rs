@@ -85,7 +85,7 @@ impl Outgoing {
             id: system.message_id,
             message_type,
             message_group: system.message_group.filter(|name| !name.is_empty()),
-            properties: properties.as_str().to_owned(),
+            properties: properties.into_string(),
             body,
         })
     }
@@ -217,7 +217,7 @@ fn check_user_property(name: &str, value: &str) -> Result<(), Status> {
         format!("the property name {name} is reserved")
     } else if name.is_empty() {
         "a property name is empty".to_owned()
-    } else if name.contains(char::is_control) || value.contains(char::is_control) {
+    } else if has_control(name) || has_control(value) {
         format!("the property {name:?} contains a control character")
     } else {
         return Ok(());
@@ -229,10 +229,16 @@ fn check_text(code: Code, what: &str, text: &str) -> Result<(), Status> {
     if text.trim().is_empty() {
         return Err(Status::new(code, format!("{what} is blank")));
     }
-    if text.contains(char::is_control) {
+    if has_control(text) {
         return Err(Status::new(code, format!("{what} contains a control character")));
     }
     Ok(())
+}
+
+fn has_control(text: &str) -> bool {
+    // The compiler vectorizes the first test, which has no early exit.
+    let is_printable_ascii = text.bytes().fold(true, |all, byte| all & (b' '..=b'~').contains(&byte));
+    !is_printable_ascii && text.contains(char::is_control)
 }
 
 fn check_size(what: &str, bytes: usize, max: usize) -> Result<(), Status> {

@@ -99,7 +99,7 @@ pub(super) async fn send_message(
             Ok((status, stored, delay)) => {
                 drop(send);
                 pace(delay, origin.deadline).await;
-                return Ok(response(&group.name, status, stored, messages));
+                return Ok(response(&group.name, status, stored, &mut messages));
             }
         }
     }
@@ -108,7 +108,7 @@ pub(super) async fn send_message(
 /// Delays the response to a throttled send, but not until the client times out and sends the message again.
 async fn pace(delay: Duration, deadline: Instant) {
     if !delay.is_zero() {
-        sleep_until(deadline.min(Instant::now() + delay)).await;
+        Box::pin(sleep_until(deadline.min(Instant::now() + delay))).await;
     }
 }
 
@@ -139,13 +139,16 @@ async fn validate(call: &Call, messages: Vec<pb::Message>) -> Result<(Topic, Vec
         return Err(Status::new(Code::MessageCorrupted, "the messages of a batch must have the same topic"));
     }
     let context = call.context();
-    let mut messages: Vec<_> =
-        messages.into_iter().map(|message| Outgoing::of(context, message)).collect::<Result<_, _>>()?;
-    if messages.iter().any(|message| message.is_compressed) {
-        let max = context.config().max_message_size;
-        messages = blocking(move || Ok(decompress(messages, max))).await??;
+    // `collect` would reuse the allocation, and shrinking that costs more than a new one.
+    let mut valid = Vec::with_capacity(messages.len());
+    for message in messages {
+        valid.push(Outgoing::of(context, message)?);
     }
-    Ok((topic, messages))
+    if valid.iter().any(|message| message.is_compressed) {
+        let max = context.config().max_message_size;
+        valid = Box::pin(blocking(move || Ok(decompress(valid, max)))).await??;
+    }
+    Ok((topic, valid))
 }
 
 fn decompress(mut messages: Vec<Outgoing>, max: u32) -> Result<Vec<Outgoing>, Status> {
@@ -222,7 +225,7 @@ fn response(
     group: &str,
     status: SendStatus,
     mut stored: SendMessageResponseHeader,
-    messages: Vec<Outgoing>,
+    messages: &mut [Outgoing],
 ) -> pb::SendMessageResponse {
     let unconfirmed =
         |code, reason| Some(Status::new(code, format!("the message is stored, but {reason}")).into());
@@ -236,12 +239,12 @@ fn response(
         }
         SendStatus::SlaveNotAvailable => unconfirmed(Code::HaNotAvailable, "no slave is available"),
     };
-    let entries = messages.into_iter().zip(stored.queue_offset..).map(|(message, offset)| {
+    let entries = messages.iter_mut().zip(stored.queue_offset..).map(|(message, offset)| {
         let half = (message.message_type == MessageType::Transaction)
             .then(|| TransactionId::of_send(group, &stored));
         pb::SendResultEntry {
             status: status.clone(),
-            message_id: message.id,
+            message_id: take(&mut message.id),
             transaction_id: half.flatten().map(|id| id.to_string()).unwrap_or_default(),
             offset,
             recall_handle: stored.recall_handle.take().unwrap_or_default(),
