@@ -25,6 +25,15 @@ impl Context {
         if self.seal_for(position).is_none() {
             return Ok(position);
         }
+        // Boxed because the future is large and rarely needed.
+        Box::pin(self.choose_position(position, is_meant)).await
+    }
+
+    async fn choose_position(
+        &self,
+        position: PhysicalOffset,
+        is_meant: impl Fn(&Record<'_>) -> bool,
+    ) -> Result<PhysicalOffset, Error> {
         let matches = |bytes: &[u8]| Record::decode(bytes).is_ok_and(|record| is_meant(&record));
         let own = self.message_at(position).await?;
         if own.as_deref().is_some_and(matches) {

@@ -9,8 +9,8 @@ use std::sync::{Arc, Mutex, Weak};
 
 use bytes::Bytes;
 use quorate_base::env::{lock, spawn_blocking};
-use quorate_base::model::PhysicalOffset;
 use quorate_base::model::memory::Pool;
+use quorate_base::model::{PhysicalOffset, QueueId, QueueOffset, Topic};
 use quorate_store::Store;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -177,7 +177,7 @@ impl CopyBudget {
         let (store, budget, copy_at_once) = (Arc::clone(store), Arc::clone(&self.0), copy.clone());
         let read = blocking_for_all(move || {
             let Some(found) = store.record_at(position)? else { return Ok(ControlFlow::Break(None)) };
-            match budget.try_acquire_many_owned(share(&found)) {
+            match budget.try_acquire_many_owned(share(found.len())) {
                 Ok(memory) => copy_at_once(&found, memory).map(ControlFlow::Break),
                 Err(_) => Ok(ControlFlow::Continue(found)),
             }
@@ -186,9 +186,22 @@ impl CopyBudget {
             ControlFlow::Break(copied) => return Ok(copied),
             ControlFlow::Continue(found) => found,
         };
-        let memory = Arc::clone(&self.0).acquire_many_owned(share(&found)).await;
+        let memory = Arc::clone(&self.0).acquire_many_owned(share(found.len())).await;
         let memory = memory.expect("the semaphore is never closed");
         blocking_for_all(move || copy(&found, memory)).await
+    }
+
+    /// Like [`CopyBudget::copy`], if it needs neither the disk nor a wait. `expected` is where the record should be in its queue.
+    pub(super) fn copy_at_once(
+        &self,
+        store: &Store,
+        expected: (&Topic, QueueId, QueueOffset),
+        position: PhysicalOffset,
+    ) -> Option<Bytes> {
+        let reserve = |len| Arc::clone(&self.0).try_acquire_many_owned(share(len)).ok();
+        let (records, memory) = store.copy_at_once(expected, position, reserve)?;
+        let _reservation = (memory, Pool::Copies.charge(records.len()));
+        Some(Bytes::from_owner(Reserved { records: records.into(), _reservation }))
     }
 
     /// Like [`CopyBudget::copy`], for a verified record that `fetch` finds outside the store.
@@ -198,7 +211,7 @@ impl CopyBudget {
     ) -> Result<Option<Bytes>, Error> {
         let _slot = slot(|lane| &lane.copies).await;
         let Some(found) = fetch.await? else { return Ok(None) };
-        let memory = Arc::clone(&self.0).acquire_many_owned(share(&found)).await;
+        let memory = Arc::clone(&self.0).acquire_many_owned(share(found.len())).await;
         Ok(Some(Bytes::from_owner(Reserved {
             records: Bytes::copy_from_slice(&found),
             _reservation: (memory, Pool::Copies.charge(found.len())),
@@ -207,8 +220,8 @@ impl CopyBudget {
 }
 
 /// Returns the part of the budget that the copy of a record takes.
-fn share(record: &Bytes) -> u32 {
-    u32::try_from(record.len().min(copied_bytes_max())).expect("the maximum fits")
+fn share(len: usize) -> u32 {
+    u32::try_from(len.min(copied_bytes_max())).expect("the maximum fits")
 }
 
 fn copied_bytes_max() -> usize {

@@ -48,6 +48,19 @@ impl Context {
         self.copies.copy(self.store(), position).await
     }
 
+    /// Like [`Context::copy_record`], if the client also names the record's place in its queue. A recent one then needs no thread.
+    pub(crate) async fn copy_queued(
+        &self,
+        expected: (&Topic, QueueId, QueueOffset),
+        position: PhysicalOffset,
+    ) -> Result<Option<Bytes>, Error> {
+        match self.copies.copy_at_once(self.store(), expected, position) {
+            // Boxed because the future is large.
+            None => Box::pin(self.copy_record(position)).await,
+            copy => Ok(copy),
+        }
+    }
+
     /// Like [`Context::copy_record`], for a consumed message, which may be in the tier.
     pub(crate) async fn copy_consumed(&self, position: PhysicalOffset) -> Result<Option<Bytes>, Error> {
         match self.copy_record(position).await? {

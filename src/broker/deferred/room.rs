@@ -100,6 +100,9 @@ pub(crate) fn dead_letter_max(context: &Context, other_bytes: usize) -> usize {
 
 /// Encodes a copy with properties that fit in a record.
 pub(crate) fn encode(copy: &Message<'_>) -> Result<Draft, Error> {
+    if copy.properties.len() <= PROPERTIES_MAX {
+        return Ok(Draft::new(copy)?);
+    }
     Ok(Draft::new(&Message { properties: fitted(copy.topic, copy.properties).as_str(), ..*copy })?)
 }
 

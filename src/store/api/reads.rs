@@ -5,23 +5,25 @@ use std::ops::Range;
 use bytes::Bytes;
 use quorate_base::filter::Filter;
 use quorate_base::message::{Record, RecordError};
-use quorate_base::model::{PhysicalOffset, QueueId, QueueOffset, Topic};
+use quorate_base::model::{PhysicalOffset, QueueId, QueueOffset, Topic, system_topic};
 
 use super::store::Store;
-use crate::Result;
 use crate::files::clock_steps::corrected;
 use crate::files::consume_queue::{ConsumeQueue, QueueEntry};
 use crate::integrity::queue_repair::Place;
-use crate::integrity::records::VerifiedEnd;
+use crate::integrity::records::{VerifiedEnd, intact};
 use crate::read::collector::load_records;
 use crate::read::send_window::SendWindow;
 use crate::read::{Access, Boundary, Read, ReadLimits};
+use crate::{INLINE_BYTES_MAX, Result};
 
 /// Entries that are read ahead at most, and bytes of their records.
 const AHEAD_ENTRIES: usize = 512;
 const AHEAD_BYTES: u64 = 4 << 20;
 /// Bytes that one call brings into memory.
 const LOAD_BYTES: usize = 4 << 20;
+/// This much of the log's end is taken to be in the page cache.
+const RECENT_BYTES: u64 = 16 << 20;
 
 impl Store {
     /// Unmaps the checksum files and deletes those of expired segments. Blocks on the disk.
@@ -35,6 +37,25 @@ impl Store {
     pub fn copy_of(&self, found: &[u8]) -> Result<Option<Bytes>> {
         Record::decode(found)
             .map_or(Ok(None), |record| self.verifier.any_record_at(&self.files, record.physical_offset))
+    }
+
+    /// Like [`Store::record_at`] and [`Store::copy_of`] together, for a record that is expected at `offset` of a queue. Never blocks on
+    /// the disk, and returns `None` unless the record is recent and intact. `reserve` gets its length first, and can decline.
+    #[doc(hidden)]
+    pub fn copy_at_once<R>(
+        &self,
+        (topic, queue_id, offset): (&Topic, QueueId, QueueOffset),
+        position: PhysicalOffset,
+        reserve: impl FnOnce(usize) -> Option<R>,
+    ) -> Option<(Vec<u8>, R)> {
+        let (files, end) = (&self.files, self.files.log.committed());
+        let queue = files.queues.get(topic, queue_id).filter(|_| topic.as_str() != system_topic::RAFT_LOG)?;
+        let len = queue.entry_in_memory(offset).filter(|entry| entry.position == position)?.size as usize;
+        (end.0.checked_sub(position.0)? <= RECENT_BYTES && len <= INLINE_BYTES_MAX).then_some(())?;
+        let reserved = reserve(len)?;
+        let copy = files.log.reader().view(position, len)?.to_vec();
+        intact(files, &mut files.checksums.reader(), position, &copy)?;
+        Some((copy, reserved))
     }
 
     /// Reads messages of a queue from `offset`, those that the filter wants. May block on the disk.

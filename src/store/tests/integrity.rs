@@ -287,6 +287,32 @@ fn a_position_inside_a_record_is_no_record_and_no_corruption() {
 }
 
 #[test]
+fn only_an_intact_record_at_its_place_in_a_queue_is_copied_at_once() {
+    for mode in MODES {
+        let (mut fixture, last) = (Fixture::filled(mode), MESSAGES);
+        fixture.send(vec![draft("T", last)]);
+        let (store, position) = (fixture.store(), fixture.place(last).position);
+        let copy = |topic, offset, position| {
+            store.copy_at_once((&Topic::new(topic), QueueId(0), QueueOffset(offset)), position, Some)
+        };
+        let record = store.record_at(position).unwrap().unwrap();
+        assert_eq!(copy("T", last, position), Some((record.to_vec(), record.len())), "{mode:?}");
+        for (topic, offset, at) in [
+            ("T", last - 1, position),
+            ("T", u64::MAX, position),
+            ("T", last, position.plus(1)),
+            ("X", last, position),
+        ] {
+            assert_eq!(copy(topic, offset, at), None, "{mode:?} {topic} {offset} {at}");
+        }
+        let expected = (&Topic::new("T"), QueueId(0), QueueOffset(last));
+        assert_eq!(store.copy_at_once(expected, position, |_| None::<()>), None);
+        fixture.flip_log(position.plus(100));
+        assert_eq!(copy("T", last, position), None, "{mode:?}");
+    }
+}
+
+#[test]
 fn a_single_broker_reports_a_corrupt_body_position_or_place() {
     // Length, CRC, queue id, queue offset, position, body and topic.
     for at in [3, 9, 15, 27, 35, 100, 192] {

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use quorate_base::env::spawn;
+use quorate_base::env::to_completion;
 use quorate_base::message::{OffsetMessageId, Record, SysFlag, key};
-use quorate_base::model::{PhysicalOffset, Topic, system_topic};
+use quorate_base::model::{PhysicalOffset, QueueOffset, Topic, system_topic};
 use quorate_protocol::remoting::header::{EndTransactionRequestHeader, ResumeCheckHalfMessageRequestHeader};
 use quorate_store::Draft;
 use tokio::time::Instant;
@@ -64,10 +64,13 @@ pub(crate) fn end(
         if let Some(None) = imported {
             return Ok(());
         }
-        let original = context.copy_record(position).await?;
+        let offset = QueueOffset(header.tran_state_table_offset.cast_unsigned());
+        let original =
+            context.copy_queued((&records::half_topic(), records::QUEUE, offset), position).await?;
         let is_deleted = original.is_none() && position < context.store().log().min();
         let copy = match is_deleted {
-            true => transactions.copy_of(permit, header.tran_state_table_offset).await?,
+            // The boxed futures are large and rarely needed.
+            true => Box::pin(transactions.copy_of(permit, header.tran_state_table_offset)).await?,
             false => None,
         };
         let found = original.as_ref().and_then(|bytes| records::decode(bytes, position));
@@ -105,7 +108,7 @@ pub(crate) fn end(
         let mut real = records::real(real, &record);
         delay::park_accepted(context, &mut real.target, &mut real.properties);
         // Apache RocketMQ also delivers a discarded transaction that its producer commits.
-        if taken.is_none() && !behind(context, &record).await?.is_given_up {
+        if taken.is_none() && !Box::pin(behind(context, &record)).await?.is_given_up {
             return Ok(());
         }
         let op = taken.as_ref().map(Taken::op).transpose()?;
@@ -120,12 +123,12 @@ pub(crate) fn end(
             }
             None => {
                 let pending = batch.append(&transactions.deferred, permit).await?;
-                // In a task, because the client may disconnect before the commit and then retry.
-                let committed = spawn(async move {
+                // The client may disconnect before the commit and then retry.
+                to_completion(async move {
                     let _late = late;
                     pending.await
-                });
-                committed.await.map_err(|error| Error::System(error.to_string()))??;
+                })
+                .await?;
             }
         }
         transactions.committed.fetch_add(1, Ordering::Relaxed);

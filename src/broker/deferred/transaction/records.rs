@@ -6,6 +6,7 @@
 use std::fmt::Write as _;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::SocketAddr;
+use std::sync::LazyLock;
 
 use quorate_base::message::key::{
     TRAN_PREPARED_QUEUE_OFFSET as PREPARED_OFFSET, TRANSACTION_CHECK_TIMES as CHECK_TIMES,
@@ -29,15 +30,20 @@ pub(super) const IMMUNITY: &str = "CHECK_IMMUNITY_TIME_IN_SECONDS";
 const FIRST_COPY: &str = "QUORATE_HALF_OFFSET";
 /// Tag of op records.
 const OP_TAG: &str = "d";
+static OP_PROPERTIES: LazyLock<String> = LazyLock::new(|| {
+    let mut properties = Properties::default();
+    properties.set(key::TAGS, OP_TAG);
+    properties.into_string()
+});
 /// Half and op topic have one queue.
 pub(super) const QUEUE: QueueId = QueueId(0);
 
 pub(super) fn half_topic() -> Topic {
-    Topic::new(system_topic::TRANS_HALF)
+    Topic::shared(system_topic::TRANS_HALF)
 }
 
 pub(super) fn op_topic() -> Topic {
-    Topic::new(system_topic::TRANS_OP_HALF)
+    Topic::shared(system_topic::TRANS_OP_HALF)
 }
 
 /// Makes a half message of one that is sent: it waits in the half topic.
@@ -110,8 +116,6 @@ pub(super) fn op(names: &[QueueOffset], now_ms: i64, host: SocketAddr) -> Result
     for name in names {
         write!(body, "{name},").expect("a string takes all");
     }
-    let mut properties = Properties::default();
-    properties.set(key::TAGS, OP_TAG);
     Ok(Draft::new(&Message {
         topic: system_topic::TRANS_OP_HALF,
         queue_id: QUEUE.0,
@@ -123,7 +127,7 @@ pub(super) fn op(names: &[QueueOffset], now_ms: i64, host: SocketAddr) -> Result
         reconsume_times: 0,
         prepared_transaction_offset: 0,
         body: body.as_bytes(),
-        properties: properties.as_str(),
+        properties: &OP_PROPERTIES,
     })?)
 }
 

@@ -9,10 +9,10 @@
 //! An op record ends only a transaction that began before it in the log. A migrated source may have lost its half queue and kept its op
 //! queue, whose records then name the offsets of later transactions.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
 use quorate_base::model::shares::{Holder, Share, Shares};
-use quorate_base::model::{PhysicalOffset, QueueOffset};
+use quorate_base::model::{NameMap, PhysicalOffset, QueueOffset};
 
 /// What is kept of a half record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -78,14 +78,14 @@ pub(super) struct Table {
     /// How many of them each topic has.
     pub(super) shares: Shares,
     /// From the offsets of former records to that of the newest.
-    newest: HashMap<QueueOffset, QueueOffset>,
+    newest: NameMap<QueueOffset, QueueOffset>,
     /// From the fingerprints of open transactions to the offset of the newest record.
-    by_fingerprint: HashMap<u64, QueueOffset>,
+    by_fingerprint: NameMap<u64, QueueOffset>,
     /// Transactions that were ended under the name of an older record: that offset, and the offset of the newest record.
     /// A leader that started to read between the two would take the newest record for an open transaction.
     ended_spans: Vec<(QueueOffset, QueueOffset)>,
     /// Ended, though the half record is not read yet. Each has the position of its op record.
-    early: HashMap<QueueOffset, PhysicalOffset>,
+    early: NameMap<QueueOffset, PhysicalOffset>,
     /// Op records that are still needed by who reads from the progress on: each with the highest offset that it names.
     ops: VecDeque<(QueueOffset, QueueOffset)>,
 }
@@ -104,10 +104,10 @@ impl Table {
             ops_read: from.ops,
             open: BTreeMap::new(),
             shares: Shares::default(),
-            newest: HashMap::new(),
-            by_fingerprint: HashMap::new(),
+            newest: NameMap::default(),
+            by_fingerprint: NameMap::default(),
             ended_spans: Vec::new(),
-            early: HashMap::new(),
+            early: NameMap::default(),
             ops: VecDeque::new(),
         }
     }
@@ -165,13 +165,15 @@ impl Table {
     ) {
         self.ops_read = offset.plus(1);
         let mut highest = None;
-        let ended: BTreeSet<QueueOffset> = ended.into_iter().collect();
+        let mut ended: Vec<QueueOffset> = ended.into_iter().collect();
+        ended.sort_unstable();
+        ended.dedup();
         for &name in &ended {
             let newest = self.resolve(name);
             if self.open.get(&newest).is_some_and(|open| open.since > position) {
                 continue;
             }
-            if !ended.contains(&newest) {
+            if ended.binary_search(&newest).is_err() {
                 self.ended_spans.push((name, newest));
             }
             if name >= self.halves_read {

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_base::env::{lock, spawn};
+use quorate_base::env::{lock, to_completion};
 use quorate_base::error;
 use quorate_base::message::Record;
 use quorate_base::model::{Group, PhysicalOffset, QueueOffset, Term, Topic};
@@ -234,11 +234,14 @@ impl Transactions {
         lock(&self.tracked)
     }
 
-    /// Reads the new records of both queues into the table.
+    /// Reads the records that both queues have now into the table. One read serves all requests that wait for it.
     pub(super) async fn catch_up(&self, permit: LeaderPermit) -> Result<(), Error> {
+        let end = ends(self.context());
+        let is_read = |table: &mut Table| table.read().halves >= end.halves && table.read().ops >= end.ops;
         let _one_at_a_time = self.reading.lock().await;
         self.begin(permit)?;
-        if self.read_on(Some(permit.term())).await? {
+        // Boxed because the future is large.
+        if self.with(permit, is_read) != Some(true) && Box::pin(self.read_on(Some(permit.term()))).await? {
             self.changed.notify_waiters();
         }
         Ok(())
@@ -380,7 +383,7 @@ impl Transactions {
         }
         let read = records::read_half(half);
         let copy = self.with(permit, |table| table.later_copy(half.queue_offset, &read)).flatten();
-        let copy = if copy.is_some() { copy } else { behind(self.context(), half).await?.copy };
+        let copy = if copy.is_some() { copy } else { Box::pin(behind(self.context(), half)).await?.copy };
         match copy {
             Some(name) => self.take(permit, name, until).await,
             None => Ok(None),
@@ -436,8 +439,8 @@ impl Taken {
         let pending = batch.into().append(&self.transactions.deferred, self.permit).await?;
         // From here on, only the log decides the outcome.
         self.untouched = false;
-        // In a task, because the client may disconnect before the commit.
-        let settled = spawn(async move {
+        // The client may disconnect before the commit.
+        to_completion(async move {
             let mut taken = self;
             let appended = match pending.await {
                 Ok(appended) => appended,
@@ -449,8 +452,8 @@ impl Taken {
             };
             taken.transactions.catch_up(taken.permit).await?;
             Ok(appended)
-        });
-        settled.await.unwrap_or_else(|error| Err(Error::System(error.to_string())))
+        })
+        .await
     }
 }
 
@@ -464,6 +467,13 @@ pub(super) fn committed_progress(context: &Context) -> Progress {
     let group = Group::new(PROGRESS_GROUP);
     let of = |topic| context.metadata.offsets().get(&group, &topic, records::QUEUE).unwrap_or_default();
     Progress { halves: of(records::half_topic()), ops: of(records::op_topic()) }
+}
+
+fn ends(context: &Context) -> Progress {
+    let end = |topic| context.store().queues().get(&topic, records::QUEUE).map(|queue| queue.max_offset());
+    let [halves, ops] =
+        [records::half_topic(), records::op_topic()].map(|topic| end(topic).unwrap_or_default());
+    Progress { halves, ops }
 }
 
 /// Returns the retained offsets of both queues.

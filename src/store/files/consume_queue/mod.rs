@@ -216,6 +216,13 @@ impl ConsumeQueue {
         offset.0 >= state.tail_start || offset.0 < state.min
     }
 
+    /// Returns the entry of a retained message, if that needs no file.
+    pub(crate) fn entry_in_memory(&self, offset: QueueOffset) -> Option<QueueEntry> {
+        let state = self.lock();
+        let at = offset.0.checked_sub(state.tail_start).filter(|_| offset.0 >= state.min)?;
+        state.tail.get(usize::try_from(at).ok()?).copied()
+    }
+
     /// Returns whether so many entries from `offset` on, and their records, were read ahead.
     pub(crate) fn is_ahead(&self, offset: QueueOffset, count: usize) -> bool {
         let state = self.lock();
