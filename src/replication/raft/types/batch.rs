@@ -50,17 +50,14 @@ impl Batch {
         self.term
     }
 
-    /// Puts an item in, and adds the room that it took in the queue to `rooms`.
-    fn push(&mut self, item: Queued, rooms: &mut Option<OwnedSemaphorePermit>) {
+    /// Puts an item in, and returns the room that it took in the queue.
+    pub(crate) fn push(&mut self, item: Queued) -> Option<OwnedSemaphorePermit> {
         match item {
             Queued::Draft { draft, command, answer, room, .. } => {
-                match rooms {
-                    Some(rooms) => rooms.merge(room),
-                    None => *rooms = Some(room),
-                }
                 self.drafts.push(draft);
                 self.commands.extend(command.map(|command| *command));
                 self.answers.appends.push(answer);
+                return Some(room);
             }
             Queued::Change { command, answer, .. } => {
                 if let MetadataCommand::DeleteTopic(topic) = &*command {
@@ -74,6 +71,7 @@ impl Batch {
                 let _ = forget.answer.send(Err(Error::NotLeader));
             }
         }
+        None
     }
 
     pub(crate) fn set_in_flight(&mut self, permit: OwnedSemaphorePermit, now: Instant) {
@@ -143,7 +141,7 @@ pub(crate) fn batches(items: Vec<Queued>) -> Vec<Batch> {
     // Usually the first batch takes everything.
     let mut expected = items.len();
     // Given back together: each time costs a lock.
-    let mut rooms = None;
+    let mut rooms: Option<OwnedSemaphorePermit> = None;
     for item in items {
         let term = item.term().0;
         let deletes = matches!(&item, Queued::Change { command, .. } if matches!(**command, MetadataCommand::DeleteTopic(_)));
@@ -151,7 +149,11 @@ pub(crate) fn batches(items: Vec<Queued>) -> Vec<Batch> {
             batches.push(Batch::new(term, std::mem::take(&mut expected)));
         }
         alone = deletes;
-        batches.last_mut().expect("one was just pushed").push(item, &mut rooms);
+        match (batches.last_mut().expect("one was just pushed").push(item), &mut rooms) {
+            (Some(room), Some(rooms)) => rooms.merge(room),
+            (Some(room), None) => rooms = Some(room),
+            (None, _) => {}
+        }
     }
     batches
 }

@@ -278,9 +278,9 @@ async fn a_commit_index_waits_briefly_for_an_entry_only_after_one_has_followed_c
 async fn a_commit_index_waits_longer_while_the_proposer_gathers_sends() {
     let commit = |index| AppendEntriesRequest { leader_commit: Some(log_id(1, index)), ..beat() };
     let script =
-        [(0, commit(1)), (10, request(2, 10)), (10, commit(2)), (10, request(3, 10)), (10, commit(3))];
+        || [(0, commit(1)), (10, request(2, 10)), (10, commit(2)), (10, request(3, 10)), (10, commit(3))];
     for (gathering_ms, expected) in [(0, &[0, 10, 20, 30, 40][..]), (5, &[0, 10, 30, 53])] {
-        let requests = stream::iter(script.clone()).then(|(wait, request)| async move {
+        let requests = stream::iter(script()).then(|(wait, request)| async move {
             tokio::time::sleep(Duration::from_millis(wait)).await;
             request
         });
