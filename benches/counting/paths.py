@@ -1,5 +1,7 @@
 """The measured paths. Each is a generator that prepares its state, yields, and then handles one window of messages per step."""
 
+import os
+import signal
 import socket
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
@@ -144,6 +146,9 @@ def start(load: Load, program: Path, servers: Servers, counted: list[str]) -> tu
     pids = [boot(replica, "enableDLegerCommitLog=true", "dLegerGroup=broker-a", f"dLegerPeers={peers}", f"dLegerSelfId=n{replica}", *PATIENT_RAFT)
             for replica in REPLICAS]
     wait_for("replica 0 to lead", lambda: raft_leader(ports) == 0 or not remoting.call(ports[0], RAFT_TRANSFER_LEADER, peerId=0))
+    if load.replica:
+        # The commits must wait for the measured follower, or it would fall behind and handle only a part of the messages.
+        os.kill(pids[3 - load.replica], signal.SIGKILL)
     return ports[0], pids[load.replica]
 
 
