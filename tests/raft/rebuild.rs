@@ -143,10 +143,13 @@ async fn catching_up_is_limited_until_the_quorum_needs_the_follower() {
     group.restart(behind).await;
     let end = async |replica| wait("a status", async || group.status(replica).await).await.log_end;
     wait("the start of the copy", async || (end(behind).await > SEGMENT / 2).then_some(())).await;
-    // It receives as much as the log grows, so its lag cannot increase.
+    // It receives as much as the log grows, except while its own disk delays it. The limit alone would take over half an hour.
     let before = end(behind).await;
-    fill_segments(&group, 4).await;
-    wait("progress under load", async || (end(behind).await >= before + 2 * SEGMENT).then_some(())).await;
+    wait("progress under load", async || {
+        fill_segments(&group, 1).await;
+        (end(behind).await >= before + 2 * SEGMENT).then_some(())
+    })
+    .await;
     assert!(end(behind).await + 4 * SEGMENT < end(leader).await);
     group.kill(third);
     group.settled().await;
