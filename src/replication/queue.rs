@@ -96,6 +96,19 @@ impl Queued {
     }
 }
 
+/// The room of drafts that have left the queue. Dropping it releases all at once, because each release takes a lock.
+#[derive(Default)]
+pub(super) struct Rooms(Option<OwnedSemaphorePermit>);
+
+impl Rooms {
+    pub(super) fn add(&mut self, room: OwnedSemaphorePermit) {
+        match &mut self.0 {
+            Some(rooms) => rooms.merge(room),
+            None => self.0 = Some(room),
+        }
+    }
+}
+
 /// Returns how many bytes of an entry a change takes at most.
 pub(super) fn encoded_len(command: &MetadataCommand) -> usize {
     encode_commands(std::slice::from_ref(command)).len()

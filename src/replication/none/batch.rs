@@ -7,7 +7,7 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use crate::Error;
 use crate::pending::AppendAnswer;
-use crate::queue::{Forget, Queued};
+use crate::queue::{Forget, Queued, Rooms};
 
 /// What the writer hands to the syncer, in the order of the log.
 pub(super) enum Written {
@@ -51,13 +51,9 @@ fn append(
     turn: &mut Vec<Written>,
 ) {
     let results = writer.append(drafts);
-    // Given back together: each time costs a lock.
-    let mut rooms: Option<OwnedSemaphorePermit> = None;
+    let mut rooms = Rooms::default();
     for ((draft, (command, answer, room)), result) in drafts.drain(..).zip(answers.drain(..)).zip(results) {
-        match &mut rooms {
-            Some(rooms) => rooms.merge(room),
-            None => rooms = Some(room),
-        }
+        rooms.add(room);
         match result {
             Ok(appended) => {
                 let position = appended.position;

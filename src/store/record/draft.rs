@@ -16,7 +16,7 @@ use crate::Result;
 /// One or more encoded records, appended as one piece. Offsets are still blank.
 ///
 /// They go to one queue, but for what is joined to them.
-// The box keeps it small: it moves a dozen times on its way through the log.
+// The box keeps it small: it is moved a dozen times until it is committed.
 #[derive(Debug, Clone)]
 pub struct Draft(Box<Records>);
 

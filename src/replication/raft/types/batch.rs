@@ -10,7 +10,7 @@ use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use crate::Error;
 use crate::pending::AppendAnswer;
 use crate::pipeline::Flight;
-use crate::queue::Queued;
+use crate::queue::{Queued, Rooms};
 
 /// The drafts and changes of one entry, with those who wait for it.
 ///
@@ -140,8 +140,7 @@ pub(crate) fn batches(items: Vec<Queued>) -> Vec<Batch> {
     let mut alone = true;
     // Usually the first batch takes everything.
     let mut expected = items.len();
-    // Given back together: each time costs a lock.
-    let mut rooms: Option<OwnedSemaphorePermit> = None;
+    let mut rooms = Rooms::default();
     for item in items {
         let term = item.term().0;
         let deletes = matches!(&item, Queued::Change { command, .. } if matches!(**command, MetadataCommand::DeleteTopic(_)));
@@ -149,10 +148,8 @@ pub(crate) fn batches(items: Vec<Queued>) -> Vec<Batch> {
             batches.push(Batch::new(term, std::mem::take(&mut expected)));
         }
         alone = deletes;
-        match (batches.last_mut().expect("one was just pushed").push(item), &mut rooms) {
-            (Some(room), Some(rooms)) => rooms.merge(room),
-            (Some(room), None) => rooms = Some(room),
-            (None, _) => {}
+        if let Some(room) = batches.last_mut().expect("one was just pushed").push(item) {
+            rooms.add(room);
         }
     }
     batches

@@ -280,6 +280,7 @@ async fn a_commit_index_waits_longer_while_the_proposer_gathers_sends() {
     let script =
         || [(0, commit(1)), (10, request(2, 10)), (10, commit(2)), (10, request(3, 10)), (10, commit(3))];
     for (gathering_ms, expected) in [(0, &[0, 10, 20, 30, 40][..]), (5, &[0, 10, 30, 53])] {
+        // The clock is paused, so each wait is exact and takes no real time.
         let requests = stream::iter(script()).then(|(wait, request)| async move {
             tokio::time::sleep(Duration::from_millis(wait)).await;
             request
