@@ -236,7 +236,7 @@ impl Transactions {
 
     /// Reads the records that both queues have now into the table. One read serves all requests that wait for it.
     pub(super) async fn catch_up(&self, permit: LeaderPermit) -> Result<(), Error> {
-        let end = ends(self.context());
+        let end = bounds(self.context()).end;
         let is_read = |table: &mut Table| table.read().halves >= end.halves && table.read().ops >= end.ops;
         let _one_at_a_time = self.reading.lock().await;
         self.begin(permit)?;
@@ -467,13 +467,6 @@ pub(super) fn committed_progress(context: &Context) -> Progress {
     let group = Group::new(PROGRESS_GROUP);
     let of = |topic| context.metadata.offsets().get(&group, &topic, records::QUEUE).unwrap_or_default();
     Progress { halves: of(records::half_topic()), ops: of(records::op_topic()) }
-}
-
-fn ends(context: &Context) -> Progress {
-    let end = |topic| context.store().queues().get(&topic, records::QUEUE).map(|queue| queue.max_offset());
-    let [halves, ops] =
-        [records::half_topic(), records::op_topic()].map(|topic| end(topic).unwrap_or_default());
-    Progress { halves, ops }
 }
 
 /// Returns the retained offsets of both queues.
