@@ -1,6 +1,7 @@
 //! The properties of each remoting request that a broker serves, for brokers, gateways and the relay of a migration.
 //! Start at `table.rs`.
 
+mod ignored;
 mod misread;
 pub mod permission;
 mod pull;
@@ -11,6 +12,7 @@ mod tests;
 
 use quorate_protocol::remoting::Command;
 
+pub use self::ignored::ignored_until;
 pub use self::misread::Misread;
 pub use self::pull::resume_pull;
 pub use self::row::{Effect, Kind, Relay, Row, ServedBy};

@@ -73,3 +73,12 @@ fn a_resumed_pull_commits_nothing_and_ends_in_time() {
     assert_eq!(resumed(4_000), ["2", "11000"]);
     assert_eq!(resumed(20_000), ["2", "0"]);
 }
+
+#[test]
+fn old_releases_ignore_the_requests_of_later_ones() {
+    let until = |code| ignored_until(code).map(|last| version::name(last + 1));
+    assert_eq!(until(RequestCode::SendMessageV2), None);
+    assert_eq!(until(RequestCode::ResumeCheckHalfMessage).as_deref(), Some("V4_5_2"));
+    assert_eq!(until(RequestCode::SendReplyMessageV2).as_deref(), Some("V4_6_0"));
+    assert_eq!(until(RequestCode::AckMessage).as_deref(), Some("V4_9_1_SNAPSHOT"));
+}

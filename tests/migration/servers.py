@@ -14,7 +14,7 @@ from applications import server
 from harness import remoting
 from harness.servers import SMALL_JVM, TIMER_FLUSHES, PeerKit, Servers, free_ports, port_blocks, wait_for
 
-GET_ALL_TOPIC_CONFIG, GET_BROKER_CONFIG, GET_BROKER_RUNTIME_INFO, GET_ALL_CONSUMER_OFFSET = 21, 26, 28, 43
+GET_ALL_TOPIC_CONFIG, GET_BROKER_CONFIG, GET_ALL_CONSUMER_OFFSET = 21, 26, 43
 REPLICAS = [f"127.0.0.{host}:10911" for host in (11, 12, 13)]
 ADMIN, APPLICATION = ("operator", "operator-secret"), ("application", "application-secret")
 # Small segments make the log cross segment ends.
@@ -156,10 +156,6 @@ class Site(Servers):
     def setting(self, address: str, key: str) -> str:
         lines = remoting.call(server(address), GET_BROKER_CONFIG).body.decode().splitlines()
         return next(line.partition("=")[2] for line in lines if line.startswith(f"{key}="))
-
-    def reports_statistics(self) -> bool:
-        """In its first second, Apache RocketMQ can fail this request."""
-        return bool(remoting.call(server(self.master()), GET_BROKER_RUNTIME_INFO))
 
     def offsets(self, address: str) -> dict[str, dict[str, int]]:
         return remoting.call(server(address), GET_ALL_CONSUMER_OFFSET).json()["offsetTable"]

@@ -1,6 +1,7 @@
 //! Reports what a migration of one broker group would need. It sends only requests that read.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use quorate_base::model::migration::ROUTE_WAIT_MS;
@@ -9,6 +10,7 @@ use quorate_config::source::{Assessment, Reported, Target};
 use quorate_config::{BrokerConfig, Loaded};
 use quorate_protocol::remoting::body::{BrokerData, topic_obstacles};
 use quorate_protocol::remoting::version;
+use tokio::time::sleep;
 
 use super::report::{Report, Size};
 use super::{TIMEOUT, clients, is_electable, offsets, reported};
@@ -18,6 +20,8 @@ use crate::client::Session;
 const ASSUMED_BYTES_PER_SECOND: u64 = 20 << 20;
 /// A new queue costs files, and several round trips to the source.
 const QUEUES_PER_SECOND: u64 = 400;
+/// Apache RocketMQ can fail GET_BROKER_RUNTIME_INFO until it has sampled its statistics, a second after its start.
+const FIRST_STATISTICS: Duration = Duration::from_secs(2);
 
 /// The options of the migration that is planned.
 #[derive(Debug)]
@@ -68,7 +72,13 @@ async fn examine(
     )
     .await?;
 
-    let info = peer.ask(request::get_broker_runtime_info()).await?;
+    let info = match peer.ask(request::get_broker_runtime_info()).await {
+        Err(quorate_client::Error::Rejected { .. }) => {
+            sleep(FIRST_STATISTICS).await;
+            peer.ask(request::get_broker_runtime_info()).await?
+        }
+        other => other?,
+    };
     // An empty log has the positions -1.
     let position = |key: &str| info.table.get(key).and_then(|text| text.parse::<u64>().ok()).unwrap_or(0);
     let log_bytes = position("commitLogMaxOffset").saturating_sub(position("commitLogMinOffset"));

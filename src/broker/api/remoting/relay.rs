@@ -31,7 +31,7 @@ use crate::state::Broker;
 const TIMEOUT: Duration = Duration::from_secs(90);
 /// Apache RocketMQ does not respond to the end of a transaction whose outcome is unknown.
 const END_TRANSACTION_TIMEOUT: Duration = Duration::from_millis(250);
-/// Up to 4.9.0, Apache RocketMQ does not respond to a request that it does not know, and `health` needs a response.
+/// `health` needs a response also if the source hangs.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 /// How much longer than the cut's own limit a request is held. With the default limit, clients get an error before their timeout.
 const HOLD_MARGIN: Duration = Duration::from_millis(800);
@@ -147,6 +147,7 @@ impl Relayed {
                 return Err(context.migration_error());
             } else if !is_held {
                 let source = self.broker.links.connect(context, &self.client).await?;
+                self.broker.links.require_known(context, &self.client, self.code).await?;
                 return Ok(Some(Hop { source, _in_flight: in_flight }));
             }
             drop(in_flight);

@@ -1,6 +1,7 @@
 //! Gives each relayed client its own connection to the source, as the gateway does, so that the source sees clients come and go.
 
 use std::collections::HashMap;
+use std::fmt::Display;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
@@ -12,7 +13,8 @@ use quorate_protocol::remoting::body::HeartbeatData;
 use quorate_protocol::remoting::header::GetConsumerListByGroupRequestHeader;
 use quorate_protocol::remoting::heartbeats::Heartbeats;
 use quorate_protocol::remoting::signature::Credentials;
-use quorate_protocol::remoting::{Answer, Client, ClientSecurity, Command, Connection, Service};
+use quorate_protocol::remoting::{Answer, Client, ClientSecurity, Command, Connection, RequestCode, Service};
+use quorate_requests::ignored_until;
 use tokio::time::{Instant, sleep};
 
 use super::members::security;
@@ -45,6 +47,8 @@ struct Access {
 struct Link {
     /// With the address that it leads to.
     open: Option<(String, Connection)>,
+    /// The frame version of the broker behind `open`.
+    version: Option<i32>,
     heartbeats: Heartbeats,
     /// A heartbeat has been relayed.
     is_registered: bool,
@@ -70,14 +74,33 @@ impl Links {
         let security = ClientSecurity { credentials: None, ..self.access(context, &migration)?.security };
         let callbacks = Arc::new(Callbacks { context: Arc::downgrade(context), client: client.clone() });
         let origin = migration.accepts_proxy.then(|| client.peer());
-        let open = security.connect_for(&migration.source, origin, callbacks).await.map_err(|error| {
-            Error::Unavailable(format!("cannot relay the request to {}: {error}; retry", migration.source))
-        })?;
+        let open = security.connect_for(&migration.source, origin, callbacks).await;
+        let open = open.map_err(|error| unreachable(&migration, &error))?;
         link.open = Some((migration.source.clone(), open.clone()));
+        link.version = None;
         if link.is_registered {
             link.replay().await;
         }
         Ok(open)
+    }
+
+    /// Rejects a request that the source would ignore, as later releases do. A cut would wait for its response.
+    pub(crate) async fn require_known(
+        self: &Arc<Self>,
+        context: &Arc<Context>,
+        client: &Connection,
+        code: RequestCode,
+    ) -> Result<(), Error> {
+        let Some(last) = ignored_until(code) else { return Ok(()) };
+        let (link, migration) = (self.of(context, client), context.migration());
+        let mut link = link.lock().await;
+        if link.version.is_none() {
+            let access = self.access(context, &migration)?;
+            let source = Peer::new(&access.client, &migration.source, TIMEOUT);
+            let response = source.call(request::get_system_topic_list_from_broker()).await;
+            link.version = Some(response.map_err(|error| unreachable(&migration, &error))?.frame.version);
+        }
+        if link.version > Some(last) { Ok(()) } else { Err(Error::UnknownRequest(code.number())) }
     }
 
     /// Returns the credentials with which the group itself uses the source.
@@ -170,6 +193,10 @@ impl Links {
             open.close();
         }
     }
+}
+
+fn unreachable(migration: &Migration, error: &dyn Display) -> Error {
+    Error::Unavailable(format!("cannot relay the request to {}: {error}; retry", migration.source))
 }
 
 impl Link {
