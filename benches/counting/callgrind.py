@@ -7,6 +7,8 @@ from pathlib import Path
 Counts = dict[str, float]
 
 RISE_MAX = 0.03
+# Clock readings are only reported. They depend on how many requests one socket read returns, and vary by more than RISE_MAX.
+CHECKED = ("instructions", "allocations", "system calls")
 # Background tasks and the timing of socket reads move a count of a few calls per message by this much.
 NOISE = 0.1
 ALLOCATIONS = re.compile(r"_rjem_(malloc|calloc|realloc|mallocx|rallocx)")
@@ -36,4 +38,4 @@ def counts_of(profile: str, messages: int) -> Counts:
 
 def exceeded(counts: Counts, recorded: Counts) -> list[str]:
     return [f"{count:,g} {kind}, but {recorded.get(kind, 0):,g} are recorded" for kind, count in counts.items()
-            if count > recorded.get(kind, 0) * (1 + RISE_MAX) + NOISE]
+            if kind in CHECKED and count > recorded.get(kind, 0) * (1 + RISE_MAX) + NOISE]

@@ -4,13 +4,13 @@
 FROM rust:1.95-bookworm AS build
 WORKDIR /src
 COPY . .
-RUN cargo build --profile dist --locked --bin quorate && strip target/dist/quorate
+RUN conf/package/compile > executable && strip -o quorate "$(cat executable)"
 RUN conf/package/licenses > THIRD-PARTY-LICENSES.txt
 
 FROM debian:bookworm-slim AS runtime
 # The Helm chart's scripts call the Kubernetes API. A bucket with HTTPS needs the root certificates.
 RUN apt-get update && apt-get install --yes --no-install-recommends ca-certificates curl jq && rm -rf /var/lib/apt/lists/*
-COPY --from=build /src/target/dist/quorate /usr/local/bin/quorate
+COPY --from=build /src/quorate /usr/local/bin/quorate
 COPY --from=build /src/LICENSE /src/THIRD-PARTY-LICENSES.txt /usr/share/doc/quorate/
 RUN for name in mqadmin mqbroker mqnamesrv mqproxy; do ln -s quorate "/usr/local/bin/$name"; done
 
