@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, mpsc};
 use std::time::Duration;
 
-use quorate_base::env::{lock, turn_time, wait};
+use quorate_base::env::{lock, poll_time, wait};
 use quorate_base::model::{Term, Topic};
 use quorate_metadata::{MetadataCommand, encode_commands};
 use quorate_store::Draft;
@@ -174,7 +174,7 @@ impl AppendQueue {
         deadline: Option<Instant>,
     ) -> Result<PendingAppend, Error> {
         let (answer, pending) = pending_append();
-        let timing = deadline.map(|deadline| Timing { queued: turn_time(), deadline });
+        let timing = deadline.map(|deadline| Timing { queued: poll_time(), deadline });
         self.push(Queued::Draft { term, draft, command: command.map(Box::new), len, timing, answer, room })?;
         Ok(pending)
     }

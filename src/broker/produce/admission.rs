@@ -7,7 +7,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use quorate_base::env::{lock, turn_time};
+use quorate_base::env::{lock, poll_time};
 use quorate_base::model::NameMap;
 use quorate_base::warn;
 use quorate_config::BrokerConfig;
@@ -50,7 +50,7 @@ impl Arrival {
         // The client of a one-way send would not learn that it has to retry.
         let has_limit = config.broker_fast_failure_enable && caller.awaits_response;
         Self {
-            at: turn_time(),
+            at: poll_time(),
             born_ms,
             limit: has_limit.then(|| caller.time_left.unwrap_or(default).max(least)),
         }

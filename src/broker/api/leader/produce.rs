@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_base::env::turn_time;
+use quorate_base::env::poll_time;
 use quorate_protocol::remoting::header::{
     EndTransactionRequestHeader, RecallMessageRequestHeader, RecallMessageResponseHeader, SendMessageHeader,
     SendMessageHeaderV2, SendMessageResponseHeader, VERIFY_MESSAGE,
@@ -40,7 +40,7 @@ impl Operation for SendMessage {
 
     async fn execute(&self, origin: &Origin<'_>) -> Result<Outcome<Self::Output>, Error> {
         let Origin { broker, caller, deadline, .. } = origin;
-        let caller = &Caller { time_left: Some(deadline.saturating_duration_since(turn_time())), ..*caller };
+        let caller = &Caller { time_left: Some(deadline.saturating_duration_since(poll_time())), ..*caller };
         let request = SendRequest {
             header: self.header.fields(),
             body: self.body.clone(),

@@ -14,7 +14,7 @@ use std::time::Duration;
 use bytes::{BufMut, BytesMut};
 use futures_util::FutureExt;
 use futures_util::future::FusedFuture;
-use quorate_base::env::in_turn;
+use quorate_base::env::with_poll_time;
 use quorate_base::model::limits::Exceeded;
 use quorate_base::model::memory::{Account, Charge};
 use quorate_base::{debug, warn};
@@ -171,8 +171,8 @@ pub(in crate::remoting) async fn drive<S: Service>(
     let mut writing = pin!(writer::run(write_half, &connection, &coming).fuse());
     poll_fn(|context| {
         loop {
-            let _ = in_turn(|| reading.as_mut().poll(context));
-            let _ = in_turn(|| writing.as_mut().poll(context));
+            let _ = with_poll_time(|| reading.as_mut().poll(context));
+            let _ = with_poll_time(|| writing.as_mut().poll(context));
             if reading.is_terminated() && writing.is_terminated() {
                 return Poll::Ready(());
             }
