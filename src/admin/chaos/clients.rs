@@ -46,6 +46,8 @@ pub(super) struct Activity {
     pub(super) failed_requests: u64,
     pub(super) longest_stall: f64,
     pub(super) longest_stall_at: f64,
+    /// The last stall lasted until the end of the run.
+    pub(super) stalled_at_end: bool,
     /// The start of the first request that has failed since the last success.
     #[serde(skip)]
     failing_since: Option<f64>,
@@ -63,6 +65,14 @@ impl Activity {
         self.count += count;
         let since = self.failing_since.take().map_or(start, |since| since.min(start));
         self.stall(since.max(available), now);
+    }
+
+    /// A failure without a later success is a stall until the end, because the client may still have been waiting.
+    pub(super) fn finish(&mut self, end: f64) {
+        if let Some(since) = self.failing_since {
+            self.stalled_at_end = true;
+            self.stall(since, end);
+        }
     }
 
     fn stall(&mut self, since: f64, now: f64) {

@@ -39,15 +39,16 @@ pub(super) async fn send(
     next: Next,
 ) -> Result<Bytes, Status> {
     let producer = Client { role: Role::Producer, group: String::new(), id: client_id.to_owned() };
+    let count = pb::SendMessageRequest::decode(request.clone()).map_or(1, |send| send.messages.len() as u64);
     if journal.hits(Kind::Busy) {
-        journal.sent(producer, Duration::ZERO, Outcome::Failed);
+        journal.sent(producer, count, Duration::ZERO, Outcome::Failed);
         return Err(Status::new(Code::TooManyRequests, "broker busy (injected by --chaos); retry"));
     }
     let start = Instant::now();
     let reply = next(Method::SendMessage, request).await;
     let code = status(&reply).map(|status| status.code());
     if code == Some(Code::Ok) && journal.hits(Kind::LostResponse) {
-        journal.sent(producer, start.elapsed(), Outcome::Unknown);
+        journal.sent(producer, count, start.elapsed(), Outcome::Unknown);
         sleep(LOST_FOR).await;
         return Err(Status::new(Code::ProxyTimeout, "no response from the broker (injected by --chaos)"));
     }
@@ -56,7 +57,7 @@ pub(super) async fn send(
             Outcome::Unknown,
             |code| if code == Code::Ok { Outcome::Acknowledged } else { Outcome::Failed },
         );
-    journal.sent(producer, start.elapsed(), outcome);
+    journal.sent(producer, count, start.elapsed(), outcome);
     reply
 }
 

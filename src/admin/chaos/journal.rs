@@ -1,4 +1,4 @@
-//! The record of a run, and the fault that is waiting for requests. Times are in seconds since the start of the run.
+//! The record of a run, and the faults that are waiting for requests. Times are in seconds since the start of the run.
 
 use std::hash::Hash;
 use std::sync::{Mutex, MutexGuard};
@@ -64,8 +64,10 @@ impl<T> Points<T> {
 
 #[derive(Debug, Default)]
 pub(super) struct State {
-    /// Only the last one can be active.
+    /// At most one of each kind is active.
     pub(super) faults: Vec<Fault>,
+    /// The kinds of the schedule.
+    pub(super) kinds: Vec<Kind>,
     pub(super) clients: Clients,
     pub(super) sends: Points<(f64, f64, Outcome)>,
     pub(super) samples: Points<Sample>,
@@ -97,23 +99,47 @@ impl Journal {
 
     /// Returns the latest faults, the newest first.
     pub(crate) fn latest_faults(&self, count: usize) -> Vec<Fault> {
-        self.state().faults.iter().rev().take(count).cloned().collect()
+        self.faults().into_iter().rev().take(count).collect()
+    }
+
+    /// Returns the faults by their start. One that has waited starts with its first request.
+    pub(super) fn faults(&self) -> Vec<Fault> {
+        let mut faults = self.state().faults.clone();
+        faults.sort_by(|one, other| one.start.total_cmp(&other.start));
+        faults
+    }
+
+    pub(crate) fn expect(&self, kinds: &[Kind]) {
+        self.state().kinds = kinds.to_vec();
     }
 
     pub(crate) fn has_clients(&self) -> bool {
-        !self.state().clients.activities.is_empty()
+        let Clients { activities, ids, .. } = &self.state().clients;
+        !activities.is_empty() || !ids.is_empty()
     }
 
-    pub(crate) fn begin(&self, kind: Kind, target: Option<String>) {
+    /// Returns false, and adds nothing, if a fault of this kind is still waiting for its first request.
+    pub(crate) fn begin(&self, kind: Kind, target: Option<String>) -> bool {
         let (start, at_ms, hits) = (self.now(), Clock::system().now_ms(), target.is_some().into());
-        self.state().faults.push(Fault { kind, target, start, end: None, at_ms, hits });
+        let faults = &mut self.state().faults;
+        let is_new = !faults.iter().any(|fault| fault.kind == kind && fault.end.is_none());
+        faults.extend(is_new.then_some(Fault { kind, target, start, end: None, at_ms, hits }));
+        is_new
     }
 
-    /// Ends the current fault, if there is one.
+    /// Ends the fault of a replica.
     pub(crate) fn end(&self) {
         let now = self.now();
         if let Some(fault) = self.state().faults.last_mut() {
-            fault.end = Some(fault.end.map_or(now, |end| end.min(now)));
+            fault.end = Some(now);
+        }
+    }
+
+    /// Ends all faults. Those that still wait have lasted no time.
+    pub(super) fn finish(&self) {
+        let now = self.now();
+        for fault in &mut self.state().faults {
+            fault.end = Some(fault.end.unwrap_or(if fault.hits == 0 { fault.start } else { now }).min(now));
         }
     }
 
@@ -137,8 +163,10 @@ impl Journal {
     fn hits_if(&self, kind: Kind, applies: impl FnOnce(&mut Seen) -> bool) -> bool {
         let State { faults, redelivered, .. } = &mut *self.state();
         let now = self.now();
-        let active =
-            faults.last_mut().filter(|fault| fault.kind == kind && fault.end.is_none_or(|end| now < end));
+        let active = faults
+            .iter_mut()
+            .rfind(|fault| fault.kind == kind)
+            .filter(|fault| fault.end.is_none_or(|end| now < end));
         let Some(fault) = active.filter(|_| applies(redelivered)) else { return false };
         if fault.hits == 0 {
             (fault.start, fault.end, fault.at_ms) =
@@ -148,12 +176,12 @@ impl Journal {
         true
     }
 
-    pub(super) fn sent(&self, client: Client, took: Duration, outcome: Outcome) {
+    pub(super) fn sent(&self, client: Client, messages: u64, took: Duration, outcome: Outcome) {
         let (mut state, now, took) = (self.state(), self.now(), took.as_secs_f64());
         state.sends.push((now, took, outcome));
         let activity = state.clients.activities.entry(client).or_default();
         match outcome {
-            Outcome::Acknowledged => activity.succeed(1, now - took, 0.0, now),
+            Outcome::Acknowledged => activity.succeed(messages, now - took, 0.0, now),
             _ => activity.fail(now - took, now),
         }
     }
@@ -187,8 +215,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_fault_waits_for_its_first_request_and_then_lasts_a_second() {
         let journal = Journal::new();
-        journal.begin(Kind::Busy, None);
+        assert!(journal.begin(Kind::Busy, None) && journal.begin(Kind::LostResponse, None));
         advance(Duration::from_secs(9)).await;
+        assert!(!journal.begin(Kind::Busy, None));
         assert_eq!(
             [Kind::CheckBack, Kind::Busy, Kind::Busy].map(|kind| journal.hits(kind)),
             [false, true, true]
@@ -197,8 +226,8 @@ mod tests {
         assert!(!journal.hits(Kind::Busy));
         journal.begin(Kind::Redeliver, None);
         assert_eq!(["a", "a", "b"].map(|key| journal.redelivers(key)), [true, false, true]);
-        journal.end();
-        assert!(!journal.redelivers("c"));
+        journal.finish();
+        assert!(!journal.redelivers("c") && !journal.hits(Kind::LostResponse));
         let faults = journal.latest_faults(2);
         assert_eq!((faults[1].start, faults[1].end, faults[1].hits), (9.0, Some(10.0), 2));
     }

@@ -1,6 +1,6 @@
 //! The faults and observations of remoting requests. A request may be signed, so only responses are edited.
 
-use quorate_base::message::{Record, key, records};
+use quorate_base::message::{Record, decode_batch, key, records};
 use quorate_base::model::{Group, Topic};
 use quorate_base::timeline::Outcome;
 use quorate_gateway::intercept::{Delivery, Exchange};
@@ -17,7 +17,7 @@ pub(super) fn request(journal: &Journal, exchange: Exchange<'_>) -> Option<Comma
     if let Some(producer) =
         producer(exchange).filter(|_| !exchange.request.is_oneway() && journal.hits(Kind::Busy))
     {
-        journal.sent(producer, exchange.age, Outcome::Failed);
+        journal.sent(producer, 0, exchange.age, Outcome::Failed);
         return Some(
             Command::response(ResponseCode::SystemBusy)
                 .with_remark("broker busy (injected by --chaos); retry"),
@@ -54,7 +54,7 @@ pub(super) fn response(
             Some(ResponseCode::Success) | None => Outcome::Unknown,
             Some(_) => Outcome::Failed,
         };
-        journal.sent(producer, exchange.age, outcome);
+        journal.sent(producer, count(exchange.request), exchange.age, outcome);
         return if is_lost { Delivery::Dropped } else { Delivery::Unchanged };
     }
     let fields = &exchange.request.ext_fields;
@@ -104,6 +104,15 @@ fn producer(exchange: Exchange<'_>) -> Option<Client> {
         group: group.to_owned(),
         id,
     })
+}
+
+/// Returns the number of messages in a send.
+fn count(send: &Command) -> u64 {
+    let fields = &send.ext_fields;
+    match fields.get("m").or(fields.get("batch")) {
+        Some("true") => decode_batch(&send.body.to_bytes()).map_or(1, |messages| messages.len() as u64),
+        _ => 1,
+    }
 }
 
 fn position<'a>(exchange: Exchange<'a>, offset: &str) -> (&'a str, [Option<&'a str>; 4]) {

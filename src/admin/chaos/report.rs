@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep};
 use super::clients::{Activity, Client, Role};
 use super::journal::{Fault, Journal};
 use super::remains::Remains;
+use super::schedule::Kind;
 use crate::client::Session;
 
 /// Lets the brokers commit the one-way offsets of a consumer that has just exited.
@@ -27,6 +28,8 @@ pub(crate) struct Report {
     pub(crate) exit_code: Option<u8>,
     seconds: f64,
     faults: Vec<Fault>,
+    /// The requested kinds that affected nothing.
+    never_hit: Vec<Kind>,
     clients: Vec<ClientRow>,
     #[serde(flatten)]
     remains: Remains,
@@ -98,7 +101,7 @@ impl Report {
         broker_names: &[String],
         nodes: Vec<String>,
     ) -> Result<Self> {
-        journal.end();
+        journal.finish();
         let (length, deadline) = (journal.elapsed(), Instant::now() + READ_WITHIN);
         let mut remains = loop {
             sleep(SETTLE).await;
@@ -107,7 +110,7 @@ impl Report {
                 read => break read.context("read the consumer groups for the report")?,
             }
         };
-        let state = journal.state();
+        let (faults, state) = (journal.faults(), journal.state());
         for (name, deliveries) in &state.clients.groups {
             let group = remains.consumer_groups.entry(name.clone()).or_default();
             (group.delivered, group.redelivered) = (deliveries.all, deliveries.repeated);
@@ -124,22 +127,26 @@ impl Report {
             title: "As seen by the gateway. A fault in parentheses had no effect.".into(),
             length,
             nodes,
-            windows: state.faults.iter().map(band).collect(),
+            windows: faults.iter().map(band).collect(),
             sends: state.sends.kept.clone(),
             weight: state.sends.weight,
             samples: state.samples.kept.clone(),
         };
-        let clients = state
-            .clients
-            .activities
-            .clone()
-            .into_iter()
-            .map(|(client, activity)| ClientRow { client, activity });
+        let clients = state.clients.activities.clone().into_iter().map(|(client, mut activity)| {
+            // A long poll that began after the failure returns nothing if the group has no lag.
+            let lag = remains.consumer_groups.get(&client.group).and_then(|group| group.unconsumed);
+            if client.role == Role::Producer || lag.is_some_and(|lag| lag > 0) {
+                activity.finish(length.as_secs_f64());
+            }
+            ClientRow { client, activity }
+        });
+        let has_hit = |kind: &Kind| faults.iter().any(|fault| fault.kind == *kind && fault.hits > 0);
         Ok(Self {
             seed: None,
             exit_code: None,
             seconds: length.as_secs_f64(),
-            faults: state.faults.clone(),
+            never_hit: state.kinds.iter().copied().filter(|kind| !has_hit(kind)).collect(),
+            faults,
             clients: clients.collect(),
             remains,
             svg: plot.to_svg(),
@@ -150,6 +157,10 @@ impl Report {
         let mut text = format!("The run took {:.1} s.", self.seconds);
         text.extend(self.exit_code.map(|code| format!(" The command exited with {code}.")));
         text.extend(self.seed.map(|seed| format!(" To repeat its faults, pass --seed {seed}.")));
+        if !self.never_hit.is_empty() {
+            let kinds = Vec::from_iter(self.never_hit.iter().map(Kind::to_string)).join(", ");
+            text += &format!(" These kinds never hit, so the run did not test them: {kinds}.");
+        }
         if self.clients.is_empty() {
             text += " No client sent or consumed through the gateway; check that the application uses its address.";
         }
@@ -176,7 +187,12 @@ impl Report {
                     if client.role == Role::Producer { "sent" } else { "received" }
                 ),
                 activity.failed_requests.to_string(),
-                format!("{:.2} s, at {:.1} s", activity.longest_stall, activity.longest_stall_at),
+                format!(
+                    "{:.2} s, at {:.1} s{}",
+                    activity.longest_stall,
+                    activity.longest_stall_at,
+                    if activity.stalled_at_end { "; no success after its last failure" } else { "" }
+                ),
             ]
         });
         let groups = self.remains.consumer_groups.iter().map(|(name, group)| {
@@ -193,7 +209,6 @@ impl Report {
             counts.clone().into_iter().map(|(name, count)| [name, count.to_string()])
         };
         [
-            Table::new("Faults", ["Time", "Kind", "Affected"], faults),
             Table::new(
                 "Clients",
                 ["Client", "Group", "Messages", "Failed requests", "Longest stall"],
@@ -214,6 +229,7 @@ impl Report {
                 ["Producer group", "Transactions"],
                 counts(&self.remains.open_transactions),
             ),
+            Table::new("Faults", ["Time", "Kind", "Affected"], faults),
         ]
     }
 

@@ -83,27 +83,26 @@ impl Injector {
     async fn follow(&self, cluster: &mut Cluster, schedule: Schedule) -> Result<()> {
         let kinds = Vec::from_iter(schedule.kinds.iter().map(Kind::to_string)).join(", ");
         let (seed, interval) = (schedule.seed, schedule.interval);
-        cluster
-            .plan()
-            .say(&format!("chaos: --seed {seed}; a fault about every {} s: {kinds}", interval.as_secs()))?;
-        // A build tool can take long to start the application.
-        let first_client = async {
-            while !self.journal.has_clients() {
-                sleep(POLL).await;
-            }
-            sleep(interval / 5).await;
-        };
-        let _ = cluster.keep_during(timeout(2 * interval, first_client)).await?;
+        cluster.plan().say(&format!(
+            "chaos: --seed {seed}; from the first client on, a fault about every {} s: {kinds}",
+            interval.as_secs()
+        ))?;
+        self.journal.expect(&schedule.kinds);
         for step in schedule {
+            // It waits for a request, so it also hits an application that sends everything at once.
+            if !step.kind.needs_replicas() {
+                self.begin(cluster, step.kind, None)?;
+            }
+            // A build tool can take long to start the application.
+            while !self.journal.has_clients() {
+                cluster.keep_during(sleep(POLL)).await?;
+            }
             let next = Instant::now() + step.length;
             if step.kind.needs_replicas() {
                 self.hit_leader(cluster, step).await?;
                 self.journal.end();
-            } else {
-                self.begin(cluster, step.kind, None)?;
             }
             cluster.keep_during(sleep_until(next)).await?;
-            self.journal.end();
         }
         Ok(())
     }
@@ -114,8 +113,7 @@ impl Injector {
             self.journal.elapsed().as_secs_f64(),
             target.as_deref().unwrap_or_default()
         );
-        self.journal.begin(kind, target);
-        cluster.plan().say(line.trim_end())
+        if self.journal.begin(kind, target) { cluster.plan().say(line.trim_end()) } else { Ok(()) }
     }
 
     async fn hit_leader(&self, cluster: &mut Cluster, Step { kind, group, .. }: Step) -> Result<()> {
