@@ -7,6 +7,7 @@ use quorate_base::env::Disk;
 use super::properties::{self, Item};
 use super::{Error, Origin};
 
+const SECURITY_DIRECTORY: &str = "security.d";
 const DIRECTORY_EXTENSION: &str = "groups";
 /// A shared file with one of these keys describes a broker, which would silently stop running or pass its identity to another.
 const OF_ONE_GROUP: [&str; 6] =
@@ -78,6 +79,26 @@ impl Layer {
     fn error(&self, line: usize, reason: String) -> Error {
         Error::Syntax { origin: Origin::File(self.path.clone(), line), reason }
     }
+}
+
+/// Reads `security.d/NAME` beside the shared or only file, which `mqadmin createSecrets` writes. Its paths are relative to it.
+///
+/// If that directory exists, the server must not start without the file.
+pub(super) fn read_security_layer(file: &Path, name: &str, disk: &Disk) -> Result<Option<Layer>, Error> {
+    let main = shared_file(file).map_or_else(|| std::path::absolute(file), Ok);
+    let directory = main
+        .map_err(|source| Error::Read { path: file.to_owned(), source })?
+        .with_file_name(SECURITY_DIRECTORY);
+    if directory.symlink_metadata().is_err() {
+        return Ok(None);
+    }
+    let mut layer = Layer::read(&directory.join(name), disk)?;
+    for item in
+        layer.items.iter_mut().filter(|item| item.key.starts_with("tls.") && item.key.ends_with("Path"))
+    {
+        item.value = directory.join(item.value.trim()).display().to_string();
+    }
+    Ok(Some(layer))
 }
 
 /// Reads the file of one server, after its shared file if it has one.

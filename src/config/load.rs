@@ -129,7 +129,12 @@ pub fn load_with_proxy<T: Settings>(
         set(setting.key, &setting.value, setting.origin.clone());
     }
     let layers = sources.file.as_ref().map(|file| groups::read_layers(file, disk)).transpose()?;
-    for groups::Layer { path, bytes, items: of_file } in layers.unwrap_or_default() {
+    let name = if is_field::<T>(PEERS) { "broker.conf" } else { "namesrv.conf" };
+    let security =
+        sources.file.as_ref().map(|file| groups::read_security_layer(file, name, disk)).transpose()?;
+    for groups::Layer { path, bytes, items: of_file } in
+        layers.into_iter().flatten().chain(security.flatten())
+    {
         let at = |line| Origin::File(path.clone(), line);
         warnings.extend(apache::differences::<T>(&path, &bytes, &of_file, disk)?);
         for item in of_file {

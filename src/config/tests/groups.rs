@@ -162,3 +162,14 @@ fn the_address_of_another_member_is_a_warning() {
     assert!(warnings("192.0.2.1").contains("is the host of n0 in dLegerPeers, but dLegerSelfId names n1"));
     assert_eq!((warnings("192.0.2.2"), warnings("198.51.100.1")), Default::default());
 }
+
+#[test]
+fn the_security_directory_takes_precedence_and_must_be_complete() {
+    let host = Host::new("clusterSecret=old\n");
+    Disk::real().make_folder(&host.path("security.d")).unwrap();
+    host.assert_rejects(A, "security.d/broker.conf");
+    host.write("security.d/broker.conf", "clusterSecret=new\ntls.client.trustCertPath=ca.pem\n");
+    let loaded = host.load(A).unwrap();
+    assert_eq!(loaded.set_value("clusterSecret"), Some("new"));
+    assert!(loaded.to_properties().contains(&format!("={}\n", host.path("security.d/ca.pem").display())));
+}
