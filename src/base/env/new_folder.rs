@@ -3,13 +3,16 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::Disk;
+use super::{Disk, Owner};
 
 /// A folder that is being filled. Until it is finished there is `.partial` behind its name.
 #[derive(Debug)]
 pub struct NewFolder {
     name: PathBuf,
     partial: PathBuf,
+    owner: Owner,
+    /// The directories above it that did not exist.
+    parents: Vec<PathBuf>,
     disk: Disk,
 }
 
@@ -30,7 +33,9 @@ impl NewFolder {
         }
         let mut partial = name.clone().into_os_string();
         partial.push(".partial");
-        Ok(Self { name, partial: partial.into(), disk: disk.clone() })
+        let parents =
+            name.ancestors().skip(1).take_while(|path| !path.exists()).map(Path::to_owned).collect();
+        Ok(Self { owner: Owner::nearest(&name)?, parents, name, partial: partial.into(), disk: disk.clone() })
     }
 
     /// Returns the absolute path that it is to have.
@@ -43,8 +48,10 @@ impl NewFolder {
         &self.partial
     }
 
-    /// Makes all that is in it durable, and gives it its name. Blocks on the disk.
+    /// Makes all that is in it durable, and gives it its name and the owner of its place. Blocks on the disk.
     pub fn finish(&self) -> io::Result<()> {
+        self.owner.give_all(&self.partial)?;
+        self.parents.iter().try_for_each(|parent| self.owner.give(parent))?;
         self.disk.sync_file_system(&self.partial)?;
         self.disk.rename(&self.partial, &self.name)?;
         self.disk.sync_folder(self.name.parent().unwrap_or(&self.name))

@@ -5,7 +5,7 @@ use std::io::{self, ErrorKind};
 use std::path::Path;
 
 use anyhow::{Result, ensure};
-use quorate_base::env::Disk;
+use quorate_base::env::{Disk, Owner};
 
 /// Replaces a file below `root` atomically and durably. Blocks on the disk.
 pub(super) fn write(root: &Path, key: &str, bytes: &[u8]) -> Result<()> {
@@ -17,6 +17,7 @@ pub(super) fn write(root: &Path, key: &str, bytes: &[u8]) -> Result<()> {
     let replace = || -> io::Result<()> {
         let file = disk.open(&temporary, true)?;
         file.write_all_at(bytes, 0)?;
+        Owner::nearest(folder)?.give(&temporary)?;
         file.sync_all()?;
         // Some network file systems upload a file when it is closed.
         drop(file);
@@ -36,6 +37,6 @@ fn make_folder(root: &Path, folder: &Path) -> Result<()> {
     make_folder(root, parent)?;
     match std::fs::create_dir(folder) {
         Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(error.into()),
-        _ => Ok(Disk::real().sync_folder(parent)?),
+        _ => Ok(Owner::nearest(parent)?.give(folder).and_then(|()| Disk::real().sync_folder(parent))?),
     }
 }

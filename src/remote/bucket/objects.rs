@@ -13,7 +13,7 @@ use memmap2::MmapMut;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{GetOptions, GetResult, GetResultPayload, ObjectStore, ObjectStoreExt};
-use quorate_base::env::{Disk, check_mounted, spawn_blocking};
+use quorate_base::env::{Disk, Owner, check_mounted, spawn_blocking};
 
 use super::access::Access;
 use super::client::Client;
@@ -105,7 +105,11 @@ impl Bucket {
     /// In a directory, creates this folder for its owner alone, unless it exists. Its parent must exist.
     pub(crate) async fn create_private(&self) -> Result<()> {
         let Location::Directory(path) = self.location.clone() else { return Ok(()) };
-        let created = spawn_blocking(move || Disk::real().make_private_folder(&path)).await?;
+        let created = spawn_blocking(move || {
+            let owner = Owner::nearest(&path)?;
+            Disk::real().make_private_folder(&path).and_then(|()| owner.give(&path))
+        })
+        .await?;
         created.with_context(|| format!("cannot create {self}"))
     }
 

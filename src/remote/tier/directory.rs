@@ -1,7 +1,6 @@
 //! The care that a tier needs only if it is a directory.
 
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::Path;
 
 use anyhow::{Context as _, Result};
@@ -38,23 +37,4 @@ pub(super) async fn delete_temporary_files(location: &Location, folder: &str, be
 fn is_temporary(path: &Path) -> bool {
     let parts = path.file_name().and_then(|name| name.to_str()?.rsplit_once('#'));
     parts.is_some_and(|(_, number)| number.parse::<u64>().is_ok())
-}
-
-/// `restore` runs as root, but the broker must read and delete its pin.
-pub(super) async fn give_pin_to_owner(location: &Location, folder: &str, name: &str) -> Result<()> {
-    let Location::Directory(root) = location else { return Ok(()) };
-    let root = root.join(folder);
-    let paths = [root.join(PINS), root.join(PINS).join(name)];
-    let give = move || -> io::Result<()> {
-        let owner = root.metadata()?;
-        for path in paths {
-            if owner.uid() != 0 && path.symlink_metadata()?.uid() == 0 {
-                lchown(path, Some(owner.uid()), Some(owner.gid()))?;
-            }
-        }
-        Ok(())
-    };
-    spawn_blocking(give)
-        .await?
-        .with_context(|| format!("cannot change the owner of {location}/{folder}/{PINS}"))
 }

@@ -8,7 +8,6 @@ use anyhow::Result;
 use quorate_metadata::history::HistoryTable;
 use serde::{Deserialize, Serialize};
 
-use super::directory;
 use super::format::{decode_document, encode_document};
 use super::segments::PINS;
 use super::state::Tier;
@@ -58,7 +57,6 @@ impl Tier {
         for folder in folders {
             self.check_owner(folder).await?;
             self.objects.put(&pin_key(folder, name), encode_document(pin)?).await?;
-            directory::give_pin_to_owner(&self.objects.location, folder, name).await?;
         }
         Ok(())
     }

@@ -4,7 +4,7 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use quorate_base::env::{Disk, Lock, NewFolder, check_mounted};
+use quorate_base::env::{Disk, Lock, NewFolder, Owner, check_mounted};
 
 use super::replacement::{move_all, segments};
 use crate::common::config::StoreConfig;
@@ -94,7 +94,8 @@ impl NewStore {
         }
         let failed = failed("prepare", log);
         check_mounted(log).map_err(&failed)?;
-        let lock = disk.make_folder(log).and_then(|()| disk.lock_folder(log));
+        let owner = Owner::nearest(log).map_err(&failed)?;
+        let lock = disk.make_folder(log).and_then(|()| owner.give(log)).and_then(|()| disk.lock_folder(log));
         // Only the holder of the lock may remove segments. If `to` is unusable, `create` reports it.
         let moved = match (&lock, NewFolder::plan(to, disk)) {
             (Ok(_), Ok(folder)) => moved_segments(folder.partial(), log, disk).map_err(&failed)?,
@@ -149,6 +150,7 @@ impl NewStore {
     }
 
     fn move_log(&self, to: &Path) -> io::Result<()> {
+        Owner::nearest(to)?.give_all(&self.log)?;
         self.disk.sync_file_system(to)?;
         let paths = segments(&self.log, &self.disk)?;
         let list = paths.iter().map(|path| identity(path)).collect::<io::Result<Vec<_>>>()?.join("\n");

@@ -12,7 +12,9 @@
 //! A log on another path has its own `replacement` and `replaced-N`.
 
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::{MetadataExt, lchown};
+use std::os::unix::fs::MetadataExt;
+
+use quorate_base::env::Owner;
 use std::path::{Path, PathBuf};
 
 use quorate_base::env::{Disk, Lock};
@@ -156,21 +158,11 @@ impl StoreDirectory {
 
     /// Returns the user and group of the broker: those of its lock file, or else of the nearest directory.
     pub fn owner(&self) -> io::Result<(u32, u32)> {
-        let lock = std::path::absolute(self.root.join("lock"))?;
-        let found = lock.ancestors().find_map(|path| path.metadata().ok()).ok_or(ErrorKind::NotFound)?;
-        Ok((found.uid(), found.gid()))
+        Owner::nearest(&self.root.join("lock")).map(|owner| (owner.user, owner.group))
     }
 
-    /// Changes the owner of what root has created. It follows no link.
     fn give_to_owner(&self, path: &Path) -> io::Result<()> {
-        let (found, (user, group)) = (path.symlink_metadata()?, self.owner()?);
-        if found.uid() != 0 || user == 0 {
-            return Ok(());
-        }
-        if found.is_dir() {
-            self.disk.list(path)?.iter().try_for_each(|child| self.give_to_owner(child))?;
-        }
-        lchown(path, Some(user), Some(group))
+        Owner::nearest(&self.root.join("lock"))?.give_all(path)
     }
 
     /// Creates a file or a directory, and its parents, for the broker's user.
@@ -179,12 +171,12 @@ impl StoreDirectory {
             return Ok(());
         }
         path.parent().map_or(Ok(()), |parent| self.create(parent, false))?;
-        let (user, group) = self.owner()?;
+        let owner = Owner::nearest(&self.root.join("lock"))?;
         match is_file {
             true => drop(self.disk.clone().private().open(path, true)?),
             false => self.disk.make_folder(path)?,
         }
-        if path.metadata()?.uid() == 0 && user != 0 { lchown(path, Some(user), Some(group)) } else { Ok(()) }
+        owner.give(path)
     }
 }
 
