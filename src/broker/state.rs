@@ -88,6 +88,7 @@ impl Broker {
             clients: Arc::clone(&self.clients),
             resets: Arc::clone(&self.resets),
             holds: Arc::clone(&self.pulls.holds),
+            locks: Arc::clone(&self.locks),
             deferred: Arc::clone(&self.deferred),
             transactions: Arc::clone(&self.transactions),
             sends: Arc::clone(&self.sends),

@@ -115,6 +115,9 @@ requests! {
         results(FlushDiskTimeout, FlushSlaveTimeout, SlaveNotAvailable) => sent(Sent);
     pull_message = PullMessage header(PullMessageRequestHeader)
         results(PullNotFound, PullRetryImmediately, PullOffsetMoved) => pulled(Pulled);
+    pop_message = PopMessage header(PopMessageRequestHeader) results(PullNotFound, PollingTimeout)
+        => popped(Option<WithBody<PopMessageResponseHeader>>);
+    ack_message = AckMessage header(AckMessageRequestHeader);
     consumer_send_msg_back = ConsumerSendMsgBack header(ConsumerSendMsgBackRequestHeader);
     get_min_offset = GetMinOffset header(GetMinOffsetRequestHeader) => header(OffsetResponseHeader);
     get_earliest_msg_storetime = GetEarliestMsgStoretime header(GetMinOffsetRequestHeader)
@@ -129,6 +132,11 @@ requests! {
     view_message_by_id = ViewMessageById header(ViewMessageRequestHeader) => bytes(Bytes);
     /// Like [`view_message_by_id`], but also returns fillers and purged messages.
     read_commit_log = ReadCommitLog header(ViewMessageRequestHeader) => bytes(Bytes);
+    get_message_history = GetMessageHistory header(GetMessageHistoryRequestHeader) json(GroupList) => json(MessageHistories);
+    explain_lag = ExplainLag header(ExplainLagRequestHeader) => json(LagReport);
+    explain_all_lag = ExplainAllLag header(ExplainLagRequestHeader) => json(LagReport);
+    skip_message = SkipMessage header(SkipMessageRequestHeader);
+    pause_consumption = PauseConsumption header(PauseConsumptionRequestHeader);
     get_redelivered = GetRedelivered header(GetRedeliveredRequestHeader) => json(Redelivered);
     get_pending_messages = GetPendingMessages header(GetPendingMessagesRequestHeader) => json(Pending);
     get_all_delay_offset = GetAllDelayOffset => json(DelayOffsetSerializeWrapper);

@@ -5,8 +5,8 @@ use quorate_base::message::key;
 use quorate_base::model::TopicConfig;
 use quorate_protocol::remoting::body::TopicQueueMappingDetail;
 use quorate_protocol::remoting::header::{
-    AddWritePermOfBrokerResponseHeader, PullMessageResponseHeader, SendMessageResponseHeader,
-    WipeWritePermOfBrokerResponseHeader,
+    AddWritePermOfBrokerResponseHeader, PopMessageResponseHeader, PullMessageResponseHeader,
+    SendMessageResponseHeader, WipeWritePermOfBrokerResponseHeader,
 };
 use quorate_protocol::remoting::{Command, ResponseCode};
 use serde::Deserialize;
@@ -96,6 +96,12 @@ pub(crate) fn settings(response: &Command) -> Result<Settings> {
 
 pub(crate) fn pulled(response: &Command) -> Result<Pulled> {
     Ok(Pulled { code: code(response)?, header: header(response)?, records: response.body.to_bytes() })
+}
+
+/// Returns `None` if there was no message.
+pub(crate) fn popped(response: &Command) -> Result<Option<WithBody<PopMessageResponseHeader>>> {
+    let popped = || Ok(WithBody { header: header(response)?, body: response.body.to_bytes() });
+    (code(response)? == ResponseCode::Success).then(popped).transpose()
 }
 
 pub(crate) fn sent(response: &Command) -> Result<Sent> {

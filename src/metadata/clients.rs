@@ -4,8 +4,10 @@ use std::collections::{HashSet, VecDeque};
 use std::sync::{Arc, Mutex};
 
 use quorate_base::env::lock;
-use quorate_base::model::{Group, MessageQueue};
+use quorate_base::model::{Group, MessageQueue, Topic};
 use serde::{Deserialize, Serialize};
+
+use super::trail::TrailStep;
 
 /// Each takes 20 bytes in an image. Replicas must agree on this number.
 const REPLAYS_MAX: usize = 1 << 15;
@@ -17,6 +19,10 @@ pub enum ClientChange {
     RenewLocks { group: Group, client_id: String, instance: ClientInstance, queues: Vec<MessageQueue> },
     /// Records that the send with this key is stored, and that further attempts of it may be delayed.
     Replayed(u64),
+    /// Extends the trail of a group in a topic. Feature level 5.
+    Trail { group: Group, topic: Topic, steps: Vec<TrailStep> },
+    /// Stops or resumes the deliveries of a topic to a group. Feature level 5.
+    Pause { group: Group, topic: Topic, is_paused: bool },
 }
 
 /// Distinguishes the processes that use one client ID. An unknown value is 0.

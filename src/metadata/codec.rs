@@ -12,6 +12,7 @@ use quorate_protocol::remoting::json;
 use serde::{Deserialize, Serialize};
 
 use super::import::ImportChange;
+use super::trail::TrailStep;
 use super::{ClientChange, ClientInstance, MetadataCommand, TimerClaim};
 
 const VERSION: u8 = 1;
@@ -45,6 +46,9 @@ enum Wire {
     Replayed(u64),
     PutMappedTopic(Vec<u8>),
     Import(ImportChange),
+    // Feature level 5.
+    Trail { group: String, topic: String, steps: Vec<TrailStep> },
+    Pause { group: String, topic: String, is_paused: bool },
 }
 
 /// Encodes changes in their order.
@@ -136,6 +140,16 @@ fn to_wire(command: &MetadataCommand) -> Wire {
                 queues: json::to_vec(queues),
             },
             ClientChange::Replayed(key) => Wire::Replayed(*key),
+            ClientChange::Trail { group, topic, steps } => Wire::Trail {
+                group: group.as_str().into(),
+                topic: topic.as_str().into(),
+                steps: steps.clone(),
+            },
+            ClientChange::Pause { group, topic, is_paused } => Wire::Pause {
+                group: group.as_str().into(),
+                topic: topic.as_str().into(),
+                is_paused: *is_paused,
+            },
         },
         MetadataCommand::Import(change) => Wire::Import((**change).clone()),
         MetadataCommand::ChangeUser(change) => Wire::ChangeUser(change.encode()),
@@ -218,6 +232,12 @@ fn from_wire(wire: Wire) -> Result<MetadataCommand, String> {
             }))
         }
         Wire::Replayed(key) => MetadataCommand::ChangeClients(Box::new(ClientChange::Replayed(key))),
+        Wire::Trail { group, topic, steps } => {
+            ClientChange::Trail { group: Group::from(group), topic: Topic::from(topic), steps }.into()
+        }
+        Wire::Pause { group, topic, is_paused } => {
+            ClientChange::Pause { group: Group::from(group), topic: Topic::from(topic), is_paused }.into()
+        }
         Wire::Import(change) => change.into(),
         Wire::ChangeUser(text) => MetadataCommand::ChangeUser(Box::new(UserChange::decode(&text)?)),
         Wire::Refound { incarnation } => MetadataCommand::Refound { incarnation },

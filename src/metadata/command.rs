@@ -136,7 +136,7 @@ pub enum MetadataCommand {
     },
     /// Records a step of the copy of a running broker.
     Import(Box<ImportChange>),
-    /// Renews queue locks, or records a replayed send.
+    /// Changes what the group knows about its clients, such as queue locks and replayed sends.
     ChangeClients(Box<ClientChange>),
     /// Creates or updates a topic, and replaces its mapping. `PutTopic` keeps the mapping.
     PutMappedTopic(Box<MappedTopic>),
@@ -145,6 +145,12 @@ pub enum MetadataCommand {
 impl From<ImportChange> for MetadataCommand {
     fn from(change: ImportChange) -> Self {
         Self::Import(Box::new(change))
+    }
+}
+
+impl From<ClientChange> for MetadataCommand {
+    fn from(change: ClientChange) -> Self {
+        Self::ChangeClients(Box::new(change))
     }
 }
 
@@ -217,7 +223,11 @@ impl MetadataCommand {
             Self::SetFeatureLevel { level, .. } => FeatureLevel(*level).max(FeatureLevel::V2),
             Self::Import(_) => FeatureLevel::V4,
             Self::DeleteRequestMode { .. } => FeatureLevel::V4,
-            Self::ChangeClients(_) | Self::PutMappedTopic(_) => FeatureLevel::V4,
+            Self::ChangeClients(change) => match **change {
+                ClientChange::RenewLocks { .. } | ClientChange::Replayed(_) => FeatureLevel::V4,
+                ClientChange::Trail { .. } | ClientChange::Pause { .. } => FeatureLevel::V5,
+            },
+            Self::PutMappedTopic(_) => FeatureLevel::V4,
             Self::ChangeUser(_) => FeatureLevel::V2,
             Self::ChangeQuota(_) | Self::Refound { .. } => FeatureLevel::V3,
         }
@@ -232,6 +242,6 @@ impl MetadataCommand {
                 | Self::CommitTimers { .. }
                 | Self::PutOrder { .. }
                 | Self::PutLocks { .. }
-        )
+        ) || matches!(self, Self::ChangeClients(change) if matches!(**change, ClientChange::Trail { .. }))
     }
 }

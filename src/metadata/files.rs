@@ -5,12 +5,12 @@ use std::path::{Path, PathBuf};
 
 use quorate_base::env::Disk;
 use quorate_base::warn;
-use quorate_protocol::remoting::body::ConsumerOffsetSerializeWrapper;
 use quorate_protocol::remoting::json;
 use serde::de::DeserializeOwned;
 
 use super::Error;
 use super::journal::{Change, Fingerprint, Journal};
+use super::offsets::SavedOffsets;
 
 pub(super) const TOPICS: &str = "topics.json";
 pub(super) const MAPPINGS: &str = "topicQueueMapping.json";
@@ -76,16 +76,15 @@ impl Files {
     }
 
     /// Reads how far groups have consumed, from the file that the last broker wrote.
-    pub(super) fn read_offsets(&self) -> Result<ConsumerOffsetSerializeWrapper, Error> {
+    pub(super) fn read_offsets(&self) -> Result<SavedOffsets, Error> {
         let (plain_ms, lmq_ms) = (self.saved_ms(OFFSETS)?, self.saved_ms(LMQ_OFFSETS)?);
         if let (Some(plain_ms), Some(lmq_ms)) = (plain_ms, lmq_ms)
             && plain_ms.abs_diff(lmq_ms) < ONE_SAVE_MS
         {
             // Both are ours and say the same, or they were copied without their times.
-            let plain: ConsumerOffsetSerializeWrapper = self.read(OFFSETS)?;
-            let lmq: ConsumerOffsetSerializeWrapper = self.read(LMQ_OFFSETS)?;
-            let changed_ms =
-                |table: &ConsumerOffsetSerializeWrapper| table.data_version.map(|version| version.timestamp);
+            let plain: SavedOffsets = self.read(OFFSETS)?;
+            let lmq: SavedOffsets = self.read(LMQ_OFFSETS)?;
+            let changed_ms = |table: &SavedOffsets| table.data_version.map(|version| version.timestamp);
             return Ok(if changed_ms(&lmq) > changed_ms(&plain) { lmq } else { plain });
         }
         self.read(if lmq_ms > plain_ms { LMQ_OFFSETS } else { OFFSETS })

@@ -14,6 +14,8 @@ use super::shared_map::SharedMap;
 
 /// Bit of a forbidden topic that stands for reading. Source: RocketMQ `PermName.INDEX_PERM_READ`.
 const READ_BIT: u32 = 2;
+/// The bit of a paused topic. Apache RocketMQ ignores it.
+const PAUSE_BIT: u32 = 16;
 
 /// Groups by name.
 #[derive(Debug)]
@@ -77,9 +79,17 @@ pub fn is_readable(forbidden: &BTreeMap<Group, BTreeMap<Topic, i32>>, group: &Gr
     allows_reading(forbidden.get(group), topic)
 }
 
+/// Like [`is_readable`], for a pause.
+pub fn is_paused(forbidden: &BTreeMap<Group, BTreeMap<Topic, i32>>, group: &Group, topic: &Topic) -> bool {
+    has_bit(forbidden.get(group), topic, PAUSE_BIT)
+}
+
 fn allows_reading(forbidden: Option<&BTreeMap<Topic, i32>>, topic: &Topic) -> bool {
-    let bits = forbidden.and_then(|topics| topics.get(topic));
-    bits.is_none_or(|bits| bits >> READ_BIT & 1 == 0)
+    !has_bit(forbidden, topic, READ_BIT)
+}
+
+fn has_bit(forbidden: Option<&BTreeMap<Topic, i32>>, topic: &Topic, bit: u32) -> bool {
+    forbidden.and_then(|topics| topics.get(topic)).is_some_and(|bits| bits >> bit & 1 == 1)
 }
 
 impl Groups {
@@ -124,6 +134,12 @@ impl Groups {
     /// Returns whether a group may read a topic.
     pub fn is_readable(&self, group: &Group, topic: &Topic) -> bool {
         allows_reading(self.read().forbidden.get(group), topic)
+    }
+
+    /// Returns whether the deliveries of a topic to a group are paused.
+    #[doc(hidden)]
+    pub fn is_paused(&self, group: &Group, topic: &Topic) -> bool {
+        has_bit(self.read().forbidden.get(group), topic, PAUSE_BIT)
     }
 
     /// Returns all groups with the version that they have together.
@@ -171,11 +187,19 @@ impl Groups {
     }
 
     pub(super) fn set_readable(&self, group: &Group, topic: &Topic, readable: bool, now_ms: i64) {
+        self.set_bit(group, topic, (READ_BIT, !readable), now_ms);
+    }
+
+    pub(super) fn set_paused(&self, group: &Group, topic: &Topic, is_paused: bool, now_ms: i64) {
+        self.set_bit(group, topic, (PAUSE_BIT, is_paused), now_ms);
+    }
+
+    fn set_bit(&self, group: &Group, topic: &Topic, (bit, is_set): (u32, bool), now_ms: i64) {
         let mut table = self.write();
         let topics = table.forbidden.get_or_default(group);
         let is_new = !topics.contains_key(topic);
         let bits = topics.entry(topic.clone()).or_default();
-        *bits = if readable { *bits & !(1 << READ_BIT) } else { *bits | 1 << READ_BIT };
+        *bits = if is_set { *bits | 1 << bit } else { *bits & !(1 << bit) };
         table.permissions += usize::from(is_new);
         table.version.advance(now_ms, 0);
         self.dirty.mark();

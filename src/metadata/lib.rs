@@ -28,6 +28,7 @@ mod tables;
 mod tests;
 mod timers;
 mod topics;
+pub mod trail;
 mod unsupported;
 mod users;
 
@@ -35,7 +36,7 @@ pub use clients::{ClientChange, ClientInstance, Replays};
 pub use codec::{decode_commands, encode_commands};
 pub use command::{MappedTopic, MetadataCommand};
 pub use error::Error;
-pub use groups::{Groups, is_readable};
+pub use groups::{Groups, is_paused, is_readable};
 pub use history::HistoryChange;
 pub use image::{EncodedTables, MetadataImage, MetadataView};
 pub use locks::QueueLocks;

@@ -2,16 +2,18 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use quorate_base::env::lock;
 use quorate_base::model::limits::Usage;
 use quorate_base::model::{DataVersion, Group, QueueId, QueueOffset, Topic};
 use quorate_base::warn;
 use quorate_protocol::remoting::body::{ConsumerOffsetSerializeWrapper, DelayOffsetSerializeWrapper};
+use serde::{Deserialize, Serialize};
 
 use super::dirty::Dirty;
 use super::shared_map::SharedMap;
+use super::trail::{Trail, TrailStep};
 
 /// Whose offsets are the progress of POP's records. Source: RocketMQ `PopAckConstants.REVIVE_GROUP`.
 pub const REVIVE_GROUP: &str = "CID_RMQ_SYS_REVIVE_GROUP";
@@ -39,19 +41,49 @@ pub type OffsetTable = HashMap<(Topic, Group), BTreeMap<QueueId, QueueOffset>>;
 
 type Queues = BTreeMap<QueueId, QueueOffset>;
 
+/// consumerOffset.json. The trails share it, so that they match its offsets after a crash, and so that a broker which does not
+/// maintain them drops them.
+#[derive(Debug, Default, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(super) struct SavedOffsets {
+    pub(super) data_version: Option<DataVersion>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    lmq_offset_table: BTreeMap<String, i64>,
+    offset_table: BTreeMap<String, BTreeMap<i32, i64>>,
+    /// Feature level 5.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    quorate_trails: Vec<(Topic, Group, Trail)>,
+}
+
+impl From<ConsumerOffsetSerializeWrapper> for SavedOffsets {
+    fn from(offsets: ConsumerOffsetSerializeWrapper) -> Self {
+        let ConsumerOffsetSerializeWrapper { data_version, lmq_offset_table, offset_table } = offsets;
+        Self { data_version, lmq_offset_table, offset_table, quorate_trails: Vec::new() }
+    }
+}
+
+impl From<SavedOffsets> for ConsumerOffsetSerializeWrapper {
+    fn from(SavedOffsets { data_version, lmq_offset_table, offset_table, .. }: SavedOffsets) -> Self {
+        Self { data_version, lmq_offset_table, offset_table }
+    }
+}
+
 /// The committed offsets. A clone takes constant time and is not affected by later changes.
 #[derive(Debug, Clone, Default)]
 struct Committed {
     by_topic: SharedMap<(Topic, Group), Queues>,
     /// Has the same keys.
     by_group: SharedMap<(Group, Topic), ()>,
+    trails: SharedMap<(Topic, Group), Arc<Trail>>,
 }
 
 impl Committed {
-    fn of(saved: ConsumerOffsetSerializeWrapper) -> Self {
-        let by_topic = SharedMap::from_iter(parsed(saved));
+    fn of(mut saved: SavedOffsets) -> Self {
+        let trails = std::mem::take(&mut saved.quorate_trails).into_iter();
+        let trails = trails.map(|(topic, group, trail)| ((topic, group), Arc::new(trail))).collect();
+        let by_topic = SharedMap::from_iter(parsed(saved.into()));
         let by_group = by_topic.keys().map(|(topic, group)| ((group.clone(), topic.clone()), ())).collect();
-        Self { by_topic, by_group }
+        Self { by_topic, by_group, trails }
     }
 
     fn get(&self, key: &(Topic, Group)) -> Option<&Queues> {
@@ -67,6 +99,7 @@ impl Committed {
 
     fn remove(&mut self, key: &(Topic, Group)) -> Option<Queues> {
         self.by_group.remove(&(key.1.clone(), key.0.clone()));
+        self.trails.remove(key);
         self.by_topic.remove(key)
     }
 }
@@ -79,8 +112,14 @@ pub(super) struct View {
 }
 
 impl View {
-    /// Returns the offsets in the form of consumerOffset.json.
-    pub(super) fn saved(&self) -> ConsumerOffsetSerializeWrapper {
+    pub(super) fn saved(&self) -> SavedOffsets {
+        let trails = self.table.trails.iter();
+        let trails =
+            trails.map(|((topic, group), trail)| (topic.clone(), group.clone(), Trail::clone(trail)));
+        SavedOffsets { quorate_trails: trails.collect(), ..self.offsets().into() }
+    }
+
+    fn offsets(&self) -> ConsumerOffsetSerializeWrapper {
         let offset_table = self
             .table
             .by_topic
@@ -114,7 +153,7 @@ fn count(table: &Committed) -> usize {
 }
 
 impl Offsets {
-    pub(super) fn new(saved: ConsumerOffsetSerializeWrapper) -> Self {
+    pub(super) fn new(saved: SavedOffsets) -> Self {
         let version = saved.data_version.unwrap_or_default();
         let table = Committed::of(saved);
         Self {
@@ -128,7 +167,7 @@ impl Offsets {
     }
 
     /// Replaces all offsets.
-    pub(super) fn replace(&self, saved: ConsumerOffsetSerializeWrapper) {
+    pub(super) fn replace(&self, saved: SavedOffsets) {
         let table = Committed::of(saved);
         self.count.store(count(&table), Ordering::Relaxed);
         *self.lock() = table;
@@ -139,6 +178,10 @@ impl Offsets {
     /// Takes offsets over from another broker. What that one does not have stays.
     pub(super) fn follow(&self, offsets: OffsetTable) {
         let mut table = self.lock();
+        // The other broker does not tell how its offsets came about.
+        if !std::mem::take(&mut table.trails).is_empty() {
+            self.dirty.mark();
+        }
         for (key, theirs) in offsets {
             let ours = table.get_or_default(&key);
             for (queue_id, offset) in theirs {
@@ -156,6 +199,7 @@ impl Offsets {
         let mut table = self.lock();
         for group in groups_in(&table, topic) {
             let key = (topic.clone(), group);
+            table.trails.remove(&key);
             let queues = table.get_or_default(&key);
             self.count.fetch_sub(usize::from(queues.remove(&queue_id).is_some()), Ordering::Relaxed);
             if queues.is_empty() {
@@ -170,6 +214,29 @@ impl Offsets {
         let key = (topic.clone(), group.clone());
         let noted = self.lock_noted().get(&key).and_then(|queues| queues.get(&queue_id)).copied();
         noted.or_else(|| self.lock().get(&key)?.get(&queue_id).copied())
+    }
+
+    /// Returns how a group has passed the messages below its offsets.
+    #[doc(hidden)]
+    pub fn trail(&self, group: &Group, topic: &Topic) -> Arc<Trail> {
+        self.lock().trails.get(&(topic.clone(), group.clone())).cloned().unwrap_or_default()
+    }
+
+    pub(super) fn extend_trail(&self, group: &Group, topic: &Topic, steps: &[TrailStep]) {
+        let (mut table, key) = (self.lock(), (topic.clone(), group.clone()));
+        // The deletion of a topic or a group finds a trail by the key of its offsets.
+        table.get_or_default(&key);
+        let trail = Arc::make_mut(table.trails.get_or_default(&key));
+        steps.iter().for_each(|step| trail.apply(step));
+        self.dirty.mark();
+    }
+
+    pub(super) fn forget_trails(&self, group: &Group) {
+        for topic in self.topics_of(group) {
+            if self.lock().trails.remove(&(topic, group.clone())).is_some() {
+                self.dirty.mark();
+            }
+        }
     }
 
     /// Returns the number of committed offsets, one per group and queue.
@@ -256,11 +323,11 @@ impl Offsets {
         for (key, queues) in self.lock_noted().iter() {
             view.table.get_or_default(key).extend(queues);
         }
-        view.saved()
+        view.offsets()
     }
 
-    /// Returns what is committed, likewise.
-    pub(super) fn committed(&self) -> ConsumerOffsetSerializeWrapper {
+    /// Returns what is committed, with the trails.
+    pub(super) fn committed(&self) -> SavedOffsets {
         self.view().saved()
     }
 
@@ -329,7 +396,7 @@ impl Offsets {
         self.dirty.mark();
     }
 
-    pub(super) fn changed(&self) -> Option<ConsumerOffsetSerializeWrapper> {
+    pub(super) fn changed(&self) -> Option<SavedOffsets> {
         self.dirty.take().then(|| self.committed())
     }
 
@@ -356,7 +423,7 @@ fn forget(noted: &mut OffsetTable, key: &(Topic, Group), queue_id: QueueId) {
 }
 
 /// Brings offsets into the form of lmqConsumerOffset.json. Source: RocketMQ `LmqConsumerOffsetManager`.
-pub(super) fn lmq_form(mut saved: ConsumerOffsetSerializeWrapper) -> ConsumerOffsetSerializeWrapper {
+pub(super) fn lmq_form(mut saved: SavedOffsets) -> SavedOffsets {
     let light = &mut saved.lmq_offset_table;
     saved.offset_table.retain(|key, queues| {
         let is_light = key.split_once('@').is_some_and(|(_, group)| Group::new(group).is_light());
@@ -493,7 +560,7 @@ mod tests {
 
     #[test]
     fn an_offset_that_is_noted_while_an_older_one_is_committed_stays() {
-        let offsets = Offsets::new(ConsumerOffsetSerializeWrapper::default());
+        let offsets = Offsets::new(SavedOffsets::default());
         let (group, topic, queue_id) = (Group::new("G"), Topic::new("T"), QueueId(0));
         let done = AtomicBool::new(false);
         let is_kept = std::thread::scope(|scope| {
@@ -516,7 +583,7 @@ mod tests {
 
     #[test]
     fn removing_a_topic_changes_neither_its_neighbours_nor_an_earlier_view() {
-        let offsets = Offsets::new(ConsumerOffsetSerializeWrapper::default());
+        let offsets = Offsets::new(SavedOffsets::default());
         for (topic, group) in [("S", "G"), ("T", "G"), ("T", "H"), ("T1", "G")] {
             offsets.commit(&Group::new(group), &Topic::new(topic), QueueId(0), QueueOffset(1));
         }
@@ -532,7 +599,7 @@ mod tests {
     #[test]
     fn the_topics_of_a_group_follow_every_change() {
         let mut random = fastrand::Rng::with_seed(1);
-        let offsets = Offsets::new(ConsumerOffsetSerializeWrapper::default());
+        let offsets = Offsets::new(SavedOffsets::default());
         let (groups, topics) = (["G", "G1", "H"].map(Group::new), ["S", "T", "T1"].map(Topic::new));
         for _ in 0..2000 {
             let (group, topic) = (&groups[random.usize(..3)], &topics[random.usize(..3)]);
@@ -555,7 +622,7 @@ mod tests {
     /// A master that lost its tables has none, or those of the groups that are online.
     #[test]
     fn offsets_that_the_master_does_not_have_stay() {
-        let offsets = Offsets::new(ConsumerOffsetSerializeWrapper::default());
+        let offsets = Offsets::new(SavedOffsets::default());
         let (group, topic) = (Group::new("G"), Topic::new("T"));
         let other = Topic::new("U");
         let commit = |topic: &Topic, queue_id: u32, offset: u64| {

@@ -7,7 +7,7 @@ use std::sync::Mutex;
 use quorate_auth::UserTable;
 use quorate_base::env::{Disk, lock};
 use quorate_base::model::{FeatureLevel, Group, QueueId, QueueOffset, Topic, system_topic};
-use quorate_protocol::remoting::body::{ConsumerOffsetSerializeWrapper, UnsupportedFeature};
+use quorate_protocol::remoting::body::UnsupportedFeature;
 
 use super::clients::{ClientChange, Replays};
 use super::features::Features;
@@ -17,6 +17,7 @@ use super::files::{
 };
 use super::history::History;
 use super::import::{Import, ImportChange};
+use super::offsets::SavedOffsets;
 use super::settings::SavedSettings;
 use super::users::StoredUsers;
 use super::{
@@ -61,13 +62,13 @@ impl Metadata {
     /// Like [`Self::open`] for a Raft replica, whose image replaces the tables. It omits the offsets, which take longest.
     #[doc(hidden)]
     pub fn open_without_offsets(folder: &Path, disk: Disk) -> Result<Self, Error> {
-        Self::open_with(folder, disk, &|_| Ok(ConsumerOffsetSerializeWrapper::default()))
+        Self::open_with(folder, disk, &|_| Ok(SavedOffsets::default()))
     }
 
     fn open_with(
         folder: &Path,
         disk: Disk,
-        read_offsets: &dyn Fn(&Files) -> Result<ConsumerOffsetSerializeWrapper, Error>,
+        read_offsets: &dyn Fn(&Files) -> Result<SavedOffsets, Error>,
     ) -> Result<Self, Error> {
         disk.make_folder(folder).map_err(|source| Error::Io {
             action: "create directory",
@@ -299,6 +300,7 @@ impl Metadata {
                 self.groups.remove(group, now_ms);
                 self.orders.remove_group(group);
                 self.queue_locks.remove_group(group);
+                self.offsets.forget_trails(group);
                 if *clean_offsets {
                     self.offsets.remove_group(group);
                 }
@@ -330,6 +332,10 @@ impl Metadata {
                     self.queue_locks.renew(group, client_id, *instance, queues);
                 }
                 ClientChange::Replayed(key) => self.replays.insert(*key),
+                ClientChange::Trail { group, topic, steps } => self.offsets.extend_trail(group, topic, steps),
+                ClientChange::Pause { group, topic, is_paused } => {
+                    self.groups.set_paused(group, topic, *is_paused, now_ms);
+                }
             },
             MetadataCommand::SetFeatureLevel { level, incarnation } => {
                 self.features.raise(*level, incarnation)

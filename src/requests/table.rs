@@ -138,6 +138,11 @@ requests! {
     GetConsumeStats => Tool, Leader(Repeatable),
         [OnGroup("consumerGroup", GET), OnOptionalTopic(GET), OnEach(names::topic_list, GET)];
     GetBrokerConsumeStats => Tool, Leader(Repeatable), [OnCluster(GET)];
+    GetMessageHistory => Tool, Leader(Repeatable), [OnTopic(SUB_OR_GET)];
+    ExplainLag => Tool, Leader(Repeatable), [OnGroup("group", GET)];
+    ExplainAllLag => Tool, Leader(Repeatable), [OnCluster(GET)];
+    SkipMessage => Tool, Leader(Change), [OnTopic(UPDATE), OnGroup("group", UPDATE)];
+    PauseConsumption => Tool, Leader(Change), [OnTopic(UPDATE), OnGroup("group", UPDATE)];
     GetGroupTotals => Tool, Leader(Repeatable), [OnCluster(GET)];
     QueryTopicConsumeByWho => Tool, Leader(Repeatable), [OnTopic(GET)];
     QueryConsumeTimeSpan => Tool, Leader(Repeatable), [OnTopic(GET), OnGroup("group", GET)];

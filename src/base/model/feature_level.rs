@@ -15,7 +15,7 @@ impl FeatureLevel {
     pub const V3: Self = Self(3);
     /// Adds the lineage, and the state that docs/reference/formats.md lists for version 4.
     pub const V4: Self = Self(4);
-    /// Adds the marks of the tier and the archive.
+    /// Adds the state that docs/reference/formats.md lists for version 5.
     pub const V5: Self = Self(5);
     /// The highest level that this release supports.
     pub const HIGHEST: Self = Self::V5;

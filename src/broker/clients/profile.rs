@@ -8,6 +8,7 @@ use quorate_base::filter::{self, Filter};
 use quorate_base::model::shares::Share;
 use quorate_base::model::{Group, Topic};
 use quorate_base::warn;
+use quorate_metadata::trail::TrailFilter;
 use quorate_protocol::remoting::body::{
     ConsumeFromWhere, ConsumeType, ConsumerData, MessageModel, SubscriptionData,
 };
@@ -24,6 +25,8 @@ pub(crate) type Subscriptions = BTreeMap<Topic, Arc<Subscription>>;
 pub(crate) struct Subscription {
     pub(crate) data: SubscriptionData,
     pub(crate) filter: Result<Filter, filter::Error>,
+    /// The filter as a trail records it.
+    pub(super) recorded: TrailFilter,
 }
 
 #[derive(Debug)]
@@ -63,7 +66,8 @@ impl Profile {
                     warn!(group = %data.group_name, topic = %new.topic, %error, "invalid subscription filter");
                 }),
             };
-            (new.topic.clone(), Arc::new(Subscription { data: new.clone(), filter }))
+            let recorded = TrailFilter::new(new.expression_type.as_deref(), new.sub_string.as_deref());
+            (new.topic.clone(), Arc::new(Subscription { data: new.clone(), filter, recorded }))
         };
         Self {
             host,

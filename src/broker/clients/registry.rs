@@ -2,7 +2,7 @@
 //!
 //! Source: RocketMQ `ConsumerManager`, `ConsumerGroupInfo`, `ProducerManager`.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
@@ -15,6 +15,7 @@ use quorate_base::model::shares::{Holder, Share, Shares};
 use quorate_base::model::{Group, Topic};
 use quorate_base::warn;
 use quorate_config::BrokerConfig;
+use quorate_metadata::trail::TrailFilter;
 use quorate_protocol::remoting::Language;
 use quorate_protocol::remoting::body::{
     ConsumeFromWhere, ConsumeType, ConsumerData, MessageModel, SubscriptionData,
@@ -92,6 +93,10 @@ pub(crate) struct ConsumerGroup {
     pub(crate) members: HashMap<u64, Client>,
     /// Has the keys of `members`.
     pub(crate) profiles: BTreeMap<u64, Arc<Profile>>,
+    /// The topics for which members have different filters.
+    differing: BTreeSet<Topic>,
+    /// All members are clustering push consumers, which commit only what they have received or filtered.
+    are_push: bool,
 }
 
 impl ConsumerGroup {
@@ -102,15 +107,33 @@ impl ConsumerGroup {
         sharing.filter_map(|(id, _)| Some(self.members.get(id)?.channel.clone())).collect()
     }
 
+    /// Returns one member's filter for a topic, if all members are clustering push consumers.
+    pub(crate) fn push_filter(&self, topic: &Topic) -> Option<TrailFilter> {
+        self.subscriptions
+            .get(topic)
+            .filter(|_| self.are_push)
+            .map(|subscription| subscription.recorded.clone())
+    }
+
+    pub(crate) fn differs_in(&self, topic: &Topic) -> bool {
+        self.differing.contains(topic)
+    }
+
     /// Derives the group's values again. Returns whether its set of topics has changed.
     fn summarize(&mut self) -> bool {
         let before = std::mem::take(&mut self.subscriptions);
+        (self.differing, self.are_push) = (BTreeSet::new(), true);
         for profile in self.profiles.values() {
+            self.are_push &= (profile.consume_type, profile.message_model)
+                == (ConsumeType::Passively, MessageModel::Clustering);
             self.consume_type = profile.consume_type;
             self.message_model = profile.message_model;
             self.consume_from_where = profile.consume_from_where;
             for (topic, subscription) in &profile.subscriptions {
                 let known = self.subscriptions.get(topic);
+                if known.is_some_and(|known| known.recorded != subscription.recorded) {
+                    self.differing.insert(topic.clone());
+                }
                 if known.is_none_or(|known| known.data.sub_version < subscription.data.sub_version) {
                     self.subscriptions.insert(topic.clone(), Arc::clone(subscription));
                 }
@@ -348,6 +371,8 @@ impl Clients {
                 subscriptions: BTreeMap::new(),
                 members: HashMap::new(),
                 profiles: BTreeMap::new(),
+                differing: BTreeSet::new(),
+                are_push: false,
             })
         });
         let group = Arc::make_mut(entry);

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_base::model::{Group, Topic};
-use quorate_protocol::remoting::body::{SubscriptionConflict, SubscriptionData};
+use quorate_protocol::remoting::body::{MemberFilter, SubscriptionConflict, SubscriptionData};
 
 use super::profile::terms_of;
 use super::registry::Clients;
@@ -41,6 +41,41 @@ pub(crate) fn find(clients: &Clients, group: &Group, topic: &Topic) -> Option<Su
         .flat_map(|session| session.data.subscriptions())
         .find(|data| data.topic == *topic)
         .cloned()
+}
+
+/// Returns the client ID of each member of a group, with its subscription to a topic.
+///
+/// gRPC members share all queues, so those without one are omitted.
+pub(crate) fn of_members(
+    clients: &Clients,
+    group: &Group,
+    topic: &Topic,
+) -> Vec<(String, Option<SubscriptionData>)> {
+    let mut members = Vec::new();
+    if let Some(group) = clients.consumers(group) {
+        for (id, member) in &group.members {
+            let subscription = group.profiles.get(id).and_then(|profile| profile.subscriptions.get(topic));
+            members
+                .push((member.client_id.clone(), subscription.map(|subscription| subscription.data.clone())));
+        }
+    }
+    for session in clients.sessions.members(group) {
+        let subscription = session.data.subscriptions().iter().find(|data| data.topic == *topic);
+        members.extend(subscription.map(|data| (session.data.key.client_id.clone(), Some(data.clone()))));
+    }
+    members
+}
+
+/// Returns the distinct filters of [`of_members`], if there are several.
+pub(crate) fn differing(clients: &Clients, group: &Group, topic: &Topic) -> Vec<MemberFilter> {
+    let (members, mut filters) = (of_members(clients, group, topic), BTreeMap::new());
+    for (client_id, data) in &members {
+        let expression = data.as_ref().map(|data| data.sub_string.clone().unwrap_or_else(|| "*".into()));
+        let new = || MemberFilter { topic: topic.clone(), expression, client_ids: Vec::new() };
+        filters.entry(data.as_ref().map(terms_of)).or_insert_with(new).client_ids.push(client_id.clone());
+    }
+    filters.values_mut().for_each(|filter| filter.client_ids.sort());
+    if filters.len() > 1 { filters.into_values().collect() } else { Vec::new() }
 }
 
 /// Returns two members of each group in which one may skip messages that the other wants.

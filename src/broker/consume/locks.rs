@@ -190,6 +190,19 @@ impl Locks {
             .is_some_and(|locks| locks.values().any(|lock| !lock.is_expired(now_ms, table.lifetime_ms)))
     }
 
+    /// Returns the client that holds a queue, and the milliseconds until its lock expires.
+    pub(crate) fn holder(
+        &self,
+        context: &Context,
+        group: &Group,
+        queue: &MessageQueue,
+    ) -> Option<(String, i64)> {
+        let table = self.of_term(context, context.replication.permit().ok()?);
+        let lock = table.groups.get(group)?.get(queue)?;
+        let left_ms = lock.renewed_ms.saturating_add_unsigned(table.lifetime_ms) - self.now_ms();
+        (left_ms >= 0).then(|| (lock.client_id.clone(), left_ms))
+    }
+
     /// Loads the previous leader's locks if this replica has become the leader.
     pub(crate) fn take_over(&self, context: &Context) {
         if let Ok(permit) = context.replication.permit() {

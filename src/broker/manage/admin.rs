@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use crate::clients::registry::Clients;
 use crate::clients::relay::Relay;
+use crate::consume::locks::Locks;
 use crate::consume::offsets::resets::Resets;
 use crate::consume::pop::Pop;
 use crate::consume::pull::long_polling::Holds;
@@ -19,6 +20,7 @@ pub(crate) struct Admin {
     pub(crate) clients: Arc<Clients>,
     pub(crate) resets: Arc<Resets>,
     pub(crate) holds: Arc<Holds>,
+    pub(crate) locks: Arc<Locks>,
     pub(crate) deferred: Arc<Deferred>,
     pub(crate) transactions: Arc<Transactions>,
     pub(crate) sends: Arc<Sends>,

@@ -5,11 +5,13 @@
 use std::sync::Arc;
 
 use quorate_base::info;
+use quorate_base::model::FeatureLevel;
 use quorate_base::model::{Group, SubscriptionGroupConfig, limits};
-use quorate_metadata::MetadataCommand;
+use quorate_metadata::{ClientChange, MetadataCommand};
 use quorate_protocol::remoting::body::{
     DeleteSubscriptionGroupListRequestBody, GroupForbidden, SubscriptionGroupWrapper,
 };
+use quorate_protocol::remoting::header::PauseConsumptionRequestHeader;
 use quorate_protocol::remoting::header::UpdateGroupForbiddenRequestHeader;
 
 use super::admin::Admin;
@@ -112,6 +114,28 @@ pub(crate) async fn read_permission(
         admin.context.change(MetadataCommand::SetReadable { group, topic, readable }).await?;
     }
     Ok(GroupForbidden { readable: Some(groups.is_readable(&group, &topic)), group, topic })
+}
+
+/// Stops or resumes the deliveries of a topic to a group. Its consumers receive empty responses meanwhile.
+pub(crate) async fn pause(
+    admin: Arc<Admin>,
+    caller: Caller,
+    header: PauseConsumptionRequestHeader,
+) -> Result<(), Error> {
+    let (context, PauseConsumptionRequestHeader { group, topic, paused }) = (&admin.context, header);
+    let groups = context.metadata.groups();
+    if paused {
+        context.require_level(FeatureLevel::V5, "pauses")?;
+        context.topic(&topic)?;
+        // A group that starts to read this broker later is paused too.
+        context.group(&group).await?;
+        let added = usize::from(!groups.has_permission_entry(&group, &topic));
+        limits::READ_PERMISSIONS.check_added(groups.permission_count(), added).map_err(Error::full)?;
+    } else if !groups.is_paused(&group, &topic) {
+        return Ok(context.replication.permit().map(drop)?);
+    }
+    info!(%group, %topic, paused, caller = %caller.address, "pausing or resuming a consumer group");
+    context.change(ClientChange::Pause { group, topic, is_paused: paused }.into()).await
 }
 
 /// Validates a group configuration and returns it with its attribute changes applied.

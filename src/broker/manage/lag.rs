@@ -420,7 +420,12 @@ fn requested_topics(
 }
 
 /// Omits the topics that an online group does not subscribe to, and adds the retry topics in which messages are pending.
-fn reported_topics(admin: &Admin, group: &Group, topics: Vec<Topic>, unacked: &Unacked) -> BTreeSet<Topic> {
+pub(super) fn reported_topics(
+    admin: &Admin,
+    group: &Group,
+    topics: Vec<Topic>,
+    unacked: &Unacked,
+) -> BTreeSet<Topic> {
     reported_among(admin, group, topics, unacked, &|topic| subscription(admin, group, topic).is_some())
 }
 

@@ -19,6 +19,7 @@ use quorate_store::Boundary;
 
 use super::admin::Admin;
 use crate::consume::offsets::queue_id;
+use crate::consume::offsets::trails;
 use crate::context::Context;
 use crate::context::limits::{admit_offsets, check_queue_id};
 use crate::error::Error;
@@ -40,7 +41,7 @@ pub(crate) async fn reset(
     if admin.context.config().use_server_side_reset_offset
         || is_popped() && !has_pull_consumers(&admin, &header)
     {
-        on_server(&admin, header).await
+        on_server(&admin, header, false).await
     } else {
         on_clients(&admin, header, language).await
     }
@@ -112,7 +113,12 @@ pub(crate) fn correction(
     QueryCorrectionOffsetBody { correction_offsets: smallest }
 }
 
-async fn on_server(admin: &Admin, header: ResetOffsetRequestHeader) -> Result<ResetOffsetBody, Error> {
+/// `may_not_pull` tells that the consumers may be blocked, and then need a notification in every mode.
+pub(super) async fn on_server(
+    admin: &Admin,
+    header: ResetOffsetRequestHeader,
+    may_not_pull: bool,
+) -> Result<ResetOffsetBody, Error> {
     let ResetOffsetRequestHeader { topic, group, .. } = &header;
     let config = admin.context.topic(topic)?;
     if admin.context.known_group(group).is_none() {
@@ -160,7 +166,7 @@ async fn on_server(admin: &Admin, header: ResetOffsetRequestHeader) -> Result<Re
         targets = pairs.join(","),
         "offsets reset"
     );
-    notify_remaining(admin, permit, &header, &targets).await;
+    notify_remaining(admin, permit, &header, &targets, may_not_pull).await;
     Ok(reset_body(admin, topic, targets))
 }
 
@@ -178,11 +184,14 @@ async fn notify_remaining(
     permit: LeaderPermit,
     header: &ResetOffsetRequestHeader,
     targets: &[(QueueId, QueueOffset)],
+    may_not_pull: bool,
 ) {
     let ResetOffsetRequestHeader { topic, group, .. } = header;
     let Some(consumers) = admin.clients.consumers(group) else { return };
     let broadcasts = consumers.message_model == MessageModel::Broadcasting && consumers.members.len() > 1;
-    if !consumers.subscriptions.contains_key(topic) || !(broadcasts || admin.context.is_in_group()) {
+    if !consumers.subscriptions.contains_key(topic)
+        || !(broadcasts || may_not_pull || admin.context.is_in_group())
+    {
         return;
     }
     let remaining = || {
@@ -243,6 +252,14 @@ async fn on_clients(
     if is_skip(&header) {
         void_retries::skip(&admin.context, group, topic).await?;
     }
+    let context = &admin.context;
+    // A consumer may miss the notification, so a rewind waits for its commit.
+    let forward = targets.iter().filter(|(id, offset)| committed.get(id) < Some(offset));
+    let changes = forward
+        .filter_map(|(id, offset)| trails::resetting(context, &(group.clone(), topic.clone(), *id), *offset));
+    if let changes @ [_, ..] = &Vec::from_iter(changes)[..] {
+        context.replication.change_all(context.replication.permit()?, changes.to_vec()).await?;
+    }
     let body = notification(admin, topic, &targets);
     for member in consumers.members.values() {
         member.channel.reset_offset(&header, &body, language);
@@ -299,13 +316,16 @@ fn notification(admin: &Admin, topic: &Topic, offsets: &[(QueueId, QueueOffset)]
 
 /// Commits the results of [`put`], so that no offset that a follower has buffered until now overwrites them.
 async fn commit(admin: &Admin, permit: LeaderPermit, changes: Vec<MetadataCommand>) -> Result<(), Error> {
-    let mut fences = Vec::new();
-    for change in &changes {
-        if let MetadataCommand::PutOrder { group, topic, queue_id, .. } = change {
-            fences.push(admin.resets.fences.raise(&admin.context, (group.clone(), topic.clone(), *queue_id)));
+    let (mut fences, mut all) = (Vec::new(), Vec::new());
+    for change in changes {
+        if let MetadataCommand::PutOrder { group, topic, queue_id, offset: Some(offset), .. } = &change {
+            let key = (group.clone(), topic.clone(), *queue_id);
+            all.extend(trails::resetting(&admin.context, &key, *offset));
+            fences.push(admin.resets.fences.raise(&admin.context, key));
         }
+        all.push(change);
     }
-    admin.context.replication.change_all(permit, changes).await?;
+    admin.context.replication.change_all(permit, all).await?;
     drop(fences);
     Ok(())
 }

@@ -49,7 +49,7 @@ pub(crate) async fn by_key(
             is_unique: unique,
             count_max,
             bytes_max: RESPONSE_BYTES_MAX,
-            has_key: &|record| has_key(record, &header, by_tag),
+            has_key: &|record| matches(record, &header, by_tag),
         };
         // Boxed because the future is large.
         Box::pin(admin.context.query_tier(&query, &mut records)).await?;
@@ -81,9 +81,9 @@ fn in_log(
     let mut bytes = 0;
     for position in positions {
         let Some(found) = store.record_at(position)? else { continue };
-        let matches = Record::decode(&found).is_ok_and(|record| has_key(&record, header, by_tag))
+        let is_match = Record::decode(&found).is_ok_and(|record| matches(&record, header, by_tag))
             && !context.is_purged(&found);
-        if matches && (records.is_empty() || bytes + found.len() <= RESPONSE_BYTES_MAX) {
+        if is_match && (records.is_empty() || bytes + found.len() <= RESPONSE_BYTES_MAX) {
             bytes += found.len();
             records.push(found);
         }
@@ -97,16 +97,16 @@ fn in_log(
 }
 
 /// The index stores only hashes, so a match must be confirmed against the record.
-fn has_key(record: &Record<'_>, header: &QueryMessageRequestHeader, by_tag: bool) -> bool {
-    let properties = record.properties();
+fn matches(record: &Record<'_>, header: &QueryMessageRequestHeader, by_tag: bool) -> bool {
     let key = header.key.as_str();
     record.topic == header.topic.as_str()
-        && if by_tag {
-            properties.get(key::TAGS) == Some(key)
-        } else {
-            properties.get(key::UNIQ_KEY) == Some(key)
-                || properties.get(key::KEYS).is_some_and(|keys| keys.split(' ').any(|word| word == key))
-        }
+        && if by_tag { record.properties().get(key::TAGS) == Some(key) } else { has_key(record, key) }
+}
+
+/// Returns whether `key` is the unique key of a record, or one of its keys.
+pub(super) fn has_key(record: &Record<'_>, key: &str) -> bool {
+    let [unique, keys] = record.properties().get_all([key::UNIQ_KEY, key::KEYS]);
+    unique == Some(key) || keys.is_some_and(|keys| keys.split(' ').any(|word| word == key))
 }
 
 /// Returns the record at a physical offset, and whether it had the ID `id` at the source of a migration.
@@ -155,7 +155,7 @@ mod tests {
                 index_type: None,
                 last_key: None,
             };
-            assert_eq!(has_key(&record, &header, false), is_there, "{key:?}");
+            assert_eq!(matches(&record, &header, false), is_there, "{key:?}");
         }
     }
 }

@@ -34,6 +34,7 @@ use crate::consume::assignment::Assignments;
 use crate::consume::locks::Locks;
 use crate::consume::offsets::consumer::ConsumerOffsets;
 use crate::consume::offsets::resets::Resets;
+use crate::consume::offsets::trails::Trails;
 use crate::consume::pop::{Pop, PopHolds};
 use crate::consume::pull::long_polling::Holds;
 use crate::consume::pull::state::Pulls;
@@ -167,7 +168,12 @@ pub(super) async fn start_reporting(
         settings::start_with_group(&context, &settings).await;
     }
     let stats = Arc::new(Stats::new(clock.clone(), &context.config().broker_cluster_name));
-    let offsets = Arc::new(ConsumerOffsets::new(Arc::clone(&context), Arc::clone(&resets)));
+    let trails = Arc::new(Trails {
+        context: Arc::clone(&context),
+        clients: Arc::clone(&clients),
+        stats: Arc::clone(&stats),
+    });
+    let offsets = Arc::new(ConsumerOffsets::new(Arc::clone(&trails), Arc::clone(&resets)));
     let pulls = Pulls::new(
         Arc::clone(&context),
         Arc::clone(&clients),
@@ -177,7 +183,7 @@ pub(super) async fn start_reporting(
     );
     let deferred = Arc::new(Deferred::new(Arc::clone(&context), Arc::clone(&stats)));
     let relay = Arc::new(Relay::new(Arc::clone(&context), Arc::clone(&clients)));
-    let pop = Pop::new(Arc::clone(&deferred), Arc::clone(&resets), pop_holds);
+    let pop = Pop::new(Arc::clone(&deferred), Arc::clone(&resets), trails, pop_holds);
     let assignments = Assignments::new(Arc::clone(&context), Arc::clone(&clients));
     let (idempotence, locks) =
         (Arc::new(Idempotence::new(Arc::clone(&context))), Arc::new(Locks::new(clock)));

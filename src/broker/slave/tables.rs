@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 
 use quorate_base::env::spawn_blocking;
+use quorate_base::model::FeatureLevel;
 use quorate_base::model::Topic;
 use quorate_base::warn;
 use quorate_client::request;
-use quorate_metadata::{MetadataCommand, is_readable};
+use quorate_metadata::{ClientChange, MetadataCommand, is_paused, is_readable};
 use quorate_protocol::remoting::Client;
 use quorate_protocol::remoting::body::{RequestModes, SubscriptionGroupWrapper};
 use quorate_replication::Slave;
@@ -114,6 +115,11 @@ pub(crate) fn follow_groups(
                 topic: topic.clone(),
                 readable,
             });
+        }
+        let is_paused = is_paused(&theirs.forbidden_table, group, topic);
+        if ours.is_paused(group, topic) != is_paused && context.may_write(FeatureLevel::V5) {
+            changes
+                .push(ClientChange::Pause { group: group.clone(), topic: topic.clone(), is_paused }.into());
         }
     }
 }

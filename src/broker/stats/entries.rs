@@ -39,6 +39,8 @@ pub(super) struct QueueEntry {
     pub(super) here: Position,
     /// The latest that another replica has reported.
     pub(super) elsewhere: Position,
+    /// The group's first unconsumed offset, and when it last changed or was delivered.
+    pub(super) head: Position,
 }
 
 impl TopicEntry {

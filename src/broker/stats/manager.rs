@@ -199,8 +199,44 @@ impl Stats {
             let make = || self.queue_entry();
             entry.queues.with(&got.queue_id, (&self.quota, Class::Queue), make, |queue| {
                 queue.get.add(count, got.bytes);
-                queue.here.set(self.clock.now_ms(), got.next);
+                let (now_ms, first) = (self.clock.now_ms(), QueueOffset(got.next.0.saturating_sub(count)));
+                queue.here.set(now_ms, got.next);
+                if queue.head.get().0 == 0 || first <= queue.head.get().1 {
+                    queue.head.set(now_ms, first);
+                }
             });
+        });
+    }
+
+    /// Records that a group's offset has changed.
+    pub(crate) fn committed(&self, group: &Group, topic: &Topic, queue_id: QueueId, offset: QueueOffset) {
+        self.with_head(group, topic, queue_id, |head| head.set(self.clock.now_ms(), offset));
+    }
+
+    /// Returns for how long a group has held its first unconsumed message. The first call starts the time if nothing else has.
+    pub(crate) fn stalled_ms(
+        &self,
+        group: &Group,
+        topic: &Topic,
+        queue_id: QueueId,
+        offset: QueueOffset,
+    ) -> i64 {
+        let (now_ms, mut stalled_ms) = (self.clock.now_ms(), 0);
+        self.with_head(group, topic, queue_id, |head| match head.get().0 {
+            0 => head.set(now_ms, offset),
+            since_ms => stalled_ms = now_ms - since_ms,
+        });
+        stalled_ms
+    }
+
+    fn with_head(&self, group: &Group, topic: &Topic, queue_id: QueueId, mut work: impl FnMut(&Position)) {
+        self.group(topic, group, |entry| {
+            entry.queues.with(
+                &queue_id,
+                (&self.quota, Class::Queue),
+                || self.queue_entry(),
+                |queue| work(&queue.head),
+            );
         });
     }
 
@@ -218,7 +254,8 @@ impl Stats {
     }
 
     fn queue_entry(&self) -> QueueEntry {
-        QueueEntry { get: self.counter(), here: Position::default(), elsewhere: Position::default() }
+        let (here, elsewhere, head) = Default::default();
+        QueueEntry { get: self.counter(), here, elsewhere, head }
     }
 
     /// Counts a read from the store.

@@ -77,6 +77,9 @@ impl Limit {
     }
 }
 
+/// A bucket and its current limit.
+pub(super) type Account = (Arc<Bucket>, Limit);
+
 impl Bucket {
     /// Returns a full bucket.
     pub(super) fn new(activity: Activity, kind: Kind, name: Arc<str>) -> Self {

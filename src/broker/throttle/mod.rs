@@ -4,6 +4,7 @@
 
 mod bucket;
 pub(crate) mod cold;
+pub(crate) mod delays;
 mod line;
 mod metrics;
 mod producers;

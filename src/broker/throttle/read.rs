@@ -12,9 +12,10 @@ use quorate_base::model::{Group, QueueId, Topic};
 use quorate_protocol::remoting::body::Activity;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::bucket::{Amount, Bucket, Limit, Tokens, Verdict};
+use super::bucket::{Account, Amount, Bucket, Limit, Tokens, Verdict};
+use super::delays::Delays;
 use super::line::Places;
-use super::state::{Account, Throttle};
+use super::state::Throttle;
 use crate::error::Error;
 
 /// A read waits for the tokens of this many seconds, so that a throttled consumer still gets batches.
@@ -44,6 +45,9 @@ pub(crate) struct Meter {
     /// Equal for the requests of one client for one queue.
     reader: u64,
     arrived: Instant,
+    /// The group and topic of a pull or pop.
+    source: Option<(Group, Topic)>,
+    delays: Arc<Delays>,
 }
 
 /// The right to read `count` messages. Dropping it returns the tokens that were not spent.
@@ -81,7 +85,8 @@ impl Throttle {
             accounts.insert(0, (bucket(group.as_str(), false), self.cold.of_group(group.as_str())));
             accounts.push((bucket(DEFAULT, true), self.cold.of_all_groups()));
         }
-        self.meter_of(accounts, reader, (group, topic, queue_id))
+        let meter = self.meter_of(accounts, reader, (group, topic, queue_id))?;
+        Some(Meter { source: Some((group.clone(), topic.clone())), ..meter })
     }
 
     /// Returns the meter of a query by key or ID, which counts only for its user.
@@ -95,6 +100,8 @@ impl Throttle {
             places: Arc::clone(&self.places),
             reader: BuildHasherDefault::<DefaultHasher>::default().hash_one((reader.client, source)),
             arrived: reader.arrived,
+            source: None,
+            delays: Arc::clone(&self.delays),
         })
     }
 }
@@ -130,6 +137,9 @@ impl Meter {
             let ((bucket, limit), started) = (account, Instant::now());
             let taken = timeout_at(until, take_in_turn(bucket, *limit, grant.count, since)).await;
             let waited = started.elapsed();
+            if let Some(source) = self.source.as_ref().filter(|_| taken.is_err() || waited >= COUNTED_MIN) {
+                self.delays.note(source, account);
+            }
             if taken.is_err() && rejects {
                 bucket.refill(*limit).count(Verdict::Rejected);
             } else if waited >= COUNTED_MIN {

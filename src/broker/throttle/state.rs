@@ -11,15 +11,13 @@ use quorate_config::BrokerConfig;
 use quorate_metadata::{Metadata, QuotaTable};
 use quorate_protocol::remoting::body::{Activity, Throttled};
 
-use super::bucket::{Bucket, Limit};
+use super::bucket::{Account, Bucket, Limit};
 use super::cold::ColdThresholds;
+use super::delays::Delays;
 use super::line::Places;
 
 /// The most buckets that a default creates for one activity and kind. Further names share one bucket.
 const DEFAULT_BUCKETS_MAX: usize = 50_000;
-
-/// A bucket and its current limit.
-pub(super) type Account = (Arc<Bucket>, Limit);
 
 type Buckets = HashMap<Arc<str>, Arc<Bucket>>;
 
@@ -31,14 +29,15 @@ pub(crate) struct Throttle {
     pub(crate) cold: ColdThresholds,
     pub(super) delay_max_ms: AtomicU64,
     pub(super) places: Arc<Places>,
+    pub(crate) delays: Arc<Delays>,
     /// By activity and kind.
     buckets: [[Mutex<Buckets>; 3]; 3],
 }
 
 impl Throttle {
     pub(crate) fn new(metadata: Arc<Metadata>, internal_user: Option<String>, config: &BrokerConfig) -> Self {
-        let (cold, delay_max_ms, places, buckets) = Default::default();
-        let throttle = Self { metadata, internal_user, cold, delay_max_ms, places, buckets };
+        let (cold, delay_max_ms, places, delays, buckets) = Default::default();
+        let throttle = Self { metadata, internal_user, cold, delay_max_ms, places, delays, buckets };
         throttle.configure(config);
         throttle
     }
@@ -96,6 +95,7 @@ impl Throttle {
 
     pub(crate) fn drop_idle_buckets(&self) {
         self.places.expire();
+        self.delays.expire();
         for buckets in self.buckets.iter().flatten() {
             lock(buckets).retain(|_, bucket| Arc::strong_count(bucket) > 1 || !bucket.is_idle());
         }

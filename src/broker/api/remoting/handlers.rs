@@ -4,7 +4,8 @@ use quorate_requests::ServedCode as Code;
 
 use super::request::{Request, Response};
 use super::{
-    clients, consume, deferred, drain, history, manage, monitor, pop, produce, quotas, retention, users,
+    clients, consume, deferred, drain, explain, history, manage, monitor, pop, produce, quotas, retention,
+    users,
 };
 
 /// Executes a request on this replica.
@@ -99,6 +100,11 @@ pub(super) async fn execute(request: Request<'_>) -> Response {
         Code::GetTopicStatsInfo => monitor::get_topic_stats_info(request),
         Code::GetConsumeStats => monitor::get_consume_stats(request),
         Code::GetBrokerConsumeStats => monitor::get_broker_consume_stats(request),
+        Code::GetMessageHistory => explain::get_message_history(request),
+        Code::ExplainLag => explain::explain_lag(request),
+        Code::ExplainAllLag => explain::explain_all_lag(request),
+        Code::SkipMessage => explain::skip_message(request),
+        Code::PauseConsumption => explain::pause_consumption(request),
         Code::GetGroupTotals => monitor::get_group_totals(request),
         Code::QueryTopicConsumeByWho => monitor::query_topic_consume_by_who(request),
         Code::QueryConsumeTimeSpan => monitor::query_consume_time_span(request),

@@ -11,6 +11,7 @@ mod consume;
 mod deferred;
 mod dispatch;
 mod drain;
+mod explain;
 mod handlers;
 mod history;
 pub(super) mod lease;

@@ -142,6 +142,9 @@ pub(super) fn view_broker_stats_data(request: Request<'_>) -> Response {
     if name == follower_reads::CONSUME_RATES {
         return later(lag::consume_rates(request.admin(), key), json);
     }
+    if name == follower_reads::DELAYED_READS {
+        return now(json(request.context().throttle.delays.recent()));
+    }
     if name == follower_reads::CLOCK {
         let context = request.context();
         return now(json((

@@ -16,6 +16,7 @@ use super::cursors::Cursors;
 use super::queue::first_is_in_memory;
 use super::resets::Resets;
 use super::start::Joining;
+use super::trails::{self, Trails};
 use crate::caller::Caller;
 use crate::consume::numbers::queue_id;
 use crate::context::limits::{check_offset, check_queue_id};
@@ -37,6 +38,7 @@ pub(crate) struct ConsumerOffsets {
     pub(crate) commits: Arc<Commits>,
     pub(crate) cursors: Arc<Cursors>,
     joining: Joining,
+    trails: Arc<Trails>,
     pub(crate) on_slave: Arc<Consumed>,
 }
 
@@ -49,7 +51,8 @@ pub(crate) enum Commit {
 }
 
 impl ConsumerOffsets {
-    pub(crate) fn new(context: Arc<Context>, resets: Arc<Resets>) -> Self {
+    pub(crate) fn new(trails: Arc<Trails>, resets: Arc<Resets>) -> Self {
+        let context = Arc::clone(&trails.context);
         let cursors = Arc::new(Cursors::new(Arc::clone(&context)));
         Self {
             context,
@@ -57,6 +60,7 @@ impl ConsumerOffsets {
             commits: Arc::default(),
             cursors,
             joining: Joining::default(),
+            trails,
             on_slave: Arc::default(),
         }
     }
@@ -162,9 +166,12 @@ impl ConsumerOffsets {
         if !caller.awaits_response && self.commits.is_known(context.metadata.offsets(), &key, offset) {
             return Ok(Commit::Accepted.into());
         }
-        let propose = |command| match caller.awaits_response {
-            true => context.replication.change(permit, command).map(Some),
-            false => context.replication.note(permit, command).map(|()| None),
+        let propose = |command| {
+            self.trails.committing(permit, &key, offset)?;
+            match caller.awaits_response {
+                true => context.replication.change(permit, command).map(Some),
+                false => context.replication.note(permit, command).map(|()| None),
+            }
         };
         let propose =
             || self.commits.propose(context.metadata.offsets(), key.clone(), offset, found, propose);
@@ -188,6 +195,25 @@ impl ConsumerOffsets {
             change.committed().await?;
             Ok(Commit::Accepted)
         }))
+    }
+
+    /// Commits the offset at which a consumer has chosen to start a queue.
+    pub(crate) fn start_with_pull(
+        &self,
+        group: &Group,
+        topic: &Topic,
+        queue_id: QueueId,
+        offset: QueueOffset,
+    ) {
+        let key = (group.clone(), topic.clone(), queue_id);
+        if let Ok(permit) = self.context.replication.permit()
+            && check_offset(&self.context, group, topic, queue_id).is_ok()
+            && !self.is_beyond_end(&key, offset)
+        {
+            // Without it, the messages before the start count as unrecorded.
+            let _ = self.trails.propose(permit, trails::starting(&self.context, &key, offset));
+        }
+        self.commit_with_pull(group, topic, queue_id, offset);
     }
 
     /// Commits the offset that a pull carries, without waiting, as RocketMQ does.
@@ -219,7 +245,10 @@ impl ConsumerOffsets {
         if !self.resets.is_pending(topic, group, queue_id)
             && !self.is_beyond_end(&key, offset)
             && !self.commits.is_known(offsets, &key, offset)
-            && let Err(error) = replication.note(permit, command(key))
+            && let Err(error) = self
+                .trails
+                .committing(permit, &key, offset)
+                .and_then(|()| replication.note(permit, command(key)))
         {
             debug!(%error, %topic, "cannot commit the consumer offset of a pull request");
         }
@@ -267,7 +296,9 @@ impl ConsumerOffsets {
         if self.commits.is_known(offsets, key, offset) || self.is_beyond_end(key, offset) {
             return Some(true);
         }
-        let note = |command| replication.note(permit, command);
+        let note = |command| {
+            self.trails.committing(permit, key, offset).and_then(|()| replication.note(permit, command))
+        };
         let propose = || self.commits.propose(offsets, key.clone(), offset, Some(found), note);
         let noted = self.resets.fences.pass(&self.context, permit.term(), (key, stamp), propose);
         Some(!matches!(noted, Some(Err(NotProposed::Refused(_)))))

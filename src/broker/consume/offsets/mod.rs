@@ -8,5 +8,6 @@ pub(crate) mod queue;
 pub(crate) mod resets;
 pub(crate) mod retries;
 pub(crate) mod start;
+pub(crate) mod trails;
 
 pub(crate) use super::numbers::queue_id;

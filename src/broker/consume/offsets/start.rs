@@ -15,6 +15,7 @@ use quorate_replication::LeaderPermit;
 
 use super::commits::Key;
 use super::queue::first_is_in_memory;
+use super::trails;
 use crate::context::limits::admit_offsets;
 use crate::context::{Context, blocking};
 use crate::error::Error;
@@ -92,7 +93,11 @@ async fn start_all(
         queue_id,
         offset,
     };
-    context.replication.change_all(permit, starts.iter().map(commit).collect()).await?;
+    let trail = |&(id, offset): &(QueueId, QueueOffset)| {
+        trails::starting(&context, &(group.clone(), topic.clone(), id), offset)
+    };
+    let changes = starts.iter().filter_map(trail).chain(starts.iter().map(commit));
+    context.replication.change_all(permit, changes.collect()).await?;
     Ok(starts[0].1)
 }
 

@@ -98,6 +98,9 @@ impl Pop {
         let mut hold = None;
         let mut waited = false;
         loop {
+            if self.awaits_resume(&request.group, &request.topic.topic_name).await {
+                return Ok(response(false, false));
+            }
             // Only the leader knows. It is too late to forward a request that was held.
             match self.context.replication.permit() {
                 Err(_) if waited => return Ok(response(false, false)),

@@ -87,10 +87,14 @@ impl Pop {
         }
     }
 
-    /// Returns whether a group has popped a topic in the last minute, or has POP retry topics for it.
-    pub(crate) fn is_popped(&self, group: &Group, topic: &Topic) -> bool {
+    /// Returns whether a group has popped a topic in the last minute.
+    pub(crate) fn is_popping(&self, group: &Group, topic: &Topic) -> bool {
         self.readers.has_popped(group, topic, REMEMBERED, &self.context.clock)
-            || !retry_topics::of_topic(&self.context, topic, group).is_empty()
+    }
+
+    /// Like [`Self::is_popping`], or if the group has POP retry topics for the topic.
+    pub(crate) fn is_popped(&self, group: &Group, topic: &Topic) -> bool {
+        self.is_popping(group, topic) || !retry_topics::of_topic(&self.context, topic, group).is_empty()
     }
 
     /// Moves all of `%RETRY%group` to the POP retry topics, unless a consumer pulls it.

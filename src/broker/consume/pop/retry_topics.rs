@@ -32,6 +32,11 @@ pub(crate) fn of_topic(context: &Context, topic: &Topic, group: &Group) -> Vec<A
     v1.into_iter().chain(existing(Retry::V2)).collect()
 }
 
+/// Returns both names of a group's POP retry topic, whether or not they exist.
+pub(crate) fn names(topic: &Topic, group: &Group) -> [Topic; 2] {
+    [Retry::V1, Retry::V2].map(|retry| retry.topic(topic, group))
+}
+
 /// Returns those of [`of_topic`] in which the group has an offset, which precedes its first retry. Any other holds the retries of
 /// a deleted group, or of another group with the same V1 name.
 pub(crate) fn in_use(context: &Context, topic: &Topic, group: &Group) -> Vec<Arc<TopicConfig>> {

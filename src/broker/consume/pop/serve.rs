@@ -57,6 +57,9 @@ impl Pop {
         let mut waited = false;
         let seen = tombstones::count(&self.context);
         loop {
+            if self.awaits_resume(&request.group, &request.topic.topic_name).await {
+                return Ok(PopResult::timeout("the group's consumption of this topic is paused"));
+            }
             let (scan, popped) = match self.scan_within_quota(request, quota.as_ref()).await {
                 // It is too late to forward the request. Nothing was delivered, and the client's retry finds the new
                 // leader.

@@ -14,6 +14,7 @@ use super::retry_topics;
 use super::revive_queues::{Kind, Lane, look};
 use super::state::Pop;
 use crate::clients::registry::Clients;
+use crate::consume::offsets::trails;
 use crate::error::Error;
 
 /// How long to wait for the revivals of one revive queue that are in flight.
@@ -52,6 +53,7 @@ impl Skip<'_> {
         if self.locked.is_empty() {
             return Ok(());
         }
+        self.record_discarded(permit).await?;
         let revive = self.pop.revive_topic().await?;
         for id in (0..revive.read_queue_nums).map(QueueId) {
             let (lane, started) = (self.pop.lanes.get(id), self.pop.context.clock.instant());
@@ -63,6 +65,16 @@ impl Skip<'_> {
             }
         }
         Ok(())
+    }
+
+    async fn record_discarded(&self, permit: LeaderPermit) -> Result<(), Error> {
+        let context = &self.pop.context;
+        let popped = self.pop.popped(self.group).await?;
+        let changes = self.locked.iter().map(Locked::key).filter_map(|key| {
+            let offsets = popped.get(&(key.topic.clone(), key.queue_id))?;
+            trails::discarding(context, &(self.group.clone(), key.topic.clone(), key.queue_id), offsets)
+        });
+        Ok(context.replication.change_all(permit, changes.collect()).await?)
     }
 
     /// Discards the retries of the topic. A retry does not name its original queue, so all queues must be locked.
@@ -84,9 +96,12 @@ impl Skip<'_> {
         }
         // First, because a revival appends to the retry topic.
         self.discard_popped(permit).await?;
-        let ends = self.locked[first..].iter().map(Locked::key).map(|key| {
+        let ends = self.locked[first..].iter().map(Locked::key).flat_map(|key| {
             pop.resets.take(&key.topic, group, key.queue_id);
-            key.put_order(None, Some(pop.context.bounds(&key.topic, key.queue_id).1))
+            let end = pop.context.bounds(&key.topic, key.queue_id).1;
+            let trail =
+                trails::resetting(&pop.context, &(group.clone(), key.topic.clone(), key.queue_id), end);
+            trail.into_iter().chain([key.put_order(None, Some(end))])
         });
         Ok(pop.context.replication.change_all(permit, ends.collect()).await?)
     }

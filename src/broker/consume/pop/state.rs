@@ -4,7 +4,7 @@ use std::sync::atomic::AtomicU32;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use quorate_base::model::{Perm, TopicConfig};
+use quorate_base::model::{Group, Perm, Topic, TopicConfig};
 use quorate_metadata::OrderInfo;
 
 use super::checkpoints::PUT_AGAIN_RECORDS;
@@ -17,8 +17,10 @@ use super::readers::Readers;
 use super::receipt::normal_topic;
 use super::revive_queues::Lanes;
 use super::wakeups::Wakeups;
+use crate::consume::PAUSED_POLL;
 use crate::consume::numbers::unsigned;
 use crate::consume::offsets::resets::Resets;
+use crate::consume::offsets::trails::Trails;
 use crate::context::Context;
 use crate::deferred::state::Deferred;
 use crate::error::Error;
@@ -31,6 +33,7 @@ pub(crate) struct Pop {
     pub(super) stats: Arc<Stats>,
     pub(super) deferred: Arc<Deferred>,
     pub(super) resets: Arc<Resets>,
+    pub(super) trails: Arc<Trails>,
     /// Held pops.
     pub(super) holds: Arc<PopHolds>,
     /// Held notification requests.
@@ -55,6 +58,7 @@ impl Pop {
     pub(crate) fn new(
         deferred: Arc<Deferred>,
         resets: Arc<Resets>,
+        trails: Arc<Trails>,
         (holds, notifications): (Arc<PopHolds>, Arc<PopHolds>),
     ) -> Self {
         Self {
@@ -64,6 +68,7 @@ impl Pop {
             stats: Arc::clone(&deferred.stats),
             deferred,
             resets,
+            trails,
             holds,
             notifications,
             first_offsets: Arc::default(),
@@ -88,6 +93,15 @@ impl Pop {
     pub(crate) fn close(&self) {
         self.holds.close();
         self.notifications.close();
+    }
+
+    /// Returns whether a group is paused, and then delays the poll.
+    pub(super) async fn awaits_resume(&self, group: &Group, topic: &Topic) -> bool {
+        let is_paused = self.context.metadata.groups().is_paused(group, topic);
+        if is_paused {
+            Box::pin(tokio::time::sleep(PAUSED_POLL)).await;
+        }
+        is_paused
     }
 
     /// Returns the revive topic, and creates it if necessary.

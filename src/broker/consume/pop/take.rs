@@ -166,6 +166,14 @@ impl Pop {
             Ok(read) => read,
             Err(error) => return Ok(Step::Unreadable { rest: self.rest(&key), error }),
         };
+        if read.next > start {
+            self.trails.popping(
+                scan.permit,
+                &(group.clone(), key.topic.clone(), queue_id),
+                start,
+                &request.recorded_filter,
+            )?;
+        }
         if read.records.is_empty() {
             // Messages that the filter skipped need not be read again.
             let moves = matches!(read.status, ReadStatus::NoMatchedMessage | ReadStatus::MessageWasRemoving);

@@ -32,8 +32,10 @@ use super::revive::Reviving;
 use super::revive_queues::{Kind, Lanes};
 use super::{Pop, PopHolds, PopResult, PopStatus};
 use crate::caller::Caller;
+use crate::clients::registry::Clients;
 use crate::consume::offsets::consumer::ConsumerOffsets;
 use crate::consume::offsets::resets::Resets;
+use crate::consume::offsets::trails::Trails;
 use crate::context::ha::Ha;
 use crate::context::{Context, ha};
 use crate::deferred::state::Deferred;
@@ -221,7 +223,14 @@ impl World {
 fn leader(context: &Arc<Context>) -> Arc<Pop> {
     let stats = Arc::new(Stats::new(context.clock.clone(), "c"));
     let holds = (Arc::new(PopHolds::one_for_a_message()), Arc::new(PopHolds::all_for_a_message()));
-    let pop = Pop::new(Arc::new(Deferred::new(Arc::clone(context), stats)), Arc::<Resets>::default(), holds);
+    let clients = Arc::new(Clients::new(context.clock.clone()));
+    let trails = Arc::new(Trails { context: Arc::clone(context), clients, stats: Arc::clone(&stats) });
+    let pop = Pop::new(
+        Arc::new(Deferred::new(Arc::clone(context), stats)),
+        Arc::<Resets>::default(),
+        trails,
+        holds,
+    );
     Arc::new(Pop { put_again_records: 8, ..pop })
 }
 
@@ -665,7 +674,7 @@ fn what_left_memory_is_read_on_a_thread_that_may_block() {
         };
         let mut notified = Box::pin(settled(world.pop.notification(CALLER, request).await));
         assert!(notified.as_mut().now_or_never().is_none());
-        let offsets = ConsumerOffsets::new(Arc::clone(&world.context), Arc::default());
+        let offsets = ConsumerOffsets::new(Arc::clone(&world.pop.trails), Arc::default());
         let first_offset = |group: &str| {
             let header = QueryConsumerOffsetRequestHeader {
                 consumer_group: Group::new(group),

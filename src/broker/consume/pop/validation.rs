@@ -5,6 +5,7 @@ use std::sync::Arc;
 use quorate_base::filter::Filter;
 use quorate_base::model::shares::{Holder, Share};
 use quorate_base::model::{Group, Perm, QueueId, SubscriptionGroupConfig, Topic, TopicConfig};
+use quorate_metadata::trail::TrailFilter;
 use quorate_protocol::remoting::header::PopMessageRequestHeader;
 
 use super::records::MESSAGES_MAX;
@@ -37,6 +38,7 @@ pub(super) struct PopRequest {
     /// Only an ordered request has one.
     pub(super) attempt_id: Option<String>,
     pub(super) filter: Filter,
+    pub(super) recorded_filter: TrailFilter,
     /// The end of long polling.
     pub(super) until_ms: i64,
     pub(super) holder: Holder,
@@ -96,6 +98,7 @@ impl Pop {
             attempt_id: header.attempt_id.filter(|id| header.order && !id.is_empty()),
             topic,
             filter,
+            recorded_filter: TrailFilter::new(header.exp_type.as_deref(), header.exp.as_deref()),
             until_ms,
             holder: caller.holder,
             _memory,

@@ -7,6 +7,7 @@ use quorate_store::{Read, ReadLimits, ReadStatus};
 
 use super::state::Pulls;
 use super::validation::Pull;
+use crate::consume::PAUSED_POLL;
 use crate::consume::cold::cold_distance;
 use crate::context::Context;
 use crate::context::ha::Ha;
@@ -40,7 +41,7 @@ impl Pulls {
 impl Pull {
     /// Reads unless that would block on the disk or a quota applies.
     pub(super) fn read_at_once(&self, pulls: &Pulls) -> Result<Option<Observed>, Error> {
-        if self.quota.is_some() {
+        if self.quota.is_some() || self.is_paused {
             return Ok(None);
         }
         let start = Start::now(pulls);
@@ -53,6 +54,11 @@ impl Pull {
     /// Reads as much as the quotas allow. Finds nothing if they allow nothing in time.
     pub(super) async fn read(self, pulls: &Arc<Pulls>) -> Result<(Self, Observed), Error> {
         match &self.quota {
+            _ if self.is_paused => {
+                Box::pin(tokio::time::sleep(PAUSED_POLL)).await;
+                let observed = self.nothing(pulls);
+                Ok((self, observed))
+            }
             // Boxed because the future is large and most pulls have no quota.
             Some((meter, hold)) => {
                 let observed = Box::pin(self.read_metered(pulls, meter, *hold)).await?;
@@ -75,13 +81,17 @@ impl Pull {
             Some(hold) => meter.reserve(wanted, hold).await,
             None => Some(meter.reserve_or_reject(wanted).await?),
         };
-        let Some(grant) = grant else {
-            let read = Read::nothing(ReadStatus::OffsetOverflowOne, self.offset, min, max);
-            return Ok(Observed { read, led: pulls.context.leads(), confirmed: false, replicates: None });
-        };
+        let Some(grant) = grant else { return Ok(self.nothing(pulls)) };
         let (_, observed) = self.granted(grant.count).read_unmetered(pulls).await?;
         grant.spend(observed.read.count, observed.read.bytes);
         Ok(observed)
+    }
+
+    /// Returns the result of a read at the end of the queue.
+    fn nothing(&self, pulls: &Pulls) -> Observed {
+        let (min, max) = pulls.context.bounds(&self.topic, self.queue_id);
+        let read = Read::nothing(ReadStatus::OffsetOverflowOne, self.offset, min, max);
+        Observed { read, led: pulls.context.leads(), confirmed: false, replicates: None }
     }
 
     /// Reads, on a blocking thread or from the tier if necessary.

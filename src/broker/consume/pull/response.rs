@@ -104,7 +104,7 @@ impl Pulls {
             match self.offsets.cursors.pulled(&self.clients, request.puller, key, pull.offset, was_held) {
                 Pulled::Valid => return None,
                 Pulled::Start => {
-                    self.offsets.commit_with_pull(group, &pull.topic, pull.queue_id, pull.offset);
+                    self.offsets.start_with_pull(group, &pull.topic, pull.queue_id, pull.offset);
                     return None;
                 }
                 Pulled::Repeat => return Some(redirect(request.header.queue_offset)),

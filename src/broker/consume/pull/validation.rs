@@ -62,6 +62,7 @@ pub(super) struct Pull {
     pub(super) count_max: usize,
     pub(super) filter: Filter,
     pub(super) topic_sys_flag: i32,
+    pub(super) is_paused: bool,
     /// The quotas that apply, and for how long the request may be held.
     pub(super) quota: Option<(Meter, Option<Duration>)>,
     pub(super) holder: Holder,
@@ -183,6 +184,7 @@ impl Pulls {
             ));
         }
         Ok(Some(Pull {
+            is_paused: self.context.metadata.groups().is_paused(&header.consumer_group, &header.topic),
             group,
             topic: header.topic.clone(),
             queue_id: QueueId(queue_id),

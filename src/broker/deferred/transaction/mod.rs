@@ -17,6 +17,7 @@ mod check;
 mod end;
 mod history;
 mod limit;
+mod outcome;
 mod prepare;
 mod records;
 mod table;
@@ -26,6 +27,7 @@ mod tracker;
 
 pub(crate) use check::run;
 pub(crate) use end::{end, resume};
+pub(crate) use outcome::Status;
 pub(crate) use prepare::{check_allowed, is_half};
 pub(crate) use records::park;
 pub(crate) use tracker::{Transactions, first_needed};

@@ -1,0 +1,144 @@
+//! Keeps the trails of consumer groups (`metadata/trail.rs`) ahead of their offsets.
+//!
+//! The leader proposes each step before the offset that it explains, so a trail never lacks an exception below a committed offset.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::sync::Arc;
+
+use quorate_base::model::{FeatureLevel, Group, QueueId, QueueOffset, Topic};
+use quorate_metadata::trail::{Gap, OPEN_END, Trail, TrailFilter, TrailOffsets, TrailStep};
+use quorate_metadata::{ClientChange, MetadataCommand};
+use quorate_replication::{Error, LeaderPermit};
+
+use super::commits::Key;
+use crate::clients::registry::Clients;
+use crate::clients::subscriptions;
+use crate::context::Context;
+use crate::stats::Stats;
+
+/// Beyond this many ranges of one skip, a single unrecorded gap covers them.
+const SKIPPED_RANGES_MAX: usize = 8;
+
+#[derive(Debug)]
+pub(crate) struct Trails {
+    pub(crate) context: Arc<Context>,
+    pub(crate) clients: Arc<Clients>,
+    pub(crate) stats: Arc<Stats>,
+}
+
+impl Trails {
+    /// Call this immediately before a consumer's commit is proposed.
+    pub(super) fn committing(
+        &self,
+        permit: LeaderPermit,
+        key: &Key,
+        offset: QueueOffset,
+    ) -> Result<(), Error> {
+        let ((group, topic, id), offsets) = (key, self.context.metadata.offsets());
+        let (before, queue_id) = (offsets.get(group, topic, *id), id.0);
+        if before == Some(offset) || !is_kept(&self.context, key) {
+            return Ok(());
+        }
+        self.stats.committed(group, topic, *id, offset);
+        let (trail, from) = (offsets.trail(group, topic), before.unwrap_or(offset));
+        let steps = match self.clients.consumers(group).and_then(|members| members.push_filter(topic)) {
+            _ if offset < from => vec![TrailStep::Rewind { queue_id, to: offset.0, is_certain: false }],
+            Some(filter) => self.reading(&trail, key, from, &filter),
+            None if trail.has_open_gap(*id) => Vec::new(),
+            None => vec![TrailStep::Gap { queue_id, offsets: from.0..OPEN_END, gap: Gap::Unrecorded }],
+        };
+        self.propose(permit, change(&self.context, key, steps))
+    }
+
+    /// Call this before a pop moves a group's offset.
+    pub(crate) fn popping(
+        &self,
+        permit: LeaderPermit,
+        key: &Key,
+        from: QueueOffset,
+        filter: &TrailFilter,
+    ) -> Result<(), Error> {
+        if !is_kept(&self.context, key) {
+            return Ok(());
+        }
+        let trail = self.context.metadata.offsets().trail(&key.0, &key.1);
+        self.propose(permit, change(&self.context, key, self.reading(&trail, key, from, filter)))
+    }
+
+    pub(super) fn propose(&self, permit: LeaderPermit, change: Option<MetadataCommand>) -> Result<(), Error> {
+        change.map_or(Ok(()), |change| self.context.replication.change(permit, change).map(drop))
+    }
+
+    /// Returns what a trail lacks to explain that a member with `filter` reads a queue from an offset.
+    fn reading(&self, trail: &Trail, key: &Key, from: QueueOffset, filter: &TrailFilter) -> Vec<TrailStep> {
+        let ((group, topic, id), context) = (key, &self.context);
+        let mut steps = Vec::new();
+        if trail.has_open_gap(*id) {
+            steps.push(TrailStep::Close { queue_id: id.0, at: from.0 });
+        }
+        if trail.has_filter_after(*id, from.0) {
+            steps.push(TrailStep::Rewind { queue_id: id.0, to: from.0, is_certain: false });
+        }
+        let differs = || self.clients.consumers(group).is_some_and(|members| members.differs_in(topic));
+        if trail.filters_in_use().eq([filter]) && !differs() {
+            return steps;
+        }
+        let declared =
+            subscriptions::of_members(&self.clients, group, topic).into_iter().filter_map(|(_, data)| data);
+        let declared = declared
+            .map(|data| TrailFilter::new(data.expression_type.as_deref(), data.sub_string.as_deref()));
+        let filters = TrailFilter::bounded(declared.chain([filter.clone()]).collect());
+        if BTreeSet::from_iter(trail.filters_in_use().cloned()) != filters {
+            let offsets = nonzero(context.metadata.offsets().of_topic(group, topic));
+            let ids = context.store().queues().ids(topic).into_iter();
+            let ends = nonzero(ids.map(|id| (id, context.bounds(topic, id).1)));
+            steps.push(TrailStep::Filters { filters, offsets, ends });
+        }
+        steps
+    }
+}
+
+/// Returns the change that precedes a group's first offset in a queue.
+pub(crate) fn starting(context: &Context, key: &Key, offset: QueueOffset) -> Option<MetadataCommand> {
+    moving(context, key, 0..offset.0, Gap::BeforeStart)
+}
+
+/// Returns the change that precedes an operator's reset.
+pub(crate) fn resetting(context: &Context, key: &Key, to: QueueOffset) -> Option<MetadataCommand> {
+    let from = context.metadata.offsets().get(&key.0, &key.1, key.2).unwrap_or_default();
+    moving(context, key, from.0..to.0, Gap::Skipped)
+}
+
+fn moving(context: &Context, key: &Key, offsets: Range<u64>, gap: Gap) -> Option<MetadataCommand> {
+    let (queue_id, to) = (key.2.0, offsets.start.min(offsets.end));
+    let rewind = TrailStep::Rewind { queue_id, to, is_certain: true };
+    change(context, key, vec![rewind, TrailStep::Gap { queue_id, offsets, gap }])
+}
+
+/// Returns the change that precedes the discarding of popped messages.
+pub(crate) fn discarding(context: &Context, key: &Key, offsets: &BTreeSet<u64>) -> Option<MetadataCommand> {
+    let offsets = Vec::from_iter(offsets.iter().copied());
+    let step =
+        |run: &[u64], gap| TrailStep::Gap { queue_id: key.2.0, offsets: run[0]..run[run.len() - 1] + 1, gap };
+    let mut steps =
+        Vec::from_iter(offsets.chunk_by(|one, next| one + 1 == *next).map(|run| step(run, Gap::Skipped)));
+    if steps.len() > SKIPPED_RANGES_MAX {
+        steps = vec![step(&offsets, Gap::Unrecorded)];
+    }
+    change(context, key, steps)
+}
+
+fn change(context: &Context, key: &Key, steps: Vec<TrailStep>) -> Option<MetadataCommand> {
+    let change = |steps| ClientChange::Trail { group: key.0.clone(), topic: key.1.clone(), steps }.into();
+    (!steps.is_empty() && is_kept(context, key)).then(|| change(steps))
+}
+
+/// Light queues have no trails, because there can be millions of them.
+fn is_kept(context: &Context, (group, topic, _): &(Group, Topic, QueueId)) -> bool {
+    !group.is_built_in() && !topic.is_light() && context.may_write(FeatureLevel::V5)
+}
+
+fn nonzero(offsets: impl IntoIterator<Item = (QueueId, QueueOffset)>) -> TrailOffsets {
+    offsets.into_iter().filter(|(_, offset)| offset.0 > 0).map(|(id, offset)| (id.0, offset.0)).collect()
+}

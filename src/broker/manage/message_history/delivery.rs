@@ -1,0 +1,224 @@
+//! Derives the state of a message for one consumer group.
+//!
+//! "Consumed" needs all of these: the group's offset has passed the newest copy, its trail shows a delivery, no checkpoint holds a
+//! copy, and the index would have any later one.
+
+use bytes::Bytes;
+use quorate_base::filter::Sql;
+use quorate_base::message::{Record, key};
+use quorate_base::model::{Group, QueueId, Topic};
+use quorate_metadata::trail::{Gap, Trail, TrailFilter};
+use quorate_protocol::remoting::body::{DeliveryState as State, GroupDelivery, MessageModel};
+
+use super::records::{Records, decode};
+use super::timeline::is_delayed;
+use crate::clients::subscriptions;
+use crate::consume::offsets::start;
+use crate::consume::pop::PoppedOffsets;
+use crate::error::Error;
+use crate::manage::admin::Admin;
+use crate::tombstones::{self, void_retries};
+
+/// A state and its reason.
+type Verdict = (State, &'static str);
+
+const UNRECORDED: Verdict = (
+    State::Unknown,
+    "the group's offset has passed it, but no delivery to a push, POP or gRPC consumer is recorded",
+);
+const SKIPPED: Verdict = (State::Skipped, "an operator has moved the group past it");
+const FILTERED: Verdict = (State::Filtered, "the group's filter excludes it");
+const TOPIC_DELETED: Verdict =
+    (State::Expired, "its topic was deleted; the group may have consumed it before");
+
+pub(super) struct View<'a> {
+    pub(super) admin: &'a Admin,
+    pub(super) records: &'a Records,
+    pub(super) group: &'a Group,
+    pub(super) popped: &'a PoppedOffsets,
+}
+
+impl View<'_> {
+    /// Returns `None` if nothing here concerns the group. `pending` tells why the message has not reached its topic.
+    pub(super) fn row(
+        &self,
+        copies: &[Bytes],
+        pending: Option<&'static str>,
+    ) -> Result<Option<GroupDelivery>, Error> {
+        let own = self.records.own()?;
+        let stored = Vec::from_iter(own.iter().filter(|record| record.topic == self.records.topic.as_str()));
+        let copies = copies.iter().map(|bytes| decode(bytes)).collect::<Result<Vec<_>, _>>()?;
+        let waiting = pending.zip(own.last()).map(|(reason, record)| match self.is_deleted(record) {
+            true => TOPIC_DELETED,
+            false => (State::Waiting, reason),
+        });
+        let originals = stored.iter().map(|record| self.in_queue(record)).chain(waiting);
+        let verdict = match copies.split_last() {
+            None => originals.max(),
+            Some((last, earlier)) => {
+                // Earlier records count while they are still to be delivered, and originals also if they follow the last copy.
+                let is_later = |record: &Record<'_>| record.physical_offset > last.physical_offset;
+                let later =
+                    stored.iter().filter(|record| is_later(record)).map(|record| self.in_queue(record));
+                let queued = earlier.iter().filter(|copy| !is_delayed(copy)).map(|copy| self.of_copy(copy));
+                let unfinished = originals.chain(queued).filter(|(state, _)| *state > State::DeadLetter);
+                unfinished.chain(later).chain([self.of_copy(last)]).max()
+            }
+        };
+        let Some(verdict) = verdict else { return Ok(None) };
+        let attempts =
+            stored.iter().copied().chain(&copies).map(|record| self.attempts(record)).max().unwrap_or(0);
+        let (state, reason) = match verdict {
+            _ if self.broadcasts() => {
+                (State::Unknown, "the group broadcasts, so each consumer keeps its own offsets")
+            }
+            (State::Consumed, _) => {
+                self.doubt(&stored, &copies).map_or(verdict, |doubt| (State::Unknown, doubt))
+            }
+            (State::Waiting | State::InFlight, reason) if attempts > 0 => (State::Retrying, reason),
+            _ => verdict,
+        };
+        Ok(Some(GroupDelivery { group: self.group.clone(), state, attempts, reason: reason.into() }))
+    }
+
+    fn broadcasts(&self) -> bool {
+        self.admin
+            .clients
+            .consumers(self.group)
+            .is_some_and(|group| group.message_model == MessageModel::Broadcasting)
+    }
+
+    fn is_deleted(&self, record: &Record<'_>) -> bool {
+        tombstones::voids(&self.admin.context, &self.records.topic, record)
+    }
+
+    fn attempts(&self, record: &Record<'_>) -> i32 {
+        let topic = Topic::new(record.topic);
+        let held = self.admin.pop.held_in_order_at(
+            self.group,
+            (&topic, QueueId(record.queue_id)),
+            record.queue_offset.0,
+        );
+        let earlier = if topic == self.records.topic { 0 } else { record.reconsume_times };
+        earlier.saturating_add(held.map_or(0, |held| held.attempts))
+    }
+
+    /// Returns why a later copy could be missing from the records.
+    fn doubt(&self, stored: &[&Record<'_>], copies: &[Record<'_>]) -> Option<&'static str> {
+        let is_shared =
+            !copies.is_empty() && stored.windows(2).any(|pair| pair[0].body_crc != pair[1].body_crc);
+        let last = copies.last().or(stored.first().copied())?;
+        let topics = self.records.copy_topics(self.group);
+        if !self.records.is_complete {
+            Some("the group has received it, but the local message index cannot show whether it was retried")
+        } else if topics.iter().any(|topic| tombstones::voids(&self.admin.context, topic, last)) {
+            Some("the group has received it, but its retries or dead letters have been deleted since")
+        } else if self.records.has_renamed_copy(&self.admin.context, self.group, last).unwrap_or(true) {
+            Some(
+                "the group has received it, but has retried a message with its key and body under another ID",
+            )
+        } else {
+            is_shared.then_some("different messages have this ID, and one of them has failed")
+        }
+    }
+
+    fn of_copy(&self, copy: &Record<'_>) -> Verdict {
+        let context = &self.admin.context;
+        let place = Topic::new(
+            copy.properties().get(key::REAL_TOPIC).filter(|_| is_delayed(copy)).unwrap_or(copy.topic),
+        );
+        if tombstones::voids(context, &place, copy) {
+            return (State::Expired, "its retry or dead letter was deleted with that topic");
+        } else if place.is_dlq() {
+            return (State::DeadLetter, "use mqadmin redeliverDeadLetters to deliver it again");
+        } else if self.is_deleted(copy) {
+            return TOPIC_DELETED;
+        }
+        let verdict = if is_delayed(copy) {
+            (State::Waiting, "the next attempt is scheduled")
+        } else {
+            self.in_queue(copy)
+        };
+        let is_void = copy.physical_offset < void_retries::below(context, self.group, &self.records.topic);
+        match verdict.0 {
+            State::Waiting if is_void && place == Topic::retry_of(self.group) => SKIPPED,
+            State::Consumed if is_void => {
+                (State::Unknown, "an operator has skipped the group's retries, which may have included it")
+            }
+            _ => verdict,
+        }
+    }
+
+    /// Judges a record in a queue that the group reads.
+    fn in_queue(&self, record: &Record<'_>) -> Verdict {
+        let (Admin { context, pop, .. }, group) = (self.admin, self.group);
+        let (topic, id, offset) = (Topic::new(record.topic), QueueId(record.queue_id), record.queue_offset);
+        let is_popped =
+            self.popped.get(&(topic.clone(), id)).is_some_and(|offsets| offsets.contains(&offset.0));
+        let trail = context.metadata.offsets().trail(group, &topic);
+        if self.is_deleted(record) {
+            return TOPIC_DELETED;
+        } else if is_popped || pop.held_in_order_at(group, (&topic, id), offset.0).is_some() {
+            return (State::InFlight, "a consumer has received it, and has not acknowledged it");
+        } else if offset < context.bounds(&topic, id).0 {
+            return (
+                State::Expired,
+                "retention or a purge has removed it; the group may have consumed it before",
+            );
+        }
+        let committed = context.metadata.offsets().get(group, &topic, id);
+        if committed.is_none() && !topic.is_retry() && start::known(context, group, &topic, id).is_none() {
+            return (
+                State::Unknown,
+                "the group has no offset in this topic, and its consumer chooses where to start",
+            );
+        } else if committed.is_none_or(|committed| committed <= offset) {
+            return self.ahead(record, &topic, &trail);
+        }
+        match (trail.gap_at(id, offset.0), is_wanted(trail.filters_at(id, offset.0), record)) {
+            (Some(Gap::BeforeStart), _) => (State::Skipped, "the group started after it"),
+            (Some(Gap::Skipped), _) => SKIPPED,
+            (Some(Gap::Unrecorded), _) => UNRECORDED,
+            (None, Some(true)) => (State::Consumed, ""),
+            (None, Some(false)) => FILTERED,
+            (None, None) => {
+                (State::Unknown, "the group has used several filters, and not all of them accept it")
+            }
+        }
+    }
+
+    /// Judges a record that the group's offset has not passed.
+    fn ahead(&self, record: &Record<'_>, topic: &Topic, trail: &Trail) -> Verdict {
+        let (Admin { context, clients, stats, pop, .. }, group) = (self.admin, self.group);
+        let pulled = stats.pulled(group, topic, QueueId(record.queue_id));
+        let pulls = clients.consumers(group).is_some() && !pop.is_popping(group, &self.records.topic);
+        if pulls && pulled > Some(record.queue_offset) {
+            return match is_wanted(trail.filters_in_use(), record) {
+                Some(false) => FILTERED,
+                _ => (State::InFlight, "a consumer has pulled it, and has not committed its offset"),
+            };
+        }
+        let reason = if context.metadata.groups().is_paused(group, &self.records.topic) {
+            "the group is paused"
+        } else if subscriptions::find(clients, group, &self.records.topic).is_none() {
+            "no consumer is connected"
+        } else {
+            "no consumer has received it yet"
+        };
+        (State::Waiting, reason)
+    }
+}
+
+/// Returns whether all filters accept a record or all exclude it.
+fn is_wanted<'a>(filters: impl Iterator<Item = &'a TrailFilter>, record: &Record<'_>) -> Option<bool> {
+    let verdicts = filters.map(|filter| match filter {
+        TrailFilter::All => Some(true),
+        // Clients compare the text, where the broker compares a hash.
+        TrailFilter::Tags(tags) => {
+            Some(tags.split("||").any(|tag| Some(tag.trim()) == record.properties().get(key::TAGS)))
+        }
+        TrailFilter::Sql(expression) => Some(Sql::compile(expression).ok()?.matches(record.properties())),
+        TrailFilter::Unrecorded => None,
+    });
+    verdicts.reduce(|one, other| one.filter(|_| one == other))?
+}
