@@ -2,6 +2,7 @@
 
 pub(crate) mod consumers;
 pub(crate) mod deployments;
+mod explain;
 mod filter;
 mod pop;
 mod pull;

@@ -8,6 +8,7 @@ use super::world::World;
 impl World {
     pub(super) async fn drain(&mut self) -> Checked {
         self.trace.heading("The operator lifts the restrictions, and the consumers succeed".into());
+        self.check_histories().await?;
         self.make_readable().await?;
         self.set_quota("unlimited".into(), "unlimited".into()).await?;
         if self.topic.perm != 6 {
@@ -50,7 +51,7 @@ impl World {
         for group in 0..self.consumers.len() {
             self.consume_until_no_lag(group).await?;
         }
-        Ok(())
+        self.check_histories().await
     }
 
     /// Consumes until a receive is empty. Another replica serves each round.

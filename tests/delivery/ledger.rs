@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use quorate_protocol::remoting::body::DeliveryState;
+
 use super::cluster::PERIOD_MS;
 use super::consumer::Delivery;
 use super::outcome::{Checked, Failure, Outcome, Rule};
@@ -41,6 +43,8 @@ struct Claim {
     /// Several copies may be on their way, so neither an acknowledgement nor the order binds the broker.
     may_repeat: bool,
     was_delivered: bool,
+    /// The application has finished it, and the broker may know that.
+    was_finished: bool,
     /// Includes the deliveries behind a failed message of an ordered queue, which the application never tried.
     deliveries: i32,
     /// How often the application began to process it, and the queue that it last came from.
@@ -294,7 +298,35 @@ impl Ledger {
             Ok(()) => {}
             Err(Failure::Unknown(_)) => claim.allow_repeats(),
         }
-        claim.is_owed = false;
+        (claim.is_owed, claim.was_finished) = (false, true);
+    }
+
+    /// Returns why a reported state is false. `None` as the state means that the message has no history.
+    pub(super) fn objection(
+        &self,
+        group: usize,
+        id: Id,
+        state: Option<DeliveryState>,
+        knows_letters: bool,
+    ) -> Option<&'static str> {
+        let account = &self.accounts[group];
+        let claim = &account.claims[id];
+        match state {
+            Some(DeliveryState::Consumed) if !claim.was_finished => {
+                Some("the application has never finished it")
+            }
+            Some(DeliveryState::DeadLetter) if knows_letters && !account.is_dead(id) => {
+                Some("it is no dead letter")
+            }
+            Some(DeliveryState::Retrying) if !claim.was_delivered && account.lost_receives == 0 => {
+                Some("it was never delivered")
+            }
+            Some(DeliveryState::Waiting | DeliveryState::InFlight | DeliveryState::Retrying) => {
+                claim.closed.filter(|reason| *reason != SKIPPED && !self.messages[id].is_repeated)
+            }
+            Some(DeliveryState::Unknown | DeliveryState::DeadLetter) => None,
+            _ => claim.is_owed.then_some("the group is still owed it"),
+        }
     }
 
     /// Records a retry or a change of the invisible time.

@@ -19,6 +19,7 @@ mod outcome;
 mod pipeline;
 mod producer;
 mod remoting_consumer;
+mod reports;
 mod retirement;
 mod script;
 mod shrink;
@@ -56,7 +57,11 @@ fn assert_pass(scripts: &[(String, Script)]) {
     });
     let (accepted, consumed) =
         reports.iter().fold((0, 0), |sum, report| (sum.0 + report.accepted, sum.1 + report.consumed));
-    eprintln!("{} scripts, {accepted} accepted messages, {consumed} consumed deliveries", scripts.len());
+    let reported: usize = reports.iter().map(|report| report.reported_consumed).sum();
+    eprintln!(
+        "{} scripts, {accepted} accepted messages, {consumed} consumed deliveries, {reported} reports of one",
+        scripts.len()
+    );
     let mut failures = scripts.iter().zip(reports).filter(|(_, report)| report.violation.is_some());
     let Some(((name, script), report)) = failures.next() else { return };
     let (script, report) = shrink::shrink(script.clone(), report);

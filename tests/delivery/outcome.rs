@@ -38,6 +38,8 @@ pub(super) enum Rule {
     Lag,
     /// A command's output is true.
     Output,
+    /// The reported history of a message agrees with what its clients have seen.
+    History,
     /// A body arrives intact, in a response that stock clients can receive.
     Response,
     /// Brokers start, stop, elect a leader and obey the operator.

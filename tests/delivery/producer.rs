@@ -85,6 +85,12 @@ impl Producer {
         Self { connections: cluster.connect(), kinds, sends, accepted, transactions, timer }
     }
 
+    pub(super) fn shares_unique_key(&self, id: Id) -> bool {
+        self.sends
+            .iter()
+            .any(|send| send.named_after != send.ids[0] && [send.named_after, send.ids[0]].contains(&id))
+    }
+
     pub(super) fn body(&self, id: Id) -> Vec<u8> {
         let size = match self.kinds[id] {
             Kind::Large => 2_500_000,

@@ -14,6 +14,8 @@ use super::producer::Producer;
 use super::script::{Script, Step};
 
 pub(super) const TOPIC: &str = "T";
+/// The histories of all messages are checked after this many steps.
+const HISTORY_EVERY: usize = 12;
 
 /// How many rounds without progress prove that something never happens. Each round waits for responses and for a [`TICK`], so it
 /// takes longer on a busy machine.
@@ -32,6 +34,7 @@ pub(super) struct Report {
     pub(super) trace: Vec<String>,
     pub(super) accepted: usize,
     pub(super) consumed: usize,
+    pub(super) reported_consumed: usize,
 }
 
 /// The steps and what came of them, for a failure's report.
@@ -62,6 +65,8 @@ pub(super) struct World {
     /// Starts with the first step that needs it.
     pub(super) lossy_gateway: Option<LossyGateway>,
     pub(super) is_draining: bool,
+    /// How often a history has said "consumed".
+    pub(super) reported_consumed: usize,
     pub(super) patience: Patience,
     pub(super) trace: Trace,
     /// How many steps were started.
@@ -86,6 +91,7 @@ pub(super) fn run(script: &Script, patience: Patience) -> Report {
             backup: None,
             lossy_gateway: None,
             is_draining: false,
+            reported_consumed: 0,
             patience,
             trace: Trace::default(),
             steps: 0,
@@ -98,10 +104,17 @@ pub(super) fn run(script: &Script, patience: Patience) -> Report {
                     .or(panic.downcast_ref::<&str>().copied());
                 Rule::Operation.broken(format!("panic: {}", text.unwrap_or_default()))
             });
-        let World { cluster, ledger, consumers, trace, steps, .. } = world;
+        let World { cluster, ledger, consumers, trace, steps, reported_consumed, .. } = world;
         cluster.stop().await;
         let consumed = consumers.iter().map(|consumer| consumer.consumed).sum();
-        Report { violation: checked.err(), steps, trace: trace.0, accepted: ledger.accepted(), consumed }
+        Report {
+            violation: checked.err(),
+            steps,
+            trace: trace.0,
+            accepted: ledger.accepted(),
+            consumed,
+            reported_consumed,
+        }
     })
 }
 
@@ -113,6 +126,9 @@ impl World {
             self.steps += 1;
             self.trace.heading(format!("{step:?}"));
             Box::pin(self.step(step)).await?;
+            if self.steps.is_multiple_of(HISTORY_EVERY) {
+                Box::pin(self.check_histories()).await?;
+            }
         }
         self.set_tier_reachable(true);
         Box::pin(self.drain()).await

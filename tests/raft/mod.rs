@@ -62,6 +62,7 @@ mod transactions;
 mod users;
 mod verify;
 mod watch;
+mod whole_cluster;
 
 use tokio::sync::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 

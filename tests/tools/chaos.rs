@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use quorate::env::Disk;
 use quorate::remoting::RequestCode;
+use quorate_base::message::{BatchMessage, encode_batch};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -101,6 +102,75 @@ fn consume_waits_for_a_topic_and_filters_it() {
     assert_eq!(
         [&message["body"], &message["properties"]["KEYS"], &message["properties"]["region"]],
         ["wanted", "k", "eu"]
+    );
+}
+
+#[test]
+fn produce_and_consume_behave_like_unix_tools() {
+    let script = r#"printf '\377\376a\0\r\0\n\0b\0' | $0 produce Wide >&2; $0 consume Wide --from 10m --no-follow
+        printf '{\n}' | $0 produce Whole --whole >&2; $0 consume Whole --no-follow
+        $0 consume Whole --from 0s --no-follow
+        printf 'k1:x\nk2:y:z\nbare\nk1:lost\n' | $0 produce Keyed --key-separator : 2>&1 >/dev/null || echo "exit $?"
+        $0 consume Keyed --no-follow --verbose | cut -d ' ' -f 5- | sort
+        echo later | $0 produce Keyed -p DELAY=18 | cut -d ' ' -f 1
+        $0 consume Wide | head -1
+        seq 100000 | $0 produce Many 2>stopped | head -1 >/dev/null
+        test "$(sed 's/.*stopped after sending line //' stopped)" = "$($0 consume Many --no-follow | tail -1)"
+        seq 5 | $0 produce Shared >&2
+        for options in '--count 2' --no-follow --no-follow; do $0 consume Shared --group G $options | tr '\n' ' '; echo; done
+        $0 up --data data 2>&1 | cut -d / -f 1 | cut -d ';' -f 1
+        $0 up --chaos kill 2>&1 || $0 up --chaos mvn verify 2>&1 || true"#;
+    let output = up(&tempfile::tempdir().unwrap(), "--replicas 1 --data data", script).output().unwrap();
+    assert_exit(&output, 0);
+    let printed = String::from_utf8(output.stdout).unwrap();
+    let expected = [
+        "a",
+        "b",
+        "{",
+        "}",
+        "quorate produce: line 3 and the later ones were not sent: the line lacks the key separator",
+        "exit 1",
+        "keys=k1  x",
+        "keys=k2  y:z",
+        "Scheduled",
+        "a",
+        "1 2 ",
+        "3 4 5 ",
+        "",
+        "quorate up: a cluster is already running in data",
+        "quorate up: kill: expected key=value; to choose the faults, write --chaos=kill",
+        "quorate up: mvn: expected key=value; to run a command, put -- before it",
+    ];
+    assert_eq!(Vec::from_iter(printed.lines()), expected);
+}
+
+/// The application starts after several intervals, sends a batch, and then hangs on a send whose response is lost.
+#[tokio::test]
+async fn the_report_agrees_with_a_late_and_bursty_application() {
+    let run = Run::start("lost-response,check-back", "").await;
+    let batch = encode_batch(&[b"a", b"b", b"c"].map(|body| BatchMessage { flag: 0, body, properties: "" }));
+    let send = async || {
+        let request = Outgoing { body: &batch, ..Outgoing::default() }.batch();
+        let start = tokio::time::Instant::now();
+        tokio::time::timeout(Duration::from_secs(4), run.remoting.call(request)).await.map_err(|_| start)
+    };
+    // The time without a client is the subject of this test.
+    tokio::time::sleep(Duration::from_secs(6)).await;
+    assert_eq!(run.process.output().matches(" s  ").count(), 1, "{}", run.process.output());
+    let (mut acknowledged, mut waiting_since) = (0, None);
+    while acknowledged == 0 || waiting_since.is_none() {
+        waiting_since = send().await.err();
+        acknowledged += if waiting_since.is_none() { 3 } else { 0 };
+    }
+    let hung = waiting_since.unwrap().elapsed().as_secs_f64();
+    let report = run.finish();
+    let client = &report["clients"][0];
+    assert_eq!((&client["count"], &client["stalledAtEnd"]), (&json!(acknowledged), &json!(true)), "{report}");
+    assert!(client["longestStall"].as_f64().unwrap() > hung / 2.0, "{report}");
+    assert_eq!(report["neverHit"], json!(["check-back"]));
+    assert!(
+        report["faults"].as_array().unwrap().iter().filter(|fault| fault["hits"] == 0).count() <= 2,
+        "{report}"
     );
 }
 

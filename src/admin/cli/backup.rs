@@ -1,12 +1,14 @@
 //! `backup`.
 
+use std::collections::BTreeSet;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail};
-use quorate_base::env::{Disk, check_mounted};
-use quorate_config::{BrokerConfig, Environment, Loaded, Sources, load};
+use anyhow::{Context as _, Result, bail, ensure};
+use futures_util::future::join_all;
+use quorate_base::env::{Disk, Owner, check_mounted};
+use quorate_config::{BrokerConfig, Environment, Loaded, Sources, group_files, load};
 use quorate_remote::archive::History;
 use quorate_remote::bucket::{Access, Bucket, Location, Retries};
 use serde_json::json;
@@ -15,15 +17,15 @@ use super::progress;
 use super::tier_check::{self, TierVerdict};
 use super::tier_pins::BackupPin;
 use crate::client::{RaftTarget, Session};
-use crate::ops::backup::backup;
+use crate::ops::backup::{self, Plan};
 use crate::program::Output;
 
 /// Options of `backup`.
 #[derive(Debug, clap::Args)]
 pub(super) struct Backup {
-    /// Raft group name (its brokerName); required unless -b or --verify is given
-    #[arg(short = 'g', long = "groupName", required_unless_present_any = ["broker", "verify"])]
-    group: Option<String>,
+    /// Raft groups (brokerName, separated by commas) [default: all]
+    #[arg(short = 'g', long = "groupName", value_delimiter = ',', value_name = "GROUPS")]
+    groups: Vec<String>,
     /// Read this replica (HOST:PORT) instead of a follower that the name server lists
     #[arg(short = 'b', long = "brokerAddr", conflicts_with = "verify")]
     broker: Option<String>,
@@ -42,36 +44,88 @@ pub(super) struct Backup {
 
 impl Backup {
     pub(super) async fn run(self, session: &Session, out: &mut Output<'_>) -> Result<()> {
-        let (group, broker) = (self.group.as_deref().map(str::trim), self.broker.as_deref().map(str::trim));
+        let mut groups = Vec::from_iter(self.groups.iter().map(|group| group.trim().to_owned()));
+        let broker = self.broker.as_deref().map(str::trim);
+        ensure!(
+            broker.is_none() || groups.len() < 2,
+            "-b names a replica of one group, but -g lists several"
+        );
         if let (Location::Directory(path), false) = (&self.to, self.verify) {
             let mounted = if path.exists() { Ok(()) } else { check_mounted(path) };
-            let created = mounted.and_then(|()| Disk::real().make_folder(path));
+            let created = mounted.and_then(|()| Owner::nearest(path)).and_then(|owner| {
+                let missing = Vec::from_iter(
+                    path.ancestors().take_while(|path| !path.exists() && *path != Path::new("")),
+                );
+                Disk::real().make_folder(path)?;
+                missing.into_iter().try_for_each(|path| owner.give(path))
+            });
             created.with_context(|| format!("cannot create {}", path.display()))?;
         }
-        let config = broker_config(self.config.as_deref())?;
+        let config = group_configs(self.config.as_deref())?.swap_remove(0);
         let bucket = open_bucket(&self.to, &config).await?;
         if self.verify {
-            return verify(&bucket, group, &config, out).await;
+            return verify(&bucket, &groups, &config, out).await;
         }
+        if broker.is_some() || groups.len() == 1 {
+            let plan =
+                Plan::take(session, RaftTarget { group: groups.first().map(String::as_str), broker }).await?;
+            let done = self.copy(session, plan, &bucket, out).await?;
+            return out.json(&done);
+        }
+        if groups.is_empty() {
+            groups = backup::all_groups(session, out).await?;
+            let stored = History::all(&bucket, None)
+                .await
+                .unwrap_or_default()
+                .into_iter()
+                .map(|history| history.group);
+            for absent in BTreeSet::from_iter(stored.filter(|group| !groups.contains(group))) {
+                out.notice(format_args!(
+                    "{absent} is not running, so its backup in {bucket} was not updated"
+                ));
+            }
+        }
+        // All ends are taken before the first copy, so that they are one point in time.
+        let targets = groups.iter().map(|group| RaftTarget { group: Some(group), broker: None });
+        let (plans, mut results) =
+            (join_all(targets.map(|target| Plan::take(session, target))).await, Vec::new());
+        for (group, plan) in groups.iter().zip(plans) {
+            let done = async { self.copy(session, plan?, &bucket, out).await }.await;
+            results.extend(out.or_problem(done.with_context(|| format!("{group} was not backed up"))));
+        }
+        out.json(&results)
+    }
+
+    async fn copy(
+        &self,
+        session: &Session,
+        plan: Plan,
+        bucket: &Bucket,
+        out: &mut Output<'_>,
+    ) -> Result<backup::Backup> {
         let progress = |total| Box::new(progress::log(total)) as Box<dyn FnMut(u64) + Send>;
-        let done = backup(session, RaftTarget { group, broker }, &bucket, &progress, out).await?;
-        self.pin.create(session, &done.source, &bucket, out).await;
+        let done = plan.run(session, bucket, &progress, out).await?;
+        self.pin.create(session, &done.source, bucket, out).await;
         out.line(format_args!(
             "Copied {} bytes from {}. {bucket} holds {} up to {}.",
             done.copied_bytes, done.source, done.group, done.newest
         ))?;
-        out.json(&done)
+        Ok(done)
     }
 }
 
 async fn verify(
     bucket: &Bucket,
-    group: Option<&str>,
+    groups: &[String],
     config: &BrokerConfig,
     out: &mut Output<'_>,
 ) -> Result<()> {
+    let mut histories = if groups.is_empty() { History::all(bucket, None).await? } else { Vec::new() };
+    for group in groups {
+        histories.extend(History::all(bucket, Some(group)).await?);
+    }
     let mut results = Vec::new();
-    for history in History::all(bucket, group).await? {
+    for history in histories {
         let verified = history.verify(&mut progress::log(history.bytes())).await;
         let verified = verified.and_then(|()| check_points(&history, config, out));
         let History { group, incarnation, .. } = &history;
@@ -126,4 +180,12 @@ pub(super) fn broker_config(file: Option<&Path>) -> Result<Loaded<BrokerConfig>>
         ..Sources::default()
     };
     Ok(load(&sources, &Disk::real())?)
+}
+
+/// Like [`broker_config`], but returns every group of a shared file. The result is not empty.
+pub(super) fn group_configs(file: Option<&Path>) -> Result<Vec<Loaded<BrokerConfig>>> {
+    match file.map(|file| group_files(file, &Disk::real())).transpose()?.unwrap_or_default() {
+        files if files.is_empty() => Ok(vec![broker_config(file)?]),
+        files => files.iter().map(|file| broker_config(Some(file))).collect(),
+    }
 }

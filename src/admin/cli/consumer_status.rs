@@ -6,12 +6,13 @@ use std::path::PathBuf;
 use anyhow::{Context, Result, bail};
 use quorate_base::env::Clock;
 use quorate_base::model::Group;
-use quorate_protocol::remoting::body::MessageModel;
+use quorate_protocol::remoting::body::{LagCause, MessageModel, QueueLag};
 use quorate_protocol::remoting::version;
 use serde_json::json;
 
-use crate::client::Session;
+use crate::client::{Problems, Session, only};
 use crate::ops::consumers::connections;
+use crate::ops::explain;
 use crate::ops::running_info::RunningInfo;
 use crate::program::{Output, escape, write_file};
 
@@ -71,7 +72,8 @@ impl ConsumerStatus {
         }
         let subscriptions: Vec<_> = clients.iter().map(|(_, _, info)| info.subscriptions()).collect();
         let are_same = subscriptions.windows(2).all(|pair| pair[0] == pair[1]);
-        let stalls: Vec<_> = clients.iter().flat_map(|(id, _, info)| info.stalls(id, now_ms)).collect();
+        let mut stalls: Vec<_> = clients.iter().flat_map(|(id, _, info)| info.stalls(id, now_ms)).collect();
+        stalls.extend(blocked_queues(session, &address, &group).await);
         // In clustering mode, a queue with two readers means that the clients disagree about the assignment.
         let mut assigned = BTreeSet::new();
         let is_balanced = consumers.message_model == MessageModel::Broadcasting
@@ -91,6 +93,20 @@ impl ConsumerStatus {
             &json!({ "group": group, "clients": clients, "sameSubscription": are_same, "rebalanced": is_balanced, "stalls": stalls }),
         )
     }
+}
+
+/// Returns a line for each queue that the brokers report as blocked. An orderly consumer does not report that itself.
+async fn blocked_queues(session: &Session, address: &str, group: &Group) -> Vec<String> {
+    let brokers = session.broker_groups(None).await.unwrap_or_else(|_| vec![only(address)]);
+    // Apache RocketMQ cannot tell.
+    let report = explain::lag(session, &brokers, Some(group), explain::AFTER, &mut Problems::default()).await;
+    let blocked = report.queues.into_iter().filter(|queue| queue.cause == LagCause::Blocked);
+    let line = |QueueLag { topic, broker_name, queue_id, reason, .. }| {
+        format!(
+            "queue {queue_id} of {topic} on {broker_name} is blocked: {reason}; see mqadmin explainLag -g {group}"
+        )
+    };
+    blocked.map(line).collect()
 }
 
 /// Returns a file name for a client ID. Clients choose their IDs, so an ID must not be used as a path.

@@ -1,5 +1,7 @@
 //! `listDeadLetters`, `redeliverDeadLetters`.
 
+use std::num::NonZeroU32;
+
 use anyhow::{Result, anyhow, bail};
 use quorate_base::model::{Group, Topic};
 use quorate_protocol::remoting::ResponseCode;
@@ -85,6 +87,9 @@ pub(super) struct RedeliverDeadLetters {
     /// Select all dead letters of the group. Those that were redelivered before are always skipped
     #[arg(short = 'a', long = "all", conflicts_with_all = ["ids", "begin", "end"])]
     all: bool,
+    /// Redeliver at most this many messages per second [default: unlimited]
+    #[arg(long, value_name = "N")]
+    rate: Option<NonZeroU32>,
 }
 
 impl RedeliverDeadLetters {
@@ -96,7 +101,7 @@ impl RedeliverDeadLetters {
             bar.set_position(done);
         };
         let Redelivery { redelivered, already_redelivered, discarded, not_indexed, failures } =
-            dead_letters::redeliver(session, &group, &selection, advance).await?;
+            dead_letters::redeliver(session, &group, &selection, self.rate, advance).await?;
         failures.iter().for_each(|failure| out.problem(failure));
         if discarded > 0 {
             out.problem(&anyhow!(

@@ -6,14 +6,17 @@ use quorate_base::message::{OffsetMessageId, key};
 use quorate_base::model::{Group, Topic};
 use quorate_client::Rejection;
 use quorate_protocol::remoting::ResponseCode;
-use quorate_protocol::remoting::body::{BrokerData, ConsumeType, ConsumerConnection, MessageModel};
+use quorate_protocol::remoting::body::{
+    BrokerData, ConsumeType, ConsumerConnection, DeliveryState, GroupDelivery, MessageModel,
+};
 use serde_json::json;
 
 use super::charset::Charset;
 use super::resend::{self, Consumer};
-use crate::client::{Session, only, route_of};
+use crate::client::{Problems, Session, only, route_of};
 use crate::ops::consumers::{connections, consume_stats_in};
 use crate::ops::message::{Found, Query, UNIQUE_MAX, view, view_if_named};
+use crate::ops::message_history;
 use crate::ops::queue::{Queue, describe};
 use crate::ops::record::Stored;
 use crate::program::Output;
@@ -312,15 +315,21 @@ impl QueryMsgByUniqueKey {
 async fn print_tracks(session: &Session, out: &mut Output<'_>, found: &Found) -> Result<()> {
     let message = &found.message;
     let mut tracks = Vec::new();
-    let groups = match session.groups_consuming(&Topic::new(&message.topic)).await {
+    let topic = Topic::new(&message.topic);
+    let groups = match session.groups_consuming(&topic).await {
         Ok(groups) => groups,
         Err(error) => {
             out.problem(&error);
             Vec::new()
         }
     };
+    // Apache RocketMQ and older releases have no histories, and then the offsets decide alone.
+    let histories =
+        message_history::find(session, &topic, &message.offset_msg_id, &mut Problems::default()).await;
+    let rows = Vec::from_iter(histories.unwrap_or_default().into_iter().flat_map(|history| history.groups));
     for group in groups {
-        let (kind, reason) = track(session, found, &group).await;
+        let by_offsets = track(session, found, &group).await;
+        let (kind, reason) = corrected(by_offsets, rows.iter().find(|row| row.group == group));
         tracks.push((group, kind, reason));
     }
     out.line("\n")?;
@@ -340,8 +349,26 @@ async fn print_tracks(session: &Session, out: &mut Output<'_>, found: &Found) ->
     out.json(&json!({ "message": message, "tracks": tracks }))
 }
 
+/// A `TrackType`, and its explanation.
+type Track = (&'static str, Option<String>);
+
+/// Replaces a track that the message's history contradicts.
+fn corrected(track: Track, row: Option<&GroupDelivery>) -> Track {
+    let Some(row) = row else { return track };
+    let kind = match row.state {
+        DeliveryState::DeadLetter => "DEAD_LETTER",
+        _ if !track.0.starts_with("CONSUMED") => return track,
+        DeliveryState::Consumed => return ("CONSUMED", None),
+        DeliveryState::Filtered => return ("CONSUMED_BUT_FILTERED", None),
+        DeliveryState::Skipped => "SKIPPED",
+        DeliveryState::Waiting | DeliveryState::InFlight | DeliveryState::Retrying => "NOT_CONSUME_YET",
+        DeliveryState::Expired | DeliveryState::Unknown => "UNKNOWN",
+    };
+    (kind, Some(row.reason.clone()))
+}
+
 /// Returns whether a group consumed a message, in the words of Java's `TrackType`.
-async fn track(session: &Session, found: &Found, group: &Group) -> (&'static str, Option<String>) {
+async fn track(session: &Session, found: &Found, group: &Group) -> Track {
     let described = |error: &anyhow::Error| match error.downcast_ref::<Rejection>() {
         Some(refused) => format!("CODE:{} DESC:{}", refused.code, refused.remark),
         None => error.to_string(),

@@ -8,10 +8,10 @@ use super::parser::{self, Row, Running, Subject};
 use super::recover::{join_group, restore_group, restore_topic};
 use super::{
     acl, allocate, backup, broker, claim, cleanup, cluster, cold_data, completion, connection,
-    consumer_status, dead_letters, drain, export, group, group_config, ha, health, history, leaders,
-    maintenance, message, migrate, namesrv, offset, order_conf, print, producer, query_cq, quota, raft,
-    retention, send, send_latency, standby, static_topic, stats, sync, tier_pins, topic, trace, upgrade,
-    user,
+    consumer_status, create_secrets, dead_letters, drain, explain, export, group, group_config, ha, health,
+    history, leaders, maintenance, message, message_history, migrate, namesrv, offset, order_conf, print,
+    producer, query_cq, quota, raft, retention, rolling_restart, send, send_latency, standby, static_topic,
+    stats, sync, tier_pins, topic, trace, upgrade, user,
 };
 use crate::client::Session;
 use crate::program::Output;
@@ -96,7 +96,7 @@ commands! {
         finalizeUpgrade => upgrade::FinalizeUpgrade::run,
     }
     "Backup and recovery commands" {
-        /// Copy the log of a running Raft group to a directory or a bucket, or verify such a copy
+        /// Copy the logs of the running Raft groups to a directory or a bucket, or verify such a copy
         backup => backup::Backup::run,
         /// List the pins that keep objects of a group's tier for backups and restored groups
         listTierPins => tier_pins::ListTierPins::run,
@@ -126,6 +126,8 @@ commands! {
     "Maintenance commands" {
         /// Check that the cluster stays available if all servers on a host stop now
         canStop => maintenance::CanStop::run,
+        /// Restart all hosts with a given command, one at a time, while the cluster stays healthy
+        rollingRestart => rolling_restart::RollingRestart::run,
         /// Move leaders and readers away from the Raft replicas on a host
         startMaintenance => maintenance::StartMaintenance::run,
         /// Let the Raft replicas on a host lead and serve readers again
@@ -142,12 +144,20 @@ commands! {
         deleteSubGroup => group::DeleteSubGroup::run,
         /// Show the configuration of a consumer group
         getConsumerConfig => group_config::GetConsumerConfig::run,
+        /// Stop the deliveries of one topic to a consumer group, without errors in its consumers
+        pauseGroup => explain::GroupOnTopic::pause,
+        /// Continue the deliveries that pauseGroup has stopped
+        resumeGroup => explain::GroupOnTopic::resume,
         /// Set whether a consumer group pulls or pops a topic
         setConsumeMode => group_config::SetConsumeMode::run,
     }
     "Offset and dead-letter commands" {
         /// Show the offsets and lag of consumer groups
         consumerProgress => group::ConsumerProgress::run,
+        /// Show why a consumer group lags in each queue, and which message blocks it
+        explainLag => explain::ExplainLag::run,
+        /// Move a consumer group past the message that blocks a queue, or make that a dead letter
+        skipMessage => explain::SkipMessage::run,
         /// Show the offsets and lag of all consumer groups on one broker
         brokerConsumeStats => stats::BrokerConsumeStats::run,
         /// Move the offsets of a consumer group to a point in time
@@ -190,6 +200,8 @@ commands! {
         queryMsgByUniqueKey => message::QueryMsgByUniqueKey::run,
         /// Find a message by its queue and offset
         queryMsgByOffset => message::QueryMsgByOffset::run,
+        /// Show what became of a message, and its state in each consumer group
+        messageHistory => message_history::ShowMessageHistory::run,
         /// Show the trace of a message: who sent it and who consumed it
         queryMsgTraceById => trace::QueryMsgTraceById::run,
         /// Show ConsumeQueue entries
@@ -226,6 +238,8 @@ commands! {
         addWritePerm => namesrv::WritePerm::add,
     }
     "User and ACL commands" {
+        /// Create the certificates, secrets and security settings of all hosts, or change them
+        createSecrets => create_secrets::CreateSecrets::run,
         /// Create a user
         createUser => user::CreateUser::run,
         /// Change the password, type or status of a user

@@ -234,6 +234,10 @@ pub(super) fn explain(error: Error) -> anyhow::Error {
             "check that the server is running and the address is correct"
         }
         Error::UnknownOutcome(CallError::Timeout { .. }) => "the server may be overloaded or unreachable",
+        Error::NotSent(CallError::Closed { .. }) | Error::UnknownOutcome(CallError::Closed { .. }) => {
+            "retry the command. If that fails too, add --tls for a server that requires it, and check that the port is not that of \
+             gRPC or HTTP"
+        }
         Error::NotSent(_) | Error::UnknownOutcome(_) => "retry the command",
     };
     anyhow!("{error}; {hint}")

@@ -1,5 +1,6 @@
 //! The consumer groups that have dead letters, the dead letters of one group, and their redelivery.
 
+use std::num::NonZeroU32;
 use std::time::Duration;
 
 use axum::http::StatusCode;
@@ -131,15 +132,20 @@ pub(super) struct Redeliver {
     /// Explicit, so that a script with an empty selection does not redeliver everything.
     #[serde(default)]
     all: bool,
+    /// Messages per second.
+    rate: Option<NonZeroU32>,
 }
 
-pub(super) async fn redeliver(call: &mut Call, Redeliver { group, ids, all }: Redeliver) -> Result<Value> {
+pub(super) async fn redeliver(
+    call: &mut Call,
+    Redeliver { group, ids, all, rate }: Redeliver,
+) -> Result<Value> {
     let selection = match (all, ids.len()) {
         (true, 0) => Selection::Time { begin: None, end: None },
         (false, 1..=IDS_MAX) => Selection::Ids(ids),
         _ => return Err(Error::bad_request(format!("give either 1 to {IDS_MAX} ids, or \"all\": true"))),
     };
-    let result = dead_letters::redeliver(&call.session(), &group, &selection, |_, _| {}).await?;
+    let result = dead_letters::redeliver(&call.session(), &group, &selection, rate, |_, _| {}).await?;
     incomplete(&result.failures, format!("redelivered {} messages", result.redelivered))?;
     Ok(json!({
         "redelivered": result.redelivered, "alreadyRedelivered": result.already_redelivered,

@@ -1,4 +1,4 @@
-//! Message search by ID, key and time, with filters by tag and content, and sending.
+//! Message search by ID, key and time, with filters by tag, content and SQL92, and sending.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -8,7 +8,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use futures_util::{StreamExt, stream};
 use quorate_base::env::Clock;
-use quorate_base::message::{OffsetMessageId, key};
+use quorate_base::filter::Sql;
+use quorate_base::message::{OffsetMessageId, PropertiesRef, key};
 use quorate_base::model::{Topic, system_topic};
 use quorate_protocol::remoting::ResponseCode;
 use quorate_protocol::remoting::body::BrokerData;
@@ -52,6 +53,13 @@ pub(super) struct Search {
     pub(super) tag: Option<String>,
     /// Text that the body must contain, in the same case.
     pub(super) contains: Option<String>,
+    /// An SQL92 expression over the properties, as in a subscription.
+    #[serde(default, deserialize_with = "sql")]
+    pub(super) sql: Option<Sql>,
+}
+
+fn sql<'de, D: serde::Deserializer<'de>>(parameter: D) -> std::result::Result<Option<Sql>, D::Error> {
+    Sql::compile(&String::deserialize(parameter)?).map(Some).map_err(serde::de::Error::custom)
 }
 
 fn time<'de, D: serde::Deserializer<'de>>(parameter: D) -> std::result::Result<Option<i64>, D::Error> {
@@ -60,8 +68,8 @@ fn time<'de, D: serde::Deserializer<'de>>(parameter: D) -> std::result::Result<O
 
 impl Search {
     pub(super) fn all(topic: Topic) -> Self {
-        let (id, key, from, to, limit, cursor, tag, contains) = Default::default();
-        Self { topic, id, key, from, to, limit, cursor, tag, contains }
+        let (id, key, from, to, limit, cursor, tag, contains, sql) = Default::default();
+        Self { topic, id, key, from, to, limit, cursor, tag, contains, sql }
     }
 
     /// Returns the index query for the ID or the key.
@@ -78,13 +86,17 @@ impl Search {
     }
 
     fn is_filtered(&self) -> bool {
-        self.tag.is_some() || self.contains.is_some()
+        self.tag.is_some() || self.contains.is_some() || self.sql.is_some()
     }
 
     fn accepts(&self, message: &Stored) -> bool {
         let contains = |text: &str| memchr::memmem::find(&message.bytes, text.as_bytes()).is_some();
         self.tag.as_deref().is_none_or(|tag| message.property(key::TAGS) == Some(tag))
             && self.contains.as_deref().is_none_or(contains)
+            && self.sql.as_ref().is_none_or(|sql| {
+                let pairs = message.properties.iter().map(|(name, value)| format!("{name}\u{1}{value}\u{2}"));
+                sql.matches(PropertiesRef(&String::from_iter(pairs)))
+            })
     }
 
     fn limit(&self) -> Result<usize> {

@@ -11,6 +11,7 @@ mod cluster;
 mod dead_letters;
 mod doctor;
 mod error;
+mod explain;
 mod group_config;
 mod groups;
 mod guard;

@@ -12,8 +12,8 @@ use serde_json::Value;
 use super::call::Call;
 use super::error::Result;
 use super::{
-    cluster, dead_letters, doctor, group_config, groups, maintenance, messages, quotas, topic_config, topics,
-    users,
+    cluster, dead_letters, doctor, explain, group_config, groups, maintenance, messages, quotas,
+    topic_config, topics, users,
 };
 
 /// The parameters of a request, before the operation decodes them.
@@ -62,9 +62,11 @@ pub(super) const QUERIES: &[Route] = routes! {
     "/api/groups" => groups::list,
     "/api/group" => groups::detail,
     "/api/group/config" => group_config::get,
+    "/api/group/lag" => explain::lag,
     "/api/group/readers" => groups::readers,
     "/api/group/reset-preview" => groups::preview_reset,
     "/api/messages" => messages::search,
+    "/api/message/history" => explain::history,
     "/api/dead-letters" => dead_letters::list,
     "/api/dead-letters/messages" => dead_letters::of_group,
     "/api/quotas" => quotas::list,
@@ -85,6 +87,8 @@ pub(super) const ACTIONS: &[Route] = routes! {
     "/api/group/update" => group_config::update,
     "/api/group/delete" => group_config::delete,
     "/api/group/reset-offsets" => groups::reset_offsets,
+    "/api/group/skip-message" => explain::skip,
+    "/api/group/pause" => explain::pause,
     "/api/messages" => messages::send,
     "/api/dead-letters/redeliver" => dead_letters::redeliver,
     "/api/quotas" => quotas::update,

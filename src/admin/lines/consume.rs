@@ -6,14 +6,17 @@ use std::io::{self, IsTerminal, Write};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, bail};
 use clap::Parser;
-use quorate_base::env::{Escaped, report_error};
+use jiff::{Span, SpanRelativeTo};
+use quorate_base::env::{Clock, Escaped, report_error};
 use quorate_base::message::key;
-use quorate_base::model::{MessageQueue, Topic};
+use quorate_base::model::{Group, MessageQueue, Topic};
 use quorate_protocol::remoting::ResponseCode;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tokio::time::{Instant, sleep_until};
 
+use super::group::Member;
 use super::target::{Target, retry};
 use crate::client::{Session, is_refused};
 use crate::ops::queue::Queue;
@@ -24,15 +27,19 @@ use crate::program::{escape, run_program};
 /// How often the route and the idle queues are read.
 const POLL: Duration = Duration::from_millis(250);
 
-/// Print the messages of a topic, one per line, and follow it. No consumer group's offsets change
+/// Print the messages of a topic, one per line, and follow it. Without --group, no consumer group's offsets change
 #[derive(Debug, Parser)]
 #[command(name = "quorate consume", bin_name = "quorate consume")]
 struct Options {
     #[command(flatten)]
     target: Target,
-    /// Where to begin: start, end, or a time such as 2026-01-31T09:59:00Z
-    #[arg(long, value_name = "POSITION", default_value = "start", value_parser = position)]
+    /// Where to begin: start, end, an age such as 10m, or a time such as 2026-01-31T09:59:00Z
+    #[arg(long, value_name = "POSITION", default_value = "start", value_parser = position, allow_hyphen_values = true)]
     from: Position,
+    /// Share the messages with the other members of this consumer group, and acknowledge each after printing it. --from applies
+    /// to a new group
+    #[arg(short, long, value_name = "GROUP")]
+    group: Option<String>,
     /// Print only messages with one of these tags, such as 'paid || shipped'
     #[arg(long, value_name = "TAGS", default_value = "*")]
     tag: String,
@@ -61,7 +68,19 @@ fn position(text: &str) -> Result<Position, String> {
     match text {
         "start" => Ok(Position::Start),
         "end" => Ok(Position::End),
-        _ => time::parse(text).map(Position::Time),
+        _ => {
+            match text.parse::<Span>().and_then(|age| age.to_duration(SpanRelativeTo::days_are_24_hours())) {
+                Ok(age) => Ok(Position::Time(
+                    Clock::system()
+                        .now_ms()
+                        .saturating_sub(i64::try_from(age.abs().as_millis()).unwrap_or(i64::MAX))
+                        .max(0),
+                )),
+                Err(_) => time::parse(text)
+                    .map(Position::Time)
+                    .map_err(|error| format!("{error}, or an age such as 10m")),
+            }
+        }
     }
 }
 
@@ -77,6 +96,20 @@ pub fn main(args: Vec<OsString>) -> ExitCode {
 
 async fn run(options: Options) -> Result<()> {
     let (session, topic) = (options.target.connect().await?, Topic::new(&options.target.topic));
+    if let Some(group) = &options.group {
+        let starts_at_end = match options.from {
+            Position::Time(_) => {
+                bail!("a group starts at the start or the end; move it with mqadmin resetOffsetByTime")
+            }
+            from => matches!(from, Position::End),
+        };
+        let (group, tags) = (Group::new(group), options.tag.trim());
+        return consume_in_group(
+            &options,
+            &Member { session: &session, group, topic: &topic, tags, starts_at_end },
+        )
+        .await;
+    }
     let mut reader =
         Reader { from: options.from, options: &options, session, topic, cursors: BTreeMap::new() };
     let (mut left, mut has_waited) = (options.count.unwrap_or(u64::MAX), false);
@@ -106,8 +139,68 @@ async fn run(options: Options) -> Result<()> {
         if options.no_follow {
             return Ok(());
         }
-        sleep_until(next_poll).await;
+        idle_until(next_poll).await?;
     }
+}
+
+async fn consume_in_group(options: &Options, member: &Member<'_>) -> Result<()> {
+    let (mut left, mut has_waited, mut round) = (options.count.unwrap_or(u64::MAX), false, 0);
+    loop {
+        let (next_poll, mut is_idle) = (Instant::now() + POLL, true);
+        let pop = async |_| {
+            let mut groups = member.session.route(member.topic).await?.broker_datas;
+            // No broker group's backlog may starve the others.
+            let first = round % groups.len().max(1);
+            groups.rotate_left(first);
+            for brokers in groups {
+                let popped = member.pop(&brokers, left).await?;
+                if !popped.is_empty() {
+                    return Ok(Some((brokers, popped)));
+                }
+            }
+            Ok(None)
+        };
+        match retry(pop).await {
+            Err(error) if is_refused(&error, ResponseCode::TopicNotExist) && !options.no_follow => {
+                if !std::mem::replace(&mut has_waited, true) {
+                    report_error(format_args!("Topic {} does not exist; waiting for it.", member.topic));
+                }
+            }
+            popped => {
+                if let Some((brokers, messages)) = popped? {
+                    for (message, ack) in messages {
+                        if has_tag(&message, member.tags) {
+                            print(options, &brokers.broker_name, &message)?;
+                            left = left.saturating_sub(1);
+                        }
+                        member.ack(&brokers, &ack).await?;
+                    }
+                    is_idle = false;
+                }
+            }
+        }
+        round += 1;
+        if left == 0 || (is_idle && options.no_follow) {
+            return Ok(());
+        } else if is_idle {
+            idle_until(next_poll).await?;
+        }
+    }
+}
+
+/// Fails if the reader of the output has exited, which an idle topic would otherwise never show.
+async fn idle_until(time: Instant) -> io::Result<()> {
+    sleep_until(time).await;
+    let stdout = io::stdout();
+    let mut polled = [PollFd::new(&stdout, PollFlags::empty())];
+    let is_closed = poll(&mut polled, Some(&Timespec::default())).is_ok()
+        && polled[0].revents().intersects(PollFlags::ERR | PollFlags::HUP);
+    if is_closed { Err(io::ErrorKind::BrokenPipe.into()) } else { Ok(()) }
+}
+
+/// Brokers compare only the hashes of tags.
+fn has_tag(message: &Stored, tags: &str) -> bool {
+    tags == "*" || tags.split("||").any(|tag| Some(tag.trim()) == message.property(key::TAGS))
 }
 
 struct Cursor {
@@ -156,10 +249,6 @@ impl Reader<'_> {
             self.refresh().await?;
         }
         let tags = self.options.tag.trim();
-        // Brokers compare only the hashes of tags.
-        let matches = |message: &Stored| {
-            tags == "*" || tags.split("||").any(|tag| Some(tag.trim()) == message.property(key::TAGS))
-        };
         for cursor in self.cursors.values_mut() {
             while cursor.pulled.is_empty() && cursor.next < cursor.end {
                 let pulled = cursor.queue.pull(&self.session, cursor.next, cursor.end, tags).await?;
@@ -170,7 +259,7 @@ impl Reader<'_> {
                     cursor.next
                 );
                 cursor.next = pulled.next.min(cursor.end);
-                cursor.pulled.extend(pulled.messages.into_iter().filter(matches));
+                cursor.pulled.extend(pulled.messages.into_iter().filter(|message| has_tag(message, tags)));
             }
         }
         let ready = self.cursors.values_mut().filter(|cursor| !cursor.pulled.is_empty());

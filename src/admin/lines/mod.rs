@@ -1,5 +1,7 @@
 //! `quorate produce` and `quorate consume`: one message per line of standard input or output.
 
 pub mod consume;
+mod group;
+mod input;
 pub mod produce;
 mod target;

@@ -1,24 +1,22 @@
 //! `quorate produce`.
 
 use std::ffi::OsString;
-use std::io::{self, BufRead, IsTerminal, Read};
+use std::io::{self, IsTerminal};
 use std::process::ExitCode;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, anyhow};
 use clap::Parser;
 use quorate_base::env::report_error;
 use quorate_base::message::key;
-use quorate_base::model::Topic;
+use quorate_base::model::{MessageQueue, Topic};
 
+use super::input::{self, Lines};
 use super::target::{Target, retry};
-use crate::client::master;
-use crate::ops::send::{Outgoing, choose, writable_queues};
+use crate::client::{Session, master};
+use crate::ops::send::{Outgoing, Sent, choose, writable_queues};
 use crate::program::{Format, Output, run_program};
 
-/// Below the default size of a frame, beyond which a broker closes the connection instead of returning an error.
-const LINE_BYTES_MAX: u64 = 15 << 20;
-
-/// Send each line of standard input as a message. All go to one queue, in order; empty lines are skipped
+/// Send each line of standard input as a message. Those of one key go to one queue, in order; empty lines are skipped
 #[derive(Debug, Parser)]
 #[command(name = "quorate produce", bin_name = "quorate produce")]
 struct Options {
@@ -30,6 +28,12 @@ struct Options {
     /// Key of the messages, which also selects the queue [default: a random queue]
     #[arg(short, long, value_parser = text)]
     key: Option<String>,
+    /// Take each line's key from the text before this separator
+    #[arg(long, value_name = "TEXT", value_parser = text, conflicts_with = "key")]
+    key_separator: Option<String>,
+    /// Send the whole input as one message, unchanged
+    #[arg(long, conflicts_with = "key_separator")]
+    whole: bool,
     /// Property of the messages; repeatable
     #[arg(short, long, value_name = "NAME=VALUE", value_parser = property)]
     property: Vec<(String, String)>,
@@ -59,63 +63,103 @@ pub fn main(args: Vec<OsString>) -> ExitCode {
 }
 
 async fn run(options: Options) -> Result<()> {
-    let (session, topic) = (options.target.connect().await?, Topic::new(&options.target.topic));
-    let (queue, mut address) = retry(async |_| {
-        let mut queues = writable_queues(&session, &topic).await?;
-        queues.sort();
-        let of_key = options
-            .key
-            .as_ref()
-            .and_then(|key| (crc32fast::hash(key.as_bytes()) as usize).checked_rem(queues.len()));
-        match of_key {
-            Some(at) => Ok(queues.swap_remove(at)),
-            None => choose(queues, &topic),
-        }
-    })
-    .await?;
-    let mut message = Outgoing { group: "quorate-produce".into(), ..Outgoing::new(Vec::new()) };
-    message.properties.extend(options.property);
-    message.properties.extend(options.tag.map(|tag| (key::TAGS.to_owned(), tag)));
-    message.properties.extend(options.key.map(|keys| (key::KEYS.to_owned(), keys)));
-    if io::stdin().is_terminal() {
-        report_error("Type one message per line. Ctrl-D ends the input.");
+    let mut sender = Sender::new(&options).await?;
+    // Reading blocks only the main thread. The connections have their own.
+    let input = io::stdin().lock();
+    if input.is_terminal() {
+        let unit = if options.whole { "the message" } else { "one message per line" };
+        report_error(format_args!("Type {unit}. Ctrl-D ends the input."));
     }
+    if options.whole {
+        let sent = sender.send(options.key.as_deref(), input::whole(input)?).await?;
+        return print(&options, &sent);
+    }
+    let mut lines = Lines::new(input)?;
+    while let Some((number, mut body)) = lines.read()? {
+        let key =
+            options.key_separator.as_deref().map(|separator| take_key(&mut body, separator)).transpose();
+        let key = key.with_context(|| format!("line {number} and the later ones were not sent"))?;
+        let sent = sender.send(key.as_deref().or(options.key.as_deref()), body).await;
+        print(&options, &sent.with_context(|| format!("send line {number}"))?).inspect_err(|_| {
+            report_error(format_args!(
+                "quorate produce: cannot print the result; stopped after sending line {number}"
+            ));
+        })?;
+    }
+    Ok(())
+}
+
+/// Removes the key and the separator from the start of a line.
+fn take_key(line: &mut Vec<u8>, separator: &str) -> Result<String> {
+    let end = line.windows(separator.len()).position(|part| part == separator.as_bytes());
+    let end = end.context("the line lacks the key separator")?;
+    let key = text(str::from_utf8(&line[..end]).context("the key")?)
+        .map_err(|error| anyhow!("the key: {error}"))?;
+    line.drain(..end + separator.len());
+    Ok(key)
+}
+
+struct Sender {
+    session: Session,
+    message: Outgoing,
+    /// Sorted, each with the address of its master.
+    queues: Vec<(MessageQueue, String)>,
+    /// The queue of the messages without a key.
+    chosen: usize,
+}
+
+impl Sender {
+    async fn new(options: &Options) -> Result<Self> {
+        let (session, topic) = (options.target.connect().await?, Topic::new(&options.target.topic));
+        let (mut queues, chosen) = retry(async |_| {
+            let queues = writable_queues(&session, &topic).await?;
+            Ok((queues.clone(), choose(queues, &topic)?))
+        })
+        .await?;
+        queues.sort();
+        let mut message = Outgoing { group: "quorate-produce".into(), ..Outgoing::new(Vec::new()) };
+        message.properties.extend(options.property.clone());
+        message.properties.extend(options.tag.clone().map(|tag| (key::TAGS.to_owned(), tag)));
+        Ok(Self { session, message, chosen: queues.binary_search(&chosen).unwrap_or(0), queues })
+    }
+
+    async fn send(&mut self, key: Option<&str>, body: Vec<u8>) -> Result<Sent> {
+        let Self { session, message, queues, chosen } = self;
+        let at = key.map_or(*chosen, |key| crc32fast::hash(key.as_bytes()) as usize % queues.len());
+        let (queue, address) = &mut queues[at];
+        message.properties.extend(key.map(|keys| (key::KEYS.to_owned(), keys.to_owned())));
+        message.body = body;
+        message.assign_id();
+        retry(async |is_repeat| {
+            if is_repeat {
+                *address = master(&session.group_named(&queue.broker_name).await?)?.to_owned();
+            }
+            message.send(session, queue, address).await
+        })
+        .await
+    }
+}
+
+fn print(options: &Options, sent: &Sent) -> Result<()> {
+    let is_scheduled = options.property.iter().any(|(name, value)| {
+        let value = value.parse::<i64>().unwrap_or(0);
+        match name.as_str() {
+            key::DELAY | key::TIMER_DELAY_SEC | key::TIMER_DELAY_MS => value > 0,
+            key::TIMER_DELIVER_MS => value > sent.born_timestamp,
+            _ => false,
+        }
+    });
     let mut stdout = io::stdout();
     let mut out =
         Output::new(if options.json { Format::Json } else { Format::Table }, &mut stdout).on_terminal(true);
-    for number in 1_u64.. {
-        let mut line = Vec::new();
-        // This blocks only the main thread. The connections have their own.
-        let length = io::stdin()
-            .lock()
-            .take(LINE_BYTES_MAX + 1)
-            .read_until(b'\n', &mut line)
-            .context("read standard input")?;
-        ensure!(
-            length as u64 <= LINE_BYTES_MAX,
-            "line {number} has more than {LINE_BYTES_MAX} bytes; split it"
-        );
-        if length == 0 {
-            break;
+    let status = if sent.status == "SEND_OK" { String::new() } else { format!(" ({})", sent.status) };
+    let (group, mut fields) = (&sent.queue.broker_name, sent.to_json());
+    out.line(match is_scheduled {
+        true => format!("Scheduled in {group} as {}{status}", sent.msg_id),
+        false => {
+            format!("Sent to {group}, queue {}, offset {}{status}", sent.queue.queue_id, sent.queue_offset)
         }
-        message.body = line.strip_suffix(b"\r\n").or(line.strip_suffix(b"\n")).unwrap_or(&line).to_vec();
-        if message.body.is_empty() {
-            continue;
-        }
-        message.assign_id();
-        let sent = retry(async |is_repeat| {
-            if is_repeat {
-                address = master(&session.group_named(&queue.broker_name).await?)?.to_owned();
-            }
-            message.send(&session, &queue, &address).await
-        });
-        let sent = sent.await.with_context(|| format!("send line {number}"))?;
-        let status = if sent.status == "SEND_OK" { String::new() } else { format!(" ({})", sent.status) };
-        out.line(format!(
-            "Sent to {}, queue {}, offset {}{status}",
-            queue.broker_name, sent.queue.queue_id, sent.queue_offset
-        ))?;
-        out.json(&sent.to_json())?;
-    }
-    Ok(())
+    })?;
+    fields["scheduled"] = is_scheduled.into();
+    out.json(&fields)
 }

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use anyhow::{Result, anyhow, bail, ensure};
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use quorate_base::model::LogExtent;
 use quorate_client::response::WithBody;
 use quorate_client::{Role, Standing, request};
 use quorate_protocol::remoting::ResponseCode;
@@ -15,6 +16,7 @@ use quorate_remote::bucket::{Bucket, is_request_failure};
 use quorate_remote::mark::Mark;
 use serde::Serialize;
 
+use super::health::survey::{Scope, Survey};
 use crate::client::{CALL_TIMEOUT, Problems, RaftTarget, Session, is_refused, statuses_of};
 
 /// One read can wait for a cold disk.
@@ -37,27 +39,70 @@ pub(crate) struct Backup {
     pub(crate) newest: Point,
 }
 
-/// Copies what the bucket lacks, up to everything that was acknowledged before the call. It prefers a follower as the source.
-pub(crate) async fn backup(
-    session: &Session,
-    target: RaftTarget<'_>,
-    bucket: &Bucket,
-    progress: Progress<'_>,
-    problems: &mut Problems,
-) -> Result<Backup> {
-    let sources = sources(session, target).await?;
-    let mut attempts = sources.iter().cycle().take(ATTEMPTS_MAX).peekable();
-    while let Some(address) = attempts.next() {
-        match copy(&Replica { session, address }, bucket, progress, problems).await {
-            // The request has had its retries, and another replica would not help.
-            Err(error) if is_request_failure(&error) => return Err(error),
-            Err(error) if attempts.peek().is_some() && !is_refused(&error, ResponseCode::NoPermission) => {
-                problems.notice(format_args!("{error:#}; trying again"));
-            }
-            result => return result,
-        }
+/// The end of a group's log at one moment, which includes everything that was acknowledged before.
+pub(crate) struct Plan {
+    /// The replicas, with followers first.
+    sources: Vec<String>,
+    /// What the first of them has reported.
+    extent: Result<LogExtent>,
+}
+
+impl Plan {
+    pub(crate) async fn take(session: &Session, target: RaftTarget<'_>) -> Result<Self> {
+        let sources = sources(session, target).await?;
+        let first = sources.first().context("the group has no registered replica")?;
+        Ok(Self { extent: session.ask(first, request::raft_get_log_extent()).await, sources })
     }
-    bail!("the group has no registered replica")
+
+    /// Copies what the bucket lacks. After a failure it continues at the next replica, up to that one's end.
+    pub(crate) async fn run(
+        self,
+        session: &Session,
+        bucket: &Bucket,
+        progress: Progress<'_>,
+        problems: &mut Problems,
+    ) -> Result<Backup> {
+        let (mut attempts, mut planned) =
+            (self.sources.iter().cycle().take(ATTEMPTS_MAX).peekable(), Some(self.extent));
+        while let Some(address) = attempts.next() {
+            let attempt = async {
+                let extent = match planned.take() {
+                    Some(extent) => extent?,
+                    None => session.ask(address, request::raft_get_log_extent()).await?,
+                };
+                copy(&Replica { session, address }, extent, bucket, progress, problems).await
+            };
+            match attempt.await {
+                // The request has had its retries, and another replica would not help.
+                Err(error) if is_request_failure(&error) => return Err(error),
+                Err(error)
+                    if attempts.peek().is_some() && !is_refused(&error, ResponseCode::NoPermission) =>
+                {
+                    problems.notice(format_args!("{error:#}; trying again"));
+                }
+                result => return result,
+            }
+        }
+        bail!("the group has no registered replica")
+    }
+}
+
+/// Returns the names of all groups, including those that are running without routes. A group without Raft is a problem.
+pub(crate) async fn all_groups(session: &Session, problems: &mut Problems) -> Result<Vec<String>> {
+    let survey = Survey::take(session, &Scope::default()).await?;
+    survey.require_routes()?;
+    ensure!(!survey.groups.is_empty(), "the name servers list no broker group");
+    let (raft, classic): (Vec<_>, Vec<_>) = survey
+        .groups
+        .into_iter()
+        .partition(|group| group.members.is_empty() || group.replicas().next().is_some());
+    for group in classic {
+        problems.problem(&anyhow!(
+            "{} is not a Raft group, so it has no backup; copy its store, and name the other groups with -g",
+            group.name
+        ));
+    }
+    Ok(raft.into_iter().map(|group| group.name).collect())
 }
 
 /// Describes the lag that a leader reports, and its cause. A new leader does not know how far its predecessor got.
@@ -96,11 +141,11 @@ async fn sources(session: &Session, target: RaftTarget<'_>) -> Result<Vec<String
 
 async fn copy(
     replica: &Replica<'_>,
+    extent: LogExtent,
     bucket: &Bucket,
     progress: Progress<'_>,
     problems: &mut Problems,
 ) -> Result<Backup> {
-    let extent = replica.session.ask(replica.address, request::raft_get_log_extent()).await?;
     let mark = Mark::of_folder(&folder_of(&extent.group, extent.incarnation.as_deref()));
     mark.create(bucket).await?;
     let upload = Upload::plan((bucket, &mark), replica, &extent, Resume::FromListing).await?;

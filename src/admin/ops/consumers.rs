@@ -99,6 +99,16 @@ pub(crate) async fn totals_in(
     Ok(accept(&response).ok().map(|table| table.groups))
 }
 
+/// Fails if no broker group has an offset of a group, so that a misspelled name does not look like a group without lag.
+pub(crate) async fn require_offsets(session: &Session, brokers: &[BrokerData], group: &Group) -> Result<()> {
+    for brokers in brokers {
+        if !read_progress(session, brokers, &progress_request(group, None)).await?.offset_table.is_empty() {
+            return Ok(());
+        }
+    }
+    anyhow::bail!("group {group} has no offsets; it broadcasts, has not consumed yet, or is misspelled")
+}
+
 fn progress_request(group: &Group, topic: Option<&Topic>) -> Request<GroupProgress> {
     let header = GetConsumeStatsRequestHeader {
         consumer_group: group.clone(),

@@ -7,6 +7,7 @@
 //! interrupted or repeated run needs no state of its own. A send ID covers attempts that are still in flight.
 //! In a tier the copy can expire first and is slow to find, so a broker with a tier also records the redelivery itself.
 
+use std::num::NonZeroU32;
 use std::time::Duration;
 
 use anyhow::{Result, anyhow, bail};
@@ -21,7 +22,7 @@ use quorate_protocol::remoting::header::{
     ConsumerSendMsgBackRequestHeader, GetRedeliveredRequestHeader, LOCAL_ONLY, ViewMessageRequestHeader,
 };
 use serde::Serialize;
-use tokio::time::Instant;
+use tokio::time::{Instant, Interval, MissedTickBehavior, interval};
 
 use super::message::Query;
 use super::queue::Queue;
@@ -158,20 +159,26 @@ fn origin_topic<'a>(letter: &'a Stored, group: &Group) -> &'a str {
 /// Delivers the selected dead letters to `group` once more, except those that were redelivered before.
 ///
 /// Calls `progress` with the number of dead letters processed and their total. Messages that become dead letters during
-/// the run are not included.
+/// the run are not included. `per_second` limits the rate over all broker groups.
 pub(crate) async fn redeliver(
     session: &Session,
     group: &Group,
     selection: &Selection,
+    per_second: Option<NonZeroU32>,
     mut progress: impl FnMut(u64, u64),
 ) -> Result<Redelivery> {
     let (sources, failures) = select(session, group, selection).await?;
     let total = sources.iter().map(Source::len).sum();
     let mut result = Redelivery { failures, ..Redelivery::default() };
+    let mut pace = per_second.map(|rate| {
+        let mut pace = interval((Duration::from_secs(1) / rate.get()).max(Duration::from_nanos(1)));
+        pace.set_missed_tick_behavior(MissedTickBehavior::Skip);
+        pace
+    });
     progress(0, total);
     for mut source in sources {
         loop {
-            match redeliver_batch(session, group, &mut source, &mut result).await {
+            match redeliver_batch(session, group, &mut source, pace.as_mut(), &mut result).await {
                 Ok(true) => progress(result.processed(), total),
                 Ok(false) => break,
                 Err(error) => {
@@ -190,6 +197,7 @@ async fn redeliver_batch(
     session: &Session,
     group: &Group,
     source: &mut Source,
+    mut pace: Option<&mut Interval>,
     result: &mut Redelivery,
 ) -> Result<bool> {
     let Some(batch) = source.next(session).await? else { return Ok(false) };
@@ -198,6 +206,9 @@ async fn redeliver_batch(
     let (mut sent, mut failure) = (Vec::new(), None);
     // One at a time, so that the copies keep the order of the dead letters.
     for (letter, state) in batch.iter().zip(states) {
+        if let (State::Dead, Some(pace)) = (&state, &mut pace) {
+            pace.tick().await;
+        }
         match state {
             State::Redelivered => result.already_redelivered += 1,
             State::NotIndexed => result.not_indexed += 1,

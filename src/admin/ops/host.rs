@@ -88,7 +88,7 @@ impl fmt::Display for Host {
     }
 }
 
-fn addresses_in(survey: &Survey) -> Vec<&str> {
+pub(super) fn addresses_in(survey: &Survey) -> Vec<&str> {
     let mut addresses: Vec<&str> = survey.name_servers.iter().map(|(address, _)| address.as_str()).collect();
     for group in &survey.groups {
         addresses.extend(group.members.iter().map(|member| member.address.as_str()));

@@ -3,7 +3,9 @@
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
-use clap::Parser;
+use anyhow::{Result, bail};
+use clap::{Parser, ValueEnum};
+use quorate_config::masked;
 
 use crate::chaos::Kind;
 
@@ -83,6 +85,16 @@ impl Options {
         if self.command.iter().all(is_setting) {
             self.overrides.extend(self.command.drain(..).flat_map(OsString::into_string));
         }
+    }
+
+    /// Explains a word that stands among the settings, but was meant as a fault or a command.
+    pub(super) fn check_settings(&self) -> Result<()> {
+        let Some(word) = self.overrides.iter().find(|word| !word.contains('=')) else { return Ok(()) };
+        let word = masked(word, word);
+        if self.chaos.is_some() && word.split(',').all(|kind| Kind::from_str(kind, true).is_ok()) {
+            bail!("{word}: expected key=value; to choose the faults, write --chaos={word}");
+        }
+        bail!("{word}: expected key=value; to run a command, put -- before it")
     }
 
     pub(super) fn data(&self) -> &Path {

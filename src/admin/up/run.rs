@@ -3,9 +3,10 @@
 use std::future::pending;
 use std::io::ErrorKind;
 use std::os::unix::fs::DirBuilderExt;
+use std::path::Path;
 
 use anyhow::{Context, Result, anyhow};
-use quorate_base::env::{Disk, Random, report_error};
+use quorate_base::env::{Disk, Lock, Random, report_error};
 
 use super::cluster::Cluster;
 use super::command::Application;
@@ -25,7 +26,9 @@ const INTERRUPTED: u8 = 130;
 /// Returns the exit code.
 pub(super) async fn run(mut options: Options) -> Result<u8> {
     options.take_settings_from_command();
+    options.check_settings()?;
     if options.command.is_empty() || options.data.is_some() {
+        drop(claim(options.data())?);
         let plan = Plan::of(&options)?;
         plan.check_ports()?;
         return run_plan(&options, plan).await;
@@ -50,6 +53,17 @@ pub(super) async fn run(mut options: Options) -> Result<u8> {
     result
 }
 
+/// Locks the data directory, if it exists and its file system has locks.
+fn claim(data: &Path) -> Result<Option<Lock>> {
+    match Disk::real().lock_folder(data) {
+        Err(error) if error.kind() == ErrorKind::WouldBlock => Err(anyhow!(
+            "a cluster is already running in {}; stop it, or choose another directory and other ports (see --help)",
+            data.display()
+        )),
+        locked => Ok(locked.ok()),
+    }
+}
+
 async fn run_plan(options: &Options, plan: Plan) -> Result<u8> {
     for warning in plan.warnings() {
         report_error(format_args!("quorate up: warning: {warning}"));
@@ -57,6 +71,7 @@ async fn run_plan(options: &Options, plan: Plan) -> Result<u8> {
     let schedule = injector::schedule(options, &plan)?;
     let seed = schedule.as_ref().map(|schedule| schedule.seed);
     plan.write_files()?;
+    let _claim = claim(&plan.data)?;
     let mut signals = Signals::listen()?;
     let mut run = Run {
         options,

@@ -10,19 +10,15 @@
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
-use std::fs::{Permissions, set_permissions};
-use std::io::ErrorKind;
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, anyhow, ensure};
-use quorate_auth::credentials_file::{
-    ACCESS_KEY_VARIABLE, CredentialsFile, FILE_VARIABLE, SECRET_KEY_VARIABLE,
-};
-use quorate_base::env::{Clock, Disk};
+use anyhow::{Context, Result};
+use quorate_auth::credentials_file::{ACCESS_KEY_VARIABLE, FILE_VARIABLE, SECRET_KEY_VARIABLE};
+use quorate_base::env::Disk;
 use quorate_protocol::remoting::signature::Credentials;
-use quorate_protocol::tls::Authority;
 use serde_json::json;
+
+use crate::ops::secrets::{Secrets, authority, read, remove, write};
 
 const CA_NAME: &str = "Quorate local CA";
 
@@ -41,32 +37,14 @@ impl Security {
         if !is_requested && !disk.exists(&folder).with_context(|| format!("access {}", folder.display()))? {
             return Ok(None);
         }
-        let created =
-            disk.make_folder(&folder).and_then(|()| set_permissions(&folder, Permissions::from_mode(0o700)));
-        created.with_context(|| format!("create {}", folder.display()))?;
-        let path = folder.join("cluster.secret");
-        let cluster_secret = read_or_create(&path, || Ok(new_secret()? + "\n"))?.trim().to_owned();
-        ensure!(!cluster_secret.is_empty(), "{} is empty; delete it to get a new secret", path.display());
-        let (admin, cluster) = (credentials(&folder, "admin")?, credentials(&folder, "cluster")?);
+        let Secrets { admin, inner: cluster, cluster: cluster_secret } = Secrets::open(&folder)?;
         Ok(Some(Self { folder, admin, cluster, cluster_secret }))
     }
 
     /// Issues the servers' certificate, unless the existing one has all these names.
     pub(super) fn certify(&self, hosts: impl IntoIterator<Item = String>) -> Result<()> {
-        let (file, clock) = (|name| self.folder.join(name), Clock::system());
-        let authority = match (read(&file("ca.key"))?, read(&file("ca.pem"))?) {
-            (Some(key), Some(_)) => Authority::open(CA_NAME, &key, &clock),
-            _ => {
-                let (authority, identity) = Authority::create(CA_NAME, &clock)?;
-                // Each file is absent until the ones that it depends on are complete.
-                remove(&file("server.hosts"))?;
-                remove(&file("ca.pem"))?;
-                write(&file("ca.key"), &identity.key)?;
-                write(&file("ca.pem"), &identity.certificate)?;
-                Ok(authority)
-            }
-        };
-        let authority = authority.with_context(|| format!("load {}", file("ca.key").display()))?;
+        let file = |name| self.folder.join(name);
+        let authority = authority(&self.folder, CA_NAME, || remove(&file("server.hosts")))?;
         let known: BTreeSet<_> =
             read(&file("server.hosts"))?.unwrap_or_default().lines().map(str::to_owned).collect();
         let mut all = known.clone();
@@ -137,59 +115,10 @@ impl Security {
     }
 }
 
-fn credentials(folder: &Path, user: &str) -> Result<Credentials> {
-    let path = folder.join(format!("{user}.yml"));
-    let text = read_or_create(&path, || {
-        Ok(format!(
-            "accessKey: {user}\nsecretKey: {}\ntls.enable: true\ntls.client.trustCertPath: ca.pem\n",
-            new_secret()?
-        ))
-    })?;
-    CredentialsFile::parse(&path, text.as_bytes())?
-        .credentials
-        .with_context(|| format!("{} has no credentials", path.display()))
-}
-
-/// Returns 128 random bits. The first letter keeps YAML parsers from reading a number.
-fn new_secret() -> Result<String> {
-    let mut bytes = [0; 16];
-    getrandom::fill(&mut bytes).map_err(|error| anyhow!("generate a secret: {error}"))?;
-    Ok(format!("q{:032x}", u128::from_be_bytes(bytes)))
-}
-
-fn read_or_create(path: &Path, create: impl FnOnce() -> Result<String>) -> Result<String> {
-    if let Some(text) = read(path)? {
-        return Ok(text);
-    }
-    let text = create()?;
-    write(path, &text).map(|()| text)
-}
-
-fn read(path: &Path) -> Result<Option<String>> {
-    match Disk::real().read(path).and_then(|bytes| std::io::read_to_string(&bytes[..])) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        text => text.map(Some).with_context(|| format!("read {}", path.display())),
-    }
-}
-
-/// The directory's mode protects the file until it has its own.
-fn write(path: &Path, text: &str) -> Result<()> {
-    let written = Disk::real().replace_without_backup(path, text.as_bytes());
-    written
-        .and_then(|()| set_permissions(path, Permissions::from_mode(0o600)))
-        .with_context(|| format!("write {}", path.display()))
-}
-
-fn remove(path: &Path) -> Result<()> {
-    match Disk::real().remove(path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-        removed => removed.with_context(|| format!("delete {}", path.display())),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
+    use std::os::unix::fs::PermissionsExt;
 
     use super::*;
 

@@ -137,6 +137,12 @@ pub(super) const CASES: &[Case] = &[
     case(&[314], Grants(&[(Topic, "Update"), (Group, "Update")]), |_| fields("topic=T srcGroup=G destGroup=G")),
     case(&[30080, 30081, 30082], Super, |_| fields("holder=test hours=1 name=absent")),
     case(&[30063], Grants(&[(Topic, "Sub Get")]), |_| fields("topic=T offset=0")),
+    case(&[30120], Grants(&[(Topic, "Sub Get")]), |_| fields("topic=T")),
+    case(&[30121], Grants(&[(Group, "Get")]), |_| fields("group=G afterMs=0")),
+    case(&[30122], GET_CLUSTER, |_| fields("afterMs=0")),
+    case(&[30123, 30124], Grants(&[(Topic, "Update"), (Group, "Update")]), |_| {
+        fields("topic=T group=G offset=9999 deadLetter=false paused=false")
+    }),
     case(&[30060], Grants(&[(Topic, "Delete")]), |_| fields("topic=T")),
     case(&[215], Grants(&[(Topic, "Delete")]), |_| fields("topic=T")),
     case(&[207], Grants(&[(Group, "Delete")]), |_| fields("groupName=G")),

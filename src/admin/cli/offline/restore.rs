@@ -3,16 +3,17 @@
 use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, bail, ensure};
+use quorate_base::env::{Disk, NewFolder};
 use quorate_base::model::lineage::Purpose;
 use quorate_config::{BrokerConfig, is_host_and_port};
 use quorate_remote::archive::{History, Point, Restore, Until, UserEvent};
 use quorate_remote::bucket::Location;
 use quorate_replication::RestoreTarget;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::promote::store_config;
 use super::restore_list::{describe, list};
-use crate::cli::backup::{broker_config, open_bucket};
+use crate::cli::backup::{group_configs, open_bucket};
 use crate::cli::{progress, tier_check, time};
 use crate::client::Session;
 use crate::ops::raft::peer_id;
@@ -27,7 +28,7 @@ pub(in crate::cli) struct Source {
     /// Last entry to restore: an index, or a time such as 2026-01-31T23:59:59Z or 2026-01-31#23:59:59:999 [default: the newest]
     #[arg(long, value_name = "TIME|INDEX", value_parser = until)]
     pub(in crate::cli) until: Option<Until>,
-    /// The group to restore, if the location has several
+    /// The group to restore [default: all groups of the -c file, or else of the location]
     #[arg(short = 'g', long = "groupName")]
     pub(in crate::cli) group: Option<String>,
     /// The incarnation to restore, if the location has several [default: the one that replaced the others, without --until]
@@ -40,7 +41,7 @@ pub(in crate::cli) struct Source {
 pub(in crate::cli) struct RestoreStore {
     #[command(flatten)]
     source: Source,
-    /// Directory for the new store; must be empty or not exist
+    /// Directory for the new store; must be empty or not exist. Several groups each get a subdirectory of it
     #[arg(long = "to", value_name = "STORE_DIR", required_unless_present = "list")]
     to: Option<PathBuf>,
     /// The new group replaces the old one, even if that is running, and fences its stores [default: it does if the name is unused at
@@ -80,6 +81,15 @@ pub(in crate::cli) fn until(text: &str) -> Result<Until, String> {
         Err(_) => time::parse_option(text),
     };
     time_ms.map(Until::TimeMs).map_err(|reason| format!("expected an entry's index or a time: {reason}"))
+}
+
+/// Returns the point to which several groups are restored.
+pub(in crate::cli) fn common_point(until: Option<Until>) -> Result<Until> {
+    ensure!(
+        !matches!(until, Some(Until::Index(_))),
+        "an index belongs to one group; give --until a time, or choose the group with -g"
+    );
+    Ok(until.unwrap_or(Until::Newest))
 }
 
 impl Source {
@@ -184,14 +194,55 @@ pub(in crate::cli) async fn print_omitted(
 
 impl RestoreStore {
     pub(in crate::cli) async fn run(self, _: &Session, out: &mut Output<'_>) -> Result<()> {
-        let config = broker_config(self.config.as_deref())?;
-        let configured =
-            (config.enable_dleger_commit_log && !self.list).then_some(config.broker_name.as_str());
-        let histories = self.source.histories(&config, configured).await?;
-        match &self.to {
-            Some(to) => self.restore(self.source.choose(&histories)?, to.clone(), &config, out).await,
-            None => list(&histories, self.topic.as_deref(), out).await,
+        let mut configs = group_configs(self.config.as_deref())?;
+        if let Some(group) = self.source.group.as_ref().filter(|_| configs.len() > 1) {
+            configs.retain(|config| config.broker_name == *group);
+            ensure!(!configs.is_empty(), "the -c file has no group {group}");
         }
+        let config = &configs[0];
+        let is_configured = config.enable_dleger_commit_log && !self.list;
+        let configured = (is_configured && configs.len() == 1).then_some(config.broker_name.as_str());
+        let histories = self.source.histories(config, configured).await?;
+        let Some(to) = &self.to else { return list(&histories, self.topic.as_deref(), out).await };
+        let mut groups =
+            Vec::from_iter(histories.chunk_by(|one, next| one.group == next.group).map(|of| (of, config)));
+        if configs.len() > 1 {
+            let backup_of = |name: &str| groups.iter().find(|(of, _)| of[0].group == name).map(|(of, _)| *of);
+            let found = configs.iter().map(|config| {
+                let name = &config.broker_name;
+                Ok((
+                    backup_of(name)
+                        .with_context(|| format!("{} has no backup of {name}", self.source.from))?,
+                    config,
+                ))
+            });
+            groups = found.collect::<Result<_>>()?;
+        } else if groups.len() < 2 {
+            let result = self.restore(self.source.choose(&histories)?, to.clone(), config, out).await?;
+            return out.json(&result);
+        }
+        ensure!(self.address.is_none(), "-p is the address of one group's member; choose the group with -g");
+        let (until, mut chosen, mut results) = (common_point(self.source.until)?, Vec::new(), Vec::new());
+        // A point that one group lacks must not leave the others restored.
+        for (of, config) in groups {
+            let history = self.source.choose(of)?;
+            let directory = to.join(history.group.replace('/', "_"));
+            let checked = async {
+                NewFolder::plan(&directory, &Disk::real())
+                    .map(drop)
+                    .with_context(|| directory.display().to_string())?;
+                Restore::plan(history, until).await
+            };
+            checked.await.with_context(|| format!("nothing was restored, because of {}", history.group))?;
+            chosen.push((history, directory, config));
+        }
+        for (history, directory, config) in chosen {
+            let result = self.restore(history, directory, config, out).await;
+            results.extend(
+                out.or_problem(result.with_context(|| format!("{} was not restored", history.group))),
+            );
+        }
+        out.json(&results)
     }
 
     async fn restore(
@@ -200,7 +251,7 @@ impl RestoreStore {
         to: PathBuf,
         config: &BrokerConfig,
         out: &mut Output<'_>,
-    ) -> Result<()> {
+    ) -> Result<Value> {
         let (purpose, effect) = match (self.replace, self.copy) {
             (true, _) => (Purpose::Replace, "It replaces the old group, whose later messages are then lost."),
             (_, true) => {
@@ -232,7 +283,7 @@ impl RestoreStore {
         ))?;
         out.line(format_args!("It starts as a new group of one, with dLegerSelfId=n{id} and mappedFileSizeCommitLog={segment_bytes}."))?;
         out.line(effect)?;
-        out.json(&json!({
+        Ok(json!({
             "group": group, "incarnation": history.incarnation, "last": last, "bytes": restore.bytes(), "peerId": id,
             "mappedFileSizeCommitLog": segment_bytes, "purpose": purpose, "revertedUsers": reverted, "done": !self.dry_run,
             "tier": tier,

@@ -9,14 +9,14 @@ use quorate_config::BrokerConfig;
 use quorate_protocol::remoting::body::RaftStatus;
 use quorate_protocol::remoting::header::RaftAddPeerRequestHeader;
 use quorate_store::NewStore;
-use serde_json::json;
+use serde_json::{Value, json};
 
-use super::options::{ReplicaOptions, print_kept, with_name_servers};
+use super::options::{ReplicaOptions, for_each, print_kept, with_name_servers};
 use crate::cli::offline::promote::store_config;
 use crate::cli::raft::Target;
 use crate::client::Session;
 use crate::ops::broker::settings;
-use crate::ops::local_replica::UsedStore;
+use crate::ops::local_replica::{LocalReplica, UsedStore};
 use crate::program::Output;
 
 /// Options of `joinGroup`.
@@ -44,7 +44,15 @@ pub(in crate::cli) struct JoinGroup {
 
 impl JoinGroup {
     pub(in crate::cli) async fn run(self, session: &Session, out: &mut Output<'_>) -> Result<()> {
-        let replica = self.replica.load()?;
+        let replicas = self.replica.load()?;
+        ensure!(
+            self.broker.is_none() || replicas.len() == 1,
+            "-b names a replica of one group; choose that group with -g"
+        );
+        for_each(&replicas, out, async |replica, out| self.join(session, replica, out).await).await
+    }
+
+    async fn join(&self, session: &Session, replica: &LocalReplica, out: &mut Output<'_>) -> Result<Value> {
         let (config, id) = (&replica.config, replica.id);
         let (session, group) = (&with_name_servers(session, config), &config.broker_name);
         let target = Target { group: Some(group.clone()), broker: self.broker.clone() };
@@ -114,7 +122,7 @@ impl JoinGroup {
                 out.line(format_args!("n{id} is a {role} of {group}."))?;
             }
         }
-        out.json(&json!({
+        Ok(json!({
             "group": group, "incarnation": leader.incarnation, "peerId": id, "leader": address, "lost": loss, "oldStore": kept,
             "dryRun": self.dry_run,
         }))

@@ -2,11 +2,12 @@
 
 use std::path::PathBuf;
 
-use anyhow::{Result, anyhow, ensure};
+use anyhow::{Context as _, Result, anyhow, ensure};
 use quorate_base::env::Disk;
-use quorate_config::{BrokerConfig, Environment, Sources, load};
+use quorate_config::{BrokerConfig, Environment, Sources, group_files, load};
 use quorate_remote::archive::Until;
 use quorate_remote::bucket::Location;
+use serde_json::Value;
 
 use crate::cli::offline::restore::Source;
 use crate::client::Session;
@@ -16,10 +17,10 @@ use crate::program::Output;
 /// The replica on this host.
 #[derive(Debug, clap::Args)]
 pub(super) struct ReplicaOptions {
-    /// Config file of the group's replica on this host
+    /// Config file of the group's replica on this host, or the shared file for all its groups
     #[arg(short = 'c', long = "configFile", value_name = "FILE")]
     config: PathBuf,
-    /// Fail unless the file has this brokerName
+    /// Take only this brokerName, and fail if the file lacks it
     #[arg(short = 'g', long = "groupName")]
     group: Option<String>,
     /// The settings that the broker gets on its command line
@@ -28,16 +29,55 @@ pub(super) struct ReplicaOptions {
 }
 
 impl ReplicaOptions {
-    pub(super) fn load(&self) -> Result<LocalReplica> {
-        let (file, overrides) = (Some(self.config.clone()), self.overrides.clone());
-        let sources =
-            Sources { file, overrides, environment: Environment::of_process(), ..Sources::default() };
-        let config = load::<BrokerConfig>(&sources, &Disk::real())?;
-        let name = &config.broker_name;
-        let wanted = self.group.as_deref().map_or(name.as_str(), str::trim);
-        ensure!(wanted == name, "{} has brokerName={name}; use the file of {wanted}", self.config.display());
-        LocalReplica::new(config)
+    /// The result is not empty.
+    pub(super) fn load(&self) -> Result<Vec<LocalReplica>> {
+        let mut files = group_files(&self.config, &Disk::real())?;
+        if files.is_empty() {
+            files.push(self.config.clone());
+        }
+        let configs = files.into_iter().map(|file| {
+            let (file, overrides) = (Some(file), self.overrides.clone());
+            let sources =
+                Sources { file, overrides, environment: Environment::of_process(), ..Sources::default() };
+            load::<BrokerConfig>(&sources, &Disk::real())
+        });
+        let mut configs = configs.collect::<Result<Vec<_>, _>>()?;
+        if let Some(wanted) = self.group.as_deref().map(str::trim) {
+            let names = Vec::from_iter(configs.iter().map(|config| config.broker_name.as_str())).join(",");
+            configs.retain(|config| config.broker_name == wanted);
+            ensure!(
+                !configs.is_empty(),
+                "{} has brokerName={names}; use the file of {wanted}",
+                self.config.display()
+            );
+        }
+        configs.into_iter().map(LocalReplica::new).collect()
     }
+}
+
+/// Runs a command for each replica, and prints its JSON results: an array for several.
+///
+/// A failure does not stop the others. The error says how to repeat the command for that group alone.
+pub(super) async fn for_each(
+    replicas: &[LocalReplica],
+    out: &mut Output<'_>,
+    run: impl AsyncFn(&LocalReplica, &mut Output<'_>) -> Result<Value>,
+) -> Result<()> {
+    if let [only] = replicas {
+        let result = run(only, out).await?;
+        return out.json(&result);
+    }
+    let mut results = Vec::new();
+    for replica in replicas {
+        let result = run(replica, out).await;
+        let name = &replica.config.broker_name;
+        results.extend(
+            out.or_problem(
+                result.with_context(|| format!("{name} failed; repeat the command with -g {name}")),
+            ),
+        );
+    }
+    out.json(&results)
 }
 
 /// The backup or archive to read.

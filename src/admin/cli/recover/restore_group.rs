@@ -2,21 +2,21 @@
 
 use std::time::Duration;
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use quorate_base::model::lineage::{Claim, Purpose};
 use quorate_client::{Rejection, Standing};
 use quorate_remote::archive::{History, Point, Restore, Until};
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
 
-use super::options::{ArchiveOptions, ReplicaOptions, print_kept, with_name_servers};
-use crate::cli::offline::restore::{print_omitted, target, until};
+use super::options::{ArchiveOptions, ReplicaOptions, for_each, print_kept, with_name_servers};
+use crate::cli::offline::restore::{common_point, print_omitted, target, until};
 use crate::cli::progress;
 use crate::cli::tier_check::{self, TierVerdict};
 use crate::client::{CALL_TIMEOUT, LEADER_PAUSE, RaftTarget, Session, status_of, statuses_of};
 use crate::ops::local_replica::{LocalReplica, UsedStore};
-use crate::program::{Output, complain};
+use crate::program::{Format, Output, complain};
 
 /// A process that is running, or that systemd restarts, opens the replica's port within this time.
 const START_WAIT: Duration = Duration::from_secs(5);
@@ -57,7 +57,28 @@ struct Existing {
 
 impl RestoreGroup {
     pub(in crate::cli) async fn run(self, session: &Session, out: &mut Output<'_>) -> Result<()> {
-        let replica = self.replica.load()?;
+        let replicas = self.replica.load()?;
+        if replicas.len() > 1 {
+            common_point(self.until)?;
+            // A group that cannot be restored must not leave the others at an earlier time.
+            for replica in replicas.iter().filter(|_| !self.dry_run) {
+                let checked = self
+                    .restore(session, replica, true, &mut Output::new(Format::Table, &mut std::io::sink()))
+                    .await;
+                checked.with_context(|| format!("no group was restored: {}", replica.config.broker_name))?;
+            }
+        }
+        for_each(&replicas, out, async |replica, out| self.restore(session, replica, self.dry_run, out).await)
+            .await
+    }
+
+    async fn restore(
+        &self,
+        session: &Session,
+        replica: &LocalReplica,
+        dry_run: bool,
+        out: &mut Output<'_>,
+    ) -> Result<Value> {
         let (config, id) = (&replica.config, replica.id);
         let (session, group) = (&with_name_servers(session, config), &config.broker_name);
         let source = self.archive.source(config, self.until)?;
@@ -69,8 +90,8 @@ impl RestoreGroup {
             segment_bytes == u64::from(config.mapped_file_size_commit_log),
             "the backup needs mappedFileSizeCommitLog={segment_bytes}; set it in the file of every replica"
         );
-        let replacement = (!self.dry_run).then(|| replica.begin_replacement()).transpose()?;
-        let existing = self.survey(session, &replica, history, last).await?;
+        let replacement = (!dry_run).then(|| replica.begin_replacement()).transpose()?;
+        let existing = self.survey(session, replica, history, last).await?;
         let lost = existing.committed_index.map(|index| index.saturating_sub(last.index));
         out.line(format_args!(
             "{group} returns to {last} of incarnation {}, with n{id} as its only member.",
@@ -87,7 +108,7 @@ impl RestoreGroup {
         }
         let reverted = print_omitted(history, until, last, out).await;
         let holder =
-            (!self.dry_run && self.check(&existing).is_ok()).then(|| format!("the restored group {group}"));
+            (!dry_run && self.check(&existing).is_ok()).then(|| format!("the restored group {group}"));
         let tier = tier_check::check((history, last.index), config, holder, out).await;
         out.take_complaints().iter().for_each(|warning| complain(warning));
         self.check(&existing)?;
@@ -103,11 +124,11 @@ impl RestoreGroup {
             (target.store.root, target.store.commit_log, target.superseded) = (root, log, existing.claims);
             restore.run(target, &mut progress::log(restore.bytes())).await?;
             // Another host may have restored the group meanwhile.
-            let existing = self.survey(session, &replica, history, last).await?;
+            let existing = self.survey(session, replica, history, last).await?;
             self.check(&existing)?;
             kept = replica.replace(replacement).await?;
             print_kept(&kept, out)?;
-            is_leading = self.await_leader(session, &replica, existing.is_running).await?;
+            is_leading = self.await_leader(session, replica, existing.is_running).await?;
             out.line(match is_leading {
                 true => format!("n{id} leads {group}. Run mqadmin joinGroup on each other host."),
                 false => {
@@ -116,9 +137,9 @@ impl RestoreGroup {
                 }
             })?;
         }
-        out.json(&json!({
+        Ok(json!({
             "group": group, "incarnation": history.incarnation, "last": last, "peerId": id, "lostEntriesMin": lost,
-            "tier": tier, "revertedUsers": reverted, "oldStore": kept, "leading": is_leading, "dryRun": self.dry_run,
+            "tier": tier, "revertedUsers": reverted, "oldStore": kept, "leading": is_leading, "dryRun": dry_run,
         }))
     }
 

@@ -22,7 +22,20 @@ function build(element, attributes, children) {
 
 /** @param {Child[]} children */
 function present(children) {
-  return children.filter((child) => child !== null && child !== undefined && child !== false);
+  return children
+    .filter((child) => child !== null && child !== undefined && child !== false)
+    .map((child) => (typeof child === "string" ? inOrder(child) : child));
+}
+
+/**
+ * Shows the characters that change the direction of text as escapes. They could make one name or body read as another.
+ * @param {string} text
+ */
+function inOrder(text) {
+  return text.replace(
+    /\p{Bidi_Control}/gu,
+    (control) => `\\u${control.charCodeAt(0).toString(16).padStart(4, "0")}`,
+  );
 }
 
 /**

@@ -5,6 +5,7 @@ import { bodyViews } from "./body-view.js";
 import { openDialog } from "./dialog.js";
 import { button, fill, h } from "./dom.js";
 import { bytes, count, dateTime, UNKNOWN } from "./format.js";
+import { historyPanel } from "./history-view.js";
 import { t } from "./i18n.js";
 import { pager } from "./table.js";
 
@@ -77,6 +78,8 @@ export class Cursors {
 export function showMessage(message) {
   const body = h("div", { class: "stack" });
   showBody(body, message, true);
+  const open = new AbortController();
+  const origin = /^%(DLQ|RETRY)%/.test(message.topic) && message.properties.RETRY_TOPIC;
   const content = h(
     "div",
     { class: "stack" },
@@ -99,6 +102,7 @@ export function showMessage(message) {
       [t("Retries"), count(message.reconsumeTimes)],
     ]),
     body,
+    historyPanel(origin || topicOf(message), origin ? message.msgId : message.offsetMsgId, open.signal),
     h("h3", {}, t("Properties")),
     facts(Object.entries(message.properties)),
     h(
@@ -108,6 +112,7 @@ export function showMessage(message) {
     ),
   );
   const dialog = openDialog(t("Message"), content, "wide");
+  dialog.addEventListener("close", () => open.abort());
   dialog.scrollTop = 0;
 }
 

@@ -257,6 +257,36 @@ export interface DrainStatus {
   omitted: number;
 }
 
+export interface MessageHistory {
+  msgId: string;
+  events: {
+    kind: string;
+    brokerName: string;
+    atMs: number | null;
+    dueMs: number | null;
+    group: string | null;
+    attempts: number | null;
+    queueId: number | null;
+    queueOffset?: number;
+  }[];
+  groups: { group: string; state: string; attempts: number; reason: string }[];
+  hiddenGroups: number;
+}
+
+export interface QueueLag extends Queue {
+  group: string;
+  lag: number;
+  cause: string;
+  reason: string;
+  blocking: { msgId: string; offsetMsgId: string; queueOffset: number } | null;
+}
+
+export interface MemberFilter {
+  topic: string;
+  expression: string | null;
+  clientIds: string[];
+}
+
 export interface Queries {
   maintenance: { replicas: Server[]; groups: { brokerName: string; cluster: string; drain: Drain }[] };
   "maintenance/host": HostStatus;
@@ -272,9 +302,11 @@ export interface Queries {
   groups: List<GroupRow>;
   group: Group;
   "group/config": { configs: GroupConfig[] };
+  "group/lag": { queues: QueueLag[]; filters: MemberFilter[] };
   "group/readers": { readers: Reader[] };
   "group/reset-preview": { skipped: number; repeated: number };
   messages: Messages;
+  "message/history": { messages: MessageHistory[] };
   "dead-letters": List<DeadLetterRow>;
   "dead-letters/messages": Messages;
   quotas: List<QuotaRow>;
@@ -285,7 +317,7 @@ export interface Queries {
 type Changes = Record<
   | `topic/${"update" | "delete"}`
   | "groups"
-  | `group/${"update" | "delete"}`
+  | `group/${"update" | "delete" | "pause"}`
   | "quotas"
   | "users"
   | `user/${"update" | "delete" | "grant" | "revoke"}`,
@@ -302,6 +334,7 @@ export interface Actions extends Changes {
   topics: { name: string; brokerNames: string[] };
   messages: { msgId: string; sendStatus: string };
   "group/reset-offsets": { queues: object[] };
+  "group/skip-message": object;
   "dead-letters/redeliver": { redelivered: number; alreadyRedelivered: number; discarded: number };
 }
 

@@ -2,6 +2,7 @@
 
 mod drift;
 pub(super) mod failover;
+mod lag;
 mod passwords;
 mod placement;
 mod rules;
@@ -27,7 +28,7 @@ use super::health::survey::{Scope, Survey};
 use super::health::{connections, retention};
 use crate::client::Session;
 
-const CHECKS: [&str; 19] = [
+const CHECKS: [&str; 20] = [
     REACHABILITY,
     ROUTES,
     QUORUM,
@@ -47,6 +48,7 @@ const CHECKS: [&str; 19] = [
     super::health::names::NAME_CONFLICT,
     retention::RETENTION,
     connections::CONNECTIONS,
+    lag::LAG,
 ];
 
 /// The result of [`examine`].
@@ -75,11 +77,15 @@ pub(crate) async fn examine(session: &Session, scope: &Scope) -> Result<Diagnosi
     findings.extend(drift::find(session, &survey.groups).await);
     findings.extend(connections::find(session, &survey, None).await);
     findings.extend(passwords::find(session).await);
+    let (lag_notes, lags): (Vec<_>, _) =
+        lag::find(session, scope).await.into_iter().partition(|finding| finding.severity == Severity::Note);
+    findings.extend(lags);
     findings.sort_by_key(|finding| Reverse(finding.severity));
     let has_diagnostics = runtimes.values().flatten().any(|runtime| runtime.diagnostics.is_some());
     let passed = CHECKS.into_iter().filter(|check| findings.iter().all(|finding| finding.check != *check));
     let passed = has_diagnostics.then(|| passed.collect());
-    let notes = survey.groups.iter().flat_map(|group| failover::notes(group, &runtimes)).collect();
+    let notes =
+        survey.groups.iter().flat_map(|group| failover::notes(group, &runtimes)).chain(lag_notes).collect();
     Ok(Diagnosis { brokers: runtimes.len(), findings, notes, passed })
 }
 

@@ -2,7 +2,7 @@
 
 import { get, post } from "../api.js";
 import { confirmAction } from "../dialog.js";
-import { badge, button, empty, h, link, pageHeader } from "../dom.js";
+import { badge, button, empty, field, h, link, pageHeader } from "../dom.js";
 import { count, rate, UNKNOWN } from "../format.js";
 import { t } from "../i18n.js";
 import { list } from "../list.js";
@@ -54,16 +54,22 @@ function groupDeadLetters(group, signal) {
    * @param {{ all: true } | { ids: string[] }} selection
    */
   function redeliver(title, selection) {
+    const rate = h("input", { type: "number", min: 1, placeholder: t("Unlimited") });
     confirmAction({
       title,
       effect: t(
         "Only {group} receives a redelivery. Dead letters that were already redelivered are skipped.",
         { group },
       ),
+      fields: ["all" in selection && field(t("Rate (msg/s)"), rate)],
       confirm: t("Redeliver"),
       isDisruptive: true,
       async run() {
-        const result = await post("dead-letters/redeliver", { group, ...selection }).finally(letters.refresh);
+        const result = await post("dead-letters/redeliver", {
+          group,
+          rate: Number(rate.value) || null,
+          ...selection,
+        }).finally(letters.refresh);
         const skipped = result.alreadyRedelivered
           ? t(", skipped {count}", { count: count(result.alreadyRedelivered) })
           : "";

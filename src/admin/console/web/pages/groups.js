@@ -9,6 +9,7 @@ import { list } from "../list.js";
 import { panel } from "../panel.js";
 import { table } from "../table.js";
 import { configureGroup, createGroup, deleteGroup, resetOffsets } from "./group-config.js";
+import { lagPanel, pauseOrResume } from "./group-lag.js";
 
 /** @typedef {import("../types").Group} Group */
 /** @typedef {import("../types").Reader} Reader */
@@ -82,6 +83,10 @@ export function groupPage({ parameters, signal }) {
     class: "primary",
     disabled: true,
   });
+  const causes = lagPanel(name, signal);
+  const pause = button(t("Pause or resume"), () => pauseOrResume(name, topics, causes.refresh), {
+    disabled: true,
+  });
   const details = panel({
     signal,
     intervalMs: 2000,
@@ -90,6 +95,7 @@ export function groupPage({ parameters, signal }) {
       const { lag, consumeRate, queues, clients, subscriptions } = group;
       topics = [...new Set(queues.map((queue) => queue.topic))];
       reset.disabled = topics.length === 0;
+      pause.disabled = reset.disabled;
       if (clients.length > 0 && Date.now() >= readersDueAt) loadReaders(clients);
       const connected = readers.filter((reader) => clients.some((client) => client.id === reader.id));
       return [
@@ -117,10 +123,11 @@ export function groupPage({ parameters, signal }) {
   const actions = [
     h("a", { class: "button", href: href("dead-letters", { name }) }, t("Dead letters")),
     button(t("Configure"), () => configureGroup(name, signal)),
+    pause,
     button(t("Delete"), () => deleteGroup(name, signal), { class: "destructive" }),
     reset,
   ];
-  return [pageHeader(name, t("Consumer group"), ...actions), details.element];
+  return [pageHeader(name, t("Consumer group"), ...actions), causes.element, details.element];
 }
 
 /**

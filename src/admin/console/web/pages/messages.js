@@ -1,9 +1,10 @@
-// Message search by time, key and ID, with filters by tag and content, and sending.
+// Message search by time, key and ID, with filters by tag, content and SQL92, and sending.
 
 import { get, post } from "../api.js";
 import { confirmAction } from "../dialog.js";
 import { button, card, empty, field, fill, h, href, pageHeader, select } from "../dom.js";
 import { count, dateTime } from "../format.js";
+import { historyPanel } from "../history-view.js";
 import { t } from "../i18n.js";
 import { Cursors, contentColumns, storedColumn } from "../message-view.js";
 import { panel } from "../panel.js";
@@ -38,10 +39,19 @@ export function messagesPage({ parameters, signal }) {
   const [from, to] = [timeInput("from"), timeInput("to")];
   const tag = h("input", { class: "short", value: parameters.get("tag") ?? "" });
   const contains = h("input", { value: parameters.get("contains") ?? "" });
+  const sql = h("input", {
+    spellcheck: "false",
+    placeholder: "region = 'eu' AND amount > 100",
+    value: parameters.get("sql") ?? "",
+  });
   const criteria = h("div", { class: "contents" });
   function showCriteria() {
     const range = [field(t("From"), from), field(t("Before"), to)];
-    const filters = [field(t("Tag"), tag), field(t("Body contains"), contains)];
+    const filters = [
+      field(t("Tag"), tag),
+      field(t("Body contains"), contains),
+      field(t("SQL92 filter"), sql),
+    ];
     if (mode.value === "id") fill(criteria, field(t("Message ID"), id));
     else fill(criteria, mode.value === "key" && field(t("Key"), key), ...range, ...filters);
   }
@@ -66,6 +76,7 @@ export function messagesPage({ parameters, signal }) {
       to: instant(to),
       tag: used(tag),
       contains: criteria.contains(contains) && contains.value,
+      sql: used(sql),
     };
     history.replaceState(null, "", href("messages", query));
     searching.abort();
@@ -108,7 +119,7 @@ function searchResults(query, signal) {
     load: () => get("messages", { ...query, cursor: cursors.current, limit: query.key && KEY_MATCHES_MAX }),
     /** @returns {import("../dom.js").Child[]} */
     render(page) {
-      const isFiltered = page.scanned !== undefined && Boolean(query.tag || query.contains);
+      const isFiltered = page.scanned !== undefined && Boolean(query.tag || query.contains || query.sql);
       const controls = cursors.pager(page, results.reload, isFiltered);
       if (page.items.length === 0 && (page.next || cursors.current)) {
         const hint = page.next
@@ -124,8 +135,14 @@ function searchResults(query, signal) {
       const pending = page.pending?.length
         ? card(t("Not due yet"), table(page.pending, [storedColumn, ...contentColumns, due]))
         : null;
+      // A message that was rolled back, recalled or purged has only a history.
+      const key = query.id || (page.items.length === 0 && !pending && query.key);
+      const history = key ? historyPanel(String(query.topic), String(key), signal) : null;
       if (page.items.length === 0)
-        return [pending ?? empty(t("No messages found"), t("Check the topic and the search criteria."))];
+        return [
+          pending ?? empty(t("No messages found"), t("Check the topic and the search criteria.")),
+          history,
+        ];
       const rows = table(page.items, [
         storedColumn,
         ...contentColumns,
@@ -142,6 +159,7 @@ function searchResults(query, signal) {
             t("Only the newest matches are shown. Narrow the time range for older ones."),
           ),
         h("div", { class: "card" }, rows, controls),
+        history,
       ];
     },
   });
