@@ -51,8 +51,25 @@ pub(super) struct SavedOffsets {
     lmq_offset_table: BTreeMap<String, i64>,
     offset_table: BTreeMap<String, BTreeMap<i32, i64>>,
     /// Feature level 5.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[serde(skip_serializing_if = "Vec::is_empty", with = "json_text")]
     quorate_trails: Vec<(Topic, Group, Trail)>,
+}
+
+/// Stores a value as a JSON string. Apache RocketMQ cannot skip an unknown member with numeric keys, and would lose all offsets.
+mod json_text {
+    use quorate_protocol::remoting::json;
+    use serde::de::{DeserializeOwned, Error};
+    use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+    pub(super) fn serialize<S: Serializer>(value: &impl Serialize, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(&String::from_utf8_lossy(&json::to_vec(value)))
+    }
+
+    pub(super) fn deserialize<'de, T: DeserializeOwned, D: Deserializer<'de>>(
+        deserializer: D,
+    ) -> Result<T, D::Error> {
+        json::from_str(&String::deserialize(deserializer)?).map_err(Error::custom)
+    }
 }
 
 impl From<ConsumerOffsetSerializeWrapper> for SavedOffsets {
