@@ -207,6 +207,7 @@ BROKER: dict[str, Sample] = {
     "ExplainLag": Sample(lambda it: {"group": it.group(), "afterMs": 0}),
     "ExplainAllLag": Sample({"afterMs": 30_000}, grows="it examines every online group"),
     "SkipMessage": Sample(lambda it: {"group": it.group(), "topic": it.topic(), "queueId": 0, "offset": 0, "deadLetter": "false"}),
+    "SyncLiteSubscription": Sample({"topic": OWN, "consumerGroup": GROUP}, rejected="the installation has no lite topics"),
     "PauseConsumption": Sample(lambda it: {"group": it.group(), "topic": OWN, "paused": "true"}),
     "QueryTopicConsumeByWho": Sample(grows="it examines every online group"),
     "QueryConsumeTimeSpan": PLAIN,

@@ -31,7 +31,7 @@ NOISE_MS, NOISE_FACTOR = 0.5, 2.5
 COMMANDS = {
     "health": "", "doctor": "it examines every topic and client", "clusterList": "", "raftStatus": "", "topicList": "", "consumerProgress": "",
     f"consumerProgress -g {GROUP}": "", f"topicStatus -t {TOPIC}": "", f"statsAll -t {TOPIC}": "", f"consumerConnection -g {GROUP}": "",
-    f"updateTopic -c DefaultCluster -t {OWN}": "", f"sendMessage -t {OWN} -p body": ""}
+    f"updateTopic -c DefaultCluster -t {OWN}": "", f"sendMessage -t {OWN} -p body": "", f"explainLag -g {GROUP}": ""}
 SORTS = "it sorts all rows for one page"
 PAGES = {
     "/api/cluster": "", "/api/topics": SORTS, f"/api/topic?name={TOPIC}": "", "/api/groups": SORTS, f"/api/group?name={GROUP}": "",

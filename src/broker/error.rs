@@ -56,6 +56,8 @@ pub(crate) enum Error {
     /// The message would make too many light queues.
     #[error("{0}")]
     TooManyLightQueues(String),
+    #[error("{0}")]
+    TooManyLiteSubscriptions(String),
     /// What is asked for cannot be done to what it names.
     #[error("{0}")]
     IllegalOperation(String),

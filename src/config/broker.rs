@@ -556,6 +556,10 @@ settings! {
         topics_max: usize = 200_000,
         /// Maximum number of light message queues if `enableLmqQuota` is `false`.
         light_queues_max: usize = 1_000_000,
+        /// Maximum number of subscriptions to lite topics, counting each name once per client.
+        max_lite_subscription_count: usize = 100_000,
+        /// Milliseconds after which the lite subscriptions of a client end, if it neither receives nor renews them.
+        lite_subscription_check_timeout_mills: u64 = 180_000,
         /// Maximum number of consumer groups.
         consumer_groups_max: usize = 100_000,
         /// Maximum number of consumer offsets, counting each queue once per consumer group.

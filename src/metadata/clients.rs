@@ -7,6 +7,7 @@ use quorate_base::env::lock;
 use quorate_base::model::{Group, MessageQueue, Topic};
 use serde::{Deserialize, Serialize};
 
+use super::lite::LiteChange;
 use super::trail::TrailStep;
 
 /// Each takes 20 bytes in an image. Replicas must agree on this number.
@@ -23,6 +24,8 @@ pub enum ClientChange {
     Trail { group: Group, topic: Topic, steps: Vec<TrailStep> },
     /// Stops or resumes the deliveries of a topic to a group. Feature level 5.
     Pause { group: Group, topic: Topic, is_paused: bool },
+    /// Feature level 5.
+    Lite(LiteChange),
 }
 
 /// Distinguishes the processes that use one client ID. An unknown value is 0.

@@ -12,6 +12,7 @@ use quorate_protocol::remoting::json;
 use serde::{Deserialize, Serialize};
 
 use super::import::ImportChange;
+use super::lite::LiteChange;
 use super::trail::TrailStep;
 use super::{ClientChange, ClientInstance, MetadataCommand, TimerClaim};
 
@@ -49,6 +50,7 @@ enum Wire {
     // Feature level 5.
     Trail { group: String, topic: String, steps: Vec<TrailStep> },
     Pause { group: String, topic: String, is_paused: bool },
+    Lite(LiteChange),
 }
 
 /// Encodes changes in their order.
@@ -140,6 +142,7 @@ fn to_wire(command: &MetadataCommand) -> Wire {
                 queues: json::to_vec(queues),
             },
             ClientChange::Replayed(key) => Wire::Replayed(*key),
+            ClientChange::Lite(change) => Wire::Lite(change.clone()),
             ClientChange::Trail { group, topic, steps } => Wire::Trail {
                 group: group.as_str().into(),
                 topic: topic.as_str().into(),
@@ -238,6 +241,7 @@ fn from_wire(wire: Wire) -> Result<MetadataCommand, String> {
         Wire::Pause { group, topic, is_paused } => {
             ClientChange::Pause { group: Group::from(group), topic: Topic::from(topic), is_paused }.into()
         }
+        Wire::Lite(change) => ClientChange::Lite(change).into(),
         Wire::Import(change) => change.into(),
         Wire::ChangeUser(text) => MetadataCommand::ChangeUser(Box::new(UserChange::decode(&text)?)),
         Wire::Refound { incarnation } => MetadataCommand::Refound { incarnation },

@@ -225,7 +225,9 @@ impl MetadataCommand {
             Self::DeleteRequestMode { .. } => FeatureLevel::V4,
             Self::ChangeClients(change) => match **change {
                 ClientChange::RenewLocks { .. } | ClientChange::Replayed(_) => FeatureLevel::V4,
-                ClientChange::Trail { .. } | ClientChange::Pause { .. } => FeatureLevel::V5,
+                ClientChange::Trail { .. } | ClientChange::Pause { .. } | ClientChange::Lite(_) => {
+                    FeatureLevel::V5
+                }
             },
             Self::PutMappedTopic(_) => FeatureLevel::V4,
             Self::ChangeUser(_) => FeatureLevel::V2,

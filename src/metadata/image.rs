@@ -15,6 +15,7 @@ use super::dirty::Dirty;
 use super::features::SavedFeatures;
 use super::history::HistoryTable;
 use super::import::SavedImport;
+use super::lite;
 use super::locks::SavedLocks;
 use super::modes::SavedModes;
 use super::orders::SavedOrders;
@@ -50,6 +51,9 @@ struct SettingsAndMore {
     /// Feature level 4.
     #[serde(skip_serializing_if = "SavedImport::is_empty")]
     import: SavedImport,
+    /// Feature level 5.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    lite_subscriptions: lite::SavedLite,
 }
 
 /// All tables as bytes.
@@ -131,11 +135,12 @@ pub struct MetadataView {
     modes: modes::Table,
     locks: locks::Table,
     replays: Arc<VecDeque<u64>>,
+    lite: lite::Table,
     users: Arc<Users>,
     quotas: Arc<QuotaTable>,
     history: Arc<HistoryTable>,
     delay: Vec<u8>,
-    /// Without orders, modes, locks, replays, users, quotas and the history.
+    /// Without orders, modes, locks, replays, lite subscriptions, users, quotas and the history.
     small: SettingsAndMore,
 }
 
@@ -174,6 +179,7 @@ impl MetadataView {
             message_request_mode: self.modes.saved(),
             queue_locks: self.locks.saved(),
             replays: VecDeque::clone(&self.replays),
+            lite_subscriptions: self.lite.saved(),
             users: self.users.saved(),
             quotas: QuotaTable::clone(&self.quotas),
             history: HistoryTable::clone(&self.history),
@@ -201,6 +207,7 @@ impl Metadata {
             modes: self.request_modes.view(),
             locks: self.queue_locks.view(),
             replays: self.replays.view(),
+            lite: self.lite.view(),
             users: self.users().view(),
             quotas: self.quotas.view(),
             history: self.history.view(),
@@ -231,6 +238,7 @@ impl Metadata {
         self.request_modes.replace(more.message_request_mode);
         self.queue_locks.replace(more.queue_locks);
         self.replays.replace(more.replays);
+        self.lite.replace(&more.lite_subscriptions);
         self.import.replace(more.import);
         self.users.replace(more.users);
         self.quotas.replace(more.quotas);

@@ -15,6 +15,7 @@ pub mod history;
 mod image;
 pub mod import;
 mod journal;
+pub mod lite;
 mod locks;
 mod modes;
 mod offsets;

@@ -17,6 +17,7 @@ use super::files::{
 };
 use super::history::History;
 use super::import::{Import, ImportChange};
+use super::lite::LiteSubscriptions;
 use super::offsets::SavedOffsets;
 use super::settings::SavedSettings;
 use super::users::StoredUsers;
@@ -40,6 +41,7 @@ pub struct Metadata {
     pub(super) request_modes: RequestModes,
     pub(super) queue_locks: QueueLocks,
     pub(super) replays: Replays,
+    pub(super) lite: LiteSubscriptions,
     pub(super) import: Import,
     pub(super) users: StoredUsers,
     pub(super) quotas: Quotas,
@@ -101,6 +103,7 @@ impl Metadata {
             request_modes: RequestModes::new(modes),
             queue_locks: QueueLocks::default(),
             replays: Replays::default(),
+            lite: LiteSubscriptions::default(),
             import: Import::default(),
             users: StoredUsers::new(users),
             quotas: Quotas::new(quotas),
@@ -189,6 +192,11 @@ impl Metadata {
     /// Returns which members of groups hold which queues.
     pub fn queue_locks(&self) -> &QueueLocks {
         &self.queue_locks
+    }
+
+    #[doc(hidden)]
+    pub fn lite_subscriptions(&self) -> &LiteSubscriptions {
+        &self.lite
     }
 
     /// Returns the latest replayed sends of a Raft group.
@@ -289,6 +297,7 @@ impl Metadata {
                 self.offsets.remove_topic(topic);
                 self.orders.remove_topic(topic);
                 self.queue_locks.remove_topic(topic);
+                self.lite.remove_parent(topic);
                 self.import.remove_topic(topic);
                 self.history.remove_topic(topic);
             }
@@ -301,6 +310,7 @@ impl Metadata {
                 self.orders.remove_group(group);
                 self.queue_locks.remove_group(group);
                 self.offsets.forget_trails(group);
+                self.lite.remove_group(group);
                 if *clean_offsets {
                     self.offsets.remove_group(group);
                 }
@@ -331,6 +341,7 @@ impl Metadata {
                 ClientChange::RenewLocks { group, client_id, instance, queues } => {
                     self.queue_locks.renew(group, client_id, *instance, queues);
                 }
+                ClientChange::Lite(change) => self.lite.apply(change),
                 ClientChange::Replayed(key) => self.replays.insert(*key),
                 ClientChange::Trail { group, topic, steps } => self.offsets.extend_trail(group, topic, steps),
                 ClientChange::Pause { group, topic, is_paused } => {

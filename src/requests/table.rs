@@ -95,6 +95,7 @@ requests! {
     ChangeMessageInvisibletime => Client, Leader(Change), [OnTopic(SUB), OnGroup("consumerGroup", SUB)];
     PeekMessage => Client, Leader(Repeatable), [OnTopic(SUB), OnGroup("consumerGroup", SUB)];
     Notification => Poll, Leader(Repeatable), [OnTopic(SUB), OnGroup("consumerGroup", SUB)];
+    SyncLiteSubscription => Client, Leader(Repeatable), [OnTopic(SUB), OnGroup("consumerGroup", SUB)];
     PollingInfo => Client, Leader(Repeatable), [OnTopic(GET), OnGroup("consumerGroup", GET)];
 
     QueryMessage => Tool, AnyReplica, [OnTopic(SUB_OR_GET)];

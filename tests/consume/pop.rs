@@ -131,7 +131,7 @@ async fn answers_have_the_codes_of_java() {
         assert_eq!(ack.code, expected, "{key}: {:?}", ack.remark);
     }
     let lite = got[0].ack("G").with_field("liteTopic", "L");
-    assert_eq!(peer.call(lite).await.code, 3, "lite topics are not built");
+    assert_eq!(peer.call(lite).await.code, 3, "the topic has no lite topics");
     let change = got[0].change("G", 5).with_field("offset", "1");
     assert_eq!(peer.call(change).await.code, 208);
     assert_eq!(peer.call(Command::request(RequestCode::BatchAckMessage)).await.code, 208);

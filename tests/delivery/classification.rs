@@ -58,7 +58,8 @@ const OTHER_SETTINGS: &[(&str, &str)] = &[
     (
         "they only reject a request, which then has no effect: tests/server/limits/mod.rs",
         "clientStateBytesMax consumerGroupsMax consumerOffsetsMax enableLmqQuota enableMixedMessageType \
-         enablePropertyFilter heldRequestBytesMax lightQueuesMax longPollingTimeMaxMs \
+         enablePropertyFilter heldRequestBytesMax lightQueuesMax liteSubscriptionCheckTimeoutMills maxLiteSubscriptionCount \
+         longPollingTimeMaxMs \
          maxLmqConsumeQueueNum maxPopPollingSize minInvisibleTimeMillsForRecv openTransactionsMax popPollingSize \
          queueLocksMax startAcceptSendRequestTimeStamp timerCongestNumEachSlot topicsMax \
          validateSystemTopicWhenUpdateTopic",
@@ -108,6 +109,7 @@ const OTHER_REQUESTS: &[(&str, &str)] = &[
         "they act on one blocked or running group: tests/consume/explain/lag.rs",
         "PAUSE_CONSUMPTION SKIP_MESSAGE",
     ),
+    ("it serves lite topics: tests/grpc/lite.rs", "SYNC_LITE_SUBSCRIPTION"),
     ("it only renumbers queues: tests/consume/static_topics.rs", "UPDATE_AND_CREATE_STATIC_TOPIC"),
     (
         "they only read",

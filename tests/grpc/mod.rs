@@ -4,6 +4,7 @@ mod consume;
 pub(crate) mod consumer;
 pub(crate) mod handles;
 mod http2;
+pub(crate) mod lite;
 mod ordered_routes;
 pub(crate) mod produce;
 pub(crate) mod producer;

@@ -197,7 +197,7 @@ async fn invalid_messages_get_their_status_and_store_nothing() {
         (vec![fifo("T", "m", &"g".repeat(64))], Code::IllegalMessageGroup, "limit is 63"),
         (vec![delayed("m", 4 * 86_400)], Code::IllegalDeliveryTime, "timerMaxDelaySec"),
         (with(|system| system.priority = Some(-1)), Code::BadRequest, "minimum is 0"),
-        (with(|system| system.lite_topic = Some("lite".into())), Code::Unsupported, "lite topics"),
+        (with(|system| system.lite_topic = Some("a$b".into())), Code::IllegalLiteTopic, "lite topic"),
         (long_recovery, Code::BadRequest, "3600"),
         (property("TAGS", "x"), Code::IllegalMessagePropertyKey, "reserved"),
         (property("INNER_MULTI_DISPATCH", "%LMQ%x"), Code::IllegalMessagePropertyKey, "reserved"),

@@ -30,7 +30,7 @@ async fn an_oversized_send_gets_a_status_that_names_the_limit() {
     assert!(status.unwrap().message.contains("maxMessageSize"));
 
     let response = client.sync_lite_subscription(pb::SyncLiteSubscriptionRequest::default()).await.unwrap();
-    assert_eq!(code(&response.into_inner().status), pb::Code::Unsupported);
+    assert_eq!(code(&response.into_inner().status), pb::Code::IllegalTopic);
     cluster.stop().await;
 }
 

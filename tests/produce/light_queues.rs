@@ -126,13 +126,12 @@ async fn what_is_not_enabled_or_too_much_is_refused() {
     cluster.stop().await;
 }
 
-/// Lite topics are light queues behind another topic's name, and not built.
+/// The topic is not of the type `LITE`.
 #[tokio::test]
 async fn what_names_a_lite_topic_does_not_get_its_parent() {
     let cluster = TestCluster::start_with(enabled, Disk::real()).await;
     let peer = cluster.peer();
     let properties = [("__LITE_TOPIC", "a")];
-    let refused = "the lite topic a is not supported by this version; see docs/start/compatibility.md";
     let message = Outgoing { properties: &properties, ..Outgoing::default() };
     let in_batch = BatchMessage { flag: 0, body: b"x", properties: &property_string(&properties) };
     let batch = encode_batch(&[in_batch]);
@@ -146,7 +145,10 @@ async fn what_names_a_lite_topic_does_not_get_its_parent() {
             .with_field("liteTopic", "a"),
     ] {
         let answer = peer.call(request).await;
-        assert_eq!((answer.code, answer.remark.as_deref()), (3, Some(refused)));
+        assert!(
+            answer.code == 3 && answer.remark.as_ref().unwrap().starts_with("the lite topic a "),
+            "{answer:?}"
+        );
     }
     assert_eq!(texts(&peer.queue("T", 0).await), ["of the parent"]);
     cluster.stop().await;

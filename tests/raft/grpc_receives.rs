@@ -9,9 +9,10 @@ use crate::grpc::consumer::{
     try_receive, update_group,
 };
 use crate::grpc::handles::Delivery;
+use crate::grpc::lite;
 use crate::harness::grpc::pb::{self, Code};
 use crate::harness::grpc::{Client, Headers};
-use crate::harness::{Peer, request, texts, wait};
+use crate::harness::{Peer, request, texts, update_topic, wait};
 
 const SETTINGS: &[&str] = &[
     "grpcClientConsumerMinLongPollingTimeoutMillis=0",
@@ -129,4 +130,40 @@ async fn a_follower_renews_messages_across_a_leader_change() {
         group.transfer(next).await.unwrap();
     };
     tokio::join!(run("G"), run("Fifo"), transfer);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lite_topics_keep_their_owners_and_their_order_through_a_failover_and_a_restart() {
+    let _shared = beside_others().await;
+    let (mut group, ports) =
+        start(&[SETTINGS, &["enableLmq=true", "enableMultiDispatch=true"]].concat()).await;
+    let leader = group.healthy().await;
+    let (peer, others) = (group.peer(leader), [1, 2].map(|next| (leader + next) % 3));
+    wait("feature level 5", async || {
+        (peer.call(update_topic("T", 2, "+message.type=LITE")).await.code == 0).then_some(())
+    })
+    .await;
+    peer.ok(lite::bound_group("G", &["lite.sub.model=Exclusive"])).await;
+    group.settled().await;
+    let (old, new) = (client(ports[others[0]], "old"), client(ports[others[1]], "new"));
+    lite::subscribe(&old, "G", &["a", "b"]).await;
+    lite::subscribe(&new, "G", &["a"]).await;
+    lite::send(&old, "a1 b1").await;
+    let held = receive(&new, &simple("G"), 1).await;
+    lite::send(&old, "a2").await;
+
+    group.kill(leader);
+    group.healthy().await;
+    assert_empty(&new, &simple("G")).await;
+    assert_eq!(lite::consume(&old, "G", 1).await, "b1");
+    ack(&new, "G", &held).await;
+    assert_empty(&old, &simple("G")).await;
+
+    for replica in others {
+        group.kill(replica);
+    }
+    group.start_all().await;
+    let (old, new) = (client(ports[0], "old"), client(ports[1], "new"));
+    assert_eq!(lite::consume(&new, "G", 1).await, "a2");
+    assert_empty(&old, &simple("G")).await;
 }

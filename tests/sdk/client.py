@@ -1,6 +1,8 @@
 """A FIFO producer, a simple consumer and a push consumer, with the SDK's default settings. client.mjs, go/ and rust/ do the same.
 
-Usage: client.py ENDPOINT TOPIC
+Usage: client.py ENDPOINT TOPIC [lite]
+
+With `lite`, each key is a lite topic instead of a message group.
 
 Prints `ROLE KEY NUMBER` for each acknowledged send and each delivery. Stops sending when standard input ends, and prints `done`.
 """
@@ -16,6 +18,8 @@ from rocketmq import (
     ConsumeResult,
     Credentials,
     FilterExpression,
+    LitePushConsumer,
+    LiteSimpleConsumer,
     Message,
     MessageListener,
     Producer,
@@ -26,7 +30,7 @@ from rocketmq import (
 KEYS = ["a", "b", "c"]
 PAUSE_S = 0.1
 INVISIBLE_S = 10
-endpoint, topic = sys.argv[1:]
+endpoint, topic, *lite = sys.argv[1:]
 config = ClientConfiguration(endpoint, Credentials())
 
 
@@ -58,7 +62,10 @@ def receive(consumer: SimpleConsumer) -> None:
 def send(producer: Producer, key: str, number: int) -> None:
     message = Message()
     message.topic = topic
-    message.message_group = key
+    if lite:
+        message.lite_topic = key
+    else:
+        message.message_group = key
     message.body = f"{key} {number}".encode()
     while True:
         try:
@@ -71,11 +78,17 @@ def send(producer: Producer, key: str, number: int) -> None:
 
 
 def main() -> None:
-    simple = SimpleConsumer(config, f"{topic}-simple", {topic: FilterExpression()})
-    push = PushConsumer(config, f"{topic}-push", Listener(), {topic: FilterExpression()})
+    if lite:
+        simple = LiteSimpleConsumer(topic, config, f"{topic}-simple")
+        push = LitePushConsumer(config, f"{topic}-push", topic, Listener())
+    else:
+        simple = SimpleConsumer(config, f"{topic}-simple", {topic: FilterExpression()})
+        push = PushConsumer(config, f"{topic}-push", Listener(), {topic: FilterExpression()})
     producer = Producer(config, (topic,))
     for client in (simple, push, producer):
         client.startup()
+    for consumer, key in itertools.product([simple, push] if lite else [], KEYS):
+        consumer.subscribe_lite(key)
     threading.Thread(target=receive, args=(simple,), daemon=True).start()
     stdin = threading.Thread(target=sys.stdin.read)
     stdin.start()

@@ -114,6 +114,21 @@ class SdkTest(unittest.TestCase):
             for consumer in consumers:
                 mqadmin(f"updateSubGroup -c DefaultCluster -g {topic}-{consumer} -o true")
             clients[Client(self, topic, [*command, f"127.0.0.1:{port}", topic], consumers)] = port
+        self.assert_order_through_a_leader_kill(up, clients)
+
+    def test_lite_topics_of_three_groups_keep_their_order_through_a_leader_kill(self) -> None:
+        up = self.up("quorate up --groups 3 enableLmq=true enableMultiDispatch=true")
+        shutil.copy(HERE / "client.py", "client.py")
+        clients: dict[Client, int] = {}
+        for port in [GATEWAY_PORT, *REPLICAS]:
+            topic = f"lite-{port}"
+            mqadmin(f"updateTopic -c DefaultCluster -t {topic} -a +message.type=LITE")
+            for consumer in CONSUMERS:
+                mqadmin(f"updateSubGroup -c DefaultCluster -g {topic}-{consumer} -o true --attributes +lite.bind.topic={topic}")
+            clients[Client(self, topic, ["python", "client.py", f"127.0.0.1:{port}", topic, "lite"], CONSUMERS)] = port
+        self.assert_order_through_a_leader_kill(up, clients)
+
+    def assert_order_through_a_leader_kill(self, up: Process, clients: dict[Client, int]) -> None:
         wait_for_progress(clients)
 
         leader = int(re.findall(r" 0 +127\.0\.0\.1:(\d+)", mqadmin("clusterList"))[0]) - 1

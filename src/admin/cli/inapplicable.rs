@@ -52,7 +52,7 @@ const COMMANDS: [(&[&str], &str); 16] = [
             "getParentTopicInfo",
             "triggerLiteDispatch",
         ],
-        "lite topics are not supported; light message queues (enableLmq=true) are the closest feature",
+        "the reports on lite topics are not implemented; see docs/develop/lite-topics.md",
     ),
     (
         &["startMonitoring"],

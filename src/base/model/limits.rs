@@ -92,6 +92,7 @@ pub const HELD_POPS: Key = Key::new("the number of held POP requests", "maxPopPo
 pub const TOPICS: Key = Key::new("the number of topics", "topicsMax");
 pub const LIGHT_QUEUES: Key = Key::new("the number of light queues", "lightQueuesMax");
 pub const LMQ_QUOTA: Key = Key::new("the number of light queues", "maxLmqConsumeQueueNum");
+pub const LITE_SUBSCRIPTIONS: Key = Key::new("the number of lite subscriptions", "maxLiteSubscriptionCount");
 pub const CONSUMER_GROUPS: Key = Key::new("the number of consumer groups", "consumerGroupsMax");
 pub const CONSUMER_OFFSETS: Key = Key::new("the number of consumer offsets", "consumerOffsetsMax");
 pub const QUEUE_LOCKS: Key = Key::new("the number of queue locks", "queueLocksMax");

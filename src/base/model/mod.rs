@@ -10,6 +10,7 @@ mod feature_level;
 mod group;
 pub mod limits;
 pub mod lineage;
+pub mod lite;
 pub mod memory;
 pub mod migration;
 mod name;

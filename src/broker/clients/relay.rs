@@ -188,6 +188,18 @@ impl Relay {
         false
     }
 
+    /// Tells gRPC clients, by their IDs, which lite topics they have lost.
+    pub(crate) async fn notify_evicted(&self, group: &Group, evicted: Vec<(String, String)>) {
+        let members = self.clients.sessions.members(group);
+        for (client_id, name) in evicted {
+            if let Some(member) = members.iter().find(|member| member.data.key.client_id == client_id)
+                && let Err(error) = self.command(member, SessionCommand::UnsubscribeLite { name }).await
+            {
+                debug!(%group, client_id, %error, "cannot tell a client that it has lost a lite topic");
+            }
+        }
+    }
+
     /// Executes a command at a gRPC client, through the broker that has its Telemetry stream.
     pub(super) async fn command(&self, session: &Session, command: SessionCommand) -> Result<Bytes, Error> {
         let key = &session.data.key;
@@ -196,6 +208,9 @@ impl Relay {
         let (code, broker_name, record) = match command {
             SessionCommand::CheckTransaction { broker_name, record } => {
                 (RequestCode::CheckTransactionState, Some(broker_name), record)
+            }
+            SessionCommand::UnsubscribeLite { name } => {
+                (RequestCode::NotifyUnsubscribeLite, None, name.into())
             }
             SessionCommand::ThreadStack => (RequestCode::GetConsumerRunningInfo, None, Bytes::new()),
             SessionCommand::ConsumeDirectly { record } => (RequestCode::ConsumeMessageDirectly, None, record),
@@ -222,6 +237,9 @@ impl Relay {
         let command = match (RequestCode::try_from(header.command), header.broker_name) {
             (Ok(RequestCode::CheckTransactionState), Some(broker_name)) => {
                 SessionCommand::CheckTransaction { broker_name, record }
+            }
+            (Ok(RequestCode::NotifyUnsubscribeLite), _) => {
+                SessionCommand::UnsubscribeLite { name: String::from_utf8_lossy(&record).into_owned() }
             }
             (Ok(RequestCode::GetConsumerRunningInfo), _) => SessionCommand::ThreadStack,
             (Ok(RequestCode::ConsumeMessageDirectly), _) => SessionCommand::ConsumeDirectly { record },

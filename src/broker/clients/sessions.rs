@@ -109,6 +109,8 @@ pub(crate) enum SessionCommand {
     ThreadStack,
     /// The result is a `ConsumeMessageDirectlyResult` as JSON.
     ConsumeDirectly { record: Bytes },
+    /// Another member has taken this lite topic. The result is empty.
+    UnsubscribeLite { name: String },
 }
 
 /// A command that waits for a Telemetry stream.

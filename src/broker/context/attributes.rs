@@ -63,7 +63,7 @@ pub(crate) const OF_GROUPS: [Attribute; 8] = [
 ];
 
 /// Values of topics that RocketMQ acts on and this broker does not.
-const NOT_BUILT: [(&str, &str); 2] = [("cleanup.policy", "COMPACTION"), (MESSAGE_TYPE, "LITE")];
+const NOT_BUILT: [(&str, &str); 1] = [("cleanup.policy", "COMPACTION")];
 
 /// Returns the attribute of a topic, with its value, that asks for what is not built.
 pub(crate) fn not_built(attributes: &Attributes) -> Option<String> {
@@ -198,7 +198,7 @@ mod tests {
         for (key, value, expected) in [
             ("cleanup.policy", "COMPACTION", Some("cleanup.policy=COMPACTION")),
             ("cleanup.policy", "DELETE", None),
-            ("message.type", "LITE", Some("message.type=LITE")),
+            ("message.type", "LITE", None),
             ("message.type", "FIFO", None),
         ] {
             assert_eq!(not_built(&of(&[(key, value)])).as_deref(), expected, "{key}={value}");

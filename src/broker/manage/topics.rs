@@ -7,6 +7,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use quorate_base::info;
+use quorate_base::model::lite;
 use quorate_base::model::{FeatureLevel, Group, Perm, Topic, TopicConfig, limits, system_topic};
 use quorate_config::BrokerConfig;
 use quorate_metadata::MetadataCommand;
@@ -19,6 +20,7 @@ use super::queue_removal;
 use crate::caller::Caller;
 use crate::cluster::subscribers;
 use crate::context::limits::{admit_topics, check_config};
+use crate::context::lite_topics;
 use crate::context::{Context, attributes, retry_names};
 use crate::error::Error;
 use crate::outcome::Outcome;
@@ -116,6 +118,12 @@ pub(crate) fn delete(admin: Arc<Admin>, caller: Caller, topics: Vec<Topic>) -> R
             if context.config().clear_retry_topic_when_delete_topic {
                 deleted.extend(pop_retry_topics(context, &topic));
             }
+            if context.store().queues().light_count() > 0
+                && context.metadata.topics().get(&topic).is_none_or(|known| lite_topics::is_parent(&known))
+            {
+                deleted
+                    .extend(context.store().queues().topics_where(|queue| lite::is_queue_of(queue, &topic)));
+            }
         }
         deleted.retain(|topic| seen.insert(topic.clone()));
         for topic in deleted {
@@ -204,6 +212,19 @@ pub(super) fn check(
         && current.and_then(attributes::not_built).as_ref() != Some(&asked)
     {
         return Err(Error::NotBuilt(asked));
+    }
+    if message_type.is_some_and(|value| value == "LITE")
+        && !known.as_deref().is_some_and(lite_topics::is_parent)
+    {
+        context.require_level(FeatureLevel::V5, "lite topics")?;
+        context.require_light_queues()?;
+    }
+    let expiration = wanted
+        .attributes
+        .get("+lite.topic.expiration")
+        .filter(|minutes| minutes.parse().is_ok_and(|minutes: i64| minutes > 0));
+    if expiration.is_some() && attributes.get(attributes::MESSAGE_TYPE).is_some_and(|value| value == "LITE") {
+        return Err(Error::NotBuilt("lite.topic.expiration".into()));
     }
     let wanted = TopicConfig { attributes, ..wanted };
     check_config(limits::TOPIC_CONFIG, known.as_deref(), &wanted)?;

@@ -31,12 +31,16 @@ impl Encoder<'_> {
         // A consumer sends this copy of a stored message itself, and repeats it until it is accepted.
         let is_copy = self.header.topic.is_retry();
         let fitted = is_copy.then(|| room::fitted(target.topic.as_str(), properties.as_str()));
-        let stored = fitted.as_ref().unwrap_or(properties);
+        let dispatched = match properties.get(key::LITE_TOPIC) {
+            Some(name) if !is_copy && !self.header.topic.is_dlq() => self.in_lite_topic(name, properties)?,
+            _ => None,
+        };
+        let stored = fitted.as_ref().or(dispatched.as_ref()).unwrap_or(properties);
         let message = self.message(target, self.header.flag, body, stored.as_str());
         if !is_copy {
             self.check_room(&message)?;
         }
-        check_message(&target.topic, stored)?;
+        check_lengths(&target.topic, stored.as_str())?;
         destination::check_quota(self.context, &message)?;
         let message = Message { sys_flag, ..message };
         match self.context.draft(&message)? {
@@ -46,6 +50,20 @@ impl Encoder<'_> {
             }
             draft => Ok(draft),
         }
+    }
+
+    /// Returns the properties that put a message into the queue of its lite topic.
+    #[cold]
+    fn in_lite_topic<'b>(
+        &self,
+        name: &str,
+        properties: &'b Properties<'_>,
+    ) -> Result<Option<Properties<'b>>, Error> {
+        Ok(self.context.lite_queue(&self.header.topic, Some(name))?.map(|queue| {
+            let mut properties = Properties::new(properties.as_str());
+            properties.set(key::INNER_MULTI_DISPATCH, queue.as_str());
+            properties
+        }))
     }
 
     pub(super) fn batch(&self, target: &Target, body: &[u8]) -> Result<Draft, Error> {
@@ -98,7 +116,11 @@ impl Encoder<'_> {
 }
 
 pub(super) fn check_message(topic: &Topic, properties: &Properties<'_>) -> Result<(), Error> {
-    let (lite_topic, properties) = (properties.get(key::LITE_TOPIC), properties.as_str());
+    check_lengths(topic, properties.as_str())?;
+    lite_topics::refuse(properties.get(key::LITE_TOPIC))
+}
+
+fn check_lengths(topic: &Topic, properties: &str) -> Result<(), Error> {
     if topic.as_str().len() > TOPIC_BYTES_MAX && !topic.is_retry() && !topic.is_dlq() {
         return Err(Error::MessageIllegal(format!(
             "message topic length {} is greater than {TOPIC_BYTES_MAX}",
@@ -119,5 +141,5 @@ pub(super) fn check_message(topic: &Topic, properties: &Properties<'_>) -> Resul
             "message properties contain more than {ZERO_RUN_MAX} consecutive zero bytes"
         )));
     }
-    lite_topics::refuse(lite_topic)
+    Ok(())
 }

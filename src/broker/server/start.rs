@@ -35,7 +35,7 @@ use crate::consume::locks::Locks;
 use crate::consume::offsets::consumer::ConsumerOffsets;
 use crate::consume::offsets::resets::Resets;
 use crate::consume::offsets::trails::Trails;
-use crate::consume::pop::{Pop, PopHolds};
+use crate::consume::pop::{LiteReady, Pop, PopHolds};
 use crate::consume::pull::long_polling::Holds;
 use crate::consume::pull::state::Pulls;
 use crate::context::ha::{self, Ha};
@@ -93,13 +93,15 @@ pub(super) async fn start_reporting(
     let holds = Arc::new(Holds::new(config.held_pulls_max));
     let (failed_sender, failed) = watch::channel(None);
     let pop_holds = (Arc::new(PopHolds::one_for_a_message()), Arc::new(PopHolds::all_for_a_message()));
+    let lite = Arc::new(LiteReady::new(Arc::clone(&pop_holds.0)));
     let store_listener = {
-        let (holds, pop_holds) = (Arc::clone(&holds), pop_holds.clone());
+        let (holds, pop_holds, lite) = (Arc::clone(&holds), pop_holds.clone(), Arc::clone(&lite));
         Listener::new(move |event| match event {
             Event::Arrival(arrival) => {
                 holds.arrived(arrival);
                 pop_holds.0.arrived(arrival);
                 pop_holds.1.arrived(arrival);
+                lite.arrived(arrival.topic);
             }
             Event::Failed(reason) => {
                 failed_sender.send_replace(Some(reason.to_owned()));
@@ -183,7 +185,7 @@ pub(super) async fn start_reporting(
     );
     let deferred = Arc::new(Deferred::new(Arc::clone(&context), Arc::clone(&stats)));
     let relay = Arc::new(Relay::new(Arc::clone(&context), Arc::clone(&clients)));
-    let pop = Pop::new(Arc::clone(&deferred), Arc::clone(&resets), trails, pop_holds);
+    let pop = Pop::new(Arc::clone(&deferred), Arc::clone(&resets), trails, pop_holds, lite);
     let assignments = Assignments::new(Arc::clone(&context), Arc::clone(&clients));
     let (idempotence, locks) =
         (Arc::new(Idempotence::new(Arc::clone(&context))), Arc::new(Locks::new(clock)));

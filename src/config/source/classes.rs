@@ -37,6 +37,7 @@ const ADOPTED: &str = "
 const AT_LEAST: &str = "
     channelExpiredTimeout clientStateBytesMax connectionsMax consumerGroupsMax consumerOffsetsMax
     defaultQueryMaxNum enableMixedMessageType enablePropertyFilter fileReservedTime heldPullsMax lightQueuesMax
+    liteSubscriptionCheckTimeoutMills maxLiteSubscriptionCount
     maxLmqConsumeQueueNum maxMessageSize maxPopPollingSize messageIndexEnable popPollingSize queueLocksMax
     recallMessageEnable requestsInFlightMax serverChannelMaxIdleTimeSeconds timerCongestNumEachSlot
     timerMaxDelaySec topicsMax traceTopicEnable useServerSideResetOffset";
@@ -158,8 +159,8 @@ const WITHOUT_EFFECT: [&str; 7] = [
     enableLiteEventMode enableNotifyBeforePopCalculateLag enablePopBatchAck enableScheduleAsyncDeliver
     enableSkipLongAwaitingAck expectConsumerNumUseFilter filterDataCleanTimeSpan liteEventCapacityCacheTtlMs
     liteEventCheckInterval liteEventFullDispatchDelayTime liteEventFullDispatchDelayTimeForWildcardGroup
-    liteSubscriptionCheckInterval liteSubscriptionCheckTimeoutMills liteTtlCheckInterval maxClientEventCount
-    maxDelayTime maxErrorRateOfBloomFilter maxFilterMessageSize maxLiteSubscriptionCount
+    liteSubscriptionCheckInterval liteTtlCheckInterval maxClientEventCount
+    maxDelayTime maxErrorRateOfBloomFilter maxFilterMessageSize
     maxMessageFilterNumForNotification minLiteTTl openTransactionsMax popCkOffsetMaxQueueSize
     popConsumerFSServiceInit popInflightMessageThreshold popLongPollingForceNotifyInterval
     popPollingMapExpireTimeSeconds popPollingMapSize popReviveConcurrency popReviveMaxAttemptTimes

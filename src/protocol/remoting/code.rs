@@ -257,6 +257,7 @@ codes! {
         ExplainAllLag = 30122 "EXPLAIN_ALL_LAG",
         SkipMessage = 30123 "SKIP_MESSAGE",
         PauseConsumption = 30124 "PAUSE_CONSUMPTION",
+        SyncLiteSubscription = 30130 "SYNC_LITE_SUBSCRIPTION",
         PopMessage = 200050 "POP_MESSAGE",
         AckMessage = 200051 "ACK_MESSAGE",
         PeekMessage = 200052 "PEEK_MESSAGE",

@@ -206,8 +206,8 @@ async fn topics_that_may_not_be_are_refused_with_the_codes_of_java() {
         ),
         (
             update_topic("T", 1, "+message.type=LITE"),
-            3,
-            "message.type=LITE is not supported by this version; see docs/start/compatibility.md".to_owned(),
+            604,
+            "lite topics need enableLmq=true and enableMultiDispatch=true".to_owned(),
         ),
         (update_topic("U", 1, "+colour=red"), 1, "unsupported key: colour".to_owned()),
         (

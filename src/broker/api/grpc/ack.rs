@@ -10,7 +10,6 @@ use super::consumer::{Consumer, handle_status};
 use super::consumer_request::invisible_ms;
 use super::receipt::Receipt;
 use super::renewal;
-use super::topic::lite_topics_unsupported;
 
 pub(super) async fn ack_message(
     call: &Call,
@@ -21,11 +20,8 @@ pub(super) async fn ack_message(
         return Err(Status::new(Code::BadRequest, "the request contains no acknowledgement"));
     }
     let origin = call.origin();
-    let receipts: Vec<_> = request
-        .entries
-        .iter()
-        .map(|entry| receipt(&entry.receipt_handle, entry.lite_topic.as_deref()))
-        .collect();
+    let receipts: Vec<_> =
+        request.entries.iter().map(|entry| Receipt::parse(&entry.receipt_handle)).collect();
     let handles: Vec<_> = receipts.iter().flatten().map(|receipt| &receipt.handle).collect();
     let results = match handles[..] {
         [handle] => vec![consumer.ack(&origin, handle).await.map_err(handle_status)],
@@ -58,7 +54,7 @@ pub(super) async fn change_invisible_duration(
     request: pb::ChangeInvisibleDurationRequest,
 ) -> Result<pb::ChangeInvisibleDurationResponse, Status> {
     let consumer = Consumer::of(call, request.group.as_ref(), request.topic.as_ref())?;
-    let receipt = receipt(&request.receipt_handle, request.lite_topic.as_deref())?;
+    let receipt = Receipt::parse(&request.receipt_handle)?;
     let invisible_ms = invisible_ms(request.invisible_duration, (0, "the minimum"))?;
     let (origin, suspend) = (call.origin(), request.suspend == Some(true));
     let changed = consumer.change_invisible_time(&origin, &receipt.handle, invisible_ms, suspend).await;
@@ -78,7 +74,7 @@ pub(super) async fn forward_to_dead_letter_queue(
     request: pb::ForwardMessageToDeadLetterQueueRequest,
 ) -> Result<pb::ForwardMessageToDeadLetterQueueResponse, Status> {
     let consumer = Consumer::of(call, request.group.as_ref(), request.topic.as_ref())?;
-    let receipt = receipt(&request.receipt_handle, request.lite_topic.as_deref())?;
+    let receipt = Receipt::parse(&request.receipt_handle)?;
     let origin = call.origin();
     consumer.check_ack(&origin, &receipt.handle).await.map_err(handle_status)?;
     consumer.copy_to_dead_letters(&origin, &receipt).await?;
@@ -90,11 +86,4 @@ pub(super) async fn forward_to_dead_letter_queue(
     })?;
     renewal::settled(call, &consumer, &receipt);
     Ok(pb::ForwardMessageToDeadLetterQueueResponse { status: Status::ok() })
-}
-
-fn receipt(text: &str, lite_topic: Option<&str>) -> Result<Receipt, Status> {
-    if lite_topic.is_some_and(|name| !name.is_empty()) {
-        return Err(lite_topics_unsupported());
-    }
-    Receipt::parse(text)
 }

@@ -41,8 +41,10 @@ impl Commands {
         let nonce = self.count.to_string();
         let encoded = encode(command, nonce.clone()).await;
         match &encoded {
-            // The producer responds with an EndTransaction call, if at all.
-            Ok(Command::RecoverOrphanedTransactionCommand(_)) => drop(result.send(Ok(Bytes::new()))),
+            // These have no reply. A producer responds with an EndTransaction call, if at all.
+            Ok(Command::RecoverOrphanedTransactionCommand(_) | Command::NotifyUnsubscribeLiteCommand(_)) => {
+                drop(result.send(Ok(Bytes::new())))
+            }
             Ok(command) => {
                 let is_verification = matches!(command, Command::VerifyMessageCommand(_));
                 self.pending.insert(nonce, Pending { result, is_verification, sent: Instant::now() });
@@ -91,6 +93,9 @@ async fn encode(command: SessionCommand, nonce: String) -> Result<Command, Error
                 message,
                 transaction_id,
             })
+        }
+        SessionCommand::UnsubscribeLite { name } => {
+            Command::NotifyUnsubscribeLiteCommand(pb::NotifyUnsubscribeLiteCommand { lite_topic: name })
         }
         SessionCommand::ThreadStack => {
             Command::PrintThreadStackTraceCommand(pb::PrintThreadStackTraceCommand { nonce })

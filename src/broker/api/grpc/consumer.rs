@@ -72,7 +72,7 @@ impl Consumer {
             queue_id: handle.queue_id,
             extra_info: handle.to_string(),
             offset: handle.offset,
-            lite_topic: None,
+            lite_topic: handle.lite.clone(),
         };
         origin.run(&handle.broker_name, &header).await
     }
@@ -193,7 +193,7 @@ impl Consumer {
             extra_info: handle.to_string(),
             offset: handle.offset,
             invisible_time,
-            lite_topic: None,
+            lite_topic: handle.lite.clone(),
             suspend,
         }
     }
@@ -202,7 +202,7 @@ impl Consumer {
         let mut deliveries = BTreeMap::new();
         for handle in handles {
             let Handle { queue_id, start, pop_time, invisible_time, revive_qid, .. } = *handle;
-            let key = (handle.retry.flag(), queue_id, start, pop_time, invisible_time, revive_qid);
+            let key = (handle.flag(), queue_id, start, pop_time, invisible_time, revive_qid);
             let (_, bits) = deliveries.entry(key).or_insert((handle, Vec::<u8>::new()));
             let bit = usize::try_from(handle.offset - handle.start).unwrap_or_default();
             bits.resize(bits.len().max(bit / 8 + 1), 0);
@@ -219,7 +219,7 @@ impl Consumer {
             invisible_time: handle.invisible_time,
             pop_time: handle.pop_time,
             queue_id: handle.queue_id,
-            retry: Some(handle.retry.flag().to_owned()),
+            retry: Some(handle.flag().into_owned()),
             revive_queue_id: handle.revive_qid,
             start_offset: handle.start,
             topic: self.topic.clone(),

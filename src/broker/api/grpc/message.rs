@@ -74,6 +74,7 @@ pub(super) fn of_record(stored: &Bytes) -> Result<pb::Message, Error> {
     system.set_message_type(match &system {
         _ if is_transactional || record.sys_flag.transaction() != 0 => MessageType::Transaction,
         system if is_delayed || system.delivery_timestamp.is_some() => MessageType::Delay,
+        system if system.lite_topic.is_some() => MessageType::Lite,
         system if system.message_group.is_some() => MessageType::Fifo,
         system if system.priority.is_some() => MessageType::Priority,
         _ => MessageType::Normal,

@@ -8,6 +8,7 @@ mod commands;
 mod consumer;
 mod consumer_request;
 mod deliveries;
+mod lite;
 mod message;
 mod origin;
 mod outgoing;

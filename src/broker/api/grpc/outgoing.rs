@@ -8,7 +8,7 @@ use quorate_base::message::{PROPERTIES_MAX, Properties, key};
 use quorate_grpc::Status;
 use quorate_grpc::pb::{self, Code, MessageType};
 
-use super::topic::lite_topics_unsupported;
+use super::topic::check_lite_name;
 use crate::context::Context;
 
 const USER_PROPERTIES_MAX: usize = 128;
@@ -40,6 +40,7 @@ const ROUTING: [&str; 4] = [key::SHARDING_KEY, key::PRIORITY, key::LITE_TOPIC, k
 pub(super) struct Outgoing {
     pub(super) id: String,
     pub(super) message_type: MessageType,
+    /// The message group or the lite topic, which selects the queue.
     pub(super) message_group: Option<String>,
     /// Not a property, because it differs between an SDK's retries, and `enableIdempotentSend` compares the properties.
     pub(super) born_ms: i64,
@@ -54,9 +55,6 @@ impl Outgoing {
         let pb::Message { topic, user_properties, system_properties, body } = message;
         let system = system_properties.unwrap_or_default();
         check_body(body.len(), context.config().max_message_size)?;
-        if system.message_type() == MessageType::Lite || given(system.lite_topic.as_deref()).is_some() {
-            return Err(lite_topics_unsupported());
-        }
         if user_properties.len() > USER_PROPERTIES_MAX {
             let count = user_properties.len();
             let reason =
@@ -84,7 +82,11 @@ impl Outgoing {
             born_ms: system.born_timestamp.map_or_else(|| context.clock.now_ms(), millis),
             id: system.message_id,
             message_type,
-            message_group: system.message_group.filter(|name| !name.is_empty()),
+            message_group: system
+                .lite_topic
+                .into_iter()
+                .chain(system.message_group)
+                .find(|name| !name.is_empty()),
             properties: properties.into_string(),
             body,
         })
@@ -203,6 +205,18 @@ fn set_delivery(
         }
         properties.set(key::TRAN_MSG, "true");
         message_type = MessageType::Transaction;
+    }
+    if let Some(name) =
+        given(system.lite_topic.as_deref()).or((system.message_type() == MessageType::Lite).then_some(""))
+    {
+        check_lite_name(name)?;
+        if message_type != MessageType::Normal {
+            let reason =
+                "a message of a lite topic can have no message group, delivery time, priority or transaction";
+            return Err(Status::new(Code::MessagePropertyConflictWithType, reason));
+        }
+        properties.set(key::LITE_TOPIC, name);
+        message_type = MessageType::Lite;
     }
     Ok(message_type)
 }

@@ -18,6 +18,7 @@ use super::consumer::{Consumer, revoked};
 use super::consumer_request::Expression;
 use super::message;
 use super::receipt::Receipt;
+use crate::api::leader::consume::PopMessages;
 use crate::consume::pop::{Delivery, PopStatus};
 use crate::context::blocking;
 use crate::error::Error;
@@ -35,6 +36,8 @@ pub(super) struct Receive {
     pub(super) is_renewed: bool,
     /// Set for a FIFO group. A pop that is repeated with it retrieves the messages of a lost response.
     pub(super) attempt_id: Option<String>,
+    /// The client ID of a lite consumer.
+    pub(super) lite_client: Option<String>,
     pub(super) attempts_max: i32,
     /// Whether a message whose body cannot be decompressed moves to the dead-letter topic. Otherwise it is delivered.
     pub(super) diverts_undecodable: bool,
@@ -66,6 +69,13 @@ impl Receive {
         group: &str,
         poll: Duration,
     ) -> Result<NotificationResponseHeader, Error> {
+        if self.lite_client.is_some() {
+            let status = self.consumer.origin().run(group, &self.request(0, poll)).await?.status;
+            return Ok(NotificationResponseHeader {
+                has_msg: status == PopStatus::Found,
+                polling_full: status == PopStatus::PollingFull,
+            });
+        }
         let header = NotificationRequestHeader {
             consumer_group: self.consumer.group.clone(),
             topic: self.consumer.topic.clone(),
@@ -80,13 +90,13 @@ impl Receive {
         self.consumer.origin().run(group, &header).await
     }
 
-    async fn take(&self, group: &str, poll: Duration) -> Result<Popped, Error> {
+    fn request(&self, count: i32, poll: Duration) -> PopMessages<'_> {
         let consumer = &self.consumer;
         let header = PopMessageRequestHeader {
             consumer_group: consumer.group.clone(),
             topic: consumer.topic.clone(),
             queue_id: -1,
-            max_msg_nums: self.batch_size,
+            max_msg_nums: count,
             invisible_time: self.invisible_ms,
             poll_time: poll_time(poll),
             // Without it, the leader does not compare its clock with this replica's.
@@ -97,6 +107,11 @@ impl Receive {
             order: self.attempt_id.is_some(),
             attempt_id: self.attempt_id.clone(),
         };
+        PopMessages { header, lite_client: self.lite_client.as_deref() }
+    }
+
+    async fn take(&self, group: &str, poll: Duration) -> Result<Popped, Error> {
+        let (consumer, header) = (&self.consumer, self.request(self.batch_size, poll));
         // An abandoned pop continues in the background, where it must not take messages after a revocation either.
         let origin = consumer.origin();
         let result = consumer.while_permitted(pin!(origin.run(group, &header))).await.map_err(revoked)??;

@@ -102,7 +102,9 @@ pub(super) async fn receive_message(
     let renewal_ms =
         is_push.then(|| call.adapter.deliveries.invisible_ms(&config, call.caller.holder)).flatten();
     let new_attempt_id = || format!("{:032x}", call.context().random.next_u128());
+    let is_lite = routed.is_lite_for(&consumer.topic, &group);
     let receive = Arc::new(Receive {
+        lite_client: is_lite.then(|| call.metadata.client_id().to_owned()),
         // A message would circle in a dead-letter topic, and a group without retry queues stores no dead letters.
         diverts_undecodable: !consumer.topic.is_dlq() && group.retry_queue_nums > 0,
         consumer,
@@ -112,7 +114,8 @@ pub(super) async fn receive_message(
             .or(renewal_ms)
             .unwrap_or(i64::from(group.consume_timeout_minute.max(1)) * 60_000),
         is_renewed: is_push,
-        attempt_id: group.consume_message_orderly.then(|| attempt_id.unwrap_or_else(new_attempt_id)),
+        attempt_id: (group.consume_message_orderly || is_lite)
+            .then(|| attempt_id.unwrap_or_else(new_attempt_id)),
         attempts_max: group.retry_max_times.max(0).saturating_add(1),
     });
     let poll = Poll { call, receive: &receive, groups: &groups, end };

@@ -60,8 +60,10 @@ pub(super) async fn query_assignment(
     consumer_group.check().map_err(|error| Status::new(Code::IllegalConsumerGroup, error.to_string()))?;
     let requested = requested_endpoints(call, request.endpoints)?;
     let routed = topic::find(call, &topic, Freshness::Cached).await?;
-    let is_orderly =
-        call.context().known_group(&consumer_group).is_some_and(|config| config.consume_message_orderly);
+    let is_orderly = call
+        .context()
+        .known_group(&consumer_group)
+        .is_some_and(|config| config.consume_message_orderly && !routed.is_lite_for(&topic, &config));
     let mut assignments = Vec::new();
     for (group, broker) in brokers(call, &routed.route, &requested).await {
         let ids = match group.readable() {

@@ -49,9 +49,9 @@ async fn dispatch(call: &Call, reader: &mut Reader) -> Result<(Code, Response<Bo
         Method::QueryOffset => serve!(pull::query_offset),
 
         Method::Heartbeat => serve!(heartbeat),
-        Method::NotifyClientTermination => serve!(session::notify_client_termination),
+        Method::NotifyClientTermination => serve!(notify_client_termination),
 
-        Method::SyncLiteSubscription => serve!(sync_lite_subscription),
+        Method::SyncLiteSubscription => serve!(super::lite::sync_lite_subscription),
         Method::Telemetry => Err(Status::new(Code::InternalError, "Telemetry is not a unary call")),
     }
 }
@@ -61,11 +61,13 @@ async fn heartbeat(call: &Call, request: pb::HeartbeatRequest) -> Result<pb::Hea
     Ok(pb::HeartbeatResponse { status: Status::ok() })
 }
 
-async fn sync_lite_subscription(
-    _call: &Call,
-    _request: pb::SyncLiteSubscriptionRequest,
-) -> Result<pb::SyncLiteSubscriptionResponse, Status> {
-    Err(Status::new(Code::Unsupported, "lite topics are not supported; see docs/start/compatibility.md"))
+async fn notify_client_termination(
+    call: &Call,
+    request: pb::NotifyClientTerminationRequest,
+) -> Result<pb::NotifyClientTerminationResponse, Status> {
+    call.broker.clients.sessions.end(&session::key(call)?);
+    super::lite::leave(call, request.group.as_ref()).await;
+    Ok(pb::NotifyClientTerminationResponse { status: Status::ok() })
 }
 
 impl Handler for Adapter {

@@ -1,4 +1,4 @@
-//! Heartbeat and NotifyClientTermination, and the session that a call belongs to.
+//! Heartbeat, and the session that a call belongs to.
 //!
 //! Any call can open a session, because after a failover some SDKs do not repeat their Settings. Source: RocketMQ `ClientActivity`.
 
@@ -33,14 +33,6 @@ pub(super) fn heartbeat(call: &Call, request: pb::HeartbeatRequest) -> Result<Li
             Some(SessionData { consumer, ..known_or_new(call, known) })
         }
     })
-}
-
-pub(super) async fn notify_client_termination(
-    call: &Call,
-    _request: pb::NotifyClientTerminationRequest,
-) -> Result<pb::NotifyClientTerminationResponse, Status> {
-    call.broker.clients.sessions.end(&key(call)?);
-    Ok(pb::NotifyClientTerminationResponse { status: Status::ok() })
 }
 
 /// Renews the session of a consumer that receives from `topic`, and adds the subscription if no Settings have named it.
@@ -135,7 +127,7 @@ pub(super) fn consumer(
     ConsumerData {
         consume_from_where: ConsumeFromWhere::LastOffset,
         consume_type: match client_type {
-            ClientType::PushConsumer => ConsumeType::Passively,
+            ClientType::PushConsumer | ClientType::LitePushConsumer => ConsumeType::Passively,
             _ => ConsumeType::Actively,
         },
         group_name: group,

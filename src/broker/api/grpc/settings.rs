@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use quorate_base::model::{Group, SubscriptionGroupConfig, limits};
+use quorate_base::model::{Group, SubscriptionGroupConfig, limits, lite};
 use quorate_grpc::Status;
 use quorate_grpc::pb::retry_policy::Strategy;
 use quorate_grpc::pb::settings::PubSub;
-use quorate_grpc::pb::{self, ClientType, Code};
+use quorate_grpc::pb::{self, Code};
 
 use super::call::Call;
 use super::consumer_request::millis;
@@ -26,9 +26,6 @@ const ROUTE_LOOKUPS_MAX: usize = 8;
 pub(super) fn session_of(call: &Call, settings: &pb::Settings) -> Result<SessionData, Status> {
     let mut data = session::of_metadata(call);
     match (settings.client_type(), &settings.pub_sub) {
-        (ClientType::LitePushConsumer | ClientType::LiteSimpleConsumer, _) => {
-            return Err(topic::lite_topics_unsupported());
-        }
         (_, Some(PubSub::Publishing(publishing))) => {
             let topics = publishing.topics.iter().map(|resource| topic::named(Some(resource)));
             data.published = topics.collect::<Result<_, _>>()?;
@@ -65,6 +62,7 @@ pub(super) async fn complete(
     data: &SessionData,
 ) -> Result<pb::Settings, Status> {
     settings.metric = Some(pb::Metric { on: false, endpoints: None });
+    let client_type = settings.client_type();
     match (&mut settings.pub_sub, &data.consumer) {
         (Some(PubSub::Publishing(publishing)), _) => {
             let config = call.context().config();
@@ -75,6 +73,11 @@ pub(super) async fn complete(
         }
         (Some(PubSub::Subscription(subscription)), Some(consumer)) => {
             let group = group_config(call, &consumer.group_name, data).await?;
+            if let Some(binding) = super::lite::binding(call, client_type, &group, data).await? {
+                subscription.lite_subscription_quota =
+                    Some(i32::try_from(binding.client_quota).unwrap_or(i32::MAX));
+                subscription.max_lite_topic_size = i32::try_from(lite::NAME_BYTES_MAX).ok();
+            }
             subscription.fifo = Some(group.consume_message_orderly);
             subscription.receive_batch_size = Some(RECEIVE_BATCH_SIZE);
             subscription.long_polling_timeout = Some(duration(LONG_POLLING_MS));

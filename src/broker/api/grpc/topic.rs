@@ -2,14 +2,16 @@
 
 use std::sync::Arc;
 
-use quorate_base::model::{Perm, Topic, system_topic};
+use quorate_base::model::{Perm, Topic, lite, system_topic};
 use quorate_grpc::Status;
 use quorate_grpc::pb::{self, Code, MessageType};
 use quorate_protocol::remoting::header::SendMessageHeaderV2;
 
 use super::call::Call;
 use crate::cluster::route_cache::{GroupQueues, Route};
+use crate::context::lite_topics::Binding;
 use crate::error::Error;
+use quorate_base::model::SubscriptionGroupConfig;
 
 /// Returns the topic that a request names. Clients have no access to system topics.
 pub(super) fn named(resource: Option<&pb::Resource>) -> Result<Topic, Status> {
@@ -29,6 +31,14 @@ pub(super) struct Routed {
     pub(super) message_type: Option<MessageType>,
     /// False if the first send will create the topic.
     pub(super) exists: bool,
+}
+
+impl Routed {
+    /// Returns whether a group receives the lite topics of this topic, instead of its queues.
+    pub(super) fn is_lite_for(&self, topic: &Topic, group: &SubscriptionGroupConfig) -> bool {
+        self.message_type == Some(MessageType::Lite)
+            && Binding::of(group).is_some_and(|binding| binding.parent == *topic)
+    }
 }
 
 /// Whether a cached route suffices.
@@ -54,15 +64,12 @@ pub(super) async fn find(call: &Call, topic: &Topic, freshness: Freshness) -> Re
         Err(error) => return Err(error.into()),
     };
     let message_type =
-        match route.message_type(call.context(), topic).as_deref().and_then(MessageType::from_str_name) {
-            Some(MessageType::Lite) => return Err(lite_topics_unsupported()),
-            message_type => message_type,
-        };
+        route.message_type(call.context(), topic).as_deref().and_then(MessageType::from_str_name);
     Ok(Routed { route, message_type, exists: true })
 }
 
-pub(super) fn lite_topics_unsupported() -> Status {
-    Status::new(Code::Unsupported, "lite topics are not supported; see docs/start/compatibility.md")
+pub(super) fn check_lite_name(name: &str) -> Result<(), Status> {
+    lite::check_name(name).map_err(|reason| Status::new(Code::IllegalLiteTopic, reason))
 }
 
 /// Returns the route that an unknown topic has after a send has created it, or `None` if that is not allowed.

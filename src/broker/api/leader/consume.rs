@@ -17,9 +17,10 @@ use quorate_protocol::remoting::{Command, RequestCode, ResponseCode};
 
 use super::{Operation, Origin};
 use crate::api::remoting::commits::OF_CONSUMER;
-use crate::api::remoting::pop::{ABANDON, CHECK_OFFSET, REJECT_STALE, RENEW, UNTRIED};
+use crate::api::remoting::pop::{ABANDON, CHECK_OFFSET, LITE_CLIENT, REJECT_STALE, RENEW, UNTRIED};
 use crate::consume::numbers::{queue_id, signed};
 use crate::consume::offsets::queue;
+use crate::consume::pop::{Evicted, LiteSync};
 use crate::consume::pop::{IfStale, PopResult, PopStatus};
 use crate::consume::pull::response::PullResult;
 use crate::consume::pull::verdict::PullStatus;
@@ -27,6 +28,7 @@ use crate::consume::retry;
 use crate::error::Error;
 use crate::manage::groups;
 use crate::outcome::Outcome;
+use quorate_base::model::{Group, Topic};
 
 /// Implements operations whose request is their header and an optional flag, and whose only result code is `Success`.
 macro_rules! by_header {
@@ -142,7 +144,13 @@ impl Operation for QueryConsumerOffsetRequestHeader {
     }
 }
 
-impl Operation for PopMessageRequestHeader {
+/// A pop of a topic, or of the lite topics that a client subscribes to.
+pub(crate) struct PopMessages<'a> {
+    pub(crate) header: PopMessageRequestHeader,
+    pub(crate) lite_client: Option<&'a str>,
+}
+
+impl Operation for PopMessages<'_> {
     type Output = PopResult;
 
     fn code(&self) -> RequestCode {
@@ -150,11 +158,14 @@ impl Operation for PopMessageRequestHeader {
     }
 
     async fn execute(&self, origin: &Origin<'_>) -> Result<Outcome<PopResult>, Error> {
-        origin.broker.pop.pop(&origin.caller, self.clone(), origin.reader()).await
+        origin.broker.pop.pop(&origin.caller, self.header.clone(), self.lite_client, origin.reader()).await
     }
 
     fn encode(&self, request: Command) -> Command {
-        request.with_header(self)
+        let request = request.with_header(&self.header);
+        self.lite_client
+            .into_iter()
+            .fold(request, |request, client_id| request.with_field(LITE_CLIENT, client_id))
     }
 
     fn is_result(code: ResponseCode) -> bool {
@@ -167,6 +178,36 @@ impl Operation for PopMessageRequestHeader {
         let records = split_records(&response.body.to_bytes())?;
         let untried = response.ext_fields.get(UNTRIED).map(str::to_owned);
         Ok(PopResult { status, header, records, untried, remark: response.remark.unwrap_or_default() })
+    }
+}
+
+pub(crate) struct SyncLite<'a> {
+    pub(crate) topic: &'a Topic,
+    pub(crate) group: &'a Group,
+    pub(crate) sync: LiteSync,
+}
+
+impl Operation for SyncLite<'_> {
+    type Output = Evicted;
+
+    fn code(&self) -> RequestCode {
+        RequestCode::SyncLiteSubscription
+    }
+
+    async fn execute(&self, origin: &Origin<'_>) -> Result<Outcome<Evicted>, Error> {
+        let pop = Arc::clone(&origin.broker.pop);
+        Ok(Outcome::pending(pop.sync_lite(self.topic.clone(), self.group.clone(), self.sync.clone())))
+    }
+
+    fn encode(&self, request: Command) -> Command {
+        request
+            .with_field("topic", self.topic.as_str())
+            .with_field("consumerGroup", self.group.as_str())
+            .with_json(&self.sync)
+    }
+
+    fn decode(&self, response: Command) -> Result<Evicted, Error> {
+        Ok(response.json()?)
     }
 }
 

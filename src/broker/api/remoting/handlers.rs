@@ -56,6 +56,7 @@ pub(super) async fn execute(request: Request<'_>) -> Response {
         Code::ChangeMessageInvisibletime => pop::change_invisible_time(request),
         Code::PeekMessage => pop::peek(request).await,
         Code::Notification => pop::notification(request).await,
+        Code::SyncLiteSubscription => pop::sync_lite_subscription(request),
         Code::PollingInfo => pop::polling_info(request).await,
 
         Code::QueryMessage => quotas::metered(request, monitor::query_message(request)),

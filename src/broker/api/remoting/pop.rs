@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use quorate_base::model::{Group, Topic};
 use quorate_protocol::remoting::{Command, ResponseCode};
 
 use super::request::{Request, Response, header, later, now, success};
@@ -16,11 +17,27 @@ pub(crate) const ABANDON: &str = "quorateAbandon";
 pub(crate) const CHECK_OFFSET: &str = "quorateCheckOffset";
 /// Marks a request that a broker forwards for a gRPC client.
 pub(crate) const REJECT_STALE: &str = "quorateRejectStale";
+/// Turns a pop into one of the lite topics of this client. Only brokers send it.
+pub(crate) const LITE_CLIENT: &str = "quorateLiteClient";
 /// Carries [`PopResult::untried`] in a response. Only brokers read it.
 pub(crate) const UNTRIED: &str = "quorateUntried";
 
 pub(super) async fn pop(request: Request<'_>) -> Response {
-    Ok(request.broker.pop.pop(request.caller, request.header()?, request.reader()).await?.map(messages))
+    let lite_client = request.command.ext_fields.get(LITE_CLIENT);
+    Ok(request
+        .broker
+        .pop
+        .pop(request.caller, request.header()?, lite_client, request.reader())
+        .await?
+        .map(messages))
+}
+
+pub(super) fn sync_lite_subscription(request: Request<'_>) -> Response {
+    let field = |name| request.command.ext_fields.get(name).unwrap_or_default();
+    let (topic, group) = (Topic::new(field("topic")), Group::new(field("consumerGroup")));
+    later(Arc::clone(&request.broker.pop).sync_lite(topic, group, request.command.json()?), |evicted| {
+        Command::response(ResponseCode::Success).with_json(&evicted)
+    })
 }
 
 pub(super) fn ack(request: Request<'_>) -> Response {

@@ -59,6 +59,7 @@ impl Error {
             Self::Name(_) | Self::InvalidParameter(_) => ResponseCode::InvalidParameter,
             Self::MessageIllegal(_) => ResponseCode::MessageIllegal,
             Self::TooManyLightQueues(_) => ResponseCode::LmqQuotaExceeded,
+            Self::TooManyLiteSubscriptions(_) => ResponseCode::LiteSubscriptionQuotaExceeded,
             Self::Denied { is_v1: true, .. } => ResponseCode::SystemError,
             Self::Denied { .. } | Self::NoPermission(_) | Self::PullForbidden { .. } => {
                 ResponseCode::NoPermission
@@ -138,6 +139,8 @@ pub(crate) fn error_of(request: &Command, mut response: Command) -> Error {
         (Some(ResponseCode::InvalidParameter), ..) => Error::InvalidParameter(remark),
         (Some(ResponseCode::MessageIllegal), ..) => Error::MessageIllegal(remark),
         (Some(ResponseCode::IllegalOperation), ..) => Error::IllegalOperation(remark),
+        (Some(ResponseCode::LmqQuotaExceeded), ..) => Error::TooManyLightQueues(remark),
+        (Some(ResponseCode::LiteSubscriptionQuotaExceeded), ..) => Error::TooManyLiteSubscriptions(remark),
         (Some(ResponseCode::QueryNotFound), ..) => Error::QueryNotFound(remark),
         (Some(ResponseCode::NoMessage), ..) => Error::NoMessage(remark),
         (Some(ResponseCode::SubscriptionNotExist), ..) => Error::SubscriptionNotExist(remark),

@@ -38,12 +38,15 @@ impl PopResult {
             let handle = match carried {
                 Some(handle) => handle,
                 None => Handle {
-                    start: lookup(&header.start_offset_info, stored_in, |name| name.parse() == Ok(queue_id))
-                        .ok_or_else(|| Error::System(format!("the POP response lacks queue {queue_id}")))?,
+                    start: lookup(&header.start_offset_info, stored_in.flag(), |name| {
+                        name.parse() == Ok(queue_id)
+                    })
+                    .ok_or_else(|| Error::System(format!("the POP response lacks queue {queue_id}")))?,
                     pop_time: header.pop_time,
                     invisible_time: header.invisible_time,
                     revive_qid: header.revive_qid,
                     retry: if is_named { Retry::No } else { stored_in },
+                    lite: None,
                     broker_name: broker_name.to_owned(),
                     queue_id: i32::try_from(queue_id).unwrap_or(i32::MAX),
                     offset,
@@ -51,14 +54,20 @@ impl PopResult {
             };
             let is_message = |name: &str| {
                 let numbers = name.strip_prefix("qo").and_then(|numbers| numbers.split_once('%'));
-                numbers.is_some_and(|(queue, at)| queue.parse() == Ok(queue_id) && at.parse() == Ok(offset))
+                numbers.is_some_and(|(queue, at)| {
+                    queue.parse() == Ok(handle.queue_id) && at.parse() == Ok(offset)
+                })
             };
-            let counted = lookup::<i32>(&header.order_count_info, stored_in, is_message);
+            let counted = lookup::<i32>(&header.order_count_info, stored_in.flag(), is_message);
             let reconsume_times = match counted.filter(|count| *count > 0 && !is_rewritten) {
                 Some(count) if is_named => count,
                 count => record.reconsume_times.saturating_add(count.unwrap_or(0)),
             };
-            let untried = lookup(untried, if is_rewritten { handle.retry } else { stored_in }, is_message);
+            let untried = lookup(
+                untried,
+                &if is_rewritten { handle.flag() } else { stored_in.flag().into() },
+                is_message,
+            );
             let failures = reconsume_times.saturating_sub(untried.unwrap_or(0));
             let position = signed(record.physical_offset.0);
             Ok(Delivery { record: bytes, handle, position, reconsume_times, failures })
@@ -70,11 +79,11 @@ impl PopResult {
 /// Returns a value of `flag name value;...`.
 fn lookup<T: std::str::FromStr>(
     info: &Option<String>,
-    retry: Retry,
+    flag: &str,
     is_wanted: impl Fn(&str) -> bool,
 ) -> Option<T> {
     info.as_deref()?.split(';').find_map(|entry| {
-        let (name, value) = entry.strip_prefix(retry.flag())?.strip_prefix(' ')?.split_once(' ')?;
+        let (name, value) = entry.strip_prefix(flag)?.strip_prefix(' ')?.split_once(' ')?;
         is_wanted(name).then(|| value.parse().ok())?
     })
 }

@@ -12,12 +12,10 @@ use quorate_protocol::remoting::header::{
 use super::ack::held::{Examined, Standing, stale};
 use super::in_flight::{Guarded, committed};
 use super::order;
-use super::queue_locks::Key;
 use super::receipt::{Handle, IfStale};
 use super::records::{CheckPoint, Identity, Place};
 use super::state::Pop;
 use super::validation::Most;
-use crate::context::lite_topics;
 use crate::error::Error;
 use crate::tombstones;
 
@@ -37,10 +35,13 @@ impl Pop {
         if_stale: IfStale,
         header: ChangeInvisibleTimeRequestHeader,
     ) -> Result<impl Future<Output = Result<ChangeInvisibleTimeResponseHeader, Error>> + use<>, Error> {
-        lite_topics::refuse(header.lite_topic.as_deref())?;
-        let queue_id = self.check_message(&header.topic, header.queue_id, header.offset, Most::Last)?;
+        let key = self.key_of(
+            (header.topic, header.lite_topic),
+            header.consumer_group,
+            (header.queue_id, header.offset),
+            Most::Last,
+        )?;
         let handle = Handle::parse(&header.extra_info)?;
-        let key = Key { topic: header.topic, group: header.consumer_group, queue_id };
         let change = Change {
             identity: key.identity(handle.start, handle.pop_time),
             offset: header.offset,
@@ -74,8 +75,12 @@ impl Pop {
         if !handle.is_order() {
             return self.change_invisible_time(IfStale::Reject, header)?.await.map(drop);
         }
-        let queue_id = self.check_message(&header.topic, header.queue_id, header.offset, Most::Last)?;
-        let key = Key { topic: header.topic, group: header.consumer_group, queue_id };
+        let key = self.key_of(
+            (header.topic, header.lite_topic),
+            header.consumer_group,
+            (header.queue_id, header.offset),
+            Most::Last,
+        )?;
         let (locked, held) = self.lock_in_order(&key.identity(handle.start, handle.pop_time)).await?;
         let popped = (handle.pop_time, handle.invisible_time);
         match held.and_then(|held| order::abandoned(&held, popped, self.now_for(&key, &held))) {

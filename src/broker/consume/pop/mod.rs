@@ -15,6 +15,7 @@
 //!    the outcome is known, even if the client stops waiting (`in_flight.rs`).
 //! 6. Ordered POP (`order.rs`) has no checkpoints. The messages that a group holds are replicated metadata.
 //! 7. Every pop reads the retry topics of its group (`retry_topics.rs`), whatever the settings have become.
+//! 8. A pop of lite topics is an ordered pop of the light queues that its client subscribes to (`lite.rs`).
 //!
 //! Under any leader, exactly the unacknowledged messages are therefore redelivered. Outside a Raft group, offsets are saved
 //! every few seconds, so a crash causes duplicates, as in RocketMQ.
@@ -34,6 +35,9 @@ mod follow;
 mod in_flight;
 mod invisible;
 mod joint_acks;
+mod lite;
+mod lite_ready;
+mod lite_sync;
 mod long_polling;
 mod metrics;
 mod notify;
@@ -64,6 +68,8 @@ mod validation;
 mod wakeups;
 
 pub(crate) use delivery::Delivery;
+pub(crate) use lite_ready::LiteReady;
+pub(crate) use lite_sync::{Evicted, LiteAction, LiteStart, LiteSync};
 pub(crate) use long_polling::PopHolds;
 pub(crate) use metrics::Unacked;
 pub(crate) use outstanding::PoppedOffsets;

@@ -68,10 +68,11 @@ impl Pop {
     ) -> Result<Read, Error> {
         let limits = limits(&self.context, count_max);
         let wanted = QueueRead { topic: &key.topic, queue_id: key.queue_id, offset, limits, filter };
-        match self.context.read_at_once(wanted)? {
-            Some(read) => Ok(read),
-            None => self.context.read(wanted, holder).await,
-        }
+        let read = match self.context.read_at_once(wanted)? {
+            Some(read) => read,
+            None => self.context.read(wanted, holder).await?,
+        };
+        if key.topic.is_light() { self.in_light_queue(&key.topic, read) } else { Ok(read) }
     }
 }
 

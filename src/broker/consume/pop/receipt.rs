@@ -1,8 +1,9 @@
 //! Receipt handles and the texts of which clients make them. Source: RocketMQ `ExtraInfoUtil`, `KeyBuilder`.
 
+use std::borrow::Cow;
 use std::fmt::Write;
 
-use quorate_base::model::{Group, Topic};
+use quorate_base::model::{Group, Topic, lite};
 
 use crate::error::Error;
 
@@ -53,8 +54,24 @@ impl Retry {
         }
     }
 
-    pub(super) fn from_flag(flag: &str) -> Option<Self> {
+    fn from_flag(flag: &str) -> Option<Self> {
         [Self::No, Self::V1, Self::V2].into_iter().find(|retry| retry.flag() == flag)
+    }
+}
+
+/// Returns the field that names the topic of a delivery. For a lite topic it is `0:NAME`, which only gRPC clients get.
+fn flag(retry: Retry, lite: Option<&str>) -> Cow<'static, str> {
+    lite.map_or(retry.flag().into(), |name| format!("0:{name}").into())
+}
+
+fn flag_of(topic: &Topic) -> Cow<'static, str> {
+    flag(Retry::of(topic), lite::split(topic).map(|(_, name)| name))
+}
+
+pub(super) fn read_flag(flag: &str) -> Option<(Retry, Option<&str>)> {
+    match flag.strip_prefix("0:") {
+        Some(name) => lite::check_name(name).ok().map(|()| (Retry::No, Some(name))),
+        None => Some((Retry::from_flag(flag)?, None)),
     }
 }
 
@@ -83,6 +100,8 @@ pub(crate) struct Handle {
     pub(crate) invisible_time: i64,
     pub(crate) revive_qid: i32,
     pub(crate) retry: Retry,
+    /// The name of the lite topic.
+    pub(crate) lite: Option<String>,
     pub(crate) broker_name: String,
     pub(crate) queue_id: i32,
     /// The message's own offset; -1 if the handle does not name it.
@@ -96,16 +115,24 @@ impl Handle {
 
     fn read(text: &str) -> Option<Self> {
         let mut parts = text.split(' ');
+        let (start, pop_time) = (parts.next()?.parse().ok()?, parts.next()?.parse().ok()?);
+        let (invisible_time, revive_qid) = (parts.next()?.parse().ok()?, parts.next()?.parse().ok()?);
+        let (retry, lite) = read_flag(parts.next()?)?;
         Some(Self {
-            start: parts.next()?.parse().ok()?,
-            pop_time: parts.next()?.parse().ok()?,
-            invisible_time: parts.next()?.parse().ok()?,
-            revive_qid: parts.next()?.parse().ok()?,
-            retry: Retry::from_flag(parts.next()?)?,
+            start,
+            pop_time,
+            invisible_time,
+            revive_qid,
+            retry,
+            lite: lite.map(str::to_owned),
             broker_name: parts.next()?.to_owned(),
             queue_id: parts.next()?.parse().ok()?,
             offset: parts.next().map_or(Some(-1), |text| text.parse().ok())?,
         })
+    }
+
+    pub(crate) fn flag(&self) -> Cow<'static, str> {
+        flag(self.retry, self.lite.as_deref())
     }
 
     pub(crate) fn is_order(&self) -> bool {
@@ -115,8 +142,8 @@ impl Handle {
 
 impl std::fmt::Display for Handle {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Self { start, pop_time, invisible_time, revive_qid, broker_name, queue_id, offset, retry } = self;
-        let flag = retry.flag();
+        let Self { start, pop_time, invisible_time, revive_qid, broker_name, queue_id, offset, .. } = self;
+        let flag = self.flag();
         write!(f, "{start} {pop_time} {invisible_time} {revive_qid} {flag} {broker_name} {queue_id} {offset}")
     }
 }
@@ -133,7 +160,7 @@ pub(super) struct Infos {
 
 impl Infos {
     pub(super) fn add(&mut self, topic: &Topic, queue_id: u32, start: u64, offsets: &[u64]) {
-        let flag = Retry::of(topic).flag();
+        let flag = flag_of(topic);
         let list: Vec<String> = offsets.iter().map(u64::to_string).collect();
         push(&mut self.starts, format_args!("{flag} {queue_id} {start}"));
         push(&mut self.offsets, format_args!("{flag} {queue_id} {}", list.join(",")));
@@ -148,7 +175,7 @@ impl Infos {
         count: i32,
         untried: i32,
     ) {
-        let flag = Retry::of(topic).flag();
+        let flag = flag_of(topic);
         push(&mut self.counts, format_args!("{flag} qo{queue_id}%{offset} {count}"));
         if untried > 0 {
             push(&mut self.untried, format_args!("{flag} qo{queue_id}%{offset} {untried}"));
@@ -157,7 +184,7 @@ impl Infos {
 
     /// How often all of the messages of a queue were popped before.
     pub(super) fn count_queue(&mut self, topic: &Topic, queue_id: u32, count: i32) {
-        let flag = Retry::of(topic).flag();
+        let flag = flag_of(topic);
         push(&mut self.counts, format_args!("{flag} {queue_id} {count}"));
     }
 }

@@ -13,7 +13,6 @@ use quorate_protocol::remoting::header::{
 use super::ack::held::stale;
 use super::in_flight::{Guarded, committed};
 use super::order;
-use super::queue_locks::Key;
 use super::receipt::Handle;
 use super::records::{CheckPoint, Identity, Place};
 use super::revive_queues::{Kind, look};
@@ -29,9 +28,13 @@ impl Pop {
         self: &Arc<Self>,
         header: ChangeInvisibleTimeRequestHeader,
     ) -> Result<impl Future<Output = Result<ChangeInvisibleTimeResponseHeader, Error>> + use<>, Error> {
-        let queue_id = self.check_message(&header.topic, header.queue_id, header.offset, Most::Last)?;
+        let key = self.key_of(
+            (header.topic, header.lite_topic),
+            header.consumer_group,
+            (header.queue_id, header.offset),
+            Most::Last,
+        )?;
         let handle = Handle::parse(&header.extra_info)?;
-        let key = Key { topic: header.topic, group: header.consumer_group, queue_id };
         let (pop, identity) = (Arc::clone(self), key.identity(handle.start, handle.pop_time));
         let (offset, left_ms) = (header.offset, header.invisible_time.max(0));
         Ok(async move {

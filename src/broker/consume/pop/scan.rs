@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use quorate_base::message::{EncodeError, Message, Properties, Record, encode_record, key, patch_record};
-use quorate_base::model::{QueueId, Topic};
+use quorate_base::model::{QueueId, Topic, lite};
 use quorate_metadata::OrderInfo;
 use quorate_store::RESPONSE_BYTES_MAX;
 
@@ -51,6 +51,12 @@ impl Pop {
         let (mut failed, mut unreadable) = (None, None);
         let mut is_full = false;
         let mut queues = self.queues(request);
+        if let Some(member) = &request.member {
+            // Boxed because the future is large.
+            let (open, open_ms) = Box::pin(self.open_lite_queues(request, member, permit)).await?;
+            queues.extend(open);
+            popped.open_ms = open_ms;
+        }
         self.sort_by_attempt(request, &mut queues);
         for (topic, queue_id) in queues {
             let room = room(request, count_max, &taken, &topic);
@@ -128,6 +134,7 @@ impl Pop {
             (0..queues).map(move |number| (name.clone(), QueueId(queue(number)))).collect::<Vec<_>>()
         };
         let own = match request.queue_id {
+            _ if request.member.is_some() => Vec::new(),
             Some(id) => vec![(request.topic.topic_name.clone(), id)],
             None => all(&request.topic.topic_name, request.topic.read_queue_nums),
         };
@@ -171,7 +178,7 @@ impl Pop {
             return Ok(());
         }
         let as_stored = self.context.config().pop_response_return_actual_retry_topic;
-        if as_stored || Retry::of(&key.topic) == Retry::No || key.topic == request.topic.topic_name {
+        if key.topic == request.topic.topic_name || (as_stored && request.member.is_none()) {
             popped.bodies.extend(read.records);
             return Ok(());
         }
@@ -182,6 +189,7 @@ impl Pop {
                 invisible_time: scan.invisible_time(request),
                 revive_qid: scan.revive_qid(),
                 retry: Retry::of(&key.topic),
+                lite: lite::split(&key.topic).map(|(_, name)| name.to_owned()),
                 broker_name: self.context.config().broker_name.clone(),
                 queue_id: i32::try_from(key.queue_id.0).unwrap_or(i32::MAX),
                 offset: 0,
@@ -194,7 +202,7 @@ impl Pop {
 
 /// Returns how much a queue of `topic` may add to the response. The first queue may exceed the bytes with one message.
 fn room(request: &PopRequest, count_max: usize, taken: &[Taken], topic: &Topic) -> Room {
-    let is_retry = |topic: &Topic| *topic != request.topic.topic_name;
+    let is_retry = |topic: &Topic| *topic != request.topic.topic_name && !topic.is_light();
     // A response draws from only one retry topic, because older clients cannot tell the two apart in its offset fields.
     let is_excluded =
         is_retry(topic) && taken.iter().any(|taken| is_retry(&taken.topic) && taken.topic != *topic);

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use quorate_protocol::remoting::header::{PopMessageRequestHeader, PopMessageResponseHeader};
 
+use super::lite_ready::Member;
 use super::long_polling::Limits;
 use super::response::{PopResult, PopStatus};
 use super::scan::Popped;
@@ -23,10 +24,13 @@ const LATE_MS: i64 = 500;
 
 impl Pop {
     /// Delivers messages, or holds the request until there are some.
+    ///
+    /// With `lite_client`, it takes the lite topics of that client. A count of 0 then returns `Found` as soon as they have a message.
     pub(crate) async fn pop(
         self: &Arc<Self>,
         caller: &Caller,
         header: PopMessageRequestHeader,
+        lite_client: Option<&str>,
         reader: Option<Reader>,
     ) -> Result<Outcome<PopResult>, Error> {
         let now_ms = self.context.clock.now_ms();
@@ -43,7 +47,7 @@ impl Pop {
         let until_ms = poll_deadline(&self.context, caller, header.born_time, header.poll_time, now_ms);
         let quota =
             reader.map(|reader| (reader, Duration::from_millis(unsigned(until_ms.saturating_sub(now_ms)))));
-        let (pop, request) = (Arc::clone(self), self.check_pop(caller, header, until_ms).await?);
+        let (pop, request) = (Arc::clone(self), self.check_pop(caller, header, lite_client, until_ms).await?);
         Ok(Outcome::pending(async move { pop.serve(&request, quota).await }))
     }
 
@@ -70,7 +74,9 @@ impl Pop {
                 Ok(None) => return Ok(PopResult::timeout("a quota allows no more messages at the moment")),
                 Ok(Some(scanned)) => scanned,
             };
-            if !popped.bodies.is_empty() {
+            if !popped.bodies.is_empty()
+                || (request.member.is_some() && request.count_max == 0 && popped.rest > 0)
+            {
                 for queue_id in &popped.left_for {
                     self.holds.wake_one(&request.topic.topic_name, &request.group, *queue_id);
                 }
@@ -90,7 +96,7 @@ impl Pop {
                     request.holder,
                     topic,
                     &request.group,
-                    request.queue_id,
+                    request.member.as_ref().map_or(request.queue_id, Member::waits_at),
                     request.filter.clone(),
                     limits,
                 ) {

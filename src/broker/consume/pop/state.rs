@@ -9,6 +9,8 @@ use quorate_metadata::OrderInfo;
 
 use super::checkpoints::PUT_AGAIN_RECORDS;
 use super::joint_acks::JointAcks;
+use super::lite_ready::LiteReady;
+use super::lite_sync::Renewals;
 use super::long_polling::PopHolds;
 use super::order;
 use super::positions::Positions;
@@ -25,6 +27,7 @@ use crate::context::Context;
 use crate::deferred::state::Deferred;
 use crate::error::Error;
 use crate::stats::Stats;
+use quorate_base::env::lock;
 
 /// The state that POP requests share.
 #[derive(Debug)]
@@ -38,6 +41,8 @@ pub(crate) struct Pop {
     pub(super) holds: Arc<PopHolds>,
     /// Held notification requests.
     pub(super) notifications: Arc<PopHolds>,
+    pub(super) lite: Arc<LiteReady>,
+    pub(super) lite_renewals: Mutex<Renewals>,
     pub(super) locks: QueueLocks,
     /// Held while the first offsets of a group are chosen and committed.
     pub(super) first_offsets: Arc<tokio::sync::Mutex<()>>,
@@ -60,6 +65,7 @@ impl Pop {
         resets: Arc<Resets>,
         trails: Arc<Trails>,
         (holds, notifications): (Arc<PopHolds>, Arc<PopHolds>),
+        lite: Arc<LiteReady>,
     ) -> Self {
         Self {
             locks: QueueLocks::new(Arc::clone(&holds)),
@@ -71,6 +77,8 @@ impl Pop {
             trails,
             holds,
             notifications,
+            lite,
+            lite_renewals: Mutex::default(),
             first_offsets: Arc::default(),
             wakeups: Wakeups::default(),
             lanes: Lanes::default(),
@@ -85,6 +93,8 @@ impl Pop {
 
     /// Wakes all held requests, because the leader may have changed.
     pub(crate) fn role_changed(&self) {
+        self.lite.forget(None);
+        *lock(&self.lite_renewals) = Renewals::default();
         self.holds.wake_all();
         self.notifications.wake_all();
     }
@@ -118,7 +128,11 @@ impl Pop {
         let holds = [Arc::clone(&self.holds), Arc::clone(&self.notifications)];
         let (topic, group, queue_id) =
             (normal_topic(&key.topic, &key.group), key.group.clone(), key.waited_for());
-        let wake = move || holds.iter().for_each(|holds| holds.wake_one(&topic, &group, queue_id));
+        let lite = key.topic.is_light().then(|| Arc::clone(&self.lite));
+        let wake = move || match lite {
+            Some(lite) => lite.mark(&topic, Some(&group)),
+            None => holds.iter().for_each(|holds| holds.wake_one(&topic, &group, queue_id)),
+        };
         if let Some(until_ms) = self.popped_ahead.closed_until(&key, info, (None, 0), self.context.time()) {
             let wait_ms = unsigned(until_ms.saturating_sub(self.context.delivery_now_ms()));
             self.wakeups.set(&key, Duration::from_millis(wait_ms), wake);

@@ -137,6 +137,8 @@ impl Pop {
             None if !key.topic.is_retry() && check_offset(context, group, &key.topic, queue_id).is_err() => {
                 return Ok(Step::Nothing { rest: 0 });
             }
+            // A lite topic begins with the message that its subscriber waits for.
+            None if key.topic.is_light() => context.bounds(&key.topic, queue_id).0,
             None => {
                 let queue = (group.clone(), key.topic.clone(), queue_id);
                 first_offset(context, &self.first_offsets, scan.permit, queue, request.from_end).await?
@@ -255,7 +257,7 @@ impl Pop {
     }
 
     /// For ordered POP, returns the messages that the group holds and until when they block the queue.
-    fn held_in_order(&self, request: &PopRequest, key: &Key) -> (Option<OrderInfo>, Option<i64>) {
+    pub(super) fn held_in_order(&self, request: &PopRequest, key: &Key) -> (Option<OrderInfo>, Option<i64>) {
         if !request.order {
             return (None, None);
         }

@@ -198,6 +198,7 @@ impl World {
         let header = popped.change(invisible_time);
         let header = settled(self.pop.change_invisible_time(IfStale::Reject, header)).await?;
         Ok(Handle {
+            lite: None,
             start: popped.handle.offset,
             pop_time: header.pop_time,
             invisible_time: header.invisible_time,
@@ -229,14 +230,15 @@ fn leader(context: &Arc<Context>) -> Arc<Pop> {
         Arc::new(Deferred::new(Arc::clone(context), stats)),
         Arc::<Resets>::default(),
         trails,
-        holds,
+        holds.clone(),
+        Arc::new(super::LiteReady::new(holds.0)),
     );
     Arc::new(Pop { put_again_records: 8, ..pop })
 }
 
 /// Pops; an error is the code of a refusal.
 async fn ask(pop: &Arc<Pop>, wanted: PopMessageRequestHeader) -> Result<Vec<Popped>, i32> {
-    let answer = settled(pop.pop(CALLER, wanted, None).await.map(Outcome::settled)).await?;
+    let answer = settled(pop.pop(CALLER, wanted, None, None).await.map(Outcome::settled)).await?;
     if answer.status == PopStatus::PollingTimeout {
         return Ok(Vec::new());
     }
@@ -628,7 +630,7 @@ async fn all_requests_of_an_attempt_share_one_delivery() {
     let world = World::new(false).await;
     let attempt =
         || PopMessageRequestHeader { attempt_id: Some("1".into()), ..world.wanted(1, 60_000, true, "*") };
-    let abandoned = world.pop.pop(CALLER, attempt(), None).await;
+    let abandoned = world.pop.pop(CALLER, attempt(), None, None).await;
     world.put(&Message::plain("T", 0, "m", "")).await;
     assert_eq!(ask(&world.pop, attempt()).await.unwrap().len(), 1);
     world.clock.jump_ms(1);

@@ -8,13 +8,17 @@ use quorate_base::model::{Group, Perm, QueueId, SubscriptionGroupConfig, Topic, 
 use quorate_metadata::trail::TrailFilter;
 use quorate_protocol::remoting::header::PopMessageRequestHeader;
 
+use super::lite_ready::Member;
+use super::queue_locks::Key;
 use super::records::MESSAGES_MAX;
 use super::state::Pop;
 use crate::caller::Caller;
 use crate::context::limits::check_offset;
+use crate::context::lite_topics::Binding;
 use crate::context::polls::request_bytes;
 use crate::context::{Context, attributes};
 use crate::error::Error;
+use quorate_base::model::limits;
 
 /// `initMode`: a group without an offset starts at the end.
 const INIT_MAX: i32 = 1;
@@ -42,6 +46,8 @@ pub(super) struct PopRequest {
     /// The end of long polling.
     pub(super) until_ms: i64,
     pub(super) holder: Holder,
+    /// Set for a pop of lite topics.
+    pub(super) member: Option<Member>,
     _memory: Share,
 }
 
@@ -59,6 +65,7 @@ impl Pop {
         &self,
         caller: &Caller,
         header: PopMessageRequestHeader,
+        lite_client: Option<&str>,
         until_ms: i64,
     ) -> Result<PopRequest, Error> {
         let ip = self.context.address.ip();
@@ -81,6 +88,14 @@ impl Pop {
         {
             return Err(error);
         }
+        let mut member = None;
+        if let Some(client_id) = lite_client {
+            limits::CLIENT_ID.check_len(client_id)?;
+            let is_wildcard = Binding::to(&topic, &group)?.is_wildcard;
+            let member = member.insert(Member { client_id: client_id.into(), is_wildcard });
+            self.renew_lite(&group.group_name, &member.client_id);
+        }
+        let header = PopMessageRequestHeader { order: header.order || member.is_some(), ..header };
         let bytes = request_bytes(caller, header.exp_type.as_deref(), header.exp.as_deref());
         let _memory = self.context.polls.reserve(&self.context.config(), caller.holder, bytes)?;
         let filter = match header.exp.as_deref() {
@@ -101,6 +116,7 @@ impl Pop {
             recorded_filter: TrailFilter::new(header.exp_type.as_deref(), header.exp.as_deref()),
             until_ms,
             holder: caller.holder,
+            member,
             _memory,
         })
     }
@@ -140,6 +156,18 @@ impl Pop {
             )));
         }
         Ok((config, group))
+    }
+
+    /// Validates the message that a request names, and returns its queue, which is that of `lite_topic` if there is one.
+    pub(super) fn key_of(
+        &self,
+        (topic, lite_topic): (Topic, Option<String>),
+        group: Group,
+        (queue_id, offset): (i32, i64),
+        most: Most,
+    ) -> Result<Key, Error> {
+        let topic = self.context.lite_queue(&topic, lite_topic.as_deref())?.unwrap_or(topic);
+        Ok(Key { queue_id: self.check_message(&topic, queue_id, offset, most)?, topic, group })
     }
 
     /// Validates the message that an acknowledgement or a change of the invisible time names.

@@ -21,13 +21,12 @@ use super::in_flight::{Guarded, committed};
 use super::joint_acks::Acknowledged;
 use super::order::{self, Acked};
 use super::queue_locks::{Key, Locked};
-use super::receipt::{Handle, IfStale, ORDER_REVIVE_QID, Retry, bits_of};
+use super::receipt::{Handle, IfStale, ORDER_REVIVE_QID, bits_of, read_flag};
 use super::records::{CheckPoint, Identity, MESSAGES_MAX, Place};
 use super::revive_queues::{Kind, Running};
 use super::state::Pop;
 use super::validation::Most;
 use crate::consume::numbers::signed;
-use crate::context::lite_topics;
 use crate::deferred::target::Target;
 use crate::deferred::timer;
 use crate::error::Error;
@@ -49,10 +48,13 @@ impl Pop {
         if_stale: IfStale,
         header: AckMessageRequestHeader,
     ) -> Result<impl Future<Output = Result<(), Error>> + use<>, Error> {
-        lite_topics::refuse(header.lite_topic.as_deref())?;
-        let queue_id = self.check_message(&header.topic, header.queue_id, header.offset, Most::End)?;
+        let key = self.key_of(
+            (header.topic, header.lite_topic),
+            header.consumer_group,
+            (header.queue_id, header.offset),
+            Most::End,
+        )?;
         let handle = Handle::parse(&header.extra_info)?;
-        let key = Key { topic: header.topic, group: header.consumer_group, queue_id };
         let acked = Acknowledged {
             identity: key.identity(handle.start, handle.pop_time),
             offsets: vec![header.offset],
@@ -115,8 +117,12 @@ impl Pop {
 
     fn read_batch(&self, ack: BatchAck) -> Result<Acknowledged, Error> {
         let unreadable = |what| Error::System(format!("invalid acknowledgement in the batch: {what}"));
-        let retry = Retry::from_flag(ack.retry.as_deref().unwrap_or("0"));
-        let topic = retry.ok_or_else(|| unreadable("retry"))?.topic(&ack.topic, &ack.consumer_group);
+        let (retry, name) =
+            read_flag(ack.retry.as_deref().unwrap_or("0")).ok_or_else(|| unreadable("retry"))?;
+        let topic = self
+            .context
+            .lite_queue(&ack.topic, name)?
+            .unwrap_or_else(|| retry.topic(&ack.topic, &ack.consumer_group));
         let queue_id = QueueId(u32::try_from(ack.queue_id).map_err(|_| unreadable("queueId"))?);
         let bits = bits_of(&ack.bit_set).ok_or_else(|| unreadable("bitSet"))?;
         let (_, max) = self.bounds(&topic, queue_id);
@@ -277,8 +283,11 @@ impl Pop {
         offset: Option<QueueOffset>,
     ) -> Result<(), Error> {
         let permit = self.context.replication.permit()?;
-        let pending =
-            self.context.replication.change(permit, locked.key().put_order(Some(info.clone()), offset))?;
+        // There can be millions of lite topics, so only those with a delivery keep their state.
+        let is_done =
+            offset.is_some() && locked.key().topic.is_light() && order::unacked(&info).next().is_none();
+        let put = locked.key().put_order((!is_done).then(|| info.clone()), offset);
+        let pending = self.context.replication.change(permit, put)?;
         let locked = Guarded::new(&self.context, permit, locked, pending.committed()).committed().await?;
         self.wake_when_open(locked, &info);
         Ok(())

@@ -1,0 +1,214 @@
+//! Changes the subscriptions to lite topics. They are replicated, so a new leader serves them at once, and every change is idempotent.
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use quorate_base::env::lock;
+use quorate_base::model::{FeatureLevel, Group, QueueOffset, Topic, limits, lite};
+use quorate_metadata::ClientChange;
+use quorate_metadata::lite::{ClientId, IfTaken, LiteChange};
+use quorate_replication::LeaderPermit;
+use quorate_store::LIGHT_QUEUE;
+use serde::{Deserialize, Serialize};
+
+use super::in_flight::Guarded;
+use super::lite::key;
+use super::state::Pop;
+use crate::context::lite_topics::Binding;
+use crate::error::Error;
+
+/// An SDK enforces its quota itself, but can list names that it is about to drop.
+const QUOTA_MARGIN: usize = 300;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) enum LiteAction {
+    Add,
+    Remove,
+    /// Sets all names of the client. It evicts nobody.
+    Replace,
+}
+
+/// Where a new subscriber continues.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) enum LiteStart {
+    Offset,
+    /// That many messages before the group's offset, or else before the end.
+    Back,
+}
+
+/// The body of SYNC_LITE_SUBSCRIPTION.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct LiteSync {
+    pub(crate) client_id: String,
+    pub(crate) action: LiteAction,
+    pub(crate) names: Vec<String>,
+    pub(crate) start: Option<(LiteStart, u64)>,
+}
+
+/// The client IDs and names of the subscriptions that have yielded to another member.
+pub(crate) type Evicted = Vec<(String, String)>;
+
+/// When this leader last heard from each subscriber.
+#[derive(Debug, Default)]
+pub(super) struct Renewals {
+    seen: HashMap<(Group, ClientId), Instant>,
+    swept: Option<Instant>,
+}
+
+impl Pop {
+    pub(crate) async fn sync_lite(
+        self: Arc<Self>,
+        parent: Topic,
+        group: Group,
+        sync: LiteSync,
+    ) -> Result<Evicted, Error> {
+        let (context, subscriptions) = (&self.context, self.context.metadata.lite_subscriptions());
+        let permit = context.replication.permit()?;
+        context.require_level(FeatureLevel::V5, "lite topics")?;
+        limits::CLIENT_ID.check_len(&sync.client_id)?;
+        let binding = Binding::to(&*context.topic(&parent)?, &*context.group(&group).await?)?;
+        if binding.is_wildcard && sync.action == LiteAction::Add {
+            return Err(Error::IllegalOperation(format!(
+                "group {group} has lite.sub.wildcard, so it receives all lite topics"
+            )));
+        }
+        sync.names.iter().try_for_each(|name| lite::check_name(name)).map_err(Error::InvalidParameter)?;
+        let named = BTreeSet::from_iter(sync.names.iter().map(|name| lite::queue(&parent, name)));
+        let client_id = ClientId::from(sync.client_id);
+        self.renew_lite(&group, &client_id);
+        self.expire_lite(permit)?;
+
+        let before = BTreeSet::from_iter(subscriptions.of_client(&group, &client_id));
+        let (mut added, removed): (Vec<Topic>, Vec<Topic>) = match sync.action {
+            LiteAction::Add => (named.difference(&before).cloned().collect(), Vec::new()),
+            LiteAction::Remove => (Vec::new(), named.intersection(&before).cloned().collect()),
+            LiteAction::Replace => {
+                (named.difference(&before).cloned().collect(), before.difference(&named).cloned().collect())
+            }
+        };
+        let if_taken = match (binding.is_exclusive, sync.action) {
+            (false, _) => IfTaken::Share,
+            (true, LiteAction::Add) => IfTaken::Evict,
+            (true, _) => IfTaken::Yield,
+        };
+        let (mut evicted, mut rewound) = (Evicted::new(), Vec::new());
+        added.retain(|queue| {
+            let others =
+                if binding.is_exclusive { subscriptions.subscribers(&group, queue) } else { Vec::new() };
+            let (is_taken, name) = (!others.is_empty(), lite::split(queue).unwrap_or_default().1);
+            let yields = is_taken && if_taken == IfTaken::Yield;
+            let losers = if yields { vec![Arc::clone(&client_id)] } else { others };
+            evicted.extend(losers.iter().map(|id| (id.to_string(), name.to_owned())));
+            rewound.extend((is_taken && !yields && binding.rewinds_at_eviction).then(|| queue.clone()));
+            !yields
+        });
+        if !added.is_empty() {
+            let (count, quota) = (before.len() - removed.len() + added.len(), binding.client_quota);
+            if count > quota.saturating_add(QUOTA_MARGIN) {
+                return Err(Error::TooManyLiteSubscriptions(format!(
+                    "the client would have {count} lite topics, but lite.sub.client.quota is {quota}"
+                )));
+            }
+            // An eviction replaces a subscription.
+            let growth = added
+                .len()
+                .saturating_sub(removed.len() + if if_taken == IfTaken::Evict { evicted.len() } else { 0 });
+            let limit = limits::LITE_SUBSCRIPTIONS.at(context.config().max_lite_subscription_count);
+            limit
+                .check_added(subscriptions.count(), growth)
+                .map_err(|exceeded| Error::TooManyLiteSubscriptions(exceeded.to_string()))?;
+        }
+
+        // The offsets move first, so that the new subscriber receives nothing from the old ones.
+        rewound.extend(
+            removed
+                .iter()
+                .filter(|_| sync.action == LiteAction::Remove && binding.rewinds_at_unsubscription)
+                .cloned(),
+        );
+        for queue in &rewound {
+            self.move_lite(permit, (&parent, &group), queue, (LiteStart::Offset, 0)).await?;
+        }
+        for (queue, start) in added
+            .iter()
+            .filter(|_| sync.action == LiteAction::Add)
+            .filter_map(|queue| Some((queue, sync.start?)))
+        {
+            self.move_lite(permit, (&parent, &group), queue, start).await?;
+        }
+        if !(added.is_empty() && removed.is_empty()) {
+            let change =
+                LiteChange { group: group.clone(), client_id, added: added.clone(), if_taken, removed };
+            context.replication.change(permit, ClientChange::Lite(change).into())?.committed().await?;
+        }
+        added.iter().chain(&rewound).for_each(|queue| self.lite.mark(queue, Some(&group)));
+        Ok(evicted)
+    }
+
+    /// Sets the offset and ends the current delivery, in one entry.
+    async fn move_lite(
+        &self,
+        permit: LeaderPermit,
+        (parent, group): (&Topic, &Group),
+        queue: &Topic,
+        (start, number): (LiteStart, u64),
+    ) -> Result<(), Error> {
+        let (key, (min, max)) = (key(group, queue), self.context.bounds(queue, LIGHT_QUEUE));
+        if max == QueueOffset(0) {
+            return Ok(());
+        }
+        let locked = self
+            .locks
+            .lock(&key, parent)
+            .await
+            .ok_or_else(|| Error::Busy(format!("{queue} is locked; retry")))?;
+        let offset = match start {
+            LiteStart::Offset => number,
+            LiteStart::Back => self.offset(&key).unwrap_or(max).0.saturating_sub(number),
+        };
+        let put = key.put_order(None, Some(QueueOffset(offset).clamp(min, max)));
+        let pending = self.context.replication.change(permit, put)?;
+        Guarded::new(&self.context, permit, locked, pending.committed()).committed().await.map(drop)?;
+        Ok(())
+    }
+
+    pub(super) fn renew_lite(&self, group: &Group, client_id: &ClientId) {
+        if let Some(seen) = lock(&self.lite_renewals).seen.get_mut(&(group.clone(), Arc::clone(client_id))) {
+            *seen = self.context.clock.instant();
+        }
+    }
+
+    /// Ends the subscriptions of silent clients. Each client's time starts when this leader first finds it.
+    fn expire_lite(&self, permit: LeaderPermit) -> Result<(), Error> {
+        let (context, now) = (&self.context, self.context.clock.instant());
+        let timeout = Duration::from_millis(context.config().lite_subscription_check_timeout_mills);
+        let Renewals { seen, swept } = &mut *lock(&self.lite_renewals);
+        if swept.is_some_and(|swept| now.saturating_duration_since(swept) < timeout / 6) {
+            return Ok(());
+        }
+        let before = std::mem::take(seen);
+        *swept = Some(now);
+        self.lite.forget(Some(now));
+        for (group, client_id, removed) in context.metadata.lite_subscriptions().all() {
+            let client = (group, client_id);
+            let last = before.get(&client).copied().unwrap_or(now);
+            if now.saturating_duration_since(last) <= timeout {
+                seen.insert(client, last);
+            } else {
+                let change = LiteChange {
+                    group: client.0,
+                    client_id: client.1,
+                    added: Vec::new(),
+                    if_taken: IfTaken::Share,
+                    removed,
+                };
+                context.replication.change(permit, ClientChange::Lite(change).into()).map(drop)?;
+            }
+        }
+        Ok(())
+    }
+}
