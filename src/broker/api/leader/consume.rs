@@ -111,7 +111,12 @@ impl Operation for CommitOffset {
     }
 
     async fn execute(&self, origin: &Origin<'_>) -> Result<Outcome<()>, Error> {
-        Ok(origin.broker.offsets.commit(&origin.caller, self.header.clone(), None, None).await?.map(drop))
+        Ok(origin
+            .broker
+            .offsets
+            .commit(&origin.caller, self.header.clone(), None, None, &[])
+            .await?
+            .map(drop))
     }
 
     fn encode(&self, request: Command) -> Command {

@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use quorate_base::model::{PhysicalOffset, QueueOffset, Term};
+use quorate_metadata::trail::TrailFilter;
 use quorate_protocol::remoting::header::{
     QueryConsumerOffsetRequestHeader, ResetOffsetRequestHeader, UpdateConsumerOffsetRequestHeader,
 };
-use quorate_protocol::remoting::{Command, RequestCode};
+use quorate_protocol::remoting::{Command, RequestCode, json};
 
 use super::request::Request;
 use super::static_topics::QueueIds;
@@ -15,6 +16,7 @@ use crate::consume::numbers::{queue_id, signed};
 use crate::consume::offsets::commits::{Arrival, Found, Key, Stamp, Waiting};
 use crate::consume::offsets::cursors::Puller;
 use crate::consume::offsets::retries::Retry;
+use crate::consume::offsets::trails;
 use crate::state::Broker;
 use crate::tasks::Shutdown;
 
@@ -23,6 +25,8 @@ use crate::tasks::Shutdown;
 const FOUND: &str = "quorateFoundOffset";
 /// The ext field of a buffered commit that holds its [`Stamp`], as `TERM:POSITION`.
 const BUFFERED_AT: &str = "quorateBufferedAt";
+/// The ext field of a commit that holds the filters of the group's members at a follower, as JSON.
+const FILTERS: &str = "quorateFilters";
 /// The ext field of a forwarded GetOffset call, which returns the start of a subscriber but never guesses offset 0. On a
 /// forwarded UpdateOffset call, it asks the leader to check that the offset is not stale.
 pub(crate) const OF_CONSUMER: &str = "quorateOfConsumer";
@@ -35,6 +39,19 @@ pub(super) fn found(commit: &Command) -> Option<Found> {
 pub(super) fn stamp(commit: &Command) -> Option<Stamp> {
     let (term, position) = commit.ext_fields.get(BUFFERED_AT)?.split_once(':')?;
     Some(Stamp { term: Term(term.parse().ok()?), position: PhysicalOffset(position.parse().ok()?) })
+}
+
+pub(super) fn filters(commit: &Command) -> Vec<TrailFilter> {
+    let parse = |text| json::from_str(text).unwrap_or_else(|_| vec![TrailFilter::Unrecorded]);
+    commit.ext_fields.get(FILTERS).map_or_else(Vec::new, parse)
+}
+
+fn with_filters(broker: &Broker, commit: Command, (group, topic, _): &Key) -> Command {
+    if broker.context.leads() || commit.ext_fields.get(FILTERS).is_some() {
+        return commit;
+    }
+    let filters = Vec::from_iter(trails::declared(&broker.clients, group, topic));
+    commit.with_field(FILTERS, String::from_utf8_lossy(&json::to_vec(&filters)))
 }
 
 pub(super) fn with_found(commit: Command, found: Found) -> Command {
@@ -95,11 +112,12 @@ pub(super) fn replace_earlier(broker: &Broker, command: &Command) -> Option<Retr
     None
 }
 
-/// Adds the found offset to a commit, unless the forwarding replica has added it.
+/// Adds the found offset and the filters to a commit, unless the forwarding replica has added them.
 pub(super) fn marked(broker: &Broker, command: Command) -> Command {
     match as_commit(broker, &command) {
         Some((key, _)) if forwarded_in(&command).is_none() || found(&command).is_none() => {
-            with_found(command, broker.offsets.commits.found(broker.context.metadata.offsets(), &key))
+            let found = broker.offsets.commits.found(broker.context.metadata.offsets(), &key);
+            with_found(with_filters(broker, command, &key), found)
         }
         _ => command,
     }
@@ -115,13 +133,14 @@ pub(super) fn ahead_of(broker: &Broker, command: &Command) -> Option<impl Future
 
 /// Forwards the commits that pulls carried to this follower, until stopped.
 pub(crate) async fn run(broker: Arc<Broker>, shutdown: Shutdown) {
-    let forward = &broker.forward;
-    let send = |(consumer_group, topic, queue_id): Key, offset: QueueOffset, (found, stamp): Arrival| async move {
+    let (broker, forward) = (&*broker, &broker.forward);
+    let send = |key: Key, offset: QueueOffset, (found, stamp): Arrival| async move {
+        let (consumer_group, topic, queue_id) = key.clone();
         let (queue_id, commit_offset) = (i32::try_from(queue_id.0).unwrap_or(i32::MAX), signed(offset.0));
         let header = UpdateConsumerOffsetRequestHeader { consumer_group, topic, queue_id, commit_offset };
         let commit = Command::request(RequestCode::UpdateConsumerOffset).with_header(&header).physical();
         let commit = commit.with_field(BUFFERED_AT, format!("{}:{}", stamp.term.0, stamp.position.0));
-        forward.send(&with_found(commit, found)).await
+        forward.send(&with_found(with_filters(broker, commit, &key), found)).await
     };
     broker.offsets.flush_buffered(shutdown, send).await;
 }

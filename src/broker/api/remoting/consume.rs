@@ -86,14 +86,16 @@ pub(super) async fn update_consumer_offset(request: Request<'_>) -> Response {
     let mut header: UpdateConsumerOffsetRequestHeader = request.header()?;
     header.queue_id = request.queue_ids(&header.topic).physical(header.queue_id)?;
     let (caller, found) = (*request.caller, commits::found(request.command));
-    let stamp = commits::stamp(request.command);
+    let (stamp, filters) = (commits::stamp(request.command), commits::filters(request.command));
     let outcome =
-        request.broker.offsets.commit(&caller, header, found, stamp).await.map_err(|error| match error {
-            // An earlier attempt may have succeeded, so this rejection must not invite a retry.
-            Error::StaleCommit { .. } if is_repeated(request.command) => {
-                Error::Unavailable(error.to_string())
+        request.broker.offsets.commit(&caller, header, found, stamp, &filters).await.map_err(|error| {
+            match error {
+                // An earlier attempt may have succeeded, so this rejection must not invite a retry.
+                Error::StaleCommit { .. } if is_repeated(request.command) => {
+                    Error::Unavailable(error.to_string())
+                }
+                error => error,
             }
-            error => error,
         })?;
     Ok(outcome.map(|commit| match commit {
         Commit::Accepted => success(()),

@@ -6,6 +6,7 @@ use std::time::Duration;
 use quorate_base::debug;
 use quorate_base::model::{Group, QueueId, QueueOffset, Topic};
 use quorate_metadata::MetadataCommand;
+use quorate_metadata::trail::TrailFilter;
 use quorate_protocol::remoting::header::{
     QueryConsumerOffsetRequestHeader, UpdateConsumerOffsetRequestHeader,
 };
@@ -125,6 +126,7 @@ impl ConsumerOffsets {
         header: UpdateConsumerOffsetRequestHeader,
         found: Option<Found>,
         buffered: Option<Stamp>,
+        filters: &[TrailFilter],
     ) -> Result<Outcome<Commit>, Error> {
         let context = &self.context;
         let group = context.group_to_read(&header.consumer_group).await?;
@@ -167,7 +169,7 @@ impl ConsumerOffsets {
             return Ok(Commit::Accepted.into());
         }
         let propose = |command| {
-            self.trails.committing(permit, &key, offset)?;
+            self.trails.committing(permit, &key, offset, filters)?;
             match caller.awaits_response {
                 true => context.replication.change(permit, command).map(Some),
                 false => context.replication.note(permit, command).map(|()| None),
@@ -247,7 +249,7 @@ impl ConsumerOffsets {
             && !self.commits.is_known(offsets, &key, offset)
             && let Err(error) = self
                 .trails
-                .committing(permit, &key, offset)
+                .committing(permit, &key, offset, &[])
                 .and_then(|()| replication.note(permit, command(key)))
         {
             debug!(%error, %topic, "cannot commit the consumer offset of a pull request");
@@ -297,7 +299,7 @@ impl ConsumerOffsets {
             return Some(true);
         }
         let note = |command| {
-            self.trails.committing(permit, key, offset).and_then(|()| replication.note(permit, command))
+            self.trails.committing(permit, key, offset, &[]).and_then(|()| replication.note(permit, command))
         };
         let propose = || self.commits.propose(offsets, key.clone(), offset, Some(found), note);
         let noted = self.resets.fences.pass(&self.context, permit.term(), (key, stamp), propose);

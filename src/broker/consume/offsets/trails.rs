@@ -29,11 +29,14 @@ pub(crate) struct Trails {
 
 impl Trails {
     /// Call this immediately before a consumer's commit is proposed.
+    ///
+    /// `elsewhere` has the filters of the members at the follower that forwarded it. They may have pulled there, unknown to the leader.
     pub(super) fn committing(
         &self,
         permit: LeaderPermit,
         key: &Key,
         offset: QueueOffset,
+        elsewhere: &[TrailFilter],
     ) -> Result<(), Error> {
         let ((group, topic, id), offsets) = (key, self.context.metadata.offsets());
         let (before, queue_id) = (offsets.get(group, topic, *id), id.0);
@@ -44,7 +47,7 @@ impl Trails {
         let (trail, from) = (offsets.trail(group, topic), before.unwrap_or(offset));
         let steps = match self.clients.consumers(group).and_then(|members| members.push_filter(topic)) {
             _ if offset < from => vec![TrailStep::Rewind { queue_id, to: offset.0, is_certain: false }],
-            Some(filter) => self.reading(&trail, key, from, &filter),
+            Some(filter) => self.reading(&trail, key, from, (&filter, elsewhere)),
             None if trail.has_open_gap(*id) => Vec::new(),
             None => vec![TrailStep::Gap { queue_id, offsets: from.0..OPEN_END, gap: Gap::Unrecorded }],
         };
@@ -63,7 +66,7 @@ impl Trails {
             return Ok(());
         }
         let trail = self.context.metadata.offsets().trail(&key.0, &key.1);
-        self.propose(permit, change(&self.context, key, self.reading(&trail, key, from, filter)))
+        self.propose(permit, change(&self.context, key, self.reading(&trail, key, from, (filter, &[]))))
     }
 
     pub(super) fn propose(&self, permit: LeaderPermit, change: Option<MetadataCommand>) -> Result<(), Error> {
@@ -71,7 +74,13 @@ impl Trails {
     }
 
     /// Returns what a trail lacks to explain that a member with `filter` reads a queue from an offset.
-    fn reading(&self, trail: &Trail, key: &Key, from: QueueOffset, filter: &TrailFilter) -> Vec<TrailStep> {
+    fn reading(
+        &self,
+        trail: &Trail,
+        key: &Key,
+        from: QueueOffset,
+        (filter, elsewhere): (&TrailFilter, &[TrailFilter]),
+    ) -> Vec<TrailStep> {
         let ((group, topic, id), context) = (key, &self.context);
         let mut steps = Vec::new();
         if trail.has_open_gap(*id) {
@@ -81,14 +90,13 @@ impl Trails {
             steps.push(TrailStep::Rewind { queue_id: id.0, to: from.0, is_certain: false });
         }
         let differs = || self.clients.consumers(group).is_some_and(|members| members.differs_in(topic));
-        if trail.filters_in_use().eq([filter]) && !differs() {
+        if trail.filters_in_use().eq([filter]) && elsewhere.iter().all(|other| other == filter) && !differs()
+        {
             return steps;
         }
-        let declared =
-            subscriptions::of_members(&self.clients, group, topic).into_iter().filter_map(|(_, data)| data);
-        let declared = declared
-            .map(|data| TrailFilter::new(data.expression_type.as_deref(), data.sub_string.as_deref()));
-        let filters = TrailFilter::bounded(declared.chain([filter.clone()]).collect());
+        let mut filters = declared(&self.clients, group, topic);
+        filters.extend(elsewhere.iter().chain([filter]).cloned());
+        let filters = TrailFilter::bounded(filters);
         if BTreeSet::from_iter(trail.filters_in_use().cloned()) != filters {
             let offsets = nonzero(context.metadata.offsets().of_topic(group, topic));
             let ids = context.store().queues().ids(topic).into_iter();
@@ -97,6 +105,15 @@ impl Trails {
         }
         steps
     }
+}
+
+/// Returns the filters of the members that this replica knows.
+pub(crate) fn declared(clients: &Clients, group: &Group, topic: &Topic) -> BTreeSet<TrailFilter> {
+    let all = subscriptions::of_members(clients, group, topic).into_iter().filter_map(|(_, data)| data);
+    TrailFilter::bounded(
+        all.map(|data| TrailFilter::new(data.expression_type.as_deref(), data.sub_string.as_deref()))
+            .collect(),
+    )
 }
 
 /// Returns the change that precedes a group's first offset in a queue.
