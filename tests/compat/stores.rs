@@ -575,6 +575,21 @@ async fn apache_opens_what_ours_left_when_killed_and_the_other_way_round() {
     change_brokers(true).await;
 }
 
+#[tokio::test]
+async fn apaches_broker_pops_from_a_light_queue_as_ours_does() {
+    if is_left_to_full_tier() || apache_jars().is_none() {
+        return;
+    }
+    let store = tempfile::tempdir().unwrap();
+    let path = store.path().to_owned();
+    let apache =
+        spawn_blocking(move || Apache::start_with(&path, &["enableLmq=true", "enableMultiDispatch=true"]))
+            .await
+            .unwrap();
+    crate::produce::light_queues::pop_from_a_light_queue(&apache.peer()).await;
+    spawn_blocking(move || apache.end("stop")).await.unwrap();
+}
+
 /// Apache's broker moves such a half message to the end of its queue whenever it looks.
 #[tokio::test]
 async fn a_transaction_that_apaches_broker_copied_is_committed_by_its_first_name() {

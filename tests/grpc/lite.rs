@@ -284,3 +284,26 @@ async fn the_subscriptions_of_a_silent_client_expire() {
     assert_eq!(bodies(&received.await), ["a1"]);
     cluster.stop().await;
 }
+
+#[tokio::test]
+async fn an_operator_finds_and_skips_the_message_that_blocks_a_name() {
+    let (cluster, [one, _]) = start(&[]).await;
+    let admin = async |line: &str| Mqadmin::new(line).at(cluster.namesrv_addr()).run().await;
+    subscribe(&one, "G", &["a"]).await;
+    send(&one, "x1 x2 x3 a1 a2").await;
+    receive(&one, &pb::ReceiveMessageRequest { batch_size: 1, ..simple("G") }, 1).await;
+    let printed = wait("the cause", async || {
+        Some(admin("explainLag -g G --after 0").await.out()).filter(|out| out.contains("BLOCKED"))
+    })
+    .await;
+    assert_eq!(printed.matches("broker-a  ").count(), 1, "{printed}");
+    let command = printed.lines().find_map(|line| line.split_once("dead letter:  mqadmin ")).unwrap().1;
+    assert!(command.contains("'%LMQ%$T$a'"), "{command}");
+    let skipped = admin(&command.replace('\'', "")).await;
+    assert!(skipped.status.success(), "{skipped:?}");
+    assert_eq!(consume(&one, "G", 1).await, "a2");
+    assert_eq!(texts(&cluster.peer().queue("%DLQ%G", 0).await), ["a1"]);
+    let explained = admin("explainLag -g G").await;
+    assert!(explained.out().contains("has no lag"), "{explained:?}");
+    cluster.stop().await;
+}

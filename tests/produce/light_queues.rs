@@ -4,11 +4,12 @@ use quorate::config::BrokerConfig;
 use quorate::env::{Clock, Disk};
 use quorate::message::{BatchMessage, encode_batch};
 use quorate::remoting::body::ConsumerOffsetSerializeWrapper;
+use quorate::remoting::header::PopMessageResponseHeader;
 use quorate::remoting::{Command, RequestCode, json};
 
 use crate::harness::{
-    Outgoing, Peer, Pull, Received, SUBSCRIPTION, SUSPEND, TestCluster, next_begin, property_string,
-    queue_request, records, texts, wait,
+    Outgoing, Peer, Pop, Pull, Received, SUBSCRIPTION, SUSPEND, TestCluster, next_begin, property_string,
+    queue_request, records, request, texts, update_topic, wait,
 };
 use crate::produce::fair_delivery::restart;
 use crate::produce::transactions::{COMMIT, Half};
@@ -186,5 +187,51 @@ async fn the_quota_applies_when_a_deferred_message_is_accepted_and_not_when_it_i
     for name in ["%LMQ%level", "%LMQ%timer", "%LMQ%half"] {
         wait(name, async || light_queue(&peer, name).await.pop()).await;
     }
+    cluster.stop().await;
+}
+
+/// Pops a light queue whose offsets differ from those of its topic, and builds the receipt handles as the Java client does.
+pub(crate) async fn pop_from_a_light_queue(peer: &Peer) {
+    peer.ok(update_topic("T", 1, "")).await;
+    for (names, body) in
+        [("%LMQ%other", "x"), ("%LMQ%other,%LMQ%a", "acked"), ("%LMQ%other", "y"), ("%LMQ%a", "retried")]
+    {
+        assert_eq!(send_to(peer, names, body).await.code, 0);
+    }
+    wait("the dispatch", async || (peer.max_offset("%LMQ%a", 0).await == 2).then_some(())).await;
+    let pop = Pop { topic: "%LMQ%a", invisible_ms: 3000, ..Pop::default() };
+    let first = peer.ok(pop.request()).await;
+    let header: PopMessageResponseHeader = first.header().unwrap();
+    assert_eq!(texts(&records(&first)), ["acked", "retried"]);
+    assert_eq!(
+        (header.start_offset_info.as_deref(), header.msg_offset_info.as_deref()),
+        (Some("0 0 0"), Some("0 0 0,1"))
+    );
+    let handle =
+        format!("0 {} {} {} 0 broker-a 0 0", header.pop_time, header.invisible_time, header.revive_qid);
+    let fields = [
+        ("consumerGroup", "G"),
+        ("topic", "%LMQ%a"),
+        ("queueId", "0"),
+        ("offset", "0"),
+        ("extraInfo", &handle),
+    ];
+    peer.ok(request(RequestCode::AckMessage, &fields)).await;
+    let again =
+        wait("the retry", async || Some(pop.from(peer).await).filter(|popped| !popped.is_empty())).await;
+    assert_eq!(
+        Vec::from_iter(again.iter().map(|popped| (popped.message.text(), popped.message.reconsume_times))),
+        [("retried".into(), 1)]
+    );
+    assert_eq!(again[0].message.topic, "%LMQ%a");
+    peer.ok(again[0].ack("G")).await;
+}
+
+#[tokio::test]
+async fn pops_share_a_light_queue_and_retry_what_is_not_acknowledged() {
+    let cluster = TestCluster::start_with(enabled, Disk::real()).await;
+    pop_from_a_light_queue(&cluster.peer()).await;
+    let long = format!("%LMQ%{}", "a".repeat(248));
+    assert_eq!(cluster.peer().call(Pop { topic: &long, ..Pop::default() }.request()).await.code, 29);
     cluster.stop().await;
 }

@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use quorate_base::model::{Group, Topic};
 use quorate_protocol::remoting::body::{LagReport, MemberFilter, QueueLag};
 use quorate_protocol::remoting::header::SkipMessageRequestHeader;
 use serde_json::json;
 
 use crate::client::{Session, some_names};
-use crate::ops::{consumers, explain};
+use crate::ops::{consumers, explain, group};
 use crate::program::Output;
 
 /// Options of `explainLag`.
@@ -36,7 +36,13 @@ impl ExplainLag {
             report.filters.retain(|filter| filter.topic.as_str() == topic);
         }
         if report.queues.is_empty() && out.all_well() {
-            consumers::require_offsets(session, &brokers, &group).await?;
+            if let Err(error) = consumers::require_offsets(session, &brokers, &group).await {
+                // The offsets of lite topics are not listed.
+                let config = group::configs(session, brokers.first().context("no broker is registered")?)
+                    .await?
+                    .remove(&group);
+                config.filter(|config| config.attributes.contains_key("lite.bind.topic")).ok_or(error)?;
+            }
             out.line(format_args!("Group {group} has no lag."))?;
         }
         print(&report, out)?;
@@ -58,6 +64,11 @@ fn print(LagReport { queues, filters }: &LagReport, out: &mut Output<'_>) -> Res
             "\nMessage {} blocks queue {queue_id} of {topic} on {broker_name}.",
             message.msg_id
         ))?;
+        let is_plain = |name: &str| name.chars().all(|c| c.is_ascii_alphanumeric() || "%_-+".contains(c));
+        let quoted = |name: &str| {
+            if is_plain(name) { name.to_owned() } else { format!("'{}'", name.replace('\'', r"'\''")) }
+        };
+        let (group, topic) = (quoted(group.as_str()), quoted(topic.as_str()));
         out.line(format_args!("  To read it:  mqadmin queryMsgById -i {}", message.offset_msg_id))?;
         out.line(format_args!(
             "  To make it a dead letter:  mqadmin skipMessage -g {group} -t {topic} -b {broker_name} -i {queue_id} --offset {} --deadLetter",

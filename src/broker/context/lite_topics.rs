@@ -1,6 +1,7 @@
 //! Which topics and groups are lite, and the queue that a request names.
 
-use quorate_base::model::{SubscriptionGroupConfig, Topic, TopicConfig, lite};
+use quorate_base::model::{Group, SubscriptionGroupConfig, Topic, TopicConfig, lite};
+use quorate_store::LIGHT_QUEUE;
 
 use super::{Context, attributes};
 use crate::error::Error;
@@ -87,4 +88,20 @@ impl Context {
         lite::check_name(name).map_err(Error::MessageIllegal)?;
         Ok(Some(lite::queue(parent, name)))
     }
+}
+
+pub(crate) fn has_rest(context: &Context, group: &Group, queue: &Topic) -> bool {
+    let (min, max) = context.bounds(queue, LIGHT_QUEUE);
+    context.metadata.offsets().get(group, queue, LIGHT_QUEUE).unwrap_or_default().max(min) < max
+}
+
+/// Returns the queues of the lite topics that a group receives and has not finished.
+pub(crate) fn backlog(context: &Context, parent: &Topic, group: &Group, is_wildcard: bool) -> Vec<Topic> {
+    let mut queues = match is_wildcard {
+        true => context.store().queues().topics_where(|queue| lite::is_queue_of(queue, parent)),
+        false => context.metadata.lite_subscriptions().of_group(group),
+    };
+    queues.dedup();
+    queues.retain(|queue| lite::is_queue_of(queue, parent) && has_rest(context, group, queue));
+    queues
 }

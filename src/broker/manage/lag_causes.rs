@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quorate_base::message::OffsetMessageId;
+use quorate_base::model::lite;
 use quorate_base::model::{Group, MessageQueue, Perm, QueueId, QueueOffset, Topic};
 use quorate_protocol::remoting::body::{BlockingMessage, LagCause, LagReport, MessageModel, QueueLag};
 use quorate_protocol::remoting::header::ExplainLagRequestHeader;
@@ -15,6 +16,7 @@ use crate::clients::subscriptions;
 use crate::cluster::follower_reads::{DELAYED_READS, ask_others};
 use crate::consume::offsets::start;
 use crate::consume::pop::{Unacked, normal_topic, retry_topics};
+use crate::context::lite_topics::{self, Binding};
 use crate::context::reads::blocking_while_awaited;
 use crate::error::Error;
 use crate::throttle::delays::Delayed;
@@ -73,15 +75,20 @@ pub(super) fn head(admin: &Admin, group: &Group, topic: &Topic, id: QueueId) -> 
 
 async fn blocking_message(admin: &Admin, queue: &QueueLag) -> Result<Option<BlockingMessage>, Error> {
     let (QueueLag { group, topic, .. }, id) = (queue, QueueId(queue.queue_id));
-    let bytes = admin.context.retained_record(topic, id, head(admin, group, topic, id)).await?;
+    let offset = head(admin, group, topic, id);
+    let bytes = admin.context.retained_record(topic, id, offset).await?;
     let Some(record) = bytes.as_deref().map(decode).transpose()? else { return Ok(None) };
     Ok(Some(BlockingMessage {
         msg_id: id_of(&record),
         offset_msg_id: OffsetMessageId { host: record.store_host, offset: record.physical_offset }
             .to_string(),
-        queue_offset: record.queue_offset.0,
+        queue_offset: offset.0,
         origin_topic: retry_topics::origin(&record, group),
     }))
+}
+
+fn subscribed_topic(topic: &Topic, group: &Group) -> Topic {
+    lite::split(topic).map_or_else(|| normal_topic(topic, group), |(parent, _)| Topic::new(parent))
 }
 
 struct Survey<'a> {
@@ -112,11 +119,25 @@ impl Survey<'_> {
         {
             return;
         }
-        for topic in
-            lag::reported_topics(self.admin, group, start::subscribed_topics(context, group), &self.unacked)
+        let mut topics = Vec::from_iter(lag::reported_topics(
+            self.admin,
+            group,
+            start::subscribed_topics(context, group),
+            &self.unacked,
+        ));
+        topics.retain(|topic| !topic.is_light());
+        if let Some(config) = context.known_group(group)
+            && let Some(Binding { parent, is_wildcard, .. }) = Binding::of(&config)
+            && context.topic(&parent).is_ok_and(|parent| lite_topics::is_parent(&parent))
         {
-            let Some(config) = context.metadata.topics().get(&topic) else { continue };
-            if is_detailed && !topic.is_retry() {
+            topics.retain(|topic| *topic != parent);
+            topics.extend(
+                lite_topics::backlog(context, &parent, group, is_wildcard).into_iter().take(QUEUES_MAX),
+            );
+        }
+        for topic in topics {
+            let Ok(config) = context.topic(&topic) else { continue };
+            if is_detailed && !topic.is_retry() && !topic.is_light() {
                 report.filters.extend(subscriptions::differing(clients, group, &topic));
             }
             let offsets = context.metadata.offsets().of_topic(group, &topic);
@@ -157,7 +178,7 @@ impl Survey<'_> {
 
     fn cause(&self, queue: &Lagging<'_>) -> (LagCause, String) {
         let (Admin { context, clients, .. }, Lagging { group, topic, .. }) = (self.admin, *queue);
-        let subscribed = normal_topic(topic, group);
+        let subscribed = subscribed_topic(topic, group);
         let members = subscriptions::of_members(clients, group, &subscribed);
         // POP consumers need no heartbeat, and read the retries of remoting consumers after the leader has moved them.
         let is_read = members.iter().any(|(_, subscription)| subscription.is_some())
@@ -244,7 +265,7 @@ impl Survey<'_> {
     }
 
     fn is_popped(&self, queue: &Lagging<'_>) -> bool {
-        self.admin.pop.is_popping(queue.group, &normal_topic(queue.topic, queue.group))
+        self.admin.pop.is_popping(queue.group, &subscribed_topic(queue.topic, queue.group))
     }
 
     fn is_unread(&self, queue: &Lagging<'_>) -> bool {

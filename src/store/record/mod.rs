@@ -16,7 +16,7 @@ const NAME_MAX: usize = 255;
 
 /// Returns whether there can be a queue of that number of that topic. The name of a topic is that of a folder, so one
 /// that leads elsewhere has no queues, whoever wrote it into a record or wants it deleted.
-pub(crate) fn has_queue(topic: &str, queue_id: u32) -> bool {
+pub fn has_queue(topic: &str, queue_id: u32) -> bool {
     let is_name =
         !matches!(topic, "" | "." | "..") && find_either(topic.as_bytes(), 0, b'/', 0) == topic.len();
     is_name && topic.len() <= NAME_MAX && queue_id < QUEUES_MAX

@@ -12,7 +12,8 @@ use super::lite_ready::{EXAMINED_MAX, Member};
 use super::queue_locks::Key;
 use super::state::Pop;
 use super::validation::PopRequest;
-use crate::context::{Context, blocking};
+use crate::context::blocking;
+use crate::context::lite_topics::{backlog, has_rest};
 use crate::error::Error;
 use crate::tombstones;
 
@@ -21,11 +22,6 @@ const RECHECK_MS: i64 = 50;
 
 pub(super) fn key(group: &Group, queue: &Topic) -> Key {
     Key { topic: queue.clone(), group: group.clone(), queue_id: LIGHT_QUEUE }
-}
-
-fn has_rest(context: &Context, group: &Group, queue: &Topic) -> bool {
-    let (min, max) = context.bounds(queue, LIGHT_QUEUE);
-    context.metadata.offsets().get(group, queue, LIGHT_QUEUE).unwrap_or_default().max(min) < max
 }
 
 impl Pop {
@@ -50,7 +46,9 @@ impl Pop {
                 if is_pending() {
                     self.lite.mark(queue, Some(group));
                 }
-            } else if let (_, Some(until_ms)) = self.held_in_order(request, &key(group, queue)) {
+            } else if let (_, Some(until_ms)) = self.held_in_order(request, &key(group, queue))
+                && !self.resets.is_pending(queue, group, LIGHT_QUEUE)
+            {
                 times.push(until_ms);
             } else {
                 open.push((queue.clone(), LIGHT_QUEUE));
@@ -74,25 +72,19 @@ impl Pop {
         is_wildcard: bool,
     ) -> Result<Vec<Topic>, Error> {
         let (context, parent, group) = (Arc::clone(&self.context), parent.clone(), group.clone());
-        blocking(move || {
-            let mut queues = match is_wildcard {
-                true => context.store().queues().topics_where(|queue| lite::is_queue_of(queue, &parent)),
-                false => context.metadata.lite_subscriptions().of_group(&group),
-            };
-            queues.retain(|queue| lite::is_queue_of(queue, &parent) && has_rest(&context, &group, queue));
-            Ok(queues)
-        })
-        .await
+        blocking(move || Ok(backlog(&context, &parent, &group, is_wildcard))).await
     }
 
-    /// Gives the records of a light queue their offsets in it. Omits those that their topic has lost by a purge, retention or a deletion.
+    /// Gives the records of a light queue their offsets in it. For a lite topic, omits those that its parent has lost by a purge, retention or a deletion.
     pub(super) fn in_light_queue(&self, queue: &Topic, mut read: Read) -> Result<Read, Error> {
         let mut records = Vec::with_capacity(read.records.len());
         for bytes in &read.records {
             let record = Record::decode(bytes).map_err(|error| Error::System(error.to_string()))?;
             let topic = Topic::new(record.topic);
             let (start, _) = self.context.bounds(&topic, QueueId(record.queue_id));
-            if record.queue_offset < start || tombstones::voids(&self.context, &topic, &record) {
+            if lite::split(queue).is_some()
+                && (record.queue_offset < start || tombstones::voids(&self.context, &topic, &record))
+            {
                 continue;
             }
             let place = light_places(&record).into_iter().find(|(name, _)| name == queue);

@@ -40,6 +40,13 @@ fn place_of(client_id: &str) -> QueueId {
     QueueId(u32::try_from(hash >> 33).unwrap_or(0) | 1 << 31)
 }
 
+/// When this leader last heard from each subscriber.
+#[derive(Debug, Default)]
+pub(super) struct Renewals {
+    pub(super) seen: HashMap<(Group, ClientId), Instant>,
+    pub(super) swept: Option<Instant>,
+}
+
 #[derive(Debug)]
 pub(crate) struct LiteReady {
     by_parent: Mutex<HashMap<Topic, HashMap<Group, Ready>>>,

@@ -1,8 +1,8 @@
 //! Changes the subscriptions to lite topics. They are replicated, so a new leader serves them at once, and every change is idempotent.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorate_base::env::lock;
 use quorate_base::model::{FeatureLevel, Group, QueueOffset, Topic, limits, lite};
@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::in_flight::Guarded;
 use super::lite::key;
+use super::lite_ready::Renewals;
 use super::state::Pop;
 use crate::context::lite_topics::Binding;
 use crate::error::Error;
@@ -51,13 +52,6 @@ pub(crate) struct LiteSync {
 
 /// The client IDs and names of the subscriptions that have yielded to another member.
 pub(crate) type Evicted = Vec<(String, String)>;
-
-/// When this leader last heard from each subscriber.
-#[derive(Debug, Default)]
-pub(super) struct Renewals {
-    seen: HashMap<(Group, ClientId), Instant>,
-    swept: Option<Instant>,
-}
 
 impl Pop {
     pub(crate) async fn sync_lite(

@@ -226,7 +226,7 @@ impl Reviving {
         let Identity { topic, group, .. } = identity;
         let context = &self.pop.context;
         let config = context.config();
-        let is_wanted = context.metadata.topics().get(&normal_topic(topic, group)).is_some()
+        let is_wanted = context.topic(&normal_topic(topic, group)).is_ok()
             && !point.is_void(context)
             && (context.known_group(group).is_some() || !config.pop_revive_skip_if_group_absent);
         let place = self.place(&config);

@@ -9,8 +9,7 @@ use quorate_metadata::OrderInfo;
 
 use super::checkpoints::PUT_AGAIN_RECORDS;
 use super::joint_acks::JointAcks;
-use super::lite_ready::LiteReady;
-use super::lite_sync::Renewals;
+use super::lite_ready::{LiteReady, Renewals};
 use super::long_polling::PopHolds;
 use super::order;
 use super::positions::Positions;
@@ -28,6 +27,7 @@ use crate::deferred::state::Deferred;
 use crate::error::Error;
 use crate::stats::Stats;
 use quorate_base::env::lock;
+use quorate_base::model::lite;
 
 /// The state that POP requests share.
 #[derive(Debug)]
@@ -128,7 +128,7 @@ impl Pop {
         let holds = [Arc::clone(&self.holds), Arc::clone(&self.notifications)];
         let (topic, group, queue_id) =
             (normal_topic(&key.topic, &key.group), key.group.clone(), key.waited_for());
-        let lite = key.topic.is_light().then(|| Arc::clone(&self.lite));
+        let lite = lite::split(&key.topic).map(|_| Arc::clone(&self.lite));
         let wake = move || match lite {
             Some(lite) => lite.mark(&topic, Some(&group)),
             None => holds.iter().for_each(|holds| holds.wake_one(&topic, &group, queue_id)),

@@ -138,7 +138,9 @@ impl Pop {
                 return Ok(Step::Nothing { rest: 0 });
             }
             // A lite topic begins with the message that its subscriber waits for.
-            None if key.topic.is_light() => context.bounds(&key.topic, queue_id).0,
+            None if request.member.is_some() && !key.topic.is_retry() => {
+                context.bounds(&key.topic, queue_id).0
+            }
             None => {
                 let queue = (group.clone(), key.topic.clone(), queue_id);
                 first_offset(context, &self.first_offsets, scan.permit, queue, request.from_end).await?

@@ -10,6 +10,7 @@ use quorate_protocol::remoting::header::PopMessageRequestHeader;
 
 use super::lite_ready::Member;
 use super::queue_locks::Key;
+use super::receipt::Retry;
 use super::records::MESSAGES_MAX;
 use super::state::Pop;
 use crate::caller::Caller;
@@ -19,6 +20,8 @@ use crate::context::polls::request_bytes;
 use crate::context::{Context, attributes};
 use crate::error::Error;
 use quorate_base::model::limits;
+use quorate_base::model::lite;
+use quorate_store::has_queue;
 
 /// `initMode`: a group without an offset starts at the end.
 const INIT_MAX: i32 = 1;
@@ -135,9 +138,13 @@ impl Pop {
             return Err(Error::NoPermission(format!("the broker[{ip}] {verb} message is forbidden")));
         }
         let config = context.topic(topic)?;
-        if topic.is_light() {
-            // Light queues are not in the topic table, so their unacknowledged messages would count as deleted.
-            return Err(Error::NotBuilt(format!("POP on the light queue {topic} (use pull instead)")));
+        if lite::split(topic).is_some() {
+            return Err(Error::NotBuilt(format!("POP on {topic} without a lite consumer")));
+        }
+        if topic.is_light() && !has_queue(Retry::V1.topic(topic, group).as_str(), 0) {
+            return Err(Error::InvalidParameter(format!(
+                "the names {topic} and {group} are too long for their retry topic"
+            )));
         }
         if !config.perm.readable() {
             return Err(Error::NoPermission(format!("the topic[{topic}] {verb} message is forbidden")));
