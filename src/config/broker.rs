@@ -560,6 +560,11 @@ settings! {
         max_lite_subscription_count: usize = 100_000,
         /// Milliseconds after which the lite subscriptions of a client end, if it neither receives nor renews them.
         lite_subscription_check_timeout_mills: u64 = 180_000,
+        /// Shortest `lite.topic.expiration`, in milliseconds. A new leader also waits this long before it expires a lite topic.
+        #[serde(rename = "minLiteTTl")]
+        min_lite_ttl: u64 = 900_000,
+        /// Milliseconds between the scans for expired lite topics.
+        lite_ttl_check_interval: u64 = 120_000,
         /// Maximum number of consumer groups.
         consumer_groups_max: usize = 100_000,
         /// Maximum number of consumer offsets, counting each queue once per consumer group.

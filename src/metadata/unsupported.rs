@@ -99,7 +99,6 @@ fn ignored_attributes(
             "Enable the tier (docs/operate/tiered-storage.md), or remove the attribute with updateTopic -a -reserve.time.",
         ),
         (value("cleanup.policy") == "COMPACTION", "cleanup.policy=COMPACTION", recreate),
-        (value("message.type") == "LITE", "message.type=LITE", recreate),
     ]
     .into_iter()
     .filter_map(|(is_set, attribute, remedy)| is_set.then_some((attribute, remedy)))

@@ -53,6 +53,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "locations::state",
             "migration::state",
             "ownership::state",
+            "tombstones::light_writes",
             "tombstones::state",
             "context",
             "tasks",

@@ -59,6 +59,7 @@ const OTHER_SETTINGS: &[(&str, &str)] = &[
         "they only reject a request, which then has no effect: tests/server/limits/mod.rs",
         "clientStateBytesMax consumerGroupsMax consumerOffsetsMax enableLmqQuota enableMixedMessageType \
          enablePropertyFilter heldRequestBytesMax lightQueuesMax liteSubscriptionCheckTimeoutMills maxLiteSubscriptionCount \
+         liteTtlCheckInterval minLiteTTl \
          longPollingTimeMaxMs \
          maxLmqConsumeQueueNum maxPopPollingSize minInvisibleTimeMillsForRecv openTransactionsMax popPollingSize \
          queueLocksMax startAcceptSendRequestTimeStamp timerCongestNumEachSlot topicsMax \

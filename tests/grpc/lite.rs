@@ -1,5 +1,6 @@
 //! Lite topics of the topic `T`.
 
+use quorate::env::Clock;
 use quorate::model::{Group, SubscriptionGroupConfig};
 use quorate::remoting::{Command, RequestCode};
 
@@ -13,6 +14,7 @@ use crate::harness::grpc::pb::offset_option::OffsetType;
 use crate::harness::grpc::pb::{self, Code};
 use crate::harness::grpc::{Client, Headers, code, resource};
 use crate::harness::{Mqadmin, Outgoing, Printed, TestCluster, request, texts, update_topic, wait};
+use crate::produce::fair_delivery::restart;
 
 /// Binds a group to `T`. `attributes` are further ones, as `KEY=VALUE`.
 pub(crate) fn bound_group(group: &str, attributes: &[&str]) -> Command {
@@ -264,7 +266,6 @@ async fn mistakes_get_their_status() {
     subscribe(&two, "G", &names[..101]).await;
     let plain = producer::try_send(&one, vec![producer::message("T", "m")]).await;
     assert_eq!(code(&plain.status), Code::MessagePropertyConflictWithType);
-    assert_eq!(cluster.peer().call(update_topic("T", 4, "+lite.topic.expiration=30")).await.code, 3);
     cluster.stop().await;
 }
 
@@ -305,5 +306,32 @@ async fn an_operator_finds_and_skips_the_message_that_blocks_a_name() {
     assert_eq!(texts(&cluster.peer().queue("%DLQ%G", 0).await), ["a1"]);
     let explained = admin("explainLag -g G").await;
     assert!(explained.out().contains("has no lag"), "{explained:?}");
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn an_idle_name_expires_and_begins_again() {
+    let (mut cluster, [one, _]) = start(&[]).await;
+    cluster.peer().ok(update_topic("T", 4, "+lite.topic.expiration=10")).await;
+    cluster.peer().ok(update_topic("Forever", 1, "+message.type=LITE")).await;
+    let forever = Outgoing { topic: "Forever", properties: &[("__LITE_TOPIC", "a")], ..Outgoing::default() };
+    cluster.peer().send(&forever).await;
+    subscribe(&one, "G", &["a"]).await;
+    send(&one, "a1 a2 b1").await;
+    assert_eq!(consume(&one, "G", 2).await, "a1 a2");
+    let start_ms = Clock::system().now_ms();
+    (cluster.config.min_lite_ttl, cluster.config.lite_ttl_check_interval) = (0, 0);
+    let lite = |name| Outgoing { properties: name, ..Outgoing::default() };
+    restart(&mut cluster, &Clock::manual(start_ms + 9 * 60_000))
+        .await
+        .send(&lite(&[("__LITE_TOPIC", "b")]))
+        .await;
+    let peer = restart(&mut cluster, &Clock::manual(start_ms + 11 * 60_000)).await;
+    wait("the expiry", async || (peer.max_offset("%LMQ%$T$a", 0).await == 0).then_some(())).await;
+    assert_eq!((peer.max_offset("%LMQ%$T$b", 0).await, peer.max_offset("%LMQ%$Forever$a", 0).await), (2, 1));
+    let one = Headers::of("one").connect(&cluster.grpc_addr());
+    subscribe(&one, "G", &["a"]).await;
+    send(&one, "a3").await;
+    assert_eq!(consume(&one, "G", 1).await, "a3");
     cluster.stop().await;
 }

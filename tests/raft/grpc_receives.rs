@@ -13,6 +13,7 @@ use crate::grpc::lite;
 use crate::harness::grpc::pb::{self, Code};
 use crate::harness::grpc::{Client, Headers};
 use crate::harness::{Peer, request, texts, update_topic, wait};
+use crate::security::users::{SECURED, create, grant, signed};
 
 const SETTINGS: &[&str] = &[
     "grpcClientConsumerMinLongPollingTimeoutMillis=0",
@@ -166,4 +167,51 @@ async fn lite_topics_keep_their_owners_and_their_order_through_a_failover_and_a_
     let (old, new) = (client(ports[0], "old"), client(ports[1], "new"));
     assert_eq!(lite::consume(&new, "G", 1).await, "a2");
     assert_empty(&old, &simple("G")).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lite_topics_need_only_the_permissions_of_their_parent() {
+    let _shared = beside_others().await;
+    let (group, ports) = start(
+        &[
+            SETTINGS,
+            SECURED,
+            &[
+                "enableLmq=true",
+                "enableMultiDispatch=true",
+                "authenticationWhitelist=30001",
+                "authorizationWhitelist=30001",
+            ],
+        ]
+        .concat(),
+    )
+    .await;
+    let leader = group.healthy().await;
+    let (peer, parent) = (group.peer(leader), signed("cluster", update_topic("T", 2, "+message.type=LITE")));
+    wait("feature level 5", async || (peer.call(parent.clone()).await.code == 0).then_some(())).await;
+    let mut setup = vec![lite::bound_group("G", &[])];
+    setup.extend(["producer", "consumer"].map(|user| create(user, "Normal")));
+    setup.extend([
+        grant("producer", "Topic:T", "Pub"),
+        grant("consumer", "Topic:T", "Sub"),
+        grant("consumer", "Group:G", "Sub"),
+    ]);
+    for request in setup {
+        peer.ok(signed("cluster", request)).await;
+    }
+    group.settled().await;
+    let follower = format!("127.0.0.1:{}", ports[(leader + 1) % 3]);
+    let [producer, consumer] = ["producer", "consumer"]
+        .map(|user| Headers::of(user).signed(user, &format!("{user}-password")).connect(&follower));
+    assert_eq!(
+        lite::sync(&producer, "G", pb::LiteSubscriptionAction::PartialAdd, &["a"], None).await,
+        Code::Unauthorized
+    );
+    lite::subscribe(&consumer, "G", &["a"]).await;
+    lite::send(&producer, "a1 a2").await;
+    let held = receive(&consumer, &push("G"), 2).await;
+    assert_eq!(forward(&consumer, "G", handle(&held[0])).await, Code::Ok);
+    ack(&consumer, "G", &held[1..]).await;
+    lite::send(&producer, "a3").await;
+    assert_eq!(lite::consume(&consumer, "G", 1).await, "a3");
 }

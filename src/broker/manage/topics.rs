@@ -219,13 +219,6 @@ pub(super) fn check(
         context.require_level(FeatureLevel::V5, "lite topics")?;
         context.require_light_queues()?;
     }
-    let expiration = wanted
-        .attributes
-        .get("+lite.topic.expiration")
-        .filter(|minutes| minutes.parse().is_ok_and(|minutes: i64| minutes > 0));
-    if expiration.is_some() && attributes.get(attributes::MESSAGE_TYPE).is_some_and(|value| value == "LITE") {
-        return Err(Error::NotBuilt("lite.topic.expiration".into()));
-    }
     let wanted = TopicConfig { attributes, ..wanted };
     check_config(limits::TOPIC_CONFIG, known.as_deref(), &wanted)?;
     Ok(wanted)

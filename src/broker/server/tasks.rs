@@ -17,7 +17,7 @@ use crate::cluster::subscribers;
 use crate::consume::pop;
 use crate::context::Context;
 use crate::deferred::{delay, pending, timer, transaction};
-use crate::history::{checks, expiry, holds, starts, uploads};
+use crate::history::{checks, expiry, holds, lite_expiry, starts, uploads};
 use crate::locations::probes;
 use crate::manage::users::UserAdmin;
 use crate::manage::{settings, system_topics};
@@ -106,6 +106,7 @@ fn start_history(tasks: &mut Tasks, broker: &Arc<Broker>) {
         });
     };
     serving("topic_retention", |it, _| Box::pin(starts::retain(&it.context)));
+    serving("lite_expiry", |it, _| Box::pin(lite_expiry::run(&it.context)));
     serving("tier_uploads", |it, term| Box::pin(uploads::run(&it.context, term)));
     serving("tier_checks", |it, term| Box::pin(checks::run(&it.context, term)));
     serving("history_expiry", |it, _| Box::pin(expiry::run(&it.context, &it.pop)));

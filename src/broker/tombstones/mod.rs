@@ -9,6 +9,7 @@
 
 pub(crate) mod forks;
 pub(crate) mod kept_forks;
+mod light_writes;
 pub(crate) mod state;
 pub(crate) mod void_retries;
 
@@ -108,12 +109,21 @@ pub(crate) fn announced_by(arrival: Arrival<'_>) -> Option<&str> {
 
 /// Deletes a topic and writes its tombstone. Completes even if the caller is cancelled.
 pub(crate) async fn delete(context: &Arc<Context>, topic: &Topic) -> Result<(), Error> {
+    delete_unless_written(context, topic, None).await
+}
+
+/// With `end`, keeps a light queue that has grown beyond it, or is about to.
+pub(crate) async fn delete_unless_written(
+    context: &Arc<Context>,
+    topic: &Topic,
+    end: Option<QueueOffset>,
+) -> Result<(), Error> {
     let (owner, topic) = (Arc::clone(context), topic.clone());
     let task = spawn(async move {
         let _no_delivery = owner.deletions.deliveries.write().await;
         let _no_creation = owner.deletions.gate.write().await;
         *lock(&owner.deletions.in_progress) = Some(topic.clone());
-        let deleted = delete_and_mark(&owner, &topic).await;
+        let deleted = delete_and_mark(&owner, &topic, end).await;
         *lock(&owner.deletions.in_progress) = None;
         deleted
     });
@@ -124,7 +134,11 @@ pub(crate) async fn delete(context: &Arc<Context>, topic: &Topic) -> Result<(), 
 }
 
 /// Returns the end of the tombstone. That comes last, so a deletion that fails voids nothing of a topic that still exists.
-async fn delete_and_mark(context: &Arc<Context>, topic: &Topic) -> Result<PhysicalOffset, Error> {
+async fn delete_and_mark(
+    context: &Arc<Context>,
+    topic: &Topic,
+    idle_end: Option<QueueOffset>,
+) -> Result<PhysicalOffset, Error> {
     let (replication, mut remains) = (&context.replication, remains(context, topic));
     let permit = replication.permit()?;
     // Any send creates a light queue, so its new messages could precede the record and must not be void.
@@ -135,7 +149,16 @@ async fn delete_and_mark(context: &Arc<Context>, topic: &Topic) -> Result<Physic
         let queues = context.store().queues();
         let queues: Vec<_> =
             queues.ids(topic).into_iter().filter_map(|id| Some((id, queues.get(topic, id)?))).collect();
-        replication.change(permit, MetadataCommand::DeleteTopic(topic.clone()))?.committed().await?;
+        let propose = || replication.change(permit, MetadataCommand::DeleteTopic(topic.clone()));
+        let proposed = match idle_end {
+            Some(end) if queues.iter().any(|(_, queue)| queue.max_offset() != end) => None,
+            Some(_) => {
+                context.deletions.light_writes.if_idle(topic.as_str(), context.clock.instant(), propose)
+            }
+            None => Some(propose()),
+        };
+        let Some(proposed) = proposed else { return Ok(PhysicalOffset(0)) };
+        proposed?.committed().await?;
         // Afterwards, because sends can extend a queue until it is deleted.
         for (queue_id, queue) in queues {
             let end = ends.entry(queue_id).or_default();

@@ -37,7 +37,7 @@ const ADOPTED: &str = "
 const AT_LEAST: &str = "
     channelExpiredTimeout clientStateBytesMax connectionsMax consumerGroupsMax consumerOffsetsMax
     defaultQueryMaxNum enableMixedMessageType enablePropertyFilter fileReservedTime heldPullsMax lightQueuesMax
-    liteSubscriptionCheckTimeoutMills maxLiteSubscriptionCount
+    liteSubscriptionCheckTimeoutMills liteTtlCheckInterval maxLiteSubscriptionCount minLiteTTl
     maxLmqConsumeQueueNum maxMessageSize maxPopPollingSize messageIndexEnable popPollingSize queueLocksMax
     recallMessageEnable requestsInFlightMax serverChannelMaxIdleTimeSeconds timerCongestNumEachSlot
     timerMaxDelaySec topicsMax traceTopicEnable useServerSideResetOffset";
@@ -159,9 +159,9 @@ const WITHOUT_EFFECT: [&str; 7] = [
     enableLiteEventMode enableNotifyBeforePopCalculateLag enablePopBatchAck enableScheduleAsyncDeliver
     enableSkipLongAwaitingAck expectConsumerNumUseFilter filterDataCleanTimeSpan liteEventCapacityCacheTtlMs
     liteEventCheckInterval liteEventFullDispatchDelayTime liteEventFullDispatchDelayTimeForWildcardGroup
-    liteSubscriptionCheckInterval liteTtlCheckInterval maxClientEventCount
+    liteSubscriptionCheckInterval maxClientEventCount
     maxDelayTime maxErrorRateOfBloomFilter maxFilterMessageSize
-    maxMessageFilterNumForNotification minLiteTTl openTransactionsMax popCkOffsetMaxQueueSize
+    maxMessageFilterNumForNotification openTransactionsMax popCkOffsetMaxQueueSize
     popConsumerFSServiceInit popInflightMessageThreshold popLongPollingForceNotifyInterval
     popPollingMapExpireTimeSeconds popPollingMapSize popReviveConcurrency popReviveMaxAttemptTimes
     popReviveMaxReturnSizePerRead popRocksdbBlockCacheSize pullBatchMaxMessageCount realTimeNotifyConsumerChange
