@@ -41,6 +41,14 @@ for unit; do
   until grep -q 'boot success' "$log"; do kill -0 $! || exit 1; sleep 0.1; done
 done
 """
+# The hosts have no SSH server. A file for each one has the process ID of its namespaces.
+SSH = f"""#!/bin/bash
+exec nsenter --target "$(cat "{WORK}/$1.pid")" --mount --net --wd bash -ec "${{*:2}}"
+"""
+RSYNC = r"""#!/bin/bash
+from=$3 to=${4#*:}
+tar -C "$from" -c . | ssh "${4%%:*}" "mkdir -p $to; tar -C $to -x; chown -R ${2#--chown=} $to"
+"""
 
 
 class Section:
@@ -48,7 +56,7 @@ class Section:
         self.text = next(PAGES.glob(f"[os]*/{page}.md")).read_text().split(f"## {heading}\n")[1].split("\n## ")[0]
         self.fenced = [textwrap.dedent(block) for block in re.findall(r"```\w+\n(.*?) *```", self.text, re.DOTALL)]
         self.indented = [textwrap.dedent(block) for block in re.findall(r"\n\n((?: {4,}\S.*\n)+)", self.text)]
-        self.commands = re.findall(r"`((?:mqadmin|mqbroker|systemctl|apt-get|chown|cp) [^`]+)`", self.text)
+        self.commands = re.findall(r"`((?:mqadmin|mqbroker|systemctl|apt-get|chown|cp|rsync) [^`]+)`", self.text)
         self.steps = re.findall(r"^\d\. .*?`(.+?)`", self.text, re.MULTILINE)
 
     def command(self, word):
@@ -69,7 +77,9 @@ class Host:
         assert self.init.stdout.readline()
         sh(f"ip link add name {self.id} type veth peer name eth0 netns {self.init.pid}; ip link set {self.id} master br0 up")
         self.run(f"ip link set lo up; ip address add {self.ip}/24 dev eth0; ip link set eth0 up")
-        self.run("cat > /usr/bin/systemctl; chmod +x /usr/bin/systemctl", SYSTEMCTL)
+        (WORK / f"{self.ip}.pid").write_text(str(self.init.pid))
+        for name, script in [("systemctl", SYSTEMCTL), ("ssh", SSH), ("rsync", RSYNC)]:
+            self.run(f"cat > /usr/bin/{name}; chmod +x /usr/bin/{name}", script)
 
     def attempt(self, script, text=""):
         # The root directory is the real one.
@@ -153,20 +163,16 @@ def deploy(hosts):
 
 
 def secure(hosts):
+    """Also adds a host to a secured cluster."""
     section = Section("security", "Secure a new cluster")
-    (authority, certificate), (of_both, of_broker) = section.fenced, section.indented
-    hosts[0].run(f"cd ..; {authority}")
+    hosts[0].run("cd ..; " + re.sub(r"--host \S+", f"--host {','.join(host.ip for host in hosts)}", section.fenced[0]))
     for host in hosts:
-        host.run(f"cd ..; {certificate.replace('192.0.2.1', host.ip)}cp server.key server.pem ca.pem /etc/quorate")
-        host.run("cat >> /etc/quorate/namesrv.conf", of_both)
-        host.run("cat >> /etc/quorate/broker.conf", of_both + of_broker)
-        host.run(section.command("chown"))
-    (WORK / "admin.yml").write_text(Section("security", "Credentials for the tools").indented[0])
-    os.environ["QUORATE_CREDENTIALS_FILE"] = str(WORK / "admin.yml")
+        hosts[0].run("cd ..; " + section.command("rsync").replace("192.0.2.1", host.ip))
+    os.environ["QUORATE_CREDENTIALS_FILE"] = str(WORK / "secrets/admin.yml")
 
 
 def back_up_and_restore(hosts):
-    first, backup = hosts[0], Section("backup", "Back up a group")
+    first, backup = hosts[0], Section("backup", "Back up the cluster")
     for topic in ("Orders", "Kept"):
         first.create_topic(topic)
         first.send(topic, "before")
@@ -175,8 +181,7 @@ def back_up_and_restore(hosts):
     time.sleep(1)
     first.send("Kept", "after")
     first.run("mqadmin deleteTopic -c DefaultCluster -t Orders; mkdir /backup")
-    for group in GROUPS:
-        first.run(backup.command("-g").replace("broker-a", group))
+    assert first.run(backup.command("--to")).count("Copied") == len(GROUPS)
     first.run(backup.command("--verify"))
 
     dry_run = Section("backup", "Restore a topic").command("restoreTopic") + " --from /backup"
@@ -207,8 +212,11 @@ def upgrade(hosts):
 
 
 def rotate_cluster_secret(hosts):
-    for setting in Section("security", "The cluster secret").steps[:2]:
-        reconfigure(hosts, f"s/^clusterSecret=.*/{setting.replace('OLD', 'CLUSTER_SECRET').replace('NEW', 'THE_NEXT_SECRET')}/")
+    deploy_option = Section("security", "Secure a running cluster").fenced[0]
+    commands = Section("security", "The cluster secret and the inner credentials").fenced[0].replace("DEPLOY", deploy_option)
+    for step in ("accept", "use", "finish"):
+        hosts[0].run("cd ..; " + commands.replace("accept", step))
+        await_preferred_leaders(hosts)
         hosts[0].run("mqadmin doctor")
 
 
@@ -230,9 +238,9 @@ def replace_name_server(hosts):
     section = Section("installation", "With systemd on other distributions")
     new.run(f"tar -xzf {TARBALL}; cd quorate-*/\n" + "\n".join([*section.steps, section.command("-p")]))
     section = Section("maintenance", "Replace a name server")
-    old.run("mqadmin updateKvConfig -s Space -k key -v kept; tar -cPf ../namesrv.tar /etc/quorate/{namesrv.conf,ca.pem} /var/lib/quorate/kvConfig.json")
-    certificate = Section("security", "Secure a new cluster").fenced[1].replace("192.0.2.1", new.ip)
-    new.run(f"cd ..; tar -xPf namesrv.tar; {certificate}install -o quorate server.key server.pem /etc/quorate")
+    old.run("mqadmin updateKvConfig -s Space -k key -v kept; tar -cPf ../namesrv.tar /etc/quorate/namesrv.conf /var/lib/quorate/kvConfig.json")
+    new.run("tar -xPf ../namesrv.tar")
+    secure([new])
     new.run(section.command("enable"))
     new.run(section.command("updateBrokerConfig"))
     os.environ["NAMESRV_ADDR"] = ";".join(f"{host.ip}:9876" for host in [*hosts[1:], new])
