@@ -78,6 +78,8 @@ def send(producer: Producer, key: str, number: int) -> None:
 
 
 def main() -> None:
+    simple: SimpleConsumer
+    push: PushConsumer
     if lite:
         simple = LiteSimpleConsumer(topic, config, f"{topic}-simple")
         push = LitePushConsumer(config, f"{topic}-push", topic, Listener())
@@ -87,8 +89,10 @@ def main() -> None:
     producer = Producer(config, (topic,))
     for client in (simple, push, producer):
         client.startup()
-    for consumer, key in itertools.product([simple, push] if lite else [], KEYS):
-        consumer.subscribe_lite(key)
+    if isinstance(simple, LiteSimpleConsumer) and isinstance(push, LitePushConsumer):
+        for key in KEYS:
+            simple.subscribe_lite(key)
+            push.subscribe_lite(key)
     threading.Thread(target=receive, args=(simple,), daemon=True).start()
     stdin = threading.Thread(target=sys.stdin.read)
     stdin.start()
