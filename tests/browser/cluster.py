@@ -64,7 +64,7 @@ class Cluster:
             return remoting.exchange(connection, code, body, **fields).fields
 
     @contextmanager
-    def consumer(self, client: str, group: str, topic: str, queues: list[int]) -> Iterator[None]:
+    def consumer(self, client: str, group: str, topic: str, queues: list[int]) -> Iterator[socket.socket]:
         """Connects a consumer that reports these queues as its own, and reads nothing."""
         subscriptions = [{"topic": topic, "subString": "*"}]
         data = {"groupName": group, "consumeType": "CONSUME_PASSIVELY", "messageModel": "CLUSTERING", "subscriptionDataSet": subscriptions}
@@ -82,7 +82,7 @@ class Cluster:
             responder = threading.Thread(target=respond)
             responder.start()
             try:
-                yield
+                yield connection
             finally:
                 connection.shutdown(socket.SHUT_RDWR)
                 responder.join()
@@ -106,6 +106,9 @@ class Cluster:
     def commit(self, group: str, topic: str, offset: int, queue: int = 0) -> None:
         self.mqadmin("updateSubGroup", "-c", "DefaultCluster", "-g", group)
         self.call(15, {"consumerGroup": group, "topic": topic, "queueId": queue, "commitOffset": offset})
+
+    def commit_as(self, member: socket.socket, group: str, topic: str, offset: int) -> None:
+        member.sendall(remoting.encode(15, {"consumerGroup": group, "topic": topic, "queueId": 0, "commitOffset": offset}))
 
     def committed(self, group: str, topic: str) -> int:
         return int(self.call(14, {"consumerGroup": group, "topic": topic, "queueId": 0})["offset"])

@@ -16,9 +16,9 @@ class Explain(TaskTest):
         self.cluster.create_topics(["orders"], 1)
         self.cluster.commit("billing", "orders", 0)
         ids = [self.cluster.send("orders", body) for body in (b"good", "poison \u202eevil".encode(), b"next")]
-        with self.cluster.consumer("app@1", "billing", "orders", [0]):
+        with self.cluster.consumer("app@1", "billing", "orders", [0]) as member:
             self.pull("billing", "orders")
-            self.cluster.commit("billing", "orders", 1)
+            self.cluster.commit_as(member, "billing", "orders", 1)
             self.open("groups")
             self.click("billing", "link")
             expect(self.card("Why it lags").get_by_text("Blocked", exact=True)).to_be_visible(timeout=120_000)

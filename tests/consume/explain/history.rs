@@ -109,6 +109,10 @@ async fn the_state_is_unknown_where_the_broker_cannot_know() {
     narrow.commit("T", 3).await;
     assert_eq!(site.states(&format!("both one {by_offset}"), "Mixed").await, "CONSUMED UNKNOWN UNKNOWN");
 
+    let _member = site.join("Moved", "member", "*", 0).await;
+    site.peer.commit("Moved", "T", 0, 2).await;
+    assert_eq!(site.state("both", "Moved").await, "UNKNOWN", "a tool has committed beside a push consumer");
+
     site.peer.commit("Seeker", "T", 0, 2).await;
     site.peer
         .ok(Consumer { group: "All", model: MessageModel::Broadcasting, ..Consumer::default() }.heartbeat())

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_base::message;
 use quorate_base::model::SubscriptionGroupConfig;
+use quorate_metadata::trail::TrailFilter;
 use quorate_protocol::remoting::body::BatchAckMessageRequestBody;
 use quorate_protocol::remoting::header::{
     AckMessageRequestHeader, ChangeInvisibleTimeRequestHeader, ChangeInvisibleTimeResponseHeader,
@@ -114,7 +115,7 @@ impl Operation for CommitOffset {
         Ok(origin
             .broker
             .offsets
-            .commit(&origin.caller, self.header.clone(), None, None, &[])
+            .commit(&origin.caller, self.header.clone(), None, None, &[TrailFilter::Unrecorded])
             .await?
             .map(drop))
     }

@@ -34,7 +34,7 @@ pub(super) async fn at_leader(
             Box::pin(find_leader(broker, connection, request, arrived, None)).await
         });
     }
-    request.command = commits::marked(broker, request.command);
+    request.command = commits::marked(broker, connection.id(), request.command);
     // Clients commit one-way and query at once. Requests that wait for a leader resume in no particular order.
     if let Some(commit) = commits::ahead_of(broker, &request.command) {
         let (broker, connection) = (Arc::clone(broker), connection.clone());

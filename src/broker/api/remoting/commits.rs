@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use quorate_base::model::{PhysicalOffset, QueueOffset, Term};
+use quorate_base::model::{Group, PhysicalOffset, QueueOffset, Term};
 use quorate_metadata::trail::TrailFilter;
 use quorate_protocol::remoting::header::{
     QueryConsumerOffsetRequestHeader, ResetOffsetRequestHeader, UpdateConsumerOffsetRequestHeader,
@@ -41,15 +41,20 @@ pub(super) fn stamp(commit: &Command) -> Option<Stamp> {
     Some(Stamp { term: Term(term.parse().ok()?), position: PhysicalOffset(position.parse().ok()?) })
 }
 
-pub(super) fn filters(commit: &Command) -> Vec<TrailFilter> {
-    let parse = |text| json::from_str(text).unwrap_or_else(|_| vec![TrailFilter::Unrecorded]);
-    commit.ext_fields.get(FILTERS).map_or_else(Vec::new, parse)
+/// Returns the filters that the leader may not know. A tool's commit has an unrecorded one, because it proves no delivery.
+pub(super) fn filters(request: Request<'_>, group: &Group) -> Vec<TrailFilter> {
+    let known = match request.command.ext_fields.get(FILTERS) {
+        Some(text) => json::from_str(text).ok(),
+        None => is_member(request.broker, request.caller.connection_id, group).then(Vec::new),
+    };
+    known.unwrap_or_else(|| vec![TrailFilter::Unrecorded])
+}
+
+fn is_member(broker: &Broker, connection_id: u64, group: &Group) -> bool {
+    broker.clients.consumers(group).is_some_and(|group| group.members.contains_key(&connection_id))
 }
 
 fn with_filters(broker: &Broker, commit: Command, (group, topic, _): &Key) -> Command {
-    if broker.context.leads() || commit.ext_fields.get(FILTERS).is_some() {
-        return commit;
-    }
     let filters = Vec::from_iter(trails::declared(&broker.clients, group, topic));
     commit.with_field(FILTERS, String::from_utf8_lossy(&json::to_vec(&filters)))
 }
@@ -113,11 +118,12 @@ pub(super) fn replace_earlier(broker: &Broker, command: &Command) -> Option<Retr
 }
 
 /// Adds the found offset and the filters to a commit, unless the forwarding replica has added them.
-pub(super) fn marked(broker: &Broker, command: Command) -> Command {
+pub(super) fn marked(broker: &Broker, connection_id: u64, command: Command) -> Command {
     match as_commit(broker, &command) {
         Some((key, _)) if forwarded_in(&command).is_none() || found(&command).is_none() => {
             let found = broker.offsets.commits.found(broker.context.metadata.offsets(), &key);
-            with_found(with_filters(broker, command, &key), found)
+            let is_attested = !broker.context.leads() && is_member(broker, connection_id, &key.0);
+            with_found(if is_attested { with_filters(broker, command, &key) } else { command }, found)
         }
         _ => command,
     }

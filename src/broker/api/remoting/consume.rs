@@ -86,7 +86,8 @@ pub(super) async fn update_consumer_offset(request: Request<'_>) -> Response {
     let mut header: UpdateConsumerOffsetRequestHeader = request.header()?;
     header.queue_id = request.queue_ids(&header.topic).physical(header.queue_id)?;
     let (caller, found) = (*request.caller, commits::found(request.command));
-    let (stamp, filters) = (commits::stamp(request.command), commits::filters(request.command));
+    let (stamp, filters) =
+        (commits::stamp(request.command), commits::filters(request, &header.consumer_group));
     let outcome =
         request.broker.offsets.commit(&caller, header, found, stamp, &filters).await.map_err(|error| {
             match error {

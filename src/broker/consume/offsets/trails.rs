@@ -31,6 +31,7 @@ impl Trails {
     /// Call this immediately before a consumer's commit is proposed.
     ///
     /// `elsewhere` has the filters of the members at the follower that forwarded it. They may have pulled there, unknown to the leader.
+    /// It has an unrecorded one if the sender is no member.
     pub(super) fn committing(
         &self,
         permit: LeaderPermit,
@@ -45,7 +46,8 @@ impl Trails {
         }
         self.stats.committed(group, topic, *id, offset);
         let (trail, from) = (offsets.trail(group, topic), before.unwrap_or(offset));
-        let steps = match self.clients.consumers(group).and_then(|members| members.push_filter(topic)) {
+        let members = self.clients.consumers(group).filter(|_| !elsewhere.contains(&TrailFilter::Unrecorded));
+        let steps = match members.and_then(|members| members.push_filter(topic)) {
             _ if offset < from => vec![TrailStep::Rewind { queue_id, to: offset.0, is_certain: false }],
             Some(filter) => self.reading(&trail, key, from, (&filter, elsewhere)),
             None if trail.has_open_gap(*id) => Vec::new(),
