@@ -139,7 +139,7 @@ async fn a_broker_with_authentication_serves_signed_clients_through_a_gateway() 
             assert_eq!(grpc.probe(&anonymous).await.unwrap(), pb::Code::Unauthorized);
             assert_eq!(
                 grpc.probe(&anonymous.signed("admin", "secret")).await.unwrap(),
-                pb::Code::Unsupported
+                pb::Code::IllegalTopic
             );
         }
     }

@@ -58,7 +58,7 @@ async fn invalid_requests_get_a_status_and_leave_the_connection_usable() {
     let (response, _request) = client.begin("NoSuchMethod", &anonymous(), Bytes::new()).await.unwrap();
     assert_eq!(response.await.unwrap().headers()["grpc-status"], "12");
     assert_eq!(client.probe(&Headers::of(&"c".repeat(600))).await.unwrap(), pb::Code::BadRequest);
-    assert_eq!(client.probe(&anonymous()).await.unwrap(), pb::Code::Unsupported);
+    assert_eq!(client.probe(&anonymous()).await.unwrap(), pb::Code::IllegalTopic);
     cluster.stop().await;
 }
 
@@ -75,7 +75,7 @@ async fn a_stalled_request_gives_its_memory_to_a_waiting_one() {
     let prefix = Bytes::from_static(b"\0\0\x40\0\0");
     let (first, _first) = client.begin("SendMessage", &anonymous(), prefix.clone()).await.unwrap();
     let (second, _second) = client.begin("SendMessage", &anonymous(), prefix).await.unwrap();
-    assert_eq!(client.probe(&anonymous()).await.unwrap(), pb::Code::Unsupported);
+    assert_eq!(client.probe(&anonymous()).await.unwrap(), pb::Code::IllegalTopic);
     let rejected = tokio::select! {
         status = status(first) => status.unwrap(),
         status = status(second) => status.unwrap(),
@@ -115,7 +115,7 @@ async fn a_client_that_reads_no_responses_gets_no_more_messages() {
         assert!(!pull_again().await);
     }
     assert!(pull_again().await);
-    assert_eq!(client.probe(&anonymous()).await.unwrap(), pb::Code::Unsupported);
+    assert_eq!(client.probe(&anonymous()).await.unwrap(), pb::Code::IllegalTopic);
     unread.clear();
     wait("a pull after the others were cancelled", async || {
         let status = client.call("PullMessage", &anonymous(), framed(&pull)).await.unwrap();
@@ -129,11 +129,11 @@ async fn a_client_that_reads_no_responses_gets_no_more_messages() {
 async fn connections_beyond_the_limit_and_idle_ones_are_closed() {
     let cluster = TestCluster::start_grpc(|config| config.connections_max = 1).await;
     let first = Http2::open(&cluster.grpc_addr()).await;
-    assert_eq!(first.probe(&anonymous()).await.unwrap(), pb::Code::Unsupported);
+    assert_eq!(first.probe(&anonymous()).await.unwrap(), pb::Code::IllegalTopic);
     let mut second = tokio::net::TcpStream::connect(cluster.grpc_addr()).await.unwrap();
     let read = timeout(PATIENCE, tokio::io::copy(&mut second, &mut tokio::io::sink())).await.unwrap();
     assert_eq!(read.unwrap_or(0), 0);
-    assert_eq!(first.probe(&anonymous()).await.unwrap(), pb::Code::Unsupported);
+    assert_eq!(first.probe(&anonymous()).await.unwrap(), pb::Code::IllegalTopic);
     cluster.stop().await;
 
     let cluster = TestCluster::start_grpc(|config| config.server_channel_max_idle_time_seconds = 1).await;
@@ -232,7 +232,7 @@ async fn enable_proxy_reads_the_files_of_an_apache_installation() {
     broker.wait_for_line("rocketmq-proxy startup successfully", PATIENCE);
     broker.wait_for_line("ignored keys of Apache RocketMQ's proxy: grpcBossLoopNum", PATIENCE);
     let client = Http2::open(&format!("127.0.0.1:{port}")).await;
-    assert_eq!(client.probe(&anonymous()).await.unwrap(), pb::Code::Unsupported);
+    assert_eq!(client.probe(&anonymous()).await.unwrap(), pb::Code::IllegalTopic);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]

@@ -22,6 +22,10 @@ async fn the_totals_of_all_groups_equal_those_of_each_group() {
     let progress =
         |line: &str| parse(Mqadmin::new(line).at(namesrv).option("-o", "json").output().succeeded());
 
+    wait("the broker's registration", async || {
+        Mqadmin::new("clusterList").at(namesrv).output().out().contains("broker-a").then_some(())
+    })
+    .await;
     let state = "populate --offsets 96 --timers 7 --transactions 3 --popped 50 --popped-queues 9";
     let created = parse(bench(state).output().unwrap().succeeded());
     let expected =

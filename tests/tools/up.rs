@@ -98,7 +98,7 @@ impl Up {
             wait("a gRPC response", async || {
                 let response =
                     client.sync_lite_subscription(pb::SyncLiteSubscriptionRequest::default()).await.ok()?;
-                (code(&response.into_inner().status) == pb::Code::Unsupported).then_some(())
+                (code(&response.into_inner().status) == pb::Code::IllegalTopic).then_some(())
             })
             .await;
         });

@@ -138,7 +138,7 @@ pub(super) const CASES: &[Case] = &[
     case(&[30080, 30081, 30082], Super, |_| fields("holder=test hours=1 name=absent")),
     case(&[30063], Grants(&[(Topic, "Sub Get")]), |_| fields("topic=T offset=0")),
     case(&[30120], Grants(&[(Topic, "Sub Get")]), |_| fields("topic=T")),
-    case(&[30130], Grants(&[(Topic, "Sub"), (Group, "Sub")]), |_| fields("topic=T consumerGroup=G")),
+    case(&[30130], Grants(&[(Topic, "Sub"), (Group, "Sub")]), |_| fields("topic=T consumerGroup=G").with_body(r#"{"clientId":"c","action":"add","names":[]}"#)),
     case(&[30121], Grants(&[(Group, "Get")]), |_| fields("group=G afterMs=0")),
     case(&[30122], GET_CLUSTER, |_| fields("afterMs=0")),
     case(&[30123, 30124], Grants(&[(Topic, "Update"), (Group, "Update")]), |_| {

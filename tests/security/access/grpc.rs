@@ -122,7 +122,7 @@ async fn audit_only_mode_serves_and_logs_grpc_calls() {
     add_user(&cluster.peer(0), "app", &[]).await;
     let client = connect(&cluster).await;
     for (headers, name) in [(Headers::of("c"), None), (user("app"), Some("app"))] {
-        assert_eq!(client.probe(&headers).await.unwrap(), pb::Code::Unsupported);
+        assert_eq!(client.probe(&headers).await.unwrap(), pb::Code::IllegalTopic);
         cluster.audit_event(0, &json!({ "event": "would_deny", "user": name })).await;
     }
     let page = cluster.metrics(0).await;

@@ -49,7 +49,7 @@ async fn the_access_control_of_the_proxy_applies() {
     let client = Http2::open(&format!("127.0.0.1:{port}")).await;
     assert_eq!(client.probe(&Headers::of("c")).await.unwrap(), pb::Code::Unauthorized);
     let signed = Headers::of("c").signed("admin", "hunter2");
-    assert_eq!(client.probe(&signed).await.unwrap(), pb::Code::Unsupported);
+    assert_eq!(client.probe(&signed).await.unwrap(), pb::Code::IllegalTopic);
 
     let settings = check(MQBROKER, &["--enable-proxy"], &format!("-Dcom.rocketmq.proxy.configPath={file}"));
     assert!(settings.unwrap().contains("authenticationEnabled=true\n"));

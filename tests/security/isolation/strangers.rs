@@ -78,7 +78,7 @@ fn signed_send(bytes: usize) -> Command {
 
 async fn assert_served(client: &Http2) {
     let code = client.probe(&Headers::of("c").signed("admin", PASSWORD)).await;
-    assert_eq!(code.unwrap(), pb::Code::Unsupported);
+    assert_eq!(code.unwrap(), pb::Code::IllegalTopic);
 }
 
 fn http2_frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
@@ -160,7 +160,7 @@ async fn open_grpc_calls_do_not_exhaust_a_broker_without_authentication() {
         for _ in 0..12 {
             floods.push(flood(&address, &calls(20_000, start)).await);
         }
-        assert_eq!(client.probe(&Headers::of("c")).await.unwrap(), pb::Code::Unsupported);
+        assert_eq!(client.probe(&Headers::of("c")).await.unwrap(), pb::Code::IllegalTopic);
     }
     assert_eq!(broker.ended(), None);
 }

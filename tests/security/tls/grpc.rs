@@ -18,7 +18,7 @@ fn start_broker(cluster: &mut Cluster) -> [String; 2] {
 async fn is_served(dialer: &Dialer, address: &str) -> bool {
     let Ok(stream) = dialer.open_http2(address).await else { return false };
     let probed = Http2::over(stream).await.probe(&Headers::of("client-1")).await;
-    probed.is_ok_and(|code| code == pb::Code::Unsupported)
+    probed.is_ok_and(|code| code == pb::Code::IllegalTopic)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]

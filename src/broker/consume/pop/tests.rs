@@ -939,12 +939,12 @@ async fn what_a_light_group_does_not_acknowledge_comes_back() {
 }
 
 #[tokio::test]
-async fn light_queues_are_not_popped() {
+async fn only_a_lite_consumer_pops_the_queue_of_a_lite_topic() {
     let world = World::new(false).await;
     let config = world.context.config();
     world.context.set_config(Loaded::of(BrokerConfig { enable_lmq: true, ..(**config).clone() }));
     let wanted =
-        PopMessageRequestHeader { topic: Topic::new("%LMQ%a"), ..world.wanted(1, 1_000, false, "*") };
+        PopMessageRequestHeader { topic: Topic::new("%LMQ%$T$a"), ..world.wanted(1, 1_000, false, "*") };
     let refused = ask(&world.pop, wanted).await.map(drop);
     assert_eq!(refused, Err(ResponseCode::RequestCodeNotSupported.number()));
     world.context.replication.stop().await.unwrap();
