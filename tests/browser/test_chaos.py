@@ -15,10 +15,10 @@ class Chaos(ConsoleTest):
 
     def test_faults_appear_in_the_console_and_on_the_timeline(self) -> None:
         self.open("")
-        self.sees("waiting for a request")
         gateway = self.cluster.up.prints(r"^  gateway +(\d\S+)")
         subprocess.run([QUORATE, "produce", "T", "-n", gateway], input=b"x\n" * 100, capture_output=True, timeout=TIMEOUT_S, check=True)
         self.sees("kill · n")
+        self.sees("waiting for a request")
         self.screenshot("injected-faults")
         self.cluster.up.stop()
         self.page.goto("about:blank")
