@@ -44,7 +44,7 @@ class Cluster:
         credentials = self.data / "security/admin.yml"
         options = ["--credentialsFile", str(credentials)] if credentials.exists() else []
         command = [QUORATE, "mqadmin", *arguments, "-n", self.namesrv, *options]
-        return subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True, timeout=TIMEOUT_S).stdout
+        return subprocess.run(command, cwd=self.directory, check=True, stdout=subprocess.PIPE, text=True, timeout=TIMEOUT_S).stdout
 
     def create_topics(self, names: list[str], queues: int = 4) -> None:
         file = self.directory / "topics.json"
