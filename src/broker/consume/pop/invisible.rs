@@ -15,7 +15,6 @@ use super::order;
 use super::receipt::{Handle, IfStale};
 use super::records::{CheckPoint, Identity, Place};
 use super::state::Pop;
-use super::validation::Most;
 use crate::error::Error;
 use crate::tombstones;
 
@@ -35,12 +34,7 @@ impl Pop {
         if_stale: IfStale,
         header: ChangeInvisibleTimeRequestHeader,
     ) -> Result<impl Future<Output = Result<ChangeInvisibleTimeResponseHeader, Error>> + use<>, Error> {
-        let key = self.key_of(
-            (header.topic, header.lite_topic),
-            header.consumer_group,
-            (header.queue_id, header.offset),
-            Most::Last,
-        )?;
+        let key = self.key_to_change(&header)?;
         let handle = Handle::parse(&header.extra_info)?;
         let change = Change {
             identity: key.identity(handle.start, handle.pop_time),
@@ -75,12 +69,7 @@ impl Pop {
         if !handle.is_order() {
             return self.change_invisible_time(IfStale::Reject, header)?.await.map(drop);
         }
-        let key = self.key_of(
-            (header.topic, header.lite_topic),
-            header.consumer_group,
-            (header.queue_id, header.offset),
-            Most::Last,
-        )?;
+        let key = self.key_to_change(&header)?;
         let (locked, held) = self.lock_in_order(&key.identity(handle.start, handle.pop_time)).await?;
         let popped = (handle.pop_time, handle.invisible_time);
         match held.and_then(|held| order::abandoned(&held, popped, self.now_for(&key, &held))) {

@@ -17,7 +17,6 @@ use super::receipt::Handle;
 use super::records::{CheckPoint, Identity, Place};
 use super::revive_queues::{Kind, look};
 use super::state::Pop;
-use super::validation::Most;
 use crate::error::Error;
 
 impl Pop {
@@ -28,12 +27,7 @@ impl Pop {
         self: &Arc<Self>,
         header: ChangeInvisibleTimeRequestHeader,
     ) -> Result<impl Future<Output = Result<ChangeInvisibleTimeResponseHeader, Error>> + use<>, Error> {
-        let key = self.key_of(
-            (header.topic, header.lite_topic),
-            header.consumer_group,
-            (header.queue_id, header.offset),
-            Most::Last,
-        )?;
+        let key = self.key_to_change(&header)?;
         let handle = Handle::parse(&header.extra_info)?;
         let (pop, identity) = (Arc::clone(self), key.identity(handle.start, handle.pop_time));
         let (offset, left_ms) = (header.offset, header.invisible_time.max(0));

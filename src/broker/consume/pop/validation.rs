@@ -6,7 +6,7 @@ use quorate_base::filter::Filter;
 use quorate_base::model::shares::{Holder, Share};
 use quorate_base::model::{Group, Perm, QueueId, SubscriptionGroupConfig, Topic, TopicConfig};
 use quorate_metadata::trail::TrailFilter;
-use quorate_protocol::remoting::header::PopMessageRequestHeader;
+use quorate_protocol::remoting::header::{ChangeInvisibleTimeRequestHeader, PopMessageRequestHeader};
 
 use super::lite_ready::Member;
 use super::queue_locks::Key;
@@ -165,15 +165,21 @@ impl Pop {
         Ok((config, group))
     }
 
+    /// Like [`Self::key_of`], for a change of the invisible time.
+    pub(super) fn key_to_change(&self, header: &ChangeInvisibleTimeRequestHeader) -> Result<Key, Error> {
+        let topic = (header.topic.clone(), header.lite_topic.as_deref());
+        self.key_of(topic, header.consumer_group.clone(), (header.queue_id, header.offset), Most::Last)
+    }
+
     /// Validates the message that a request names, and returns its queue, which is that of `lite_topic` if there is one.
     pub(super) fn key_of(
         &self,
-        (topic, lite_topic): (Topic, Option<String>),
+        (topic, lite_topic): (Topic, Option<&str>),
         group: Group,
         (queue_id, offset): (i32, i64),
         most: Most,
     ) -> Result<Key, Error> {
-        let topic = self.context.lite_queue(&topic, lite_topic.as_deref())?.unwrap_or(topic);
+        let topic = self.context.lite_queue(&topic, lite_topic)?.unwrap_or(topic);
         Ok(Key { queue_id: self.check_message(&topic, queue_id, offset, most)?, topic, group })
     }
 

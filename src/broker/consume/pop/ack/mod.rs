@@ -49,7 +49,7 @@ impl Pop {
         header: AckMessageRequestHeader,
     ) -> Result<impl Future<Output = Result<(), Error>> + use<>, Error> {
         let key = self.key_of(
-            (header.topic, header.lite_topic),
+            (header.topic, header.lite_topic.as_deref()),
             header.consumer_group,
             (header.queue_id, header.offset),
             Most::End,
