@@ -2,6 +2,8 @@
 //!
 //! Each function looks at the store before it looks at the history. A segment is in the history before it leaves the store, so
 //! no message is missed between the two.
+//!
+//! A lite topic is in the tier if its parent is. Only a read finds out where it starts, so its minimum offset is then 0.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,9 +12,9 @@ use bytes::Bytes;
 use quorate_base::filter::Filter;
 use quorate_base::message::Record;
 use quorate_base::model::shares::Holder;
-use quorate_base::model::{PhysicalOffset, QueueId, QueueOffset, Topic};
+use quorate_base::model::{PhysicalOffset, QueueId, QueueOffset, Topic, lite};
 use quorate_metadata::history::HistoryTable;
-use quorate_remote::tier::{self, Fetched, KeyQuery, Operation, Tier};
+use quorate_remote::tier::{self, Fetched, KeyQuery, Operation, Tier, TieredLite};
 use quorate_store::{Boundary, Read, ReadLimits, ReadStatus};
 use tokio::runtime::Handle;
 use tokio::time::timeout;
@@ -55,6 +57,7 @@ impl Context {
         match self.metadata.history().view().topics.get(topic) {
             Some(history) if history.is_tiered() => history.start(queue_id),
             Some(history) => history.start(queue_id).max(local_min),
+            None if self.tiered_parent(topic).is_some() => QueueOffset(0),
             None => local_min,
         }
     }
@@ -63,7 +66,17 @@ impl Context {
     pub(crate) fn is_only_tiered(&self, topic: &Topic, queue_id: QueueId, offset: QueueOffset) -> bool {
         !self.metadata.history().is_empty()
             && offset < self.local_bounds(topic, queue_id).0
-            && self.tiered(topic).is_some()
+            && self.has_tiered(topic)
+    }
+
+    fn has_tiered(&self, topic: &Topic) -> bool {
+        self.tiered(topic).is_some() || self.tiered_parent(topic).is_some()
+    }
+
+    /// Returns the parent of a lite topic and the history, if the tier has messages of that parent.
+    fn tiered_parent(&self, queue: &Topic) -> Option<(Topic, Arc<HistoryTable>)> {
+        let parent = Topic::new(lite::split(queue)?.0);
+        self.tiered(&parent).map(|table| (parent, table))
     }
 
     /// Returns the history if the tier has messages of the topic.
@@ -204,19 +217,51 @@ impl Context {
             let tiered = Box::pin(tier.queue(&table, topic, queue_id).first_from(from_ms)).await;
             first =
                 tiered.map_err(|error| unavailable(tier, &error))?.map_or(first, |tiered| tiered.min(first));
+        } else if first <= local_min && self.tiered_parent(topic).is_some() {
+            first = Box::pin(self.first_tiered_lite(topic, queue_id, local_min, from_ms)).await?;
         }
         Ok(QueueOffset(first.0.saturating_sub(is_upper.into())).max(self.bounds(topic, queue_id).0))
     }
 
+    /// Bisects the offsets of a lite topic below `end`, for the first one that was stored at or after a time.
+    async fn first_tiered_lite(
+        &self,
+        topic: &Topic,
+        queue_id: QueueId,
+        end: QueueOffset,
+        time_ms: i64,
+    ) -> Result<QueueOffset, Error> {
+        let (mut range, limits, filter) = (0..end.0, ReadLimits::same(1, 1), &Filter::All);
+        while !range.is_empty() {
+            let offset = QueueOffset(range.start.midpoint(range.end));
+            let fetch = |offset| self.fetch(QueueRead { topic, queue_id, offset, limits, filter });
+            let fetched = match fetch(offset).await? {
+                Some(Fetched::Gap(next)) => fetch(next).await?,
+                fetched => fetched,
+            };
+            let bytes =
+                fetched.and_then(|fetched| fetched.into_read((offset, end), limits, filter).records.pop());
+            match bytes
+                .is_some_and(|bytes| Record::decode(&bytes).is_ok_and(|it| it.store_timestamp < time_ms))
+            {
+                true => range.start = offset.0 + 1,
+                false => range.end = offset.0,
+            }
+        }
+        Ok(QueueOffset(range.start))
+    }
+
     /// Returns the store time of a message for a report. Must run on a blocking thread.
     ///
-    /// The time of a tiered message is an estimate. While the tier fails, it is the time at which the local log starts.
+    /// The time of a tiered message is an estimate. For a lite topic, and while the tier fails, it is the time at which the local log starts.
     pub(crate) fn reported_time(&self, topic: &Topic, queue_id: QueueId, offset: QueueOffset) -> Option<i64> {
         let store = self.store();
         if !self.is_only_tiered(topic, queue_id, offset) {
             return store.queue_timestamp(topic, queue_id, offset);
         }
-        if let Some(tier) = self.tier.as_ref().filter(|tier| tier.error(Operation::Read).is_none()) {
+        if let Some(tier) = self.tier.as_ref().filter(|tier| tier.error(Operation::Read).is_none())
+            && !topic.is_light()
+        {
             let table = self.metadata.history().view();
             let estimate = async {
                 timeout(ESTIMATE_WAIT, tier.queue(&table, topic, queue_id).estimate_time(offset)).await
@@ -243,11 +288,16 @@ impl Context {
     }
 
     fn needs_tier(&self, wanted: QueueRead<'_>, local: &Read) -> bool {
-        is_deleted(local) && wanted.offset >= local.min && self.tiered(wanted.topic).is_some()
+        is_deleted(local) && wanted.offset >= local.min && self.has_tiered(wanted.topic)
     }
 
     async fn fetch(&self, wanted: QueueRead<'_>) -> Result<Option<Fetched>, Error> {
         let QueueRead { topic, queue_id, offset, filter, .. } = wanted;
+        if let Some((parent, table)) = &self.tiered_parent(topic) {
+            let tier = self.configured_tier()?;
+            let lite = TieredLite { tier, table, parent, queue: topic };
+            return lite.fetch(offset).await.map_err(|error| unavailable(tier, &error));
+        }
         let Some(table) = self.tiered(topic) else { return Ok(None) };
         let tier = self.configured_tier()?;
         tier.queue(&table, topic, queue_id)

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep};
 
 use super::expiry::pause;
 use super::pins;
-use super::uploads::{POLL_INTERVAL, RETRY_INTERVAL, classes, hold, keep_facts};
+use super::uploads::{POLL_INTERVAL, RETRY_INTERVAL, classes, hold, indexes_keys, keep_facts};
 use crate::context::Context;
 use crate::locations::state::Usage;
 
@@ -87,7 +87,7 @@ async fn verify(
     );
     let mark = context.await_mark(Usage::Tier).await?;
     let found = damage(context).map(|damage| damage.to_string());
-    uploader.indexes_keys = context.config().message_index_enable;
+    uploader.indexes_keys = indexes_keys(context);
     let repair = Some(uploader.repair(&mark, history.view(), classes(context), position).await?);
     context
         .change(MetadataCommand::ChangeHistory(Box::new(HistoryChange {

@@ -14,6 +14,7 @@ use super::starts::has_history;
 use crate::consume::redelivered;
 use crate::context::Context;
 use crate::context::history_change::Guarded;
+use crate::context::lite_topics::is_parent;
 use crate::locations::state::Usage;
 use crate::tombstones::kept_forks;
 
@@ -92,10 +93,16 @@ async fn upload(context: &Arc<Context>, uploader: &mut Uploader<'_>) -> Result<(
     let now_ms = context.delivery_now_ms();
     let (mut guarded, classes) = (Guarded::default(), classes(context));
     classes.keys().for_each(|topic| guarded.watch(context, topic));
-    uploader.indexes_keys = context.may_write(FeatureLevel::V4) && context.config().message_index_enable;
+    uploader.indexes_keys = indexes_keys(context);
     guarded.change.upload =
         Some(uploader.upload(&mark, context.metadata.history().view(), classes, now_ms).await?);
     Ok(guarded.commit(context).await?)
+}
+
+/// Lite topics need the key pages too.
+pub(super) fn indexes_keys(context: &Context) -> bool {
+    let has_lite_topics = || context.metadata.topics().all().iter().any(|topic| is_parent(topic));
+    context.may_write(FeatureLevel::V4) && (context.config().message_index_enable || has_lite_topics())
 }
 
 /// Returns the retention class of each topic that belongs in the tier.

@@ -17,7 +17,7 @@ use super::segments::{Segment, Segments};
 use super::state::Tier;
 
 /// Half of the downloads that can run, so that consumers continue.
-const SEGMENTS_IN_FLIGHT: usize = 8;
+pub(super) const SEGMENTS_IN_FLIGHT: usize = 8;
 
 pub struct KeyQuery<'a> {
     pub topic: &'a Topic,
@@ -105,18 +105,36 @@ impl Tier {
         let mut chunks: Vec<Chunk> =
             index.topic(query.topic).iter().flat_map(|topic| topic.chunks()).cloned().collect();
         chunks.retain(|chunk| chunk.first_ms <= *query.times.end() && chunk.last_ms >= *query.times.start());
-        let hash = key_hash(query.topic.as_str(), query.key);
         if query.is_tag {
             chunks.retain(|chunk| chunk.tags & tag_bit(tags_code(Some(query.key))) != 0);
-        } else if let Some(pages) = index.key_pages(hash).filter(|_| !chunks.is_empty()) {
-            let mut blocks = BTreeSet::new();
-            for page in pages {
-                blocks.extend(locate(&self.block(segment, &index, page).await?, hash));
-            }
+        } else if !chunks.is_empty() {
+            let hash = key_hash(query.topic.as_str(), query.key);
+            let blocks = self.blocks_with(segment, &index, query.topic, hash).await?;
             chunks.retain(|chunk| blocks.contains(&chunk.block));
         }
         chunks.sort_by_key(|chunk| std::cmp::Reverse(chunk.last_ms));
         Ok((index, chunks))
+    }
+
+    /// Returns the blocks that can have a key of a topic: without key pages, all of the topic's.
+    pub(super) async fn blocks_with(
+        &self,
+        segment: Segment<'_>,
+        index: &Index,
+        topic: &Topic,
+        hash: u32,
+    ) -> Result<BTreeSet<u32>, Error> {
+        let all = BTreeSet::from_iter(
+            index.topic(topic).into_iter().flat_map(|it| it.chunks()).map(|chunk| chunk.block),
+        );
+        let Some(pages) = index.key_pages(hash).filter(|_| !all.is_empty()) else {
+            return Ok(all);
+        };
+        let mut blocks = BTreeSet::new();
+        for page in pages {
+            blocks.extend(locate(&self.block(segment, index, page).await?, hash));
+        }
+        Ok(blocks)
     }
 
     async fn read_matches(

@@ -32,7 +32,7 @@ pub struct TieredQueue<'a> {
 
 /// What the tier has at an offset.
 pub enum Fetched {
-    /// Consecutive records from the offset on. They share the memory of a whole block.
+    /// Consecutive records from the offset on. They can share the memory of a whole block.
     Records(QueueOffset, Bytes),
     /// The filter wants no message before this offset.
     Unwanted(QueueOffset),

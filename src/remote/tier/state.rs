@@ -16,6 +16,7 @@ use super::cache::Cache;
 use super::damage::{Damage, Findings};
 use super::error::Error;
 use super::format::Index;
+use super::lite::Trail;
 use super::objects::Objects;
 use super::segments::{INDEX, Segment};
 use super::settings::TierSettings;
@@ -57,6 +58,8 @@ pub struct Tier {
     blocks: Arc<Cache<Bytes>>,
     /// The position of the segment that a queue was last read from.
     pub(super) cursors: Mutex<LruCache<(Topic, QueueId), u64>>,
+    /// By the queue of a lite topic.
+    pub(super) trails: Mutex<LruCache<Topic, Trail>>,
     failures: [AtomicU64; Operation::ALL.len()],
     /// The current error of each operation, and since when.
     errors: Mutex<[Option<(String, Instant)>; Operation::ALL.len()]>,
@@ -81,6 +84,7 @@ impl Tier {
             blocks: Cache::new(cache_bytes - index_bytes),
             objects: Arc::new(Objects::new(settings)),
             cursors: Mutex::new(LruCache::new(CURSORS_MAX)),
+            trails: Mutex::new(LruCache::new(CURSORS_MAX)),
             failures,
             errors,
             gaps,

@@ -71,10 +71,13 @@ impl Fixture {
     /// Appends a message a second after the last one. Its keys are `all` and its time.
     pub(super) fn send(&mut self, topic: &str, queue_id: u32, tag: &str, len: usize) {
         self.clock.jump_ms(1000);
+        let properties = format!("TAGS\u{1}{tag}\u{2}KEYS\u{1}all {}\u{2}", self.clock.now_ms());
+        self.append(topic, queue_id, &"x".repeat(len), &properties);
+    }
+
+    pub(super) fn append(&mut self, topic: &str, queue_id: u32, body: &str, properties: &str) {
         let Opened { writer, committer, .. } = &mut self.opened;
-        let (body, properties) =
-            ("x".repeat(len), format!("TAGS\u{1}{tag}\u{2}KEYS\u{1}all {}\u{2}", self.clock.now_ms()));
-        let draft = Draft::new(&Message::plain(topic, queue_id, &body, &properties)).unwrap();
+        let draft = Draft::in_light_queues(&Message::plain(topic, queue_id, body, properties)).unwrap();
         let mut drafts = [draft];
         let appended = writer.append(&mut drafts).remove(0).unwrap();
         let record = bytes::Bytes::copy_from_slice(drafts[0].bytes());
@@ -86,6 +89,11 @@ impl Fixture {
             position,
             time_ms,
         });
+    }
+
+    pub(super) fn delete_queue(&mut self, queue: &Topic) {
+        self.opened.writer.forget_topic(queue);
+        self.opened.committer.forget_topic(queue).unwrap();
     }
 
     pub(super) fn is_pending(&self) -> bool {

@@ -2,6 +2,7 @@ mod damage;
 mod directory;
 mod fixture;
 mod keys;
+mod lite;
 mod pins;
 mod simulation;
 
