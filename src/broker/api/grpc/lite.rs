@@ -50,7 +50,7 @@ fn start(option: OffsetType) -> Result<Option<(LiteStart, u64)>, Status> {
     })
 }
 
-/// Every broker group gets all names, because a change of the write queues moves names between them.
+/// Every broker group gets all names, because a change of the write queues moves names between them, and an unreadable one may open again.
 async fn sync(
     call: &Call,
     (topic, group): (&Topic, &Group),
@@ -61,11 +61,15 @@ async fn sync(
     let client_id = session::key(call)?.client_id;
     let request = SyncLite { topic, group, sync: LiteSync { client_id, action, names, start } };
     let (routed, origin) = (topic::find(call, topic, Freshness::Cached).await?, call.origin());
-    let mut runs = Vec::new();
-    for brokers in routed.route.groups.iter().filter(|brokers| brokers.readable() > 0) {
+    let (groups, mut runs) = (&routed.route.groups, Vec::new());
+    for brokers in groups {
         runs.push(origin.run(&brokers.name, &request));
     }
-    let results = join_all(runs).await;
+    let (mut results, mut is_readable) =
+        (join_all(runs).await, groups.iter().map(|brokers| brokers.readable() > 0));
+    // The operator may have closed a group because it fails.
+    let has_readable = is_readable.clone().any(|is_readable| is_readable);
+    results.retain(|result| is_readable.next() == Some(true) || result.is_ok() || !has_readable);
     let mut evicted: Evicted = results.iter().flatten().flatten().cloned().collect();
     evicted.sort();
     evicted.dedup();
