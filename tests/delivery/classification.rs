@@ -88,7 +88,8 @@ const OTHER_SETTINGS: &[(&str, &str)] = &[
 ];
 
 /// The requests and gRPC calls that the model makes, itself or through `mqadmin`.
-const MODELLED_REQUESTS: &str = "ACK_MESSAGE CHANGE_MESSAGE_INVISIBLETIME CONSUMER_SEND_MSG_BACK \
+const MODELLED_REQUESTS: &str = "SYNC_LITE_SUBSCRIPTION SyncLiteSubscription \
+    ACK_MESSAGE CHANGE_MESSAGE_INVISIBLETIME CONSUMER_SEND_MSG_BACK \
     DELETE_SUBSCRIPTIONGROUP DELETE_TOPIC_IN_BROKER END_TRANSACTION GET_CONSUME_STATS GET_MAX_OFFSET GET_MIN_OFFSET \
     GET_RAFT_STATUS GET_TOPIC_CONFIG HEART_BEAT INVOKE_BROKER_TO_RESET_OFFSET LOCK_BATCH_MQ POP_MESSAGE PULL_MESSAGE \
     QUERY_CONSUMER_OFFSET QUERY_MESSAGE RAFT_ADD_PEER RAFT_SET_MAINTENANCE RAFT_TRANSFER_LEADER RECALL_MESSAGE \
@@ -110,7 +111,6 @@ const OTHER_REQUESTS: &[(&str, &str)] = &[
         "they act on one blocked or running group: tests/consume/explain/lag.rs",
         "PAUSE_CONSUMPTION SKIP_MESSAGE",
     ),
-    ("it serves lite topics: tests/grpc/lite.rs", "SYNC_LITE_SUBSCRIPTION"),
     ("it only renumbers queues: tests/consume/static_topics.rs", "UPDATE_AND_CREATE_STATIC_TOPIC"),
     (
         "they only read",
@@ -162,7 +162,6 @@ const OTHER_REQUESTS: &[(&str, &str)] = &[
     ),
     ("it only causes leadership transfers: tests/raft/placement.rs", "RAFT_SET_PREFERRED_LEADERS"),
     ("it copies messages from a backup: tests/raft/restore_topic.rs", "RESTORE_MESSAGES"),
-    ("it has no effect on messages", "SyncLiteSubscription"),
 ];
 
 /// Keeps [`MODELLED_REQUESTS`] complete.

@@ -32,6 +32,8 @@ const SETTINGS: &str = "raftHeartbeatIntervalMs=200 reviveQueueNum=1 \
     grpcClientConsumerMinLongPollingTimeoutMillis=0 enableTopicMessageTypeCheck=false recallMessageEnable=true \
     transactionCheckInterval=200 transactionTimeOut=1 transactionCheckMax=100000 cleanResourceInterval=100 \
     cleanFileForciblyEnable=false fileReservedTime=100000 channelExpiredTimeout=3600000000";
+const LITE_SETTINGS: &str =
+    "enableLmq=true enableMultiDispatch=true liteSubscriptionCheckTimeoutMills=3600000000";
 
 pub(super) struct Cluster {
     pub(super) clock: Clock,
@@ -41,6 +43,8 @@ pub(super) struct Cluster {
     faults: Arc<Faults>,
     segment_bytes: usize,
     has_tier: bool,
+    /// Whether the topic has lite topics.
+    pub(super) is_lite: bool,
     is_secure: bool,
     sidecar: Option<Sidecar>,
     leader: usize,
@@ -60,6 +64,7 @@ impl Cluster {
             faults,
             segment_bytes: if script.has_large_messages() { 8 << 20 } else { 256 << 10 },
             has_tier: script.steps.contains(&Step::MoveToTier),
+            is_lite: script.is_lite(),
             leader: 0,
             is_secure: script.secure,
             sidecar: None,
@@ -144,6 +149,9 @@ impl Cluster {
         self.servers.settings = fixed.split_whitespace().map(str::to_owned).chain(operator).collect();
         if self.is_secure {
             self.servers.settings.extend(access::broker_settings());
+        }
+        if self.is_lite {
+            self.servers.settings.extend(LITE_SETTINGS.split_whitespace().map(str::to_owned));
         }
         if self.has_tier {
             self.servers.settings.extend(tier_settings(&self.tier_directory()));

@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::cluster::{Cluster, PERIOD_MS};
 use super::grpc_consumer::GrpcConsumer;
 use super::ledger::{Id, Ledger, Subscription};
+use super::lite::{NAMES, Subscriptions};
 use super::outcome::{Checked, Failure, Outcome, Rule};
 use super::producer::Producer;
 use super::remoting_consumer::RemotingConsumer;
@@ -20,6 +21,12 @@ const CANCEL_WITHIN_MICROS: u64 = 10_000;
 pub(super) struct Queue {
     pub(super) topic: String,
     pub(super) id: i32,
+}
+
+impl Queue {
+    pub(super) fn lite_name(&self) -> Option<&str> {
+        Some(self.topic.split_once(':')?.1)
+    }
 }
 
 #[derive(Debug, Clone)]
@@ -117,6 +124,7 @@ pub(super) struct Consumer {
     pub(super) client: Client,
     /// The other members, in the order in which they lost the queues.
     pub(super) others: VecDeque<Client>,
+    pub(super) subscriptions: Subscriptions,
     /// Unfinished messages, and whether the application has begun with each.
     held: Vec<(Delivery, bool)>,
     pub(super) consumed: usize,
@@ -148,6 +156,7 @@ impl Consumer {
             settings,
             client,
             others: VecDeque::new(),
+            subscriptions: Subscriptions::new(style),
             held: Vec::new(),
             consumed: 0,
             stale_acks: 0,
@@ -156,9 +165,13 @@ impl Consumer {
         }
     }
 
-    /// gRPC consumers follow the group's configuration, and remoting consumers their own.
+    /// gRPC consumers follow the group's configuration, and remoting and lite consumers their own.
     pub(super) fn is_ordered(&self) -> bool {
-        if self.style.is_grpc() { self.settings.is_orderly } else { self.style.is_ordered() }
+        if self.style.is_grpc() && !self.style.is_lite() {
+            self.settings.is_orderly
+        } else {
+            self.style.is_ordered()
+        }
     }
 
     pub(super) fn pops(&self) -> bool {
@@ -278,6 +291,12 @@ impl Consumer {
                 let _ = member.heartbeat(&scene.cluster.address(scene.at)).await;
             }
         }
+        if let Client::Grpc(client) = &mut self.client
+            && let Err(failure) = self.subscriptions.sync(scene.cluster, scene.at, client).await
+        {
+            scene.trace.note(format!("G{} cannot subscribe: {failure:?}", self.index));
+            return Ok(Vec::new());
+        }
         let replays = scene.cluster.replays().await;
         let Poll { deliveries, failures, oversized } = match &mut self.client {
             Client::Remoting(client) => client.poll(scene.cluster, scene.at, attempt_id).await,
@@ -307,6 +326,9 @@ impl Consumer {
             if delivery.body != scene.producer.body(delivery.id) {
                 return Rule::Response
                     .broken(format!("G{} received m{} with a wrong body", self.index, delivery.id));
+            }
+            if let Client::Grpc(client) = &self.client {
+                self.subscriptions.check(client, delivery)?;
             }
             scene.ledger.delivered(self.index, delivery)?;
         }
@@ -543,5 +565,21 @@ impl Consumer {
     pub(super) fn restart(&mut self, ledger: &mut Ledger) {
         self.release_queues(ledger);
         self.reconnect();
+        if let Client::Grpc(client) = &mut self.client {
+            client.restart();
+        }
+    }
+
+    pub(super) async fn leave(&mut self, cluster: &Cluster, member: Option<Client>) {
+        if let Some(Client::Grpc(client)) = member {
+            self.subscriptions.leave(cluster, &client).await;
+        }
+    }
+
+    /// Lets a lite consumer take the names that it lacks.
+    pub(super) fn subscribe_to_all(&mut self) {
+        if let Client::Grpc(GrpcConsumer { member: Some(member), .. }) = &mut self.client {
+            (member.names, member.has_joined) = (&NAMES, false);
+        }
     }
 }

@@ -18,7 +18,8 @@ impl World {
             Deployment::Rebalance => consumer.others.pop_front(),
             Deployment::RollBack => consumer.others.pop_back(),
             Deployment::Leave => {
-                consumer.others.pop_front();
+                let member = consumer.others.pop_front();
+                consumer.leave(&self.cluster, member).await;
                 None
             }
         };
@@ -31,8 +32,9 @@ impl World {
         }
         self.ledger.changed_filter(group, successor.filter());
         let former = std::mem::replace(&mut consumer.client, successor);
-        if change != Deployment::RollBack {
-            consumer.others.push_back(former);
+        match change {
+            Deployment::RollBack => consumer.leave(&self.cluster, Some(former)).await,
+            _ => consumer.others.push_back(former),
         }
         Ok(())
     }

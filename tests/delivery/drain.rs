@@ -23,6 +23,7 @@ impl World {
                 self.set_group(group, GroupChange::RetryQueues(1)).await;
             }
             let (consumer, mut scene) = self.consumer(group, 0);
+            consumer.subscribe_to_all();
             consumer.finish_held(&mut scene).await?;
         }
         if self.cluster.are_disks_full() {
@@ -101,6 +102,7 @@ impl World {
             self.consume_all(group, round).await?;
             // A broadcasting group has no offsets on the broker, and so no lag.
             if self.consumers[group].style == Style::Broadcast
+                || self.consumers[group].style.is_lite()
                 || self.lag(group).await.is_none_or(|lag| lag == 0)
             {
                 return self.refresh_dead_letters(group).await.map(drop);

@@ -8,6 +8,7 @@ use prost::Message as _;
 
 use super::cluster::{BROKER, Cluster, PERIOD_MS};
 use super::consumer::{Delivery, Poll, Queue, Receipt};
+use super::lite::{Member, Name, names_for};
 use super::outcome::{Outcome, of_status, with_timeout};
 use super::script::{Filter, Style};
 use crate::harness::grpc::pb::receive_message_response::Content;
@@ -22,6 +23,7 @@ pub(super) struct GrpcConsumer {
     pub(super) filter: Filter,
     /// A push consumer leaves the invisible time to the broker.
     pub(super) renews: bool,
+    pub(super) member: Option<Member>,
 }
 
 fn duration(ms: i64) -> Option<prost_types::Duration> {
@@ -35,12 +37,41 @@ fn handle(delivery: &Delivery) -> String {
 
 impl GrpcConsumer {
     pub(super) fn new(group: String, topic: String, filter: Filter, style: Style) -> Self {
-        Self { group, topic, filter, renews: matches!(style, Style::Push | Style::FifoPush) }
+        let subscribes = matches!(style, Style::LiteShared | Style::LiteExclusive);
+        let member = subscribes.then(|| Member::new(&group, names_for(filter)));
+        let filter = if style.is_lite() { Filter::All } else { filter };
+        let renews = matches!(style, Style::Push | Style::FifoPush | Style::LitePush);
+        Self { group, topic, filter, renews, member }
+    }
+
+    /// The new process has another client ID, and the old one leaves its subscriptions behind.
+    pub(super) fn restart(&mut self) {
+        self.member = self.member.take().map(|member| Member::new(&self.group, member.names));
     }
 
     fn client(&self, cluster: &Cluster, at: usize) -> Client {
         // The broker keeps renewing the messages of a push consumer that returns with the same ID.
-        cluster.connect_grpc(&format!("{}@{}", self.group, fastrand::u64(..)), at)
+        let new_id = || format!("{}@{}", self.group, fastrand::u64(..));
+        cluster.connect_grpc(&self.member.as_ref().map_or_else(new_id, |member| member.id.clone()), at)
+    }
+
+    pub(super) async fn sync_lite(
+        &self,
+        cluster: &Cluster,
+        at: usize,
+        action: pb::LiteSubscriptionAction,
+        names: &[Name],
+    ) -> Outcome {
+        let request = pb::SyncLiteSubscriptionRequest {
+            action: action.into(),
+            topic: resource(&self.topic),
+            group: resource(&self.group),
+            lite_topic_set: names.iter().map(|name| (*name).into()).collect(),
+            ..Default::default()
+        };
+        of_status(
+            &self.client(cluster, at).sync_lite_subscription(with_timeout(request)).await?.get_ref().status,
+        )
     }
 
     pub(super) async fn poll(&self, cluster: &Cluster, at: usize, attempt_id: Option<&str>) -> Poll {
@@ -104,11 +135,16 @@ impl GrpcConsumer {
             body.clear();
             GzDecoder::new(&message.body[..]).read_to_end(&mut body).unwrap();
         }
-        // The fifth field of the handle tells the retry topics from the topic. Each has its own order.
+        // The fifth field of the handle tells the retry topics and the lite topics from the topic. Each has its own order.
         let retry = system.receipt_handle().split(' ').nth(4).unwrap();
+        let mut queue = Queue { topic: format!("{} {retry}", self.topic), id: system.queue_id };
+        if let Some(name) = queue.lite_name() {
+            assert_eq!(name, system.lite_topic(), "the handle names another lite topic than the message");
+            queue.id = 0;
+        }
         Delivery {
             id: system.keys[0].parse().unwrap(),
-            queue: Queue { topic: format!("{} {retry}", self.topic), id: system.queue_id },
+            queue,
             retries: system.delivery_attempt() - 1,
             body,
             receipt: Receipt::Handle(system.receipt_handle.unwrap()),

@@ -6,6 +6,7 @@ use quorate_protocol::remoting::body::DeliveryState;
 
 use super::cluster::PERIOD_MS;
 use super::consumer::Delivery;
+use super::lite::Name;
 use super::outcome::{Checked, Failure, Outcome, Rule};
 use super::script::{Filter, GroupSpec};
 
@@ -27,6 +28,7 @@ pub(super) const UNDECIDED: Fate = Fate::Void("its transaction is undecided");
 struct Message {
     fate: Fate,
     message_group: Option<String>,
+    lite_name: Option<Name>,
     due_ms: i64,
     /// The broker may have stored it more than once.
     is_repeated: bool,
@@ -38,6 +40,8 @@ struct Message {
 #[derive(Debug, Clone, Default)]
 struct Claim {
     is_owed: bool,
+    /// The group consumes lite topics, and the message is in none.
+    is_foreign: bool,
     /// Why it must not be delivered again.
     closed: Option<&'static str>,
     /// Several copies may be on their way, so neither an acknowledgement nor the order binds the broker.
@@ -75,6 +79,8 @@ pub(super) enum Subscription {
 struct Account {
     subscription: Subscription,
     filter: Filter,
+    /// It starts each lite topic at its oldest message, so it is owed messages before it subscribes.
+    is_lite: bool,
     /// The lowest `retryMaxTimes` that the group has had.
     retries: i32,
     /// Receives with an unknown outcome. Each may have counted as an attempt, and hides messages until `hidden_ms`.
@@ -105,7 +111,7 @@ pub(super) fn tag(id: Id) -> &'static str {
 
 impl Account {
     fn wants(&self, id: Id) -> bool {
-        self.filter.accepts(tag(id))
+        self.filter.accepts(tag(id)) && !self.claims[id].is_foreign
     }
 
     fn is_dead(&self, id: Id) -> bool {
@@ -124,8 +130,9 @@ impl Account {
 impl Ledger {
     pub(super) fn new(groups: &[GroupSpec]) -> Self {
         let account = |spec: &GroupSpec| Account {
-            subscription: Subscription::None,
-            filter: spec.filter(),
+            subscription: if spec.style.is_lite() { Subscription::Established } else { Subscription::None },
+            filter: if spec.style.is_lite() { Filter::All } else { spec.filter() },
+            is_lite: spec.style.is_lite(),
             retries: spec.retries,
             lost_receives: 0,
             hidden_ms: 0,
@@ -139,10 +146,21 @@ impl Ledger {
         self.messages.len()
     }
 
-    pub(super) fn add(&mut self, message_group: Option<String>) {
+    pub(super) fn add(&mut self, message_group: Option<String>, lite_name: Option<Name>) {
         let fate = Fate::Void("its send was rejected");
-        self.messages.push(Message { fate, message_group, due_ms: 0, is_repeated: false, is_removed: false });
-        self.accounts.iter_mut().for_each(|account| account.claims.push(Claim::default()));
+        self.messages.push(Message {
+            fate,
+            message_group,
+            lite_name,
+            due_ms: 0,
+            is_repeated: false,
+            is_removed: false,
+        });
+        for account in &mut self.accounts {
+            account
+                .claims
+                .push(Claim { is_foreign: account.is_lite && lite_name.is_none(), ..Claim::default() });
+        }
     }
 
     pub(super) fn fate(&self, id: Id) -> Fate {
@@ -187,7 +205,7 @@ impl Ledger {
             let is_owed = account.subscription > Subscription::None && account.wants(id);
             let claim = &mut account.claims[id];
             (claim.is_owed, claim.closed, claim.ready_ms) = (is_owed, None, due_ms);
-            claim.may_repeat |= is_late && self.messages[id].message_group.is_some();
+            claim.may_repeat |= is_late && (self.messages[id].message_group.is_some() || account.is_lite);
         }
     }
 
@@ -222,7 +240,7 @@ impl Ledger {
 
     pub(super) fn subscribe(&mut self, group: usize, subscription: Subscription) {
         let account = &mut self.accounts[group];
-        account.subscription = subscription;
+        account.subscription = if account.is_lite { Subscription::Established } else { subscription };
         if subscription == Subscription::None {
             account.release_all();
         }
@@ -253,6 +271,11 @@ impl Ledger {
         if let (Fate::Void(reason), _) | (_, Some(reason)) = (self.messages[id].fate, claim.closed) {
             return Rule::Effect.broken(format!("G{group} received m{id}, although {reason}"));
         }
+        let (name, sent_to) = (delivery.queue.lite_name(), self.messages[id].lite_name);
+        if claim.is_foreign || name.is_some_and(|name| Some(name) != sent_to) {
+            return Rule::Effect
+                .broken(format!("G{group} received m{id} of the lite topic {sent_to:?} from {name:?}"));
+        }
         if !claim.is_unmetered && !is_dead && delivery.retries > claim.deliveries + account.lost_receives {
             let (attempt, count) = (delivery.retries + 1, claim.deliveries);
             return Rule::Attempts
@@ -280,7 +303,10 @@ impl Ledger {
     /// Returns whether the order binds two messages that the application has tried.
     fn must_precede(&self, group: usize, earlier: Id, later: Id) -> bool {
         let [first, second] = [earlier, later].map(|id| &self.accounts[group].claims[id]);
-        let [key, other_key] = [earlier, later].map(|id| &self.messages[id].message_group);
+        let [key, other_key] = [earlier, later].map(|id| match self.accounts[group].is_lite {
+            true => self.messages[id].lite_name.filter(|_| !self.is_deferred(id)),
+            false => self.messages[id].message_group.as_deref(),
+        });
         (earlier < later && key.is_some() && key == other_key)
             && [first, second].iter().all(|claim| claim.tries > 0 && !claim.may_repeat)
             && (!self.queues_changed || first.queue_id == second.queue_id)
@@ -490,6 +516,9 @@ impl Ledger {
     pub(super) fn deleted_group(&mut self, group: usize) {
         self.subscribe(group, Subscription::None);
         self.accounts[group].letters.clear();
+        if self.accounts[group].is_lite {
+            self.rewound(group);
+        }
     }
 
     /// Only what was owed both at the backup and now stays owed.

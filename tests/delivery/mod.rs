@@ -14,6 +14,7 @@ mod gateway;
 mod grpc_consumer;
 mod history;
 mod ledger;
+mod lite;
 mod operator;
 mod outcome;
 mod pipeline;
@@ -94,6 +95,16 @@ fn tiered_seeds_deliver_every_accepted_message() {
     eprintln!("seeds {seeds:?}");
     assert_pass(
         &seeds.map(|seed| (format!("tiered seed {seed}"), Script::tiered(seed as u64))).collect::<Vec<_>>(),
+    );
+}
+
+#[test]
+fn lite_seeds_deliver_every_accepted_message() {
+    let first = rounds("QUORATE_DELIVERY_FIRST_SEED", 0, fastrand::usize(..1 << 40));
+    let seeds = first..first + rounds("QUORATE_DELIVERY_SEEDS", 4, 4);
+    eprintln!("seeds {seeds:?}");
+    assert_pass(
+        &seeds.map(|seed| (format!("lite seed {seed}"), Script::lite(seed as u64))).collect::<Vec<_>>(),
     );
 }
 

@@ -11,6 +11,7 @@ use super::access;
 use super::consumer::{Client, GroupSettings};
 use super::grpc_consumer::GrpcConsumer;
 use super::ledger::{DeadLetter, Ledger, Subscription};
+use super::lite::NAMES;
 use super::outcome::{Checked, Outcome, Rule};
 use super::script::{Filter, GroupChange, Script, Style};
 use super::world::{TOPIC, World};
@@ -35,8 +36,15 @@ fn required<T>(what: &str, outcome: Outcome<T>) -> Checked<T> {
     outcome.or_else(|failure| Rule::Operation.broken(format!("cannot {what}: {failure:?}")))
 }
 
-fn update_group(name: &str, settings: GroupSettings) -> Command {
+fn update_group(name: &str, style: Style, settings: GroupSettings) -> Command {
+    let model = match style {
+        Style::LiteExclusive => Some(("+lite.sub.model", "Exclusive")),
+        Style::LiteWildcard | Style::LitePush => Some(("+lite.sub.wildcard", "true")),
+        _ => None,
+    };
+    let attributes = style.is_lite().then_some(("+lite.bind.topic", TOPIC)).into_iter().chain(model);
     let config = SubscriptionGroupConfig {
+        attributes: attributes.map(|(key, value)| (key.into(), value.into())).collect(),
         retry_max_times: settings.retries,
         retry_queue_nums: settings.retry_queues,
         consume_message_orderly: settings.is_orderly,
@@ -65,14 +73,16 @@ impl World {
     }
 
     async fn create_group(&mut self, group: usize) -> Checked {
-        let request = update_group(&format!("G{group}"), self.consumers[group].settings);
+        let request =
+            update_group(&format!("G{group}"), self.consumers[group].style, self.consumers[group].settings);
         required("create a group", self.cluster.operate(0, request).await)?;
         self.announce_mode(group).await
     }
 
     async fn update_topic(&mut self, settings: TopicSettings) -> Outcome {
-        let request =
-            update_topic(TOPIC, settings.read, "").with_field("writeQueueNums", settings.write.to_string());
+        let attributes = if self.cluster.is_lite { "+message.type=LITE" } else { "" };
+        let request = update_topic(TOPIC, settings.read, attributes)
+            .with_field("writeQueueNums", settings.write.to_string());
         self.cluster.operate(0, request.with_field("perm", settings.perm.to_string())).await?;
         self.topic = settings;
         Ok(())
@@ -113,7 +123,8 @@ impl World {
             GroupChange::Orderly(is_orderly) => settings.is_orderly = is_orderly,
             GroupChange::Enabled(is_enabled) => settings.is_enabled = is_enabled,
         }
-        match self.cluster.operate(0, update_group(&format!("G{group}"), settings)).await {
+        let request = update_group(&format!("G{group}"), self.consumers[group].style, settings);
+        match self.cluster.operate(0, request).await {
             Ok(_) => self.consumers[group].settings = settings,
             Err(failure) => return self.trace.note(format!("{failure:?}")),
         }
@@ -175,13 +186,21 @@ impl World {
     }
 
     /// The operator stops the consumer first, because this client does not handle the broker's notifications.
-    async fn reset(&mut self, group: usize, command: &str) -> Outcome<Value> {
+    async fn reset(&mut self, group: usize, command: &str) -> Outcome {
         self.consumers[group].rebalance(&mut self.ledger);
         self.consumers[group].reconnect();
-        let outcome = self.cluster.mqadmin(&format!("{command} -g G{group} -t {TOPIC}")).await;
-        self.trace.note(format!("{:?}", outcome.as_ref().map(Value::to_string)));
+        let topics = match self.consumers[group].style.is_lite() {
+            true => NAMES.map(|name| format!("%LMQ%${TOPIC}${name} -c {TOPIC}")).to_vec(),
+            false => vec![TOPIC.to_owned()],
+        };
+        let mut all = Ok(());
+        for topic in topics {
+            let outcome = self.cluster.mqadmin(&format!("{command} -g G{group} -t {topic}")).await;
+            self.trace.note(format!("{:?}", outcome.as_ref().map(Value::to_string)));
+            all = all.and(outcome.map(drop));
+        }
         self.cluster.settle().await;
-        outcome
+        all
     }
 
     pub(super) async fn lag(&mut self, group: usize) -> Option<i64> {
@@ -201,6 +220,7 @@ impl World {
     pub(super) async fn check_lag(&mut self, group: usize) -> Checked {
         let is_known = self.ledger.subscription(group) == Subscription::Established;
         if self.consumers[group].style == Style::Broadcast
+            || self.consumers[group].style.is_lite()
             || !is_known
             || !self.refresh_dead_letters(group).await?
         {
@@ -305,7 +325,10 @@ impl World {
             return Ok(());
         }
         let name = if as_owner { format!("G{group}") } else { format!("Reader{}", self.steps) };
-        required("create a group", self.cluster.operate(0, update_group(&name, settings)).await)?;
+        required(
+            "create a group",
+            self.cluster.operate(0, update_group(&name, Style::Simple, settings)).await,
+        )?;
         let rewind = format!("resetOffsetByTime -s 1 -g {name} -t {topic}");
         required("rewind the reader", self.cluster.mqadmin(&rewind).await)?;
         let (reader, mut missing) =
@@ -355,6 +378,7 @@ impl World {
         required("create the topic", self.update_topic(self.topic).await)?;
         self.producer.forget();
         self.ledger.deleted_topic();
+        self.forget_subscriptions();
         for group in 0..self.consumers.len() {
             // The deletion removes the offsets, so only a consumer that keeps running knows that it is not new.
             let is_running = matches!(&self.consumers[group].client,
@@ -377,6 +401,7 @@ impl World {
             required("delete a group's topic", self.cluster.operate(0, delete).await)?;
         }
         self.ledger.deleted_group(group);
+        self.consumers[group].subscriptions.forget();
         self.create_group(group).await
     }
 
@@ -395,6 +420,7 @@ impl World {
         self.is_draining = false;
         self.producer.forget();
         self.ledger.restored(&backup.ledger);
+        self.forget_subscriptions();
         self.topic = backup.topic;
         for (group, settings) in backup.groups.into_iter().enumerate() {
             self.consumers[group].settings = settings;

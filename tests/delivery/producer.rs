@@ -11,6 +11,7 @@ use quorate::remoting::{Command, RequestCode};
 
 use super::cluster::{Cluster, PERIOD_MS};
 use super::ledger::{Fate, Id, Ledger, Repeat, UNDECIDED, tag};
+use super::lite::{Name, name_of};
 use super::outcome::{Connections, Failure, Outcome, of_status, with_timeout};
 use super::script::{Kind, Protocol};
 use super::world::{TOPIC, Trace};
@@ -28,6 +29,7 @@ const PREPARED: i32 = 0x4;
 
 pub(super) struct Producer {
     connections: Connections,
+    is_lite: bool,
     /// The kind of each message.
     kinds: Vec<Kind>,
     sends: Vec<Send>,
@@ -82,7 +84,21 @@ impl Send {
 impl Producer {
     pub(super) fn new(cluster: &Cluster) -> Self {
         let (kinds, sends, accepted, transactions, timer) = Default::default();
-        Self { connections: cluster.connect(), kinds, sends, accepted, transactions, timer }
+        Self {
+            connections: cluster.connect(),
+            is_lite: cluster.is_lite,
+            kinds,
+            sends,
+            accepted,
+            transactions,
+            timer,
+        }
+    }
+
+    /// A batch cannot name a lite topic. Over gRPC, the name excludes the other message types, and replaces the message group.
+    fn lite_name(&self, id: Id, kind: Kind, via: Protocol) -> Option<Name> {
+        let has_type = matches!(kind, Kind::Priority | Kind::Delayed | Kind::Timer | Kind::Transactional);
+        (self.is_lite && kind != Kind::Batch && !(has_type && via == Protocol::Grpc)).then(|| name_of(id))
     }
 
     pub(super) fn shares_unique_key(&self, id: Id) -> bool {
@@ -113,7 +129,10 @@ impl Producer {
         let ids: Vec<Id> = (ledger.next_id()..).take(count).collect();
         for id in &ids {
             // The two protocols choose different queues for a message group.
-            ledger.add((kind == Kind::Fifo).then(|| format!("{via:?}{}", message_group(*id))));
+            let name = self.lite_name(*id, kind, via);
+            let key =
+                name.filter(|_| via == Protocol::Grpc).map_or(message_group(*id).to_string(), str::to_owned);
+            ledger.add((kind == Kind::Fifo).then(|| format!("{via:?}{key}")), name);
             self.kinds.push(kind);
         }
         let first = self.sends.len();
@@ -239,6 +258,7 @@ impl Producer {
         let properties = |id: Id| {
             let mut all =
                 vec![("UNIQ_KEY", send.key_of(id)), ("KEYS", id.to_string()), ("TAGS", tag(id).into())];
+            all.extend(self.lite_name(id, send.kind, send.via).map(|name| ("__LITE_TOPIC", name.into())));
             match send.kind {
                 Kind::Fifo => all.push(("__SHARDINGKEY", message_group(id).to_string())),
                 Kind::Priority => all.push(("_SYS_MSG_PRIORITY_", (id % 9).to_string())),
@@ -290,7 +310,9 @@ impl Producer {
             let (message_id, keys, tag) = (send.key_of(id), vec![id.to_string()], Some(tag(id).into()));
             let mut system = pb::SystemProperties { message_id, keys, tag, ..Default::default() };
             let mut body = self.body(id);
+            system.lite_topic = self.lite_name(id, send.kind, send.via).map(str::to_owned);
             match send.kind {
+                Kind::Fifo if self.is_lite => {}
                 Kind::Fifo => system.message_group = Some(message_group(id).to_string()),
                 Kind::Priority => system.priority = Some((id % 9) as i32),
                 Kind::Transactional => system.set_message_type(pb::MessageType::Transaction),

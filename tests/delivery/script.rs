@@ -89,15 +89,25 @@ pub(super) enum Style {
     FifoSimple,
     Push,
     FifoPush,
+    /// Lite simple consumers, by the attributes of their group.
+    LiteShared,
+    LiteExclusive,
+    LiteWildcard,
+    /// A lite push consumer of a wildcard group.
+    LitePush,
 }
 
 impl Style {
     pub(super) fn is_grpc(self) -> bool {
-        matches!(self, Self::Simple | Self::FifoSimple | Self::Push | Self::FifoPush)
+        matches!(self, Self::Simple | Self::FifoSimple | Self::Push | Self::FifoPush) || self.is_lite()
+    }
+
+    pub(super) fn is_lite(self) -> bool {
+        matches!(self, Self::LiteShared | Self::LiteExclusive | Self::LiteWildcard | Self::LitePush)
     }
 
     pub(super) fn is_ordered(self) -> bool {
-        matches!(self, Self::Orderly | Self::OrderlyPop | Self::FifoSimple | Self::FifoPush)
+        matches!(self, Self::Orderly | Self::OrderlyPop | Self::FifoSimple | Self::FifoPush) || self.is_lite()
     }
 }
 
@@ -310,6 +320,34 @@ impl Script {
             script.steps.insert(rng.usize(script.steps.len() / 3..=script.steps.len()), step);
         }
         script
+    }
+
+    /// Returns the script of a seed for a topic with lite topics. Some groups still consume the topic itself, and a quarter of the
+    /// seeds have a tier.
+    pub(super) fn lite(seed: u64) -> Self {
+        use Style::*;
+        let mut script = if seed % 4 == 3 { Self::tiered(seed) } else { Self::of_seed(seed) };
+        let mut rng = Rng::with_seed(seed.rotate_left(32) ^ 1);
+        for (index, group) in script.groups.iter_mut().enumerate() {
+            if index == 0 || rng.u8(..4) > 0 {
+                group.style =
+                    one_of(&mut rng, &[LiteShared, LiteExclusive, LiteExclusive, LiteWildcard, LitePush]);
+            }
+        }
+        // Only a Raft group keeps subscriptions.
+        if rng.bool() {
+            script.topology = Topology::Raft;
+        }
+        let failovers = [Step::TransferLeader, Step::Restart(Replicas::Leader), Step::Restart(Replicas::All)];
+        script
+            .steps
+            .insert(rng.usize(script.steps.len() / 3..=script.steps.len()), one_of(&mut rng, &failovers));
+        script
+    }
+
+    /// Returns whether the topic has lite topics.
+    pub(super) fn is_lite(&self) -> bool {
+        self.groups.iter().any(|group| group.style.is_lite())
     }
 
     /// Each seed uses only some of the actions, so that those meet often.

@@ -223,13 +223,22 @@ impl World {
                 trace.note(format!("{:?}", cluster.toggle_maintenance(at).await))
             }
             Step::TransferLeader | Step::ToggleMaintenance { .. } => {}
-            Step::Restart(replicas) => cluster.restart(replicas).await,
+            Step::Restart(replicas) => {
+                cluster.restart(replicas).await;
+                if !cluster.is_raft() {
+                    self.forget_subscriptions();
+                }
+            }
             Step::FillDisks(is_full) => {
                 cluster.fill_disks(is_full);
                 self.tick().await;
             }
         }
         Ok(())
+    }
+
+    pub(super) fn forget_subscriptions(&mut self) {
+        self.consumers.iter_mut().for_each(|consumer| consumer.subscriptions.forget());
     }
 
     /// Lets every delay and invisible time expire.

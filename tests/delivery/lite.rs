@@ -1,0 +1,106 @@
+//! The lite topics of the topic, and the members of a group that subscribe to them.
+//!
+//! A member subscribes only to what it is not known to have. A subscription that the brokers lose therefore shows as a lost message.
+
+use std::collections::BTreeSet;
+
+use super::cluster::Cluster;
+use super::consumer::Delivery;
+use super::grpc_consumer::GrpcConsumer;
+use super::ledger::Id;
+use super::outcome::{Checked, Failure, Outcome, Rule};
+use super::script::{Filter, Style};
+use crate::harness::grpc::pb::LiteSubscriptionAction::{CompleteAdd, CompleteRemove, PartialAdd};
+
+pub(super) type Name = &'static str;
+
+pub(super) const NAMES: [Name; 3] = ["a", "b", "c"];
+
+pub(super) fn name_of(id: Id) -> Name {
+    NAMES[[0, 1, 0, 2, 1][id % 5]]
+}
+
+/// A lite consumer has no filter, so the script's filter chooses its names.
+pub(super) fn names_for(filter: Filter) -> &'static [Name] {
+    match filter {
+        Filter::All => &NAMES,
+        Filter::Wanted => &NAMES[..2],
+        Filter::Other => &NAMES[2..],
+        Filter::Both => &NAMES[1..],
+    }
+}
+
+/// A client with subscriptions of its own.
+#[derive(Debug)]
+pub(super) struct Member {
+    pub(super) id: String,
+    pub(super) names: &'static [Name],
+    /// Whether it has subscribed to its names. From then on, it only renews those that another member has taken.
+    pub(super) has_joined: bool,
+}
+
+impl Member {
+    pub(super) fn new(group: &str, names: &'static [Name]) -> Self {
+        Self { id: format!("{group}@{}", fastrand::u64(..)), names, has_joined: false }
+    }
+}
+
+/// The subscriptions of a group that the brokers must know, as client IDs and names.
+#[derive(Debug)]
+pub(super) struct Subscriptions {
+    is_exclusive: bool,
+    held: BTreeSet<(String, Name)>,
+}
+
+impl Subscriptions {
+    pub(super) fn new(style: Style) -> Self {
+        Self { is_exclusive: style == Style::LiteExclusive, held: BTreeSet::new() }
+    }
+
+    fn is_taken(&self, member: &Member, name: &str) -> bool {
+        self.is_exclusive && self.held.iter().any(|(id, held)| *held == name && *id != member.id)
+    }
+
+    /// Makes the calls that precede a member's receive.
+    pub(super) async fn sync(&mut self, cluster: &Cluster, at: usize, client: &mut GrpcConsumer) -> Outcome {
+        let Some(member) = &client.member else { return Ok(()) };
+        let lacking = member.names.iter().filter(|name| !self.held.contains(&(member.id.clone(), **name)));
+        let (lost, added): (Vec<Name>, Vec<Name>) =
+            lacking.partition(|name| member.has_joined && self.is_taken(member, name));
+        if !lost.is_empty() {
+            // The client has missed the notification.
+            client.sync_lite(cluster, at, CompleteAdd, member.names).await?;
+        }
+        if !added.is_empty() {
+            let outcome = client.sync_lite(cluster, at, PartialAdd, &added).await;
+            if self.is_exclusive && !matches!(outcome, Err(Failure::Rejected(_))) {
+                self.held.retain(|(_, name)| !added.contains(name));
+            }
+            outcome?;
+            self.held.extend(added.into_iter().map(|name| (member.id.clone(), name)));
+        }
+        client.member.iter_mut().for_each(|member| member.has_joined = true);
+        Ok(())
+    }
+
+    /// The client ignores a failure.
+    pub(super) async fn leave(&mut self, cluster: &Cluster, client: &GrpcConsumer) {
+        if let Some(member) = &client.member {
+            let _ = client.sync_lite(cluster, 1, CompleteRemove, &[]).await;
+            self.held.retain(|(id, _)| *id != member.id);
+        }
+    }
+
+    /// Records a step after which the brokers may know other subscriptions, or none.
+    pub(super) fn forget(&mut self) {
+        self.held.clear();
+    }
+
+    pub(super) fn check(&self, client: &GrpcConsumer, delivery: &Delivery) -> Checked {
+        let (Some(member), Some(name)) = (&client.member, delivery.queue.lite_name()) else { return Ok(()) };
+        if !member.names.contains(&name) || self.is_taken(member, name) {
+            return Rule::Effect.broken(format!("{member:?} received m{} of {name}: {self:?}", delivery.id));
+        }
+        Ok(())
+    }
+}
