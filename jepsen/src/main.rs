@@ -148,7 +148,7 @@ struct Choice {
     #[arg(long)]
     seed: Option<u64>,
     /// Run only these workloads: log, queue, topics, kv, offsets, routes, transactions, timers, pop, grpc,
-    /// grpc-fifo, grpc-transactions
+    /// grpc-fifo, grpc-transactions, grpc-lite
     #[arg(long, value_delimiter = ',', value_name = "WORKLOAD,...")]
     only: Vec<String>,
     /// Inject only these faults, in a single run
@@ -223,7 +223,7 @@ fn parse_choice(choice: &Choice, known: &[Kind]) -> Result<scenarios::Choice> {
         Workload::parse(name).with_context(|| {
             format!(
                 "--only: unknown workload {name:?} (known: log, queue, topics, kv, offsets, routes, \
-                 transactions, timers, pop, grpc, grpc-fifo, grpc-transactions)"
+                 transactions, timers, pop, grpc, grpc-fifo, grpc-transactions, grpc-lite)"
             )
         })
     });

@@ -8,10 +8,27 @@ use std::time::Duration;
 use super::Findings;
 use super::sent::Drained;
 use crate::model::contract::INVISIBLE_TIME;
-use crate::model::history::{Kind, Op, Value};
+use crate::model::history::{Kind, Op, Value, Workload};
 
 /// The message group of an id is its remainder. One producer sends the ids of a group in ascending order.
 pub(crate) const MESSAGE_GROUPS: u64 = 4;
+pub(crate) const LITE_TOPICS: u64 = 64 * MESSAGE_GROUPS;
+/// A producer sends this many messages to a lite topic and then takes its next one, so that names are also created during faults.
+const LITE_BURST: u64 = 8;
+
+/// Returns the number of the message group or the lite topic of an id.
+pub(crate) type Sequence = fn(u64) -> u64;
+
+/// Returns `None` for a workload without order.
+pub(crate) fn sequence_in(workload: Workload) -> Option<Sequence> {
+    match workload {
+        Workload::GrpcFifo => Some(|id| id % MESSAGE_GROUPS),
+        Workload::GrpcLite => {
+            Some(|id| (id / MESSAGE_GROUPS / LITE_BURST * MESSAGE_GROUPS + id % MESSAGE_GROUPS) % LITE_TOPICS)
+        }
+        _ => None,
+    }
+}
 
 /// Returns the operations that the checkers of a total queue understand.
 pub(crate) fn sends_and_deliveries(ops: &[Op]) -> Vec<Op> {
@@ -85,16 +102,16 @@ pub(crate) fn check_acks(ops: &[Op], is_fifo: bool, findings: &mut Findings) {
     }
 }
 
-/// Checks that each message group is stored in order, and that a message is delivered only behind its predecessor in the same
+/// Checks that each sequence is stored in order, and that a message is delivered only behind its predecessor in the same
 /// response, or after a consumer began to acknowledge the predecessor.
 ///
 /// A send with an unknown outcome may be stored at any time, so it has no place in the order.
-pub(crate) fn check_order(ops: &[Op], drained: &Drained, findings: &mut Findings) {
+pub(crate) fn check_order(ops: &[Op], drained: &Drained, sequence: Sequence, findings: &mut Findings) {
     let sent = ops.iter().filter(|op| op.f == "enqueue" && op.kind == Kind::Ok);
     let sent: BTreeSet<u64> = sent.filter_map(|op| op.value.id()).collect();
     let (mut last, mut predecessors) = (HashMap::new(), HashMap::new());
     for &id in drained.ids.iter().filter(|id| sent.contains(id)) {
-        match last.insert(id % MESSAGE_GROUPS, id) {
+        match last.insert(sequence(id), id) {
             Some(before) if before > id => {
                 findings.add("out of order", format!("message {id} is stored behind message {before}"));
             }
@@ -165,7 +182,7 @@ mod tests {
                 (Findings::default(), Drained { ids: stored.to_vec(), shortened: false });
             check_stored_once(&drained, &mut findings);
             check_acks(&self.ops, true, &mut findings);
-            check_order(&self.ops, &drained, &mut findings);
+            check_order(&self.ops, &drained, sequence_in(Workload::GrpcFifo).unwrap(), &mut findings);
             findings.0.into_keys().collect()
         }
     }

@@ -42,8 +42,8 @@ pub(crate) struct Counts {
 impl Counts {
     /// Counts a workload's deliveries from the tier, if it has consumers that lag.
     pub(crate) fn add_deliveries(&mut self, workload: Workload, ops: &[Op], samples: &[LocalLog]) {
-        use Workload::{Grpc, GrpcFifo, Log, Pop, Queue};
-        if !matches!(workload, Log | Queue | Pop | Grpc | GrpcFifo) {
+        use Workload::{Grpc, GrpcFifo, GrpcLite, Log, Pop, Queue};
+        if !matches!(workload, Log | Queue | Pop | Grpc | GrpcFifo | GrpcLite) {
             return;
         }
         // By id, a position that lies after the message.

@@ -80,6 +80,21 @@ impl Connection {
         is_ok(finish(self.service.end_transaction(request)).await.and_then(|done| done.status).as_ref())
     }
 
+    /// Sets the lite topics of this client. Returns whether the broker confirmed it.
+    pub(crate) async fn subscribe_lite(&mut self, topic: &str, group: &str, names: Vec<String>) -> bool {
+        let sync = pb::SyncLiteSubscriptionRequest {
+            action: pb::LiteSubscriptionAction::CompleteAdd.into(),
+            topic: resource(topic),
+            group: resource(group),
+            lite_topic_set: names,
+            ..pb::SyncLiteSubscriptionRequest::default()
+        };
+        let request = self.request(sync, Some(CALL_TIMEOUT));
+        is_ok(
+            finish(self.service.sync_lite_subscription(request)).await.and_then(|done| done.status).as_ref(),
+        )
+    }
+
     /// Returns the messages of one long poll, or `None` if it failed.
     pub(crate) async fn receive(&mut self, topic: &str, group: &str) -> Option<Vec<Received>> {
         let broker = pb::Broker { name: crate::model::spec::GROUP.to_owned(), ..pb::Broker::default() };
@@ -170,12 +185,15 @@ impl Received {
     }
 }
 
-/// Returns a message whose body is `id`.
-pub(crate) fn message(topic: &str, id: u64, kind: pb::MessageType, group: Option<String>) -> pb::Message {
+/// Returns a message whose body is `id`. `sequence` is its message group or its lite topic.
+pub(crate) fn message(topic: &str, id: u64, kind: pb::MessageType, sequence: Option<String>) -> pb::Message {
+    let (lite_topic, message_group) =
+        if kind == pb::MessageType::Lite { (sequence, None) } else { (None, sequence) };
     let system = pb::SystemProperties {
         message_id: format!("01{:02X}{id:030X}", i32::from(kind)),
         message_type: kind.into(),
-        message_group: group,
+        message_group,
+        lite_topic,
         body_encoding: pb::Encoding::Identity.into(),
         ..pb::SystemProperties::default()
     };

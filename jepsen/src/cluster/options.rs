@@ -34,6 +34,8 @@ pub(crate) struct Options {
     pub(crate) founder: Option<Founder>,
     /// Brokers serve gRPC.
     pub(crate) grpc: bool,
+    /// Brokers have light queues.
+    pub(crate) lite: bool,
     /// The group archives its log in a bucket, and the spare replica is a standby.
     pub(crate) recovery: bool,
     /// The group has a tier in the bucket, and deletes each local segment as soon as it is uploaded.
@@ -65,6 +67,7 @@ impl Options {
             floating: spec.floating,
             gateways: in_turn || spec.combined || plan.iter().any(|fault| fault.kind == Kind::GatewayKill),
             grpc: spec.workloads.iter().any(|workload| Workload::GRPC.contains(workload)),
+            lite: spec.workloads.contains(&Workload::GrpcLite),
             recovery: !spec.tier_only && plan.iter().any(|fault| fault.kind.needs_bucket()),
             tier: spec.has_tier(),
             known_bad: spec.known_bad.clone(),

@@ -61,6 +61,9 @@ pub(super) fn of_replica(layout: &Layout, roles: &Roles, node: usize, start: Sta
         format!("storePathRootDir={}", layout.store(node).display()),
     ]);
     settings.extend(layout.options.grpc.then(|| format!("grpcServerPort={}", layout.port(GRPC_PORT))));
+    if layout.options.lite {
+        settings.extend(["enableLmq=true", "enableMultiDispatch=true"].map(str::to_owned));
+    }
     settings
         .extend(layout.options.floating.then(|| format!("floatingAddress={}", layout.advertised_ip(node))));
     settings

@@ -136,6 +136,8 @@ pub(crate) enum Workload {
     GrpcFifo,
     /// A gRPC producer of transactions.
     GrpcTransactions,
+    /// Lite topics, which stay in order, with consumers that share them.
+    GrpcLite,
     /// The client of a gray failure run, whose gaps are measured.
     Liveness,
     /// The sends of peaks, distance and idle periods.
@@ -150,7 +152,7 @@ impl Workload {
         [Self::Log, Self::Queue, Self::Topics, Self::Kv, Self::Offsets, Self::Routes];
     /// What has workloads of its own. The Java clients of all of them would be most of the load, so a run has one at most.
     pub(crate) const FEATURES: [Self; 3] = [Self::Transactions, Self::Timers, Self::Pop];
-    pub(crate) const GRPC: [Self; 3] = [Self::Grpc, Self::GrpcFifo, Self::GrpcTransactions];
+    pub(crate) const GRPC: [Self; 4] = [Self::Grpc, Self::GrpcFifo, Self::GrpcTransactions, Self::GrpcLite];
 
     pub(crate) fn name(self) -> &'static str {
         match self {
@@ -166,6 +168,7 @@ impl Workload {
             Self::Grpc => "grpc",
             Self::GrpcFifo => "grpc-fifo",
             Self::GrpcTransactions => "grpc-transactions",
+            Self::GrpcLite => "grpc-lite",
             Self::Liveness => "liveness",
             Self::Load => "load",
             Self::Nemesis => "nemesis",

@@ -157,6 +157,7 @@ impl Analysis<'_> {
             | Workload::Pop
             | Workload::Grpc
             | Workload::GrpcFifo
+            | Workload::GrpcLite
             | Workload::GrpcTransactions => {
                 let counted = self.state.drains.check(workload, &ops, self.run.clocks_hold(), findings)?;
                 tally.count(workload.name(), counted)

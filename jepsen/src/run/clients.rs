@@ -84,6 +84,7 @@ async fn run_clients(spec: &Spec, context: &Context) {
             | Workload::Pop
             | Workload::Grpc
             | Workload::GrpcFifo
+            | Workload::GrpcLite
             | Workload::GrpcTransactions
             | Workload::Nemesis => {}
         }

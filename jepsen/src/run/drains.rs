@@ -70,14 +70,15 @@ impl Drains {
     ) -> Result<serde_json::Value> {
         let drained = self.of(workload);
         let queue_ops;
-        let ops = if matches!(workload, Workload::Grpc | Workload::GrpcFifo) {
+        let ops = if matches!(workload, Workload::Grpc | Workload::GrpcFifo | Workload::GrpcLite) {
+            let sequence = checker::grpc::sequence_in(workload);
             checker::grpc::check_stored_once(drained, findings);
             if clocks_hold {
-                checker::grpc::check_acks(ops, workload == Workload::GrpcFifo, findings);
+                checker::grpc::check_acks(ops, sequence.is_some(), findings);
             }
             // A deleted message is never acknowledged.
-            if workload == Workload::GrpcFifo && !drained.shortened {
-                checker::grpc::check_order(ops, drained, findings);
+            if let Some(sequence) = sequence.filter(|_| !drained.shortened) {
+                checker::grpc::check_order(ops, drained, sequence, findings);
             }
             queue_ops = checker::grpc::sends_and_deliveries(ops);
             &queue_ops[..]
@@ -118,8 +119,12 @@ impl Drains {
 pub(super) async fn wait_for_deliveries(run: &Run<'_>, faults: &FaultPhase) {
     let Run { spec, cluster, histories, .. } = run;
     let Health { tries, delivery_limit: within, .. } = faults.health;
-    let is_awaited =
-        |workload| matches!(workload, Workload::Timers | Workload::Pop | Workload::Grpc | Workload::GrpcFifo);
+    let is_awaited = |workload| {
+        matches!(
+            workload,
+            Workload::Timers | Workload::Pop | Workload::Grpc | Workload::GrpcFifo | Workload::GrpcLite
+        )
+    };
     for (workload, topic) in topics(spec).filter(|(workload, _)| is_awaited(*workload)) {
         let delay = if workload == Workload::Timers { checker::timers::DELAY_MAX } else { Duration::ZERO };
         let from = histories.now();
@@ -197,6 +202,36 @@ async fn drain(
 mod tests {
     use super::*;
     use crate::model::history::Value;
+
+    #[test]
+    fn a_lite_topic_must_arrive_whole_and_in_order() {
+        // 0 and 4 have the same name. 32 is the first message of their producer's next one.
+        let anomalies = |stored: &[u64], received: &[u64]| {
+            let sends = [0, 4, 32].map(|id| ("enqueue", Value::Element(id)));
+            let deliveries = received.iter().flat_map(|&id| {
+                let delivery = Value::Delivery { id, times: 0 };
+                [("receive", Value::None), ("dequeue", delivery.clone()), ("ack", delivery)]
+            });
+            let mut ops = Vec::new();
+            for (f, value) in sends.into_iter().chain(deliveries) {
+                for kind in [OpKind::Invoke, OpKind::Ok] {
+                    let value =
+                        if (f, kind) == ("dequeue", OpKind::Invoke) { Value::None } else { value.clone() };
+                    let (index, time) = (ops.len() as u64, Duration::from_millis(ops.len() as u64));
+                    ops.push(Op { index, kind, process: Some(0), f, value, time, node: None });
+                }
+            }
+            let (mut drains, mut findings) = (Drains::default(), Findings::default());
+            drains.topics.insert(Workload::GrpcLite, Drained { ids: stored.to_vec(), shortened: false });
+            drains.check(Workload::GrpcLite, &ops, true, &mut findings).unwrap();
+            Vec::from_iter(findings.0.into_keys()).join(", ")
+        };
+        assert_eq!(anomalies(&[0, 4, 32], &[32, 0, 4]), "");
+        assert_eq!(anomalies(&[0, 4, 32], &[4, 0, 32]), "out of order");
+        assert_eq!(anomalies(&[0, 4, 32], &[0, 4]), "not delivered");
+        assert_eq!(anomalies(&[0, 32], &[0, 32]), "lost");
+        assert_eq!(anomalies(&[0, 4, 32], &[0, 4, 32, 4]), "delivered after its ack");
+    }
 
     #[test]
     fn deliveries_have_not_ended_before_the_last_send_of_unknown_fate_is_due() {

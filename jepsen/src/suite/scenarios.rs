@@ -145,8 +145,15 @@ const ENDURANCE: &[Kind] = &[
     Kind::Segments,
 ];
 /// The default workloads of a run with a tier or floating addresses: each kind of consumer.
-const TIER_WORKLOADS: [Workload; 6] =
-    [Workload::Log, Workload::Queue, Workload::Routes, Workload::Pop, Workload::Grpc, Workload::GrpcFifo];
+const TIER_WORKLOADS: [Workload; 7] = [
+    Workload::Log,
+    Workload::Queue,
+    Workload::Routes,
+    Workload::Pop,
+    Workload::Grpc,
+    Workload::GrpcFifo,
+    Workload::GrpcLite,
+];
 /// The conditions, and faults that interrupt replication or change the leader.
 const STRAIN: &[Kind] = &[
     Kind::Peak,

@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 
 use super::Context;
 use super::queue::QUEUES;
-use crate::checker::grpc::MESSAGE_GROUPS;
+use crate::checker::grpc::{LITE_TOPICS, MESSAGE_GROUPS, sequence_in};
 use crate::checker::pop::is_put_back;
 use crate::client::grpc::{self, Connection};
 use crate::client::topic_request;
@@ -28,7 +28,7 @@ pub(crate) struct Part {
     kind: pb::MessageType,
 }
 
-pub(crate) const PARTS: [Part; 3] = [
+pub(crate) const PARTS: [Part; 4] = [
     Part { workload: Workload::Grpc, topic: "Grpc", kind: pb::MessageType::Normal },
     Part { workload: Workload::GrpcFifo, topic: "GrpcFifo", kind: pb::MessageType::Fifo },
     Part {
@@ -36,6 +36,7 @@ pub(crate) const PARTS: [Part; 3] = [
         topic: "GrpcTransactions",
         kind: pb::MessageType::Transaction,
     },
+    Part { workload: Workload::GrpcLite, topic: "GrpcLite", kind: pb::MessageType::Lite },
 ];
 
 const CONSUMERS: usize = 2;
@@ -46,17 +47,21 @@ const ACK_ATTEMPTS: usize = 3;
 const NACK_DELAY: Duration = Duration::from_secs(1);
 /// How long the transaction producer keeps its Telemetry stream at one replica.
 const SESSION_TIME: Duration = Duration::from_secs(5);
+/// How often a lite consumer renews its subscriptions, as the SDKs do.
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Returns the requests that create the topic and the consumer group, and start the group at offset 0.
 pub(crate) fn setup(part: Part) -> Vec<Command> {
     let attributes = format!("+message.type={}", part.kind.as_str_name());
+    let is_lite = part.kind == pb::MessageType::Lite;
     let group = json!({
+        "attributes": if is_lite { json!({ "+lite.bind.topic": part.topic }) } else { json!({}) },
         "groupName": part.topic,
         "consumeMessageOrderly": part.kind == pb::MessageType::Fifo,
         // Keeps messages out of the dead-letter topic, however many deliveries the faults waste.
         "retryMaxTimes": 1_000_000,
     });
-    let offsets = (0..QUEUES).map(|queue| {
+    let offsets = (0..QUEUES).filter(|_| !is_lite).map(|queue| {
         Command::request(RequestCode::UpdateConsumerOffset)
             .with_field("consumerGroup", part.topic)
             .with_field("topic", part.topic)
@@ -85,6 +90,9 @@ pub(crate) async fn run(
         if part.kind == pb::MessageType::Transaction {
             others.push(answer_checks(&context, part).boxed_local());
         } else {
+            if part.kind == pb::MessageType::Lite {
+                others.extend((0..CONSUMERS).map(|number| subscribe(&context, part, number).boxed_local()));
+            }
             others.extend(
                 (0..CONSUMERS).map(|number| consume(&context, part, number, paused.clone()).boxed_local()),
             );
@@ -114,17 +122,21 @@ impl Client {
     }
 }
 
-/// Sends each id of one message group once, in order.
+fn sequence_name(number: u64) -> String {
+    format!("group-{number}")
+}
+
+/// Sends each id with the remainder `first` once, in order.
 async fn produce(context: &Context, part: Part, first: u64, pace: Duration) {
     let client = Client::new(context, &format!("{}-producer", part.topic));
     let mut process = context.histories.process(part.workload);
     let is_transaction = part.kind == pb::MessageType::Transaction;
     let f = if is_transaction { "transact" } else { "enqueue" };
-    let group = (part.kind == pb::MessageType::Fifo).then(|| format!("group-{first}"));
     for id in (0..).map(|round| first + round * MESSAGE_GROUPS).take_while(|_| !context.is_over()) {
         let (mut server, node) = client.any();
         process.invoke(f, Value::Element(id), node);
-        let result = server.send(grpc::message(part.topic, id, part.kind, group.clone())).await;
+        let sequence = sequence_in(part.workload).map(|sequence| sequence_name(sequence(id)));
+        let result = server.send(grpc::message(part.topic, id, part.kind, sequence)).await;
         process.end(if result.is_some() { Kind::Ok } else { Kind::Info }, f, Value::Element(id), node);
         // The other transactions, and those whose end is lost, are left to the broker's check.
         if let Some(result) = result.filter(|_| is_transaction && id % 4 < 2) {
@@ -195,8 +207,22 @@ async fn answer_checks(context: &Context, part: Part) {
     }
 }
 
+fn consumer(context: &Context, part: Part, number: usize) -> Client {
+    Client::new(context, &format!("{}-consumer-{number}", part.topic))
+}
+
+/// Keeps a consumer subscribed to all lite topics.
+async fn subscribe(context: &Context, part: Part, number: usize) {
+    let client = consumer(context, part, number);
+    loop {
+        let names = (0..LITE_TOPICS).map(sequence_name).collect();
+        let is_subscribed = client.any().0.subscribe_lite(part.topic, part.topic, names).await;
+        sleep(if is_subscribed { RENEWAL_INTERVAL } else { RETRY_PAUSE }).await;
+    }
+}
+
 async fn consume(context: &Context, part: Part, number: usize, mut paused: watch::Receiver<bool>) {
-    let client = Client::new(context, &format!("{}-consumer-{number}", part.topic));
+    let client = consumer(context, part, number);
     let mut process = context.histories.process(part.workload);
     loop {
         // Without a sender, nothing pauses the consumer.
