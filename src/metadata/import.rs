@@ -101,6 +101,10 @@ impl Import {
         seeds
     }
 
+    pub fn has_seed(&self, topic: &Topic) -> bool {
+        self.lock().seeds.contains_key(topic)
+    }
+
     pub(super) fn apply(&self, change: &ImportChange) {
         let mut saved = self.lock();
         match change {

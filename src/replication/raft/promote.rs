@@ -166,7 +166,13 @@ impl Promotion {
         let image = StateImage::new(Some(first), 0, base, size, &membership, self.tables.clone());
         // The entries get the times of their messages, so that the times in the log increase.
         let env = (self.disk.clone(), Clock::manual(self.export.begin_ms()));
-        OfflineReplica::open(directory, &self.config, &replica, Some(image.with_queues(by_topic(seeds))), env)
+        OfflineReplica::open(
+            directory,
+            &self.config,
+            &replica,
+            Some(image.with_queues(seeds.into_iter().collect())),
+            env,
+        )
     }
 
     /// Appends all messages in order, and verifies that the queues of both stores end at the same offsets.
@@ -213,18 +219,6 @@ async fn append(replica: &mut OfflineReplica, to: &Path, draft: Draft) -> Result
     let entry = Entry { log_id: log_id(TERM, previous.index() + 1), payload };
     replica.log.append_one(entry).map_err(failed("write", to))?;
     replica.apply_through(previous).await.map_err(failed("write", to))
-}
-
-/// Returns the offsets in the form of an image: by topic, in the order of the queues.
-fn by_topic(seeds: Vec<QueueSeed>) -> Vec<(Topic, Vec<u64>)> {
-    let mut queues: BTreeMap<Topic, Vec<u64>> = BTreeMap::new();
-    for QueueSeed { topic, queue_id, offset } in seeds {
-        let offsets = queues.entry(topic).or_default();
-        let number = queue_id.0 as usize;
-        offsets.resize(offsets.len().max(number + 1), 0);
-        offsets[number] = offset.0;
-    }
-    queues.into_iter().collect()
 }
 
 #[cfg(test)]

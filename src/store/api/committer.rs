@@ -70,6 +70,12 @@ impl Committer {
         self.store.files.queues.remove_topic(topic)
     }
 
+    /// Records that the entry at `position` deletes a queue of the light index. Must precede [`Self::apply_deletion`].
+    #[doc(hidden)]
+    pub fn note_light_deletion(&self, position: PhysicalOffset) {
+        self.store.files.queues.light.note_deletion(position);
+    }
+
     /// Removes and returns the old queues of a topic that this queue shows to be recreated. Others may have new messages.
     pub(crate) fn forget_queues_before(&self, topic: &Topic, queue_id: QueueId) -> Result<Vec<QueueId>> {
         self.store.checkpointer.checkpoint_without(&self.store.files, &self.store.dispatcher, Some(topic))?;

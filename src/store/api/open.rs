@@ -80,7 +80,7 @@ impl Store {
         Self::open_entries_with(
             config,
             options,
-            Applied { snapshot_before: &|_| None, deletions: &[] },
+            Applied { snapshot_before: &|_| None, deletions: &[], light_queues: &Vec::new },
             disk,
             clock,
             listener,
@@ -159,7 +159,7 @@ impl Store {
 
 fn next_offsets(queues: &ConsumeQueues) -> NameMap<Topic, Vec<u64>> {
     let mut next: NameMap<Topic, Vec<u64>> = NameMap::default();
-    for (topic, QueueId(id), queue) in queues.all() {
+    for (topic, QueueId(id), queue) in queues.in_files() {
         let offsets = next.entry(topic).or_default();
         offsets.resize(offsets.len().max(id as usize + 1), 0);
         offsets[id as usize] = queue.max_offset().0;

@@ -81,6 +81,7 @@ impl Store {
         let folder = &self.files.config.commit_log;
         self.files.disk.sync_folder(folder).map_err(|error| Error::io("sync directory", folder, error))?;
         self.files.queues.clear()?;
+        self.files.follow_format();
         self.files.index.clear()?;
         self.send_window.note_gap();
         self.dispatcher.reset(base);
@@ -113,6 +114,16 @@ impl Store {
     /// Syncs all dispatched records and writes a checkpoint, from which recovery starts. Blocks on the disk.
     pub fn checkpoint_now(&self) -> Result<()> {
         self.checkpointer.checkpoint_without(&self.files, &self.dispatcher, None)
+    }
+
+    /// Starts to use what the file `format` allows, after it was raised. Blocks on the disk.
+    #[doc(hidden)]
+    pub fn follow_format(&self) {
+        if self.files.may_start_indexing() {
+            // A checkpoint has the light queues either in files or in the index.
+            let _no_checkpoint = self.checkpointer.pause();
+            self.files.queues.start_indexing();
+        }
     }
 
     /// Makes everything durable and marks the store as closed. Nothing may be written afterwards.

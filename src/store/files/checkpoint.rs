@@ -4,7 +4,7 @@
 //! |---|---|---|---|
 //! | physicMsgTimestamp, logicsMsgTimestamp, indexMsgTimestamp | 8 each | 0, 8, 16 | store times, as Java has them |
 //! | masterFlushedOffset, confirmPhyOffset, logicsPhysicalOffset | 8 each | 24, 32, 40 | |
-//! | magic, with `R` from a replica of a Raft group, else `P`, and `0` if there was no queue, else `1` | 8 | 1024 | ours from here on; Java leaves these bytes alone |
+//! | magic, with `R` from a replica of a Raft group, `L` from one with a light index, else `P`, and `0` if there was no queue, else `1` | 8 | 1024 | ours from here on; Java leaves these bytes alone |
 //! | flushed, dispatched | 8 each | 1032, 1040 | |
 //! | copy of the first 48 bytes | 48 | 1048 | |
 //! | CRC-32 of bytes 1024..1096 | 4 | 1096 | |
@@ -58,6 +58,8 @@ pub(crate) struct Durable {
     pub(crate) of_group: bool,
     /// There were queues. If there are none any more, somebody has removed them.
     pub(crate) had_queues: bool,
+    /// The light queues are in the light index, and not in files. Only in a group, from feature level 5.
+    pub(crate) has_light_index: bool,
 }
 
 impl CheckpointState {
@@ -167,7 +169,11 @@ fn java_part(state: &CheckpointState) -> [u8; JAVA_BYTES] {
 fn our_part(ours: Durable, java: &[u8]) -> [u8; OURS_BYTES + 4] {
     let mut bytes = [0; OURS_BYTES + 4];
     bytes[..6].copy_from_slice(MAGIC);
-    bytes[6] = if ours.of_group { b'R' } else { b'P' };
+    bytes[6] = match (ours.of_group, ours.has_light_index) {
+        (true, true) => b'L',
+        (true, false) => b'R',
+        (false, _) => b'P',
+    };
     bytes[7] = if ours.had_queues { b'1' } else { b'0' };
     bytes[8..16].copy_from_slice(&ours.flushed.0.to_be_bytes());
     bytes[16..24].copy_from_slice(&ours.dispatched.0.to_be_bytes());
@@ -186,8 +192,9 @@ fn decode(bytes: &[u8]) -> (CheckpointState, usize) {
     let ours_at = |place: usize| {
         let at = PLACES[place];
         let part = bytes.get(at..at + OURS_BYTES + 4)?;
-        let (of_group, had_queues) = (part[6] == b'R', part[7] == b'1');
-        let ours = Durable { flushed: position(at + 8), dispatched: position(at + 16), of_group, had_queues };
+        let (of_group, has_light_index, had_queues) = (part[6] != b'P', part[6] == b'L', part[7] == b'1');
+        let (flushed, dispatched) = (position(at + 8), position(at + 16));
+        let ours = Durable { flushed, dispatched, of_group, had_queues, has_light_index };
         (part == our_part(ours, &bytes[..JAVA_BYTES])).then_some((ours, place))
     };
     // If both count the log has not grown in between. The lower position is true whichever is newer; and if one says that there are no queues, the
@@ -222,6 +229,7 @@ mod tests {
             index_timestamp: time + 2,
             master_flushed: 4,
             ours: Some(Durable {
+                has_light_index: false,
                 flushed: PhysicalOffset(number + 100),
                 dispatched: PhysicalOffset(number),
                 of_group: number.is_multiple_of(2),

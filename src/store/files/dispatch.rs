@@ -92,6 +92,7 @@ impl Dispatcher {
                 for (topic, queue_offset) in light::places(record) {
                     put(topic.as_str(), light::QUEUE, queue_offset)?;
                 }
+                files.queues.light.relieve();
             }
         }
         if let Some(keys) = files.indexed(record, keys) {

@@ -22,7 +22,7 @@ use std::sync::{Arc, OnceLock};
 use quorate_base::env::{Clock, Disk, HeldFolder, Lock};
 use quorate_base::message::Record;
 use quorate_base::metrics::Histogram;
-use quorate_base::model::{PhysicalOffset, QueueId, Topic, system_topic};
+use quorate_base::model::{FeatureLevel, PhysicalOffset, QueueId, Topic, system_topic};
 use quorate_base::{error, warn};
 
 use self::batch_queues::refuse_batch_queues;
@@ -92,6 +92,18 @@ impl Files {
             (false, true) => Some(keys),
             (false, false) => keys.internal(record),
         }
+    }
+
+    /// Starts to use the light index if that is due. Blocks on the disk.
+    pub(crate) fn follow_format(&self) {
+        if self.may_start_indexing() {
+            self.queues.start_indexing();
+        }
+    }
+
+    pub(crate) fn may_start_indexing(&self) -> bool {
+        let level = || check_format(&self.config.root, &self.disk);
+        self.entries && !self.queues.is_indexing() && level().is_ok_and(|level| level >= FeatureLevel::V5)
     }
 
     pub(crate) fn raft_queue(&self) -> Option<Arc<ConsumeQueue>> {

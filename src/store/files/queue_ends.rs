@@ -34,9 +34,9 @@ pub(crate) struct End {
     pub(crate) floor: u64,
 }
 
-/// Lists the queues that have messages below `dispatched`, except those of the topic `going`.
+/// Lists the queues with files that have messages below `dispatched`, except those of the topic `going`.
 pub(crate) fn queue_ends(files: &Files, dispatched: PhysicalOffset, going: Option<&Topic>) -> Ends {
-    let queues = files.queues.all().into_iter().filter(|(topic, ..)| Some(topic) != going);
+    let queues = files.queues.in_files().into_iter().filter(|(topic, ..)| Some(topic) != going);
     let queues = queues.filter_map(|(topic, QueueId(queue_id), queue)| {
         let (floor, min, max) = (queue.floor().0, queue.min_offset().0, queue.end_below(dispatched)?);
         (min < max).then(|| End { topic: topic.as_str().to_owned(), queue_id, min, max, floor })

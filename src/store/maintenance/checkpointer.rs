@@ -39,8 +39,12 @@ impl Checkpointer {
     pub(crate) fn write_if_due(&self, files: &Files, dispatcher: &Dispatcher) -> Result<()> {
         if is_due(files, &self.queues_written_ms, QUEUES_INTERVAL_MS) {
             files.check_directories()?;
+            let _no_checkpoint = lock(&self.checkpointing);
+            files.queues.move_to_index(dispatcher.position())?;
             write_queues(files)?;
             self.queues_written_ms.store(files.clock.now_ms(), Ordering::Relaxed);
+        } else if files.queues.light.is_crowded() {
+            files.queues.light.flush()?;
         }
         let durable = files.checkpointed();
         let behind = dispatcher.position().0.saturating_sub(durable.0);
@@ -68,13 +72,20 @@ impl Checkpointer {
         // segment that begins before the queues' time (`IndexService.load`, `CommitLog.recoverAbnormally`). So that
         // time has to lie before the file that is being filled, or its earlier keys would be gone for Java.
         let index_begin = files.index.newest_begin().map_or(i64::MAX, |begin| begin.saturating_sub(1));
+        files.follow_format();
+        files.queues.move_to_index(dispatcher.position())?;
         // Taken first: what is dispatched while the files are being synced may not be in them.
         let dispatched = dispatcher.position();
         let timestamp = dispatcher.timestamp();
+        let has_light_index = files.queues.light.is_used();
         let had_queues = !files.queues.is_empty_without(going);
         let ends = queue_ends(files, dispatched, going);
         let flushed = files.flush_log()?;
         sync_queues(files).inspect_err(|error| files.poison_unless_shortage(error))?;
+        if has_light_index {
+            let saved = files.queues.light.save(dispatched, &|| files.flush_log().map(drop));
+            saved.inspect_err(|error| files.poison_unless_shortage(error))?;
+        }
         files.index.flush().inspect_err(|error| files.poison_unless_shortage(error))?;
         files.clock_steps.save(files.log.min()).inspect_err(|error| files.poison_unless_shortage(error))?;
         let state = if dispatched.0 == 0 && flushed.0 > 0 {
@@ -86,7 +97,13 @@ impl Checkpointer {
                 queue_timestamp: timestamp.min(index_begin),
                 index_timestamp: timestamp.max(files.index.newest().0),
                 master_flushed: files.checkpoint.state().master_flushed,
-                ours: Some(Durable { flushed, dispatched, of_group: files.entries, had_queues }),
+                ours: Some(Durable {
+                    flushed,
+                    dispatched,
+                    of_group: files.entries,
+                    had_queues,
+                    has_light_index,
+                }),
             }
         };
         files.index.save_headers();
@@ -95,7 +112,13 @@ impl Checkpointer {
         if !files.entries || level().is_ok_and(|level| level >= FeatureLevel::V5) {
             log_identity::save(&files.config, &files.disk, &files.log, &state);
         }
-        files.checkpoint.write(state)?;
+        let has_moved =
+            files.checkpoint.state().ours.is_some_and(|ours| ours.has_light_index) != has_light_index;
+        // If the log has not grown, the file's other slot counts too.
+        (0..=usize::from(has_moved)).try_for_each(|_| files.checkpoint.write(state))?;
+        if has_moved || has_light_index {
+            files.queues.remove_stale_light(has_light_index)?;
+        }
         if !files.entries {
             save_queue_ends(files, COPY, &ends);
         }
@@ -113,19 +136,20 @@ fn is_due(files: &Files, last_ms: &AtomicI64, interval_ms: u64) -> bool {
 /// Writes entries to the files of all queues.
 fn write_queues(files: &Files) -> Result<()> {
     let mut lack = None;
-    for (_, _, queue) in files.queues.all() {
+    for (_, _, queue) in files.queues.in_files() {
         match queue.flush() {
             // There may be no space for one more file, and for entries in those that are there.
             Err(error) if error.is_shortage() => lack = Some(error),
             flushed => drop(flushed?),
         }
     }
+    files.queues.light.flush()?;
     lack.map_or(Ok(()), Err)
 }
 
 fn sync_queues(files: &Files) -> Result<()> {
     let mut unsynced = Vec::new();
-    for (_, _, queue) in files.queues.all() {
+    for (_, _, queue) in files.queues.in_files() {
         if queue.flush()? {
             unsynced.push(queue);
         }

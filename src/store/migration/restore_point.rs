@@ -6,7 +6,7 @@
 //! They are ordinary records of the topic of the tombstones. The property `QUORATE_RESTORE_PART` numbers them from 0, and the body has
 //! one `topic queue end` per line. A queue that is not listed was empty.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::net::{Ipv4Addr, SocketAddr};
 
@@ -15,6 +15,7 @@ use quorate_base::model::{QueueId, QueueOffset, Topic, system_topic};
 
 use crate::Result;
 use crate::api::store::Store;
+use crate::files::consume_queue::QueueBounds;
 use crate::record::draft::Draft;
 
 const PART: &str = "QUORATE_RESTORE_PART";
@@ -23,20 +24,19 @@ const BODY_BYTES: u64 = 64 << 10;
 
 /// The ends of all queues at a restore.
 #[derive(Debug, Default)]
-pub struct RestorePoint(HashMap<Topic, HashMap<QueueId, QueueOffset>>);
+pub struct RestorePoint(BTreeMap<(Topic, QueueId), QueueOffset>);
 
 impl RestorePoint {
     /// Returns the records that make the present state of a store a restore point.
     pub fn drafts(store: &Store) -> Result<Vec<Draft>> {
         let body_max = BODY_BYTES.min(store.config().segment_bytes / 32);
         let (mut bodies, mut body) = (Vec::new(), String::new());
-        for (topic, queue_id, queue) in store.queues().all() {
+        store.queues().visit("", |QueueBounds { topic, queue_id, max, .. }| {
             if body.len() as u64 >= body_max {
                 bodies.push(std::mem::take(&mut body));
             }
-            writeln!(body, "{topic} {queue_id} {}", queue.max_offset())
-                .expect("writing to a string cannot fail");
-        }
+            writeln!(body, "{topic} {queue_id} {max}").expect("writing to a string cannot fail");
+        });
         bodies.push(body);
         let host = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         let draft = |(part, body): (usize, &String)| {
@@ -72,15 +72,15 @@ impl RestorePoint {
             Some((topic, QueueId(words.next()?.parse().ok()?), QueueOffset(words.next()?.parse().ok()?)))
         };
         for (topic, queue_id, end) in String::from_utf8_lossy(record.body).lines().filter_map(line) {
-            self.0.entry(topic).or_default().insert(queue_id, end);
+            self.0.insert((topic, queue_id), end);
         }
     }
 
     pub fn ends(&self) -> impl Iterator<Item = (&Topic, QueueId, QueueOffset)> {
-        self.0.iter().flat_map(|(topic, queues)| queues.iter().map(move |(id, end)| (topic, *id, *end)))
+        self.0.iter().map(|((topic, id), end)| (topic, *id, *end))
     }
 
     pub fn end_of(&self, topic: &Topic, queue_id: QueueId) -> QueueOffset {
-        self.0.get(topic).and_then(|queues| queues.get(&queue_id)).copied().unwrap_or_default()
+        self.0.get(&(topic.clone(), queue_id)).copied().unwrap_or_default()
     }
 }

@@ -73,10 +73,21 @@ impl Recovery<'_> {
             self.files.queues.clear()?;
         }
         self.refuse_foreign_records(plan.scan_from)?;
+        let planned = plan.scan_from;
+        plan = self.load_light_index(plan)?;
+        if plan.scan_from < planned {
+            self.refuse_foreign_records(min)?;
+        }
         self.distrust(&plan, PhysicalOffset(0))?;
         self.load_index(&plan)?;
         self.files.queues.load(plan.dispatch_from, min)?;
-        self.restore_entry_queue_ends(&plan, &options.queues, applied)?;
+        let seeds = || -> Vec<_> {
+            match self.files.queues.light.is_used() {
+                true => options.queues.clone(),
+                false => (applied.light_queues)().into_iter().chain(options.queues.iter().cloned()).collect(),
+            }
+        };
+        self.restore_entry_queue_ends(&plan, &seeds, applied)?;
         if !clean {
             self.files.queues.distrust();
         }
@@ -92,7 +103,8 @@ impl Recovery<'_> {
             self.files.index.clear()?;
             self.files.queues.clear()?;
         }
-        for seed in &options.queues {
+        self.files.follow_format();
+        for seed in seeds() {
             self.files.queues.seed(&seed.topic, seed.queue_id, seed.offset);
         }
         self.dispatcher.set_timestamp(state.log_timestamp);
@@ -146,8 +158,8 @@ impl Recovery<'_> {
                 %end, committed = %visible, reason,
                 "the log is corrupt before the committed position"
             );
-            self.files.queues.cut(end)?;
             self.files.checkpoint.write(CheckpointState::default())?;
+            self.files.queues.cut(end)?;
             end
         } else {
             visible
@@ -173,7 +185,13 @@ impl Recovery<'_> {
             })?;
             self.dispatcher.dispatch_record(self.files, &record, Announce::No)?;
         }
-        head.forgotten.iter().try_for_each(|topic| self.files.queues.remove_topic(&Topic::new(topic)))
+        for topic in head.forgotten.iter().map(|topic| Topic::new(topic)) {
+            if topic.is_light() {
+                self.files.queues.light.note_deletion(head.position);
+            }
+            self.files.queues.remove_topic(&topic)?;
+        }
+        Ok(())
     }
 
     /// Rejects a log that has, from `position` on, messages of a non-Raft broker or entries of a newer release. Recovery would

@@ -2,6 +2,7 @@
 
 pub(crate) mod entries;
 mod index;
+mod light;
 mod plan;
 pub(crate) mod queue_ends;
 mod records;

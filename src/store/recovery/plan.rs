@@ -90,7 +90,7 @@ impl Recovery<'_> {
         );
         queues.load(PhysicalOffset(u64::MAX), self.files.log.min())?;
         let mut end = scan_from;
-        for (_, queue_id, queue) in queues.all() {
+        for (_, queue_id, queue) in queues.in_files() {
             let offsets = queue.min_offset().0..queue.max_offset().0;
             if let Some((_, last)) = last_valid(self.files, Place { queue: &queue, queue_id }, offsets)?
                 && let Some(segment) = self.files.log.segment(last)

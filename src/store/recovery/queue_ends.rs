@@ -34,6 +34,8 @@ pub struct Applied<'a> {
     pub snapshot_before: SnapshotBefore<'a>,
     /// The topics whose deletion it has applied, each with the position of that entry.
     pub deletions: &'a [(Topic, PhysicalOffset)],
+    /// Returns the offsets of the light queues at the start of the log. A valid light index has them, and knows their deletions.
+    pub light_queues: &'a dyn Fn() -> Vec<QueueSeed>,
 }
 
 impl Recovery<'_> {
@@ -114,8 +116,8 @@ impl Recovery<'_> {
     pub(super) fn restore_entry_queue_ends(
         &self,
         plan: &Plan,
-        first: &[QueueSeed],
-        Applied { snapshot_before, deletions }: Applied<'_>,
+        first: &dyn Fn() -> Vec<QueueSeed>,
+        Applied { snapshot_before, deletions, .. }: Applied<'_>,
     ) -> Result<()> {
         if !plan.strict {
             // All queues are rebuilt.
@@ -123,7 +125,9 @@ impl Recovery<'_> {
         }
         let ends = self.read_queue_ends(plan);
         let mut ends =
-            ends.unwrap_or_else(|| self.derive_queue_ends(plan.dispatch_from, first, snapshot_before));
+            ends.unwrap_or_else(|| self.derive_queue_ends(plan.dispatch_from, &first(), snapshot_before));
+        let is_indexed = |topic: &str| self.files.queues.is_indexed(&Topic::new(topic));
+        ends.queues.retain(|end| end.queue_id != light::QUEUE.0 || !is_indexed(&end.topic));
         // Restoring the queues of a topic that was deleted after the checkpoint could take a scan of the whole log. Until that entry
         // is applied again, they need only their offsets.
         let later = deletions.iter().filter(|(_, position)| *position >= plan.dispatch_from);

@@ -56,7 +56,7 @@ impl Recovery<'_> {
     pub(crate) fn recover(&self, clean: bool) -> Result<()> {
         let started = self.files.clock.instant();
         let state = self.files.checkpoint.state();
-        let plan = self.plan(clean, &state)?;
+        let plan = self.load_light_index(self.plan(clean, &state)?)?;
         let durable = self.surely_durable(clean, &plan, &state);
         self.distrust(&plan, durable)?;
         self.load_index(&plan)?;

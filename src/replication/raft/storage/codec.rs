@@ -2,14 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::sync::Arc;
 
 use quorate_base::env::{from_binary, to_binary};
-use quorate_base::model::{LogIndex, PhysicalOffset, QueueId, QueueOffset, Term, Topic};
+use quorate_base::model::{LogIndex, PhysicalOffset, Term, Topic};
 use quorate_metadata::{MetadataCommand, MetadataImage, decode_commands, encode_commands};
 use quorate_store::{EntryHead, EntryId, EntryKind, QueueSeed};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use super::queue_ends::QueueEnds;
 use crate::raft::types::{
     LeaderId, LogId, Member, Membership, SnapshotMeta, StoredMembership, Vote, log_id, term_of,
 };
@@ -135,7 +137,7 @@ pub(crate) struct StateImage {
     membership: Vec<u8>,
     pub(crate) metadata: MetadataImage,
     /// Next offsets by topic, in the order of the queues.
-    queues: Vec<(String, Vec<u64>)>,
+    queues: Arc<QueueEnds>,
     /// Topics that were deleted behind the first segment's snapshot, and where: its offsets of theirs do not count.
     forgotten: Vec<(String, u64)>,
 }
@@ -157,7 +159,7 @@ impl StateImage {
             membership_id: membership.log_id().map(Id::from),
             membership: membership_to_bytes(membership.membership()),
             metadata,
-            queues: Vec::new(),
+            queues: Arc::default(),
             forgotten: Vec::new(),
         }
     }
@@ -175,9 +177,8 @@ impl StateImage {
     }
 
     /// Adds where the queues stand.
-    pub(crate) fn with_queues(mut self, queues: Vec<(Topic, Vec<u64>)>) -> Self {
-        self.queues =
-            queues.into_iter().map(|(topic, offsets)| (topic.as_str().to_owned(), offsets)).collect();
+    pub(crate) fn with_queues(mut self, queues: QueueEnds) -> Self {
+        self.queues = Arc::new(queues);
         self
     }
 
@@ -215,16 +216,11 @@ impl StateImage {
     }
 
     pub(crate) fn seeds(&self) -> Vec<QueueSeed> {
-        self.queues
-            .iter()
-            .flat_map(|(topic, offsets)| {
-                (0u32..).zip(offsets).filter(|(_, offset)| **offset > 0).map(|(id, offset)| QueueSeed {
-                    topic: Topic::new(topic),
-                    queue_id: QueueId(id),
-                    offset: QueueOffset(*offset),
-                })
-            })
-            .collect()
+        self.seeds_where(|_| true)
+    }
+
+    pub(crate) fn seeds_where(&self, is_wanted: impl Fn(&Topic) -> bool) -> Vec<QueueSeed> {
+        self.queues.seeds().filter(|seed| is_wanted(&seed.topic)).collect()
     }
 }
 
@@ -256,6 +252,8 @@ fn malformed(reason: String) -> io::Error {
 
 #[cfg(test)]
 mod tests {
+    use quorate_base::model::{QueueId, QueueOffset};
+
     use super::*;
 
     fn membership() -> Membership {
@@ -285,7 +283,11 @@ mod tests {
             &stored,
             MetadataImage::default(),
         )
-        .with_queues(vec![(Topic::new("T"), vec![0, 9])]);
+        .with_queues(QueueEnds::from_iter([QueueSeed {
+            topic: Topic::new("T"),
+            queue_id: QueueId(1),
+            offset: QueueOffset(9),
+        }]));
         let bytes = to_file(b"QUORIMG2", &image);
         let read: StateImage = from_file(b"QUORIMG2", &bytes).unwrap();
         assert_eq!(read, image);

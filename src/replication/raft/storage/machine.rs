@@ -23,7 +23,8 @@ use quorate_base::{error, info, warn};
 use quorate_metadata::import::ImportChange;
 use quorate_metadata::{Metadata, MetadataCommand, MetadataImage};
 use quorate_store::{
-    Check, Committer, ConsumeQueue, EntryHead, EntryLog, QueueSeed, Shortage, Store, StoredEntry, decode_head,
+    Check, Committer, ConsumeQueue, EntryHead, EntryLog, QueueBounds, QueueSeed, Shortage, Store,
+    StoredEntry, decode_head,
 };
 use tokio::sync::{oneshot, watch};
 
@@ -33,6 +34,7 @@ use super::congestion::Congestion;
 use super::files::{Files, decode_snapshot};
 use super::image_writer::{Capture, ImageWriter};
 use super::log::Log;
+use super::queue_ends::QueueEnds;
 use super::waiting::Waiting;
 use crate::raft::types::{
     Entry, Image, LogId, Payload, Snapshot, SnapshotMeta, Stored, StoredMembership, Types, term_of,
@@ -207,7 +209,9 @@ impl Shared {
     /// Saves the image of what is applied, after all pending snapshots. Blocks on the disk.
     pub(crate) fn save_image(&self) -> io::Result<()> {
         self.submit_image();
-        self.images.flush()
+        self.images.flush()?;
+        self.store.follow_format();
+        Ok(())
     }
 
     /// Has the image of what is applied written in the background.
@@ -268,20 +272,22 @@ impl Shared {
             Some(_) => self.files.remove_snapshot(base)?,
             None => {}
         }
-        if seen && !state.forgotten_since(base).is_empty() {
+        if (seen && !state.forgotten_since(base).is_empty())
+            || self.store.queues().has_light_deletion_since(base)
+        {
             // The queues of a topic that was deleted since are gone. Retention uses the next snapshot instead.
             return Ok(());
         }
-        let mut queues: Vec<(Topic, Vec<u64>)> = Vec::new();
-        for (topic, queue_id, queue) in self.store.queues().all() {
-            if queues.last().is_none_or(|(last, _)| *last != topic) {
-                queues.push((topic, Vec::new()));
+        let (mut queues, mut failure) = (QueueEnds::default(), None);
+        self.store.queues().visit("", |QueueBounds { topic, queue_id, max, last, .. }| {
+            let has_grown = seen && last.is_none_or(|last| last >= base);
+            let queue = has_grown.then(|| self.store.queues().get(&topic, queue_id)).flatten();
+            match queue.map_or(Ok(max.0), |queue| offset_at(&queue, base)) {
+                Ok(offset) => queues.push(topic.as_str(), queue_id, QueueOffset(offset)),
+                Err(error) => failure = Some(error),
             }
-            let offsets = &mut queues.last_mut().expect("one was just pushed").1;
-            offsets.resize(queue_id.0 as usize + 1, 0);
-            offsets[queue_id.0 as usize] =
-                if seen { offset_at(&queue, base).map_err(io::Error::other)? } else { queue.max_offset().0 };
-        }
+        });
+        failure.map_or(Ok(()), |error| Err(io::Error::other(error)))?;
         let mut state = state.with_queues(queues);
         state.position = base.0;
         self.images.submit_snapshot(Capture { state, tables });
@@ -503,7 +509,14 @@ impl Machine {
     /// Removes the queues of deleted topics.
     async fn forget(&self, head: &EntryHead<'_>) -> io::Result<()> {
         let topics: Vec<Topic> = head.forgotten.iter().map(|topic| Topic::new(topic)).collect();
-        {
+        // The light index records its deletions itself. Only a seed of a migration could bring such a queue back.
+        let is_indexed = |topic: &Topic| {
+            self.shared.store.queues().is_indexed(topic) && !self.shared.metadata.import().has_seed(topic)
+        };
+        let is_listed = !topics.iter().all(is_indexed);
+        if !is_listed {
+            self.committer.note_light_deletion(head.position);
+        } else {
             let min = self.shared.store.log().min();
             let mut applied = self.shared.lock();
             applied.forgotten.retain(|(_, at)| *at >= min);
@@ -511,7 +524,9 @@ impl Machine {
         }
         let (shared, committer) = (Arc::clone(&self.shared), Arc::clone(&self.committer));
         with_room(&self.shared, move || {
-            shared.save_deletions()?;
+            if is_listed {
+                shared.save_deletions()?;
+            }
             topics.iter().try_for_each(|topic| committer.apply_deletion(topic)).map_err(io::Error::other)
         })
         .await

@@ -9,6 +9,7 @@ mod image_writer;
 mod log;
 mod machine;
 mod open;
+mod queue_ends;
 pub(super) mod set_aside;
 mod table_files;
 #[cfg(test)]

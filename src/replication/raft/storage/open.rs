@@ -1,10 +1,11 @@
 //! Opening a replica's files: what its store, its snapshots and its marks say together after whatever ended it.
 
+use std::collections::BTreeSet;
 use std::io;
 
 use openraft::entry::RaftEntry as _;
 use quorate_base::env::{Clock, Disk, Random};
-use quorate_base::model::{LogIndex, PhysicalOffset};
+use quorate_base::model::{LogIndex, PhysicalOffset, Topic};
 use quorate_metadata::{Metadata, MetadataImage};
 use quorate_store::{Applied, Check, EntryOptions, Listener, OpenedEntries, QueueSeed, Store, StoreConfig};
 
@@ -122,16 +123,19 @@ pub(crate) fn open(
     let forgotten = image.as_ref().map(|image| image.forgotten_since(begin)).unwrap_or_default();
     let imported = metadata.import().seeds().into_iter();
     let imported = imported.map(|(topic, queue_id, offset)| QueueSeed { topic, queue_id, offset });
+    // A topic that was deleted since begins at 0 again.
+    let deleted: BTreeSet<&Topic> = forgotten.iter().map(|(topic, _)| topic).collect();
+    let is_kept = |topic: &Topic| !deleted.contains(topic);
+    let first_seeds = |is_light: bool| {
+        let is_wanted = |topic: &Topic| topic.is_light() == is_light && is_kept(topic);
+        floor.as_ref().map(|floor| floor.seeds_where(is_wanted)).unwrap_or_default()
+    };
     let options = EntryOptions {
         sync,
         committed: PhysicalOffset(image.as_ref().map_or(0, |image| image.position)),
         // Without syncs a power failure takes committed entries from all replicas: none could vote.
         committed_index: committed.map(|id| LogIndex(id.index())).filter(|_| install.is_none() && sync),
-        // A topic that was deleted since begins at 0 again.
-        queues: imported
-            .chain(floor.iter().flat_map(StateImage::seeds))
-            .filter(|seed| forgotten.iter().all(|(topic, _)| *topic != seed.topic))
-            .collect(),
+        queues: imported.filter(|seed| is_kept(&seed.topic)).chain(first_seeds(false)).collect(),
         before: floor.as_ref().and_then(StateImage::last_entry),
         restart_at,
     };
@@ -139,7 +143,11 @@ pub(crate) fn open(
         let base = files.last_snapshot(min, position).ok()??;
         Some((base, files.snapshot(base).ok()??.seeds()))
     };
-    let applied = Applied { snapshot_before: &snapshot_before, deletions: &forgotten };
+    let applied = Applied {
+        snapshot_before: &snapshot_before,
+        deletions: &forgotten,
+        light_queues: &|| first_seeds(true),
+    };
     let opened = Store::open_entries_with(config, options, applied, disk, clock, listener);
     let opened = opened.map_err(io::Error::other)?;
     let last_in_image = image.as_ref().and_then(StateImage::last_log_id);
@@ -175,7 +183,7 @@ pub(crate) fn open(
 
 #[cfg(test)]
 mod tests {
-    use quorate_base::model::{QueueId, Term, Topic};
+    use quorate_base::model::{QueueId, QueueOffset, Term};
     use quorate_store::{EntryKind, NewEntry};
 
     use super::*;
@@ -205,7 +213,15 @@ mod tests {
         };
         let (topic, begin) = (Topic::new("T"), PhysicalOffset(SEGMENT));
         let files = Files::open(folder.path().join("store/raft"), Disk::real()).unwrap();
-        files.save_install(&image(SEGMENT).with_queues(vec![(topic.clone(), vec![9])])).unwrap();
+        files
+            .save_install(
+                &image(SEGMENT).with_queues(
+                    [QueueSeed { topic: topic.clone(), queue_id: QueueId(0), offset: QueueOffset(9) }]
+                        .into_iter()
+                        .collect(),
+                ),
+            )
+            .unwrap();
         let OpenedEntries { store, log, committer, .. } = start().opened;
         assert_eq!(store.queues().get(&topic, QueueId(0)).unwrap().max_offset().0, 9);
         let deletion = NewEntry {

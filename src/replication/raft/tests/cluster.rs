@@ -502,11 +502,14 @@ impl Content {
         while !rest.is_empty() {
             let record = Record::decode(rest).unwrap();
             let (position, stored) = (record.physical_offset.0, Stored::of(&record));
-            let first = if self.min == 0 { 0 } else { stored.offset };
-            let queue = self.queues.entry((stored.topic.clone(), stored.queue));
-            let (first, positions) = queue.or_insert((first, Vec::new()));
-            assert_eq!(stored.offset, *first + positions.len() as u64, "{stored:?} at {position}");
-            positions.push(position);
+            let light = quorate_store::light_places(&record).into_iter();
+            let light = light.map(|(topic, offset)| (topic.to_string(), 0, offset.0));
+            for (topic, queue, offset) in light.chain([(stored.topic.clone(), stored.queue, stored.offset)]) {
+                let first = if self.min == 0 { 0 } else { offset };
+                let (first, positions) = self.queues.entry((topic, queue)).or_insert((first, Vec::new()));
+                assert_eq!(offset, *first + positions.len() as u64, "{stored:?} at {position}");
+                positions.push(position);
+            }
             self.messages.insert(position, stored);
             rest = &rest[record.total_size..];
         }

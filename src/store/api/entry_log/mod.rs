@@ -387,6 +387,7 @@ impl State {
             let index = entry.id.index;
             head.forgotten.iter().for_each(|topic| self.offsets.forget(&Topic::new(topic), index));
         }
+        self.offsets.light = 0;
         Ok(())
     }
 }

@@ -8,6 +8,9 @@ use quorate_base::model::{LogIndex, NameMap, PhysicalOffset, QueueId, Topic};
 use crate::api::store::Store;
 use crate::record::draft::{Appended, Draft};
 
+/// After so many light queues, the offsets are found again, so that they are not kept for all.
+const LIGHT_MAX: usize = 16 << 10;
+
 /// Queue offsets for the next messages, found when they are first needed.
 #[derive(Debug, Default)]
 pub(super) struct Offsets {
@@ -16,6 +19,8 @@ pub(super) struct Offsets {
     pub(super) forgotten: VecDeque<(LogIndex, Topic)>,
     /// True if entries were put in or removed that are not counted here.
     pub(super) stale: bool,
+    /// The light queues that were added to `topics`.
+    pub(super) light: usize,
 }
 
 #[derive(Debug, Default)]
@@ -27,7 +32,10 @@ pub(super) struct Known {
 
 impl Offsets {
     pub(super) fn next(&mut self, store: &Store, topic: &Topic, queue_id: QueueId) -> &mut u64 {
-        let known = self.topics.entry(topic.clone()).or_default();
+        let known = self.topics.entry(topic.clone()).or_insert_with(|| {
+            self.light += usize::from(topic.is_light());
+            Known::default()
+        });
         let number = queue_id.0 as usize;
         if known.queues.len() <= number {
             known.queues.resize(number + 1, None);
@@ -60,6 +68,7 @@ impl Offsets {
 
     /// Forgets the topics that the entries up to `index` have deleted.
     pub(super) fn applied(&mut self, index: LogIndex) {
+        self.stale |= self.light > LIGHT_MAX;
         while self.forgotten.front().is_some_and(|(at, _)| *at <= index) {
             let (at, topic) = self.forgotten.pop_front().expect("the front was just looked at");
             // What came behind the deletion may not be in the ConsumeQueues yet, or still be there if it was deleted, too.

@@ -207,6 +207,9 @@ impl ConsumeQueue {
 
     /// Returns the offset that each file begins with, in order.
     pub(super) fn files(&self) -> Result<Vec<u64>> {
+        if self.blocks.get().is_some() {
+            return Ok(Vec::new());
+        }
         let paths = self.disk.list(&self.folder).map_err(|e| Error::io("list", &self.folder, e))?;
         Ok(paths.iter().filter_map(|path| base_of(path)).map(|base| base / ENTRY_BYTES).collect())
     }
@@ -217,6 +220,9 @@ impl ConsumeQueue {
     }
 
     pub(super) fn read_file(&self, from: u64, to: u64) -> Result<Vec<QueueEntry>> {
+        if let Some(blocks) = self.blocks.get() {
+            return self.read_blocks(blocks, from, to);
+        }
         let to = to.min((from / self.file_entries + 1) * self.file_entries);
         let path = self.path_of(from);
         let file =
@@ -233,6 +239,10 @@ impl ConsumeQueue {
     /// Writes the entries that are there now. Readers go on meanwhile.
     pub(super) fn write_out(&self) -> Result<()> {
         let _alone = self.lock_files();
+        if let Some(blocks) = self.blocks.get() {
+            self.lock().seal(blocks);
+            return Ok(());
+        }
         let end = self.lock().max();
         loop {
             let (from, bytes) = {

@@ -1,34 +1,32 @@
 //! ConsumeQueues: which record is the n-th message of a queue.
 //!
-//! | field | bytes | at |
-//! |---|---|---|
-//! | physical offset | 8 | 0 |
-//! | size of the record | 4 | 8 |
-//! | tagsCode | 8 | 12 |
-//!
-//! Big-endian; an entry's number is its queue offset. Derived from the log: entries that were not yet written
+//! An entry's number is its queue offset. Derived from the log: entries that were not yet written
 //! to the file when the process died are made again by recovery. Source: RocketMQ `ConsumeQueue`.
 
 mod disk;
+mod entry;
+mod light;
+mod light_move;
 pub(crate) mod queues;
 mod repair;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::io::ErrorKind;
 use std::path::PathBuf;
-use std::sync::{Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
 use quorate_base::env::{Disk, File, lock};
-use quorate_base::model::{PhysicalOffset, QueueOffset, Topic};
+use quorate_base::model::{PhysicalOffset, QueueId, QueueOffset, Topic};
 use quorate_base::{error, warn};
 
+use self::entry::PRE_BLANK_SIZE;
+pub use self::entry::QueueEntry;
+pub(crate) use self::entry::{ENTRY_BYTES, ENTRY_LEN};
+use self::light::blocks::{Blocks, Chain};
 use super::segment::path_of;
 use crate::{Error, Result};
 
 const LOG_TARGET: &str = "quorate::store::consume_queue";
-/// Bytes of an entry.
-pub(crate) const ENTRY_BYTES: u64 = 20;
-pub(crate) const ENTRY_LEN: usize = ENTRY_BYTES as usize;
 /// Entries that may wait in memory before they are written without waiting for the next flush.
 const UNWRITTEN_MAX: u64 = 4096;
 /// Written entries of an active queue that stay in memory, so that readers at its end need no file.
@@ -38,48 +36,16 @@ const KEPT: usize = 1024;
 const LOOKED_AT: u64 = 400;
 /// Places of a queue's files that are read on from at a time, by different consumers.
 const AHEAD_MAX: usize = 8;
-/// Size of the entries that Java writes before the first message of a queue that does not start at 0.
-const PRE_BLANK_SIZE: u32 = i32::MAX as u32;
 
-/// Where one message of a queue is.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct QueueEntry {
-    /// Where the record starts.
-    pub position: PhysicalOffset,
-    /// Length of the record.
-    pub size: u32,
-    /// Hash of the tag, or the delivery time in the delay topic.
-    pub tags_code: i64,
-}
-
-impl QueueEntry {
-    /// What a file has where no entry was written.
-    const EMPTY: Self = Self { position: PhysicalOffset(0), size: 0, tags_code: 0 };
-    /// Stands for a message that this log never had.
-    const DELETED: Self = Self { position: PhysicalOffset(0), size: 1, tags_code: 0 };
-
-    pub(crate) fn to_bytes(self) -> [u8; ENTRY_LEN] {
-        let mut bytes = [0; ENTRY_LEN];
-        bytes[..8].copy_from_slice(&self.position.0.to_be_bytes());
-        bytes[8..12].copy_from_slice(&self.size.to_be_bytes());
-        bytes[12..].copy_from_slice(&self.tags_code.to_be_bytes());
-        bytes
-    }
-
-    pub(crate) fn from_bytes(bytes: &[u8; ENTRY_LEN]) -> Self {
-        let (position, rest) = bytes.split_first_chunk().expect("an entry has 20 bytes");
-        let (size, tags_code) = rest.split_first_chunk().expect("an entry has 20 bytes");
-        Self {
-            position: PhysicalOffset(u64::from_be_bytes(*position)),
-            size: u32::from_be_bytes(*size),
-            tags_code: i64::from_be_bytes(tags_code.try_into().expect("an entry has 20 bytes")),
-        }
-    }
-
-    /// True for the filler in front of a queue's first message.
-    fn is_pre_blank(&self) -> bool {
-        self.size == PRE_BLANK_SIZE
-    }
+/// The offsets of a queue at one moment.
+#[derive(Debug, Clone)]
+pub struct QueueBounds {
+    pub topic: Topic,
+    pub queue_id: QueueId,
+    pub min: QueueOffset,
+    pub max: QueueOffset,
+    /// No record of the queue is after this position. Only the light index knows one.
+    pub last: Option<PhysicalOffset>,
 }
 
 /// The entries of one queue.
@@ -89,6 +55,8 @@ pub struct ConsumeQueue {
     folder: PathBuf,
     file_entries: u64,
     disk: Disk,
+    /// Set if the entries are in the light index, and not in files.
+    blocks: OnceLock<Arc<Blocks>>,
     /// Held by who makes, writes or removes files, and taken before `state`, for which readers must not wait as long as for a disk.
     writing: Mutex<()>,
     state: Mutex<State>,
@@ -115,6 +83,12 @@ struct State {
     deleted: bool,
     /// What readers of the files need next.
     ahead: VecDeque<Ahead>,
+    /// In the light index, no record is after this position.
+    last: PhysicalOffset,
+    /// The written entries in the light index.
+    chain: Chain,
+    /// The entries that replace those of `chain` until it is copied.
+    repaired: BTreeMap<u64, QueueEntry>,
 }
 
 /// Entries of a file that were read ahead; their records are in memory, too.
@@ -145,6 +119,19 @@ impl State {
         Unsynced { written: self.written, files_changed: std::mem::take(&mut self.files_changed) }
     }
 
+    /// Drops the entries that are written, except the last ones of an active queue.
+    fn release_memory(&mut self) {
+        self.ahead.retain_mut(|ahead| std::mem::take(&mut ahead.used));
+        let keep = if std::mem::take(&mut self.active) { KEPT } else { 0 };
+        let written = usize::try_from(self.written - self.tail_start).expect("the tail fits into memory");
+        let extra = self.tail.len().saturating_sub(keep).min(written);
+        self.tail.drain(..extra);
+        self.tail_start += extra as u64;
+        if self.tail.is_empty() {
+            self.tail.shrink_to_fit();
+        }
+    }
+
     fn start_at(&mut self, offset: u64) {
         let files_changed = self.files_changed;
         *self = Self {
@@ -166,7 +153,8 @@ struct Unsynced {
 
 impl ConsumeQueue {
     fn new(topic: Topic, folder: PathBuf, file_entries: u64, disk: Disk) -> Self {
-        Self { topic, folder, file_entries, disk, writing: Mutex::default(), state: Mutex::default() }
+        let (blocks, writing, state) = Default::default();
+        Self { topic, folder, file_entries, disk, blocks, writing, state }
     }
 
     /// Returns the topic that it is a queue of.
@@ -271,6 +259,7 @@ impl ConsumeQueue {
             state.floor = entry.position;
         }
         state.tail.push_back(entry);
+        state.last = entry.position;
         state.active = true;
         // Not for each one that comes while none can be written.
         if (state.max() - state.written).is_multiple_of(UNWRITTEN_MAX) {
@@ -314,6 +303,15 @@ impl ConsumeQueue {
         Ok(true)
     }
 
+    /// Makes the queue continue at `offset` if it has no message, unless it is further.
+    fn seed(&self, offset: QueueOffset) {
+        let mut state = self.lock();
+        // A file that was to say it may be cut short.
+        if state.min == state.max() && state.max() < offset.0 {
+            state.start_at(offset.0);
+        }
+    }
+
     /// Writes entries to the files. `true` if there is anything to sync.
     pub(crate) fn flush(&self) -> Result<bool> {
         let mut state = self.lock();
@@ -322,16 +320,7 @@ impl ConsumeQueue {
             self.write_out()?;
             state = self.lock();
         }
-        state.ahead.retain_mut(|ahead| std::mem::take(&mut ahead.used));
-        let keep = if std::mem::take(&mut state.active) { KEPT } else { 0 };
-        // More may have come meanwhile.
-        let written = usize::try_from(state.written - state.tail_start).expect("the tail fits into memory");
-        let extra = state.tail.len().saturating_sub(keep).min(written);
-        state.tail.drain(..extra);
-        state.tail_start += extra as u64;
-        if state.tail.is_empty() {
-            state.tail.shrink_to_fit();
-        }
+        state.release_memory();
         Ok(state.written > state.synced || state.files_changed)
     }
 

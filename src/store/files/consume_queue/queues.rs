@@ -3,20 +3,23 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, RwLock};
 
 use quorate_base::env::{Disk, read_lock, write_lock};
 use quorate_base::model::{NameMap, PhysicalOffset, QueueId, QueueOffset, Topic, system_topic};
 
-use super::{ConsumeQueue, ENTRY_BYTES, ENTRY_LEN, LOOKED_AT, QueueEntry};
+use super::light::LightIndex;
+use super::{ConsumeQueue, ENTRY_BYTES, ENTRY_LEN, LOOKED_AT, QueueBounds, QueueEntry};
 use crate::files::segment::base_of;
-use crate::record::has_queue;
+use crate::record::{has_queue, light};
 use crate::{Error, Result};
 
 /// Opening a queue that is not cached takes three reads in series, so a start opens several at once.
 const LOADERS_MAX: usize = 8;
 const TOPICS_PER_LOADER_MIN: usize = 128;
+/// A file of the light index is as large as this many files of a queue.
+const LIGHT_FILE_FACTOR: u64 = 40;
 
 /// The next offset of a queue.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -32,22 +35,32 @@ pub struct QueueSeed {
 /// All queues of a store, by topic and queue id.
 #[derive(Debug)]
 pub struct ConsumeQueues {
-    folder: PathBuf,
+    pub(super) folder: PathBuf,
     file_entries: u64,
-    disk: Disk,
-    topics: RwLock<NameMap<Topic, Vec<Option<Arc<ConsumeQueue>>>>>,
+    pub(super) disk: Disk,
+    /// The queues that have files.
+    pub(super) topics: RwLock<NameMap<Topic, Vec<Option<Arc<ConsumeQueue>>>>>,
     /// The number of light queues in `topics`.
-    light: AtomicUsize,
+    pub(super) light_in_files: AtomicUsize,
+    pub(crate) light: LightIndex,
+    /// New light queues go to `light`. Changed while `topics` is locked.
+    pub(super) indexes_light: AtomicBool,
+    /// The checkpoint has all light queues in `light`, and their folders are gone.
+    pub(super) is_light_saved: AtomicBool,
 }
 
 impl ConsumeQueues {
     pub(crate) fn new(folder: PathBuf, file_entries: u64, disk: Disk) -> Self {
-        Self { folder, file_entries, disk, topics: RwLock::default(), light: AtomicUsize::new(0) }
+        let file_bytes = file_entries * ENTRY_BYTES * LIGHT_FILE_FACTOR;
+        let light = LightIndex::new(folder.with_file_name("lightqueues"), disk.clone(), file_bytes);
+        let (topics, light_in_files, indexes_light, is_light_saved) = Default::default();
+        Self { folder, file_entries, disk, topics, light_in_files, light, indexes_light, is_light_saved }
     }
 
     /// Returns a queue, if a message was ever stored in it.
     pub fn get(&self, topic: &Topic, queue_id: QueueId) -> Option<Arc<ConsumeQueue>> {
         self.find(topic.as_str(), queue_id)
+            .or_else(|| is_light(topic, queue_id).then(|| self.light.get(topic.as_str())).flatten())
     }
 
     fn find(&self, topic: &str, queue_id: QueueId) -> Option<Arc<ConsumeQueue>> {
@@ -59,14 +72,55 @@ impl ConsumeQueues {
     #[doc(hidden)]
     pub fn ids(&self, topic: &Topic) -> Vec<QueueId> {
         let topics = read_lock(&self.topics);
+        if topic.is_light() && self.light.contains(topic.as_str()) {
+            return vec![light::QUEUE];
+        }
         let queues = topics.get(topic.as_str()).into_iter().flatten().zip(0..);
         queues.filter(|(queue, _)| queue.is_some()).map(|(_, id)| QueueId(id)).collect()
     }
 
     /// Returns all queues, in the order of topic and queue id.
     pub fn all(&self) -> Vec<(Topic, QueueId, Arc<ConsumeQueue>)> {
+        let mut all = Vec::new();
+        self.visit("", |QueueBounds { topic, queue_id, .. }| {
+            all.extend(self.get(&topic, queue_id).map(|queue| (topic, queue_id, queue)));
+        });
+        all
+    }
+
+    /// Calls `each` with the queues whose topics begin with `prefix`, in order. Unlike [`Self::all`], it opens no light queue.
+    #[doc(hidden)]
+    pub fn visit(&self, prefix: &str, mut each: impl FnMut(QueueBounds)) {
+        let mut in_files = (self.in_files_where(|topic| topic.as_str().starts_with(prefix)).into_iter())
+            .map(|(topic, queue_id, queue)| QueueBounds {
+                topic,
+                queue_id,
+                min: queue.min_offset(),
+                max: queue.max_offset(),
+                last: None,
+            })
+            .peekable();
+        self.light.visit(prefix, |light| {
+            std::iter::from_fn(|| in_files.next_if(|next| next.topic < light.topic)).for_each(&mut each);
+            // It has just moved to the index.
+            in_files.next_if(|next| next.topic == light.topic && next.queue_id == light.queue_id);
+            each(light);
+        });
+        in_files.for_each(each);
+    }
+
+    /// Returns the queues that have files, in the order of topic and queue id.
+    #[doc(hidden)]
+    pub fn in_files(&self) -> Vec<(Topic, QueueId, Arc<ConsumeQueue>)> {
+        self.in_files_where(|_| true)
+    }
+
+    pub(super) fn in_files_where(
+        &self,
+        is_wanted: impl Fn(&Topic) -> bool,
+    ) -> Vec<(Topic, QueueId, Arc<ConsumeQueue>)> {
         let topics = read_lock(&self.topics);
-        let mut sorted = Vec::from_iter(topics.iter());
+        let mut sorted = Vec::from_iter(topics.iter().filter(|(topic, _)| is_wanted(topic)));
         sorted.sort_unstable_by_key(|(topic, _)| *topic);
         let all = sorted.into_iter().flat_map(|(topic, queues)| {
             (0u32..).zip(queues).filter_map(move |(id, q)| Some((topic.clone(), QueueId(id), q.clone()?)))
@@ -74,7 +128,7 @@ impl ConsumeQueues {
         all.collect()
     }
 
-    /// Returns whether there is no queue but those of a topic.
+    /// Returns whether no queue has files but those of a topic.
     pub(crate) fn is_empty_without(&self, topic: Option<&Topic>) -> bool {
         let topics = read_lock(&self.topics);
         let others = topics.iter().filter(|(other, _)| Some(*other) != topic);
@@ -84,7 +138,7 @@ impl ConsumeQueues {
     /// Returns the number of light queues.
     #[doc(hidden)]
     pub fn light_count(&self) -> usize {
-        self.light.load(Ordering::Relaxed)
+        self.light_in_files.load(Ordering::Relaxed) + self.light.count()
     }
 
     /// Returns the names of all topics with messages.
@@ -97,6 +151,17 @@ impl ConsumeQueues {
     pub fn topics_where(&self, is_wanted: impl Fn(&Topic) -> bool) -> Vec<Topic> {
         let mut names: Vec<_> =
             read_lock(&self.topics).keys().filter(|topic| is_wanted(topic)).cloned().collect();
+        self.light.visit("", |light| names.extend(Some(light.topic).filter(&is_wanted)));
+        names.sort_unstable();
+        names.dedup();
+        names
+    }
+
+    /// Like [`Self::topics`], without the light queues.
+    #[doc(hidden)]
+    pub fn ordinary_topics(&self) -> Vec<Topic> {
+        let mut names =
+            Vec::from_iter(read_lock(&self.topics).keys().filter(|topic| !topic.is_light()).cloned());
         names.sort_unstable();
         names
     }
@@ -106,19 +171,27 @@ impl ConsumeQueues {
             return queue;
         }
         let topic = Topic::new(topic);
+        if self.goes_to_index(&topic, queue_id) {
+            return self.light.get_or_create(topic);
+        }
         let folder = self.folder.join(topic.as_str()).join(queue_id.to_string());
         let mut topics = write_lock(&self.topics);
-        let queues = topics.entry(topic.clone()).or_insert_with(|| {
-            self.light.fetch_add(usize::from(topic.is_light()), Ordering::Relaxed);
-            Vec::new()
-        });
+        if self.goes_to_index(&topic, queue_id) {
+            return self.light.get_or_create(topic);
+        }
+        let queues = topics.entry(topic.clone()).or_default();
         let number = queue_id.0 as usize;
         if queues.len() <= number {
             queues.resize(number + 1, None);
         }
         Arc::clone(queues[number].get_or_insert_with(|| {
+            self.light_in_files.fetch_add(usize::from(is_light(&topic, queue_id)), Ordering::Relaxed);
             Arc::new(ConsumeQueue::new(topic, folder, self.file_entries, self.disk.clone()))
         }))
+    }
+
+    fn goes_to_index(&self, topic: &Topic, queue_id: QueueId) -> bool {
+        is_light(topic, queue_id) && self.indexes_light.load(Ordering::Acquire)
     }
 
     /// Opens every queue below the folder. Entries for records at or behind `end` are cut off.
@@ -151,18 +224,24 @@ impl ConsumeQueues {
 
     /// Cuts off the entries of records at or behind `end`.
     pub(crate) fn cut(&self, end: PhysicalOffset) -> Result<()> {
-        for (_, _, queue) in self.all() {
+        for (_, _, queue) in self.in_files() {
             queue.flush()?;
             let min = queue.min_offset().0;
             let max = queue.first_at_or_after(min, queue.max_offset().0, end)?;
             queue.truncate(max)?;
         }
-        Ok(())
+        self.light.cut(end)
+    }
+
+    /// Raises each queue's minimum to its first record at or after `log_min`, and deletes the files below.
+    pub(crate) fn expire(&self, log_min: PhysicalOffset) -> Result<()> {
+        self.in_files().iter().try_for_each(|(.., queue)| queue.expire(log_min))?;
+        self.light.expire(log_min)
     }
 
     /// Writes all entries to the files, and keeps none in memory.
     pub(crate) fn write_back(&self) -> Result<()> {
-        for (.., queue) in self.all() {
+        for (.., queue) in self.in_files() {
             queue.lock().active = false;
             match queue.flush() {
                 // A start makes space later.
@@ -170,12 +249,13 @@ impl ConsumeQueues {
                 flushed => drop(flushed?),
             }
         }
-        Ok(())
+        self.light.flush().or_else(|error| if error.is_shortage() { Ok(()) } else { Err(error) })
     }
 
     /// Has queues without a message go on where they are after the next start, whichever broker that is.
     pub(crate) fn keep_ends(&self) -> Result<()> {
-        let queues = self.all().into_iter().filter(|(topic, ..)| topic.as_str() != system_topic::RAFT_LOG);
+        let queues =
+            self.in_files().into_iter().filter(|(topic, ..)| topic.as_str() != system_topic::RAFT_LOG);
         for (.., queue) in queues {
             match queue.keep_end() {
                 // A broker can stop without that.
@@ -188,11 +268,12 @@ impl ConsumeQueues {
 
     /// Syncs all files with the next checkpoint: a killed process may have changed them, and not synced that.
     pub(crate) fn distrust(&self) {
-        self.all().into_iter().for_each(|(.., queue)| queue.distrust());
+        self.in_files().into_iter().for_each(|(.., queue)| queue.distrust());
     }
 
     /// Removes all queues and their files, those that were not loaded too.
     pub(crate) fn clear(&self) -> Result<()> {
+        self.clear_light()?;
         let mut topics: BTreeSet<Topic> = self.topics().into_iter().collect();
         for topic_folder in list(&self.disk, &self.folder)? {
             topics.extend(queues_in(&self.disk, &topic_folder)?.into_iter().map(|(topic, ..)| topic));
@@ -205,11 +286,10 @@ impl ConsumeQueues {
         if !has_queue(topic.as_str(), queue_id.0) {
             return;
         }
-        let queue = self.get_or_create(topic.as_str(), queue_id);
-        let mut state = queue.lock();
-        // A file that was to say it may be cut short.
-        if state.min == state.max() && state.max() < offset.0 {
-            state.start_at(offset.0);
+        if self.goes_to_index(topic, queue_id) && self.find(topic.as_str(), queue_id).is_none() {
+            self.light.seed(topic, offset);
+        } else {
+            self.get_or_create(topic.as_str(), queue_id).seed(offset);
         }
     }
 
@@ -218,9 +298,15 @@ impl ConsumeQueues {
         if !has_queue(topic.as_str(), 0) {
             return Ok(());
         }
-        let removed = write_lock(&self.topics).remove(topic);
-        self.light.fetch_sub(usize::from(removed.is_some() && topic.is_light()), Ordering::Relaxed);
-        removed.into_iter().flatten().flatten().for_each(|queue| queue.end());
+        let removed = write_lock(&self.topics).remove(topic).unwrap_or_default();
+        if topic.is_light() {
+            self.light_in_files.fetch_sub(removed.iter().take(1).flatten().count(), Ordering::Relaxed);
+            self.light.remove(topic);
+            if removed.is_empty() && self.is_light_saved.load(Ordering::Acquire) {
+                return Ok(());
+            }
+        }
+        removed.into_iter().flatten().for_each(|queue| queue.end());
         self.remove_folder(&self.folder.join(topic.as_str()), &self.folder)
     }
 
@@ -233,7 +319,7 @@ impl ConsumeQueues {
         let Some(queue) = self.get(topic, queue_id) else { return Ok(Vec::new()) };
         let mut removed = Vec::new();
         let last = position(&queue, QueueOffset(queue.max_offset().0.saturating_sub(1)))?;
-        for (_, id, queue) in self.all().into_iter().filter(|(of, ..)| of == topic) {
+        for (_, id, queue) in self.in_files().into_iter().filter(|(of, ..)| of == topic) {
             if id == queue_id || (last.is_some() && position(&queue, queue.min_offset())? <= last) {
                 self.remove_queue(topic, id)?;
                 removed.push(id);
@@ -248,6 +334,7 @@ impl ConsumeQueues {
             topics.get_mut(topic).and_then(|queues| queues.get_mut(queue_id.0 as usize)?.take())
         };
         let Some(queue) = removed else { return Ok(()) };
+        self.light_in_files.fetch_sub(usize::from(is_light(topic, queue_id)), Ordering::Relaxed);
         queue.end();
         self.remove_folder(&queue.folder, &self.folder.join(topic.as_str()))
     }
@@ -262,6 +349,10 @@ impl ConsumeQueues {
             _ => Ok(()),
         }
     }
+}
+
+pub(super) fn is_light(topic: &Topic, queue_id: QueueId) -> bool {
+    topic.is_light() && queue_id == light::QUEUE
 }
 
 /// Returns how many entries the files of the queues below `folder` have; `usual` if they can have as many, or there are none.
@@ -388,10 +479,10 @@ pub(crate) fn list_found(disk: &Disk, found: &Path) -> Result<Vec<PathBuf>> {
     }
 }
 
-fn list(disk: &Disk, folder: &Path) -> Result<Vec<PathBuf>> {
+pub(super) fn list(disk: &Disk, folder: &Path) -> Result<Vec<PathBuf>> {
     disk.list(folder).map_err(|error| Error::io("list", folder, error))
 }
 
-fn name_of(path: &Path) -> Option<&str> {
+pub(super) fn name_of(path: &Path) -> Option<&str> {
     path.file_name()?.to_str()
 }

@@ -82,17 +82,25 @@ impl ConsumeQueue {
             let old = self.read_padded(from, end)?;
             let new = &entries[usize::try_from(from - first).expect("it is within the slice")..][..old.len()];
             if old != new {
-                let bytes: Vec<u8> = new.iter().flat_map(|entry| entry.to_bytes()).collect();
-                let path = self.path_of(from);
-                self.file_for(&path, from)
-                    .and_then(|file| file.write_all_at(&bytes, from % self.file_entries * ENTRY_BYTES))
-                    .map_err(|error| Error::io("write queue file", &path, error))?;
+                self.overwrite(from, new)?;
                 self.lock().ahead.clear();
                 differing += old.iter().zip(new).filter(|(old, new)| old != new).count() as u64;
             }
             from += old.len() as u64;
         }
         Ok(differing)
+    }
+
+    fn overwrite(&self, from: u64, entries: &[QueueEntry]) -> Result<()> {
+        if self.blocks.get().is_some() {
+            self.lock().repaired.extend((from..).zip(entries.iter().copied()));
+            return Ok(());
+        }
+        let bytes: Vec<u8> = entries.iter().flat_map(|entry| entry.to_bytes()).collect();
+        let path = self.path_of(from);
+        self.file_for(&path, from)
+            .and_then(|file| file.write_all_at(&bytes, from % self.file_entries * ENTRY_BYTES))
+            .map_err(|error| Error::io("write queue file", &path, error))
     }
 
     /// Declares the messages below `min` expired.

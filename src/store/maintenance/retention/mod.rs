@@ -277,8 +277,6 @@ fn min_after(files: &Files, is_deletable: impl Fn(&Segment) -> Result<bool>) -> 
 
 fn expire_derived(files: &Files) -> Result<()> {
     let log_min = files.log.min();
-    for (_, _, queue) in files.queues.all() {
-        queue.expire(log_min)?;
-    }
+    files.queues.expire(log_min)?;
     files.index.expire(log_min)
 }

@@ -88,7 +88,7 @@ impl SendWindow {
 /// Goes back in several steps, so that a jump of the clock shortens only one of them.
 fn send_window_start(files: &Files, reader: &Reader<'_>) -> Result<PhysicalOffset> {
     let mut queues = Vec::new();
-    for (topic, queue_id, queue) in files.queues.all() {
+    for (topic, queue_id, queue) in files.queues.in_files() {
         // In a Raft log, the entry records alone cover all messages.
         if (!files.entries || topic.as_str() == system_topic::RAFT_LOG)
             && let Some(last) = queue.entry(QueueOffset(queue.max_offset().0.saturating_sub(1)))?

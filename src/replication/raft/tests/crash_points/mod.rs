@@ -1,6 +1,7 @@
 //! A crash at every change of the disk: one replica's log, tables and small files, driven by a script as openraft would.
 
 mod images;
+mod light_queues;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -26,6 +27,7 @@ use crate::raft::storage::{
 use crate::raft::types::{Batch, Entry, LogId, Member, Membership, Payload, Proposal, Vote, log_id, term_of};
 
 const SEGMENT: u64 = 4096;
+const TOPICS: [&str; 6] = ["T", "D", "N", "%LMQ%kept", "%LMQ%again", "%LMQ%gone"];
 
 /// An entry as it is proposed.
 #[derive(Debug, Clone, PartialEq)]
@@ -265,7 +267,7 @@ fn bodies(mut bytes: &[u8]) -> Vec<(&'static str, u32, String)> {
 }
 
 fn known(topic: &str) -> &'static str {
-    ["T", "D", "N"].into_iter().find(|known| *known == topic).unwrap()
+    TOPICS.into_iter().find(|known| *known == topic).unwrap()
 }
 
 fn text(body: &[u8]) -> String {
@@ -460,7 +462,7 @@ fn check_applied(replica: &Replica, chain: &[Planned], first: u64) {
         replica.metadata.topics().all().into_iter().map(|topic| topic.topic_name.clone()).collect();
     assert_eq!(found, topics);
     assert_eq!(replica.metadata.offsets().get(&Group::new("G"), &Topic::new("T"), QueueId(0)), committed);
-    for topic in ["T", "D", "N"] {
+    for topic in TOPICS {
         for queue in 0..2 {
             let expected = queues.remove(&(topic, queue)).unwrap_or_default();
             let (name, id) = (Topic::new(topic), QueueId(queue));
@@ -484,7 +486,11 @@ fn check_applied(replica: &Replica, chain: &[Planned], first: u64) {
 }
 
 /// Runs the script until the process dies in change `change`, and whatever follows. Returns all changes.
-async fn crash_at(change: u64, loss: Loss, leader: &Leader) -> Vec<(Change, PathBuf)> {
+async fn crash_at(
+    change: u64,
+    loss: Loss,
+    script: impl AsyncFn(&mut Run) -> io::Result<()>,
+) -> Vec<(Change, PathBuf)> {
     let folder = folder();
     let root = folder.path().join("store");
     let mut random = fastrand::Rng::with_seed(change);
@@ -498,7 +504,7 @@ async fn crash_at(change: u64, loss: Loss, leader: &Leader) -> Vec<(Change, Path
         Err(error) => Err(error),
         Ok(replica) => {
             let mut run = Run { replica, model };
-            let done = run.script(leader).await;
+            let done = script(&mut run).await;
             model = run.model;
             done
         }
@@ -547,6 +553,7 @@ async fn crash_at(change: u64, loss: Loss, leader: &Leader) -> Vec<(Change, Path
     let mut replica = Replica::open(&root, &Arc::default()).unwrap();
     replica.apply(count as u64 + 1).await.unwrap();
     check_applied(&replica, &chain, first);
+    light_queues::check_snapshots(&replica, &chain);
     changes
 }
 
@@ -581,11 +588,11 @@ fn a_replica_that_dies_in_any_change_of_its_disk_keeps_what_it_acknowledged() {
     let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let (leader, changes) = runtime().block_on(async {
         let leader = leader().await;
-        let changes = crash_at(0, Loss::Nothing, &leader).await;
+        let changes = crash_at(0, Loss::Nothing, async |run| run.script(&leader).await).await;
         (leader, changes)
     });
     at_every_change(&changes, |change, loss| {
-        runtime().block_on(crash_at(change, loss, &leader));
+        runtime().block_on(crash_at(change, loss, async |run| run.script(&leader).await));
     });
 }
 

@@ -6,9 +6,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quorate_base::filter::Filter;
-use quorate_base::message::Record;
+use quorate_base::message::{Message, Record};
 use quorate_base::model::{Group, Perm, QueueId, QueueOffset, Topic, TopicConfig};
 use quorate_metadata::MetadataCommand;
+use quorate_store::Draft;
 
 use super::super::cluster::{LIMIT, Node, READ, Stored, draft};
 use super::ledger::Ledger;
@@ -17,6 +18,8 @@ use crate::{Error, LeaderPermit};
 
 /// Topics whose messages stay, and one that is deleted and made again.
 pub(super) const TOPICS: [&str; 3] = ["A", "B", "Gone"];
+/// A third of the messages are in one of them. The first is deleted again and again.
+const LIGHT_QUEUES: u64 = 5;
 /// Each has one member.
 pub(super) const GROUPS: [&str; 2] = ["G0", "G1"];
 
@@ -148,7 +151,12 @@ async fn send(clients: Arc<Clients>, sender: usize, mut random: fastrand::Rng) {
         let Ok(permit) = leader.replication.permit() else { continue };
         let (topic, queue) = (TOPICS[random.usize(..TOPICS.len())], random.u32(..2));
         let body = format!("{sender}-{number}-{}", "x".repeat(random.usize(..600)));
-        let handed_in = leader.replication.append(permit, draft(topic, queue, &body)).await;
+        let light = format!("INNER_MULTI_DISPATCH\u{1}%LMQ%{}\u{2}", number % LIGHT_QUEUES);
+        let draft = match number % 3 {
+            0 => Draft::in_light_queues(&Message::plain(topic, queue, &body, &light)).unwrap(),
+            _ => draft(topic, queue, &body),
+        };
+        let handed_in = leader.replication.append(permit, draft).await;
         drop(leader);
         let answer = match handed_in {
             Ok(pending) => answered(&body, pending.committed()).await,
@@ -231,7 +239,7 @@ async fn is_changed(leader: Arc<Node>, permit: LeaderPermit, command: &MetadataC
     }
 }
 
-/// Makes topics, and deletes one.
+/// Makes topics, and deletes a topic and a light queue.
 async fn operate(clients: Arc<Clients>, mut random: fastrand::Rng) {
     for number in 1u32.. {
         tokio::time::sleep(Duration::from_millis(random.u64(20..300))).await;
@@ -241,7 +249,7 @@ async fn operate(clients: Arc<Clients>, mut random: fastrand::Rng) {
         let Some(leader) = clients.leader() else { continue };
         let Ok(permit) = leader.replication.permit() else { continue };
         let command = if random.u8(..3) == 0 {
-            MetadataCommand::DeleteTopic(Topic::new("Gone"))
+            MetadataCommand::DeleteTopic(Topic::new(if number % 2 == 0 { "Gone" } else { "%LMQ%0" }))
         } else {
             // The number of queues names the change.
             MetadataCommand::PutTopic(TopicConfig::new(Topic::new("P"), number, Perm::ALL))
