@@ -1,7 +1,7 @@
 //! Which topics and groups are lite, and the queue that a request names.
 
 use quorate_base::model::{Group, SubscriptionGroupConfig, Topic, TopicConfig, lite};
-use quorate_store::LIGHT_QUEUE;
+use quorate_store::{LIGHT_QUEUE, QueueBounds};
 
 use super::{Context, attributes};
 use crate::error::Error;
@@ -95,12 +95,27 @@ pub(crate) fn has_rest(context: &Context, group: &Group, queue: &Topic) -> bool 
     context.metadata.offsets().get(group, queue, LIGHT_QUEUE).unwrap_or_default().max(min) < max
 }
 
+/// Calls `each` with the queue of every lite topic of a parent, in order. For a million, that takes tens of milliseconds.
+pub(crate) fn visit(context: &Context, parent: &Topic, mut each: impl FnMut(QueueBounds)) {
+    context.store().queues().visit(lite::queue(parent, "").as_str(), |queue| {
+        if queue.queue_id == LIGHT_QUEUE && lite::is_queue_of(&queue.topic, parent) {
+            each(queue);
+        }
+    });
+}
+
 /// Returns the queues of the lite topics that a group receives and has not finished.
 pub(crate) fn backlog(context: &Context, parent: &Topic, group: &Group, is_wildcard: bool) -> Vec<Topic> {
-    let mut queues = match is_wildcard {
-        true => context.store().queues().topics_where(|queue| lite::is_queue_of(queue, parent)),
-        false => context.metadata.lite_subscriptions().of_group(group),
-    };
+    if is_wildcard {
+        let mut queues = Vec::new();
+        visit(context, parent, |QueueBounds { topic, min, max, .. }| {
+            if min < max && context.metadata.offsets().get(group, &topic, LIGHT_QUEUE) < Some(max) {
+                queues.push(topic);
+            }
+        });
+        return queues;
+    }
+    let mut queues = context.metadata.lite_subscriptions().of_group(group);
     queues.dedup();
     queues.retain(|queue| lite::is_queue_of(queue, parent) && has_rest(context, group, queue));
     queues

@@ -1,13 +1,12 @@
 //! Deletes the lite topics that have had no message for their parent's `lite.topic.expiration`.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_base::env::LogOnce;
-use quorate_base::model::{QueueOffset, Topic, lite};
+use quorate_base::model::{PhysicalOffset, QueueId, QueueOffset, Topic, system_topic};
 use quorate_base::{debug, warn};
-use quorate_store::LIGHT_QUEUE;
+use quorate_store::{Boundary, LIGHT_QUEUE, QueueBounds};
 use tokio::time::sleep;
 
 use crate::context::{Context, blocking, lite_topics};
@@ -15,6 +14,8 @@ use crate::error::Error;
 use crate::tombstones;
 
 const INTERVAL_MIN_MS: u64 = 100;
+/// The lite topics that one scan selects.
+const ROUND_MAX: usize = 16 << 10;
 
 pub(crate) async fn run(context: &Arc<Context>) {
     // Consumers get this long to return after an outage. It also outlasts the sends that an earlier leader had in flight.
@@ -31,16 +32,23 @@ async fn expire(context: &Arc<Context>) -> Result<(), Error> {
     if context.store().queues().light_count() == 0 || context.deletion_block().is_some() {
         return Ok(());
     }
-    let owner = Arc::clone(context);
-    for (queue, end) in blocking(move || expired(&owner)).await? {
-        debug!(%queue, "expiring a lite topic");
-        tombstones::delete_unless_written(context, &queue, Some(end)).await?;
+    loop {
+        let owner = Arc::clone(context);
+        let queues = blocking(move || expired(&owner)).await?;
+        let before = context.store().queues().light_count();
+        queues.iter().for_each(|(queue, _)| debug!(%queue, "expiring a lite topic"));
+        tombstones::lite::delete(context, &queues).await?;
+        if queues.len() < ROUND_MAX
+            || context.store().queues().light_count() >= before
+            || context.deletion_block().is_some()
+        {
+            return Ok(());
+        }
     }
-    Ok(())
 }
 
-/// Returns the expired queues with their ends. Blocks on the disk.
-fn expired(context: &Context) -> Result<Vec<(Topic, QueueOffset)>, Error> {
+/// Returns up to [`ROUND_MAX`] expired queues with their ends. Blocks on the disk.
+fn expired(context: &Context) -> Result<Vec<(Topic, Option<QueueOffset>)>, Error> {
     let shortest_ms = i64::try_from(context.config().min_lite_ttl).unwrap_or(i64::MAX);
     let lifetimes =
         context.metadata.topics().all().into_iter().filter(|topic| lite_topics::is_parent(topic)).filter_map(
@@ -51,10 +59,10 @@ fn expired(context: &Context) -> Result<Vec<(Topic, QueueOffset)>, Error> {
                     .parse::<i64>()
                     .ok()
                     .filter(|minutes| *minutes > 0)?;
-                Some((topic.topic_name.to_string(), minutes.saturating_mul(60_000).max(shortest_ms)))
+                Some((topic.topic_name.clone(), minutes.saturating_mul(60_000).max(shortest_ms)))
             },
         );
-    let lifetimes: HashMap<String, i64> = lifetimes.collect();
+    let lifetimes: Vec<(Topic, i64)> = lifetimes.collect();
     if lifetimes.is_empty() {
         return Ok(Vec::new());
     }
@@ -62,16 +70,32 @@ fn expired(context: &Context) -> Result<Vec<(Topic, QueueOffset)>, Error> {
         .time()
         .confirmed_ms()
         .ok_or_else(|| Error::Unavailable("a majority has not reported its clocks".into()))?;
-    let (store, lifetime_ms) =
-        (context.store(), |queue: &Topic| lifetimes.get(lite::split(queue)?.0).copied());
-    let queues =
-        store.queues().topics_where(|queue| lifetime_ms(queue).is_some()).into_iter().filter_map(|queue| {
-            let (min, max) = context.bounds(&queue, LIGHT_QUEUE);
+    let (store, mut queues) = (context.store(), Vec::new());
+    for (parent, lifetime_ms) in lifetimes {
+        let idle_since_ms = now_ms.saturating_sub(lifetime_ms);
+        let recent = first_entry_after(context, idle_since_ms)?;
+        lite_topics::visit(context, &parent, |QueueBounds { topic, min, max, last, .. }| {
             // Once retention has deleted the last message, its time is unknown and nothing is left to lose.
-            let is_expired = min == max
-                || now_ms - store.queue_timestamp(&queue, LIGHT_QUEUE, QueueOffset(max.0 - 1))?
-                    >= lifetime_ms(&queue)?;
-            is_expired.then_some((queue, max))
+            let is_idle = || {
+                last.is_none_or(|last| last < recent)
+                    && (store.queue_timestamp(&topic, LIGHT_QUEUE, QueueOffset(max.0 - 1)))
+                        .is_some_and(|stored_ms| stored_ms <= idle_since_ms)
+            };
+            if queues.len() < ROUND_MAX && (min == max || is_idle()) {
+                queues.push((topic, Some(max)));
+            }
         });
-    Ok(queues.collect())
+    }
+    Ok(queues)
+}
+
+/// Returns the position of the first Raft entry that is newer than a time. A queue with a later record need not be read.
+fn first_entry_after(context: &Context, time_ms: i64) -> Result<PhysicalOffset, Error> {
+    let (store, topic, none) =
+        (context.store(), Topic::new(system_topic::RAFT_LOG), PhysicalOffset(u64::MAX));
+    let Some(entries) = store.queues().get(&topic, QueueId(0)).filter(|_| context.is_in_group()) else {
+        return Ok(none);
+    };
+    let first = store.offset_by_time(&topic, QueueId(0), time_ms.saturating_add(1), Boundary::Lower)?;
+    Ok(entries.entry(first)?.map_or(none, |entry| entry.position))
 }

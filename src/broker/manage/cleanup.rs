@@ -30,7 +30,7 @@ pub(crate) async fn expired_segments(admin: Arc<Admin>) -> Result<(), Error> {
 /// Deletes the queues of topics that no longer exist.
 pub(crate) async fn unused_topics(admin: Arc<Admin>) -> Result<(), Error> {
     let context = &admin.context;
-    for topic in context.store().queues().topics() {
+    for topic in context.store().queues().ordinary_topics() {
         if is_unused(context, &topic) {
             info!(%topic, "deleting the queues of a topic that no longer exists");
             context.change(MetadataCommand::DeleteTopic(topic)).await?;
@@ -48,7 +48,7 @@ pub(crate) async fn preview(context: Arc<Context>) -> Result<CleanupPreview, Err
             let messages: u64 = bounds.map(|(min, max)| max.0.saturating_sub(min.0)).sum();
             (topic, messages)
         };
-        let unused = store.queues().topics().into_iter().filter(|topic| is_unused(&context, topic));
+        let unused = store.queues().ordinary_topics().into_iter().filter(|topic| is_unused(&context, topic));
         // With `fileReservedTime=0`, the active segment is old too.
         let full_segments =
             store.dispatched().0.saturating_sub(store.log().min().0) / store.config().segment_bytes;
@@ -68,9 +68,7 @@ fn is_unused(context: &Context, topic: &Topic) -> bool {
     !context.is_slave() && context.metadata.topics().get(topic).is_none() && !is_kept(context, topic)
 }
 
-/// Light queues and the broker's own queues are kept even without a topic configuration.
+/// The broker's own queues are kept even without a topic configuration.
 fn is_kept(context: &Context, topic: &Topic) -> bool {
-    topic.is_light()
-        || topics::is_system(&context.config(), topic)
-        || topic.as_str() == system_topic::RAFT_LOG
+    topics::is_system(&context.config(), topic) || topic.as_str() == system_topic::RAFT_LOG
 }

@@ -6,8 +6,8 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
+use quorate_base::env::spawn;
 use quorate_base::info;
-use quorate_base::model::lite;
 use quorate_base::model::{FeatureLevel, Group, Perm, Topic, TopicConfig, limits, system_topic};
 use quorate_config::BrokerConfig;
 use quorate_metadata::MetadataCommand;
@@ -21,7 +21,7 @@ use crate::caller::Caller;
 use crate::cluster::subscribers;
 use crate::context::limits::{admit_topics, check_config};
 use crate::context::lite_topics;
-use crate::context::{Context, attributes, retry_names};
+use crate::context::{Context, attributes, blocking, retry_names};
 use crate::error::Error;
 use crate::outcome::Outcome;
 use crate::tombstones;
@@ -118,23 +118,46 @@ pub(crate) fn delete(admin: Arc<Admin>, caller: Caller, topics: Vec<Topic>) -> R
             if context.config().clear_retry_topic_when_delete_topic {
                 deleted.extend(pop_retry_topics(context, &topic));
             }
-            if context.store().queues().light_count() > 0
-                && context.metadata.topics().get(&topic).is_none_or(|known| lite_topics::is_parent(&known))
-            {
-                deleted
-                    .extend(context.store().queues().topics_where(|queue| lite::is_queue_of(queue, &topic)));
-            }
         }
         deleted.retain(|topic| seen.insert(topic.clone()));
-        for topic in deleted {
+        for topic in &deleted {
             info!(%topic, caller = %caller.address, "topic deleted");
-            tombstones::delete(context, &topic).await?;
-            admin.resets.forget_topic(&topic);
-            admin.stats.forget_topic(&topic);
+            tombstones::delete(context, topic).await?;
+            admin.resets.forget_topic(topic);
+            admin.stats.forget_topic(topic);
         }
         context.announcer.topics_changed_and_known().await;
-        Ok(())
+        if context.store().queues().light_count() == 0 {
+            return Ok(());
+        }
+        // With many lite topics, this outlasts the request.
+        let task = spawn(delete_lite_topics(admin, deleted));
+        task.await.map_err(|error| Error::System(format!("the deletion failed: {error}")))?
     }))
+}
+
+/// Keeps the lite topics that get a message after their parent was created again.
+async fn delete_lite_topics(admin: Arc<Admin>, parents: Vec<Topic>) -> Result<(), Error> {
+    let context = &admin.context;
+    for parent in parents {
+        let (owner, of) = (Arc::clone(context), parent.clone());
+        let queues = blocking(move || {
+            let mut queues = Vec::new();
+            lite_topics::visit(&owner, &of, |queue| queues.push((queue.topic, queue.max)));
+            Ok(queues)
+        });
+        for part in queues.await?.chunks(tombstones::lite::BATCH) {
+            let is_back = context.metadata.topics().get(&parent).is_some();
+            let part =
+                Vec::from_iter(part.iter().map(|(queue, end)| (queue.clone(), is_back.then_some(*end))));
+            tombstones::lite::delete(context, &part).await?;
+            for (queue, _) in &part {
+                admin.resets.forget_topic(queue);
+                admin.stats.forget_topic(queue);
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Returns a page of the topic table and the total number of topics.

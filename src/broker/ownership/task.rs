@@ -81,7 +81,9 @@ pub(crate) async fn run(context: Arc<Context>) {
 }
 
 fn is_empty(context: &Context) -> bool {
-    context.store().queues().topics().iter().all(|topic| topic.as_str() == system_topic::RAFT_LOG)
+    let queues = context.store().queues();
+    queues.light_count() == 0
+        && queues.ordinary_topics().iter().all(|topic| topic.as_str() == system_topic::RAFT_LOG)
 }
 
 /// It applies to one committed incarnation and lineage.

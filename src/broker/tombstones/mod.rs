@@ -10,6 +10,7 @@
 pub(crate) mod forks;
 pub(crate) mod kept_forks;
 mod light_writes;
+pub(crate) mod lite;
 pub(crate) mod state;
 pub(crate) mod void_retries;
 
@@ -113,7 +114,7 @@ pub(crate) async fn delete(context: &Arc<Context>, topic: &Topic) -> Result<(), 
 }
 
 /// With `end`, keeps a light queue that has grown beyond it, or is about to.
-pub(crate) async fn delete_unless_written(
+async fn delete_unless_written(
     context: &Arc<Context>,
     topic: &Topic,
     end: Option<QueueOffset>,
@@ -150,13 +151,7 @@ async fn delete_and_mark(
         let queues: Vec<_> =
             queues.ids(topic).into_iter().filter_map(|id| Some((id, queues.get(topic, id)?))).collect();
         let propose = || replication.change(permit, MetadataCommand::DeleteTopic(topic.clone()));
-        let proposed = match idle_end {
-            Some(end) if queues.iter().any(|(_, queue)| queue.max_offset() != end) => None,
-            Some(_) => {
-                context.deletions.light_writes.if_idle(topic.as_str(), context.clock.instant(), propose)
-            }
-            None => Some(propose()),
-        };
+        let proposed = unless_written(context, topic, idle_end, propose);
         let Some(proposed) = proposed else { return Ok(PhysicalOffset(0)) };
         proposed?.committed().await?;
         // Afterwards, because sends can extend a queue until it is deleted.
@@ -189,6 +184,20 @@ async fn delete_and_mark(
         blocking(move || Ok(store.flush_log()?)).await?;
     }
     Ok(end)
+}
+
+/// Calls `propose`, unless `end` is given and the light queue has grown beyond it, or is about to.
+fn unless_written<T>(
+    context: &Context,
+    queue: &Topic,
+    end: Option<QueueOffset>,
+    propose: impl FnOnce() -> T,
+) -> Option<T> {
+    match end {
+        Some(end) if context.local_bounds(queue, quorate_store::LIGHT_QUEUE).1 != end => None,
+        Some(_) => context.deletions.light_writes.if_idle(queue.as_str(), context.clock.instant(), propose),
+        None => Some(propose()),
+    }
 }
 
 /// Returns the subscribers of a topic, in addition to the remains of its last deletion.
