@@ -1,12 +1,16 @@
 """Follows the manual on three hosts with three groups: deployment, security, backup, restore, upgrade and maintenance.
 
-The commands and files come from the pages. A host is a network namespace with its own overlay of the system's directories, on which
-the real package is installed. A script takes the place of systemd, and runs the units' command lines as their user.
+The commands and files come from the pages, and each `console` block in docs/operate must show what its command prints here.
+A host is a network namespace with its own overlay of the system's directories, on which the real package is installed. A script takes
+the place of systemd, and runs the units' command lines as their user. The first host is also the administration machine.
 """
 
+import json
 import os
 import re
 import shutil
+import socket
+import struct
 import subprocess
 import sys
 import textwrap
@@ -15,16 +19,20 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 from containers import sh, wait_until
+from transcripts import Review, transcripts
 
 PAGES = Path(__file__).resolve().parents[2] / "docs"
 DEB, TARBALL, WORK = map(Path, sys.argv[1:])
+REVIEW = Review(PAGES / "operate")
 GROUPS = ["broker-a", "broker-b", "broker-c"]
+PORTS = [10911, 11011, 11111]
 # Nine debug replicas share this machine and its disk.
 SMALL_MACHINE = """mappedFileSizeCommitLog=16777216
 raftHeartbeatIntervalMs=500
 raftElectionTimeoutMinMs=2500
 raftElectionTimeoutMaxMs=5000
 raftLeaderWaitMs=5000
+connectionsMax=1000
 """
 SYSTEMCTL = r"""#!/bin/bash
 for unit; do
@@ -52,15 +60,24 @@ tar -C "$from" -c . | ssh "${4%%:*}" "mkdir -p $to; tar -C $to -x; chown -R ${2#
 
 
 class Section:
-    def __init__(self, page, heading):
-        self.text = next(PAGES.glob(f"[os]*/{page}.md")).read_text().split(f"## {heading}\n")[1].split("\n## ")[0]
-        self.fenced = [textwrap.dedent(block) for block in re.findall(r"```\w+\n(.*?) *```", self.text, re.DOTALL)]
-        self.indented = [textwrap.dedent(block) for block in re.findall(r"\n\n((?: {4,}\S.*\n)+)", self.text)]
-        self.commands = re.findall(r"`((?:mqadmin|mqbroker|systemctl|apt-get|chown|cp|rsync) [^`]+)`", self.text)
+    def __init__(self, page: str, heading: str) -> None:
+        self.page = next(PAGES.glob(f"[os]*/{page}.md"))
+        self.text = self.page.read_text().split(f"## {heading}\n")[1].split("\n## ")[0]
+        self.fenced = [textwrap.dedent(block) for block in re.findall(r"```(?:sh|properties)\n(.*?) *```", self.text, re.DOTALL)]
+        self.commands = re.findall(r"`((?:mqadmin|mqbroker|systemctl|apt-get|chown|cp|ssh) [^`]+)`", self.text)
         self.steps = re.findall(r"^\d\. .*?`(.+?)`", self.text, re.MULTILINE)
 
-    def command(self, word):
-        return next(command for command in self.commands if word in command)
+    def command(self, word: str) -> str:
+        """Returns the first command in the text, or else the first block, that contains `word`."""
+        return next(command for command in self.commands + self.fenced if word in command)
+
+    def show(self, host: "Host", word: str, exit_code: int = 0, until: str = "") -> None:
+        """Runs the first command with `word` whose output the section shows, and compares that output."""
+        transcript = next(shown for shown in transcripts(self.text) if word in shown.command)
+        command = re.sub(r"--until \S+", f"--until {until}", transcript.command)
+        result = host.attempt(f"set -o pipefail; exec 2>&1; {command}")
+        assert result.returncode == exit_code, f"{host.id}: {command}\n{result.stdout}"
+        REVIEW.compare(self.page, transcript, result.stdout)
 
 
 class Host:
@@ -68,11 +85,14 @@ class Host:
         self.id, self.ip, self.home = f"n{number}", f"192.0.2.{number + 1}", WORK / f"n{number}"
         self.home.mkdir()
         shutil.copy(DEB, self.home)
-        setup = """for d in etc usr var; do
+        # The data volume is in memory, so that `doctor` does not judge this machine's disk.
+        setup = f"""for d in etc usr var; do
                 mkdir -p .$d/upper .$d/work
                 mount -t overlay overlay -o lowerdir=/$d,upperdir=$PWD/.$d/upper,workdir=$PWD/.$d/work /$d
             done
-            mount -t tmpfs none /run; mount -t tmpfs none /mnt; rm -rf /etc/quorate /var/lib/quorate; echo; exec sleep 3600"""
+            mount -t tmpfs none /run; mount -t tmpfs none /mnt; rm -rf /etc/quorate /var/lib/quorate
+            mkdir -p /var/lib/quorate /mnt/backup {WORK}/backup; mount -t tmpfs none /var/lib/quorate; mount --bind {WORK}/backup /mnt/backup
+            echo; exec sleep 7200"""
         self.init = subprocess.Popen(["unshare", "--mount", "--net", "sh", "-ec", setup], cwd=self.home, stdout=subprocess.PIPE)
         assert self.init.stdout.readline()
         sh(f"ip link add name {self.id} type veth peer name eth0 netns {self.init.pid}; ip link set {self.id} master br0 up")
@@ -82,8 +102,6 @@ class Host:
             self.run(f"cat > /usr/bin/{name}; chmod +x /usr/bin/{name}", script)
 
     def attempt(self, script, text=""):
-        # The root directory is the real one.
-        script = script.replace(" /backup", " /mnt/backup")
         enter = ["nsenter", "--target", str(self.init.pid), "--mount", "--net", "--wd"]
         return subprocess.run([*enter, "bash", "-ec", script], input=text, capture_output=True, text=True, timeout=900, check=False)
 
@@ -104,6 +122,9 @@ class Host:
 
     def create_topic(self, topic):
         self.run(f"mqadmin updateTopic -c DefaultCluster -t {topic}")
+        self.await_route(topic)
+
+    def await_route(self, topic: str) -> None:
         wait_until("the route", lambda: all(group in self.attempt(f"mqadmin topicRoute -t {topic}").stdout for group in GROUPS))
 
 
@@ -133,42 +154,53 @@ def reconfigure(hosts, edit):
     await_preferred_leaders(hosts)
 
 
-def deploy(hosts):
+def configure(hosts: list[Host]) -> None:
     section = Section("deployment", "Deploy three nodes")
-    install, shared, own, validate, start, check = section.fenced
-    path = re.search(r"`(/etc/\S+/broker-a\.conf)`", section.text)[1]
-    table = Section("deployment", "Run three groups on three nodes").text
-    rows = re.findall(r"^\| `(\S+)\.conf` \| (\d+) \| (\d+) \| (\d+) \| `(\w+)`", table, re.MULTILINE)
-    assert [row[0] for row in rows] == GROUPS
     for host in hosts:
-        host.run(install)
-        settings = shared.replace("IP1=192.0.2.1", f"IP1={host.ip}").replace("=n0", f"={host.id}")
+        settings = section.command("brokerIP1").replace("IP1=192.0.2.1", f"IP1={host.ip}").replace("=n0", f"={host.id}")
         host.run("cat > /etc/quorate/broker.conf", settings + SMALL_MACHINE)
-        for row in rows:
-            text = own.replace("Ids=n0", f"Ids={row[4]}")
-            for first, value in zip(rows[0][:4], row[:4], strict=True):
-                text = text.replace(first, value)
-            host.run(f"cat > {path.replace('broker-a', row[0])}", text)
-    secure(hosts)
+        for group in GROUPS:
+            text = section.command(f"brokerName={group}")
+            host.run(f"cat > {text.split()[1]}", text)
+
+
+def deploy(hosts: list[Host]) -> None:
+    first, section = hosts[0], Section("deployment", "Deploy three nodes")
     for host in hosts:
-        assert re.findall(r"^brokerName=(.*)", host.run(validate), re.MULTILINE) == GROUPS
-        host.run(start)
-    os.environ["NAMESRV_ADDR"] = re.search(r"NAMESRV_ADDR='(.*)'", check)[1]
+        host.run(section.command("apt-get"))
+    configure(hosts)
+    section.show(first, "createSecrets")
+    first.run(section.command("rsync"))
+    for host in hosts:
+        section.show(host, "mqbroker")
+        host.run(section.command("enable --now"))
+
+    section = Section("deployment", "Check the cluster")
+    variables = ("NAMESRV_ADDR", "QUORATE_CREDENTIALS_FILE")
+    os.environ.update(zip(variables, first.run(section.command("export") + f"printenv {' '.join(variables)}").split(), strict=True))
     await_preferred_leaders(hosts)
-    assert "BODY: hi" in hosts[0].run(check)
-    hosts[0].run(Section("security", "Secure a new cluster").command("brokerStatus"))
-    for address in (f"{host.ip}:{row[1]}" for host in hosts for row in rows):
+    for word in ("health", "doctor", "updateTopic"):
+        section.show(first, word)
+    first.await_route("Hello")
+    for word in ("produce", "consume"):
+        section.show(first, word)
+    assert_closed(hosts)
+
+
+def assert_closed(hosts: list[Host]) -> None:
+    Section("security", "Secure a new cluster").show(hosts[0], "brokerStatus", exit_code=1)
+    for address in (f"{host.ip}:{port}" for host in hosts for port in PORTS):
         hosts[0].run(f"mqadmin brokerStatus -b {address}")
         assert hosts[0].attempt(f"QUORATE_CREDENTIALS_FILE= mqadmin brokerStatus --tls -b {address}").returncode, f"{address} is open"
 
 
-def secure(hosts):
-    """Also adds a host to a secured cluster."""
-    section = Section("security", "Secure a new cluster")
-    hosts[0].run("cd ..; " + re.sub(r"--host \S+", f"--host {','.join(host.ip for host in hosts)}", section.fenced[0]))
-    for host in hosts:
-        hosts[0].run("cd ..; " + section.command("rsync").replace("192.0.2.1", host.ip))
-    os.environ["QUORATE_CREDENTIALS_FILE"] = str(WORK / "secrets/admin.yml")
+def create_user(hosts: list[Host]) -> None:
+    first, section = hosts[0], Section("security", "Users and permissions")
+    first.run("".join(section.fenced))
+    section.show(first, "getAcl")
+    section.show(first, "sendMessage", exit_code=1)
+    first.create_topic("orders-eu")
+    first.run("ROCKETMQ_ACCESS_KEY=orders ROCKETMQ_SECRET_KEY=$(cat orders.secret) mqadmin sendMessage -t orders-eu -p hi")
 
 
 def back_up_and_restore(hosts):
@@ -180,42 +212,96 @@ def back_up_and_restore(hosts):
     point = datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
     time.sleep(1)
     first.send("Kept", "after")
-    first.run("mqadmin deleteTopic -c DefaultCluster -t Orders; mkdir /backup")
-    assert first.run(backup.command("--to")).count("Copied") == len(GROUPS)
-    first.run(backup.command("--verify"))
+    first.run("mqadmin deleteTopic -c DefaultCluster -t Orders; chown quorate /mnt/backup")
+    backup.show(first, "--to")
+    backup.show(first, "--verify")
 
-    dry_run = Section("backup", "Restore a topic").command("restoreTopic") + " --from /backup"
-    first.run(dry_run.replace("--dry-run", ""))
-    assert "would copy 0 messages" in first.run(dry_run)
+    section = Section("backup", "Restore a topic")
+    dry_run, restore = transcripts(section.text)
+    section.show(first, dry_run.command)
+    REVIEW.compare(section.page, restore, first.run(restore.command))
+    assert first.run(dry_run.command).count("would copy 0 messages") == len(GROUPS)
     assert first.read("Orders") == sent("before")
 
     section = Section("backup", "Restore a backup")
-    first.run(section.command("--list"))
-    first.run(re.sub(r"--until \S+", f"--until {point}", section.fenced[0]))
-    for host in hosts[1:]:
-        host.run(section.command("joinGroup"))
+    section.show(first, "--list")
+    section.show(first, "restoreGroup", until=point)
+    section.show(hosts[1], "joinGroup")
+    hosts[2].run(transcripts(section.text)[-1].command)
     first.run(section.command("health"))
     assert first.read("Kept") == sent("before") | sent("after", GROUPS[1:])
     for host in hosts:
         assert host.run("grep -c 'broker-b.*boot success' quorate-broker.log") == "1\n", "the restore restarted another group"
 
 
-def upgrade(hosts):
+def run_drill(hosts: list[Host]) -> None:
+    """Runs on a fourth host, while the cluster continues."""
+    spare, section = Host(8), Section("backup", "Run a drill")
+    spare.run(Section("deployment", "Deploy three nodes").command("apt-get"))
+    hosts[0].run("rm -r /mnt/backup/*; " + Section("upgrading", "Before you upgrade").command("backup"))
+    spare.run(section.command("ssh"))
+    spare.run(section.command("sed"))
+    section.show(spare, "restore")
+    spare.run(section.command("start"))
+    section.show(spare, "health")
+    section.show(spare, "consume")
+    hosts[0].await_health()
+    assert spare.ip not in hosts[0].run("mqadmin clusterList")
+    spare.run("systemctl stop quorate-broker quorate-namesrv")
+
+
+def upgrade(hosts: list[Host]) -> None:
     """Reinstalls the same package. tests/upgrade/run covers the older releases."""
-    section, before = Section("upgrading", "Rolling upgrade"), hosts[0].read("Kept")
-    on_each_host(hosts, [step.replace("install", "install --reinstall") for step in section.steps])
-    for group in GROUPS:
-        for command in [section.command("--dry-run"), *Section("upgrading", "Finalize the upgrade").commands]:
-            hosts[0].run(command.replace("broker-a", group))
-    hosts[0].send("Kept", "upgraded")
-    assert hosts[0].read("Kept") == before | sent("upgraded")
+    first, section, before = hosts[0], Section("upgrading", "Rolling upgrade"), hosts[0].read("Kept")
+    await_preferred_leaders(hosts)
+    section.show(first, "canStop")
+    install, validate, restart, wait, check = section.fenced
+    (can_stop,) = transcripts(section.text)
+    for host in hosts:
+        host.run(install.replace("install", "install --reinstall") + validate)
+        first.run(can_stop.command.replace("192.0.2.2", host.ip))
+        host.run(restart)
+        first.run(wait)
+    section = Section("upgrading", "Finalize the upgrade")
+    first.run(check + section.command("finalizeUpgrade"))
+    section.show(first, "--dry-run")
+    first.send("Kept", "upgraded")
+    assert first.read("Kept") == before | sent("upgraded")
+
+
+def maintain_host(hosts: list[Host]) -> None:
+    first, host = hosts[:2]
+    await_preferred_leaders(hosts)
+    Section("maintenance", "Check health").show(first, "raftStatus")
+    Section("monitoring", "Health probes").show(first, "readyz")
+    Section("maintenance", "Balance leaders").show(first, "--dry-run")
+    section = Section("maintenance", "Maintain a host")
+    first.run(section.command("startMaintenance"))
+    section.show(first, "canStop")
+    host.run(section.command("stop"))
+    host.run(section.command("systemctl start"))
+    for word in ("health", "endMaintenance"):
+        first.run(section.command(word))
+    assert host.ip not in first.run(section.command("listMaintenance"))
+
+
+def replace_disk(hosts: list[Host]) -> None:
+    first, host, section = hosts[0], hosts[1], Section("maintenance", "Replace a dead disk")
+    before = first.read("Kept")
+    host.run("systemctl stop quorate-broker")
+    Section("maintenance", "Check health").show(first, "health", exit_code=1)
+    host.run(section.command("stop").replace("quorate-broker", ""))
+    host.run(f"mount -t tmpfs none /var/lib/quorate; {section.command('chown')}; {section.command('systemctl start')}")
+    section.show(host, "rejoin")
+    first.run(section.command("health"))
+    await_preferred_leaders(hosts)
+    assert first.read("Kept") == before
 
 
 def rotate_cluster_secret(hosts):
-    deploy_option = Section("security", "Secure a running cluster").fenced[0]
-    commands = Section("security", "The cluster secret and the inner credentials").fenced[0].replace("DEPLOY", deploy_option)
+    deploy_option, commands = Section("security", "The cluster secret and the inner credentials").fenced
     for step in ("accept", "use", "finish"):
-        hosts[0].run("cd ..; " + commands.replace("accept", step))
+        hosts[0].run(deploy_option + commands.replace("accept", step))
         await_preferred_leaders(hosts)
         hosts[0].run("mqadmin doctor")
 
@@ -240,7 +326,10 @@ def replace_name_server(hosts):
     section = Section("maintenance", "Replace a name server")
     old.run("mqadmin updateKvConfig -s Space -k key -v kept; tar -cPf ../namesrv.tar /etc/quorate/namesrv.conf /var/lib/quorate/kvConfig.json")
     new.run("tar -xPf ../namesrv.tar")
-    secure([new])
+    security = Section("security", "Secure a new cluster")
+    security.show(old, "createSecrets")
+    for command in (transcripts(security.text)[0].command, security.command("rsync")):
+        old.run(re.sub(r"192\.0\.2\.1\b.*192\.0\.2\.3", new.ip, command))
     new.run(section.command("enable"))
     new.run(section.command("updateBrokerConfig"))
     os.environ["NAMESRV_ADDR"] = ";".join(f"{host.ip}:9876" for host in [*hosts[1:], new])
@@ -256,7 +345,7 @@ def add_and_remove_tier(hosts):
     first, tier = hosts[0], WORK / "tier"
 
     def for_each_group(command):
-        for port in (10911, 11011, 11111):
+        for port in PORTS:
             first.run(command.replace("10911", str(port)))
 
     def metric(name):
@@ -305,9 +394,145 @@ def leave_raft_mode(hosts):
     assert first.read("Last") == sent("raft") | sent("single")
 
 
+def erase(hosts: list[Host]) -> None:
+    for host in hosts:
+        host.run("systemctl stop quorate-broker quorate-namesrv; rm -rf /var/lib/quorate/*")
+
+
+def start_again_without_security(hosts: list[Host]) -> None:
+    first = hosts[0]
+    first.run("systemctl start quorate-namesrv")
+    erase(hosts)
+    first.run("rm -r secrets /mnt/backup/*")
+    del os.environ["QUORATE_CREDENTIALS_FILE"]
+    os.environ["NAMESRV_ADDR"] = ";".join(f"{host.ip}:9876" for host in hosts)
+    configure(hosts)
+    for host in hosts:
+        host.run("rm -r /etc/quorate/security.d; systemctl start quorate-namesrv quorate-broker")
+    await_preferred_leaders(hosts)
+    first.create_topic("Open")
+    first.send("Open", "open")
+
+
+def hold_message(connection: socket.socket, group: str, topic: str, offset: int) -> None:
+    """Acts as a push consumer whose listener does not return from the message at `offset` of queue 0."""
+    subscription = {"topic": topic, "subString": "*", "subVersion": 1, "expressionType": "TAG"}
+    consumer = {"groupName": group, "consumeType": "CONSUME_PASSIVELY", "messageModel": "CLUSTERING", "subscriptionDataSet": [subscription]}
+    commit = {"consumerGroup": group, "topic": topic, "queueId": 0, "commitOffset": offset}
+    pull = {**commit, "queueOffset": offset, "maxMsgNums": 1, "sysFlag": 0, "suspendTimeoutMillis": 0, "subVersion": 1}
+    frames = connection.makefile("rb")
+    for code, fields, body in [(34, {}, json.dumps({"clientID": "held", "consumerDataSet": [consumer]})), (15, commit, ""), (11, pull, "")]:
+        header = json.dumps({"code": code, "opaque": code, "flag": 0, "extFields": {key: str(value) for key, value in fields.items()}})
+        connection.sendall(struct.pack(">II", 4 + len(header + body), len(header)) + (header + body).encode())
+        response = {"flag": 0}
+        # The broker also sends requests.
+        while not response["flag"] & 1:
+            size, header_size = struct.unpack(">II", frames.read(8))
+            response = json.loads(frames.read(size - 4)[:header_size])
+        assert response["code"] == 0, response
+
+
+def explain_messages(hosts: list[Host]) -> None:
+    first, lag = hosts[0], Section("messages", "Why does a group lag?")
+    first.run(f"mqadmin updateTopic -b {first.ip}:{PORTS[0]} -t Orders -r 1 -w 1")
+    wait_until("the route", lambda: first.attempt("mqadmin topicRoute -t Orders").returncode == 0)
+    for key, groups in [("order-6", ["Audit", "Shipping"]), ("order-7", ["Shipping"])]:
+        first.run(f"echo {key}:paid | quorate produce Orders --key-separator :")
+        for group in groups:
+            first.run(f"quorate consume Orders --group {group} --count 1")
+    (explain,) = transcripts(lag.text)
+    with socket.create_connection((first.ip, PORTS[0]), timeout=60) as connection:
+        hold_message(connection, "Billing", "Orders", 1)
+        wait_until("the lag", lambda: "BLOCKED" in first.attempt(explain.command).stdout)
+        lag.show(first, "explainLag")
+        first.run(re.findall("mqadmin skipMessage .*", explain.output)[0])
+    Section("messages", "Where is a message?").show(first, "messageHistory")
+    Section("retention", "Retention per topic").show(first, "purgeTopic")
+
+
+def secure_running_cluster(hosts: list[Host]) -> None:
+    first, section = hosts[0], Section("security", "Secure a running cluster")
+    deploy_option, audit, permissive, enforcing = section.fenced
+    first.run(deploy_option + audit)
+    os.environ["QUORATE_CREDENTIALS_FILE"] = str(first.home / "secrets/admin.yml")
+    first.run("QUORATE_CREDENTIALS_FILE= mqadmin sendMessage -t Open -p audited; grep -q would_deny ../n?/quorate-broker.log")
+    first.run(section.command("listUser"))
+    first.run(deploy_option + permissive + enforcing)
+    await_preferred_leaders(hosts)
+    first.run(section.command("doctor"))
+    assert_closed(hosts)
+    assert first.read("Open") == sent("open") | {"audited"}
+
+
+def require_client_certificates(hosts: list[Host]) -> None:
+    first, (present, require) = hosts[0], Section("security", "Mutual TLS").fenced[:2]
+    first.run("cp secrets/admin.yml secrets/anonymous.yml")
+    first.run("cat >> secrets/admin.yml", f"tls.client.certPath: hosts/{first.ip}/server.pem\ntls.client.keyPath: hosts/{first.ip}/server.key\n")
+    for keys in (present, require):
+        for host in hosts:
+            host.run("tee -a /etc/quorate/broker.conf /etc/quorate/namesrv.conf", keys)
+        await_preferred_leaders(hosts)
+        Section("maintenance", "Rolling restart").show(first, "rollingRestart")
+    first.await_health()
+    assert first.attempt("mqadmin health --credentialsFile secrets/anonymous.yml").returncode == 1
+
+
+def archive_and_restore_cluster(hosts: list[Host]) -> None:
+    first, section = hosts[0], Section("backup", "Archive continuously")
+    for host in hosts:
+        host.run("cat >> /etc/quorate/broker.conf", section.command("archiveUrl=/"))
+    first.run(section.command("rollingRestart"))
+    await_preferred_leaders(hosts)
+    first.send("Open", "archived")
+    before = first.read("Open")
+    sent_at = time.monotonic()
+
+    def is_archived() -> bool:
+        elapsed = time.monotonic() - sent_at
+        lags = re.findall(r"the archive is ([\d.]+) s behind$", first.attempt("mqadmin raftStatus").stdout, re.MULTILINE)
+        return sum(float(lag) + 1 < elapsed for lag in lags) == len(GROUPS)
+
+    wait_until("the archive", is_archived)
+    section.show(first, "raftStatus")
+
+    erase(hosts)
+    section = Section("backup", "Restore a cluster that has lost all its disks")
+    for host in hosts:
+        host.run(section.command("quorate-namesrv"))
+    first.run(section.command("restoreGroup"))
+    first.run(section.command("quorate-broker"))
+    first.run(section.command("health"))
+    for host in hosts[1:]:
+        host.run(section.command("quorate-broker"))
+        host.run(section.command("joinGroup"))
+    assert len(re.findall(r"healthy +raft +3 ", first.run(section.command("health")))) == len(GROUPS)
+    assert first.read("Open") == before
+
+
+PROCEDURES = [
+    deploy,
+    create_user,
+    back_up_and_restore,
+    run_drill,
+    upgrade,
+    maintain_host,
+    replace_disk,
+    rotate_cluster_secret,
+    move_store,
+    replace_name_server,
+    add_and_remove_tier,
+    leave_raft_mode,
+    start_again_without_security,
+    explain_messages,
+    secure_running_cluster,
+    require_client_certificates,
+    archive_and_restore_cluster,
+]
+
 assert os.getppid() <= 1, "run this script with tests/package/run"
-sh("ip link add name br0 type bridge; ip link set br0 up")
+sh("ip link add name br0 type bridge; ip address add 192.0.2.100/24 dev br0; ip link set br0 up")
 cluster = [Host(number) for number in range(3)]
-for procedure in (deploy, back_up_and_restore, upgrade, rotate_cluster_secret, move_store, replace_name_server, add_and_remove_tier, leave_raft_mode):
+for procedure in PROCEDURES:
     procedure(cluster)
     print(f"{procedure.__name__}: passed", flush=True)
+sys.exit("\n\n".join(REVIEW.problems()) or 0)
