@@ -1,9 +1,10 @@
 //! Deletes the lite topics that have had no message for their parent's `lite.topic.expiration`.
 
-use std::sync::Arc;
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use quorate_base::env::LogOnce;
+use quorate_base::env::{LogOnce, lock};
 use quorate_base::model::{PhysicalOffset, QueueId, QueueOffset, Topic, system_topic};
 use quorate_base::{debug, warn};
 use quorate_store::{Boundary, LIGHT_QUEUE, QueueBounds};
@@ -17,24 +18,31 @@ const INTERVAL_MIN_MS: u64 = 100;
 /// The lite topics that one scan selects.
 const ROUND_MAX: usize = 16 << 10;
 
+/// For each parent, the start of the log at its last scan, and a position that the last record of each of its names has reached.
+/// No name can be idle before that one is.
+type Scans = HashMap<Topic, (PhysicalOffset, PhysicalOffset)>;
+
 pub(crate) async fn run(context: &Arc<Context>) {
     // Consumers get this long to return after an outage. It also outlasts the sends that an earlier leader had in flight.
     sleep(Duration::from_millis(context.config().min_lite_ttl)).await;
-    let mut failures = LogOnce::default();
+    let (mut failures, scans) = (LogOnce::default(), Arc::default());
     loop {
-        failures
-            .ok_or_log(expire(context).await, |error| warn!(%error, "cannot expire lite topics; will retry"));
+        context.deletions.light_writes.forget_old(context.clock.instant());
+        failures.ok_or_log(
+            expire(context, &scans).await,
+            |error| warn!(%error, "cannot expire lite topics; will retry"),
+        );
         sleep(Duration::from_millis(context.config().lite_ttl_check_interval.max(INTERVAL_MIN_MS))).await;
     }
 }
 
-async fn expire(context: &Arc<Context>) -> Result<(), Error> {
+async fn expire(context: &Arc<Context>, scans: &Arc<Mutex<Scans>>) -> Result<(), Error> {
     if context.store().queues().light_count() == 0 || context.deletion_block().is_some() {
         return Ok(());
     }
     loop {
-        let owner = Arc::clone(context);
-        let queues = blocking(move || expired(&owner)).await?;
+        let (owner, scans) = (Arc::clone(context), Arc::clone(scans));
+        let queues = blocking(move || expired(&owner, &mut lock(&scans))).await?;
         let before = context.store().queues().light_count();
         queues.iter().for_each(|(queue, _)| debug!(%queue, "expiring a lite topic"));
         tombstones::lite::delete(context, &queues).await?;
@@ -48,7 +56,7 @@ async fn expire(context: &Arc<Context>) -> Result<(), Error> {
 }
 
 /// Returns up to [`ROUND_MAX`] expired queues with their ends. Blocks on the disk.
-fn expired(context: &Context) -> Result<Vec<(Topic, Option<QueueOffset>)>, Error> {
+fn expired(context: &Context, scans: &mut Scans) -> Result<Vec<(Topic, Option<QueueOffset>)>, Error> {
     let shortest_ms = i64::try_from(context.config().min_lite_ttl).unwrap_or(i64::MAX);
     let lifetimes =
         context.metadata.topics().all().into_iter().filter(|topic| lite_topics::is_parent(topic)).filter_map(
@@ -71,10 +79,19 @@ fn expired(context: &Context) -> Result<Vec<(Topic, Option<QueueOffset>)>, Error
         .confirmed_ms()
         .ok_or_else(|| Error::Unavailable("a majority has not reported its clocks".into()))?;
     let (store, mut queues) = (context.store(), Vec::new());
+    scans.retain(|known, _| lifetimes.iter().any(|(parent, _)| parent == known));
     for (parent, lifetime_ms) in lifetimes {
         let idle_since_ms = now_ms.saturating_sub(lifetime_ms);
         let recent = first_entry_after(context, idle_since_ms)?;
+        let (log_min, mut oldest) = (store.log().min(), store.dispatched());
+        if scans
+            .get(&parent)
+            .is_some_and(|(start, oldest)| *start == log_min && *oldest >= recent && *oldest > log_min)
+        {
+            continue;
+        }
         lite_topics::visit(context, &parent, |QueueBounds { topic, min, max, last, .. }| {
+            oldest = oldest.min(last.unwrap_or_default());
             // Once retention has deleted the last message, its time is unknown and nothing is left to lose.
             let is_idle = || {
                 last.is_none_or(|last| last < recent)
@@ -85,6 +102,7 @@ fn expired(context: &Context) -> Result<Vec<(Topic, Option<QueueOffset>)>, Error
                 queues.push((topic, Some(max)));
             }
         });
+        scans.insert(parent, (log_min, oldest));
     }
     Ok(queues)
 }

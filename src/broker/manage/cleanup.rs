@@ -30,7 +30,7 @@ pub(crate) async fn expired_segments(admin: Arc<Admin>) -> Result<(), Error> {
 /// Deletes the queues of topics that no longer exist.
 pub(crate) async fn unused_topics(admin: Arc<Admin>) -> Result<(), Error> {
     let context = &admin.context;
-    for topic in context.store().queues().ordinary_topics() {
+    for topic in context.store().queues().ordinary_topics(|_| true) {
         if is_unused(context, &topic) {
             info!(%topic, "deleting the queues of a topic that no longer exists");
             context.change(MetadataCommand::DeleteTopic(topic)).await?;
@@ -48,7 +48,8 @@ pub(crate) async fn preview(context: Arc<Context>) -> Result<CleanupPreview, Err
             let messages: u64 = bounds.map(|(min, max)| max.0.saturating_sub(min.0)).sum();
             (topic, messages)
         };
-        let unused = store.queues().ordinary_topics().into_iter().filter(|topic| is_unused(&context, topic));
+        let unused =
+            store.queues().ordinary_topics(|_| true).into_iter().filter(|topic| is_unused(&context, topic));
         // With `fileReservedTime=0`, the active segment is old too.
         let full_segments =
             store.dispatched().0.saturating_sub(store.log().min().0) / store.config().segment_bytes;

@@ -83,7 +83,7 @@ pub(crate) async fn run(context: Arc<Context>) {
 fn is_empty(context: &Context) -> bool {
     let queues = context.store().queues();
     queues.light_count() == 0
-        && queues.ordinary_topics().iter().all(|topic| topic.as_str() == system_topic::RAFT_LOG)
+        && queues.ordinary_topics(|topic| topic.as_str() != system_topic::RAFT_LOG).is_empty()
 }
 
 /// It applies to one committed incarnation and lineage.

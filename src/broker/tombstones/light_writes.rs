@@ -29,6 +29,14 @@ impl LightWrites {
         times.extend(names.split(',').map(|name| (self.hasher.hash_one(name), now)));
     }
 
+    /// Returns the memory of a burst, which no later message may come to replace.
+    pub(crate) fn forget_old(&self, now: Instant) {
+        let mut times = lock(&self.times);
+        times.retain(|_, time| now.saturating_duration_since(*time) < IN_FLIGHT_MAX);
+        let kept = times.len();
+        times.shrink_to(2 * kept);
+    }
+
     /// Calls `propose` unless a message may be in flight. Every later message follows that proposal in the log.
     pub(super) fn if_idle<T>(&self, name: &str, now: Instant, propose: impl FnOnce() -> T) -> Option<T> {
         let times = lock(&self.times);

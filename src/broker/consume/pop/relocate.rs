@@ -129,7 +129,7 @@ impl Pop {
     fn with_pop_retries(&self) -> BTreeSet<Group> {
         let (context, mut groups) = (&self.context, BTreeSet::new());
         let queues = context.store().queues();
-        for retry in queues.topics_where(|topic| topic.is_retry() && topic.as_str().contains(['_', '+'])) {
+        for retry in queues.ordinary_topics(|topic| topic.is_retry() && topic.as_str().contains(['_', '+'])) {
             let has_messages = |id| Some(context.bounds(&retry, id)).is_some_and(|(min, max)| min < max);
             if queues.ids(&retry).into_iter().any(has_messages) {
                 let readers = context.metadata.offsets().groups_of(&retry).into_iter();

@@ -62,7 +62,7 @@ impl Name {
             });
             positions.max()
         };
-        let mut used = queues.topics_where(|topic| topic.as_str().starts_with(REVIVE_PREFIX));
+        let mut used = queues.ordinary_topics(|topic| topic.as_str().starts_with(REVIVE_PREFIX));
         if used.len() > 1 {
             used.sort_by_cached_key(newest);
         }

@@ -157,11 +157,12 @@ impl ConsumeQueues {
         names
     }
 
-    /// Like [`Self::topics`], without the light queues.
+    /// Like [`Self::topics`], for those that are wanted and are no light queues.
     #[doc(hidden)]
-    pub fn ordinary_topics(&self) -> Vec<Topic> {
+    pub fn ordinary_topics(&self, is_wanted: impl Fn(&Topic) -> bool) -> Vec<Topic> {
+        let topics = read_lock(&self.topics);
         let mut names =
-            Vec::from_iter(read_lock(&self.topics).keys().filter(|topic| !topic.is_light()).cloned());
+            Vec::from_iter(topics.keys().filter(|topic| !topic.is_light() && is_wanted(topic)).cloned());
         names.sort_unstable();
         names
     }
