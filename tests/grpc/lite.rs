@@ -153,6 +153,40 @@ async fn a_failure_blocks_one_name_until_it_is_a_dead_letter() {
 }
 
 #[tokio::test]
+async fn a_suspension_covers_the_delivery_and_keeps_its_failures() {
+    let (cluster, [one, _]) = start(&[]).await;
+    subscribe(&one, "G", &["a"]).await;
+    send(&one, "a1 a2").await;
+    let suspend = async |message: &pb::Message, ms| {
+        let request = pb::ChangeInvisibleDurationRequest {
+            group: resource("G"),
+            topic: resource("T"),
+            receipt_handle: handle(message).into(),
+            invisible_duration: duration(ms),
+            suspend: Some(true),
+            ..Default::default()
+        };
+        let response = one.clone().change_invisible_duration(patient(request)).await.unwrap();
+        assert_eq!(code(&response.into_inner().status), Code::Ok);
+    };
+    for (attempt, fails) in [(1, false), (1, true), (2, false), (2, false), (2, true)] {
+        let held = receive(&one, &simple("G"), 2).await;
+        assert_eq!(Vec::from_iter(held.iter().map(|one| system(one).delivery_attempt())), [attempt; 2]);
+        if fails {
+            for message in &held {
+                change(&one, "G", handle(message), 0).await.unwrap();
+            }
+        } else {
+            suspend(&held[0], 600_000).await;
+            suspend(&held[1], 0).await;
+        }
+    }
+    assert_eq!(consume(&one, "G", 1).await, "a2");
+    assert_eq!(texts(&cluster.peer().queue("%DLQ%G", 0).await), ["a1"]);
+    cluster.stop().await;
+}
+
+#[tokio::test]
 async fn an_exclusive_name_stays_with_its_last_subscriber() {
     let (cluster, [one, two]) =
         start(&["lite.sub.model=Exclusive", "lite.sub.reset.offset.exclusive=true"]).await;
@@ -180,7 +214,7 @@ async fn an_offset_option_applies_once() {
     let (cluster, [one, _]) = start(&[]).await;
     send(&one, "a1 a2 a3 a4").await;
     let options = [
-        (OffsetType::TailN(1), "a4"),
+        (OffsetType::TailN(1), "a1 a2 a3 a4"),
         (OffsetType::TailN(2), "a3 a4"),
         (OffsetType::Offset(1), "a2 a3 a4"),
         (OffsetType::Policy(1), "a1 a2 a3 a4"),

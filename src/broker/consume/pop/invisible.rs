@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use quorate_base::model::lite;
 use quorate_protocol::remoting::header::{
     ChangeInvisibleTimeRequestHeader, ChangeInvisibleTimeResponseHeader,
 };
@@ -115,7 +116,9 @@ impl Pop {
         let visible_ms = now_ms.saturating_add(invisible_time).saturating_add(ahead_ms);
         let info = order::changed(&held, offset, pop_time, (now_ms, visible_ms));
         let mut info = info.ok_or_else(|| stale(&identity, offset))?;
-        if suspend {
+        if suspend && lite::split(&key.topic).is_some() {
+            info = order::suspended_all(&held, (now_ms, visible_ms));
+        } else if suspend {
             order::suspend(&mut info, offset);
         }
         self.put_order(locked, info, None).await?;

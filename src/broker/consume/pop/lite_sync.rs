@@ -36,7 +36,7 @@ pub(crate) enum LiteAction {
 #[serde(rename_all = "camelCase")]
 pub(crate) enum LiteStart {
     Offset,
-    /// That many messages before the group's offset, or else before the end.
+    /// That many messages before the group's offset. It has no effect on a group without one.
     Back,
 }
 
@@ -64,7 +64,11 @@ impl Pop {
         let permit = context.replication.permit()?;
         context.require_level(FeatureLevel::V5, "lite topics")?;
         limits::CLIENT_ID.check_len(&sync.client_id)?;
-        let binding = Binding::to(&*context.topic(&parent)?, &*context.group(&group).await?)?;
+        let group_config = context.group(&group).await?;
+        let binding = Binding::to(&*context.topic(&parent)?, &group_config)?;
+        if !group_config.consume_enable && sync.action != LiteAction::Remove && !sync.names.is_empty() {
+            return Err(Error::NoPermission(format!("group {group} has consumeEnable=false")));
+        }
         if binding.is_wildcard && sync.action == LiteAction::Add {
             return Err(Error::IllegalOperation(format!(
                 "group {group} has lite.sub.wildcard, so it receives all lite topics"
@@ -160,9 +164,10 @@ impl Pop {
             .lock(&key, parent)
             .await
             .ok_or_else(|| Error::Busy(format!("{queue} is locked; retry")))?;
-        let offset = match start {
-            LiteStart::Offset => number,
-            LiteStart::Back => self.offset(&key).unwrap_or(max).0.saturating_sub(number),
+        let offset = match (start, self.offset(&key)) {
+            (LiteStart::Offset, _) => number,
+            (LiteStart::Back, Some(committed)) => committed.0.saturating_sub(number),
+            (LiteStart::Back, None) => return Ok(()),
         };
         let put = key.put_order(None, Some(QueueOffset(offset).clamp(min, max)));
         let pending = self.context.replication.change(permit, put)?;

@@ -216,6 +216,18 @@ pub(super) fn changed(
     })
 }
 
+/// Returns the state after a lite consumer has suspended a message. That covers the whole delivery, which then does not count as an
+/// attempt. An SDK repeats the call for each message, so only the first call lowers a count.
+pub(super) fn suspended_all(info: &OrderInfo, (now_ms, visible_ms): (i64, i64)) -> OrderInfo {
+    let mut after = info.clone();
+    for offset in unacked(info) {
+        if after.next_visible_time.insert(offset, visible_ms).is_none() {
+            suspend(&mut after, offset);
+        }
+    }
+    OrderInfo { last_consume_timestamp: info.last_consume_timestamp.max(now_ms), ..after }
+}
+
 /// Returns the state after a renewal; `None` if the group no longer holds a message of that pop.
 pub(super) fn renewed(
     info: &OrderInfo,
