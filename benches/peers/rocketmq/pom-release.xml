@@ -13,4 +13,12 @@
     <dependency><groupId>org.apache.rocketmq</groupId><artifactId>rocketmq-namesrv</artifactId><version>${rocketmq.version}</version></dependency>
     <dependency><groupId>org.apache.rocketmq</groupId><artifactId>rocketmq-broker</artifactId><version>${rocketmq.version}</version></dependency>
   </dependencies>
+  <profiles>
+    <profile>
+      <id>proxy</id>
+      <dependencies>
+        <dependency><groupId>org.apache.rocketmq</groupId><artifactId>rocketmq-proxy</artifactId><version>${rocketmq.version}</version></dependency>
+      </dependencies>
+    </profile>
+  </profiles>
 </project>
