@@ -21,7 +21,8 @@ SDKS = Path(os.environ["SDKS"])
 CONSUMERS = ["simple", "push"]
 # The command of each client, and the consumers that it has.
 CLIENTS = {"python": (["python", "client.py"], CONSUMERS), "node": (["node", "client.mjs"], CONSUMERS)}
-if os.environ["QUORATE_TEST_TIER"] == "full":
+IS_FULL = os.environ["QUORATE_TEST_TIER"] == "full"
+if IS_FULL:
     CLIENTS |= {"go": ([f"{SDKS}/bin/go-client"], CONSUMERS), "rust": ([f"{SDKS}/bin/rust-client"], ["simple"])}
 # The gRPC ports of `quorate up`. That of a replica is one below its remoting port.
 GATEWAY_PORT = 6877
@@ -116,16 +117,28 @@ class SdkTest(unittest.TestCase):
             clients[Client(self, topic, [*command, f"127.0.0.1:{port}", topic], consumers)] = port
         self.assert_order_through_a_leader_kill(up, clients)
 
-    def test_lite_topics_of_three_groups_keep_their_order_through_a_leader_kill(self) -> None:
-        up = self.up("quorate up --groups 3 enableLmq=true enableMultiDispatch=true")
+    def test_lite_topics_with_python(self) -> None:
         shutil.copy(HERE / "client.py", "client.py")
+        self.assert_lite_order_in_three_groups(*CLIENTS["python"])
+
+    @unittest.skipUnless(IS_FULL, "needs QUORATE_TEST_TIER=full")
+    def test_lite_topics_with_go(self) -> None:
+        self.assert_lite_order_in_three_groups([f"{SDKS}/bin/go-client"], ["push"])
+
+    @unittest.skipUnless(IS_FULL, "needs QUORATE_TEST_TIER=full")
+    def test_lite_topics_with_java(self) -> None:
+        options = ["-Xmx200m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-Duser.home=.", "-cp", f"{SDKS}/java:{SDKS}/java/*"]
+        self.assert_lite_order_in_three_groups(["java", *options, "LiteClient"], CONSUMERS)
+
+    def assert_lite_order_in_three_groups(self, command: list[str], consumers: list[str]) -> None:
+        up = self.up("quorate up --groups 3 enableLmq=true enableMultiDispatch=true")
         clients: dict[Client, int] = {}
         for port in [GATEWAY_PORT, *REPLICAS]:
             topic = f"lite-{port}"
             mqadmin(f"updateTopic -c DefaultCluster -t {topic} -a +message.type=LITE")
-            for consumer in CONSUMERS:
+            for consumer in consumers:
                 mqadmin(f"updateSubGroup -c DefaultCluster -g {topic}-{consumer} -o true --attributes +lite.bind.topic={topic}")
-            clients[Client(self, topic, ["python", "client.py", f"127.0.0.1:{port}", topic, "lite"], CONSUMERS)] = port
+            clients[Client(self, topic, [*command, f"127.0.0.1:{port}", topic, "lite"], consumers)] = port
         self.assert_order_through_a_leader_kill(up, clients)
 
     def assert_order_through_a_leader_kill(self, up: Process, clients: dict[Client, int]) -> None:

@@ -1,4 +1,4 @@
-// The counterpart of client.py, with the same arguments and output.
+// The counterpart of client.py, with the same arguments and output. The SDK has no lite simple consumer.
 package main
 
 import (
@@ -48,9 +48,13 @@ func receiveOnce(consumer rmq.SimpleConsumer) error {
 	return nil
 }
 
-func send(producer rmq.Producer, topic, key string, number int) {
+func send(producer rmq.Producer, topic, key string, number int, lite bool) {
 	message := &rmq.Message{Topic: topic, Body: fmt.Appendf(nil, "%s %d", key, number)}
-	message.SetMessageGroup(key)
+	if lite {
+		message.SetLiteTopic(key)
+	} else {
+		message.SetMessageGroup(key)
+	}
 	for {
 		_, err := producer.Send(context.Background(), message)
 		if err == nil {
@@ -61,29 +65,25 @@ func send(producer rmq.Producer, topic, key string, number int) {
 	}
 }
 
-func main() {
-	endpoint, topic := os.Args[1], os.Args[2]
-	config := func(group string) *rmq.Config {
-		return &rmq.Config{Endpoint: endpoint, ConsumerGroup: group, Credentials: &credentials.SessionCredentials{}}
-	}
-	subscriptions := map[string]*rmq.FilterExpression{topic: rmq.SUB_ALL}
-	listener := &rmq.FuncMessageListener{Consume: func(message *rmq.MessageView) rmq.ConsumerResult {
-		fmt.Printf("push %s\n", message.GetBody())
-		return rmq.SUCCESS
-	}}
+func config(endpoint, group string) *rmq.Config {
+	return &rmq.Config{Endpoint: endpoint, ConsumerGroup: group, Credentials: &credentials.SessionCredentials{}}
+}
 
-	simple, err := rmq.NewSimpleConsumer(config(topic+"-simple"),
+var listener = &rmq.FuncMessageListener{Consume: func(message *rmq.MessageView) rmq.ConsumerResult {
+	fmt.Printf("push %s\n", message.GetBody())
+	return rmq.SUCCESS
+}}
+
+func startConsumers(endpoint, topic string) {
+	subscriptions := map[string]*rmq.FilterExpression{topic: rmq.SUB_ALL}
+	simple, err := rmq.NewSimpleConsumer(config(endpoint, topic+"-simple"),
 		rmq.WithSimpleSubscriptionExpressions(subscriptions), rmq.WithSimpleAwaitDuration(await))
 	check(err)
-	push, err := rmq.NewPushConsumer(config(topic+"-push"),
+	push, err := rmq.NewPushConsumer(config(endpoint, topic+"-push"),
 		rmq.WithPushSubscriptionExpressions(subscriptions), rmq.WithPushAwaitDuration(await), rmq.WithPushMessageListener(listener))
-	check(err)
-	producer, err := rmq.NewProducer(config(""), rmq.WithTopics(topic))
 	check(err)
 	check(simple.Start())
 	check(push.Start())
-	check(producer.Start())
-
 	go func() {
 		for {
 			if err := receiveOnce(simple); err != nil {
@@ -91,6 +91,31 @@ func main() {
 			}
 		}
 	}()
+}
+
+func startLiteConsumer(endpoint, topic string) {
+	push, err := rmq.NewLitePushConsumer(config(endpoint, topic+"-push"), rmq.NewLitePushConsumerConfig(topic, invisible),
+		rmq.WithPushAwaitDuration(await), rmq.WithPushMessageListener(listener))
+	check(err)
+	check(push.Start())
+	for _, key := range keys {
+		for err := push.SubscribeLite(key); err != nil; err = push.SubscribeLite(key) {
+			failed("subscribe", err)
+		}
+	}
+}
+
+func main() {
+	endpoint, topic, lite := os.Args[1], os.Args[2], len(os.Args) > 3
+	if lite {
+		startLiteConsumer(endpoint, topic)
+	} else {
+		startConsumers(endpoint, topic)
+	}
+	producer, err := rmq.NewProducer(config(endpoint, ""), rmq.WithTopics(topic))
+	check(err)
+	check(producer.Start())
+
 	var stopped atomic.Bool
 	go func() {
 		_, err := io.Copy(io.Discard, os.Stdin)
@@ -99,7 +124,7 @@ func main() {
 	}()
 	for number := 0; !stopped.Load(); number++ {
 		for _, key := range keys {
-			send(producer, topic, key, number)
+			send(producer, topic, key, number, lite)
 			time.Sleep(pause)
 		}
 	}
