@@ -19,6 +19,7 @@ use super::context::Context;
 use super::deferred::state::Deferred;
 use super::deferred::transaction::Transactions;
 use super::manage::admin::Admin;
+use super::manage::lite_lag::LiteLags;
 use super::manage::new_connections::ConnectionCheck;
 use super::manage::settings::Settings;
 use super::manage::users::UserAdmin;
@@ -53,6 +54,7 @@ pub(crate) struct Broker {
     pub(crate) idempotence: Arc<Idempotence>,
     pub(crate) relay: Arc<Relay>,
     pub(crate) restores: Arc<Restores>,
+    pub(crate) lite_lags: Arc<LiteLags>,
     pub(crate) users: UserAdmin,
     pub(crate) connection_check: ConnectionCheck,
     /// Empty except during an online migration.
@@ -95,6 +97,7 @@ impl Broker {
             stats: Arc::clone(&self.stats),
             pop: Arc::clone(&self.pop),
             relay: Arc::clone(&self.relay),
+            lite_lags: Arc::clone(&self.lite_lags),
         })
     }
 }

@@ -169,6 +169,16 @@ requests! {
         => json(GroupProgressList);
 }
 
+// Lite topics
+requests! {
+    get_broker_lite_info = GetBrokerLiteInfo => json(BrokerLiteInfo);
+    get_parent_topic_info = GetParentTopicInfo header(GetParentTopicInfoRequestHeader) => json(ParentTopicInfo);
+    get_lite_topic_info = GetLiteTopicInfo header(GetLiteTopicInfoRequestHeader) => json(LiteTopicInfo);
+    get_lite_client_info = GetLiteClientInfo header(GetLiteClientInfoRequestHeader) => json(LiteClientInfo);
+    get_lite_group_info = GetLiteGroupInfo header(GetLiteGroupInfoRequestHeader) => json(LiteGroupInfo);
+    trigger_lite_dispatch = TriggerLiteDispatch header(TriggerLiteDispatchRequestHeader);
+}
+
 // Connected clients. The caller chooses the type of a document that comes from a client, or that only brokers know.
 requests! {
     get_consumer_list_by_group = GetConsumerListByGroup header(GetConsumerListByGroupRequestHeader)

@@ -87,6 +87,12 @@ impl Orders {
         self.lock().0.get(&key(topic, group))?.get(&queue_id.0).cloned()
     }
 
+    /// Returns the number of pairs of a topic and a group that have an entry.
+    #[doc(hidden)]
+    pub fn count(&self) -> usize {
+        self.lock().0.len()
+    }
+
     pub(super) fn put(&self, group: &Group, topic: &Topic, queue_id: QueueId, info: Option<&OrderInfo>) {
         let mut table = self.lock();
         let key = key(topic, group);

@@ -135,6 +135,11 @@ pub(crate) fn deleted_groups(request: &Command) -> Names {
     Ok(groups.map(|group| (Some(group), Vec::new())).collect())
 }
 
+/// The topic in the header field `parentTopic`.
+pub(crate) fn parent_topic(request: &Command) -> Names {
+    Ok(vec![(None, vec![Topic::new(request.ext_fields.get("parentTopic").unwrap_or_default())])])
+}
+
 /// The topics in the header field `topicList`.
 pub(crate) fn topic_list(request: &Command) -> Names {
     let names = request.ext_fields.get("topicList").unwrap_or_default().split(';');

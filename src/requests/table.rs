@@ -144,6 +144,12 @@ requests! {
     ExplainAllLag => Tool, Leader(Repeatable), [OnCluster(GET)];
     SkipMessage => Tool, Leader(Change), [OnTopic(UPDATE), OnGroup("group", UPDATE)];
     PauseConsumption => Tool, Leader(Change), [OnTopic(UPDATE), OnGroup("group", UPDATE)];
+    GetBrokerLiteInfo => Tool, Leader(Repeatable), [OnCluster(GET)];
+    GetParentTopicInfo => Tool, Leader(Repeatable), [OnTopic(GET)];
+    GetLiteTopicInfo => Tool, Leader(Repeatable), [OnEach(names::parent_topic, GET)];
+    GetLiteClientInfo => Tool, Leader(Repeatable), [OnEach(names::parent_topic, GET), OnGroup("group", GET)];
+    GetLiteGroupInfo => Tool, Leader(Repeatable), [OnGroup("group", GET)];
+    TriggerLiteDispatch => Tool, Leader(Repeatable), [OnGroup("group", UPDATE)];
     GetGroupTotals => Tool, Leader(Repeatable), [OnCluster(GET)];
     QueryTopicConsumeByWho => Tool, Leader(Repeatable), [OnTopic(GET)];
     QueryConsumeTimeSpan => Tool, Leader(Repeatable), [OnTopic(GET), OnGroup("group", GET)];

@@ -111,6 +111,11 @@ const OTHER_REQUESTS: &[(&str, &str)] = &[
         "they act on one blocked or running group: tests/consume/explain/lag.rs",
         "PAUSE_CONSUMPTION SKIP_MESSAGE",
     ),
+    (
+        "they report on lite topics, or wake their consumers: tests/grpc/lite_tools.rs",
+        "GET_BROKER_LITE_INFO GET_LITE_CLIENT_INFO GET_LITE_GROUP_INFO GET_LITE_TOPIC_INFO GET_PARENT_TOPIC_INFO \
+         TRIGGER_LITE_DISPATCH",
+    ),
     ("it only renumbers queues: tests/consume/static_topics.rs", "UPDATE_AND_CREATE_STATIC_TOPIC"),
     (
         "they only read",

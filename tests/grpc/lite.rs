@@ -76,7 +76,7 @@ pub(crate) fn lite_settings(group: &str, topic: &str) -> pb::Settings {
     }
 }
 
-async fn start(attributes: &[&str]) -> (TestCluster, [Client; 2]) {
+pub(crate) async fn start(attributes: &[&str]) -> (TestCluster, [Client; 2]) {
     let cluster = TestCluster::start_grpc(|config| {
         (config.enable_lmq, config.enable_multi_dispatch, config.max_lite_subscription_count) =
             (true, true, 400);

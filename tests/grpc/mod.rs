@@ -5,6 +5,7 @@ pub(crate) mod consumer;
 pub(crate) mod handles;
 mod http2;
 pub(crate) mod lite;
+mod lite_tools;
 mod ordered_routes;
 pub(crate) mod produce;
 pub(crate) mod producer;

@@ -13,7 +13,7 @@ use crate::security::users::{SECURED, about, body, create_producer, grant, signe
 
 const SEGMENT_BYTES: u64 = 1 << 20;
 /// The source deletes segments only on demand.
-const EXPIRING: &[&str] = &["fileReservedTime=0", "deleteWhen=", "cleanResourceInterval=3600000"];
+pub(super) const EXPIRING: &[&str] = &["fileReservedTime=0", "deleteWhen=", "cleanResourceInterval=3600000"];
 
 async fn put(peer: &Peer, topic: &str, queue_id: i32, text: &str) -> u64 {
     position(&peer.send(&Outgoing { topic, queue_id, body: text.as_bytes(), ..Outgoing::default() }).await)
@@ -37,7 +37,7 @@ async fn fill_segment(peer: &Peer) {
 }
 
 /// Deletes the source's active segment.
-async fn expire(site: &mut Site) {
+pub(super) async fn expire(site: &mut Site) {
     let (index, source) = (site.source, site.peer(site.source));
     fill_segment(&source).await;
     // Retention deletes only what a checkpoint covers.

@@ -5,6 +5,7 @@ mod cluster;
 mod copied_state;
 mod damage;
 mod failures;
+mod lite;
 mod name_servers;
 mod security;
 mod settings;

@@ -33,6 +33,7 @@ mod late_commits;
 mod late_requests;
 mod light_queues;
 mod lineage;
+mod lite_backups;
 mod load;
 pub(crate) mod locations;
 mod locks;

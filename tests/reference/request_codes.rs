@@ -37,7 +37,7 @@ const RAFT_ONLY: [RangeInclusive<i32>; 5] =
 const SENT_TO_CLIENTS: [i32; 5] = [39, 40, 220, 221, 326];
 
 /// Requests that neither server serves, by reason.
-const UNSUPPORTED: [(&[i32], &str); 10] = [
+const UNSUPPORTED: [(&[i32], &str); 9] = [
     (
         &[13, 22, 23, 27, 47, 209, 210, 211, 212, 213, 214, 301, 302],
         "Apache RocketMQ 5 does not serve it either",
@@ -53,7 +53,6 @@ const UNSUPPORTED: [(&[i32], &str); 10] = [
     (&[5001], "Quorate has only one timer engine"),
     (&[200056], "it applies only to the RocksDB implementation of POP"),
     (&[200070, 200071, 200072, 200073], "Quorate serves lite consumers without Apache RocketMQ's proxy"),
-    (&[200074, 200075, 200076, 200077, 200078, 200079], "the reports on lite topics are not implemented"),
 ];
 
 #[tokio::test]

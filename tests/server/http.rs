@@ -15,7 +15,7 @@ use crate::harness::http::request;
 pub(crate) use crate::harness::http::{get, sample};
 use crate::harness::*;
 
-fn exporting(config: &mut BrokerConfig) {
+pub(crate) fn exporting(config: &mut BrokerConfig) {
     config.metrics_exporter_type = "PROM".into();
     // Any free port.
     config.metrics_prom_exporter_port = 0;

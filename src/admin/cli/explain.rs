@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use anyhow::{Context as _, Result};
+use anyhow::Result;
 use quorate_base::model::{Group, Topic};
 use quorate_protocol::remoting::body::{LagReport, MemberFilter, QueueLag};
 use quorate_protocol::remoting::header::SkipMessageRequestHeader;
 use serde_json::json;
 
 use crate::client::{Session, some_names};
-use crate::ops::{consumers, explain, group};
+use crate::ops::{consumers, explain};
 use crate::program::Output;
 
 /// Options of `explainLag`.
@@ -36,13 +36,7 @@ impl ExplainLag {
             report.filters.retain(|filter| filter.topic.as_str() == topic);
         }
         if report.queues.is_empty() && out.all_well() {
-            if let Err(error) = consumers::require_offsets(session, &brokers, &group).await {
-                // The offsets of lite topics are not listed.
-                let config = group::configs(session, brokers.first().context("no broker is registered")?)
-                    .await?
-                    .remove(&group);
-                config.filter(|config| config.attributes.contains_key("lite.bind.topic")).ok_or(error)?;
-            }
+            consumers::require_offsets(session, &brokers, &group).await?;
             out.line(format_args!("Group {group} has no lag."))?;
         }
         print(&report, out)?;

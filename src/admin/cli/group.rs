@@ -355,8 +355,10 @@ async fn all(session: &Session, out: &mut Output<'_>) -> Result<()> {
     ))?;
     let mut rows = Vec::new();
     // A group that pops has several retry topics.
-    let groups: BTreeSet<Group> = session.topics().await?.iter().filter_map(Topic::retry_group).collect();
+    let mut groups: BTreeSet<Group> = session.topics().await?.iter().filter_map(Topic::retry_group).collect();
     let mut totals = all_totals(session).await.unwrap_or_default();
+    // A group with lite topics needs no retry topic.
+    groups.extend(totals.iter().filter(|(_, totals)| totals.is_lite).map(|(group, _)| group.clone()));
     for group in groups {
         let row = match totals.remove(&group) {
             Some(totals) => progress(group, Some((totals.consume_tps, totals.diff)), totals.consumers),
@@ -388,6 +390,7 @@ async fn all_totals(session: &Session) -> Option<BTreeMap<Group, GroupTotals>> {
         for (group, part) in totals_in(session, &brokers, false).await.ok()?? {
             let sum = all.entry(group).or_default();
             sum.diff += part.diff;
+            sum.is_lite |= part.is_lite;
             sum.consume_tps += part.consume_tps;
             sum.consumers = sum.consumers.take().or(part.consumers);
         }

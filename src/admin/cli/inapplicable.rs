@@ -1,7 +1,7 @@
 //! The commands of Apache RocketMQ's mqadmin that manage features which Quorate does not have.
 
 /// Command names, and the reason with the alternative.
-const COMMANDS: [(&[&str], &str); 16] = [
+const COMMANDS: [(&[&str], &str); 15] = [
     (&["electMaster"], "Raft groups elect their own leader and have no controller; use transferLeader"),
     (
         &["getSyncStateSet", "getBrokerEpoch", "getControllerMetaData"],
@@ -42,17 +42,6 @@ const COMMANDS: [(&[&str], &str); 16] = [
     (
         &["setCommitLogReadAheadMode"],
         "the broker chooses the read-ahead for each reader; no setting is needed",
-    ),
-    (
-        &[
-            "getBrokerLiteInfo",
-            "getLiteClientInfo",
-            "getLiteGroupInfo",
-            "getLiteTopicInfo",
-            "getParentTopicInfo",
-            "triggerLiteDispatch",
-        ],
-        "the reports on lite topics are not implemented; see docs/develop/lite-topics.md",
     ),
     (
         &["startMonitoring"],

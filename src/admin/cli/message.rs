@@ -7,7 +7,7 @@ use quorate_base::model::{Group, Topic};
 use quorate_client::Rejection;
 use quorate_protocol::remoting::ResponseCode;
 use quorate_protocol::remoting::body::{
-    BrokerData, ConsumeType, ConsumerConnection, DeliveryState, GroupDelivery, MessageModel,
+    ALL_LITE_TOPICS, BrokerData, ConsumeType, ConsumerConnection, DeliveryState, GroupDelivery, MessageModel,
 };
 use serde_json::json;
 
@@ -401,6 +401,9 @@ async fn track(session: &Session, found: &Found, group: &Group) -> Track {
 async fn is_consumed(session: &Session, found: &Found, group: &Group) -> Result<bool> {
     let message = &found.message;
     let stats = consume_stats_in(session, &only(&found.broker), group, None).await?;
+    if stats.offset_table.keys().any(|queue| queue.queue_id == ALL_LITE_TOPICS) {
+        bail!("the group receives lite topics; use mqadmin messageHistory");
+    }
     Ok(stats.offset_table.iter().any(|(queue, offsets)| {
         queue.topic.as_str() == message.topic
             && u32::try_from(queue.queue_id) == Ok(message.queue_id)

@@ -30,6 +30,7 @@ mod inapplicable;
 mod java;
 mod json_input;
 mod leaders;
+mod lite;
 mod maintenance;
 mod message;
 mod message_history;

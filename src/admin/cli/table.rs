@@ -9,9 +9,9 @@ use super::recover::{join_group, restore_group, restore_topic};
 use super::{
     acl, allocate, backup, broker, claim, cleanup, cluster, cold_data, completion, connection,
     consumer_status, create_secrets, dead_letters, drain, explain, export, group, group_config, ha, health,
-    history, leaders, maintenance, message, message_history, migrate, namesrv, offset, order_conf, print,
-    producer, query_cq, quota, raft, retention, rolling_restart, send, send_latency, standby, static_topic,
-    stats, sync, tier_pins, topic, trace, upgrade, user,
+    history, leaders, lite, maintenance, message, message_history, migrate, namesrv, offset, order_conf,
+    print, producer, query_cq, quota, raft, retention, rolling_restart, send, send_latency, standby,
+    static_topic, stats, sync, tier_pins, topic, trace, upgrade, user,
 };
 use crate::client::Session;
 use crate::program::Output;
@@ -170,6 +170,20 @@ commands! {
         listDeadLetters => dead_letters::ListDeadLetters::run,
         /// Deliver dead letters to their consumer group again
         redeliverDeadLetters => dead_letters::RedeliverDeadLetters::run,
+    }
+    "Lite topic commands" {
+        /// Show the number of light queues and lite subscriptions of brokers
+        getBrokerLiteInfo => lite::GetBrokerLiteInfo::run,
+        /// Show the expiration, the number of lite topics and the consumer groups of a parent topic
+        getParentTopicInfo => lite::Parent::run,
+        /// Show the offsets and subscribers of a lite topic
+        getLiteTopicInfo => lite::GetLiteTopicInfo::run,
+        /// Show the lite topics that a client subscribes to
+        getLiteClientInfo => lite::GetLiteClientInfo::run,
+        /// Show the lite topics in which a consumer group lags most
+        getLiteGroupInfo => lite::GetLiteGroupInfo::run,
+        /// Make the brokers look for undelivered messages in the lite topics of a consumer group
+        triggerLiteDispatch => lite::TriggerLiteDispatch::run,
     }
     "Client commands" {
         /// List the connected clients and subscriptions of a consumer group

@@ -36,6 +36,7 @@ const FILES: &[(&str, &str)] = files![
     "pages/group-config.js",
     "pages/group-lag.js",
     "pages/groups.js",
+    "pages/lite-topics.js",
     "pages/maintenance.js",
     "pages/messages.js",
     "pages/pending.js",

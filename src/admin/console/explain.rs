@@ -12,7 +12,7 @@ use crate::client::Problems;
 use crate::ops::{explain, message_history};
 
 /// A failure is a warning, unless nothing else is known.
-fn report(call: &mut Call, problems: &Problems, is_empty: bool) -> Result<()> {
+pub(super) fn report(call: &mut Call, problems: &Problems, is_empty: bool) -> Result<()> {
     match failure(problems) {
         Some(error) if is_empty => return Err(error),
         Some(error) => call.warnings.push(error.message),

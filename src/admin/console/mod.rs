@@ -17,6 +17,7 @@ mod groups;
 mod guard;
 mod identity;
 mod listing;
+mod lite;
 mod maintenance;
 mod messages;
 mod quotas;

@@ -12,7 +12,7 @@ use serde_json::Value;
 use super::call::Call;
 use super::error::Result;
 use super::{
-    cluster, dead_letters, doctor, explain, group_config, groups, maintenance, messages, quotas,
+    cluster, dead_letters, doctor, explain, group_config, groups, lite, maintenance, messages, quotas,
     topic_config, topics, users,
 };
 
@@ -59,10 +59,12 @@ pub(super) const QUERIES: &[Route] = routes! {
     "/api/topics" => topics::list,
     "/api/topic" => topics::detail,
     "/api/topic/config" => topic_config::get,
+    "/api/topic/lite" => lite::of_parent,
     "/api/groups" => groups::list,
     "/api/group" => groups::detail,
     "/api/group/config" => group_config::get,
     "/api/group/lag" => explain::lag,
+    "/api/group/lite" => lite::of_group,
     "/api/group/readers" => groups::readers,
     "/api/group/reset-preview" => groups::preview_reset,
     "/api/messages" => messages::search,

@@ -13,6 +13,7 @@ use quorate_protocol::remoting::header::{
     GetConsumeStatsRequestHeader, GetConsumerConnectionListRequestHeader,
 };
 
+use super::group::bound_topic;
 use super::running_info::RunningInfo;
 use crate::client::{CALL_TIMEOUT, Session, accept, only};
 
@@ -127,7 +128,7 @@ async fn read_progress(
     accept(&session.call_group(brokers, request, CALL_TIMEOUT * 3).await?)
 }
 
-/// Returns the route of the group's retry topic, else that of the topic or its POP retry topic.
+/// Returns the route of the group's retry topic, else that of the topic, its POP retry topic or the parent of its lite topics.
 async fn group_route(
     session: &Session,
     group: &Group,
@@ -146,6 +147,9 @@ async fn group_route(
             Ok(route) => return Ok(route),
             Err(error) => failure = failure.or(Some(error)),
         }
+    }
+    if let Some(parent) = bound_topic(session, group).await {
+        return session.route(&parent).await;
     }
     Err(failure.unwrap_or_else(|| anyhow::anyhow!("consumer group {group} not found on any broker")))
 }

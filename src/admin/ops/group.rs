@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::Result;
+use futures_util::future::join_all;
 use quorate_base::model::{Group, SubscriptionGroupConfig, Topic};
 use quorate_client::request;
 use quorate_protocol::remoting::body::BrokerData;
@@ -18,6 +19,15 @@ pub(crate) async fn configs(
 ) -> Result<BTreeMap<Group, SubscriptionGroupConfig>> {
     let request = request::get_all_subscriptiongroup_config();
     Ok(session.read_group(brokers, &request).await?.subscription_group_table)
+}
+
+/// Returns the topic to which any broker group binds a consumer group.
+pub(crate) async fn bound_topic(session: &Session, name: &Group) -> Option<Topic> {
+    let brokers = session.broker_groups(None).await.ok()?;
+    let all = join_all(brokers.iter().map(|brokers| configs(session, brokers))).await;
+    all.iter()
+        .flatten()
+        .find_map(|configs| configs.get(name)?.attributes.get("lite.bind.topic").cloned().map(Topic::from))
 }
 
 /// Creates a group or replaces its configuration, and returns the masters that accepted it. The attributes of `config`

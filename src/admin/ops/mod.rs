@@ -20,6 +20,7 @@ pub(crate) mod history;
 mod host;
 mod kv;
 pub(crate) mod leaders;
+pub(crate) mod lite;
 pub(crate) mod local_replica;
 pub(crate) mod maintenance;
 pub(crate) mod message;

@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quorate_base::env::{lock, subtask};
+use quorate_base::message::java_hash;
 use quorate_base::model::{Perm, Topic, TopicConfig};
 use quorate_client::{Lookup, Peer, request};
 use quorate_protocol::remoting::Client;
@@ -76,6 +77,12 @@ impl GroupQueues {
 }
 
 impl Route {
+    /// Returns the writable queue of a message group or a lite topic.
+    pub(crate) fn queue_of(&self, name: &str) -> Option<(&GroupQueues, u32)> {
+        let count = self.groups.iter().map(|group| u64::from(group.writable())).sum();
+        nth(self.groups.iter(), consistent_hash(java_hash(name).into(), count))
+    }
+
     pub(crate) fn new(groups: Vec<GroupQueues>) -> Self {
         let (is_refreshing, turn) = Default::default();
         Self { groups, remote_type: None, queried: Instant::now(), is_refreshing, turn }
@@ -249,9 +256,45 @@ fn apply_order(groups: &mut Vec<GroupQueues>, mut order: BTreeMap<&str, u16>) {
     }));
 }
 
+/// Returns the writable queue with this index.
+pub(crate) fn nth<'a>(
+    groups: impl Iterator<Item = &'a GroupQueues>,
+    mut index: u64,
+) -> Option<(&'a GroupQueues, u32)> {
+    for group in groups {
+        match index.checked_sub(group.writable().into()) {
+            Some(rest) => index = rest,
+            None => return Some((group, u32::try_from(index).ok()?)),
+        }
+    }
+    None
+}
+
+/// The jump consistent hash of Lamping and Veach, with the arithmetic of Guava's `Hashing.consistentHash`. Apache RocketMQ's
+/// proxy uses that, so a message group keeps its queue in a migration.
+#[expect(clippy::cast_possible_truncation, reason = "Java's conversions are part of the function")]
+pub(crate) fn consistent_hash(key: i64, buckets: u64) -> u64 {
+    let (mut state, mut bucket) = (key.cast_unsigned(), 0_u32);
+    loop {
+        state = state.wrapping_mul(2_862_933_555_777_941_757).wrapping_add(1);
+        let fraction = f64::from(((state >> 33) as i32).wrapping_add(1)) / f64::from(1_u32 << 31);
+        match u32::try_from((f64::from(bucket + 1) / fraction) as i32) {
+            Ok(next) if u64::from(next) < buckets.min(1 << 30) => bucket = next,
+            _ => return bucket.into(),
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_consistent_hash_equals_guavas() {
+        let buckets = [0, 1, 2, 3, 4, 5].map(|key| consistent_hash(key, 100));
+        assert_eq!(buckets, [0, 55, 62, 8, 45, 59]);
+        assert_eq!([consistent_hash(-1, 0), consistent_hash(-1, 1)], [0, 0]);
+    }
 
     #[test]
     fn an_invalid_or_empty_order_is_ignored() {

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::lite_lag::LiteLags;
 use crate::clients::registry::Clients;
 use crate::clients::relay::Relay;
 use crate::consume::locks::Locks;
@@ -27,4 +28,5 @@ pub(crate) struct Admin {
     pub(crate) stats: Arc<Stats>,
     pub(crate) pop: Arc<Pop>,
     pub(crate) relay: Arc<Relay>,
+    pub(crate) lite_lags: Arc<LiteLags>,
 }

@@ -6,16 +6,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quorate_base::info;
-use quorate_base::model::{Drain, FeatureLevel, Group, QueueId, Topic, system_topic};
+use quorate_base::model::{Drain, FeatureLevel, Group, QueueId, Topic, lite, system_topic};
 use quorate_config::list_items;
 use quorate_metadata::MetadataCommand;
 use quorate_protocol::remoting::body::{Backlog, BacklogKind, DrainReport, GroupState, MessageModel};
 use quorate_protocol::remoting::header::{GetDrainReportRequestHeader, UpdateDrainRequestHeader};
 
 use super::admin::Admin;
-use super::{pending, topics};
+use super::lite_lag::Retained;
+use super::{lite_groups, pending, topics};
 use crate::consume::locks::Locks;
 use crate::consume::pop::Unacked;
+use crate::context::lite_topics::{Binding, visit};
 use crate::context::requester::retry_group;
 use crate::context::{Context, blocking, is_system_group};
 use crate::error::Error;
@@ -67,8 +69,12 @@ pub(crate) fn consumed_in_order(context: &Context, locks: &Locks) -> Vec<Topic> 
     let orderly = groups
         .iter()
         .filter(|config| config.consume_message_orderly || locks.is_locked(context, &config.group_name));
-    let topics: BTreeSet<Topic> =
+    let orderly = orderly.filter(|config| lite_groups::binding(context, &config.group_name).is_none());
+    let mut topics: BTreeSet<Topic> =
         orderly.flat_map(|config| metadata.offsets().topics_of(&config.group_name)).collect();
+    let parents =
+        groups.iter().filter_map(|config| Some(lite_groups::binding(context, &config.group_name)?.parent));
+    topics.extend(parents);
     topics.into_iter().filter(|topic| metadata.topics().get(topic).is_some()).collect()
 }
 
@@ -79,7 +85,8 @@ pub(crate) async fn report(
 ) -> Result<DrainReport, Error> {
     let context = &admin.context;
     let (drain, accepts_sends, now_ms) = (context.drain(), !context.is_closed(), context.clock.now_ms());
-    let stored = stored(context);
+    let owner = Arc::clone(context);
+    let stored = blocking(move || Ok(stored(&owner))).await?;
     let pending = pending::get(Arc::clone(&admin), 0).await?.counts;
     blocking(move || {
         let mut backlogs = backlogs(&admin)?;
@@ -94,9 +101,13 @@ pub(crate) async fn report(
 }
 
 fn stored(context: &Context) -> u64 {
-    let queues = context.store().queues().all().into_iter();
-    let of_messages = queues.filter(|(topic, ..)| topic.as_str() != system_topic::RAFT_LOG);
-    of_messages.map(|(_, _, queue)| queue.max_offset().0).sum()
+    let mut sum = 0;
+    context.store().queues().visit("", |queue| {
+        if queue.topic.as_str() != system_topic::RAFT_LOG {
+            sum += queue.max.0;
+        }
+    });
+    sum
 }
 
 /// Marks the backlogs that the operator gives up, and moves them to the end.
@@ -114,7 +125,12 @@ fn exclude(backlogs: &mut [Backlog], request: &GetDrainReportRequestHeader) {
 fn backlogs(admin: &Admin) -> Result<Vec<Backlog>, Error> {
     let (context, config) = (&admin.context, admin.context.config());
     let (unacked, mut broadcasting) = (admin.pop.unacked(None)?, broadcasting(admin));
+    let is_lite = |queue: &Topic| {
+        lite::split(queue)
+            .is_some_and(|(parent, _)| lite_groups::has_lite_topics(context, &Topic::new(parent)))
+    };
     let (mut backlogs, mut names) = (Vec::new(), context.store().queues().topics());
+    names.retain(|topic| !is_lite(topic));
     names.sort();
     for topic in names {
         // An operator can resume a discarded transaction.
@@ -130,9 +146,18 @@ fn backlogs(admin: &Admin) -> Result<Vec<Backlog>, Error> {
         };
         let ranges = queues.iter().map(|id| context.bounds(&topic, *id));
         let retained: u64 = ranges.map(|(min, max)| max.0.saturating_sub(min.0)).sum();
-        let (readers, listeners) =
+        let (mut readers, listeners) =
             (readers(context, &topic), broadcasting.remove(&topic).unwrap_or_default());
-        if readers.is_empty() && listeners.is_empty() {
+        let bound = lite_groups::bound_groups(context, &topic);
+        readers.retain(|reader| bound.iter().all(|(group, _)| group != reader));
+        let mut has_lite_readers = !bound.is_empty();
+        if lite_groups::has_lite_topics(context, &topic) {
+            let (unread, lags) = lite_backlogs(context, &topic, &bound);
+            has_lite_readers |= !lags.is_empty();
+            add(BacklogKind::Unread, None, if has_lite_readers { unread } else { 0 });
+            lags.into_iter().for_each(|(group, lag)| add(BacklogKind::Lag, Some(group), lag));
+        }
+        if readers.is_empty() && listeners.is_empty() && !has_lite_readers {
             match topic.dlq_group() {
                 Some(owner) => add(BacklogKind::DeadLetters, Some(owner), retained),
                 None => add(BacklogKind::Unread, None, retained),
@@ -147,6 +172,34 @@ fn backlogs(admin: &Admin) -> Result<Vec<Backlog>, Error> {
         }
     }
     Ok(backlogs)
+}
+
+/// Returns the messages in the lite topics that no group reads, and the lag of each group in the others. A group is owed a lite topic
+/// in which it has an offset, because the subscriptions of an offline client expire.
+fn lite_backlogs(
+    context: &Context,
+    parent: &Topic,
+    bound: &[(Group, Binding)],
+) -> (u64, BTreeMap<Group, u64>) {
+    let (retained, subscriptions) = (Retained::of(context, parent), context.metadata.lite_subscriptions());
+    let (mut unread, mut lags) = (0, BTreeMap::new());
+    let mut queues = Vec::new();
+    visit(context, parent, |queue| queues.push(queue.topic));
+    for queue in queues {
+        let receivers = bound
+            .iter()
+            .filter(|(group, it)| it.is_wildcard || !subscriptions.subscribers(group, &queue).is_empty());
+        let mut groups = readers(context, &queue);
+        groups.extend(receivers.map(|(group, _)| group.clone()));
+        if groups.is_empty() {
+            unread += retained.rest(&queue, None).count();
+        }
+        for group in groups {
+            let lag = retained.rest_of(&group, &queue).count();
+            *lags.entry(group).or_default() += lag;
+        }
+    }
+    (unread, lags)
 }
 
 /// Returns the groups that are owed the messages of a topic, whether or not they are online.

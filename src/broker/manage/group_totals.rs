@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use quorate_base::model::{Group, QueueId, QueueOffset, Topic};
 use quorate_protocol::remoting::body::{GroupTotals, GroupTotalsTable, OnlineConsumers};
+use quorate_store::LIGHT_QUEUE;
 
 use super::admin::Admin;
-use super::{connections, lag};
+use super::{connections, lag, lite_groups};
 use crate::cluster::follower_reads::{self, Rates};
 use crate::consume::numbers::signed;
-use crate::consume::offsets::start;
 use crate::consume::pop::Unacked;
 use crate::context::Context;
 use crate::context::reads::{Awaited, blocking_while_awaited};
@@ -25,7 +25,7 @@ const AGES_TIME: Duration = Duration::from_millis(250);
 /// The first unconsumed message of a queue.
 type Unconsumed = (Topic, QueueId, QueueOffset);
 
-/// Reads only memory, unless it adds the age of the lag.
+/// Reads only memory, unless it adds the age of the lag or a group has lite topics.
 pub(crate) async fn all(admin: Arc<Admin>, with_ages: bool) -> Result<GroupTotalsTable, Error> {
     let rates = follower_reads::rates(&admin.context, &admin.relay.replicas, None).await;
     blocking_while_awaited(move |awaited| {
@@ -63,9 +63,22 @@ impl Report<'_> {
         };
         let is_subscribed =
             |topic: &Topic| online.as_ref().is_some_and(|it| it.subscription_table.contains_key(topic));
-        let topics = start::subscribed_topics(context, group);
+        let (topics, binding) = (lag::topics_of(context, group), lite_groups::binding(context, group));
+        totals.is_lite = binding.is_some();
         for topic in lag::reported_among(admin, group, topics, &self.unacked, &is_subscribed) {
             let Ok(config) = context.topic(&topic) else { continue };
+            let elsewhere = self.rates.get(&(group.clone(), topic.clone()));
+            totals.consume_tps += admin.stats.group_get_tps(group, &topic) + elsewhere.unwrap_or(&0.0);
+            totals.topics.extend(Some(topic.clone()).filter(|topic| !topic.is_retry()));
+            if let Some(binding) = binding.as_ref().filter(|binding| binding.parent == topic) {
+                let lag = admin.lite_lags.of_group(group, binding);
+                totals.diff += signed(lag.messages);
+                totals.lag += signed(lag.messages);
+                if let Some(rest) = lag.oldest.first() {
+                    lagging((rest.queue.clone(), LIGHT_QUEUE, rest.head));
+                }
+                continue;
+            }
             let [read, written] = [config.read_queue_nums, config.write_queue_nums]
                 .map(|count| lag::queue_count(admin, &config, count));
             let ends = self.ends.entry(topic.clone()).or_default();
@@ -86,9 +99,6 @@ impl Report<'_> {
                     lagging((topic.clone(), id, QueueOffset(done)));
                 }
             }
-            let elsewhere = self.rates.get(&(group.clone(), topic.clone()));
-            totals.consume_tps += admin.stats.group_get_tps(group, &topic) + elsewhere.unwrap_or(&0.0);
-            totals.topics.extend(Some(topic).filter(|topic| !topic.is_retry()));
         }
         totals
     }

@@ -8,14 +8,15 @@ use std::sync::Arc;
 
 use quorate_base::model::{Group, MessageQueue, QueueId, QueueOffset, Topic, TopicConfig, limits};
 use quorate_protocol::remoting::body::{
-    BrokerStatsData, ConsumeQueueData, ConsumeStats, ConsumeStatsList, GroupList, OffsetWrapper,
-    QueryConsumeQueueResponseBody, QueryConsumeTimeSpanBody, QuerySubscriptionResponseBody, QueueTimeSpan,
-    SubscriptionData, TopicOffset, TopicStatsTable,
+    ALL_LITE_TOPICS, BrokerStatsData, ConsumeQueueData, ConsumeStats, ConsumeStatsList, GroupList,
+    OffsetWrapper, QueryConsumeQueueResponseBody, QueryConsumeTimeSpanBody, QuerySubscriptionResponseBody,
+    QueueTimeSpan, SubscriptionData, TopicOffset, TopicStatsTable,
 };
 use quorate_protocol::remoting::header::{GetConsumeStatsRequestHeader, QueryConsumeQueueRequestHeader};
 
 use super::admin::Admin;
-use super::pull_positions;
+use super::lite_lag::LiteLag;
+use super::{lite_groups, pull_positions};
 use crate::clients::subscriptions;
 use crate::cluster::follower_reads::{self, Rates};
 use crate::consume::offsets::{queue_id, start};
@@ -96,15 +97,14 @@ pub(crate) async fn of_all_groups(admin: Arc<Admin>, ordered_only: bool) -> Resu
         for group in admin.context.metadata.groups().all() {
             awaited.check()?;
             let group = &group.group_name;
-            let stats: Vec<_> =
-                reported_topics(&admin, group, start::subscribed_topics(&admin.context, group), &unacked)
-                    .into_iter()
-                    .filter_map(|topic| admin.context.topic(&topic).ok())
-                    .filter(|config| config.order || !ordered_only)
-                    .map(|config| {
-                        consume_stats(&admin, group, &config, config.write_queue_nums, &rates, &unacked)
-                    })
-                    .collect();
+            let stats: Vec<_> = reported_topics(&admin, group, topics_of(&admin.context, group), &unacked)
+                .into_iter()
+                .filter_map(|topic| admin.context.topic(&topic).ok())
+                .filter(|config| config.order || !ordered_only)
+                .map(|config| {
+                    consume_stats(&admin, group, &config, config.write_queue_nums, &rates, &unacked)
+                })
+                .collect();
             for offsets in stats.iter().flat_map(|stats| stats.offset_table.values()) {
                 body.total_diff += offsets.broker_offset - offsets.consumer_offset;
                 body.total_inflight_diff += offsets.pull_offset - offsets.consumer_offset;
@@ -139,11 +139,12 @@ pub(crate) async fn consume_rates(
     blocking(move || Ok(admin.stats.consume_rates(group.as_ref()))).await
 }
 
-/// Returns the groups that subscribe to a topic or have offsets in it.
+/// Returns the groups that subscribe to a topic, have offsets in it, or are bound to it.
 pub(crate) fn groups_of_topic(admin: &Admin, topic: &Topic) -> GroupList {
     let online = subscriptions::groups_of(&admin.clients, topic);
+    let bound = lite_groups::bound_groups(&admin.context, topic).into_iter().map(|(group, _)| group);
     let groups: BTreeSet<_> =
-        online.into_iter().chain(admin.context.metadata.offsets().groups_of(topic)).collect();
+        online.into_iter().chain(bound).chain(admin.context.metadata.offsets().groups_of(topic)).collect();
     GroupList { group_list: groups.into_iter().collect() }
 }
 
@@ -299,7 +300,15 @@ pub(crate) fn lags(admin: &Admin) -> Vec<Lag> {
         let Some(config) = context.metadata.topics().get(&topic).filter(|_| !topic.is_retry()) else {
             continue;
         };
-        lags.push(lag(admin, &group, &topic, &[config], &unacked));
+        match lite_groups::binding(context, &group).filter(|binding| binding.parent == topic) {
+            Some(binding) => lags.extend(
+                admin
+                    .lite_lags
+                    .without_scan(&group, &binding)
+                    .map(|lag| lite_lag_of(context, &group, &topic, &lag)),
+            ),
+            None => lags.push(lag(admin, &group, &topic, &[config], &unacked)),
+        }
         let retries = retry_topics::in_use(context, &topic, &group);
         if !retries.is_empty() {
             lags.push(lag(admin, &group, &topic, &retries, &unacked));
@@ -316,6 +325,19 @@ pub(crate) fn lags(admin: &Admin) -> Vec<Lag> {
         }
     }
     lags
+}
+
+fn lite_lag_of(context: &Context, group: &Group, parent: &Topic, lag: &LiteLag) -> Lag {
+    Lag {
+        group: group.clone(),
+        topic: parent.clone(),
+        is_retry: false,
+        messages: lag.messages,
+        latency_ms: lag.age_ms(context),
+        inflight: lag.inflight,
+        ready: lag.messages.saturating_sub(lag.inflight),
+        queueing_ms: lag.undelivered.as_ref().map_or(0, |rest| rest.age_ms(context)),
+    }
 }
 
 /// Returns the total lag of a group in the topics `stored_in`, under the name of `topic`.
@@ -392,10 +414,37 @@ fn consume_stats(
         };
         (queue.name(), wrapper)
     });
+    let offset_table = match lite_groups::binding(&admin.context, group).filter(|it| it.parent == *topic) {
+        Some(binding) => [lite_row(&admin.context, topic, &admin.lite_lags.of_group(group, &binding))].into(),
+        None => offset_table.collect(),
+    };
     ConsumeStats {
-        offset_table: offset_table.collect(),
+        offset_table,
         consume_tps: admin.stats.group_get_tps(group, topic)
             + of_followers.get(&(group.clone(), topic.clone())).unwrap_or(&0.0),
+    }
+}
+
+/// Returns one row for all lite topics of a parent. Its offsets count back from the sum of the parent's.
+fn lite_row(context: &Context, parent: &Topic, lag: &LiteLag) -> (MessageQueue, OffsetWrapper) {
+    let ends = context.store().queues().ids(parent).into_iter().map(|id| context.bounds(parent, id).1.0);
+    let end = QueueOffset(ends.sum::<u64>().max(lag.messages));
+    let done = QueueOffset(end.0 - lag.messages);
+    let name = MessageQueue { queue_id: ALL_LITE_TOPICS, ..Queue::new(context, parent, QueueId(0)).name() };
+    let offsets = OffsetWrapper {
+        broker_offset: number(end),
+        consumer_offset: number(done),
+        last_timestamp: 0,
+        pull_offset: number(done.plus(lag.inflight)),
+    };
+    (name, offsets)
+}
+
+/// Returns the topics to which a group subscribes. A parent stands for its lite topics.
+pub(super) fn topics_of(context: &Context, group: &Group) -> Vec<Topic> {
+    match lite_groups::binding(context, group) {
+        Some(binding) => vec![binding.parent],
+        None => start::subscribed_topics(context, group),
     }
 }
 
@@ -414,7 +463,7 @@ fn requested_topics(
     }
     let topics = match &header.topic {
         Some(topic) if !topic.as_str().trim().is_empty() => vec![topic.clone()],
-        _ => start::subscribed_topics(&admin.context, group),
+        _ => topics_of(&admin.context, group),
     };
     reported_topics(admin, group, topics, unacked)
 }

@@ -5,25 +5,26 @@ use std::sync::Arc;
 
 use quorate_base::model::{Group, MessageQueue, QueueId, QueueOffset};
 use quorate_protocol::remoting::body::{
-    ConsumeStats, GroupProgress, GroupProgressList, GroupSummary, OffsetWrapper,
+    ALL_LITE_TOPICS, ConsumeStats, GroupProgress, GroupProgressList, GroupSummary, OffsetWrapper,
 };
 use quorate_protocol::remoting::header::GetConsumeStatsRequestHeader;
 
 use super::admin::Admin;
-use super::{group_totals, lag};
+use super::{group_totals, lag, lite_groups};
 use crate::clients::registry::Clients;
-use crate::context::{Context, blocking};
+use crate::context::blocking;
 use crate::error::Error;
 
 pub(crate) async fn of_group(
     admin: Arc<Admin>,
     header: GetConsumeStatsRequestHeader,
 ) -> Result<GroupProgress, Error> {
+    let group = header.consumer_group.clone();
     let ConsumeStats { consume_tps, offset_table } = lag::of_group(Arc::clone(&admin), header).await?;
     blocking(move || {
         let ages = offset_table
             .iter()
-            .filter_map(|(queue, offsets)| Some((queue.clone(), age_ms(&admin.context, queue, offsets)?)));
+            .filter_map(|(queue, offsets)| Some((queue.clone(), age_ms(&admin, &group, queue, offsets)?)));
         let lag_ages = Some(ages.collect());
         Ok(GroupProgress { consume_tps, offset_table, lag_ages })
     })
@@ -37,7 +38,7 @@ pub(crate) async fn of_all_groups(admin: Arc<Admin>, ordered_only: bool) -> Resu
         let mut summaries = Vec::new();
         for (group, stats) in consume_stats_list.iter().flatten() {
             let queues = stats.iter().flat_map(|stats| &stats.offset_table);
-            let oldest = queues.filter_map(|(queue, offsets)| age_ms(&admin.context, queue, offsets)).max();
+            let oldest = queues.filter_map(|(queue, offsets)| age_ms(&admin, group, queue, offsets)).max();
             let from_group = members.range((group.clone(), String::new())..);
             let clients = from_group.take_while(|(other, _)| other == group).count();
             summaries.push(GroupSummary { group: group.clone(), clients, lag_age_ms: oldest.unwrap_or(0) });
@@ -48,9 +49,12 @@ pub(crate) async fn of_all_groups(admin: Arc<Admin>, ordered_only: bool) -> Resu
 }
 
 /// Returns the age of the oldest retained message that a group has not consumed. Blocks on the disk.
-fn age_ms(context: &Context, queue: &MessageQueue, offsets: &OffsetWrapper) -> Option<i64> {
+fn age_ms(admin: &Admin, group: &Group, queue: &MessageQueue, offsets: &OffsetWrapper) -> Option<i64> {
+    let context = &admin.context;
     if offsets.consumer_offset >= offsets.broker_offset {
         return None;
+    } else if queue.queue_id == ALL_LITE_TOPICS {
+        return Some(admin.lite_lags.of_group(group, &lite_groups::binding(context, group)?).age_ms(context));
     }
     let id = QueueId(u32::try_from(queue.queue_id).ok()?);
     let next = QueueOffset(u64::try_from(offsets.consumer_offset).ok()?);

@@ -11,12 +11,10 @@ use quorate_protocol::remoting::header::ExplainLagRequestHeader;
 
 use super::admin::Admin;
 use super::message_history::{decode, id_of};
-use super::{group_totals, lag, pull_positions};
+use super::{group_totals, lag, lite_groups, pull_positions};
 use crate::clients::subscriptions;
 use crate::cluster::follower_reads::{DELAYED_READS, ask_others};
-use crate::consume::offsets::start;
 use crate::consume::pop::{Unacked, normal_topic, retry_topics};
-use crate::context::lite_topics::{self, Binding};
 use crate::context::reads::blocking_while_awaited;
 use crate::error::Error;
 use crate::throttle::delays::Delayed;
@@ -122,17 +120,14 @@ impl Survey<'_> {
         let mut topics = Vec::from_iter(lag::reported_topics(
             self.admin,
             group,
-            start::subscribed_topics(context, group),
+            lag::topics_of(context, group),
             &self.unacked,
         ));
         topics.retain(|topic| !topic.is_light());
-        if let Some(config) = context.known_group(group)
-            && let Some(Binding { parent, is_wildcard, .. }) = Binding::of(&config)
-            && context.topic(&parent).is_ok_and(|parent| lite_topics::is_parent(&parent))
-        {
-            topics.retain(|topic| *topic != parent);
+        if let Some(binding) = lite_groups::binding(context, group) {
+            topics.retain(|topic| *topic != binding.parent);
             topics.extend(
-                lite_topics::backlog(context, &parent, group, is_wildcard).into_iter().take(QUEUES_MAX),
+                self.admin.lite_lags.of_group(group, &binding).oldest.iter().map(|it| it.queue.clone()),
             );
         }
         for topic in topics {

@@ -9,7 +9,7 @@ use quorate_config::source::{Assessment, Target, can_be_accepted};
 use quorate_config::split_list;
 use quorate_metadata::MetadataCommand;
 use quorate_protocol::remoting::Client;
-use quorate_protocol::remoting::body::topic_obstacles;
+use quorate_protocol::remoting::body::{lite_parents, topic_obstacles};
 use quorate_replication::LeaderPermit;
 
 use super::calls::members::Member;
@@ -57,7 +57,13 @@ pub(super) async fn check(
             "this group would reject the source's clients, which need no credentials; set authAuditOnly=true on all replicas".into(),
         );
     }
-    obstacles.extend(topic_obstacles(&master.topics(client).await?));
+    let topics = master.topics(client).await?;
+    obstacles.extend(topic_obstacles(&topics));
+    if !lite_parents(&topics).is_empty() {
+        obstacles.extend(
+            context.require_level(FeatureLevel::V5, "lite topics").err().map(|error| error.to_string()),
+        );
+    }
     Ok(if obstacles.is_empty() { Verdict::Passed(adopted) } else { failed(&obstacles) })
 }
 

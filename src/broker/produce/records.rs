@@ -32,8 +32,8 @@ impl Encoder<'_> {
         let is_copy = self.header.topic.is_retry();
         let fitted = is_copy.then(|| room::fitted(target.topic.as_str(), properties.as_str()));
         let dispatched = match properties.get(key::LITE_TOPIC) {
-            Some(name) if !is_copy && !self.header.topic.is_dlq() => self.in_lite_topic(name, properties)?,
-            _ => None,
+            Some(name) => in_lite_topic(self.context, &self.header.topic, name, properties)?,
+            None => None,
         };
         let stored = fitted.as_ref().or(dispatched.as_ref()).unwrap_or(properties);
         let message = self.message(target, self.header.flag, body, stored.as_str());
@@ -50,20 +50,6 @@ impl Encoder<'_> {
             }
             draft => Ok(draft),
         }
-    }
-
-    /// Returns the properties that put a message into the queue of its lite topic.
-    #[cold]
-    fn in_lite_topic<'b>(
-        &self,
-        name: &str,
-        properties: &'b Properties<'_>,
-    ) -> Result<Option<Properties<'b>>, Error> {
-        Ok(self.context.lite_queue(&self.header.topic, Some(name))?.map(|queue| {
-            let mut properties = Properties::new(properties.as_str());
-            properties.set(key::INNER_MULTI_DISPATCH, queue.as_str());
-            properties
-        }))
     }
 
     pub(super) fn batch(&self, target: &Target, body: &[u8]) -> Result<Draft, Error> {
@@ -115,12 +101,30 @@ impl Encoder<'_> {
     }
 }
 
+/// Returns the properties that put a message into the queue of its lite topic. A retry or a dead letter only keeps the name.
+#[cold]
+pub(super) fn in_lite_topic<'a>(
+    context: &Context,
+    topic: &Topic,
+    name: &str,
+    properties: &'a Properties<'_>,
+) -> Result<Option<Properties<'a>>, Error> {
+    if topic.is_retry() || topic.is_dlq() {
+        return Ok(None);
+    }
+    Ok(context.lite_queue(topic, Some(name))?.map(|queue| {
+        let mut properties = Properties::new(properties.as_str());
+        properties.set(key::INNER_MULTI_DISPATCH, queue.as_str());
+        properties
+    }))
+}
+
 pub(super) fn check_message(topic: &Topic, properties: &Properties<'_>) -> Result<(), Error> {
     check_lengths(topic, properties.as_str())?;
     lite_topics::refuse(properties.get(key::LITE_TOPIC))
 }
 
-fn check_lengths(topic: &Topic, properties: &str) -> Result<(), Error> {
+pub(super) fn check_lengths(topic: &Topic, properties: &str) -> Result<(), Error> {
     if topic.as_str().len() > TOPIC_BYTES_MAX && !topic.is_retry() && !topic.is_dlq() {
         return Err(Error::MessageIllegal(format!(
             "message topic length {} is greater than {TOPIC_BYTES_MAX}",

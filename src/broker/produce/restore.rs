@@ -9,16 +9,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_base::filter::Filter;
-use quorate_base::message::{Message, Properties, Record, records};
+use quorate_base::message::{Message, Properties, Record, key, records};
 use quorate_base::model::shares::Holder;
-use quorate_base::model::{QueueId, QueueOffset, system_topic};
+use quorate_base::model::{PhysicalOffset, QueueId, QueueOffset, system_topic};
 use quorate_metadata::MetadataCommand;
 use quorate_protocol::remoting::header::{RestoreMessagesRequestHeader, RestoreMessagesResponseHeader};
 use quorate_store::{Digest, Draft, ReadLimits, digest};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-use super::records::check_message;
+use super::records::{check_lengths, in_lite_topic};
 use crate::context::queues::QueueRead;
 use crate::context::{Context, ha};
 use crate::error::Error;
@@ -45,7 +45,7 @@ impl Restores {
         // Before the scan, so that the append fails if another leader has written since.
         let permit = context.replication.permit()?;
         context.check_accepts().await?;
-        let (draft, batch) = encode(&context, &header, &batch)?;
+        let (drafts, batch) = encode(&context, &header, &batch)?;
         let mut is_unconfirmed = self.is_unconfirmed.lock().await;
         if *is_unconfirmed {
             // This change has no effect, and is applied after that batch.
@@ -54,24 +54,32 @@ impl Restores {
         }
         let (mut response, found) = scan(&context, holder, &header).await?;
         response.complete &= !found.iter().any(|digest| batch.contains(digest));
-        if let Some(draft) = draft.filter(|_| response.complete) {
-            let (count, bytes) = (draft.count() as u64, draft.len() as u64);
+        if response.complete && !drafts.is_empty() {
+            let (mut pending, mut end) = (Vec::new(), PhysicalOffset(0));
             *is_unconfirmed = true;
-            let appended = context.replication.append(permit, draft).await?.committed().await?;
+            for draft in drafts {
+                let size = (draft.count() as u64, draft.len() as u64);
+                pending.push((size, context.replication.append(permit, draft).await?));
+            }
+            for ((count, bytes), pending) in pending {
+                let appended = pending.committed().await?;
+                (response.next_offset, end) =
+                    (appended.queue_offset.0 + count, appended.position.plus(bytes));
+            }
             *is_unconfirmed = false;
-            response.next_offset = appended.queue_offset.0 + count;
             // This only paces the tool. If a slave lacks the batch after a failover, another run copies it again.
-            ha::copied(&context, &context.config(), appended.position.plus(bytes)).await;
+            ha::copied(&context, &context.config(), end).await;
         }
         Ok((response, found))
     }
 }
 
+/// Returns the drafts in order. A message of a lite topic starts a new one, because only a first record can be in a light queue.
 fn encode(
     context: &Context,
     header: &RestoreMessagesRequestHeader,
     batch: &[u8],
-) -> Result<(Option<Draft>, HashSet<Digest>), Error> {
+) -> Result<(Vec<Draft>, HashSet<Digest>), Error> {
     let RestoreMessagesRequestHeader { topic, queue_id, .. } = header;
     if system_topic::is_system(topic.as_str()) || topic.is_light() {
         return Err(Error::InvalidParameter(format!(
@@ -85,7 +93,7 @@ fn encode(
             "{topic} has {queues} read queues, so it lacks queue {queue_id}"
         )));
     }
-    let (mut draft, mut digests) = (None::<Draft>, HashSet::new());
+    let (mut drafts, mut digests) = (Vec::<Draft>::new(), HashSet::new());
     for record in records(batch) {
         let record = record.and_then(|record| record.check_body().map(|()| record));
         let record = record.map_err(|error| Error::MessageIllegal(error.to_string()))?;
@@ -93,7 +101,11 @@ fn encode(
             return Err(Error::MessageIllegal("an uncommitted message cannot be restored".into()));
         }
         let properties = Properties::new(record.properties).terminated();
-        check_message(topic, &properties)?;
+        let name = properties.get(key::LITE_TOPIC);
+        let dispatched =
+            name.map(|name| in_lite_topic(context, topic, name, &properties)).transpose()?.flatten();
+        let properties = dispatched.as_ref().unwrap_or(&properties);
+        check_lengths(topic, properties.as_str())?;
         let message = Message {
             topic: topic.as_str(),
             queue_id: *queue_id,
@@ -101,13 +113,14 @@ fn encode(
             properties: properties.as_str(),
             ..record.to_message()
         };
-        match &mut draft {
+        match drafts.last_mut() {
+            _ if dispatched.is_some() => drafts.push(context.draft(&message)?),
             Some(draft) => draft.push(&message)?,
-            None => draft = Some(Draft::new(&message)?),
+            None => drafts.push(Draft::new(&message)?),
         }
         digests.insert(digest(&record));
     }
-    Ok((draft, digests))
+    Ok((drafts, digests))
 }
 
 async fn scan(

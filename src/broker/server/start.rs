@@ -45,6 +45,7 @@ use crate::deferred::state::Deferred;
 use crate::deferred::transaction::Transactions;
 use crate::floating::child::{Child, scope_of};
 use crate::floating::state::Floating;
+use crate::manage::lite_lag::LiteLags;
 use crate::manage::new_connections::ConnectionCheck;
 use crate::manage::settings::{self, Settings};
 use crate::manage::system_topics;
@@ -198,7 +199,9 @@ pub(super) async fn start_reporting(
     );
     let (master, known_master) = watch::channel(None);
     let known_master = KnownMaster(known_master);
+    let pop = Arc::new(pop);
     let broker = Arc::new(Broker {
+        lite_lags: Arc::new(LiteLags::new(Arc::clone(&context), Arc::clone(&pop))),
         idempotence,
         sends: Arc::new(sends),
         users: UserAdmin::new(Arc::clone(&context), known_master.clone()),
@@ -207,7 +210,7 @@ pub(super) async fn start_reporting(
             master: known_master.clone(),
             peer_auth: peer_auth.clone(),
         },
-        pop: Arc::new(pop),
+        pop,
         assignments: Arc::new(assignments),
         context: Arc::clone(&context),
         transactions,

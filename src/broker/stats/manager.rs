@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use quorate_base::env::{Clock, lock};
 use quorate_base::metrics::Histogram;
-use quorate_base::model::{Group, QueueId, QueueOffset, Topic, system_topic};
+use quorate_base::model::{Group, QueueId, QueueOffset, Topic, lite, system_topic};
 use quorate_config::BrokerConfig;
 use quorate_grpc::metrics::CallMetrics;
 use quorate_protocol::remoting::request_metrics::RequestMetrics;
@@ -190,12 +190,18 @@ impl Stats {
     /// Counts messages delivered to a group.
     pub(crate) fn got(&self, group: &Group, topic: &Topic, got: Got) {
         let count = got.count as u64;
+        // There can be millions of lite topics, so they count for their parent.
+        let parent = lite::split(topic).map(|(parent, _)| Topic::shared(parent));
+        let topic = parent.as_ref().unwrap_or(topic);
         self.all.get.add(count, got.bytes);
         if !system_topic::is_system(topic.as_str()) {
             self.user.get.add(count, got.bytes);
         }
         self.group(topic, group, |entry| {
             entry.get.add(count, got.bytes);
+            if parent.is_some() {
+                return;
+            }
             let make = || self.queue_entry();
             entry.queues.with(&got.queue_id, (&self.quota, Class::Queue), make, |queue| {
                 queue.get.add(count, got.bytes);

@@ -11,9 +11,13 @@ use quorate::remoting::body::*;
 use quorate::remoting::header::*;
 use quorate::remoting::{Command, RequestCode, frame, json, version};
 use quorate_protocol::remoting::body::{
-    DeleteSubscriptionGroupListRequestBody, TopicQueueMappingDetail, TopicTable,
+    BrokerLiteInfo, DeleteSubscriptionGroupListRequestBody, LiteClientInfo, LiteGroupInfo, LiteTopicInfo,
+    ParentTopicInfo, TopicQueueMappingDetail, TopicTable,
 };
-use quorate_protocol::remoting::header::UpdateMigrationRequestHeader;
+use quorate_protocol::remoting::header::{
+    GetLiteClientInfoRequestHeader, GetLiteGroupInfoRequestHeader, GetLiteTopicInfoRequestHeader,
+    GetParentTopicInfoRequestHeader, TriggerLiteDispatchRequestHeader, UpdateMigrationRequestHeader,
+};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -82,6 +86,8 @@ pub(super) fn header(data: &[u8]) {
         GetConsumerRunningInfoRequestHeader, GetConsumerStatusRequestHeader,
         GetEarliestMsgStoretimeResponseHeader, GetKvConfigResponseHeader,
         GetKvListByNamespaceRequestHeader, GetMaxOffsetRequestHeader, GetMinOffsetRequestHeader,
+        GetLiteClientInfoRequestHeader, GetLiteGroupInfoRequestHeader, GetLiteTopicInfoRequestHeader,
+        GetParentTopicInfoRequestHeader, TriggerLiteDispatchRequestHeader,
         GetProducerConnectionListRequestHeader, GetRouteInfoRequestHeader,
         GetSubscriptionGroupConfigRequestHeader, GetTopicConfigRequestHeader,
         GetTopicStatsInfoRequestHeader, GetTopicsByClusterRequestHeader, KvConfigRequestHeader,
@@ -119,6 +125,7 @@ pub(super) fn body(data: &[u8]) {
         DataVersion, TopicConfig, SubscriptionGroupConfig,
         BrokerData, BrokerMemberGroup, BrokerStatsData,
         BrokerStatsItem, CheckClientRequestBody, ClientConnection, ClusterInfo,
+        BrokerLiteInfo, LiteClientInfo, LiteGroupInfo, LiteTopicInfo, ParentTopicInfo,
         ConsumeMessageDirectlyResult, ConsumeQueueData, ConsumeStats, ConsumeStatsList,
         ConsumerConnection, ConsumerData, ConsumerOffsetSerializeWrapper, CreateTopicListRequestBody,
         DelayOffsetSerializeWrapper, GetBrokerMemberGroupResponseBody,

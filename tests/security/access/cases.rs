@@ -139,6 +139,12 @@ pub(super) const CASES: &[Case] = &[
     case(&[30063], Grants(&[(Topic, "Sub Get")]), |_| fields("topic=T offset=0")),
     case(&[30120], Grants(&[(Topic, "Sub Get")]), |_| fields("topic=T")),
     case(&[30130], Grants(&[(Topic, "Sub"), (Group, "Sub")]), |_| fields("topic=T consumerGroup=G").with_body(r#"{"clientId":"c","action":"add","names":[]}"#)),
+    case(&[200074], GET_CLUSTER, |_| fields("")),
+    case(&[200075], Grants(&[(Topic, "Get")]), |_| fields("topic=T")),
+    case(&[200076], Grants(&[(Topic, "Get")]), |_| fields("parentTopic=T liteTopic=a")),
+    case(&[200077], GET_BOTH, |_| fields("parentTopic=T group=G")),
+    case(&[200078], Grants(&[(Group, "Get")]), |_| fields("group=G")),
+    case(&[200079], Grants(&[(Group, "Update")]), |_| fields("group=G")),
     case(&[30121], Grants(&[(Group, "Get")]), |_| fields("group=G afterMs=0")),
     case(&[30122], GET_CLUSTER, |_| fields("afterMs=0")),
     case(&[30123, 30124], Grants(&[(Topic, "Update"), (Group, "Update")]), |_| {

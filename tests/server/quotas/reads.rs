@@ -7,6 +7,7 @@ use tokio::time::Instant;
 
 use super::{FLOW_CONTROL, LARGE, assert_within, body, get_quotas, large, update_quota};
 use crate::grpc::consumer::{receive, simple};
+use crate::grpc::lite;
 use crate::harness::{
     Outgoing, Peer, Pop, Pull, SUBSCRIPTION, SUSPEND, TestCluster, next_begin, popped, records, wait,
 };
@@ -143,5 +144,19 @@ async fn a_throttled_first_pop_fixes_where_its_group_starts() {
     peer.ok(update_quota("group", "G", json!({ "consumeByteRate": "unlimited" }))).await;
     let received = popped(&peer.ok(from_end()).await);
     assert!(received.iter().any(|popped| popped.message.text() == "first"), "{received:?}");
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn lite_topics_share_the_quotas_of_their_parent() {
+    let (cluster, [client, _]) = lite::start(&["lite.sub.wildcard=true"]).await;
+    cluster.peer().ok(update_quota("topic", "T", json!({ "sendRate": 10, "consumeRate": 10 }))).await;
+    let texts = Vec::from_iter(('a'..='t').map(|name| format!("{name}1"))).join(" ");
+    let started = Instant::now();
+    lite::send(&client, &texts).await;
+    assert_within(10, 20, started);
+    let started = Instant::now();
+    assert_eq!(lite::consume(&client, "G", 20).await, texts);
+    assert_within(10, 20, started);
     cluster.stop().await;
 }

@@ -273,6 +273,20 @@ export interface MessageHistory {
   hiddenGroups: number;
 }
 
+export interface LiteTopic {
+  name: string;
+  brokerName: string;
+  minOffset: number;
+  maxOffset: number;
+  lastStoredAt: number;
+}
+
+export interface LiteLag {
+  name: string;
+  lag: number;
+  firstStoredAt: number;
+}
+
 export interface QueueLag extends Queue {
   group: string;
   lag: number;
@@ -298,11 +312,13 @@ export interface Queries {
   doctor: { brokers: number; findings: Finding[]; notes: Finding[]; passed: string[] | null };
   topics: List<TopicRow>;
   topic: Topic;
+  "topic/lite": { total: number; items: LiteTopic[]; next: string | null };
   "topic/config": { configs: TopicConfig[] };
   groups: List<GroupRow>;
   group: Group;
   "group/config": { configs: GroupConfig[] };
   "group/lag": { queues: QueueLag[]; filters: MemberFilter[] };
+  "group/lite": { lag: number; largest: LiteLag[]; oldest: LiteLag[] };
   "group/readers": { readers: Reader[] };
   "group/reset-preview": { skipped: number; repeated: number };
   messages: Messages;

@@ -8,7 +8,7 @@ use quorate_base::model::migration::ROUTE_WAIT_MS;
 use quorate_client::{Peer, request};
 use quorate_config::source::{Assessment, Reported, Target};
 use quorate_config::{BrokerConfig, Loaded};
-use quorate_protocol::remoting::body::{BrokerData, topic_obstacles};
+use quorate_protocol::remoting::body::{BrokerData, lite_parents, topic_obstacles};
 use quorate_protocol::remoting::version;
 use tokio::time::sleep;
 
@@ -63,6 +63,15 @@ async fn examine(
     let peer = Peer::new(&client, master, TIMEOUT);
     let (topics, groups) = (peer.topics().await?, peer.consumer_groups().await?.subscription_group_table);
     report.blockers.extend(topic_obstacles(&topics));
+    if let parents @ [_, ..] = &lite_parents(&topics)[..]
+        && source.release.is_some()
+    {
+        report.clients.push(format!(
+            "the lite consumers of these topics would stop at the cutover, because Apache RocketMQ's proxy cannot serve them from \
+             Quorate: {}; give them the new replicas' grpcServerPort after the cut",
+            parents.join(", ")
+        ));
+    }
     let offsets = offsets::check(peer, &source, &topics, report).await?;
     clients::check(
         peer,

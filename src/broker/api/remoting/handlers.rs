@@ -4,8 +4,8 @@ use quorate_requests::ServedCode as Code;
 
 use super::request::{Request, Response};
 use super::{
-    clients, consume, deferred, drain, explain, history, manage, monitor, pop, produce, quotas, retention,
-    users,
+    clients, consume, deferred, drain, explain, history, lite, manage, monitor, pop, produce, quotas,
+    retention, users,
 };
 
 /// Executes a request on this replica.
@@ -106,6 +106,12 @@ pub(super) async fn execute(request: Request<'_>) -> Response {
         Code::ExplainAllLag => explain::explain_all_lag(request),
         Code::SkipMessage => explain::skip_message(request),
         Code::PauseConsumption => explain::pause_consumption(request),
+        Code::GetBrokerLiteInfo => lite::get_broker_info(request),
+        Code::GetParentTopicInfo => lite::get_parent_info(request),
+        Code::GetLiteTopicInfo => lite::get_topic_info(request),
+        Code::GetLiteClientInfo => lite::get_client_info(request),
+        Code::GetLiteGroupInfo => lite::get_group_info(request),
+        Code::TriggerLiteDispatch => lite::trigger_dispatch(request),
         Code::GetGroupTotals => monitor::get_group_totals(request),
         Code::QueryTopicConsumeByWho => monitor::query_topic_consume_by_who(request),
         Code::QueryConsumeTimeSpan => monitor::query_consume_time_span(request),

@@ -16,6 +16,7 @@ mod handlers;
 mod history;
 pub(super) mod lease;
 pub(super) mod limits;
+mod lite;
 mod manage;
 mod monitor;
 mod permission;

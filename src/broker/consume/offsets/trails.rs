@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
-use quorate_base::model::{FeatureLevel, Group, QueueId, QueueOffset, Topic};
+use quorate_base::model::{FeatureLevel, Group, QueueId, QueueOffset, Topic, lite};
 use quorate_metadata::trail::{Gap, OPEN_END, Trail, TrailFilter, TrailOffsets, TrailStep};
 use quorate_metadata::{ClientChange, MetadataCommand};
 use quorate_replication::{Error, LeaderPermit};
@@ -71,7 +71,7 @@ impl Trails {
         self.propose(permit, change(&self.context, key, self.reading(&trail, key, from, (filter, &[]))))
     }
 
-    pub(super) fn propose(&self, permit: LeaderPermit, change: Option<MetadataCommand>) -> Result<(), Error> {
+    pub(crate) fn propose(&self, permit: LeaderPermit, change: Option<MetadataCommand>) -> Result<(), Error> {
         change.map_or(Ok(()), |change| self.context.replication.change(permit, change).map(drop))
     }
 
@@ -132,7 +132,15 @@ pub(crate) fn resetting(context: &Context, key: &Key, to: QueueOffset) -> Option
 fn moving(context: &Context, key: &Key, offsets: Range<u64>, gap: Gap) -> Option<MetadataCommand> {
     let (queue_id, to) = (key.2.0, offsets.start.min(offsets.end));
     let rewind = TrailStep::Rewind { queue_id, to, is_certain: true };
-    change(context, key, vec![rewind, TrailStep::Gap { queue_id, offsets, gap }])
+    let is_exception =
+        !offsets.is_empty() || *context.metadata.offsets().trail(&key.0, &key.1) != Trail::default();
+    let mut steps = vec![rewind, TrailStep::Gap { queue_id, offsets, gap }];
+    // A lite topic has a trail only from the first message that its group skips.
+    if lite::split(&key.1).is_some() && is_exception && context.may_write(FeatureLevel::V5) {
+        steps.insert(0, TrailStep::Close { queue_id, at: 0 });
+        return Some(ClientChange::Trail { group: key.0.clone(), topic: key.1.clone(), steps }.into());
+    }
+    change(context, key, steps)
 }
 
 /// Returns the change that precedes the discarding of popped messages.

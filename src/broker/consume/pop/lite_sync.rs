@@ -16,6 +16,7 @@ use super::in_flight::Guarded;
 use super::lite::key;
 use super::lite_ready::Renewals;
 use super::state::Pop;
+use crate::consume::offsets::trails;
 use crate::context::lite_topics::Binding;
 use crate::error::Error;
 
@@ -169,7 +170,12 @@ impl Pop {
             (LiteStart::Back, Some(committed)) => committed.0.saturating_sub(number),
             (LiteStart::Back, None) => return Ok(()),
         };
-        let put = key.put_order(None, Some(QueueOffset(offset).clamp(min, max)));
+        let offset = QueueOffset(offset).clamp(min, max);
+        self.trails.propose(
+            permit,
+            trails::resetting(&self.context, &(group.clone(), queue.clone(), LIGHT_QUEUE), offset),
+        )?;
+        let put = key.put_order(None, Some(offset));
         let pending = self.context.replication.change(permit, put)?;
         Guarded::new(&self.context, permit, locked, pending.committed()).committed().await.map(drop)?;
         Ok(())

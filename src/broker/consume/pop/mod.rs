@@ -36,6 +36,7 @@ mod in_flight;
 mod invisible;
 mod joint_acks;
 mod lite;
+mod lite_admin;
 mod lite_ready;
 mod lite_sync;
 mod long_polling;

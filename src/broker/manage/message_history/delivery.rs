@@ -6,17 +6,20 @@
 use bytes::Bytes;
 use quorate_base::filter::Sql;
 use quorate_base::message::{Record, key};
-use quorate_base::model::{Group, QueueId, Topic};
+use quorate_base::model::{Group, QueueId, QueueOffset, Topic, lite};
 use quorate_metadata::trail::{Gap, Trail, TrailFilter};
 use quorate_protocol::remoting::body::{DeliveryState as State, GroupDelivery, MessageModel};
+use quorate_store::{LIGHT_QUEUE, light_places};
 
 use super::records::{Records, decode};
 use super::timeline::is_delayed;
 use crate::clients::subscriptions;
 use crate::consume::offsets::start;
 use crate::consume::pop::PoppedOffsets;
+use crate::context::lite_topics::Binding;
 use crate::error::Error;
 use crate::manage::admin::Admin;
+use crate::manage::{lite_groups, lite_lag};
 use crate::tombstones::{self, void_retries};
 
 /// A state and its reason.
@@ -27,6 +30,9 @@ const UNRECORDED: Verdict = (
     "the group's offset has passed it, but no delivery to a push, POP or gRPC consumer is recorded",
 );
 const SKIPPED: Verdict = (State::Skipped, "an operator has moved the group past it");
+const IN_FLIGHT: Verdict = (State::InFlight, "a consumer has received it, and has not acknowledged it");
+const REMOVED: Verdict =
+    (State::Expired, "retention or a purge has removed it; the group may have consumed it before");
 const FILTERED: Verdict = (State::Filtered, "the group's filter excludes it");
 const TOPIC_DELETED: Verdict =
     (State::Expired, "its topic was deleted; the group may have consumed it before");
@@ -94,11 +100,11 @@ impl View<'_> {
 
     fn attempts(&self, record: &Record<'_>) -> i32 {
         let topic = Topic::new(record.topic);
-        let held = self.admin.pop.held_in_order_at(
-            self.group,
-            (&topic, QueueId(record.queue_id)),
-            record.queue_offset.0,
-        );
+        let (queue, id, offset) = match self.binding(&topic).and_then(|_| lite_place(record, &topic)) {
+            Some((queue, offset)) => (queue, LIGHT_QUEUE, offset),
+            None => (topic.clone(), QueueId(record.queue_id), record.queue_offset),
+        };
+        let held = self.admin.pop.held_in_order_at(self.group, (&queue, id), offset.0);
         let earlier = if topic == self.records.topic { 0 } else { record.reconsume_times };
         earlier.saturating_add(held.map_or(0, |held| held.attempts))
     }
@@ -158,13 +164,12 @@ impl View<'_> {
         let trail = context.metadata.offsets().trail(group, &topic);
         if self.is_deleted(record) {
             return TOPIC_DELETED;
+        } else if let Some(binding) = self.binding(&topic) {
+            return self.in_lite_topic(record, &binding);
         } else if is_popped || pop.held_in_order_at(group, (&topic, id), offset.0).is_some() {
-            return (State::InFlight, "a consumer has received it, and has not acknowledged it");
+            return IN_FLIGHT;
         } else if offset < context.bounds(&topic, id).0 {
-            return (
-                State::Expired,
-                "retention or a purge has removed it; the group may have consumed it before",
-            );
+            return REMOVED;
         }
         let committed = context.metadata.offsets().get(group, &topic, id);
         if committed.is_none() && !topic.is_retry() && start::known(context, group, &topic, id).is_none() {
@@ -187,9 +192,59 @@ impl View<'_> {
         }
     }
 
+    fn binding(&self, topic: &Topic) -> Option<Binding> {
+        lite_groups::binding(&self.admin.context, self.group).filter(|binding| binding.parent == *topic)
+    }
+
+    /// Judges a record of the parent whose lite topics the group receives.
+    fn in_lite_topic(&self, record: &Record<'_>, Binding { parent, is_wildcard, .. }: &Binding) -> Verdict {
+        let (Admin { context, pop, .. }, group) = (self.admin, self.group);
+        let Some((queue, offset)) = lite_place(record, parent) else {
+            return (State::Filtered, "it has no lite topic, and the group receives only those");
+        };
+        let (min, max) = context.bounds(&queue, LIGHT_QUEUE);
+        // A recreated lite topic has other messages at the same offsets.
+        let is_replaced = lite_lag::position(context, &queue, LIGHT_QUEUE, offset)
+            .is_some_and(|at| at != record.physical_offset);
+        if is_replaced || !(min..max).contains(&offset) {
+            return (
+                State::Expired,
+                "its lite topic no longer has it; the group may have consumed it before",
+            );
+        } else if pop.held_in_order_at(group, (&queue, LIGHT_QUEUE), offset.0).is_some() {
+            return IN_FLIGHT;
+        } else if record.queue_offset < context.bounds(parent, QueueId(record.queue_id)).0 {
+            return REMOVED;
+        }
+        if context
+            .metadata
+            .offsets()
+            .get(group, &queue, LIGHT_QUEUE)
+            .is_none_or(|committed| committed <= offset)
+        {
+            return match *is_wildcard
+                || !context.metadata.lite_subscriptions().subscribers(group, &queue).is_empty()
+            {
+                true => self.undelivered(),
+                false => (State::Waiting, "no member subscribes to its lite topic"),
+            };
+        }
+        let trail = context.metadata.offsets().trail(group, &queue);
+        let is_imported =
+            context.metadata.import().seal().is_some_and(|seal| record.physical_offset.0 < seal.position);
+        match trail.gap_at(LIGHT_QUEUE, offset.0).filter(|_| *trail != Trail::default()) {
+            Some(Gap::BeforeStart | Gap::Skipped) => (
+                State::Skipped,
+                "an operator or the offset option of a subscription has moved the group past it",
+            ),
+            None if !is_imported => (State::Consumed, ""),
+            _ => UNRECORDED,
+        }
+    }
+
     /// Judges a record that the group's offset has not passed.
     fn ahead(&self, record: &Record<'_>, topic: &Topic, trail: &Trail) -> Verdict {
-        let (Admin { context, clients, stats, pop, .. }, group) = (self.admin, self.group);
+        let (Admin { clients, stats, pop, .. }, group) = (self.admin, self.group);
         let pulled = stats.pulled(group, topic, QueueId(record.queue_id));
         let pulls = clients.consumers(group).is_some() && !pop.is_popping(group, &self.records.topic);
         if pulls && pulled > Some(record.queue_offset) {
@@ -198,6 +253,11 @@ impl View<'_> {
                 _ => (State::InFlight, "a consumer has pulled it, and has not committed its offset"),
             };
         }
+        self.undelivered()
+    }
+
+    fn undelivered(&self) -> Verdict {
+        let (Admin { context, clients, .. }, group) = (self.admin, self.group);
         let reason = if context.metadata.groups().is_paused(group, &self.records.topic) {
             "the group is paused"
         } else if subscriptions::find(clients, group, &self.records.topic).is_none() {
@@ -207,6 +267,11 @@ impl View<'_> {
         };
         (State::Waiting, reason)
     }
+}
+
+/// Returns the queue of a record's lite topic, and its offset there.
+fn lite_place(record: &Record<'_>, parent: &Topic) -> Option<(Topic, QueueOffset)> {
+    light_places(record).into_iter().find(|(queue, _)| lite::is_queue_of(queue, parent))
 }
 
 /// Returns whether all filters accept a record or all exclude it.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quorate_base::info;
 use quorate_base::message::Record;
-use quorate_base::model::{QueueId, QueueOffset, Topic, system_topic};
+use quorate_base::model::{QueueId, QueueOffset, Topic, lite, system_topic};
 use quorate_metadata::MetadataCommand;
 use quorate_metadata::import::ImportChange;
 use quorate_replication::LeaderPermit;
@@ -258,6 +258,12 @@ impl Copier {
             self.seed(survey).await?;
         }
         let mut different = tables.different_offsets(&context);
+        // The expiration of a lite topic shows only in its offsets. Without them, its copy would be delivered again.
+        let dropped =
+            different.iter().filter(|(topic, .., theirs)| theirs.is_none() && lite::split(topic).is_some());
+        for topic in BTreeSet::from_iter(dropped.map(|(topic, ..)| topic)) {
+            self.delete_if_deleted(topic, false).await?;
+        }
         let definitions = tables.definition_changes(&context, &different);
         if !definitions.is_empty() {
             self.writer.change(definitions).await?;

@@ -9,8 +9,7 @@ use super::TopicTable;
 use super::comparison::Comparison;
 
 /// The attributes of topics whose queues the copy cannot reproduce.
-const UNSUPPORTED: [(&str, &str); 3] =
-    [("queue.type", "BatchCQ"), ("message.type", "LITE"), ("cleanup.policy", "COMPACTION")];
+const UNSUPPORTED: [(&str, &str); 2] = [("queue.type", "BatchCQ"), ("cleanup.policy", "COMPACTION")];
 const NAMES_MAX: usize = 10;
 
 /// Only the leader knows the progress.
@@ -50,13 +49,22 @@ pub struct MigrationStatus {
     pub late_sends: u64,
 }
 
+/// Returns some of the topics that have lite topics.
+pub fn lite_parents(topics: &TopicTable) -> Vec<&str> {
+    with_attribute(topics, "message.type", "LITE")
+}
+
+fn with_attribute<'a>(topics: &'a TopicTable, key: &str, value: &str) -> Vec<&'a str> {
+    let all = topics.topic_config_table.values();
+    let matching = all.filter(|topic| topic.attributes.get(key).is_some_and(|set| set == value));
+    matching.take(NAMES_MAX).map(|topic| topic.topic_name.as_str()).collect()
+}
+
 /// Describes the topics that a migration cannot copy, with the remedies.
 pub fn topic_obstacles(topics: &TopicTable) -> Vec<String> {
     let mut found = Vec::from_iter(topics.check_mappings().err());
     for (key, value) in UNSUPPORTED {
-        let all = topics.topic_config_table.values();
-        let matching = all.filter(|topic| topic.attributes.get(key).is_some_and(|set| set == value));
-        let names = Vec::from_iter(matching.take(NAMES_MAX).map(|topic| topic.topic_name.as_str()));
+        let names = with_attribute(topics, key, value);
         if !names.is_empty() {
             found.push(format!(
                 "topics with {key}={value} cannot be copied ({}); consume and delete them first",

@@ -75,6 +75,9 @@ pub struct GroupTotals {
     pub lag_age_ms: Option<i64>,
     /// Absent if the group is offline.
     pub consumers: Option<OnlineConsumers>,
+    /// The group receives lite topics.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_lite: bool,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]

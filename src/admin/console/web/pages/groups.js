@@ -10,6 +10,7 @@ import { panel } from "../panel.js";
 import { table } from "../table.js";
 import { configureGroup, createGroup, deleteGroup, resetOffsets } from "./group-config.js";
 import { lagPanel, pauseOrResume } from "./group-lag.js";
+import { ALL_LITE_TOPICS, liteLagPanel } from "./lite-topics.js";
 
 /** @typedef {import("../types").Group} Group */
 /** @typedef {import("../types").Reader} Reader */
@@ -87,6 +88,7 @@ export function groupPage({ parameters, signal }) {
   const pause = button(t("Pause or resume"), () => pauseOrResume(name, topics, causes.refresh), {
     disabled: true,
   });
+  const lite = h("div", { hidden: true });
   const details = panel({
     signal,
     intervalMs: 2000,
@@ -94,8 +96,12 @@ export function groupPage({ parameters, signal }) {
     render(group) {
       const { lag, consumeRate, queues, clients, subscriptions } = group;
       topics = [...new Set(queues.map((queue) => queue.topic))];
-      reset.disabled = topics.length === 0;
-      pause.disabled = reset.disabled;
+      const parent = queues.find((queue) => queue.queueId === ALL_LITE_TOPICS)?.topic;
+      lite.hidden = parent === undefined;
+      if (parent && !lite.firstChild) lite.append(liteLagPanel(name, parent, signal));
+      pause.disabled = topics.length === 0;
+      // A reset does not reach lite topics.
+      reset.disabled = pause.disabled || !lite.hidden;
       if (clients.length > 0 && Date.now() >= readersDueAt) loadReaders(clients);
       const connected = readers.filter((reader) => clients.some((client) => client.id === reader.id));
       return [
@@ -127,7 +133,7 @@ export function groupPage({ parameters, signal }) {
     button(t("Delete"), () => deleteGroup(name, signal), { class: "destructive" }),
     reset,
   ];
-  return [pageHeader(name, t("Consumer group"), ...actions), causes.element, details.element];
+  return [pageHeader(name, t("Consumer group"), ...actions), causes.element, details.element, lite];
 }
 
 /**
@@ -153,7 +159,11 @@ function queuesCard(queues, readers) {
       : table(queues, [
           { title: t("Topic"), cell: (queue) => link("topic", queue.topic) },
           { title: t("Broker group"), cell: (queue) => queue.brokerName },
-          { title: t("Queue"), class: "number", cell: (queue) => String(queue.queueId) },
+          {
+            title: t("Queue"),
+            class: "number",
+            cell: ({ queueId }) => (queueId === ALL_LITE_TOPICS ? t("Lite topics") : String(queueId)),
+          },
           { title: t("Read by"), class: "roomy", cell: readBy },
           { title: t("Committed"), class: "number", cell: (queue) => count(queue.consumerOffset) },
           { title: t("Max offset"), class: "number", cell: (queue) => count(queue.maxOffset) },

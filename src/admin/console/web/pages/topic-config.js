@@ -22,6 +22,7 @@ const TYPES = {
   DELAY: t("Delay"),
   TRANSACTION: t("Transaction"),
   PRIORITY: t("Priority"),
+  LITE: t("Lite"),
   MIXED: t("Mixed"),
 };
 

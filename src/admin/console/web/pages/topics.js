@@ -8,6 +8,7 @@ import { t } from "../i18n.js";
 import { list } from "../list.js";
 import { panel } from "../panel.js";
 import { table } from "../table.js";
+import { liteTopicsCard } from "./lite-topics.js";
 import { sendMessage } from "./messages.js";
 import { ACCESS, configCard, configureTopic, createTopic, deleteTopic, typeName } from "./topic-config.js";
 
@@ -54,6 +55,7 @@ export function topicPage({ parameters, signal }) {
   const configure = button(t("Configure"), () => configureTopic(name, configs, details.refresh), {
     disabled: true,
   });
+  const lite = h("div", { hidden: true });
   const details = panel({
     signal,
     intervalMs: 2000,
@@ -68,6 +70,8 @@ export function topicPage({ parameters, signal }) {
     render({ sendRate, size, queues, groups, config }) {
       configs = config?.configs ?? [];
       configure.disabled = configs.length === 0;
+      lite.hidden = configs.every((config) => config.messageType !== "LITE");
+      if (!lite.hidden && !lite.firstChild) lite.append(liteTopicsCard(name, signal));
       const consumeRate = sum(groups.map((group) => group.consumeRate));
       /** @type {[string, string][]} */
       const sizes = [];
@@ -115,5 +119,5 @@ export function topicPage({ parameters, signal }) {
   const remove = button(t("Delete"), () => deleteTopic(name, configs[0]?.cluster, signal), {
     class: "destructive",
   });
-  return [pageHeader(name, t("Topic"), browse, configure, remove, send), details.element];
+  return [pageHeader(name, t("Topic"), browse, configure, remove, send), details.element, lite];
 }
