@@ -61,5 +61,7 @@ jobs:
         env:
           GH_TOKEN: ${{ github.token }}
         run: |
+          # GitHub would replace the ~ of a pre-release, and the checksums would then name missing files.
+          for file in quorate*~*; do [ ! -e "$file" ] || mv "$file" "${file//\~/.}"; done
           sha256sum quorate* > SHA256SUMS
           gh release create "$GITHUB_REF_NAME" --repo "$GITHUB_REPOSITORY" --draft --notes 'See CHANGELOG.md.' quorate* SHA256SUMS

@@ -15,8 +15,6 @@ x-server: &server
   cap_drop: [ALL]
   environment:
     NAMESRV_ADDR: namesrv0:9876;namesrv1:9876
-  ulimits:
-    nofile: 524288
 
 x-namesrv: &namesrv
   <<: *server

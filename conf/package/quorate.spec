@@ -19,6 +19,9 @@ License: Apache-2.0
 Requires: ca-certificates
 Requires(pre): /usr/sbin/useradd
 Requires(post): sed
+# From rpm 4.19, the owners of the files become requirements. The scriptlet below creates them.
+Provides: user(quorate)
+Provides: group(quorate)
 
 %description
 Quorate implements Apache RocketMQ's protocols and store format. Each broker
