@@ -8,7 +8,6 @@ class Lite(TaskTest):
     up_arguments = ("--replicas", "1", "enableLmq=true", "enableMultiDispatch=true")
 
     def test_a_parent_lists_its_names_and_a_group_ranks_them(self) -> None:
-        self.cluster.mqadmin("finalizeUpgrade", "-g", "broker-a")
         self.cluster.mqadmin("updateTopic", "-c", "DefaultCluster", "-t", "chat", "-a", "+message.type=LITE")
         attributes = "+lite.bind.topic=chat,+lite.sub.wildcard=true"
         self.cluster.mqadmin("updateSubGroup", "-c", "DefaultCluster", "-g", "sessions", "--attributes", attributes)
