@@ -45,7 +45,8 @@ const OTHER_SETTINGS: &[(&str, &str)] = &[
         "the model needs one value, to control time and the disk",
         "channelExpiredTimeout cleanFileForciblyEnable clockStepHoldMs defaultInvisibleTimeMills \
          enableTopicMessageTypeCheck forwardTimeout grpcClientConsumerMinLongPollingTimeoutMillis namesrvAddr \
-         raftLeaderWaitMs reviveInterval transactionCheckInterval transactionCheckMax transactionTimeOut",
+         raftLeaderWaitMs reviveInterval transactionCheckInterval transactionCheckMax transactionTimeOut \
+         liteSubscriptionCheckTimeoutMills liteTtlCheckInterval minLiteTTl",
     ),
     (
         "retention, which may delete messages: tests/durability/pending.rs",
@@ -58,8 +59,7 @@ const OTHER_SETTINGS: &[(&str, &str)] = &[
     (
         "they only reject a request, which then has no effect: tests/server/limits/mod.rs",
         "clientStateBytesMax consumerGroupsMax consumerOffsetsMax enableLmqQuota enableMixedMessageType \
-         enablePropertyFilter heldRequestBytesMax lightQueuesMax liteSubscriptionCheckTimeoutMills maxLiteSubscriptionCount \
-         liteTtlCheckInterval minLiteTTl \
+         enablePropertyFilter heldRequestBytesMax lightQueuesMax maxLiteSubscriptionCount \
          longPollingTimeMaxMs \
          maxLmqConsumeQueueNum maxPopPollingSize minInvisibleTimeMillsForRecv openTransactionsMax popPollingSize \
          queueLocksMax startAcceptSendRequestTimeStamp timerCongestNumEachSlot topicsMax \

@@ -32,8 +32,8 @@ const SETTINGS: &str = "raftHeartbeatIntervalMs=200 reviveQueueNum=1 \
     grpcClientConsumerMinLongPollingTimeoutMillis=0 enableTopicMessageTypeCheck=false recallMessageEnable=true \
     transactionCheckInterval=200 transactionTimeOut=1 transactionCheckMax=100000 cleanResourceInterval=100 \
     cleanFileForciblyEnable=false fileReservedTime=100000 channelExpiredTimeout=3600000000";
-const LITE_SETTINGS: &str =
-    "enableLmq=true enableMultiDispatch=true liteSubscriptionCheckTimeoutMills=3600000000";
+const LITE_SETTINGS: &str = "enableLmq=true enableMultiDispatch=true liteSubscriptionCheckTimeoutMills=3600000000 \
+    minLiteTTl=0 liteTtlCheckInterval=100";
 
 pub(super) struct Cluster {
     pub(super) clock: Clock,

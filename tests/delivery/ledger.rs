@@ -507,6 +507,16 @@ impl Ledger {
         self.messages.iter_mut().for_each(|message| message.is_removed = true);
     }
 
+    /// An expiry is a purge for the lite groups only.
+    pub(super) fn expired_names(&mut self, now_ms: i64) {
+        for group in 0..self.accounts.len() {
+            if self.accounts[group].is_lite {
+                self.skipped(group, false, false, now_ms);
+            }
+        }
+        self.messages.iter_mut().for_each(|message| message.is_removed = true);
+    }
+
     pub(super) fn deleted_topic(&mut self) {
         self.queues_changed = true;
         self.messages.iter_mut().for_each(|message| message.is_removed = true);

@@ -4,17 +4,27 @@
 
 use std::collections::BTreeSet;
 
+use quorate::remoting::RequestCode;
+
 use super::cluster::Cluster;
 use super::consumer::Delivery;
 use super::grpc_consumer::GrpcConsumer;
 use super::ledger::Id;
 use super::outcome::{Checked, Failure, Outcome, Rule};
-use super::script::{Filter, Style};
+use super::script::{Filter, Replicas, Style};
+use super::world::{TOPIC, World};
 use crate::harness::grpc::pb::LiteSubscriptionAction::{CompleteAdd, CompleteRemove, PartialAdd};
+use crate::harness::{offset, queue_request};
 
 pub(super) type Name = &'static str;
 
 pub(super) const NAMES: [Name; 3] = ["a", "b", "c"];
+/// No script lasts this long, so a name that expires with it has expired early.
+pub(super) const EXPIRATION_MAX_MINUTES: u32 = 43_200;
+
+pub(super) fn queue_of(name: Name) -> String {
+    format!("%LMQ%${TOPIC}${name}")
+}
 
 pub(super) fn name_of(id: Id) -> Name {
     NAMES[[0, 1, 0, 2, 1][id % 5]]
@@ -102,5 +112,40 @@ impl Subscriptions {
             return Rule::Effect.broken(format!("{member:?} received m{} of {name}: {self:?}", delivery.id));
         }
         Ok(())
+    }
+}
+
+impl World {
+    pub(super) async fn expire_names(&mut self) -> Checked {
+        if self.cluster.are_disks_full() || !self.cluster.tier_directory().exists() {
+            return Ok(());
+        }
+        // A broker spares the names that it has recently written to, by a clock that the script cannot advance.
+        self.restart(Replicas::All).await;
+        self.set_expiration(1).await?;
+        let mut rounds = 0..self.patience.0;
+        while let Some(name) = self.name_with_messages().await {
+            if rounds.next().is_none() {
+                return Rule::Operation.broken(format!("the lite topic {name} does not expire"));
+            }
+            self.wait().await;
+            // A delayed message may just have reached the name.
+            if rounds.start % 10 == 0 {
+                self.restart(Replicas::All).await;
+            }
+        }
+        self.ledger.expired_names(self.cluster.now_ms());
+        self.set_expiration(EXPIRATION_MAX_MINUTES).await
+    }
+
+    async fn name_with_messages(&self) -> Option<Name> {
+        for name in NAMES {
+            let response =
+                self.cluster.ask(queue_request(RequestCode::GetMaxOffset, &queue_of(name), 0)).await;
+            if !response.is_ok_and(|response| offset(&response) == 0) {
+                return Some(name);
+            }
+        }
+        None
     }
 }

@@ -11,7 +11,7 @@ use super::access;
 use super::consumer::{Client, GroupSettings};
 use super::grpc_consumer::GrpcConsumer;
 use super::ledger::{DeadLetter, Ledger, Subscription};
-use super::lite::NAMES;
+use super::lite::{NAMES, queue_of};
 use super::outcome::{Checked, Outcome, Rule};
 use super::script::{Filter, GroupChange, Script, Style};
 use super::world::{TOPIC, World};
@@ -23,6 +23,8 @@ pub(super) struct TopicSettings {
     pub(super) read: u32,
     pub(super) write: u32,
     pub(super) perm: u32,
+    /// Of its lite topics, if it has any.
+    pub(super) expiration_minutes: u32,
 }
 
 /// What the model knew when the backup was taken.
@@ -80,7 +82,8 @@ impl World {
     }
 
     async fn update_topic(&mut self, settings: TopicSettings) -> Outcome {
-        let attributes = if self.cluster.is_lite { "+message.type=LITE" } else { "" };
+        let lite = format!("+message.type=LITE,+lite.topic.expiration={}", settings.expiration_minutes);
+        let attributes = if self.cluster.is_lite { &lite } else { "" };
         let request = update_topic(TOPIC, settings.read, attributes)
             .with_field("writeQueueNums", settings.write.to_string());
         self.cluster.operate(0, request.with_field("perm", settings.perm.to_string())).await?;
@@ -106,6 +109,11 @@ impl World {
 
     pub(super) async fn set_topic_perm(&mut self, perm: u32) -> Checked {
         required("change the permission", self.update_topic(TopicSettings { perm, ..self.topic }).await)
+    }
+
+    pub(super) async fn set_expiration(&mut self, expiration_minutes: u32) -> Checked {
+        let settings = TopicSettings { expiration_minutes, ..self.topic };
+        required("change the expiration", self.update_topic(settings).await)
     }
 
     pub(super) async fn set_quota(&mut self, send: Value, consume: Value) -> Checked {
@@ -190,7 +198,7 @@ impl World {
         self.consumers[group].rebalance(&mut self.ledger);
         self.consumers[group].reconnect();
         let topics = match self.consumers[group].style.is_lite() {
-            true => NAMES.map(|name| format!("%LMQ%${TOPIC}${name} -c {TOPIC}")).to_vec(),
+            true => NAMES.map(|name| format!("{} -c {TOPIC}", queue_of(name))).to_vec(),
             false => vec![TOPIC.to_owned()],
         };
         let mut all = Ok(());

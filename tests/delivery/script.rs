@@ -297,6 +297,8 @@ pub(super) enum Step {
     MoveToTier,
     SetTierReachable(bool),
     Purge,
+    /// Lets all lite topics expire.
+    ExpireNames,
     TransferLeader,
     /// Ends the maintenance of a replica if there is one, and otherwise starts that of the replica `at`.
     ToggleMaintenance {
@@ -337,6 +339,10 @@ impl Script {
         // Only a Raft group keeps subscriptions.
         if rng.bool() {
             script.topology = Topology::Raft;
+        }
+        let optional = [Step::ExpireNames, Step::Purge];
+        for step in optional.into_iter().filter(|_| rng.u8(..4) == 0).collect::<Vec<_>>() {
+            script.steps.insert(rng.usize(script.steps.len() / 3..=script.steps.len() * 2 / 3), step);
         }
         let failovers = [Step::TransferLeader, Step::Restart(Replicas::Leader), Step::Restart(Replicas::All)];
         script

@@ -7,11 +7,12 @@ use futures_util::FutureExt;
 use super::cluster::{Cluster, PERIOD_MS, TICK};
 use super::consumer::{Consumer, Scene};
 use super::ledger::Ledger;
+use super::lite::EXPIRATION_MAX_MINUTES;
 use super::operator::{Backup, TopicSettings};
 use super::outcome::{Checked, Rule, Violation};
 use super::pipeline::LossyGateway;
 use super::producer::Producer;
-use super::script::{Script, Step};
+use super::script::{Replicas, Script, Step};
 
 pub(super) const TOPIC: &str = "T";
 /// The histories of all messages are checked after this many steps.
@@ -86,7 +87,12 @@ pub(super) fn run(script: &Script, patience: Patience) -> Report {
                 .enumerate()
                 .map(|(index, spec)| Consumer::new(&cluster, index, *spec))
                 .collect(),
-            topic: TopicSettings { read: script.queues, write: script.queues, perm: 6 },
+            topic: TopicSettings {
+                read: script.queues,
+                write: script.queues,
+                perm: 6,
+                expiration_minutes: EXPIRATION_MAX_MINUTES,
+            },
             cluster,
             backup: None,
             lossy_gateway: None,
@@ -215,6 +221,7 @@ impl World {
             Step::Restore => self.restore().await?,
             Step::MoveToTier => self.move_to_tier().await?,
             Step::SetTierReachable(is_reachable) => self.set_tier_reachable(is_reachable),
+            Step::ExpireNames => self.expire_names().await?,
             Step::Purge => self.purge().await,
             Step::TransferLeader if cluster.is_raft() => {
                 trace.note(format!("{:?}", cluster.transfer_leader().await))
@@ -223,18 +230,20 @@ impl World {
                 trace.note(format!("{:?}", cluster.toggle_maintenance(at).await))
             }
             Step::TransferLeader | Step::ToggleMaintenance { .. } => {}
-            Step::Restart(replicas) => {
-                cluster.restart(replicas).await;
-                if !cluster.is_raft() {
-                    self.forget_subscriptions();
-                }
-            }
+            Step::Restart(replicas) => self.restart(replicas).await,
             Step::FillDisks(is_full) => {
                 cluster.fill_disks(is_full);
                 self.tick().await;
             }
         }
         Ok(())
+    }
+
+    pub(super) async fn restart(&mut self, replicas: Replicas) {
+        self.cluster.restart(replicas).await;
+        if !self.cluster.is_raft() {
+            self.forget_subscriptions();
+        }
     }
 
     pub(super) fn forget_subscriptions(&mut self) {
