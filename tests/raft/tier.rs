@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use quorate::env::Disk;
+use quorate::env::{Clock, Disk};
 use quorate::remoting::RequestCode;
 use serde_json::Value;
 
@@ -13,12 +13,14 @@ use super::disk::SmallDisk;
 use super::group::{GROUP, RaftGroup};
 use crate::consume::purge::{purge, search};
 use crate::consume::recreated::OFFSET_MOVED;
+use crate::grpc::lite;
 use crate::grpc::producer::{end, half, send};
 use crate::harness::grpc::Headers;
 use crate::harness::grpc::pb::{Code, TransactionResolution};
 use crate::harness::http::{get, sample};
 use crate::harness::{
-    Outgoing, Peer, Pop, Pull, Received, SMALL_INDEXES, next_begin, records, request, update_topic, wait,
+    Outgoing, Peer, Pop, Pull, Received, SMALL_INDEXES, next_begin, offset, queue_request, records, request,
+    update_topic, wait,
 };
 use crate::produce::transactions::{COMMIT, Half, producer, question};
 
@@ -388,4 +390,29 @@ async fn full_disks_at_the_followers_end_the_wait_for_the_archive() {
     }
     move_to_tier(&group).await;
     assert_eq!(numbers(&group.peer(leader).queue("T", 0).await), sent);
+}
+
+#[tokio::test]
+async fn a_lite_topic_is_searched_by_time_and_consumed_from_the_tier() {
+    let settings = ["enableLmq=true", "enableMultiDispatch=true", "messageIndexEnable=false"];
+    let (group, _) = tiered(&settings).await;
+    let leader = group.leader().await;
+    let (peer, queue) = (group.peer(leader), "%LMQ%$T$a");
+    peer.ok(update_topic("T", 2, "+message.type=LITE")).await;
+    peer.ok(lite::bound_group("G", &[])).await;
+    let client = Headers::of("one").connect(&group.grpc_address(leader));
+    lite::send(&client, "a1 b1 a2").await;
+    move_to_tier(&group).await;
+    let between_ms = Clock::system().now_ms();
+    lite::send(&client, "a3 a4").await;
+    move_to_tier(&group).await;
+    lite::send(&client, "a5").await;
+
+    let leader = group.peer(group.leader().await);
+    for (time_ms, expected) in [(1, 0), (between_ms, 2)] {
+        let request = queue_request(RequestCode::SearchOffsetByTimestamp, queue, 0);
+        assert_eq!(offset(&leader.ok(request.with_field("timestamp", time_ms.to_string())).await), expected);
+    }
+    lite::subscribe(&client, "G", &["a"]).await;
+    assert_eq!(lite::consume(&client, "G", 5).await, "a1 a2 a3 a4 a5");
 }

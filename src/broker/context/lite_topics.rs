@@ -1,6 +1,6 @@
 //! Which topics and groups are lite, and the queue that a request names.
 
-use quorate_base::model::{Group, SubscriptionGroupConfig, Topic, TopicConfig, lite};
+use quorate_base::model::{Group, QueueOffset, SubscriptionGroupConfig, Topic, TopicConfig, lite};
 use quorate_store::{LIGHT_QUEUE, QueueBounds};
 
 use super::{Context, attributes};
@@ -107,8 +107,9 @@ pub(crate) fn visit(context: &Context, parent: &Topic, mut each: impl FnMut(Queu
 /// Returns the queues of the lite topics that a group receives and has not finished.
 pub(crate) fn backlog(context: &Context, parent: &Topic, group: &Group, is_wildcard: bool) -> Vec<Topic> {
     if is_wildcard {
-        let mut queues = Vec::new();
+        let (mut queues, is_tiered) = (Vec::new(), context.has_tiered(parent));
         visit(context, parent, |QueueBounds { topic, min, max, .. }| {
+            let min = if is_tiered { QueueOffset(0) } else { min };
             if min < max && context.metadata.offsets().get(group, &topic, LIGHT_QUEUE) < Some(max) {
                 queues.push(topic);
             }

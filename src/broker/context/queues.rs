@@ -69,7 +69,7 @@ impl Context {
             && self.has_tiered(topic)
     }
 
-    fn has_tiered(&self, topic: &Topic) -> bool {
+    pub(crate) fn has_tiered(&self, topic: &Topic) -> bool {
         self.tiered(topic).is_some() || self.tiered_parent(topic).is_some()
     }
 
@@ -249,6 +249,16 @@ impl Context {
             }
         }
         Ok(QueueOffset(range.start))
+    }
+
+    /// Returns a position below which every message of a topic is either deleted, or only in the tier and not newer than a time.
+    pub(crate) async fn deleted_or_older_below(&self, topic: &Topic, time_ms: i64) -> PhysicalOffset {
+        let local_start = self.store().log().min();
+        let Some(table) = self.tiered(topic) else { return local_start };
+        let Some(tier) = &self.tier else { return PhysicalOffset(0) };
+        let below = tier.older_below(&table, topic, time_ms).await;
+        PhysicalOffset(below.inspect_err(|error| tier.failed(Operation::Read, error)).unwrap_or(0))
+            .min(local_start)
     }
 
     /// Returns the store time of a message for a report. Must run on a blocking thread.

@@ -8,6 +8,7 @@ use quorate_base::env::{LogOnce, lock};
 use quorate_base::model::{PhysicalOffset, QueueId, QueueOffset, Topic, system_topic};
 use quorate_base::{debug, warn};
 use quorate_store::{Boundary, LIGHT_QUEUE, QueueBounds};
+use tokio::runtime::Handle;
 use tokio::time::sleep;
 
 use crate::context::{Context, blocking, lite_topics};
@@ -25,24 +26,29 @@ type Scans = HashMap<Topic, (PhysicalOffset, PhysicalOffset)>;
 pub(crate) async fn run(context: &Arc<Context>) {
     // Consumers get this long to return after an outage. It also outlasts the sends that an earlier leader had in flight.
     sleep(Duration::from_millis(context.config().min_lite_ttl)).await;
-    let (mut failures, scans) = (LogOnce::default(), Arc::default());
+    let (mut failures, scans, first_log_min) =
+        (LogOnce::default(), Arc::default(), context.store().log().min());
     loop {
         context.deletions.light_writes.forget_old(context.clock.instant());
         failures.ok_or_log(
-            expire(context, &scans).await,
+            expire(context, &scans, first_log_min).await,
             |error| warn!(%error, "cannot expire lite topics; will retry"),
         );
         sleep(Duration::from_millis(context.config().lite_ttl_check_interval.max(INTERVAL_MIN_MS))).await;
     }
 }
 
-async fn expire(context: &Arc<Context>, scans: &Arc<Mutex<Scans>>) -> Result<(), Error> {
+async fn expire(
+    context: &Arc<Context>,
+    scans: &Arc<Mutex<Scans>>,
+    first_log_min: PhysicalOffset,
+) -> Result<(), Error> {
     if context.store().queues().light_count() == 0 || context.deletion_block().is_some() {
         return Ok(());
     }
     loop {
         let (owner, scans) = (Arc::clone(context), Arc::clone(scans));
-        let queues = blocking(move || expired(&owner, &mut lock(&scans))).await?;
+        let queues = blocking(move || expired(&owner, &mut lock(&scans), first_log_min)).await?;
         let before = context.store().queues().light_count();
         queues.iter().for_each(|(queue, _)| debug!(%queue, "expiring a lite topic"));
         tombstones::lite::delete(context, &queues).await?;
@@ -55,8 +61,14 @@ async fn expire(context: &Arc<Context>, scans: &Arc<Mutex<Scans>>) -> Result<(),
     }
 }
 
-/// Returns up to [`ROUND_MAX`] expired queues with their ends. Blocks on the disk.
-fn expired(context: &Context, scans: &mut Scans) -> Result<Vec<(Topic, Option<QueueOffset>)>, Error> {
+/// Returns up to [`ROUND_MAX`] expired queues with their ends. Blocks on the disk and the tier.
+///
+/// `first_log_min` is the start of the log when this replica began to lead.
+fn expired(
+    context: &Context,
+    scans: &mut Scans,
+    first_log_min: PhysicalOffset,
+) -> Result<Vec<(Topic, Option<QueueOffset>)>, Error> {
     let shortest_ms = i64::try_from(context.config().min_lite_ttl).unwrap_or(i64::MAX);
     let lifetimes =
         context.metadata.topics().all().into_iter().filter(|topic| lite_topics::is_parent(topic)).filter_map(
@@ -90,15 +102,22 @@ fn expired(context: &Context, scans: &mut Scans) -> Result<Vec<(Topic, Option<Qu
         {
             continue;
         }
+        let old = Handle::current().block_on(context.deleted_or_older_below(&parent, idle_since_ms));
         lite_topics::visit(context, &parent, |QueueBounds { topic, min, max, last, .. }| {
             oldest = oldest.min(last.unwrap_or_default());
-            // Once retention has deleted the last message, its time is unknown and nothing is left to lose.
+            // Once the last message has left the log, only its position tells whether the tier has it, and how old it is.
+            let is_old = || match last {
+                // The replica knows the queue only from a snapshot.
+                Some(PhysicalOffset(0)) => first_log_min <= old,
+                Some(last) => last < old,
+                None => store.log().min() <= old,
+            };
             let is_idle = || {
                 last.is_none_or(|last| last < recent)
                     && (store.queue_timestamp(&topic, LIGHT_QUEUE, QueueOffset(max.0 - 1)))
                         .is_some_and(|stored_ms| stored_ms <= idle_since_ms)
             };
-            if queues.len() < ROUND_MAX && (min == max || is_idle()) {
+            if queues.len() < ROUND_MAX && if min == max { is_old() } else { is_idle() } {
                 queues.push((topic, Some(max)));
             }
         });

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use anyhow::{Result, ensure};
 use quorate_base::env::spawn_blocking;
 use quorate_base::model::{QueueId, Topic};
-use quorate_metadata::history::{HistoryTable, Release, Starts};
+use quorate_metadata::history::{HistoryTable, Release, Starts, TopicHistory};
 use quorate_store::Store;
 
 use super::format::Index;
@@ -50,6 +50,15 @@ impl Tier {
             }
         }
         Ok(before.and_then(|last| Some(release(last.segment, Edge::at_end(&last.index, topic)?))))
+    }
+
+    /// Returns a position below which the tier has no message of a topic that is newer than a time.
+    pub async fn older_below(&self, table: &HistoryTable, topic: &Topic, time_ms: i64) -> Result<u64> {
+        let positions = table.topics.get(topic).map_or(table.end..table.end, TopicHistory::tiered);
+        let segments = Segments::new(table, positions.clone());
+        let around = self.search(&segments, &[], |index| before_if(index.end_ms <= time_ms)).await?;
+        let end = around.before.map_or(positions.start, |last| last.segment.end());
+        Ok(if end >= positions.end { table.end } else { end })
     }
 
     async fn at_local_start(
