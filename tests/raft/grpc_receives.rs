@@ -1,6 +1,7 @@
 //! gRPC consumers at followers, through a failover.
 
 use quorate::remoting::RequestCode;
+use rustix::process::Signal;
 
 use super::beside_others;
 use super::grpc_sends::start;
@@ -10,9 +11,12 @@ use crate::grpc::consumer::{
 };
 use crate::grpc::handles::Delivery;
 use crate::grpc::lite;
+use crate::grpc::producer::route;
 use crate::harness::grpc::pb::{self, Code};
 use crate::harness::grpc::{Client, Headers};
-use crate::harness::{Peer, request, texts, update_topic, wait};
+use crate::harness::{
+    Outgoing, Peer, TestCluster, broker_port, request, start_broker, texts, update_topic, wait,
+};
 use crate::security::users::{SECURED, create, grant, signed};
 
 const SETTINGS: &[&str] = &[
@@ -214,4 +218,33 @@ async fn lite_topics_need_only_the_permissions_of_their_parent() {
     ack(&consumer, "G", &held[1..]).await;
     lite::send(&producer, "a3").await;
     assert_eq!(lite::consume(&consumer, "G", 1).await, "a3");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_broker_that_cannot_learn_the_type_of_a_parent_delivers_only_subscribed_names() {
+    let cluster = TestCluster::start_grpc(|_| {}).await;
+    let (port, store) = (broker_port(), cluster.folder.path().join("owner"));
+    let settings = ["brokerName=owner", "enableLmq=true", "enableMultiDispatch=true"];
+    let owner = start_broker(cluster.namesrv_addr().parse().unwrap(), port, &store, &settings);
+    let peer = Peer::new(format!("127.0.0.1:{port}"));
+    peer.ok(update_topic("T", 1, "+message.type=LITE")).await;
+    peer.ok(lite::bound_group("G", &[])).await;
+    for name in ["a", "b"] {
+        peer.send(&Outgoing {
+            body: name.as_bytes(),
+            properties: &[("__LITE_TOPIC", name)],
+            ..Outgoing::default()
+        })
+        .await;
+    }
+    let lookup = request(RequestCode::GetRouteinfoByTopic, &[("topic", "T")]);
+    wait("the route", async || (cluster.ask_namesrv(lookup.clone()).await.code == 0).then_some(())).await;
+
+    let client = Headers::of("one").connect(&cluster.grpc_addr());
+    owner.signal(Signal::STOP);
+    route(&client, "T").await;
+    owner.signal(Signal::CONT);
+    lite::subscribe(&client, "G", &["b"]).await;
+    assert_eq!(lite::consume(&client, "G", 1).await, "b");
+    cluster.stop().await;
 }

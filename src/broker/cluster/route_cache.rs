@@ -36,7 +36,7 @@ const CONFIG_TIMEOUT: Duration = Duration::from_millis(500);
 pub(crate) struct Route {
     /// Sorted by name.
     pub(crate) groups: Vec<GroupQueues>,
-    /// The attribute `message.type`, if this broker's group lacks the topic.
+    /// The attribute `message.type` or else an empty text, if this replica lacks the topic and another one has responded.
     remote_type: Option<String>,
     queried: Instant,
     is_refreshing: AtomicBool,
@@ -88,10 +88,12 @@ impl Route {
         Self { groups, remote_type: None, queried: Instant::now(), is_refreshing, turn }
     }
 
-    /// Returns the topic's attribute `message.type`.
+    /// Returns the topic's attribute `message.type`: an empty text if it has none, and `None` if that is unknown.
     pub(crate) fn message_type(&self, context: &Context, topic: &Topic) -> Option<String> {
         match context.metadata.topics().get(topic) {
-            Some(config) => config.attributes.get(attributes::MESSAGE_TYPE).cloned(),
+            Some(config) => {
+                Some(config.attributes.get(attributes::MESSAGE_TYPE).cloned().unwrap_or_default())
+            }
             None => self.remote_type.clone(),
         }
     }
@@ -169,7 +171,9 @@ impl RouteCache {
         let remote_type = match own {
             Some(_) => None,
             None => match self.remote_config(topic, &groups).await {
-                Some(mut config) => config.attributes.remove(attributes::MESSAGE_TYPE),
+                Some(mut config) => {
+                    Some(config.attributes.remove(attributes::MESSAGE_TYPE).unwrap_or_default())
+                }
                 None => cached.as_ref().and_then(|cached| cached.remote_type.clone()),
             },
         };

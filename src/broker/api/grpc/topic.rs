@@ -29,14 +29,18 @@ pub(super) struct Routed {
     /// The type of message that the topic is restricted to. A topic without the attribute `message.type` accepts all types,
     /// because topics that remoting clients and sends create have none.
     pub(super) message_type: Option<MessageType>,
+    /// False if no broker that has the topic has responded.
+    is_type_known: bool,
     /// False if the first send will create the topic.
     pub(super) exists: bool,
 }
 
 impl Routed {
     /// Returns whether a group receives the lite topics of this topic, instead of its queues.
+    ///
+    /// In doubt it does, and the leader rejects a mistake. A pop of the queues would deliver the names of all clients, in no order.
     pub(super) fn is_lite_for(&self, topic: &Topic, group: &SubscriptionGroupConfig) -> bool {
-        self.message_type == Some(MessageType::Lite)
+        (self.message_type == Some(MessageType::Lite) || !self.is_type_known)
             && Binding::of(group).is_some_and(|binding| binding.parent == *topic)
     }
 }
@@ -59,13 +63,18 @@ pub(super) async fn find(call: &Call, topic: &Topic, freshness: Freshness) -> Re
         Ok(route) => route,
         Err(error @ Error::TopicNotExist(_)) => {
             let route = Box::pin(future_route(call, topic)).await.ok_or(error)?;
-            return Ok(Routed { route: Arc::new(route), message_type: None, exists: false });
+            return Ok(Routed {
+                route: Arc::new(route),
+                message_type: None,
+                is_type_known: false,
+                exists: false,
+            });
         }
         Err(error) => return Err(error.into()),
     };
-    let message_type =
-        route.message_type(call.context(), topic).as_deref().and_then(MessageType::from_str_name);
-    Ok(Routed { route, message_type, exists: true })
+    let attribute = route.message_type(call.context(), topic);
+    let message_type = attribute.as_deref().and_then(MessageType::from_str_name);
+    Ok(Routed { route, message_type, is_type_known: attribute.is_some(), exists: true })
 }
 
 pub(super) fn check_lite_name(name: &str) -> Result<(), Status> {
