@@ -102,7 +102,6 @@ impl World {
             self.consume_all(group, round).await?;
             // A broadcasting group has no offsets on the broker, and so no lag.
             if self.consumers[group].style == Style::Broadcast
-                || self.consumers[group].style.is_lite()
                 || self.lag(group).await.is_none_or(|lag| lag == 0)
             {
                 return self.refresh_dead_letters(group).await.map(drop);

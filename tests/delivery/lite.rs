@@ -58,17 +58,24 @@ impl Member {
 /// The subscriptions of a group that the brokers must know, as client IDs and names.
 #[derive(Debug)]
 pub(super) struct Subscriptions {
-    is_exclusive: bool,
+    style: Style,
     held: BTreeSet<(String, Name)>,
 }
 
 impl Subscriptions {
     pub(super) fn new(style: Style) -> Self {
-        Self { is_exclusive: style == Style::LiteExclusive, held: BTreeSet::new() }
+        Self { style, held: BTreeSet::new() }
     }
 
     fn is_taken(&self, member: &Member, name: &str) -> bool {
-        self.is_exclusive && self.held.iter().any(|(id, held)| *held == name && *id != member.id)
+        self.style == Style::LiteExclusive
+            && self.held.iter().any(|(id, held)| *held == name && *id != member.id)
+    }
+
+    /// Returns whether the brokers must know that the group receives a message's name.
+    pub(super) fn covers(&self, id: Id) -> bool {
+        !matches!(self.style, Style::LiteShared | Style::LiteExclusive)
+            || self.held.iter().any(|(_, name)| *name == name_of(id))
     }
 
     /// Makes the calls that precede a member's receive.
@@ -83,7 +90,7 @@ impl Subscriptions {
         }
         if !added.is_empty() {
             let outcome = client.sync_lite(cluster, at, PartialAdd, &added).await;
-            if self.is_exclusive && !matches!(outcome, Err(Failure::Rejected(_))) {
+            if self.style == Style::LiteExclusive && !matches!(outcome, Err(Failure::Rejected(_))) {
                 self.held.retain(|(_, name)| !added.contains(name));
             }
             outcome?;

@@ -228,13 +228,14 @@ impl World {
     pub(super) async fn check_lag(&mut self, group: usize) -> Checked {
         let is_known = self.ledger.subscription(group) == Subscription::Established;
         if self.consumers[group].style == Style::Broadcast
-            || self.consumers[group].style.is_lite()
             || !is_known
             || !self.refresh_dead_letters(group).await?
         {
             return Ok(());
         }
         let mut ready = self.ledger.owed_ready(group, self.cluster.now_ms());
+        // The lag of a lite group counts only the names that have a subscriber.
+        ready.retain(|id| self.consumers[group].subscriptions.covers(*id));
         // A timer message counts once it is in its queue, which a full disk postpones.
         ready.retain(|id| !(self.cluster.are_disks_full() && self.ledger.is_deferred(*id)));
         for _ in 0..self.patience.0 {

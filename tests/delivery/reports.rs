@@ -27,9 +27,6 @@ impl World {
                 return Rule::History.broken(format!("m{id} is reported as rolled back: {history:?}"));
             }
             for group in 0..self.consumers.len() {
-                if self.consumers[group].style.is_lite() {
-                    continue;
-                }
                 let row = history.groups.iter().find(|row| row.group.as_str() == format!("G{group}"));
                 let state =
                     row.map(|row| row.state).filter(|state| is_own || *state == DeliveryState::Consumed);
