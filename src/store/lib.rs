@@ -32,7 +32,7 @@ pub use common::recovery_progress::RecoveryProgress;
 pub use common::retention::Retention;
 pub use common::time::{BrokerTime, Reading};
 pub use files::Latencies;
-pub use files::checkpoint::was_last_used_by_apache;
+pub use files::checkpoint::{has_light_index, was_last_used_by_apache};
 pub use files::commit_log::CommitLog;
 pub use files::consume_queue::queues::{ConsumeQueues, QueueSeed};
 pub use files::consume_queue::{ConsumeQueue, QueueBounds, QueueEntry};

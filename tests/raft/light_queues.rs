@@ -2,7 +2,7 @@
 
 use super::beside_others;
 use super::group::RaftGroup;
-use crate::harness::{Peer, texts, wait};
+use crate::harness::{Mqadmin, Peer, texts, wait};
 use crate::produce::light_queues::{light_queue, send_to};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -33,4 +33,14 @@ async fn light_queues_have_no_holes_and_no_doubles_though_leaders_are_killed() {
         }
     }
     assert_eq!(group.errors(), Vec::<String>::new());
+
+    // The way back to Apache RocketMQ needs one more step, which the check names.
+    group.terminate(0).await;
+    let store = &group.replicas[0].store;
+    let checked = Mqadmin::new("checkStore").option("--from", store).output();
+    assert!(
+        String::from_utf8_lossy(&checked.stdout).contains("Quorate only: its light queues"),
+        "{checked:?}"
+    );
+    assert!(!store.join("consumequeue/%LMQ%a").exists());
 }

@@ -3,41 +3,21 @@
 //! A name has messages in few segments, and begins at offset 0 again after it has expired. So a search cannot bisect the segments. It goes
 //! back from the newest one to the first that has the offset or a lower one, and so never reaches an earlier life of the name.
 
-use std::ops::Range;
-
 use bytes::Bytes;
 use futures_util::future::join_all;
 use quorate_base::env::lock;
 use quorate_base::message::Record;
-use quorate_base::model::{PhysicalOffset, QueueOffset, Topic, lite};
+use quorate_base::model::{PhysicalOffset, QueueOffset, Topic};
 use quorate_metadata::history::{HistoryTable, TopicHistory};
 use quorate_store::light_places;
 
 use super::error::Error;
-use super::format::{Chunk, Index, key_hash, split_records};
+use super::format::{Chunk, Index, split_records};
 use super::keys::SEGMENTS_IN_FLIGHT;
+use super::lite_keys::{Trail, hash};
 use super::read::Fetched;
 use super::segments::{Segment, Segments};
 use super::state::Tier;
-
-/// What searches have learnt about a lite topic. Segments never change, so it stays true.
-#[derive(Debug, Clone, Default)]
-pub(super) struct Trail {
-    searched: Range<u64>,
-    /// The position of each searched segment that has messages, and their lowest offset. Newest first.
-    segments: Vec<(u64, u64)>,
-}
-
-/// The hash for one message of a queue, or for all.
-fn hash(queue: &Topic, offset: Option<u64>) -> u32 {
-    key_hash(queue.as_str(), &offset.map(|offset| offset.to_string()).unwrap_or_default())
-}
-
-/// Returns the hashes under which the key pages list a record for its lite topic.
-pub(super) fn hashes(record: &Record<'_>) -> impl Iterator<Item = u32> + use<> {
-    let places = light_places(record).into_iter().filter(|(queue, _)| lite::split(queue).is_some());
-    places.flat_map(|(queue, offset)| [hash(&queue, None), hash(&queue, Some(offset.0))])
-}
 
 /// The tiered part of a lite topic.
 pub struct TieredLite<'a> {

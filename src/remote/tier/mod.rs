@@ -12,6 +12,7 @@ mod expiry;
 mod format;
 mod keys;
 mod lite;
+mod lite_keys;
 mod needs;
 mod objects;
 mod pack;

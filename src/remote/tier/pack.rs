@@ -13,7 +13,7 @@ use quorate_base::model::{QueueId, QueueOffset, Topic};
 use quorate_store::{ReadLimits, ReadStatus, Store};
 
 use super::format::{Block, Chunk, Index, encode_page, key_hash, tag_bit};
-use super::lite;
+use super::lite_keys;
 
 /// The size limit of a block, unless it has only one record.
 pub(super) const BLOCK_BYTES: usize = 1 << 20;
@@ -164,7 +164,7 @@ impl Packer {
             if self.index.keys.is_some() {
                 let words = keys.unwrap_or_default().split(' ').filter(|word| !word.is_empty());
                 self.keys.extend(words.chain(unique).map(|key| (key_hash(record.topic, key), block)));
-                self.keys.extend(lite::hashes(&record).map(|hash| (hash, block)));
+                self.keys.extend(lite_keys::hashes(&record).map(|hash| (hash, block)));
             }
             self.locators.push((u32::try_from(record.physical_offset.0 - self.positions.start)?, block));
             self.pack.extend_from_slice(bytes);

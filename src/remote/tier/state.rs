@@ -16,7 +16,7 @@ use super::cache::Cache;
 use super::damage::{Damage, Findings};
 use super::error::Error;
 use super::format::Index;
-use super::lite::Trail;
+use super::lite_keys::Trail;
 use super::objects::Objects;
 use super::segments::{INDEX, Segment};
 use super::settings::TierSettings;

@@ -108,6 +108,12 @@ pub fn was_last_used_by_apache(root: &Path, disk: &Disk) -> bool {
     disk.read(&root.join("checkpoint")).is_ok_and(|bytes| decode(&bytes).0.ours.is_none())
 }
 
+/// Returns whether the store in `root` has light queues that Apache RocketMQ would not find. Changes no file.
+pub fn has_light_index(root: &Path, disk: &Disk) -> bool {
+    disk.read(&root.join("checkpoint"))
+        .is_ok_and(|bytes| decode(&bytes).0.ours.is_some_and(|ours| ours.has_light_index))
+}
+
 impl Checkpoint {
     /// Reads the file, if there is one.
     pub(crate) fn open(path: PathBuf, disk: Disk) -> Result<Self> {

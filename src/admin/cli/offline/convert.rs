@@ -5,13 +5,16 @@ use std::path::PathBuf;
 
 use anyhow::{Result, anyhow};
 use quorate_base::env::{Disk, spawn_blocking};
-use quorate_store::{Converted, DledgerStore};
+use quorate_store::{Converted, DledgerStore, has_light_index};
 use serde_json::json;
 
 use super::features;
 use crate::cli::{progress, time};
 use crate::client::Session;
 use crate::program::Output;
+
+const ONLY_QUORATE: &str = "Quorate only: its light queues are in a shared index. To move them to files, start and stop a \
+                            broker without enableDLegerCommitLog on this store";
 
 /// Options of `convertDledger`.
 #[derive(Debug, clap::Args)]
@@ -74,6 +77,7 @@ impl CheckStore {
             obstacle = error.downcast_ref::<features::Unreadable>().map(ToString::to_string);
             out.problem(&error);
         }
+        let has_index = has_light_index(&self.from, &Disk::real());
         let work = move || {
             let store = DledgerStore::open(&self.from, &self.logs, Disk::real())?;
             let found = store.examine(&mut progress::log(store.bytes()))?;
@@ -87,6 +91,7 @@ impl CheckStore {
             out.problem(&anyhow!(error));
         }
         let opens_in = match obstacle {
+            None if has_index => ONLY_QUORATE.to_owned(),
             None => opens_in(&found, closed).to_owned(),
             Some(reason) => format!("Apache RocketMQ only: {reason}"),
         };

@@ -53,13 +53,13 @@ impl Copier {
             check_last(&source, copied).await?;
         }
         let mut topics: HashMap<Topic, CopiedTopic> = HashMap::new();
-        for (topic, queue_id, queue) in context.store().queues().all() {
-            if queue.max_offset().0 > 0 && topic.as_str() != system_topic::RAFT_LOG {
-                let copied = topics.entry(topic).or_default();
-                copied.ends.insert(queue_id, queue.max_offset().0);
+        context.store().queues().visit("", |queue| {
+            if queue.max.0 > 0 && queue.topic.as_str() != system_topic::RAFT_LOG {
+                let copied = topics.entry(queue.topic).or_default();
+                copied.ends.insert(queue.queue_id, queue.max.0);
                 copied.below = position;
             }
-        }
+        });
         Ok(Self {
             context,
             reader: Reader::new(Arc::clone(&source), position),

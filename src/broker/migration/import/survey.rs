@@ -47,8 +47,8 @@ impl Survey {
 
 /// The statistics omit light queues, some system topics, and the queues above a topic's count.
 fn known_queues(context: &Context, tables: &Tables) -> BTreeSet<Queue> {
-    let mut queues: BTreeSet<Queue> =
-        context.store().queues().all().into_iter().map(|(topic, queue_id, _)| (topic, queue_id)).collect();
+    let mut queues = BTreeSet::new();
+    context.store().queues().visit("", |queue| queues.extend([(queue.topic, queue.queue_id)]));
     for ((topic, _), offsets) in &tables.offsets {
         queues.extend(offsets.keys().map(|queue_id| (topic.clone(), *queue_id)));
     }

@@ -143,15 +143,8 @@ impl ConsumeQueues {
 
     /// Returns the names of all topics with messages.
     pub fn topics(&self) -> Vec<Topic> {
-        self.topics_where(|_| true)
-    }
-
-    /// Like [`Self::topics`], for those that are wanted.
-    #[doc(hidden)]
-    pub fn topics_where(&self, is_wanted: impl Fn(&Topic) -> bool) -> Vec<Topic> {
-        let mut names: Vec<_> =
-            read_lock(&self.topics).keys().filter(|topic| is_wanted(topic)).cloned().collect();
-        self.light.visit("", |light| names.extend(Some(light.topic).filter(&is_wanted)));
+        let mut names = Vec::from_iter(read_lock(&self.topics).keys().cloned());
+        self.light.visit("", |light| names.push(light.topic));
         names.sort_unstable();
         names.dedup();
         names

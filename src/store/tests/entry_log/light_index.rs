@@ -241,6 +241,8 @@ fn queues_move_to_the_index_at_level_5_and_back_to_files_without_raft() {
     assert_eq!((bodies(&open.store, "a"), bounds(&open.store, "empty")), (sent.clone(), Some((9, 9))));
     open.close();
 
+    assert!(has_light_index(&fixture.config().root, &Disk::real()));
+
     // The first broker is killed.
     for is_closed in [false, true, true] {
         let store = Store::open(fixture.config(), Disk::real(), Clock::system(), Listener::new(|_| {}))
@@ -252,4 +254,5 @@ fn queues_move_to_the_index_at_level_5_and_back_to_files_without_raft() {
         }
     }
     assert_eq!((fixture.light_folders(), fixture.list("lightqueues").len()), (2, 0));
+    assert!(!has_light_index(&fixture.config().root, &Disk::real()));
 }
