@@ -40,11 +40,12 @@ def call(port: int, name: str, body: object = b"", **fields: object) -> remoting
 class Installation:
     """`server` runs the brokers and the name server, and `tool` everything else. The stores in `directory` are reused.
 
-    `state` has further options of `bench populate`.
+    `state` has further options of `bench populate`, and `settings` further ones of the brokers.
     """
 
-    def __init__(self, server: Path, tool: Path, directory: Path, scale: float, cleanup: ExitStack, state: Sequence[str] = ()) -> None:
-        self.server, self.tool, self.scale = server, tool, scale
+    def __init__(self, server: Path, tool: Path, directory: Path, scale: float, cleanup: ExitStack, state: Sequence[str] = (),
+                 settings: Sequence[str] = ()) -> None:
+        self.server, self.tool, self.scale, self.settings = server, tool, scale, settings
         directory.mkdir(parents=True, exist_ok=True)
         # A store remembers the addresses of its group.
         saved = directory / "port"
@@ -69,7 +70,8 @@ class Installation:
             "brokerIP1=127.0.0.1", f"listenPort={port}", f"healthPort={port + 3}", f"storePathRootDir={self.servers.directory}/n{replica}",
             "enableDLegerCommitLog=true", f"dLegerGroup={BROKER_NAME}", f"dLegerPeers={peers}", f"dLegerSelfId=n{replica}",
             "metricsExporterType=PROM", "metricsPromExporterHost=127.0.0.1", f"metricsPromExporterPort={port + 5}",
-            "recallMessageEnable=true", "diskMaxUsedSpaceRatio=93", "diskSpaceCleanForciblyRatio=94", "diskSpaceWarningLevelRatio=95")
+            "recallMessageEnable=true", "diskMaxUsedSpaceRatio=93", "diskSpaceCleanForciblyRatio=94", "diskSpaceWarningLevelRatio=95",
+            *self.settings)
 
     def bench_options(self) -> list[str]:
         return ["-n", self.address, "-t", PREFIX, "--scale", str(self.scale)]
