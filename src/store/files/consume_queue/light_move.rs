@@ -112,7 +112,10 @@ impl ConsumeQueues {
             let stale = if others { folder.join(light::QUEUE.to_string()) } else { folder };
             self.disk.remove_folder(&stale).map_err(failed)?;
         }
-        self.disk.sync_folder(&self.folder).map_err(failed)?;
+        // After a snapshot was installed, no queue may have a file.
+        if self.disk.exists(&self.folder).map_err(failed)? {
+            self.disk.sync_folder(&self.folder).map_err(failed)?;
+        }
         self.is_light_saved.store(true, Ordering::Release);
         Ok(())
     }

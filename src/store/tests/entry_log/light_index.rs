@@ -256,3 +256,16 @@ fn queues_move_to_the_index_at_level_5_and_back_to_files_without_raft() {
     assert_eq!((fixture.light_folders(), fixture.list("lightqueues").len()), (2, 0));
     assert!(!has_light_index(&fixture.config().root, &Disk::real()));
 }
+
+/// A replica that had installed a snapshot exited here, because no queue had a file yet.
+#[test]
+fn seeds_alone_can_be_saved() {
+    let fixture = Fixture::at_level(FeatureLevel::V5);
+    let open = fixture.open();
+    let seed = QueueSeed { topic: Topic::new("%LMQ%a"), queue_id: LIGHT_QUEUE, offset: QueueOffset(9) };
+    open.committer.seed_queues(&[seed]);
+    open.store.checkpoint_now().unwrap();
+    open.send(&["a"]);
+    open.close();
+    assert_eq!(bounds(&fixture.open().store, "a"), Some((9, 10)));
+}
