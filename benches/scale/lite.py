@@ -4,6 +4,7 @@ import itertools
 import os
 import random
 import re
+import resource
 import socket
 import time
 from collections.abc import Callable, Iterable, Iterator
@@ -22,8 +23,8 @@ from .samples import now_ms
 
 PARENT, GROUP, OTHER = "Chat", "Sessions", "Other"
 FEW, MANY, SUBSCRIBED, CLIENTS = 1000, 1_000_000, 10_000, 10
-# Linux allows a process 65,530 memory mappings, and Apache RocketMQ needs one per file queue.
-FILES_MAX = 50_000
+# Apache RocketMQ needs a descriptor for each file queue, and one of the 65,530 memory mappings that Linux allows.
+FILES_MAX = min(50_000, resource.getrlimit(resource.RLIMIT_NOFILE)[1] - 2000)
 WINDOW, ROUND, MEASURED = 250, 1000, 50_000
 BODY = bytes(200)
 # The idle time includes one scan for expired names, although none expires.
