@@ -174,8 +174,7 @@ fn backlogs(admin: &Admin) -> Result<Vec<Backlog>, Error> {
     Ok(backlogs)
 }
 
-/// Returns the messages in the lite topics that no group reads, and the lag of each group in the others. A group is owed a lite topic
-/// in which it has an offset, because the subscriptions of an offline client expire.
+/// Returns the messages in the lite topics that no group reads, and the lag of each group in the others.
 fn lite_backlogs(
     context: &Context,
     parent: &Topic,
@@ -193,6 +192,9 @@ fn lite_backlogs(
         groups.extend(receivers.map(|(group, _)| group.clone()));
         if groups.is_empty() {
             unread += retained.rest(&queue, None).count();
+        } else {
+            // A group that is offline has no subscriptions, and would start this name at its oldest message.
+            groups.extend(bound.iter().map(|(group, _)| group.clone()));
         }
         for group in groups {
             let lag = retained.rest_of(&group, &queue).count();
