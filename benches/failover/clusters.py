@@ -27,6 +27,8 @@ class Cluster(ABC, Generic[AddressT]):
 
     namesrv: AddressT
     brokers: list[AddressT]
+    client_prefix: Sequence[str] = ()
+    """Precedes the command of each client."""
 
     @abstractmethod
     def leader(self) -> int:

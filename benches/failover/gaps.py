@@ -123,8 +123,8 @@ class Measurement:
         # Linux shares CPU time among sessions. Each Apache RocketMQ server has its own, and would starve workers that share one.
         own_session = isinstance(self.cluster, clusters.Apache)
         with self.cluster.client_host() as namesrv:
-            self.workers = [Worker(options.workers[client], namesrv, options.interval_ms, histories, directory, cleanup, own_session)
-                            for client, histories in by_client.items()]
+            self.workers = [Worker([*self.cluster.client_prefix, *options.workers[client]], namesrv, options.interval_ms, histories,
+                                   directory, cleanup, own_session) for client, histories in by_client.items()]
         # A JVM needs most of its CPU time before its first send. await_start reports a worker that fails.
         becomes_true(lambda: all(histories[0].ok for histories in by_client.values()), 30)
 

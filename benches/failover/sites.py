@@ -1,12 +1,12 @@
 """The setups whose hosts lose power. Each has three hosts with a replica and a name server, and one host for the clients."""
 
-import threading
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 from harness import hosts
 from harness import remoting
+from chart_sites import ChartSite, SharedChartGateways
 from clusters import TRANSACTION_CHECKS, Cluster
 from harness.servers import REPLICAS, ROOT, raft_leader, wait_for
 from harness.hosts import Host, address
@@ -105,7 +105,7 @@ class Floating(Site):
 
 
 class LocalGateway(Site):
-    environment, setup = "Any host, or Kubernetes (model)", "Gateway as a sidecar or on each node"
+    environment, setup = "Any host", "Gateway as a sidecar"
     interval_ms = 100
 
     def start_endpoint(self) -> str:
@@ -131,44 +131,6 @@ class SharedGateways(Site):
         [host] = (host for host in self.gateways if not host.has_power)
         host.power_on()
         self.start_gateway(host)
-
-
-class Service(SharedGateways):
-    """Like kube-proxy, the clients' host translates the address of each new connection, and never closes an established one.
-
-    This is the worst case: all clients use one gateway, which fails together with the leader.
-    """
-
-    environment, setup, victim = "Kubernetes (model)", "Two gateways behind a Service", "Leader and gateway"
-    # A trial takes over two minutes.
-    copies = 2
-    ENDPOINT_REMOVAL_S = 45
-
-    def start_endpoint(self) -> str:
-        endpoint = super().start_endpoint()
-        self.route(self.gateways[0])
-        return endpoint
-
-    def route(self, *targets: Host) -> None:
-        choices = ", ".join(f"{number}: {host.address}" for number, host in enumerate(targets))
-        self.application.run("nft", f"""add table ip service; flush table ip service
-            add chain ip service output {{ type nat hook output priority -100; }}
-            add rule ip service output ip daddr {address(BALANCER)} dnat to numgen random mod {len(targets)} map {{ {choices} }}""")
-
-    def fail(self, leader: int, fault: str) -> float:
-        cut = self.gateways[0].power_off()
-        super().fail(leader, fault)
-        self.gateways.reverse()
-        self.route(*self.gateways)
-        self.removal = threading.Timer(self.ENDPOINT_REMOVAL_S, self.route, self.gateways[:1])
-        self.cleanup.callback(self.removal.cancel)
-        self.removal.start()
-        return cut
-
-    def restart(self, replica: int) -> None:
-        self.removal.join()
-        super().restart(replica)
-        self.restart_gateway()
 
 
 class Balancer(SharedGateways):
@@ -199,7 +161,8 @@ class BalancerLosingGateway(Balancer):
         self.restart_gateway()
 
 
-SITES: dict[str, type[Site]] = {"lan": Site, "floating": Floating, "sidecar": LocalGateway, "service": Service, "balancer": Balancer,
-                                "balancer-gateway": BalancerLosingGateway}
-# Their trials take seconds, and the load of the other sites would distort their gaps.
-QUICK_SITES = ("sidecar", "balancer")
+SITES: dict[str, type[Site] | type[ChartSite]] = {
+    "lan": Site, "floating": Floating, "sidecar": LocalGateway, "node": ChartSite, "service": SharedChartGateways, "balancer": Balancer,
+    "balancer-gateway": BalancerLosingGateway}
+# Their gaps are short, and the load of the other sites would distort them.
+QUICK_SITES = ("sidecar", "node", "balancer")

@@ -1,32 +1,30 @@
 """Follows the manual on three hosts with three groups: deployment, security, backup, restore, upgrade and maintenance.
 
 The commands and files come from the pages, and each `console` block in docs/operate must show what its command prints here.
-A host is a network namespace with its own overlay of the system's directories, on which the real package is installed. A script takes
-the place of systemd, and runs the units' command lines as their user. The first host is also the administration machine.
+Each host runs Debian with systemd and an SSH server. The first one is also the administration machine.
 """
 
 import json
-import os
 import re
-import shutil
 import socket
 import struct
 import subprocess
-import sys
-import textwrap
 import time
 from datetime import UTC, datetime
 from pathlib import Path
 
-from containers import sh, wait_until
+import load
+import pages
+from harness.runtimes import Machine, Site
+from harness.servers import ROOT, wait_for
 from transcripts import Review, transcripts
 
-PAGES = Path(__file__).resolve().parents[2] / "docs"
-DEB, TARBALL, WORK = map(Path, sys.argv[1:])
-REVIEW = Review(PAGES / "operate")
+REVIEW = Review(pages.PAGES / "operate")
+# The variables of every command.
+ENVIRONMENT: dict[str, str] = {}
 GROUPS = ["broker-a", "broker-b", "broker-c"]
 PORTS = [10911, 11011, 11111]
-# Nine debug replicas share this machine and its disk.
+# Nine replicas share this machine and its disk.
 SMALL_MACHINE = """mappedFileSizeCommitLog=16777216
 raftHeartbeatIntervalMs=500
 raftElectionTimeoutMinMs=2500
@@ -34,43 +32,13 @@ raftElectionTimeoutMaxMs=5000
 raftLeaderWaitMs=5000
 connectionsMax=1000
 """
-SYSTEMCTL = r"""#!/bin/bash
-for unit; do
-  [[ $unit == quorate-* ]] || continue
-  exec 9> "/run/$unit.lock"
-  if [[ $1 =~ restart|stop|disable ]]; then kill "$(cat "/run/$unit.pid")"; fi
-  flock 9
-  if [[ $1 =~ stop|disable ]]; then continue; fi
-  log=$PWD/$unit.log
-  : > "$log"
-  HOME=/var/lib/quorate env -C /var/lib/quorate -u QUORATE_CREDENTIALS_FILE setpriv --reuid=quorate --regid=quorate --clear-groups \
-    $(sed -n 's/^ExecStart=//p' {/usr/lib,/etc}/systemd/system/"$unit.service" 2> /dev/null) >> "$log" 2>&1 < /dev/null &
-  echo $! > "/run/$unit.pid"
-  until grep -q 'boot success' "$log"; do kill -0 $! || exit 1; sleep 0.1; done
-done
-"""
-# The hosts have no SSH server. A file for each one has the process ID of its namespaces.
-SSH = f"""#!/bin/bash
-exec nsenter --target "$(cat "{WORK}/$1.pid")" --mount --net --wd bash -ec "${{*:2}}"
-"""
-RSYNC = r"""#!/bin/bash
-from=$3 to=${4#*:}
-tar -C "$from" -c . | ssh "${4%%:*}" "mkdir -p $to; tar -C $to -x; chown -R ${2#--chown=} $to"
-"""
 
 
-class Section:
-    def __init__(self, page: str, heading: str) -> None:
-        self.page = next(PAGES.glob(f"[os]*/{page}.md"))
-        self.text = self.page.read_text().split(f"## {heading}\n")[1].split("\n## ")[0]
-        self.fenced = [textwrap.dedent(block) for block in re.findall(r"```(?:sh|properties)\n(.*?) *```", self.text, re.DOTALL)]
-        self.commands = re.findall(r"`((?:mqadmin|mqbroker|systemctl|apt-get|chown|cp|ssh) [^`]+)`", self.text)
-        self.steps = re.findall(r"^\d\. .*?`(.+?)`", self.text, re.MULTILINE)
+def wait_until(what, condition):
+    wait_for(what, condition, 180)
 
-    def command(self, word: str) -> str:
-        """Returns the first command in the text, or else the first block, that contains `word`."""
-        return next(command for command in self.commands + self.fenced if word in command)
 
+class Section(pages.Section):
     def show(self, host: "Host", word: str, exit_code: int = 0, until: str = "") -> None:
         """Runs the first command with `word` whose output the section shows, and compares that output."""
         transcript = next(shown for shown in transcripts(self.text) if word in shown.command)
@@ -80,35 +48,28 @@ class Section:
         REVIEW.compare(self.page, transcript, result.stdout)
 
 
-class Host:
-    def __init__(self, number):
-        self.id, self.ip, self.home = f"n{number}", f"192.0.2.{number + 1}", WORK / f"n{number}"
+class Host(Machine):
+    def __init__(self, site: Site, number: int) -> None:
+        self.id, self.home = f"n{number}", site.share / f"n{number}"
+        super().__init__(site, self.id, number + 1, "systemd", f"/share/{self.id}")
+        self.ip, self.environment = self.address, ENVIRONMENT
         self.home.mkdir()
-        shutil.copy(DEB, self.home)
+        self.await_boot()
         # The data volume is in memory, so that `doctor` does not judge this machine's disk.
-        setup = f"""for d in etc usr var; do
-                mkdir -p .$d/upper .$d/work
-                mount -t overlay overlay -o lowerdir=/$d,upperdir=$PWD/.$d/upper,workdir=$PWD/.$d/work /$d
-            done
-            mount -t tmpfs none /run; mount -t tmpfs none /mnt; rm -rf /etc/quorate /var/lib/quorate
-            mkdir -p /var/lib/quorate /mnt/backup {WORK}/backup; mount -t tmpfs none /var/lib/quorate; mount --bind {WORK}/backup /mnt/backup
-            echo; exec sleep 7200"""
-        self.init = subprocess.Popen(["unshare", "--mount", "--net", "sh", "-ec", setup], cwd=self.home, stdout=subprocess.PIPE)
-        assert self.init.stdout.readline()
-        sh(f"ip link add name {self.id} type veth peer name eth0 netns {self.init.pid}; ip link set {self.id} master br0 up")
-        self.run(f"ip link set lo up; ip address add {self.ip}/24 dev eth0; ip link set eth0 up")
-        (WORK / f"{self.ip}.pid").write_text(str(self.init.pid))
-        for name, script in [("systemctl", SYSTEMCTL), ("ssh", SSH), ("rsync", RSYNC)]:
-            self.run(f"cat > /usr/bin/{name}; chmod +x /usr/bin/{name}", script)
+        self.run("""cp /share/*.deb .
+            [ -e ../ssh/id_ed25519 ] || ssh-keygen -q -t ed25519 -N '' -f ../ssh/id_ed25519
+            mkdir -p ~/.ssh; cp -p ../ssh/id_ed25519 ~/.ssh; cp ../ssh/id_ed25519.pub ~/.ssh/authorized_keys
+            printf '%s\\n' 'StrictHostKeyChecking accept-new' 'LogLevel ERROR' > ~/.ssh/config
+            mkdir /var/lib/quorate /mnt/backup; mount -t tmpfs none /var/lib/quorate; mount --bind /share/backup /mnt/backup""")
 
-    def attempt(self, script, text=""):
-        enter = ["nsenter", "--target", str(self.init.pid), "--mount", "--net", "--wd"]
-        return subprocess.run([*enter, "bash", "-ec", script], input=text, capture_output=True, text=True, timeout=900, check=False)
+    def allow(self, path: str) -> None:
+        """Has the effect of `systemctl edit quorate-broker`, which needs a terminal."""
+        drop_in = "/etc/systemd/system/quorate-broker.service.d"
+        self.run(f"mkdir -p {drop_in}; cat >> {drop_in}/override.conf; systemctl daemon-reload", f"[Service]\nReadWritePaths={path}\n")
 
-    def run(self, script, text=""):
-        result = self.attempt(script, text)
-        assert result.returncode == 0, f"{self.id}: {script}\n{result.stdout}{result.stderr}"
-        return result.stdout
+    def log(self) -> str:
+        """Returns the output of the running broker."""
+        return self.run("journalctl -o cat _SYSTEMD_INVOCATION_ID=$(systemctl show --property=InvocationID --value quorate-broker)")
 
     def send(self, topic, word):
         for group in GROUPS:
@@ -126,6 +87,15 @@ class Host:
 
     def await_route(self, topic: str) -> None:
         wait_until("the route", lambda: all(group in self.attempt(f"mqadmin topicRoute -t {topic}").stdout for group in GROUPS))
+
+
+class Setup(list[Host]):
+    def __init__(self, site: Site, executable: Path) -> None:
+        subprocess.run([ROOT / "conf/package/build", "--executable", executable, "--output", site.share, "tar", "deb"],
+                       stdout=subprocess.DEVNULL, check=True)
+        for directory in ("backup", "tier", "ssh"):
+            (site.share / directory).mkdir()
+        super().__init__(Host(site, number) for number in range(3))
 
 
 def sent(word, groups=GROUPS):
@@ -177,7 +147,7 @@ def deploy(hosts: list[Host]) -> None:
 
     section = Section("deployment", "Check the cluster")
     variables = ("NAMESRV_ADDR", "QUORATE_CREDENTIALS_FILE")
-    os.environ.update(zip(variables, first.run(section.command("export") + f"printenv {' '.join(variables)}").split(), strict=True))
+    ENVIRONMENT.update(zip(variables, first.run(section.command("export") + f"printenv {' '.join(variables)}").split(), strict=True))
     await_preferred_leaders(hosts)
     for word in ("health", "doctor", "updateTopic"):
         section.show(first, word)
@@ -231,12 +201,12 @@ def back_up_and_restore(hosts):
     first.run(section.command("health"))
     assert first.read("Kept") == sent("before") | sent("after", GROUPS[1:])
     for host in hosts:
-        assert host.run("grep -c 'broker-b.*boot success' quorate-broker.log") == "1\n", "the restore restarted another group"
+        assert len(re.findall("broker-b.*boot success", host.log())) == 1, "the restore restarted another group"
 
 
 def run_drill(hosts: list[Host]) -> None:
     """Runs on a fourth host, while the cluster continues."""
-    spare, section = Host(8), Section("backup", "Run a drill")
+    spare, section = Host(hosts[0].site, 8), Section("backup", "Run a drill")
     spare.run(Section("deployment", "Deploy three nodes").command("apt-get"))
     hosts[0].run("rm -r /mnt/backup/*; " + Section("upgrading", "Before you upgrade").command("backup"))
     spare.run(section.command("ssh"))
@@ -310,7 +280,8 @@ def move_store(hosts):
     host, section = hosts[1], Section("maintenance", "Move a store to a larger disk")
     before = host.read("Kept")
     host.run("mkdir /mnt/new; mount -t tmpfs none /mnt/new")
-    for command in (section.command("stop"), section.command("cp"), "mount --move /mnt/new /var/lib/quorate", section.command("start")):
+    remount = "mount --bind /mnt/new /var/lib/quorate; umount /mnt/new"
+    for command in (section.command("stop"), section.command("cp"), remount, section.command("start")):
         host.run(command)
     host.await_health()
     for group in GROUPS:
@@ -320,9 +291,9 @@ def move_store(hosts):
 
 def replace_name_server(hosts):
     """The new host is installed from the tarball."""
-    old, new = hosts[0], Host(3)
+    old, new = hosts[0], Host(hosts[0].site, 3)
     section = Section("installation", "With systemd on other distributions")
-    new.run(f"tar -xzf {TARBALL}; cd quorate-*/\n" + "\n".join([*section.steps, section.command("-p")]))
+    new.run("tar -xzf /share/*.tar.gz; cd quorate-*/\n" + "\n".join([*section.steps, section.command("-p")]))
     section = Section("maintenance", "Replace a name server")
     old.run("mqadmin updateKvConfig -s Space -k key -v kept; tar -cPf ../namesrv.tar /etc/quorate/namesrv.conf /var/lib/quorate/kvConfig.json")
     new.run("tar -xPf ../namesrv.tar")
@@ -332,9 +303,9 @@ def replace_name_server(hosts):
         old.run(re.sub(r"192\.0\.2\.1\b.*192\.0\.2\.3", new.ip, command))
     new.run(section.command("enable"))
     new.run(section.command("updateBrokerConfig"))
-    os.environ["NAMESRV_ADDR"] = ";".join(f"{host.ip}:9876" for host in [*hosts[1:], new])
+    ENVIRONMENT["NAMESRV_ADDR"] = ";".join(f"{host.ip}:9876" for host in [*hosts[1:], new])
     for host in hosts:
-        host.run(f"sed -i 's/^namesrvAddr=.*/namesrvAddr={os.environ['NAMESRV_ADDR']}/' /etc/quorate/broker.conf")
+        host.run(f"sed -i 's/^namesrvAddr=.*/namesrvAddr={ENVIRONMENT['NAMESRV_ADDR']}/' /etc/quorate/broker.conf")
     new.run(section.command("updateBrokerConfig").replace(f"{old.ip}:9876;", ""))
     old.run(section.command("disable"))
     new.run(section.command("health"))
@@ -342,7 +313,7 @@ def replace_name_server(hosts):
 
 
 def add_and_remove_tier(hosts):
-    first, tier = hosts[0], WORK / "tier"
+    first = hosts[0]
 
     def for_each_group(command):
         for port in PORTS:
@@ -352,9 +323,9 @@ def add_and_remove_tier(hosts):
         text = "".join(host.run(f"curl -s --noproxy '*' {host.ip}:5557/metrics") for host in hosts)
         return sum(map(float, re.findall(rf"^{name}{{.*}} (\S+)$", text, re.MULTILINE)))
 
-    tier.mkdir()
     for host in hosts:
-        host.run(f"mkdir /mnt/tier; mount --bind {tier} /mnt/tier; chown quorate /mnt/tier")
+        host.run("mkdir /mnt/tier; mount --bind /share/tier /mnt/tier; chown quorate /mnt/tier")
+        host.allow("/mnt/tier")
     hours = ";".join(f"{hour:02}" for hour in range(24))
     reconfigure(hosts, f"$a tieredStoreFilePath=/mnt/tier\\ndeleteWhen={hours}")
     section = Section("tiered-storage", "Enable the tier")
@@ -374,6 +345,38 @@ def add_and_remove_tier(hosts):
     first.run(section.command("doctor"))
     first.send("Large", "local")
     assert sent("local") <= first.read("Large")
+
+
+def serve_applications(hosts: list[Host]) -> None:
+    """Stock clients use the gateway's unit on their host, while systemd reloads and restarts the servers."""
+    first, application = hosts[0], Host(hosts[0].site, 7)
+    application.run(Section("installation", "Debian package").command("apt-get"))
+    first.run(f"""openssl rand -hex 16 > gateway.secret; mqadmin createUser -c DefaultCluster -u gateway --passwordFile gateway.secret
+        mqadmin createAcl -c DefaultCluster -s User:gateway -r Cluster:DefaultCluster -a Get -d Allow
+        mqadmin createAcl -c DefaultCluster -s User:orders -r 'Topic:Orders,Group:*' -a Pub,Sub -d Allow
+        {load.setup()}""")
+    application.run("""cp ../n0/secrets/ca.pem /etc/quorate; chmod 644 /etc/quorate/ca.pem
+        sed -e 's/^accessKey.*/accessKey: gateway/' -e "s/^secretKey.*/secretKey: $(cat ../n0/gateway.secret)/" ../n0/secrets/admin.yml > /etc/quorate/gateway.yml
+        sed -i -e "s/^NAMESRV_ADDR=.*/NAMESRV_ADDR='$NAMESRV_ADDR'/" -e 's/^#QUORATE/QUORATE/' /etc/default/quorate-{gateway,console}
+        sed -i 's|^OPTIONS="|&--leader-wait-ms 9000 |' /etc/default/quorate-gateway
+        sed -i 's|^OPTIONS="|&--tlsCaFile /etc/quorate/ca.pem |' /etc/default/quorate-console""")
+    start = Section("installation", "Run a gateway or the console").command("enable")
+    application.run(f"{start}; {start.replace('gateway', 'console')}")
+    assert application.run("curl --silent --output /dev/null --write-out %{http_code} http://127.0.0.1:6875/api/topics") == "401"
+
+    enter = first.site.enter(first.site.find("/usr/bin/quorate console --tlsCaFile /etc/quorate/ca.pem --listen 127.0.0.1:6875"))
+    clients = load.Load(first.site, enter, "127.0.0.1:6876", "127.0.0.1:6877", first.run("cat orders.secret").strip())
+    with clients.undisturbed():
+        hosts[1].run("systemctl reload quorate-broker")
+        first.run(transcripts(Section("maintenance", "Rolling restart").text)[0].command)
+    for host, unit in [(hosts[1], "quorate-broker"), (application, "quorate-gateway")]:
+        host.run(f"systemctl kill --signal=KILL {unit}")
+        clients.await_progress()
+        assert host.run(f"systemctl show --property=NRestarts --value {unit}") == "1\n"
+    clients.finish()
+    await_preferred_leaders(hosts)
+    application.run("touch /var/lib/quorate/kept; apt-get purge --yes quorate; test -e /var/lib/quorate/kept")
+    assert application.attempt("pgrep quorate").returncode == 1, "the removal left a server running"
 
 
 def leave_raft_mode(hosts):
@@ -404,8 +407,8 @@ def start_again_without_security(hosts: list[Host]) -> None:
     first.run("systemctl start quorate-namesrv")
     erase(hosts)
     first.run("rm -r secrets /mnt/backup/*")
-    del os.environ["QUORATE_CREDENTIALS_FILE"]
-    os.environ["NAMESRV_ADDR"] = ";".join(f"{host.ip}:9876" for host in hosts)
+    del ENVIRONMENT["QUORATE_CREDENTIALS_FILE"]
+    ENVIRONMENT["NAMESRV_ADDR"] = ";".join(f"{host.ip}:9876" for host in hosts)
     configure(hosts)
     for host in hosts:
         host.run("rm -r /etc/quorate/security.d; systemctl start quorate-namesrv quorate-broker")
@@ -441,7 +444,7 @@ def explain_messages(hosts: list[Host]) -> None:
         for group in groups:
             first.run(f"quorate consume Orders --group {group} --count 1")
     (explain,) = transcripts(lag.text)
-    with socket.create_connection((first.ip, PORTS[0]), timeout=60) as connection:
+    with first.site.network(), socket.create_connection((first.ip, PORTS[0]), timeout=60) as connection:
         hold_message(connection, "Billing", "Orders", 1)
         wait_until("the lag", lambda: "BLOCKED" in first.attempt(explain.command).stdout)
         lag.show(first, "explainLag")
@@ -454,8 +457,9 @@ def secure_running_cluster(hosts: list[Host]) -> None:
     first, section = hosts[0], Section("security", "Secure a running cluster")
     deploy_option, audit, permissive, enforcing = section.fenced
     first.run(deploy_option + audit)
-    os.environ["QUORATE_CREDENTIALS_FILE"] = str(first.home / "secrets/admin.yml")
-    first.run("QUORATE_CREDENTIALS_FILE= mqadmin sendMessage -t Open -p audited; grep -q would_deny ../n?/quorate-broker.log")
+    ENVIRONMENT["QUORATE_CREDENTIALS_FILE"] = f"{first.workdir}/secrets/admin.yml"
+    first.run("QUORATE_CREDENTIALS_FILE= mqadmin sendMessage -t Open -p audited")
+    wait_until("the audit event", lambda: any("would_deny" in host.log() for host in hosts))
     first.run(section.command("listUser"))
     first.run(deploy_option + permissive + enforcing)
     await_preferred_leaders(hosts)
@@ -481,6 +485,7 @@ def archive_and_restore_cluster(hosts: list[Host]) -> None:
     first, section = hosts[0], Section("backup", "Archive continuously")
     for host in hosts:
         host.run("cat >> /etc/quorate/broker.conf", section.command("archiveUrl=/"))
+        host.allow("/mnt/backup")
     first.run(section.command("rollingRestart"))
     await_preferred_leaders(hosts)
     first.send("Open", "archived")
@@ -509,6 +514,10 @@ def archive_and_restore_cluster(hosts: list[Host]) -> None:
     assert first.read("Open") == before
 
 
+def compare_output(_hosts: list[Host]) -> None:
+    assert not REVIEW.problems(), "\n\n".join(REVIEW.problems())
+
+
 PROCEDURES = [
     deploy,
     create_user,
@@ -521,18 +530,12 @@ PROCEDURES = [
     move_store,
     replace_name_server,
     add_and_remove_tier,
+    serve_applications,
     leave_raft_mode,
     start_again_without_security,
     explain_messages,
     secure_running_cluster,
     require_client_certificates,
     archive_and_restore_cluster,
+    compare_output,
 ]
-
-assert os.getppid() <= 1, "run this script with tests/package/run"
-sh("ip link add name br0 type bridge; ip address add 192.0.2.100/24 dev br0; ip link set br0 up")
-cluster = [Host(number) for number in range(3)]
-for procedure in PROCEDURES:
-    procedure(cluster)
-    print(f"{procedure.__name__}: passed", flush=True)
-sys.exit("\n\n".join(REVIEW.problems()) or 0)
