@@ -36,6 +36,34 @@ fn write(group: &RaftGroup, replica: usize, text: &str) {
     Disk::real().replace(&group.file(replica), text.as_bytes()).unwrap();
 }
 
+/// RocketMQ Studio submits all fields of its form, and `flushDiskType` is a per-replica key.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_group_wide_update_may_repeat_the_per_replica_values_of_its_replica() {
+    let _others = beside_others().await;
+    let mut group = RaftGroup::prepare(None, &[]).await;
+    group.start_all().await;
+    let leader = group.healthy().await;
+    let follower = (leader + 1) % 3;
+    assert_eq!(update(&group, leader, "flushDiskType=SYNC_FLUSH\n").await.0, 0);
+    assert_eq!(update(&group, follower, "flushDiskType=ASYNC_FLUSH\n").await.0, 0);
+    for (replica, own, other, hours) in
+        [(leader, "SYNC_FLUSH", "ASYNC_FLUSH", 100), (follower, "ASYNC_FLUSH", "SYNC_FLUSH", 101)]
+    {
+        let retention = format!("fileReservedTime={hours}");
+        let form = |flush: &str| format!("flushDiskType={flush}\n{retention}\nbrokerPermission=6\n");
+        let (code, remark) = update(&group, replica, &form(other)).await;
+        assert!(code == 29 && remark.contains("per-replica settings (flushDiskType)"), "{code} {remark}");
+        assert!(!has(&group, replica, &retention).await);
+
+        assert_eq!(update(&group, replica, &form(own)).await, (0, String::new()));
+        for replica in 0..3 {
+            gets(&group, replica, &retention).await;
+        }
+    }
+    assert!(has(&group, leader, "flushDiskType=SYNC_FLUSH").await);
+    assert!(has(&group, follower, "flushDiskType=ASYNC_FLUSH").await);
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_setting_of_the_group_is_found_on_all_replicas_though_the_leader_dies_at_once() {
     let _others = beside_others().await;

@@ -8,13 +8,13 @@
 //!
 //! Source: RocketMQ `AdminBrokerProcessor`, `Configuration`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use quorate_base::env::lock;
 use quorate_base::model::{DataVersion, FeatureLevel};
 use quorate_base::{debug, error, info, warn};
-use quorate_config::{self as config, BrokerConfig, Changed, Loaded, TakenOver};
+use quorate_config::{self as config, BrokerConfig, Changed, Loaded, TakenOver, properties};
 use quorate_metadata::MetadataCommand;
 use quorate_protocol::net;
 use tokio::sync::Notify;
@@ -132,6 +132,19 @@ async fn update_group(
 pub(crate) fn is_group_wide(text: &str) -> bool {
     // The receiving replica rejects a malformed update itself.
     config::update_items(text).is_ok_and(|items| !split(items).0.is_empty())
+}
+
+/// Returns an update without the per-replica keys that repeat what [`get`] shows, if it has any. A tool such as RocketMQ Studio
+/// submits every field of its form. Secrets are compared in their masked form, so the result reveals nothing about them.
+pub(crate) fn without_unchanged_own_keys(context: &Context, text: &str) -> Option<String> {
+    let shown = context.config().to_properties();
+    let shown: BTreeSet<_> = shown.lines().filter_map(|line| line.split_once('=')).collect();
+    let (unchanged, others): (Vec<_>, Vec<_>) =
+        config::update_items(text).ok()?.into_iter().partition(|(key, value)| {
+            !config::is_shared::<BrokerConfig>(key) && shown.contains(&(key.as_str(), value.as_str()))
+        });
+    let lines = others.iter().map(|(key, value)| properties::escape(key, value) + "\n");
+    (!unchanged.is_empty()).then(|| lines.collect())
 }
 
 /// Waits briefly until this replica has adopted the committed settings, so that the client reads its own update.

@@ -122,7 +122,14 @@ async fn peek_at_leader(broker: &Arc<Broker>, connection: &Connection, request: 
 }
 
 /// Updates replicated settings at the leader, and responds when this replica has applied them too.
-async fn settings_at_leader(broker: &Arc<Broker>, connection: &Connection, request: Admitted) -> Answer {
+async fn settings_at_leader(broker: &Arc<Broker>, connection: &Connection, mut request: Admitted) -> Answer {
+    // Per-replica keys refer to the replica that the client has reached, whose values the leader does not know.
+    if !request.is_forwarded()
+        && let Some(text) =
+            settings::without_unchanged_own_keys(&broker.context, &body_text(&request.command))
+    {
+        request.command = request.command.with_body(text);
+    }
     let answer = match at_leader(broker, connection, request).await {
         Answer::Later(answer) => answer,
         now => return now,
