@@ -1,5 +1,6 @@
 //! TLS on the ports of brokers, name servers and gateways, and in their own clients.
 
+mod abandoned;
 mod grpc;
 pub(crate) mod pki;
 
