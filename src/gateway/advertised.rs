@@ -1,22 +1,44 @@
 //! The gateway's addresses as clients see them: in routes, and in the offset message ids that clients connect to.
 
 use std::net::{IpAddr, SocketAddr};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use quorate_base::message::{OffsetMessageId, records, set_store_host};
+use quorate_protocol::net;
 use quorate_protocol::remoting::{Command, RequestCode, ResponseCode};
+
+const LOOKUP_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How clients reach the gateway.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Advertised {
     /// `None`: the address to which the client connected.
     pub(super) host: Option<String>,
-    /// What `host` resolved to at startup.
-    pub(super) ip: Option<IpAddr>,
+    /// What `host` first resolved to.
+    pub(super) ip: Arc<OnceLock<IpAddr>>,
     /// What NAT adds to each port, modulo 65536.
     pub(super) port_shift: u16,
 }
 
 impl Advertised {
+    /// Resolves the host, preferring IPv4.
+    pub(super) async fn look_up(&self) {
+        let Some(host) = &self.host else { return };
+        let found = net::resolve(&net::join(host, 0)).await.into_iter().flatten();
+        if let Some(ip) = found.map(|address| address.ip()).min_by_key(IpAddr::is_ipv6) {
+            self.ip.get_or_init(|| ip);
+        }
+    }
+
+    /// Returns when the host has resolved. A name that only clients know never does.
+    pub(super) async fn keep_looking_up(self) {
+        while self.ip.get().is_none() {
+            tokio::time::sleep(LOOKUP_INTERVAL).await;
+            self.look_up().await;
+        }
+    }
+
     /// Returns the address of one of the gateway's ports for a client that connected to `local`.
     pub(super) fn address(&self, local: IpAddr, port: u16) -> String {
         let port = port.wrapping_add(self.port_shift);
@@ -28,7 +50,7 @@ impl Advertised {
 
     /// Like [`Advertised::address`]; `None` if the host has no known IP address.
     pub(super) fn socket_address(&self, local: IpAddr, port: u16) -> Option<SocketAddr> {
-        let ip = if self.host.is_some() { self.ip? } else { local.to_canonical() };
+        let ip = if self.host.is_some() { *self.ip.get()? } else { local.to_canonical() };
         Some(SocketAddr::new(ip, port.wrapping_add(self.port_shift)))
     }
 }

@@ -1,10 +1,15 @@
 //! The gateway's metrics and health probes.
 
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock};
 
 use hyper::StatusCode;
+use quorate_base::info;
 use quorate_base::metrics::{CERTIFICATE_EXPIRY, CONTENT_TYPE, Labels, Metric, Page};
-use quorate_protocol::http::{HttpResponse, PLAIN, respond};
+use quorate_protocol::http::{self, HttpResponse, PLAIN, respond};
+use quorate_protocol::net::Listener;
+use quorate_protocol::tls::Acceptor;
+use tokio::sync::watch;
 
 use super::context::Context;
 use super::counters::Counters;
@@ -38,15 +43,48 @@ pub(super) fn readiness(directory: &Directory) -> Result<(), String> {
     directory.groups().iter().find_map(|group| group.rejection()).map_or(Ok(()), Err)
 }
 
-/// Responds to an HTTP request.
-pub(super) fn page(context: &Context, directory: &Directory, path: &str) -> HttpResponse {
-    let (status, text) = match path {
-        "/metrics" => return respond(StatusCode::OK, CONTENT_TYPE, metrics(context, directory)),
-        "/readyz" if *context.stopping.borrow() => (StatusCode::SERVICE_UNAVAILABLE, "shutting down\n"),
-        "/readyz" if let Err(reason) = readiness(directory) => {
+/// Serves `--http`, from before the gateway has resolved any name.
+#[derive(Default)]
+pub(super) struct Probes {
+    gateway: Arc<OnceLock<Started>>,
+    stop: watch::Sender<bool>,
+}
+
+type Started = (Arc<Context>, Arc<Directory>);
+
+impl Probes {
+    /// Responds to requests until [`Self::stop`].
+    pub(super) fn serve(&self, listener: Listener, tls: Acceptor) -> impl Future<Output = ()> + use<> {
+        info!(address = %listener.local_addr(), "HTTP: /metrics /livez /readyz");
+        let gateway = Arc::clone(&self.gateway);
+        let page = move |path: String| std::future::ready(page(gateway.get(), &path));
+        http::serve(listener, tls, page, self.stop.subscribe())
+    }
+
+    /// The gateway is not ready before this call.
+    pub(super) fn started(&self, context: Arc<Context>, directory: Arc<Directory>) {
+        self.gateway.get_or_init(|| (context, directory));
+    }
+
+    pub(super) fn stop(&self) {
+        self.stop.send_replace(true);
+    }
+}
+
+fn page(gateway: Option<&Started>, path: &str) -> HttpResponse {
+    let (status, text) = match (path, gateway) {
+        ("/metrics", _) => {
+            let text = gateway.map(|(context, directory)| metrics(context, directory));
+            return respond(StatusCode::OK, CONTENT_TYPE, text.unwrap_or_default());
+        }
+        ("/readyz", None) => (StatusCode::SERVICE_UNAVAILABLE, "starting\n"),
+        ("/readyz", Some((context, _))) if *context.stopping.borrow() => {
+            (StatusCode::SERVICE_UNAVAILABLE, "shutting down\n")
+        }
+        ("/readyz", Some((_, directory))) if let Err(reason) = readiness(directory) => {
             return respond(StatusCode::SERVICE_UNAVAILABLE, PLAIN, reason + "\n");
         }
-        "/readyz" | "/livez" => (StatusCode::OK, "ok\n"),
+        ("/readyz" | "/livez", _) => (StatusCode::OK, "ok\n"),
         _ => (StatusCode::NOT_FOUND, "not found; available paths: /metrics, /livez, /readyz\n"),
     };
     respond(status, PLAIN, text.into())

@@ -10,17 +10,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Parser;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, join_all};
 use quorate_base::env::{
     LogOptions, ServerSignals, announce_boot, notify_ready, raise_file_limit, report_error, spawn,
 };
 use quorate_base::{info, warn};
 use quorate_config::{PROXY_BOOT_LINE, is_host, is_host_and_port, is_own_address, split_list};
 use quorate_grpc::Listener;
+use quorate_protocol::net;
+use quorate_protocol::net::descriptors::warn_of_low_limit;
 use quorate_protocol::remoting::{Server, ServerConfig};
-use quorate_protocol::{http, net};
 use tokio::runtime::Builder;
-use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::advertised::Advertised;
@@ -30,7 +30,7 @@ use super::grpc::Relay;
 use super::handover::Successor;
 use super::handover::listeners::{Listeners, OpenPort};
 use super::intercept::Interceptor;
-use super::metrics;
+use super::metrics::Probes;
 use super::ports::{BLOCK_PORTS, Ports};
 use super::restart::Restart;
 use super::routes::Routes;
@@ -41,6 +41,8 @@ use super::session::DRAIN_TIMEOUT;
 const DEFAULT_PORTS: u16 = 512;
 /// The concurrent calls of one gRPC connection. A push consumer keeps one open for each queue.
 const GRPC_CALLS_MAX: usize = 1024;
+/// How long the start waits for host names that the gateway can do without. The resolver warns of them before that.
+const LOOKUP_WAIT: Duration = Duration::from_secs(2);
 
 /// Run a gateway beside an application, so that its clients follow a new leader within about a second
 ///
@@ -117,6 +119,7 @@ pub fn run_main(args: Vec<OsString>) -> ExitCode {
     };
     raise_file_limit();
     options.log.start();
+    warn_of_low_limit(options.connections_max.into(), "--connections-max");
     let runtime = match options.threads {
         1 => Builder::new_current_thread().enable_all().build(),
         threads => Builder::new_multi_thread().worker_threads(threads.into()).enable_all().build(),
@@ -177,16 +180,38 @@ async fn serve(
     };
     // Lookups need no credentials, so only brokers authenticate on this port, and the others get three times the usual share.
     let admission = security.admission(&config, 3 * config.connections_max);
-    let mut address = resolve(&options.listen).await.map_err(|error| cannot_listen(&options, &error))?;
-    let (mut restart, listeners) = Restart::begin(address, options.takeover).await?;
-    let (listener, port) = listeners.listen(address).map_err(|error| cannot_listen(&options, &error))?;
-    let mut open_ports = vec![port];
+    let own_address = async || {
+        resolve(&options.listen).await.map_err(|error| cannot_listen(&options, &options.listen, &error))
+    };
+    let takeover = if options.takeover { Some(own_address().await?) } else { None };
+    let (mut restart, listeners) = Restart::begin(takeover).await?;
+    // Without a successor, probes are served until the exit, so that a load balancer does not reset the draining connections.
+    let (probes, mut open_ports) = (Probes::default(), Vec::new());
+    let mut serve_http = None;
+    if let Some(http) = &options.http {
+        let listener = resolve(http).await.and_then(|address| listeners.listen(address));
+        let (listener, port) = listener.map_err(|error| cannot_listen(&options, http, &error))?;
+        open_ports.push(port);
+        serve_http = Some(probes.serve(listener, security.http_acceptor.clone()));
+    }
+    // A predecessor shares the port, and responds for as long as it serves the clients.
+    if let Some(serving) = serve_http.take_if(|_| !restart.has_predecessor()) {
+        spawn(serving);
+    }
+    let mut address = match takeover {
+        Some(address) => address,
+        None => own_address().await?,
+    };
+    let listener = listeners.listen(address);
+    let (listener, port) = listener.map_err(|error| cannot_listen(&options, &options.listen, &error))?;
+    open_ports.push(port);
     address.set_port(listener.local_addr().port());
     let server =
         Server::from_listener(listener, config).with_tls(security.acceptor.clone()).with_admission(admission);
     let first = address.port().saturating_add(2);
     let range = options.ports.clone().unwrap_or(first..=first.saturating_add(DEFAULT_PORTS - 1));
-    let advertised = advertised(&options, address.port(), &range).await?;
+    let (advertised, name_servers) =
+        tokio::try_join!(advertised(&options, address.port(), &range), name_servers(&options, address))?;
     let (grpc, grpc_port) = listen_for_grpc(&options, address, &range, &security, &listeners)?.unzip();
     open_ports.extend(grpc_port);
     let ports = Ports::new(range, options.pin.iter().cloned().collect())?;
@@ -195,26 +220,18 @@ async fn serve(
         buffer_bytes,
         connections_max: options.connections_max.into(),
     };
-    let context = Context::new(name_servers(&options, address).await?, advertised, security, &limits);
+    let context = Context::new(name_servers, advertised, security, &limits);
     let context = Arc::new(Context { interceptor, ..context });
     let directory = Arc::new(Directory::new(Arc::clone(&context), address.ip(), ports, listeners));
-    // Without a successor, probes are served until the exit, so that a load balancer does not reset the draining connections.
-    let stop_http = watch::Sender::new(false);
-    if let Some(address) = &options.http {
-        let listener = resolve(address).await.and_then(|address| directory.listeners.listen(address));
-        let (listener, port) = listener.map_err(|error| format!("cannot listen on {address}: {error}"))?;
-        open_ports.push(port);
-        let tls = context.security.http_acceptor.clone();
-        let (context, directory, stop) =
-            (Arc::clone(&context), Arc::clone(&directory), stop_http.subscribe());
-        let page = move |path: String| std::future::ready(metrics::page(&context, &directory, &path));
-        spawn(http::serve(listener, tls, page, stop));
-    }
     // Clients may hold routes from before a restart, so the ports open first. A failure is retried and logged below.
     let _ = directory.refresh().await;
     let routes = Routes::new(Arc::clone(&context), Arc::clone(&directory));
     let saving = options.routes_file.clone().and_then(|path| routes.persist(path));
     restart.commit(address, &directory).await?;
+    probes.started(Arc::clone(&context), Arc::clone(&directory));
+    if let Some(serving) = serve_http {
+        spawn(serving);
+    }
     if let Some(listener) = &grpc {
         info!(address = %listener.local_addr(), "serving gRPC clients");
     }
@@ -231,7 +248,7 @@ async fn serve(
             successor = restart.until_stop(&directory, stop) => {
                 if let Some(successor) = successor {
                     context.successor.get_or_init(|| successor);
-                    stop_http.send_replace(true);
+                    probes.stop();
                 }
             }
             () = directory.keep_refreshing() => {}
@@ -270,17 +287,17 @@ async fn resolve(address: &str) -> io::Result<SocketAddr> {
     found.ok_or_else(|| io::ErrorKind::AddrNotAvailable.into())
 }
 
-fn cannot_listen(options: &Options, error: &io::Error) -> String {
+fn cannot_listen(options: &Options, address: &str, error: &io::Error) -> String {
     let remedy = match (error.kind(), options.takeover) {
         (io::ErrorKind::AddrInUse, false) => {
-            "; choose another --listen, or add --takeover to replace a running gateway"
+            "; choose another port, or add --takeover to replace a running gateway"
         }
         (io::ErrorKind::AddrInUse, true) => {
             "; no gateway with this --listen address offers a takeover; if systemd runs it, use systemctl restart"
         }
         _ => "",
     };
-    format!("cannot listen on {}: {error}{remedy}", options.listen)
+    format!("cannot listen on {address}: {error}{remedy}")
 }
 
 /// Binds the gRPC port. Without --grpc-port, a gateway whose default port has another use serves only remoting.
@@ -329,16 +346,17 @@ async fn name_servers(options: &Options, own: SocketAddr) -> Result<Vec<String>,
     if addresses.is_empty() {
         return Err("-n: expected at least one name server".into());
     }
-    let is_own = |found: SocketAddr| {
+    if let Some(address) = addresses.iter().find(|address| !is_host_and_port(address)) {
+        return Err(format!("-n {address:?}: expected HOST:PORT"));
+    }
+    let is_own = |found: &SocketAddr| {
         let is_any_own =
             own.ip().is_unspecified() && (found.ip().is_loopback() || is_own_address(found.ip()));
         found.port() == own.port() && (found.ip() == own.ip() || is_any_own)
     };
-    for address in &addresses {
-        if !is_host_and_port(address) {
-            return Err(format!("-n {address:?}: expected HOST:PORT"));
-        }
-        if net::resolve_now(address).await.is_ok_and(|found| found.into_iter().any(is_own)) {
+    let lookups = join_all(addresses.iter().map(|address| timeout(LOOKUP_WAIT, net::resolve_now(address))));
+    for (address, found) in addresses.iter().zip(lookups.await) {
+        if matches!(found, Ok(Ok(found)) if found.iter().any(is_own)) {
             return Err(format!(
                 "-n {address} is this gateway's --listen address; give the cluster's name servers"
             ));
@@ -368,9 +386,14 @@ async fn advertised(
     if ports.any(|port| !(1..=i32::from(u16::MAX)).contains(&(i32::from(port) + port_shift))) {
         return Err(format!("--advertise {text}: the shifted broker ports are not between 1 and 65535"));
     }
-    let found = net::resolve_now(&net::join(host, port)).await.into_iter().flatten();
-    let ip = found.map(|address| address.ip()).min_by_key(|ip| !ip.is_ipv4());
-    Ok(Advertised { host: Some(host.to_owned()), ip, port_shift: port.wrapping_sub(own_port) })
+    let advertised = Advertised {
+        host: Some(host.to_owned()),
+        port_shift: port.wrapping_sub(own_port),
+        ..Advertised::default()
+    };
+    let _ = timeout(LOOKUP_WAIT, advertised.look_up()).await;
+    spawn(advertised.clone().keep_looking_up());
+    Ok(advertised)
 }
 
 fn parse_range(text: &str) -> Result<RangeInclusive<u16>, &'static str> {

@@ -30,18 +30,25 @@ pub(super) struct Restart {
 }
 
 impl Restart {
-    /// Collects what the previous gateway at `address` passes on. A running one continues to serve.
-    pub(super) async fn begin(address: SocketAddr, takes_over: bool) -> Result<(Self, Listeners), String> {
-        if takes_over && !has_linux_calls() {
+    /// Collects what the previous gateway passes on. One that runs at the address `takeover` continues to serve.
+    pub(super) async fn begin(takeover: Option<SocketAddr>) -> Result<(Self, Listeners), String> {
+        if takeover.is_some() && !has_linux_calls() {
             return Err("--takeover needs Linux; stop the running gateway instead".into());
         }
         let mut descriptors = take_stored_descriptors();
-        let found = if takes_over { Predecessor::find(address, &mut descriptors).await } else { Ok(None) };
-        let found =
-            found.map_err(|error| format!("cannot take over from the gateway at {address}: {error}"))?;
+        let found = match takeover {
+            Some(address) => Predecessor::find(address, &mut descriptors)
+                .await
+                .map_err(|error| format!("cannot take over from the gateway at {address}: {error}"))?,
+            None => None,
+        };
         let (predecessor, control) = found.map(|found| (found.channel, found.control)).unzip();
         let Inherited { listeners, connections } = Inherited::sort(descriptors);
         Ok((Self { predecessor, control, connections }, Listeners::new(listeners)))
+    }
+
+    pub(super) fn has_predecessor(&self) -> bool {
+        self.predecessor.is_some()
     }
 
     /// Makes a running predecessor stop, provided that this gateway is ready.

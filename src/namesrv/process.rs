@@ -90,6 +90,7 @@ fn print_settings(config: &config::Loaded<NamesrvConfig>) -> Result<(), String> 
 #[tokio::main]
 async fn run(config: config::Loaded<NamesrvConfig>, disk: Disk) -> Result<(), String> {
     let mut signals = ServerSignals::install()?;
+    quorate_protocol::net::descriptors::warn_of_low_limit(config.connections_max, "connectionsMax");
     let address = config.bind_address.clone();
     let mut running = start(config, disk, Clock::system()).await.map_err(|error| error.to_string())?;
     let port = running.addr().port();

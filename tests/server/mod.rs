@@ -9,3 +9,4 @@ mod overload;
 pub(crate) mod quotas;
 mod service;
 mod settings;
+mod startup;

@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering;
 use rustix::fs::{Access, FlockOperation};
 
 use super::faults::{Change, dead};
-use super::{Faults, KnownBad, Threads, portable};
+use super::{Faults, KnownBad, Threads, explain_access, portable};
 
 /// The kernel takes no more pieces in one call (`UIO_MAXIOV`).
 const IOVECS_MAX: usize = 1024;
@@ -198,7 +198,7 @@ impl Disk {
             restrict(path);
             options.mode(OWNER_ONLY);
         }
-        options.open(path)
+        options.open(path).map_err(|error| explain_access(path, error))
     }
 
     /// Appends to a file without syncing it. Creates it, readable only by its owner, if it is absent.
@@ -209,19 +209,21 @@ impl Disk {
             let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty());
             return Ok(rustix::fs::access(directory.unwrap_or(Path::new(".")), Access::WRITE_OK)?);
         }
-        OpenOptions::new().append(true).create(true).mode(OWNER_ONLY).open(path)?.write_all(content)
+        let file = OpenOptions::new().append(true).create(true).mode(OWNER_ONLY).open(path);
+        file.map_err(|error| explain_access(path, error))?.write_all(content)
     }
 
     /// Opens a file for reading only, so that nothing about it can change.
     pub fn open_for_reading(&self, path: &Path) -> io::Result<File> {
         self.one_more_file()?;
-        Ok(File { file: fs::File::open(path)?, path: path.to_owned(), faults: self.faults.clone() })
+        let file = fs::File::open(path).map_err(|error| explain_access(path, error))?;
+        Ok(File { file, path: path.to_owned(), faults: self.faults.clone() })
     }
 
     /// Reads a whole file.
     pub fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
         self.one_more_file()?;
-        fs::read(path)
+        fs::read(path).map_err(|error| explain_access(path, error))
     }
 
     /// Replaces a small file so that a crash leaves the old or the new content, never a mix.
@@ -297,7 +299,7 @@ impl Disk {
         // The folder itself even if it is there: whoever made it may have died before the sync.
         let mut unsynced = vec![path];
         for folder in path.ancestors().skip(1) {
-            if folder.as_os_str().is_empty() || folder.try_exists()? {
+            if folder.as_os_str().is_empty() || self.exists(folder)? {
                 break;
             }
             unsynced.push(folder);
@@ -311,14 +313,15 @@ impl Disk {
     pub fn make_private_folder(&self, path: &Path) -> io::Result<()> {
         match fs::DirBuilder::new().mode(0o700).create(path) {
             Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
-            created => created.and_then(|()| self.sync_folder(path.parent().unwrap_or(path))),
+            Err(error) => Err(explain_access(path, error)),
+            Ok(()) => self.sync_folder(path.parent().unwrap_or(path)),
         }
     }
 
     /// Makes a folder and its parents, not durably: the folders that they are in have to be synced.
     pub fn make_folder_unsynced(&self, path: &Path) -> io::Result<()> {
         self.faulted(|faults| faults.make_folder(path))?;
-        fs::create_dir_all(path)
+        fs::create_dir_all(path).map_err(|error| explain_access(path, error))
     }
 
     /// Lists a folder's entries, sorted by name; empty if there is no such folder.
@@ -326,7 +329,7 @@ impl Disk {
         let entries = match fs::read_dir(path) {
             Ok(entries) => entries,
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
-            Err(error) => return Err(error),
+            Err(error) => return Err(explain_access(path, error)),
         };
         let mut paths = entries.map(|entry| entry.map(|e| e.path())).collect::<io::Result<Vec<_>>>()?;
         paths.sort();
@@ -335,7 +338,7 @@ impl Disk {
 
     /// Returns whether there is a file or folder of that name.
     pub fn exists(&self, path: &Path) -> io::Result<bool> {
-        path.try_exists()
+        path.try_exists().map_err(|error| explain_access(path, error))
     }
 
     /// Asks the faults whether a file can be opened.

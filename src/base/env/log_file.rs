@@ -10,6 +10,8 @@ use std::path::PathBuf;
 
 use rustix::fs::{FlockOperation, flock};
 
+use super::explain_access;
+
 const FILE_BYTES_MAX: u64 = 64 << 20;
 /// Full files are kept as `<path>.1` (the newest) to `<path>.4`.
 const ARCHIVES: u32 = 4;
@@ -54,8 +56,9 @@ impl LogFile {
     }
 
     fn open(&self) -> io::Result<File> {
-        self.path.parent().map_or(Ok(()), fs::create_dir_all)?;
-        OpenOptions::new().append(true).create(true).open(&self.path)
+        let created = self.path.parent().map_or(Ok(()), fs::create_dir_all);
+        let file = created.and_then(|()| OpenOptions::new().append(true).create(true).open(&self.path));
+        file.map_err(|error| explain_access(&self.path, error))
     }
 
     /// Returns whether the path still leads to this file.

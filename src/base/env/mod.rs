@@ -1,6 +1,7 @@
 //! The outside world: clock, randomness, files, maps, threads for them. Nothing else in the library touches them directly,
 //! so that tests can hand in a clock that jumps and a disk that fails.
 
+mod access_error;
 mod allocator;
 mod binary;
 mod cgroup;
@@ -37,6 +38,7 @@ mod ticks;
 mod watchdog;
 mod zone;
 
+pub use access_error::explain_access;
 pub use allocator::fit_allocator;
 pub use binary::{from_binary, to_binary};
 pub use clock::Clock;

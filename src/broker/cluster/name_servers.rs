@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use quorate_base::warn;
 use quorate_client::NameServers;
 use quorate_config::BrokerConfig;
@@ -50,8 +51,8 @@ pub(crate) async fn look_up(context: &Context, known: BehindNames) -> BehindName
         let names =
             if config.fetch_name_srv_addr_by_dns_lookup { addresses(&config) } else { BTreeSet::new() };
         let mut found = BehindNames::new();
-        for name in names {
-            let behind = quorate_protocol::net::resolve(&name).await;
+        let lookups = join_all(names.iter().map(|name| quorate_protocol::net::resolve(name))).await;
+        for (name, behind) in names.into_iter().zip(lookups) {
             match behind.map(|behind| behind.iter().map(ToString::to_string).collect()) {
                 Ok(behind) => {
                     found.insert(name, behind);

@@ -14,6 +14,7 @@ use quorate_base::env::{
 use quorate_base::model::memory;
 use quorate_base::{error, warn};
 use quorate_config::{self as config, BrokerConfig, Environment, Loaded, NameClash, ProxyConfig, Sources};
+use quorate_protocol::net::descriptors::warn_of_low_limit;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::watch;
 
@@ -129,6 +130,10 @@ pub fn run_main(args: Vec<OsString>) -> ExitCode {
             "namesrvAddr is not set, so clients cannot discover this broker; pass -n HOST:9876"
         );
     }
+    warn_of_low_limit(
+        configs.iter().map(|config| config.connections_max).max().unwrap_or(0),
+        "connectionsMax",
+    );
     memory::expect_brokers(configs.len());
     let groups = configs.iter().filter(|config| config.enable_dleger_commit_log).count();
     let (runtime, raft) = match runtimes(configs.len(), groups) {

@@ -82,6 +82,19 @@ impl Reserve {
     }
 }
 
+/// Warns at startup if the limit is below the connections that the setting `key` allows. `doctor` has the same rule.
+pub fn warn_of_low_limit(connections_max: usize, key: &str) {
+    let reserve = Reserve::current();
+    if usize::try_from(reserve.limit).is_ok_and(|limit| limit < connections_max) {
+        warn!(
+            limit = reserve.limit,
+            "the open file limit allows fewer than {} client connections, but {key} is {connections_max}; raise LimitNOFILE, \
+             ulimit -Hn or the container's nofile limit, or lower {key}",
+            reserve.clients_end()
+        );
+    }
+}
+
 /// Returns whether a socket occupies the reserve.
 pub fn is_reserved(socket: &impl AsRawFd) -> bool {
     socket.as_raw_fd() >= Reserve::current().clients_end()

@@ -81,8 +81,7 @@ impl Resolver {
     pub(super) async fn resolve(&self, host: &str) -> Result<Arc<Name>, Unresolved> {
         let name = self.system_name(host);
         self.start_lookup(&name);
-        let mut state = name.state.subscribe();
-        let deadline = match &*state.borrow() {
+        let deadline = match &*name.state.borrow() {
             state if state.addresses.is_empty() => Some(Instant::now() + TIMEOUT),
             state => {
                 let grace = if state.is_restored { SLOW } else { GRACE };
@@ -90,11 +89,11 @@ impl Resolver {
             }
         };
         if let Some(deadline) = deadline {
-            let _ = timeout_at(deadline, state.wait_for(|state| !state.is_in_flight)).await;
+            let _ = timeout_at(deadline, name.lookup_finished()).await;
         }
-        let state = state.borrow();
-        if state.addresses.is_empty() {
-            let reason = state.failure.clone().unwrap_or_else(|| format!("no response within {TIMEOUT:?}"));
+        if name.state.borrow().addresses.is_empty() {
+            let failure = name.state.borrow().failure.clone();
+            let reason = failure.unwrap_or_else(|| format!("no response within {TIMEOUT:?}"));
             return Err(Unresolved { host: host.to_owned(), reason });
         }
         Ok(name)
@@ -104,10 +103,9 @@ impl Resolver {
     pub(super) async fn resolve_now(&self, host: &str) -> Result<Arc<Name>, Unresolved> {
         let name = self.system_name(host);
         self.start_lookup(&name);
-        let mut state = name.state.subscribe();
-        let failure = match timeout(TIMEOUT, state.wait_for(|state| !state.is_in_flight)).await {
-            Ok(Ok(state)) => state.failure.clone(),
-            _ => Some(format!("no response within {TIMEOUT:?}")),
+        let failure = match timeout(TIMEOUT, name.lookup_finished()).await {
+            Ok(failure) => failure,
+            Err(_) => Some(format!("no response within {TIMEOUT:?}")),
         };
         failure.map_or(Ok(name), |reason| Err(Unresolved { host: host.to_owned(), reason }))
     }
@@ -210,6 +208,20 @@ impl Name {
         });
     }
 
+    /// Waits until no lookup is in flight, and returns why the last one failed. Reports a slow one meanwhile.
+    async fn lookup_finished(&self) -> Option<String> {
+        let mut state = self.state.subscribe();
+        if timeout(SLOW, state.wait_for(|state| !state.is_in_flight)).await.is_err() {
+            self.state.send_if_modified(|state| {
+                if state.is_in_flight {
+                    state.degrade(&self.host, &format!("no response within {SLOW:?}"));
+                }
+                false
+            });
+        }
+        state.wait_for(|state| !state.is_in_flight).await.ok()?.failure.clone()
+    }
+
     fn finish_lookup(&self, found: io::Result<Vec<SocketAddr>>, took: Duration) {
         let found = found.map_err(|error| error.to_string()).and_then(|found| match found.is_empty() {
             true => Err("the name has no address".to_owned()),
@@ -237,12 +249,18 @@ impl Name {
 }
 
 impl State {
-    /// Without known addresses there is nothing to report: the caller gets an error.
+    /// Warns once. A caller's own error often hides the cause, because its timeout is shorter than that of a lookup.
     fn degrade(&mut self, host: &str, reason: &str) {
-        if let Some(address) = self.addresses.first().map(SocketAddr::ip)
-            && !std::mem::replace(&mut self.is_degraded, true)
-        {
-            warn!(host, %address, reason, "a DNS lookup failed or is slow; using the last known address");
+        if std::mem::replace(&mut self.is_degraded, true) {
+            return;
+        }
+        match self.addresses.first().map(SocketAddr::ip) {
+            Some(address) => {
+                warn!(host, %address, reason, "a DNS lookup failed or is slow; using the last known address");
+            }
+            None => {
+                warn!(host, reason, "a DNS lookup failed or is slow; check the host name and the DNS server")
+            }
         }
     }
 }

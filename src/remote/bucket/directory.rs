@@ -5,7 +5,7 @@ use std::io::{self, ErrorKind};
 use std::path::Path;
 
 use anyhow::{Result, ensure};
-use quorate_base::env::{Disk, Owner};
+use quorate_base::env::{Disk, Owner, explain_access};
 
 /// Replaces a file below `root` atomically and durably. Blocks on the disk.
 pub(super) fn write(root: &Path, key: &str, bytes: &[u8]) -> Result<()> {
@@ -36,7 +36,7 @@ fn make_folder(root: &Path, folder: &Path) -> Result<()> {
     let parent = folder.parent().unwrap_or(root);
     make_folder(root, parent)?;
     match std::fs::create_dir(folder) {
-        Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(error.into()),
+        Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(explain_access(folder, error).into()),
         _ => Ok(Owner::nearest(parent)?.give(folder).and_then(|()| Disk::real().sync_folder(parent))?),
     }
 }
