@@ -505,6 +505,11 @@ settings! {
         /// Port for RocketMQ 5 gRPC clients, with TLS and plaintext. 0 disables it, unless the broker is started with
         /// `--enable-proxy`, which selects 8081.
         grpc_server_port: u16 = 0,
+        /// Port that remoting clients use as both their name server and this broker, like that of Apache RocketMQ's proxy.
+        /// 0 disables it, unless the broker is started with `--enable-proxy`, which selects 8080.
+        remoting_listen_port: u16 = 0,
+        /// Host in the routes of `remotingListenPort`. If it is empty, they have the address to which the client connected.
+        remoting_access_addr: String = String::new(),
         /// Shortest long poll of a gRPC consumer, in milliseconds. A shorter await duration is raised to it, and a
         /// receive with a shorter timeout is rejected.
         grpc_client_consumer_min_long_polling_timeout_millis: u64 = 5_000,

@@ -168,7 +168,7 @@ impl Settings for BrokerConfig {
         "metricsOtelCardinalityLimit", "metricsPromExporterHost", "metricsPromExporterPort", "preferredLeaderId",
         "preferredLeaderIds", "proposalQueueBytes", "raftBindAddress", "raftElectionTimeoutMaxMs",
         "raftElectionTimeoutMinMs", "raftEntriesInFlightMax", "raftEntryBytesMax", "raftHeartbeatIntervalMs",
-        "raftOffsetCommitIntervalMs", "requestsInFlightMax", "reviveQueueNum",
+        "raftOffsetCommitIntervalMs", "remotingAccessAddr", "remotingListenPort", "requestsInFlightMax", "reviveQueueNum",
         "serverChannelMaxIdleTimeSeconds", "storePathCommitLog", "storePathRootDir", "storeType",
         "tieredStoreCacheBytes", "timerPrecisionMs", "timerWheelEnable", "waitTimeMillsInSendQueue",
     ];

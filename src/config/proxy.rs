@@ -19,6 +19,7 @@ use super::{BrokerConfig, Environment, Error, KeyFiles, Origin, PROXY_FILE, prot
 pub const PROXY_BOOT_LINE: &str = "rocketmq-proxy startup successfully";
 
 const DEFAULT_FILE: &str = "conf/rmq-proxy.json";
+const REMOTING_PORT_KEY: &str = "remotingListenPort";
 const DEFAULT_REMOTING_PORT: u16 = 8080;
 const PORT_KEY: &str = "grpcServerPort";
 const DEFAULT_PORT: u16 = 8081;
@@ -32,8 +33,8 @@ const SHARED_KEYS: &[&str] = &[
     "grpcClientProducerBackoffMaxMillis", "grpcClientProducerBackoffMultiplier", "grpcClientProducerMaxAttempts",
     "grpcProxyRelayRequestTimeoutInSeconds", "grpcServerPort", "invisibleTimeMillisWhenClear", "longPollingReserveTimeInMillis",
     "maxDelayTimeMills", "maxInvisibleTimeMills", "maxMessageGroupSize", "maxTransactionRecoverySecond", "maxUserPropertySize",
-    "minInvisibleTimeMillsForRecv", "namesrvAddr", "renewAheadTimeMillis", "renewMaxTimeMillis", "renewSchedulePeriodMillis",
-    "useEndpointPortFromRequest", "userPropertyMaxNum",
+    "minInvisibleTimeMillsForRecv", "namesrvAddr", "remotingAccessAddr", "remotingListenPort", "renewAheadTimeMillis",
+    "renewMaxTimeMillis", "renewSchedulePeriodMillis", "useEndpointPortFromRequest", "userPropertyMaxNum",
 ];
 /// The proxy's name for `aclEnable`.
 const ACL_KEY: &str = "enableACL";
@@ -130,6 +131,7 @@ impl ProxyConfig {
             ..Self::default()
         };
         config.items.insert(PORT_KEY.into(), (DEFAULT_PORT.to_string(), Origin::Default));
+        config.items.insert(REMOTING_PORT_KEY.into(), (DEFAULT_REMOTING_PORT.to_string(), Origin::Default));
         let (mut unknown, mut ignored) = (Vec::new(), Vec::new());
         for (key, item) in all.into_iter().filter(|(key, _)| !OWN_KEYS.contains(&key.as_str())) {
             let is_access = SWITCHES.contains(&key.as_str()) || ACCESS_KEYS.contains(&key.as_str());
@@ -156,9 +158,13 @@ impl ProxyConfig {
         Ok(config)
     }
 
-    /// Returns the settings for the broker at `index` among those of one process. They get consecutive ports.
+    /// Returns the settings for the broker at `index` among those of one process. They get consecutive gRPC ports, and
+    /// only the first one gets the remoting port.
     pub fn for_broker(&self, index: usize) -> Self {
         let mut config = self.clone();
+        if index > 0 {
+            config.items.remove(REMOTING_PORT_KEY);
+        }
         if let Some((value, _)) = config.items.get_mut(PORT_KEY)
             && let Ok(port @ 1..) = value.parse::<u16>()
         {
@@ -200,7 +206,7 @@ impl SeparateProxy {
             port.ok_or(Error::Value { origin, key: key.to_owned(), value, reason })
         };
         let (grpc_port, remoting_port) =
-            (port(PORT_KEY, DEFAULT_PORT)?, port("remotingListenPort", DEFAULT_REMOTING_PORT)?);
+            (port(PORT_KEY, DEFAULT_PORT)?, port(REMOTING_PORT_KEY, DEFAULT_REMOTING_PORT)?);
         let [mode, name_servers, advertised_host] = ["proxyMode", "namesrvAddr", "remotingAccessAddr"]
             .map(|key| all.remove(key).map(|(value, _)| value));
         for (key, (_, origin)) in all.iter().filter(|(key, _)| !OWN_KEYS.contains(&key.as_str())) {
@@ -305,12 +311,15 @@ mod tests {
     }
 
     #[test]
-    fn the_file_of_apache_rocketmq_enables_port_8081_without_a_warning() {
+    fn the_file_of_apache_rocketmq_enables_ports_8080_and_8081_without_a_warning() {
         let proxy = proxy(r#"{ "rocketMQClusterName": "DefaultCluster" }"#).unwrap();
         assert_eq!(proxy.warnings, [""; 0]);
         assert_eq!(broker(&proxy, &[]).unwrap().grpc_server_port, 8081);
         assert_eq!(broker(&proxy.for_broker(2), &[]).unwrap().grpc_server_port, 8083);
         assert_eq!(broker(&ProxyConfig::default(), &[]).unwrap().grpc_server_port, 0);
+        let remoting_port = |proxy: &ProxyConfig| broker(proxy, &[]).unwrap().remoting_listen_port;
+        let proxies = [proxy.for_broker(0), proxy.for_broker(1), ProxyConfig::default()];
+        assert_eq!(proxies.each_ref().map(remoting_port), [8080, 0, 0]);
     }
 
     #[test]
@@ -327,11 +336,15 @@ mod tests {
 
     #[test]
     fn mistakes_are_reported_with_their_line() {
-        let warnings = proxy("{\n\"grpcServerProt\": 1,\n\"remotingListenPort\": 8080}").unwrap().warnings;
+        let warnings =
+            proxy("{\n\"grpcServerProt\": 1,\n\"remotingHeartbeatThreadPoolNums\": 8}").unwrap().warnings;
         assert!(
             warnings[0].starts_with("unknown keys: grpcServerProt (") && warnings[0].ends_with(".json:2)")
         );
-        assert!(warnings[1].starts_with("ignored keys of Apache RocketMQ's proxy: remotingListenPort ("));
+        assert!(
+            warnings[1]
+                .starts_with("ignored keys of Apache RocketMQ's proxy: remotingHeartbeatThreadPoolNums (")
+        );
         let error = broker(&proxy("{\n\"grpcServerPort\": \"x\"}").unwrap(), &[]).unwrap_err().to_string();
         assert!(error.contains("rmq-proxy.json:2: grpcServerPort=x: expected"), "{error}");
         let error = proxy("{\n\"a\": 1\n\"b\": 2}").unwrap_err().to_string();

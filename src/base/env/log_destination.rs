@@ -8,6 +8,8 @@ use std::sync::{LazyLock, Mutex};
 use tracing::{Level, Metadata};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::MakeWriter;
+use tracing_subscriber::fmt::format::Writer;
+use tracing_subscriber::fmt::time::{FormatTime as _, SystemTime};
 
 use super::log_file::LogFile;
 use super::{LogOnce, lock};
@@ -33,6 +35,22 @@ pub fn announce_boot(line: impl Display) {
     }
     HAS_BOOTED.store(true, Ordering::Relaxed);
     let _ = writeln!(stdout(), "{line}");
+}
+
+/// Like [`announce_boot`]. Scripts for Apache RocketMQ read this line in `proxy.log`, also if the proxy runs in a broker.
+pub fn announce_proxy_boot(line: impl Display) {
+    let own = FILE.as_ref().map(|file| lock(file).0.path().to_owned());
+    if let Some(own) = own.filter(|path| path.ends_with("broker.log")) {
+        let mut time = String::new();
+        let _ = SystemTime.format_time(&mut Writer::new(&mut time));
+        let lines = format!(
+            "{time}  INFO the proxy runs in the broker, which logs to broker.log\n{time}  INFO {line}\n"
+        );
+        if let Err(error) = LogFile::new(own.with_file_name("proxy.log")).append(lines.as_bytes()) {
+            crate::warn!(%error, "cannot write the proxy's log file");
+        }
+    }
+    announce_boot(line);
 }
 
 /// Copies an error that the program prints to the log file, if there is one.

@@ -6,7 +6,7 @@
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind, Write as _};
 use std::os::unix::fs::MetadataExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use rustix::fs::{FlockOperation, flock};
 
@@ -27,6 +27,10 @@ pub struct LogFile {
 impl LogFile {
     pub fn new(path: PathBuf) -> Self {
         Self { path, bytes_max: FILE_BYTES_MAX, file: None }
+    }
+
+    pub(super) fn path(&self) -> &Path {
+        &self.path
     }
 
     /// Creates the file and its directory if they are absent, also after an operator has moved or deleted them.
@@ -82,8 +86,6 @@ impl LogFile {
 
 #[cfg(test)]
 mod tests {
-    use std::path::Path;
-
     use super::*;
     use crate::env::Disk;
 

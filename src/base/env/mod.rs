@@ -49,7 +49,7 @@ pub use disk::{Disk, DiskUsage, File, Lock, lacks_room};
 pub use escape::{Escaped, is_control};
 pub use faults::{Change, Faults};
 pub use known_bad::KnownBad;
-pub use log_destination::announce_boot;
+pub use log_destination::{announce_boot, announce_proxy_boot};
 pub use log_file::LogFile;
 pub use log_once::LogOnce;
 pub use logging::{LogOptions, log_to_file, report_error, report_warnings, start_logging};

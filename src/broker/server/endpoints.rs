@@ -2,12 +2,14 @@
 //!
 //! `metricsExporterType=PROM` opens `metricsPromExporterPort`, as in Apache RocketMQ, and `healthPort` opens another port with the same
 //! paths. Brokers of one process share a port if they name the same one. The ports open before the stores do, so that liveness
-//! probes pass during a long recovery.
+//! probes pass during a long recovery or a DNS outage.
 
-use std::net::SocketAddr;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex};
 
-use quorate_base::env::{Disk, spawn};
+use futures_util::future::try_join_all;
+use quorate_base::env::{Disk, spawn, spawn_blocking};
 use quorate_base::{info, warn};
 use quorate_config::{BrokerConfig, TlsConfig, is_any_host};
 use quorate_protocol::http;
@@ -18,8 +20,10 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use super::error::{StartError, tls_failed};
+use super::listen::own_address;
 use super::running::Running;
 use crate::api::http::{Member, Site, State};
+use crate::cluster::saved_addresses;
 use crate::manage::metrics;
 
 /// The HTTP ports of a process.
@@ -73,21 +77,25 @@ impl Endpoints {
             );
         }
         let (stop, stopping) = watch::channel(false);
-        let mut endpoints = Self { members, addresses: Vec::new(), servers: Vec::new(), stop };
-        for wanted in wanted(configs) {
-            let address = net::join(&wanted.host, wanted.port);
-            let failed = |source| StartError::Listen { address: address.clone(), source };
+        // Each port serves as soon as it is bound, so the lookup of one host delays no other port.
+        let (all, stopping) = (&members, &stopping);
+        let open = |wanted: Wanted| async move {
             let acceptor = acceptor(&wanted, tls)?;
-            let listener = Listener::bind(&address).await.map_err(failed)?;
+            let listener = bind(&wanted, configs[wanted.members[0]]).await;
+            let listener = listener.map_err(|source| StartError::Listen {
+                address: net::join(&wanted.host, wanted.port),
+                source,
+            })?;
             let local = listener.local_addr();
-            let members = wanted.members.iter().map(|member| Arc::clone(&endpoints.members[*member]));
+            let members = wanted.members.iter().map(|member| Arc::clone(&all[*member]));
             let site = Arc::new(Site { members: members.collect(), scraping: Arc::default() });
             info!(address = %local, "HTTP: /metrics /livez /readyz /leaderz");
-            endpoints.addresses.push(local);
             let page = move |path| Arc::clone(&site).page(path);
-            endpoints.servers.push(spawn(http::serve(listener, acceptor, page, stopping.clone())));
-        }
-        Ok(endpoints)
+            Ok::<_, StartError>((local, spawn(http::serve(listener, acceptor, page, stopping.clone()))))
+        };
+        let (addresses, servers) =
+            try_join_all(wanted(configs).into_iter().map(open)).await?.into_iter().unzip();
+        Ok(Self { members, addresses, servers, stop })
     }
 
     /// Loads the certificates of the configured ports, without binding them.
@@ -132,6 +140,15 @@ impl Endpoints {
             let _ = server.await;
         }
     }
+}
+
+/// During a DNS outage, a host name has the address that the store has saved.
+async fn bind(wanted: &Wanted, config: &BrokerConfig) -> io::Result<Listener> {
+    if wanted.host.parse::<IpAddr>().is_err() {
+        let config = config.clone();
+        spawn_blocking(move || saved_addresses::restore(&config, &Disk::real())).await?;
+    }
+    Listener::bind(&own_address(&wanted.host, wanted.port).await?.to_string()).await
 }
 
 /// A shared port presents the certificate of its first broker.

@@ -27,21 +27,23 @@ const PORT_POLL: Duration = Duration::from_millis(50);
 /// The two remoting ports and the gRPC port.
 type Servers = ([Server; 2], Option<Server>);
 
-/// Resolves a host name, preferring IPv4 as Java does.
+/// Resolves `brokerIP1` or another name of this broker.
 pub(super) async fn look_up(name: &str, port: u16) -> Result<SocketAddr, StartError> {
-    let failed = |reason: String| StartError::Address { name: name.to_owned(), reason };
+    let found = own_address(name, port).await;
+    found.map_err(|error| StartError::Address { name: name.to_owned(), reason: error.to_string() })
+}
+
+/// Resolves a host name, preferring IPv4 as Java does.
+pub(super) async fn own_address(name: &str, port: u16) -> io::Result<SocketAddr> {
     // Java puts IPv6 addresses in brackets.
-    let name = name.trim_start_matches('[').trim_end_matches(']');
-    let known = net::resolve(&net::join(name, port)).await.map_err(|error| failed(error.to_string()))?;
+    let address = net::join(name.trim_start_matches('[').trim_end_matches(']'), port);
+    let first = |all: Vec<SocketAddr>| all.into_iter().min_by_key(SocketAddr::is_ipv6);
     // A saved address that this machine no longer has must not be advertised.
-    if let Some(own) =
-        known.into_iter().min_by_key(|address| !address.is_ipv4()).filter(|own| net::is_own(own.ip()))
-    {
+    if let Some(own) = first(net::resolve(&address).await?).filter(|own| net::is_own(own.ip())) {
         return Ok(own);
     }
-    let found = net::resolve_now(&net::join(name, port)).await.map_err(|error| failed(error.to_string()))?;
-    let first = found.into_iter().min_by_key(|address| !address.is_ipv4());
-    first.ok_or_else(|| failed("the lookup returned no addresses".into()))
+    first(net::resolve_now(&address).await?)
+        .ok_or_else(|| io::Error::other("the lookup returned no addresses"))
 }
 
 /// Resolves `advertisedAddress`. A name that only clients can resolve does not prevent the start.
@@ -98,6 +100,15 @@ pub(super) async fn listen_for_grpc(config: &BrokerConfig) -> Result<Option<Serv
         }
         server => server.map(Some),
     }
+}
+
+/// Binds `remotingListenPort`, if it is set. Many programs use its default, so a conflict does not prevent the start.
+pub(super) async fn listen_as_proxy(config: &BrokerConfig) -> Option<Server> {
+    let port = Some(config.remoting_listen_port).filter(|port| *port != 0)?;
+    let log = |error: &StartError| {
+        warn!(%error, "not serving remotingListenPort; set it to a free port, or to 0 if no client uses it");
+    };
+    listen(config, port).await.inspect_err(log).ok()
 }
 
 /// Binds `haListenPort`.

@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use clap::Parser;
 use futures_util::future::select_all;
 use quorate_base::env::{
-    Disk, LogOptions, ServerSignals, Stop, announce_boot, data_limit, notify_ready, print_lines,
+    Disk, LogOptions, ServerSignals, Stop, announce_proxy_boot, data_limit, notify_ready, print_lines,
     raise_file_limit, report_error, report_warnings, spawn, without_start_timeout,
 };
 use quorate_base::model::memory;
@@ -269,7 +269,7 @@ async fn serve(
     let serving = async {
         without_start_timeout(start_all(configs, &endpoints, child.as_ref(), raft, &mut running)).await?;
         if is_proxy && running.iter().any(|broker| broker.config.grpc_port().is_some()) {
-            announce_boot(config::PROXY_BOOT_LINE);
+            announce_proxy_boot(config::PROXY_BOOT_LINE);
         }
         notify_ready();
         Ok::<_, String>(select_all(running.iter_mut().map(|broker| Box::pin(broker.run(load)))).await.0)

@@ -11,7 +11,7 @@ const FOR_PROXY_VARIABLE: &str = "QUORATE_GRPC_FOR_PROXY";
 
 #[derive(Debug, clap::Args)]
 pub(super) struct ProxyOptions {
-    /// Serve gRPC clients, on port 8081 unless grpcServerPort is set
+    /// Open the ports of Apache RocketMQ's proxy: 8081 for gRPC clients, and 8080 for remoting clients
     #[arg(long)]
     pub(super) enable_proxy: bool,
     /// Settings of Apache RocketMQ's proxy; also -pc [default: $ROCKETMQ_HOME/conf/rmq-proxy.json]

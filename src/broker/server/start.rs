@@ -15,13 +15,16 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use super::error::{StartError, log_failed};
-use super::listen::{OPENS_SOON, listen, listen_for_grpc, look_up, look_up_advertised, open_behind};
+use super::listen::{
+    OPENS_SOON, listen, listen_as_proxy, listen_for_grpc, look_up, look_up_advertised, open_behind,
+};
 use super::open::{check_volumes, open, protect_store};
 use super::prepare::{Prepared, warn_of_unsupported_features};
 use super::raft_settings::flush_mode;
 use super::running::Running;
 use super::tasks::popped;
 use crate::api::grpc::adapter::Adapter;
+use crate::api::remoting::proxy_port::ProxyService;
 use crate::api::remoting::service::{BrokerService, Port};
 use crate::clients::idempotence::Idempotence;
 use crate::clients::registry::Clients;
@@ -79,8 +82,9 @@ pub(super) async fn start_reporting(
         Prepared::load(&config, &disk)?;
     let disk = protect_store(&config, &access, disk)?;
     let hosts = saved_addresses::restore(&config, &disk);
-    conflicts::check(&outgoing, &config, look_up(&config.broker_ip1, config.listen_port).await?).await?;
-    let advertised = look_up_advertised(&config).await;
+    let (own, advertised) =
+        tokio::join!(look_up(&config.broker_ip1, config.listen_port), look_up_advertised(&config));
+    conflicts::check(&outgoing, &config, own?).await?;
     if let Some(advertised) = advertised {
         conflicts::check_address(&outgoing, advertised).await?;
     }
@@ -239,8 +243,11 @@ pub(super) async fn start_reporting(
     let (stop, stopping) = watch::channel(false);
     let mut servers = vec![
         serve(listener.with_tls(acceptor.clone()), &broker, Port::Main, stopping.clone()),
-        serve(fast_listener.with_tls(acceptor), &broker, Port::Fast, stopping.clone()),
+        serve(fast_listener.with_tls(acceptor.clone()), &broker, Port::Fast, stopping.clone()),
     ];
+    if let Some(server) = listen_as_proxy(&context.config()).await {
+        servers.push(serve_as_proxy(server.with_tls(acceptor), &broker, stopping.clone()));
+    }
     if let Some(server) = grpc_listener {
         servers.push(serve_grpc(
             grpc::Listener::new(server.with_observer(floating_observer(&broker)), grpc_acceptor),
@@ -297,6 +304,13 @@ fn serve_grpc(
     info!(address = %listener.local_addr(), "serving gRPC clients");
     let adapter = Adapter::new(broker, &stop);
     spawn(listener.serve(adapter, async move {
+        let _ = stop.wait_for(|stop| *stop).await;
+    }))
+}
+
+fn serve_as_proxy(server: Server, broker: &Arc<Broker>, mut stop: watch::Receiver<bool>) -> JoinHandle<()> {
+    info!(address = %server.local_addr(), "serving remoting clients as their name server and broker");
+    spawn(server.serve(Arc::new(ProxyService::new(Arc::clone(broker))), async move {
         let _ = stop.wait_for(|stop| *stop).await;
     }))
 }

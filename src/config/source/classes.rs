@@ -82,7 +82,8 @@ const WITHOUT_EFFECT: [&str; 7] = [
     fetchNamesrvAddrInterval floatingAddress floatingAddressHoldMs floatingPeerAddresses forceRegister
     grpcRouteListsReplicas grpcServerPort healthPort isScanAvailableNameSrv listenPort
     loadBalancePollNameServerInterval readOnlyCommitLogStorePaths registerBrokerTimeoutMills
-    registerNameServerPeriod rocketmqHome sendHeartbeatTimeoutMillis skipPreOnline socksProxyConfig
+    registerNameServerPeriod remotingAccessAddr remotingListenPort
+    rocketmqHome sendHeartbeatTimeoutMillis skipPreOnline socksProxyConfig
     splitMetadataSize splitRegistrationSize storePathBrokerIdentity storePathCommitLog storePathDLedgerCommitLog
     storePathEpochFile storePathRootDir updateNameServerAddrPeriod useTLS",
     // Replication and failover, which Raft replaces.

@@ -22,6 +22,7 @@ mod monitor;
 mod permission;
 pub(super) mod pop;
 mod produce;
+pub(crate) mod proxy_port;
 mod quotas;
 mod refusal;
 mod relay;
