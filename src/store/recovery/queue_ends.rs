@@ -126,13 +126,13 @@ impl Recovery<'_> {
         let ends = self.read_queue_ends(plan);
         let mut ends =
             ends.unwrap_or_else(|| self.derive_queue_ends(plan.dispatch_from, &first(), snapshot_before));
-        let is_indexed = |topic: &str| self.files.queues.is_indexed(&Topic::new(topic));
-        ends.queues.retain(|end| end.queue_id != light::QUEUE.0 || !is_indexed(&end.topic));
+        ends.queues
+            .retain(|end| !self.files.queues.is_indexed(&Topic::new(&end.topic), QueueId(end.queue_id)));
         // Restoring the queues of a topic that was deleted after the checkpoint could take a scan of the whole log. Until that entry
-        // is applied again, they need only their offsets.
+        // is applied again, they need only their offsets, which the light index has for its own queues.
         let later = deletions.iter().filter(|(_, position)| *position >= plan.dispatch_from);
         let deleted: BTreeSet<&str> = later.map(|(topic, _)| topic.as_str()).collect();
-        deleted.iter().try_for_each(|topic| self.files.queues.remove_topic(&Topic::new(topic)))?;
+        deleted.iter().try_for_each(|topic| self.files.queues.remove_files_of(&Topic::new(topic)))?;
         for end in ends.queues.extract_if(.., |end| deleted.contains(&*end.topic)) {
             self.files.queues.seed(&Topic::new(&end.topic), QueueId(end.queue_id), QueueOffset(end.max));
         }

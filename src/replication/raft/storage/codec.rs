@@ -219,8 +219,8 @@ impl StateImage {
         self.seeds_where(|_| true)
     }
 
-    pub(crate) fn seeds_where(&self, is_wanted: impl Fn(&Topic) -> bool) -> Vec<QueueSeed> {
-        self.queues.seeds().filter(|seed| is_wanted(&seed.topic)).collect()
+    pub(crate) fn seeds_where(&self, is_wanted: impl Fn(&QueueSeed) -> bool) -> Vec<QueueSeed> {
+        self.queues.seeds().filter(is_wanted).collect()
     }
 }
 

@@ -23,8 +23,8 @@ use quorate_base::{error, info, warn};
 use quorate_metadata::import::ImportChange;
 use quorate_metadata::{Metadata, MetadataCommand, MetadataImage};
 use quorate_store::{
-    Check, Committer, ConsumeQueue, EntryHead, EntryLog, QueueBounds, QueueSeed, Shortage, Store,
-    StoredEntry, decode_head,
+    Check, Committer, ConsumeQueue, EntryHead, EntryLog, LIGHT_QUEUE, QueueBounds, QueueSeed, Shortage,
+    Store, StoredEntry, decode_head,
 };
 use tokio::sync::{oneshot, watch};
 
@@ -510,13 +510,16 @@ impl Machine {
     async fn forget(&self, head: &EntryHead<'_>) -> io::Result<()> {
         let topics: Vec<Topic> = head.forgotten.iter().map(|topic| Topic::new(topic)).collect();
         // The light index records its deletions itself. Only a seed of a migration could bring such a queue back.
+        let queues = self.shared.store.queues();
         let is_indexed = |topic: &Topic| {
-            self.shared.store.queues().is_indexed(topic) && !self.shared.metadata.import().has_seed(topic)
+            std::iter::once(LIGHT_QUEUE).chain(queues.ids(topic)).all(|id| queues.is_indexed(topic, id))
+                && !self.shared.metadata.import().has_seed(topic)
         };
         let is_listed = !topics.iter().all(is_indexed);
-        if !is_listed {
+        if topics.iter().any(Topic::is_light) {
             self.committer.note_light_deletion(head.position);
-        } else {
+        }
+        if is_listed {
             let min = self.shared.store.log().min();
             let mut applied = self.shared.lock();
             applied.forgotten.retain(|(_, at)| *at >= min);

@@ -7,7 +7,9 @@ use openraft::entry::RaftEntry as _;
 use quorate_base::env::{Clock, Disk, Random};
 use quorate_base::model::{LogIndex, PhysicalOffset, Topic};
 use quorate_metadata::{Metadata, MetadataImage};
-use quorate_store::{Applied, Check, EntryOptions, Listener, OpenedEntries, QueueSeed, Store, StoreConfig};
+use quorate_store::{
+    Applied, Check, EntryOptions, LIGHT_QUEUE, Listener, OpenedEntries, QueueSeed, Store, StoreConfig,
+};
 
 use super::codec::StateImage;
 use super::files::{Files, ReplicaFile};
@@ -127,7 +129,9 @@ pub(crate) fn open(
     let deleted: BTreeSet<&Topic> = forgotten.iter().map(|(topic, _)| topic).collect();
     let is_kept = |topic: &Topic| !deleted.contains(topic);
     let first_seeds = |is_light: bool| {
-        let is_wanted = |topic: &Topic| topic.is_light() == is_light && is_kept(topic);
+        let is_wanted = |seed: &QueueSeed| {
+            (seed.topic.is_light() && seed.queue_id == LIGHT_QUEUE) == is_light && is_kept(&seed.topic)
+        };
         floor.as_ref().map(|floor| floor.seeds_where(is_wanted)).unwrap_or_default()
     };
     let options = EntryOptions {

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 
 use quorate_base::env::write_lock;
 use quorate_base::info;
-use quorate_base::model::{PhysicalOffset, Topic};
+use quorate_base::model::{PhysicalOffset, QueueId, Topic};
 
 use super::queues::{ConsumeQueues, is_light, list, list_found, name_of};
 use super::{ConsumeQueue, LOG_TARGET, UNWRITTEN_MAX};
@@ -25,10 +25,11 @@ impl ConsumeQueues {
         self.indexes_light.load(Ordering::Acquire)
     }
 
-    /// Returns whether a topic is a light queue whose offsets and deletion the light index records at every checkpoint.
+    /// Returns whether the light index records a queue's offsets and deletion at every checkpoint. A configured topic with the name
+    /// of a light queue can have further queues, which keep their files.
     #[doc(hidden)]
-    pub fn is_indexed(&self, topic: &Topic) -> bool {
-        topic.is_light() && self.is_light_saved.load(Ordering::Acquire)
+    pub fn is_indexed(&self, topic: &Topic, queue_id: QueueId) -> bool {
+        is_light(topic, queue_id) && self.is_light_saved.load(Ordering::Acquire)
     }
 
     /// Returns whether the light index has lost a queue by an entry at or after `position`.

@@ -72,11 +72,12 @@ impl ConsumeQueues {
     #[doc(hidden)]
     pub fn ids(&self, topic: &Topic) -> Vec<QueueId> {
         let topics = read_lock(&self.topics);
-        if topic.is_light() && self.light.contains(topic.as_str()) {
-            return vec![light::QUEUE];
-        }
+        let indexed = (topic.is_light() && self.light.contains(topic.as_str())).then_some(light::QUEUE);
         let queues = topics.get(topic.as_str()).into_iter().flatten().zip(0..);
-        queues.filter(|(queue, _)| queue.is_some()).map(|(_, id)| QueueId(id)).collect()
+        indexed
+            .into_iter()
+            .chain(queues.filter(|(queue, _)| queue.is_some()).map(|(_, id)| QueueId(id)))
+            .collect()
     }
 
     /// Returns all queues, in the order of topic and queue id.
@@ -289,13 +290,23 @@ impl ConsumeQueues {
 
     /// Removes a topic's queues and their files, durably: they must not come back beside a new topic of that name.
     pub(crate) fn remove_topic(&self, topic: &Topic) -> Result<()> {
+        self.remove_queues(topic, || self.light.remove(topic))
+    }
+
+    /// Like [`Self::remove_topic`], but keeps the topic's queue in the light index.
+    pub(crate) fn remove_files_of(&self, topic: &Topic) -> Result<()> {
+        self.remove_queues(topic, || {})
+    }
+
+    /// Calls `remove_indexed` when the queue can no longer move to the light index.
+    fn remove_queues(&self, topic: &Topic, remove_indexed: impl FnOnce()) -> Result<()> {
         if !has_queue(topic.as_str(), 0) {
             return Ok(());
         }
         let removed = write_lock(&self.topics).remove(topic).unwrap_or_default();
         if topic.is_light() {
             self.light_in_files.fetch_sub(removed.iter().take(1).flatten().count(), Ordering::Relaxed);
-            self.light.remove(topic);
+            remove_indexed();
             if removed.is_empty() && self.is_light_saved.load(Ordering::Acquire) {
                 return Ok(());
             }

@@ -216,7 +216,7 @@ fn a_full_disk_delays_the_index_and_loses_nothing() {
     }
     drop(open);
     let open = fixture.open();
-    assert!(open.store.queues().is_indexed(&Topic::new("%LMQ%a")));
+    assert!(open.store.queues().is_indexed(&Topic::new("%LMQ%a"), QueueId(0)));
     assert_eq!(bodies(&open.store, "a"), sent);
 }
 

@@ -27,7 +27,7 @@ use crate::raft::storage::{
 use crate::raft::types::{Batch, Entry, LogId, Member, Membership, Payload, Proposal, Vote, log_id, term_of};
 
 const SEGMENT: u64 = 4096;
-const TOPICS: [&str; 6] = ["T", "D", "N", "%LMQ%kept", "%LMQ%again", "%LMQ%gone"];
+const TOPICS: [&str; 7] = ["T", "D", "N", "%LMQ%kept", "%LMQ%again", "%LMQ%gone", "%LMQ%wide"];
 
 /// An entry as it is proposed.
 #[derive(Debug, Clone, PartialEq)]
@@ -471,6 +471,7 @@ fn check_applied(replica: &Replica, chain: &[Planned], first: u64) {
                 continue;
             };
             assert_eq!(known.max_offset().0, expected.len() as u64, "{topic}-{queue}");
+            assert!(replica.store.queues().ids(&name).contains(&id), "{topic}-{queue} is not listed");
             let gone = expected.iter().filter(|(index, _)| *index < first).count();
             let min = usize::try_from(known.min_offset().0).unwrap();
             assert!(min <= gone, "{topic}-{queue} begins at {min}, {gone} are gone");
