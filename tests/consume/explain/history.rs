@@ -6,7 +6,7 @@ use quorate::remoting::header::SendMessageResponseHeader;
 use serde_json::{Value, json};
 
 use super::Site;
-use crate::harness::{Consumer, InProcessCluster, Mqadmin, Outgoing, Pop, Printed, request, wait};
+use crate::harness::{Consumer, InProcessCluster, Mqadmin, Outgoing, Pop, Printed, Pull, request, wait};
 use crate::produce::transactions::Half;
 use crate::security::users::{SECURED, about, create, signed};
 
@@ -121,6 +121,9 @@ async fn the_state_is_unknown_where_the_broker_cannot_know() {
         (site.state("both", "Seeker").await, site.state("both", "All").await),
         ("UNKNOWN".into(), "UNKNOWN".into())
     );
+    // A purge leaves the retry.
+    site.json("purgeTopic -t T --before now").await;
+    assert_eq!(site.states("both renamed", "Mixed").await, "EXPIRED UNKNOWN");
     let missing = site.cluster.mqadmin("messageHistory -t T -i absent").await;
     assert!(missing.status.code() == Some(1) && missing.err().contains("never stored"), "{missing:?}");
     site.cluster.stop().await;
@@ -210,4 +213,28 @@ async fn a_user_sees_only_its_own_groups() {
     })
     .await;
     cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_retry_of_a_push_consumer_waits_only_for_the_pause_of_its_retry_topic() {
+    let site = Site::start(1).await;
+    let member = site.join("G", "one", "*", 0).await;
+    site.send("failed", &[]).await;
+    member.send_back(&member.pull("T", 0).await[0], "1").await;
+    member.commit("T", 1).await;
+    wait("the retry", async || site.events("failed").await.ends_with("RETRY_STORED").then_some(())).await;
+    let reason = async || site.history("failed").await["groups"][0]["reason"].take();
+    let pull = Pull { topic: "%RETRY%G", ..Pull::default() };
+
+    site.json("pauseGroup -g G -t T").await;
+    assert_ne!(reason().await, "the group is paused");
+    wait("the pause", async || {
+        site.cluster.mqadmin("pauseGroup -g G -t %RETRY%G").await.status.success().then_some(())
+    })
+    .await;
+    assert_eq!(site.peer.pull(&pull).await.code, 19);
+    assert_eq!(reason().await, "the group is paused");
+    site.json("resumeGroup -g G -t %RETRY%G").await;
+    assert_eq!(site.peer.pull(&pull).await.code, 0);
+    site.cluster.stop().await;
 }

@@ -78,8 +78,8 @@ impl View<'_> {
             _ if self.broadcasts() => {
                 (State::Unknown, "the group broadcasts, so each consumer keeps its own offsets")
             }
-            (State::Consumed, _) => {
-                self.doubt(&stored, &copies).map_or(verdict, |doubt| (State::Unknown, doubt))
+            (state @ (State::Consumed | State::Filtered | State::Skipped | State::Expired), _) => {
+                self.doubt(state, &stored, &copies).map_or(verdict, |doubt| (State::Unknown, doubt))
             }
             (State::Waiting | State::InFlight, reason) if attempts > 0 => (State::Retrying, reason),
             _ => verdict,
@@ -109,20 +109,22 @@ impl View<'_> {
         earlier.saturating_add(held.map_or(0, |held| held.attempts))
     }
 
-    /// Returns why a later copy could be missing from the records.
-    fn doubt(&self, stored: &[&Record<'_>], copies: &[Record<'_>]) -> Option<&'static str> {
+    /// Returns why a later copy could be missing from the records, and contradict a final state.
+    fn doubt(&self, state: State, stored: &[&Record<'_>], copies: &[Record<'_>]) -> Option<&'static str> {
         let is_shared =
             !copies.is_empty() && stored.windows(2).any(|pair| pair[0].body_crc != pair[1].body_crc);
         let last = copies.last().or(stored.first().copied())?;
         let topics = self.records.copy_topics(self.group);
-        if !self.records.is_complete {
-            Some("the group has received it, but the local message index cannot show whether it was retried")
-        } else if topics.iter().any(|topic| tombstones::voids(&self.admin.context, topic, last)) {
-            Some("the group has received it, but its retries or dead letters have been deleted since")
-        } else if self.records.has_renamed_copy(&self.admin.context, self.group, last).unwrap_or(true) {
+        if self.records.has_renamed_copy(&self.admin.context, self.group, last).unwrap_or(true) {
             Some(
                 "the group has received it, but has retried a message with its key and body under another ID",
             )
+        } else if state != State::Consumed {
+            None
+        } else if !self.records.is_complete {
+            Some("the group has received it, but the local message index cannot show whether it was retried")
+        } else if topics.iter().any(|topic| tombstones::voids(&self.admin.context, topic, last)) {
+            Some("the group has received it, but its retries or dead letters have been deleted since")
         } else {
             is_shared.then_some("different messages have this ID, and one of them has failed")
         }
@@ -225,7 +227,7 @@ impl View<'_> {
             return match *is_wildcard
                 || !context.metadata.lite_subscriptions().subscribers(group, &queue).is_empty()
             {
-                true => self.undelivered(),
+                true => self.undelivered(parent),
                 false => (State::Waiting, "no member subscribes to its lite topic"),
             };
         }
@@ -253,12 +255,14 @@ impl View<'_> {
                 _ => (State::InFlight, "a consumer has pulled it, and has not committed its offset"),
             };
         }
-        self.undelivered()
+        // A POP consumer receives its retries with the topic that it requests.
+        self.undelivered(if *topic == Topic::retry_of(group) { topic } else { &self.records.topic })
     }
 
-    fn undelivered(&self) -> Verdict {
+    /// `requested` is the topic from which a consumer would receive the message.
+    fn undelivered(&self, requested: &Topic) -> Verdict {
         let (Admin { context, clients, .. }, group) = (self.admin, self.group);
-        let reason = if context.metadata.groups().is_paused(group, &self.records.topic) {
+        let reason = if context.metadata.groups().is_paused(group, requested) {
             "the group is paused"
         } else if subscriptions::find(clients, group, &self.records.topic).is_none() {
             "no consumer is connected"
