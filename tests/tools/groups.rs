@@ -141,6 +141,25 @@ async fn a_new_group_gets_users_and_consumers_before_it_gets_producers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_paused_consumer_group_is_paused_in_a_new_group_too() {
+    let (a, b) = two_groups(&[]).await;
+    let (old, new) = (a.peer(0), b.peer(0));
+    old.ok(update_topic("T", 1, "")).await;
+    assert_eq!(old.commit("G", "T", 0, 0).await.code, 0);
+    await_perm(&a, "T", GROUP, 6).await;
+    succeeds(&a, "pauseGroup -g G -t T").await;
+    succeeds(&a, "syncGroup -g broker-b --from broker-a --grace 0").await;
+    new.send(&Outgoing::default()).await;
+    assert_eq!(new.pull(&Pull::default()).await.code, 19);
+
+    await_perm(&a, "T", "broker-b", 6).await;
+    succeeds(&a, "resumeGroup -g G -t T").await;
+    assert_eq!(records(&new.pull(&Pull::default()).await).len(), 1);
+    b.stop().await;
+    a.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_drain_survives_a_restart_and_ends_when_every_message_is_consumed() {
     let settings = "messageDelayLevel=1h clockStepHoldMs=0 reviveInterval=100 transactionCheckInterval=86400000 \
                     channelExpiredTimeout=3600000000";

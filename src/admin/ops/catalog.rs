@@ -8,7 +8,7 @@ use quorate_base::model::quota::Quota;
 use quorate_base::model::{Group, SubscriptionGroupConfig, Topic, TopicConfig};
 use quorate_client::request;
 use quorate_config::{BrokerConfig, is_shared, source};
-use quorate_metadata::is_readable;
+use quorate_metadata::{is_paused, is_readable};
 use quorate_protocol::remoting::ResponseCode;
 use quorate_protocol::remoting::body::{
     AclInfo, BrokerData, GroupState, RequestModes, SetMessageRequestModeRequestBody,
@@ -42,6 +42,7 @@ pub(crate) enum Kind {
     ConsumerGroup,
     Topic,
     ReadBan,
+    Pause,
     ConsumeMode,
 }
 
@@ -55,6 +56,7 @@ impl Kind {
             Self::ConsumerGroup => "consumer group",
             Self::Topic => "topic",
             Self::ReadBan => "read ban",
+            Self::Pause => "pause",
             Self::ConsumeMode => "consume mode",
         }
     }
@@ -71,6 +73,7 @@ pub(crate) enum Item {
     Topic(TopicConfig),
     /// The group may not read the topic.
     ReadBan(Group, Topic),
+    Pause(Group, Topic),
     ConsumeMode(SetMessageRequestModeRequestBody),
 }
 
@@ -167,6 +170,10 @@ impl Catalog {
                     let ban = Item::ReadBan(group.clone(), topic.clone());
                     self.add(Kind::ReadBan, format!("{group} on {topic}"), ban);
                 }
+                if is_paused(&groups.forbidden_table, group, topic) && self.has_both(group, topic) {
+                    let pause = Item::Pause(group.clone(), topic.clone());
+                    self.add(Kind::Pause, format!("{group} on {topic}"), pause);
+                }
             }
         }
         for mode in modes.message_request_mode_map.into_values().flat_map(BTreeMap::into_values) {
@@ -241,7 +248,7 @@ impl Difference {
     pub(crate) fn topic(&self) -> Option<&Topic> {
         match &self.wanted {
             Item::Topic(config) => Some(&config.topic_name),
-            Item::ReadBan(_, topic) => Some(topic),
+            Item::ReadBan(_, topic) | Item::Pause(_, topic) => Some(topic),
             Item::ConsumeMode(mode) => Some(&mode.topic),
             _ => None,
         }

@@ -13,7 +13,8 @@ use quorate_client::{Request, request};
 use quorate_config::properties;
 use quorate_protocol::remoting::body::{AclInfo, CreateTopicListRequestBody, SubscriptionGroupList};
 use quorate_protocol::remoting::header::{
-    DeleteAclRequestHeader, UpdateConsumerOffsetRequestHeader, UpdateGroupForbiddenRequestHeader,
+    DeleteAclRequestHeader, PauseConsumptionRequestHeader, UpdateConsumerOffsetRequestHeader,
+    UpdateGroupForbiddenRequestHeader,
 };
 
 use super::access::{self, Entry};
@@ -152,6 +153,11 @@ impl Plan {
                     let (group, topic, readable) = (group.clone(), topic.clone(), Some(false));
                     let header = UpdateGroupForbiddenRequestHeader { group, topic, readable };
                     self.ask(session, request::update_and_get_group_forbidden(&header)).await?;
+                }
+                (Item::Pause(group, topic), _) => {
+                    let (group, topic) = (group.clone(), topic.clone());
+                    let header = PauseConsumptionRequestHeader { group, topic, paused: true };
+                    self.ask(session, request::pause_consumption(&header)).await?;
                 }
                 (Item::ConsumeMode(mode), _) => {
                     self.ask(session, request::set_message_request_mode(mode)).await?;
