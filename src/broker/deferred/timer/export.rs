@@ -54,6 +54,8 @@ const ROLL_SLOTS: i64 = 2 * 24 * 3600;
 const LATE_SLOTS: i64 = 24 * 3600;
 /// How long a broker that stops may look for what waits; after that a Java broker reads all that is retained.
 const LOOK_MAX: Duration = Duration::from_secs(5);
+/// Queue entries that are read at a time.
+const BLOCK_ENTRIES: usize = 256;
 /// Bytes that are written at a time.
 const WRITE_BYTES: usize = 1 << 20;
 
@@ -61,7 +63,7 @@ const WRITE_BYTES: usize = 1 << 20;
 pub(super) async fn save(deferred: &Arc<Deferred>) -> Result<(), Error> {
     let deferred = Arc::clone(deferred);
     blocking(move || {
-        let (scanned, waiting) = {
+        let (scanned, mut waiting) = {
             let wheel = deferred.timers.wheel();
             (wheel.loaded(), wheel.due(i64::MAX, usize::MAX))
         };
@@ -70,6 +72,9 @@ pub(super) async fn save(deferred: &Arc<Deferred>) -> Result<(), Error> {
         }
         let mut found = Vec::with_capacity(waiting.len());
         let began = deferred.context.clock.instant();
+        waiting.sort_unstable_by_key(|timer| timer.offset);
+        let mut block = Block::default();
+        let read = |offset| entries(&deferred.context, offset);
         for timer in waiting {
             if deferred.context.clock.elapsed(began) > LOOK_MAX {
                 return Err(Error::System(format!(
@@ -77,13 +82,13 @@ pub(super) async fn save(deferred: &Arc<Deferred>) -> Result<(), Error> {
                     LOOK_MAX.as_secs()
                 )));
             }
-            if let Some(entry) = entry(&deferred.context, timer.offset)?
+            if let Some(entry) = block.entry(timer.offset, read)?
                 && !is_left_out(&deferred, timer)?
             {
                 found.push((timer.due_ms, entry));
             }
         }
-        let last = entry(&deferred.context, QueueOffset(scanned.0 - 1))?;
+        let last = block.entry(QueueOffset(scanned.0 - 1), read)?;
         let config = deferred.context.config();
         let files = Files {
             root: &config.store_path_root_dir,
@@ -91,8 +96,11 @@ pub(super) async fn save(deferred: &Arc<Deferred>) -> Result<(), Error> {
             disk: &deferred.context.disk,
             file_bytes: config.mapped_file_size_timer_log.into(),
         };
-        let slots =
-            Slots::new(found.first().map(|(due_ms, _)| *due_ms), deferred.context.clock.now_ms(), &config);
+        let slots = Slots::new(
+            found.iter().map(|(due_ms, _)| *due_ms).min(),
+            deferred.context.clock.now_ms(),
+            &config,
+        );
         // Java removes a file when the message of its last unit is gone.
         found.sort_unstable_by_key(|(_, entry)| entry.position);
         let version = deferred.context.metadata.topics().version();
@@ -145,9 +153,31 @@ impl Slots {
     }
 }
 
-fn entry(context: &Context, offset: QueueOffset) -> Result<Option<QueueEntry>, Error> {
+/// The queue entries that were read last. Each read opens a file, which a million timers cannot afford within [`LOOK_MAX`].
+#[derive(Default)]
+struct Block {
+    first: QueueOffset,
+    entries: Vec<QueueEntry>,
+}
+
+impl Block {
+    fn entry(
+        &mut self,
+        offset: QueueOffset,
+        read: impl FnOnce(QueueOffset) -> Result<Vec<QueueEntry>, Error>,
+    ) -> Result<Option<QueueEntry>, Error> {
+        let index = offset.0.checked_sub(self.first.0).and_then(|index| usize::try_from(index).ok());
+        if let Some(entry) = index.and_then(|index| self.entries.get(index)) {
+            return Ok(Some(*entry));
+        }
+        *self = Self { first: offset, entries: read(offset)? };
+        Ok(self.entries.first().copied())
+    }
+}
+
+fn entries(context: &Context, offset: QueueOffset) -> Result<Vec<QueueEntry>, Error> {
     let queue = context.store().queues().get(&Topic::new(system_topic::TIMER), QueueId(0));
-    Ok(queue.map(|queue| queue.entry(offset)).transpose()?.flatten())
+    Ok(queue.map(|queue| queue.entries(offset, BLOCK_ENTRIES)).transpose()?.unwrap_or_default())
 }
 
 /// Returns whether a message that waits is recalled, or was put in again behind this one.
@@ -341,6 +371,21 @@ mod tests {
             records
         };
         (slots.into_iter().map(|(slot, at)| (slot, chain(at))).collect(), last)
+    }
+
+    #[test]
+    fn neighboring_timers_share_a_read_of_their_queue() {
+        let entry = |position| QueueEntry { position: PhysicalOffset(position), size: 9, tags_code: 0 };
+        let (mut block, mut reads) = (Block::default(), Vec::new());
+        let found = [3, 10, 11, 13, 14, 30, 12, 40].map(|offset| {
+            let found = block.entry(QueueOffset(offset), |QueueOffset(first)| {
+                reads.push(first);
+                Ok(Vec::from_iter((first..first + 4).take_while(|at| (10..32).contains(at)).map(entry)))
+            });
+            found.unwrap().map_or(0, |entry| entry.position.0)
+        });
+        assert_eq!(found, [0, 10, 11, 13, 14, 30, 12, 0]);
+        assert_eq!(reads, [3, 10, 14, 30, 12, 40]);
     }
 
     #[test]
