@@ -10,7 +10,7 @@ use super::backup::restored;
 use super::beside_others;
 use super::commands::{exits, prints};
 use super::disk::SmallDisk;
-use super::group::{GROUP, RaftGroup};
+use super::group::{GROUP, RaftGroup, STABLE_LEADER};
 use crate::consume::purge::{purge, search};
 use crate::consume::recreated::OFFSET_MOVED;
 use crate::grpc::lite;
@@ -379,7 +379,8 @@ async fn full_disks_at_the_followers_end_the_wait_for_the_archive() {
     let url = format!("archiveUrl={}", archive.path().display());
     let settings =
         [&url, "archiveIntervalMs=600000", "cleanFileForciblyEnable=false", "diskSpaceWarningLevelRatio=50"];
-    let (mut group, _) = prepare_tiered(&settings).await;
+    // A follower that became the leader would reject the sends.
+    let (mut group, _) = prepare_tiered(&[&settings[..], &STABLE_LEADER].concat()).await;
     let disks = group.replicas.iter().map(|replica| SmallDisk::mount(&replica.store));
     let Some(disks) = disks.collect::<Option<Vec<_>>>() else { return };
     group.start_all().await;
