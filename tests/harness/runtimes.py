@@ -5,7 +5,7 @@ import shlex
 import shutil
 import subprocess
 import tempfile
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
@@ -38,6 +38,8 @@ class Site:
         subprocess.run([SCRIPTS / "prepare", RUNTIMES], check=True)
         self.directory = Path(cleanup.enter_context(tempfile.TemporaryDirectory(prefix="site-")))
         self.share, self.logs, self.cleanup = self.directory / "share", logs, cleanup
+        self.environment: dict[str, str] = {}
+        """The variables of every script on its hosts."""
         self.command = ["env", f"SITE={self.directory}", f"RUNTIMES={RUNTIMES}", str(SCRIPTS / "site")]
         self.call("up")
         cleanup.callback(self.close)
@@ -80,12 +82,11 @@ class Site:
 
 
 class Machine:
-    """A host of a site. Its scripts run in `workdir`, with the variables in `environment`."""
+    """A host of a site. Its scripts run in `workdir`."""
 
     def __init__(self, site: Site, name: str, number: int, role: str, workdir: str = "/root") -> None:
         self.site, self.name, self.number, self.role, self.workdir = site, name, number, role, workdir
         self.address, self.directory = hosts.address(number), site.directory / "hosts" / name
-        self.environment: Mapping[str, str] = {}
         self.boots = 0
         self.power_on()
 
@@ -102,7 +103,7 @@ class Machine:
         return float(self.site.call("off", self.name))
 
     def wrap(self, script: str) -> list[str]:
-        shell = ["env", "-C", self.workdir, *(f"{name}={value}" for name, value in self.environment.items()), "bash", "-ec", script]
+        shell = ["env", "-C", self.workdir, *(f"{name}={value}" for name, value in self.site.environment.items()), "bash", "-ec", script]
         enter = ["sh", "-c", 'exec nsenter --all --target "$(pgrep -ox systemd)" "$@"', "sh"] if self.role == "systemd" else []
         return [*self.site.command, "on", self.name, *enter, *shell]
 

@@ -20,8 +20,6 @@ from harness.servers import ROOT, wait_for
 from transcripts import Review, transcripts
 
 REVIEW = Review(pages.PAGES / "operate")
-# The variables of every command.
-ENVIRONMENT: dict[str, str] = {}
 GROUPS = ["broker-a", "broker-b", "broker-c"]
 PORTS = [10911, 11011, 11111]
 # Nine replicas share this machine and its disk.
@@ -52,7 +50,7 @@ class Host(Machine):
     def __init__(self, site: Site, number: int) -> None:
         self.id, self.home = f"n{number}", site.share / f"n{number}"
         super().__init__(site, self.id, number + 1, "systemd", f"/share/{self.id}")
-        self.ip, self.environment = self.address, ENVIRONMENT
+        self.ip = self.address
         self.home.mkdir()
         self.await_boot()
         # The data volume is in memory, so that `doctor` does not judge this machine's disk.
@@ -147,7 +145,7 @@ def deploy(hosts: list[Host]) -> None:
 
     section = Section("deployment", "Check the cluster")
     variables = ("NAMESRV_ADDR", "QUORATE_CREDENTIALS_FILE")
-    ENVIRONMENT.update(zip(variables, first.run(section.command("export") + f"printenv {' '.join(variables)}").split(), strict=True))
+    hosts[0].site.environment.update(zip(variables, first.run(section.command("export") + f"printenv {' '.join(variables)}").split(), strict=True))
     await_preferred_leaders(hosts)
     for word in ("health", "doctor", "updateTopic"):
         section.show(first, word)
@@ -303,9 +301,9 @@ def replace_name_server(hosts):
         old.run(re.sub(r"192\.0\.2\.1\b.*192\.0\.2\.3", new.ip, command))
     new.run(section.command("enable"))
     new.run(section.command("updateBrokerConfig"))
-    ENVIRONMENT["NAMESRV_ADDR"] = ";".join(f"{host.ip}:9876" for host in [*hosts[1:], new])
+    hosts[0].site.environment["NAMESRV_ADDR"] = ";".join(f"{host.ip}:9876" for host in [*hosts[1:], new])
     for host in hosts:
-        host.run(f"sed -i 's/^namesrvAddr=.*/namesrvAddr={ENVIRONMENT['NAMESRV_ADDR']}/' /etc/quorate/broker.conf")
+        host.run(f"sed -i 's/^namesrvAddr=.*/namesrvAddr={hosts[0].site.environment['NAMESRV_ADDR']}/' /etc/quorate/broker.conf")
     new.run(section.command("updateBrokerConfig").replace(f"{old.ip}:9876;", ""))
     old.run(section.command("disable"))
     new.run(section.command("health"))
@@ -350,7 +348,7 @@ def add_and_remove_tier(hosts):
 def serve_applications(hosts: list[Host]) -> None:
     """Stock clients use the gateway's unit on their host, while systemd reloads and restarts the servers."""
     first, application = hosts[0], Host(hosts[0].site, 7)
-    application.run(Section("installation", "Debian package").command("apt-get"))
+    application.run(Section("deployment", "Deploy three nodes").command("apt-get"))
     first.run(f"""openssl rand -hex 16 > gateway.secret; mqadmin createUser -c DefaultCluster -u gateway --passwordFile gateway.secret
         mqadmin createAcl -c DefaultCluster -s User:gateway -r Cluster:DefaultCluster -a Get -d Allow
         mqadmin createAcl -c DefaultCluster -s User:orders -r 'Topic:Orders,Group:*' -a Pub,Sub -d Allow
@@ -407,8 +405,8 @@ def start_again_without_security(hosts: list[Host]) -> None:
     first.run("systemctl start quorate-namesrv")
     erase(hosts)
     first.run("rm -r secrets /mnt/backup/*")
-    del ENVIRONMENT["QUORATE_CREDENTIALS_FILE"]
-    ENVIRONMENT["NAMESRV_ADDR"] = ";".join(f"{host.ip}:9876" for host in hosts)
+    del hosts[0].site.environment["QUORATE_CREDENTIALS_FILE"]
+    hosts[0].site.environment["NAMESRV_ADDR"] = ";".join(f"{host.ip}:9876" for host in hosts)
     configure(hosts)
     for host in hosts:
         host.run("rm -r /etc/quorate/security.d; systemctl start quorate-namesrv quorate-broker")
@@ -457,7 +455,7 @@ def secure_running_cluster(hosts: list[Host]) -> None:
     first, section = hosts[0], Section("security", "Secure a running cluster")
     deploy_option, audit, permissive, enforcing = section.fenced
     first.run(deploy_option + audit)
-    ENVIRONMENT["QUORATE_CREDENTIALS_FILE"] = f"{first.workdir}/secrets/admin.yml"
+    hosts[0].site.environment["QUORATE_CREDENTIALS_FILE"] = f"{first.workdir}/secrets/admin.yml"
     first.run("QUORATE_CREDENTIALS_FILE= mqadmin sendMessage -t Open -p audited")
     wait_until("the audit event", lambda: any("would_deny" in host.log() for host in hosts))
     first.run(section.command("listUser"))
