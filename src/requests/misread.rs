@@ -1,8 +1,11 @@
-//! The clients that take an error for a result. They retry after a timeout, so they must not get a transient error before it.
+//! The clients that take an error for a result. They retry after a timeout, so they must not get an error before it.
 
 use std::time::Duration;
 
-use quorate_protocol::remoting::{Command, Language, version};
+use quorate_protocol::remoting::{Command, Language, ResponseCode, version};
+
+/// How the remark starts if the log no longer has the message of a send-back. Source: RocketMQ `AbstractSendMessageProcessor`.
+pub const MESSAGE_GONE: &str = "look message by offset failed";
 
 /// Which clients misread an error in the response to a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -21,6 +24,18 @@ impl Misread {
             (Self::Java4, Language::Go) => false,
             (Self::Java4, Language::Java) => request.version < version::V5_0_0,
             (Self::Java4, _) => true,
+        }
+    }
+
+    /// Returns whether those clients would draw a wrong conclusion from a response. That is true of every error but one.
+    pub fn misleads(self, response: &Command) -> bool {
+        match (self, response.response_code()) {
+            (_, Some(ResponseCode::Success)) | (Self::Java4, Some(ResponseCode::QueryNotFound)) => false,
+            // No repeat can succeed, and the client would repeat the request forever.
+            (Self::Go, Some(ResponseCode::SystemError)) => {
+                !response.remark.as_ref().is_some_and(|remark| remark.starts_with(MESSAGE_GONE))
+            }
+            _ => true,
         }
     }
 

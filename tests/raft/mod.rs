@@ -60,6 +60,7 @@ pub(crate) mod tier;
 mod tier_recovery;
 mod timers;
 mod transactions;
+mod unapplied;
 mod users;
 mod verify;
 mod watch;

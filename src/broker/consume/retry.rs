@@ -9,6 +9,7 @@ use quorate_base::model::{Group, Perm, PhysicalOffset, QueueId, Topic, TopicConf
 use quorate_protocol::remoting::body::{ConsumeType, MessageModel};
 use quorate_protocol::remoting::header::ConsumerSendMsgBackRequestHeader;
 use quorate_replication as replication;
+use quorate_requests::MESSAGE_GONE;
 use quorate_store::Draft;
 
 use super::redelivered;
@@ -82,7 +83,7 @@ async fn store(
         }
         _ => None,
     };
-    let missing = || Error::System(format!("look message by offset failed, {}", header.offset));
+    let missing = || Error::System(format!("{MESSAGE_GONE}, {}", header.offset));
     let position = PhysicalOffset(u64::try_from(header.offset).map_err(|_| missing())?);
     let is_meant = |record: &Record<'_>| {
         header.origin_msg_id.as_deref().is_none_or(|id| old_positions::fits_id(record, position, id))

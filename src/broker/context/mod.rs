@@ -2,6 +2,7 @@
 
 mod addresses;
 pub(crate) mod announcer;
+mod applied;
 pub(crate) mod attributes;
 mod drain;
 mod groups;

@@ -1,4 +1,4 @@
-//! Maps the positions that clients received from the source of a migration.
+//! Resolves the positions that clients name, and maps those that they received from the source of a migration.
 //!
 //! Both logs count from 0, so a number can name a record in each. The other fields of the request decide between the two.
 
@@ -22,6 +22,7 @@ impl Context {
         position: PhysicalOffset,
         is_meant: impl Fn(&Record<'_>) -> bool,
     ) -> Result<PhysicalOffset, Error> {
+        self.catch_up_to(position).await?;
         if self.seal_for(position).is_none() {
             return Ok(position);
         }
@@ -46,6 +47,7 @@ impl Context {
 
     /// Like [`Self::resolve_position`], for an offset message ID, whose host decides. An ID of the source never names another message.
     pub(crate) async fn resolve_id(&self, id: OffsetMessageId) -> Result<PhysicalOffset, Error> {
+        self.catch_up_to(id.offset).await?;
         let is_old = self.was_source(id.host);
         // Below feature level 5, no hosts were recorded.
         let may_be_old = is_old || self.migration().store_hosts.is_empty();

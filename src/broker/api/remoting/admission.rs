@@ -48,12 +48,10 @@ pub(super) fn admit(
     // After the signature is verified. The request may be passed on.
     command.ext_fields.remove(forward::TARGET);
     let mut request = Admitted::new(connection, served, command);
-    let reject = |request: &Admitted, error| {
-        delayed(Answer::Now(refused(broker, served, error)), request.refusal_delay())
-    };
+    let reject =
+        |request: &Admitted, error| delayed(Answer::Now(refused(broker, served, error)), request.misread());
     if let Err(denied) = checked {
-        // Apache RocketMQ uses SYSTEM_ERROR under ACL 1.0, but only NO_PERMISSION is delayed.
-        let is_v1 = denied.is_v1() && served.row.misread_at_broker(&request.command).is_none();
+        let is_v1 = denied.is_v1();
         return Err(Box::new(reject(&request, Error::Denied { remark: denied.to_string(), is_v1 })));
     }
     let change = access::audit(context, connection, served, &request.caller, &request.command);

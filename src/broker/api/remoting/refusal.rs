@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use quorate_protocol::remoting::header::{ChangeInvisibleTimeResponseHeader, PopMessageResponseHeader};
-use quorate_protocol::remoting::{Answer, Command, RequestCode, ResponseCode};
-use quorate_requests::Served;
+use quorate_protocol::remoting::{Answer, Command, RequestCode};
+use quorate_requests::{Misread, Served};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::produce;
@@ -45,18 +45,17 @@ pub(super) fn within_lock_limit(answer: Answer) -> Answer {
     })
 }
 
-/// Holds back a transient error or a denial, so that a client that would misread it times out and retries instead.
-pub(super) fn delayed(answer: Answer, delay: Option<Duration>) -> Answer {
-    use ResponseCode::{NoPermission, ServiceNotAvailable, SystemBusy};
-    let Some(delay) = delay else { return answer };
-    let until = Instant::now() + delay;
+/// Holds back an error that its client would misread, so that the client times out and retries instead.
+pub(super) fn delayed(answer: Answer, misread: Option<Misread>) -> Answer {
+    let Some(misread) = misread else { return answer };
+    let until = Instant::now() + misread.delay();
     Answer::later(async move {
         let answer = match answer {
             Answer::Now(answer) => answer,
             Answer::Later(answer) => answer.await,
             Answer::Never => std::future::pending().await,
         };
-        if matches!(answer.response_code(), Some(ServiceNotAvailable | SystemBusy | NoPermission)) {
+        if misread.misleads(&answer) {
             sleep_until(until).await;
         }
         answer
@@ -65,23 +64,24 @@ pub(super) fn delayed(answer: Answer, delay: Option<Duration>) -> Answer {
 
 #[cfg(test)]
 mod tests {
-    use quorate_requests::Misread;
+    use quorate_protocol::remoting::ResponseCode;
 
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn who_takes_any_answer_for_success_gets_none_that_says_to_send_again() {
-        for (code, is_late) in [
-            (ResponseCode::ServiceNotAvailable, true),
-            (ResponseCode::SystemBusy, true),
-            (ResponseCode::NoPermission, true),
-            (ResponseCode::Success, false),
-            // The message is gone: to send it back again would be for nothing, and for ever.
-            (ResponseCode::SystemError, false),
+    async fn the_go_client_gets_no_error_before_its_timeout_unless_the_message_is_gone() {
+        for (code, remark, is_late) in [
+            (ResponseCode::ServiceNotAvailable, "", true),
+            (ResponseCode::SystemBusy, "", true),
+            (ResponseCode::NoPermission, "", true),
+            (ResponseCode::SubscriptionGroupNotExist, "", true),
+            (ResponseCode::SystemError, "Input/output error", true),
+            (ResponseCode::SystemError, "look message by offset failed, 7", false),
+            (ResponseCode::Success, "", false),
         ] {
             let started = Instant::now();
-            let answer = Answer::Now(Command::response(code));
-            let Answer::Later(answer) = delayed(answer, Some(Misread::Go.delay())) else {
+            let answer = Answer::Now(Command::response(code).with_remark(remark));
+            let Answer::Later(answer) = delayed(answer, Some(Misread::Go)) else {
                 panic!("{code:?} is answered at once")
             };
             assert_eq!(answer.await.code, code.number());
@@ -103,10 +103,11 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn who_takes_any_error_for_a_new_group_gets_none_but_that_there_is_no_offset() {
-        let after = Some(Misread::Java4.delay());
+        let after = Some(Misread::Java4);
         for (code, is_late) in [
             (ResponseCode::ServiceNotAvailable, true),
             (ResponseCode::SystemBusy, true),
+            (ResponseCode::SystemError, true),
             (ResponseCode::Success, false),
             (ResponseCode::QueryNotFound, false),
         ] {

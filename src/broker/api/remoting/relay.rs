@@ -57,7 +57,7 @@ pub(super) async fn serve(
     admitted: Admitted,
 ) -> Answer {
     let (context, code, is_forwarded) = (&broker.context, admitted.served.code, admitted.is_forwarded());
-    let (kind, delay) = (kind(context, &admitted), admitted.refusal_delay());
+    let (kind, misread) = (kind(context, &admitted), admitted.misread());
     if kind == Relay::Write
         && admitted.command.ext_fields.get(REPLAY_MS).is_some_and(|ms| ms.parse() == Ok(LOOKUP_ONLY_MS))
     {
@@ -92,7 +92,7 @@ pub(super) async fn serve(
         }
         Err(error) => Answer::Now(error.into()),
     };
-    delayed(answer, delay)
+    delayed(answer, misread)
 }
 
 /// A white list of ACL 1.0 grants every permission by the client's address, but the source sees that of this replica.

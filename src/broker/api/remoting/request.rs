@@ -1,7 +1,6 @@
 //! Decoding and encoding steps that all requests share.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::TryFutureExt;
 use quorate_base::model::Topic;
@@ -48,9 +47,9 @@ impl Admitted {
         self.caller.forwarded_in.is_some()
     }
 
-    /// Returns how long this replica holds back an error. For a forwarded request, the forwarding replica does that.
-    pub(super) fn refusal_delay(&self) -> Option<Duration> {
-        self.served.row.misread_at_broker(&self.command).filter(|_| !self.is_forwarded()).map(Misread::delay)
+    /// Returns the clients for which this replica holds back an error. For a forwarded request, the forwarding replica does that.
+    pub(super) fn misread(&self) -> Option<Misread> {
+        self.served.row.misread_at_broker(&self.command).filter(|_| !self.is_forwarded())
     }
 }
 

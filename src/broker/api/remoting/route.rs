@@ -25,7 +25,7 @@ pub(super) async fn route(broker: &Arc<Broker>, connection: &Connection, mut req
         return Answer::Now(response);
     }
     observe_client(broker, connection, &mut request);
-    let delay = request.refusal_delay();
+    let misread = request.misread();
     // Nobody waits for a one-way request, and an unlock has to arrive.
     let is_lock = served.row.kind == Kind::Lock && !request.command.is_oneway();
     // The boxed futures are large and rarely needed.
@@ -55,7 +55,7 @@ pub(super) async fn route(broker: &Arc<Broker>, connection: &Connection, mut req
             Err(error) => Answer::Now(refused(broker, served, error)),
         },
     };
-    if is_lock { within_lock_limit(answer) } else { delayed(answer, delay) }
+    if is_lock { within_lock_limit(answer) } else { delayed(answer, misread) }
 }
 
 /// Records what only the replica that a client has reached can know about it.

@@ -152,11 +152,7 @@ impl ConsumerOffsets {
         let permit = context.replication.permit()?;
         if self.is_beyond_end(&key, offset) {
             // A follower may have served a message that this leader has not applied yet.
-            let within = Duration::from_millis(context.config().raft_leader_wait_ms);
-            let barrier = tokio::time::timeout(within, context.replication.read_barrier()).await;
-            barrier.map_err(|_| {
-                Error::Unavailable("cannot confirm the end of the queue; retry the commit".into())
-            })??;
+            context.catch_up().await?;
             if self.is_beyond_end(&key, offset) {
                 let (_, end) = context.bounds(&key.1, queue_id);
                 return Err(Error::InvalidParameter(format!(

@@ -29,15 +29,6 @@ pub(super) struct Observed {
     pub(super) replicates: Option<bool>,
 }
 
-impl Pulls {
-    /// Waits until this replica has applied all acknowledged writes. Returns false on a timeout or an error.
-    pub(super) async fn catches_up(&self) -> bool {
-        let within = Duration::from_millis(self.context.config().raft_leader_wait_ms);
-        let caught_up = tokio::time::timeout(within, self.context.replication.read_barrier()).await;
-        matches!(caught_up, Ok(Ok(())))
-    }
-}
-
 impl Pull {
     /// Reads unless that would block on the disk or a quota applies.
     pub(super) fn read_at_once(&self, pulls: &Pulls) -> Result<Option<Observed>, Error> {

@@ -72,7 +72,7 @@ impl Pulls {
     fn confirm<T: From<PullResult> + Send + 'static>(self: &Arc<Self>, pull: Pull) -> Outcome<T> {
         let pulls = Arc::clone(self);
         Outcome::pending(async move {
-            let confirmed = pulls.catches_up().await;
+            let confirmed = pulls.context.catch_up().await.is_ok();
             let (pull, observed) = pull.read(&pulls).await?;
             let led = observed.led && confirmed;
             pulls.respond(&pull, Observed { led, confirmed, ..observed }).settled().await

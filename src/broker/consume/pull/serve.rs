@@ -87,7 +87,7 @@ impl Pulls {
         }
         pull.reserve(&self.context)?;
         Ok(Outcome::pending(async move {
-            if barrier && !pulls.catches_up().await {
+            if barrier && pulls.context.catch_up().await.is_err() {
                 // After an error, the consumer would retry at the same replica.
                 return redirect(offset).settled().await;
             }
