@@ -366,7 +366,8 @@ def serve_applications(hosts: list[Host]) -> None:
     clients = load.Load(first.site, enter, "127.0.0.1:6876", "127.0.0.1:6877", first.run("cat orders.secret").strip())
     with clients.undisturbed():
         hosts[1].run("systemctl reload quorate-broker")
-        first.run(transcripts(Section("maintenance", "Rolling restart").text)[0].command)
+        # One name server has a host of its own by now.
+        first.run(transcripts(Section("maintenance", "Rolling restart").text)[0].command.replace("systemctl restart", "systemctl try-restart"))
     for host, unit in [(hosts[1], "quorate-broker"), (application, "quorate-gateway")]:
         host.run(f"systemctl kill --signal=KILL {unit}")
         clients.await_progress()
