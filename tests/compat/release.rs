@@ -1,6 +1,6 @@
 //! Stores of every format version, read by the current programs. `tests/data/stores/README.md` describes the fixtures.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::process::Command as Process;
 
@@ -10,11 +10,13 @@ use quorate::model::{Group, Perm, QueueId, QueueOffset, SubscriptionGroupConfig,
 use quorate::remoting::RequestCode;
 use quorate::remoting::body::{MessageRequestMode, RaftStatus, SetMessageRequestModeRequestBody};
 use quorate::remoting::header::SendMessageResponseHeader;
+use quorate_base::model::migration::Migration;
 use serde::Deserialize;
+use serde_json::{Value, json};
 
 use crate::harness::{
-    Outgoing, Peer, Pop, ProcessCluster, Received, broker_port, message_queue, records, request, source_path,
-    start_broker, start_namesrv, texts, wait,
+    Outgoing, Peer, Pop, ProcessCluster, Pull, Received, broker_port, message_queue, records, request,
+    source_path, start_broker, start_namesrv, texts, wait,
 };
 use crate::produce::transactions::{COMMIT, Half, producer, question};
 use crate::raft::locations::unmount;
@@ -103,6 +105,11 @@ async fn the_stores_of_a_raft_group_at_format_version_4_open_whole() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_stores_of_a_raft_group_at_format_version_5_open_whole() {
+    open_group("format5-raft", 5).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_group_at_format_version_4_remembers_its_archive_through_a_rolling_restart() {
     let mut cluster = ProcessCluster::new(&[]);
     let (manifest, archive) =
@@ -166,7 +173,7 @@ async fn a_store_at_format_version_5_keeps_the_mark_of_its_archive() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_of_archive_format_1_restores_whole() {
-    for fixture in ["format3-raft", "0.3.0-raft", "format4-raft"] {
+    for fixture in ["format3-raft", "0.3.0-raft", "format4-raft", "format5-raft"] {
         assert_pending_messages_are_delivered(&restore(fixture, "backup").await.address(0)).await;
     }
 }
@@ -207,7 +214,7 @@ async fn restore(fixture: &str, directory: &str) -> ProcessCluster {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_stores_of_a_forced_promotion_keep_their_fence_placement_and_drain() {
-    for fixture in ["format3-promoted", "0.3.0-promoted", "format4-promoted"] {
+    for fixture in ["format3-promoted", "0.3.0-promoted", "format4-promoted", "format5-promoted"] {
         open_promoted(fixture).await;
     }
 }
@@ -229,7 +236,7 @@ async fn open_promoted(fixture: &str) {
     let status = start_alone(&mut cluster, promoted).await;
     assert_eq!(
         status.lineage.map(|lineage| lineage.replaced_stores.len()),
-        (fixture == "format4-promoted").then_some(2)
+        ["format4-promoted", "format5-promoted"].contains(&fixture).then_some(2)
     );
     assert_eq!(status.preferred_leaders, Some(format!("n{promoted}")));
     manifest.assert_served_by(&cluster.peer(promoted)).await;
@@ -262,8 +269,14 @@ async fn open_tiered(fixture: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_migrated_store_keeps_its_old_positions_static_topics_and_ordered_deliveries() {
+    for fixture in ["format4-migrated", "format5-migrated"] {
+        open_migrated(fixture).await;
+    }
+}
+
+async fn open_migrated(fixture: &str) {
     let mut cluster = ProcessCluster::new(&[]);
-    let manifest = Manifest::unpack("format4-migrated", cluster.folder.path());
+    let manifest = Manifest::unpack(fixture, cluster.folder.path());
     cluster.settings = manifest.settings(&[]).into_iter().map(str::to_owned).collect();
     cluster.add_raft_replicas(0..1);
     let migration = start_alone(&mut cluster, 0).await.migration.unwrap();
@@ -275,11 +288,48 @@ async fn a_migrated_store_keeps_its_old_positions_static_topics_and_ordered_deli
     let old = peer.by_position(manifest.old_position.unwrap()).await;
     assert_eq!(texts(&records(&old)), ["order-0"]);
     let config = peer.ok(request(RequestCode::GetTopicConfig, &[("topic", "Static"), ("lo", "true")])).await;
-    assert_eq!(config.json::<serde_json::Value>().unwrap()["mappingDetail"]["totalQueues"], 2);
+    assert_eq!(config.json::<Value>().unwrap()["mappingDetail"]["totalQueues"], 2);
     let pop = Pop { group: "Poppers", topic: "Redelivered", queue_id: 0, order: true, ..Pop::default() };
     let popped = peer.ok(pop.request()).await;
     assert_eq!(texts(&records(&popped)), ["failed", "untried"]);
     assert_eq!(popped.ext_fields.get("orderCountInfo"), Some("0 qo0%0 2;0 qo0%1 2;0 0 2"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_migration_at_format_version_5_keeps_its_settings_late_sends_and_credentials() {
+    let mut cluster = ProcessCluster::new(&[]);
+    let manifest = Manifest::unpack("format5-migrated", cluster.folder.path());
+    let [guarded, released] = [0, 1].map(|state| {
+        let stored = &manifest.migrations[state];
+        let migration: Migration = serde_json::from_value(stored.clone()).unwrap();
+        assert_eq!(serde_json::to_value(&migration).unwrap(), *stored, "no field is dropped");
+        migration
+    });
+    assert_eq!(released.released, guarded.members);
+    let inner_user = |password: &str| -> Vec<String> {
+        let user = json!({ "accessKey": "cluster", "secretKey": password });
+        let setting = format!("innerClientAuthenticationCredentials={user}");
+        manifest.settings(&[&setting]).into_iter().map(str::to_owned).collect()
+    };
+    cluster.settings = inner_user("another-password");
+    cluster.add_raft_replicas(0..1);
+    start_alone(&mut cluster, 0).await;
+    assert_eq!(texts(&cluster.peer(0).queue("Late", 0).await), ["late"]);
+    let status = leader_status(&cluster).await.unwrap().migration.unwrap();
+    assert_eq!((status.adopted["transactionTimeOut"].as_str(), status.late_sends), ("7000", 1));
+    assert_eq!(status.members, [guarded.source.as_str()]);
+    let mut is_sealed = || cluster.process(0).output().contains("cannot decrypt the source's credentials");
+    wait("the error", async || is_sealed().then_some(())).await;
+    cluster.terminate(0).await;
+
+    // The cut is more than a week old, so a guard that can decrypt the credentials releases the source.
+    cluster.settings = inner_user("cluster-password");
+    start_alone(&mut cluster, 0).await;
+    let status = wait("the release", async || {
+        leader_status(&cluster).await?.migration.filter(|status| status.members.is_empty())
+    })
+    .await;
+    assert_eq!(status.original_settings[&guarded.source]["brokerPermission"], "6");
 }
 
 /// Starts the only member of a group, and waits until it leads.
@@ -309,12 +359,14 @@ async fn open_group(fixture: &str, feature_level: u32) {
     };
     let last = manifest.messages.iter().map(|message| message.physical_offset).max().unwrap();
     let mut leader = None;
-    for address in &cluster.addresses() {
+    for (replica, address) in cluster.addresses().iter().enumerate() {
         let peer = Peer::new(address);
         leader = Some(wait("a leader", async || status(address).await.leader_address).await);
         // One replica crashed before the last message.
         wait("the replica catches up", async || (peer.by_position(last).await.code == 0).then_some(())).await;
         manifest.assert_served_by(&peer).await;
+        let output = cluster.process(replica).output();
+        assert!(!output.contains("cannot use the index of the light queues"), "{output}");
         let status = status(address).await;
         assert!(status.log_min > 0 && status.first_index > 0, "{status:?}");
         assert_eq!(status.feature_level, Some(feature_level));
@@ -333,7 +385,7 @@ async fn open_group(fixture: &str, feature_level: u32) {
     );
     manifest.assert_sends_are_remembered(&Peer::new(leader.as_ref().unwrap())).await;
     assert_pending_messages_are_delivered(leader.as_ref().unwrap()).await;
-    let quota = quotas::update_quota("topic", "Orders", serde_json::json!({ "sendRate": 500 }));
+    let quota = quotas::update_quota("topic", "Orders", json!({ "sendRate": 500 }));
     let leader = Peer::new(leader.unwrap());
     let response = leader.call(quota).await;
     assert_eq!(
@@ -417,13 +469,34 @@ struct Manifest {
     consumer_offsets: Vec<(String, String, i32, i64)>,
     /// As `GET_QUOTAS` lists them.
     #[serde(default)]
-    quotas: Vec<serde_json::Value>,
+    quotas: Vec<Value>,
     /// The topic that each user may send to. A fixture with users also has idempotent sends.
     #[serde(default)]
     users: BTreeMap<String, String>,
     /// After a migration, the position of `order-0` in the source's log.
     old_position: Option<u64>,
+    /// The stored state of that migration, before and after the release of its source.
+    #[serde(default)]
+    migrations: Vec<Value>,
+    /// By key, the state of each message of the topic `Trailed` in the group `Trailers`.
+    #[serde(default)]
+    states: BTreeMap<String, String>,
+    /// Group and topic.
+    #[serde(default)]
+    pauses: Vec<(String, String)>,
+    /// The light queues of each client of the group `Sessions`.
+    #[serde(default)]
+    lite_subscriptions: BTreeMap<String, BTreeSet<String>>,
+    #[serde(default)]
+    light_queues: BTreeMap<String, LightQueue>,
     messages: Vec<Message>,
+}
+
+#[derive(Debug, Deserialize)]
+struct LightQueue {
+    end: i64,
+    /// Those of the retained messages.
+    positions: Vec<u64>,
 }
 
 #[derive(Debug, PartialEq, Deserialize)]
@@ -496,10 +569,7 @@ impl Manifest {
     }
 
     async fn assert_served_by(&self, peer: &Peer) {
-        assert_eq!(
-            quotas::body(&peer.ok(quotas::get_quotas()).await)["quotas"],
-            serde_json::json!(self.quotas)
-        );
+        assert_eq!(quotas::body(&peer.ok(quotas::get_quotas()).await)["quotas"], json!(self.quotas));
         for (name, topic) in &self.users {
             let user = users::body(peer, "root", users::about(RequestCode::AuthGetUser, name)).await;
             assert_eq!(user["password"], format!("{name}-password"));
@@ -537,6 +607,32 @@ impl Manifest {
                 Ok(*offset),
                 "{group} {topic} {queue_id}"
             );
+        }
+        self.assert_version_5_is_served_by(peer).await;
+    }
+
+    async fn assert_version_5_is_served_by(&self, peer: &Peer) {
+        for (key, state) in &self.states {
+            let history = request(RequestCode::GetMessageHistory, &[("topic", "Trailed"), ("key", key)]);
+            let history = peer.ok(history.with_json(&json!({ "groupList": ["Trailers"] }))).await;
+            assert_eq!(quotas::body(&history)["messages"][0]["groups"][0]["state"], *state, "{key}");
+        }
+        for (group, topic) in &self.pauses {
+            let response = peer.pull(&Pull { group, topic, ..Pull::default() }).await;
+            assert_eq!(response.code, 19, "{group} is paused: {:?}", response.remark);
+        }
+        for (client, queues) in &self.lite_subscriptions {
+            let fields =
+                [("parentTopic", "Chat"), ("group", "Sessions"), ("clientId", client), ("maxCount", "10")];
+            let info = quotas::body(&peer.ok(request(RequestCode::GetLiteClientInfo, &fields)).await);
+            assert_eq!(BTreeSet::deserialize(&info["liteTopicSet"]).ok().as_ref(), Some(queues), "{client}");
+        }
+        for (topic, LightQueue { end, positions }) in &self.light_queues {
+            assert_eq!(peer.max_offset(topic, 0).await, *end, "{topic}");
+            let offset = peer.min_offset(topic, 0).await;
+            let served =
+                records(&peer.pull(&Pull { group: "Readers", topic, offset, ..Pull::default() }).await);
+            assert_eq!(Vec::from_iter(served.iter().map(|record| record.position)), *positions, "{topic}");
         }
     }
 }
