@@ -82,7 +82,7 @@ class SharedChartGateways(ChartSite):
 
     def fail(self, leader: int, fault: str) -> float:
         def clients(pod: Object) -> int:
-            sockets = self.cluster.run(f"kubectl exec {pod['metadata']['name']} -- cat /proc/net/tcp")
+            sockets = self.cluster.run(f"kubectl exec {pod['metadata']['name']} -- cat /proc/net/tcp /proc/net/tcp6")
             return len(re.findall(rf":{LEADER_PORT:04X} \S+ 01 ", sockets))
 
         busiest = max(self.cluster.pods("quorate"), key=clients)

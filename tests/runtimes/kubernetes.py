@@ -208,9 +208,9 @@ def back_up_and_restore_topic(cluster: Setup) -> None:
 def restore_group(cluster: Setup) -> None:
     before = cluster.bodies("Invoices")
     later = cluster.send_to_each_group("Invoices", "after")
-    assert re.search(r"healthy +raft +3 ", cluster.follow("Back up and restore", "restoreGroup", "joinGroup", "health"))
+    assert re.search(r"healthy +raft +3 ", cluster.follow("Back up and restore", "restoreGroup", "delete pvc", "helm upgrade", "health"))
     assert cluster.bodies("Invoices") == sorted(before + later[1:])
-    cluster.run("kubectl exec quorate-broker-a-2 -- test -d store/replaced-1")
+    cluster.run("kubectl exec quorate-broker-a-0 -- test -d store/replaced-1")
 
 
 PROCEDURES = [
