@@ -1,28 +1,53 @@
 //! Timer messages of a group whose leaders die: each comes once.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
+
+use quorate::remoting::header::SendMessageResponseHeader;
+use tokio::time::{Instant, sleep};
 
 use super::beside_others;
-use super::group::RaftGroup;
+use super::group::{RaftGroup, STABLE_LEADER};
 use crate::harness::{Outgoing, Peer, texts, wait};
+
+/// A failover takes 3 s, and each kill must meet pending messages.
+fn delay_ms(number: u128) -> u128 {
+    1000 + number * 120
+}
+
+/// Sends up to ten ordinary messages a second. They measure the time in which the group works, also on a busy machine.
+async fn tick(peers: Vec<Peer>) {
+    for peer in peers.iter().cycle() {
+        drop(peer.try_call(Outgoing { topic: "Ticks", ..Outgoing::default() }.v2()).await);
+        sleep(Duration::from_millis(100)).await;
+    }
+}
+
+/// Returns the recall handle. Like a producer, it repeats a send whose outcome is unknown, and the group stores it once.
+async fn schedule(peer: &Peer, name: &str, delay_ms: u128) -> String {
+    let properties = [("UNIQ_KEY", name), ("TIMER_DELAY_MS", &delay_ms.to_string())];
+    let send = Outgoing { properties: &properties, body: name.as_bytes(), ..Outgoing::default() }.v2();
+    let accepted = async || Some(peer.call(send.clone()).await).filter(|response| response.code == 0);
+    let header: SendMessageResponseHeader = wait("an accepted send", accepted).await.header().unwrap();
+    header.recall_handle.unwrap()
+}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn timer_messages_come_once_though_leaders_are_killed() {
     let _beside = beside_others().await;
-    let mut group =
-        RaftGroup::start(&["timerPrecisionMs=100", "recallMessageEnable=true", "raftLeaderWaitMs=10000"])
-            .await;
+    let settings = ["timerPrecisionMs=100", "recallMessageEnable=true", "enableIdempotentSend=true"];
+    let mut group = RaftGroup::start(&[&STABLE_LEADER[..], &settings].concat()).await;
+    let ticking = tokio::spawn(tick(group.addresses().iter().map(Peer::new).collect()));
     let leader = group.healthy().await;
     let peer = Peer::new(&group.addresses()[leader]);
     let mut expected = BTreeMap::new();
     let mut handles = Vec::new();
     for number in 0..120 {
-        let (name, delay_ms) = (number.to_string(), (1000 + number * 60).to_string());
-        let properties = [("UNIQ_KEY", name.as_str()), ("TIMER_DELAY_MS", delay_ms.as_str())];
-        let message = Outgoing { properties: &properties, body: name.as_bytes(), ..Outgoing::default() };
-        handles.push(peer.send(&message).await.recall_handle.unwrap());
+        let name = number.to_string();
+        handles.push(schedule(&peer, &name, delay_ms(number)).await);
         expected.insert(name, 1usize);
     }
+    let sent = Instant::now();
     // The last ones are taken back, by way of a replica that does not lead.
     let follower = Peer::new(&group.addresses()[(leader + 1) % 3]);
     for (number, handle) in handles.iter().enumerate().skip(110) {
@@ -33,27 +58,18 @@ async fn timer_messages_come_once_though_leaders_are_killed() {
         follower.ok(recall).await;
         expected.remove(&number.to_string());
     }
-    let mut outage_ms = 0;
     for count in [10, 40, 70] {
         let leader = group.healthy().await;
         let peer = Peer::new(&group.addresses()[leader]);
         wait("some of the timer messages", async || (peer.max_offset("T", 0).await >= count).then_some(()))
             .await;
-        let killed = tokio::time::Instant::now();
         group.kill(leader);
         group.restart(leader).await;
-        group.healthy().await;
-        outage_ms = outage_ms.max(killed.elapsed().as_millis());
     }
     let leader = group.healthy().await;
     let peer = Peer::new(&group.addresses()[leader]);
     // Behind all others.
-    let properties = [("UNIQ_KEY", "end"), ("TIMER_DELAY_MS", "3000")];
-    wait("one more is taken", async || {
-        let message = Outgoing { properties: &properties, body: b"end", ..Outgoing::default() };
-        (peer.call(message.v2()).await.code == 0).then_some(())
-    })
-    .await;
+    schedule(&peer, "end", delay_ms(120).saturating_sub(sent.elapsed().as_millis()) + 500).await;
     expected.insert("end".into(), 1);
     let queue = wait("the last one", async || {
         let queue = peer.queue("T", 0).await;
@@ -66,12 +82,16 @@ async fn timer_messages_come_once_though_leaders_are_killed() {
         *counts.entry(text).or_default() += 1usize;
     }
     assert_eq!(counts, expected);
-    // Late by at most the failover, and never early.
+    ticking.abort();
+    let ticks = peer.queue("Ticks", 0).await;
+    assert_ne!(ticks.len(), 0);
+    // Late only while the group does not work, and never early.
     for message in &queue {
         let due: i64 = message.property("TIMER_OUT_MS").unwrap().parse().unwrap();
         let late_ms = message.store_timestamp - due;
-        let limit_ms = i64::try_from(outage_ms).unwrap() + 1000;
-        assert!((0..limit_ms).contains(&late_ms), "{late_ms} ms late, failovers took {outage_ms} ms at most");
+        let overtaking =
+            ticks.iter().filter(|tick| (due..message.store_timestamp).contains(&tick.store_timestamp));
+        assert!(late_ms >= 0 && overtaking.count() <= 10, "{late_ms} ms late");
     }
     assert_eq!(group.errors(), Vec::<String>::new());
 }
