@@ -23,7 +23,8 @@ use crate::model::plan::{Fault, Kind};
 use crate::model::spec::{Setup, Spec};
 use crate::report::{Outcome, table};
 use crate::run::Tools;
-use crate::suite::scenarios;
+use crate::suite::cover::cover;
+use crate::suite::scenarios::{self, SMALL_SEGMENTS_SCALE};
 use crate::suite::series::{Series, summary};
 
 #[derive(Parser)]
@@ -68,6 +69,10 @@ enum Mode {
         #[arg(long, default_value_t = 24 * 60)]
         minutes: u64,
     },
+    /// Run one scenario whose setup the seed draws: history, state, groups, security, access, archive, tier, lite topics
+    Draw(Choice),
+    /// Run drawn scenarios until each pair of values has passed; resumes if restarted with the same --seed and commit
+    Cover(Choice),
     /// Repeat the fault plan of an earlier run
     Replay {
         /// Result directory of that run
@@ -100,6 +105,8 @@ impl Mode {
             Self::Quick(Selection { choice, .. })
             | Self::Nightly(Selection { choice, .. })
             | Self::Soak { choice, .. }
+            | Self::Draw(choice)
+            | Self::Cover(choice)
             | Self::KnownBad { choice, .. }
             | Self::Gray { choice, .. } => Some(choice),
             Self::Replay { .. } | Self::Table { .. } => None,
@@ -175,7 +182,7 @@ struct Choice {
     /// Multiply the pauses of all clients, so that more instances fit on a machine
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=8))]
     slowdown: u32,
-    /// Size of the installation in the `large` scenarios, relative to the reference installation
+    /// Size of the installation in the `large` and drawn scenarios, relative to the reference installation
     #[arg(long, value_name = "FACTOR", default_value_t = 0.1)]
     scale: f64,
 }
@@ -207,6 +214,8 @@ fn main() -> Result<ExitCode> {
             let specs = (0..).map(|number| scenarios::soak(&choice, number));
             summary(&series.complete(specs, Some(minutes), run)?)
         }
+        Mode::Draw(choice) => summary(&[run(&scenarios::drawn(&drawn_choice_of(&choice)?))?]),
+        Mode::Cover(choice) => cover(&series, &drawn_choice_of(&choice)?, run)?,
         Mode::Replay { run } => replay(&run, &cli.results, &tools)?,
         Mode::KnownBad { choice, mistakes } => {
             known_bad(&choice_of(&choice)?, &mistakes, &cli.results, &tools)?
@@ -254,6 +263,19 @@ fn gray_choice_of(choice: &Choice) -> Result<scenarios::Choice> {
     parse_choice(choice, &Kind::gray())
 }
 
+fn drawn_choice_of(choice: &Choice) -> Result<scenarios::Choice> {
+    ensure!(
+        !choice.classic && !choice.secure && choice.only.is_empty() && choice.nemesis.is_empty(),
+        "the seed draws the setup, the workloads and the faults; remove --classic, --secure, --only and --nemesis"
+    );
+    ensure!(
+        choice.scale <= SMALL_SEGMENTS_SCALE,
+        "--scale must be at most {SMALL_SEGMENTS_SCALE}, got {}: a drawn run has segments of 1 MiB",
+        choice.scale
+    );
+    parse_choice(choice, &[])
+}
+
 fn choice_of(choice: &Choice) -> Result<scenarios::Choice> {
     let choice = parse_choice(choice, &Kind::ALL)?;
     for kind in &choice.kinds {
@@ -264,12 +286,6 @@ fn choice_of(choice: &Choice) -> Result<scenarios::Choice> {
             kind.name()
         );
     }
-    let of_history = choice.kinds.iter().filter(|kind| kind.is_of_history()).count();
-    ensure!(
-        of_history == 0 || of_history == choice.kinds.len(),
-        "--nemesis: the events of a history ({}) exclude other faults; run them separately",
-        Kind::HISTORY.map(Kind::name).join(", ")
-    );
     Ok(choice)
 }
 
@@ -319,6 +335,9 @@ fn run_one(
         seconds => format!("{seconds} s of faults"),
     };
     println!("== {} seed {}: {length}, {} nodes", spec.name, spec.seed, spec.nodes);
+    if let Some(features) = spec.drawn {
+        println!("   {}", features.values().join(" "));
+    }
     let outcome = run::run(spec, plan, &folder, tools)?;
     outcome.print();
     Ok(outcome)

@@ -21,5 +21,6 @@ pub(crate) mod sent;
 pub(crate) mod tier;
 pub(crate) mod timers;
 pub(crate) mod transactions;
+pub(crate) mod usage;
 
 pub(crate) use findings::Findings;

@@ -66,8 +66,10 @@ impl Brokers {
     pub(crate) async fn start_as(&self, node: usize, start: Start) -> Result<()> {
         let (layout, options) = (&self.layout, &self.layout.options);
         let mut command = self.command(node);
-        if options.three_groups && node < options.nodes {
-            for group in layout.groups() {
+        let has_raft = start != Start::WithoutRaft;
+        if options.three_groups && node < options.nodes && has_raft {
+            let groups = layout.groups().zip([start, Start::Member, Start::Member]);
+            for (group, start) in groups.filter(|(_, start)| *start != Start::Absent) {
                 let file = self.layout.folder.join(format!("n{node}-{}.conf", group.name()));
                 fs::write(&file, settings::of_replica(&group, &self.roles, node, start).join("\n"))?;
                 command.arg("-c").arg(file);
@@ -83,17 +85,18 @@ impl Brokers {
             .args(settings::COMMON)
             .args(security::broker_settings())
             .args(&options.settings);
-        if options.floating {
+        if options.floating && has_raft {
             // Addresses also return during the faults, while clients still use them.
             command.arg("floatingAddressHoldMs=8000");
         } else {
             command.arg(format!("bindAddress={host}"));
         }
-        if options.recovery {
+        if options.recovery && has_raft {
             command.envs(self.bucket.variables()).env("NO_PROXY", "*");
             command.args([format!("archiveUrl={ARCHIVE_URL}"), "archiveIntervalMs=500".to_owned()]);
         }
-        if options.tier {
+        // `promoteToRaft` rejects a store with a tier.
+        if options.tier && has_raft {
             command.args(self.bucket.tier_settings()).env("NO_PROXY", "*");
             command.arg("metricsExporterType=PROM").arg(format!("metricsPromExporterPort={METRICS_PORT}"));
         }

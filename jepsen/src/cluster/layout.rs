@@ -10,7 +10,7 @@ use crate::checker::identity;
 use crate::host::net::{self, dns};
 use crate::model::spec::{GROUP, LOG_HISTORIES};
 
-/// The groups of a combined run. Their ports are `GROUP_PORT_STEP` apart.
+/// The groups that a process can run. Their ports are `GROUP_PORT_STEP` apart.
 const GROUPS: [&str; 3] = [GROUP, "broker-b", "broker-c"];
 const GROUP_PORT_STEP: u16 = 100;
 pub(super) const BROKER_PORT: u16 = 10911;

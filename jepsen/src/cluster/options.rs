@@ -52,7 +52,7 @@ impl Options {
     pub(crate) fn new(spec: &Spec, plan: &[Fault], programs: &Path) -> Self {
         let in_turn = spec.is_gray() || spec.has_only_conditions();
         Self {
-            in_turn: in_turn || spec.has_history(),
+            in_turn,
             founder: spec.founder(),
             setup: spec.setup,
             nodes: spec.nodes,
@@ -63,7 +63,7 @@ impl Options {
             fiu: plan.iter().any(|fault| fault.kind == Kind::SyncError),
             disks: plan.iter().any(|fault| fault.kind.needs_disks()),
             gray: spec.is_gray(),
-            three_groups: spec.combined,
+            three_groups: spec.has_three_groups(),
             floating: spec.floating,
             gateways: in_turn || spec.combined || plan.iter().any(|fault| fault.kind == Kind::GatewayKill),
             grpc: spec.workloads.iter().any(|workload| Workload::GRPC.contains(workload)),

@@ -42,14 +42,17 @@ pub(crate) fn file_sizes() -> [String; 4] {
     ]
 }
 
-/// The part that a broker plays after its start.
+/// The part that a broker plays in the first group after its start.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Start {
     /// One of all the brokers of its group or pair.
     Member,
     /// A replica whose `dLegerPeers` lists no other.
     Alone,
+    /// A single broker. It has no tier, archive or floating address, and its process runs no other group.
     WithoutRaft,
+    /// The process runs only the other groups.
+    Absent,
 }
 
 /// Returns the settings that differ between the groups of a process.
@@ -64,8 +67,8 @@ pub(super) fn of_replica(layout: &Layout, roles: &Roles, node: usize, start: Sta
     if layout.options.lite {
         settings.extend(["enableLmq=true", "enableMultiDispatch=true"].map(str::to_owned));
     }
-    settings
-        .extend(layout.options.floating.then(|| format!("floatingAddress={}", layout.advertised_ip(node))));
+    let floats = layout.options.floating && start != Start::WithoutRaft;
+    settings.extend(floats.then(|| format!("floatingAddress={}", layout.advertised_ip(node))));
     settings
 }
 

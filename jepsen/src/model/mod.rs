@@ -1,6 +1,7 @@
 //! The data that all parts share: scenarios, fault plans, histories and the record of injected faults.
 
 pub(crate) mod contract;
+pub(crate) mod features;
 pub(crate) mod history;
 pub(crate) mod origin;
 pub(crate) mod plan;

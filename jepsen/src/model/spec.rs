@@ -2,13 +2,14 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::features::Features;
 use super::history::Workload;
 use super::origin::Founder;
 use super::plan::{self, Fault, Kind};
 
 /// The `brokerName` of the first group.
 pub(crate) const GROUP: &str = "broker-a";
-/// The name of each group's `log` history in a combined run.
+/// The name of each group's `log` history in a run with three groups.
 pub(crate) const LOG_HISTORIES: [&str; 3] = ["log", "second-log", "third-log"];
 /// By this factor the observer and all clients but `liveness` are slower in a run with gray failures,
 /// conditions, a history or a large installation, to leave the CPU idle.
@@ -65,6 +66,9 @@ pub(crate) struct Spec {
     /// The group has the state and the clients of the reference installation, multiplied by this factor.
     #[serde(default)]
     pub(crate) scale: Option<f64>,
+    /// The setup, if the seed drew it.
+    #[serde(default)]
+    pub(crate) drawn: Option<Features>,
 }
 
 fn one() -> u32 {
@@ -74,6 +78,10 @@ fn one() -> u32 {
 impl Spec {
     pub(crate) fn has_tier(&self) -> bool {
         self.kinds.iter().any(|kind| kind.needs_tier())
+    }
+
+    pub(crate) fn has_three_groups(&self) -> bool {
+        self.combined || self.drawn.is_some_and(|features| features.three_groups)
     }
 
     /// Whether the run injects gray failures and checks liveness.
@@ -93,7 +101,12 @@ impl Spec {
 
     /// Returns the replica that begins the group alone, if one does.
     pub(crate) fn founder(&self) -> Option<Founder> {
-        Founder::draw(self.nodes, self.seed).filter(|_| self.has_history())
+        match self.drawn {
+            Some(features) => {
+                Some(Founder { source: features.history.source()?, node: self.seed as usize % self.nodes })
+            }
+            None => Founder::draw(self.nodes, self.seed).filter(|_| self.has_history()),
+        }
     }
 
     pub(crate) fn slowdown(&self) -> u32 {
@@ -108,11 +121,13 @@ impl Spec {
         }
     }
 
-    /// Derives the fault plan from the seed.
+    /// Derives the fault plan from the seed. The events of a history precede all other faults.
     pub(crate) fn plan(&self) -> Vec<Fault> {
-        if self.has_history() {
-            return plan::draw_history(&self.kinds, self.founder().is_some(), self.length_ms, self.seed);
-        }
+        let (events, others): (Vec<Kind>, Vec<Kind>) =
+            self.kinds.iter().partition(|kind| kind.is_of_history());
+        let history_ms = if others.is_empty() { self.length_ms } else { 0 };
+        let mut faults = plan::draw_history(&events, self.founder().is_some(), history_ms, self.seed);
+        let shift_ms = faults.last().map_or(0, |last| last.at_ms + last.for_ms);
         let draw = if self.is_gray() {
             plan::draw_gray
         } else if self.has_tier() {
@@ -120,6 +135,8 @@ impl Spec {
         } else {
             plan::draw
         };
-        draw(&self.kinds, self.length_ms, self.seed)
+        let others = draw(&others, self.length_ms, self.seed).into_iter();
+        faults.extend(others.map(|fault| Fault { at_ms: fault.at_ms + shift_ms, ..fault }));
+        faults
     }
 }

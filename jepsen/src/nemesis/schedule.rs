@@ -43,11 +43,32 @@ impl Nemesis {
 
     /// Executes the plan. Returns when its last fault has ended, or when the group no longer elects a leader.
     pub(crate) async fn run(&self, plan: &[Fault]) {
+        let in_turn = self.context.cluster.options.in_turn;
+        let (turns, overlapping) =
+            plan.split_at(plan.iter().take_while(|fault| in_turn || fault.kind.is_of_history()).count());
+        let faults = async {
+            self.run_in_turn(turns).await;
+            // A failed event leaves the group with unknown members.
+            if turns.is_empty() || self.journal().anomalies().is_empty() {
+                self.run_overlapping(overlapping, turns.last().map_or(0, |last| last.at_ms + last.for_ms))
+                    .await;
+            }
+        };
+        tokio::select! {
+            () = faults => {}
+            () = self.leaderless() => {}
+            () = self.watch() => {}
+            () = self.is_caught(), if self.context.cluster.options.known_bad.is_some() => {}
+        }
+    }
+
+    /// Injects each fault at its time. The present is the time `now_ms` of the plan.
+    async fn run_overlapping(&self, plan: &[Fault], now_ms: u64) {
         let start = Instant::now();
         // The kinds whose latest fault is pending or in progress.
         let open = RefCell::new(BTreeSet::new());
         let faults = plan.iter().map(async |fault| {
-            sleep_until(start + Duration::from_millis(fault.at_ms)).await;
+            sleep_until(start + Duration::from_millis(fault.at_ms.saturating_sub(now_ms))).await;
             // A queue of exclusive faults would grow for as long as the run lasts.
             if open.borrow_mut().insert(fault.kind) || !fault.kind.is_exclusive() {
                 self.inject(*fault).await;
@@ -57,14 +78,7 @@ impl Nemesis {
                 self.context.histories.nemesis("skip", text);
             }
         });
-        let in_turn = self.context.cluster.options.in_turn;
-        tokio::select! {
-            _ = futures_util::future::join_all(faults), if !in_turn => {}
-            () = self.run_in_turn(plan), if in_turn => {}
-            () = self.leaderless() => {}
-            () = self.watch() => {}
-            () = self.is_caught(), if self.context.cluster.options.known_bad.is_some() => {}
-        }
+        futures_util::future::join_all(faults).await;
     }
 
     /// Injects each fault as soon as the group has recovered from the previous one.

@@ -88,7 +88,7 @@ pub(super) fn page(outcome: &Outcome, svg: &str) -> String {
     }
     text.push_str("</table>\n<p>Histories in EDN: ");
     let names = outcome.spec.workloads.iter().map(|workload| workload.name());
-    for name in names.chain(LOG_HISTORIES.into_iter().skip(1).filter(|_| outcome.spec.combined)) {
+    for name in names.chain(LOG_HISTORIES.into_iter().skip(1).filter(|_| outcome.spec.has_three_groups())) {
         let _ = write!(text, "<a href=\"history-{name}.edn\">{name}</a> ");
     }
     text.push_str("; <a href=\"resources.csv\">resources</a>");

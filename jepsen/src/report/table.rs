@@ -1,6 +1,6 @@
 //! Summarizes runs in Markdown: a release for the manual, and the gaps of gray failures for the terminal.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::path::Path;
 use std::time::SystemTime;
 
@@ -9,26 +9,63 @@ use serde_json::Value;
 
 use super::outcome::Verdict;
 use super::results::{read_dated, text};
+use crate::model::features::{Features, open_pairs};
 use crate::model::plan::Kind;
 
 const PAGE: &str = "docs/start/chaos-testing.md";
 const BEGIN: &str = "<!-- results: jepsen/run table -->";
 const END: &str = "<!-- end of results -->";
-const HEADER: &str = "| Servers | Runs | Hours | Acknowledged messages | Faults | Leader changes | \
+const HEADER: &str = "| Servers | Runs | Hours | Pairs covered | Faults | Leader changes | \
                       Longest stall |\n|---|---|--:|--:|--:|--:|--:|\n";
+/// The one pair that the product restricts.
+const CONVERTED_TIER: &str = "A converted group gets its tier only after the conversion, because \
+                              `promoteToRaft` rejects a store with a tier.";
 
 /// Replaces the summary with that of the commit that a result directory tested last. `release` names it.
 pub(crate) fn update(results: &Path, release: Option<&str>) -> Result<()> {
     let runs = counted(read_dated(results)?);
     let table =
         summary(&runs, release).with_context(|| format!("{} has no completed run", results.display()))?;
-    let new = table + &gray_summary(&runs)? + &growth_summary(&runs).unwrap_or_default();
+    let new = table
+        + &of_pairs(&passed_setups(&runs))
+        + &gray_summary(&runs)?
+        + &growth_summary(&runs).unwrap_or_default();
     let page = std::fs::read_to_string(PAGE).with_context(|| format!("cannot read {PAGE}"))?;
     let (before, rest) = page.split_once(BEGIN).with_context(|| format!("{PAGE} has no line {BEGIN}"))?;
     let (_, after) = rest.split_once(END).with_context(|| format!("{PAGE} has no line {END}"))?;
     std::fs::write(PAGE, format!("{before}{BEGIN}\n{new}{END}{after}"))?;
     print!("{new}");
     Ok(())
+}
+
+/// Returns the setups of the drawn runs that passed.
+fn passed_setups(runs: &[Value]) -> Vec<Features> {
+    let passed = runs.iter().filter(|run| run["verdict"] == Verdict::Pass.name());
+    passed.filter_map(|run| serde_json::from_value(run["spec"]["drawn"].clone()).ok()).collect()
+}
+
+/// Describes the coverage of the drawn runs that passed, and names each pair that they lack.
+pub(crate) fn of_pairs(passed: &[Features]) -> String {
+    if passed.is_empty() {
+        return "\nNo drawn run passed.\n".to_owned();
+    }
+    let (all, open) = (open_pairs([]).len(), open_pairs(passed.iter().copied()));
+    let mut text = format!(
+        "\nThe {} drawn runs that passed cover {} of the {all} pairs of values. {CONVERTED_TIER}\n",
+        passed.len(),
+        all - open.len()
+    );
+    let mut rows: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for (first, second) in open {
+        rows.entry(first).or_default().push(second);
+    }
+    if !rows.is_empty() {
+        text += "\n| Value | No passing run with |\n|---|---|\n";
+    }
+    for (first, seconds) in rows {
+        text += &format!("| `{first}` | `{}` |\n", seconds.join("`, `"));
+    }
+    text
 }
 
 /// Summarizes the gaps of all gray failure runs, whether they passed or not.
@@ -101,8 +138,13 @@ fn summary(runs: &[Value], release: Option<&str>) -> Option<String> {
         (count > 0).then(|| format!("{count} {}", verdict.name()))
     });
     let verdicts = Vec::from_iter(verdicts).join(", ");
-    let sums = ["messages", "faults", "leader-changes"].map(|key| with_separators(values(key).sum()));
-    Some(format!("{HEADER}| {name} | {verdicts} | {hours:.1} | {} | {stall:.1} s |\n", sums.join(" | ")))
+    let sums = ["faults", "leader-changes"].map(|key| with_separators(values(key).sum()));
+    let all = open_pairs([]).len();
+    let pairs = format!("{} of {all}", all - open_pairs(passed_setups(runs)).len());
+    Some(format!(
+        "{HEADER}| {name} | {verdicts} | {hours:.1} | {pairs} | {} | {stall:.1} s |\n",
+        sums.join(" | ")
+    ))
 }
 
 /// Rounds a number, and separates its thousands.
@@ -121,7 +163,7 @@ mod tests {
     fn run(second: u64, commit: &str, name: &str, seed: u64, verdict: &str) -> (SystemTime, Value) {
         let run = serde_json::json!({
             "name": name, "program": commit, "verdict": verdict, "spec": {"name": name, "seed": seed},
-            "seconds": 1800.0, "messages": 700_000, "faults": 1, "leader-changes": 2, "longest-stall": seed,
+            "seconds": 1800.0, "faults": 700, "leader-changes": 2, "longest-stall": seed,
         });
         (SystemTime::UNIX_EPOCH + std::time::Duration::from_secs(second), run)
     }
@@ -138,7 +180,7 @@ mod tests {
             run(3, "abc", "soak", 1, "pass"),
             run(4, "abd", "bad-vote", 1, "fail"),
         ];
-        assert_eq!(rows(&runs, None), ["| Commit abc | 2 pass | 1.0 | 1,400,000 | 2 | 4 | 2.0 s |"]);
+        assert_eq!(rows(&runs, None), ["| Commit abc | 2 pass | 1.0 | 0 of 171 | 1,400 | 4 | 2.0 s |"]);
         assert_eq!(summary(&counted(runs[3..].to_vec()), None), None);
     }
 
@@ -160,8 +202,30 @@ mod tests {
             run(1, "older", "soak", 1, "unknown"),
             run(2, "old", "soak", 9, "pass"),
         ];
-        let expected = "| Release 1.0.0 (new) | 1 pass | 0.5 | 700,000 | 1 | 2 | 1.0 s |";
+        let expected = "| Release 1.0.0 (new) | 1 pass | 0.5 | 0 of 171 | 700 | 2 | 1.0 s |";
         assert_eq!(rows(&runs, Some("1.0.0")), [expected]);
+    }
+
+    #[test]
+    fn only_drawn_runs_that_passed_cover_pairs() {
+        let mut runs = [(1, "pass"), (2, "unknown"), (3, "fail")].map(|(seed, verdict)| {
+            let mut run = run(seed, "abc", "drawn", seed, verdict);
+            run.1["spec"]["drawn"] = serde_json::json!(Features::draw(seed));
+            run
+        });
+        assert!(rows(&runs, None)[0].contains("| 28 of 171 |"));
+        runs[0].1["program"] = "older".into();
+        assert!(rows(&runs, None)[0].contains("| 0 of 171 |"));
+    }
+
+    #[test]
+    fn each_pair_without_a_passing_run_is_named() {
+        let text = of_pairs(&Vec::from_iter(Features::all().filter(|it| !(it.tier && it.lite))));
+        assert!(
+            text.contains("170 of the 171") && text.ends_with("|---|\n| `tier=on` | `lite=on` |\n"),
+            "{text}"
+        );
+        assert!(!of_pairs(&Vec::from_iter(Features::all())).contains('|'));
     }
 
     #[test]

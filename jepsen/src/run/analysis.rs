@@ -59,6 +59,16 @@ impl Analysis<'_> {
         }
         let leader_changes = self.check_routes(&mut tally)?;
         self.check_coverage(&mut tally.not_covered);
+        if let Some(features) = spec.drawn {
+            let effective = self.faults.windows.iter().filter(|window| window.ineffective.is_none());
+            tally.count(
+                "history-events",
+                effective.filter(|window| window.fault.kind.is_of_history()).count(),
+            )?;
+            tally
+                .not_covered
+                .extend(checker::usage::not_covered(features, &serde_json::to_value(&tally.counts)?));
+        }
 
         let verdict = tally.verdict();
         let Tally { findings, not_covered, counts, acknowledged, messages } = tally;

@@ -84,7 +84,8 @@ impl Installation {
                 tally.findings.add("installation differs", format!("n{node}: {error:#}"));
             }
         }
-        tally.count("installation", json!({ "scale": self.scale, "created": self.created }))
+        let groups = self.state.groups.len();
+        tally.count("installation", json!({ "scale": self.scale, "groups": groups, "created": self.created }))
     }
 
     async fn compare(&self, cluster: &Cluster, node: usize) -> Result<()> {

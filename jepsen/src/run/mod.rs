@@ -1,6 +1,7 @@
 //! One run: starts a cluster, runs workloads and faults, reads the final state, and checks it. `phases` has
 //! the sequence.
 
+mod access;
 mod analysis;
 mod applications;
 mod clients;

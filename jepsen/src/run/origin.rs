@@ -6,14 +6,17 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 
+use super::context::Tally;
 use crate::client::{Caller, Sent, topic_request};
 use crate::cluster::{Cluster, HEALTH_LIMIT, Start, poll};
 use crate::model::origin::{Founder, Source};
 use crate::model::spec::GROUP;
+use crate::workload::log;
 
 /// The messages of a store before its conversion or backup.
 const OLD_MESSAGES: usize = 10;
 const OLD_MESSAGE_BYTES: usize = 32 << 10;
+const READ_FAILURES_MAX: u32 = 20;
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) async fn start(cluster: &Cluster, Founder { node, source }: Founder) -> Result<()> {
@@ -37,7 +40,35 @@ pub(super) async fn start(cluster: &Cluster, Founder { node, source }: Founder) 
             cluster.mqadmin(&format!("restore --replace --from {} {target}", backup.display())).await?;
         }
     }
+    let others = (0..cluster.options.nodes).filter(|other| *other != node && cluster.options.three_groups);
+    futures_util::future::try_join_all(others.map(|other| cluster.brokers.start_as(other, Start::Absent)))
+        .await?;
     cluster.brokers.start_as(node, Start::Alone).await
+}
+
+/// Requires the messages of a converted or restored store at the leader.
+pub(super) async fn check(cluster: &Cluster, tally: &mut Tally) -> Result<()> {
+    if cluster.options.founder.is_none_or(|founder| founder.source == Source::Empty) {
+        return Ok(());
+    }
+    let read = async {
+        let address = cluster.layout.broker_address(cluster.group.leader(HEALTH_LIMIT).await?);
+        let ends = [OLD_MESSAGES as u64];
+        log::read_all(&address, "Old", &ends, READ_FAILURES_MAX).await.map_err(anyhow::Error::msg)
+    };
+    match read.await {
+        Ok(queues) => {
+            let body = vec![b'o'; OLD_MESSAGE_BYTES];
+            let found = queues.iter().flatten().filter(|message| message.body == body).count();
+            if found < OLD_MESSAGES {
+                let text = format!("the group has {found} of the {OLD_MESSAGES} messages of its first store");
+                tally.findings.add("lost", text);
+            }
+            tally.count("old-messages", found)?;
+        }
+        Err(error) => tally.findings.add("cannot be read", format!("{error:#}")),
+    }
+    Ok(())
 }
 
 async fn fill(cluster: &Cluster, node: usize) -> Result<()> {

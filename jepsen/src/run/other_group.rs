@@ -1,4 +1,4 @@
-//! The second or third Raft group of a combined run. It shares the processes, gateways and bucket of the first,
+//! The second or third Raft group of a run. It shares the processes, gateways and bucket of the first,
 //! and so suffers its faults.
 //!
 //! The Java clients use all groups. The `log` workload runs here again, with a history of its own and without

@@ -18,7 +18,7 @@ use super::quotas::Quotas;
 use super::recovery::Recovery;
 use super::resources::Sampler;
 use super::tier::Tier;
-use super::{floating, logs, setup};
+use super::{access, floating, logs, origin, setup};
 use crate::checker::{self, Findings};
 use crate::cluster::Cluster;
 use crate::model::history::{Histories, Workload};
@@ -71,6 +71,15 @@ pub(super) async fn execute(spec: &Spec, plan: &[Fault], tools: &Tools, cluster:
     }
     if spec.floating && health.is_healthy {
         floating::check(cluster, &mut tally).await?;
+    }
+    if spec.secure && health.is_healthy {
+        access::check_security(cluster, &mut tally).await?;
+    }
+    if cluster.options.gateways && health.is_healthy {
+        access::count_gateway_routes(cluster, &mut tally).await?;
+    }
+    if health.is_healthy && faults.full_until.is_none() {
+        origin::check(cluster, &mut tally).await?;
     }
     complete_pending(run, &faults, tier.as_mut(), &mut tally.findings).await;
     applications.stop_all_but_queue().await?;

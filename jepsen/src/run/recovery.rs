@@ -39,7 +39,8 @@ pub(crate) struct Counts {
 
 /// Starts the spare replica, and adds it as a standby.
 pub(crate) async fn add_standby(cluster: &Cluster) -> Result<()> {
-    let (standby, voter) = (cluster.brokers.count() - 1, cluster.layout.broker_address(0));
+    let standby = cluster.brokers.count() - 1;
+    let voter = cluster.layout.broker_address(cluster.group.leader(HEALTH_LIMIT).await?);
     cluster.brokers.start(standby).await?;
     let add =
         format!("addPeer -b {voter} -i n{standby} -p {} --standby", cluster.layout.raft_address(standby));
@@ -70,8 +71,8 @@ impl Recovery<'_> {
         let (cluster, standby) = (self.cluster, self.cluster.brokers.count() - 1);
         futures_util::future::try_join_all((0..standby).map(|node| cluster.brokers.start(node))).await?;
         let leader = cluster.group.healthy(HEALTH_LIMIT).await?;
-        let committed =
-            cluster.group.status(leader).await.context("the leader does not respond")?.committed_index;
+        let status = cluster.group.status(leader).await.context("the leader does not respond")?;
+        let committed = status.committed_index;
         let archived = async || cluster.group.status(cluster.group.leader_now().await?).await?.archived_index;
         poll("the archive to catch up", HEALTH_LIMIT, async || {
             archived().await.filter(|index| *index >= committed)
@@ -79,11 +80,18 @@ impl Recovery<'_> {
         .await?;
         cluster.mqadmin(&format!("backup --verify --to {ARCHIVE_URL}")).await?;
         let listed = cluster.mqadmin(&format!("restore --list -g {GROUP} --from {ARCHIVE_URL}")).await?;
-        let (incarnation, ranges) = (listed[0]["incarnation"].as_str(), listed[0]["ranges"].as_array());
-        let (incarnation, ranges) = incarnation.zip(ranges).context("the archive is empty")?;
+        // A restore or a forced promotion in the group's history leaves an older incarnation in the archive.
+        let incarnation = status.incarnation.context("the leader reports no incarnation")?;
+        let all = listed.as_array().context("mqadmin printed no list")?;
+        let own = all.iter().find(|listed| listed["incarnation"] == incarnation);
+        let ranges = own.and_then(|own| own["ranges"].as_array());
+        let ranges =
+            ranges.with_context(|| format!("the archive lacks incarnation {incarnation}: {listed}"))?;
         let range = ranges.last().context("the archive has no restorable entry")?;
         let (first, last) = (number(&range["first"]["index"])?, number(&range["last"]["index"])?);
-        ensure!(last >= committed && (first == 0 || self.may_start_late), "the archive has only {ranges:?}");
+        // The archive of a new incarnation starts with the local log, and a tier has shortened that.
+        let may_start_late = self.may_start_late || (all.len() > 1 && cluster.options.tier);
+        ensure!(last >= committed && (first == 0 || may_start_late), "the archive has only {ranges:?}");
 
         let end = self.take_over_under_load().await?;
         let copy = self.read(format!("the promoted n{standby}"), end).await?;
@@ -150,16 +158,19 @@ impl Recovery<'_> {
         let rules =
             cluster.net.switch.add(sides.map(|(from, to)| Rule { from, to, effect: Effect::Drop }).to_vec());
         sleep(STEP).await;
+        // The log may already have a fence from the group's history.
+        let printed =
+            Vec::from_iter(voters.iter().map(|node| printed_since(cluster.brokers.log(*node), 0).len()));
         let promoted = cluster.mqadmin(&format!("promoteStandby --force -g {GROUP} -b {address}")).await?;
         cluster.net.switch.remove(&rules);
         for node in voters {
-            self.await_fence(node).await?;
+            self.await_fence(node, printed[node] as u64).await?;
         }
         number(&promoted["logEnd"])
     }
 
     /// A fenced replica ends its process, unless that runs other groups. No voter runs afterwards.
-    async fn await_fence(&self, node: usize) -> Result<()> {
+    async fn await_fence(&self, node: usize, printed: u64) -> Result<()> {
         let (brokers, what) = (&self.cluster.brokers, format!("n{node} to stop, because it is fenced"));
         if self.cluster.other_groups.is_empty() {
             let status = poll(&what, HEALTH_LIMIT, async || brokers.take_exit(node)).await?;
@@ -169,7 +180,7 @@ impl Recovery<'_> {
         let is_fence =
             |line: &str| line.contains("the replica is stopped") && line.contains("this store is fenced");
         poll(&what, HEALTH_LIMIT, async || {
-            printed_since(brokers.log(node), 0).lines().any(is_fence).then_some(())
+            printed_since(brokers.log(node), printed).lines().any(is_fence).then_some(())
         })
         .await?;
         for group in &self.cluster.other_groups {

@@ -1,4 +1,5 @@
 //! Which runs each command performs, and how a series of them resumes.
 
+pub(crate) mod cover;
 pub(crate) mod scenarios;
 pub(crate) mod series;

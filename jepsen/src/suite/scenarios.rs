@@ -1,5 +1,6 @@
 //! The scenarios of each command.
 
+use crate::model::features::{Access, Features, History};
 use crate::model::history::Workload;
 use crate::model::plan::Kind;
 use crate::model::spec::{Setup, Spec};
@@ -179,12 +180,18 @@ const STRAIN_BATCH: u32 = 4;
 /// The segments of a run with `mixed-sizes` must hold its large messages.
 const MIXED_SEGMENT_BYTES: u64 = 16 << 20;
 /// Each segment gets a snapshot of all metadata, so an installation above this scale needs larger segments.
-const SMALL_SEGMENTS_SCALE: f64 = 0.1;
+pub(crate) const SMALL_SEGMENTS_SCALE: f64 = 0.1;
 const LARGE_SEGMENT_BYTES: u64 = 128 << 20;
 /// The default workloads of runs that measure the servers. They need little CPU.
 const LIGHT_WORKLOADS: [Workload; 3] = [Workload::Log, Workload::Offsets, Workload::Routes];
 /// The default workloads of a history run. It omits `offsets`, because a forced promotion moves a consumer back to the end of its queue.
 const HISTORY_WORKLOADS: [Workload; 2] = [Workload::Log, Workload::Routes];
+/// The faults of every drawn run, and those of which it has two more.
+const DRAWN: [Kind; 4] = [Kind::Kill, Kind::Pause, Kind::LeaderMinority, Kind::Transfer];
+const DRAWN_EXTRA: [Kind; 6] =
+    [Kind::Stop, Kind::Halves, Kind::Bridge, Kind::OneWayIn, Kind::OneWayOut, Kind::DropResponse];
+/// The workloads of every drawn run.
+const DRAWN_WORKLOADS: [Workload; 4] = [Workload::Log, Workload::Queue, Workload::Routes, Workload::Grpc];
 /// One gray failure each of the disk, the network, DNS and the gateway.
 const GRAY_QUICK: &[Kind] = &[Kind::HungDisk, Kind::FromOutside, Kind::NoDnsKill, Kind::StalledConsumers];
 
@@ -313,6 +320,7 @@ fn spec(choice: &Choice, name: &str, kinds: &[Kind], seconds: u64, number: u64) 
         slowdown: choice.slowdown,
         known_bad: None,
         tier_only: false,
+        drawn: None,
         settings: syncs.then(|| "flushDiskType=SYNC_FLUSH".to_owned()).into_iter().chain(segments).collect(),
     })
 }
@@ -356,6 +364,41 @@ pub(crate) fn gray(choice: &Choice, number: u64) -> Spec {
     } else {
         gray_spec(choice, "gray-chosen", &choice.kinds, 0, number)
     }
+}
+
+/// The run whose setup the seed draws.
+pub(crate) fn drawn(choice: &Choice) -> Spec {
+    let features = Features::draw(choice.seed);
+    let workloads = DRAWN_WORKLOADS.into_iter().chain(features.lite.then_some(Workload::GrpcLite)).collect();
+    let choice = Choice { workloads, batch: choice.batch.max(STRAIN_BATCH), ..choice.clone() };
+    Spec {
+        drawn: Some(features),
+        secure: features.secure,
+        floating: features.access == Access::Floating,
+        scale: features.large.then_some(choice.scale),
+        tier_only: features.tier && !features.archive,
+        ..spec(&choice, "drawn", &faults_for(features, choice.seed), 40, 0)
+    }
+}
+
+/// Returns the faults that suit a setup. They also enable its history, gateways, archive and tier.
+fn faults_for(features: Features, seed: u64) -> Vec<Kind> {
+    let mut random = fastrand::Rng::with_seed(seed.rotate_left(48));
+    // The other events interrupt a long copy of the log, and a tier leaves only its last segment to copy.
+    let events: &[Kind] = if features.tier { &[Kind::Shrink, Kind::ForcedPromotion] } else { &Kind::HISTORY };
+    let choices: [(bool, &[Kind], usize); 9] = [
+        (true, &DRAWN, DRAWN.len()),
+        (true, &DRAWN_EXTRA, 2),
+        (features.history != History::None, events, 2),
+        (features.large, &[Kind::RollingRestart, Kind::FromClients], 1),
+        (features.secure, &[Kind::NamesrvKill], 1),
+        (features.secure || features.tier || features.lite, &[Kind::Wipe], 1),
+        (features.access == Access::Gateway, &[Kind::GatewayKill], 1),
+        (features.archive || features.tier, &[Kind::BucketDown, Kind::BucketLostResponse], 1),
+        (features.tier, &[Kind::ObjectMissing, Kind::ObjectCorrupt], 1),
+    ];
+    let suitable = choices.into_iter().filter(|(suits, ..)| *suits);
+    suitable.flat_map(|(_, kinds, count)| random.choose_multiple(kinds.iter().copied(), count)).collect()
 }
 
 /// One run of the faults that the command line names.
@@ -603,6 +646,39 @@ pub(crate) mod tests {
         assert_eq!(names, ["quick-history", "nightly-history", "nightly-history-5"]);
         let source = |seed| Spec { seed, ..specs[0].clone() }.founder().map(|founder| founder.source.name());
         assert_eq!(std::collections::BTreeSet::from_iter((0..50).map(source)).len(), 4);
+    }
+
+    #[test]
+    fn the_cluster_of_a_drawn_run_has_exactly_its_features() {
+        for seed in 0..2000 {
+            let spec = drawn(&Choice { seed, ..choice() });
+            let (features, plan) = (spec.drawn.unwrap(), spec.plan());
+            let options = crate::cluster::Options::new(&spec, &plan, std::path::Path::new(""));
+            let access = match (options.gateways, options.floating) {
+                (false, false) => Access::Direct,
+                (true, false) => Access::Gateway,
+                (false, true) => Access::Floating,
+                (true, true) => panic!("seed {seed} has gateways and floating addresses"),
+            };
+            let found = Features {
+                history: features.history,
+                large: spec.scale.is_some(),
+                three_groups: options.three_groups,
+                secure: spec.secure,
+                access,
+                archive: options.recovery,
+                tier: options.tier,
+                lite: options.lite,
+            };
+            assert_eq!(found, features);
+            assert_eq!(options.founder.map(|founder| founder.source), features.history.source());
+            let events = plan.iter().take_while(|fault| fault.kind.is_of_history()).count();
+            assert_eq!(events > 0, features.history != History::None);
+            assert_eq!(plan[0].kind == Kind::Grow, options.founder.is_some());
+            assert!(plan[events..].iter().all(|fault| !fault.kind.is_of_history()));
+            assert!(plan.is_sorted_by_key(|fault| fault.at_ms));
+            assert!(spec.kinds.iter().all(|kind| plan.iter().any(|fault| fault.kind == *kind)));
+        }
     }
 
     #[test]

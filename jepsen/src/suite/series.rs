@@ -16,7 +16,7 @@ use crate::report::{Outcome, Verdict, table};
 /// The part of an [`Outcome`] that a summary needs.
 #[derive(Debug, Clone, Deserialize)]
 pub(crate) struct Totals {
-    verdict: Verdict,
+    pub(super) verdict: Verdict,
     seconds: f64,
     acknowledged: usize,
     messages: usize,
@@ -111,12 +111,12 @@ impl Series<'_> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
     use crate::suite::scenarios::soak;
     use crate::suite::scenarios::tests::choice;
 
-    fn record(series: &Series<'_>, spec: &Spec, verdict: &str) -> Totals {
+    pub(crate) fn record(series: &Series<'_>, spec: &Spec, verdict: &str) -> Totals {
         let run = serde_json::json!({
             "name": spec.name, "program": series.commit, "spec": spec, "verdict": verdict, "seconds": 600.5,
             "acknowledged": 2, "messages": 1, "faults": 1, "gaps": [],

@@ -37,6 +37,10 @@ pub(super) async fn grow(context: &Context, random: &mut fastrand::Rng, active: 
     active.text = format!("n{} began on {}; {}", founder.node, founder.source.name(), others(via_standbys));
     context.journal.begin(Kind::Grow, active);
     regrow(cluster, founder.node, via_standbys, async |node| {
+        // The process may already run the other groups.
+        if cluster.brokers.is_running(node) {
+            context.shut_down(node).await;
+        }
         cluster.brokers.start(node).await?;
         operator::admit(cluster, node, how, via_standbys).await
     })
@@ -89,29 +93,39 @@ pub(super) async fn promote_by_force(
     let address = cluster.layout.broker_address(survivor);
     cluster.mqadmin(&format!("promoteStandby --force -g {GROUP} -b {address}")).await?;
     active.relieved = Some(context.histories.now());
-    regrow(cluster, survivor, via_standbys, async |node| {
-        // A broker does not run on a fenced store.
-        let start = async {
-            let state = cluster.layout.store(node).join("raft");
-            let is_aside = async || (!state.exists()).then_some(());
-            poll(&format!("joinGroup to set the store of n{node} aside"), COMMAND_LIMIT * 2, is_aside)
-                .await?;
-            cluster.brokers.start(node).await
-        };
-        tokio::try_join!(operator::admit(cluster, node, Admission::JoinGroup, via_standbys), start).map(drop)
-    })
-    .await
+    let join = async |node| join_fenced(cluster, node, via_standbys).await;
+    let solo = regrow(cluster, survivor, via_standbys, join).await?;
+    if cluster.options.recovery {
+        join_fenced(cluster, cluster.options.nodes, true).await?;
+    }
+    Ok(solo)
 }
 
-/// Kills all replicas, and returns one that has every committed entry.
+/// Adds a stopped replica of the old group to the promoted one.
+async fn join_fenced(cluster: &Cluster, node: usize, is_standby: bool) -> Result<()> {
+    // A broker does not run on a fenced store.
+    let start = async {
+        let state = cluster.layout.store(node).join("raft");
+        let is_aside = async || (!state.exists()).then_some(());
+        poll(&format!("joinGroup to set the store of n{node} aside"), COMMAND_LIMIT * 2, is_aside).await?;
+        cluster.brokers.start(node).await
+    };
+    tokio::try_join!(operator::admit(cluster, node, Admission::JoinGroup, is_standby), start).map(drop)
+}
+
+/// Kills all replicas, and returns a voter that has every committed entry.
 async fn kill_all(cluster: &Cluster) -> Result<usize> {
     let (nodes, hosts) = (cluster.options.nodes, cluster.layout.hosts());
     let cut = Rule { from: hosts.brokers().collect(), to: hosts.brokers().collect(), effect: Effect::Drop };
     let rules = cluster.net.switch.add(vec![cut]);
     sleep(DRAIN).await;
-    let all = async || Some(cluster.group.statuses().await).filter(|statuses| statuses.len() == nodes);
+    let all = async || {
+        let mut statuses = cluster.group.statuses().await;
+        statuses.retain(|(node, _)| *node < nodes);
+        (statuses.len() == nodes).then_some(statuses)
+    };
     let statuses = poll("the status of every replica", COMMAND_LIMIT, all).await;
-    (0..nodes).for_each(|node| cluster.brokers.kill(node));
+    hosts.brokers().for_each(|node| cluster.brokers.kill(node));
     cluster.net.switch.remove(&rules);
     let best = statuses?.into_iter().max_by_key(|(_, status)| (status.committed_index, status.last_index));
     Ok(best.context("the group has no replica")?.0)
