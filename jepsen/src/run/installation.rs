@@ -44,20 +44,17 @@ pub(super) struct Installation {
 }
 
 impl Installation {
-    pub(super) async fn create(cluster: &Arc<Cluster>, spec: &Spec, scale: f64) -> Result<Self> {
-        // A run with transactions waits until none is open.
-        let resolves_all = [Workload::Transactions, Workload::GrpcTransactions];
-        let without = if spec.has_tier() {
-            // Each segment expires at once, so the leader would copy pending messages without end.
-            " --transactions 0 --timers 0 --popped 0"
-        } else if spec.workloads.iter().any(|workload| resolves_all.contains(workload)) {
-            " --transactions 0"
-        } else {
-            ""
+    /// `inherited` is the result of [`populate`] if the group's first store already had the state.
+    pub(super) async fn create(
+        cluster: &Arc<Cluster>,
+        spec: &Spec,
+        scale: f64,
+        inherited: Option<Value>,
+    ) -> Result<Self> {
+        let created = match inherited {
+            Some(created) => created,
+            None => populate(cluster, spec, scale).await?,
         };
-        let line = format!("populate --size 16{without}");
-        let output = bench(cluster, scale, &line).await?;
-        ensure!(output.status.success(), "bench populate: {}", String::from_utf8_lossy(&output.stderr));
         let state = State::read(cluster, cluster.group.healthy(HEALTH_LIMIT).await?).await?;
         ensure!(!state.groups.is_empty(), "the leader reports no group of the installation");
         let (cluster, mut random) = (Arc::clone(cluster), fastrand::Rng::with_seed(spec.seed));
@@ -65,7 +62,7 @@ impl Installation {
             // A fault may prevent a consumer from registering.
             while visit(&cluster, scale, random.u32(VISIT_S)).await.is_ok() {}
         });
-        Ok(Self { scale, created: serde_json::from_slice(&output.stdout)?, state, visits })
+        Ok(Self { scale, created, state, visits })
     }
 
     /// Checks a healthy group: all consumers connect and disconnect without an election, and each voter
@@ -136,6 +133,24 @@ impl State {
         let timers = runtime["table"]["timerCongestNum"].as_str().context("no timerCongestNum")?.parse()?;
         Ok(Self { groups: groups.filter(|(name, _)| name.starts_with(PREFIX)).collect(), timers })
     }
+}
+
+/// Creates the state, and returns its numbers.
+pub(super) async fn populate(cluster: &Cluster, spec: &Spec, scale: f64) -> Result<Value> {
+    // A run with transactions waits until none is open.
+    let resolves_all = [Workload::Transactions, Workload::GrpcTransactions];
+    let without = if spec.has_tier() {
+        // Each segment expires at once, so the leader would copy pending messages without end.
+        " --transactions 0 --timers 0 --popped 0"
+    } else if spec.workloads.iter().any(|workload| resolves_all.contains(workload)) {
+        " --transactions 0"
+    } else {
+        ""
+    };
+    let line = format!("populate --size 16{without}");
+    let output = bench(cluster, scale, &line).await?;
+    ensure!(output.status.success(), "bench populate: {}", String::from_utf8_lossy(&output.stderr));
+    Ok(serde_json::from_slice(&output.stdout)?)
 }
 
 async fn visit(cluster: &Cluster, scale: f64, seconds: u32) -> Result<Output> {

@@ -28,13 +28,13 @@ use crate::report::Outcome;
 use crate::workload::Servers;
 
 pub(super) async fn execute(spec: &Spec, plan: &[Fault], tools: &Tools, cluster: Cluster) -> Result<Outcome> {
-    setup::start(&cluster, spec).await?;
+    let populated = setup::start(&cluster, spec).await?;
     let (histories, servers) = (Arc::new(Histories::new()), Arc::new(Servers::of(&cluster.layout)));
     let run = &Run { spec, plan, tools, cluster: Arc::new(cluster), histories, servers };
     let Run { cluster, histories, servers, .. } = run;
     let mut tally = Tally::default();
     let installation = match spec.scale {
-        Some(scale) => Some(Installation::create(cluster, spec, scale).await?),
+        Some(scale) => Some(Installation::create(cluster, spec, scale, populated).await?),
         None => None,
     };
 

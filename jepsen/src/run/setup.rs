@@ -16,7 +16,8 @@ use crate::workload::{grpc, liveness, load, log, queue};
 
 const CREATE_USER_LIMIT: Duration = Duration::from_secs(20);
 
-pub(super) async fn start(cluster: &Cluster, spec: &Spec) -> Result<()> {
+/// Returns the numbers of the large installation, if the group's first store has brought it.
+pub(super) async fn start(cluster: &Cluster, spec: &Spec) -> Result<Option<serde_json::Value>> {
     for node in 0..cluster.brokers.count() {
         cluster.brokers.set_clock(node, "+0")?;
     }
@@ -29,8 +30,9 @@ pub(super) async fn start(cluster: &Cluster, spec: &Spec) -> Result<()> {
     if cluster.options.has_bucket() {
         cluster.bucket.start().await?;
     }
+    let mut populated = None;
     if let Some(founder) = cluster.options.founder {
-        origin::start(cluster, founder).await?;
+        populated = origin::start(cluster, spec, founder).await?;
     } else {
         futures_util::future::try_join_all((0..spec.nodes).map(|node| cluster.brokers.start(node))).await?;
     }
@@ -49,7 +51,8 @@ pub(super) async fn start(cluster: &Cluster, spec: &Spec) -> Result<()> {
     }
     // A slave fetches its master's topics periodically.
     cluster.group.healthy(HEALTH_LIMIT).await?;
-    cluster.gateways.start().await
+    cluster.gateways.start().await?;
+    Ok(populated)
 }
 
 async fn create_topics(group: &Group) -> Result<()> {
