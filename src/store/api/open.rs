@@ -80,7 +80,12 @@ impl Store {
         Self::open_entries_with(
             config,
             options,
-            Applied { snapshot_before: &|_| None, deletions: &[], light_queues: &Vec::new },
+            Applied {
+                snapshot_before: &|_| None,
+                deletions: &[],
+                light_queues: &Vec::new,
+                deleted_queues: &Vec::new,
+            },
             disk,
             clock,
             listener,

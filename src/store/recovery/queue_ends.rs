@@ -36,6 +36,8 @@ pub struct Applied<'a> {
     pub deletions: &'a [(Topic, PhysicalOffset)],
     /// Returns the offsets of the light queues at the start of the log. A valid light index has them, and knows their deletions.
     pub light_queues: &'a dyn Fn() -> Vec<QueueSeed>,
+    /// Returns the offsets that the queues of the topics in `deletions` had at the start of the log.
+    pub deleted_queues: &'a dyn Fn() -> Vec<QueueSeed>,
 }
 
 impl Recovery<'_> {
@@ -117,7 +119,7 @@ impl Recovery<'_> {
         &self,
         plan: &Plan,
         first: &dyn Fn() -> Vec<QueueSeed>,
-        Applied { snapshot_before, deletions, .. }: Applied<'_>,
+        Applied { snapshot_before, deletions, deleted_queues, .. }: Applied<'_>,
     ) -> Result<()> {
         if !plan.strict {
             // All queues are rebuilt.
@@ -133,6 +135,14 @@ impl Recovery<'_> {
         let later = deletions.iter().filter(|(_, position)| *position >= plan.dispatch_from);
         let deleted: BTreeSet<&str> = later.map(|(topic, _)| topic.as_str()).collect();
         deleted.iter().try_for_each(|topic| self.files.queues.remove_files_of(&Topic::new(topic)))?;
+        // The list omits a queue without messages. It is at its first offset still, unless it was deleted before the checkpoint.
+        let earlier = deletions.iter().filter(|(_, position)| *position < plan.dispatch_from);
+        let restarted: BTreeSet<&Topic> = earlier.map(|(topic, _)| topic).collect();
+        for seed in if deleted.is_empty() { Vec::new() } else { deleted_queues() } {
+            if !restarted.contains(&seed.topic) && !self.files.queues.is_indexed(&seed.topic, seed.queue_id) {
+                self.files.queues.seed(&seed.topic, seed.queue_id, seed.offset);
+            }
+        }
         for end in ends.queues.extract_if(.., |end| deleted.contains(&*end.topic)) {
             self.files.queues.seed(&Topic::new(&end.topic), QueueId(end.queue_id), QueueOffset(end.max));
         }

@@ -151,6 +151,9 @@ pub(crate) fn open(
         snapshot_before: &snapshot_before,
         deletions: &forgotten,
         light_queues: &|| first_seeds(true),
+        deleted_queues: &|| {
+            floor.iter().flat_map(|floor| floor.seeds_where(|seed| !is_kept(&seed.topic))).collect()
+        },
     };
     let opened = Store::open_entries_with(config, options, applied, disk, clock, listener);
     let opened = opened.map_err(io::Error::other)?;
