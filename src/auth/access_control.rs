@@ -160,12 +160,15 @@ impl AccessControl {
             return files.authenticate(name, source.to_canonical(), verify);
         }
         let name = name.ok_or_else(no_user_name)?;
-        let user = self.user(name).ok_or_else(|| Denied::v2(format_args!("User:{name} is not found.")))?;
+        let user = self
+            .user(name)
+            .ok_or_else(|| Denied::by_stored_user(format_args!("User:{name} is not found.")))?;
         if user.status == UserStatus::Disable {
-            return Err(Denied::v2(format_args!("User:{name} is disabled.")));
+            return Err(Denied::by_stored_user(format_args!("User:{name} is disabled.")));
         }
         if is_internal || !verify(&user.password) {
-            return Err(Denied::v2(format_args!("check signature failed.")));
+            let denied = if is_internal { Denied::v2 } else { Denied::by_stored_user };
+            return Err(denied(format_args!("check signature failed.")));
         }
         Ok(Principal::User(user))
     }
@@ -193,7 +196,7 @@ impl AccessControl {
             None => "no matched policies.",
         };
         let name = &user.name;
-        Err(Denied::v2(format_args!(
+        Err(Denied::by_stored_user(format_args!(
             "User:{name} has no permission to access {resource} from {source}, {reason}"
         )))
     }
@@ -205,7 +208,7 @@ impl AccessControl {
             Principal::Anonymous => Err(self.anonymous()),
             Principal::Internal(_) | Principal::Whitelisted => Ok(()),
             Principal::Account(account) => Err(account.needs_admin()),
-            Principal::User(user) => Err(Denied::v2(format_args!(
+            Principal::User(user) => Err(Denied::by_stored_user(format_args!(
                 "User:{} has no permission for this request, which requires a Super user.",
                 user.name
             ))),

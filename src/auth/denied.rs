@@ -11,6 +11,7 @@ const REMARK_MAX: usize = 1024;
 pub struct Denied {
     remark: String,
     is_v1: bool,
+    is_by_stored_user: bool,
 }
 
 impl Denied {
@@ -20,7 +21,11 @@ impl Denied {
     }
 
     pub(super) fn v2(remark: fmt::Arguments<'_>) -> Self {
-        Self { remark: printable(&remark.to_string()), is_v1: false }
+        Self { remark: printable(&remark.to_string()), is_v1: false, is_by_stored_user: false }
+    }
+
+    pub(super) fn by_stored_user(remark: fmt::Arguments<'_>) -> Self {
+        Self { is_by_stored_user: true, ..Self::v2(remark) }
     }
 
     pub(super) fn v1(remark: fmt::Arguments<'_>) -> Self {
@@ -30,6 +35,12 @@ impl Denied {
     /// Returns whether ACL 1.0 rejected the request. Its clients expect `SYSTEM_ERROR` instead of `NO_PERMISSION`.
     pub fn is_v1(&self) -> bool {
         self.is_v1
+    }
+
+    /// Returns whether a newer user table could have allowed the request.
+    #[doc(hidden)]
+    pub fn is_by_stored_user(&self) -> bool {
+        self.is_by_stored_user
     }
 }
 

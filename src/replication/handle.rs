@@ -347,6 +347,22 @@ impl Replication {
         self.group().ok().map(|group| group.contact.in_touch_for())
     }
 
+    /// Returns whether this replica hears no leader, or has not applied what was committed a moment ago.
+    #[doc(hidden)]
+    pub fn may_be_behind(&self) -> bool {
+        matches!(&self.mode, Mode::Group(group) if group.contact.may_be_behind())
+    }
+
+    /// Returns the old and the new voters of a joint membership, and otherwise nothing.
+    #[doc(hidden)]
+    pub fn joint_voters(&self) -> Vec<Vec<u64>> {
+        let Mode::Group(group) = &self.mode else { return Vec::new() };
+        match group.context.newest_membership().get_joint_config().as_slice() {
+            [_] => Vec::new(),
+            sets => sets.iter().map(|voters| voters.iter().copied().collect()).collect(),
+        }
+    }
+
     /// Returns whether clients may be missing here that other replicas know: this one was started, cut off or paused more
     /// recently than every client sends a heartbeat.
     #[doc(hidden)]

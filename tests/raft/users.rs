@@ -9,7 +9,9 @@ use quorate::remoting::RequestCode::{
 
 use super::beside_others;
 use super::group::RaftGroup;
-use crate::harness::{Outgoing, Peer, Pull, request, update_topic};
+use crate::harness::grpc::{Headers, pb};
+use crate::harness::http2::Http2;
+use crate::harness::{Outgoing, Peer, Pull, request, update_topic, wait};
 use crate::security::users::{
     SECURED, about, assert_only_super_users_manage_super_users, body, create_producer, outcome,
     private_files_with, signed, update,
@@ -71,6 +73,39 @@ async fn users_that_are_created_or_revoked_just_before_a_leader_kill_stay_so() {
     }
     group.start_all().await;
     assert_only_alice_may_send(&group).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replica_that_is_behind_denies_a_user_only_with_a_transient_error() {
+    let _others = beside_others().await;
+    let mut group = secured_group().await;
+    let leader = group.healthy().await;
+    let late = (leader + 1) % 3;
+    group.terminate(late).await;
+    create_producer(&peer(&group, leader), "alice").await;
+    group.terminate_all().await;
+    group.replicas[late].open_grpc_and_http();
+    group.restart(late).await;
+
+    let (remoting, grpc) = (peer(&group, late), Http2::open(&group.grpc_address(late)).await);
+    let probe =
+        async |name| grpc.probe(&Headers::of("c").signed(name, &format!("{name}-password"))).await.unwrap();
+    let (code, remark) = outcome(&remoting, "alice", Outgoing::default().v2()).await;
+    assert!(code == 14 && remark.contains("is not found") && remark.contains("outdated"), "{code}: {remark}");
+    assert_eq!(probe("alice").await, pb::Code::InternalServerError);
+    // No entry of the log can allow a request without a user.
+    assert_eq!(remoting.call(Outgoing::default().v2()).await.code, 16);
+
+    for other in (0..3).filter(|other| *other != late) {
+        group.restart(other).await;
+    }
+    wait("a send", async || {
+        let (code, remark) = outcome(&remoting, "alice", Outgoing::default().v2()).await;
+        assert_ne!(code, 16, "{remark}");
+        (code == 0).then_some(())
+    })
+    .await;
+    wait("a final denial", async || (probe("bob").await == pb::Code::Unauthorized).then_some(())).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -4,7 +4,9 @@
 
 use std::time::Duration;
 
+use quorate_auth::Denied;
 use quorate_base::model::PhysicalOffset;
+use quorate_protocol::remoting::connection_check::OUTDATED_USERS;
 use quorate_replication as replication;
 use tokio::time::timeout;
 
@@ -24,6 +26,16 @@ impl Context {
         Err(Error::Unavailable(format!(
             "this replica may not have applied the latest messages: {cause}; retry"
         )))
+    }
+
+    /// Returns the error for a denial. It is transient if the user or the permission may be in an entry that is not applied yet.
+    ///
+    /// It does not ask the leader, because clients without credentials could then put load on the group.
+    pub(crate) fn denial(&self, denied: &Denied) -> Error {
+        if denied.is_by_stored_user() && self.replication.may_be_behind() {
+            return Error::Unavailable(format!("{denied} {OUTDATED_USERS}"));
+        }
+        Error::Denied { remark: denied.to_string(), is_v1: denied.is_v1() }
     }
 
     /// Waits until this replica can tell whether a position from a client names a record.

@@ -91,10 +91,12 @@ impl RecordPermission {
         }
         let subject = Subject { user: requester.principal.name(), ..*subject };
         // Also under ACL 1.0, whose code the forwarding replica of an older release could not tell from other errors.
-        context
-            .audit
-            .deny(Stage::Authorization, subject, denied)
-            .map_err(|denied| Error::Denied { remark: denied.to_string(), is_v1: false })
+        context.audit.deny(Stage::Authorization, subject, denied).map_err(|denied| {
+            match context.denial(&denied) {
+                Error::Denied { remark, .. } => Error::Denied { remark, is_v1: false },
+                transient => transient,
+            }
+        })
     }
 }
 

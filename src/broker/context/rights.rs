@@ -10,6 +10,7 @@ use quorate_protocol::remoting::signature::Signer;
 
 use super::handles::Context;
 use super::requester::Requester;
+use crate::error::Error;
 
 /// What a long poll or a renewal depends on: the credentials of its user, and Sub on its topic and group.
 #[derive(Debug)]
@@ -27,7 +28,11 @@ pub(crate) struct Rights {
 
 impl Rights {
     /// Applies the current rules, and logs a denial.
-    pub(crate) fn check(&self, context: &Context) -> Result<(), Denied> {
+    pub(crate) fn check(&self, context: &Context) -> Result<(), Error> {
+        self.decide(context).map_err(|denied| context.denial(&denied))
+    }
+
+    fn decide(&self, context: &Context) -> Result<(), Denied> {
         let source = self.subject.source;
         let requester = match reauthenticate(context, &self.signer, source) {
             Ok(requester) => requester,
@@ -50,7 +55,7 @@ impl Rights {
         &self,
         context: &Context,
         mut work: F,
-    ) -> Result<F::Output, Denied> {
+    ) -> Result<F::Output, Error> {
         loop {
             let seen = changes::count();
             self.check(context)?;

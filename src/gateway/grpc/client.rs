@@ -111,7 +111,9 @@ impl Client {
 
     /// Lifts the limits of an unauthenticated client unless the broker has denied the call. A broker authenticates a call before anything else.
     pub(super) fn note_response(&self, code: impl FnOnce() -> Option<Code>) {
-        if !self.connection.is_authenticated() && code().is_some_and(|code| code != Code::Unauthorized) {
+        // A replica that is behind denies a call with an internal error.
+        let is_admitted = |code| !matches!(code, Code::Unauthorized | Code::InternalServerError);
+        if !self.connection.is_authenticated() && code().is_some_and(is_admitted) {
             self.connection.mark_authenticated();
         }
     }

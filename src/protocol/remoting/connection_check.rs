@@ -118,6 +118,10 @@ pub async fn check(client: &Client, address: String, request: Command) -> Option
     }
 }
 
+/// Ends the remark of a denial by a replica that may be behind its group.
+pub const OUTDATED_USERS: &str =
+    "This replica is not in sync with a leader, so its users may be outdated; retry";
+
 /// Returns whether access control has rejected a request.
 pub fn is_denial(response: &Command) -> bool {
     // ACL 1.0 uses the response code of any other error.
@@ -130,6 +134,7 @@ pub fn is_denial(response: &Command) -> bool {
     let remark = response.remark.as_deref().unwrap_or_default();
     match response.response_code() {
         Some(ResponseCode::NoPermission) => true,
+        Some(ResponseCode::ServiceNotAvailable) => remark.ends_with(OUTDATED_USERS),
         Some(ResponseCode::SystemError) => ACL_V1_REMARKS.iter().any(|known| remark.contains(known)),
         _ => false,
     }

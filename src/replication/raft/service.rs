@@ -38,7 +38,7 @@ pub(super) struct Service {
 
 impl Service {
     /// Records a request of a leader. Returns `None` for a former leader, which openraft rejects.
-    fn hear(&self, vote: Vote) -> Option<Leader> {
+    fn hear(&self, vote: Vote, committed: Option<LogId>) -> Option<Leader> {
         let leader = Leader { term: vote.leader_id.term, id: vote.leader_id.voted_for };
         if leader.term < self.context.log.term() {
             return None;
@@ -49,7 +49,7 @@ impl Service {
         if config.is_elect_enabled() {
             config.elect(false);
         }
-        self.contact.record_append(leader);
+        self.contact.record_append(leader, committed.map_or(0, |id| id.index()));
         Some(leader)
     }
 }
@@ -127,12 +127,12 @@ impl Local for Service {
     }
 
     fn check(&self, request: &AppendEntriesRequest<Types>) -> Result<(), String> {
-        let Some(leader) = self.hear(request.vote) else { return Ok(()) };
+        let Some(leader) = self.hear(request.vote, request.leader_commit) else { return Ok(()) };
         divergence::check_append(&self.context, &self.restrictions, leader, request)
     }
 
     fn check_snapshot(&self, vote: Vote, last: Option<LogId>) -> Result<(), String> {
-        let Some((leader, last)) = self.hear(vote).zip(last) else { return Ok(()) };
+        let Some((leader, last)) = self.hear(vote, last).zip(last) else { return Ok(()) };
         divergence::check(&self.context, &self.restrictions, leader, last, false)
     }
 

@@ -2,7 +2,6 @@
 
 use quorate_auth::audit::{Stage, Subject};
 use quorate_auth::{Denied, Principal, signature_age};
-use quorate_grpc::pb::Code;
 use quorate_grpc::{Metadata, Method, Peer, Status};
 
 use crate::context::Context;
@@ -39,7 +38,10 @@ pub(super) fn authenticate(
         Err(_) if access.skips_authentication_of(method.name()) => Principal::Anonymous,
         Err(denied) => {
             let subject = Subject { request: method.request_code(), user: None, source };
-            context.audit.deny(Stage::Authentication, subject, denied).map_err(unauthorized)?;
+            context
+                .audit
+                .deny(Stage::Authentication, subject, denied)
+                .map_err(|denied| context.denial(&denied))?;
             Principal::Anonymous
         }
     };
@@ -59,7 +61,7 @@ pub(super) fn deny(
         user: requester.principal.name(),
         source: requester.source,
     };
-    context.audit.deny(Stage::Authorization, subject, denied).map_err(unauthorized)
+    Ok(context.audit.deny(Stage::Authorization, subject, denied).map_err(|denied| context.denial(&denied))?)
 }
 
 /// Returns whether a call needs no authorization.
@@ -70,9 +72,4 @@ pub(super) fn is_exempt(context: &Context, requester: &Requester, method: Method
         && matches!(requester.principal, Principal::Anonymous)
         && !access.skips_authentication_of(method.name());
     !access.is_enabled() || is_logged || access.skips_authorization_of(method.name())
-}
-
-/// Apache RocketMQ uses this code for both stages.
-pub(super) fn unauthorized(denied: Denied) -> Status {
-    Status::new(Code::Unauthorized, denied.to_string())
 }

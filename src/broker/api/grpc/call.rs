@@ -89,6 +89,7 @@ impl Call {
 impl From<Error> for Status {
     fn from(error: Error) -> Self {
         match error {
+            // Apache RocketMQ uses this code for authentication and for authorization.
             Error::Denied { remark, .. } => Self::new(Code::Unauthorized, remark),
             error => Self::of_response(error.code().number(), error.to_string()),
         }

@@ -7,7 +7,6 @@ use std::time::Duration;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use futures_util::future::join_all;
-use quorate_auth::Denied;
 use quorate_base::debug;
 use quorate_base::model::{Group, Topic};
 use quorate_grpc::Status;
@@ -58,7 +57,7 @@ impl Consumer {
     }
 
     /// Runs `work` until it completes or the user loses its rights.
-    pub(super) async fn while_permitted<F: Future + Unpin>(&self, work: F) -> Result<F::Output, Denied> {
+    pub(super) async fn while_permitted<F: Future + Unpin>(&self, work: F) -> Result<F::Output, Error> {
         match &self.rights {
             Some(rights) => rights.guard(&self.broker.context, work).await,
             None => Ok(work.await),
@@ -133,7 +132,7 @@ impl Consumer {
     /// Sets the invisible time of all unacknowledged messages of the handle's delivery.
     pub(super) async fn renew(&self, handle: &Handle, invisible_ms: i64) -> Result<(), Error> {
         if let Some(rights) = &self.rights {
-            rights.check(&self.broker.context).map_err(revoked)?;
+            rights.check(&self.broker.context)?;
         }
         self.origin().run(&handle.broker_name, &Renew(self.change(handle, invisible_ms, false))).await
     }
@@ -238,10 +237,6 @@ pub(super) fn is_permanent(error: &Error) -> bool {
             | Error::Replication(_)
             | Error::System(_)
     )
-}
-
-pub(super) fn revoked(denied: Denied) -> Error {
-    Error::Denied { remark: denied.to_string(), is_v1: denied.is_v1() }
 }
 
 /// Converts the error of an operation on a receipt handle.

@@ -14,7 +14,7 @@ use quorate_protocol::remoting::header::{
 use tokio::runtime::Handle;
 
 use super::adapter::Adapter;
-use super::consumer::{Consumer, revoked};
+use super::consumer::Consumer;
 use super::consumer_request::Expression;
 use super::message;
 use super::receipt::Receipt;
@@ -114,7 +114,7 @@ impl Receive {
         let (consumer, header) = (&self.consumer, self.request(self.batch_size, poll));
         // An abandoned pop continues in the background, where it must not take messages after a revocation either.
         let origin = consumer.origin();
-        let result = consumer.while_permitted(pin!(origin.run(group, &header))).await.map_err(revoked)??;
+        let result = consumer.while_permitted(pin!(origin.run(group, &header))).await??;
         if result.is_shutting_down() {
             return Err(Error::Unavailable(result.remark));
         }

@@ -13,7 +13,6 @@ use quorate_protocol::remoting::header::{
 };
 use tokio::time::{Instant, timeout_at};
 
-use super::access::unauthorized;
 use super::call::Call;
 use super::consumer::{Consumer, is_permanent};
 use super::consumer_request::{Expression, check_batch_size, millis};
@@ -60,7 +59,7 @@ pub(super) async fn pull_message(
     );
     header.expression_type = Some(expression.kind.to_owned());
     let poll = pin!(poll_queue(&consumer, &group, header, end));
-    let result = consumer.while_permitted(poll).await.map_err(unauthorized)??;
+    let result = consumer.while_permitted(poll).await??;
 
     let mut records = Vec::new();
     for joined in &result.records {

@@ -17,7 +17,6 @@ use quorate_protocol::remoting::header::GetSubscriptionGroupConfigRequestHeader;
 use quorate_replication::Role;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
-use super::access::unauthorized;
 use super::call::Call;
 use super::consumer::{Consumer, is_permanent};
 use super::consumer_request::{Expression, check_batch_size, invisible_ms, millis};
@@ -119,7 +118,7 @@ pub(super) async fn receive_message(
         attempts_max: group.retry_max_times.max(0).saturating_add(1),
     });
     let poll = Poll { call, receive: &receive, groups: &groups, end };
-    let messages = receive.consumer.while_permitted(pin!(poll.run())).await.map_err(unauthorized)??;
+    let messages = receive.consumer.while_permitted(pin!(poll.run())).await??;
     if renewal_ms.is_some() {
         renewal::track(
             call,

@@ -51,8 +51,7 @@ pub(super) fn admit(
     let reject =
         |request: &Admitted, error| delayed(Answer::Now(refused(broker, served, error)), request.misread());
     if let Err(denied) = checked {
-        let is_v1 = denied.is_v1();
-        return Err(Box::new(reject(&request, Error::Denied { remark: denied.to_string(), is_v1 })));
+        return Err(Box::new(reject(&request, context.denial(&denied))));
     }
     let change = access::audit(context, connection, served, &request.caller, &request.command);
     if (request.is_forwarded() || context.access.is_enabled())
@@ -98,10 +97,8 @@ impl Conditions {
             (Answer::Later(answer), Some(rights)) => {
                 let broker = Arc::clone(broker);
                 Answer::later(async move {
-                    rights.guard(&broker.context, answer).await.unwrap_or_else(|denied| {
-                        let error = Error::Denied { remark: denied.to_string(), is_v1: denied.is_v1() };
-                        refused(&broker, served, error)
-                    })
+                    let answer = rights.guard(&broker.context, answer).await;
+                    answer.unwrap_or_else(|error| refused(&broker, served, error))
                 })
             }
             (answer, _) => answer,

@@ -22,6 +22,8 @@ pub(crate) const QUORUM_LOST: Duration = Duration::from_secs(3);
 const GAP_MEMORY: Duration = Duration::from_secs(10);
 /// Clients close a connection when a request times out. Their shortest timeout is that of queue locks.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(1);
+/// A follower is behind if it takes longer to apply a committed entry.
+const APPLY_ALLOWANCE: Duration = Duration::from_secs(1);
 
 /// The sender of an append.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -44,16 +46,38 @@ pub(crate) struct Contact {
 struct Appends {
     last: Instant,
     gaps: Peak,
+    commits: Option<Commits>,
+}
+
+/// Two of the commit indexes that leaders have sent. The newest one is nearly always ahead of a busy follower.
+#[derive(Debug, Clone, Copy)]
+struct Commits {
+    /// What a follower that keeps up has applied.
+    due: u64,
+    sampled: u64,
+    sampled_at: Instant,
+}
+
+impl Commits {
+    fn after(previous: Option<Self>, index: u64, now: Instant) -> Self {
+        let due = match previous {
+            Some(previous) if now - previous.sampled_at < APPLY_ALLOWANCE => return previous,
+            Some(previous) if now - previous.sampled_at < QUORUM_LOST => previous.sampled,
+            _ => index,
+        };
+        Self { due, sampled: index, sampled_at: now }
+    }
 }
 
 impl Contact {
     pub(crate) fn new(context: Arc<Context>) -> Self {
         let (newest, interrupted_at, furthest_log) = Default::default();
-        let appends = Mutex::new(Appends { last: Instant::now(), gaps: Peak::new(GAP_MEMORY) });
+        let appends =
+            Mutex::new(Appends { last: Instant::now(), gaps: Peak::new(GAP_MEMORY), commits: None });
         Self { context, newest, appends, in_touch: Mutex::new(Instant::now()), interrupted_at, furthest_log }
     }
 
-    pub(crate) fn record_append(&self, leader: Leader) {
+    pub(crate) fn record_append(&self, leader: Leader, commit_index: u64) {
         let is_new = self.newest.send_if_modified(|newest| {
             let is_new = newest.is_none_or(|newest| newest.term < leader.term);
             if is_new {
@@ -66,6 +90,7 @@ impl Contact {
         if !is_new {
             appends.gaps.record(gap, now);
         }
+        appends.commits = Some(Commits::after(appends.commits, commit_index, now));
     }
 
     /// Records the last index of a voter's log.
@@ -118,6 +143,14 @@ impl Contact {
         self.last_append().elapsed() < QUORUM_LOST.max(self.context.settings.election_max())
     }
 
+    /// Returns whether this replica may lack entries that were committed more than a moment ago.
+    pub(crate) fn may_be_behind(&self) -> bool {
+        let due = lock(&self.appends).commits.map(|commits| commits.due);
+        let applied = self.context.shared.applied().map(|id| id.index());
+        let keeps_up = self.hears_leader() && due.is_some() && applied >= due;
+        !keeps_up && !self.context.is_leader()
+    }
+
     /// Returns how long this replica has been in touch with the group, and so presumably with its clients.
     pub(crate) fn in_touch_for(&self) -> Duration {
         lock(&self.in_touch).elapsed()
@@ -142,5 +175,20 @@ impl Contact {
         let interrupted_at = *lock(&self.interrupted_at);
         // A replica that has left the routes gets its first heartbeat only after the client's next route update.
         self.in_touch_for() < 2 * CLIENTS_COME || interrupted_at.is_some_and(|at| at.elapsed() < CLIENTS_COME)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_commit_is_due_after_the_allowance_or_at_once_after_a_silence() {
+        let (start, mut commits) = (Instant::now(), None);
+        for (ms, index, due) in [(0, 50, 50), (900, 60, 50), (1000, 70, 50), (2000, 80, 70), (9000, 900, 900)]
+        {
+            commits = Some(Commits::after(commits, index, start + Duration::from_millis(ms)));
+            assert_eq!(commits.unwrap().due, due, "after {ms} ms");
+        }
     }
 }
