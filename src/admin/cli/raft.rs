@@ -125,6 +125,7 @@ fn print_remarks(group: &RaftGroup, out: &mut Output<'_>) -> Result<()> {
             status.unfit.as_ref().map(|reason| format!("is unfit to lead: {reason}")),
             status.loading.map(|records| format!("is loading {records} records of pending messages")),
             status.voting_restriction.as_ref().map(|reason| format!("cannot vote: {reason}")),
+            joint_membership(status),
             (Role::of(status) == Role::LeaderNotReady)
                 .then(|| "is elected but not yet serving requests".into()),
             status
@@ -163,6 +164,12 @@ fn print_remarks(group: &RaftGroup, out: &mut Output<'_>) -> Result<()> {
         }
     }
     Ok(())
+}
+
+fn joint_membership(status: &RaftStatus) -> Option<String> {
+    let [old, new] = status.joint_voters.as_slice() else { return None };
+    let names = |ids: &[u64]| Vec::from_iter(ids.iter().map(|id| format!("n{id}"))).join(",");
+    Some(format!("has a joint membership, which needs a majority of {} and of {}", names(old), names(new)))
 }
 
 /// Says how far a replica is that copies its leader's log.

@@ -59,6 +59,7 @@ pub(crate) fn status(context: &Context, busy: Option<&str>) -> Result<RaftStatus
         group: status.group,
         id: status.id,
         incarnation: context.metadata.group_incarnation(),
+        joint_voters: context.replication.joint_voters(),
         last_index: status.last_index.0,
         leader_address: status.leader_address,
         leader_changes: status.leader_changes,

@@ -29,11 +29,21 @@ pub(crate) fn of_group(group: &BrokerGroup, host: &Host) -> Vec<Finding> {
             "To move its clients first, run mqadmin startMaintenance.",
         )
     });
-    Vec::from_iter(majority(group, leader, &on_host).or(leads))
+    let voters = || raft_members(group).iter().filter(|member| member.voter);
+    let of_set = |ids: &Vec<u64>| Vec::from_iter(voters().filter(|voter| ids.contains(&voter.id)));
+    let mut sets = Vec::from_iter(status.joint_voters.iter().map(of_set));
+    if sets.is_empty() {
+        sets.push(voters().collect());
+    }
+    Vec::from_iter(sets.iter().find_map(|voters| majority(group, leader, voters, &on_host)).or(leads))
 }
 
-fn majority(group: &BrokerGroup, leader: &Member, on_host: &[&RaftMember]) -> Option<Finding> {
-    let voters: Vec<&RaftMember> = raft_members(group).iter().filter(|member| member.voter).collect();
+fn majority(
+    group: &BrokerGroup,
+    leader: &Member,
+    voters: &[&RaftMember],
+    on_host: &[&RaftMember],
+) -> Option<Finding> {
     let others: Vec<&RaftMember> = voters.iter().copied().filter(|voter| !on_host.contains(voter)).collect();
     if others.len() == voters.len() {
         return None;
@@ -144,6 +154,14 @@ mod tests {
             let found = obstacles(&raft_group(size), stopped);
             assert!(found.contains(expected) && found.is_empty() == expected.is_empty(), "{size}: {found}");
         }
+    }
+
+    #[test]
+    fn each_set_of_a_joint_membership_needs_its_majority() {
+        let mut survey = raft_group(3);
+        status(&mut survey, 0).joint_voters = vec![vec![0, 1, 2], vec![0, 1]];
+        assert!(obstacles(&survey, &["h1:10911"]).contains("needs 2 of its 2 voters"));
+        assert_eq!(obstacles(&survey, &["h2:10913"]), "");
     }
 
     #[test]

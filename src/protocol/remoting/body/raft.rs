@@ -42,6 +42,10 @@ pub struct RaftStatus {
     /// Distinguishes the group from others of its name. Absent at feature level 1.
     #[doc(hidden)]
     pub incarnation: Option<String>,
+    /// The old and the new voters during a change. Each set needs a majority of its own.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub joint_voters: Vec<Vec<u64>>,
     /// Last entry in its log.
     pub last_index: u64,
     /// Where clients reach the leader.

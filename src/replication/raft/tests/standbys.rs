@@ -32,6 +32,28 @@ async fn completed(leader: &Node) -> (usize, usize) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn both_sets_of_voters_are_reported_while_a_change_cannot_commit() {
+    let cluster = Cluster::start().await;
+    let leader = cluster.node(cluster.leader().await.0);
+    assert!(leader.replication.joint_voters().is_empty());
+    let (context, id) = (&leader.group().context, leader.id as u64);
+    let members = context.shared.membership();
+    let nodes = BTreeMap::from_iter(members.nodes().map(|(id, member)| (*id, member.clone())));
+    let joint = Membership::new(vec![BTreeSet::from([0, 1, 2]), BTreeSet::from([id])], nodes).unwrap();
+    cluster.isolate(leader.id);
+    let reported =
+        eventually("two sets", || Some(leader.replication.joint_voters()).filter(|sets| !sets.is_empty()));
+    let sets = tokio::select! {
+        result = context.raft().unwrap().append_membership(joint, Payload::blank(), []) => panic!("{result:?}"),
+        sets = reported => sets,
+    };
+    assert_eq!(sets, [vec![0, 1, 2], vec![id]]);
+    cluster.heal();
+    drop(leader);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_interrupted_demotion_keeps_its_standbys() {
     let cluster = Cluster::start().await;
     let leader = cluster.node(cluster.leader().await.0);
