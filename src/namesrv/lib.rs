@@ -59,6 +59,8 @@ struct Namesrv {
     changes: mpsc::Sender<MinIdChange>,
     clock: Clock,
     started: Instant,
+    /// Lets `rollingRestart` recognize a restart.
+    started_ms: i64,
     /// Bounds the requests that are worked on at a time.
     turns: Semaphore,
     requests: RequestMetrics,
@@ -115,7 +117,9 @@ impl Namesrv {
             Code::UnregisterBroker => self.unregister_broker(connection, request),
             Code::AnnounceClaim => self.announce_claim(connection, request).await,
             Code::GetClaims => {
-                Ok(Command::response(ResponseCode::Success).with_json(&self.routes().all_claims(now_ms)))
+                let response = Command::response(ResponseCode::Success)
+                    .with_field("bootTimestamp", self.started_ms.to_string());
+                Ok(response.with_json(&self.routes().all_claims(now_ms)))
             }
             Code::BrokerHeartbeat => broker::heartbeat(&mut self.routes_mut(), request, now_ms),
             Code::QueryDataVersion => broker::data_version(&mut self.routes_mut(), request, now_ms),

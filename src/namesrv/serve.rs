@@ -169,6 +169,7 @@ pub async fn start(
         changes,
         requests,
         started: clock.instant(),
+        started_ms: clock.now_ms(),
         clock,
     });
     let (stop, stopped) = watch::channel(false);

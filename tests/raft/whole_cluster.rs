@@ -27,6 +27,10 @@ struct Site {
 
 impl Site {
     async fn start() -> Self {
+        Self::start_with("").await
+    }
+
+    async fn start_with(settings: &str) -> Self {
         let (folder, disk, port) = (tempfile::tempdir().unwrap(), Disk::real(), broker_port());
         let name_servers = HOSTS.map(|host| format!("{host}:{port}")).join(";");
         let ports = GROUPS.map(|_| (broker_port(), free_port()));
@@ -41,7 +45,7 @@ impl Site {
                 "broker.conf",
                 format!(
                     "namesrvAddr={} brokerIP1={host} bindAddress={host} enableDLegerCommitLog=true dLegerSelfId=n{id} \
-                     mappedFileSizeCommitLog=1048576 {SMALL_INDEXES}",
+                     mappedFileSizeCommitLog=1048576 {SMALL_INDEXES} {settings}",
                     site.name_servers
                 ),
             );
@@ -170,13 +174,26 @@ async fn six_commands_secure_a_running_cluster_and_six_rotate_its_secrets() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rolling_restart_stops_at_the_first_doubt() {
     let _others = beside_others().await;
-    let mut site = Site::start().await;
+    // On a busy machine, an unfit replica would stop the command before the doubts of this test.
+    let mut site = Site::start_with(
+        "raftHeartbeatIntervalMs=500 raftElectionTimeoutMinMs=2500 raftElectionTimeoutMaxMs=5000",
+    )
+    .await;
     for (command, reason) in
         [("echo {host} >> ran; exit 3", "exit status: 3"), ("echo {host} >> ran", "has not restarted")]
     {
         let output = site.admin("rollingRestart -w 5").option("--exec", command).run().await;
         assert!(output.status.code() == Some(1) && output.err().contains(reason), "{}", output.printed());
     }
+    let output =
+        site.admin("rollingRestart -w 5 --nameServersOnly").option("--exec", "true {host}").run().await;
+    assert!(
+        output.status.code() == Some(1) && output.err().contains("has not restarted"),
+        "{}",
+        output.printed()
+    );
+    let plan = site.json("rollingRestart --brokersOnly --dry-run --exec {host}").await;
+    assert_eq!(plan["hosts"][0]["nameServers"], Value::Array(Vec::new()), "{plan}");
     site.servers[2][0].kill();
     let output = site.admin("rollingRestart -w 1").option("--exec", "echo {host} >> ran").run().await;
     assert_eq!(output.status.code(), Some(1), "{}", output.printed());

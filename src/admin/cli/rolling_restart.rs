@@ -32,6 +32,9 @@ pub(super) struct RollingRestart {
     /// The command restarts no broker, so take only the hosts of name servers
     #[arg(long = "nameServersOnly")]
     name_servers_only: bool,
+    /// The command restarts no name server, so take only the hosts of brokers
+    #[arg(long = "brokersOnly", conflicts_with = "name_servers_only")]
+    brokers_only: bool,
     /// Seconds to wait for each check, and for the command
     #[arg(short = 'w', long = "timeout", value_name = "SECONDS", default_value_t = 600)]
     timeout: u32,
@@ -47,10 +50,11 @@ fn command(text: &str) -> Result<String, &'static str> {
 impl RollingRestart {
     pub(super) async fn run(self, session: &Session, out: &mut Output<'_>) -> Result<()> {
         let (scope, mut steps) = rolling_restart::plan(session, &self.hosts).await?;
-        if self.name_servers_only {
-            steps.retain(|step| !step.name_servers.is_empty());
-            steps.iter_mut().for_each(|step| step.brokers.clear());
+        for step in &mut steps {
+            step.brokers.retain(|_| !self.name_servers_only);
+            step.name_servers.retain(|_| !self.brokers_only);
         }
+        steps.retain(|step| !step.brokers.is_empty() || !step.name_servers.is_empty());
         ensure!(!steps.is_empty(), "there is no server to restart");
         let lines = steps.iter().map(|step| line(&self.command, &step.host)).collect::<Result<Vec<_>>>()?;
         for (done, (step, line)) in steps.iter().zip(&lines).enumerate() {
@@ -82,7 +86,7 @@ impl RollingRestart {
             obstacle(&maintenance::may_stop(session, &step.host).await?.findings)
         })
         .await?;
-        let before = boot_times(session, &step.brokers).await.into_iter().collect::<Result<Vec<_>>>()?;
+        let before = boot_times(session, step).await?;
         let mut shell = Command::new("/bin/sh");
         // Standard output is for this program's results.
         shell.args(["-c", line]).stdin(Stdio::null()).stdout(std::io::stderr()).kill_on_drop(true);
@@ -91,10 +95,14 @@ impl RollingRestart {
         ensure!(status.success(), "the command failed with {status}");
         // A command can return before the old process has stopped, while the cluster still looks healthy.
         self.wait(out, async || {
-            for ((address, before), now) in
-                step.brokers.iter().zip(&before).zip(boot_times(session, &step.brokers).await)
-            {
-                ensure!(now? != *before, "{address}: it has not restarted");
+            for ((address, before), (_, now)) in before.iter().zip(boot_times(session, step).await?) {
+                let is_name_server = step.name_servers.iter().any(|server| server == address);
+                let hint = if is_name_server {
+                    "; if the command restarts no name server, add --brokersOnly"
+                } else {
+                    ""
+                };
+                ensure!(before.is_none() || now != *before, "{address}: it has not restarted{hint}");
             }
             is_healthy().await
         })

@@ -1,15 +1,16 @@
-//! Plans a rolling restart, and recognizes the brokers that have restarted.
+//! Plans a rolling restart, and recognizes the servers that have restarted.
 
 use std::collections::BTreeSet;
 
 use anyhow::Result;
 use futures_util::future::join_all;
+use quorate_client::request;
 use serde::Serialize;
 
 use super::broker::runtime_info;
 use super::health::survey::{Scope, Survey};
 use super::host::{Host, addresses_in, split};
-use crate::client::Session;
+use crate::client::{CALL_TIMEOUT, Session};
 
 /// The servers that one run of the operator's command restarts.
 #[derive(Debug, Serialize)]
@@ -68,10 +69,20 @@ pub(crate) async fn plan(session: &Session, hosts: &[String]) -> Result<(Scope, 
     ))
 }
 
-/// Returns when each broker was started.
-pub(crate) async fn boot_times(session: &Session, brokers: &[String]) -> Vec<Result<String>> {
-    let time = async |address: &String| {
-        Ok(runtime_info(session, address).await?.table.remove("bootTimestamp").unwrap_or_default())
-    };
-    join_all(brokers.iter().map(time)).await
+/// Returns when each server of a step was started. Apache RocketMQ's name server does not report that.
+pub(crate) async fn boot_times<'a>(
+    session: &Session,
+    step: &'a Step,
+) -> Result<Vec<(&'a str, Option<String>)>> {
+    const KEY: &str = "bootTimestamp";
+    let brokers = step
+        .brokers
+        .iter()
+        .map(async |address| Ok((address.as_str(), runtime_info(session, address).await?.table.remove(KEY))));
+    let name_servers = step.name_servers.iter().map(async |address| {
+        let response = session.call(address, request::get_claims(), CALL_TIMEOUT).await?;
+        Ok((address.as_str(), response.frame.ext_fields.get(KEY).map(str::to_owned)))
+    });
+    let (brokers, name_servers) = tokio::join!(join_all(brokers), join_all(name_servers));
+    brokers.into_iter().chain(name_servers).collect()
 }
