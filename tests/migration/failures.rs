@@ -168,6 +168,9 @@ async fn the_source_restarts_in_each_phase_and_accepts_nothing_after_the_cut() {
     // After an outage of both sides, the source starts first.
     site.kill(0);
     kill_source(&mut site).await;
+    // Only a source that permits reads registers, as one does during a cut.
+    let permit = Command::request(RequestCode::UpdateBrokerConfig).with_body("brokerPermission=6");
+    site.peer(source).ok(permit).await;
     site.has_health("unavailable", "a migration has fenced it").await;
     assert_eq!(site.peer(source).call(Outgoing::default().v2()).await.code, 1);
     let unfence = Command::request(RequestCode::UpdateBrokerConfig).with_body(format!("{FENCE}=0"));

@@ -30,6 +30,7 @@ async fn what_a_source_accepts_without_its_fence_reaches_the_group() {
         Command::request(RequestCode::UpdateBrokerConfig).with_body(format!("{FENCE}=0\nbrokerPermission=6"));
     let peer = site.peer(source);
     peer.ok(lift).await;
+    site.routes_to(source).await;
     peer.send_texts("T", &["late"]).await;
     peer.send_texts("New", &["new topic"]).await;
     peer.send(&delayed("late", &[("UNIQ_KEY", "late"), ("DELAY", "1")])).await;
@@ -46,6 +47,34 @@ async fn what_a_source_accepts_without_its_fence_reaches_the_group() {
     {
         assert_eq!(texts(&group.queue(topic, 0).await), expected);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_fenced_source_stays_out_of_the_routes_while_the_group_is_down() {
+    let mut site = Site::start(1, &[], &[]).await;
+    let source = site.source;
+    site.peer(source).send_texts("T", &["before"]).await;
+    site.migrate(CUT);
+    site.peer(0).send_texts("T", &["after"]).await;
+    wait("the whole fence", async || {
+        site.config(source).await.contains("brokerPermission=0\n").then_some(())
+    })
+    .await;
+    site.kill(0);
+    site.restart_namesrv();
+    for topic in ["WhileRunning", "AfterRestart"] {
+        let peer = site.peer(source);
+        // The response waits for the registration that a new topic causes.
+        peer.ok(update_topic(topic, 1, "")).await;
+        assert_eq!(site.master().await, None, "{topic}");
+        assert_eq!(peer.call(Outgoing::default().v2()).await.code, 1);
+        assert_eq!(peer.pull(&Pull { offset: 2, ..Pull::default() }).await.code, 16);
+        site.kill(source);
+        site.restart(source).await;
+    }
+    assert!(site.printed(source).contains("a migration has fenced it"));
+    site.restart(0).await;
+    assert_eq!(texts(&site.peer(site.routed_leader().await).queue("T", 0).await), ["before", "after"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -12,7 +12,8 @@ pub const MIGRATION_KEY: &str = "quorate.migration";
 pub const FENCE_MIN_MS: i64 = 4_102_444_800_000;
 /// A time in the future rejects sends, and leaves the source readable.
 pub const FENCE: &str = "startAcceptSendRequestTimeStamp";
-/// 0 rejects pulls, pops and send-backs. Any update of this key makes a broker register.
+/// 0 rejects pulls, pops and send-backs, and together with [`FENCE`] keeps a Quorate broker out of the routes. Any other update of
+/// this key makes a broker register.
 pub const PERMISSION: &str = "brokerPermission";
 /// With a negative value, Apache RocketMQ fails each registration that awaits a response.
 pub const REGISTRATION_TIMEOUT: &str = "registerBrokerTimeoutMills";

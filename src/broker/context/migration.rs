@@ -6,7 +6,7 @@ use std::sync::{Arc, LazyLock, MutexGuard};
 
 use quorate_base::env::lock;
 use quorate_base::info;
-use quorate_base::model::migration::{FENCING_KEYS, MemberSettings, Migration, Phase};
+use quorate_base::model::migration::{FENCE_MIN_MS, FENCING_KEYS, MemberSettings, Migration, Phase};
 use quorate_metadata::MetadataCommand;
 use quorate_protocol::remoting::body::MigrationStatus;
 use quorate_replication::LeaderPermit;
@@ -29,6 +29,12 @@ impl Context {
     /// Returns false for a group that was restored from the one that migrated.
     pub(crate) fn owns(&self, migration: &Migration) -> bool {
         migration.incarnation == self.metadata.group_incarnation()
+    }
+
+    /// Returns whether a group has taken over from this broker. During a cut, which can still fail, the broker permits reads.
+    pub(super) fn is_fenced_source(&self) -> bool {
+        let config = self.config();
+        config.start_accept_send_request_time_stamp >= FENCE_MIN_MS && config.broker_permission == 0
     }
 
     pub(crate) fn check_not_migrating(&self) -> Result<(), Error> {

@@ -48,6 +48,7 @@ impl Context {
             lineage: &self.metadata.settings().lineage(),
             migration: &migration,
             has_inherited_migration: migration.phase.is_unfinished() && !self.owns(&migration),
+            is_fenced: act == Act::Route && self.is_fenced_source(),
         };
         objection(standing, act)
     }

@@ -16,6 +16,8 @@ pub(super) struct Standing<'a> {
     pub(super) migration: &'a Migration,
     /// The group was restored from the one that began that migration.
     pub(super) has_inherited_migration: bool,
+    /// The broker has the settings that the source of a migration gets after the cut.
+    pub(super) is_fenced: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -45,12 +47,21 @@ pub(crate) enum Objection {
     Unadmitted,
     /// It was restored without `--replace`, and has name servers of its own.
     Isolated,
+    /// It is the former source of a migration.
+    Fenced,
 }
 
 /// Returns the first reason against an act.
 pub(super) fn objection(standing: Standing<'_>, act: Act) -> Option<Objection> {
-    let Standing { is_in_group, has_verdict, exclusion, lineage, migration, has_inherited_migration } =
-        standing;
+    let Standing {
+        is_in_group,
+        has_verdict,
+        exclusion,
+        lineage,
+        migration,
+        has_inherited_migration,
+        is_fenced,
+    } = standing;
     let no_verdict = || (!has_verdict).then_some(Objection::NoVerdict);
     let excluded = || exclusion.cloned().map(Objection::Excluded);
     let copy = || lineage.is_copy().then_some(Objection::Copy);
@@ -62,7 +73,9 @@ pub(super) fn objection(standing: Standing<'_>, act: Act) -> Option<Objection> {
         })
     };
     match act {
-        Act::Route | Act::Delete if !is_in_group => None,
+        // Name servers would route to it whenever the group that has replaced it has no leader.
+        Act::Route if !is_in_group => is_fenced.then_some(Objection::Fenced),
+        Act::Delete if !is_in_group => None,
         Act::Route => {
             let relays = migration.phase.is_relaying() && !has_inherited_migration;
             let restored =
@@ -89,7 +102,7 @@ impl Objection {
             Self::NoVerdict => "the replica is still checking who owns its brokerName",
             Self::Migrating { .. } => "the group has not completed its migration",
             Self::Copy | Self::Unadmitted => "the group is a restored copy",
-            Self::Excluded(_) => "the group does not own its brokerName",
+            Self::Excluded(_) | Self::Fenced => "the group does not own its brokerName",
             Self::Isolated => {
                 "the group was restored without --replace and has other name servers than the original; if it replaces the \
                  original, run mqadmin claimName"
@@ -116,6 +129,10 @@ impl fmt::Display for Objection {
             Self::Unadmitted => f.write_str(
                 "it was restored without --replace, and its name servers have not yet shown that its brokerName is unused; to \
                  take the name now, run mqadmin claimName",
+            ),
+            Self::Fenced => f.write_str(
+                "a migration has fenced it; stop it or, if the Raft group that replaced it is lost for good, run mqadmin migrate \
+                 --unfence",
             ),
             Self::NoVerdict | Self::Isolated => f.write_str(self.against_deletion()),
         }
@@ -158,6 +175,7 @@ mod tests {
                                 lineage,
                                 migration: &Migration { phase, ..Migration::default() },
                                 has_inherited_migration: bits & 2 != 0,
+                                is_fenced: false,
                             };
                             check(standing, ACTS.map(|act| objection(standing, act).is_none()));
                         }

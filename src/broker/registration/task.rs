@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use quorate_base::env::subtask;
-use quorate_base::info;
+use quorate_base::env::{LogOnce, subtask};
 use quorate_base::model::lineage::Purpose;
 use quorate_base::model::{Term, Topic, TopicConfig};
+use quorate_base::{info, warn};
 use quorate_config::BrokerConfig;
 use quorate_metadata::MetadataCommand;
 use quorate_protocol::remoting::Client;
@@ -38,7 +38,8 @@ const URGENT_TIMEOUT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Registers as soon as the role is known, every `registerNameServerPeriod`, and whenever the role or the topics
-/// change. Unregisters at shutdown, and when the replica becomes a standby or its group loses the name.
+/// change. Unregisters at shutdown, and when the replica becomes a standby, its group loses the name, or a migration
+/// fences the broker.
 pub(crate) async fn run(
     context: Arc<Context>,
     client: Client,
@@ -54,6 +55,7 @@ pub(crate) async fn run(
     let mut term = Term::default();
     let mut registered = None;
     let mut full_requests = 0;
+    let mut objections = LogOnce::default();
     let mut registered_address = context.addresses.routed();
     let mut servers: BTreeMap<String, Server> = BTreeMap::new();
     let mut calls = JoinSet::new();
@@ -86,7 +88,11 @@ pub(crate) async fn run(
         // Until the cut of a migration, the other broker IDs belong to the source.
         let is_spare = context.is_migrating() && identity.is_some_and(|identity| identity.broker_id != 0);
         let is_unsure = registered.is_none() && context.ownership.is_unsure.load(Ordering::Relaxed);
-        let is_withheld = is_spare || is_unsure || context.is_standby() || context.unrouted().is_some();
+        let unrouted = context.unrouted();
+        let is_withheld = is_spare || is_unsure || context.is_standby() || unrouted.is_some();
+        // In a Raft group, the ownership task logs it.
+        let objection = unrouted.filter(|_| !context.is_in_group()).map_or(Ok(()), Err);
+        objections.ok_or_log(objection, |reason| warn!(%reason, "the broker stays out of the routes"));
         let requested = context.migrating.registrations.load(Ordering::Relaxed);
         if std::mem::replace(&mut full_requests, requested) != requested {
             servers.values_mut().for_each(|server| server.baseline = None);
@@ -98,8 +104,7 @@ pub(crate) async fn run(
             calls.shutdown().await;
             losses.shutdown().await;
             let addresses = Vec::from_iter(std::mem::take(&mut servers).into_keys());
-            request::unregister(&context, &client, context.follower_id().unwrap_or_default(), &addresses)
-                .await;
+            request::unregister(&context, &client, ids.follower.unwrap_or(ids.alone), &addresses).await;
         }
         if let Some(identity) = identity.filter(|_| has_verdict && !is_withheld) {
             let own_address = context.addresses.routed();
