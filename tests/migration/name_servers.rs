@@ -1,13 +1,17 @@
-//! A group beside its source, with a name server that behaves like one of RocketMQ 4.
+//! A group beside its source, with a name server that fails, or behaves like one of RocketMQ 4.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::Duration;
 
 use quorate::remoting::body::ClusterInfo;
-use quorate::remoting::{Answer, Command, Connection, RequestCode, Server, ServerConfig, Service, version};
+use quorate::remoting::{
+    Answer, Command, Connection, RequestCode, ResponseCode, Server, ServerConfig, Service, version,
+};
+use quorate_base::model::migration::Phase;
 
 use super::site::{CUT, Site};
-use crate::harness::{GROUP, Peer, spawn, wait};
+use crate::harness::{GROUP, Mqadmin, Peer, Printed, spawn, wait};
 
 /// Passes requests to a real name server, and ignores those that RocketMQ 4 does not know.
 struct OldNameServer {
@@ -116,4 +120,51 @@ async fn the_cut_waits_while_a_name_server_routes_to_the_source_again() {
 
     flipping.is_flipped.store(false, Ordering::Relaxed);
     assert_eq!(site.migrate(CUT)["phase"], "DONE");
+}
+
+/// Passes requests to a real name server, but lists the brokers late, or fails to.
+struct BusyNameServer {
+    real: Peer,
+    fails: AtomicBool,
+}
+
+impl Service for BusyNameServer {
+    async fn call(&self, _: &Connection, request: Command) -> Answer {
+        let lists = request.request_code() == Some(RequestCode::GetBrokerClusterInfo);
+        if lists && self.fails.load(Ordering::Relaxed) {
+            return Command::response(ResponseCode::SystemBusy).with_remark("too many requests").into();
+        }
+        match self.real.try_call(request).await {
+            Ok(response) if lists => Answer::later(async move {
+                tokio::time::sleep(Duration::from_millis(1500)).await;
+                response
+            }),
+            Ok(response) => response.into(),
+            Err(_) => Answer::Never,
+        }
+    }
+
+    fn closed(&self, _: &Connection) {}
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_start_reports_a_failing_name_server_and_waits_for_a_slow_one() {
+    let mut site = Site::new(1, &[], &[]);
+    let server = Server::bind("127.0.0.1:0", ServerConfig::default()).await.unwrap();
+    let (address, source) = (server.local_addr().to_string(), site.source);
+    site.replicas[0].settings.push(format!("namesrvAddr={address}"));
+    let busy = Arc::new(BusyNameServer { real: Peer::new(site.namesrv_addr), fails: false.into() });
+    spawn(server.serve(Arc::clone(&busy), std::future::pending::<()>()));
+    site.restart(source).await;
+    site.start_group().await;
+
+    busy.fails.store(true, Ordering::Relaxed);
+    let without_source = Mqadmin::new("migrate").option("-b", site.address(0)).output();
+    for output in [site.run("--detach"), without_source] {
+        let error = output.err();
+        assert!(error.contains(&address) && error.contains("too many requests"), "{output:?}");
+    }
+    busy.fails.store(false, Ordering::Relaxed);
+    site.migrate("--detach");
+    site.reaches(Phase::Following).await;
 }

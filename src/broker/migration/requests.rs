@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use quorate_base::model::FeatureLevel;
 use quorate_base::model::lineage::Exclusion;
@@ -18,6 +19,8 @@ use crate::context::Context;
 use crate::error::Error;
 
 const PAUSE_MAX_MS: u64 = 2_000;
+/// The start reads the routes only once, so it waits longer than the driver does.
+const ROUTES_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) async fn update(
     context: Arc<Context>,
@@ -126,9 +129,12 @@ async fn plan(
     migration: &mut Migration,
     named: Option<&str>,
 ) -> Result<BTreeMap<String, String>, String> {
-    let routes = Routes::read(context, &context.outgoing.client()).await;
+    let routes = Routes::read_within(context, &context.outgoing.client(), ROUTES_TIMEOUT).await;
     let address = named.or(routes.other_master(context)).unwrap_or(&migration.source).to_owned();
     if !quorate_config::is_host_and_port(&address) {
+        if named.is_none() {
+            routes.check_complete()?;
+        }
         return Err("specify the master of the source with --from HOST:PORT".into());
     }
     import::check_empty(context)?;
@@ -162,6 +168,7 @@ async fn plan(
     let mut addresses = routes.others(context);
     addresses.extend(migration.members.keys().cloned());
     if !addresses.contains(&named.registered_address()) {
+        routes.check_complete()?;
         return Err(format!(
             "the name servers of this group do not list {}; give the group the source's namesrvAddr, and start it while the \
              source is running",

@@ -25,26 +25,48 @@ const SHUTDOWN_TIME: Duration = Duration::from_secs(120);
 pub(crate) struct Routes {
     /// For each name server that responded, the addresses by broker ID.
     listed: Vec<BTreeMap<i64, String>>,
-    is_complete: bool,
+    /// Why each of the others did not.
+    errors: Vec<String>,
     /// A name server of RocketMQ 4 routes to whichever broker registered last.
     pub(crate) ignores_terms: bool,
 }
 
 impl Routes {
     pub(crate) async fn read(context: &Context, client: &Client) -> Self {
+        Self::read_within(context, client, TIMEOUT).await
+    }
+
+    pub(crate) async fn read_within(context: &Context, client: &Client, timeout: Duration) -> Self {
         let config = context.config();
-        let servers = name_servers::with_timeout(client, &config, TIMEOUT);
+        let servers = name_servers::with_timeout(client, &config, timeout);
         let responses = servers.all(&request::get_broker_cluster_info()).results().await;
         let mut routes = Self::default();
-        for response in responses.into_iter().flatten() {
-            let Ok(mut known) = response.value() else { continue };
+        for response in responses {
+            let read = response.and_then(|response| Ok((response.value()?, response.frame.version)));
+            let (mut known, server_version) = match read {
+                Ok(read) => read,
+                Err(error) => {
+                    routes.errors.push(error.to_string());
+                    continue;
+                }
+            };
             routes
                 .listed
                 .push(known.broker_addr_table.remove(&config.broker_name).unwrap_or_default().broker_addrs);
-            routes.ignores_terms |= response.frame.version < version::V5_0_0;
+            routes.ignores_terms |= server_version < version::V5_0_0;
         }
-        routes.is_complete = routes.listed.len() == servers.addresses().len();
         routes
+    }
+
+    /// Fails unless every name server has responded. Call it before concluding that a broker is not listed.
+    pub(crate) fn check_complete(&self) -> Result<(), String> {
+        if self.errors.is_empty() {
+            return Ok(());
+        }
+        Err(format!(
+            "cannot read the routes: {}; check the name servers of this group",
+            self.errors.join("; ")
+        ))
     }
 
     /// Returns the listed brokers other than this one.
@@ -66,7 +88,7 @@ impl Routes {
 
     /// Returns whether every name server routes to this replica.
     pub(crate) fn lead_here(&self, context: &Context) -> bool {
-        self.is_complete && self.has_master(&address_under(context, &context.config(), 0))
+        self.errors.is_empty() && self.has_master(&address_under(context, &context.config(), 0))
     }
 
     pub(crate) fn has_master(&self, address: &str) -> bool {
