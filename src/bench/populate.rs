@@ -27,6 +27,8 @@ const BUSY_PAUSE: Duration = Duration::from_millis(100);
 /// The topics or groups of one request, and the messages of a batch or a pop.
 const LIST: u32 = 500;
 const BATCH: u32 = 32;
+/// The offsets that one connection commits. A broker remembers the queries of a limited number of queues.
+const OFFSETS_PER_CONNECTION: u32 = 50_000;
 /// The messages that every queue gets. A group has consumed all of them in its own topic, and one in the others.
 const FIRST_MESSAGES: u32 = 2;
 /// Timers and popped messages stay pending for at least this long.
@@ -85,7 +87,7 @@ pub(super) async fn run(
         let popped_queues = names.scaled(state.popped_queues).clamp(1, names.topics.saturating_mul(QUEUES));
         done("topics", target.topics().await)?;
         done("groups", target.groups(popped_queues.div_ceil(QUEUES)).await)?;
-        done("offsets", target.offsets(names.scaled(state.offsets)).await)?;
+        done("offsets", target.offsets(session, names.scaled(state.offsets)).await)?;
         done("timers", target.timers(names.scaled(state.timers)).await)?;
         done("transactions", target.transactions(names.scaled(state.transactions)).await)?;
         done("popped", target.popped(names.scaled(state.popped), popped_queues).await)?;
@@ -135,18 +137,34 @@ impl Target<'_> {
         Ok(self.names.groups + popping)
     }
 
-    async fn offsets(&self, count: u32) -> Result<u32> {
+    async fn offsets(&self, session: &Session, count: u32) -> Result<u32> {
         let Installation { topics, groups, .. } = *self.names;
         let per_group = count.div_ceil(groups).div_ceil(QUEUES).min(topics) * QUEUES;
-        let commit = |number: u32| {
+        let commit = async |client: &Client, number: u32| {
             let (group, topic) = (number / per_group, number % per_group / QUEUES);
-            Command::request(RequestCode::UpdateConsumerOffset)
-                .with_field("consumerGroup", self.names.group(group).to_string())
-                .with_field("topic", self.names.topic(group + topic).to_string())
-                .with_field("queueId", (number % QUEUES).to_string())
-                .with_field("commitOffset", if topic == 0 { FIRST_MESSAGES } else { 1 }.to_string())
+            let request = |code: RequestCode| {
+                Command::request(code)
+                    .with_field("consumerGroup", self.names.group(group).to_string())
+                    .with_field("topic", self.names.topic(group + topic).to_string())
+                    .with_field("queueId", (number % QUEUES).to_string())
+            };
+            let commit = request(RequestCode::UpdateConsumerOffset)
+                .with_field("commitOffset", if topic == 0 { FIRST_MESSAGES } else { 1 }.to_string());
+            let mut response = self.respond(client, &commit).await?;
+            if response.response_code() == Some(ResponseCode::InvalidParameter) {
+                // A restored or converted group first requires a query on this connection, whatever its result.
+                self.respond(client, &request(RequestCode::QueryConsumerOffset)).await?;
+                response = self.respond(client, &commit).await?;
+            }
+            self.accept(response).map(drop)
         };
-        self.each(groups.saturating_mul(per_group), &commit).await
+        let total = groups.saturating_mul(per_group);
+        for first in (0..total).step_by(OFFSETS_PER_CONNECTION as usize) {
+            let client = session.security().client();
+            let numbers = stream::iter(first..total.min(first.saturating_add(OFFSETS_PER_CONNECTION)));
+            numbers.map(Ok).try_for_each_concurrent(IN_FLIGHT, |number| commit(&client, number)).await?;
+        }
+        Ok(total)
     }
 
     async fn timers(&self, count: u32) -> Result<u32> {
@@ -246,15 +264,26 @@ impl Target<'_> {
     }
 
     async fn call(&self, request: Command) -> Result<Command> {
+        self.accept(self.respond(&self.client, &request).await?)
+    }
+
+    /// Repeats a request after a transient error.
+    async fn respond(&self, client: &Client, request: &Command) -> Result<Command> {
         let deadline = Instant::now() + TIMEOUT;
         loop {
-            let response = self.client.call(self.address, request.clone(), TIMEOUT).await?;
-            match response.response_code() {
-                Some(ResponseCode::Success) => return Ok(response),
-                _ if is_transient(&response) && Instant::now() < deadline => sleep(BUSY_PAUSE).await,
-                _ => bail!(refusal(self.address, response)),
+            let response = client.call(self.address, request.clone(), TIMEOUT).await?;
+            if !is_transient(&response) || Instant::now() >= deadline {
+                return Ok(response);
             }
+            sleep(BUSY_PAUSE).await;
         }
+    }
+
+    fn accept(&self, response: Command) -> Result<Command> {
+        if response.response_code() != Some(ResponseCode::Success) {
+            bail!(refusal(self.address, response));
+        }
+        Ok(response)
     }
 }
 

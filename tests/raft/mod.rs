@@ -12,6 +12,7 @@ mod client_state;
 mod cluster_secret;
 mod commands;
 mod consumers;
+mod converted_offsets;
 mod disk;
 mod dledger;
 mod dns;

@@ -227,6 +227,8 @@ impl Reset {
                 self.group
             ),
         }
+        // After a restore, a broker rejects the commit of a connection that has not queried the offset.
+        self.committed(session, address, queue_id).await?;
         self.commit(session, address, queue_id, offset).await?;
         Ok(offset)
     }

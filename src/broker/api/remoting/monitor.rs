@@ -59,7 +59,11 @@ pub(super) fn get_consume_stats(request: Request<'_>) -> Response {
     if request.command.ext_fields.is_true(LAG_AGES) {
         return later(lag_ages::of_group(request.admin(), request.header()?), json);
     }
-    later(lag::of_group(request.admin(), request.header()?), json)
+    let reported = request.broker.offsets.cursors.reporting(request.caller);
+    later(lag::of_group(request.admin(), request.header()?), |progress| {
+        reported(&progress);
+        json(progress)
+    })
 }
 
 pub(super) fn get_broker_consume_stats(request: Request<'_>) -> Response {

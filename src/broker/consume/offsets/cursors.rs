@@ -6,7 +6,8 @@
 //!
 //! - The connection has pulled a valid offset or queried the group's offset since the fork. That is its *cursor*.
 //! - The log has a confirmation that the client has done so on any connection.
-//! - The broker has returned this very offset to the connection as the end of the queue or the result of a search.
+//! - The broker has returned this very offset to the connection as the end of the queue, as the result of a search, or in its
+//!   last report of a group's progress.
 //! - The group has committed at least this offset, and does not broadcast.
 //!
 //! A stale pull is moved to the group's offset or to the fork, and a stale commit is rejected. A wrong verdict repeats messages. It
@@ -19,7 +20,7 @@ use std::time::{Duration, Instant};
 
 use quorate_base::env::lock;
 use quorate_base::model::{QueueId, QueueOffset, Topic};
-use quorate_protocol::remoting::body::MessageModel;
+use quorate_protocol::remoting::body::{ConsumeStats, MessageModel};
 
 use super::commits::Key;
 use crate::caller::Caller;
@@ -31,6 +32,8 @@ use crate::tombstones::forks::{self, Fork};
 
 /// Beyond this total, further queues are treated like those of a connection without history.
 const CURSORS_MAX: usize = 1 << 18;
+/// Beyond this total, reports are not recorded, so that monitoring leaves room for the cursors.
+const REPORTED_MAX: usize = CURSORS_MAX / 2;
 /// How long a new connection may take to name its client. Clients send a heartbeat every 30 s.
 const HEARTBEAT_WAIT: Duration = Duration::from_secs(35);
 
@@ -47,11 +50,16 @@ struct Cursor {
     chooses_start: bool,
 }
 
+/// An offset that the broker returned for each queue, and the number of forks at that time.
+type Returned = HashMap<(Topic, QueueId), (QueueOffset, u64)>;
+
 #[derive(Debug, Default)]
 struct History {
     cursors: HashMap<Key, Cursor>,
-    /// The last offset that the broker returned for a queue, and the number of forks at that time.
-    issued: HashMap<(Topic, QueueId), (QueueOffset, u64)>,
+    /// The last end or search result of each queue.
+    issued: Returned,
+    /// The consumer offsets in the last report of a group's progress.
+    reported: Returned,
 }
 
 #[derive(Debug, Default)]
@@ -136,7 +144,7 @@ impl Cursors {
         let pullers = table.by_connection.range(first..).map(|(puller, _)| *puller);
         for puller in pullers.take_while(|puller| puller.connection_id == connection_id).collect::<Vec<_>>() {
             let history = table.by_connection.remove(&puller).unwrap_or_default();
-            table.count -= history.cursors.len() + history.issued.len();
+            table.count -= history.cursors.len() + history.issued.len() + history.reported.len();
         }
     }
 
@@ -222,11 +230,7 @@ impl Cursors {
         topic: &Topic,
         queue_id: QueueId,
     ) -> impl FnOnce(QueueOffset) + Send + use<> {
-        let count = tombstones::count(&self.context);
-        let connection = Puller::direct(caller).filter(|_| count > 0);
-        if let Some(connection) = connection {
-            lock(&self.table).by_connection.entry(connection).or_default();
-        }
+        let (connection, count) = self.begin_request(caller);
         let (cursors, queue) = (Arc::clone(self), (topic.clone(), queue_id));
         move |offset| {
             let Table { by_connection, count: total } = &mut *lock(&cursors.table);
@@ -237,6 +241,36 @@ impl Cursors {
                 *total += usize::from(history.issued.insert(queue, (offset, count)).is_none());
             }
         }
+    }
+
+    /// Like [`Self::issuing`], for the progress of a group. Apache RocketMQ's `cloneGroupOffset` commits it for another group.
+    pub(crate) fn reporting(self: &Arc<Self>, caller: &Caller) -> impl FnOnce(&ConsumeStats) + Send + use<> {
+        let (cursors, (connection, count)) = (Arc::clone(self), self.begin_request(caller));
+        move |progress: &ConsumeStats| {
+            let Some(connection) = connection else { return };
+            let reported =
+                Returned::from_iter(progress.offset_table.iter().filter_map(|(queue, offsets)| {
+                    let offset = u64::try_from(offsets.consumer_offset).ok().filter(|offset| *offset > 0)?;
+                    let id = QueueId(u32::try_from(queue.queue_id).ok()?);
+                    Some(((queue.topic.clone(), id), (QueueOffset(offset), count)))
+                }));
+            let Table { by_connection, count: total } = &mut *lock(&cursors.table);
+            let Some(history) = by_connection.get_mut(&connection) else { return };
+            let next = *total - history.reported.len() + reported.len();
+            if next <= REPORTED_MAX {
+                (*total, history.reported) = (next, reported);
+            }
+        }
+    }
+
+    /// Returns the connection if the offsets that it receives must be recorded, and the number of forks.
+    fn begin_request(&self, caller: &Caller) -> (Option<Puller>, u64) {
+        let count = tombstones::count(&self.context);
+        let connection = Puller::direct(caller).filter(|_| count > 0);
+        if let Some(connection) = connection {
+            lock(&self.table).by_connection.entry(connection).or_default();
+        }
+        (connection, count)
     }
 
     /// Rejects a commit of a stale offset. Call it before the commit is executed or forwarded.
@@ -287,9 +321,11 @@ impl Cursors {
         };
         reused_by(by_cursor)?;
         let by_client = member.client_id.as_ref().and_then(|id| forks::confirmed(&self.context, key, id));
-        let issued = (lock(&self.table).by_connection.get(&connection))
-            .and_then(|history| history.issued.get(&(key.1.clone(), key.2)).copied());
-        let by_request = issued.filter(|(issued, _)| *issued == offset).map(|(_, seen)| seen);
+        let queue = (key.1.clone(), key.2);
+        let by_request = lock(&self.table).by_connection.get(&connection).and_then(|history| {
+            let returned = [&history.issued, &history.reported].into_iter().filter_map(|all| all.get(&queue));
+            returned.filter(|(returned, _)| *returned == offset).map(|(_, seen)| *seen).max()
+        });
         let shared = reused_by(by_cursor.max(by_client).max(by_request))?;
         Some(committed.unwrap_or(shared))
     }
