@@ -629,10 +629,15 @@ impl Manifest {
         }
         for (topic, LightQueue { end, positions }) in &self.light_queues {
             assert_eq!(peer.max_offset(topic, 0).await, *end, "{topic}");
-            let offset = peer.min_offset(topic, 0).await;
-            let served =
-                records(&peer.pull(&Pull { group: "Readers", topic, offset, ..Pull::default() }).await);
-            assert_eq!(Vec::from_iter(served.iter().map(|record| record.position)), *positions, "{topic}");
+            let (start, mut served) = (peer.min_offset(topic, 0).await, Vec::new());
+            // A response ends with the last message in the tier.
+            while let Some(offset) = (start..*end).nth(served.len()) {
+                let found =
+                    records(&peer.pull(&Pull { group: "Readers", topic, offset, ..Pull::default() }).await);
+                assert!(!found.is_empty(), "{topic} at {offset}");
+                served.extend(found.iter().map(|record| record.position));
+            }
+            assert_eq!(served, *positions, "{topic}");
         }
     }
 }
