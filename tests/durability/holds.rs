@@ -95,6 +95,38 @@ async fn a_log_of_pending_messages_drains_while_sends_are_rejected() {
 }
 
 #[tokio::test]
+async fn copies_that_expire_at_once_are_copied_again_only_after_new_messages() {
+    let folder = tempfile::tempdir().unwrap();
+    let (mut config, (_, disk), clock) = (single(folder.path()), disk_at(10), Clock::wrong());
+    let (running, peer) = start(&config, &disk, &clock).await;
+    let in_a_day = [("TIMER_DELAY_SEC", "86400")];
+    for _ in 0..24 {
+        peer.send(&Outgoing { body: &[b'x'; 8 << 10], properties: &in_a_day, ..Outgoing::default() }).await;
+    }
+    running.stop().await.unwrap();
+    (config.file_reserved_time, config.delete_when) = (0, every_hour());
+    let (running, peer) = start(&config, &disk, &clock).await;
+    wait("the deletion", async || (peer.min_offset(WHEEL, 0).await > 16).then_some(())).await;
+    for _ in 0..20 {
+        // Each step causes a checkpoint, which releases the full segments to retention.
+        clock.jump_ms(HOUR_MS / 10);
+        tokio::time::sleep(TIME_TO_DELETE / 20).await;
+    }
+    let records = peer.max_offset(WHEEL, 0).await;
+    assert!(records <= 2 * 24, "24 timers have {records} records");
+
+    fill(&peer).await;
+    fill(&peer).await;
+    clock.jump_ms(HOUR_MS / 10);
+    wait("the deletion of the copies", async || (peer.min_offset(WHEEL, 0).await >= records).then_some(()))
+        .await;
+    clock.jump_ms(24 * HOUR_MS);
+    wait("all deliveries", async || (peer.max_offset("T", 0).await == 24).then_some(())).await;
+    assert_eq!(dropped(&config, &running).await, [0.0; 4]);
+    running.stop().await.unwrap();
+}
+
+#[tokio::test]
 async fn a_slave_that_deletes_before_its_master_keeps_the_pending_messages() {
     let mut cluster = TestCluster::start_with(small, disk_at(10).1).await;
     let ((faults, disk), clock, root) = (disk_at(10), Clock::wrong(), cluster.folder.path().join("b"));
@@ -130,9 +162,13 @@ async fn a_slave_that_deletes_before_its_master_keeps_the_pending_messages() {
     cluster.stop().await;
 }
 
+fn every_hour() -> String {
+    Vec::from_iter((0..24).map(|hour| hour.to_string())).join(";")
+}
+
 /// Starts a group whose segments expire at once, on disks that are 10 % full.
 async fn expiring_group(disk: Disk, settings: &[&str]) -> InProcessCluster {
-    let hours = format!("deleteWhen={}", Vec::from_iter((0..24).map(|hour| hour.to_string())).join(";"));
+    let hours = format!("deleteWhen={}", every_hour());
     let common = ["mappedFileSizeCommitLog=65536", "cleanResourceInterval=100", "fileReservedTime=0", &hours];
     let mut cluster = InProcessCluster::prepare(3, &[&common, settings].concat()).await;
     cluster.disk = disk;

@@ -134,6 +134,11 @@ impl Stats {
         all
     }
 
+    /// Returns the size of the messages that were sent or delivered since startup.
+    pub(crate) fn put_bytes(&self) -> u64 {
+        self.all.put.bytes()
+    }
+
     /// Returns the put latencies since startup.
     pub(crate) fn put_latency(&self) -> metrics::Counts {
         self.put_latency.counts()
@@ -183,7 +188,7 @@ impl Stats {
         Summary {
             started_ms: self.started_ms,
             put_count: now.put,
-            put_bytes: self.all.put.bytes(),
+            put_bytes: self.put_bytes(),
             put_failed: self.failed_puts.load(Ordering::Relaxed),
             put_tps: rates(|totals| totals.put),
             found_tps: rates(|totals| totals.found),

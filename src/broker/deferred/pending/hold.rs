@@ -9,8 +9,8 @@ use quorate_base::model::PhysicalOffset;
 use quorate_base::warn;
 use quorate_store::Hold;
 
-use super::Pending;
 use super::policy::{Observed, Policy};
+use super::{Pending, retention_ms};
 use crate::context::{Context, blocking};
 use crate::deferred::state::Deferred;
 use crate::deferred::{delay, timer, transaction};
@@ -21,7 +21,7 @@ use crate::tasks::Shutdown;
 pub(crate) type Needed = Result<Option<PhysicalOffset>, Error>;
 /// How often the hold is updated.
 const INTERVAL: Duration = Duration::from_millis(200);
-/// The pause after copying most of the log, in retention checks.
+/// The first pause after copying most of the log, in retention checks.
 const REST_CHECKS: u64 = 30;
 
 /// Sets the first hold of a broker outside a Raft group, and repeats the retention check that the store made without it.
@@ -64,7 +64,7 @@ pub(crate) async fn run(
         }
         let reader = Arc::clone(&deferred);
         if let Ok(observed) = blocking(move || Ok(observe(&reader, held))).await {
-            let below = policy.carry_below(&observed, deferred.context.clock.instant());
+            let below = policy.carry_below(&observed);
             carry_below.store(below.map_or(0, |below| below.0), Ordering::Relaxed);
         }
         if !shutdown.pause(INTERVAL).await {
@@ -108,22 +108,28 @@ pub(super) fn first_needed(
 fn observe(deferred: &Deferred, first_needed: PhysicalOffset) -> Observed {
     let (store, config) = (deferred.context.store(), deferred.context.config());
     let (start, end, segment_bytes) = (store.log().min(), store.dispatched(), store.config().segment_bytes);
-    let is_filling = || {
-        let limit = config.disk_max_used_space_ratio.min(config.disk_space_clean_forcibly_ratio);
-        config.clean_file_forcibly_enable && store.used_ratio().is_ok_and(|used| used * 100.0 > limit.into())
-    };
+    let limit = config.disk_max_used_space_ratio.min(config.disk_space_clean_forcibly_ratio);
+    let is_above_limit = store.used_ratio().is_ok_and(|used| used * 100.0 > limit.into());
+    let (wanted, rest_ms) =
+        (store.wanted_start(), config.clean_resource_interval.saturating_mul(REST_CHECKS));
     Observed {
+        now_ms: deferred.context.steady_now_ms(),
         start,
         end,
         segment_bytes,
         first_needed,
-        wanted: store.wanted_start().position.min(store.released_below(&[Hold::Pending])),
+        wanted: wanted.position.min(store.released_below(&[Hold::Pending])),
         slaves_want: PhysicalOffset(deferred.pending.slaves_want.load(Ordering::Relaxed)),
         is_filling: first_needed < start.plus(segment_bytes)
             && end >= start.plus(segment_bytes)
-            && is_filling(),
+            && config.clean_file_forcibly_enable
+            && is_above_limit,
         is_full: store.send_rejection().is_some(),
+        lacks_space: wanted.forced || is_above_limit,
+        is_overdue: timer::is_overdue(deferred, rest_ms),
         carried_bytes: deferred.pending.carried_bytes.load(Ordering::Relaxed),
-        rest: Duration::from_millis(config.clean_resource_interval.saturating_mul(REST_CHECKS)),
+        put_bytes: deferred.stats.put_bytes(),
+        rest_ms,
+        retention_ms: retention_ms(&deferred.context).unsigned_abs(),
     }
 }

@@ -92,6 +92,14 @@ impl Pending {
     }
 }
 
+/// Returns how long the broker keeps messages. With a tier, `fileReservedTime` only sizes the local copy, and may be 0.
+pub(crate) fn retention_ms(context: &Context) -> i64 {
+    let config = context.config();
+    let has_tier = context.is_in_group() && context.metadata.tiered_below().is_some();
+    let tiered_hours = if has_tier { config.tiered_store_file_reserved_time } else { 0 };
+    i64::try_from(config.file_reserved_time.max(tiered_hours).saturating_mul(3_600_000)).unwrap_or(i64::MAX)
+}
+
 /// The reason to report for a record that cannot be read any more.
 pub(crate) const GONE: &str = "the records were discarded by an operator, or are corrupt";
 

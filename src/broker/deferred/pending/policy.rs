@@ -1,12 +1,17 @@
 //! Decides how far pending records are carried forward. No I/O.
-
-use std::time::{Duration, Instant};
+//!
+//! Copies can expire as soon as they are written, so the log is carried in *rounds*. A round covers the segments that are full when
+//! it begins, and therefore none of its own copies. [`Round::next`] lists the reasons to begin another one.
 
 use quorate_base::model::PhysicalOffset;
+
+/// Entry records and unused segment ends make the log grow by at most this multiple of the copies.
+const OVERHEAD_MAX: u64 = 4;
 
 /// The state of the log and the disk.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Observed {
+    pub(super) now_ms: i64,
     pub(super) start: PhysicalOffset,
     pub(super) end: PhysicalOffset,
     pub(super) segment_bytes: u64,
@@ -20,23 +25,75 @@ pub(super) struct Observed {
     pub(super) is_filling: bool,
     /// Sends are rejected for lack of space.
     pub(super) is_full: bool,
+    /// Disk usage asks for deletions, here or on a majority of the Raft group.
+    pub(super) lacks_space: bool,
+    /// A timer message has been due for longer than `rest_ms`. On a full disk, only a round can deliver it.
+    pub(super) is_overdue: bool,
     /// The total size of all copies so far.
     pub(super) carried_bytes: u64,
-    /// The pause after copying most of the log.
-    pub(super) rest: Duration,
+    /// The total size of all sent and delivered messages so far.
+    pub(super) put_bytes: u64,
+    /// The first pause after a round that has freed little of a disk that lacks space.
+    pub(super) rest_ms: u64,
+    /// How long the broker keeps messages.
+    pub(super) retention_ms: u64,
+}
+
+impl Observed {
+    fn segment_of(&self, position: PhysicalOffset) -> PhysicalOffset {
+        PhysicalOffset(position.0 - position.0 % self.segment_bytes)
+    }
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Round {
+    began: Observed,
+    /// The state when no pending message was left below the limit.
+    ended: Option<Observed>,
+    /// How many rounds in a row, up to this one, began only because a pause had passed.
+    repeats: u32,
+}
+
+impl Round {
+    fn limit(&self) -> PhysicalOffset {
+        self.began.segment_of(self.began.end)
+    }
+
+    /// Returns the next round, if it may begin.
+    fn next(&self, log: &Observed) -> Option<Self> {
+        let (began, ended) = (&self.began, self.ended?);
+        let growth = |until: &Observed| until.end.0.saturating_sub(began.end.0);
+        let cost = (growth(&ended).saturating_sub(ended.put_bytes.saturating_sub(began.put_bytes)))
+            .min((ended.carried_bytes - began.carried_bytes) * OVERHEAD_MAX);
+        let new_bytes = growth(log).saturating_sub(cost);
+        let freed = self.limit().0.saturating_sub(began.segment_of(began.first_needed.max(began.start)).0);
+        // The disk of a slave is not known here.
+        let needs_space = log.lacks_space || log.is_full || log.slaves_want > self.limit();
+        let next = |repeats| Self { began: *log, ended: None, repeats };
+        if new_bytes >= cost
+            || (log.retention_ms > 0 && log.now_ms.abs_diff(began.now_ms) >= log.retention_ms)
+            || (needs_space && cost <= freed / 4 * 3)
+        {
+            return Some(next(0));
+        }
+        // Small records can end large pending messages, and only a round shows what that frees. Without the pause, it would also
+        // delete new messages within moments.
+        let has_changed = new_bytes >= log.segment_bytes / 8 || log.is_overdue;
+        let repeats = if has_changed { 0 } else { self.repeats };
+        let pause_ms = log.rest_ms.saturating_mul(2u64.saturating_pow(repeats));
+        (needs_space && log.now_ms.abs_diff(ended.now_ms) >= pause_ms).then(|| next(repeats + 1))
+    }
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Policy {
     /// The state when the start of the log last moved.
     last_deletion: Option<Observed>,
-    /// The state when the current round began. A round ends when retention has deleted all of that log.
-    round: Option<Observed>,
-    resting_since: Option<Instant>,
+    round: Option<Round>,
 }
 
 impl Policy {
-    pub(super) fn carry_below(&mut self, log: &Observed, now: Instant) -> Option<PhysicalOffset> {
+    pub(super) fn carry_below(&mut self, log: &Observed) -> Option<PhysicalOffset> {
         self.last_deletion.take_if(|then| then.start != log.start);
         let then = *self.last_deletion.get_or_insert(*log);
         let (carried, oldest_end) =
@@ -52,31 +109,34 @@ impl Policy {
             // Copies for a slave free nothing here, so they may at most double the growth of the log.
             below = below.max(log.slaves_want);
         }
-        (!self.is_resting(log, now) && below > log.start).then_some(below)
+        below = self.limit(log, below);
+        (below > log.start).then_some(below)
     }
 
-    /// If a round has copied most of the log, the next one would free little, and would delete new messages within moments.
-    fn is_resting(&mut self, log: &Observed, now: Instant) -> bool {
-        self.resting_since.take_if(|since| now.duration_since(*since) >= log.rest);
-        if let Some(then) = self.round.take_if(|then| log.start >= then.end)
-            && log.carried_bytes - then.carried_bytes > (log.start.0 - then.start.0) / 4 * 3
-        {
-            self.resting_since = Some(now);
+    /// Returns how much of the log below `wanted` the current round covers, after beginning one if that is necessary and allowed.
+    fn limit(&mut self, log: &Observed, wanted: PhysicalOffset) -> PhysicalOffset {
+        if wanted <= log.start && self.round.is_none() {
+            return wanted;
         }
-        if self.round.is_none() && self.resting_since.is_none() && log.wanted > log.start {
-            self.round = Some(*log);
+        let round = self.round.get_or_insert(Round { began: *log, ended: None, repeats: 0 });
+        if log.first_needed.max(log.start) >= round.limit() {
+            round.ended.get_or_insert(*log);
         }
-        self.resting_since.is_some()
+        if wanted > round.limit().max(log.start) {
+            *round = round.next(log).unwrap_or(*round);
+        }
+        wanted.min(round.limit())
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use quorate_base::env::Clock;
+    use std::collections::VecDeque;
 
     use super::*;
 
     const LOG: Observed = Observed {
+        now_ms: 0,
         start: PhysicalOffset(100),
         end: PhysicalOffset(950),
         segment_bytes: 100,
@@ -85,17 +145,101 @@ mod tests {
         slaves_want: PhysicalOffset(0),
         is_filling: false,
         is_full: false,
+        lacks_space: false,
+        is_overdue: false,
         carried_bytes: 0,
-        rest: Duration::from_secs(2),
+        put_bytes: 0,
+        rest_ms: 2000,
+        retention_ms: 0,
     };
 
     /// Observes one state per second.
     fn plans<const N: usize>(states: [Observed; N]) -> [Option<u64>; N] {
-        let (mut policy, mut now) = (Policy::default(), Clock::system().instant());
+        let (mut policy, mut now_ms) = (Policy::default(), 0);
         states.map(|log| {
-            now += Duration::from_secs(1);
-            policy.carry_below(&log, now).map(|below| below.0)
+            now_ms += 1000;
+            policy.carry_below(&Observed { now_ms, ..log }).map(|below| below.0)
         })
+    }
+
+    /// A log whose full segments expire at once. Each of its `pending` messages has 10 bytes, and takes 20 in the log.
+    struct Expiring {
+        policy: Policy,
+        log: Observed,
+        pending: VecDeque<PhysicalOffset>,
+    }
+
+    impl Expiring {
+        const PENDING: u64 = 40;
+
+        fn new(log: Observed) -> Self {
+            let pending = (0..Self::PENDING).map(|number| log.start.plus(number * 20)).collect();
+            Self { policy: Policy::default(), log, pending }
+        }
+
+        /// Returns how often each message is copied in that time, rounded up.
+        fn run(&mut self, seconds: u64, sent_per_second: u64) -> u64 {
+            let (log, before) = (&mut self.log, self.pending.len() as u64);
+            let mut copies = 0u64;
+            for _ in 0..seconds {
+                log.now_ms += 1000;
+                (log.end, log.put_bytes) = (log.end.plus(sent_per_second), log.put_bytes + sent_per_second);
+                (log.first_needed, log.wanted) = (self.pending[0], log.segment_of(log.end));
+                log.start = log.segment_of(log.first_needed);
+                let below = self.policy.carry_below(log).unwrap_or_default();
+                while self.pending.pop_front_if(|position| *position < below).is_some() {
+                    self.pending.push_back(log.end);
+                    (log.end, log.carried_bytes) = (log.end.plus(20), log.carried_bytes + 10);
+                    copies += 1;
+                }
+            }
+            copies.div_ceil(before)
+        }
+
+        fn len(&self) -> u64 {
+            self.log.end.0 - self.log.start.0
+        }
+    }
+
+    #[test]
+    fn copies_that_expire_at_once_grow_the_log_no_more_than_new_messages() {
+        let mut expiring = Expiring::new(LOG);
+        assert_eq!((expiring.run(100, 0), expiring.run(10_000, 0)), (1, 0));
+        let rounds = expiring.run(10_000, 8);
+        assert!(rounds * Expiring::PENDING * 20 <= 10_000 * 8 + 800, "{rounds}");
+        expiring.run(2, 0);
+        assert!(expiring.len() <= 2 * (Expiring::PENDING * 20 + LOG.segment_bytes), "{}", expiring.len());
+    }
+
+    #[test]
+    fn an_idle_log_is_copied_once_per_retention_time() {
+        assert_eq!(Expiring::new(Observed { retention_ms: 1_000_000, ..LOG }).run(9500, 0), 10);
+    }
+
+    #[test]
+    fn an_idle_disk_that_lacks_space_is_copied_ever_less_often_and_still_freed() {
+        for log in [Observed { lacks_space: true, ..LOG }, Observed { is_full: true, ..LOG }] {
+            let mut expiring = Expiring::new(log);
+            assert!(expiring.run(10_000, 0) <= 14);
+            assert_eq!(expiring.run(10_000, 0), 1);
+            // All but one end without a trace in the log.
+            expiring.pending.truncate(1);
+            expiring.run(20_000, 0);
+            assert!(expiring.len() <= LOG.segment_bytes, "{}", expiring.len());
+        }
+    }
+
+    #[test]
+    fn new_data_or_an_overdue_timer_ends_a_long_pause() {
+        for (sent, is_overdue) in [(20, false), (0, true)] {
+            let mut expiring = Expiring::new(Observed { lacks_space: true, ..LOG });
+            expiring.run(10_000, 0);
+            let start = expiring.log.start;
+            expiring.log.is_overdue = is_overdue;
+            expiring.run(1, sent);
+            expiring.run(1, 0);
+            assert!(expiring.log.start > start);
+        }
     }
 
     #[test]

@@ -17,7 +17,7 @@ use super::task::{BATCH_COUNT, Rolled, Task, batch_bytes};
 use super::wheel::{Entry, Timer};
 use super::{overtake, schedule};
 use crate::context::blocking;
-use crate::deferred::pending::position_from;
+use crate::deferred::pending::{position_from, retention_ms};
 use crate::deferred::redelivery::{Batch, Redelivery};
 use crate::deferred::state::Deferred;
 use crate::deferred::{destination, room};
@@ -37,10 +37,20 @@ pub(crate) fn first_needed(deferred: &Deferred) -> Result<Option<PhysicalOffset>
     position_from(&deferred.context, &Topic::new(system_topic::TIMER), QueueId(0), from)
 }
 
+/// Returns whether a message has been due for `late_ms` or longer.
+pub(crate) fn is_overdue(deferred: &Deferred, late_ms: u64) -> bool {
+    let until_ms = deferred.context.delivery_now_ms().saturating_sub_unsigned(late_ms);
+    deferred.timers.wheel().due_with_topics(until_ms).next().is_some()
+}
+
 impl Task {
-    /// Rolls one batch of the messages that outlast `fileReservedTime`, once half of that time has passed. Source: RocketMQ
+    /// Rolls one batch of the messages that outlast [`retention_ms`], once half of that time has passed. Source: RocketMQ
     /// `TimerMessageStore.doEnqueue`, which rolls all messages every two days.
     pub(super) async fn roll(&mut self, permit: LeaderPermit) -> Result<Duration, Error> {
+        if retention_ms(&self.deferred.context) == 0 {
+            // A copy would expire as early as its original.
+            return Ok(IDLE);
+        }
         let now_ms = self.deferred.context.clock.now_ms();
         let begin = Rolled { term: permit.term(), to: QueueOffset(0), checked_ms: None };
         let mut rolled = self.rolled.filter(|rolled| rolled.term == permit.term()).unwrap_or(begin);
@@ -156,7 +166,7 @@ impl Task {
 /// Which waiting records are copied.
 #[derive(Debug, Clone, Copy)]
 enum Select {
-    /// Those that have used half of `fileReservedTime` at this time, and are not due for another quarter of it. This protects them
+    /// Those that have used half of [`retention_ms`] at this time, and are not due for another quarter of it. This protects them
     /// on Apache RocketMQ slaves too, which have no holds.
     Aged(i64),
     /// Those below this position.
@@ -183,9 +193,7 @@ impl Copies {
         select: Select,
         (count_max, uncertain_until_ms): (usize, i64),
     ) -> Result<Self, Error> {
-        let reserved_ms =
-            i64::try_from(deferred.context.config().file_reserved_time.max(1).saturating_mul(3_600_000));
-        let quarter_ms = reserved_ms.unwrap_or(i64::MAX) / 4;
+        let quarter_ms = retention_ms(&deferred.context) / 4;
         let (context, now_ms) = (&deferred.context, deferred.context.delivery_now_ms());
         let delivers = matches!(select, Select::Below(_))
             && context.may_write(FeatureLevel::V3)

@@ -22,7 +22,7 @@
 //! - While more than one batch is due, the messages of other topics *overtake* it (`overtake`). No claim can express that, so their
 //!   entry has a record that removes them from the wheel.
 //!
-//! The leader rolls messages that outlast retention: after half of `fileReservedTime`, or when retention wants their segment, it
+//! The leader rolls messages that outlast retention: after half of its time, or when retention wants their segment, it
 //! appends a copy that names the record that it replaces (`carry`). A starting replica reads from `first_pending`.
 //!
 //! Outside a Raft group, metadata is saved every few seconds, so a crash can lose claims. After a start, each message that was due
@@ -49,7 +49,7 @@ mod tests;
 mod wheel;
 
 pub(crate) use adopt::{adopt, adopted_until};
-pub(crate) use carry::first_needed;
+pub(crate) use carry::{first_needed, is_overdue};
 pub(crate) use recall::{is_recalled, recall};
 pub(crate) use recall_handle::{broker_name_of, recall_handle};
 pub(crate) use report::{check_point, figures, metrics, unread, waiting};

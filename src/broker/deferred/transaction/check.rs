@@ -190,15 +190,11 @@ fn limits(context: &Context, rest: Duration) -> Limits {
     } else {
         QueueOffset(u64::MAX)
     };
-    // With a tier, `fileReservedTime` only sizes the local copy, and may be 0.
-    let has_tier = context.is_in_group() && context.metadata.tiered_below().is_some();
-    let tiered_hours = if has_tier { config.tiered_store_file_reserved_time } else { 0 };
-    let reserved_hours = config.file_reserved_time.max(tiered_hours);
     Limits {
         expired_below,
         time_out_ms: i64::try_from(config.transaction_time_out).unwrap_or(i64::MAX),
         checks_max: config.transaction_check_max,
-        reserved_ms: i64::try_from(reserved_hours.saturating_mul(3_600_000)).unwrap_or(i64::MAX),
+        reserved_ms: pending::retention_ms(context),
         rest_ms: i64::try_from(rest.as_millis()).unwrap_or(i64::MAX),
     }
 }
