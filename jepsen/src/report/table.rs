@@ -17,10 +17,9 @@ const BEGIN: &str = "<!-- results: jepsen/run table -->";
 const END: &str = "<!-- end of results -->";
 const HEADER: &str = "| Servers | Runs | Hours | Pairs covered | Faults | Leader changes | \
                       Longest stall |\n|---|---|--:|--:|--:|--:|--:|\n";
-/// The pairs that the product restricts.
-const LIMITS: &str = "A converted group gets its tier only after the conversion, because `promoteToRaft` \
-                      rejects a store with a tier.\nA large state with a tier has no pending messages, because \
-                      the leader would copy them without end at `fileReservedTime=0`.";
+/// The one pair that the product restricts.
+const CONVERTED_TIER: &str = "A converted group gets its tier only after the conversion, because \
+                              `promoteToRaft` rejects a store with a tier.";
 
 /// Replaces the summary with that of the commit that a result directory tested last. `release` names it.
 pub(crate) fn update(results: &Path, release: Option<&str>) -> Result<()> {
@@ -52,7 +51,7 @@ pub(crate) fn of_pairs(passed: &[Features]) -> String {
     }
     let (all, open) = (open_pairs([]).len(), open_pairs(passed.iter().copied()));
     let mut text = format!(
-        "\nThe {} drawn runs that passed cover {} of the {all} pairs of values.\n{LIMITS}\n",
+        "\nThe {} drawn runs that passed cover {} of the {all} pairs of values. {CONVERTED_TIER}\n",
         passed.len(),
         all - open.len()
     );

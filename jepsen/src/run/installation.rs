@@ -139,15 +139,8 @@ impl State {
 pub(super) async fn populate(cluster: &Cluster, spec: &Spec, scale: f64) -> Result<Value> {
     // A run with transactions waits until none is open.
     let resolves_all = [Workload::Transactions, Workload::GrpcTransactions];
-    let without = if spec.has_tier() {
-        // Each segment expires at once, so the leader would copy pending messages without end.
-        " --transactions 0 --timers 0 --popped 0"
-    } else if spec.workloads.iter().any(|workload| resolves_all.contains(workload)) {
-        " --transactions 0"
-    } else {
-        ""
-    };
-    let line = format!("populate --size 16{without}");
+    let without = spec.workloads.iter().any(|workload| resolves_all.contains(workload));
+    let line = format!("populate --size 16{}", if without { " --transactions 0" } else { "" });
     let output = bench(cluster, scale, &line).await?;
     ensure!(output.status.success(), "bench populate: {}", String::from_utf8_lossy(&output.stderr));
     Ok(serde_json::from_slice(&output.stdout)?)
