@@ -36,7 +36,7 @@ pub struct Store {
     pub(super) space: DiskSpace,
     pub(super) allocator: Allocator,
     pub(super) checkpointer: Checkpointer,
-    pub(super) cleaner: Cleaner,
+    pub(crate) cleaner: Cleaner,
     pub(super) tail_cut: TailCut,
     pub(crate) files: Files,
 }

@@ -198,6 +198,33 @@ fn a_hold_limits_forced_deletion_from_the_moment_the_store_opens() {
 }
 
 #[test]
+fn a_concurrent_check_does_not_undo_a_request_to_delete() {
+    let fixture = Fixture::new();
+    let mut open = fixture.open();
+    open.store.change_retention(Retention {
+        reserved_hours: 0,
+        delete_hours: Vec::new(),
+        ..Retention::default()
+    });
+    while open.store.log().written().0 <= SEGMENT {
+        open.send("T", 0, "m").unwrap();
+    }
+    let store = &open.store;
+    store.checkpoint_now().unwrap();
+    fixture.clock.set_ms(Disk::real().modified_ms(&fixture.segment(0)).unwrap() + 3_600_000);
+    store.hold(crate::Hold::Pending, Some(PhysicalOffset(0)));
+    std::thread::scope(|scope| {
+        // The pauses line up the harmful order: the check begins before the request has ended, and ends after it. Any order must pass.
+        let _no_deletion = store.cleaner.pause();
+        scope.spawn(|| store.delete_old_segments().unwrap());
+        std::thread::sleep(std::time::Duration::from_millis(100));
+        scope.spawn(|| store.clean().unwrap());
+        std::thread::sleep(std::time::Duration::from_millis(100));
+    });
+    assert_eq!(store.wanted_start().position, PhysicalOffset(SEGMENT));
+}
+
+#[test]
 fn a_request_to_delete_waits_for_the_checkpoint() {
     let fixture = Fixture::new();
     let mut store = fixture.open();
