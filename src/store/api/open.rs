@@ -80,12 +80,7 @@ impl Store {
         Self::open_entries_with(
             config,
             options,
-            Applied {
-                snapshot_before: &|_| None,
-                deletions: &[],
-                light_queues: &Vec::new,
-                deleted_queues: &Vec::new,
-            },
+            Applied { snapshot_before: &|_| None, deletions: &[], first_queues: &|_| Vec::new() },
             disk,
             clock,
             listener,

@@ -61,7 +61,7 @@ impl Recovery<'_> {
         let started = self.files.clock.instant();
         let state = self.files.checkpoint.state();
         let min = self.files.log.min();
-        let all = Plan { scan_from: min, dispatch_from: min, strict: false };
+        let all = Plan::rebuild(min);
         let mut plan = match state.ours {
             Some(ours) if ours.of_group => self.plan(clean, &state)?,
             // Another broker used the store, and made entries visible that may not be committed.
@@ -81,13 +81,11 @@ impl Recovery<'_> {
         self.distrust(&plan, PhysicalOffset(0))?;
         self.load_index(&plan)?;
         self.files.queues.load(plan.dispatch_from, min)?;
-        let seeds = || -> Vec<_> {
-            match self.files.queues.light.is_used() {
-                true => options.queues.clone(),
-                false => (applied.light_queues)().into_iter().chain(options.queues.iter().cloned()).collect(),
-            }
-        };
-        self.restore_entry_queue_ends(&plan, &seeds, applied)?;
+        self.restore_entry_queue_ends(
+            &plan,
+            &|| self.first_offsets(&plan, &options.queues, applied),
+            applied,
+        )?;
         if !clean {
             self.files.queues.distrust();
         }
@@ -104,7 +102,7 @@ impl Recovery<'_> {
             self.files.queues.clear()?;
         }
         self.files.follow_format();
-        for seed in seeds() {
+        for seed in self.first_offsets(&plan, &options.queues, applied) {
             self.files.queues.seed(&seed.topic, seed.queue_id, seed.offset);
         }
         self.dispatcher.set_timestamp(state.log_timestamp);

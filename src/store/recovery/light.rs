@@ -12,7 +12,7 @@ impl Recovery<'_> {
     /// Returns the plan that the light index allows. A broker without Raft moves its queues to files, which Apache RocketMQ can read.
     pub(super) fn load_light_index(&self, plan: Plan) -> Result<Plan> {
         let (queues, min) = (&self.files.queues, self.files.log.min());
-        let rebuild = Plan { scan_from: min, dispatch_from: min, strict: false };
+        let rebuild = Plan::rebuild(min);
         let ours = self.files.checkpoint.state().ours;
         if !plan.strict || ours.is_none_or(|ours| !ours.has_light_index) {
             if !queues.light.exists()? {

@@ -29,6 +29,13 @@ pub(crate) struct Plan {
     pub(crate) strict: bool,
 }
 
+impl Plan {
+    /// Rebuilds the derived files from a position on.
+    pub(crate) fn rebuild(from: PhysicalOffset) -> Self {
+        Self { scan_from: from, dispatch_from: from, strict: false }
+    }
+}
+
 impl Recovery<'_> {
     /// Invalidates the checkpoint's queue position before a rebuild, which a crash can interrupt. Keeps its log position.
     pub(crate) fn distrust(&self, plan: &Plan, durable: PhysicalOffset) -> Result<()> {
@@ -55,18 +62,18 @@ impl Recovery<'_> {
         let may_be_gone = state.ours.is_none_or(|ours| ours.has_queues() && ours.had_queues);
         let folder = self.files.config.root.join("consumequeue");
         if !exists(&self.files.disk, &folder)? || (may_be_gone && !has_queues(&self.files.disk, &folder)?) {
-            return Ok(Plan { scan_from: min, dispatch_from: min, strict: false });
+            return Ok(Plan::rebuild(min));
         }
         if let Some(ours) = state.ours {
             if !ours.has_queues() {
-                return Ok(Plan { scan_from: min, dispatch_from: min, strict: false });
+                return Ok(Plan::rebuild(min));
             }
             let from = ours.log();
             if from >= min && from <= last && ours.dispatched <= last {
                 return Ok(Plan { scan_from: from, dispatch_from: ours.dispatched, strict: true });
             }
             warn!(target: LOG_TARGET, %from, %min, "the checkpoint does not match the log; scanning the whole log");
-            return Ok(Plan { scan_from: min, dispatch_from: min, strict: false });
+            return Ok(Plan::rebuild(min));
         }
         if clean {
             // Java closed the store: its queues hold everything, and it checks the last three files.
@@ -78,7 +85,7 @@ impl Recovery<'_> {
             return Ok(Plan { scan_from, dispatch_from: self.java_dispatched(scan_from)?, strict: false });
         }
         let scan_from = self.java_scan_start(&segments, state);
-        Ok(Plan { scan_from, dispatch_from: scan_from, strict: false })
+        Ok(Plan::rebuild(scan_from))
     }
 
     /// Returns the end of what Java had dispatched when it closed the store.

@@ -8,7 +8,7 @@ use quorate_base::{error, info, warn};
 use super::Recovery;
 use super::plan::{Plan, WRITTEN_BACK};
 use crate::Result;
-use crate::files::consume_queue::queues::QueueSeed;
+use crate::files::consume_queue::queues::{QueueSeed, is_light};
 use crate::files::dispatch::queue_entry_of;
 use crate::files::hint;
 use crate::files::queue_ends::{COPY, End, Ends, FILE};
@@ -27,6 +27,8 @@ type Witnesses = BTreeMap<String, BTreeMap<u32, (u64, PhysicalOffset)>>;
 /// Returns the last segment start at or below a position for which the offsets of all queues are known, and these offsets.
 type SnapshotBefore<'a> = &'a dyn Fn(PhysicalOffset) -> Option<(PhysicalOffset, Vec<QueueSeed>)>;
 
+type FirstQueues<'a> = &'a dyn Fn(&dyn Fn(&QueueSeed) -> bool) -> Vec<QueueSeed>;
+
 /// What a replica knows from its images.
 #[derive(Clone, Copy)]
 pub struct Applied<'a> {
@@ -34,10 +36,8 @@ pub struct Applied<'a> {
     pub snapshot_before: SnapshotBefore<'a>,
     /// The topics whose deletion it has applied, each with the position of that entry.
     pub deletions: &'a [(Topic, PhysicalOffset)],
-    /// Returns the offsets of the light queues at the start of the log. A valid light index has them, and knows their deletions.
-    pub light_queues: &'a dyn Fn() -> Vec<QueueSeed>,
-    /// Returns the offsets that the queues of the topics in `deletions` had at the start of the log.
-    pub deleted_queues: &'a dyn Fn() -> Vec<QueueSeed>,
+    /// Returns the offsets at the start of the log, of the queues that a filter selects.
+    pub first_queues: FirstQueues<'a>,
 }
 
 impl Recovery<'_> {
@@ -113,13 +113,32 @@ impl Recovery<'_> {
         Ok(topics)
     }
 
+    /// Returns the offsets at which the queues begin. Empty queues have no other source, and a snapshot that is written before
+    /// their deletion is replayed must contain them.
+    pub(super) fn first_offsets(
+        &self,
+        plan: &Plan,
+        given: &[QueueSeed],
+        applied: Applied<'_>,
+    ) -> Vec<QueueSeed> {
+        // A topic whose deletion is not replayed has begun at 0 again.
+        let earlier = applied.deletions.iter().filter(|(_, position)| *position < plan.dispatch_from);
+        let restarted: BTreeSet<&Topic> = earlier.map(|(topic, _)| topic).collect();
+        let is_kept = |seed: &QueueSeed| !restarted.contains(&seed.topic);
+        // A valid light index has its queues, and knows their deletions.
+        let has_index = self.files.queues.light.is_used();
+        let is_indexed = |seed: &QueueSeed| has_index && is_light(&seed.topic, seed.queue_id);
+        let first = (applied.first_queues)(&|seed| is_kept(seed) && !is_indexed(seed));
+        given.iter().filter(|seed| is_kept(seed)).cloned().chain(first).collect()
+    }
+
     /// Like [`Self::restore_queue_ends`] for a Raft log, which does not depend on the file. `first` holds the offsets at
     /// the start of the log.
     pub(super) fn restore_entry_queue_ends(
         &self,
         plan: &Plan,
         first: &dyn Fn() -> Vec<QueueSeed>,
-        Applied { snapshot_before, deletions, deleted_queues, .. }: Applied<'_>,
+        Applied { snapshot_before, deletions, .. }: Applied<'_>,
     ) -> Result<()> {
         if !plan.strict {
             // All queues are rebuilt.
@@ -135,14 +154,6 @@ impl Recovery<'_> {
         let later = deletions.iter().filter(|(_, position)| *position >= plan.dispatch_from);
         let deleted: BTreeSet<&str> = later.map(|(topic, _)| topic.as_str()).collect();
         deleted.iter().try_for_each(|topic| self.files.queues.remove_files_of(&Topic::new(topic)))?;
-        // The list omits a queue without messages. It is at its first offset still, unless it was deleted before the checkpoint.
-        let earlier = deletions.iter().filter(|(_, position)| *position < plan.dispatch_from);
-        let restarted: BTreeSet<&Topic> = earlier.map(|(topic, _)| topic).collect();
-        for seed in if deleted.is_empty() { Vec::new() } else { deleted_queues() } {
-            if !restarted.contains(&seed.topic) && !self.files.queues.is_indexed(&seed.topic, seed.queue_id) {
-                self.files.queues.seed(&seed.topic, seed.queue_id, seed.offset);
-            }
-        }
         for end in ends.queues.extract_if(.., |end| deleted.contains(&*end.topic)) {
             self.files.queues.seed(&Topic::new(&end.topic), QueueId(end.queue_id), QueueOffset(end.max));
         }

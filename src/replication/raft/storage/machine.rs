@@ -310,9 +310,16 @@ impl Shared {
 
     /// Sets the next offset of an imported queue. After a restart, its topic may already have been deleted by a later entry.
     fn seed(&self, command: &MetadataCommand, position: PhysicalOffset, committer: &Committer) {
+        let is_deleted = |topic: &Topic| {
+            let dispatched = self.store.dispatched();
+            self.lock()
+                .forgotten
+                .iter()
+                .any(|(deleted, at)| deleted == topic && *at > position && *at < dispatched)
+        };
         if let MetadataCommand::Import(change) = command
             && let ImportChange::Seed { topic, queue_id, offset } = &**change
-            && !self.lock().forgotten.iter().any(|(deleted, at)| deleted == topic && *at > position)
+            && !is_deleted(topic)
         {
             let (queue_id, offset) = (QueueId(*queue_id), QueueOffset(*offset));
             committer.seed_queues(&[QueueSeed { topic: topic.clone(), queue_id, offset }]);
@@ -737,4 +744,137 @@ impl<'a> RoomWait<'a> {
 fn shortage_of(error: &io::Error) -> Option<Shortage> {
     let store = error.get_ref().and_then(|inner| inner.downcast_ref::<quorate_store::Error>());
     Shortage::of(error).or_else(|| store?.shortage())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use quorate_base::env::Disk;
+    use quorate_base::model::{Term, system_topic};
+    use quorate_store::{EntryKind, Listener, NewEntry, OpenedEntries, StoreConfig};
+
+    use super::*;
+    use crate::raft::storage::open::{Opened, open};
+    use crate::raft::types::log_id;
+
+    const SEGMENT: u64 = 16 << 10;
+    /// Empty queues in the first snapshot. `Early` is deleted before the checkpoint.
+    const FIRST: [(&str, u64); 4] = [("%LMQ%a", 5), ("Early", 3), ("Kept", 4), ("T", 9)];
+    /// The topics that are deleted after the checkpoint and the image.
+    const DELETED: [&str; 4] = ["%LMQ%a", "Imported", "ImportedLater", "T"];
+
+    fn start(config: &StoreConfig) -> (Shared, Committer) {
+        let (disk, clock, listener) = (Disk::real(), Clock::system(), Listener::new(|_| {}));
+        let metadata = Metadata::open(&config.root.join("config"), disk.clone()).unwrap();
+        let Opened { opened, files, image, .. } =
+            open(config.clone(), listener, &metadata, "g", 0, true, disk, clock.clone()).unwrap();
+        let OpenedEntries { store, log, committer, .. } = opened;
+        let shared = Shared::new(store, log.into(), metadata.into(), files.into(), clock, image.as_ref());
+        (shared.unwrap(), committer)
+    }
+
+    fn import(topic: &str) -> MetadataCommand {
+        MetadataCommand::Import(
+            ImportChange::Seed { topic: Topic::new(topic), queue_id: 0, offset: 7 }.into(),
+        )
+    }
+
+    /// Appends an entry that deletes topics, and returns once it is synced.
+    fn append(shared: &Shared, index: u64, topics: &[&str]) {
+        let forgotten = Vec::from_iter(topics.iter().map(|topic| Topic::new(topic)));
+        let (index, term, kind) = (LogIndex(index), Term(1), EntryKind::Data);
+        let entry = NewEntry { index, term, kind, command: &[], forgotten: &forgotten, drafts: &mut [] };
+        shared.entries.append(entry).unwrap();
+        let (done, is_done) = std::sync::mpsc::channel();
+        shared.entries.when_flushed(Box::new(move |result| done.send(result).unwrap()));
+        is_done.recv().unwrap().unwrap();
+    }
+
+    /// Applies the deletions of an entry as [`Machine::forget`] does, and returns where the entry ends.
+    fn apply(shared: &Shared, committer: &Committer, index: u64) -> PhysicalOffset {
+        let entries = shared.entries.entries(LogIndex(index), LogIndex(index + 1), usize::MAX, Check::Whole);
+        let StoredEntry { position, bytes, .. } = entries.unwrap().remove(0);
+        for topic in decode_head(&bytes, position).unwrap().forgotten.into_iter().map(Topic::new) {
+            shared.lock().forgotten.push((topic.clone(), position));
+            shared.save_deletions().unwrap();
+            committer.apply_deletion(&topic).unwrap();
+        }
+        committer.commit(position, &bytes).unwrap();
+        position.plus(bytes.len() as u64)
+    }
+
+    /// Crashes after a deletion, lets `damage` change the queue directory, and writes a snapshot that precedes the deletion.
+    fn assert_snapshot_has_the_deleted_queues(damage: impl FnOnce(&std::path::Path)) {
+        let folder = tempfile::tempdir().unwrap();
+        let config = StoreConfig {
+            segment_bytes: SEGMENT,
+            queue_file_entries: 8,
+            index: false,
+            checkpoint_interval_ms: u64::MAX,
+            ..StoreConfig::new(folder.path().into())
+        };
+        let (base, members) = (PhysicalOffset(SEGMENT), StoredMembership::default());
+        let first = StateImage::new(Some(log_id(1, 0)), 7, base, SEGMENT, &members, MetadataImage::default());
+        let seeds = FIRST.map(|(topic, offset)| QueueSeed {
+            topic: Topic::new(topic),
+            queue_id: QueueId(0),
+            offset: QueueOffset(offset),
+        });
+        let files = Files::open(config.root.join("raft"), Disk::real()).unwrap();
+        files.save_install(&first.with_queues(seeds.into_iter().collect())).unwrap();
+
+        let (shared, committer) = start(&config);
+        append(&shared, 1, &["Early", "Recreated"]);
+        let end = apply(&shared, &committer, 1);
+        let (id, commands) = (log_id(1, 1), vec![import("Imported"), import("Recreated")]);
+        let change = Change { id, crc: 0, bytes: base..end, store_timestamp: 0, membership: None, commands };
+        shared.change(change, &committer);
+        shared.save_image().unwrap();
+        shared.store.checkpoint_now().unwrap();
+        append(&shared, 2, &[]);
+        append(&shared, 3, &DELETED);
+        apply(&shared, &committer, 2);
+        shared.seed(&import("ImportedLater"), end, &committer);
+        apply(&shared, &committer, 3);
+        drop((shared, committer));
+        damage(&config.root.join("consumequeue"));
+
+        let (shared, committer) = start(&config);
+        apply(&shared, &committer, 2);
+        shared.seed(&import("ImportedLater"), end, &committer);
+        shared.submit_snapshot(base.plus(SEGMENT), false).unwrap();
+        shared.images.flush().unwrap();
+        let seeds = shared.files.snapshot(base.plus(SEGMENT)).unwrap().unwrap().seeds();
+        let mut offsets = BTreeMap::from_iter(seeds.iter().map(|seed| (seed.topic.as_str(), seed.offset.0)));
+        offsets.remove(system_topic::RAFT_LOG);
+        let expected =
+            [("%LMQ%a", 5), ("Imported", 7), ("ImportedLater", 7), ("Kept", 4), ("Recreated", 7), ("T", 9)];
+        assert_eq!(offsets, expected.into());
+
+        apply(&shared, &committer, 3);
+        shared.seed(&import("ImportedLater"), end, &committer);
+        for topic in DELETED {
+            assert!(shared.store.queues().get(&Topic::new(topic), QueueId(0)).is_none(), "{topic}");
+        }
+    }
+
+    #[test]
+    fn a_start_from_the_checkpoint_keeps_empty_queues_until_their_deletion() {
+        assert_snapshot_has_the_deleted_queues(|_| {});
+    }
+
+    #[test]
+    fn a_full_rebuild_keeps_empty_queues_until_their_deletion() {
+        assert_snapshot_has_the_deleted_queues(|queues| Disk::real().remove_folder(queues).unwrap());
+    }
+
+    #[test]
+    fn a_rebuild_of_a_corrupt_raft_index_keeps_empty_queues_until_their_deletion() {
+        assert_snapshot_has_the_deleted_queues(|queues| {
+            let path = queues.join(system_topic::RAFT_LOG).join("0/00000000000000000000");
+            // The position of entry 1.
+            Disk::real().open(&path, false).unwrap().write_all_at(&(SEGMENT + 1).to_be_bytes(), 20).unwrap();
+        });
+    }
 }

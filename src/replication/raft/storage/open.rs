@@ -2,14 +2,13 @@
 
 use std::collections::BTreeSet;
 use std::io;
+use std::ops::Range;
 
 use openraft::entry::RaftEntry as _;
 use quorate_base::env::{Clock, Disk, Random};
 use quorate_base::model::{LogIndex, PhysicalOffset, Topic};
 use quorate_metadata::{Metadata, MetadataImage};
-use quorate_store::{
-    Applied, Check, EntryOptions, LIGHT_QUEUE, Listener, OpenedEntries, QueueSeed, Store, StoreConfig,
-};
+use quorate_store::{Applied, Check, EntryOptions, Listener, OpenedEntries, QueueSeed, Store, StoreConfig};
 
 use super::codec::StateImage;
 use super::files::{Files, ReplicaFile};
@@ -125,21 +124,20 @@ pub(crate) fn open(
     let forgotten = image.as_ref().map(|image| image.forgotten_since(begin)).unwrap_or_default();
     let imported = metadata.import().seeds().into_iter();
     let imported = imported.map(|(topic, queue_id, offset)| QueueSeed { topic, queue_id, offset });
-    // A topic that was deleted since begins at 0 again.
-    let deleted: BTreeSet<&Topic> = forgotten.iter().map(|(topic, _)| topic).collect();
-    let is_kept = |topic: &Topic| !deleted.contains(topic);
-    let first_seeds = |is_light: bool| {
-        let is_wanted = |seed: &QueueSeed| {
-            (seed.topic.is_light() && seed.queue_id == LIGHT_QUEUE) == is_light && is_kept(&seed.topic)
-        };
-        floor.as_ref().map(|floor| floor.seeds_where(is_wanted)).unwrap_or_default()
+    let imaged = PhysicalOffset(image.as_ref().map_or(0, |image| image.position));
+    let deleted_in = |range: Range<PhysicalOffset>| -> BTreeSet<&Topic> {
+        forgotten.iter().filter(|(_, position)| range.contains(position)).map(|(topic, _)| topic).collect()
     };
+    // The seed of a recreated topic follows the deletion, which recovery may replay.
+    let recreated = deleted_in(begin..imaged);
+    let (mut reimported, imported): (Vec<_>, Vec<_>) =
+        imported.partition(|seed| recreated.contains(&seed.topic));
     let options = EntryOptions {
         sync,
-        committed: PhysicalOffset(image.as_ref().map_or(0, |image| image.position)),
+        committed: imaged,
         // Without syncs a power failure takes committed entries from all replicas: none could vote.
         committed_index: committed.map(|id| LogIndex(id.index())).filter(|_| install.is_none() && sync),
-        queues: imported.filter(|seed| is_kept(&seed.topic)).chain(first_seeds(false)).collect(),
+        queues: imported,
         before: floor.as_ref().and_then(StateImage::last_entry),
         restart_at,
     };
@@ -150,13 +148,15 @@ pub(crate) fn open(
     let applied = Applied {
         snapshot_before: &snapshot_before,
         deletions: &forgotten,
-        light_queues: &|| first_seeds(true),
-        deleted_queues: &|| {
-            floor.iter().flat_map(|floor| floor.seeds_where(|seed| !is_kept(&seed.topic))).collect()
+        first_queues: &|is_wanted| {
+            floor.as_ref().map(|floor| floor.seeds_where(is_wanted)).unwrap_or_default()
         },
     };
     let opened = Store::open_entries_with(config, options, applied, disk, clock, listener);
     let opened = opened.map_err(io::Error::other)?;
+    let gone = deleted_in(imaged..opened.store.dispatched());
+    reimported.retain(|seed| !gone.contains(&seed.topic));
+    opened.committer.seed_queues(&reimported);
     let last_in_image = image.as_ref().and_then(StateImage::last_log_id);
     // The log may be damaged and end before the image: what follows is applied again.
     let (mut opened, mut image) = (opened, image);

@@ -356,7 +356,7 @@ impl ConsumeQueues {
     }
 }
 
-pub(super) fn is_light(topic: &Topic, queue_id: QueueId) -> bool {
+pub(crate) fn is_light(topic: &Topic, queue_id: QueueId) -> bool {
     topic.is_light() && queue_id == light::QUEUE
 }
 
