@@ -93,16 +93,13 @@ impl Recovery<'_> {
         let may_start_late = self.may_start_late || (all.len() > 1 && cluster.options.tier);
         ensure!(last >= committed && (first == 0 || may_start_late), "the archive has only {ranges:?}");
 
+        // The takeover adds messages, and with a tier the voters then delete these entries.
+        let restores = self.choose_restores(leader, first, last).await?;
         let end = self.take_over_under_load().await?;
         let copy = self.read(format!("the promoted n{standby}"), end).await?;
         counts.lost_as_reported = copy::check(&self.ops, &copy, findings);
 
-        // The voter's own index of its log tells where each entry ends.
-        let mut random = fastrand::Rng::with_seed(self.seed);
-        let known = (first..last).find(|index| self.position_of(index + 1).is_ok()).unwrap_or(last);
-        let indexes: Vec<u64> =
-            (0..RANDOM_RESTORES).map(|_| random.u64(known..=last)).chain([last]).collect();
-        for index in indexes {
+        for (index, end) in restores {
             cluster.brokers.kill(standby);
             let store = cluster.layout.store(standby);
             fs::remove_dir_all(&store)?;
@@ -111,12 +108,25 @@ impl Recovery<'_> {
             let (to, file) = (store.display(), store.with_extension("conf"));
             cluster.mqadmin(&format!("restore {from} --to {to} -i n{standby} -c {}", file.display())).await?;
             cluster.brokers.start(standby).await?;
-            let copy =
-                self.read(format!("the restore of entry {index}"), self.position_of(index + 1)?).await?;
+            let copy = self.read(format!("the restore of entry {index}"), end).await?;
             copy::check(&self.ops, &copy, findings);
             counts.restored_indexes.push(index);
         }
         Ok(())
+    }
+
+    /// Returns random entries and `last`, each with its end according to a voter's own index of its log.
+    async fn choose_restores(&self, voter: usize, first: u64, last: u64) -> Result<Vec<(u64, u64)>> {
+        let end_of = |index: u64| self.position_of(voter, index + 1);
+        let last_end = poll("the end of the last archived entry", HEALTH_LIMIT, async || {
+            let status = self.cluster.group.status(voter).await?;
+            if status.last_index == last { Some(status.log_end) } else { end_of(last).ok() }
+        })
+        .await?;
+        let known = (first..last).find(|index| end_of(*index).is_ok()).unwrap_or(last);
+        let mut random = fastrand::Rng::with_seed(self.seed);
+        let indexes = (0..RANDOM_RESTORES).map(|_| random.u64(known..=last)).chain([last]);
+        indexes.map(|index| Ok((index, if index == last { last_end } else { end_of(index)? }))).collect()
     }
 
     /// Returns the end of the log that the forced promotion reported.
@@ -208,16 +218,18 @@ impl Recovery<'_> {
         Ok(LogCopy { name, queues, end, may_start_late: self.may_start_late })
     }
 
-    /// Returns where an entry starts in the log of the first voter.
-    fn position_of(&self, index: u64) -> Result<u64> {
+    /// Returns where an entry starts in the log of a voter.
+    fn position_of(&self, voter: usize, index: u64) -> Result<u64> {
         let at = index * QUEUE_ENTRY_BYTES;
-        let directory = self.cluster.layout.store(0).join("consumequeue/RMQ_SYS_RAFT_LOG/0");
+        let directory = self.cluster.layout.store(voter).join("consumequeue/RMQ_SYS_RAFT_LOG/0");
         let path = directory.join(format!("{:020}", at - at % QUEUE_FILE_BYTES));
         let mut position = [0; 8];
-        fs::File::open(&path)?.read_exact_at(&mut position, at % QUEUE_FILE_BYTES)?;
+        let read =
+            fs::File::open(&path).and_then(|file| file.read_exact_at(&mut position, at % QUEUE_FILE_BYTES));
+        read.with_context(|| format!("cannot read {}", path.display()))?;
         Some(u64::from_be_bytes(position))
             .filter(|position| *position > 0)
-            .with_context(|| format!("n0 lacks entry {index}"))
+            .with_context(|| format!("n{voter} lacks entry {index}"))
     }
 }
 
