@@ -3,12 +3,12 @@
 
 source_address=$source_host:11911
 
-# start_source SETTING...
+# start_source PROGRAMS SETTING...
 start_source() {
   # The group cannot have a shorter retention than the source, so the source's only differs in the hour.
-  start source "$old/mqbroker" brokerName=broker-a bindAddress="$source_host" brokerIP1="$source_host" listenPort=11911 \
+  start source "$1/mqbroker" brokerName=broker-a bindAddress="$source_host" brokerIP1="$source_host" listenPort=11911 \
     storePathRootDir="$work/source" mappedFileSizeCommitLog=1048576 maxHashSlotNum=10000 maxIndexNum=40000 "${security[@]}" \
-    authorizationEnabled=true enableLmq=true enableMultiDispatch=true fileReservedTime=0 "deleteWhen=$(date -d '12 hours' +%H)" "$@"
+    authorizationEnabled=true enableLmq=true enableMultiDispatch=true fileReservedTime=0 "deleteWhen=$(date -d '12 hours' +%H)" "${@:2}"
   wait_until "the source" admin getBrokerConfig -b "$source_address"
 }
 
@@ -30,9 +30,12 @@ fill_source() {
 migrate() {
   wait_until "the migration" cut_over
   grep -E '^(copied|messages)' "$work/migrate.log"
-  # The source keeps running for check_migration, but without a name server: it would take the route of a group that has no leader.
+  # The source keeps running for check_migration. On release 0.4.0, it would take the route of a group that has no leader.
   stop source
-  start_source "namesrvAddr=$source_host:11876"
+  # A master does not start while its name servers list another one.
+  start_source "$new" "namesrvAddr=$source_host:11876"
+  admin updateBrokerConfig -b "$source_address" -k namesrvAddr -v "$NAMESRV_ADDR" > /dev/null
+  wait_until "the source to stay out of the routes" grep -q 'a migration has fenced it' "$work/source.log"
 }
 
 cut_over() {
