@@ -46,7 +46,9 @@ pub(super) async fn execute(spec: &Spec, plan: &[Fault], tools: &Tools, cluster:
     let observer = Observer::start(run);
     tokio::time::sleep(QUIET).await;
     let pause = applications.pause.clone();
-    let mut tier = if spec.has_tier() { Some(Tier::start(cluster, histories, pause).await?) } else { None };
+    let is_large = installation.is_some();
+    let mut tier =
+        if spec.has_tier() { Some(Tier::start(cluster, histories, is_large, pause).await?) } else { None };
     let quotas = if spec.combined { Some(Quotas::impose(cluster).await?) } else { None };
     let sampler = Sampler::start(cluster, Arc::clone(histories));
 

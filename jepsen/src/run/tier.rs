@@ -11,7 +11,7 @@ use tokio::time::sleep;
 
 use crate::checker::Findings;
 use crate::checker::tier::{Counts, LocalLog};
-use crate::client::{Caller, Message};
+use crate::client::{Caller, Message, Sent};
 use crate::cluster::{Cluster, HEALTH_LIMIT, SEGMENT_BYTES, poll};
 use crate::model::history::{Histories, Workload};
 use crate::workload::{consumer, log};
@@ -27,6 +27,8 @@ const FILLER_BYTES: usize = 200_000;
 pub(crate) struct Tier {
     cluster: Arc<Cluster>,
     histories: Arc<Histories>,
+    /// A large installation's pending messages fill many segments.
+    is_large: bool,
     /// Pauses the Java and gRPC consumers.
     paused: watch::Sender<bool>,
     samples: watch::Sender<Vec<LocalLog>>,
@@ -42,18 +44,19 @@ impl Tier {
     pub(crate) async fn start(
         cluster: &Arc<Cluster>,
         histories: &Arc<Histories>,
+        is_large: bool,
         paused: watch::Sender<bool>,
     ) -> Result<Self> {
         let samples = watch::Sender::new(Vec::new());
         let (mut sampler, mut lagging) = (JoinSet::new(), JoinSet::new());
         sampler.spawn(sample(Arc::clone(cluster), Arc::clone(histories), samples.clone()));
-        evict(cluster).await?;
+        evict(cluster, is_large).await?;
         lagging.spawn(alternate(Arc::clone(cluster), paused.clone()));
         for node in 0..cluster.options.nodes {
             lagging.spawn(consumer::lag(Arc::clone(cluster), Arc::clone(histories), node));
         }
         let (cluster, histories) = (Arc::clone(cluster), Arc::clone(histories));
-        Ok(Self { cluster, histories, paused, samples, sampler, lagging, final_gets: Vec::new() })
+        Ok(Self { cluster, histories, is_large, paused, samples, sampler, lagging, final_gets: Vec::new() })
     }
 
     /// Pauses the consumers after the last fault, so that each has a backlog when the producers stop.
@@ -64,7 +67,7 @@ impl Tier {
 
     /// Resumes the consumers. In a healthy group, it first waits until their backlog is only in the tier.
     pub(crate) async fn resume(&mut self, is_healthy: bool, findings: &mut Findings) {
-        if is_healthy && let Err(error) = evict(&self.cluster).await {
+        if is_healthy && let Err(error) = evict(&self.cluster, self.is_large).await {
             findings.add("not tiered", format!("{error:#}"));
         }
         self.sampler.shutdown().await;
@@ -135,10 +138,27 @@ async fn sample(cluster: Arc<Cluster>, histories: Arc<Histories>, samples: watch
 }
 
 /// Fills the active segment, and waits until every voter has deleted it.
-async fn evict(cluster: &Cluster) -> Result<()> {
+///
+/// The leader copies pending messages again only after as much new data as their last copies took. A large installation therefore
+/// first gets new data of the size of its local log, which contains those copies.
+async fn evict(cluster: &Cluster, is_large: bool) -> Result<()> {
     let end = poll("the end of the log", HEALTH_LIMIT, async || log_end(cluster).await).await?;
     let (next, caller, filler) =
         (end.next_multiple_of(SEGMENT_BYTES), Caller::new(), vec![b's'; FILLER_BYTES]);
+    let fill = async |leader| {
+        caller.send(&cluster.layout.broker_address(leader), "Storm", 0, &filler, REQUEST_TIMEOUT).await
+    };
+    if is_large {
+        let mut lacking = next.saturating_sub(cluster.layout.local_start());
+        poll("the leader to accept new data", HEALTH_LIMIT, async || {
+            let leader = cluster.group.leader_now().await?;
+            while lacking > 0 && matches!(fill(leader).await, Sent::Acked(_)) {
+                lacking = lacking.saturating_sub(FILLER_BYTES as u64);
+            }
+            (lacking == 0).then_some(())
+        })
+        .await?;
+    }
     let what = format!("every replica to delete its segments before position {next}");
     let deleted = poll(&what, HEALTH_LIMIT, async || {
         if cluster.layout.local_start() >= next {
@@ -146,7 +166,7 @@ async fn evict(cluster: &Cluster) -> Result<()> {
         }
         let leader = cluster.group.leader_now().await?;
         if cluster.group.status(leader).await?.log_end <= next {
-            caller.send(&cluster.layout.broker_address(leader), "Storm", 0, &filler, REQUEST_TIMEOUT).await;
+            fill(leader).await;
         } else {
             sleep(SAMPLE_PACE).await;
         }
