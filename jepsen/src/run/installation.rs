@@ -140,7 +140,12 @@ pub(super) async fn populate(cluster: &Cluster, spec: &Spec, scale: f64) -> Resu
     // A run with transactions waits until none is open.
     let resolves_all = [Workload::Transactions, Workload::GrpcTransactions];
     let without = spec.workloads.iter().any(|workload| resolves_all.contains(workload));
-    let line = format!("populate --size 16{}", if without { " --transactions 0" } else { "" });
+    // With a tier, each segment expires at once. The leader copies the pending messages of about one segment per deletion, and a tenth
+    // of them still fills several.
+    let pending: u32 = if spec.has_tier() { 100_000 } else { 1_000_000 };
+    let transactions = if without { 0 } else { pending / 10 };
+    let line =
+        format!("populate --size 16 --timers {pending} --popped {pending} --transactions {transactions}");
     let output = bench(cluster, scale, &line).await?;
     ensure!(output.status.success(), "bench populate: {}", String::from_utf8_lossy(&output.stderr));
     Ok(serde_json::from_slice(&output.stdout)?)
