@@ -18,6 +18,7 @@ use crate::client::topic_request;
 use crate::cluster::{ARCHIVE_URL, Cluster, HEALTH_LIMIT, QUEUE_FILE_BYTES, file_sizes, poll, printed_since};
 use crate::host::net::{Effect, Rule};
 use crate::model::history::{Histories, Op, Polled, Workload};
+use crate::model::origin::Source;
 use crate::model::spec::GROUP;
 use crate::workload::{Context, Servers, log};
 
@@ -91,7 +92,11 @@ impl Recovery<'_> {
         let (first, last) = (number(&range["first"]["index"])?, number(&range["last"]["index"])?);
         // The archive of a new incarnation starts with the local log, and a tier has shortened that.
         let may_start_late = self.may_start_late || (all.len() > 1 && cluster.options.tier);
-        ensure!(last >= committed && (first == 0 || may_start_late), "the archive has only {ranges:?}");
+        // A converted store has a snapshot in place of entry 0.
+        let is_converted =
+            cluster.options.founder.is_some_and(|founder| founder.source == Source::Conversion);
+        let has_start = first == u64::from(is_converted) || may_start_late;
+        ensure!(last >= committed && has_start, "the archive has only {ranges:?}");
 
         // The takeover adds messages, and with a tier the voters then delete these entries.
         let restores = self.choose_restores(leader, first, last).await?;
