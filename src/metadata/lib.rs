@@ -15,6 +15,7 @@ pub mod history;
 mod image;
 pub mod import;
 mod journal;
+mod listener;
 pub mod lite;
 mod locks;
 mod modes;

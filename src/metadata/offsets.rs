@@ -12,6 +12,7 @@ use quorate_protocol::remoting::body::{ConsumerOffsetSerializeWrapper, DelayOffs
 use serde::{Deserialize, Serialize};
 
 use super::dirty::Dirty;
+use super::listener::Listener;
 use super::shared_map::SharedMap;
 use super::trail::{Trail, TrailStep};
 
@@ -34,7 +35,10 @@ pub struct Offsets {
     noted: Mutex<OffsetTable>,
     version: DataVersion,
     dirty: Dirty,
+    on_rewind: Listener<OnRewind>,
 }
+
+type OnRewind = dyn Fn(&Group, &Topic) + Send + Sync;
 
 /// Offsets by topic and group, and queue.
 pub type OffsetTable = HashMap<(Topic, Group), BTreeMap<QueueId, QueueOffset>>;
@@ -180,6 +184,20 @@ impl Offsets {
             noted: Mutex::default(),
             version,
             dirty: Dirty::default(),
+            on_rewind: Listener::default(),
+        }
+    }
+
+    /// Has `listener` called after a command has moved a group's offset in a topic back, or has deleted the group's offsets.
+    #[doc(hidden)]
+    pub fn on_rewind(&self, listener: impl Fn(&Group, &Topic) + Send + Sync + 'static) {
+        self.on_rewind.set(Box::new(listener));
+    }
+
+    /// The caller must not hold a lock.
+    fn rewound(&self, group: &Group, topic: &Topic) {
+        if let Some(listener) = self.on_rewind.get() {
+            listener(group, topic);
         }
     }
 
@@ -365,6 +383,10 @@ impl Offsets {
         if noted.get(&key).and_then(|queues| queues.get(&queue_id)) == Some(&offset) {
             forget(&mut noted, &key, queue_id);
         }
+        drop(noted);
+        if before > Some(offset) {
+            self.rewound(group, topic);
+        }
     }
 
     /// Takes back what is behind the end of a queue.
@@ -405,12 +427,16 @@ impl Offsets {
     }
 
     pub(super) fn remove_group(&self, group: &Group) {
-        for topic in self.topics_of(group) {
-            let removed = self.lock().remove(&(topic, group.clone()));
+        let topics = self.topics_of(group);
+        for topic in &topics {
+            let removed = self.lock().remove(&(topic.clone(), group.clone()));
             self.count.fetch_sub(removed.map_or(0, |queues| queues.len()), Ordering::Relaxed);
         }
         self.lock_noted().retain(|(_, g), _| g != group);
         self.dirty.mark();
+        for topic in &topics {
+            self.rewound(group, topic);
+        }
     }
 
     pub(super) fn changed(&self) -> Option<SavedOffsets> {
@@ -611,6 +637,26 @@ mod tests {
         offsets.commit(&Group::new("G"), &Topic::new("S"), QueueId(0), QueueOffset(2));
         assert_eq!(offsets.committed().offset_table.into_keys().collect::<Vec<_>>(), ["S@G", "T1@G"]);
         assert_eq!(view.saved(), before);
+    }
+
+    #[test]
+    fn the_listener_learns_of_offsets_that_move_back_or_are_deleted() {
+        let offsets = Offsets::new(SavedOffsets::default());
+        let (sender, rewinds) = std::sync::mpsc::channel();
+        offsets.on_rewind(move |group, topic| sender.send(format!("{topic}@{group}")).unwrap());
+        let commit = |group, topic, offset| {
+            offsets.commit(&Group::new(group), &Topic::new(topic), QueueId(0), QueueOffset(offset));
+        };
+        for (group, topic, offset) in
+            [("G", "S", 1), ("G", "S", 5), ("G", "S", 5), ("G", "T", 0), ("H", "T", 3)]
+        {
+            commit(group, topic, offset);
+        }
+        assert_eq!(rewinds.try_iter().count(), 0);
+        commit("G", "S", 4);
+        assert_eq!(Vec::from_iter(rewinds.try_iter()), ["S@G"]);
+        offsets.remove_group(&Group::new("G"));
+        assert_eq!(Vec::from_iter(rewinds.try_iter()), ["S@G", "T@G"]);
     }
 
     #[test]

@@ -1,9 +1,8 @@
 //! The settings that all replicas of a group share.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use quorate_base::env::{read_lock, write_lock};
 use quorate_base::model::Drain;
@@ -14,6 +13,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::dirty::Dirty;
+use super::listener::Listener;
 
 /// Holds the retention settings that the members have agreed on. It is no configuration key, and needs feature level 4.
 pub(super) const RETENTION: &str = "quorate.retention";
@@ -34,7 +34,7 @@ pub struct Settings {
     /// Lets requests skip the lock.
     is_migrating: AtomicBool,
     dirty: Dirty,
-    listener: OnceLock<Listener>,
+    listener: Listener<dyn Fn() + Send + Sync>,
 }
 
 /// brokerConfig.json. A file of ours: Java's brokers share no settings.
@@ -42,15 +42,6 @@ pub struct Settings {
 #[serde(rename_all = "camelCase", default)]
 pub(super) struct SavedSettings {
     pub(super) config_table: BTreeMap<String, String>,
-}
-
-/// Called after each change, on the thread that makes it: must be quick and must not block.
-struct Listener(Box<dyn Fn() + Send + Sync>);
-
-impl fmt::Debug for Listener {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Listener").finish_non_exhaustive()
-    }
 }
 
 impl Settings {
@@ -64,7 +55,7 @@ impl Settings {
             table: RwLock::new(saved.config_table),
             placement,
             dirty: Dirty::default(),
-            listener: OnceLock::new(),
+            listener: Listener::default(),
         }
     }
 
@@ -117,7 +108,7 @@ impl Settings {
 
     /// Has `listener` called after each change; of several listeners the first one counts.
     pub fn on_change(&self, listener: impl Fn() + Send + Sync + 'static) {
-        let _ = self.listener.set(Listener(Box::new(listener)));
+        self.listener.set(Box::new(listener));
     }
 
     /// Replaces all settings.
@@ -158,7 +149,7 @@ impl Settings {
         let placement = decoded(&self.read(), PLACEMENT_KEY);
         *write_lock(&self.placement) = placement;
         self.dirty.mark();
-        if let Some(Listener(listener)) = self.listener.get() {
+        if let Some(listener) = self.listener.get() {
             listener();
         }
     }

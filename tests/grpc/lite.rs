@@ -255,6 +255,34 @@ async fn a_wildcard_group_receives_every_name_and_no_backlog_starves_another() {
 }
 
 #[tokio::test]
+async fn a_finished_name_is_delivered_again_as_soon_as_its_offset_moves_back() {
+    for attributes in [&[][..], &["lite.sub.wildcard=true"]] {
+        let (cluster, [one, _]) = start(attributes).await;
+        if attributes.is_empty() {
+            subscribe(&one, "G", &["a"]).await;
+        }
+        send(&one, "a1 a2").await;
+        assert_eq!(consume(&one, "G", 2).await, "a1 a2");
+        let next = async || {
+            let messages = try_receive(&one, &simple("G")).await.expect("the name has a backlog");
+            ack(&one, "G", &messages).await;
+            bodies(&messages).join(" ")
+        };
+
+        // A receive that finds the name finished makes the leader forget it.
+        assert_empty(&one, &simple("G")).await;
+        assert_eq!(cluster.peer().commit("G", "%LMQ%$T$a", 0, 1).await.code, 0);
+        assert_eq!(next().await, "a2");
+
+        assert_empty(&one, &simple("G")).await;
+        let reset = cluster.mqadmin("resetOffsetByTime -s 1 -g G -t %LMQ%$T$a -c T").await;
+        assert!(reset.status.success(), "{}", reset.err());
+        assert_eq!(next().await, "a1 a2");
+        cluster.stop().await;
+    }
+}
+
+#[tokio::test]
 async fn a_purge_and_a_deletion_of_the_parent_reach_its_names() {
     let (cluster, [one, _]) = start(&[]).await;
     subscribe(&one, "G", &["a"]).await;

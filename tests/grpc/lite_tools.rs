@@ -73,7 +73,6 @@ async fn the_six_commands_describe_names_subscribers_and_lag() {
     assert!(lines(&cluster, "getLiteGroupInfo -p T -g G -l a").await[2].starts_with("broker-a 2 1 1 20"));
     assert_eq!(lines(&cluster, "getLiteGroupInfo -p T -g G -l unused").await[2], "broker-a - - - -");
 
-    // Without the trigger, a leader finds an offset that was moved back only after a minute.
     assert_eq!(consume(&one, "G", 4).await, "a2 b1 b2 b3");
     assert_eq!(cluster.peer().commit("G", "%LMQ%$T$a", 0, 1).await.code, 0);
     assert_eq!(lines(&cluster, "triggerLiteDispatch -p T -g G -c one").await[2], "broker-a dispatched");

@@ -190,6 +190,7 @@ pub(super) async fn start_reporting(
     );
     let deferred = Arc::new(Deferred::new(Arc::clone(&context), Arc::clone(&stats)));
     let relay = Arc::new(Relay::new(Arc::clone(&context), Arc::clone(&clients)));
+    lite.follow_rewinds(&context.metadata);
     let pop = Pop::new(Arc::clone(&deferred), Arc::clone(&resets), trails, pop_holds, lite);
     let assignments = Assignments::new(Arc::clone(&context), Arc::clone(&clients));
     let (idempotence, locks) =

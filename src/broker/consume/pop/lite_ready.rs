@@ -18,7 +18,7 @@ use super::long_polling::PopHolds;
 
 /// How many lite topics one pop examines in a wildcard group. Up to this size, any pop reads its group's whole set.
 pub(super) const EXAMINED_MAX: usize = 256;
-/// After this time, a set is derived again. That finds the offsets that an operator has moved back.
+/// After this time, a set is derived again, so that a missed hint cannot stall a name.
 const VALID_FOR: Duration = Duration::from_secs(60);
 
 /// The member of a lite group that pops.
@@ -72,6 +72,17 @@ impl LiteReady {
     /// Tells the groups that receive a queue that it has a message. Other queues than those of lite topics are ignored.
     pub(crate) fn arrived(&self, queue: &Topic) {
         self.mark(queue, None);
+    }
+
+    /// Marks a queue whenever a group's offset in it moves back.
+    pub(crate) fn follow_rewinds(self: &Arc<Self>, metadata: &Metadata) {
+        // The sets refer to the metadata.
+        let ready = Arc::downgrade(self);
+        metadata.offsets().on_rewind(move |group, queue| {
+            if let Some(ready) = ready.upgrade() {
+                ready.mark(queue, Some(group));
+            }
+        });
     }
 
     /// Like [`Self::arrived`], for one group or all.
