@@ -10,6 +10,7 @@ use quorate_base::model::{Group, QueueId, QueueOffset, Topic, lite};
 use quorate_metadata::trail::{Gap, Trail, TrailFilter};
 use quorate_protocol::remoting::body::{DeliveryState as State, GroupDelivery, MessageModel};
 use quorate_store::{LIGHT_QUEUE, light_places};
+use tokio::runtime::Handle;
 
 use super::records::{Records, decode};
 use super::timeline::is_delayed;
@@ -101,7 +102,10 @@ impl View<'_> {
     fn attempts(&self, record: &Record<'_>) -> i32 {
         let topic = Topic::new(record.topic);
         let (queue, id, offset) = match self.binding(&topic).and_then(|_| lite_place(record, &topic)) {
-            Some((queue, offset)) => (queue, LIGHT_QUEUE, offset),
+            Some((queue, offset)) if self.is_member(record, &queue, offset).unwrap_or(false) => {
+                (queue, LIGHT_QUEUE, offset)
+            }
+            Some(_) => return 0,
             None => (topic.clone(), QueueId(record.queue_id), record.queue_offset),
         };
         let held = self.admin.pop.held_in_order_at(self.group, (&queue, id), offset.0);
@@ -204,11 +208,10 @@ impl View<'_> {
         let Some((queue, offset)) = lite_place(record, parent) else {
             return (State::Filtered, "it has no lite topic, and the group receives only those");
         };
-        let (min, max) = context.bounds(&queue, LIGHT_QUEUE);
-        // A recreated lite topic has other messages at the same offsets.
-        let is_replaced = lite_lag::position(context, &queue, LIGHT_QUEUE, offset)
-            .is_some_and(|at| at != record.physical_offset);
-        if is_replaced || !(min..max).contains(&offset) {
+        let Ok(is_member) = self.is_member(record, &queue, offset) else {
+            return (State::Unknown, "the broker cannot read its lite topic from the disk or the tier");
+        };
+        if !is_member {
             return (
                 State::Expired,
                 "its lite topic no longer has it; the group may have consumed it before",
@@ -242,6 +245,23 @@ impl View<'_> {
             None if !is_imported => (State::Consumed, ""),
             _ => UNRECORDED,
         }
+    }
+
+    /// Returns whether a lite topic still has a record. One that was recreated has other messages at the same offsets.
+    fn is_member(&self, record: &Record<'_>, queue: &Topic, offset: QueueOffset) -> Result<bool, Error> {
+        let context = &self.admin.context;
+        let (min, max) = context.bounds(queue, LIGHT_QUEUE);
+        if !(min..max).contains(&offset) {
+            return Ok(false);
+        }
+        let position = match lite_lag::position(context, queue, LIGHT_QUEUE, offset) {
+            Some(position) => Some(position),
+            None => Handle::current()
+                .block_on(context.retained_record(queue, LIGHT_QUEUE, offset))?
+                .map(|bytes| decode(&bytes).map(|found| found.physical_offset))
+                .transpose()?,
+        };
+        Ok(position == Some(record.physical_offset))
     }
 
     /// Judges a record that the group's offset has not passed.
