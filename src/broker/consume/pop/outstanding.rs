@@ -46,6 +46,10 @@ impl Pop {
         offset: u64,
     ) -> Option<HeldInOrder> {
         let info = self.context.metadata.orders().get(group, topic, id)?;
+        // A pop moves the offset past messages that a purge has removed, and leaves their delivery in the table.
+        if self.context.metadata.offsets().get(group, topic, id).is_some_and(|next| offset < next.0) {
+            return None;
+        }
         let attempts = order::attempts(&info, signed(offset)).unwrap_or(0);
         order::unacked(&info)
             .any(|held| held == signed(offset))
