@@ -12,7 +12,7 @@ use quorate_protocol::remoting::body::{DeliveryState as State, GroupDelivery, Me
 use quorate_store::{LIGHT_QUEUE, light_places};
 use tokio::runtime::Handle;
 
-use super::records::{Records, decode};
+use super::records::{Records, copy_topics, decode};
 use super::timeline::is_delayed;
 use crate::clients::subscriptions;
 use crate::consume::offsets::start;
@@ -118,11 +118,13 @@ impl View<'_> {
         let is_shared =
             !copies.is_empty() && stored.windows(2).any(|pair| pair[0].body_crc != pair[1].body_crc);
         let last = copies.last().or(stored.first().copied())?;
-        let topics = self.records.copy_topics(self.group);
+        let topics = copy_topics(&self.records.topic, self.group);
         if self.records.has_renamed_copy(&self.admin.context, self.group, last).unwrap_or(true) {
             Some(
                 "the group has received it, but has retried a message with its key and body under another ID",
             )
+        } else if self.records.lacks_copies {
+            Some("the search of the tier for its retries and dead letters has failed or timed out")
         } else if state != State::Consumed {
             None
         } else if !self.records.is_complete {

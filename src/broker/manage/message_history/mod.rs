@@ -37,7 +37,7 @@ pub(crate) async fn get(
     let groups = Vec::from_iter(all.iter().filter(|group| may_see(group)).cloned());
     pull_positions::refresh(&admin, groups.first().filter(|_| groups.len() == 1)).await;
     let mut messages = Vec::new();
-    for found in records::find(&admin, &header).await? {
+    for found in records::find(&admin, &header, &groups).await? {
         let mut history = observe(&admin, topic, &found, &groups).await?;
         if is_inferred(&history) {
             admin.context.replication.read_barrier().await?;

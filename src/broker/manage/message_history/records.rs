@@ -1,6 +1,8 @@
 //! Finds the records of a message: in its topic, in the system topics where it waits, and among the retries of each group.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_base::message::{OffsetMessageId, Record, key};
@@ -8,6 +10,7 @@ use quorate_base::model::system_topic::{SCHEDULE, TIMER, TRANS_CHECK_MAX, TRANS_
 use quorate_base::model::{Group, PhysicalOffset, Topic};
 use quorate_protocol::remoting::header::{GetMessageHistoryRequestHeader, QueryMessageRequestHeader};
 use quorate_store::IndexQuery;
+use tokio::time::timeout;
 
 use crate::consume::pop::{normal_topic, retry_topics};
 use crate::context::requester::topic_of;
@@ -21,13 +24,26 @@ const MESSAGES_MAX: usize = 16;
 /// The most records that one lookup in the index returns. The delayed retries of all groups share a key.
 const LOOKUP_MAX: usize = 4096;
 const RENAMED_MAX: usize = 64;
+/// How long the history of a tiered message searches for its copies. `mqadmin` waits for 5 s.
+const COPIES_WAIT: Duration = Duration::from_secs(2);
 const WAITING_IN: [&str; 4] = [TRANS_HALF, TRANS_CHECK_MAX, SCHEDULE, TIMER];
 
-/// A message's ID, and its record if the index may lack that.
-#[derive(Debug, Clone)]
+/// A message's ID, and the records that the index may lack.
+#[derive(Debug, Clone, Default)]
 pub(super) struct Found {
     id: String,
     record: Option<Bytes>,
+    tiered_copies: Vec<Bytes>,
+    lacks_copies: bool,
+}
+
+impl Found {
+    /// `copies` is `None` if the search has failed.
+    fn keep_tiered(&mut self, copies: Option<&[(String, Bytes)]>, is_tiered: impl Fn(&Bytes) -> bool) {
+        let own = copies.unwrap_or_default().iter().filter(|(id, bytes)| *id == self.id && is_tiered(bytes));
+        self.tiered_copies = own.map(|(_, bytes)| bytes.clone()).collect();
+        self.lacks_copies = copies.is_none() && self.record.as_ref().is_some_and(is_tiered);
+    }
 }
 
 pub(in crate::manage) fn decode(bytes: &[u8]) -> Result<Record<'_>, Error> {
@@ -45,6 +61,7 @@ pub(in crate::manage) fn id_of(record: &Record<'_>) -> String {
 pub(super) async fn find(
     admin: &Arc<Admin>,
     header: &GetMessageHistoryRequestHeader,
+    groups: &[Group],
 ) -> Result<Vec<Found>, Error> {
     let (context, GetMessageHistoryRequestHeader { topic, key, position }) =
         (Arc::clone(&admin.context), header.clone());
@@ -53,25 +70,79 @@ pub(super) async fn find(
         None => blocking(move || Ok(in_all_forms(&context, &topic, &key, 4 * MESSAGES_MAX)?.0)).await?,
     };
     if records.is_empty() && position.is_none() {
-        records = in_tier(admin, header).await?;
+        records = by_key(admin, &header.topic, &header.key).await?;
     }
     let mut found: Vec<Found> = Vec::new();
     for bytes in records.iter().rev() {
         let record = decode(bytes)?;
         let id = id_of(&record);
         if topic_of(&record) == header.topic.as_str() && found.iter().all(|known| known.id != id) {
-            found.push(Found { id, record: Some(bytes.clone()) });
+            found.push(Found { id, record: Some(bytes.clone()), ..Found::default() });
         }
+    }
+    let log_min = admin.context.store().log().min();
+    let is_tiered = |bytes: &Bytes| decode(bytes).is_ok_and(|record| record.physical_offset < log_min);
+    if found.is_empty() && position.is_none() {
+        // Retries and dead letters outlast a purge and the topic's retention.
+        let copies = copies_by_key(admin, &header.topic, &header.key, groups).await?;
+        for id in copies.iter().rev().map(|(id, _)| id) {
+            if found.iter().all(|known| known.id != *id) {
+                found.push(Found { id: id.clone(), ..Found::default() });
+            }
+        }
+        found.iter_mut().for_each(|known| known.keep_tiered(Some(&copies), is_tiered));
+    } else if let Some(first) = found.first().filter(|_| records.iter().any(is_tiered)) {
+        let key = if position.is_some() { &first.id } else { &header.key };
+        let search = timeout(COPIES_WAIT, copies_by_key(admin, &header.topic, key, groups));
+        let copies = search.await.ok().and_then(Result::ok);
+        found.iter_mut().for_each(|known| known.keep_tiered(copies.as_deref(), is_tiered));
     }
     found.truncate(MESSAGES_MAX);
     found.reverse();
-    Ok(if found.is_empty() { vec![Found { id: header.key.clone(), record: None }] } else { found })
+    Ok(if found.is_empty() { vec![Found { id: header.key.clone(), ..Found::default() }] } else { found })
 }
 
-async fn in_tier(admin: &Arc<Admin>, header: &GetMessageHistoryRequestHeader) -> Result<Vec<Bytes>, Error> {
+/// Returns the retries and dead letters with a key, from the log and the tier, with their IDs. Oldest first.
+async fn copies_by_key(
+    admin: &Arc<Admin>,
+    topic: &Topic,
+    key: &str,
+    groups: &[Group],
+) -> Result<Vec<(String, Bytes)>, Error> {
+    let mut copies = BTreeMap::new();
+    for group in groups {
+        let places = copy_topics(topic, group);
+        for place in places.iter().filter(|place| admin.context.metadata.topics().get(place).is_some()) {
+            for bytes in by_key(admin, place, key).await? {
+                let record = decode(&bytes)?;
+                if is_copy(&record, (topic, group), &places) {
+                    copies.insert(record.physical_offset, (id_of(&record), bytes.clone()));
+                }
+            }
+        }
+    }
+    Ok(copies.into_values().collect())
+}
+
+/// Returns the topics that can hold a group's retries and dead letters of a topic's messages.
+pub(super) fn copy_topics(topic: &Topic, group: &Group) -> [Topic; 4] {
+    let [v1, v2] = retry_topics::names(topic, group);
+    [Topic::retry_of(group), Topic::dlq_of(group), v1, v2]
+}
+
+/// Returns whether a record is a group's retry or dead letter of a topic's message. `places` are their [`copy_topics`].
+fn is_copy(record: &Record<'_>, (topic, group): (&Topic, &Group), places: &[Topic; 4]) -> bool {
+    let place = Topic::new(topic_of(record));
+    // In a POP retry topic, the property can describe the failure of an earlier consumer.
+    let named = record.properties().get(key::RETRY_TOPIC).filter(|_| places[..2].contains(&place));
+    places.contains(&place) && named.is_none_or(|named| normal_topic(&Topic::new(named), group) == *topic)
+}
+
+/// Searches the log and the tier.
+async fn by_key(admin: &Arc<Admin>, topic: &Topic, key: &str) -> Result<Vec<Bytes>, Error> {
     let query = QueryMessageRequestHeader {
-        topic: header.topic.clone(),
-        key: header.key.clone(),
+        topic: topic.clone(),
+        key: key.into(),
         max_num: i32::try_from(MESSAGES_MAX).unwrap_or(i32::MAX),
         begin_timestamp: 0,
         end_timestamp: i64::MAX,
@@ -127,16 +198,28 @@ pub(super) struct Records {
     pub(super) own: Vec<Bytes>,
     /// The retries of all groups that wait for their delay.
     delayed_retries: Vec<Bytes>,
+    tiered_copies: Vec<Bytes>,
+    /// The tier may have copies that were not found.
+    pub(super) lacks_copies: bool,
     /// The index has all later copies of the message, so a missing one was never stored.
     pub(super) is_complete: bool,
 }
 
 impl Records {
     /// Blocks on the disk.
-    pub(super) fn of(context: &Context, topic: Topic, Found { id, record }: Found) -> Result<Self, Error> {
+    pub(super) fn of(context: &Context, topic: Topic, found: Found) -> Result<Self, Error> {
+        let Found { id, record, tiered_copies, lacks_copies } = found;
         let (all, is_complete) = in_all_forms(context, &topic, &id, LOOKUP_MAX)?;
-        let is_complete = is_complete && context.store().config().index;
-        let mut records = Self { id, topic, own: Vec::new(), delayed_retries: Vec::new(), is_complete };
+        let is_complete = is_complete && context.store().config().index && tiered_copies.is_empty();
+        let mut records = Self {
+            id,
+            topic,
+            own: Vec::new(),
+            delayed_retries: Vec::new(),
+            tiered_copies,
+            lacks_copies,
+            is_complete,
+        };
         for bytes in all {
             match decode(&bytes)? {
                 record if id_of(&record) != records.id => {}
@@ -166,12 +249,6 @@ impl Records {
         Ok(self.own()?.into_iter().rfind(|record| record.topic == TRANS_HALF))
     }
 
-    /// Returns the topics that can hold a group's retries and dead letters of the message.
-    pub(super) fn copy_topics(&self, group: &Group) -> [Topic; 4] {
-        let [v1, v2] = retry_topics::names(&self.topic, group);
-        [Topic::retry_of(group), Topic::dlq_of(group), v1, v2]
-    }
-
     /// Returns whether a client may have retried a message under a new ID: a copy has its key and its body. Blocks on the disk.
     pub(super) fn has_renamed_copy(
         &self,
@@ -194,17 +271,13 @@ impl Records {
 
     /// Returns a group's retries and dead letters, oldest first. Blocks on the disk.
     pub(super) fn copies(&self, context: &Context, group: &Group) -> Result<Vec<Bytes>, Error> {
-        let topics = self.copy_topics(group);
+        let topics = copy_topics(&self.topic, group);
         let others = topics.iter().filter(|topic| **topic != self.topic).cloned();
         let (stored, _) = indexed(context, others, &self.id, LOOKUP_MAX)?;
         let mut copies = Vec::new();
-        for bytes in stored.iter().chain(&self.delayed_retries) {
+        for bytes in stored.iter().chain(&self.delayed_retries).chain(&self.tiered_copies) {
             let record = decode(bytes)?;
-            let place = Topic::new(topic_of(&record));
-            // In a POP retry topic, the property can describe the failure of an earlier consumer.
-            let named = record.properties().get(key::RETRY_TOPIC).filter(|_| topics[..2].contains(&place));
-            let is_ours = named.is_none_or(|named| normal_topic(&Topic::new(named), group) == self.topic);
-            if topics.contains(&place) && is_ours && id_of(&record) == self.id {
+            if is_copy(&record, (&self.topic, group), &topics) && id_of(&record) == self.id {
                 copies.push((record.physical_offset, bytes.clone()));
             }
         }
