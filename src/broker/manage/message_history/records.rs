@@ -65,18 +65,19 @@ pub(super) async fn find(
 ) -> Result<Vec<Found>, Error> {
     let (context, GetMessageHistoryRequestHeader { topic, key, position }) =
         (Arc::clone(&admin.context), header.clone());
-    let mut records = match position {
+    let all = match position {
         Some(position) => Vec::from_iter(context.message_at(PhysicalOffset(position)).await?),
         None => blocking(move || Ok(in_all_forms(&context, &topic, &key, 4 * MESSAGES_MAX)?.0)).await?,
     };
+    let is_own = |bytes: &Bytes| decode(bytes).is_ok_and(|record| topic_of(&record) == header.topic.as_str());
+    let (mut records, delayed): (Vec<Bytes>, Vec<Bytes>) = all.into_iter().partition(is_own);
     if records.is_empty() && position.is_none() {
         records = by_key(admin, &header.topic, &header.key).await?;
     }
     let mut found: Vec<Found> = Vec::new();
     for bytes in records.iter().rev() {
-        let record = decode(bytes)?;
-        let id = id_of(&record);
-        if topic_of(&record) == header.topic.as_str() && found.iter().all(|known| known.id != id) {
+        let id = id_of(&decode(bytes)?);
+        if found.iter().all(|known| known.id != id) {
             found.push(Found { id, record: Some(bytes.clone()), ..Found::default() });
         }
     }
@@ -84,7 +85,13 @@ pub(super) async fn find(
     let is_tiered = |bytes: &Bytes| decode(bytes).is_ok_and(|record| record.physical_offset < log_min);
     if found.is_empty() && position.is_none() {
         // Retries and dead letters outlast a purge and the topic's retention.
-        let copies = copies_by_key(admin, &header.topic, &header.key, groups).await?;
+        let mut copies = copies_by_key(admin, &header.topic, &header.key, groups).await?;
+        for bytes in &delayed {
+            let (topic, record) = (&header.topic, decode(bytes)?);
+            if groups.iter().any(|group| is_copy(&record, (topic, group), &copy_topics(topic, group))) {
+                copies.push((id_of(&record), bytes.clone()));
+            }
+        }
         for id in copies.iter().rev().map(|(id, _)| id) {
             if found.iter().all(|known| known.id != *id) {
                 found.push(Found { id: id.clone(), ..Found::default() });
