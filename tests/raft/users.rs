@@ -11,7 +11,7 @@ use super::beside_others;
 use super::group::RaftGroup;
 use crate::harness::grpc::{Headers, pb};
 use crate::harness::http2::Http2;
-use crate::harness::{Outgoing, Peer, Pull, request, update_topic, wait};
+use crate::harness::{Outgoing, PATIENCE, Peer, Pull, request, update_topic, wait};
 use crate::security::users::{
     SECURED, about, assert_only_super_users_manage_super_users, body, create_producer, outcome,
     private_files_with, signed, update,
@@ -96,15 +96,18 @@ async fn a_replica_that_is_behind_denies_a_user_only_with_a_transient_error() {
     // No entry of the log can allow a request without a user.
     assert_eq!(remoting.call(Outgoing::default().v2()).await.code, 16);
 
-    for other in (0..3).filter(|other| *other != late) {
-        group.restart(other).await;
-    }
-    wait("a send", async || {
-        let (code, remark) = outcome(&remoting, "alice", Outgoing::default().v2()).await;
-        assert_ne!(code, 16, "{remark}");
-        (code == 0).then_some(())
-    })
-    .await;
+    // The next leader can commit nothing until the late replica has its log. That takes only a moment, so the sends do not pause.
+    group.restart(leader).await;
+    let sends = async {
+        loop {
+            let (code, remark) = outcome(&remoting, "alice", Outgoing::default().v2()).await;
+            assert_ne!(code, 16, "{remark}");
+            if code == 0 {
+                break;
+            }
+        }
+    };
+    tokio::time::timeout(PATIENCE, sends).await.unwrap();
     wait("a final denial", async || (probe("bob").await == pb::Code::Unauthorized).then_some(())).await;
 }
 

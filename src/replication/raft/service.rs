@@ -49,7 +49,7 @@ impl Service {
         if config.is_elect_enabled() {
             config.elect(false);
         }
-        self.contact.record_append(leader, committed.map_or(0, |id| id.index()));
+        self.contact.record_append(leader, committed);
         Some(leader)
     }
 }
@@ -132,7 +132,7 @@ impl Local for Service {
     }
 
     fn check_snapshot(&self, vote: Vote, last: Option<LogId>) -> Result<(), String> {
-        let Some((leader, last)) = self.hear(vote, last).zip(last) else { return Ok(()) };
+        let Some((leader, last)) = self.hear(vote, None).zip(last) else { return Ok(()) };
         divergence::check(&self.context, &self.restrictions, leader, last, false)
     }
 

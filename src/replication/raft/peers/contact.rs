@@ -15,6 +15,7 @@ use tokio::time::Instant;
 use crate::raft::context::Context;
 use crate::raft::fitness::Peak;
 use crate::raft::storage::Raft;
+use crate::raft::types::LogId;
 
 /// After this much silence, a leader reports that it has lost its majority, and a follower that it has lost its leader.
 pub(crate) const QUORUM_LOST: Duration = Duration::from_secs(3);
@@ -77,7 +78,7 @@ impl Contact {
         Self { context, newest, appends, in_touch: Mutex::new(Instant::now()), interrupted_at, furthest_log }
     }
 
-    pub(crate) fn record_append(&self, leader: Leader, commit_index: u64) {
+    pub(crate) fn record_append(&self, leader: Leader, committed: Option<LogId>) {
         let is_new = self.newest.send_if_modified(|newest| {
             let is_new = newest.is_none_or(|newest| newest.term < leader.term);
             if is_new {
@@ -90,7 +91,10 @@ impl Contact {
         if !is_new {
             appends.gaps.record(gap, now);
         }
-        appends.commits = Some(Commits::after(appends.commits, commit_index, now));
+        // A new leader knows what is committed only when it has committed an entry of its own term.
+        if let Some(committed) = committed.filter(|id| id.committed_leader_id().term == leader.term) {
+            appends.commits = Some(Commits::after(appends.commits, committed.index(), now));
+        }
     }
 
     /// Records the last index of a voter's log.
@@ -140,14 +144,18 @@ impl Contact {
 
     /// Returns whether a leader has sent an append recently. openraft names the last leader until there is another.
     pub(crate) fn hears_leader(&self) -> bool {
-        self.last_append().elapsed() < QUORUM_LOST.max(self.context.settings.election_max())
+        self.is_recent(self.last_append())
+    }
+
+    fn is_recent(&self, time: Instant) -> bool {
+        time.elapsed() < QUORUM_LOST.max(self.context.settings.election_max())
     }
 
     /// Returns whether this replica may lack entries that were committed more than a moment ago.
     pub(crate) fn may_be_behind(&self) -> bool {
-        let due = lock(&self.appends).commits.map(|commits| commits.due);
+        let commits = lock(&self.appends).commits;
         let applied = self.context.shared.applied().map(|id| id.index());
-        let keeps_up = self.hears_leader() && due.is_some() && applied >= due;
+        let keeps_up = commits.is_some_and(|it| self.is_recent(it.sampled_at) && applied >= Some(it.due));
         !keeps_up && !self.context.is_leader()
     }
 
