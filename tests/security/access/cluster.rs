@@ -90,9 +90,9 @@ pub(crate) async fn add_user(peer: &Peer, name: &str, entries: &[Value]) {
     }
 }
 
-/// A loaded machine must not depose a leader.
+/// A loaded machine must neither depose a leader nor make a commit time out.
 const SETTINGS: &str = "mappedFileSizeCommitLog=16777216 raftLeaveWaitMs=200 raftHeartbeatIntervalMs=100 \
-    raftElectionTimeoutMinMs=1500 raftElectionTimeoutMaxMs=3000";
+    raftElectionTimeoutMinMs=1500 raftElectionTimeoutMaxMs=3000 syncFlushTimeout=15000";
 
 /// A single broker or a Raft group, with gRPC ports, metrics and audit logs.
 pub(crate) struct Cluster(ProcessCluster);
