@@ -29,7 +29,8 @@ def section(heading: str) -> Section:
 class Setup(Kubernetes):
     def __init__(self, site: Site, executable: Path) -> None:
         subprocess.run([ROOT / "tests/seaweedfs", "install"], check=True)
-        previous = Path(subprocess.check_output([ROOT / "tests/upgrade/build-release", PREVIOUS], text=True).strip()) / "quorate"
+        # Nine brokers and the chart's Jobs of a debug build saturate two cores, and sends then time out.
+        previous = Path(subprocess.check_output([ROOT / "tests/upgrade/build-release", PREVIOUS, "--optimized"], text=True).strip()) / "quorate"
         self.previous_version = version_of(previous)
         super().__init__(site, 4, executable, {PREVIOUS: previous})
         self.watch = Watch(self)
