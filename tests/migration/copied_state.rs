@@ -30,7 +30,7 @@ fn position(sent: &SendMessageResponseHeader) -> u64 {
     OffsetMessageId::parse(&sent.msg_id).unwrap().offset.0
 }
 
-async fn fill_segment(peer: &Peer) {
+pub(super) async fn fill_segment(peer: &Peer) {
     let text = "x".repeat(64 << 10);
     let segment = put(peer, "Padding", 0, "first").await / SEGMENT_BYTES;
     while put(peer, "Padding", 0, &text).await / SEGMENT_BYTES == segment {}
@@ -38,8 +38,13 @@ async fn fill_segment(peer: &Peer) {
 
 /// Deletes the source's active segment.
 pub(super) async fn expire(site: &mut Site) {
-    let (index, source) = (site.source, site.peer(site.source));
-    fill_segment(&source).await;
+    fill_segment(&site.peer(site.source)).await;
+    delete_full_segment(site).await;
+}
+
+/// Deletes the source's segment that [`fill_segment`] has filled.
+pub(super) async fn delete_full_segment(site: &mut Site) {
+    let index = site.source;
     // Retention deletes only what a checkpoint covers.
     site.terminate(index).await;
     site.restart(index).await;

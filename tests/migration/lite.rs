@@ -1,6 +1,6 @@
 //! The migration of lite topics.
 
-use super::copied_state::{EXPIRING, expire};
+use super::copied_state::{EXPIRING, delete_full_segment, fill_segment};
 use super::site::{CUT, Site};
 use crate::grpc::consumer::{assert_empty, simple};
 use crate::grpc::lite::{bound_group, consume, send, subscribe};
@@ -34,7 +34,11 @@ async fn names_keep_their_messages_and_offsets_and_expired_ones_stay_away() {
     assert_eq!(group.max_offset("%LMQ%$T$d", 0).await, 1);
 
     // A name expires when retention has deleted its messages.
-    expire(&mut site).await;
+    fill_segment(&source).await;
+    // Otherwise retention can overtake the copy, which stops the migration.
+    let padding = source.max_offset("Padding", 0).await;
+    wait("the copy", async || (group.max_offset("Padding", 0).await == padding).then_some(())).await;
+    delete_full_segment(&mut site).await;
     let source = site.peer(index);
     for (peer, queue) in [(&source, "%LMQ%$T$c"), (&group, "%LMQ%$T$d")] {
         wait("the expiry", async || (peer.max_offset(queue, 0).await == 0).then_some(())).await;
