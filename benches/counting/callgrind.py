@@ -36,6 +36,11 @@ def counts_of(profile: str, messages: int) -> Counts:
     return {"instructions": round(total["Ir"] / messages)} | {kind: round(count / messages, 2) for kind, count in others.items()}
 
 
+def lowest(runs: list[Counts]) -> Counts:
+    """A delayed write makes requests wait, which adds up to a tenth to a count. No delay lowers a count."""
+    return {kind: min(counts[kind] for counts in runs) for kind in runs[0]}
+
+
 def exceeded(counts: Counts, recorded: Counts) -> list[str]:
     return [f"{count:,g} {kind}, but {recorded.get(kind, 0):,g} are recorded" for kind, count in counts.items()
             if kind in CHECKED and count > recorded.get(kind, 0) * (1 + RISE_MAX) + NOISE]

@@ -1,6 +1,6 @@
 import unittest
 
-from .callgrind import counts_of, exceeded
+from .callgrind import counts_of, exceeded, lowest
 
 PROFILE = """events: Ir sysCount sysTime
 summary: 160000 21 3
@@ -26,3 +26,7 @@ class Callgrind(unittest.TestCase):
         recorded = {"instructions": 16000.0, "allocations": 8.0}
         self.assertEqual(exceeded({"instructions": 16400, "allocations": 8.2}, recorded), [])
         self.assertEqual(len(exceeded({"instructions": 16500, "allocations": 9, "system calls": 1}, recorded)), 3)
+
+    def test_each_count_is_the_lowest_of_the_runs(self) -> None:
+        runs = [{"instructions": 17000.0, "allocations": 8.0}, {"instructions": 16000.0, "allocations": 8.2}]
+        self.assertEqual(lowest(runs), {"instructions": 16000, "allocations": 8})
