@@ -1,6 +1,6 @@
 """The setups whose hosts lose power. Each has three hosts with a replica and a name server, and one host for the clients."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
@@ -165,4 +165,11 @@ SITES: dict[str, type[Site] | type[ChartSite]] = {
     "lan": Site, "floating": Floating, "sidecar": LocalGateway, "node": ChartSite, "service": SharedChartGateways, "balancer": Balancer,
     "balancer-gateway": BalancerLosingGateway}
 # Their gaps are short, and the load of the other sites would distort them.
-QUICK_SITES = ("sidecar", "node", "balancer")
+QUICK_SITES = ("sidecar", "balancer")
+
+
+def waves(parts: Sequence[str]) -> list[list[str]]:
+    """Groups the parts that can be measured at the same time. Kubernetes has a high CPU weight, and would starve any part beside it."""
+    alone = [part for part in parts if part in SITES and issubclass(SITES[part], ChartSite)]
+    shared = [[part for part in parts if part not in alone and (part in QUICK_SITES) == is_quick] for is_quick in (True, False)]
+    return [wave for wave in shared if wave] + [[part] for part in alone]

@@ -11,6 +11,7 @@ sys.path.append(str(Path(__file__).resolve().parents[2] / "tests"))
 import tables
 from clients import History
 from gaps import ROUTE_POLL_S, Row, idle_gap, integrity, longest_gap, schedule, violation
+from sites import SITES, waves
 
 
 def anomalies(role: str, successes: Sequence[int], log: Sequence[int]) -> Row:
@@ -84,3 +85,7 @@ class Evaluation(unittest.TestCase):
             self.assertIn("| 1 | 200 | 200 |\n<!-- end of election -->", page.read_text())
             self.assertIn("old gaps", page.read_text())
             self.assertNotIn("old election", page.read_text())
+
+    def test_no_setup_runs_beside_kubernetes(self) -> None:
+        self.assertEqual(waves(list(SITES)), [["sidecar", "balancer"], ["lan", "floating", "balancer-gateway"], ["node"], ["service"]])
+        self.assertEqual(waves(["gateway", "direct"]), [["gateway", "direct"]])
