@@ -37,7 +37,7 @@ def counts_of(profile: str, messages: int) -> Counts:
 
 
 def lowest(runs: list[Counts]) -> Counts:
-    """A delayed write makes requests wait, which adds up to a tenth to a count. No delay lowers a count."""
+    """A request that overtakes the writer thread waits on a timer. That adds up to a tenth to a count, depending on the scheduler."""
     return {kind: min(counts[kind] for counts in runs) for kind in runs[0]}
 
 

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from harness import remoting
-from harness.servers import REPLICAS, Servers, becomes_true, free_ports, raft_leader, wait_for
+from harness.servers import REPLICAS, Servers, becomes_true, free_ports, port_blocks, raft_leader, wait_for
 
 from . import callgrind, http2, java
 from .java import GROUP, QUEUES, TOPIC, exchange, request
@@ -113,25 +113,28 @@ class Load:
     steps: Callable[[int], Steps]
     replica: int | None = None
     """The measured replica of a Raft group that replica 0 leads. Otherwise the broker is a single one."""
+    runs: int = 9
+    """The size of the sample. Three are enough for a path whose runs agree within 2 %."""
 
 
 PATHS = {
     "send": Load(sends),
     "send-with-keys": Load(lambda port: sends(port, has_keys=True)),
-    "send-alone": Load(lambda port: sends(port, in_flight=1)),
+    "send-alone": Load(lambda port: sends(port, in_flight=1), runs=3),
     "send-grpc": Load(grpc_sends),
-    "send-leader": Load(sends, 0),
+    "send-leader": Load(sends, 0, runs=3),
     "send-follower": Load(sends, 1),
     "pull": Load(pulls),
     "pop": Load(pops),
-    "pop-alone": Load(lambda port: pops(port, in_flight=1)),
-    "transaction": Load(transactions),
+    "pop-alone": Load(lambda port: pops(port, in_flight=1), runs=3),
+    "transaction": Load(transactions, runs=3),
 }
 
 
 def start(load: Load, program: Path, servers: Servers, counted: list[str]) -> tuple[int, int]:
     """Returns the port that gets the load, and the pid of the measured broker."""
     base = free_ports()
+    servers.cleanup.callback(port_blocks.insert, 0, base)
     ports = [base + 10 * (replica + 1) for replica in REPLICAS]
     servers.boot("namesrv", program, "namesrv", "bindAddress=127.0.0.1", f"listenPort={base}")
 
