@@ -3,6 +3,7 @@
 import re
 import subprocess
 from pathlib import Path
+from statistics import fmean
 
 Counts = dict[str, float]
 
@@ -36,11 +37,10 @@ def counts_of(profile: str, messages: int) -> Counts:
     return {"instructions": round(total["Ir"] / messages)} | {kind: round(count / messages, 2) for kind, count in others.items()}
 
 
-def lowest(runs: list[Counts]) -> Counts:
-    """A request that overtakes the writer thread waits on a timer. That adds up to a tenth to a count, depending on the scheduler."""
-    return {kind: min(counts[kind] for counts in runs) for kind in runs[0]}
+def mean(runs: list[Counts]) -> Counts:
+    return {kind: round(fmean(counts[kind] for counts in runs), 2) for kind in runs[0]}
 
 
-def exceeded(counts: Counts, recorded: Counts) -> list[str]:
-    return [f"{count:,g} {kind}, but {recorded.get(kind, 0):,g} are recorded" for kind, count in counts.items()
-            if kind in CHECKED and count > recorded.get(kind, 0) * (1 + RISE_MAX) + NOISE]
+def exceeded(counts: Counts, baseline: Counts) -> list[str]:
+    return [f"{count:,g} {kind}, but the baseline has {baseline[kind]:,g}" for kind, count in counts.items()
+            if kind in CHECKED and count > baseline[kind] * (1 + RISE_MAX) + NOISE]

@@ -113,21 +113,21 @@ class Load:
     steps: Callable[[int], Steps]
     replica: int | None = None
     """The measured replica of a Raft group that replica 0 leads. Otherwise the broker is a single one."""
-    runs: int = 9
-    """The size of the sample. Three are enough for a path whose runs agree within 2 %."""
+    runs: int = 3
+    """The runs of each build. A path whose counts vary by more than 2 % needs more than three."""
 
 
 PATHS = {
-    "send": Load(sends),
-    "send-with-keys": Load(lambda port: sends(port, has_keys=True)),
-    "send-alone": Load(lambda port: sends(port, in_flight=1), runs=3),
-    "send-grpc": Load(grpc_sends),
-    "send-leader": Load(sends, 0, runs=3),
-    "send-follower": Load(sends, 1),
-    "pull": Load(pulls),
-    "pop": Load(pops),
-    "pop-alone": Load(lambda port: pops(port, in_flight=1), runs=3),
-    "transaction": Load(transactions, runs=3),
+    "send": Load(sends, runs=15),
+    "send-with-keys": Load(lambda port: sends(port, has_keys=True), runs=6),
+    "send-alone": Load(lambda port: sends(port, in_flight=1)),
+    "send-grpc": Load(grpc_sends, runs=6),
+    "send-leader": Load(sends, 0),
+    "send-follower": Load(sends, 1, runs=5),
+    "pull": Load(pulls, runs=5),
+    "pop": Load(pops, runs=5),
+    "pop-alone": Load(lambda port: pops(port, in_flight=1)),
+    "transaction": Load(transactions),
 }
 
 

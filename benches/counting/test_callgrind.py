@@ -1,6 +1,6 @@
 import unittest
 
-from .callgrind import counts_of, exceeded, lowest
+from .callgrind import counts_of, exceeded, mean
 
 PROFILE = """events: Ir sysCount sysTime
 summary: 160000 21 3
@@ -22,11 +22,11 @@ class Callgrind(unittest.TestCase):
     def test_clock_readings_are_not_system_calls(self) -> None:
         self.assertEqual(counts_of(PROFILE, 10), {"instructions": 16000, "allocations": 3.5, "system calls": 0.1, "clock readings": 2})
 
-    def test_a_rise_of_three_percent_or_an_unrecorded_count_fails(self) -> None:
-        recorded = {"instructions": 16000.0, "allocations": 8.0}
-        self.assertEqual(exceeded({"instructions": 16400, "allocations": 8.2}, recorded), [])
-        self.assertEqual(len(exceeded({"instructions": 16500, "allocations": 9, "system calls": 1}, recorded)), 3)
+    def test_a_rise_of_three_percent_fails(self) -> None:
+        baseline = {"instructions": 16000.0, "allocations": 8.0, "system calls": 0.2}
+        self.assertEqual(exceeded({"instructions": 16400, "allocations": 8.2, "system calls": 0.3}, baseline), [])
+        self.assertEqual(len(exceeded({"instructions": 16500, "allocations": 9, "system calls": 1}, baseline)), 3)
 
-    def test_each_count_is_the_lowest_of_the_runs(self) -> None:
+    def test_each_count_is_the_mean_of_the_runs(self) -> None:
         runs = [{"instructions": 17000.0, "allocations": 8.0}, {"instructions": 16000.0, "allocations": 8.2}]
-        self.assertEqual(lowest(runs), {"instructions": 16000, "allocations": 8})
+        self.assertEqual(mean(runs), {"instructions": 16500, "allocations": 8.1})
