@@ -1,5 +1,4 @@
 //! The integration tests, one binary.
-#![expect(clippy::unwrap_used, reason = "helpers of tests may fail where they stand")]
 
 mod architecture;
 mod classic;

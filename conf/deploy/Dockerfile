@@ -1,7 +1,7 @@
 # Build from the root of the repository: docker build -f conf/deploy/Dockerfile -t quorate .
 # Add --target rocketmq for the image that replaces apache/rocketmq.
 
-FROM rust:1.95-bookworm AS build
+FROM rust:1.100-bookworm AS build
 WORKDIR /src
 COPY . .
 RUN conf/package/compile > executable && strip -o quorate "$(cat executable)"

@@ -98,11 +98,11 @@ async fn transactions_end_once_though_the_leader_is_killed_in_the_middle() {
         expected.extend((0..10).chain(15..18).map(key));
         group.restart(leader).await;
         group.settled().await;
-        for replica in 0..3 {
-            let mut texts = stored(&Peer::new(group.replicas[replica].address)).await;
+        for (index, replica) in group.replicas.iter().enumerate() {
+            let mut texts = stored(&Peer::new(replica.address)).await;
             texts.iter().for_each(|text| *counts.entry(text.clone()).or_default() += 1);
             texts.sort();
-            assert_eq!(texts, expected, "n{replica} after round {round}");
+            assert_eq!(texts, expected, "n{index} after round {round}");
         }
     }
     assert!(counts.values().all(|count| count % 3 == 0));

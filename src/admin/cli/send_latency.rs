@@ -161,7 +161,7 @@ impl ClusterRt {
             for group in &groups {
                 self.measure(session, &group.cluster, &group.broker_name, out).await?;
             }
-            if !out.again(Some(self.interval).filter(|_| self.rounds != Some(round))).await {
+            if !out.again((self.rounds != Some(round)).then_some(self.interval)).await {
                 break;
             }
         }

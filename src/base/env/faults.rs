@@ -195,7 +195,7 @@ impl Faults {
     /// Counts a change. An error says that the process is dead.
     pub(super) fn change(&self, change: Change, path: &Path) -> io::Result<()> {
         let left =
-            self.changes_left.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1));
+            self.changes_left.try_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1));
         if !self.is_dead()
             && let Some(changes) = &mut *lock(&self.changes)
         {

@@ -25,7 +25,7 @@ pub(super) struct Table {
     needs_encoding: bool,
     /// One bit for each length that a key has had. Most lookups are for absent keys, and the length decides nearly all of them.
     lengths: u64,
-    entries: SmallVec<[Entry; 16]>,
+    entries: SmallVec<Entry, 16>,
 }
 
 /// Where a key and its value are in the text.

@@ -178,6 +178,7 @@ impl Proposer {
         }
     }
 
+    #[expect(clippy::result_large_err, reason = "it is openraft's")]
     async fn propose(
         &self,
         raft: &Raft,
@@ -252,6 +253,7 @@ impl Proposer {
 /// Proposes a batch until the log takes it, or rejects it after [`QUORUM_WAIT`].
 ///
 /// openraft drops a proposal if its lease has just expired, and accepts the next one, which would overtake this batch.
+#[expect(clippy::result_large_err, reason = "it is openraft's")]
 async fn write_until_placed<F>(mut batch: Batch, write: impl Fn(Proposal) -> F) -> Result<(), Fatal<Types>>
 where
     F: IntoFuture<Output = Result<(), Fatal<Types>>>,

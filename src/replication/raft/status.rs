@@ -79,7 +79,7 @@ fn add_raft_state(
         if status.state != ReplicaState::Learner {
             status.state = ReplicaState::Follower;
         }
-        (status.term, status.leader) = (Term(newer.term), Some(newer.id).filter(|_| follows));
+        (status.term, status.leader) = (Term(newer.term), follows.then_some(newer.id));
     }
     status.leader_address =
         status.leader.and_then(|id| addresses.advertised(id).or_else(|| addresses.client_address(id)));

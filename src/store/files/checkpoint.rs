@@ -168,7 +168,7 @@ fn java_part(state: &CheckpointState) -> [u8; JAVA_BYTES] {
     let times = [state.log_timestamp, state.queue_timestamp, state.index_timestamp, state.master_flushed];
     let mut bytes = [0; JAVA_BYTES];
     let values = times.map(i64::to_be_bytes).into_iter().chain([dispatched; 2]);
-    bytes.chunks_exact_mut(8).zip(values).for_each(|(to, value)| to.copy_from_slice(&value));
+    bytes.as_chunks_mut().0.iter_mut().zip(values).for_each(|(to, value)| *to = value);
     bytes
 }
 

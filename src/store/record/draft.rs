@@ -25,7 +25,7 @@ struct Records {
     to: Queue,
     bytes: Vec<u8>,
     /// Where each record starts in `bytes`.
-    starts: SmallVec<[u32; 4]>,
+    starts: SmallVec<u32, 4>,
     /// What is joined, with the number of its first record.
     joined: Vec<(usize, Queue)>,
     /// Light queues, with the number of the record that stands in them.

@@ -117,8 +117,8 @@ impl Model {
 
     fn load(&mut self, replica: usize, end: usize) {
         let wheel = &mut self.wheels[replica];
-        for at in wheel.loaded().0 as usize..end {
-            wheel.add(QueueOffset(at as u64), self.queue[at].clone());
+        for (at, timer) in self.queue[..end].iter().enumerate().skip(wheel.loaded().0 as usize) {
+            wheel.add(QueueOffset(at as u64), timer.clone());
         }
     }
 

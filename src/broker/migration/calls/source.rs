@@ -243,7 +243,7 @@ impl Source {
         {
             let offset = next.saturating_sub(records.len() as u64);
             if let Some((position, record)) = records.into_iter().next() {
-                return Ok(Some(Served { offset, position, record }).filter(|_| offset < range.end));
+                return Ok((offset < range.end).then_some(Served { offset, position, record }));
             }
             if next <= range.start {
                 break;

@@ -60,8 +60,8 @@ impl Lease {
     /// Returns the term in which this replica leads and has not begun a leadership transfer.
     fn undisputed(&self) -> Option<(&Raft, Term)> {
         let term = self.context.leader_term()?;
-        Some((self.context.raft()?, term))
-            .filter(|_| self.context.transferred_term.load(Ordering::SeqCst) < term.0)
+        let raft = self.context.raft()?;
+        (self.context.transferred_term.load(Ordering::SeqCst) < term.0).then_some((raft, term))
     }
 
     /// Waits until it is certain that no other replica leads now.

@@ -51,7 +51,7 @@ pub(super) async fn back_up(node: &Node, random: &mut fastrand::Rng) -> Backup {
         let Ok(snapshot) = node.replication.read_snapshot(extent.start).await else { continue };
         let last = extent.last_index.saturating_sub(random.u64(..30)).max(extent.first_index);
         if let Ok(entries) = shared.committed(extent.first_index, last) {
-            return Backup { snapshot: Some(snapshot).filter(|_| extent.start > 0), entries, last };
+            return Backup { snapshot: (extent.start > 0).then_some(snapshot), entries, last };
         }
     }
 }
