@@ -30,7 +30,8 @@ def captured(name: str) -> dict[str, Any]:
 
 
 def request(name: str, body: bytes = b"", **fields: object) -> bytes:
-    header = captured(name) | {"opaque": next(NUMBERS)}
+    header = captured(name)
+    header["opaque"] = next(NUMBERS)
     header["extFields"] |= {key: str(value) for key, value in fields.items()}
     text = json.dumps(header, separators=(",", ":")).encode()
     return struct.pack(">II", 4 + len(text) + len(body), len(text)) + text + body

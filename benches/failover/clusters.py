@@ -9,7 +9,6 @@ from abc import ABC, abstractmethod
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
-from typing import Generic, TypeVar
 
 from harness import remoting
 from harness.servers import REPLICAS, ROOT, SMALL_JVM, TIMER_FLUSHES, PeerKit, Servers, free_ports, kill, raft_leader, wait_for
@@ -19,10 +18,8 @@ FAULTS = {"kill": signal.SIGKILL, "stop": signal.SIGSTOP}
 # A commit that a failover interrupts is resolved by the next check. This setting shortens the final wait for it.
 TRANSACTION_CHECKS = "transactionCheckInterval=3000"
 
-AddressT = TypeVar("AddressT", bound=remoting.Address)
 
-
-class Cluster(ABC, Generic[AddressT]):
+class Cluster[AddressT: remoting.Address](ABC):
     """Its processes are killed when `cleanup` closes."""
 
     namesrv: AddressT

@@ -41,7 +41,7 @@ BUILD_LOADS = {
     "groups": ("SYNC_FLUSH", 9, SENDS["window1024"]), "read": ("SYNC_FLUSH", 1, {}),
 }
 
-Runs = Generator[list[Row], None, None]
+Runs = Generator[list[Row]]
 Side = Callable[[], Sequence[Row]]
 
 

@@ -26,7 +26,7 @@ SLOW_RATE = 800 * 1024
 class Request(BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
     disable_nagle_algorithm = True
-    server: "Proxy"
+    server: Proxy
     attempt: int
     """How many equal requests preceded this one under the current rule."""
 

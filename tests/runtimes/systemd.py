@@ -37,7 +37,7 @@ def wait_until(what, condition):
 
 
 class Section(pages.Section):
-    def show(self, host: "Host", word: str, exit_code: int = 0, until: str = "") -> None:
+    def show(self, host: Host, word: str, exit_code: int = 0, until: str = "") -> None:
         """Runs the first command with `word` whose output the section shows, and compares that output."""
         transcript = next(shown for shown in transcripts(self.text) if word in shown.command)
         command = re.sub(r"--until \S+", f"--until {until}", transcript.command)
