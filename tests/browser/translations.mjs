@@ -6,7 +6,9 @@ import { createRequire } from "node:module";
 import { join, resolve } from "node:path";
 
 const [modules = "", pages = ""] = process.argv.slice(2);
-const ts = createRequire(import.meta.url)(resolve(modules, "typescript"));
+const load = createRequire(resolve(modules, "index.js"));
+const ts = load("typescript/ast");
+using compiler = new (load("typescript/sync").API)();
 
 /** Literals that look like text, but are protocol values or have no translation. */
 const VERBATIM = new Set([
@@ -41,7 +43,7 @@ const { zh } = await import(`data:text/javascript,${encodeURIComponent(read("zh.
 
 for (const file of readdirSync(pages, { recursive: true, encoding: "utf8" })) {
   if (!file.endsWith(".js") || file === "zh.js") continue;
-  const visit = (/** @type {import("typescript").Node} */ node) => {
+  const visit = (/** @type {import("typescript/ast").Node} */ node) => {
     if (ts.isCallExpression(node) && node.expression.getText() === "t") {
       const [text, ...values] = node.arguments;
       if (ts.isStringLiteral(text)) used.add(text.text);
@@ -54,9 +56,10 @@ for (const file of readdirSync(pages, { recursive: true, encoding: "utf8" })) {
       const text = node.text.trim();
       if (PROSE.test(text) && !isClass && !VERBATIM.has(text))
         faults.push(`${file}: "${text}" is not in t()`);
-    } else ts.forEachChild(node, visit);
+    } else node.forEachChild(visit);
   };
-  visit(ts.createSourceFile(file, read(file), ts.ScriptTarget.Latest, true));
+  using parsed = compiler.createSourceFile(resolve(pages, file), read(file));
+  visit(parsed.sourceFile);
 }
 for (const text of used) if (!Object.hasOwn(zh, text)) faults.push(`zh.js lacks ${JSON.stringify(text)}`);
 for (const [text, chinese] of Object.entries(zh)) {
