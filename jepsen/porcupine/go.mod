@@ -1,8 +1,8 @@
 module quorate/jepsen/porcupine
 
-go 1.21
+go 1.27
 
 require (
-	github.com/anishathalye/porcupine v1.1.0
+	github.com/anishathalye/porcupine v1.3.1
 	olympos.io/encoding/edn v0.0.0-20201019073823-d3554ca0b0a3
 )

@@ -16,7 +16,7 @@ pub(crate) fn build() -> Result<PathBuf> {
         .arg(".")
         .current_dir("jepsen/porcupine")
         .status()
-        .context("cannot run go; install the Debian package golang-go")?;
+        .context("cannot run go; install Go 1.27 or later")?;
     ensure!(built.success(), "failed to build jepsen/porcupine");
     Ok(program)
 }
