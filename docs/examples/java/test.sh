@@ -8,5 +8,5 @@ if [ -n "$QUORATE_CA_FILE" ]; then
   set -- -Dtls.enable=true -Dtls.test.mode.enable=false -Dtls.client.authServer=true \
     -Dtls.client.trustCertPath="$QUORATE_CA_FILE" "$@"
 fi
-mvn --batch-mode --quiet org.apache.maven.plugins:maven-dependency-plugin:3.6.1:build-classpath -Dmdep.outputFile=target/classpath
+mvn --batch-mode --quiet org.apache.maven.plugins:maven-dependency-plugin:3.11.0:build-classpath -Dmdep.outputFile=target/classpath
 exec java -cp "$(cat target/classpath)" "$@" Tour.java

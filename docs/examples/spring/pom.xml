@@ -4,12 +4,20 @@
   <parent>
     <groupId>org.springframework.boot</groupId>
     <artifactId>spring-boot-starter-parent</artifactId>
-    <version>3.5.16</version>
+    <version>4.2.1</version>
     <relativePath/>
   </parent>
   <groupId>example</groupId>
   <artifactId>payments</artifactId>
   <version>1</version>
+
+  <properties>
+    <java.version>25</java.version>
+    <!-- With TLS, Netty 4.2 requires a host name, which the RocketMQ client does not pass to it. -->
+    <netty.version>4.1.142.Final</netty.version>
+    <!-- Netty 4.1 uses sun.misc.Unsafe. -->
+    <argLine>--sun-misc-unsafe-memory-access=allow</argLine>
+  </properties>
 
   <dependencies>
     <dependency>
@@ -34,6 +42,12 @@
       <groupId>org.springframework.boot</groupId>
       <artifactId>spring-boot-starter-test</artifactId>
       <scope>test</scope>
+      <exclusions>
+        <exclusion>
+          <groupId>org.mockito</groupId>
+          <artifactId>*</artifactId>
+        </exclusion>
+      </exclusions>
     </dependency>
   </dependencies>
 
