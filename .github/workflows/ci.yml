@@ -29,11 +29,19 @@ jobs:
       - uses: actions/setup-java@v4
         with:
           distribution: temurin
-          java-version: "17"
+          java-version: "25"
       - uses: actions/setup-go@v5
         with:
-          go-version: stable
+          go-version-file: tests/conformance/go/go.mod
           cache: false
+      - uses: actions/setup-python@v5
+      - uses: actions/setup-node@v4
+        with:
+          node-version: "26"
+      - name: Install Maven
+        run: |
+          curl -fsSL https://repo.maven.apache.org/maven2/org/apache/maven/apache-maven/3.10.3/apache-maven-3.10.3-bin.tar.gz | tar -xz -C "$RUNNER_TEMP"
+          echo "$RUNNER_TEMP/apache-maven-3.10.3/bin" >> "$GITHUB_PATH"
       # The long tier takes SeaweedFS, Kubernetes and old C libraries from conda-forge.
       - uses: mamba-org/setup-micromamba@v2
         if: env.SCRIPT == '.ci/full'
@@ -41,8 +49,8 @@ jobs:
           init-shell: none
       - name: Install Rust
         run: |
-          rustup toolchain install 1.95.0 --profile minimal --component clippy,rustfmt
-          rustup default 1.95.0
+          rustup toolchain install 1.100.1 --profile minimal --component clippy,rustfmt
+          rustup default 1.100.1
       # The tests create network namespaces, mounts and loop devices, which requires root.
       - name: Run the checks
         run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" "$SCRIPT"

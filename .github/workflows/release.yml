@@ -22,8 +22,8 @@ jobs:
       - uses: actions/checkout@v4
       - name: Install the tools
         run: |
-          rustup toolchain install 1.95.0 --profile minimal
-          rustup default 1.95.0
+          rustup toolchain install 1.100.1 --profile minimal
+          rustup default 1.100.1
           sudo apt-get update -q
           sudo apt-get install -q -y rpm python3-venv
           version=$(cargo pkgid | sed 's/.*[#@]//')

@@ -17,7 +17,7 @@ pub(crate) fn apache_jars() -> Option<PathBuf> {
     let fetched = Process::new(kit).arg("fetch").output().expect("bash runs");
     if !fetched.status.success() {
         let reason = String::from_utf8_lossy(&fetched.stderr).into_owned();
-        skip(&format!("Java 17 and Maven to run Apache RocketMQ: {reason}"));
+        skip(&format!("Java 25 and Maven to run Apache RocketMQ: {reason}"));
         return None;
     }
     // Where the kit keeps its jars.

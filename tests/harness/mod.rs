@@ -305,7 +305,7 @@ impl Java {
             return text.lines().last().map(|line| Self { class_path: line.to_owned() });
         }
         let reason = String::from_utf8_lossy(&built.stderr).into_owned();
-        skip(&format!("Java 17 and Maven to build the Java clients: {reason}"));
+        skip(&format!("Java 25 and Maven to build the Java clients: {reason}"));
         None
     }
 
