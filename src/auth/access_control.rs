@@ -11,7 +11,7 @@ use quorate_config::{BrokerConfig, Loaded, list_items};
 use quorate_protocol::remoting::signature::{Credentials, Secret};
 
 use super::configured::{accepted_inner_credentials, initial_credentials};
-use super::denied::Denied;
+use super::denied::{Denied, Lookup};
 use super::plain::AclFiles;
 use super::policy::Decision;
 use super::principal::Principal;
@@ -160,15 +160,13 @@ impl AccessControl {
             return files.authenticate(name, source.to_canonical(), verify);
         }
         let name = name.ok_or_else(no_user_name)?;
-        let user = self
-            .user(name)
-            .ok_or_else(|| Denied::by_stored_user(format_args!("User:{name} is not found.")))?;
+        let user = self.user(name).ok_or_else(|| Denied::unknown_user(name))?;
         if user.status == UserStatus::Disable {
-            return Err(Denied::by_stored_user(format_args!("User:{name} is disabled.")));
+            return Err(Denied::by_stored_user(&user, format_args!("User:{name} is disabled.")));
         }
         if is_internal || !verify(&user.password) {
-            let denied = if is_internal { Denied::v2 } else { Denied::by_stored_user };
-            return Err(denied(format_args!("check signature failed.")));
+            let remark = format_args!("check signature failed.");
+            return Err(if is_internal { Denied::v2(remark) } else { Denied::by_stored_user(&user, remark) });
         }
         Ok(Principal::User(user))
     }
@@ -196,9 +194,10 @@ impl AccessControl {
             None => "no matched policies.",
         };
         let name = &user.name;
-        Err(Denied::by_stored_user(format_args!(
-            "User:{name} has no permission to access {resource} from {source}, {reason}"
-        )))
+        Err(Denied::by_stored_user(
+            user,
+            format_args!("User:{name} has no permission to access {resource} from {source}, {reason}"),
+        ))
     }
 
     /// Checks that a caller may perform an operation that no policy can grant.
@@ -208,10 +207,22 @@ impl AccessControl {
             Principal::Anonymous => Err(self.anonymous()),
             Principal::Internal(_) | Principal::Whitelisted => Ok(()),
             Principal::Account(account) => Err(account.needs_admin()),
-            Principal::User(user) => Err(Denied::by_stored_user(format_args!(
-                "User:{} has no permission for this request, which requires a Super user.",
-                user.name
-            ))),
+            Principal::User(user) => Err(Denied::by_stored_user(
+                user,
+                format_args!(
+                    "User:{} has no permission for this request, which requires a Super user.",
+                    user.name
+                ),
+            )),
+        }
+    }
+
+    /// Returns whether the user of a denial has been created, changed or deleted since it was looked up.
+    pub fn is_outdated(&self, denied: &Denied) -> bool {
+        match &denied.lookup {
+            Some(Lookup::Absent(name)) => self.user(name).is_some(),
+            Some(Lookup::Found(user)) => self.user(&user.name).as_ref() != Some(user),
+            None => false,
         }
     }
 

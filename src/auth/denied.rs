@@ -1,6 +1,9 @@
 //! Why a request is rejected. The remarks are Apache RocketMQ's, because applications and runbooks match on them.
 
 use std::fmt;
+use std::sync::Arc;
+
+use super::user::User;
 
 /// The longest remark, in characters. An unauthenticated client chooses the names in it.
 const REMARK_MAX: usize = 1024;
@@ -11,7 +14,14 @@ const REMARK_MAX: usize = 1024;
 pub struct Denied {
     remark: String,
     is_v1: bool,
-    is_by_stored_user: bool,
+    pub(super) lookup: Option<Lookup>,
+}
+
+/// What the user table had for the name that was denied.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Lookup {
+    Absent(Box<str>),
+    Found(Arc<User>),
 }
 
 impl Denied {
@@ -21,11 +31,16 @@ impl Denied {
     }
 
     pub(super) fn v2(remark: fmt::Arguments<'_>) -> Self {
-        Self { remark: printable(&remark.to_string()), is_v1: false, is_by_stored_user: false }
+        Self { remark: printable(&remark.to_string()), is_v1: false, lookup: None }
     }
 
-    pub(super) fn by_stored_user(remark: fmt::Arguments<'_>) -> Self {
-        Self { is_by_stored_user: true, ..Self::v2(remark) }
+    pub(super) fn unknown_user(name: &str) -> Self {
+        let denied = Self::v2(format_args!("User:{name} is not found."));
+        Self { lookup: Some(Lookup::Absent(name.into())), ..denied }
+    }
+
+    pub(super) fn by_stored_user(user: &Arc<User>, remark: fmt::Arguments<'_>) -> Self {
+        Self { lookup: Some(Lookup::Found(Arc::clone(user))), ..Self::v2(remark) }
     }
 
     pub(super) fn v1(remark: fmt::Arguments<'_>) -> Self {
@@ -40,7 +55,7 @@ impl Denied {
     /// Returns whether a newer user table could have allowed the request.
     #[doc(hidden)]
     pub fn is_by_stored_user(&self) -> bool {
-        self.is_by_stored_user
+        self.lookup.is_some()
     }
 }
 

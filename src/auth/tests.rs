@@ -77,6 +77,34 @@ fn authentication_fails_with_the_remarks_of_apache() {
 }
 
 #[test]
+fn a_denial_is_outdated_by_a_change_of_its_own_user() {
+    let (access, table) = open(config());
+    let authenticate =
+        |password: &str| access.authenticate(Some("u"), ip(CLIENT), |it| it.expose() == password);
+    let is_outdated_by = |denied: Denied, change: Change| {
+        table.apply(&create("other", "p"));
+        table.apply(&Change::Delete("other".into()));
+        assert!(!access.is_outdated(&denied), "{denied}");
+        table.apply(&change);
+        access.is_outdated(&denied)
+    };
+    assert!(is_outdated_by(authenticate("p").unwrap_err(), create("u", "p")));
+    assert!(is_outdated_by(authenticate("q").unwrap_err(), Change::Update(fields("u", "q", "disable"))));
+    assert!(is_outdated_by(authenticate("q").unwrap_err(), Change::Update(fields("u", "", "enable"))));
+
+    let earlier = authenticate("q").unwrap();
+    let publish = || access.authorize(&earlier, ip(CLIENT), Topic("a"), &[Pub]).unwrap_err();
+    let grant = Change::MergeAcl { name: "u".into(), acl: acl(&["Custom Allow Topic:a Pub"]).unwrap() };
+    assert!(is_outdated_by(publish(), grant));
+    // The change can also fall between authentication and authorization.
+    assert!(access.is_outdated(&publish()));
+    assert!(access.is_outdated(&access.authorize_super(&earlier).unwrap_err()));
+
+    let anonymous = access.authenticate(None, ip(CLIENT), |_| true).unwrap_err();
+    assert!(!is_outdated_by(anonymous, create("v", "p")));
+}
+
+#[test]
 fn the_most_specific_entry_decides_and_deny_wins_only_ties() {
     let entries = [
         "Custom Allow * All",

@@ -97,8 +97,10 @@ async fn a_replica_that_is_behind_denies_a_user_only_with_a_transient_error() {
     assert_eq!(remoting.call(Outgoing::default().v2()).await.code, 16);
 
     // The next leader can commit nothing until the late replica has its log. That takes only a moment, so the sends do not pause.
+    // With several connections, the replica is more likely to catch up in the middle of a denial.
     group.restart(leader).await;
-    let sends = async {
+    let sends = (0..8).map(async |_| {
+        let remoting = peer(&group, late);
         loop {
             let (code, remark) = outcome(&remoting, "alice", Outgoing::default().v2()).await;
             assert_ne!(code, 16, "{remark}");
@@ -106,8 +108,8 @@ async fn a_replica_that_is_behind_denies_a_user_only_with_a_transient_error() {
                 break;
             }
         }
-    };
-    tokio::time::timeout(PATIENCE, sends).await.unwrap();
+    });
+    tokio::time::timeout(PATIENCE, futures_util::future::join_all(sends)).await.unwrap();
     wait("a final denial", async || (probe("bob").await == pb::Code::Unauthorized).then_some(())).await;
 }
 

@@ -32,7 +32,11 @@ impl Context {
     ///
     /// It does not ask the leader, because clients without credentials could then put load on the group.
     pub(crate) fn denial(&self, denied: &Denied) -> Error {
-        if denied.is_by_stored_user() && self.replication.may_be_behind() {
+        // The replica can have caught up since the lookup. In this order, one of the two conditions then holds.
+        if denied.is_by_stored_user()
+            && self.is_in_group()
+            && (self.replication.may_be_behind() || self.access.is_outdated(denied))
+        {
             return Error::Unavailable(format!("{denied} {OUTDATED_USERS}"));
         }
         Error::Denied { remark: denied.to_string(), is_v1: denied.is_v1() }
