@@ -89,6 +89,23 @@ async fn an_offset_beyond_a_message_does_not_make_it_consumed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_message_is_not_filtered_while_another_member_can_still_receive_it() {
+    let site = Site::start(1).await;
+    let narrow = site.join("G", "old", "a", 0).await;
+    for (id, tag) in [("first", "a"), ("held", "a"), ("other", "b"), ("last", "a")] {
+        site.send(id, &[("TAGS", tag)]).await;
+    }
+    narrow.pull("T", 0).await;
+    narrow.commit("T", 1).await;
+    assert_eq!(site.states("first held other", "G").await, "CONSUMED IN_FLIGHT WAITING");
+
+    let wide = site.join("G", "new", "*", 1).await;
+    wide.pull("T", 1).await;
+    assert_eq!(site.state("other", "G").await, "IN_FLIGHT");
+    site.cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_state_is_unknown_where_the_broker_cannot_know() {
     let site = Site::start(1).await;
     let (narrow, _wide) =

@@ -15,7 +15,7 @@ use tokio::runtime::Handle;
 use super::records::{Records, copy_topics, decode};
 use super::timeline::is_delayed;
 use crate::clients::subscriptions;
-use crate::consume::offsets::start;
+use crate::consume::offsets::{start, trails};
 use crate::consume::pop::PoppedOffsets;
 use crate::context::lite_topics::Binding;
 use crate::error::Error;
@@ -186,7 +186,7 @@ impl View<'_> {
                 "the group has no offset in this topic, and its consumer chooses where to start",
             );
         } else if committed.is_none_or(|committed| committed <= offset) {
-            return self.ahead(record, &topic, &trail);
+            return self.ahead(record, &topic);
         }
         match (trail.gap_at(id, offset.0), is_wanted(trail.filters_at(id, offset.0), record)) {
             (Some(Gap::BeforeStart), _) => (State::Skipped, "the group started after it"),
@@ -266,14 +266,16 @@ impl View<'_> {
         Ok(position == Some(record.physical_offset))
     }
 
-    /// Judges a record that the group's offset has not passed.
-    fn ahead(&self, record: &Record<'_>, topic: &Topic, trail: &Trail) -> Verdict {
+    /// Judges a record that the group's offset has not passed. No state is final, because another member can pull it again.
+    fn ahead(&self, record: &Record<'_>, topic: &Topic) -> Verdict {
         let (Admin { clients, stats, pop, .. }, group) = (self.admin, self.group);
         let pulled = stats.pulled(group, topic, QueueId(record.queue_id));
         let pulls = clients.consumers(group).is_some() && !pop.is_popping(group, &self.records.topic);
         if pulls && pulled > Some(record.queue_offset) {
-            return match is_wanted(trail.filters_in_use(), record) {
-                Some(false) => FILTERED,
+            return match is_wanted(trails::declared(clients, group, topic).iter(), record) {
+                Some(false) => {
+                    (State::Waiting, "the group's filter excludes it, but its offset has not passed it")
+                }
                 _ => (State::InFlight, "a consumer has pulled it, and has not committed its offset"),
             };
         }
