@@ -12,7 +12,7 @@ use super::consumer::{Client, GroupSettings};
 use super::grpc_consumer::GrpcConsumer;
 use super::ledger::{DeadLetter, Ledger, Subscription};
 use super::lite::{NAMES, queue_of};
-use super::outcome::{Checked, Outcome, Rule};
+use super::outcome::{Checked, Failure, Outcome, Rule};
 use super::script::{Filter, GroupChange, Script, Style};
 use super::world::{TOPIC, World};
 use crate::harness::{self, queue_request, request, update_topic};
@@ -261,6 +261,16 @@ impl World {
             && !self.cluster.is_set("rejectPullConsumerEnable", "true")
     }
 
+    /// While the tier is unreachable, the command may fail, but only with an error that names the tier.
+    async fn can_list_dead_letters(&self, group: usize) -> bool {
+        if !self.is_broker_readable() {
+            return false;
+        }
+        self.cluster.tier_directory().exists()
+            || !matches!(self.cluster.mqadmin(&format!("listDeadLetters -g G{group} -m 10000")).await,
+                Err(Failure::Unknown(error)) if error.contains("cannot read from the tier"))
+    }
+
     /// Returns the output of `listDeadLetters`, once the name server knows the topic.
     async fn list_dead_letters(&mut self, group: usize) -> Checked<Vec<DeadLetter>> {
         for _ in 0..self.patience.0 {
@@ -290,19 +300,20 @@ impl World {
         self.ledger.listed(group, letters, self.consumers[group].is_ordered(), self.cluster.now_ms())
     }
 
-    /// Tells the ledger about new dead letters. Returns false if the settings hide them.
+    /// Tells the ledger about new dead letters. Returns false if the settings or an unreachable tier hide them.
     pub(super) async fn refresh_dead_letters(&mut self, group: usize) -> Checked<bool> {
         if self.dead_letter_count(group).await == Some(self.ledger.letters(group).len()) {
             return Ok(true);
         }
-        if self.is_broker_readable() {
+        let can_list = self.can_list_dead_letters(group).await;
+        if can_list {
             self.relist_dead_letters(group).await?;
         }
-        Ok(self.is_broker_readable())
+        Ok(can_list)
     }
 
     pub(super) async fn redeliver(&mut self, group: usize) -> Checked {
-        if !self.is_broker_readable()
+        if !self.can_list_dead_letters(group).await
             || !self.refresh_dead_letters(group).await?
             || self.ledger.letters(group).is_empty()
         {
